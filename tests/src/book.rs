@@ -16,7 +16,7 @@ pub struct Block {
     pub lines: Vec<String>,
 }
 
-/// A document with its path from the root.
+/// A document and its path relative to the repository root.
 pub struct Document {
     pub path: String,
     pub text: String,
@@ -101,7 +101,7 @@ pub fn link_targets(line: &str) -> Vec<&str> {
         .collect()
 }
 
-/// The spans in `backticks` in a line.
+/// Returns the inline code spans of a line.
 pub fn code_spans(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').skip(1).step_by(2)
 }

@@ -81,7 +81,7 @@ pub fn install() -> anyhow::Result<PathBuf> {
     let from = workspace::root().join("tests/clients/browser");
     let to = workspace::target().join("browser");
     fs::create_dir_all(&to)?;
-    // Another test may be installing, or starting the script.
+    // Lock the directory, because another test may be installing or starting the script.
     let directory = fs::File::open(&to)?;
     directory.lock()?;
     let lock = fs::read(from.join("package-lock.json"))?;

@@ -37,7 +37,7 @@ enum Behaviour {
     Accept,
 }
 
-/// Behaviour for the first requests; all later ones are accepted.
+/// How the collector handles its first four requests. It accepts all later requests.
 const FAULTS: [Behaviour; 4] = [
     Behaviour::Crash,
     Behaviour::Defer("503 Service Unavailable"),
@@ -50,7 +50,7 @@ pub const FAILED_EXPORTS_MIN: u64 = 3;
 const DELAY: Duration = Duration::from_millis(200);
 const DOWNTIME: Duration = Duration::from_secs(2);
 
-/// An OTLP/HTTP collector that is down, busy and slow before it works normally.
+/// An OTLP/HTTP collector that simulates outages, overload and delays before it starts to work normally.
 pub struct Collector {
     port: u16,
     received: Arc<Mutex<Received>>,
@@ -95,7 +95,7 @@ impl Collector {
         Ok(Collector { port, received })
     }
 
-    /// The kernel's setting that sends spans here.
+    /// Returns the kernel command-line setting that sends spans to this collector.
     pub fn setting(&self) -> String {
         format!("otlp=http://{HOST}:{}", self.port)
     }
@@ -175,7 +175,7 @@ impl SyslogServer {
         Ok(SyslogServer(socket))
     }
 
-    /// The kernel's setting that sends all records and the audit trail here.
+    /// Returns the kernel command-line setting that sends the log and the audit trail to this server.
     pub fn setting(&self) -> anyhow::Result<String> {
         let port = self.0.local_addr()?.port();
         Ok(format!("syslog={HOST}:{port},info,audit=info"))

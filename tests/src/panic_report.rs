@@ -29,7 +29,7 @@ impl PanicReport {
         }
     }
 
-    /// Waits for the panic that this kernel is about to have; its report must be complete.
+    /// Waits for the kernel to panic, and returns the report. Fails if the report is incomplete.
     pub fn wait(session: &mut Session, within: Duration) -> anyhow::Result<PanicReport> {
         match session.wait_until_ready(within) {
             Err(SessionError::Panicked {
@@ -73,7 +73,7 @@ impl PanicReport {
         frames.map(parse_frame).collect()
     }
 
-    /// The first frame of a function.
+    /// Returns the first stack frame that belongs to `function`.
     pub fn frame_of(&self, function: &str) -> anyhow::Result<StackFrame> {
         let mut frames = self.frames()?.into_iter();
         let found = frames.find(|frame| frame.function.as_deref() == Some(function));

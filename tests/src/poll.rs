@@ -19,7 +19,8 @@ pub fn until<T>(
     let deadline = Deadline::after(within);
     let mut pause = PAUSE_MIN;
     loop {
-        // Check the deadline first, so that one probe always starts after it and a slow probe causes no timeout.
+        // Check the deadline before probing. The last probe then starts after the deadline, so one slow probe cannot
+        // cause a timeout.
         let is_over = deadline.is_expired();
         if let Some(found) = probe()? {
             return Ok(found);

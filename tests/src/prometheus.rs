@@ -1,4 +1,4 @@
-//! A real Prometheus that scrapes nodes, and a receiver of the alerts that they post.
+//! A Prometheus server and a webhook receiver for the nodes' alerts.
 
 use std::fs::{self, File};
 use std::io::{BufReader, Write};
@@ -26,7 +26,8 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Scrapes these ports of the host each second; `alert` is the condition of the alert `fault`.
+    /// Starts Prometheus, which scrapes the local ports in `targets` every second. An alert named `fault` fires when
+    /// the expression `alert` holds.
     pub fn start(targets: &[u16], alert: &str) -> anyhow::Result<Prometheus> {
         let scratch = TempDir::new()?;
         let targets: Vec<String> = targets
@@ -106,7 +107,7 @@ impl Prometheus {
         let targets = self.get("/api/v1/targets")?;
         let targets = targets["activeTargets"].as_array().context("no targets")?;
         let errors = targets.iter().filter_map(|it| it["lastError"].as_str());
-        // A scrape times out after its interval of a second, which a slow host can exceed.
+        // Ignore timeouts. A scrape may take only one second, which is too short on a slow host.
         let errors = errors.filter(|it| !it.is_empty() && !it.contains("deadline exceeded"));
         let errors = errors.map(String::from);
         let log = fs::read_to_string(self.scratch.path().join("log"))?;

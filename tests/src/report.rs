@@ -14,7 +14,7 @@ pub fn boot(shape: &QemuConfig) -> anyhow::Result<Session> {
     Ok(Session::boot(&shape.clone().setting("shell=framed-json"))?)
 }
 
-/// Waits for a DHCP lease. A connection to a forwarded port that is opened earlier stalls until QEMU retries it.
+/// Waits for a DHCP lease. Without a lease, connections to a forwarded port stall until QEMU retries them.
 pub fn wait_for_lease(session: &mut Session) -> anyhow::Result<()> {
     poll::until("an address", Duration::from_secs(120), || {
         let leases = Report::query(session, "dhcp leases | json")?;
@@ -65,13 +65,13 @@ impl Report {
         self.blocks.iter().map(outline).collect()
     }
 
-    /// A block of keys and values.
+    /// Returns the fields of the block named `title`.
     pub fn fields(&self, title: &str) -> anyhow::Result<&Map<String, Value>> {
         let fields = self.block(title, "fields")?["fields"].as_object();
         fields.with_context(|| format!("{title} has no fields"))
     }
 
-    /// A field that is a number.
+    /// Returns the numeric field `key` of the block named `title`.
     pub fn number(&self, title: &str, key: &str) -> anyhow::Result<u64> {
         let value = self.fields(title)?.get(key);
         let value = value.with_context(|| format!("{title} has no {key}"))?;
@@ -80,7 +80,7 @@ impl Report {
             .with_context(|| format!("{key} of {title} is {value}, not a number"))
     }
 
-    /// The values of one column.
+    /// Returns the values in column `name` of the table named `title`.
     pub fn column(&self, title: &str, name: &str) -> anyhow::Result<Vec<&Value>> {
         let table = self.block(title, "table")?;
         let columns = strings(&table["columns"])?;
@@ -119,13 +119,13 @@ impl Report {
         Ok(self.column(title, column)?[row])
     }
 
-    /// A field that is a string.
+    /// Returns the string field `key` of the block named `title`.
     pub fn text(&self, title: &str, key: &str) -> anyhow::Result<String> {
         let text = self.fields(title)?.get(key).and_then(Value::as_str);
         Ok(text.context(format!("{title} has no text {key}"))?.into())
     }
 
-    /// The lines of a text.
+    /// Returns the lines of the text block named `title`.
     pub fn lines(&self, title: &str) -> anyhow::Result<Vec<String>> {
         strings(&self.block(title, "text")?["lines"])
     }

@@ -10,7 +10,7 @@ use xtask::workspace;
 
 use crate::poll;
 
-/// A cell with less contrast than this is blank.
+/// The minimum contrast of a character cell that is not blank.
 const CONTRAST_MIN: u8 = 40;
 /// Maximum mean squared difference in pixel coverage at which a glyph still matches.
 const DIFFERENCE_MAX: u32 = 2500;

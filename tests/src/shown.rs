@@ -1,7 +1,7 @@
-//! Turns a session transcript from the documentation into patterns that a real session must match.
+//! Turns a documented session into patterns that real output must match.
 //!
-//! The documentation shows real values, but a number matches any number, a time any time, and a size any size; a `...`
-//! line matches any lines. Only the words, the rows and their order are compared.
+//! Numbers, times and sizes in the documentation match any value of the same kind, and a `...` line matches any number
+//! of lines. Only the words, the rows and their order are compared.
 
 /// Replaces the values in documented output with scenario placeholders.
 pub fn patterns(lines: &[String]) -> Vec<String> {

@@ -22,7 +22,7 @@ pub enum KernelSection {
     Data,
 }
 
-/// Writes the changed kernel into this directory.
+/// Writes a copy of `kernel` to `directory`, with one byte of `section` changed.
 pub fn write(kernel: &Path, section: KernelSection, directory: &Path) -> anyhow::Result<PathBuf> {
     let mut bytes = fs::read(kernel).context("there is no kernel")?;
     let at = find(&bytes, section)?;

@@ -47,7 +47,7 @@ pub fn program(module: &Path, output: &Path) -> anyhow::Result<CompiledProgram> 
     compile(host_compiler()?, module, output, "native")
 }
 
-/// Builds the compiler that `program` uses, if its sources have changed.
+/// Returns the path of the host's WebAssembly compiler, rebuilding the compiler if its sources have changed.
 pub fn host_compiler() -> anyhow::Result<&'static Path> {
     static COMPILER: OnceLock<PathBuf> = OnceLock::new();
     if let Some(compiler) = COMPILER.get() {

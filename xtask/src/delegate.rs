@@ -1,6 +1,7 @@
 //! Hands a task to another program of the workspace.
 //!
-//! xtask does not link the kernel, or `run` would compile every change twice: for the host and for bare metal.
+//! This keeps the kernel out of xtask's dependencies. Otherwise, `run` would compile every change twice: for the host
+//! and for bare metal.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;

@@ -115,7 +115,7 @@ impl MachineDrill {
         Ok(self.session.machine().context("no machine")?.qmp())
     }
 
-    /// Waits until the signal's row in `health signals` has one of these states or levels.
+    /// Waits until `health signals` shows `signal` with one of the `wanted` states or levels.
     fn await_signal(&mut self, signal: &str, wanted: Value) -> anyhow::Result<()> {
         let deadline = Deadline::after(Duration::from_secs(2 * LEAK_SECONDS));
         loop {
@@ -156,7 +156,7 @@ impl MachineDrill {
         let worn = json!({ "path": "/machine/peripheral/disk0", "property": "smart_critical_warning", "value": 4 });
         self.qmp()?.execute("qom-set", worn)?;
         self.qmp()?.set_link("net0", false)?;
-        // Inject a valid, corrected memory controller error into each of nine banks.
+        // Inject a memory controller error, marked as valid and corrected, into each of nine machine-check banks.
         for bank in 0..9 {
             let line = format!("mce 0 {bank} 0x900000000000009f 0 0 0");
             self.qmp()?.monitor(&line)?;

@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const ZIG: &str = "ziglang==0.15.2";
 const ASSEMBLYSCRIPT: &str = "assemblyscript@0.28.20";
 
-/// Builds a source file of this tree; the module is put into `directory`.
+/// Compiles a source file of this repository to a WebAssembly module in `directory`.
 pub fn build(source: &str, directory: &Path) -> anyhow::Result<PathBuf> {
     let name = source.rsplit('/').next().unwrap_or(source);
     let module = directory.join(format!("{}.wasm", name.replace('.', "-")));

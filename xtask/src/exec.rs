@@ -107,7 +107,7 @@ fn wait_until_done(
     }
 }
 
-/// Whether a line requests a shutdown, which is then not a failure.
+/// Returns whether `line` requests a shutdown. If so, the machine is expected to stop.
 fn ends_the_machine(line: &str) -> bool {
     line.split(|c: char| c.is_whitespace() || c == ';')
         .any(|word| word == "poweroff" || word == "reboot")

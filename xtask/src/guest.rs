@@ -1,4 +1,4 @@
-//! `guest`: the files of a virtual machine that RayOS can start.
+//! `guest`: creates the files of a virtual machine for RayOS to run.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -160,7 +160,7 @@ pub fn build_program() -> anyhow::Result<PathBuf> {
         .join("release/rayos-guest"))
 }
 
-/// Creates a node's disk with the guest files in `directory`, then runs `commands` on it.
+/// Creates a disk for a node and copies the guest files from `directory` to it. Then runs `commands` on the node.
 pub fn make_disk(
     image: &Path,
     bytes: u64,

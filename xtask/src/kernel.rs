@@ -17,14 +17,14 @@ use crate::symbols;
 use crate::toolchain::{self, SearchOutcome};
 use crate::workspace;
 
-/// Names a kernel to boot instead of the one that would be built.
+/// The environment variable that selects an existing kernel executable to boot.
 pub const KERNEL_VARIABLE: &str = "RAYOS_KERNEL";
 
 /// Time limit for a kernel build. The first build may fetch and compile every dependency and the core library, while
 /// the host's tests are also being built.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-/// Files outside its crates that the kernel depends on, relative to the root of the checkout.
+/// The paths outside `crates` that affect the kernel build, relative to the checkout's root.
 const SOURCES: &[&str] = &["Cargo.toml", "Cargo.lock", ".cargo", "rust-toolchain.toml"];
 
 /// The folders below `crates` that are compiled into the kernel.
@@ -106,9 +106,9 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     Ok(Outcome::Success.into())
 }
 
-/// Returns the kernel that `RAYOS_KERNEL` names, or else an up-to-date build of this checkout.
+/// Returns the path of the kernel to boot, building the kernel if needed.
 ///
-/// Builds the kernel if needed and returns its path. Only the first call in a process rebuilds.
+/// If `RAYOS_KERNEL` is set, returns that path instead. Only the first call in a process rebuilds.
 pub fn ensure(build: Build) -> anyhow::Result<PathBuf> {
     static BUILT: Mutex<Vec<Build>> = Mutex::new(Vec::new());
     if let Some(path) = std::env::var_os(KERNEL_VARIABLE).map(PathBuf::from) {
@@ -148,7 +148,7 @@ fn build_when_stale(build: Build) -> anyhow::Result<()> {
         .context("cannot write the kernel's build stamp")
 }
 
-/// Whether `ensure` would build.
+/// Returns whether the kernel needs to be rebuilt.
 pub fn is_stale(build: Build) -> bool {
     std::env::var_os(KERNEL_VARIABLE).is_none() && !is_stamped(build, &fingerprint_of_sources())
 }

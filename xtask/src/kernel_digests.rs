@@ -13,7 +13,7 @@ pub struct SegmentDigest {
     pub bytes: u64,
 }
 
-/// Digests of the file contents of the loadable segments, in address order.
+/// The digests of the kernel's loadable segments. Segments are hashed as stored in the file, in address order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KernelDigests {
     /// Read-only segments.
@@ -22,7 +22,7 @@ pub struct KernelDigests {
     pub data: SegmentDigest,
 }
 
-/// The digests of a kernel, with or without its symbols.
+/// Computes the digests of a kernel executable. Stripping its symbols does not change them.
 pub fn of(file: &[u8]) -> anyhow::Result<KernelDigests> {
     Ok(KernelDigests {
         code: digest_of(file, false)?,

@@ -25,7 +25,7 @@ pub const BUSYBOX: &str = "/bin/busybox";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
-/// The drivers of a virtio network device and what they need, in the order in which they are loaded.
+/// The modules needed for a virtio network device, in load order.
 pub const NETWORK_MODULES: &[&str] = &[
     "virtio_ring",
     "virtio",
@@ -37,7 +37,7 @@ pub const NETWORK_MODULES: &[&str] = &[
     "virtio_net",
 ];
 
-/// Drivers for a RayOS guest, which has MMIO devices.
+/// The drivers that Linux needs when it runs as a guest of RayOS, which provides MMIO devices.
 pub const GUEST_MODULES: &[&str] = &[
     "virtio_ring",
     "virtio",
@@ -163,9 +163,9 @@ impl Guest {
     }
 }
 
-/// Packs busybox, host programs, kernel modules and the files that `fill` adds into an uncompressed archive.
+/// Builds an uncompressed initramfs from busybox, host programs, kernel modules and any files added by `fill`.
 ///
-/// `init` is the script of the first process; its line `MODULES` loads the modules.
+/// `init` is the init script. Its `MODULES` line is replaced by commands that load the modules.
 pub fn make_initramfs(
     name: &str,
     version: &str,
@@ -255,7 +255,7 @@ fn directory() -> PathBuf {
     workspace::cache().join("linux")
 }
 
-/// The unpacked kernel, when there is one.
+/// Returns the path of the Linux kernel, if it has been unpacked.
 pub fn kernel() -> Option<PathBuf> {
     find(&directory(), |name| name.starts_with(KERNEL_PREFIX))
 }
@@ -300,7 +300,7 @@ fn needs_a_loader(elf: &[u8]) -> bool {
     headers.any(|it| it.p_type(file.endian()) == object::elf::PT_INTERP)
 }
 
-/// Downloads the distribution's kernel package and keeps its kernel and the drivers of network devices and disks.
+/// Downloads the distribution's kernel package, and extracts the kernel and the network and disk drivers.
 pub fn fetch_kernel() -> anyhow::Result<()> {
     fetch(
         KERNEL_PACKAGES,
@@ -442,7 +442,7 @@ fn find(directory: &Path, wanted: impl Fn(&str) -> bool) -> Option<PathBuf> {
 mod tests {
     use super::*;
 
-    /// An ELF header and one program header of this type.
+    /// Builds an ELF file with a single program header of type `kind`.
     fn elf(kind: u8) -> Vec<u8> {
         let mut bytes = vec![0; 64 + 56];
         bytes[..7].copy_from_slice(b"\x7fELF\x02\x01\x01");

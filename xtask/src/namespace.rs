@@ -1,7 +1,7 @@
 //! A private network namespace, removed on drop.
 //!
-//! Only a holder process refers to it, so there is no name in `/run/netns` to clean up. When this process exits for any
-//! reason, the holder's stdin closes and the kernel removes the namespace.
+//! A child process keeps the namespace alive, so there is no name in `/run/netns` to clean up. When the parent exits
+//! for any reason, the child's stdin closes. The child then exits, and Linux removes the namespace.
 
 use std::fs::{self, File};
 use std::os::fd::AsFd;

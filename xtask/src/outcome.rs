@@ -34,7 +34,7 @@ impl fmt::Display for UserError {
 
 impl std::error::Error for UserError {}
 
-/// Ends `main`: prints the error, if there is one.
+/// Converts the result of `main` to an exit code, and prints any error.
 pub fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
     result.unwrap_or_else(|error| {
         eprintln!("error: {error:#}");

@@ -125,7 +125,7 @@ pub fn kill_and_reap(child: &mut Child) {
     let _ = child.wait();
 }
 
-/// Kills a child and all that it started.
+/// Kills a child and all its descendants.
 ///
 /// A separate process group would be simpler to kill, but would not receive Ctrl-C from the terminal.
 pub fn kill_tree(child: &mut Child) {
@@ -212,7 +212,7 @@ pub fn spawn_long_lived(command: Command) -> io::Result<KillOnDrop> {
     answer.recv().map_err(|_| gone())?
 }
 
-/// The first executable of this name on `PATH`, or in the directories where administrators' tools are.
+/// Searches for an executable on `PATH` and in the `sbin` directories.
 pub fn find_program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)

@@ -21,7 +21,7 @@ const CLEAR_LINE: &str = "\r\x1b[K";
 /// The label and status of every running task; concurrent tasks share the terminal's line.
 static STATUS: Mutex<Vec<(String, String)>> = Mutex::new(Vec::new());
 
-/// A piece of work whose progress is shown until it is dropped.
+/// A running task. Its progress is shown until this value is dropped.
 pub struct Task {
     label: String,
     started: Instant,
@@ -170,7 +170,7 @@ pub fn spawn(command: &mut Command) -> anyhow::Result<(Child, Receiver<String>)>
     Ok((child, receiver))
 }
 
-/// Splits at carriage returns too, with which progress bars end their lines.
+/// Splits the output into lines. A carriage return also ends a line, because progress bars use it.
 fn lines(pipe: PipeReader) -> impl Iterator<Item = String> {
     let mut reader = BufReader::new(pipe);
     let all = std::iter::from_fn(move || {

@@ -111,7 +111,8 @@ impl MachineOptions {
         shape.setting(&self.cmdline)
     }
 
-    /// Returns the machine with its TPM and default devices, as far as the options and the board allow them.
+    /// Returns the machine's configuration, including the TPM and those default devices that the options and machine
+    /// type allow.
     pub fn machine_with_devices(&self) -> anyhow::Result<QemuConfig> {
         let mut shape = self.bare_machine();
         if let Some(interface) = self.tpm {

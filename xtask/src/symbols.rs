@@ -17,17 +17,17 @@ pub const SECTION: &str = ".rayos_symbols";
 /// Statistics of a kernel's symbol section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
-    /// Functions with a name.
+    /// The number of named functions.
     pub functions: usize,
-    /// Places where the source line changes.
+    /// The number of addresses at which the source line changes.
     pub lines: usize,
-    /// Bytes of the section in use.
+    /// The number of bytes used in the section.
     pub used_bytes: usize,
-    /// Bytes of the section.
+    /// The size of the section in bytes.
     pub capacity_bytes: usize,
 }
 
-/// Fills the symbol section of the kernel `elf` in place, unless it has been filled since it was linked.
+/// Writes the symbol table into the kernel executable `elf`. An already filled symbol section is left unchanged.
 pub fn embed(elf: &Path) -> anyhow::Result<Summary> {
     let file = fs::read(elf).with_context(|| format!("cannot read {}", elf.display()))?;
     embed_bytes(elf, &file).with_context(|| format!("cannot embed symbols in {}", elf.display()))

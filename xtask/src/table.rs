@@ -1,4 +1,4 @@
-//! Tables as text: columns as wide as their widest cell, numbers to the right.
+//! Formats text tables, with numeric columns aligned to the right.
 
 use std::fmt;
 

@@ -1,11 +1,11 @@
 //! Finds a compiler, core library and linker that can build the kernel.
 //!
-//! Looked for, best first, and only ever looked for (`doctor` installs):
-//! 1. the active toolchain has the target `x86_64-unknown-none`: plain cargo;
-//! 2. the active toolchain has its source (`rust-src`): cargo builds the core library itself;
-//! 3. Debian's compiler and source (`rustc-web cargo-web rust-web-src rust-web-llvm`), whatever toolchain is active.
+//! This module installs nothing; `doctor` does. The first choice is the active toolchain with the `x86_64-unknown-none`
+//! target. The second is the active toolchain with `rust-src`, from which cargo builds the core library. The last is
+//! Debian's compiler and source (`rustc-web cargo-web rust-web-src rust-web-llvm`).
 //!
-//! A compiler builds only the core library of its own version, so compiler, cargo and source are always taken together.
+//! A compiler can build only its own version of the core library, so the compiler, cargo and source always come from
+//! the same toolchain.
 
 pub mod wasi;
 
@@ -21,7 +21,7 @@ use crate::process;
 use crate::workspace;
 
 pub const TARGET: &str = "x86_64-unknown-none";
-/// The compiler that the boot loader of the images is known to build with.
+/// A Rust version that is known to build the boot loader.
 pub const BOOT_LOADER_RUST: &str = "1.96.0";
 
 pub(crate) const HOST: &str = "x86_64-unknown-linux-gnu";
@@ -37,11 +37,11 @@ pub enum CoreOrigin {
     InstalledTarget,
     /// The core library is built from the toolchain's own source.
     OwnSource,
-    /// As `OwnSource`, with Debian's packages beside another active toolchain.
+    /// The core library is built from source with Debian's toolchain instead of the active one.
     DebianSource,
 }
 
-/// A complete way to build the kernel.
+/// A compiler, core library and linker that together can build the kernel.
 #[derive(Clone, Debug)]
 pub struct Toolchain {
     pub origin: CoreOrigin,
@@ -49,7 +49,7 @@ pub struct Toolchain {
     pub rustc: PathBuf,
     /// The compiler's version, as printed by `rustc --version` but without the program name.
     pub version: String,
-    /// The linker to name to cargo, or `None` when the compiler finds its own.
+    /// The linker that cargo must be told to use, or `None` if the compiler finds one itself.
     pub linker: Option<PathBuf>,
 }
 
@@ -153,7 +153,7 @@ impl Compiler {
         has_source(&self.sysroot)
     }
 
-    /// Whether the compiler brings the linker that the target's description names.
+    /// Returns whether the compiler ships with the target's default linker.
     fn has_linker(&self) -> bool {
         self.sysroot
             .join("lib/rustlib/x86_64-unknown-linux-gnu/bin/rust-lld")
@@ -168,17 +168,17 @@ pub(crate) fn has_source(sysroot: &Path) -> bool {
 }
 
 impl Toolchain {
-    /// A cargo command for the kernel's target; the caller adds the remaining arguments.
+    /// Returns a cargo command for the kernel's target. The caller adds the remaining arguments.
     ///
-    /// The rustflags of `.cargo/config.toml` are part of the kernel's contract; a `RUSTFLAGS` of the user would
-    /// silently replace them, so it is removed.
+    /// `RUSTFLAGS` is removed from the environment, because it would override flags in `.cargo/config.toml` that the
+    /// kernel requires.
     pub fn cargo(&self, subcommand: &str) -> Command {
         self.prepared(&self.cargo, subcommand)
     }
 
-    /// Returns a command for this toolchain's clippy, or `None` if it is not installed next to its cargo.
+    /// Returns a command that runs this toolchain's clippy, or `None` if clippy is not installed.
     ///
-    /// This avoids `cargo clippy`, which searches the user's directory first and would find rustup's clippy for a
+    /// The command avoids `cargo clippy`, which searches the user's directory first and could find the clippy of a
     /// different compiler.
     pub fn clippy(&self) -> Option<Command> {
         let beside = self.cargo.with_file_name("cargo-clippy");
@@ -218,7 +218,7 @@ impl Toolchain {
         command
     }
 
-    /// One line for tables: what builds the kernel, and how.
+    /// Returns a one-line description of the toolchain.
     pub fn description(&self) -> String {
         let origin = match self.origin {
             CoreOrigin::InstalledTarget => "target installed",
@@ -264,7 +264,7 @@ fn clean(command: &mut Command) {
     }
 }
 
-/// The toolchain whose cargo runs this program, else the one on `PATH`.
+/// Returns the compiler of the toolchain that started xtask, or else the compiler on `PATH`.
 fn active_compiler() -> anyhow::Result<Compiler> {
     let cargo = std::env::var_os("CARGO").map_or_else(|| PathBuf::from("cargo"), PathBuf::from);
     let beside = cargo.with_file_name("rustc");

@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 
-/// How many serial logs stay; older ones are removed when a new one is begun.
+/// The maximum number of serial logs to keep. The oldest are removed first.
 const SERIAL_LOGS_MAX: usize = 200;
 
 /// The root of the checkout that this process works on.
@@ -41,7 +41,7 @@ fn root_above(start: &Path) -> Option<PathBuf> {
     start.ancestors().find(is_root).map(Path::to_path_buf)
 }
 
-/// Cargo's target directory, where `CARGO_TARGET_DIR` puts it.
+/// Returns cargo's target directory, respecting `CARGO_TARGET_DIR`.
 pub fn target() -> PathBuf {
     match std::env::var_os("CARGO_TARGET_DIR") {
         Some(directory) if !directory.is_empty() => root().join(directory),
@@ -49,7 +49,7 @@ pub fn target() -> PathBuf {
     }
 }
 
-/// The cargo that runs this program, started in the root of the checkout.
+/// Returns a command that runs cargo in the root of the checkout. It uses the same cargo that started xtask.
 pub fn cargo() -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.current_dir(root());
@@ -80,7 +80,7 @@ pub fn lock(part: &str) -> anyhow::Result<File> {
         .with_context(|| format!("cannot lock {}", path.display()))
 }
 
-/// A cache directory that `make` fills on first use. An interrupted attempt is discarded.
+/// Returns a cache directory, calling `make` to fill it on first use. The result of an interrupted call is discarded.
 pub fn cached_dir(
     name: &str,
     make: impl FnOnce(&Path) -> anyhow::Result<()>,
@@ -146,7 +146,8 @@ fn unique_name() -> String {
     format!("{}-{}-{count}", now.as_millis(), std::process::id())
 }
 
-/// Removes the oldest files by name until `keep` are left. A file that another process removed first is no error.
+/// Removes the oldest files, judged by name, until `keep` remain. Ignores files that another process has already
+/// removed.
 fn prune(directory: &Path, keep: usize) -> io::Result<()> {
     let mut names: Vec<PathBuf> = fs::read_dir(directory)?
         .filter_map(|entry| entry.ok().map(|entry| entry.path()))

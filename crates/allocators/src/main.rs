@@ -27,7 +27,7 @@ macro_rules! peer {
             #[allow(unused_unsafe, reason = "some allocate safely")]
             fn allocate(&mut self, $layout: Layout) -> Option<usize> {
                 let $it = self;
-                // SAFETY: a trace has no empty layout.
+                // SAFETY: a trace contains no zero-sized layouts.
                 unsafe { $allocate }.map(|block| block.as_ptr() as usize)
             }
 
@@ -35,7 +35,7 @@ macro_rules! peer {
             ///
             /// See the trait.
             unsafe fn free(&mut self, address: usize, $layout: Layout) {
-                // SAFETY: by the contract.
+                // SAFETY: the caller upholds the safety contract of `free`.
                 unsafe {
                     let ($it, $block) = (self, NonNull::new_unchecked(address as *mut u8));
                     $free
@@ -123,7 +123,7 @@ fn main() -> std::io::Result<()> {
             show(strategy.name, &mut *(strategy.manage)(&mut memory));
         }
         let start = memory.as_mut_ptr().cast::<u8>();
-        // SAFETY: one allocator after the other has the memory.
+        // SAFETY: only one allocator uses the memory at a time.
         unsafe {
             show(
                 "linked_list_allocator",

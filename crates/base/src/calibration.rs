@@ -27,7 +27,8 @@ pub fn measure_rate(
         })?;
         let elapsed = end.wrapping_sub(start);
         rate = Some((u128::from(elapsed) * u128::from(timer_hz) / u128::from(counted)) as u64);
-        // A long step means that the machine was paused, so the timer may have wrapped (the PIT wraps every 55 ms).
+        // A long gap between readings means that the machine was paused. The timer may then have wrapped (the PIT wraps
+        // every 55 ms).
         if longest_step <= elapsed / 4 {
             break;
         }

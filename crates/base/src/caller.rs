@@ -26,7 +26,7 @@ impl Caller {
         Self { cause, ..self }
     }
 
-    /// A caller that may not change state.
+    /// Creates a caller that may not change state.
     pub const fn read_only(subject: Subject) -> Self {
         Self {
             subject,

@@ -2,7 +2,7 @@
 
 use crate::fixed::Vec;
 
-/// Longer words are not treated as typos and never match.
+/// The maximum length of a word that can be corrected. Longer words never match.
 const WORD_CHARS_MAX: usize = 32;
 
 type Row = [u8; WORD_CHARS_MAX + 1];

@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::marker::PhantomData;
 
-/// Upper bound of terms and indices, so that incrementing never overflows.
+/// The upper bound on Raft terms and log indices. It ensures that incrementing one never overflows.
 const NUMBER_MAX: u64 = 1 << 62;
 
 /// Why a message or record cannot be decoded.

@@ -1,4 +1,4 @@
-//! The console interface of a machine: non-blocking bytes in both directions.
+//! The interface for reading and writing a console without blocking.
 
 use crate::time::Instant;
 
@@ -10,7 +10,7 @@ pub trait Console {
     /// The display name, such as `serial` or `screen`.
     fn name(&self) -> &'static str;
 
-    /// Moves received bytes into `buffer`; 0 when there are none.
+    /// Moves received bytes into `buffer` and returns their number, which may be 0.
     fn read(&mut self, buffer: &mut [u8]) -> usize;
 
     /// The arrival time of the first byte read since the last call; `None` if there is none or the time is unknown.
@@ -29,10 +29,10 @@ pub trait Console {
         true
     }
 
-    /// Columns of the display, if known.
+    /// Returns the width of the display in columns, if known.
     fn columns(&self) -> Option<u16>;
 
-    /// Rows of the display, if known.
+    /// Returns the height of the display in rows, if known.
     fn rows(&self) -> Option<u16> {
         None
     }
@@ -48,6 +48,6 @@ pub struct ConsoleView {
     pub sent_bytes: u64,
     /// Bytes lost to device overruns or a full buffer.
     pub receive_dropped_bytes: u64,
-    /// Parity, framing and break conditions that the device reported.
+    /// The number of parity errors, framing errors and breaks that the device reported.
     pub line_errors: u64,
 }

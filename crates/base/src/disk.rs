@@ -33,13 +33,13 @@ pub struct DiskView {
     pub reads: u64,
     pub writes: u64,
     pub flushes: u64,
-    /// Discard and write-zeroes requests.
+    /// The number of discard and write-zeroes requests.
     pub others: u64,
     pub read_bytes: u64,
     pub written_bytes: u64,
-    /// Requests that the device failed.
+    /// The number of requests for which the device reported an error.
     pub failed: u64,
-    /// Requests rejected before they reached the device.
+    /// The number of requests that were rejected before they reached the device.
     pub refused: u64,
     pub in_flight: usize,
     pub in_flight_high_water: usize,

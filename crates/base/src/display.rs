@@ -5,7 +5,7 @@ use crate::fixed::Text;
 use crate::input::{InputEvent, KeyboardLeds, Keymap};
 use crate::time::Instant;
 
-/// F12 switches between the shell and the screens of virtual machines.
+/// The key code of F12, which switches between the shell and the screens of virtual machines.
 pub const SWITCH_KEY: u16 = 88;
 
 /// The number of items in a panel, shown from left to right.
@@ -20,7 +20,7 @@ pub trait Display {
     /// Handles a key press or release on one of the display's keyboards.
     fn on_key(&mut self, event: &InputEvent);
 
-    /// Returns the state of the keyboard LEDs, once per change.
+    /// Returns the state of the keyboard LEDs if it has changed since the last call.
     fn take_leds(&mut self) -> Option<KeyboardLeds>;
 
     fn show_panel(&mut self, items: &PanelItems);
@@ -46,7 +46,7 @@ pub struct DisplayView {
     pub height: usize,
     pub columns: usize,
     pub rows: usize,
-    /// Rectangles drawn since boot.
+    /// The number of rectangles drawn since boot.
     pub rectangles: u64,
     pub pixels: u64,
     /// Number of resolution changes.

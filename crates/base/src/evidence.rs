@@ -11,7 +11,7 @@ use core::fmt;
 use core::net::IpAddr;
 
 limits! {
-    /// Evidence items queued per tick; forgeable evidence may fill at most a quarter of the queue.
+    /// Maximum pieces of attack evidence queued per tick. At most a quarter may be of a forgeable kind.
     EVIDENCE_MAX = 256;
 }
 
@@ -58,11 +58,12 @@ impl fmt::Display for Suspect {
     }
 }
 
-/// An action of a suspect. Each `u32` is a hash of the attempt, which tells a repeated mistake from probing.
+/// An action of a suspect. Each `u32` is a hash of what the suspect tried. Equal hashes suggest a repeated mistake,
+/// while different ones suggest probing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SuspectAction {
     ValidSecret,
-    /// A login with this SSH key; `RemovedKey` reports the key's removal.
+    /// The suspect logged in with this SSH key. If the key is removed later, `RemovedKey` reports that.
     ValidKey(u32),
     RemovedKey(u32),
     WrongSecret(u32),

@@ -26,6 +26,6 @@ pub trait FileSink {
     /// Abandons the write; no file is created.
     fn abort(&mut self, of: FileId);
 
-    /// The file's size once it is durable, or the error; `None` while pending.
+    /// Returns the file's size once the file is durable, or the error if writing failed. Returns `None` until then.
     fn outcome(&mut self, of: FileId) -> Option<Result<u64, SinkError>>;
 }

@@ -58,7 +58,8 @@ impl Histogram {
         buckets.take(bucket_of(1 << power)).sum()
     }
 
-    /// The samples added since the snapshot `earlier`. `longest` still covers all samples.
+    /// Returns a histogram of the samples added since the snapshot `earlier`. Its `longest` value still covers the
+    /// older samples too.
     pub fn since(&self, earlier: &Self) -> Self {
         let mut since = self.clone();
         let before = earlier.buckets.iter();

@@ -9,9 +9,9 @@ use core::hint::black_box;
 const SAMPLES: usize = 2048;
 /// The size of the memory that the timed loop accesses. It is larger than a level 1 cache.
 const MEMORY_BYTES: usize = 64 << 10;
-/// Memory accesses per sample. A coarse counter needs longer samples to show any variation.
+/// The numbers of memory accesses per sample to try. A coarse cycle counter needs longer samples to show any variation.
 const ACCESSES: [usize; 3] = [32, 256, 2048];
-/// The longest period that the health test detects.
+/// The length of the longest repeating pattern that the health test detects, in samples.
 const LAG_MAX: usize = 64;
 
 /// Times a loop with the cycle counter. Returns `None` if the timings are predictable, as in a deterministic emulator.
@@ -60,7 +60,7 @@ mod tests {
         let mut prng = Prng::new(1);
         assert_eq!(with_steps(|_| 0), None);
         assert_eq!(with_steps(|call| 100 + call % 37), None);
-        // A deterministic machine with occasional interrupts.
+        // Simulate a deterministic machine with occasional interrupts.
         assert_eq!(with_steps(|_| 100 + 900 * u64::from(prng.one_in(20))), None);
         let seeds = [(); 2].map(|()| with_steps(|_| 100 + prng.below(3)).unwrap());
         assert_ne!(seeds[0], seeds[1]);

@@ -23,7 +23,7 @@ pub struct JobOptions {
     pub tenant: Tenant,
     /// The estimated run time; simulated cores take exactly this long.
     pub cost: Duration,
-    /// Whether the job may take seconds, in which case it shares a core with others.
+    /// Whether the job may run for seconds. Such a job shares its core with other jobs.
     pub is_long: bool,
 }
 
@@ -59,7 +59,7 @@ pub struct Job {
 /// The outcome of a job.
 pub struct FinishedJob {
     pub number: u64,
-    /// When a core started the job; `None` if it failed.
+    /// The time at which a core started the job, or `None` if the job failed.
     pub started_at: Option<Instant>,
     /// The job's result, or `None` if it failed or missed its start deadline.
     pub result: Option<JobResult>,
@@ -76,14 +76,14 @@ pub enum PollOutcome {
     Ended,
 }
 
-/// After this many jobs the oldest one runs next, to prevent starvation.
+/// The oldest job is given precedence at this interval, counted in jobs. This prevents starvation.
 const OLDEST_EVERY: u8 = 8;
 
 pub struct JobQueue {
     /// The queued jobs, in order of arrival.
     waiting: Vec<Job, JOBS_MAX>,
     running: [u8; TENANTS_MAX],
-    /// Jobs taken since the oldest one was last given precedence.
+    /// The number of jobs taken since the oldest job was last given precedence.
     taken: u8,
 }
 

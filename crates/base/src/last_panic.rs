@@ -16,7 +16,8 @@ const MAGIC: &[u8; 8] = b"RayOS \x18\x04";
 const CHECKSUM_AT: usize = 8;
 const LENGTH_AT: usize = 12;
 const FIELDS_AT: usize = 16;
-/// Header fields of 8 bytes each: uptime, wall time (0 if unknown), core, length of the reason.
+/// The number of 8-byte header fields. They hold the uptime, the wall time (0 if unknown), the core and the length of
+/// the panic reason.
 const FIELDS: usize = 4;
 const REASON_BYTES_MAX: usize = 240;
 

@@ -23,99 +23,99 @@ macro_rules! limits {
 }
 
 limits! {
-    /// Cores that are started; any further cores stay offline and are listed by `cpu`.
+    /// Maximum number of cores that are started. Further cores stay offline, but `cpu` lists them.
     CORES_MAX = 32;
-    /// Threads, including one idle thread for each core.
+    /// Maximum number of threads, including one idle thread for each core.
     THREADS_MAX = 128;
-    /// Ranges of memory whose NUMA node is known.
+    /// Maximum number of memory ranges whose NUMA node is recorded.
     NUMA_RANGES_MAX = 16;
-    /// Jobs queued for a worker core; enough for a few per core.
+    /// Maximum number of jobs waiting for a worker core. This allows a few jobs per core.
     JOBS_MAX = 64;
-    /// Frames in a sampled call stack; deeper stacks lose their outermost frames.
+    /// Maximum depth of a sampled call stack. Deeper stacks lose their outermost frames.
     SAMPLE_FRAMES_MAX = 64;
-    /// Words in each core's profiler sample buffer; enough for 250 stacks of maximum depth.
+    /// Size of each core's profiler buffer, in words. It holds 250 call stacks of maximum depth.
     SAMPLE_WORDS_MAX = 16 * 1024;
-    /// Call sites for which lock contention is tracked.
+    /// Maximum number of call sites for which lock contention is tracked.
     LOCK_SITES_MAX = 64;
 
-    /// Receive buffers of a port; fewer on machines with little memory.
+    /// Maximum number of receive buffers per network port. Machines with little memory use fewer.
     NETWORK_RECEIVE_FRAMES_MAX = 256;
 
-    /// Tenants with their own quotas and counters; the first one is the kernel.
+    /// Maximum number of tenants, including the kernel. Each has its own quotas and counters.
     TENANTS_MAX = 256;
 
-    /// Frames of a port handled in one tick; the others wait in the device's queue.
+    /// Maximum number of frames handled per network port in one tick. The rest wait in the device.
     FRAMES_A_TICK_MAX = 128;
-    /// Addresses in `peers=`; one is enough if the other nodes already know each other.
+    /// Maximum number of addresses in `peers=`. One is enough if the other nodes know each other.
     CLUSTER_ADDRESSES_MAX = 8;
 
-    /// TCP connections; the table has one entry per 64 KiB of memory beyond the first 32 MiB.
+    /// Maximum number of TCP connections. One is allowed per 64 KiB of memory beyond the first 32 MiB.
     TCP_CONNECTIONS_MAX = 16 * 1024;
 
-    /// Samples of one measured operation, and of each phase of a tick.
+    /// Number of timing samples for each benchmarked operation and for each phase of a tick.
     BENCH_SAMPLES = 256;
-    /// Recent keystrokes whose response latency is recorded.
+    /// Number of recent keystrokes whose response time is recorded.
     ANSWERS_REMEMBERED = 1000;
-    /// Security subjects: tenants, four consoles, and four slots for remote clients such as HTTP and SSH.
+    /// Maximum number of security subjects: the tenants, four consoles and four remote interfaces.
     SUBJECTS_MAX = TENANTS_MAX + 8;
-    /// Granted capabilities.
+    /// Maximum number of capability grants.
     GRANTS_MAX = 256;
-    /// Delegated capabilities.
+    /// Maximum number of capability delegations.
     DELEGATIONS_MAX = 128;
     /// Maximum length of a delegation chain.
     DELEGATION_HOPS_MAX = 3;
-    /// Constraints of all grants and delegations: port ranges, bandwidths, concurrent operations.
+    /// Maximum number of port, bandwidth and concurrency constraints on all grants and delegations.
     CONSTRAINTS_MAX = 512;
-    /// Entries in the capability event log: grants, revocations and checks.
+    /// Maximum number of events (grants, revocations and checks) in the capability log.
     CAPABILITY_EVENTS_MAX = 1024;
-    /// Bytes of `token=`; 64 hexadecimal digits are 256 bits.
+    /// Maximum length of the `token=` setting, in bytes. This fits 256 bits written in hexadecimal.
     TOKEN_BYTES_MAX = 64;
 
-    /// Addresses tracked for sending wrong passwords; HTTP and the store each have a table of this size.
+    /// Maximum number of addresses tracked for wrong passwords. HTTP and the store each track this many.
     OFFENDERS_MAX = 64;
 
-    /// Concurrent requests of a disk.
+    /// Maximum number of concurrent requests per disk.
     BLOCK_REQUESTS_MAX = 64;
-    /// Bytes of one disk request.
+    /// Maximum size of a disk request, in bytes.
     BLOCK_REQUEST_BYTES_MAX = 1 << 20;
-    /// Disks.
+    /// Maximum number of disks.
     DISKS_MAX = 8;
 
-    /// Consoles: the serial line, the screen, a virtual display, a virtio console.
+    /// Maximum number of consoles: the serial line, the screen, a virtual display and a virtio console.
     CONSOLES_MAX = 4;
-    /// Bytes of a command line.
+    /// Maximum length of a shell command line, in bytes.
     LINE_MAX = 1024;
 
-    /// Blocks (tables, fields or text) in the output of one command.
+    /// Maximum number of blocks (tables, fields or text) in the output of one command.
     REPORT_BLOCKS_MAX = 32;
-    /// Columns of a table.
+    /// Maximum number of columns in a table.
     REPORT_COLUMNS_MAX = 16;
-    /// Table cells in the output of one command.
+    /// Maximum number of table cells in the output of one command.
     REPORT_CELLS_MAX = 4096;
-    /// Bytes of text in the output of one command.
+    /// Maximum size of the text in the output of one command, in bytes.
     REPORT_TEXT_BYTES = 64 * 1024;
-    /// Bytes of an error message.
+    /// Maximum length of an error message, in bytes.
     REPORT_ERROR_MAX = 512;
 
-    /// Log records in memory; the oldest are dropped first.
+    /// Maximum number of log records in memory. The oldest are dropped first.
     LOG_RECORDS_MAX = 512;
-    /// Bytes of a log message; longer ones are truncated.
+    /// Maximum length of a log message, in bytes. Longer messages are truncated.
     LOG_TEXT_MAX = 120;
-    /// Log sources with their own level.
+    /// Maximum number of log sources that have their own log level.
     LOG_FILTERS_MAX = 16;
-    /// Log records that one call site may write in 10 seconds: a quarter of the log's capacity.
+    /// Maximum number of records that one call site may log in 10 seconds (a quarter of the log).
     LOG_SITE_RECORDS_MAX = 128;
-    /// Call sites tracked at once by the log's rate limiter.
+    /// Maximum number of call sites that the log's rate limiter tracks at once.
     LOG_SITES_MAX = 64;
-    /// Events in the trace ring; a power of two.
+    /// Maximum number of events in the trace ring. It must be a power of two.
     TRACE_EVENTS_MAX = 1024;
-    /// Bytes of the kernel's command line.
+    /// Maximum length of the kernel's command line, in bytes.
     COMMAND_LINE_MAX = 4096;
 
-    /// Buffers of one merged transfer.
+    /// Maximum number of buffers in one merged disk transfer.
     IO_PIECES_MAX = 128;
 
-    /// Buffer size of a file command, which limits the length of a script and of a single write.
+    /// Size of a file command's buffer, in bytes. It limits the length of a script and of one write.
     FILE_WORK_BYTES = 32 * 1024;
 }
 

@@ -1,7 +1,7 @@
 //! The kernel log: a ring of text records, with a level for each source.
 //!
-//! Limits: `LOG_SITE_RECORDS_MAX` records per site and `WINDOW`, so that a repeating message does not evict all others;
-//! `LOG_SITES_MAX` sites tracked at a time.
+//! Limits: each call site may write `LOG_SITE_RECORDS_MAX` records per `WINDOW`, so that a repeating message does not
+//! evict all others. At most `LOG_SITES_MAX` sites are tracked at a time.
 
 use crate::fixed::{Map, Ring, Text, Vec};
 use crate::limits::{
@@ -71,8 +71,8 @@ impl LogFilter {
         Self::new().with_directives(text)
     }
 
-    /// Applies `text` to a copy of the filter. A text with a default level replaces all levels; otherwise only the
-    /// named sources change.
+    /// Returns a copy of the filter with the directives in `text` applied. If `text` sets a default level, all earlier
+    /// levels are replaced. Otherwise, only the sources that it names change.
     pub fn with_directives(&self, text: &str) -> Result<Self, &'static str> {
         let has_default = text.split(',').any(|part| !part.contains('='));
         let mut levels = match has_default {
@@ -132,7 +132,7 @@ struct State {
     records: Ring<Record, LOG_RECORDS_MAX>,
     next: u64,
     by_level: [u64; Level::ALL.len()],
-    /// Records discarded because of their level.
+    /// The number of records discarded because of their level.
     filtered: u64,
     sites: LogRateLimiter,
 }
@@ -268,13 +268,13 @@ impl Default for Log {
 pub struct LogView {
     pub retained: u64,
     pub written: u64,
-    /// Written records per level, in the order of `Level::ALL`.
+    /// The number of records written at each level, in the order of `Level::ALL`.
     pub by_level: [u64; Level::ALL.len()],
-    /// Records evicted by newer ones.
+    /// The number of records evicted by newer ones.
     pub dropped: u64,
-    /// Records discarded because of their level.
+    /// The number of records discarded because of their level.
     pub filtered: u64,
-    /// Records suppressed by the rate limit.
+    /// The number of records suppressed by the rate limit.
     pub suppressed: u64,
 }
 
@@ -287,7 +287,7 @@ pub struct LogSite {
     pub location: &'static Location<'static>,
     pub level: Level,
     pub source: &'static str,
-    /// Records suppressed in the current window.
+    /// The number of records suppressed in the current window.
     pub suppressed: u64,
     window_start: Instant,
     written: usize,
@@ -296,7 +296,7 @@ pub struct LogSite {
 #[derive(Debug)]
 pub(crate) struct LogRateLimiter {
     sites: Vec<LogSite, LOG_SITES_MAX>,
-    /// Number of sites over the limit.
+    /// The number of call sites that are over the rate limit.
     flooding: usize,
     suppressed: u64,
 }
@@ -370,7 +370,7 @@ impl LogRateLimiter {
         self.sites.iter().filter(|site| site.suppressed > 0)
     }
 
-    /// Records suppressed since boot.
+    /// Returns the number of records suppressed since boot.
     pub(crate) const fn suppressed(&self) -> u64 {
         self.suppressed
     }

@@ -17,7 +17,7 @@ pub enum DebugAction {
 /// A test that the kernel runs on the live machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SelfTest {
-    /// Raises or enters every exception and checks that it returns.
+    /// Triggers every exception handler and checks that the handler returns.
     Exceptions,
     /// Sends `count` cross-core wake-ups and checks that none is lost.
     WakeUps { count: u64 },
@@ -31,10 +31,10 @@ pub struct SelfTestView {
     /// The name of the test. It is empty if no test has been started.
     pub name: &'static str,
     pub is_running: bool,
-    /// Checks that passed.
+    /// The number of checks that passed.
     pub passed: u64,
     pub failed: u64,
-    /// The vector or thread of the first failure.
+    /// The exception vector or thread that failed first.
     pub first_failure: Option<u64>,
     /// Number of times that a thread under test was pre-empted.
     pub switches: u64,

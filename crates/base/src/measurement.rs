@@ -76,11 +76,11 @@ pub fn emit_counters<'a>(
 
 /// Implemented by the structs that `counters!` defines.
 pub trait Counters {
-    /// Calls `visit` with the name of each field.
+    /// Calls `visit` with the name and value of each field.
     fn visit_fields(&self, visit: &mut dyn FnMut(&'static str, Value<'_>));
 }
 
-/// A field of a struct of counters.
+/// A type that can be used as a field in `counters!`.
 pub trait Counted {
     fn value(&self) -> Value<'_>;
 }

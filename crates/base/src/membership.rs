@@ -17,7 +17,7 @@ pub struct Membership {
     pub node: Option<u8>,
     /// The shared secret that proves cluster membership.
     pub key: Option<Secret>,
-    /// Number of nodes with empty disks needed to bootstrap a cluster.
+    /// The number of nodes that must be present, with empty disks, to form a new cluster.
     pub bootstrap_nodes: Option<u8>,
     /// The addresses of nodes that discovery broadcasts cannot reach.
     pub peers: Vec<IpAddr, CLUSTER_ADDRESSES_MAX>,
@@ -37,7 +37,7 @@ impl Membership {
         link_mbit_per_s: None,
     };
 
-    /// The address of the second NIC, on the cluster network.
+    /// Returns this machine's address on the cluster network, which its second NIC uses.
     pub fn address(&self) -> Option<Ipv4Addr> {
         Some(Ipv4Addr::new(10, 77, 0, self.node?))
     }

@@ -63,7 +63,7 @@ impl Amount for usize {
 }
 
 impl Usage {
-    /// A usage with only the name and capacity set.
+    /// Creates a `Usage` with only the name and capacity set.
     pub const fn of(name: &'static str, capacity: usize) -> Self {
         Self {
             name,
@@ -109,13 +109,14 @@ impl Usage {
         self.used.unwrap_or_default().max(high_water)
     }
 
-    /// Whether anything was rejected, or usage has ever reached `percent` (ignored for rings).
+    /// Returns whether any item was rejected, or usage has ever reached `percent` of the capacity. The percentage is
+    /// ignored for rings.
     pub fn is_near_limit(&self, percent: u64) -> bool {
         let is_filled = self.peak().saturating_mul(100) >= self.capacity.saturating_mul(percent);
         self.refused.is_some_and(|refused| refused > 0) || (is_filled && !self.is_ring)
     }
 
-    /// Combines two instances of a resource: the higher usage, and the sum of the rejections.
+    /// Combines the usage of two instances of a resource by taking the higher usage and adding up the rejections.
     pub fn merge(self, other: &Self) -> Self {
         let sum = |a: Option<u64>, b: Option<u64>| match (a, b) {
             (None, None) => None,

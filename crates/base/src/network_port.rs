@@ -1,4 +1,4 @@
-//! The network interface of a machine: frames in both directions.
+//! The interface for sending and receiving Ethernet frames.
 
 use crate::buffer::Buffer;
 use crate::limits::NETWORK_RECEIVE_FRAMES_MAX;
@@ -17,7 +17,7 @@ pub trait NetworkPort {
     /// Returns the buffer of a received or unsent frame to the NIC.
     fn recycle(&mut self, frame: Frame);
 
-    /// Allocates a transmit frame of at least `bytes`; `None` if all are in flight.
+    /// Allocates a transmit frame of at least `bytes` bytes. Returns `None` if all transmit buffers are in use.
     fn take_frame(&mut self, bytes: usize) -> Option<Frame>;
 
     /// Queues a frame. The NIC owns the buffer until the device has sent it.
@@ -53,8 +53,9 @@ pub trait NetworkPort {
         false
     }
 
-    /// Sends `headers` followed by a tail that `can_gather` has accepted, or returns `headers` on failure. Each
-    /// fragment of the tail must stay unchanged until `take_gathered` returns its address.
+    /// Sends a frame that consists of `headers` and a tail, which `can_gather` must have accepted. On failure,
+    /// `headers` is handed back. Do not modify a fragment of the tail until `take_gathered` has returned the fragment's
+    /// address.
     fn transmit_gathered(&mut self, headers: Frame, _tail: &[&[u8]]) -> Result<(), Frame> {
         Err(headers)
     }
@@ -77,7 +78,8 @@ pub trait NetworkPort {
     }
 }
 
-/// A receive queue and a transmit queue that another core polls. It sends only through `transmit_borrowed`.
+/// A receive queue and a transmit queue that another core polls. Frames can be sent on the pair only with
+/// `transmit_borrowed`.
 pub type QueuePair = Arc<IrqLock<dyn NetworkPort + Send>>;
 
 /// The status of one hardware offload.
@@ -117,7 +119,7 @@ pub struct Frame {
     window: Range<usize>,
     /// The checksum status of a received frame.
     pub checksums: ChecksumStatus,
-    /// Offloads that the sender requested and that must be completed when the frame is forwarded.
+    /// The offload work that the sender requested. It must be completed when the frame is forwarded.
     pub pending: Offload,
 }
 
@@ -215,7 +217,7 @@ pub enum Offload {
     /// The device computes the checksum from `start` to the end of the frame. It stores the result at `start + offset`,
     /// which must already hold the pseudo-header sum.
     Checksum { start: u16, offset: u16 },
-    /// Splits the TCP segment into segments with `segment_bytes` of payload and completes their checksums.
+    /// The device splits the TCP payload into segments of `segment_bytes` bytes and completes their checksums.
     Segments {
         start: u16,
         offset: u16,
@@ -259,9 +261,9 @@ pub struct NicCounters {
     pub received_bytes: u64,
     pub sent_frames: u64,
     pub sent_bytes: u64,
-    /// Frames not sent because no buffer was free or the link was down.
+    /// The number of frames that were not sent because no buffer was free or the link was down.
     pub send_refused: u64,
-    /// Received frames that were too short or too long.
+    /// The number of received frames that were too short or too long.
     pub receive_errors: u64,
 }
 

@@ -32,12 +32,14 @@ pub struct LoginThrottle {
     known: Table<Offender, OFFENDERS_MAX>,
     /// Evidence for the threat monitor.
     pub evidence: EvidenceQueue,
-    /// The address of the last reported login, and the time until which its further logins are not reported.
+    /// The address whose login was reported most recently. Further logins from it are not reported until the given
+    /// time.
     last_success: Option<(IpAddr, Instant)>,
 }
 
 impl LoginThrottle {
-    /// Earliest time to check a password from `address`; `None` means now.
+    /// Returns the earliest time at which a password from `address` may be checked, or `None` if there is no need to
+    /// wait.
     pub fn next_attempt_at(&self, address: IpAddr, now: Instant) -> Option<Instant> {
         let address = client_prefix(address);
         let mut known = self.known.iter();

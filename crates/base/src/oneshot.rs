@@ -37,7 +37,7 @@ impl<T> Sender<T> {
         self.0.wake();
     }
 
-    /// Whether a live receiver has yet to read the last value.
+    /// Returns whether the receiver still exists and has not read the last value.
     pub fn has_unread(&self) -> bool {
         self.0.0.borrow().0.is_some() && !self.is_closed()
     }

@@ -82,7 +82,8 @@ pub fn split_option(word: &str) -> (&str, &str) {
     word.split_at(word.find('=').map_or(word.len(), |at| at + 1))
 }
 
-/// Defines options, each by name, expected value and setter; `?` in the setter rejects the value.
+/// Defines command options. Each has a name, a description of the expected value, and a setter. A setter can use `?` to
+/// reject the value.
 #[macro_export]
 macro_rules! choices {
     ($settings:ident, $word:ident; $( $name:literal $expected:expr => $set:expr; )+) => {

@@ -16,7 +16,7 @@ const GAP_MAX: Duration = Duration::from_millis(20);
 /// Detects pauses as gaps between consecutive clock readings.
 pub struct PauseDetector {
     last: Cell<Instant>,
-    /// The latest time at which the next clock reading is expected.
+    /// The deadline for the next clock reading. A later reading indicates a pause.
     due: Cell<Instant>,
     total: Cell<Duration>,
 }

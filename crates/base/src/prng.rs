@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn the_first_numbers_are_those_of_the_published_generator() {
-        // splitmix64 with seed 0, as in its authors' reference output.
+        // Compare splitmix64 with its authors' reference output for seed 0.
         let mut mixer = 0;
         assert_eq!(splitmix(&mut mixer), 0xe220_a839_7b1d_cdaf);
         assert_eq!(splitmix(&mut mixer), 0x6e78_9e6a_a1b9_65f4);

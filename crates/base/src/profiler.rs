@@ -22,7 +22,7 @@ pub trait Profiler {
     fn stop(&self);
     /// Takes the next sample, innermost frame first; returns the number of frames.
     fn take(&self, frames: &mut StackFrames) -> Option<usize>;
-    /// Statistics since boot.
+    /// Returns the sampling statistics since boot.
     fn stats(&self) -> SamplingStats;
     /// Visits the lock waits since boot, per call site.
     fn visit_locks(&self, visit: &mut dyn FnMut(&LockWaits));
@@ -35,7 +35,7 @@ pub trait Profiler {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SamplingStats {
     pub samples: u64,
-    /// Samples dropped because a ring was full.
+    /// The number of samples dropped because a ring was full.
     pub lost: u64,
     /// The total time spent sampling.
     pub cost: Duration,

@@ -6,7 +6,8 @@ use crate::unit::Unit;
 /// The maximum number of digits after the decimal point.
 const DECIMALS_MAX: usize = 6;
 
-/// A parsed number, as an exact fraction in the unit of the report column that it is compared with.
+/// A parsed number, stored as an exact fraction. It uses the unit of a report column, so that it can be compared with
+/// the column's values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Quantity {
     pub numerator: i128,
@@ -85,7 +86,7 @@ impl Quantity {
         })
     }
 
-    /// The integer part; `None` if it is negative.
+    /// Returns the integer part, or `None` if the quantity is negative.
     pub fn integer_part(self) -> Option<u64> {
         let divisor = i128::from(self.denominator);
         u64::try_from(self.numerator / divisor.max(1)).ok()

@@ -4,7 +4,7 @@
 ///
 /// Outside the range, reads return all ones and writes are ignored, as on a bus with no device.
 pub trait Registers {
-    /// The size of the range.
+    /// Returns the size of the register range in bytes.
     fn bytes(&self) -> usize;
     fn read_u8(&self, offset: usize) -> u8;
     fn read_u16(&self, offset: usize) -> u16;

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-/// The name suffix of the tests among which `cargo xtask test --long` divides its time.
+/// The suffix in the names of randomised tests. `cargo xtask test --long` divides its time among these tests.
 const TEST_SUFFIX: &str = "_for_any_seed";
 const SEARCH_SECONDS_DEFAULT: u64 = 60;
 

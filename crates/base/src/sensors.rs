@@ -3,7 +3,7 @@
 /// Sensor readings; a field is `None` if the processor lacks the register.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Sensors {
-    /// Corrected machine-check errors since the last reading.
+    /// The number of machine-check errors corrected since the last reading.
     pub corrected_errors: Option<u64>,
     /// The margin to the throttling temperature in degrees Celsius. It is 0 while the processor is throttling.
     pub thermal_margin: Option<u8>,

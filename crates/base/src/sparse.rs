@@ -6,7 +6,7 @@ use core::ops::{Index, IndexMut};
 /// A sparse table in which unmodified entries read as a shared blank value. Indexes must be below 65,535.
 #[derive(Default)]
 pub struct SparseTable<T> {
-    /// For each index, where its entry is in `entries`.
+    /// Maps each index to the position of its entry in `entries`.
     slots: Vec<u16>,
     entries: Vec<T>,
     blank: T,

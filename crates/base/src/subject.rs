@@ -58,7 +58,8 @@ impl Subject {
         ])
     }
 
-    /// Whether the subject is listed even if it never held a right.
+    /// Returns whether this is a standard subject. Standard subjects appear in listings even if they have never held a
+    /// right.
     pub const fn is_standard(self) -> bool {
         match self {
             Self::Tenant(tenant) => tenant.index() < Tenant::STANDARD_COUNT,

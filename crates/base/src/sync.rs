@@ -20,7 +20,7 @@ impl<T> IrqLock<T> {
 }
 
 impl<T: ?Sized> IrqLock<T> {
-    /// Runs `body` with the value, with interrupts off.
+    /// Disables interrupts, takes the lock and calls `body` with the value.
     #[track_caller]
     pub fn with<R>(&self, body: impl FnOnce(&mut T) -> R) -> R {
         let location = Location::caller();
@@ -30,7 +30,7 @@ impl<T: ?Sized> IrqLock<T> {
         })
     }
 
-    /// Like `with`, but returns `None` if the lock is held; for the panic path.
+    /// Like `with`, but returns `None` if the lock is already held. This is meant for use during a panic.
     pub fn try_with<R>(&self, body: impl FnOnce(&mut T) -> R) -> Option<R> {
         without_interrupts(|| self.inner.try_lock().map(|mut value| body(&mut value)))
     }

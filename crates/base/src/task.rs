@@ -18,14 +18,14 @@ use core::task::{Context, Poll, Waker};
 
 pub type LocalBoxFuture<'a, T = ()> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
-/// Unfinished tasks by ID. IDs start at 1 and are never reused.
+/// A set of unfinished tasks, each with an ID. IDs start at 1 and are never reused.
 #[derive(Default)]
 pub struct LocalSet {
     tasks: BTreeMap<u64, LocalBoxFuture<'static>>,
     handle: ExecutorHandle,
 }
 
-/// Access to the clock, timers and run queue of a [`LocalSet`], also from within its tasks.
+/// A handle to the clock, timers and run queue of a [`LocalSet`]. The set's own tasks can use it too.
 #[derive(Clone, Default)]
 pub struct ExecutorHandle(Rc<RefCell<Shared>>);
 
@@ -129,7 +129,7 @@ impl ExecutorHandle {
         self.0.borrow_mut().ready.push(id);
     }
 
-    /// Signals that shared state has changed. This is implied when a task is spawned, stops waiting or ends.
+    /// Signals that shared state has changed. This happens automatically when a task is spawned, stops waiting or ends.
     pub fn notify(&self) {
         self.0.borrow_mut().is_notified = true;
     }

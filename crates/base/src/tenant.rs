@@ -12,7 +12,8 @@ const _: () = assert!(TENANTS_MAX <= 1 << u8::BITS);
 impl Tenant {
     pub const KERNEL: Self = Self(0);
     pub const LAST: Self = Self((TENANTS_MAX - 1) as u8);
-    /// Number of tenants that are always listed; the others take memory only once they are used.
+    /// The number of standard tenants, which always appear in listings. Other tenants take no memory until they are
+    /// used.
     pub const STANDARD_COUNT: usize = 8;
     /// Tenants from this number on are leased to pods and virtual machines.
     pub(crate) const FIRST_LEASED: usize = 64;

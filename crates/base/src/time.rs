@@ -35,7 +35,7 @@ impl Instant {
         Self((self.0 / step.0 + 1).saturating_mul(step.0))
     }
 
-    /// The time from `earlier` to this moment, zero when `earlier` is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is after `self`.
     #[inline]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration(self.0.saturating_sub(earlier.0))
@@ -80,7 +80,7 @@ impl Duration {
         Self(self.0.saturating_add(other.0))
     }
 
-    /// Exponential back-off: this delay times 2^`doublings`, saturating.
+    /// Doubles the duration `doublings` times, saturating on overflow. This is used for exponential back-off.
     pub const fn doubled(self, doublings: u32) -> Self {
         Self(self.0.saturating_mul(2u64.saturating_pow(doublings)))
     }

@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn a_day_of_small_steps_gives_exactly_what_one_large_step_gives() {
-        // 7 tokens per second, requested every 1.000003 ms: any rounding would accumulate.
+        // The bucket gains 7 tokens per second and is polled every 1.000003 ms, so any rounding error would accumulate.
         let (step, steps) = (1_000_003, 86_400_000);
         let mut bucket = TokenBucket::new(7, 1);
         let mut taken: u128 = 0;

@@ -10,9 +10,9 @@ pub trait TpmPort {
     /// Submits a complete command.
     fn send(&mut self, now: Instant, command: &[u8]) -> Result<(), TpmFault>;
 
-    /// Polls for the response; once it is complete, returns its length in `response`.
+    /// Polls for the response and writes it to `response`. Returns its length once it is complete.
     ///
-    /// Never blocks; each call accesses the device a bounded number of times.
+    /// This never blocks. Each call accesses the device a bounded number of times.
     fn poll(&mut self, now: Instant, response: &mut [u8]) -> Option<Result<usize, TpmFault>>;
 
     /// Excludes a pause of the machine from the timeout of the current command.
@@ -29,7 +29,7 @@ pub struct TpmInfo {
     pub vendor_id: u16,
     pub device_id: u16,
     pub revision: u8,
-    /// Exchanges that ended in a fault.
+    /// The number of commands that ended in a transport fault.
     pub faults: u64,
 }
 
@@ -68,13 +68,13 @@ pub enum TpmFault {
 /// The interface of the TPM.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TpmInterface {
-    /// FIFO at the standard address.
+    /// The FIFO interface, at its standard address.
     Tis,
-    /// Command response buffer at the standard address.
+    /// The command response buffer (CRB) interface, at its standard address.
     Crb,
 }
 
-/// A start method in the ACPI TPM2 table that the kernel does not support.
+/// The error returned when the ACPI TPM2 table names a start method that the kernel does not support.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UnsupportedStartMethod(pub u32);
 
@@ -89,7 +89,7 @@ impl UnsupportedStartMethod {
     }
 }
 
-/// The area of the firmware's event log.
+/// The memory area that holds the firmware's event log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TpmLogArea {
     pub address: u64,

@@ -83,7 +83,7 @@ impl TraceRing {
         slot.sequence.store(number + 1, Release);
     }
 
-    /// Events written since boot.
+    /// Returns the number of events written since boot.
     pub fn total_count(&self) -> u64 {
         self.next.load(Relaxed)
     }

@@ -27,7 +27,7 @@ impl Verdict {
         Self::NotReadOnly,
     ];
 
-    /// The digit sent after the end of the output.
+    /// Returns the digit that encodes this status. It is sent after the command's output.
     pub const fn digit(self) -> u8 {
         b'0' + self as u8
     }

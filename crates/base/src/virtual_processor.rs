@@ -31,13 +31,13 @@ pub trait VirtualProcessor: Send {
     /// Restores the registers from the output of `save`. Invalid input cannot harm the host.
     fn restore(&mut self, saved: &[u8]) -> Option<()>;
 
-    /// Runs the guest until a VM exit, or until `until` at the latest.
+    /// Runs the guest until a VM exit occurs or the deadline `until` passes.
     fn run(&mut self, until: Instant) -> VmExit;
 
     /// Executes CPUID on the host.
     fn cpuid(&self, leaf: u32, subleaf: u32) -> [u32; 4];
 
-    /// Reads the host's TSC; the guest's is ahead by `VcpuState::tsc_offset`.
+    /// Reads the host's time stamp counter (TSC). The guest's counter is ahead by `VcpuState::tsc_offset`.
     fn time(&self) -> TscReading;
 
     /// Whether other jobs are waiting for a core.
@@ -49,7 +49,7 @@ pub trait VirtualProcessor: Send {
 
 /// Forces a vCPU out of guest mode, from any core.
 pub struct Doorbell {
-    /// The number of the core that runs the guest plus one, or 0 if the guest is not running.
+    /// This is `n + 1` while core `n` runs the guest, and 0 while the guest is not running.
     core: AtomicUsize,
     is_rung: AtomicBool,
     /// Whether the core may have cached address translations that are no longer valid.
@@ -67,7 +67,7 @@ impl Doorbell {
         }
     }
 
-    /// Keeps the vCPU out of guest mode until `acknowledge`; returns whether it was in guest mode.
+    /// Forces the vCPU out of guest mode until `acknowledge` is called. Returns whether the vCPU was in guest mode.
     pub fn ring(&self) -> bool {
         self.is_rung.store(true, SeqCst);
         self.maybe_interrupt()
@@ -108,7 +108,7 @@ impl Doorbell {
     }
 }
 
-/// A reading of the time stamp counter, which the guest reads directly, and the corresponding time.
+/// A value of the time stamp counter and the time at which it was read. Guests read this counter directly.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TscReading {
     pub now: Instant,
@@ -164,7 +164,8 @@ pub enum VmExit {
     ReadMsr,
     WriteMsr,
     Port(PortAccess),
-    /// An access to an unmapped address, or a write to a protected page; `ip` points to that instruction.
+    /// The guest accessed an unmapped address or wrote to a protected page. `ip` still points to the faulting
+    /// instruction.
     Memory {
         address: u64,
     },

@@ -32,13 +32,13 @@ impl fmt::Display for TimeSource {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClockAdjustment {
-    /// When the clock was set; `time` is its reading at that instant.
+    /// The instant at which the clock was set. `time` is the wall time at that instant.
     pub at: Instant,
     pub time: WallTime,
     pub source: TimeSource,
     /// How far the clock was behind, in nanoseconds, or `None` if it was set for the first time.
     pub offset_ns: Option<i64>,
-    /// The part of the offset that is slewed from `at` on.
+    /// The part of the offset that is corrected gradually (slewed), starting at the instant `at`.
     slew_ns: i64,
 }
 

@@ -6,7 +6,8 @@ use unicode_width::UnicodeWidthChar;
 pub fn char_width(character: char) -> usize {
     match character {
         ' '..='~' | '\u{ae}'..='\u{2ff}' | char::REPLACEMENT_CHARACTER => 1,
-        // A Khmer sign that abbreviates three characters: the crate counts three cells, but terminals draw one.
+        // This Khmer sign abbreviates three characters. `unicode-width` counts three cells for it, but terminals draw
+        // one.
         '\u{17d8}' => 1,
         _ => character.width().unwrap_or(0),
     }

@@ -48,8 +48,8 @@ pub fn scan<'a, E>(
 struct Scanner<'a, V> {
     rest: &'a str,
     path: Vec<YamlSegment<'a>>,
-    /// The nesting rank of each block-style segment: twice its column, plus one for a list item, because an item may
-    /// start in the same column as its parent key.
+    /// The nesting rank of each block-style segment. The rank is twice the segment's column. A list item ranks one
+    /// higher, because it may start in the same column as its parent key.
     ranks: Vec<usize>,
     visit: V,
 }
@@ -175,7 +175,8 @@ fn split_key(line: &str) -> Option<(&str, &str)> {
     Some((key, rest.trim_start().strip_prefix(':')?))
 }
 
-/// Takes a scalar, without its quotes. A plain one ends at a comment, at the colon of a key, or at one of `ends`.
+/// Takes a scalar and strips its quotes. An unquoted scalar ends at a comment, at the colon after a key, or at any
+/// character in `ends`.
 fn scalar<'a>(rest: &mut &'a str, ends: &[char]) -> &'a str {
     let text = *rest;
     if let Some(quote) = text.chars().next().filter(|it| matches!(it, '"' | '\'')) {

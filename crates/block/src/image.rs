@@ -8,7 +8,7 @@ pub type FormatImages = Vec<(u64, Box<dyn FormatImage>)>;
 
 /// The initial contents of a region. The component that uses the region generates them for the formatter.
 pub trait FormatImage {
-    /// Fills the start of `buffer` with the next run of sectors. Returns its offset in the region and its length, or
-    /// `None` at the end.
+    /// Fills the start of `buffer` with the next run of sectors. Returns the run's offset in the region and its length,
+    /// or `None` after the last run.
     fn next(&mut self, buffer: &mut [u8]) -> Option<(u64, u64)>;
 }

@@ -57,15 +57,15 @@ use rayos_base::buffer::Buffer;
 use rayos_base::disk::DiskInfo;
 use rayos_base::time::Instant;
 
-/// The error of a command whose disk has gone.
+/// The error message for a command whose disk has been unplugged.
 pub const UNPLUGGED: &str = "the disk was unplugged; see disk list";
 
 /// Accepts disk requests.
 pub trait SubmitIo {
-    /// The features of a disk; `None` if there is none of that index.
+    /// Returns the properties of a disk, or `None` if there is no such disk.
     fn facts(&self, disk: usize) -> Option<DiskInfo>;
 
-    /// Free slots in the disk's queue.
+    /// Returns the number of free slots in the disk's queue.
     fn space(&self, disk: usize) -> usize;
 
     /// Queues a request, or returns it with the error.
@@ -74,9 +74,9 @@ pub trait SubmitIo {
 
 /// Allocates memory that disks can access by DMA.
 pub trait IoMemory {
-    /// Allocates a buffer permanently; `None` when out of memory.
+    /// Allocates a buffer with a static lifetime. Returns `None` if memory is exhausted.
     fn take_buffer(&mut self, bytes: usize) -> Option<Buffer>;
 
-    /// Returns a buffer for reuse. The default implementation leaks it.
+    /// Gives a buffer back so that it can be reused. The default implementation leaks it.
     fn release_buffer(&mut self, _: Buffer) {}
 }

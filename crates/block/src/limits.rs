@@ -3,11 +3,11 @@
 use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, BLOCK_REQUESTS_MAX};
 
 limits! {
-    /// Requests in the queue of a disk: four times what the device accepts.
+    /// Maximum number of requests in a disk's queue. This is four times what the device accepts at once.
     IO_REQUESTS_MAX = 256;
-    /// Merged transfers in flight per disk; each needs a scatter-gather list.
+    /// Maximum number of merged transfers in flight per disk. Each needs a scatter-gather list.
     IO_MERGES_MAX = 16;
-    /// Bytes of one merged transfer.
+    /// Maximum size of a merged disk transfer, in bytes.
     IO_MERGED_BYTES_MAX = 1 << 20;
 }
 

@@ -15,7 +15,7 @@ pub struct OverwritePermit {
     disk: usize,
 }
 
-/// The error for a missing `force`, with the disk's contents if they are known.
+/// The error returned when `force` was not given. It describes what the disk contains, if that is known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NeedsForce(Option<&'static str>);
 

@@ -57,8 +57,8 @@ impl BlockQueues {
             while let Some(done) = disk.completed() {
                 queue.on_done(now, done);
             }
-            // Treat a disk that accepts no requests as absent: it was unplugged, and is listed only for its
-            // completions.
+            // A disk that accepts no requests was unplugged, so treat it as absent. It stays listed only so that its
+            // completions can be collected.
             self.facts[index] = Some(disk.info()).filter(|facts| facts.requests_max > 0);
         }
     }
@@ -106,12 +106,12 @@ impl BlockQueues {
         queue
     }
 
-    /// A disk's scheduler; `None` if the index is out of range.
+    /// Returns a disk's scheduling policy, or `None` if the index is out of range.
     pub fn policy(&self, disk: usize) -> Option<IoPolicy> {
         self.policies.get(disk).copied()
     }
 
-    /// Switches a disk's scheduler. Returns `None` if the disk has no queue.
+    /// Sets a disk's scheduling policy. Returns `None` if the disk has no queue.
     pub fn set_policy(&mut self, now: Instant, disk: usize, policy: IoPolicy) -> Option<()> {
         self.queue_mut(disk)?
             .set_scheduler(now, policy.new_scheduler());

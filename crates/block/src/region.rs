@@ -11,7 +11,8 @@ pub struct DiskRegion {
 }
 
 impl DiskRegion {
-    /// Translates a relative range to its absolute first sector; `None` if it is out of bounds.
+    /// Converts `sector`, which is relative to the region, to a sector of the disk. Returns `None` if `sectors` sectors
+    /// from there do not fit in the region.
     pub fn absolute_sector(&self, sector: u64, sectors: u64) -> Option<u64> {
         let end = sector.checked_add(sectors)?;
         (end <= self.sectors).then(|| self.first + sector)

@@ -26,7 +26,7 @@ pub struct IoRequest {
 }
 
 impl IoRequest {
-    /// A request of the kernel with the default priority, tag number 0 and no buffer.
+    /// Creates a request on behalf of the kernel. It has the default priority, tag number 0 and no buffer.
     pub const fn for_kernel(
         owner: IoOwner,
         disk: usize,
@@ -57,22 +57,22 @@ pub struct IoTag {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IoOwner {
-    /// Probes and formats disks.
+    /// The component that probes and formats disks.
     Layout,
-    /// A raw disk command, with the permission that writing needs.
+    /// A raw disk command. It may write only if it has a permit.
     Raw(Option<OverwritePermit>),
     Load,
     Log,
     Volume,
     File,
-    /// A benchmark, with the permission that writing needs.
+    /// A benchmark. It may write only if it has a permit.
     Bench(Option<OverwritePermit>),
-    /// Writes kernels to their slots, and the boot state.
+    /// The updater, which writes kernel images and the boot state.
     Update,
 }
 
 impl IoOwner {
-    /// A unique number per variant, ignoring the permission.
+    /// Returns a number that identifies the variant, regardless of any permit.
     pub const fn index(self) -> u8 {
         match self {
             Self::Layout => 0,
@@ -137,7 +137,7 @@ impl IoPriority {
     pub const COUNT: usize = 18;
     /// Class names, highest priority first.
     pub const CLASSES: [&'static str; 4] = ["urgent", "real-time", "best-effort", "idle"];
-    /// The priority of logs, and of flushes that an acknowledgement is waiting for.
+    /// The priority of log I/O, and of flushes that must finish before an acknowledgement can be sent.
     pub const URGENT: Self = Self(0);
     /// The priority of tenants that have a real-time task.
     pub const REAL_TIME: Self = Self::real_time(4);
@@ -159,7 +159,8 @@ impl IoPriority {
         self.0 as usize
     }
 
-    /// The relative share of a disk: 8 down to 1 within a class.
+    /// Returns the weight that determines this priority's share of a disk. Within a class, weights range from 8 down to
+    /// 1.
     pub const fn weight(self) -> u32 {
         match self.0 {
             0 => 8,

@@ -12,7 +12,7 @@ const TRANSIENT_TRIES: u32 = 7;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct DiskBackoff {
-    /// Consecutive attempts.
+    /// The number of consecutive attempts.
     tries: u32,
     /// The time of the next attempt; `None` if none is scheduled.
     due: Option<Instant>,
@@ -20,7 +20,7 @@ pub struct DiskBackoff {
 }
 
 impl DiskBackoff {
-    /// Whether a retry is due. The first call after a failure schedules it.
+    /// Returns whether a retry is due. The first call after a failure schedules the retry.
     pub fn is_due(&mut self, now: Instant) -> bool {
         if let Some(due) = self.due {
             return now >= due;

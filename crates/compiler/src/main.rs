@@ -18,8 +18,8 @@ const FEATURES: [&str; 5] = [
     "has_popcnt",
 ];
 
-/// `(module (func unreachable))`. The kernel uses this trap to terminate a preempted program, which may contain no trap
-/// of its own.
+/// The binary form of `(module (func unreachable))`. The kernel uses this trap to terminate a preempted program,
+/// because the program might not contain a trap itself.
 const TRAP: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x0a\x05\x01\x03\0\0\x0b";
 
 fn main() -> anyhow::Result<()> {
@@ -36,7 +36,7 @@ fn main() -> anyhow::Result<()> {
     fs::write(output, code).with_context(|| format!("cannot write {}", output.display()))
 }
 
-/// Creates an engine with the same settings as the kernel's, which rejects code compiled with different settings.
+/// Creates an engine with the kernel's settings. The kernel rejects code that was compiled with other settings.
 fn engine() -> wasmtime::Result<Engine> {
     let mut config = Config::new();
     config
@@ -45,7 +45,7 @@ fn engine() -> wasmtime::Result<Engine> {
         .generate_address_map(false)
         .debug_symbols(false);
     for feature in FEATURES {
-        // SAFETY: the kernel checks that the processor has them before it loads the code.
+        // SAFETY: the kernel checks that the processor has these features before loading the code.
         unsafe { config.cranelift_flag_enable(feature) };
     }
     Engine::new(&config)

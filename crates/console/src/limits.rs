@@ -1,22 +1,22 @@
 //! Capacities of the screen and the keyboard.
 
 limits! {
-    /// Unread scan codes of the keyboard.
+    /// Maximum number of unread scan codes from the keyboard.
     KEYBOARD_SCANCODES_MAX = 256;
-    /// Columns of the screen; wider displays keep a margin on the right.
+    /// Maximum number of text columns on the screen. Wider displays have a margin on the right.
     SCREEN_COLUMNS_MAX = 256;
-    /// Rows of the screen; taller displays keep a margin at the bottom.
+    /// Maximum number of text rows on the screen. Taller displays have a margin at the bottom.
     SCREEN_ROWS_MAX = 128;
-    /// Lines of the screen's scrollback buffer.
+    /// Number of lines in the screen's scroll-back buffer.
     SCREEN_SCROLL_BACK_LINES = 400;
-    /// Bytes that the screen accepts in one call.
+    /// Maximum number of bytes that the screen accepts in one write.
     SCREEN_WRITE_BYTES = 4096;
-    /// Unread bytes typed on the keyboard.
+    /// Maximum number of unread bytes of keyboard input.
     KEYBOARD_INPUT_BYTES = 1024;
-    /// Parameters of an escape sequence; the longest in use has 10.
+    /// Maximum number of parameters in an escape sequence. The longest sequence in use has 10.
     ESCAPE_NUMBERS_MAX = 16;
-    /// Bytes of a terminal title or similar string.
+    /// Maximum length of a string in an escape sequence, such as a terminal title, in bytes.
     ESCAPE_STRING_MAX = 512;
-    /// Status reads while the keyboard controller starts, about a microsecond each.
+    /// Maximum number of status polls while the keyboard controller starts. Each takes about 1 us.
     PS2_STATUS_READS_MAX = 1_000_000;
 }

@@ -20,7 +20,7 @@ use core::net::Ipv4Addr;
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 
-/// One interface's client.
+/// The DHCP client of one network interface.
 #[derive(Clone, Debug)]
 pub struct DhcpClient {
     pub(crate) identity: DhcpIdentity,
@@ -34,7 +34,7 @@ pub struct DhcpClient {
     pub(crate) previous_lease: Option<Lease>,
     /// The last server that made an offer and then either sent a NAK or did not reply.
     pub(crate) failed_server: Option<Ipv4Addr>,
-    /// Consecutive NAKs and address conflicts.
+    /// The number of consecutive NAKs and address conflicts.
     pub(crate) failures: u32,
     pub(crate) inform: Option<Inform>,
     pub(crate) link_local: LinkLocal,
@@ -207,7 +207,7 @@ impl DhcpClient {
         }
     }
 
-    /// Renews at T1, rebinds at T2, and retransmits those requests.
+    /// Starts renewing the lease at time T1 and rebinding at time T2, and retransmits unanswered requests.
     #[inline(never)]
     fn maintain_lease(&mut self, state: State, now: Instant, out: &mut DhcpOutputs) -> State {
         let is_past = |at: Option<Instant>| at.is_some_and(|at| at <= now);
@@ -239,7 +239,8 @@ impl DhcpClient {
         self.discover(exchange, now, out)
     }
 
-    /// Repeats an unanswered DISCOVER, falling back to the previous lease or a link-local address.
+    /// Repeats an unanswered DISCOVER. After several attempts, falls back to the previous lease or a link-local
+    /// address.
     #[inline(never)]
     fn retry_discover(&mut self, exchange: Exchange, now: Instant, out: &mut DhcpOutputs) -> State {
         if exchange.sent >= FALL_BACK_DISCOVERS {
@@ -353,7 +354,7 @@ impl DhcpClient {
             .filter(|_| times.renew.is_some_and(|at| at <= now))
         {
             Some(rebind) => exchange.on_sent_with_delay(now, renew_after(rebind - now)),
-            // An on-demand renewal before T1.
+            // This renewal was requested on demand, before the renewal time T1.
             None => exchange.on_sent(now, &mut self.prng),
         }
         let (address, server) = (Some(address), Some(server));
@@ -673,7 +674,7 @@ impl DhcpClient {
     }
 }
 
-/// Messages sent by or addressed to this client, counted by kind.
+/// The number of messages of each type that this client has sent or received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DhcpMessageCounts([u64; DhcpMessageType::ALL.len()]);
 

@@ -64,7 +64,7 @@ impl DhcpClients {
         pushed.inspect_err(|Full| self.refused += 1)
     }
 
-    /// Passes an input to the interface's client. Returns false if there is none.
+    /// Passes an input to the interface's client. Returns false if the interface has no client.
     pub fn step(
         &mut self,
         interface: usize,
@@ -77,9 +77,9 @@ impl DhcpClients {
         entry.map(|it| it.client.step(now, input, out)).is_some()
     }
 
-    /// Runs a user command on the interface's client, or returns why it cannot.
+    /// Runs a user command on the interface's client, or returns why the command cannot run.
     ///
-    /// `static_address` is the interface's address if it has one without a lease.
+    /// `static_address` is the interface's manually configured address, if any.
     pub fn run_command(
         &mut self,
         interface: usize,

@@ -83,7 +83,7 @@ impl Probe {
     }
 }
 
-/// Announces an address in use twice, then watches for conflicts.
+/// The defence of an address that this host has taken. It announces the address twice and then watches for conflicts.
 #[derive(Clone, Debug)]
 pub(crate) struct Defence {
     announcements: u32,

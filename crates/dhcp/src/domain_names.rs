@@ -26,7 +26,7 @@ pub(crate) fn parse(bytes: &[u8]) -> impl Iterator<Item = Result<LeaseName, Dhcp
     })
 }
 
-/// The name at `at`, and where the next one begins.
+/// Parses the name at offset `at`. Also returns the offset of the next name.
 fn parse_one(bytes: &[u8], mut at: usize) -> Result<(LeaseName, usize), DhcpError> {
     let mut name = LeaseName::new();
     let mut next = None;

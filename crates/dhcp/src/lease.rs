@@ -9,7 +9,7 @@ use rayos_socket::address::is_host_address;
 
 /// The shortest lease accepted. A shorter one would expire before it could be probed and renewed.
 pub(crate) const LEASE_SECONDS_MIN: u32 = 5;
-/// An infinite lease (RFC 2131 3.3).
+/// The lease time that denotes an infinite lease (RFC 2131 3.3).
 pub const LEASE_INFINITE: u32 = u32::MAX;
 
 /// A complete, validated lease from an OFFER or ACK.
@@ -94,10 +94,10 @@ impl Lease {
         (address.to_bits() ^ self.address.to_bits()) & mask_of(self.prefix) == 0
     }
 
-    /// The routes beyond the subnet, in the order in which to add them.
+    /// Returns the routes to other subnets, in the order in which they must be added.
     ///
-    /// Classless routes replace the routers (RFC 3442). A router outside the subnet first gets an on-link host route,
-    /// as with Linux clients.
+    /// If the lease has classless routes, its router option is ignored (RFC 3442). If a router is outside the subnet, a
+    /// direct route to that router comes first, as with Linux clients.
     pub fn routes(&self) -> impl Iterator<Item = LeasedRoute> {
         let classless = self.parameters.routes.iter().copied();
         let default = self.parameters.routers.first().map(|router| LeasedRoute {
@@ -168,7 +168,7 @@ impl LeaseTimes {
     }
 }
 
-/// T1 is half of the lease and T2 seven eighths of it (RFC 2131 4.4.5).
+/// Returns the default renewal time (T1) and rebinding time (T2), which are 1/2 and 7/8 of the lease (RFC 2131 4.4.5).
 const fn default_timers(lease: Duration) -> (Duration, Duration) {
     let nanos = lease.as_nanos();
     let seven_eighths = nanos - nanos / 8;

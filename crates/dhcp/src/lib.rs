@@ -68,7 +68,8 @@ pub type DhcpOutputs = Outbox<DhcpOutput, DHCP_OUTPUTS_MAX>;
 #[derive(Clone, Debug)]
 pub struct DhcpIdentity {
     pub hardware_address: [u8; 6],
-    /// The client identifier, which consists of the type 255, the IAID and the DUID (RFC 4361 6.1).
+    /// The client identifier (RFC 4361 6.1). It consists of the type byte 255, the interface's ID (IAID) and the
+    /// machine's ID (DUID).
     pub client_id: Vec<u8, 32>,
     /// The requested host name; may be empty.
     pub host_name: LeaseName,
@@ -146,9 +147,9 @@ pub enum DhcpOutput {
         destination: Ipv4Addr,
         repr: DhcpMessage,
     },
-    /// An ARP request for the address, from 0.0.0.0.
+    /// Send an ARP request for the address, with 0.0.0.0 as the sender.
     ArpProbe { address: Ipv4Addr },
-    /// A broadcast ARP request with the address as both sender and target.
+    /// Broadcast an ARP request with the address as both sender and target.
     ArpAnnounce { address: Ipv4Addr },
     /// Replace the interface's address and parameters with those of the lease.
     Configure(Lease),

@@ -49,7 +49,7 @@ impl DhcpIdentity {
         }
     }
 
-    /// A request to renew or rebind, with the current address in `ciaddr`.
+    /// Builds a request to renew or rebind the lease. It carries the current address in `ciaddr`.
     pub(crate) fn request_extension(&self, exchange: &Exchange, address: Ipv4Addr) -> DhcpMessage {
         DhcpMessage {
             client_address: address,
@@ -93,7 +93,7 @@ impl DhcpIdentity {
         }
     }
 
-    /// The common fields of messages that expect a reply.
+    /// Builds a message with the fields needed by all messages that expect a reply.
     fn base_request(&self, kind: DhcpMessageType, exchange: &Exchange) -> DhcpMessage {
         let mut message = self.base_message(kind, exchange.transaction);
         message.seconds = exchange.seconds;
@@ -111,7 +111,7 @@ impl DhcpIdentity {
         message
     }
 
-    /// The fields common to all client messages.
+    /// Builds a message with the fields common to all client messages.
     fn base_message(&self, kind: DhcpMessageType, transaction: u32) -> DhcpMessage {
         DhcpMessage {
             client_id: self.client_id.clone(),

@@ -107,7 +107,7 @@ fn addresses(options: &Options<'_>, code: u8, errors: &mut DhcpErrorCounts) -> L
     list
 }
 
-/// A host or domain name; empty if it is invalid.
+/// Reads a host or domain name from option `code`. Returns an empty name if the value is invalid.
 fn name(options: &Options<'_>, code: u8, errors: &mut DhcpErrorCounts) -> LeaseName {
     let Some(value) = options.value(code, errors) else {
         return LeaseName::new();

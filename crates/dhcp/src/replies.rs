@@ -1,4 +1,4 @@
-//! Handles server messages: which are accepted in which state.
+//! Handles server messages according to the client's state.
 
 use crate::client::DhcpClient;
 use crate::lease::Lease;
@@ -158,7 +158,7 @@ impl DhcpClient {
         }
     }
 
-    /// Drops the address after a NAK, with growing backoff for consecutive ones.
+    /// Drops the address after a NAK. The delay before the next attempt grows with each consecutive NAK.
     #[inline(never)]
     fn on_nak(&mut self, state: State, reply: &Reply<'_>, out: &mut DhcpOutputs) -> State {
         if let Err(error) = Self::check_server(&state, reply) {
@@ -219,9 +219,9 @@ named_enum! {
     /// Why a message was dropped, or a part of it ignored.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum DhcpError {
-        /// Shorter than the fixed part of a message.
+        /// The message is shorter than the fixed header.
         TooShort => "too_short",
-        /// Not from a server, not for Ethernet, or without the magic cookie.
+        /// The message is not from a server, is not for Ethernet, or lacks the magic cookie.
         NotDhcp => "not_dhcp",
         /// An option extends past the end of its field.
         OptionTruncated => "option_truncated",
@@ -229,33 +229,33 @@ named_enum! {
         OptionLength => "option_length",
         /// An option is longer than `DHCP_OPTION_BYTES_MAX` when its parts are joined.
         OptionTooLong => "option_too_long",
-        /// Option 52 has an invalid value or appears in an overloaded field.
+        /// The overload option (52) has an invalid value, or appears in the `file` or `sname` field.
         Overload => "overload",
         /// An invalid name or text.
         OptionText => "option_text",
         /// More addresses, routes or domains than can be stored.
         OptionCount => "option_count",
-        /// No message type, or one that no server sends.
+        /// The message type is missing, or is not one that servers send.
         MessageType => "message_type",
         /// Addressed to another client.
         OtherClient => "for_others",
-        /// Our transaction id, but another client's hardware address.
+        /// The message has our transaction id, but another client's hardware address.
         HardwareAddress => "hardware_address",
         /// Addressed to us, but not part of the current transaction.
         Transaction => "transaction",
         /// A missing or unexpected server identifier.
         Server => "server",
-        /// The chosen server's identifier, but from a different hardware address than its offer.
+        /// The message names the chosen server, but comes from a different hardware address than that server's offer.
         Forged => "forged",
         /// Not expected in the current state.
         Unexpected => "unexpected",
-        /// Not a valid host address.
+        /// The offered address is not a valid host address.
         Address => "address",
         /// A non-contiguous or all-zero subnet mask.
         Mask => "mask",
         /// No lease time, or one too short to be used.
         LeaseTime => "lease_time",
-        /// T1 and T2 are not in order before the end of the lease.
+        /// The renewal time (T1), the rebinding time (T2) and the end of the lease are not in that order.
         Timers => "timers",
         /// An invalid router, name server or time server address.
         ServerAddress => "server_address",

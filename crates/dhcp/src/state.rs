@@ -12,7 +12,7 @@ use rayos_base::time::{Duration, Instant};
 
 #[derive(Clone, Debug)]
 pub(crate) enum State {
-    /// Starts discovery at `wake_at`; `None` while waiting for the link or for `Start`.
+    /// Waits to start discovery at `wake_at`. That time is `None` until the link is up and `Start` has arrived.
     Init {
         wake_at: Option<Instant>,
     },
@@ -108,7 +108,7 @@ impl Exchange {
         self.next_at = now + wait;
     }
 
-    /// The same transaction with its transmission count reset for the next message.
+    /// Returns the exchange for the next message of the same transaction. Its transmission count is reset.
     pub(crate) const fn next_message(self) -> Self {
         Self { sent: 0, ..self }
     }
@@ -251,7 +251,7 @@ impl DhcpHistory {
         usage!(DHCP_HISTORY_MAX, used: self.events.len()).evicting()
     }
 
-    /// Records the event, or counts it as a repeat of the newest.
+    /// Records an event. If it equals the newest event, only the repeat count is incremented.
     pub(crate) fn push(
         &mut self,
         at: Instant,

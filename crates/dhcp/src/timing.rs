@@ -8,9 +8,9 @@ const RETRANSMIT_MAX: Duration = Duration::from_secs(64);
 /// Maximum random deviation of each delay, so that hosts do not retransmit in step.
 const RETRANSMIT_JITTER: Duration = Duration::from_secs(1);
 
-/// How often an offered address is requested before discovery restarts. This takes 4 + 8 + 16 + 32 = 60 s.
+/// The maximum number of requests for an offered address before discovery restarts. They take 4 + 8 + 16 + 32 = 60 s.
 pub(crate) const REQUESTS_MAX: u32 = 4;
-/// How often the previous address is requested before discovery starts. This takes 4 + 8 s.
+/// The maximum number of requests for the previous address before discovery starts. They take 4 + 8 = 12 s.
 pub(crate) const REBOOT_REQUESTS_MAX: u32 = 2;
 pub(crate) const INFORMS_MAX: u32 = 4;
 /// The client falls back to another address after this many unanswered DISCOVERs (4 + 8 + 16 s).
@@ -21,7 +21,7 @@ pub(crate) const RENEW_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// Delay after a DECLINE (RFC 2131 3.1).
 pub(crate) const DECLINE_WAIT: Duration = Duration::from_secs(10);
-/// Consecutive NAKs and conflicts before the client slows down (RFC 5227 2.1.1).
+/// The client slows down after this many consecutive NAKs and conflicts (RFC 5227 2.1.1).
 pub(crate) const FAILURES_MAX: u32 = 10;
 /// Delay between attempts after `FAILURES_MAX` failures.
 pub(crate) const FAILURE_WAIT: Duration = Duration::from_secs(60);

@@ -13,7 +13,7 @@ use rayos_base::fixed::{Full, Text, Vec};
 pub const SERVER_PORT: u16 = 67;
 pub const CLIENT_PORT: u16 = 68;
 
-/// The fixed part with the magic cookie; options follow.
+/// The size of the fixed header that precedes the options, including the magic cookie.
 pub const HEADER_BYTES: usize = 240;
 /// The minimum message size that older relays require (RFC 951).
 pub(crate) const MESSAGE_BYTES_MIN: usize = 300;
@@ -211,7 +211,7 @@ impl DhcpMessage {
     }
 }
 
-/// The value of an option of at most `N` bytes; a longer one is counted and skipped.
+/// Reads an option of at most `N` bytes. A longer option is skipped and counted as an error.
 fn bounded<const N: usize>(
     options: &Options<'_>,
     code: u8,
@@ -488,7 +488,7 @@ mod tests {
             &[53, 1],
             &[1, 4, 255, 255, 0],
             &[0, 0, 12, 255, 0],
-            // This one is whole, but points to the truncated option in `file`.
+            // This option is intact, but it points to the truncated option in `file`.
             &[52, 1, 1],
         ] {
             let error = Options::new_checked(options, &[15, 9], &[], &mut Default::default()).err();

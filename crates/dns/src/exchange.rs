@@ -16,7 +16,7 @@ const TLS_PORT: u16 = 853;
 /// Timeout for one UDP query to one server.
 const DATAGRAM_TIMEOUT: Duration = Duration::from_secs(2);
 const STREAM_TIMEOUT: Duration = Duration::from_secs(4);
-/// Number of rounds over all servers, and the minimum number of attempts.
+/// The number of rounds in which every server is tried. There are at least `TRIES_MIN` attempts in all.
 const ROUNDS: usize = 2;
 const TRIES_MIN: usize = 3;
 /// Maximum number of datagrams examined per step, which bounds the work that forged replies can cause.

@@ -1,14 +1,14 @@
 //! Capacities of the DNS resolver.
 
 limits! {
-    /// Concurrent DNS lookups.
+    /// Maximum number of concurrent DNS lookups.
     DNS_LOOKUPS_MAX = 8;
-    /// Cached DNS answers; those that expire first are dropped.
+    /// Maximum number of cached DNS answers. A full cache drops the answer that expires soonest.
     DNS_CACHE_MAX = 64;
-    /// Addresses kept from one DNS answer.
+    /// Maximum number of addresses kept from one DNS answer.
     DNS_ADDRESSES_MAX = 8;
-    /// Bytes of a name, dots included (RFC 1035, 2.3.4).
+    /// Maximum length of a domain name in bytes, including dots (RFC 1035, 2.3.4).
     DNS_NAME_MAX = 253;
-    /// Bytes of a DNS answer over TCP.
+    /// Maximum size of a DNS reply over TCP, in bytes.
     DNS_MESSAGE_MAX = 4096;
 }

@@ -78,7 +78,8 @@ pub enum DnsVerdict {
 }
 
 impl<'a> DnsQuestion<'a> {
-    /// Parses a single ordinary query. Anything else gives `None`, because answering a reply would start a loop.
+    /// Parses a standard query with one question. Returns `None` for any other message. In particular, answering a
+    /// reply could start an endless loop.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let mut reader = Reader::over(bytes);
         let (id, flags, count) = (reader.u16().ok()?, reader.u16().ok()?, reader.u16().ok()?);
@@ -142,7 +143,7 @@ pub enum DnsReply {
         name: DomainName,
         ttl_secs: u32,
     },
-    /// NXDOMAIN, with the negative TTL if the server gave one.
+    /// The name does not exist (NXDOMAIN). The TTL, if the server gave one, says how long this may be cached.
     NoSuchName {
         ttl_secs: Option<u32>,
     },
@@ -259,7 +260,7 @@ impl Section {
                 }
             }
         }
-        // A CNAME loop, or too long a chain.
+        // The CNAME chain loops or is too long.
         Err(DnsReplyError::Malformed)
     }
 

@@ -257,7 +257,8 @@ impl Lookup {
         }
     }
 
-    /// Completes the lookup and caches the result for `ttl`, or until an alias expires.
+    /// Completes the lookup and caches the result. The entry expires after `ttl`, or sooner if an alias that led to it
+    /// expires.
     fn finish(
         &mut self,
         result: Result<DnsAnswer, DnsError>,
@@ -277,8 +278,8 @@ impl Lookup {
     }
 }
 
-/// Answers the names that resolve to loopback without a query. These are `localhost` (RFC 6761, 6.3) and, because every
-/// node is a mesh gateway, `mesh`.
+/// Resolves loopback names without sending a query. These are `localhost` (RFC 6761, 6.3) and `mesh`. The latter is
+/// local because every node is a mesh gateway.
 fn local_answer(name: &DomainName, kind: DnsRecordType) -> Option<DnsAnswer> {
     let last = name.labels().last()?;
     if !matches!(last, "localhost" | "mesh") {

@@ -46,7 +46,7 @@ pub enum DnsError {
     NoServer,
     /// The name does not exist.
     NoSuchName,
-    /// The name exists and has no address of that kind.
+    /// The name exists, but has no address of the requested type.
     NoAddress,
     /// Every server refused or failed.
     ServersFailed,
@@ -113,7 +113,7 @@ counters! {
 pub struct CacheEntryView<'a> {
     pub name: &'a DomainName,
     pub kind: DnsRecordType,
-    /// `None` for a negative answer.
+    /// The cached address, or `None` for a negative answer.
     pub address: Option<IpAddr>,
     pub ttl: Duration,
 }

@@ -370,7 +370,7 @@ impl Port<'_> {
         }
     }
 
-    /// Completes finished commands. Returns whether an active command has failed.
+    /// Reports the commands that the disk has finished. Returns whether an active command has failed.
     fn take_completions(
         &self,
         disk: &DiskRequests,

@@ -47,7 +47,7 @@ const RECEIVE_CONTROL: usize = 0x0100;
 /// Enables the receiver and strips the CRC. It is promiscuous, because tenants have their own addresses.
 const RECEIVE_ALL: u32 = 1 << 1 | 3 << 3 | 1 << 15 | 1 << 26;
 const SEND_CONTROL: usize = 0x0400;
-/// Enables the transmitter and pads short frames, with the collision settings and gaps of 4.6.6.
+/// Enables the transmitter and pads short frames. The collision settings and inter-frame gaps follow section 4.6.6.
 const SEND_PADDED: u32 = 1 << 1 | 1 << 3 | 15 << 4 | 63 << 12;
 const SEND_GAPS: (usize, u32) = (0x0410, 8 | 8 << 10 | 6 << 20);
 const SEND_WRITE_BACK: (usize, u32) = (0x3828, 1 << 24 | 1 << 22 | 1 << 16);
@@ -56,7 +56,8 @@ const SEND_RING: usize = 0x3800;
 const RING_BYTES: usize = 0x08;
 const RING_HEAD: usize = 0x10;
 const RING_TAIL: usize = 0x18;
-/// igb only: advanced descriptors with one 2 KiB buffer, and both queues enabled.
+/// The extra register writes for igb cards. They select advanced descriptors with one 2 KiB buffer each, and enable
+/// both queues.
 const IGB_QUEUES: [(usize, u32); 3] = [
     (0x280c, 1 << 25 | 2),
     (0x2828, QUEUE_ON),

@@ -3,61 +3,61 @@
 use rayos_base::limits::{IO_PIECES_MAX, LINE_MAX};
 
 limits! {
-    /// PCI functions; each has one bit in a 64-bit word.
+    /// Maximum number of PCI functions. Each needs one bit of a 64-bit interrupt mask.
     PCI_FUNCTIONS_MAX = 64;
-    /// Drivers, including those whose device was unplugged.
+    /// Maximum number of driver instances, including those whose device was unplugged.
     DRIVERS_MAX = 32;
-    /// Hot-plug slots; each has one bit in a 64-bit word.
+    /// Maximum number of hot-plug slots. Each needs one bit of a 64-bit interrupt mask.
     HOT_PLUG_SLOTS_MAX = 32;
-    /// Legacy interrupt lines shared by PCI devices.
+    /// Maximum number of legacy interrupt lines that PCI devices share.
     DEVICE_LINES_MAX = 8;
-    /// Protocol errors after which a device is disabled until `device reset`.
+    /// Number of protocol errors after which a device is disabled. `device reset` enables it again.
     DEVICE_ERRORS_MAX = 5;
-    /// Bytes of the text that explains a device's state in the device list.
+    /// Maximum length of the text that explains a device's state in `device list`, in bytes.
     DEVICE_REASON_BYTES = 120;
-    /// Queues listed per device.
+    /// Maximum number of queues listed per device.
     DEVICE_QUEUES_SHOWN_MAX = 4;
-    /// Entries of a virtqueue; devices offer 256.
+    /// Maximum number of entries in a virtqueue. This matches the size that devices offer.
     VIRTIO_QUEUE_ENTRIES_MAX = 256;
-    /// Network ports; each has buffers of its own.
+    /// Maximum number of network ports. Each has its own buffers.
     NETWORK_PORTS_MAX = 4;
-    /// Cores dedicated to forwarding frames; each has its own queue pair on every NIC.
+    /// Maximum number of cores dedicated to forwarding frames. Each has a queue pair on every NIC.
     FORWARDING_CORES_MAX = 4;
-    /// Send buffers of a port, for frames of normal size.
+    /// Maximum number of send buffers for ordinary frames, per network port.
     NETWORK_SEND_FRAMES_MAX = 256;
-    /// Send buffers of up to 64 KiB, which the device splits into frames.
+    /// Maximum number of large send buffers (up to 64 KiB), which the device splits into frames.
     NETWORK_SEND_SEGMENTS_MAX = 64;
-    /// Unread input events per tenant; new events are dropped while the queue is full.
+    /// Maximum number of unread input events. A full queue drops the oldest event.
     INPUT_TENANT_EVENTS_MAX = 64;
-    /// Entropy devices; the second one is a spare.
+    /// Maximum number of entropy devices. The second one is a spare.
     ENTROPY_SOURCES_MAX = 2;
-    /// Virtio consoles; each needs memory for a shell session.
+    /// Maximum number of virtio consoles. Each needs memory for a shell session.
     VIRTIO_CONSOLES_MAX = 1;
-    /// Virtual displays; each needs memory for a shell session and a frame buffer.
+    /// Maximum number of virtual displays. Each needs memory for a shell session and a frame buffer.
     DISPLAYS_MAX = 1;
-    /// Buffered random bytes.
+    /// Size of the buffer for random data from an entropy device, in bytes.
     ENTROPY_BYTES = 256;
-    /// Receive buffer of the virtio console.
+    /// Size of the virtio console's receive buffer, in bytes.
     VIRTIO_CONSOLE_RECEIVE_BYTES = 4096;
-    /// Send buffer of the virtio console.
+    /// Size of the virtio console's send buffer, in bytes.
     VIRTIO_CONSOLE_TRANSMIT_BYTES = 16 * 1024;
-    /// Buffers shared with the virtio console, for each direction.
+    /// Number of buffers shared with the virtio console in each direction.
     VIRTIO_CONSOLE_BUFFERS = 8;
-    /// Bytes of the virtual display's frame buffer: 2560 x 1600 pixels.
+    /// Maximum size of the virtual display's frame buffer, in bytes. This fits 2560 x 1600 pixels.
     GPU_DISPLAY_BYTES_MAX = 16_384_000;
-    /// Concurrent commands of a GPU.
+    /// Maximum number of concurrent commands per GPU.
     GPU_COMMANDS_MAX = 4;
-    /// Unread events of a virtio input device.
+    /// Maximum number of unread events per virtio input device.
     VIRTIO_INPUT_EVENTS_MAX = 64;
-    /// Input devices.
+    /// Maximum number of input devices.
     INPUT_DEVICES_MAX = 6;
-    /// Devices on one USB controller, hubs included.
+    /// Maximum number of devices per USB controller, including hubs.
     USB_DEVICES_MAX = 32;
-    /// Key events per USB controller per tick; one HID report can produce up to 20.
+    /// Maximum number of key events per USB controller in one tick. One HID report can produce 20.
     USB_KEY_EVENTS_MAX = 64;
-    /// Receive buffer of the serial port.
+    /// Size of the serial port's receive buffer, in bytes.
     SERIAL_RECEIVE_BYTES = 4096;
-    /// Send buffer of the serial port.
+    /// Size of the serial port's send buffer, in bytes.
     SERIAL_TRANSMIT_BYTES = 16 * 1024;
 }
 

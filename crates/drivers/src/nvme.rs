@@ -69,7 +69,8 @@ struct NvmeQueuePair<'a> {
     completions: SharedMemory,
     entries: usize,
     doorbells: [usize; 2],
-    /// Numbers of submitted and completed commands; `rung` has their values at the last doorbell write.
+    /// The numbers of submitted and completed commands. `rung` holds the values that were last reported to the doorbell
+    /// registers.
     counts: [usize; 2],
     rung: [usize; 2],
 }
@@ -83,7 +84,8 @@ struct Namespace {
 /// Periodically reads the SMART / Health Information log (5.14.1.2), without blocking requests.
 struct HealthLog {
     page: SharedMemory,
-    /// When to read the log next. This is `None` while a read is in flight, and stays `None` once one has failed.
+    /// When to read the log next. This is `None` while a read is in flight. After a failed read, the log is not read
+    /// again.
     due: Option<Instant>,
 }
 
@@ -193,7 +195,8 @@ async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<
         needs_whole_pages: true,
         ..Geometry::default()
     };
-    // List the namespaces only if there are several. A version 1.0 controller has one, and cannot list it.
+    // List the namespaces only if there are several. A version 1.0 controller has a single namespace and does not
+    // support listing.
     let mut ids = Vec::from([1]);
     if count != 1 {
         admin.execute(IDENTIFY, 0, page.device_address(), 2).await?;
@@ -261,7 +264,7 @@ impl<'a> NvmeQueuePair<'a> {
         self.counts[0] += 1;
     }
 
-    /// The identifier and the status of the next completed command.
+    /// Takes the next completion and returns its command ID and status.
     fn take_completion(&mut self) -> Option<(u16, u16)> {
         let (round, at) = (
             self.counts[1] / self.entries,

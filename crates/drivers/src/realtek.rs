@@ -38,7 +38,7 @@ pub(crate) const RTL8139: ControllerKind = ControllerKind {
 struct Family {
     poll: usize,
     send_entries: usize,
-    /// Link status: the register, the mask, and the value while the link is up.
+    /// How to detect that the link is up: the register to read, the mask to apply and the value to expect.
     link: (usize, u8, u8),
     /// 16-bit register writes to do before anything is enabled.
     setup: &'static [(usize, u16)],

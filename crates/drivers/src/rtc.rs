@@ -7,7 +7,7 @@ use rayos_base::wall_time::{CalendarTime, WallTime};
 use rayos_platform::arch::port;
 
 const HOURS: u8 = 0x04;
-/// Seconds, minutes, hours, day, month, year.
+/// The registers that hold the seconds, minutes, hours, day, month and year.
 const TIME: [u8; 6] = [0x00, 0x02, HOURS, 0x07, 0x08, 0x09];
 const STATUS_A: u8 = 0x0a;
 const STATUS_B: u8 = 0x0b;

@@ -11,7 +11,7 @@ pub(crate) type Cdb = [u8; 16];
 pub(crate) const SENSE_BYTES: usize = 18;
 pub(crate) const REQUEST_SENSE: Cdb = cdb6(0x03, 0, SENSE_BYTES as u8);
 const SYNCHRONIZE_CACHE: Cdb = cdb6(0x35, 0, 0);
-/// TEST UNIT READY attempts, ten per second, while a disk spins up.
+/// The maximum number of TEST UNIT READY commands sent while a disk spins up. Ten are sent per second.
 const READY_TRIES: usize = 300;
 
 /// The outcome of a command.
@@ -75,7 +75,8 @@ pub(crate) fn encode(command: Command) -> Cdb {
     cdb
 }
 
-/// Identifies a unit, or marks it idle with a reason and returns `None`. `execute` runs a data-in command.
+/// Identifies a unit. If the unit cannot be used, marks it as idle and returns `None`. `execute` runs a command that
+/// reads data from the unit.
 pub(crate) async fn identify(
     host: &Host,
     unit: &Unit,
@@ -132,7 +133,8 @@ pub(crate) async fn identify(
         expect_good("capacity status", execute(long, &mut data[..32]).await?)?;
         (last, block_bytes) = (number(&data[..8]), number(&data[8..12]));
     }
-    // Request all mode pages in 192 bytes as Windows does, which every USB stick tolerates.
+    // Request all mode pages with a length of 192 bytes. Windows does the same, so every USB stick tolerates this
+    // request.
     let has_modes = execute(cdb6(0x1a, 0x3f, 192), &mut data).await? == ScsiStatus::Good;
     Ok(Some(Geometry {
         blocks: last.saturating_add(1),

@@ -145,7 +145,8 @@ impl Line {
         self.control_flow();
     }
 
-    /// Queues `INPUT_LOST` after an overrun. Called once the UART is empty, which is where the loss occurred.
+    /// Queues `INPUT_LOST` after an overrun. This is called once the UART is empty, because the lost bytes came after
+    /// those that it held.
     fn maybe_mark_overrun(&mut self) {
         if core::mem::take(&mut self.has_overrun) {
             self.view.receive_dropped_bytes += 1;
@@ -270,7 +271,7 @@ impl Console for SerialConsole {
     }
 }
 
-/// Sends the queued bytes by polling, before power-off. Bounded by the time needed to send a full queue.
+/// Sends the queued bytes by polling, for use before power-off. Gives up after the time needed to send a full queue.
 pub fn flush() {
     for _ in 0..SERIAL_TRANSMIT_BYTES * 100 {
         let is_empty = with(|line| {
@@ -295,7 +296,7 @@ pub fn wait_until_sent() {
 pub fn write_unlocked(bytes: &[u8]) {
     const THR_EMPTY: u8 = 1 << 5;
     for &byte in bytes {
-        // Bounded, so that a dead line cannot block the panic.
+        // Limit the wait, so that a dead serial line cannot hang the panic handler.
         let _ = (0..1_000_000).any(|_| port::read_u8(STATUS) & THR_EMPTY != 0);
         port::write_u8(DATA, byte);
     }

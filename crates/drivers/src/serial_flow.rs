@@ -5,7 +5,8 @@
 
 use crate::limits::SERIAL_RECEIVE_BYTES;
 
-/// The queue level at which the peer is stopped. The rest absorbs the hundreds of bytes that USB adapters buffer.
+/// The number of queued bytes at which the peer is told to stop. The rest of the queue leaves room for the hundreds of
+/// bytes that a USB adapter may still send.
 const STOP_AT: usize = SERIAL_RECEIVE_BYTES / 2;
 const RESUME_AT: usize = SERIAL_RECEIVE_BYTES / 4;
 

@@ -142,12 +142,12 @@ fn init_shared(host: &Host, shared: &SharedMemory) -> Result<Descriptors> {
     })
 }
 
-/// The byte offset of a ring position, and the generation bit that marks it as valid.
+/// Returns the byte offset of a ring position, and the generation bit that marks the entry there as valid.
 const fn locate(at: usize, entries: usize) -> (usize, u16) {
     (at % entries * DESCRIPTOR_BYTES, !(at / entries) as u16 & 1)
 }
 
-/// The byte offset of the completion at this position, once the card has written it.
+/// Returns the byte offset of the completion at position `at`, or `None` if the card has not written it yet.
 fn completion(ring: &SharedMemory, at: usize, entries: usize) -> Option<usize> {
     let (offset, generation) = locate(at, entries);
     (ring.acquire_u16(offset + 14) >> 15 == generation).then_some(offset)

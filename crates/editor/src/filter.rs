@@ -138,7 +138,7 @@ fn usage(name: &str) -> &'static str {
         .map_or("", |(_, usage)| usage)
 }
 
-/// Splits at the first relation; the column must have a name, the value may be empty.
+/// Splits `text` into a column name, the first comparison operator and a value. Only the value may be empty.
 fn split_relation(text: &str) -> Option<(&str, Relation, &str)> {
     let at = text.find(['=', '!', '<', '>'])?;
     let (column, rest) = text.split_at(at);
@@ -150,10 +150,10 @@ fn split_relation(text: &str) -> Option<(&str, Relation, &str)> {
     (!column.is_empty()).then_some((column, *relation, value))
 }
 
-/// A non-text value, formatted for `match`.
+/// A buffer in which a non-text value is formatted for the `match` filter.
 type Formatted = Text<64>;
 
-/// Applies the filters in order; an invalid one fails the report.
+/// Applies the filters in order. If a filter is invalid, the report is marked as failed.
 pub fn apply(filters: &[Filter<'_>], report: &mut Report) {
     for &filter in filters {
         if let Err(reason) = check(filter, report) {
@@ -168,8 +168,8 @@ pub fn apply(filters: &[Filter<'_>], report: &mut Report) {
     }
 }
 
-/// Creates a report that filters rows while it is being filled, so that filters also work on output that exceeds its
-/// capacity.
+/// Creates a report that filters rows as they are added, so that filters also work on output that is too large for a
+/// report.
 pub fn prefiltered_report() -> Box<Report> {
     let mut report = Box::new(Report::new());
     report.set_filter(prefilter);
@@ -193,7 +193,7 @@ pub(crate) fn prefilter(report: &mut Report) {
     }
 }
 
-/// Applies a filter to the rows of each block. No block is removed, and `limit` leaves fields alone.
+/// Applies a filter to the rows of each block. No block is removed, and `limit` does not apply to blocks of fields.
 fn filter_rows(filter: Filter<'_>, report: &mut Report) {
     for index in 0..report.block_count() {
         let block = invariant!(some report.block(index), "filtering rows removes no block");
@@ -270,7 +270,8 @@ fn column_index(block: &BlockView<'_>, column: &str) -> Option<usize> {
     exact.or_else(|| keys.position(|key| is_same(name_of_key(key))))
 }
 
-/// Checks that some block has the filter's column, and that a `where` value can be compared with it.
+/// Checks that some block has the filter's column. For `where`, also checks that the value can be compared with that
+/// column.
 fn check(filter: Filter<'_>, report: &Report) -> Result<(), String> {
     let (Filter::Where { column, .. } | Filter::Sort { column, .. }) = filter else {
         return Ok(());

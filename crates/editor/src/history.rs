@@ -16,8 +16,8 @@ pub struct History {
 }
 
 impl History {
-    /// Adds a line unless it is empty, begins with whitespace, or repeats the newest. Secret settings are redacted,
-    /// because others may read the history later.
+    /// Adds a line unless it is empty, begins with whitespace, or repeats the previous line. Secret settings are
+    /// redacted, because other users may read the history later.
     pub(crate) fn add(&mut self, line: &str) {
         let redacted: Text<{ 2 * LINE_MAX }>;
         let line = match token::contains_secret(line) {
@@ -52,7 +52,7 @@ impl History {
         }
     }
 
-    /// The line that is `age` lines older than the newest.
+    /// Returns a line by its `age`, where 0 is the newest line.
     pub(crate) fn get(&self, age: usize) -> Option<&str> {
         self.newest_first().nth(age)
     }

@@ -3,37 +3,37 @@
 use rayos_base::limits::{FILE_WORK_BYTES, LINE_MAX};
 
 limits! {
-    /// Bytes of pasted text held until Enter is pressed; a larger paste is rejected entirely.
+    /// The maximum size of pasted text that waits for Enter. A larger paste is rejected entirely.
     PASTE_BYTES_MAX = 64 * 1024;
-    /// Size of the largest editable text file, which is as much as one file command can read.
+    /// The maximum size of a file in the text editor. It equals what one file command can read.
     TEXT_FILE_BYTES_MAX = FILE_WORK_BYTES;
-    /// Words of one command.
+    /// The maximum number of words in one command.
     WORDS_MAX = 64;
-    /// Filters after one command.
+    /// The maximum number of filters after one command.
     FILTERS_MAX = 8;
-    /// Filters in one line.
+    /// The maximum number of filters in one command line.
     LINE_FILTERS_MAX = 32;
-    /// Commands in one line, separated by semicolons.
+    /// The maximum number of commands in one command line.
     LINE_COMMANDS_MAX = 16;
-    /// Tokens in one command line: words, pipes and semicolons.
+    /// The maximum number of words, pipes and semicolons in one command line.
     LINE_TOKENS_MAX = 192;
-    /// Nesting depth of scripts.
+    /// The maximum nesting depth of scripts.
     SCRIPT_DEPTH_MAX = 4;
-    /// Lines in a session's history.
+    /// The maximum number of lines in a session's history.
     HISTORY_MAX = 64;
-    /// Bytes of a session's history; the oldest lines are dropped first.
+    /// The maximum size of a session's history. The oldest lines are dropped first.
     HISTORY_BYTES = 8 * 1024;
-    /// Bytes of a prompt, including that of the history search.
+    /// The maximum length of the shell prompt or the history search prompt, in bytes.
     PROMPT_MAX = 128;
-    /// Bytes of a search term in the history.
+    /// The maximum length of a search term, in bytes.
     SEARCH_MAX = 48;
-    /// Completions that are listed.
+    /// The maximum number of completions that Tab lists.
     CANDIDATES_MAX = 64;
-    /// Bytes of all listed completions.
+    /// The maximum total size of the completions that Tab lists.
     CANDIDATES_BYTES = 2 * 1024;
-    /// Bytes of input read while a command runs.
+    /// The size of the buffer for input that arrives while a command runs.
     SESSION_INPUT_BYTES = 1024;
-    /// Bytes of output buffered for a slow console.
+    /// The size of the buffer for output that waits for a slow console.
     SESSION_OUTPUT_BYTES = 16 * 1024;
 }
 

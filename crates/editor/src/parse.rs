@@ -184,7 +184,7 @@ struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// All words of a stage but the first, as one text.
+    /// Returns the words after the stage's first word, as one string.
     fn arguments(&self, stage: &[Token]) -> &'a str {
         let mut ranges = stage.iter().filter_map(|token| match token {
             Token::Word { text, .. } => Some(text),
@@ -206,7 +206,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Parses an optional `watch SECONDS` prefix into its period and its length in words.
+/// Parses an optional `watch SECONDS` prefix. Returns the period and the number of words consumed.
 fn watch_prefix(words: &[&str]) -> Result<(Option<Duration>, usize), ParseError> {
     match words {
         ["watch"] | ["watch", _] => Err(ParseError::WatchUsage),
@@ -240,7 +240,7 @@ fn period(seconds: &str) -> Option<Duration> {
         .then_some(Duration::from_millis(millis))
 }
 
-/// Input quoted in an error message, truncated.
+/// A short piece of the input, for quoting in an error message.
 pub type InputExcerpt = Text<32>;
 
 /// A syntax error. Positions are one-based and count characters.

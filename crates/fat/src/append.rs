@@ -7,9 +7,11 @@ use crate::table::{ClusterSearch, FatLink, is_split, set_link};
 use crate::{CommitStage, FatAbort, FatError, FatVolume};
 use rayos_base::disk::SECTOR_BYTES;
 
-/// Appends data to a file. `last` is the cluster with the file's last byte, or 0 for an empty file. The data is written
-/// first, then the link to the new clusters, and then the new size. Returns that size, or `None` if
-/// nothing was changed because the search for free clusters must continue.
+/// Appends data to a file. `last` is the cluster with the file's last byte, or 0 for an empty file.
+///
+/// The data is written first, then the link to the new clusters, and then the new size.
+///
+/// Returns the new size. If the search for free clusters is unfinished, changes nothing and returns `None`.
 pub(crate) fn append(
     fat: &mut FatVolume<'_>,
     search: &mut ClusterSearch,

@@ -51,8 +51,8 @@ impl ClusterChain {
     }
 }
 
-/// Reads a file from its start. The chain is followed to its end, even past the end of the file, because only that
-/// rules out a cycle.
+/// Reads a file from its start. The reader follows the whole cluster chain, even beyond the file's size, to make sure
+/// that the chain has no cycle.
 #[derive(Clone, Copy, Debug)]
 pub struct FatReader {
     first: u32,
@@ -88,8 +88,8 @@ impl FatReader {
         self.at >= self.size
     }
 
-    /// Passes the next chunk, at most one sector, to `consume`, or follows the chain past the end of the file. Returns
-    /// false when done.
+    /// Passes the next chunk of at most one sector to `consume`. After the last chunk, follows the rest of the chain
+    /// instead. Returns false when done.
     pub fn read_chunk(
         &mut self,
         fat: &mut FatVolume<'_>,
@@ -149,8 +149,10 @@ impl NewChain {
     }
 }
 
-/// Appends `data` to a chain. The data must fill whole sectors, except at the end of the file. Returns the longer
-/// chain and the number of bytes written, which falls short if the search for free clusters must continue first.
+/// Appends `data` to a chain. The data must fill whole sectors, except at the end of the file.
+///
+/// Returns the extended chain and the number of bytes written. Some data is left unwritten if the search for free
+/// clusters is unfinished.
 pub(crate) fn extend(
     fat: &mut FatVolume<'_>,
     search: &mut ClusterSearch,

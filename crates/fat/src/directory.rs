@@ -57,7 +57,7 @@ impl SlotCursor {
         self.first
     }
 
-    /// The next slot; `None` where the directory's sectors end.
+    /// Returns the next slot, or `None` after the directory's last sector.
     fn next(
         &mut self,
         fat: &mut FatVolume<'_>,
@@ -204,7 +204,8 @@ impl DirectoryWalk {
 pub struct VacantSlots {
     /// The first slot; `None` if the directory has to grow.
     pub at: Option<SlotLocation>,
-    /// The old end marker, if the new entry goes in a later sector. The rest of its sector is marked as deleted.
+    /// The old end marker, if the new entry goes in a later sector. The slots from the marker to the end of the
+    /// marker's sector are marked as deleted.
     pub skipped: Option<SlotLocation>,
     /// Whether the slots are past the last entry, so that a new end marker must be written after them.
     pub is_last: bool,
@@ -223,7 +224,7 @@ pub enum FatLookupResult {
 }
 
 impl FatLookupResult {
-    /// The entry's first cluster; 0 if it is absent or has none.
+    /// Returns the entry's first cluster, or 0 if the entry was not found or has no clusters.
     pub(crate) fn first_cluster(&self) -> u32 {
         match self {
             Self::Present(item) => item.first,
@@ -236,7 +237,7 @@ impl FatLookupResult {
 pub struct FatLookup {
     walk: DirectoryWalk,
     name: LongName,
-    /// Slots that an entry of this name needs.
+    /// The number of slots that an entry with this name needs.
     needed: usize,
     exact: Option<ShortName>,
     candidates: [ShortName; SHORT_NAME_CANDIDATES],

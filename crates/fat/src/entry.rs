@@ -14,8 +14,8 @@ const READ_ONLY: u8 = 0x01;
 const LABEL: u8 = 0x08;
 const DIRECTORY: u8 = 0x10;
 pub(crate) const ARCHIVE: u8 = 0x20;
-/// The `MOVING` mark flags a moved entry whose old entry may still exist. The mark consists of invalid values in the
-/// creation time's fraction and in the last access date.
+/// The offset of the creation time's fraction. Invalid values in this field and in the last access date form the
+/// `MOVING` mark, which means that the source entry of a move may still exist.
 const CREATION_FRACTION_AT: usize = 13;
 const ACCESSED_AT: usize = 18;
 const MODIFIED_AT: usize = 24;
@@ -187,7 +187,7 @@ impl ShortEntry {
         };
         let mut name = [0; 11];
         name.copy_from_slice(&bytes[..11]);
-        // 0x05 escapes a first byte of 0xe5, which would mark the slot as free.
+        // A name that starts with 0xe5 is stored with 0x05 instead, because 0xe5 marks a free slot.
         if name[0] == 0x05 {
             name[0] = DELETED;
         }

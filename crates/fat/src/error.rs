@@ -54,7 +54,7 @@ pub enum FatError {
     /// A directory cannot be moved into its own subtree.
     #[error("cannot move a directory into itself")]
     IntoItself,
-    /// The source of a copy was replaced or removed meanwhile.
+    /// The source file was replaced or removed during a copy.
     #[error("the file changed while it was copied; try again")]
     Changed,
     /// A chain has a cycle, or links to a cluster that is free or out of range.

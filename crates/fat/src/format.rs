@@ -9,7 +9,7 @@ const TABLES: u64 = 2;
 const ROOT_ENTRIES: u64 = 512;
 const MEDIA: u8 = 0xf8;
 const LABEL_ATTRIBUTE: u8 = 0x08;
-/// Defaults by volume size: exclusive sector limit, FAT type, sectors per cluster.
+/// The default layouts. Each row gives the FAT type and the sectors per cluster for volumes below a number of sectors.
 const DEFAULTS: [(u64, FatType, u64); 9] = [
     (16_000, FatType::Fat12, 4),
     (32_768, FatType::Fat16, 2),
@@ -40,7 +40,7 @@ pub struct FatFormat {
     table_sectors: u64,
     root_sectors: u64,
     clusters: u64,
-    /// Sectors before the volume on its disk.
+    /// The number of sectors that precede the volume on its disk.
     hidden: u32,
     serial: u32,
 }
@@ -62,7 +62,7 @@ impl FatFormat {
         ))
     }
 
-    /// Uses the given FAT type, which must suit the size.
+    /// Like `new`, but uses the given FAT type, which must suit the volume's size.
     pub(crate) fn with_type(
         kind: FatType,
         sectors_per_cluster: u64,

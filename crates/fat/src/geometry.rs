@@ -1,4 +1,4 @@
-//! The boot sector: the layout of a volume, checked once.
+//! Parses and validates the volume layout in the boot sector.
 
 use crate::{FatError, Sector, u16_at, u32_at};
 use rayos_base::disk::SECTOR_BYTES;
@@ -32,7 +32,7 @@ pub enum RootDirectory {
 pub struct FatGeometry {
     pub kind: FatType,
     pub sectors_per_cluster: u32,
-    /// The first table that is in use.
+    /// The first sector of the first FAT copy that is in use.
     pub table_first: u64,
     pub table_sectors: u64,
     /// The number of table copies to write.
@@ -47,7 +47,7 @@ pub struct FatGeometry {
 }
 
 impl FatGeometry {
-    /// Parses the boot sector of a volume in a partition of `partition_sectors`.
+    /// Parses a volume's boot sector. `partition_sectors` is the size of the partition that holds the volume.
     pub fn parse(sector: &Sector, partition_sectors: u64) -> Result<Self, FatError> {
         let invalid = |reason| Err(FatError::NotFat(reason));
         if sector[510..] != [0x55, 0xaa] {

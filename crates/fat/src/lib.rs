@@ -93,7 +93,7 @@ pub enum CommitStage {
     Unreferenced,
     /// Adds or removes a reference; written after the data it refers to.
     Visible,
-    /// Follows `Visible`: completes the change, or frees data that is no longer needed.
+    /// Completes the change, or frees data that is no longer needed. Written after `Visible`.
     After,
     /// Removes an entry whose replacement is complete.
     Last,

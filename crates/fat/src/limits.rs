@@ -3,17 +3,17 @@
 use rayos_base::limits::FILE_WORK_BYTES;
 
 limits! {
-    /// File commands at a time, downloads included: one per console.
+    /// The maximum number of concurrent file commands, including downloads. Allows one per console.
     FILE_WORKS_MAX = 4;
-    /// Bytes of one line of the file system's cache.
+    /// The size of one line in the file system's cache.
     FILE_LINE_BYTES = 4096;
-    /// Lines of the file system's cache; the largest change needs ten.
+    /// The number of lines in the file system's cache. The largest transaction needs ten.
     FILE_LINES_MAX = 32;
-    /// Sectors that one transaction changes: a directory's cluster of 64 KiB, and the links to it.
+    /// The maximum number of sectors a transaction changes. Fits a 64 KiB directory cluster and its links.
     FILE_CHANGED_SECTORS_MAX = 160;
-    /// Bytes of one write to a file system.
+    /// The maximum size of one disk write by the file system.
     FILE_WRITE_BYTES = 16 * 1024;
-    /// Writes to a file system at a time.
+    /// The maximum number of concurrent disk writes by the file system.
     FILE_WRITES_MAX = 4;
 }
 

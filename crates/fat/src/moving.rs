@@ -11,12 +11,12 @@ use crate::removal::remove;
 use crate::table::ClusterSearch;
 use crate::{CommitStage, FatAbort, FatVolume, LongName, Sectors, put, u16_at, u32_at};
 
-/// Offset after the short name's case flags; the rest of the slot describes the contents.
+/// The offset of the fields that describe an entry's contents. They follow the short name's case flags.
 const CONTENTS_AT: usize = 13;
 const PARENT_NAME: &[u8] = b"..         ";
 
-/// Points `name` in directory `parent` at the contents of `item`, and removes the old entry. If the two entries are in
-/// different sectors, the new one keeps its `MOVING` mark until `end_move`.
+/// Moves `item` into directory `parent` under `name`, and removes the old entry. If the old and new entries are in
+/// different sectors, the new entry keeps its `MOVING` mark until `end_move`.
 pub(crate) fn rename(
     fat: &mut FatVolume<'_>,
     search: &mut ClusterSearch,

@@ -1,4 +1,4 @@
-//! File names: long ones, compared without case, and their 8.3 aliases.
+//! Case-insensitive long file names, and their short 8.3 aliases.
 //!
 //! Short names: the 8.3 alias of each long name.
 
@@ -38,7 +38,7 @@ pub enum FileNameError {
 }
 
 impl LongName {
-    /// Accepts any name that an existing file may have.
+    /// Parses a name. Accepts any name that an existing file may have, even if it is not allowed for a new file.
     pub fn parse(text: &str) -> Result<Self, FileNameError> {
         let mut units = Vec::new();
         for unit in text.encode_utf16() {
@@ -125,8 +125,8 @@ impl LongName {
 const DEVICES: [&str; 4] = ["CON", "PRN", "AUX", "NUL"];
 const NUMBERED_DEVICES: [&str; 2] = ["COM", "LPT"];
 
-/// Converts to upper case if the mapping is reversible and gives one code unit. Windows distinguishes `ı` from `i`, so
-/// files with both names may exist.
+/// Converts a character to upper case, but only if the result is one code unit and converts back. For example, Windows
+/// treats `ı` and `i` as different names.
 fn upper(character: char) -> char {
     let mut capitals = character.to_uppercase();
     let (Some(capital), None) = (capitals.next(), capitals.next()) else {
@@ -228,7 +228,7 @@ pub(crate) fn long_name_part(name: &LongName, number: usize, checksum: u8) -> Lo
 
 pub(crate) type ShortName = [u8; 11];
 
-/// The number of short names tried for a long name. The first nine end in `~N`; the others also contain a hash.
+/// The number of short names tried for a long name. The first nine only add `~N`, and the rest also contain a hash.
 pub(crate) const SHORT_NAME_CANDIDATES: usize = 18;
 const NUMBERS: usize = 9;
 

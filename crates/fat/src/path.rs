@@ -1,6 +1,6 @@
 //! Slash-separated paths, relative to the root.
 
-/// The components of a path; none for the root.
+/// Returns the components of a path. The root has no components.
 pub(crate) fn path_components(path: &str) -> impl Iterator<Item = &str> + Clone {
     path.split('/').filter(|name| !matches!(*name, "" | "."))
 }

@@ -13,8 +13,10 @@ pub enum EntryTarget {
     Directory { first: u32 },
 }
 
-/// Points `name` at new contents. `found` is the result of looking up `name`; the directory must not have changed
-/// since. Returns the entry's location, or `None` if the search for a free cluster must continue first.
+/// Creates or updates the entry for `name` so that it refers to new contents. `found` is the result of looking up
+/// `name`, and the directory must not have changed since that lookup.
+///
+/// Returns the entry's location, or `None` if the search for a free cluster is unfinished.
 pub(crate) fn publish(
     fat: &mut FatVolume<'_>,
     search: &mut ClusterSearch,
@@ -71,7 +73,8 @@ fn replace(sectors: &mut dyn Sectors, item: &FatEntry, entry: EntryTarget) -> Re
     set_contents(sectors, item.at, first, size, CommitStage::Visible)
 }
 
-/// Sets the first cluster and size of a file's entry, and its archive attribute for backup tools.
+/// Sets the first cluster and size in a file's entry. Also sets the archive attribute, which tells backup tools that
+/// the file has changed.
 pub(crate) fn set_contents(
     sectors: &mut dyn Sectors,
     at: SlotLocation,
@@ -109,7 +112,7 @@ fn insert(
     })
 }
 
-/// Writes all slots of an entry; returns the index of the last, which has the short name.
+/// Writes all slots of an entry. Returns the index of the last slot, which holds the short name.
 fn emit(sector: &mut Sector, index: usize, name: &LongName, short: &ShortEntry) -> usize {
     let parts = match exact_short_name(name) {
         Some(_) => 0,
@@ -134,8 +137,8 @@ fn start_chain(fat: &mut FatVolume<'_>, cluster: u32) -> Result<(), FatAbort> {
     set_link(fat, cluster, FatLink::End, CommitStage::Unreferenced)
 }
 
-/// Creates an empty, unreferenced directory and returns its cluster, if a free one was found. `parent` is 0 for the
-/// root.
+/// Creates an empty directory that no entry refers to yet. `parent` is 0 for the root. Returns the directory's cluster,
+/// or `None` if no free cluster has been found yet.
 pub(crate) fn make_directory(
     fat: &mut FatVolume<'_>,
     search: &mut ClusterSearch,

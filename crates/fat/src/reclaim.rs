@@ -22,7 +22,7 @@ use rayos_base::fixed::Vec;
 
 /// Maximum directory depth; a deeper volume is left to `fsck.fat`.
 const DEPTH_MAX: usize = 256;
-/// Clusters or entries scanned per step.
+/// The maximum number of clusters or entries scanned in one step.
 const SCANS_PER_STEP: u32 = 512;
 /// The most FAT sectors that one step changes.
 const SECTORS_PER_STEP: usize = 8;
@@ -30,7 +30,7 @@ const SECTORS_PER_STEP: usize = 8;
 /// The result of a completed reclaim.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct ReclaimedClusters {
-    /// Clusters freed.
+    /// The number of clusters that were freed.
     pub clusters: u32,
     /// The number of clusters that are now free.
     pub free: u32,
@@ -42,7 +42,7 @@ pub struct ClusterReclaimer {
     tree: Box<Tree>,
     /// The chain that is being marked.
     chain: Option<Marking>,
-    /// Clusters visited in this round. A count above the volume's total means that chains are cross-linked.
+    /// The number of clusters visited in this round. If it exceeds the volume's total, some chains share clusters.
     marked: u32,
     moved: Option<Move>,
     sweep: Option<Sweep>,
@@ -62,7 +62,7 @@ struct Sweep {
     totals: ReclaimedClusters,
 }
 
-/// An interrupted move: the new entry and the next repair step.
+/// The state of repairing an interrupted move.
 struct Move {
     entry: Box<FatEntry>,
     /// The next repair step, or `None` while the old entry is still being searched for.
@@ -79,7 +79,7 @@ enum MoveRepair {
 /// A depth-first walk over all directory entries.
 struct Tree {
     walk: DirectoryWalk,
-    /// Cursors of the parent directories, each just after the entry that was entered.
+    /// A cursor for each parent directory, positioned just after the subdirectory that is being walked.
     parents: Vec<SlotCursor, DEPTH_MAX>,
 }
 

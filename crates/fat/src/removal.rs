@@ -32,11 +32,11 @@ pub struct ChainToFree {
 }
 
 impl ChainToFree {
-    /// Clusters and table sectors handled per call.
+    /// The maximum numbers of clusters and table sectors handled in one call.
     const CLUSTERS_PER_CALL: u32 = 1024;
     const SECTORS_PER_CALL: usize = 8;
 
-    /// Starts at cluster `first`; 0 means nothing to free.
+    /// Creates a cursor that frees the chain starting at cluster `first`. If `first` is 0, there is nothing to free.
     pub(crate) const fn new(first: u32) -> Self {
         Self {
             next: first,

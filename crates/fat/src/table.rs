@@ -40,7 +40,7 @@ pub(crate) fn is_split(geometry: &FatGeometry, cluster: u32) -> bool {
     geometry.kind == FatType::Fat12 && entry_position(geometry, cluster).1 == SECTOR_BYTES - 1
 }
 
-/// Whether the cluster may be allocated. Clusters with a split entry are never used.
+/// Whether the cluster may be allocated. A cluster is never allocated if its FAT entry spans two sectors.
 pub(crate) fn is_usable(geometry: &FatGeometry, cluster: u32) -> bool {
     geometry.has_cluster(cluster) && !is_split(geometry, cluster)
 }
@@ -171,10 +171,10 @@ impl Default for FreeClusterCounter {
 }
 
 impl FreeClusterCounter {
-    /// Clusters scanned per call.
+    /// The maximum number of clusters scanned in one call.
     const CLUSTERS_PER_CALL: u32 = 2048;
 
-    /// Returns the count once all clusters have been scanned.
+    /// Scans the next part of the table. Returns the number of free clusters once the scan is complete.
     pub(crate) fn step(&mut self, fat: &mut FatVolume<'_>) -> Result<Option<u32>, FatAbort> {
         for _ in 0..Self::CLUSTERS_PER_CALL {
             if !fat.geometry.has_cluster(self.next) {
@@ -188,7 +188,8 @@ impl FreeClusterCounter {
     }
 }
 
-/// Next-fit cursor for free clusters. It wraps around, so that allocations do not rescan the same clusters.
+/// A cursor that searches for free clusters. Each search resumes where the last one stopped, and wraps around at the
+/// end of the volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClusterSearch {
     next: u32,

@@ -237,7 +237,7 @@ fn names_hide_control_characters_and_compare_without_case() {
     assert!(!raw("ab").eq_ignore_case(&raw("abc")));
     // The displayed name can be used for a lookup.
     assert!(raw("bell\u{7}").eq_ignore_case(&name("BELL\u{fffd}")));
-    // 2025-01-01T13:33:59Z, from `date`.
+    // This is 2025-01-01T13:33:59Z, according to the `date` command.
     let stamp = FatTimestamp::from_wall_time(WallTime::from_secs(1_735_738_439));
     assert_eq!((stamp.date, stamp.time), (0x5a21, 0x6c3d));
     assert_eq!(format!("{stamp}"), "2025-01-01 13:33");

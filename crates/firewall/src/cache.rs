@@ -26,7 +26,7 @@ impl<K: PartialEq + Copy, V: Copy> Cache<K, V> {
         let bucket = self.bucket(hash);
         let position = find(bucket, key)?;
         let value = bucket[position].as_ref()?.1;
-        // Promote by one position, so that one-off keys do not evict hot ones.
+        // Move the entry forward by only one position, so that rarely used keys do not displace frequently used keys.
         if position > 0 {
             bucket.swap(position, position - 1);
         }
@@ -58,7 +58,7 @@ impl<K: PartialEq + Copy, V: Copy> Cache<K, V> {
         }
     }
 
-    /// Slots in use.
+    /// Returns the number of slots in use.
     pub(crate) const fn used(&self) -> usize {
         self.used
     }

@@ -44,7 +44,8 @@ impl Firewall {
         Some(by_default(VerdictReason::Flow))
     }
 
-    /// For an outbound segment of an untracked TCP connection, returns who opened it and why it is allowed.
+    /// Checks an outbound segment of an untracked TCP connection. Returns which side opened the connection and why the
+    /// connection is allowed.
     pub(crate) fn grant_reply(
         &self,
         facts: &PacketInfo,
@@ -231,7 +232,7 @@ pub struct Flow {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
-    /// Whether the TCP handshake is over or, for other protocols, a reply was seen.
+    /// For TCP, whether the handshake is complete. For other protocols, whether a reply has been seen.
     is_open: bool,
     /// Whether a FIN was seen, indexed by `Direction`.
     has_fin: [bool; 2],
@@ -260,7 +261,8 @@ impl FlowKey {
         }
     }
 
-    /// Returns the key of the packet that an ICMP error quotes. That packet travelled opposite to the error.
+    /// Returns the key of the packet that an ICMP error quotes. The quoted packet travelled in the opposite direction
+    /// to the error.
     pub(crate) const fn of_quoted(facts: &PacketInfo, quoted: &QuotedPacket) -> Self {
         let direction = match facts.direction {
             Direction::In => Direction::Out,

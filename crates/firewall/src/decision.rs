@@ -12,9 +12,9 @@ pub struct FirewallDecision {
 pub enum VerdictReason {
     /// The packet belongs to a tracked flow.
     Flow,
-    /// An ICMP error about a packet of a tracked flow.
+    /// The packet is an ICMP error about a tracked flow.
     Related,
-    /// The rule at this index.
+    /// The packet matches the rule at this index.
     Rule(usize),
     /// The packet stays on this machine.
     Loopback,
@@ -24,9 +24,9 @@ pub enum VerdictReason {
     OpenPort,
     /// The packet is link control traffic, such as neighbour discovery.
     Link,
-    /// A message to a DHCP client.
+    /// The packet is addressed to a DHCP client.
     Dhcp,
-    /// A ping.
+    /// The packet is a ping.
     Echo,
     /// The ping rate limit is exceeded.
     EchoLimit,
@@ -37,7 +37,7 @@ pub enum VerdictReason {
 }
 
 impl VerdictReason {
-    /// Number of variants; all rules count as one.
+    /// The number of kinds of reason. `Rule` counts once, whatever its index.
     pub(crate) const KINDS: usize = 12;
 
     pub const fn index(self) -> usize {
@@ -77,7 +77,7 @@ impl VerdictReason {
         Self::NAMES[self.index()]
     }
 
-    /// The verdict when no rule decides.
+    /// Returns the verdict that this reason implies when no rule matches.
     pub(crate) const fn default_verdict(self) -> Verdict {
         match self {
             Self::EchoLimit | Self::ClosedPort | Self::Threat => Verdict::Deny,

@@ -1,19 +1,18 @@
-//! The flow table: lookup by endpoints, expiry when idle.
+//! The flow table, which finds flows by endpoints and expires idle flows.
 //!
-//! Insertion always succeeds: a full table evicts the least recently used flow of the remote address with the most
-//! flows. TCP connections survive eviction.
+//! Each flow has one owner, which is the remote address or local tenant that started it.
 //!
-//! Limits: the capacity scales with the machine's memory, up to `FLOWS_MAX`. The table holds at most `FLOWS_TENANT_MAX`
-//! flows started by one tenant. Invariant: each state has a queue of its flows, ordered by last packet, so the head of
-//! each queue expires first.
+//! Insertion always succeeds. A full table picks the remote address that owns the most flows, and evicts its least
+//! recently used flow. Outbound flows are evicted last, because remote hosts cannot create more of them. TCP
+//! connections survive eviction.
 //!
-//! All hash table operations except walking a bucket take constant time.
+//! All hash table operations except walking a bucket take constant time, as does the accounting of owners.
 //!
-//! A flow is charged to its initiator, which is a remote address or a local tenant. Eviction starts with the remote
-//! address that has the most flows. Outbound flows are protected, because remote hosts cannot create more of them.
+//! Limits: the capacity scales with the machine's memory, up to `FLOWS_MAX`. One tenant owns at most `FLOWS_TENANT_MAX`
+//! flows.
 //!
-//! Each flow has one owner: the remote address or tenant that started it. Every call takes constant time. Invariants: a
-//! remote address's rank equals its number of flows, and each owner's flows are ordered by their last packet.
+//! Invariants: each state and each owner has a queue of flows, ordered by the time of their last packet. The head of a
+//! state's queue therefore expires first. A remote address's rank equals its number of flows.
 
 use crate::conntrack::{Flow, FlowGrant, FlowKey, FlowState};
 use crate::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
@@ -28,7 +27,7 @@ use rayos_socket::address::network_of;
 use rayos_socket::lists::{Links, List};
 use rayos_socket::packet::Direction;
 
-/// The table has one flow per this many bytes of memory, which gives twice as many flows as TCP connections.
+/// The amount of machine memory for each slot of the table. This allows twice as many flows as TCP connections.
 const MEMORY_PER_FLOW: u64 = 32 << 10;
 /// Capacity on the smallest machines.
 const FLOWS_MIN: usize = 1_024;
@@ -53,15 +52,15 @@ counters! {
     /// Flow table counters.
     #[derive(Copy)]
     pub struct FlowCounts: "flows" {
-        /// Flows created.
+        /// The number of flows created.
         begun,
-        /// Flows removed after their idle timeout.
+        /// The number of flows removed after their idle timeout.
         expired,
-        /// Flows evicted because the table was full.
+        /// The number of flows evicted because the table was full.
         pushed_out,
-        /// Flows evicted because their tenant reached its quota.
+        /// The number of flows evicted because their tenant reached its quota.
         pushed_out_for_tenant,
-        /// Flows removed by a rule, an operator, or a new connection between the same endpoints.
+        /// The number of flows removed by a rule, an operator, or a new connection with the same endpoints.
         ended,
     }
 }
@@ -158,7 +157,7 @@ impl FlowTable {
                 let shares = Tenant::all().map(|tenant| self.shares.of_tenant(tenant));
                 shares.max_by_key(|(_, count)| *count)?.0
             };
-            // If all flows are outbound, evict a flow of the tenant that has the most.
+            // If all flows are outbound, evict from the tenant that has the most flows.
             if let Some(slot) = self.shares.eviction_candidate().or_else(of_tenant) {
                 self.counts.pushed_out += 1;
                 self.remove(slot);
@@ -215,7 +214,7 @@ impl FlowTable {
         })
     }
 
-    /// Remote addresses and the number of flows that each started, in descending order.
+    /// Returns each remote address with the number of flows that it started, highest count first.
     pub fn flows_per_remote(&self) -> impl Iterator<Item = (IpAddr, usize)> {
         self.shares.iter()
     }
@@ -275,7 +274,7 @@ impl FlowTable {
     }
 }
 
-/// A chained hash table: the first slot of each bucket, and the successor of each slot.
+/// A chained hash table. It stores the first slot of each bucket and the successor of each slot.
 pub(crate) struct Buckets {
     first: Vec<u16>,
     next: Vec<u16>,
@@ -330,8 +329,8 @@ pub(crate) struct FlowsByOwner {
     owners: Vec<Slot>,
     buckets: Buckets,
     seed: SeededHash,
-    /// The remote addresses by flow count: `ranks[n]` lists those with n flows in LRU order, and `ranks[0]` the free
-    /// slots.
+    /// The remote addresses, grouped by flow count. `ranks[n]` lists the addresses with n flows, least recently used
+    /// first. `ranks[0]` lists the free slots.
     ranks: Vec<List>,
     order: Links,
     /// No rank above this one is in use.
@@ -396,7 +395,7 @@ impl FlowsByOwner {
         }
     }
 
-    /// The least recently used flow of the remote address with the most flows.
+    /// Finds the remote address with the most flows, and returns its least recently used flow.
     pub(crate) fn eviction_candidate(&self) -> Option<u16> {
         let heaviest = self.ranks[self.highest].first()?;
         self.owners[usize::from(heaviest)].flows.first()
@@ -439,7 +438,7 @@ impl FlowsByOwner {
         }
     }
 
-    /// The slot of a remote address; a new address gets a free one.
+    /// Returns the slot of a remote address, allocating a slot if the address is new.
     fn slot_for(&mut self, address: IpAddr) -> u16 {
         let hash = self.seed.mix_address(address);
         let is_match = |slot: usize| self.owners[slot].address == address;

@@ -20,9 +20,9 @@ const REPORTS_PER_S: u64 = 500;
 pub struct ThreatGuard {
     pub evidence: EvidenceQueue,
     reports: TokenBucket,
-    /// The restricted hosts, each with a rate limit for new connections. `None` means that the host may open none.
+    /// The restricted hosts, each with a rate limit for new connections. A limit of `None` forbids all new connections.
     pub hosts: Vec<(IpAddr, Option<TokenBucket>)>,
-    /// In a lock-down, the only hosts that may open connections.
+    /// The only hosts that may open connections during a lock-down. `None` if there is no lock-down.
     pub allow_list: Option<Vec<IpAddr>>,
     /// Number of packets dropped.
     pub dropped: u64,
@@ -39,7 +39,8 @@ impl ThreatGuard {
         }
     }
 
-    /// Whether to drop a packet without a flow, given the `reason` from the rules or default policy.
+    /// Whether to drop a packet that belongs to no flow. `reason` is why the rules or the default policy reached their
+    /// verdict.
     #[inline]
     pub(crate) fn should_drop(
         &mut self,
@@ -75,8 +76,8 @@ impl ThreatGuard {
         limits.any(|(_, rate)| rate.as_mut().is_some_and(|it| it.take(now, 1).is_err()))
     }
 
-    /// Whether the host is blocked or excluded by a lock-down. Used by QUIC, whose connections the firewall sees only
-    /// as datagrams.
+    /// Whether the host is blocked, or excluded by a lock-down. QUIC calls this because the firewall cannot recognise
+    /// new QUIC connections.
     pub fn blocks(&self, source: IpAddr) -> bool {
         let host = network_of(source);
         let is_outside = self

@@ -73,7 +73,7 @@ use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::packet::{Direction, PacketInfo, protocol};
 use rules::Rules;
 
-/// Rate limit for echo requests that start a flow; those of a tracked flow are not limited.
+/// The rate limit for echo requests that start a flow. Requests within a tracked flow are not limited.
 const ECHO_PER_S: u64 = 1_000;
 const ECHO_BURST: u64 = 100;
 /// Rate limit for replies to rejected packets; the excess is dropped silently.
@@ -96,7 +96,7 @@ pub struct VerdictCounts {
     pub allowed: u64,
     pub denied: u64,
     pub rejected: u64,
-    /// Rejected packets that got no reply because of the rate limit.
+    /// The number of rejected packets that got no reply because of the rate limit.
     pub rejects_suppressed: u64,
     /// The hits for each reason, in the order of `VerdictReason::NAMES`.
     pub by_reason: [HitCounters; VerdictReason::KINDS],
@@ -166,7 +166,7 @@ impl Firewall {
         self.rules.version
     }
 
-    /// A dry run of `check`, without side effects.
+    /// Returns the decision that `check` would make, without changing any state.
     pub fn dry_run(&self, now: Instant, facts: &PacketInfo) -> FirewallDecision {
         let tuple = PacketTuple::of(facts);
         let key = FlowKey::of(&tuple);
@@ -247,7 +247,7 @@ impl Firewall {
         }
     }
 
-    /// Adds a rule before rule `number`, or at the end. Returns its number.
+    /// Adds a rule before rule `number`, or at the end if `number` is `None`. Returns the new rule's number.
     pub fn add_rule(&mut self, rule: Rule, number: Option<usize>) -> Result<usize, Full> {
         let index = number.map(|number| number.saturating_sub(1));
         let result = self.rules.add(rule, index);
@@ -256,7 +256,7 @@ impl Firewall {
         Ok(result? + 1)
     }
 
-    /// Removes the rule with this number, counted from 1; `None` when there is none.
+    /// Removes and returns rule `number`, counted from 1. Returns `None` if there is no such rule.
     pub fn remove_rule(&mut self, number: usize) -> Option<RuleEntry> {
         let entry = self.rules.remove(number.checked_sub(1)?)?;
         self.revalidate_flows();
@@ -289,13 +289,13 @@ impl Firewall {
         self.policy.open_ports()
     }
 
-    /// Sets whether a DHCP client is running on the interface. While one is, its messages are allowed.
+    /// Sets whether a DHCP client is running on the interface. DHCP messages are allowed while a client runs.
     pub fn set_dhcp_client(&mut self, interface: usize, is_running: bool) {
         policy::set_bit(&mut self.policy.dhcp_clients, interface, is_running);
     }
 
-    /// Sets whether the interface is a loopback, which only this machine uses. All its traffic is allowed, subject only
-    /// to rules that name the interface.
+    /// Sets whether the interface is a loopback, which only this machine uses. Loopback traffic is allowed unless a
+    /// rule that names the interface forbids it.
     pub fn set_loopback(&mut self, interface: usize, is_loopback: bool) {
         policy::set_bit(&mut self.policy.loopbacks, interface, is_loopback);
     }
@@ -313,12 +313,12 @@ impl Firewall {
         &self.counts
     }
 
-    /// How many times each lookup path was used to find the rule for a packet without a flow.
+    /// Returns how many rule lookups each path has answered: the verdict cache, the deny list and the search.
     pub const fn lookup_counts(&self) -> RuleLookupCounts {
         self.rules.lookup_counts()
     }
 
-    /// The number of checks that needed no search, and the total.
+    /// Returns the number of checks that needed no rule search, and the total number of checks.
     pub fn fast_path_hits(&self) -> (u64, u64) {
         let checks = self.counts.checks();
         (
@@ -332,7 +332,7 @@ impl Firewall {
         self.rules.has_fast_paths = is_on;
     }
 
-    /// The numbers of hosts on the deny list and of tuples in the verdict cache.
+    /// Returns the number of hosts on the deny list and the number of tuples in the verdict cache.
     pub const fn fast_path_occupancy(&self) -> (usize, usize) {
         self.rules.fast_path_used()
     }

@@ -17,20 +17,20 @@ use rayos_socket::packet::{Direction, Endpoint, PacketInfo, protocol};
 /// The kind of input to parse.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RuleSyntax {
-    /// Starts with an action and may give a position in the list.
+    /// A rule, which starts with an action and may give its position in the list.
     Rule,
     /// A concrete packet, without wildcards.
     Packet,
 }
 
-/// A rule to add, and its requested number.
+/// A rule to add, with its requested position in the list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NewRule {
     pub rule: Rule,
     pub number: Option<usize>,
 }
 
-/// Matches the remote end of flows by address or network, and optional port.
+/// A filter on the remote end of a flow. It matches an address or a network, and optionally a port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RemoteFilter {
     addresses: Prefix,
@@ -100,7 +100,7 @@ enum Clause {
     Number,
 }
 
-/// The words that begin a clause and are followed by its value.
+/// The keywords that begin a clause. Each must be followed by a value.
 const KEYWORDS: [(&str, Clause, State); 8] = [
     ("protocol", Clause::Protocol, State::Protocol),
     ("from", Clause::Source, State::Address(End::Source)),

@@ -1,4 +1,4 @@
-//! The default policy: allow all outbound and only expected inbound traffic.
+//! The default policy, which blocks only unexpected inbound traffic.
 
 use crate::decision::VerdictReason;
 use crate::limits::FIREWALL_OFFERS_MAX;
@@ -89,8 +89,8 @@ impl DefaultPolicy {
         }
     }
 
-    /// Returns a filter that selects the rules that apply to a loopback packet or one essential to IP. Such packets are
-    /// subject only to rules that target them explicitly. Returns `None` for other packets.
+    /// Returns a rule filter if the packet is loopback traffic or essential to IP, and `None` otherwise. The filter
+    /// accepts only rules that target such packets explicitly.
     ///
     /// This lets `deny in any` block outside traffic without breaking neighbour discovery or DHCP.
     pub(crate) fn exemption(&self, facts: &PacketInfo) -> Option<fn(&Rule) -> bool> {
@@ -139,7 +139,8 @@ pub(crate) mod icmp {
         matches!(kind, 130..=137 | 143)
     }
 
-    /// Whether the type is an error that belongs to the quoted packet's flow. Excludes redirects.
+    /// Whether the ICMP type is an error report, which counts as part of the quoted packet's flow. Redirects are
+    /// excluded.
     pub(crate) const fn is_error(kind: u8, is_ipv6: bool) -> bool {
         match is_ipv6 {
             false => matches!(kind, 3 | 11 | 12),

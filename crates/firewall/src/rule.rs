@@ -13,12 +13,12 @@ named_enum! {
         Allow => "allow",
         /// Dropped silently.
         Deny => "deny",
-        /// Dropped, and the sender gets a reset for TCP or an ICMP error for others.
+        /// The packet is dropped. The sender gets a TCP reset, or an ICMP error for other protocols.
         Reject => "reject",
     }
 }
 
-/// Conditions that must all hold, and a verdict. A condition that is not given always holds.
+/// A rule, which gives a verdict to the packets that meet all its conditions. An omitted condition matches any packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rule {
     pub verdict: Verdict,
@@ -54,7 +54,7 @@ pub struct PortRange {
 }
 
 impl Rule {
-    /// Matches every packet.
+    /// Creates a rule that matches every packet.
     pub fn any(verdict: Verdict) -> Self {
         Self {
             verdict,
@@ -79,12 +79,12 @@ impl Rule {
             && (!self.has_ports() || matches!(tuple.protocol, protocol::TCP | protocol::UDP))
     }
 
-    /// Displays the text after `from`.
+    /// Displays the source condition, as it is written after `from` in a rule.
     pub fn display_source(&self) -> impl fmt::Display {
         self.source.display("source-port")
     }
 
-    /// Displays the text after `to`.
+    /// Displays the destination condition, as it is written after `to` in a rule.
     pub fn display_destination(&self) -> impl fmt::Display {
         self.destination.display("port")
     }
@@ -136,7 +136,7 @@ impl Prefix {
 }
 
 impl PortRange {
-    /// `None` if `last` is below `first`.
+    /// Creates a range. Returns `None` if `last` is below `first`.
     pub(crate) fn new(first: u16, last: u16) -> Option<Self> {
         (first <= last).then_some(Self { first, last })
     }

@@ -37,7 +37,7 @@ pub(crate) struct Rules {
     pub version: u64,
     /// The deny list. Covers only the first block of rules, as the table is too small for more.
     denied_hosts: Cache<Host, u16>,
-    /// The deciding rule, or `None` where none matches the tuple.
+    /// The verdict cache. It maps a tuple to its first matching rule, or to `None` if no rule matches.
     verdicts: Cache<PacketTuple, Option<u16>>,
     seed: SeededHash,
     /// Whether the deny list and the verdict cache are used.
@@ -67,7 +67,7 @@ impl HitCounters {
     }
 }
 
-/// Number of rule lookups by path.
+/// The number of rule lookups that each lookup path has answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RuleLookupCounts {
     pub deny_list: u64,
@@ -189,7 +189,7 @@ impl Rules {
         self.paths
     }
 
-    /// The numbers of hosts on the deny list and of tuples in the verdict cache.
+    /// Returns the number of hosts on the deny list and the number of tuples in the verdict cache.
     pub(crate) const fn fast_path_used(&self) -> (usize, usize) {
         (self.denied_hosts.used(), self.verdicts.used())
     }
@@ -200,7 +200,7 @@ impl Rules {
             .mix(host.direction as u64)
     }
 
-    /// Rebuilds the lookup structures for the rules from index `changed` on.
+    /// Rebuilds the lookup structures, starting with the rule at index `changed`.
     fn rebuild(&mut self, changed: usize) {
         self.version += 1;
         self.verdicts.clear();
@@ -225,7 +225,7 @@ impl Rules {
                     && !self.has_earlier(index, direction, source)
                 {
                     let host = Host { direction, source };
-                    // A host whose bucket is full is found by the search.
+                    // If the bucket is full, the host is left out. The full search still finds its rule.
                     let hash = self.hash_host(&host);
                     self.denied_hosts.put_if_free(hash, host, index as u16);
                 }
@@ -352,7 +352,7 @@ fn bounds(prefix: &Prefix) -> (u128, u128) {
     (first, first | hosts)
 }
 
-/// Fills sets that are indexed by value; a rule without the condition is in all of them.
+/// Adds each rule to the set for the value that it requires. A rule that accepts any value is added to every set.
 fn fill(sets: &mut [RuleSet], values: impl Iterator<Item = Option<usize>>) {
     sets.fill(RuleSet::EMPTY);
     for (index, value) in values.enumerate() {

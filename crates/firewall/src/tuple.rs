@@ -49,7 +49,7 @@ impl SeededHash {
         Self(seed ^ 0x9e37_79b9_7f4a_7c15)
     }
 
-    /// A folded multiplication: every bit of `word` reaches the upper and lower half.
+    /// Mixes `word` into the hash. A folded multiplication lets every bit of `word` affect both halves of the result.
     #[inline]
     pub const fn mix(self, word: u64) -> Self {
         let product = (self.0 ^ word) as u128 * 0xa076_1d64_78bd_642f_u128;
@@ -92,7 +92,7 @@ mod tests {
         for port in 0..BUCKETS as u64 * 8 {
             counts[address.mix(port << 16 | 80).bucket(BUCKETS)] += 1;
         }
-        // With a random hash, the fullest bucket would hold about 22.
+        // With a random hash, the fullest bucket would hold about 22 entries.
         assert!(counts.iter().all(|count| *count < 32), "{counts:?}");
     }
 }

@@ -38,7 +38,7 @@ pub fn firewall(seed: u64) -> Firewall {
     firewall
 }
 
-/// The packet with this number.
+/// Generates packet `number` of the workload.
 pub fn packet(number: u32) -> PacketInfo {
     let (round, step) = (number / 12, number % 12);
     match step {
@@ -59,7 +59,7 @@ pub fn packet(number: u32) -> PacketInfo {
     }
 }
 
-/// A packet from a new host that only the last rule matches.
+/// Generates a packet that comes from a new host and matches only the last rule.
 pub fn last_rule_packet(number: u32) -> PacketInfo {
     let port = DENIED_PORTS + RULE_COUNT as u16 - 2;
     incoming(unknown_host(number), 9, port, SYN)

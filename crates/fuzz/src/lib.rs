@@ -15,18 +15,20 @@ const SEPARATOR: &[u8] = b"\xfe|\xfd";
 /// Feeds an input to the kernel, and returns `Some` if it was accepted. Panics if it finds a bug.
 type Harness = fn(&[u8]) -> Option<()>;
 
-/// Related harnesses that are fuzzed together. The first byte of an input selects one.
+/// A group of related harnesses that are fuzzed together. The first byte of an input selects the harness.
 pub struct Target {
     pub name: &'static str,
     harnesses: &'static [(&'static str, Harness)],
     corpus: &'static str,
     heap_bytes_max: usize,
-    /// CPU time limit per input in the instrumented build. Tests do not check it, because it depends on the host.
+    /// The CPU time limit for one input in the instrumented build. Tests do not enforce the limit, because speed
+    /// depends on the host.
     pub cpu_secs_max: f64,
 }
 
 impl Target {
-    /// Returns whether the input was accepted. Aborts the process if it needs more memory than the target allows.
+    /// Runs an input and returns whether it was accepted. Aborts the process if the run exceeds the target's memory
+    /// limit.
     pub fn run(&self, input: &[u8]) -> bool {
         thread_local!(static HEAP: Heap = Heap::default());
         let heap = HEAP.with(|heap| *heap);

@@ -46,7 +46,7 @@ fn prepare() -> io::Result<()> {
     Ok(())
 }
 
-/// The CPU time used, which unlike libFuzzer's timeout does not depend on the host's load.
+/// Returns the CPU time used so far. Unlike libFuzzer's timeout, CPU time does not depend on the host's load.
 fn cpu_secs() -> f64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9

@@ -191,7 +191,7 @@ pub const fn registers(slot: usize) -> u64 {
 }
 
 pub fn transport(slot: usize) -> Option<MmioTransport<'static>> {
-    // SAFETY: the machine has a device's registers there, which are reached only by single moves.
+    // SAFETY: the address holds a device's registers, which are accessed only with plain `mov` instructions.
     unsafe { MmioTransport::new(NonNull::new(registers(slot) as _)?, 0x200).ok() }
 }
 

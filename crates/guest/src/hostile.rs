@@ -11,8 +11,8 @@ const OFFERED: u64 = ARENA + 0x1000;
 const USED: u64 = ARENA + 0x2000;
 const ASKED: u64 = ARENA + 0x4000;
 const ANSWERED: u64 = ARENA + 0x1_0000;
-/// Zeroed memory for balloon requests. After an odd-length buffer, nonzero words would be read misaligned and could
-/// form any page number.
+/// The address of zeroed memory for balloon requests. Other values are unsafe here: after a buffer of odd length, the
+/// device would read them misaligned and could get any page number.
 const ZEROS: u64 = ARENA + 0x6_0000;
 const REQUESTS: u32 = 64;
 const STATUS: u64 = 0x70;

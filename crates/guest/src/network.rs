@@ -35,7 +35,8 @@ fn set_address(interface: &mut Interface, address: Ipv4Cidr) {
 }
 
 impl Network {
-    /// With a `subnet`, derives the IP address from the end of the MAC address; otherwise uses DHCP.
+    /// Sets up the network. If `subnet` is given, the host part of the IP address comes from the MAC address. Otherwise
+    /// DHCP is used.
     pub fn new(subnet: Option<Ipv4Addr>) -> Option<Self> {
         let mut card = Card(VirtIONet::new(arch::transport(NETWORK)?, 2048).ok()?);
         let hardware = card.0.mac_address();
@@ -167,7 +168,7 @@ impl TxToken for &mut Card {
     fn consume<R, F: FnOnce(&mut [u8]) -> R>(self, length: usize, fill: F) -> R {
         let mut buffer = self.0.new_tx_buffer(length);
         let result = fill(buffer.packet_mut());
-        // If the card does not accept the frame, it is dropped, as on any link.
+        // Drop the frame if the card does not accept it, since any link may lose frames.
         _ = self.0.send(buffer);
         result
     }

@@ -1,7 +1,7 @@
-//! Tracks where a message body ends, and forwards it.
+//! Finds the end of a message body, and forwards the body.
 //!
-//! Decodes a chunked body as it arrives (RFC 9112, 7.1).
-//! The mesh forwards chunk lines unchanged, so the decoder rejects any line whose end servers could disagree on.
+//! A chunked body is decoded as it arrives (RFC 9112, 7.1). The mesh forwards chunk lines unchanged, so the decoder
+//! rejects any line that different servers could parse differently.
 
 use crate::head::is_token;
 use crate::limits::HTTP_HEADER_BYTES_MAX;
@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 const STEP_BYTES: usize = 256 * 1024;
 const BUFFER_BYTES: usize = 4096;
 
-/// Size limit of one chunk's extensions, and of all trailers. Both are ignored.
+/// The size limit for the extensions of one chunk, and also for the trailers. The decoder skips both.
 const IGNORED_BYTES_MAX: usize = 1024;
 /// The maximum number of digits in a chunk size. More digits would give an implausibly large size.
 const SIZE_DIGITS_MAX: usize = 12;
 
-/// The remaining part of a body.
+/// How a body is delimited, and how much of it remains.
 #[derive(Clone, Debug)]
 pub enum BodyFraming {
     Length(u64),
@@ -59,7 +59,7 @@ impl BodyFraming {
         }
     }
 
-    /// Forwards as much of the body as `to` accepts. Returns the number of bytes.
+    /// Forwards as much of the body as `to` accepts. Returns the number of bytes forwarded.
     pub fn forward(
         &mut self,
         from: StreamId,
@@ -96,7 +96,7 @@ enum ChunkState {
     Size {
         digits: usize,
     },
-    /// After the size, up to the end of the line.
+    /// Reading the chunk extensions, which follow the size and run to the end of the line.
     Extension,
     Data,
     /// The CRLF after the data.
@@ -166,8 +166,8 @@ impl ChunkedDecoder {
         self.state == ChunkState::Done
     }
 
-    /// Parses up to the next chunk data. Returns the number of framing bytes and the number of data bytes that follow
-    /// them. Both are 0 if more input is needed or the body has ended.
+    /// Parses the framing before the next piece of chunk data. Returns the number of framing bytes and the number of
+    /// data bytes that follow them. Both are 0 if more input is needed or the body has ended.
     pub fn next(&mut self, input: &[u8]) -> Result<(usize, usize), BadChunk> {
         let mut framing_bytes = 0;
         while self.state != ChunkState::Data && self.state != ChunkState::Done {

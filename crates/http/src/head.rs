@@ -192,7 +192,7 @@ impl<'a> RequestHead<'a> {
             self.path = text;
             return Ok(());
         }
-        // Absolute form, which every server must accept (RFC 9112, 3.2.2).
+        // The target may be a full URL, which every server must accept (RFC 9112, 3.2.2).
         let scheme = (!text.starts_with('/')).then(|| text.split_once("://"));
         let (authority, rest) = match scheme.flatten() {
             Some((scheme, rest)) if is_http_scheme(scheme) => {
@@ -298,7 +298,7 @@ fn only_once<'a>(field: &mut Option<&'a [u8]>, value: &'a [u8]) -> Result<(), Ht
     }
 }
 
-/// Whether `text` is a name or address with an optional port; it may be empty (RFC 9112, 3.2).
+/// Whether `text` is a host name or address with an optional port. An empty `text` is also valid (RFC 9112, 3.2).
 fn is_authority(text: &str) -> bool {
     text.bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]%".contains(&byte))
@@ -341,7 +341,7 @@ pub struct RequestHead<'a> {
     /// Media types that the client understands.
     pub accept: Option<&'a [u8]>,
     pub authorization: Option<&'a [u8]>,
-    /// The origin of the page that made a browser send the request.
+    /// The `Origin` header, in which a browser names the site that triggered the request.
     pub origin: Option<&'a [u8]>,
     pub if_none_match: Option<&'a [u8]>,
     /// The `traceparent` header.

@@ -3,25 +3,25 @@
 use rayos_base::limits::LINE_MAX;
 
 limits! {
-    /// Concurrent HTTP requests, each with a full-size request buffer; idle connections do not count.
+    /// The maximum number of concurrent HTTP requests. Each has a buffer; idle connections do not count.
     HTTP_CONNECTIONS_MAX = 64;
-    /// Bytes of an HTTP request line.
+    /// The maximum length of an HTTP request line, in bytes.
     HTTP_REQUEST_LINE_MAX = 2048;
-    /// Bytes of an HTTP request's header; browsers also send cookies of other servers on this host.
+    /// The maximum size of an HTTP request's header. It allows for cookies of other servers on this host.
     HTTP_HEADER_BYTES_MAX = 8 * 1024;
-    /// Header fields of an HTTP message.
+    /// The maximum number of header fields in an HTTP message.
     HTTP_HEADERS_MAX = 64;
-    /// Bytes of an HTTP request's body.
+    /// The maximum size of an HTTP request's body, except for uploads.
     HTTP_BODY_BYTES_MAX = 2048;
-    /// Bytes of an HTTP response's header.
+    /// The maximum size of an HTTP response's header, in bytes.
     HTTP_ANSWER_HEADER_MAX = 928;
-    /// HTTP requests in the request log.
+    /// The number of recent HTTP requests kept in the request log.
     HTTP_REQUESTS_SHOWN = 32;
-    /// Bytes of a path in the request log.
+    /// The maximum length of a path in the request log, in bytes.
     HTTP_PATH_SHOWN = 64;
-    /// Bytes of a URL.
+    /// The maximum length of a URL, in bytes.
     HTTP_URL_MAX = 1024;
-    /// Bytes of a download that are shown.
+    /// The maximum number of bytes shown from a fetched response body.
     HTTP_FETCH_SHOWN_BYTES = 16 * 1024;
 }
 

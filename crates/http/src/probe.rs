@@ -8,7 +8,7 @@ use rayos_socket::stream::StreamState;
 
 /// The number of response bytes needed to read the status, as in `HTTP/1.1 200`.
 const STATUS_BYTES: usize = 12;
-/// The expected text must occur within this many bytes of the response.
+/// The number of bytes at the start of a response that are searched for the expected text.
 const RESPONSE_BYTES_MAX: usize = 4096;
 
 /// The connection of a probe. The caller opens and closes it.
@@ -67,7 +67,7 @@ impl ProbeExchange {
         self.unsent.drain(..io.write(&self.unsent));
     }
 
-    /// Returns `None` while the result is undecided.
+    /// Advances the probe. Returns its result, or `None` if the result is not known yet.
     pub fn poll(
         &mut self,
         now: Instant,
@@ -118,8 +118,8 @@ pub struct HealthThresholds {
     pub fall: u32,
 }
 
-/// The health of a server. The first result sets it directly. After that, changing it takes a run of consecutive
-/// results that reaches a threshold.
+/// The health of a server. The first probe result sets the health directly. After that, the health changes only when
+/// enough consecutive results agree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServerHealth {
     pub is_healthy: bool,
@@ -129,7 +129,7 @@ pub struct ServerHealth {
 }
 
 impl ServerHealth {
-    /// Assumes `is_healthy` until the first result.
+    /// Creates a state that reports `is_healthy` until the first result arrives.
     pub const fn with_initial_state(is_healthy: bool) -> Self {
         Self {
             is_healthy,

@@ -11,7 +11,7 @@ use rayos_base::time::Instant;
 use rayos_base::wall_clock::WallClock;
 use rayos_base::wall_time::WallTime;
 
-/// Static slices that are sent in order.
+/// A response body made of static slices, which are sent in order.
 pub type StaticBody = [&'static [u8]; 3];
 
 pub const JSON: &str = "application/json";
@@ -171,7 +171,7 @@ fn add_digits(out: &mut HeaderBytes, number: u64) {
     add(out, core::str::from_utf8(&digits[at..]).unwrap_or_default());
 }
 
-/// A code of RFC 9110, section 15.
+/// An HTTP status code (RFC 9110, section 15).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct StatusCode(u16);
 
@@ -227,7 +227,7 @@ impl StatusCode {
         (self.0 / 100) as usize
     }
 
-    /// Whether the status forbids a body, and hence a length.
+    /// Whether a response with this status must have no body, and therefore no `Content-Length`.
     pub(crate) const fn is_bodiless(self) -> bool {
         matches!(self.0, 204 | 304)
     }
@@ -276,8 +276,8 @@ impl fmt::Display for HttpDate {
     }
 }
 
-/// An `Alt-Svc` header that advertises HTTP/3 (RFC 7838). It holds the port that the client used, which differs from
-/// ours under port forwarding.
+/// An `Alt-Svc` header that advertises HTTP/3 (RFC 7838). It names the port that the client connected to, because port
+/// forwarding may hide our local port.
 #[derive(Clone, Copy)]
 pub struct AltSvc(u16);
 

@@ -48,7 +48,7 @@ struct Slots {
     /// Connections in use; unused ones stay allocated in `spare`.
     connections: Vec<Box<Connection>>,
     spare: Vec<Box<Connection>>,
-    /// Number of leading `connections` that are skipped until the next round.
+    /// The number of entries at the start of `connections` that are skipped until the next round.
     deferred: usize,
     last_round: Instant,
     high_water: usize,
@@ -56,7 +56,7 @@ struct Slots {
 }
 
 impl HttpServer {
-    /// Allocates all memory up front.
+    /// Creates a server for `ports`, allocating all its memory up front.
     pub fn new(ports: &'static [u16]) -> Self {
         let mut spare = Vec::with_capacity(HTTP_CONNECTIONS_MAX);
         spare.resize_with(HTTP_CONNECTIONS_MAX, Connection::spare);
@@ -214,9 +214,13 @@ impl Slots {
         true
     }
 
-    /// Picks a connection to evict for a new client. The first choice is the longest-stalled connection of the client
-    /// with the most slots. The second is the longest-stalled connection that is slow or incomplete. Connections with a
-    /// job are exempt because, unlike the new client, they have passed the service's access check.
+    /// Picks a connection to evict for a new client.
+    ///
+    /// The connections of the client with the most slots are considered first, then any slow or incomplete connections.
+    /// In each group, the connection that has stalled longest is picked.
+    ///
+    /// Connections with a job are never picked, because they have passed the service's access check and the new client
+    /// has not.
     fn pick_victim(&self, now: Instant, incoming: ClientKey) -> Option<usize> {
         let clients = self.connections.iter().filter(|it| !it.has_job());
         let greedy = client_to_evict(clients.map(|it| it.client()), incoming);
@@ -234,7 +238,7 @@ impl Slots {
         stalest.map(|(index, _)| index)
     }
 
-    /// Picks the next request to get a worker: the oldest one of the client with the fewest slots.
+    /// Picks the next request to get a worker. The client with the fewest slots goes first, with its oldest request.
     fn next_waiting(&self) -> Option<usize> {
         let active = self.connections.iter().enumerate().skip(self.deferred);
         let waiting = active.filter(|(_, connection)| connection.is_waiting());
@@ -246,8 +250,8 @@ impl Slots {
         first.map(|(index, _)| index)
     }
 
-    /// Frees a worker whose client is not reading its response, for the request at index `waiting`. Called when all
-    /// workers are busy.
+    /// Takes a worker away from a client that is not reading its response, so that the request at index `waiting` can
+    /// run. Called when all workers are busy.
     fn interrupt_slow_reader(&mut self, waiting: usize, cx: &mut ConnectionContext<'_>) {
         let incoming = self.connections[waiting].client();
         let with_job = self.connections.iter().filter(|it| it.has_job());
@@ -298,7 +302,7 @@ impl Slots {
     }
 }
 
-/// Identifies a service's work on one request; chosen by the service.
+/// An id that a service chooses to identify its work on one request.
 pub type HttpJobId = usize;
 
 /// How a service handles a request.
@@ -326,7 +330,7 @@ pub struct JobResponseHead {
 /// The output that a job has produced so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JobResponse<'a> {
-    /// `None` until the status is known.
+    /// The response's status and headers, or `None` until the status is known.
     pub head: Option<JobResponseHead>,
     /// The oldest bytes that were not consumed yet.
     pub bytes: &'a [u8],
@@ -359,7 +363,7 @@ pub trait HttpService {
 pub struct RequestRecord {
     pub at: Instant,
     pub peer: IpAddr,
-    /// `None` if the request was malformed.
+    /// The request's method, or `None` if the request was malformed.
     pub method: Option<Method>,
     /// The request path, excluding the query string and any command arguments.
     pub path: Text<HTTP_PATH_SHOWN>,
@@ -372,39 +376,39 @@ pub struct RequestRecord {
 counters! {
     /// Counters of an HTTP server since its creation.
     pub struct ServerCounters: "http" {
-        /// Connections accepted.
+        /// The number of connections accepted.
         accepted,
-        /// Connections refused because all connection slots were in use.
+        /// The number of connections refused because all connection slots were in use.
         connections_refused,
-        /// Idle connections that were closed to make room for new ones.
+        /// The number of connections evicted to make room for new ones.
         made_room,
-        /// Requests.
+        /// The number of HTTP requests.
         requests,
-        /// Responses with a 2xx status.
+        /// The number of responses with a 2xx status.
         succeeded_2xx,
-        /// Responses with a 3xx status.
+        /// The number of responses with a 3xx status.
         redirected_3xx,
-        /// Responses with a 4xx status.
+        /// The number of responses with a 4xx status.
         client_errors_4xx,
-        /// Responses with a 5xx status.
+        /// The number of responses with a 5xx status.
         server_errors_5xx,
-        /// Requests rejected by the server as invalid or incomplete.
+        /// The number of requests rejected as invalid or incomplete.
         malformed,
-        /// Connections closed after a timeout while reading the request head.
+        /// The number of connections closed because the request head did not arrive in time.
         head_timeouts,
-        /// Connections closed after a timeout while reading the request body.
+        /// The number of connections closed because the request body did not arrive in time.
         body_timeouts,
-        /// Connections closed by the idle timeout.
+        /// The number of connections closed by the idle timeout.
         idle_timeouts,
-        /// Connections closed because the client stopped reading its response.
+        /// The number of connections closed because the client stopped reading its response.
         stalled,
-        /// Connections that ended in the middle of a request or response.
+        /// The number of connections that ended in the middle of a request or response.
         broken_off,
-        /// Requests that timed out waiting for a worker.
+        /// The number of requests that timed out waiting for a worker.
         no_worker_in_time,
-        /// Request bytes received.
+        /// The number of bytes received in requests.
         received_bytes,
-        /// Response bytes sent.
+        /// The number of bytes sent in responses.
         sent_bytes,
         /// Time from the last byte of a request to the last byte of its response.
         latency: Histogram,
@@ -412,21 +416,21 @@ counters! {
     /// Counters of the API service, which runs commands for HTTP requests.
     #[derive(Copy)]
     pub struct ApiCounters: "api" {
-        /// Commands dispatched to a worker.
+        /// The number of commands dispatched to a worker.
         started,
-        /// Commands that were still running when their request ended.
+        /// The number of commands that were still running when their request ended.
         abandoned,
-        /// Commands that timed out.
+        /// The number of commands that timed out.
         timed_out,
-        /// Requests denied because a required token was missing or none is configured.
+        /// The number of requests denied because they had no token, or because the node has no token set.
         without_token,
-        /// Requests with a wrong token.
+        /// The number of requests with a wrong token.
         wrong_token,
-        /// Requests denied because their source address had sent too many wrong tokens.
+        /// The number of requests denied because their source address had sent too many wrong tokens.
         shut_out,
-        /// Requests rejected as cross-site requests.
+        /// The number of cross-site requests that were rejected.
         of_foreign_pages,
-        /// Live views that were ended because their client was too slow.
+        /// The number of live views closed because their client was too slow.
         slow_watchers,
     }
 }

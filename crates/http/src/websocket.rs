@@ -12,7 +12,7 @@ pub const BINARY: u8 = 2;
 pub const CLOSE: u8 = 8;
 pub const PING: u8 = 9;
 pub const PONG: u8 = 10;
-/// Maximum header size of a client frame below 64 KiB.
+/// The maximum header size of a client frame whose payload is shorter than 64 KiB.
 pub const HEADER_BYTES_MAX: usize = 8;
 const FINAL: u8 = 0x80;
 const MASKED: u8 = 0x80;

@@ -24,7 +24,7 @@ use rayos_platform::arch::{apic, backtrace, clock, core_local, cpu};
 use rayos_platform::memory::address_space::is_mapped;
 use rayos_platform::memory::{self, crash_record, image};
 
-/// Marks the start of a report for programs on the serial line.
+/// The byte that marks the start of a panic report (ASCII CAN), for programs that read the serial line.
 const CANCEL: &[u8] = &[0x18];
 /// Marks the end of a report (ASCII EOT).
 const END: &[u8] = &[0x04];
@@ -114,8 +114,8 @@ pub fn on_exception(frame: &TrapFrame) -> ! {
     )
 }
 
-/// Handles an NMI. If another core is writing a report, this core records its position and halts; otherwise the NMI
-/// signals a hardware failure.
+/// Handles a non-maskable interrupt (NMI). If another core is writing a panic report, this core records where it was
+/// interrupted and halts. Otherwise the NMI is reported as a hardware failure.
 pub fn on_nmi(frame: &TrapFrame) {
     let reporter = REPORTER.load(Acquire);
     if reporter == NONE {

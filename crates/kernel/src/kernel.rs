@@ -84,7 +84,7 @@ impl Attachment {
 }
 
 impl Kernel {
-    /// Allocates all the memory that the loop needs.
+    /// Creates the kernel, and allocates all the memory that the control loop needs.
     pub fn new(machine: impl Machine) -> Self {
         let config = &machine.boot().config;
         machine.log().set_levels(config.log_levels.clone());
@@ -274,7 +274,8 @@ impl Kernel {
         }
     }
 
-    /// Sends console output, runs the actions deferred until then, and submits disk requests and packets.
+    /// Sends console output, runs the actions that were waiting for that output to be sent, and submits disk requests
+    /// and packets.
     fn act(&mut self) {
         let now = self.cx.now();
         for (session, attachment) in &mut self.sessions {

@@ -52,7 +52,7 @@ mod tests {
     use std::fs;
     use std::path::{Path, PathBuf};
 
-    /// The source code of each subsystem: its folder without nested subsystems, or its only file.
+    /// Returns the source code of each subsystem, excluding any subsystems nested inside it.
     fn sources() -> Vec<String> {
         let workspace = Path::new("../..");
         let roots = Vec::from_iter(REGISTRY.iter().map(|entry| {

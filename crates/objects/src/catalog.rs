@@ -34,7 +34,7 @@ use serde::de::DeserializeOwned;
 
 pub const MAP_FIELD: &str = "map";
 const NEXT: &str = "next";
-/// The first byte of every record and message.
+/// The format version, which is the first byte of every record and message.
 const FORMAT: u8 = 1;
 
 /// A compare-and-swap on the catalog. An empty value stands for an absent field. A swap that writes nothing only brings
@@ -64,7 +64,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> ObjectStoreResult<(T, &[u8])
     value.ok_or(ObjectStoreError::OtherVersion)
 }
 
-/// Decodes a record, or only its leading fields.
+/// Decodes a record. `T` may consist of only the record's leading fields.
 pub fn get_record<T: DeserializeOwned>(
     catalog: &Catalog,
     field: &str,
@@ -112,7 +112,8 @@ pub fn object_at(catalog: &Catalog, chunk: u64) -> ObjectStoreResult<Option<Chun
 /// Used and free chunk ranges. The lists are sorted and exclude the unallocated rest of the arena.
 pub struct SpaceMap {
     pub used: Vec<Range<u64>>,
-    /// Used ranges in which a replica may have missed a write: all except fully replicated objects.
+    /// The used ranges in which a replica may have missed a write. These are all used ranges except those of fully
+    /// replicated objects.
     pub unverified: Vec<Range<u64>>,
     pub free: Vec<Range<u64>>,
     pub arena: ChunkArena,
@@ -193,7 +194,8 @@ impl CatalogEdit<'_> {
         self.swap.writes.push((field.into(), Vec::new()));
     }
 
-    /// Calls `change` on the map with its epoch incremented. The new epoch is committed only if the map was modified.
+    /// Increments the map's epoch, and then calls `change` on the map. The new epoch is committed only if `change`
+    /// modifies the map.
     pub(crate) fn change_map(
         &mut self,
         change: &mut dyn FnMut(&mut Self, &mut PlacementMap) -> ObjectStoreResult<()>,

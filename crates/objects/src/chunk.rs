@@ -14,12 +14,13 @@ use serde::{Deserialize, Serialize};
 pub(crate) const CHUNK_BLOCKS: usize = 16;
 pub const CHUNK_BYTES: usize = CHUNK_BLOCKS * BLOCK_BYTES;
 pub const STORED_CHUNK_BLOCKS: u64 = CHUNK_BLOCKS as u64 + 1;
-/// The address space: 8 TiB.
+/// The number of chunks in the 8 TiB address space.
 pub const CHUNK_COUNT: u64 = 1 << 27;
 /// Number of consecutive chunks in the same shard. They fill about one page of the volume's block map.
 const STRIPE_CHUNKS: u64 = 16;
 
-/// The version and checksum of a block; the higher stamp is newer. An unwritten block's stamp is all zeroes.
+/// The version and checksum of a block. Of two stamps, the higher one is newer. A block that was never written has a
+/// stamp of all zeroes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct BlockStamp {
     pub epoch: u64,
@@ -27,7 +28,7 @@ pub struct BlockStamp {
     pub checksum: u32,
 }
 
-/// Blocks within one chunk.
+/// A range of blocks within one chunk.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct ChunkSpan {
     pub chunk: u64,
@@ -47,7 +48,7 @@ pub(crate) const fn shard_of(chunk: u64) -> usize {
     (chunk / STRIPE_CHUNKS) as usize % DISTSTORE_SHARDS
 }
 
-/// The parts of these ranges of chunks that belong to a shard.
+/// Returns the parts of the chunk ranges in `ranges` that belong to `shard`.
 pub(crate) fn stripes(ranges: &[Range<u64>], shard: usize) -> impl Iterator<Item = Range<u64>> {
     const ROW: u64 = STRIPE_CHUNKS * DISTSTORE_SHARDS as u64;
     ranges.iter().flat_map(move |range| {
@@ -64,7 +65,7 @@ pub(crate) fn is_stripe(chunks: &Range<u64>) -> bool {
         && (1..=STRIPE_CHUNKS).contains(&chunks.end.saturating_sub(chunks.start))
 }
 
-/// The finalizer of SplitMix64.
+/// Scrambles the bits of `value` with the finaliser of SplitMix64.
 pub(crate) const fn mix(mut value: u64) -> u64 {
     value = (value ^ value >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     value = (value ^ value >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -53,19 +53,19 @@ pub use volume::{UnreplicatedWrites, VolumeClient};
 pub const CATALOG_TABLE: &str = "diststore";
 
 limits! {
-    /// Nodes that hold replicas; each sends heartbeats to all others.
+    /// The maximum number of nodes that hold replicas. Each sends heartbeats to all the others.
     DISTSTORE_NODES_MAX = 16;
-    /// Shards, the units of placement; with 16 nodes, each holds 48 replicas.
+    /// The number of shards into which data is divided. With 16 nodes, each node holds 48 replicas.
     DISTSTORE_SHARDS = 256;
-    /// Distributed volumes; matches the limit on local volumes.
+    /// The maximum number of distributed volumes. It equals the limit on local volumes.
     DISTSTORE_VOLUMES_MAX = 32;
-    /// Concurrent client chunk transfers per node, for reads and writes each; further ones wait.
+    /// The maximum number of concurrent chunk reads per node, and likewise of writes. Others wait.
     DISTSTORE_TRANSFERS_MAX = 8;
-    /// Concurrent requests that a replica accepts from other nodes; senders retry refused requests.
+    /// The maximum number of requests from other nodes that a replica serves at once. Others are retried.
     DISTSTORE_SERVED_MAX = 64;
-    /// Damaged chunks queued for repair; any excess is rediscovered by a scrub.
+    /// The maximum number of damaged chunks queued for repair. A later scrub finds the rest again.
     DISTSTORE_DAMAGED_MAX = 1024;
-    /// Concurrent S3 requests, not counting idle connections; further requests wait in TCP buffers.
+    /// The maximum number of S3 requests served at once. Further requests wait in TCP buffers.
     S3_REQUESTS_MAX = 16;
 }
 
@@ -76,11 +76,11 @@ counters! {
         read_bytes,
         /// Bytes written by this node's clients.
         written_bytes,
-        /// Reads and writes retried because too few replicas responded.
+        /// Reads and writes that were retried because too few replicas responded.
         retries,
         /// Reads and writes that failed.
         failed,
-        /// Requests from other nodes refused for lack of a free slot or memory.
+        /// Requests from other nodes that were refused because no slot or memory was free.
         refused,
         /// Chunks that this node has copied from other replicas.
         copied,
@@ -94,7 +94,7 @@ counters! {
         s3_requests,
         /// S3 requests that were answered with an error.
         s3_errors,
-        /// Stalled S3 connections without a valid signature that were closed to make room.
+        /// Unauthenticated S3 connections that stalled and were closed to make room for others.
         s3_evicted,
     }
 }

@@ -19,9 +19,10 @@ const DOWN_AFTER: Duration = Duration::from_secs(1);
 /// How long a node may be down before its replicas are rebuilt elsewhere. This is longer than a reboot takes.
 const OUT_AFTER: Duration = Duration::from_secs(60);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Deleted data is retained at least this long, for reads and writes in flight.
+/// The interval between garbage collections. Deleted data is kept at least this long, so that reads and writes in
+/// flight can finish.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(6);
-/// Removals per catalog transaction.
+/// The maximum number of records that one catalog transaction removes.
 const REMOVALS_MAX: usize = 256;
 
 impl ObjectNode {
@@ -94,7 +95,7 @@ impl ObjectNode {
     }
 }
 
-/// Keeps the nodes and moves in the map up to date.
+/// Updates the map when nodes come and go, and plans the resulting replica moves.
 pub struct PlacementPlanner<'a> {
     pub(crate) node: &'a ObjectNode,
 }
@@ -198,10 +199,12 @@ pub(crate) struct GarbageCollector {
 
 impl GarbageCollector {
     pub(crate) async fn run(self) {
-        // The free ranges already discarded, their arena's epoch, and the last catalog version fully processed.
+        // `clean` holds the free ranges that have already been discarded, and `clean_epoch` the arena's epoch at that
+        // time. `version` is the last catalog version that was fully processed.
         let (mut clean, mut clean_epoch, mut version) = (Vec::new(), 0, None);
         loop {
-            // Aborted writes and late copies leave garbage without changing the catalog, so check for those too.
+            // Aborted writes and late copies leave garbage without changing the catalog, so checking the catalog's
+            // version is not enough.
             let latest = self.node.catalog.version.get();
             let current =
                 Some(self.node.state()).map(|it| (latest, it.counters.copied, it.is_leader));

@@ -16,11 +16,12 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct PlacementMap {
-    /// Random ID that names the backing volume on each node, so that another cluster's data is never mistaken for ours.
+    /// A random ID that is used to name the backing volume on each node. It keeps another cluster's data from being
+    /// mistaken for this cluster's.
     pub id: u32,
     pub epoch: u64,
     pub replicas: usize,
-    /// The size of the address space.
+    /// The size of the address space, in chunks.
     pub chunks: u64,
     pub arena: ChunkArena,
     pub nodes: BTreeMap<u8, NodeRecord>,
@@ -28,7 +29,7 @@ pub struct PlacementMap {
     pub shards: Vec<ShardPlacement>,
 }
 
-/// The free range from which extents are allocated. Any leftover data in the arena predates the arena's epoch.
+/// The free range from which extents are allocated. Any data left in this range was written before the arena's epoch.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct ChunkArena {
     pub end: u64,
@@ -41,14 +42,15 @@ pub struct ChunkExtent {
     pub first: u64,
     #[serde(deserialize_with = "at_most::<{ CHUNK_COUNT * CHUNK_BYTES as u64 }, _>")]
     pub bytes: u64,
-    /// The arena's epoch. Blocks with an older stamp belong to a previous owner.
+    /// The arena's epoch when the extent was allocated. Blocks with an older stamp belong to a previous owner.
     pub epoch: u64,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct NodeRecord {
     pub disk: u32,
-    /// The ID of the node's current boot. Changing it raises the epoch, so new stamps exceed those of earlier boots.
+    /// The ID of the node's current boot. Changing the ID raises the epoch, so new stamps are higher than the stamps
+    /// from earlier boots.
     pub boot: u64,
     pub is_out: bool,
     pub is_drained: bool,
@@ -74,7 +76,8 @@ named_enum! {
     }
 }
 
-/// A node and its disk. A node with a new disk is a different member, as it has lost its acknowledged writes.
+/// A node together with its disk. A node that gets a new disk counts as a different member, because it has lost the
+/// writes that it acknowledged.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ShardMember {
     pub node: u8,
@@ -195,7 +198,8 @@ impl PlacementMap {
             .is_none_or(|it| it.is_out || it.disk != member.disk)
     }
 
-    /// Starts each shard's next move. With rendezvous hashing, only a joining or leaving node's replicas move.
+    /// Starts the next move of each shard. Placement uses rendezvous hashing, so replicas move only to a node that
+    /// joins or from a node that leaves.
     pub fn plan_moves(&mut self) {
         let usable = self
             .nodes

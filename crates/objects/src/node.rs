@@ -27,7 +27,8 @@ use rayos_base::time::{Duration, Instant};
 
 /// How long a client request is retried.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// After a peer was away this long, all shards are compared again, as it may hold writes that no other node has.
+/// If a peer has been away for this long, all shards are compared again. The peer may hold writes that no other node
+/// has.
 const LONG_ABSENCE: Duration = Duration::from_secs(10);
 const PASSES_MAX: usize = 16;
 
@@ -86,7 +87,7 @@ impl ObjectNodeState {
     }
 }
 
-/// What the components of a node share: the map, the peers and the executor.
+/// The state that the components of a node share: the map, the peers and the executor.
 #[derive(Clone)]
 pub struct ObjectNode {
     pub number: u8,
@@ -154,7 +155,7 @@ impl ObjectNode {
         })
     }
 
-    /// A node's latest heartbeat, if it is up.
+    /// Returns a node's latest heartbeat, or `None` if the node is down.
     pub fn heartbeat_of(&self, node: u8) -> Option<ReplicaHeartbeat> {
         let state = self.state();
         match node == self.number {

@@ -31,7 +31,8 @@ pub struct ObjectRecord {
     pub modified_secs: u64,
     /// Header lines that a GET returns.
     pub headers: String,
-    /// Whether every replica has acknowledged all chunks. If so, only a move or a scrub needs to compare them.
+    /// Whether every replica has acknowledged all chunks. If so, the replicas need to be compared only during a move or
+    /// a scrub.
     #[serde(deserialize_with = "false_if_absent")]
     pub is_replicated: bool,
 }
@@ -54,7 +55,7 @@ pub struct ObjectWriter {
     extent: ChunkExtent,
     written: u64,
     md5: Md5,
-    /// Writes in flight; each yields whether all replicas acknowledged it.
+    /// The writes in flight. The result of each write says whether all replicas acknowledged it.
     writes: VecDeque<Receiver<ObjectStoreResult<bool>>>,
     is_replicated: bool,
 }
@@ -69,7 +70,7 @@ pub(crate) struct OpenWriters {
 pub struct ObjectReader {
     node: ObjectNode,
     extents: VecDeque<ChunkExtent>,
-    /// The range not yet requested, relative to the first extent.
+    /// The byte range that has yet to be requested. Offsets count from the start of the first extent.
     bytes: Range<u64>,
     reads: VecDeque<(Receiver<ObjectStoreResult<StampedBlocks>>, Range<usize>)>,
 }
@@ -204,7 +205,7 @@ impl ObjectWriter {
     pub(crate) async fn begin(node: &ObjectNode, bytes: u64) -> ObjectStoreResult<Self> {
         let field = Rc::new(format!("w/{}/{:x}", node.number, node.state().unique_id()));
         node.state().writers.fields.push(Rc::downgrade(&field));
-        // Serialise allocations: only one of several concurrent ones would succeed.
+        // Allocate one extent at a time. If several allocations ran concurrently, only one would succeed.
         let _permit = node
             .tasks
             .timeout(REQUEST_TIMEOUT, || {

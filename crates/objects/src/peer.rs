@@ -1,6 +1,7 @@
-//! Per-peer messaging and liveness.
+//! Messages to and from each peer, and whether the peer is alive.
 //!
-//! Messages are split into single-datagram fragments, leaving the transport's few long buffers to the replicated log.
+//! Messages are split into fragments that each fit in one datagram. The transport has only a few buffers for longer
+//! messages, and the replicated log needs them.
 
 use crate::catalog::{decode, encode};
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
@@ -36,13 +37,14 @@ pub enum ReplicaMessage {
 pub struct ReplicaHeartbeat {
     pub boot: u64,
     pub disk: Option<ReplicaDiskStatus>,
-    /// Shards that may have missed writes. They move to `syncing` while they are compared with other replicas.
+    /// The shards that may have missed writes. While such a shard is being compared with other replicas, it is in
+    /// `syncing` instead.
     pub stale: ShardSet,
     pub syncing: ShardSet,
     pub unscrubbed: ShardSet,
     /// Shards that may have data on this disk.
     pub stored: ShardSet,
-    /// The node's clients have read or written in the last second.
+    /// Whether the node's clients have read or written in the last second.
     pub has_users: bool,
     /// Shards with chunks that wait for repair.
     pub damaged: ShardSet,
@@ -138,7 +140,7 @@ pub struct ReplicaPeer {
     /// Writes do not wait for the peer until this time. It is set when a write to the peer times out.
     pub slow_until: Instant,
     pub heartbeat: ReplicaHeartbeat,
-    /// Shards in which the peer missed this node's writes, and about which it has not been told yet.
+    /// The shards in which the peer has missed writes from this node. The peer has not been told about them yet.
     pub missed: ShardSet,
     pub calls: Vec<(u64, Sender<ChunkResponse>)>,
     /// Separate queues for short and long messages, so that short ones can overtake.

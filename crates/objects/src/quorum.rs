@@ -1,8 +1,9 @@
 //! Reads and writes blocks at a majority of their replicas.
 //!
-//! Each block is a single-writer register (Attiya, Bar-Noy and Dolev): a write takes one round. So does a read, unless
-//! the replicas differ; then it writes the newest version back before returning.
-//! Invariant: the responses that form a quorum come from one round, and so from one epoch.
+//! Each block is a single-writer register (Attiya, Bar-Noy and Dolev). Reads and writes take one round of requests. If
+//! a read finds that the replicas differ, it also writes the newest version back before returning.
+//!
+//! Invariant: the responses that form a quorum come from one round, and therefore from one epoch.
 
 use crate::DISTSTORE_TRANSFERS_MAX;
 use crate::chunk::{BLOCK_BYTES, ChunkSpan, StampedBlocks, shard_of};
@@ -60,7 +61,7 @@ impl QuorumRound {
         &self.map.shards[self.shard]
     }
 
-    /// The members that are up, this node first.
+    /// Returns the members that are up, starting with this node.
     pub(crate) fn sources(&self) -> Vec<ShardMember> {
         let mut sources: Vec<_> = self
             .shard()
@@ -88,7 +89,7 @@ impl QuorumRound {
         }
     }
 
-    /// Collects responses until `is_enough` holds (`true`) or no more can arrive (`false`).
+    /// Collects responses until `is_enough` returns `true` or no more can arrive. Returns whether there were enough.
     pub(crate) async fn collect(&mut self, is_enough: &dyn Fn(&Self) -> bool) -> bool {
         let (node, deadline) = (self.node.clone(), self.deadline);
         while !is_enough(self) {
@@ -158,7 +159,8 @@ impl QuorumRound {
             .intersects_quorums(&|it| self.response_of(it).is_some())
     }
 
-    /// The newest version of each block, if the responses include its data.
+    /// Takes the newest version of each block from the responses. Returns `None` if the data of such a version is
+    /// missing.
     pub(crate) fn take_newest(&mut self, span: ChunkSpan) -> Option<StampedBlocks> {
         let responses = self.responses.iter_mut().map(|(_, it)| &mut it.blocks);
         let mut with_data = responses.filter(|it| it.stamps.len() == span.count && it.has_data());
@@ -177,7 +179,8 @@ impl QuorumRound {
         pairs.all(|(other, taken)| other <= taken).then_some(newest)
     }
 
-    /// Waits for the remaining replicas of a write, so that they do not lag, and records those that missed it.
+    /// Waits for the remaining replicas to acknowledge a write, so that they do not fall behind. Records which replicas
+    /// missed the write.
     pub(crate) async fn finish(&mut self) {
         let (node, now) = (self.node.clone(), self.node.now());
         let is_slow = |member: &ShardMember| {
@@ -275,8 +278,10 @@ impl QuorumClient<'_> {
         slot.await.ok_or(ObjectStoreError::NoQuorum)
     }
 
-    /// Writes until a majority has the blocks; the caller finishes the round. `permits` validates each round's map.
-    /// `on_first` is called on the first acknowledgement, and returns whether to retry indefinitely from then on.
+    /// Writes the blocks until a majority of replicas has them. The caller must then finish the round.
+    ///
+    /// `permits` checks the map that each round uses. `on_first` is called when the first acknowledgement arrives. If
+    /// it returns `true`, the write is retried without a time limit.
     pub(crate) async fn replicate(
         &self,
         span: ChunkSpan,

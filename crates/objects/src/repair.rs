@@ -53,7 +53,7 @@ impl Repairer {
         }
     }
 
-    /// Whether this node stores a shard that is not assigned to it, as after a late write or repair.
+    /// Returns whether this node stores a shard that is not assigned to it. A late write or repair can cause this.
     fn has_archived(&self) -> bool {
         let (map, stored) = (self.node.map(), self.node.state().own.stored);
         let mut shards = map.shards.iter().enumerate();
@@ -61,7 +61,7 @@ impl Repairer {
             .any(|(index, shard)| stored.contains(index) && !shard.has_replica_on(self.node.number))
     }
 
-    /// Repeats the comparisons that omitted a replica, if all are up now.
+    /// Repeats the comparisons that omitted a replica, if all replicas are now up.
     fn resume_comparisons(&self) {
         let (map, partly) = (self.node.map(), self.node.state().replica.partly_compared);
         for (index, shard) in map.shards.iter().enumerate() {
@@ -286,8 +286,8 @@ impl Repairer {
         Some(())
     }
 
-    /// Whether the responses hold the chunk's final version. Objects are immutable, so any copy of their chunks is
-    /// final, unless it is left over from data that used the same address earlier.
+    /// Returns whether the responses hold the chunk's final version. Objects are immutable, so any copy of an object's
+    /// chunk is final. Data left by an earlier owner of the same address does not count.
     async fn has_final_version(&self, round: &QuorumRound, chunk: u64) -> Option<bool> {
         let responses = round.responses.iter();
         let epoch = responses

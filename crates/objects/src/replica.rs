@@ -1,7 +1,7 @@
-//! A node as a replica: keeps the newest version of each block it is sent.
+//! The local replica, which keeps the newest version of each block.
 //!
-//! Invariants: only durable data is returned; once a request has touched a chunk, none from an older epoch does; a
-//! damaged chunk serves no request until it is replaced.
+//! Invariants: Only durable data is returned. Once a request has accessed a chunk, no request from an older epoch may
+//! access that chunk. A damaged chunk serves no requests until it has been replaced.
 
 use crate::chunk::{
     BLOCK_BYTES, CHUNK_BLOCKS, ChunkSpan, STORED_CHUNK_BLOCKS, StampedBlocks, is_stripe, shard_of,
@@ -38,7 +38,7 @@ pub struct LocalReplicaState {
     /// Damaged chunks, each with its earliest repair time.
     pub damaged: BTreeMap<u64, Instant>,
     pub served: LocalSemaphore<DISTSTORE_SERVED_MAX>,
-    /// The highest epoch seen; `None` after boot until the catalog is refreshed.
+    /// The highest epoch seen so far. After a boot, this is `None` until the catalog has been refreshed.
     pub(crate) fence: Option<u64>,
     /// Shards that were compared without one of their replicas.
     pub(crate) partly_compared: ShardSet,

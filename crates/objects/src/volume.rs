@@ -209,7 +209,8 @@ impl VolumeClient<'_> {
             StampedBlocks::stamped(self.node.map().epoch, self.node.state().next_serial(), data);
         let permits = |map: &PlacementMap| {
             let now = map.volume(volume.id).ok_or(ObjectStoreError::NoVolume)?;
-            // If the volume was attached elsewhere meanwhile, these stamps may be older than that node's.
+            // If another node has attached the volume in the meantime, these stamps may be older than that node's
+            // stamps.
             ((now.writer, now.attached_epoch) == (self.node.number, volume.attached_epoch))
                 .then_some(())
                 .ok_or(ObjectStoreError::NotAttached)

@@ -50,8 +50,8 @@ pub enum DiskContents {
 }
 
 impl DiskContents {
-    /// Classifies an I/O error. A disk with blocks larger than a sector reports valid sectors as out of range, and a
-    /// retry would not help.
+    /// Classifies an I/O error. A disk whose blocks are larger than a sector reports valid sectors as out of range, so
+    /// that error is not worth retrying.
     pub(crate) const fn from_error(error: IoError) -> Self {
         match error {
             IoError::Disk(DiskError::OutOfRange { .. }) => Self::Unsupported,
@@ -110,8 +110,8 @@ pub(crate) struct OtherData {
 /// The sector at which current partitioning tools start the first partition (1 MiB).
 pub(crate) const PARTITION_AT: u64 = 2048;
 
-/// Identifies the contents of a current or former first partition. RayOS's own FAT volume is ignored: it is left over
-/// from a power cut during formatting.
+/// Identifies the data at the usual position of the first partition. RayOS's own FAT volume is ignored, because it is
+/// left over from a power cut during formatting.
 pub(crate) fn identify_partition(bytes: &[u8]) -> Option<&'static str> {
     identify(bytes).filter(|_| bytes.get(3..11) != Some(OEM_NAME))
 }
@@ -120,8 +120,8 @@ const PRIMARY_BYTES: usize = PRIMARY_SECTORS as usize * SECTOR_BYTES;
 const BACKUP_BYTES: usize = BACKUP_SECTORS as usize * SECTOR_BYTES;
 /// The size of both GPT copies.
 pub(crate) const GPT_BYTES: usize = PRIMARY_BYTES + BACKUP_BYTES;
-/// Sectors probed at the start of a disk. Some whole-disk file systems are all zero up to their signature: ISO 9660 at
-/// 32 KiB, Btrfs and UFS at 64 KiB.
+/// The number of sectors that are probed at the start of a disk. Some file systems contain only zeroes before their
+/// signature, which is at 32 KiB for ISO 9660 and at 64 KiB for Btrfs and UFS.
 pub(crate) const PROBE_SECTORS: u64 = 160;
 
 /// Examines the first sectors, and moves the primary GPT aside before the backup is read.
@@ -178,15 +178,15 @@ impl GptSectors<'_> {
         !self.other_data.is_used && self.bytes.iter().all(|byte| *byte == 0)
     }
 
-    /// The confirmation code for these contents of this disk. Typing it proves that the user has seen what would be
-    /// lost.
+    /// Returns a confirmation code derived from the disk and its contents. Typing the code proves that the user has
+    /// seen what would be lost.
     pub(crate) fn confirmation_code(&self) -> u32 {
         let disk = [self.disk as u64, self.sectors].map(u64::to_le_bytes);
         crc32c::extend(crc32c::crc32c(disk.as_flattened()), self.bytes)
     }
 
-    /// Whether the disk was reused by a tool that left the backup GPT in place. The backup is trusted only if the
-    /// primary is damaged, or blank as after a power cut during formatting.
+    /// Returns whether the disk was reused by a tool that left the backup GPT in place. The backup is trusted only if
+    /// the primary GPT is damaged or blank. A power cut during formatting can leave the primary blank.
     fn is_backup_stale(&self, primary: Option<&GptError>) -> bool {
         let bytes = self.bytes.get(..PRIMARY_BYTES).unwrap_or_default();
         primary == Some(&GptError::Absent)
@@ -221,7 +221,7 @@ impl DiskState {
             }
             Self::Known(DiskContents::Ours { .. }) => Some("RayOS's own partitions"),
             Self::Known(DiskContents::Damaged(_)) => Some("a damaged partition table"),
-            // A disk that looks blank is also unknown, because only its start and end were read.
+            // The contents of a disk that looks blank are unknown too, because only its start and end were read.
             _ => None,
         }
     }

@@ -17,7 +17,7 @@ const BIOS_BOOT: Guid = Guid::new(0x2168_6148, 0x6449, 0x6e6f, 0x744e, 0x6565_64
 /// The sector that records which kernel to boot. It is the last one before the first partition.
 pub const BOOT_STATE_SECTOR: u64 = PARTITION_AT - 1;
 pub const UPDATE_SLOT_SECTORS: u64 = (40 << 20) / SECTOR_BYTES as u64;
-/// Where FAT16 and FAT32 have their labels.
+/// The offsets of the volume label in a FAT16 and a FAT32 boot sector.
 const LABELS_AT: [usize; 2] = [43, 71];
 /// Offsets of the MBR partition entries. Each entry has its type at byte 4 and its sector range at byte 8.
 const ENTRIES_AT: [usize; 3] = [446, 462, 478];
@@ -26,7 +26,7 @@ const ENTRIES_AT: [usize; 3] = [446, 462, 478];
 pub(crate) struct BootImage {
     /// The name of the disk that holds the image.
     pub name: &'static str,
-    /// The BIOS loader's second stage, if there is one, and the boot partition.
+    /// The region that holds the boot partition and, for a BIOS image, the loader's second stage.
     pub region: DiskRegion,
     stage_sectors: u64,
     record: [u8; SECTOR_BYTES],

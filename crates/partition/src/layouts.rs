@@ -44,7 +44,7 @@ pub(crate) struct Shared {
     /// The I/O buffer, or `None` while a disk is using it.
     pub buffer: RefCell<Option<Buffer>>,
     pub prng: RefCell<Prng>,
-    /// The job's disk as of this poll; `None` if it is gone.
+    /// Information about the job's disk, updated at each poll. It is `None` if the disk is gone.
     pub facts: Cell<Option<DiskInfo>>,
     pub is_queue_empty: Cell<bool>,
     /// Whether the disk was written to since the probe began.
@@ -220,7 +220,7 @@ impl DiskLayouts {
 pub enum FormatRequest {
     /// Formats a disk. Without `code`, only reports the data that would be lost and the confirmation code.
     Format { disk: usize, code: Option<u32> },
-    /// Like `Format`, and copies the boot image from another disk.
+    /// Formats a disk as `Format` does, and also copies the boot image to it from another disk.
     Install { disk: usize, code: Option<u32> },
 }
 
@@ -377,7 +377,7 @@ impl LayoutJob {
         }
     }
 
-    /// Erases the old tables, fills the partitions, and writes the new tables, the primary last.
+    /// Erases the old tables, fills the partitions, and writes the new tables. The primary table is written last.
     async fn write_layout(&self, layout: &DiskLayout) -> Result {
         let sectors = self.facts.sectors;
         for is_primary in [true, false] {
@@ -416,7 +416,7 @@ impl LayoutJob {
         Ok(())
     }
 
-    /// Copies in runs of sectors; each run is read, written and read back.
+    /// Copies the boot image in batches of sectors. Each batch is read, written and then read back.
     async fn copy_boot_image(&self, source: DiskRegion) -> Result {
         const RUN_SECTORS: usize = LAYOUT_BUFFER_BYTES / SECTOR_BYTES;
         for at in (0..source.sectors).step_by(RUN_SECTORS) {
@@ -481,7 +481,7 @@ pub struct FormatOutcome {
 }
 
 enum FormatStage {
-    /// A dry run: the new layout, the current contents and their confirmation code.
+    /// Nothing was written. The fields hold the planned layout, the disk's current contents and the confirmation code.
     Planned(DiskLayout, DiskContents, u32),
     Done(DiskLayout),
 }

@@ -1,8 +1,8 @@
 //! Capacities of partition tables.
 
 limits! {
-    /// Buffer for probing and formatting disks; probes read 80 KiB to find signatures at offsets up to 64 KiB.
+    /// The size of the buffer for probing and formatting disks. A probe reads 80 KiB.
     LAYOUT_BUFFER_BYTES = 128 * 1024;
-    /// Partitions of a disk that are read: the usual size of a GPT.
+    /// The maximum number of partitions that are read from a disk. A GPT usually has this many entries.
     PARTITIONS_MAX = 128;
 }

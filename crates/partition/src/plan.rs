@@ -36,7 +36,7 @@ pub struct DiskLayout {
     pub exchange: DiskRegion,
     pub log: DiskRegion,
     pub pool: DiskRegion,
-    /// Two slots for kernels, on a disk that RayOS was installed on.
+    /// The two slots for kernel updates. Only a disk on which RayOS is installed has them.
     pub updates: Option<DiskRegion>,
 }
 
@@ -48,7 +48,7 @@ pub struct DiskTooSmall {
 }
 
 impl DiskLayout {
-    /// Plans the partitions for a disk of `sectors`.
+    /// Plans the partitions of a disk. `sectors` is the size of the disk.
     pub fn plan(disk: usize, sectors: u64) -> Result<Self, DiskTooSmall> {
         let of = |(min, max): (u64, u64)| (sectors / SHARE / ALIGNMENT * ALIGNMENT).clamp(min, max);
         let (exchange, log) = (of(EXCHANGE_BOUNDS), of(LOG_BOUNDS));
@@ -159,7 +159,7 @@ pub fn log_setup(layout: &DiskLayout, area: &LogArea) -> LogSetup {
     }
 }
 
-/// The initial images of a newly formatted disk, each with its first sector.
+/// Returns the data to write to a newly formatted disk, as images with their start sectors.
 pub(crate) fn initial_images(layout: &DiskLayout, prng: &mut Prng) -> FormatImages {
     let volume = EmptyFatImage::new(&layout.exchange, prng.next_u64() as u32);
     let mut images: FormatImages = vec![(layout.exchange.first, Box::new(volume))];

@@ -16,7 +16,7 @@ use alloc::{vec, vec::Vec};
 use rayos_base::digest::Digest;
 use rayos_base::time::Instant;
 
-/// Maximum number of proposed but unexecuted batches; further requests accumulate meanwhile.
+/// The maximum number of batches that have been proposed but not yet executed. Further requests wait for a later batch.
 const PIPELINE_DEPTH: usize = BFT_WINDOW / 2;
 
 impl Bft {
@@ -27,7 +27,8 @@ impl Bft {
         }
         let leader = self.leader();
         if from == request.author && leader != self.me {
-            // Forward the request. Otherwise its author could make this node time out on a leader that never saw it.
+            // Forward the request to the leader. Otherwise the author could withhold the request from the leader, and
+            // make this node blame the leader for the delay.
             let message = BftMessage::Request(request.clone());
             self.outbox.send_now(Recipients::One(leader), &message);
         }
@@ -305,7 +306,7 @@ fn is_signed(request: &LedgerRequest, keys: &dyn StatementVerifier) -> bool {
     keys.is_valid(request.author, &request.statement(), &request.signature)
 }
 
-/// The first vote of each member; a different later vote proves equivocation.
+/// The first vote of each member. A member that later votes differently has provably equivocated.
 #[derive(Default)]
 pub(crate) struct Votes(Vec<Option<(Digest, Signature)>>);
 
@@ -365,7 +366,7 @@ impl Votes {
 
 #[derive(Default)]
 pub(crate) struct SequenceSlot {
-    /// Batches that this member voted for in any view; a new leader may have to propose them again.
+    /// The batches that this member has voted for in any view. A new leader may have to propose them again.
     batches: Vec<Arc<RequestBatch>>,
     /// Digest of the batch assigned in the current view.
     pub chosen: Option<Digest>,
@@ -374,7 +375,7 @@ pub(crate) struct SequenceSlot {
     pub is_accepted: bool,
     pub prepares: Votes,
     pub commits: Votes,
-    /// Certificate from the latest view in which a quorum prepared.
+    /// The certificate from the latest view in which a quorum prepared a batch for this slot.
     pub prepared: Option<PreparedCertificate>,
     pub executed: Option<ExecutedBatch>,
     pub executions: Votes,

@@ -22,13 +22,14 @@ use rayos_base::prng::Prng;
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum ByzantineFault {
-        /// Half of the others get a different batch for the same sequence number, and votes for it.
+        /// Sends half of the other members a different batch for the same sequence number, together with matching
+        /// votes.
         Equivocate => "equivocate",
-        /// All members get both batches.
+        /// Sends every member two different batches for the same sequence number.
         ProposeTwice => "propose-twice",
-        /// Half of the others get votes for a batch that was never proposed.
+        /// Sends half of the other members votes for a batch that was never proposed.
         Contradict => "contradict",
-        /// Half of the others get nothing.
+        /// Sends nothing to half of the other members.
         Withhold => "withhold",
         Silence => "silence",
         Delay => "delay",
@@ -60,7 +61,8 @@ pub(crate) struct ByzantineInjector {
     keys: Arc<dyn MemberKeys>,
     first: Arc<LedgerCheckpoint>,
     prng: Prng,
-    /// The substitute for each batch digest, sent to half of the honest members. All colluders derive the same.
+    /// The substitute batch for each real batch's digest. Half of the honest members are sent the substitute. All
+    /// colluders derive the same substitutes.
     substitutes: VecDeque<(Digest, Arc<RequestBatch>)>,
     held: VecDeque<Arc<[u8]>>,
     received: VecDeque<Arc<[u8]>>,
@@ -159,7 +161,8 @@ impl ByzantineInjector {
         }
     }
 
-    /// Selects every second honest member.
+    /// Returns whether `to` is in the half of the honest members that is treated differently. That half consists of
+    /// every second honest member.
     fn is_other_half(&self, to: Signer) -> bool {
         let is_colluder = |signer: u8| self.colluders >> signer & 1 == 1;
         let before = (0..to.0).filter(|signer| !is_colluder(*signer)).count();
@@ -242,7 +245,7 @@ impl ByzantineInjector {
                 let others = || (0..members as u8).map(Signer);
                 let wanted = others().map(|it| change_of(it, status.view + 1));
                 let wanted = wanted.map(|it| BftMessage::ViewChange(it).to_bytes());
-                // This member's turn as leader two rotations from now.
+                // Compute the view that this member will lead two rotations from now.
                 let later =
                     status.view - status.view % members + 2 * members + u64::from(self.me.0);
                 let changes = others().take(self.sizes.quorum);

@@ -1,7 +1,8 @@
 //! Retransmission and state transfer for lagging members.
 //!
-//! No member waits for a response. Each broadcasts its status, and others send a stalled member the data it lacks.
-//! Large messages come only from a designated replier, which rotates in case it is faulty.
+//! No member waits for a response. Each member broadcasts its status, and if it has stalled, the others send the data
+//! that it lacks. Only one designated member, the replier, sends large messages. That role rotates, in case the replier
+//! is faulty.
 
 use crate::agreement::SequenceSlot;
 use crate::ledger::{DecidedBatch, LedgerCheckpoint};
@@ -19,7 +20,7 @@ use rayos_base::time::{Duration, Instant};
 
 /// Interval between status messages while idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay before requesting more after making progress.
+/// How long a member that has made progress waits before it requests more data.
 pub(crate) const FOLLOW_UP_DELAY: Duration = Duration::from_millis(5);
 /// Maximum number of batches or view changes per response.
 const LARGE_REPLIES_MAX: usize = 4;
@@ -216,8 +217,8 @@ impl Bft {
 
     /// Skips to a later checkpoint when the batches before it are no longer available.
     pub(crate) fn on_checkpoint(&mut self, from: Signer, checkpoint: Arc<LedgerCheckpoint>) {
-        // Skip only a gap of more than `BFT_WINDOW` batches: every member retains that many, even if one withholds
-        // them.
+        // Skip ahead only if more than `BFT_WINDOW` batches are missing. Every member retains that many, so a smaller
+        // gap can be filled even if one member withholds its batches.
         let missed = (checkpoint.state.sequence).saturating_sub(self.ledger.sequence());
         let is_from_replier = from.0 == self.replier || self.is_second_pass();
         let is_needed = match checkpoint.state.agreed_change {

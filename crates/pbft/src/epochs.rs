@@ -22,12 +22,13 @@ use rayos_base::digest::{Digest, Hex, parse_hex, sha256};
 use rayos_base::time::Instant;
 use rayos_wal::{Durable, Lsn};
 
-/// A node missing more than this many batches of a past epoch skips them, because other members may be waiting for its
-/// vote.
+/// The maximum number of batches of a past epoch that a node fetches. A node that lacks more skips them, because other
+/// members may be waiting for its vote.
 const HISTORY_BATCHES: u64 = 64;
 
 impl Bft {
-    /// Consents to a membership change, or withdraws consent with `None`. Returns the entry's request number.
+    /// Consents to a membership change. Passing `None` withdraws an earlier consent. Returns the request number of the
+    /// ledger entry that records this.
     pub fn consent_to(
         &mut self,
         now: Instant,
@@ -53,7 +54,7 @@ impl Bft {
         self.error.is_none() && self.me != Signer::NON_MEMBER && !self.has_epoch_ended()
     }
 
-    /// Starts the next epoch once the outbox is empty: others may need the last votes of the old one.
+    /// Starts the next epoch once the outbox is empty. Other members may still need the old epoch's last votes.
     pub(crate) fn maybe_begin_epoch(&mut self) -> bool {
         if !self.has_epoch_ended() || !self.outbox.is_empty() {
             return false;
@@ -91,8 +92,8 @@ impl Bft {
         })
     }
 
-    /// Rewrites handover records older than `oldest` at the end of the WAL. Returns `true` once all handover records
-    /// are durable and none is older than `oldest`.
+    /// Appends new copies of the handover records that lie before `oldest` in the WAL. Returns `true` once all handover
+    /// records are durable and none lies before `oldest`.
     pub(crate) fn relocate_handovers(&mut self, oldest: Lsn, durable: Durable) -> bool {
         let old = self.handover_records.extract_if(.., |_, it| *it < oldest);
         for (epoch, _) in old.collect::<Vec<_>>() {
@@ -109,7 +110,7 @@ pub struct LedgerEpoch {
     pub members: LedgerMembers,
     /// A digest included in every signed statement, so that no signature is valid in another epoch or ledger.
     pub domain: Digest,
-    /// The initial checkpoint; unsigned, since each node derives it.
+    /// The epoch's first checkpoint. It needs no signatures, because each node derives it locally.
     pub first: Arc<LedgerCheckpoint>,
 }
 
@@ -127,7 +128,7 @@ impl LedgerEpoch {
         self.first.state.epoch
     }
 
-    /// The member's index; `NON_MEMBER` unless both node ID and key match.
+    /// Returns the member's index, or `NON_MEMBER` if no member has both this node ID and this key.
     pub fn signer(&self, member: &LedgerMember) -> Signer {
         let index = self.members.list().iter().position(|it| it == member);
         index.map_or(Signer::NON_MEMBER, |index| Signer(index as u8))
@@ -181,7 +182,7 @@ impl EpochChain {
         &self.epochs[self.handovers.len()]
     }
 
-    /// Returns epoch `number`, or the current epoch if that one has not begun.
+    /// Returns epoch `number`. If that epoch has not begun, returns the current epoch.
     pub fn epoch(&self, number: EpochNumber) -> &LedgerEpoch {
         self.epochs
             .get(usize::from(number))

@@ -15,11 +15,11 @@ use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Digest, sha256};
 use rayos_wal::Lsn;
 
-/// A flag in the encoded member count. A state without the flag is encoded as it was before epochs existed, so that old
-/// signatures stay valid.
+/// A flag in the encoded member count that marks a state with epoch fields. A state without the flag uses the older
+/// encoding, so that old signatures stay valid.
 const HAS_EPOCH: u8 = 0x80;
 
-/// A batch with the ledger states before and after it. The state after it is signed by a quorum.
+/// A batch, together with the ledger states before and after it. A quorum has signed the later state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DecidedBatch {
     pub before: LedgerState,
@@ -84,7 +84,8 @@ impl Ledger {
         self.newest = checkpoint;
     }
 
-    /// Index of the batch, or `Err` with the index of the next one.
+    /// Returns the index of the batch with this sequence number. If that batch is not retained, returns `Err` with the
+    /// index of the next batch.
     fn index(&self, sequence: Sequence) -> Result<usize, usize> {
         let of = |retained: &Retained| retained.decided.checkpoint.state.sequence;
         self.batches.binary_search_by_key(&sequence, of)
@@ -111,9 +112,10 @@ impl Ledger {
         }
     }
 
-    /// The oldest record still needed, if earlier ones may be discarded.
+    /// Returns the LSN of the oldest record that is still needed, or `None` if no records may be discarded yet.
     pub(crate) fn oldest_record(&self) -> Option<Lsn> {
-        // Discard nothing with `BFT_WINDOW` batches or fewer: an open slot's votes may precede their records.
+        // Discard nothing unless more than `BFT_WINDOW` batches are retained. Otherwise an open slot's votes may lie
+        // before the oldest batch's record.
         let oldest = self.batches.front()?.lsn;
         oldest.filter(|_| self.batches.len() > BFT_WINDOW)
     }
@@ -128,7 +130,7 @@ pub struct LedgerState {
     pub entries: u64,
     /// Head of the entries' hash chain.
     pub head: Digest,
-    /// The number of each member's last entry.
+    /// The request number of each member's last entry.
     pub numbers: Vec<u64>,
     pub epoch: EpochNumber,
     /// Consents to membership changes, at most one per member.
@@ -150,7 +152,7 @@ impl LedgerState {
         self.numbers.get(author.index()).copied().unwrap_or(0)
     }
 
-    /// Executes the next batch, skipping any request that is out of sequence for its author.
+    /// Executes the next batch. A request is skipped unless it has its author's next request number.
     pub fn apply(&mut self, batch: &RequestBatch) {
         self.sequence += 1;
         for request in batch.requests() {

@@ -84,29 +84,29 @@ pub use view_change::{NewView, PreparedCertificate, ViewChange};
 use rayos_base::time::Duration;
 
 limits! {
-    /// Members per ledger; this many tolerate 10 Byzantine members.
+    /// The maximum number of members of a ledger. A ledger of this size tolerates 10 Byzantine members.
     BFT_MEMBERS_MAX = 32;
-    /// Size of an entry's text in bytes; enough for a page of text or a reference to a file.
+    /// The maximum size of an entry's text in bytes. It fits a page of text or a reference to a file.
     BFT_TEXT_BYTES_MAX = 2048;
-    /// Pending entries per member that are not in the ledger yet.
+    /// The maximum number of entries that a member may have waiting to be added to the ledger.
     BFT_REQUESTS_MAX = 16;
-    /// Batch size in bytes; the smallest log must hold the batches in flight and as many earlier ones.
+    /// The maximum size of a batch in bytes. The smallest log must hold two full windows of batches.
     BFT_BATCH_BYTES = 4 * 1024;
-    /// Batches in flight; a view change carries a proof for each.
+    /// The maximum number of batches in flight. A view change carries a proof for each of them.
     BFT_WINDOW = 8;
-    /// Decided batches retained in memory and on disk so that lagging members can catch up.
+    /// The maximum number of decided batches that are kept so that lagging members can catch up.
     BFT_LEDGER_BATCHES_MAX = 4096;
-    /// Candidate batches retained per sequence number; a member votes for at most one per view.
+    /// The maximum number of candidate batches kept for one sequence number. Each view can add one.
     BFT_CONTENTS_MAX = 12;
-    /// Messages and batches that the Byzantine fault injector retains for use in attacks.
+    /// The number of messages and batches that the Byzantine fault injector keeps for its attacks.
     BFT_LIAR_MEMORY = 64;
-    /// Messages per member awaiting signature verification.
+    /// The maximum number of messages from one member that may wait for signature verification.
     BFT_UNCHECKED_MAX = 48;
-    /// Reads waiting for a quorum; each is resent to all members.
+    /// The maximum number of reads that may wait for a quorum. Each is resent to all members.
     BFT_READS_MAX = 8;
-    /// Total bytes of membership change proofs; each certificate includes them and must fit in a response.
+    /// The maximum total size of the proofs of membership changes. Every certificate includes them.
     BFT_LINEAGE_BYTES = 16 * 1024;
-    /// Replies queued for sending to other members.
+    /// The maximum number of replies that may be queued for other members.
     BFT_REPLIES_MAX = 8 * BFT_MEMBERS_MAX;
 }
 
@@ -114,7 +114,7 @@ limits! {
 pub type ViewNumber = u64;
 /// Sequence number of a batch, starting at 1.
 pub type Sequence = u64;
-/// Number of membership changes so far; shown to users as the "era".
+/// The number of an epoch, which counts the membership changes so far. Command output calls an epoch an "era".
 pub type EpochNumber = u8;
 
 /// Member count, number of tolerated faulty members, and quorum size.
@@ -143,9 +143,11 @@ impl QuorumSizes {
 
 #[derive(Clone, Copy, Debug)]
 pub struct BftConfig {
-    /// How long an entry may be pending before a view change; doubles with each failed view.
+    /// How long an entry may be pending before this member requests a view change. The timeout doubles with each failed
+    /// view.
     pub view_timeout: Duration,
-    /// How long an entry may be pending before it is broadcast, in case the leader censors it.
+    /// How long an entry may be pending before it is sent to all members. This guards against a leader that ignores the
+    /// entry.
     pub broadcast_delay: Duration,
     /// Interval of the status messages that request missing data.
     pub status_interval: Duration,

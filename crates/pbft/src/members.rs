@@ -43,7 +43,8 @@ impl LedgerMembers {
         &self.digest
     }
 
-    /// Returns the name of the ledger founded by these members: a prefix of their digest.
+    /// Returns the name of the ledger whose founders are these members. The name is a prefix of the member list's
+    /// digest.
     pub fn ledger_name(&self) -> Hex<'_> {
         Hex(&self.digest[..LEDGER_NAME_BYTES])
     }

@@ -26,12 +26,12 @@ pub enum BftMessage {
     Decided(Arc<RequestBatch>, Arc<LedgerCheckpoint>),
     /// The latest checkpoint, for a member that is too far behind to catch up batch by batch.
     Checkpoint(Arc<LedgerCheckpoint>),
-    /// Requests the highest sequence number that may be decided; holds the read's ID.
+    /// Asks for the highest sequence number that may have been decided. The field is the ID of the read.
     Read(u64),
     ReadIndex(u64, Sequence),
 }
 
-/// A member's progress, so that others can send the data it lacks.
+/// A report of a member's progress. It tells the other members which data to send to that member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StatusMessage {
     /// The current view, or the requested one if `is_changing`.
@@ -120,7 +120,7 @@ impl BftMessage {
     }
 }
 
-/// Parses `count` items, or fails if that is more than `count_max`.
+/// Parses `count` items. Fails if `count` exceeds `count_max`.
 pub(crate) fn parse_list<T>(
     count: impl Into<u32>,
     count_max: usize,

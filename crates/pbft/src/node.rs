@@ -27,7 +27,7 @@ pub struct BftNode {
     injector: Option<ByzantineInjector>,
     /// Time of each node's last message with a valid MAC.
     last_seen: BTreeMap<u8, Instant>,
-    /// Budgets of nodes in other epochs, by node ID.
+    /// The rate-limit budgets of the nodes that are in other epochs, by node ID.
     budgets: BTreeMap<u8, PeerBudget>,
     /// The node that supplied a past epoch's history. It is also asked for the history of the next epoch.
     history_source: Option<u8>,
@@ -51,7 +51,7 @@ impl BftNode {
         })
     }
 
-    /// Starts injecting Byzantine faults, or stops with `None`.
+    /// Starts injecting Byzantine faults. Passing `None` stops the injection.
     pub fn inject_faults(&mut self, config: Option<ByzantineConfig>) {
         let config = config.filter(|_| self.bft.me != Signer::NON_MEMBER);
         self.injector = config.map(|config| ByzantineInjector::new(&self.bft, config));

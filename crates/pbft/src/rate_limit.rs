@@ -15,13 +15,14 @@ pub(crate) enum PeerCost {
     Signatures(usize),
 }
 
-/// Rate per second and burst size.
+/// The rate limit for queries, as `(queries per second, burst size)`.
 const QUERIES: (u64, u64) = (50, 200);
 const READS: (u64, u64) = (1000, 64);
 const VIEW_CHANGES: (u64, u64) = (5, 64);
 const SIGNATURES: (u64, u64) = (50, 256);
 
-/// The budget must cover a view change: one signature, plus a quorum's for the checkpoint and each open batch.
+/// The budget must cover one view change. That message holds its sender's signature, and a quorum of signatures for the
+/// checkpoint and for each open batch.
 const _: () = {
     let quorum = QuorumSizes::of(BFT_MEMBERS_MAX).quorum;
     assert!(quorum * (1 + BFT_WINDOW) < SIGNATURES.1 as usize);

@@ -1,7 +1,8 @@
 //! Linearisable reads: a quorum confirms that the local ledger is current.
 //!
-//! Each member responds with the last batch that may have been decided with its vote. A decided batch has a quorum of
-//! votes, so any quorum of responses includes an honest one that covers it. Reads need no signatures or disk writes.
+//! Each member responds with the last batch that its vote may have helped to decide. A decided batch has the votes of a
+//! quorum, so in any quorum of responses, an honest member reports that batch or a later one. Reads need no signatures
+//! or disk writes.
 
 use crate::message::BftMessage;
 use crate::rate_limit::PeerCost;
@@ -16,7 +17,7 @@ use rayos_base::time::Instant;
 pub(crate) type QuorumReads = BTreeMap<u64, BTreeMap<Signer, Sequence>>;
 
 impl Bft {
-    /// Starts a read. `id` must be random, so that no earlier response counts for it.
+    /// Starts a read. `id` must be random, so that responses to earlier reads are not counted for this one.
     pub fn begin_read(&mut self, now: Instant, id: u64) -> Result<(), BftError> {
         self.check_membership()?;
         if self.reads.len() == BFT_READS_MAX {

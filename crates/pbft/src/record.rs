@@ -17,12 +17,13 @@ use rayos_wal::Lsn;
 
 const VERSION: u8 = 1;
 
-/// A WAL record; durable before any message that depends on it is sent.
+/// A WAL record. A message that depends on a record is sent only once the record is durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BftRecord {
     /// A local request, which is resent until it is in the ledger.
     Request(LedgerRequest),
-    /// This member has left all earlier views. If there is a `ViewStart`, it has also entered this view.
+    /// This member has left all views before the given one. If a `ViewStart` is present, the member has also entered
+    /// the given view.
     View(ViewNumber, Option<ViewStart>),
     /// This member votes for the batch in this view.
     Accepted(ViewNumber, Sequence, Arc<RequestBatch>),
@@ -30,7 +31,7 @@ pub enum BftRecord {
     Decided(Arc<DecidedBatch>),
     /// This member lagged too far and skipped to this checkpoint.
     Checkpoint(Arc<LedgerCheckpoint>),
-    /// The final checkpoint of an epoch; rewritten before the WAL is truncated past it.
+    /// The final checkpoint of an epoch. This record is appended again before truncation of the WAL would remove it.
     Handover(Arc<LedgerCheckpoint>),
     /// The first checkpoint of a new epoch, and this node's index in it.
     Epoch(Arc<LedgerCheckpoint>, Signer),
@@ -111,7 +112,8 @@ impl BftRecord {
 
 pub struct BftRecovery {
     view: ViewNumber,
-    /// The sequence numbers already assigned when `view` began, if this member entered it.
+    /// The sequence numbers that were already assigned when `view` began. This is `None` if this member has not entered
+    /// `view`.
     view_start: Option<ViewStart>,
     ledger: Ledger,
     accepted: Vec<(ViewNumber, Sequence, Arc<RequestBatch>)>,
@@ -154,7 +156,7 @@ impl RecoveredReplica {
 
 impl Default for BftRecovery {
     fn default() -> Self {
-        // A placeholder: a truncated WAL may begin at any state.
+        // This ledger is only a placeholder, because a truncated WAL may begin at any state.
         let mut ledger = Ledger::default();
         ledger.bytes_max = BftConfig::default().ledger_bytes_max;
         Self {

@@ -39,9 +39,10 @@ pub struct Bft {
     /// The current view, or the requested one during a view change.
     pub(crate) view: ViewNumber,
     pub(crate) phase: ViewPhase,
-    /// The sequence numbers already assigned at the start of the last view entered.
+    /// The sequence numbers that were already assigned when this member last entered a view.
     pub(crate) view_start: ViewStart,
-    /// The proof of the last view entered, for sending to other members. It is not persisted.
+    /// The proof of the view that this member last entered. It is kept for sending to other members, and is not
+    /// persisted.
     pub(crate) installed_view: Option<InstalledView>,
     pub(crate) pending_view: Option<PendingView>,
     /// The latest view change from each member.
@@ -51,7 +52,7 @@ pub struct Bft {
     /// The state after the last executed batch.
     pub(crate) state: LedgerState,
     pub(crate) ledger: Ledger,
-    /// Slots for the sequence numbers after the ledger's last.
+    /// The slots for the sequence numbers that follow the ledger's last batch.
     pub(crate) slots: VecDeque<SequenceSlot>,
     pub(crate) requests: RequestPool,
     pub(crate) outbox: BftOutbox,
@@ -59,7 +60,7 @@ pub struct Bft {
     pub(crate) handover_records: BTreeMap<EpochNumber, Lsn>,
     pub(crate) budgets: Vec<PeerBudget>,
     pub(crate) next_status: Instant,
-    /// Earliest start of the view-change timer; moved forward when this node is paused.
+    /// The earliest time from which the view-change timer counts. A pause of this node moves it forward.
     pub(crate) timer_start_min: Instant,
     pub(crate) replier: u8,
     /// Each member's progress, from its last status message.
@@ -212,7 +213,8 @@ impl Bft {
     /// Submits an entry to the ledger and returns this member's request number for it.
     pub fn append(&mut self, now: Instant, text: &[u8]) -> Result<u64, BftError> {
         match Consent::parse(text) {
-            // Reject text that reads as consent, or an outsider could submit it through an application on every node.
+            // Reject text that would be read as consent. Otherwise an outsider could change the membership by
+            // submitting such text through an application on every node.
             Some(_) => Err(BftError::Reserved),
             None => self.request(now, text),
         }
@@ -302,7 +304,7 @@ impl Bft {
         others.map_or(self.next_status, |at| at.min(self.next_status))
     }
 
-    /// Passes pending records to `append` until it returns `None`.
+    /// Passes the pending records to `append`, one by one, until `append` returns `None`.
     pub fn persist(&mut self, append: &mut dyn FnMut(&[u8]) -> Option<Lsn>) {
         let outbox = &mut self.outbox;
         while let Some(record) = outbox.records.front() {
@@ -330,7 +332,7 @@ impl Bft {
         let oldest = self.ledger.oldest_record()?;
         let view = self.view_record.filter(|view| durable.covers(*view))?;
         if view < oldest {
-            // Rewrite the view record at the end, so that the next call can truncate.
+            // Append the view record to the WAL again, so that the next call can allow the old copy to be truncated.
             self.view_record = None;
             self.record_view();
             return None;
@@ -433,7 +435,7 @@ impl Bft {
         self.ledger.batches()
     }
 
-    /// The retained entries from index `first` on.
+    /// Returns the retained entries, starting at index `first`.
     pub fn entries(&self, first: u64) -> Vec<LedgerEntry> {
         let mut entries = Vec::new();
         for decided in self.ledger.batches() {
@@ -478,7 +480,7 @@ impl Bft {
 #[derive(Default)]
 pub(crate) struct BftOutbox {
     records: VecDeque<BftRecord>,
-    /// Number of records queued since start-up, and how many of them are durable.
+    /// The number of records that have been queued since start-up.
     queued: u64,
     durable: u64,
     written: VecDeque<(u64, Lsn)>,

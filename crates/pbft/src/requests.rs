@@ -35,7 +35,8 @@ impl RequestPool {
         }
     }
 
-    /// Whether the request is new and within its author's window. `numbers` holds each author's last executed number.
+    /// Returns whether the request is new and within its author's window. `numbers` holds the number of each author's
+    /// last executed request.
     pub(crate) fn can_accept(&self, request: &LedgerRequest, numbers: &[u64]) -> bool {
         let author = request.author.index();
         let (Some(last), Some(own)) = (numbers.get(author), self.waiting.get(author)) else {
@@ -102,7 +103,8 @@ impl RequestPool {
         next.map(|waiting| waiting.since).min()
     }
 
-    /// Local requests that are due for broadcast, in case the leader censors them.
+    /// Returns the local requests that have waited long enough to be sent to all members. The leader may be ignoring
+    /// them.
     pub(crate) fn overdue(
         &mut self,
         me: Signer,
@@ -153,7 +155,7 @@ impl RequestPool {
         }
     }
 
-    /// The oldest record of a local request that a restart would need.
+    /// Returns the LSN of the oldest pending local request. A restart would need that record.
     pub(crate) fn oldest_record(&self, me: Signer) -> Option<Lsn> {
         let own = self.waiting.get(me.index())?;
         own.values().filter_map(|waiting| waiting.lsn).min()
@@ -164,7 +166,7 @@ impl RequestPool {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerRequest {
     pub author: Signer,
-    /// Per-author number, starting at 1; requests are executed once each, in this order.
+    /// The request number. Each author counts from 1, and its requests are executed exactly once, in this order.
     pub number: u64,
     pub text: Arc<[u8]>,
     pub signature: Signature,
@@ -190,7 +192,7 @@ impl LedgerRequest {
         entry_digest(self.author, self.number, &self.text)
     }
 
-    /// Advances the author's counter in `numbers` if this is its next request; returns whether it was.
+    /// If this is the author's next request, advances the author's counter in `numbers` and returns `true`.
     pub(crate) fn advance_number(&self, numbers: &mut [u64]) -> bool {
         let last = numbers.get_mut(self.author.index());
         let last = last.filter(|last| **last + 1 == self.number);
@@ -229,7 +231,7 @@ pub(crate) fn entry_digest(author: Signer, number: u64, text: &[u8]) -> Digest {
     sha256(&[&[author.0], &number.to_le_bytes(), &text])
 }
 
-/// Requests that are agreed on together; an empty batch fills a sequence gap.
+/// A group of requests that the members agree on together. An empty batch fills a gap in the sequence numbers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RequestBatch {
     requests: Vec<LedgerRequest>,

@@ -54,7 +54,8 @@ pub struct Statement {
 }
 
 impl Statement {
-    /// Creates a statement. An executed state does not depend on the view, so it is always stated in view 0.
+    /// Creates a statement. An `Executed` statement always has view 0, because the ledger state does not depend on the
+    /// view.
     pub(crate) fn new(
         kind: StatementKind,
         view: ViewNumber,
@@ -72,7 +73,7 @@ impl Statement {
         }
     }
 
-    /// The bytes to sign, bound to `ledger`.
+    /// Returns the bytes to sign. They include `ledger`, so the signature is not valid for any other ledger.
     pub fn bytes(&self, ledger: &Digest) -> [u8; STATEMENT_BYTES] {
         let mut bytes = [0; STATEMENT_BYTES];
         let (view, sequence) = (self.view.to_le_bytes(), self.sequence.to_le_bytes());

@@ -21,7 +21,7 @@ const SIGNATURES_PER_JOB: usize = 16;
 #[derive(Default)]
 pub(crate) struct VerifyQueue {
     waiting: VecDeque<Unverified>,
-    /// The signatures of the current message that have been verified, and those that still must be.
+    /// The signatures of the current message that have already been verified.
     verified: Vec<SignedStatement>,
     unverified: Vec<SignedStatement>,
 }
@@ -82,7 +82,8 @@ impl StatementVerifier for RecordingVerifier {
 }
 
 impl Bft {
-    /// Evaluates `test`. Returns `false` while any signature that it depends on is unverified.
+    /// Runs `test` and returns its result. Returns `false` if `test` depends on a signature that has not been verified
+    /// yet.
     pub(crate) fn verify_or_defer(
         &mut self,
         test: impl FnOnce(&dyn StatementVerifier, &QuorumSizes) -> bool,
@@ -104,7 +105,8 @@ impl Bft {
         !self.verify_queue.verified.is_empty()
     }
 
-    /// Handles a message given its `verified` signatures; returns those still to be verified.
+    /// Handles a message, treating the signatures in `verified` as valid. Returns the signatures that still need to be
+    /// verified.
     pub(crate) fn handle_with(
         &mut self,
         from: Signer,

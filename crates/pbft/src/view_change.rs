@@ -1,7 +1,7 @@
 //! View changes: replacing a leader that makes no progress.
 //!
-//! A member that has requested a view no longer takes part in earlier ones. If no others follow, it waits for the next
-//! view change; until then the others treat it like a silent member.
+//! A member that has requested a view no longer takes part in earlier views. If no other member makes the same request,
+//! the member waits for the next view change. Until then, the others treat it as silent.
 
 use crate::agreement::SequenceSlot;
 use crate::catch_up::FOLLOW_UP_DELAY;
@@ -53,12 +53,12 @@ impl PendingView {
 }
 
 impl Bft {
-    /// When this member starts a view change, unless there is progress.
+    /// Returns the time at which this member will start a view change if there is no progress.
     pub(crate) fn view_change_deadline(&self) -> Option<Instant> {
         self.timer_start().map(|since| since + self.view_timeout())
     }
 
-    /// Excludes a pause of this node from the view-change timer.
+    /// Adjusts the view-change timer so that the time for which this node was paused does not count.
     pub fn on_pause(&mut self, pause: Pause) {
         if let Some(since) = self.timer_start() {
             self.timer_start_min = since;
@@ -219,8 +219,8 @@ impl Bft {
         let wanted = wanted.filter(|it| it.view >= new.view).count();
         if is_known
             || !self.is_ahead(new.view)
-            // At least one honest member must want the view, or a faulty one could make this one wait for a distant
-            // view.
+            // At least one honest member must have requested the view. Otherwise a faulty member could make this node
+            // wait for a view far in the future.
             || wanted <= self.sizes.faulty
             || !self.verify_or_defer(|keys, sizes| new.is_valid(keys, sizes))
         {
@@ -399,7 +399,8 @@ impl ViewChange {
     }
 }
 
-/// The new leader's list of a quorum of view changes. Each member derives the `ViewStart` from them.
+/// The message with which a new leader starts its view. It lists the view changes of a quorum, from which each member
+/// derives the `ViewStart`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewView {
     pub signer: Signer,
@@ -472,7 +473,8 @@ pub struct ViewStart {
 }
 
 impl ViewStart {
-    /// Derives a view's start. Possibly decided batches keep their sequence numbers; empty ones fill the gaps.
+    /// Derives the start of a view from `changes`. Batches that may have been decided keep their sequence numbers, and
+    /// empty batches fill the gaps.
     pub fn of(changes: &[Arc<ViewChange>]) -> Self {
         let base = changes.iter().map(|it| it.checkpoint.state.sequence);
         let base = base.max().unwrap_or_default();

@@ -7,9 +7,9 @@ pub type Key = [u8; 32];
 
 pub const TAG_BYTES: usize = 16;
 
-/// Encrypts `text` in place; the tag also authenticates `header`.
+/// Encrypts `text` in place, and returns a tag that authenticates both `text` and `header`.
 ///
-/// No number may be used twice with the same key.
+/// `number` is the nonce. It must never be used twice with the same key.
 pub fn seal(key: &Key, number: u64, header: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
     let cipher = ChaCha20Poly1305::new(key.into());
     let tag = cipher.encrypt_inout_detached(&nonce(number).into(), header, text.into());
@@ -27,7 +27,7 @@ pub fn open<'s>(key: &Key, number: u64, header: &[u8], sealed: &'s mut [u8]) -> 
     opened.ok().map(|()| &*text)
 }
 
-/// Noise's nonce format (12.3): four zero bytes, then the counter.
+/// Builds a nonce in Noise's format (12.3), which is four zero bytes followed by the counter.
 fn nonce(number: u64) -> [u8; 12] {
     let mut nonce = [0; 12];
     nonce[4..].copy_from_slice(&number.to_le_bytes());

@@ -26,15 +26,15 @@ const MAC_BYTES: usize = 16;
 pub(crate) const CONTROL_BYTES_MAX: usize =
     HEADER_BYTES + size_of::<Cookies>() + noise::MESSAGE_BYTES_MAX + MAC_BYTES;
 
-/// Destination for all nodes, or for a node whose ID is unknown.
+/// The destination of a datagram that is meant for all nodes, or for a node whose ID is unknown.
 pub(crate) const ANY_NODE: u8 = 0;
 
-/// A freshness token. A datagram that echoes a cookie must be newer than that cookie.
+/// A token that proves freshness. A datagram that echoes a cookie was necessarily created after that cookie.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cookie {
     /// Random ID of the node's boot.
     pub boot_id: u64,
-    /// Counts the handshake steps of that boot.
+    /// The number of handshake steps that the node has taken since it booted.
     pub epoch: u64,
 }
 
@@ -140,7 +140,7 @@ impl<'a> ClusterDatagram<'a> {
         Ok(Self { from, to, body })
     }
 
-    /// The whole datagram with its MAC, for any kind but `Sealed`.
+    /// Encodes the datagram and appends its MAC. Do not use this for a `Sealed` datagram.
     pub fn sign(&self, key: &Key) -> Vec<u8, CONTROL_BYTES_MAX> {
         let mut bytes = Vec::new();
         self.emit(&mut bytes);
@@ -150,7 +150,7 @@ impl<'a> ClusterDatagram<'a> {
         bytes
     }
 
-    /// Appends the datagram, without a MAC, to `bytes`, which must have enough capacity.
+    /// Appends the datagram to `bytes`, without a MAC. `bytes` must have enough capacity.
     pub fn emit<const N: usize>(&self, bytes: &mut Vec<u8, N>) {
         let mut put = |part: &[u8]| {
             let appended = bytes.extend_from_slice(part);

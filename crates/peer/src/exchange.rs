@@ -14,7 +14,7 @@ pub type DatagramSink<'a> = dyn FnMut(Endpoint, &[u8]) -> bool + 'a;
 
 impl ClusterTransport {
     /// Sends a message to a node. The message arrives at most once, and is lost if the node does not answer within a
-    /// second. After a loss, later messages may overtake it.
+    /// second. If a datagram has to be resent, later messages may arrive first.
     pub fn send(
         &mut self,
         node: u8,
@@ -52,7 +52,8 @@ impl ClusterTransport {
         self.peer(node).map_or(0, |it| it.send_queue.long_backlog())
     }
 
-    /// The oldest message of a channel, with its sender's ID; valid until the next call.
+    /// Takes the oldest message from a channel, and returns it with its sender's ID. The message stays valid until the
+    /// next call.
     pub fn next_message(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
         self.reassembler.take(channel)
     }

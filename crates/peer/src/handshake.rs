@@ -21,10 +21,10 @@ use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
 const HELLO_INITIAL_INTERVAL: Duration = Duration::from_millis(250);
-/// Maximum number of times the handshake retry interval doubles, which caps it at 4 s.
+/// The maximum number of times that the handshake retry interval doubles. The longest interval is 4 s.
 const HELLO_DOUBLINGS_MAX: u32 = 4;
 const ANNOUNCE_INITIAL_INTERVAL: Duration = Duration::from_millis(250);
-/// Maximum number of times the announcement interval doubles, which caps it at 8 s.
+/// The maximum number of times that the announcement interval doubles. The longest interval is 8 s.
 const ANNOUNCE_DOUBLINGS_MAX: u32 = 5;
 
 impl ClusterTransport {
@@ -83,7 +83,8 @@ impl ClusterTransport {
         let is_joined = self
             .peer(node)
             .is_some_and(|peer| peer.is_joined_as(sender.boot_id));
-        // Ignore a joined peer's broadcasts; an announcement addressed to this node is a request for new keys.
+        // Ignore broadcasts from a peer that has already joined. If such a peer addresses an announcement to this node,
+        // it is asking for new keys.
         if sender.boot_id == self.boot_id || is_joined && to == ANY_NODE {
             return;
         }
@@ -93,7 +94,8 @@ impl ClusterTransport {
         }
     }
 
-    /// Returns the sender's index in the table, unless the datagram is stale or the sender's number is taken.
+    /// Returns the sender's index in the peer table. Returns `None` if the datagram is stale or another machine has the
+    /// sender's node ID.
     fn accept(&mut self, now: Instant, at: Endpoint, node: u8, cookies: Cookies) -> Option<usize> {
         let (Cookies { sender, echo }, peer) = (cookies, self.peer(node));
         if echo.boot_id != self.boot_id || peer.is_some_and(|peer| echo.epoch < peer.epoch_min) {
@@ -235,11 +237,12 @@ impl ClusterTransport {
         };
         let session = PeerSession::new(now, keys, cookies.sender.boot_id, at);
         self.install_session(now, index, session);
-        // The responder switches to the session once it receives a datagram in it.
+        // Send a ping, because the responder starts using the new session only after receiving a datagram in that
+        // session.
         self.peers[index].must_ping = true;
     }
 
-    /// Switches to a new session, whose key the peer has proved to know.
+    /// Switches to a new session. The peer must have proved that it knows the session's key.
     pub(crate) fn install_session(&mut self, now: Instant, index: usize, session: PeerSession) {
         let peer = &mut self.peers[index];
         let before = peer.session.as_ref().map(|before| before.boot_id);
@@ -278,7 +281,7 @@ impl ClusterTransport {
         reason: PeerRejection,
     ) {
         if self.reject_limiter.take(now, 1).is_ok() {
-            // Use an all-zero key: a MAC with the cluster key would let the peer test guesses of it offline.
+            // Use an all-zero key. A MAC made with the cluster key would let the peer test guesses of that key offline.
             self.send_control_with_key([0; 32], at, node, DatagramBody::Reject(reason));
         }
         self.notices.add(now, node, at, PeerEvent::Rejected(reason));

@@ -19,7 +19,7 @@ use rayos_base::fixed::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
-/// Lifetime of a join attempt; a later request starts a new one.
+/// How long a join attempt is remembered. A request that arrives later starts a new attempt.
 const JOIN_LIFETIME: Duration = Duration::from_secs(30);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -42,7 +42,7 @@ enum Stage {
     Received,
     /// The token is being validated.
     Validating,
-    /// Holds the response, which is computed only for a valid token.
+    /// The token was valid. The field holds the response to the joining machine.
     Admitted(noise::NoiseMessage),
 }
 
@@ -94,7 +94,7 @@ impl ClusterTransport {
             initiation: copy,
             stage: Stage::Received,
         };
-        // If the table is full, the machine retries.
+        // If the table is full, the request is dropped and the joining machine sends it again.
         let _ = self.joins.push(join);
     }
 
@@ -106,7 +106,8 @@ impl ClusterTransport {
             .add(self.now, node, at, PeerEvent::Rejected(reason));
     }
 
-    /// The next presented token, which must be consumed before its machine is admitted.
+    /// Returns the next token that a joining machine has presented. The token must be marked as used before the machine
+    /// is admitted.
     pub fn next_presented_token(&mut self) -> Option<(JoinId, TokenId)> {
         let mut guests = self.joins.iter_mut();
         let join = guests.find(|join| matches!(join.stage, Stage::Received))?;
@@ -152,7 +153,8 @@ impl ClusterTransport {
 
 pub type TokenId = [u8; 4];
 
-/// A join token, written as its ID (`4f1c22a0.`) and then a secret that does not reveal the cluster key.
+/// A join token. Its text form is an ID, such as `4f1c22a0`, followed by a dot and a secret. The secret does not reveal
+/// the cluster key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct JoinToken {
     pub id: TokenId,
@@ -190,7 +192,8 @@ impl fmt::Display for JoinToken {
 pub struct JoinHandshake {
     node: u8,
     token: JoinToken,
-    /// A wrong-token rejection. It cannot be authenticated, so it is reported only if the join times out.
+    /// A rejection which claims that the token is wrong. The claim cannot be authenticated, so it is reported only if
+    /// the join times out.
     unverified: Option<PeerRejection>,
     initiator: noise::Initiator,
     initiation: noise::NoiseMessage,

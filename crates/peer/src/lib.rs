@@ -74,25 +74,25 @@ use rayos_socket::packet_buffer::{PacketPool, PacketPools};
 use reassembly::MessageReassembler;
 
 limits! {
-    /// Peers per node; enough for a cluster of 32 voters, including this node, and one learner.
+    /// The maximum number of peers of a node. It allows a cluster of 32 voters and one learner.
     CLUSTER_PEERS_MAX = 32;
-    /// Message size in bytes: 64 KiB of payload plus the sender's headers.
+    /// The maximum size of a message in bytes. It fits 64 KiB of payload and the sender's headers.
     CLUSTER_MESSAGE_BYTES_MAX = 65 * 1024;
-    /// Messages queued or in flight to one node.
+    /// The maximum number of messages that may be queued or in flight to one node.
     CLUSTER_PEER_MESSAGES_MAX = 64;
-    /// Unacknowledged datagrams per peer; matches the capacity of the receiving socket.
+    /// The maximum number of unacknowledged datagrams per peer. The peer's socket holds this many.
     CLUSTER_FLIGHT_MAX = 64;
-    /// Buffers for single-datagram messages in each direction; allows several per peer.
+    /// The number of buffers in each direction for messages that fit in one datagram.
     CLUSTER_SHORT_MESSAGES = 8 * CLUSTER_PEERS_MAX;
-    /// Buffers for multi-datagram messages in each direction; a node gets one per 16 MiB of memory.
+    /// The maximum number of long-message buffers in each direction. There is one per 16 MiB of memory.
     CLUSTER_LONG_MESSAGES_MAX = 64;
-    /// Received messages queued per channel; enough for the arrivals of one tick.
+    /// The maximum number of received messages queued per channel. It is enough for one tick.
     CLUSTER_INBOX_MAX = 64;
-    /// Concurrent cluster pings; matches the limit on network pings.
+    /// The maximum number of concurrent cluster pings. It equals the limit on network pings.
     CLUSTER_ECHOES_MAX = 8;
-    /// Incoming handshakes per second; enough for all nodes to connect at once.
+    /// The maximum number of incoming handshakes per second. It lets all nodes connect at once.
     CLUSTER_HANDSHAKES_PER_S = 2 * CLUSTER_PEERS_MAX;
-    /// Machines joining with a token at the same time.
+    /// The maximum number of machines that may be joining with a token at once.
     CLUSTER_GUESTS_MAX = 4;
 }
 
@@ -102,7 +102,8 @@ pub const CLUSTER_PORT: u16 = 7077;
 /// Delay before transmitting again after the socket was full.
 const RESUME_AFTER: Duration = Duration::from_millis(1);
 
-/// Rate of replies to unauthenticated datagrams, whose source address may be forged.
+/// The maximum number of replies per second to unauthenticated datagrams. The source address of such a datagram may be
+/// forged.
 const REJECTS_PER_S: u64 = 16;
 
 const MEMORY_PER_LONG_MESSAGE: u64 = 16 << 20;
@@ -128,11 +129,11 @@ named_enum! {
 pub struct TransportConfig {
     pub node: u8,
     pub key: Key,
-    /// Nodes that broadcasts do not reach.
+    /// The addresses of nodes that cannot be reached by broadcast.
     pub peers: Vec<IpAddr, CLUSTER_ADDRESSES_MAX>,
     /// The random seed, which must be kept secret.
     pub seed: [u8; 32],
-    /// The machine's memory, which determines the number of long message buffers.
+    /// The size of the machine's memory. It determines the number of buffers for long messages.
     pub memory_bytes: u64,
 }
 
@@ -171,7 +172,7 @@ pub struct ClusterTransport {
     cursor: usize,
     outgoing: PacketPools,
     reassembler: MessageReassembler,
-    /// Outgoing datagrams outside sessions; retries make up for lost ones.
+    /// The outgoing datagrams that belong to no session. If one is lost, a later retry replaces it.
     control_queue: Queue<(Endpoint, Vec<u8, CONTROL_BYTES_MAX>), { 2 * CLUSTER_PEERS_MAX }>,
     handshakes: TokenBucket,
     reject_limiter: TokenBucket,
@@ -179,7 +180,7 @@ pub struct ClusterTransport {
     spent_tokens: Ring<TokenId, { 8 * CLUSTER_PEERS_MAX }>,
     joins: Table<PendingJoin, CLUSTER_GUESTS_MAX>,
     last_join_id: JoinId,
-    /// The last datagram caused an expensive key exchange.
+    /// Whether the last datagram caused an expensive key exchange.
     was_expensive: bool,
     /// The broadcast address of the cluster's network.
     lan: Option<IpAddr>,
@@ -301,7 +302,7 @@ impl ClusterTransport {
                 self.notices
                     .add(now, node, from, PeerEvent::Rejected(reason))
             }
-            // Meant only for a machine that is still joining.
+            // This message is meant for a machine that is still joining, so here it has arrived late.
             DatagramBody::Admit(_) => self.counters.late += 1,
             DatagramBody::Join { token, .. }
                 if !is_authentic(datagram, &self.join_token(token).key()) =>
@@ -327,7 +328,7 @@ impl ClusterTransport {
         }
     }
 
-    /// Excludes a pause of this node from the peers' timeouts.
+    /// Adjusts the peers' timeouts so that the time for which this node was paused does not count.
     pub fn on_pause(&mut self, pause: Pause) {
         for peer in self.peers.iter_mut() {
             pause.exclude_from_wait(&mut peer.last_seen);
@@ -374,7 +375,7 @@ impl ClusterTransport {
         self.notices.pending.pop()
     }
 
-    /// Queues a datagram outside any session.
+    /// Queues a datagram that belongs to no session.
     fn send_control(&mut self, to: Endpoint, node: u8, body: DatagramBody<'_>) {
         self.send_control_with_key(self.config.key, to, node, body);
     }

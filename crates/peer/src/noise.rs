@@ -16,7 +16,7 @@ const PUBLIC_BYTES: usize = 32;
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 32;
 pub(crate) const MESSAGE_BYTES_MAX: usize = PUBLIC_BYTES + PAYLOAD_BYTES_MAX + TAG_BYTES;
 
-/// One of the two messages: a public key and a sealed payload.
+/// A handshake message, which consists of a public key and an encrypted payload.
 pub(crate) type NoiseMessage = Vec<u8, MESSAGE_BYTES_MAX>;
 pub(crate) type Payload = Vec<u8, PAYLOAD_BYTES_MAX>;
 
@@ -48,7 +48,8 @@ impl Initiator {
         (Self { state, secret }, message)
     }
 
-    /// Completes the handshake. Returns `None` for an unrelated or modified response; a valid one may still follow.
+    /// Completes the handshake. Returns `None` if the response is unrelated or was modified, in which case a valid
+    /// response may still arrive.
     pub(crate) fn finish(&self, response: &[u8]) -> Option<(NoiseKeys, Payload)> {
         let mut state = self.state.clone();
         let (_, payload) = state.read(response, Some(&self.secret))?;
@@ -126,7 +127,7 @@ impl SymmetricState {
         message
     }
 
-    /// The counterpart of `write`; returns the peer's public key and the payload.
+    /// Reads a handshake message, and returns the peer's public key and the payload.
     fn read(&mut self, message: &[u8], secret: Option<&Key>) -> Option<(Key, Payload)> {
         let (public, sealed) = message.split_first_chunk::<PUBLIC_BYTES>()?;
         self.mix_hash(public);
@@ -179,7 +180,7 @@ mod tests {
         hex(text).try_into().unwrap()
     }
 
-    /// The test vector of the Haskell implementation "cacophony", which others use too.
+    /// The test vector comes from "cacophony", the Haskell implementation of Noise. Other implementations use it too.
     #[test]
     fn matches_the_published_test_vector() {
         let psk = *b"This is my Austrian perspective!";

@@ -17,15 +17,17 @@ const PING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Minimum interval before the same rejection of the same node is logged again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// Rejections logged per interval; bounded because anyone can cause them.
+/// The maximum number of rejections that are logged per interval. A limit is needed because anyone can cause a
+/// rejection.
 const REJECTIONS_MAX: usize = 16;
 
-/// Timeouts for silent peers. They grow with the cluster's size, because idle nodes would otherwise never sleep.
+/// The timeouts for silent peers. They grow with the cluster's size, because pings would otherwise keep the idle nodes
+/// of a large cluster awake.
 #[derive(Clone, Copy)]
 pub(crate) struct PeerKeepalive {
-    /// Silence after which a peer is pinged.
+    /// How long a peer may be silent before it is pinged.
     ping_after: Duration,
-    /// Silence after which a peer is considered gone.
+    /// How long a peer may be silent before it is considered gone.
     gone_after: Duration,
 }
 
@@ -48,7 +50,7 @@ pub(crate) struct TransportPeer {
     pub session: Option<PeerSession>,
     /// A handshake that this node has initiated.
     pub initiated: Option<InitiatedHandshake>,
-    /// A handshake that the peer has initiated, whose session it has not used yet.
+    /// A handshake that the peer initiated. It stays here until the peer uses the resulting session.
     pub accepted: Option<AcceptedHandshake>,
     /// The ID of the peer's previous boot. If that ID reappears, two machines share the node ID.
     pub previous_boot_id: Option<u64>,
@@ -57,7 +59,7 @@ pub(crate) struct TransportPeer {
     /// The lowest cookie epoch that this peer may echo. Datagrams with an earlier one are stale.
     pub epoch_min: u64,
     pub send_queue: PeerSendQueue,
-    /// Numbers of the messages received in full.
+    /// The message numbers of the messages that have been received in full.
     pub completed: ReplayWindow,
     pub last_seen: Instant,
     pub has_joined: bool,
@@ -94,7 +96,7 @@ counters! {
         received,
         /// Bytes of messages received from a node.
         received_bytes,
-        /// Outgoing messages refused because too many were queued or the node was unreachable.
+        /// Outgoing messages that were refused because the queue was full or the node was unreachable.
         refused,
     }
 }
@@ -122,13 +124,13 @@ impl TransportPeer {
         }
     }
 
-    /// Whether the peer is reachable through a session with the boot that `boot_id` identifies.
+    /// Returns whether the peer is reachable, and its session belongs to the boot with ID `boot_id`.
     pub(crate) fn is_joined_as(&self, boot_id: u64) -> bool {
         let session = self.session.as_ref();
         self.has_joined && session.is_some_and(|session| session.boot_id == boot_id)
     }
 
-    /// When a new session is due; a past time means immediately.
+    /// Returns when the session must be renewed. A time in the past means at once.
     pub(crate) fn renew_at(&self) -> Instant {
         match &self.session {
             Some(session) if session.boot_id == self.boot_id => {
@@ -274,7 +276,8 @@ impl PeerNotices {
             }
             self.logged.push((now, node, reason));
         }
-        // The queue is drained in every tick; on overflow, `cluster peers` still shows the state.
+        // The queue is drained in every tick. If it overflows anyway, the notice is lost, but `cluster peers` still
+        // shows the peer's state.
         let _ = self.pending.push(PeerNotice {
             node,
             address,

@@ -17,7 +17,8 @@ const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct MessageReassembler {
     memory: PacketPools,
-    /// Incomplete messages. Only long ones stay in the table, so one slot is always free for a short message.
+    /// The incomplete messages. Only long messages stay in the table, so the extra slot is always free for a short
+    /// message.
     partial: Table<Incomplete, { CLUSTER_LONG_MESSAGES_MAX + 1 }>,
     /// One inbox per channel. They are boxed because together they would not fit on the stack.
     inboxes: [Box<Queue<Received, CLUSTER_INBOX_MAX>>; ClusterChannel::ALL.len()],
@@ -49,7 +50,8 @@ impl MessageReassembler {
         }
     }
 
-    /// Stores a fragment. Returns whether it completed its message, or `None` if there is no space for it.
+    /// Stores a fragment, and returns whether the message is now complete. Returns `None` if there is no space for the
+    /// fragment.
     pub(crate) fn on_fragment(
         &mut self,
         now: Instant,
@@ -94,7 +96,7 @@ impl MessageReassembler {
         Some(true)
     }
 
-    /// The oldest message of a channel; its buffer is freed by the next call.
+    /// Takes the oldest message from a channel. The next call frees the message's buffer.
     pub(crate) fn take(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
         if let Some(taken) = self.taken.take() {
             self.memory.release(taken);

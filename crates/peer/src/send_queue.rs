@@ -19,9 +19,10 @@ const _: () = assert!(CLUSTER_PEER_MESSAGES_MAX as u64 <= WINDOW_SPAN);
 const MESSAGE_LIFETIME: Duration = Duration::from_secs(1);
 /// Retransmission timeout until a round trip has been measured.
 const INITIAL_RTO: Duration = Duration::from_millis(100);
-/// Allowance for a busy peer's response delay.
+/// The extra time that a busy peer is allowed for sending an acknowledgement.
 const ACK_DELAY: Duration = Duration::from_millis(10);
-/// Reordering tolerated, in datagrams, before one is declared lost (RFC 9002 6.1.1).
+/// A datagram is declared lost once the peer acknowledges one that was sent at least this many datagrams later (RFC
+/// 9002 6.1.1).
 const REORDERED_MAX: u64 = 3;
 const INITIAL_WINDOW: usize = 16;
 const WINDOW_MIN: usize = 4;
@@ -35,11 +36,12 @@ pub(crate) struct PeerSendQueue {
     congestion_window: usize,
     /// Datagrams acknowledged since the window last grew.
     acked_in_window: usize,
-    /// The window does not shrink again for the loss of a datagram whose number is below this.
+    /// The datagram number at which loss recovery ends. The loss of an earlier datagram does not shrink the window
+    /// again.
     recovery_end: u64,
     timeouts: u32,
-    /// Number and send time of a datagram that timed out. A late acknowledgement of it is the only way to measure a
-    /// round trip that has grown.
+    /// The number and send time of a datagram that timed out. If the round-trip time has grown beyond the timeout, only
+    /// such a datagram's late acknowledgement can measure it.
     overdue: Option<(u64, Instant)>,
     pub round_trip: RttEstimator,
     pub resent: u64,
@@ -50,9 +52,10 @@ struct Outgoing {
     number: u64,
     channel: ClusterChannel,
     expires_at: Instant,
-    /// The message, or `None` once it is acknowledged or expired. Such an entry is removed when it reaches the front.
+    /// The message, or `None` once it has been acknowledged or has expired. An entry with `None` is removed when it
+    /// reaches the front of the queue.
     message: Option<PacketBuffer>,
-    /// Bitmaps of the fragments that are not yet sent and not yet acknowledged.
+    /// A bitmap of the fragments that have yet to be sent.
     unsent: u64,
     unacked: u64,
 }
@@ -196,7 +199,7 @@ impl PeerSendQueue {
         self.release(memory);
     }
 
-    /// Additive increase: one datagram per acknowledged window.
+    /// Grows the congestion window by one datagram each time a full window has been acknowledged (additive increase).
     fn grow(&mut self, acked: usize) {
         self.acked_in_window += acked;
         if self.acked_in_window >= self.congestion_window {

@@ -10,11 +10,11 @@ use rayos_socket::packet::Endpoint;
 /// A session is rekeyed after this time, or after `DATAGRAMS_MAX` datagrams.
 const REKEY_AFTER: Duration = Duration::from_secs(15 * 60);
 const DATAGRAMS_MAX: u64 = 1 << 24;
-/// How many of the most recent numbers are tracked.
+/// The number of recent sequence numbers that a `ReplayWindow` tracks.
 pub(crate) const WINDOW_SPAN: u64 = u128::BITS as u64;
 
 const WINDOW_BYTES: usize = 8 + 16;
-/// The frame type and the fragment header.
+/// The combined size of the frame type and the fragment header.
 const FRAGMENT_HEADER_BYTES: usize = 1 + 1 + 8 + 1 + 4;
 /// Size of every fragment of a message except the last.
 pub const FRAGMENT_BYTES: usize = DATAGRAM_BYTES_MAX
@@ -86,7 +86,7 @@ impl PeerSession {
         cipher::open(&self.keys.receiving, number, header, sealed)
     }
 
-    /// When new keys are due; a past time means immediately.
+    /// Returns when the keys must be replaced. A time in the past means at once.
     pub(crate) fn rekey_at(&self) -> Instant {
         match self.next.max(self.received.end) < DATAGRAMS_MAX {
             true => self.since + REKEY_AFTER,
@@ -147,7 +147,7 @@ pub enum SessionFrame<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MessageFragment<'a> {
     pub channel: ClusterChannel,
-    /// Message number, counted per sender and receiver.
+    /// The message number. Each pair of sender and receiver has its own sequence.
     pub message: u64,
     pub index: u8,
     /// Length of the whole message, in bytes.
@@ -167,7 +167,7 @@ pub(crate) fn fragment_range(message_bytes: usize, index: u8) -> core::ops::Rang
 }
 
 impl<'a> SessionPayload<'a> {
-    /// Returns `None` if the input is truncated or inconsistent.
+    /// Parses a payload. Returns `None` if the input is truncated or inconsistent.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (end, rest) = bytes.split_first_chunk()?;
         let (bits, rest) = rest.split_first_chunk()?;

@@ -3,27 +3,27 @@
 use rayos_base::limits::{CORES_MAX, THREADS_MAX};
 
 limits! {
-    /// Stack size of a kernel thread; the deepest measured call path uses less than two thirds of it.
+    /// The stack size of a kernel thread. The deepest measured call path uses under two thirds of it.
     STACK_BYTES = 64 * 1024;
-    /// Stack size for boot, the control loop and workers, which may run any subsystem or job.
+    /// The stack size for boot, the control loop and the workers. They may run any subsystem or job.
     LARGE_STACK_BYTES = 192 * 1024;
-    /// Stacks: one per thread, plus five per core for exceptions and startup.
+    /// The maximum number of stacks: one per thread, and five per core for exceptions and start-up.
     STACK_SLOTS_MAX = THREADS_MAX + 5 * CORES_MAX;
     /// Maximum size of the heap, which grows on demand while the machine has free memory.
     HEAP_BYTES_MAX = 64 << 30;
-    /// Program memory areas: memory, stack and code for each of 128 containers, plus spares.
+    /// The maximum number of program memory areas. Each container needs three: memory, stack and code.
     PROGRAM_AREAS_MAX = 512;
-    /// Bytes of a thread's name.
+    /// The maximum length of a thread's name in bytes.
     THREAD_NAME_MAX = 24;
-    /// Ranges in the memory map, after adjacent ranges are merged.
+    /// The maximum number of ranges in the memory map, after adjacent ranges have been merged.
     MEMORY_RANGES_MAX = 128;
-    /// Mapped ranges of device registers; a PCI device needs two.
+    /// The maximum number of mapped ranges of device registers. A PCI device needs two.
     MMIO_RANGES_MAX = 160;
-    /// Sampled heap allocations with a recorded call stack; a full heap uses half of the slots.
+    /// The maximum number of heap allocations whose call stacks are sampled. A full heap uses half.
     HEAP_SAMPLES_MAX = 2048;
-    /// Stack frames kept per heap sample: the allocator's own frames and their nearest callers.
+    /// The number of stack frames kept for each heap sample, including the allocator's own frames.
     HEAP_SAMPLE_FRAMES = 16;
-    /// Interrupt sources with a handler.
+    /// The maximum number of interrupt sources that have a handler.
     INTERRUPT_SOURCES_MAX = 64;
 }
 

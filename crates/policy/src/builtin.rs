@@ -38,7 +38,7 @@ pub(crate) const RULES: [&str; 7] = [
     "allow tenant-* execute file:load",
 ];
 
-/// The context of a subject that has not entered another one.
+/// Returns the context that `subject` is in unless a transition has moved it.
 pub(crate) const fn default_context(subject: Subject) -> ContextId {
     match subject {
         Subject::Tenant(tenant) => match tenant.index() {
@@ -96,7 +96,7 @@ fn tenant(number: usize) -> SecurityContext {
     }
 }
 
-/// The context of a tenant that is not in the table, derived from the tenant's number.
+/// Derives a context from the tenant's number, for a tenant that has no entry in the context table.
 pub(crate) fn implicit_context(id: ContextId) -> Option<SecurityContext> {
     id.index().checked_sub(POLICY_CONTEXTS_MAX).map(tenant)
 }
@@ -113,9 +113,9 @@ pub(crate) fn labels() -> impl Iterator<Item = (ObjectName, Label)> {
         .map(move |object| (object, label))
 }
 
-/// The transitions from tenant contexts to `LOAD`.
+/// Returns the transitions from tenant contexts to `LOAD`.
 ///
-/// The kernel's own loads stay in the kernel's context, because the kernel does other work meanwhile.
+/// The kernel has no such transition, because it does other work while its synthetic loads run.
 pub(crate) fn transitions() -> impl Iterator<Item = (ContextId, ObjectName)> {
     let from = (TENANT_1..CONTEXTS).map(ContextId::at);
     from.filter_map(|from| Some((from, load_program()?)))

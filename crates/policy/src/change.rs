@@ -15,7 +15,7 @@ use rayos_base::subject::Subject;
 /// A change that an administrator requests; rule numbers count from 1.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PolicyChange {
-    /// Inserts the rule before number `number`, or at the end.
+    /// Inserts the rule at position `number`, or appends it if no position is given.
     AddRule {
         rule: Rule,
         number: Option<usize>,
@@ -59,7 +59,7 @@ pub struct NewContext {
     pub capabilities: CapabilityBits,
 }
 
-/// Reverts a change that could lock out the serial console.
+/// The information needed to revert a change if it locks out the serial console.
 enum Undo {
     InsertRule {
         index: usize,

@@ -12,7 +12,9 @@ use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::fixed::{Full, Table};
 use rayos_base::subject::Subject;
 
-/// The index of a context in the table; larger values identify the implicit contexts of the remaining tenants.
+/// The index of a context in the context table.
+///
+/// Values beyond the end of the table identify the implicit contexts of tenants that have no entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ContextId(u16);
 
@@ -88,7 +90,8 @@ pub struct SecurityContext {
     pub owner: Owner,
     /// The capabilities that a subject in this context may hold. Which ones it does hold depends on its grants.
     pub capabilities: CapabilityBits,
-    /// Whether the context may write down and access isolated objects. Only built-in contexts can be trusted.
+    /// Whether the context may write to objects at a lower level and access isolated objects. Only built-in contexts
+    /// can be trusted.
     pub is_trusted: bool,
 }
 
@@ -175,14 +178,15 @@ impl Policy {
         first.is_some_and(|index| !self.rules[index].rule.effect.allows())
     }
 
-    /// The context that executing the object leads to, if that is permitted.
+    /// Returns the context that a subject in `from` enters by executing `object`, if a permitted transition exists.
     pub(crate) fn transition(&self, from: ContextId, object: &Object<'_>) -> Option<ContextId> {
         let to = self.transitions.find(from, object)?;
         let decision = self.check_in(from, Verb::Execute, object);
         decision.is_allowed().then_some(to)
     }
 
-    /// Applies the transition for executing the object, if there is one; it lasts until `reset_context`.
+    /// Applies the transition for executing `object`, if there is one. The subject stays in the new context until
+    /// `reset_context` is called.
     pub fn transition_on_exec(
         &mut self,
         subject: Subject,
@@ -194,7 +198,7 @@ impl Policy {
         Some(to)
     }
 
-    /// Returns the subject to its own context. The result is `true` if the subject was in another context.
+    /// Moves the subject back to its default context. Returns `true` if the subject was in another context.
     pub fn reset_context(&mut self, subject: Subject) -> bool {
         let had_entered = self.entered[subject.index()].take().is_some();
         self.epoch += u64::from(had_entered);
@@ -205,8 +209,8 @@ impl Policy {
     pub const MASKED: CapabilitySet =
         CapabilitySet::ALL.without(CapabilitySet::of(Capability::Administer));
 
-    /// Returns the capabilities whose use the levels and rules allow, whether or not the subject holds them. The result
-    /// is valid until `epoch` changes.
+    /// Returns the capabilities that the levels and rules allow `subject` to use, whether or not it holds them. The
+    /// result is valid until `epoch` changes.
     pub fn mandatory_mask(&self, subject: Subject) -> CapabilitySet {
         self.mask(subject, Effect::allows)
     }

@@ -11,7 +11,7 @@ named_enum! {
     pub enum PolicyStage {
         Levels => "levels",
         Rules => "rules",
-        /// The object's mode, and the capabilities that the context may hold.
+        /// Checks the object's permission mode and the capabilities that the context may hold.
         Discretionary => "discretionary",
     }
 }
@@ -28,7 +28,7 @@ pub enum DecisionReason {
     ReadUp,
     /// Writing to an object at a lower level.
     WriteDown,
-    /// The object is isolated and has another owner.
+    /// The object is isolated, and the subject is not its owner.
     Isolated,
     /// The rule at this index decided, and no later stage denied the access.
     Rule(usize),
@@ -66,7 +66,7 @@ impl DecisionReason {
 pub struct Decision {
     pub effect: Effect,
     pub reason: DecisionReason,
-    /// The index of the matching rule, whether or not a later stage decided.
+    /// The index of the matching rule. It is set even if a later stage denied the access.
     pub rule: Option<usize>,
 }
 
@@ -179,7 +179,7 @@ pub(crate) fn required_capability(verb: Verb, object: &Object<'_>) -> Option<Cap
     }
 }
 
-/// The accesses that a device capability covers; the policy must allow all of them.
+/// Returns the accesses that a device capability covers. The capability is usable only if the policy allows them all.
 pub(crate) const fn accesses_of(capability: Capability) -> (&'static [Verb], Object<'static>) {
     match capability {
         Capability::Net => (&[Verb::Read, Verb::Write], Object::device("network")),

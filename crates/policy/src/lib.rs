@@ -89,7 +89,7 @@ pub struct Policy {
     counts: PolicyCounts,
 }
 
-/// A rule, and the number of counted checks in which it was the first match.
+/// A rule, and the number of recorded decisions in which it was the first rule to match.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RuleEntry {
     pub rule: Rule,
@@ -122,7 +122,7 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// The built-in policy. Allocates everything up front.
+    /// Creates the built-in policy, and allocates all of its tables up front.
     pub fn builtin() -> Self {
         let mut policy = Self {
             rules: Vec::with_capacity(POLICY_RULES_MAX),
@@ -146,8 +146,9 @@ impl Policy {
         policy
     }
 
-    /// For benchmarks: a full table of rules for the same subject and verb, of which only the
-    /// last matches the object `FULL_TABLE_LAST_HOST`.
+    /// Creates a policy with a full rule table, for benchmarks.
+    ///
+    /// All rules have the same subject and verb, and only the last rule matches `FULL_TABLE_LAST_HOST`.
     pub fn with_full_table() -> Self {
         let mut policy = Self::builtin();
         policy.rules.clear();
@@ -201,7 +202,7 @@ impl Policy {
         self.check_in(self.context_of(subject), verb, object)
     }
 
-    /// Like `check`, for a context.
+    /// Like `check`, but takes a context instead of a subject.
     pub(crate) fn check_in(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Decision {
         let Some(context) = &self.resolve_context(id) else {
             return Decision::deny(DecisionReason::Default, None);
@@ -222,7 +223,7 @@ impl Policy {
         }
     }
 
-    /// Runs the mandatory stages; returns the index and effect of the allowing rule, or the denial.
+    /// Runs the mandatory stages. Returns the index and effect of the rule that allows the access, or else the denial.
     fn check_mandatory(
         &self,
         id: ContextId,
@@ -252,8 +253,8 @@ impl Policy {
         })
     }
 
-    /// The result of every stage and the decision of `check_in`; `None` for a context that no
-    /// longer exists.
+    /// Checks an access, and returns the result of every stage along with the decision. Returns `None` if the context
+    /// no longer exists.
     pub fn explain(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Option<Explanation> {
         let context = &self.resolve_context(id)?;
         let label = self.labels.of(object);
@@ -313,7 +314,7 @@ impl Policy {
         self.contexts.get(id)
     }
 
-    /// Like `context`, but also for the tenants that are not in the table.
+    /// Like `context`, but also returns the implicit contexts of tenants that have no entry in the table.
     pub fn resolve_context(&self, id: ContextId) -> Option<Cow<'_, SecurityContext>> {
         let listed = self.contexts.get(id).map(Cow::Borrowed);
         listed.or_else(|| builtin::implicit_context(id).map(Cow::Owned))

@@ -18,10 +18,10 @@ named_enum! {
         Volume => "volume",
         /// A remote address.
         Network => "network",
-        /// `network`, `disk`, `gpu`, `input`, `console`.
+        /// A device, which is one of `network`, `disk`, `gpu`, `input` and `console`.
         Device => "device",
         Key => "key",
-        /// The audit trail is `audit`.
+        /// A log. The audit trail is the log named `audit`.
         Log => "log",
     }
 }
@@ -43,7 +43,7 @@ impl ObjectClass {
     }
 }
 
-/// An object in a check; its name may be longer than the tables allow.
+/// The object of an access check. Its name may be longer than the policy's tables can store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Object<'n> {
     pub class: ObjectClass,
@@ -114,7 +114,9 @@ pub fn command_name(command: &str) -> Name {
     name
 }
 
-/// Whether `byte` may occur in a name: printable ASCII except stars (patterns) and blanks (shell separators).
+/// Returns whether `byte` may occur in a name.
+///
+/// All printable ASCII is allowed except `*`, which patterns use, and the space, which separates shell words.
 pub(crate) const fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_graphic() && byte != b'*'
 }
@@ -122,7 +124,7 @@ pub(crate) const fn is_name_byte(byte: u8) -> bool {
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
     pub enum Verb {
-        /// Sees that the object exists, and its public information.
+        /// Learning that the object exists, and reading its public information.
         Look => "look",
         Read => "read",
         Write => "write",
@@ -205,11 +207,11 @@ pub struct Label {
 }
 
 impl Label {
-    /// The default label of a class.
+    /// Returns the default label of a class.
     ///
-    /// Everyone but the owner gets the permissions of others: commands allow `look`, and devices can be used with the
-    /// right capability. Devices and storage are private, because they carry tenant data. Network addresses are
-    /// internal, because data sent there has left the tenant.
+    /// All subjects except the owner count as "others". They may `look` at commands, and may use a device if they hold
+    /// its capability. Devices and storage are private, because they carry tenant data. Network addresses are internal,
+    /// because data sent there has left the tenant.
     pub const fn of_class(class: ObjectClass) -> Self {
         let (level, mode) = match class {
             ObjectClass::Command => (SensitivityLevel::Internal, 0o775),

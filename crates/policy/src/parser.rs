@@ -10,7 +10,7 @@ use crate::object::{Name, ObjectClass, Verb, VerbSet, is_name_byte};
 use crate::rule::{Effect, NamePattern, ObjectPattern, Rule, SubjectPattern};
 use rayos_base::fixed::Text;
 
-/// A rule, and the number it should get.
+/// A parsed rule, and the position at which to insert it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewRule {
     pub rule: Rule,
@@ -177,7 +177,7 @@ pub enum PolicySyntaxError {
     InvalidNumber(Excerpt),
     #[error("unexpected \"{0}\" after the object; a rule looks like deny visitor read file:*")]
     TrailingArgument(Excerpt),
-    /// Neither a subject nor a context.
+    /// The word names neither a subject nor a context.
     #[error("no subject or context named \"{0}\"; see security contexts")]
     UnknownSubject(Excerpt),
     /// A single object is expected, not a pattern.

@@ -1,4 +1,4 @@
-//! Rules: an effect, a subject, verbs and an object; and how they are written.
+//! Policy rules, and their text form.
 
 use crate::context::{SecurityContext, SensitivityLevel};
 use crate::object::{Name, Object, ObjectClass, VerbSet};
@@ -9,7 +9,7 @@ named_enum! {
     pub enum Effect {
         Allow => "allow",
         Deny => "deny",
-        /// Allowed, and recorded in the audit trail.
+        /// Allows the access, and records it in the audit trail.
         Audit => "audit",
     }
 }
@@ -20,7 +20,7 @@ impl Effect {
     }
 }
 
-/// A name, or a prefix.
+/// A pattern that matches either an exact name or all names with a prefix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NamePattern {
     pub name: Name,
@@ -48,7 +48,7 @@ impl fmt::Display for NamePattern {
 pub enum SubjectPattern {
     /// Matches contexts by name. A star matches every context.
     Context(NamePattern),
-    /// Contexts at that level or above.
+    /// Matches contexts at the given level or above.
     LevelAtLeast(SensitivityLevel),
     User(u32),
 }

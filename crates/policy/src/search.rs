@@ -1,9 +1,9 @@
 //! Finds the first matching rule quickly.
 //!
-//! Every change precomputes sets of rules, one bit per rule: those that match a context,
-//! those that match a verb and class, and, in a hash table, those with a given object name
-//! or prefix. A check looks up the object's name, and each of its prefixes whose length
-//! occurs in a rule. The rules in all three sets are the candidates.
+//! After every policy change, three kinds of rule set are precomputed as bitmaps: the rules for each context, the rules
+//! for each verb and class, and the rules for each object name or prefix. The last kind is kept in a hash table. A
+//! check looks up the object's name there, and each of its prefixes whose length occurs in a rule. The rules that are
+//! in all three sets are the candidates.
 //!
 //! Invariant: hashes only exclude rules; names are compared before a rule applies.
 
@@ -14,7 +14,7 @@ use crate::rule::{ObjectPattern, Rule};
 use alloc::vec::Vec;
 
 const WORDS: usize = POLICY_RULES_MAX / 64;
-/// Slots in the hash table. There are twice as many as there can be names, so that failed lookups end quickly.
+/// The number of slots in the hash table. It is twice the maximum number of names, so that failed lookups end quickly.
 const SLOTS: usize = 2 * POLICY_RULES_MAX;
 const _: () = assert!(POLICY_RULES_MAX.is_multiple_of(64) && SLOTS.is_power_of_two());
 const _: () = assert!(POLICY_NAME_MAX < u64::BITS as usize);
@@ -112,7 +112,7 @@ impl RuleIndex {
     ) -> impl Iterator<Item = usize> {
         let mut rules = self.named(object.name);
         let by_operation = &self.by_operation[verb.index()][object.class.index()];
-        // For a context that is not in the table, the caller compares the subjects.
+        // A context that is not in the table has no precomputed set, so the caller must check each rule's subject.
         let by_context = self
             .by_context
             .get(context.index())

@@ -33,7 +33,7 @@ named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum BackendState {
         Healthy => "healthy",
-        /// The last health check failed, but there are not yet enough consecutive failures to mark it unhealthy.
+        /// The last health check failed, but the back end has not yet failed enough checks in a row to be unhealthy.
         Degraded => "degraded",
         Unhealthy => "unhealthy",
         Draining => "draining",
@@ -46,17 +46,17 @@ counters! {
     pub struct BackendCounters: "backend" {
         /// Connections accepted by a back end.
         connections,
-        /// Requests to a back end, counted each time a client sent data that required a response.
+        /// Requests sent to a back end. One is counted whenever a client sends data that needs a response.
         requests,
         /// Failed attempts to reach a back end.
         refused,
         /// Connections aborted by a back end.
         broken,
-        /// Responses from an instance with a 5xx status.
+        /// Responses with a 5xx status that a back end sent.
         server_errors,
-        /// Bytes from clients to a back end.
+        /// Bytes forwarded from clients to a back end.
         sent_bytes,
-        /// Bytes from a back end to clients.
+        /// Bytes forwarded from a back end to clients.
         received_bytes,
         /// Time from a request to the start of the back end's response.
         latency: Histogram,
@@ -77,7 +77,7 @@ pub struct Backend {
     pub problem: Text<48>,
     /// Whether the state has changed since it was last logged.
     pub has_changed: bool,
-    /// When the back end recovered, which begins its slow start.
+    /// The time at which the back end recovered. Its slow start begins at this time.
     recovered_at: Option<Instant>,
     pub check_at: Instant,
     pub probe: Option<HealthProbe>,
@@ -130,7 +130,9 @@ impl Backend {
         }
     }
 
-    /// Ranks healthy before degraded, then near before remote. Only the lowest-ranked back ends get traffic.
+    /// Returns a sort key that puts healthy back ends before degraded ones, and then local before remote.
+    ///
+    /// Only the back ends with the lowest key get traffic.
     pub(crate) const fn rank(&self) -> (bool, bool) {
         (self.health.failures > 0, self.is_remote)
     }
@@ -140,7 +142,8 @@ impl Backend {
         self.admin_state == AdminState::Active && self.health.is_healthy
     }
 
-    /// Effective weight: 0 while ineligible, and reduced during slow start.
+    /// Returns the weight to use for balancing. It is 0 while the back end is ineligible, and is reduced during slow
+    /// start.
     pub(crate) fn effective_weight(&self, now: Instant, slow_start: Duration) -> u64 {
         let is_open = self.breaker.state(now) == breaker::BreakerState::Open;
         if self.admin_state != AdminState::Active || !self.health.is_healthy || is_open {

@@ -23,7 +23,7 @@ named_enum! {
 pub struct CircuitBreaker {
     /// Consecutive failures.
     pub failures: u8,
-    /// End of the back-off; `None` while closed.
+    /// The time at which the back-off ends, or `None` while the breaker is closed.
     until: Option<Instant>,
     backoff: Duration,
     is_trying: bool,

@@ -51,7 +51,7 @@ impl Default for BalancePolicy {
 pub struct BackendGroup {
     pub policy: BalancePolicy,
     backends: Vec<Backend>,
-    /// Checks of removed back ends, whose connections are still to be closed.
+    /// The health checks of removed back ends. The connections of these checks still need to be closed.
     abandoned: Vec<HealthProbe>,
     affinity: Affinity,
     prng: Prng,
@@ -116,7 +116,7 @@ impl BackendGroup {
         self.backends.is_empty() && self.abandoned.is_empty()
     }
 
-    /// Sets the back ends and their weights. All others are drained and then removed.
+    /// Sets the back ends and their weights. Back ends that are not in `wanted` are drained and then removed.
     pub(crate) fn set_backends(&mut self, wanted: &[(Endpoint, u8)]) {
         for backend in &mut self.backends {
             let weight = wanted
@@ -133,7 +133,8 @@ impl BackendGroup {
         }
         self.remove_drained();
         for (address, weight) in wanted {
-            // Existing back ends were updated above; overflow is counted in `refused`.
+            // The error can be ignored: existing back ends were updated above, and those that do not fit are counted in
+            // `refused`.
             let _ = self.add(*address, *weight);
         }
     }
@@ -176,7 +177,7 @@ impl BackendGroup {
             .count()
     }
 
-    /// Returns a function that gives each back end's share, excluding those in `tried`.
+    /// Returns a function that computes a back end's share of the traffic. Back ends in `tried` get no share.
     pub(crate) fn shares<'a>(
         &self,
         now: Instant,
@@ -193,7 +194,7 @@ impl BackendGroup {
         }
     }
 
-    /// Chooses a back end for a client's connection, excluding those in `tried`.
+    /// Chooses a back end for a client's connection, skipping the back ends in `tried`.
     pub fn choose(&mut self, now: Instant, client: u64, tried: &[BackendId]) -> Option<BackendId> {
         let (algorithm, stick) = (self.policy.algorithm, self.policy.stick);
         let share = self.shares(now, tried);
@@ -257,7 +258,7 @@ impl BackendGroup {
         self.on_failure(now, id, problem);
     }
 
-    /// Starts due health checks and collects their results.
+    /// Starts the health checks that are due, and collects the results of those that have finished.
     pub fn poll_checks(&mut self, now: Instant, streams: &mut dyn Streams) {
         self.remove_drained();
         if self.policy.check == HealthCheck::None {
@@ -327,7 +328,7 @@ impl BackendGroup {
         }
     }
 
-    /// Closes the connections of checks and forgets their results.
+    /// Closes the connections of all health checks, and discards the checks' results.
     pub fn end_checks(&mut self, streams: &mut dyn Streams) {
         self.abandoned
             .drain(..)
@@ -443,7 +444,7 @@ fn round_robin(
     Some(index)
 }
 
-/// Load relative to the share, in arbitrary units.
+/// Returns how busy a back end is relative to its share, in arbitrary units.
 fn load(busy: u64, share: u64) -> u64 {
     (busy << 32) / share.max(1)
 }

@@ -39,8 +39,8 @@ pub mod sessions;
 pub mod settings;
 
 limits! {
-    /// Back ends per load balancer.
+    /// The maximum number of back ends per load balancer.
     BACKENDS_MAX = 32;
-    /// Sticky clients per load balancer; the least recently seen client is evicted.
+    /// The maximum number of sticky clients per load balancer. The least recently seen is evicted.
     STICKY_CLIENTS_MAX = 1024;
 }

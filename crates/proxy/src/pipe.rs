@@ -6,9 +6,9 @@
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
-/// Bytes relayed in each direction before yielding to other sessions.
+/// The maximum number of bytes relayed in each direction before yielding to other sessions.
 const STEP_BYTES: usize = 256 * 1024;
-/// Time allowed for delivering the bytes that preceded a failure.
+/// How long to keep delivering data that was received before one side failed.
 const LINGER_MAX: Duration = Duration::from_secs(5);
 const LINGER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 

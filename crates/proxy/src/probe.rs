@@ -125,7 +125,7 @@ mod tests {
         (probe.unwrap(), streams)
     }
 
-    /// Runs a check that expects `ok` against this response; `None` while it is undecided.
+    /// Runs a health check that expects the text `ok` in `response`. Returns `None` if the check has no result yet.
     fn result(response: &str, is_closed: bool) -> Option<Result<(), std::string::String>> {
         let (mut probe, mut streams) = begin();
         let server = streams.accept(80).expect("it has connected");

@@ -3,13 +3,13 @@
 use rayos_base::time::Instant;
 
 const SECONDS: u64 = 10;
-/// One extra bucket for the current second.
+/// The number of buckets. There is one for each averaged second, and one for the current second.
 const BUCKETS: usize = SECONDS as usize + 1;
 
 #[derive(Clone, Debug, Default)]
 pub struct EventRate {
     counts: [u32; BUCKETS],
-    /// Timestamps of the newest and the first event, in seconds.
+    /// The time of the newest event, in seconds.
     newest: u64,
     first: Option<u64>,
 }
@@ -32,7 +32,9 @@ impl EventRate {
         self.counts[(second % BUCKETS as u64) as usize] += 1;
     }
 
-    /// Returns the average rate, or `None` until the second in which the first event occurred has ended.
+    /// Returns the average number of events per second.
+    ///
+    /// Returns `None` until the clock has moved past the second that contains the first event.
     pub fn per_s(&self, now: Instant) -> Option<u64> {
         let second = second_of(now);
         let span = (second - self.first?).min(SECONDS);

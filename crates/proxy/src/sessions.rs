@@ -124,7 +124,8 @@ impl<S: Session> ProxySessions<S> {
         }
     }
 
-    /// Arms a session's timer. It only ever moves earlier: a spurious poll is cheaper than always re-arming.
+    /// Arms a session's timer. The deadline is never postponed, because a spurious poll costs less than re-arming the
+    /// timer every time.
     fn arm(&mut self, client: StreamId, until: Instant) {
         if let Some(slot) = self.all.get_mut(&client)
             && slot.timer.is_none_or(|timer| timer > until)

@@ -17,7 +17,7 @@ pub(crate) const NAME_BYTES_MAX: usize = 32;
 
 pub type Name = Text<NAME_BYTES_MAX>;
 
-/// Accepts letters, digits and dashes, so that the name can be part of a host name.
+/// Parses a name. Only letters, digits and dashes are allowed, so that the name can be part of a host name.
 pub fn name(word: &str) -> Option<Name> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     let fits = !word.is_empty() && word.len() <= NAME_BYTES_MAX && word.bytes().all(is_valid);
@@ -35,11 +35,11 @@ pub struct ProxySettings {
     pub sends_proxy_header: bool,
     /// Whether clients connect to the balancer with TLS.
     pub terminates_tls: bool,
-    /// The protocols that a balancer offers in its TLS handshakes, on both sides.
+    /// The protocols that a balancer offers in its TLS handshakes with both clients and back ends.
     pub alpn: Alpn,
     /// Rate limit of a service; 0 means unlimited.
     pub requests_per_s: u64,
-    /// The header or `cookie:NAME` that `source` hashes instead of the client's address.
+    /// The header name or `cookie:NAME` whose value the `source` algorithm hashes instead of the client's address.
     pub hash_header: Box<str>,
 }
 
@@ -59,7 +59,7 @@ impl Default for ProxySettings {
 }
 
 impl ProxySettings {
-    /// Refuses options of a balancer that do not work together.
+    /// Returns an error if the balancer's TLS options conflict with its other options.
     pub fn check_tls(&self) -> Result<(), &'static str> {
         if self.is_udp && (self.terminates_tls || self.policy.tls_mode != TlsMode::None) {
             return Err("TLS cannot be used with UDP");

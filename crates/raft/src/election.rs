@@ -28,7 +28,7 @@ impl Raft {
         }
     }
 
-    /// Starts a pre-vote: no leader has made contact, or the election was not won in time.
+    /// Starts a pre-vote, because no leader has made contact or this node did not win its election in time.
     pub(crate) fn on_election_timeout(&mut self, now: Instant) {
         if self.may_campaign() {
             self.elections.begin(now, ElectionReason::Timeout);
@@ -42,8 +42,10 @@ impl Raft {
         self.campaign(now, CampaignKind::Transfer);
     }
 
-    /// Whether this node may campaign. A removed voter may campaign until its removal is committed, since it might hold
-    /// the only copy of that entry.
+    /// Returns whether this node may campaign.
+    ///
+    /// A removed voter may campaign until the entry that removes it is committed, because that voter might hold the
+    /// only copy of the entry.
     fn may_campaign(&self) -> bool {
         let (index, members) = self.log.members();
         let was_voter = || {
@@ -94,8 +96,9 @@ impl Raft {
         }
     }
 
-    /// Requests votes only once this node's own vote is durable. Otherwise, after a crash, a response could count for a
-    /// log that has lost entries.
+    /// Returns the next vote request, but only once this node's own vote is durable.
+    ///
+    /// Otherwise the node could crash, lose log entries, and then count a vote that was granted for its longer log.
     pub(crate) fn next_vote_request(&mut self) -> Option<(Member, RaftMessageBody)> {
         let Role::Candidate(candidate) = &mut self.role else {
             return None;
@@ -210,7 +213,8 @@ impl Raft {
         self.election_deadline = now + self.timing.random_timeout(&mut self.prng);
     }
 
-    /// Accepts `leader`, unless `term` is stale or has another leader. Returns whether `leader` was accepted.
+    /// Follows `leader`, unless `term` is stale or already has a different leader. Returns whether `leader` was
+    /// accepted.
     pub(crate) fn follow(&mut self, now: Instant, leader: Member, term: Term) -> bool {
         if term < self.term() {
             self.reply(leader, RaftMessageBody::Rejected);
@@ -291,7 +295,7 @@ impl HardState {
         }
     }
 
-    /// Proof that the vote is durable, required to send it.
+    /// Returns proof that the vote is durable. The vote cannot be sent without this proof.
     pub(crate) fn persisted(&self, durable: Durable) -> Option<Persisted<()>> {
         Persisted::if_durable((), self.lsn?, durable)
     }

@@ -12,7 +12,7 @@ use rayos_base::time::Instant;
 #[derive(Default)]
 pub(crate) struct Follower {
     pub leader: Option<Member>,
-    /// A vote is to be sent as soon as it is durable.
+    /// Whether a vote is waiting to be sent once it is durable.
     pub has_unsent_vote: bool,
     /// Whether this node has delayed its campaign for another candidate; it does so only once.
     pub has_yielded: bool,
@@ -116,8 +116,10 @@ impl Raft {
         Ok(reject)
     }
 
-    /// Builds the rejection for a log mismatch. The logs cannot match after the hint: local entries there have later
-    /// terms or are missing.
+    /// Builds the rejection for a log mismatch.
+    ///
+    /// Its hint is the last position at which the logs may match. Local entries after the hint are missing or have
+    /// later terms.
     fn mismatch(&self, previous: LogPosition) -> AppendReject {
         let limit = LogPosition {
             index: previous.index.min(self.log.last().index),
@@ -130,8 +132,10 @@ impl Raft {
         }
     }
 
-    /// Returns the next response, once the current term is durable. Without that wait, an earlier leader could, after a
-    /// crash, overwrite entries that were acknowledged to the current leader.
+    /// Returns the next response, but only once the current term is durable.
+    ///
+    /// Otherwise this node could forget the term in a crash, and let an earlier leader overwrite entries that it had
+    /// acknowledged.
     pub(crate) fn next_response(&mut self) -> Option<(Member, RaftMessageBody)> {
         let Role::Follower(follower) = &mut self.role else {
             return None;
@@ -144,7 +148,7 @@ impl Raft {
             ));
         }
         let leader = follower.leader?;
-        // Committed entries match in every later leader's log.
+        // Every later leader has the committed entries, so they count as verified.
         let verified = follower.verified.max(self.commit);
         let stored = self.log.stored(self.durable)?.at_most(verified);
         if follower.pending.is_none() && stored.get() <= follower.acked {

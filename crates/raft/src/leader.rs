@@ -17,14 +17,14 @@ use rayos_base::pause::Pause;
 use rayos_base::time::Instant;
 
 pub(crate) struct Leader {
-    /// Index of the term's first entry. Once it is committed, so are all earlier ones, and the leader's commit index is
-    /// current.
+    /// The index of the first entry of this term. Once that entry is committed, all earlier entries are too, and the
+    /// leader's commit index is up to date.
     pub term_start: Index,
     pub peers: Vec<PeerProgress>,
-    /// Stamp of the latest heartbeat: its time, made strictly increasing.
+    /// The stamp of the latest heartbeat. A stamp is the send time, adjusted so that stamps strictly increase.
     pub stamp: u64,
     elected_at: Instant,
-    /// Last known contact with a majority; refreshed only when it is too old.
+    /// The last known time of contact with a majority. It is recomputed only when it becomes too old.
     quorum_seen_at: Instant,
     pub next_heartbeat: Instant,
     /// Round-robin index into `peers`, for sending.
@@ -55,19 +55,20 @@ impl Leader {
         self.peers.iter().find(|peer| peer.member == member)
     }
 
-    /// Returns the stamp since which a peer must have acknowledged a heartbeat to count as active.
+    /// Returns the oldest heartbeat stamp that counts as recent. A peer is active if it has acknowledged a recent
+    /// heartbeat.
     fn active_since(&self, pace: RaftTiming) -> u64 {
         let timeout = pace.quorum_timeout().as_nanos();
         self.stamp.saturating_sub(timeout)
     }
 
-    /// Whether the peer has failed to respond although it has had time to.
+    /// Returns whether the peer's response is overdue.
     pub(crate) fn is_unresponsive(&self, peer: &PeerProgress, pace: RaftTiming) -> bool {
         let since = self.active_since(pace);
         self.elected_at.as_nanos() < since && !peer.is_active(since)
     }
 
-    /// Whether the member is active and lacks at most the newest entries.
+    /// Returns whether the member is active and its log is up to date, except perhaps for the newest entries.
     pub(crate) fn has_caught_up(&self, member: Member, pace: RaftTiming) -> bool {
         let is_close = |peer: &PeerProgress| {
             matches!(peer.state, ProgressState::Replicate)
@@ -151,7 +152,8 @@ impl Raft {
                 return self.step_down(now, ElectionReason::NoMajority);
             }
             if let Role::Leader(leader) = &mut self.role {
-                // Limit the time to `now`: for a sole voter it is `u64::MAX`, which would be wrong once others join.
+                // Cap `acked` at `now`. For a sole voter, `acked` is `u64::MAX`, which would be wrong once other voters
+                // join.
                 leader.quorum_seen_at = acked.min(now);
             }
         }
@@ -264,7 +266,7 @@ impl Raft {
         None
     }
 
-    /// The leader state; fails if this node is not the leader or is transferring leadership.
+    /// Returns the leader state. Fails if this node is not the leader or is transferring leadership.
     pub(crate) fn leader(&self) -> Result<&Leader, RaftError> {
         match &self.role {
             Role::Leader(leader) if leader.transfer.is_none() => Ok(leader),
@@ -288,8 +290,8 @@ impl Raft {
         let term = self.term();
         let entry = RaftEntry { term, payload };
         let bytes_max = self.settings.log_bytes_max;
-        // Limit uncommitted entries. If they filled the followers' memory, a later leader could not append the entry
-        // that it needs to commit them.
+        // Limit the number of uncommitted entries. A later leader must append an entry of its own to commit them, which
+        // it cannot do if the followers' memory is full.
         let (commit, last) = (self.commit, self.log.last().index);
         let is_backlogged = last - commit > RAFT_ENTRIES_MAX as u64 / 4
             || self.log.bytes_between(commit, last) > bytes_max as u64 / 4;

@@ -84,29 +84,29 @@ use rayos_base::codec::{Codec, DecodeError, WireReader, WireWriter};
 use rayos_wal::limits::LOG_RECORD_BYTES_MAX;
 
 limits! {
-    /// Voting members per cluster.
+    /// The maximum number of voting members in a cluster.
     RAFT_VOTERS_MAX = 32;
-    /// Cluster members, including learners and nodes being added or removed.
+    /// The maximum number of cluster members, including learners and nodes being added or removed.
     RAFT_MEMBERS_MAX = RAFT_VOTERS_MAX + 8;
-    /// Bytes per entry, chosen so that an entry and its headers fit in one log record or message.
+    /// The maximum size of a Raft entry in bytes. It must fit in one log record or message.
     RAFT_ENTRY_BYTES_MAX = LOG_RECORD_BYTES_MAX - 1024;
-    /// Bytes of the entries in one record or message.
+    /// The maximum total size of the Raft entries in one log record or message, in bytes.
     RAFT_BATCH_BYTES = LOG_RECORD_BYTES_MAX - 512;
-    /// Bytes per snapshot chunk, leaving room in the message for the membership.
+    /// The maximum size of a snapshot chunk in bytes. The rest of the message holds the membership.
     RAFT_CHUNK_BYTES = LOG_RECORD_BYTES_MAX - 1024;
-    /// Log entries held in memory, regardless of their size.
+    /// The maximum number of Raft log entries held in memory, regardless of their size.
     RAFT_ENTRIES_MAX = 64 * 1024;
-    /// Unacknowledged append messages per peer.
+    /// The maximum number of unacknowledged append messages per peer.
     RAFT_MESSAGES_IN_FLIGHT_MAX = 64;
-    /// Bytes of unacknowledged entries per peer, equal to 5 ms at 1 Gbit/s.
+    /// The maximum number of unacknowledged entry bytes per peer (5 ms of traffic at 1 Gbit/s).
     RAFT_BYTES_IN_FLIGHT_MAX = 640 * 1024;
-    /// Queued replies to nodes other than the leader; allows a few per member.
+    /// The maximum number of queued replies to nodes other than the leader.
     RAFT_REPLIES_MAX = 4 * RAFT_MEMBERS_MAX;
-    /// Past elections kept in the history.
+    /// The maximum number of past elections kept in the history.
     RAFT_ELECTIONS_SHOWN = 32;
 }
 
-/// Election term; each has at most one leader.
+/// An election term. Each term has at most one leader.
 pub type Term = u64;
 /// Index of a log entry, starting at 1.
 pub type Index = u64;
@@ -123,7 +123,7 @@ pub struct Member {
     pub identity: u64,
 }
 
-/// Term and index of an entry. The log with the greater last position is the more up-to-date.
+/// The term and index of a log entry. Of two logs, the one that ends at the greater position is more up to date.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct LogPosition {
     pub term: Term,

@@ -46,7 +46,7 @@ pub struct Membership {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MembershipChange {
-    /// Adds a learner. An existing member with the same node ID has lost its disk and is removed.
+    /// Adds a learner. If a member already has this node ID, it is assumed to have lost its disk and is removed.
     Add(Member),
     Promote(NodeId),
     Demote(NodeId),
@@ -116,7 +116,7 @@ impl Membership {
         self.configs.iter().any(|config| config.member == member)
     }
 
-    /// The joint configuration that applies `changes`.
+    /// Returns the joint configuration that results from applying `changes`.
     pub fn with_changes(&self, changes: &[MembershipChange]) -> Result<Self, MembershipError> {
         let mut next = self.clone();
         for change in changes {
@@ -139,7 +139,7 @@ impl Membership {
         }
     }
 
-    /// The configuration after the change completes.
+    /// Returns the configuration that applies once the change is complete.
     pub(crate) fn leave_joint(&self) -> Self {
         let mut configs = self.configs.clone();
         configs.retain(|config| config.role != MemberRole::Absent);
@@ -155,7 +155,7 @@ impl Membership {
         if self.configs.iter().any(is_here) {
             return Ok(());
         }
-        // `Unknown` is normal here: the node ID is new.
+        // An `Unknown` error only means that the node ID is new, so ignore it.
         let _ = self.set(member.node, MemberRole::Absent);
         let (role, old_role) = (MemberRole::Learner, MemberRole::Absent);
         let config = MemberConfig {
@@ -203,7 +203,8 @@ impl Membership {
     }
 }
 
-/// The highest value reached by majorities of both the old and the new voters; 0 without voters.
+/// Returns the highest value that a majority of the old voters and a majority of the new voters have reached, or 0 if
+/// there are no voters.
 pub(crate) fn quorum_value(members: &Membership, reached: impl Fn(Member) -> u64) -> u64 {
     let majority = |role: fn(&MemberConfig) -> MemberRole| {
         let mut values: Vec<u64, RAFT_MEMBERS_MAX> = Vec::new();
@@ -286,7 +287,7 @@ impl Raft {
     /// Rejects a vote request, and notifies the candidate if it was removed.
     pub(crate) fn reject_vote(&mut self, from: Member) {
         let (_, members) = self.log.members_at(self.commit);
-        // An empty node knows no members.
+        // A node with an empty disk knows no members, so it cannot tell whether the candidate was removed.
         let is_removed = !members.configs().is_empty() && !members.contains(from);
         match is_removed {
             true => self.reply(from, RaftMessageBody::Removed(self.commit)),
@@ -294,8 +295,9 @@ impl Raft {
         }
     }
 
-    /// Sends a pre-vote to a random voter when a learner has lost contact with the leader. The request claims an empty
-    /// log, so it gets no votes and delays no election.
+    /// Checks whether this learner has been removed, after it has lost contact with the leader.
+    ///
+    /// Sends a pre-vote to a random voter. The request claims an empty log, so it gets no votes and delays no election.
     pub(crate) fn probe_removal(&mut self, now: Instant) {
         self.election_deadline = now + self.timing.random_timeout(&mut self.prng);
         let (_, members) = self.log.members();

@@ -19,7 +19,7 @@ struct Slot {
     entry: RaftEntry,
     /// LSN of the entry's record, once written.
     lsn: Option<Lsn>,
-    /// Cumulative bytes up to and including this entry, counting compacted ones.
+    /// The total size of all entries up to and including this one. Entries that have been compacted still count.
     end: u64,
 }
 
@@ -87,8 +87,10 @@ impl RaftLog {
         Some(LogPosition { term, index })
     }
 
-    /// Returns the last index at which a log containing `limit` may match this one: the last entry whose index and term
-    /// do not exceed those of `limit`. The result is below the base if no entry can match.
+    /// Returns the last index at which this log may match another log that contains `limit`.
+    ///
+    /// This is the last entry whose index and term do not exceed those of `limit`. If no entry can match, the result is
+    /// below the log's base index.
     pub(crate) fn last_possible_match(&self, limit: LogPosition) -> Index {
         let Some(inside) = limit.index.checked_sub(self.base.index) else {
             return limit.index;
@@ -167,7 +169,8 @@ impl RaftLog {
         }
     }
 
-    /// Drops the entries up to `base`, which a durable snapshot covers. Later entries stay only if `keeps_tail`.
+    /// Drops the entries up to `base`, which a durable snapshot covers. Later entries are dropped too, unless
+    /// `keeps_tail` is set.
     pub(crate) fn rebase(
         &mut self,
         base: LogPosition,
@@ -185,7 +188,7 @@ impl RaftLog {
         self.members = self.members_at(self.last().index);
     }
 
-    /// Entries starting at `from`, as many as fit in one message or record.
+    /// Returns as many entries as fit in one message or record, starting at index `from`.
     pub(crate) fn batch_from(&self, from: Index) -> Vec<RaftEntry> {
         let skipped = from.saturating_sub(self.base.index + 1) as usize;
         let mut remaining = RAFT_BATCH_BYTES;
@@ -205,7 +208,7 @@ impl RaftLog {
         (written < self.slots.len()).then_some(self.base.index + 1 + written as u64)
     }
 
-    /// Length of the prefix that satisfies `predicate`; usually the whole log.
+    /// Returns the number of leading entries that satisfy `predicate`. Usually all of them do.
     fn prefix_len(&self, predicate: impl Fn(&Slot) -> bool) -> usize {
         match self.slots.back() {
             Some(last) if predicate(last) => self.slots.len(),
@@ -230,7 +233,7 @@ impl RaftLog {
         let stored = self.prefix_len(is_stored);
         let index = self.base.index + stored as u64;
         let lsn = match stored {
-            // An empty log is trivially durable: every token covers LSN 0.
+            // An empty log is always durable, because every `Durable` token covers LSN 0.
             0 if index == 0 => Lsn(0),
             0 => self.base_lsn?,
             _ => self.lsn_of(index)?,
@@ -247,7 +250,7 @@ pub struct RaftEntry {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum EntryPayload {
-    /// The first entry of a leader: once it is committed, so is everything before it.
+    /// The empty entry that a new leader appends. Committing it also commits all earlier entries.
     Noop,
     Data(Arc<[u8]>),
     /// A new membership. It takes effect as soon as it is appended, even before it is committed.

@@ -30,7 +30,7 @@ pub enum RaftMessageBody {
     /// The sender would vote for the candidate.
     PreVoteGranted,
     VoteGranted(Persisted<()>),
-    /// Rejects a vote request or a stale leader. The term is the sender's.
+    /// Rejects a vote request, or a message from a stale leader. The rejection carries its sender's current term.
     Rejected,
     AppendEntries(AppendEntries),
     AppendResponse(AppendResponse),
@@ -42,9 +42,9 @@ pub enum RaftMessageBody {
     },
     /// Transfers leadership: the receiver is to campaign immediately.
     TimeoutNow,
-    /// Rejects a vote request: the membership committed at this index excludes the receiver.
+    /// Rejects a vote request because the candidate is not in the membership that was committed at this index.
     Removed(Index),
-    /// Response to a message addressed to a former disk identity of the sender.
+    /// Reports that a message was addressed to a disk identity that the node no longer has.
     WrongIdentity,
 }
 
@@ -63,7 +63,7 @@ pub struct AppendEntries {
     /// The entry before the new ones.
     pub previous: LogPosition,
     pub commit: Index,
-    /// Send time on the leader's clock if an immediate response is required, otherwise 0.
+    /// The leader's send time if it wants an immediate response, and 0 otherwise.
     pub stamp: u64,
     pub entries: Vec<RaftEntry>,
 }
@@ -72,7 +72,7 @@ pub struct AppendEntries {
 pub struct AppendResponse {
     /// The sender's log matches the leader's up to and including this index.
     pub verified: Index,
-    /// The durable part of `verified`.
+    /// The last index that is both verified and durable.
     pub stored: Persisted<Index>,
     /// Echo of the latest request's stamp, or 0.
     pub stamp: u64,
@@ -88,7 +88,9 @@ pub enum AppendReject {
     Full,
 }
 
-/// A snapshot chunk. An empty chunk after the last one only asks which chunk is missing.
+/// A chunk of a snapshot.
+///
+/// After the last chunk, the leader sends an empty chunk to ask whether any is missing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotChunk {
     /// The last entry that the snapshot contains.

@@ -27,7 +27,8 @@ use rayos_wal::Durable;
 
 /// Maximum election timeout. Detecting a dead leader must not take longer than clients wait for a new one.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);
-/// The election timeout in round trips. An election takes several, and a retry waits for at least one.
+/// The election timeout, as a multiple of the round-trip time. An election takes several round trips, and a retry waits
+/// for at least one more.
 const ROUND_TRIPS: u64 = 6;
 
 pub struct Raft {
@@ -48,7 +49,7 @@ pub struct Raft {
     pub(crate) election_deadline: Instant,
     /// Until this time, the node rejects vote requests that would replace the leader.
     pub(crate) lease_until: Instant,
-    /// This node has learnt of its removal. It does not campaign until a leader contacts it.
+    /// Whether this node knows that it has been removed. If so, it does not campaign until a leader contacts it.
     pub(crate) is_removed: bool,
     pub(crate) replies: Queue<(NodeId, RaftMessage), RAFT_REPLIES_MAX>,
     pub(crate) elections: ElectionHistory,
@@ -89,7 +90,7 @@ pub(crate) struct RaftTiming {
 }
 
 impl RaftTiming {
-    /// The heartbeat interval; short enough that two heartbeats may be lost.
+    /// Returns the heartbeat interval. It is short enough that losing two heartbeats does not trigger an election.
     pub(crate) const fn heartbeat_interval(&self) -> Duration {
         Duration::from_nanos(self.timeout_min.as_nanos() / 3)
     }
@@ -179,7 +180,9 @@ impl Raft {
         self.applied < self.commit
     }
 
-    /// Whether the disk belongs to no cluster yet. It may hold a vote for a bootstrapping node.
+    /// Returns whether the log is empty, which means that this node has not joined a cluster.
+    ///
+    /// The node may still have voted for a peer that is bootstrapping one.
     pub fn is_log_empty(&self) -> bool {
         self.log.last() == LogPosition::default()
     }
@@ -245,8 +248,9 @@ impl Raft {
         }
     }
 
-    /// Excludes a pause of this node from the election timeout and the quorum check. The read lease is not extended: it
-    /// runs from the heartbeat stamps.
+    /// Excludes the time for which this node was paused from the election timeout and the quorum check.
+    ///
+    /// The read lease is not extended, because it is measured from when heartbeats were sent.
     pub fn on_pause(&mut self, pause: Pause) {
         pause.extend_deadline(&mut self.election_deadline);
         pause.extend_deadline(&mut self.lease_until);
@@ -303,7 +307,7 @@ impl Raft {
 
     pub(crate) fn reply_in(&mut self, term: Term, to: Member, body: RaftMessageBody) {
         let message = self.message(to, term, body);
-        // Overflow is equivalent to message loss.
+        // If the queue is full, drop the reply. Raft tolerates lost messages.
         if self.replies.push((to.node, message)).is_err() {
             self.counters.replies_dropped += 1;
         }
@@ -336,8 +340,10 @@ impl Raft {
         Some(&entry.payload)
     }
 
-    /// Records from which an empty `RaftRecovery` restores all that this node has promised. They replace the group's
-    /// earlier records, provided that no snapshot is being saved and `persist` is not called until all are written.
+    /// Returns the records that a new `RaftRecovery` needs to restore this node's durable state.
+    ///
+    /// They can replace all earlier records of this Raft group. For that, no snapshot may be in the process of being
+    /// saved, and `persist` must not be called until the returned records are written.
     pub fn to_records(&self) -> Vec<RaftRecord> {
         let (identity, vote) = (self.me.identity, self.hard_state.vote());
         let mut records = vec![RaftRecord::Vote { identity, vote }];
@@ -356,13 +362,15 @@ impl Raft {
         records
     }
 
-    /// Sets the log's memory limit. The caller must keep `uncommitted_bytes` below a quarter of the smallest limit of
-    /// any member.
+    /// Sets the log's memory limit.
+    ///
+    /// The caller must keep `uncommitted_bytes` below a quarter of every member's limit.
     pub const fn set_log_bytes_max(&mut self, bytes: usize) {
         self.settings.log_bytes_max = bytes;
     }
 
-    /// Bytes by which the log and the snapshots may still grow in memory, for a state of at most `state_bytes`.
+    /// Returns how much more memory the log and the snapshots may need, if the state machine holds at most
+    /// `state_bytes`.
     pub fn headroom_bytes(&self, state_bytes: u64) -> u64 {
         let snapshot = self.snapshots.latest.as_ref().map_or(0, |it| it.bytes());
         // The previous snapshot is kept until the next one is complete.
@@ -400,13 +408,14 @@ impl Raft {
 
 #[derive(Clone, Copy, Debug)]
 pub struct RaftConfig {
-    /// A follower campaigns once it has not heard from the leader for one to two times this duration. `RaftTiming`
-    /// extends the wait on slow networks. The setting is the same on all nodes.
+    /// The minimum time without contact from the leader before a follower campaigns. It is the same on all nodes.
+    ///
+    /// The actual wait is random and up to twice as long. `RaftTiming` extends it on slow networks.
     pub election_timeout: Duration,
     /// Whether reads are served without a heartbeat round. Such reads are up to date only if no voter's clock jumps or
     /// runs more than 10% faster than the leader's.
     pub has_lease_reads: bool,
-    /// Memory limit of the log; a snapshot is due at half of it.
+    /// The memory limit of the log. A snapshot is due when the log reaches half of this size.
     pub log_bytes_max: usize,
     pub snapshot_bytes_max: usize,
 }
@@ -423,8 +432,9 @@ impl Default for RaftConfig {
 }
 
 impl RaftConfig {
-    /// Limits that fit the given WAL capacity and memory. While a snapshot is written, the disk holds two snapshots and
-    /// twice the entries.
+    /// Creates a configuration whose limits fit the given WAL capacity and memory.
+    ///
+    /// While a snapshot is being written, the disk needs room for two snapshots and two logs' worth of entries.
     pub fn for_capacity(log_capacity: u64, memory: usize) -> Self {
         let part = |eighths: u64| (log_capacity / 8 * eighths) as usize;
         Self {
@@ -434,7 +444,8 @@ impl RaftConfig {
         }
     }
 
-    /// The largest entry guaranteed to fit: the log is compacted only when half full.
+    /// Returns the size of the largest entry that always fits. It allows for the log not being compacted until it is
+    /// half full.
     pub const fn entry_bytes_max(&self) -> usize {
         const HEADERS_BYTES_MAX: usize = 256;
         (self.log_bytes_max / 2).saturating_sub(HEADERS_BYTES_MAX)

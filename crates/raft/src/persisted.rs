@@ -25,7 +25,7 @@ impl<T: Copy> Persisted<T> {
 }
 
 impl Persisted<Index> {
-    /// Lowers the index: any prefix of a durable log is durable.
+    /// Caps the value at `index`. This is safe because any prefix of a durable log is durable.
     pub(crate) fn at_most(self, index: Index) -> Self {
         Self(self.0.min(index))
     }

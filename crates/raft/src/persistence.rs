@@ -22,7 +22,7 @@ pub type AppendRecord<'a> = dyn FnMut(&[&[u8]]) -> Option<Lsn> + 'a;
 pub(crate) struct RaftSnapshots {
     /// The newest complete and durable snapshot.
     pub latest: Option<Arc<RaftSnapshot>>,
-    /// Completion time and duration of `latest`; `None` if an earlier boot wrote it.
+    /// When `latest` was saved and how long that took, or `None` if it was saved before this boot.
     pub finished: Option<(Instant, Duration)>,
     pub saving: Option<SnapshotSave>,
     pub receiving: Option<IncomingSnapshot>,
@@ -32,8 +32,8 @@ pub(crate) struct RaftSnapshots {
 
 pub(crate) struct SnapshotSave {
     pub snapshot: Arc<RaftSnapshot>,
-    /// The snapshot came from the leader. No entries are accepted until it is saved, since they may not follow on from
-    /// it.
+    /// Whether the snapshot came from the leader. If so, new entries are refused until the snapshot is saved, because
+    /// they might not follow on from it.
     pub replaces_log: bool,
     started_at: Instant,
     /// The LSNs of the snapshot's first record and of the latest record written so far.
@@ -58,7 +58,8 @@ impl SnapshotSave {
         }
     }
 
-    /// The next record to write. The vote is repeated because its old record will be truncated.
+    /// Returns the next record to write. The vote is written again, because its old record will be truncated from the
+    /// WAL.
     fn next_record(&self, identity: u64, hard_state: &HardState) -> Option<RaftRecord> {
         let number = self.chunks_written;
         Some(if self.is_written {
@@ -183,7 +184,7 @@ impl Raft {
         newest.or(self.snapshots.latest.as_ref())
     }
 
-    /// Whether a snapshot of `bytes` fits in memory alongside the newest one and `other`.
+    /// Returns whether memory can hold a new snapshot of size `bytes` in addition to the latest snapshot and `other`.
     pub fn snapshot_fits_beside(&self, other: &Arc<RaftSnapshot>, bytes: u64) -> bool {
         let newest = self
             .latest_snapshot()
@@ -216,7 +217,7 @@ impl Raft {
 pub enum RaftRecord {
     /// The disk's identity and its latest vote.
     Vote { identity: u64, vote: Vote },
-    /// Entries starting at `first`; discards any previous entries from that index on.
+    /// Entries that start at index `first`. They replace any existing entries from that index on.
     Entries {
         first: Index,
         entries: Vec<RaftEntry>,
@@ -231,7 +232,7 @@ pub enum RaftRecord {
 pub struct SnapshotEnd {
     pub at: LogPosition,
     pub chunks: u32,
-    /// The snapshot came from the leader; entries before this record are discarded.
+    /// Whether the snapshot came from the leader. If so, the entries before this record are discarded.
     pub replaces_log: bool,
     pub members: Arc<Membership>,
 }

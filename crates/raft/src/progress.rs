@@ -17,15 +17,15 @@ pub(crate) struct PeerProgress {
     pub state: ProgressState,
     /// Last commit index sent; the message may have been lost.
     sent_commit: Index,
-    /// Last index of each unacknowledged message.
+    /// The index of the last entry in each unacknowledged message.
     pub in_flight: Queue<Index, RAFT_MESSAGES_IN_FLIGHT_MAX>,
-    /// Stamps of the latest heartbeat sent and of the latest acknowledged.
+    /// The stamp of the latest heartbeat sent to the peer.
     sent_stamp: u64,
     pub acked_stamp: u64,
-    /// Heartbeat stamp at which the outstanding probe or chunk was sent.
+    /// The heartbeat stamp that was current when the unanswered probe or chunk was sent.
     waiting_since: u64,
     pub round_trip: Option<Duration>,
-    /// If the peer has lost its disk, the new disk identity that responds under its node ID.
+    /// The identity of the peer's new disk, if the peer has lost its old disk.
     pub new_identity: Option<u64>,
 }
 
@@ -73,7 +73,8 @@ impl PeerProgress {
         }
     }
 
-    /// Whether the peer is active. Allows for the round trip, as a distant peer's acknowledgements are always old.
+    /// Returns whether the peer is active. The check allows for the round-trip time, because acknowledgements from a
+    /// distant peer always arrive late.
     pub(crate) fn is_active(&self, since: u64) -> bool {
         self.acked_stamp + self.round_trip_nanos() >= since
     }
@@ -103,8 +104,8 @@ impl PeerProgress {
         }
         let previous = log.position_at(self.next - 1);
         let is_useful = match &self.state {
-            // If the entries after the snapshot are compacted, the peer needs a newer one anyway. This bounds the
-            // number of retained snapshots by the log's memory.
+            // If the entries that follow this snapshot have been compacted, the peer needs a newer snapshot anyway. The
+            // log's memory limit thus also limits how many snapshots are retained.
             ProgressState::Snapshot(transfer) => {
                 log.position_at(transfer.snapshot.at.index).is_some()
             }
@@ -152,7 +153,7 @@ impl PeerProgress {
                 }
                 self.sent_commit = context.commit.min(self.next - 1);
             }
-            // An empty heartbeat is sent even while waiting.
+            // While a probe is unanswered, heartbeats are still sent, but they carry no entries.
             ProgressState::Probe { is_waiting } if !*is_waiting => {
                 *is_waiting = true;
                 self.waiting_since = context.stamp;
@@ -267,7 +268,7 @@ impl SnapshotTransfer {
         if core::mem::replace(&mut self.is_waiting, true) {
             return None;
         }
-        // After the last chunk, an empty one asks whether all have arrived.
+        // After the last chunk, send an empty chunk to ask whether the peer has received them all.
         let bytes = self.snapshot.chunks.get(self.next as usize).cloned();
         Some(RaftMessageBody::SnapshotChunk(SnapshotChunk {
             at: self.snapshot.at,

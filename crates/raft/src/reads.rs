@@ -36,7 +36,7 @@ pub(crate) struct ReadIndexState {
 
 #[derive(Clone, Copy, Default)]
 struct Round {
-    /// Number of the round's last read.
+    /// The sequence number of the last read in this round.
     through: u64,
     /// The heartbeat that a majority must acknowledge.
     stamp: u64,
@@ -113,7 +113,10 @@ impl Raft {
         true
     }
 
-    /// Whether no other leader can exist: a majority responded so recently that it still rejects other candidates.
+    /// Returns whether this leader holds the read lease.
+    ///
+    /// The lease holds while a majority of voters still reject other candidates because of a recent heartbeat, so no
+    /// other leader can exist.
     fn has_lease(&self, leader: &Leader, now: Instant) -> bool {
         let is_fresh = || {
             let acked = Instant::from_nanos(self.quorum_acked_stamp());

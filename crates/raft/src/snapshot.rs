@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use rayos_base::fixed::Full;
 use rayos_base::time::Instant;
 
-/// The state at a log position, as opaque bytes in transfer-sized chunks.
+/// The serialised state machine at a log position, split into chunks that each fit in a message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RaftSnapshot {
     /// The last entry that the snapshot contains.
@@ -51,7 +51,7 @@ impl SnapshotReader {
         &self.snapshot
     }
 
-    /// The next contiguous bytes; empty at the end.
+    /// Returns the unread part of the current chunk, or an empty slice at the end of the snapshot.
     pub fn peek(&self) -> &[u8] {
         let chunk = self.snapshot.chunks.get(self.chunk);
         chunk

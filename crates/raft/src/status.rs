@@ -20,7 +20,7 @@ pub struct RaftStatus {
     pub applied: Index,
     pub bytes: u64,
     pub snapshot: Option<RaftSnapshotStatus>,
-    /// Progress of a snapshot being saved or received: chunks done and total.
+    /// The number of completed chunks and the total number of chunks, while a snapshot is being saved or received.
     pub snapshot_progress: Option<(u32, u32)>,
     pub counters: RaftCounters,
 }
@@ -57,7 +57,7 @@ pub struct RaftPeerStatus {
     pub round_trip: Option<Duration>,
     /// Send time of the latest heartbeat that the peer acknowledged.
     pub last_ack: Option<Instant>,
-    /// If the peer has lost its disk, the new disk identity that responds under its node ID.
+    /// The identity of the peer's new disk, if the peer has lost its old disk.
     pub new_identity: Option<u64>,
 }
 
@@ -75,7 +75,7 @@ counters! {
     pub struct RaftCounters: "raft" {
         /// Raft messages that could not be parsed.
         unreadable,
-        /// Raft messages addressed to a different disk identity of this node.
+        /// Raft messages addressed to a disk identity that this node does not have.
         misdirected,
         /// Raft messages that violate the protocol.
         violations,
@@ -92,7 +92,7 @@ pub struct Election {
     pub leader: NodeId,
     pub reason: ElectionReason,
     pub started_at: Instant,
-    /// Time from first noticing the leader's absence until a new one was known.
+    /// The time between noticing that the leader was gone and learning of a new leader.
     pub duration: Duration,
 }
 

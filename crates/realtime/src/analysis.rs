@@ -1,8 +1,9 @@
 //! Schedulability analysis of one core, with the steps of its computation.
 //!
-//! The deadline band gets the processor-demand test (QPA: Zhang and Burns, 2009), the fixed band response-time analysis
-//! (Joseph and Pandya, 1986), both with blocking under priority inheritance. Members of a group are tested against the
-//! linear bound of its supply (Shin and Lee, 2003).
+//! Tasks scheduled by deadline are checked with the processor-demand test (QPA: Zhang and Burns, 2009). Tasks with
+//! fixed priorities are checked with response-time analysis (Joseph and Pandya, 1986). Both tests allow for blocking
+//! under priority inheritance. Members of a group are checked against a linear bound on the time that the group
+//! supplies (Shin and Lee, 2003).
 //!
 //! Limits: a test that has not ended after `STEPS_MAX` steps fails.
 
@@ -18,20 +19,23 @@ const FRACTION_BITS: u32 = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SchedulabilityTest {
-    /// The time per second that the deadline band of a group uses. `None` stands for the whole core.
+    /// Tests how much time per second the deadline-scheduled tasks use. Holds their group, or `None` for the whole
+    /// core.
     Utilization(Option<usize>),
-    /// The processor demand of a deadline band, which is the time needed by all jobs due within a window.
+    /// Tests the processor demand of the deadline-scheduled tasks, which is the time needed by all jobs due within a
+    /// window.
     Demand(Option<usize>),
-    /// The worst response time of a task.
+    /// Tests the worst-case response time of the task with this index.
     Response(usize),
-    /// Worst-case time until ordinary threads get their reserved part of a second.
+    /// Tests how long ordinary threads may take to get the time that is reserved for them in each second.
     Reserve,
 }
 
 #[derive(Clone, Debug)]
 pub struct SchedulabilityCheck {
     pub test: SchedulabilityTest,
-    /// The terms of a utilization, the windows that were tried, or the iterations of a response time.
+    /// The intermediate results. Depending on the test, they are utilisation terms, tested windows or response time
+    /// estimates.
     pub steps: Vec<Nanos>,
     pub blocking: Nanos,
     /// The time needed, or `None` if the test did not converge.
@@ -51,7 +55,8 @@ impl SchedulabilityCheck {
     }
 }
 
-/// Tests tasks, given with their indices. Ordinary threads must get `reserve` in every second.
+/// Checks whether `tasks` are schedulable while leaving `reserve` of every second to ordinary threads. Each task is
+/// paired with its index.
 pub fn analyze(tasks: &[(usize, RealTimeSpec)], reserve: Nanos) -> Vec<SchedulabilityCheck> {
     let mut checks = Vec::new();
     let core = Level::new(tasks, None, (1, 1));
@@ -122,7 +127,8 @@ impl Level {
         scale(work, self.period, self.budget).saturating_add(2 * (self.period - self.budget))
     }
 
-    /// Blocking term: each resource of the urgent tasks can be held once by one less urgent task.
+    /// Returns how long less urgent tasks can block the urgent ones. Each resource that the urgent tasks use can block
+    /// them once.
     fn blocking(&self, is_urgent: impl Fn(&RealTimeSpec) -> bool) -> Nanos {
         let mut seen = Vec::new();
         let mut sum = 0;
@@ -194,7 +200,7 @@ impl Level {
         checks.extend(horizon.and_then(|horizon| self.demand(horizon, is_required)));
     }
 
-    /// Upper bound on the first window that can fail; 0 if the utilization test is sufficient.
+    /// Returns the length of the longest window that needs testing, or 0 if the utilisation test is sufficient.
     fn horizon(&self, spare: u128) -> Nanos {
         const YEARS: Nanos = NEVER >> 8;
         let early = self
@@ -257,7 +263,7 @@ fn interference(spec: &RealTimeSpec, window: Nanos) -> Nanos {
     }
 }
 
-/// Maximum work of a task that both arrives and is due within a window.
+/// Returns the most processor time that a task needs for jobs that are both released and due within `window`.
 fn demand(spec: &RealTimeSpec, window: Nanos) -> Nanos {
     match spec.algorithm {
         SchedulingAlgorithm::ConstantBandwidth => scale(window, spec.budget, spec.period),

@@ -42,7 +42,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 
 limits! {
-    /// Real-time tasks per core; every scheduling decision scans all of them.
+    /// The maximum number of real-time tasks per core. Every scheduling decision scans them all.
     CORE_TASKS_MAX = 32;
 }
 
@@ -65,10 +65,10 @@ pub struct TaskId {
     pub index: usize,
 }
 
-/// Cores that run real-time tasks. Admission is up to the caller.
+/// The cores that run real-time tasks. The caller is responsible for admission control.
 pub trait RealTimeCores: Sync {
     fn create(&self, id: TaskId, name: &str, spec: RealTimeSpec) -> Result<(), &'static str>;
-    /// Changes the timing, from the end of the current period on.
+    /// Changes a task's timing parameters. The change takes effect when the current period ends.
     fn change(&self, id: TaskId, spec: RealTimeSpec);
     fn delete(&self, id: TaskId);
     /// Sets the tenant whose jobs the task runs.
@@ -78,8 +78,9 @@ pub trait RealTimeCores: Sync {
     fn take_miss(&self, core: usize) -> Option<DeadlineMiss>;
     /// Sets whether ordinary threads are excluded from a core, which must not be core 0.
     fn isolate(&self, core: usize, is_isolated: bool);
-    /// Starts threads that load a core and the heap; `None` ends them.
+    /// Starts threads that put load on `core` and on the heap. Passing `None` stops them.
     fn load(&self, core: Option<usize>) -> Result<(), &'static str>;
-    /// Runs a test of `THREAD_METRIC` and returns its operations per second. It blocks, so only jobs may call it.
+    /// Runs one Thread-Metric test and returns its operations per second. This method blocks, so call it only from a
+    /// job.
     fn measure(&self, test: usize, span: Duration) -> Result<u64, &'static str>;
 }

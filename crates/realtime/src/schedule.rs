@@ -26,7 +26,8 @@ enum Running {
     #[default]
     Unmetered,
     Workers,
-    /// The job of `owner` runs and is charged to `payer`; background time is not charged.
+    /// The core runs the job of `owner` and charges the time to `payer`. Time spent in the background band is not
+    /// charged.
     Task {
         owner: usize,
         payer: Option<usize>,
@@ -42,10 +43,10 @@ pub struct Schedule {
     running: Running,
     is_urgent: bool,
     charged_until: Nanos,
-    /// Virtual time (`pass`) of the most recently scheduled task or workers in the share band.
+    /// The virtual time (`pass`) of whichever was scheduled last in the share band: a task or the ordinary workers.
     share_clock: u64,
     workers_pass: u64,
-    /// The earliest start time for new tasks. A removed task may have used its budget in advance.
+    /// The earliest start time for new tasks. They may have to wait because a removed task used its budget in advance.
     free_at: Nanos,
     /// No task can run before this time, so switches between ordinary threads skip the task scan.
     idle_until: Nanos,
@@ -111,8 +112,9 @@ impl Schedule {
         self.is_urgent
     }
 
-    /// Returns the task whose thread runs, or `None` for ordinary threads, and the time of the next decision. `ordinary`
-    /// is the band of the most urgent ordinary thread that can run.
+    /// Chooses what runs next. `ordinary` is the band of the most urgent ordinary thread that can run.
+    ///
+    /// Returns the task to run (`None` for ordinary threads) and the time of the next scheduling decision.
     pub fn pick_next(
         &mut self,
         now: Nanos,
@@ -204,7 +206,7 @@ impl Schedule {
         (best.0, best.1, event)
     }
 
-    /// Returns the task whose thread runs on behalf of the chosen one, and for how long.
+    /// Returns the task that runs on behalf of task `index`, and how long it may run.
     fn dispatch(&mut self, index: usize, now: Nanos) -> Option<(usize, Nanos)> {
         let (mut chosen, mut span) = (self.task(index)?, NEVER);
         if chosen.spec.work == RealTimeWork::Group {
@@ -217,7 +219,7 @@ impl Schedule {
             .resource
             .filter(|_| chosen.claim == Claim::Wanted);
         let owner = wanted.and_then(|it| self.holder(it)).unwrap_or(chosen);
-        // A resource holder that has exhausted its budget is charged to the waiting task.
+        // If the resource's holder has exhausted its budget, the waiting task pays for the holder's time.
         let payer = if owner.budget.left > 0 { owner } else { chosen };
         span = span.min(match payer.budget.left {
             0 => TIME_SLICE,
@@ -251,7 +253,8 @@ impl Schedule {
             .find(|it| it.spec.resource == Some(resource) && it.claim >= Claim::Held)
     }
 
-    /// The task on whose behalf this task runs. That is the task itself or, for a service, the message's sender.
+    /// Returns the task that task `index` is working for. A service works for the sender of its message, and any other
+    /// task works for itself.
     fn client(&self, index: usize) -> Option<&Task> {
         match self.task(index)? {
             task if task.spec.work != RealTimeWork::Service => Some(task),
@@ -262,7 +265,8 @@ impl Schedule {
     }
 }
 
-/// Methods called by the running task. Finishing, requesting or releasing needs a new scheduling decision afterwards.
+/// Methods that the running task calls. A new scheduling decision is needed after the task finishes a job, or requests
+/// or releases a resource.
 impl Schedule {
     /// Starts the task's released job, if there is one.
     pub fn begin_job(&mut self, index: usize, now: Nanos) -> Option<RealTimeSpec> {

@@ -52,9 +52,9 @@ impl SchedulingAlgorithm {
 pub enum PriorityBand {
     Deadline,
     Fixed,
-    /// The control loop, and ordinary threads above it.
+    /// The control loop, and ordinary threads that have a higher priority than it.
     Kernel,
-    /// Proportional shares, and ordinary workers.
+    /// Proportional-share tasks and ordinary worker threads.
     Share,
     /// Soft tasks without budget.
     Background,
@@ -83,11 +83,11 @@ impl Rank {
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum Strictness {
-        /// Admitted only with a guarantee. A late job continues.
+        /// The task is admitted only if its deadlines can be guaranteed. A late job keeps running.
         Hard => "hard",
-        /// Admitted only with a guarantee. A late job is dropped.
+        /// The task is admitted only if its deadlines can be guaranteed. A late job is dropped.
         Firm => "firm",
-        /// Needs no guarantee, and may use idle time beyond its budget.
+        /// The task needs no deadline guarantee, and may use idle time beyond its budget.
         Soft => "soft",
     }
 }
@@ -96,11 +96,11 @@ named_enum! {
 pub enum RealTimeWork {
     /// The task runs one job in each period.
     Periodic,
-    /// The jobs of a tenant, such as slices of containers and virtual processors.
+    /// The task runs a tenant's jobs, such as the time slices of containers and virtual processors.
     Tenant,
     /// A budget shared by its member tasks; it has no thread of its own.
     Group,
-    /// Answers messages, with the rank and the budget of their senders.
+    /// The task answers messages, using the rank and budget of each message's sender.
     Service,
 }
 
@@ -159,7 +159,8 @@ impl RealTimeSpec {
             && self.algorithm != SchedulingAlgorithm::ProportionalShare
     }
 
-    /// The static part of the task's rank. Explicit priorities come before those derived from times.
+    /// Returns the static part of the task's rank. Explicit priorities are more urgent than priorities derived from
+    /// periods or deadlines.
     #[inline]
     pub(crate) fn fixed_rank(&self) -> Rank {
         let key = match self.algorithm {

@@ -15,11 +15,11 @@ const LAXITY_STEP: Nanos = 500_000;
 /// Maximum pending refills of a sporadic server. Further refills are merged into the last one, delaying it.
 const REFILLS_MAX: usize = 8;
 
-/// Deadline misses not yet collected; further ones are only counted.
+/// A queue of deadline misses that wait to be collected. Misses that do not fit are only counted.
 pub(crate) type Misses = Queue<DeadlineMiss, { MISSES_PER_TASK * CORE_TASKS_MAX }>;
 /// Maximum queued misses per task, so that one task's constant misses cannot crowd out those of others.
 const MISSES_PER_TASK: usize = 2;
-/// Pseudo task index for time in which no task ran.
+/// A placeholder task index, used to account for time in which no task ran.
 pub(crate) const NO_TASK: usize = CORE_TASKS_MAX;
 
 #[derive(Clone, Debug, Default)]
@@ -41,8 +41,10 @@ pub struct RealTimeStatistics {
 pub struct DeadlineMiss {
     pub task: usize,
     pub deadline: Nanos,
-    /// The task blamed for the miss: this task if it overran, otherwise the task that delayed it longest. `None` if
-    /// that time was spent outside real-time tasks.
+    /// The task blamed for the miss. A task that overran is blamed itself. Otherwise the blame goes to the task that
+    /// caused the longest delay.
+    ///
+    /// This is `None` if the longest delay was not caused by a real-time task.
     pub culprit: Option<usize>,
     /// How long the culprit ran.
     pub culprit_time: Nanos,
@@ -161,7 +163,8 @@ impl Task {
         event.min(refill)
     }
 
-    /// Records a missed server deadline, the only kind that a task without periodic jobs has.
+    /// Records a miss if the task's server has missed its deadline. A task without periodic jobs has no other
+    /// deadlines.
     fn watch_server(&mut self, now: Nanos, misses: &mut Misses) {
         if let Some(deadline) = self.budget.missed(&self.spec, now) {
             self.blame(deadline, 0, misses);
@@ -219,7 +222,7 @@ impl Task {
         if self.due() < now {
             self.on_late(misses);
         }
-        // If the current job has not begun, the finished one was already dropped, so do not count it.
+        // If `self.job` has not begun, the job that just finished is an older one that was dropped, so do not count it.
         if let Some(job) = self.job.take_if(|job| job.is_begun) {
             let statistics = &mut self.statistics;
             statistics.jobs += 1;
@@ -283,7 +286,7 @@ pub(crate) struct Budget {
     pub left: Nanos,
     /// The current deadline or, for a sporadic server, the time at which budget spent now is replenished.
     deadline: Nanos,
-    /// Overrun caused by a late timer.
+    /// The time by which the task exceeded its budget because a timer fired late.
     debt: Nanos,
     /// Time spent since the last refill was queued.
     spent: Nanos,
@@ -318,7 +321,7 @@ impl Budget {
         (self.left, self.deadline) = (spec.budget, at + spec.deadline);
     }
 
-    /// The missed deadline of an active constant-bandwidth server that did not get its budget in time.
+    /// Returns the deadline if this is an active constant-bandwidth server that did not get its budget by then.
     #[inline]
     pub(crate) fn missed(&self, spec: &RealTimeSpec, now: Nanos) -> Option<Nanos> {
         let is_owed = spec.algorithm == SchedulingAlgorithm::ConstantBandwidth
@@ -337,7 +340,7 @@ impl Budget {
         }
     }
 
-    /// Called while the task has work; `since` is when it became active. Returns when to call again.
+    /// Updates the budget of a task that has had work from time `since`. Returns when to call this method again.
     #[inline]
     pub(crate) fn serve(&mut self, spec: &RealTimeSpec, since: Nanos, now: Nanos) -> Nanos {
         let woke = (!core::mem::replace(&mut self.is_active, true)).then_some(since);
@@ -369,8 +372,10 @@ impl Budget {
         self.deadline
     }
 
-    /// Runs a sporadic server (Stanovich and others, 2010). Refills merge only at a wake-up, so budget is never
-    /// replenished early, as it can be in POSIX.
+    /// Runs a sporadic server (Stanovich and others, 2010).
+    ///
+    /// Refills are merged only when the task wakes up. Unlike the POSIX algorithm, this never replenishes the budget
+    /// early.
     fn serve_sporadic(&mut self, spec: &RealTimeSpec, woke: Option<Nanos>, now: Nanos) -> Nanos {
         if let Some(at) = woke {
             self.deadline = at + spec.period;
@@ -413,8 +418,10 @@ impl Budget {
         }
     }
 
-    /// Returns the task's current rank. Least laxity is implemented as EDF, using the latest time at which the next
-    /// step may end as the deadline, so the two algorithms can be mixed and share one test.
+    /// Returns the task's current rank.
+    ///
+    /// Least-laxity scheduling is implemented as EDF: the budget is divided into steps, and each step gets its own
+    /// deadline. The two algorithms can therefore be mixed, and share one schedulability test.
     #[inline]
     pub(crate) fn rank(&self, spec: &RealTimeSpec) -> Rank {
         match spec.algorithm.band() {

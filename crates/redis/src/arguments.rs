@@ -26,7 +26,7 @@ impl<'a> Arguments<'a> {
         (args.count() == args.count).then_some(args)
     }
 
-    /// The count and the size that precede the arguments in an entry.
+    /// Returns the encoded argument count and byte size, which precede the arguments in a log entry.
     pub(crate) const fn prefix(self) -> [[u8; 4]; 2] {
         [
             (self.count as u32).to_le_bytes(),
@@ -44,7 +44,8 @@ impl<'a> Arguments<'a> {
         PREFIX_BYTES + self.bytes.len()
     }
 
-    /// The argument at `index`; empty if it is missing, which the arity check rules out.
+    /// Returns the argument at `index`, or an empty slice if there is none. The arity check ensures that required
+    /// arguments exist.
     pub fn at(mut self, index: usize) -> &'a [u8] {
         self.nth(index).unwrap_or_default()
     }

@@ -10,7 +10,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use rayos_base::offenders::LoginThrottle;
 
-/// Bytes of command and of reply that each client may always hold, however many clients there are.
+/// The size up to which a client's command or reply is always buffered, however many clients there are.
 pub(crate) const GUARANTEED_BYTES: usize = 1024;
 
 /// Identifies a connection. Assigned by the server and never reused.
@@ -55,7 +55,7 @@ counters! {
         commands,
         /// Commands that were answered with an error.
         refused,
-        /// Connections closed because the client sent invalid input or did not keep up with its output.
+        /// Connections closed because the client sent invalid input or read its replies too slowly.
         dropped,
     }
 }
@@ -70,7 +70,8 @@ pub struct RedisClients {
     ready: Vec<ClientId>,
     /// Subscribers that have missed a message.
     overflowed: BTreeSet<ClientId>,
-    /// The work limit for matching one pattern during the current entry. It is set by the entry's first `PUBLISH`.
+    /// The most work that matching one pattern may take while the current entry is applied. The entry's first `PUBLISH`
+    /// sets this limit.
     pattern_work_max: Option<usize>,
     /// Units of work that the store has done on this node.
     pub work: usize,
@@ -78,7 +79,7 @@ pub struct RedisClients {
     pub offenders: LoginThrottle,
     pub connected: u64,
     pub counters: Counters,
-    /// Bytes held by all connections, and their limit.
+    /// The number of bytes that all connections hold together.
     pub memory: usize,
     pub memory_max: usize,
 }
@@ -112,14 +113,15 @@ impl RedisClients {
         self.memory_max.saturating_sub(self.memory)
     }
 
-    /// Size limit of an entry's replies. A write cannot be repeated, so its replies may use a reserve above
-    /// `memory_max`.
+    /// Returns the maximum size of the replies to one entry.
+    ///
+    /// A write cannot be executed again to reproduce its reply, so these replies may use a reserve above `memory_max`.
     pub(crate) fn write_reply_bytes_max(&self) -> usize {
         let limit = self.memory_max + self.memory_max / 4;
         limit.saturating_sub(self.memory).max(GUARANTEED_BYTES)
     }
 
-    /// Returns the value of `work` at which a work slice that starts now is used up, and the caller must yield.
+    /// Returns the value that `work` will have after one more work slice. The caller must yield when `work` reaches it.
     pub const fn work_slice_end(&self) -> usize {
         self.work + STORE_WORK_SLICE
     }
@@ -144,7 +146,8 @@ impl RedisClients {
                     channel,
                     payload,
                 };
-                // This loop is bounded, because each subscriber either is charged memory or loses its subscription.
+                // The work here is bounded: each delivery either uses up some of the clients' memory or removes a
+                // subscriber.
                 topic.clients.retain(|&client| {
                     let bytes = delivered.entry(client).or_default();
                     *bytes += event.bytes();

@@ -2,12 +2,12 @@
 
 use alloc::vec::Vec;
 
-/// Digits after the decimal point, as many as Redis writes.
+/// The maximum number of digits after the decimal point. Redis uses the same limit.
 const FRACTION_DIGITS: usize = 17;
-/// Digits before the point; few enough that a sum fits in an `i128`.
+/// The maximum number of digits before the decimal point, chosen so that a sum fits in an `i128`.
 const WHOLE_DIGITS: usize = 20;
 
-/// The sum of two numbers; `None` if one has an exponent or too many digits.
+/// Adds two decimal numbers. Returns `None` if either has an exponent or too many digits.
 pub(crate) fn sum(one: &[u8], other: &[u8]) -> Option<Vec<u8>> {
     let sum = parse(one)? + parse(other)?;
     let scale = 10_i128.pow(FRACTION_DIGITS as u32);

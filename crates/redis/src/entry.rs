@@ -32,7 +32,7 @@ use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 /// The current entry version. Raise it when a command is added or changes its behaviour. A node stops at an entry of an
 /// unknown version instead of diverging from the others.
 const VERSION: u8 = 5;
-/// Version of entries that use no newer feature, so that older nodes can apply them.
+/// The oldest entry version. Entries that need no newer feature use it, so that older nodes can apply them.
 const FIRST_VERSION: u8 = 1;
 pub(crate) const HEADER_BYTES: usize = 28;
 /// Where the arguments of the first command begin, if no key is watched.
@@ -41,12 +41,12 @@ const STAMP: core::ops::Range<usize> = 4..HEADER_BYTES;
 
 const RESP3: u8 = 1;
 const TRANSACTION: u8 = 2;
-/// Flags for a part of a longer entry, and for its last part.
+/// The flag that marks an entry as one part of a longer entry.
 pub(crate) const PART: u8 = 4;
 pub(crate) const PART_END: u8 = 8;
-/// The entry holds a shard operation instead of commands; since version 4.
+/// The flag for an entry that holds a shard operation instead of commands. It was added in version 4.
 const OPERATION: u8 = 16;
-/// The entry holds a `SystemRequest` instead of commands.
+/// The flag for an entry that holds a `SystemRequest` instead of commands.
 const SYSTEM: u8 = 128;
 /// The first entry version with the system keyspace. `EntryBuilder` must not write an older version, or commands could
 /// access system keys that have not been migrated yet.
@@ -65,7 +65,7 @@ pub(crate) const BOUNDED_VERSION: u8 = 5;
 pub(crate) const BYTE_WORK: usize = 8;
 /// Work units charged for each element visited.
 pub(crate) const VISIT_WORK: usize = 8;
-/// Work units charged for tree lookups and inserts, for each byte that the members count towards the quota.
+/// The work units charged for tree lookups and inserts, per byte of quota that the members use.
 pub(crate) const TREE_WORK: usize = 4;
 /// Work charged for each argument, since any argument may be a key or a member that has to be looked up.
 const ARGUMENT_WORK: usize = 256;
@@ -94,7 +94,7 @@ pub(crate) const fn header(flags: u8, database: u8) -> [u8; HEADER_BYTES] {
     header
 }
 
-/// Returns an entry's stamp, and its contents if it is a part of a longer entry.
+/// Parses an entry's stamp. If the entry is one part of a longer entry, also returns that part.
 pub(crate) fn parse_part(bytes: &[u8]) -> Result<(EntryStamp, Option<EntryPart<'_>>), EntryError> {
     let mut reader = Reader::over(bytes);
     let ([_, flags, ..], stamp) = read_header(&mut reader)?;
@@ -159,7 +159,7 @@ pub fn stamp(entry: &mut [u8], stamp: EntryStamp) -> Result<(), EntryError> {
     Ok(())
 }
 
-/// An entry without commands, which only deletes expired keys (`StoreState::next_expiry`).
+/// Builds an entry without commands. Applying it only deletes expired keys (see `StoreState::next_expiry`).
 pub fn expiry_entry() -> Vec<u8> {
     EntryBuilder::new(RespVersion::Resp2, 0).bytes
 }
@@ -246,7 +246,7 @@ pub struct EntryBuilder {
     /// Where the commands begin.
     start: usize,
     commands: usize,
-    /// For an entry that is too long for the log: the current part, and the number of bytes sent before it.
+    /// The part that is currently being sent, if the entry is too long to go into the log whole.
     part: Vec<u8>,
     sent: usize,
 }
@@ -270,7 +270,7 @@ impl EntryBuilder {
         builder
     }
 
-    /// Begins an entry with `request` as its first command, in the request's buffer.
+    /// Begins an entry whose first command is `request`, reusing the request's buffer.
     pub(crate) fn from_request(protocol: RespVersion, database: u8, request: RespRequest) -> Self {
         let prefix = request.args().prefix();
         let mut bytes = request.into_buffer();
@@ -392,7 +392,7 @@ pub struct WatchedKey {
     pub version: u64,
 }
 
-/// The node and client that sent a long entry. A client sends one at a time.
+/// The node and client that sent a long entry. Each client sends only one long entry at a time.
 pub(crate) type PartOwner = (u32, u64);
 
 #[derive(Clone, Copy)]
@@ -415,7 +415,7 @@ impl<'a> EntryPart<'a> {
         }
     }
 
-    /// Whether the parts before this one exceed the limit of `PartialEntries`, even without other clients.
+    /// Returns whether the entry's earlier parts alone exceed the size limit of `PartialEntries`.
     pub(crate) fn exceeds(&self, quota: u64) -> bool {
         self.offset > bytes_max(quota)
     }
@@ -441,8 +441,9 @@ impl PartialEntries {
         self.incomplete.iter().map(|(_, bytes)| bytes.len()).sum()
     }
 
-    /// Adds a part. Returns the whole entry after its last part, unless earlier parts are missing. All parts together
-    /// may use a quarter of `quota`.
+    /// Adds a part. If it is the last part and no earlier part is missing, returns the whole entry.
+    ///
+    /// The buffered parts of all entries may use up to a quarter of `quota`.
     pub(crate) fn add(&mut self, part: EntryPart<'_>, quota: u64) -> Option<Vec<u8>> {
         let index = self
             .incomplete
@@ -551,8 +552,8 @@ pub(crate) fn request_work(args: Arguments<'_>) -> usize {
 
 /// Estimates the memory that the arguments use once stored. A short argument uses far more than its length.
 pub(crate) fn stored_bytes(args: Arguments<'_>) -> u64 {
-    /// Overhead per argument: half that of a key, since a key and its value are two arguments. Collection elements have
-    /// less overhead.
+    /// The memory overhead of one argument. It is half the overhead of a stored key, because a key and its value take
+    /// two arguments. Collection elements have less overhead.
     const ARGUMENT_BYTES: usize = 96;
     (args.size() + ARGUMENT_BYTES * args.len()) as u64
 }

@@ -36,7 +36,7 @@ pub enum RedisError {
     /// Earlier commands of this transaction have already taken too long.
     #[error("ERR the transaction takes too long; this command was not executed")]
     LongTransaction,
-    /// The entry's `Budget` does not cover the command.
+    /// The command needs more work than is left in the entry's `WorkBudget`.
     #[error("ERR too much work for one command or transaction; this command was not executed")]
     TooMuchWork,
     /// The command was executed, but this node cannot buffer its reply.

@@ -1,6 +1,6 @@
-//! Patterns of `KEYS`, `SCAN` and `PSUBSCRIBE`.
+//! The glob patterns of `KEYS`, `SCAN` and `PSUBSCRIBE`.
 //!
-//! `*`, `?`, `[a-z]`, `[^a]`, and `\x` for x itself.
+//! Patterns support `*`, `?`, `[a-z]` and `[^a]`. A backslash escapes the next character.
 
 use crate::entry::{VISIT_WORK, WorkBudget};
 use crate::error::RedisError;
@@ -18,7 +18,7 @@ pub const fn check_length(pattern: &[u8]) -> Result<(), RedisError> {
     Ok(())
 }
 
-/// Work for each byte of the pattern that is compared.
+/// The work units charged for each pattern byte that is compared.
 const STEP_WORK: usize = 4;
 
 /// Whether `text` matches `pattern`. Each step is charged to `budget`, and the number of steps is at most the product

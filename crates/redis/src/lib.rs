@@ -45,37 +45,37 @@ pub mod state;
 mod tests;
 
 limits! {
-    /// Databases available to `SELECT`; matches the Redis default.
+    /// The number of databases available to `SELECT`. It matches the Redis default.
     STORE_DATABASES = 16;
-    /// Bytes per replicated log entry, chosen to fit in one on-disk log record.
+    /// The maximum size of a replicated log entry in bytes. It must fit in one log record on disk.
     STORE_ENTRY_BYTES_MAX = 60 * 1024;
-    /// Bytes per command or transaction; long ones are split across several log entries.
+    /// The maximum size of a command or transaction in bytes. Long ones span several log entries.
     STORE_COMMAND_BYTES_MAX = STORE_STRING_BYTES_MAX + 4096;
-    /// Total bytes buffered for long commands whose parts have not all reached the log.
+    /// The maximum total bytes buffered for long commands that are only partly in the log.
     STORE_PARTS_BYTES_MAX = 4 * STORE_COMMAND_BYTES_MAX;
-    /// Declared length of one argument in bytes; exceeding it closes the connection.
+    /// The maximum declared length of an argument in bytes. Exceeding it closes the connection.
     STORE_WORD_BYTES_MAX = 64 << 20;
-    /// Bytes per string value; sized for cached pages rather than large media.
+    /// The maximum size of a string value, in bytes.
     STORE_STRING_BYTES_MAX = 1 << 20;
-    /// Bytes per reply; larger results must be read incrementally (`HSCAN`, `LRANGE`).
+    /// The maximum size of a reply in bytes. Read larger results in parts with `HSCAN` or `LRANGE`.
     STORE_REPLY_BYTES_MAX = 4 << 20;
-    /// Unread output bytes per client; above this, its commands wait and a subscriber is disconnected.
+    /// The maximum unread output per client in bytes. Beyond it, commands wait and subscribers are dropped.
     STORE_OUTPUT_BYTES_MAX = 1 << 20;
     /// Default limit on the total bytes of requests and replies buffered for all clients.
     STORE_CLIENTS_BYTES = 8 << 20;
-    /// Bytes of values gathered from one shard for a cross-shard command; enough for the longest string.
+    /// The maximum number of value bytes that a cross-shard command gathers from one shard.
     STORE_GATHERED_BYTES_MAX = 2 * STORE_STRING_BYTES_MAX;
-    /// Channel and pattern subscriptions per client.
+    /// The maximum number of channel and pattern subscriptions per client.
     STORE_SUBSCRIPTIONS_MAX = 4096;
-    /// Work units allowed per command or transaction in an empty store.
+    /// The work units that a command or transaction may use when the store is empty.
     STORE_WORK_BASE = 1 << 28;
-    /// Work units per command in the largest store; took up to 9 s under emulation (the watchdog allows 20 s).
+    /// The maximum work units per command. They take up to 9 s under emulation; the watchdog allows 20 s.
     STORE_WORK_MAX = 1 << 29;
     /// Units of work after which the store yields to other clients and to the rest of the kernel.
     STORE_WORK_SLICE = 1 << 25;
-    /// Expired keys deleted per log entry, which bounds the time to apply an entry.
+    /// The maximum number of expired keys that are deleted while one log entry is applied.
     STORE_EXPIRED_AN_ENTRY = 64;
-    /// Keys of a cleared database freed per log entry, which bounds the time to apply an entry.
+    /// The maximum number of a cleared database's keys that are freed while one log entry is applied.
     STORE_FREED_AN_ENTRY = 1024;
 }
 

@@ -39,7 +39,7 @@ impl fmt::Display for ShortestFloat {
         } else if size < 1e-6 {
             write!(f, "{number:e}")
         } else if (1e21..f64::INFINITY).contains(&size) {
-            // Rust writes no plus in front of the exponent.
+            // Unlike Redis, Rust does not write a plus sign before a positive exponent.
             let text = rayos_base::fixed::Text::<32>::format(format_args!("{number:e}"));
             let (digits, exponent) = text.as_str().split_once('e').unwrap_or_default();
             write!(f, "{digits}e+{exponent}")

@@ -1,4 +1,4 @@
-//! Simulated heaps: the host's allocator, with accounting and a limit for each owner.
+//! Simulated heaps, which track and limit their use of the host's allocator.
 //!
 //! An allocation over the limit fails as it does on a real machine: `try_reserve` returns an error, and any other
 //! allocation aborts the process.
@@ -73,8 +73,8 @@ impl Heap {
         self.0.limit_bytes.store(self.used_bytes() + bytes, Relaxed);
     }
 
-    /// Makes the heap look full to one in `one_in` of the kernel's fallible allocations and admission checks. A value
-    /// of 0 disables this.
+    /// Makes the kernel's fallible allocations and admission checks fail with a probability of `1 / one_in`. A value of
+    /// 0 disables this.
     pub fn inject_failures(self, one_in: u64) {
         self.0.failure_one_in.store(one_in, Relaxed);
     }
@@ -125,7 +125,8 @@ fn with_current<R>(heap: Option<Heap>, body: impl FnOnce() -> R) -> R {
     body()
 }
 
-/// Stores the owning heap after each block. Like the kernel's allocator, it never grows a block in place.
+/// An allocator that records each block's heap in a trailer after the block. Like the kernel's allocator, it never
+/// grows a block in place.
 struct Allocator;
 
 #[global_allocator]

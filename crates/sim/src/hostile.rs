@@ -15,7 +15,7 @@ const FRAME: &str = r#"(module
   (elem (i32.const 0) $main)
   (func $main (export "_start") BODY))"#;
 
-/// Each program's name, entry function body, and a substring of its expected exit reason. WASI error 21 is `EFAULT`.
+/// The programs, as `(name, body of the entry function, part of the expected exit reason)`. WASI error 21 is `EFAULT`.
 #[rustfmt::skip]
 const ALL: &[(&str, &str, &str)] = &[
     ("unreachable", "unreachable", "unreachable"),
@@ -79,7 +79,8 @@ pub fn mutated_programs() -> impl Iterator<Item = Vec<u8>> {
 fn mutate(bytes: &mut Vec<u8>, prng: &mut Prng) {
     for _ in 0..=prng.below(4) / 3 {
         let mut offset = || 8 + prng.below(bytes.len() as u64 - 8) as usize;
-        // Bias towards later offsets, where the code is: mutations of the import names before it are always rejected.
+        // Prefer later offsets, where the code is. The earlier bytes hold import names, and mutating those always gets
+        // the program rejected.
         let (at, other) = (offset().max(offset()).max(offset()), offset());
         match prng.below(16) {
             0 => drop(bytes.remove(at)),

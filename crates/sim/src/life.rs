@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rayos_base::prng::Prng;
 
-/// The object volume, which the caller must create.
+/// The name of the volume that holds the objects. The caller must create this volume.
 pub const VOLUME: &str = "things";
 const FILES: u64 = 5;
 const KEYS: u64 = 6;
@@ -128,7 +128,7 @@ impl State {
     }
 }
 
-/// A random word, occasionally a long one.
+/// Returns a random word, which is occasionally long.
 fn noise(prng: &mut Prng) -> String {
     let length = match prng.one_in(4) {
         true => 100 + prng.below(700),

@@ -52,7 +52,7 @@ pub struct Settings {
     pub rtc: Option<WallTime>,
     /// A hook that runs while the kernel applies a log entry. It may panic, to simulate a crash there.
     pub failpoint: Option<fn(&[u8])>,
-    /// Columns of the screen; `None` for a machine without one.
+    /// The width of the screen in columns, or `None` if the machine has no screen.
     pub screen_columns: Option<u16>,
     /// The machine gets one network port on each segment.
     pub segments: Vec<Segment>,
@@ -63,7 +63,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// A node of a cluster, with a blank disk and its second card on `lan`.
+    /// Returns the settings of a cluster node that has a blank disk, and whose second network card is connected to
+    /// `lan`.
     pub fn cluster_node(lan: &Segment, node: u64, settings: &str) -> Self {
         Self {
             seed: node,
@@ -211,13 +212,13 @@ impl SimMachine {
     }
 }
 
-/// Creates the TPM. It has its own seed, so that adding one does not change the machine's random numbers.
+/// Creates the TPM. The TPM has its own seed, so that its presence does not change the machine's random numbers.
 fn tpm(settings: &Settings) -> Option<SimTpm> {
     let own = settings.tpm.clone()?;
     Some(SimTpm::new(own, !settings.seed))
 }
 
-/// Creates the disks. Like the TPM, their faults are seeded separately.
+/// Creates the disks. They have their own seeds, as the TPM does.
 fn disks(settings: &Settings) -> Vec<SimDisk> {
     let disks = settings.disks.iter().enumerate();
     let seed = |index| settings.seed.rotate_left(8) ^ (index as u64 + 1);
@@ -473,7 +474,7 @@ pub struct Hardware {
     pub sensors: Sensors,
     /// Heap bytes lost to a simulated leak.
     pub leaked_bytes: u64,
-    /// Devices that are listed and can be reset, such as `disk0`.
+    /// The labels of the devices that the machine lists and can reset, such as `disk0`.
     pub labels: Vec<&'static str>,
     /// Number of device resets; the drill decides their effect.
     pub resets: u64,

@@ -48,7 +48,8 @@ pub fn apply(frame: &mut [u8], offload: Offload, send: &mut dyn FnMut(&[u8])) {
     }
 }
 
-/// Computes the checksum from `start`; the checksum field holds the pseudo-header sum.
+/// Fills in the checksum of the bytes from `start` onwards. The checksum field must already hold the sum of the
+/// pseudo-header.
 fn complete(frame: &mut [u8], start: usize, offset: usize) {
     let value = match checksum(&frame[start..]) {
         0 => u16::MAX,

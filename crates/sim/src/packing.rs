@@ -1,7 +1,7 @@
-//! Measures the smallest cluster that fits 512 containers placed on arrival.
+//! Measures how many nodes are needed to place 512 containers as they arrive.
 //!
-//! Total CPU and memory demand give a lower bound on the number of nodes. Packing efficiency relative to this bound
-//! never exceeds the efficiency relative to the optimum.
+//! The total CPU and memory demand gives a lower bound on the number of nodes. Efficiency is measured against this
+//! bound, so it is never overstated.
 
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
@@ -22,9 +22,9 @@ const NODE: Resources = Resources {
 };
 const SEEDS: u64 = 10;
 
-/// Draws CPU in percent and memory in MiB.
+/// A function that returns a random container size, as CPU in percent and memory in MiB.
 type Sizes = fn(&mut Prng) -> (u64, u64);
-/// The requests of one cluster.
+/// The CPU and memory requests of all containers in one cluster.
 type Run = Vec<(u64, u64)>;
 
 const WORKLOADS: [(&str, Sizes); 2] = [

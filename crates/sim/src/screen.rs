@@ -47,7 +47,7 @@ impl TextScreen {
         text.join("\n").trim_end_matches('\n').to_string()
     }
 
-    /// The cursor's row, including trailing blanks.
+    /// Returns the text of the row that the cursor is on, including trailing blanks.
     pub fn cursor_row(&self) -> String {
         self.rows[self.row].iter().collect()
     }

@@ -1,4 +1,4 @@
-//! A simulated Ethernet segment: ports on one wire, and what happens to frames on it.
+//! A simulated Ethernet segment, with its ports and faults.
 
 use crate::frames;
 use crate::heap::uncharged;
@@ -14,13 +14,13 @@ const RING_FRAMES: usize = 256;
 /// Maximum number of frames that a kernel may hold at once.
 const OUTSTANDING_MAX: usize = 512;
 
-/// Fault rates: n means once in n frames, and 0 never.
+/// The fault rates of a segment. A rate of `n` affects one in `n` frames, and 0 disables the fault.
 #[derive(Clone, Copy, Debug)]
 pub struct Faults {
     pub loss_one_in: u64,
     pub duplicate_one_in: u64,
     pub corrupt_one_in: u64,
-    /// Frames that are delayed, so that later ones overtake them.
+    /// One in this many frames is delayed, so that later frames overtake it.
     pub reorder_one_in: u64,
     pub delay: Duration,
     /// Maximum random extra delay of a reordered frame.
@@ -148,7 +148,7 @@ impl Segment {
         wire.ports[index].arrivals.clear();
     }
 
-    /// A new port on the segment, under the name that its machine gives it.
+    /// Adds a port to the segment. `name` is the port's device name on its machine.
     pub fn join(&self, name: &'static str) -> SegmentPort {
         let mut wire = self.lock();
         let index = wire.ports.len();
@@ -220,7 +220,7 @@ impl Wire {
     }
 }
 
-/// One port on a segment, as a kernel's device.
+/// A port on a segment, which a kernel can use as a network device.
 pub struct SegmentPort {
     segment: Segment,
     name: &'static str,
@@ -262,7 +262,7 @@ impl SegmentPort {
         [0x52, 0x54, 0x00, 0x77, 0x00, self.index as u8 + 1]
     }
 
-    /// The next received frame, for hosts other than kernels.
+    /// Returns the next received frame as bytes. Simulated hosts that do not run a kernel use this method.
     pub fn receive_bytes(&mut self) -> Option<Vec<u8>> {
         let frame = self.receive()?;
         let bytes = frame.bytes().to_vec();

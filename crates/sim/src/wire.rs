@@ -6,10 +6,10 @@ use rayos_base::time::{Duration, Instant};
 use rayos_drivers::limits::SERIAL_TRANSMIT_BYTES;
 use std::collections::VecDeque;
 
-/// Height of a console with a known width; enough for any answer.
+/// The height that a console reports if its width is known. It is large enough for any command's output.
 const ROWS: u16 = 1000;
 
-/// One console of a machine with both its ends.
+/// A machine's console line, including both the kernel's end and the remote end.
 pub struct Wire {
     name: &'static str,
     columns: Option<u16>,
@@ -18,7 +18,7 @@ pub struct Wire {
     /// One in this many bytes to the kernel is lost; 0 for none.
     loss_one_in: u64,
     prng: Prng,
-    /// When the byte that is under way arrives.
+    /// The arrival time of the byte that is being transmitted.
     next_out_at: Instant,
     is_stuck: bool,
     to_kernel: VecDeque<u8>,
@@ -64,7 +64,7 @@ impl Wire {
         self.is_stuck = is_stuck;
     }
 
-    /// Types bytes at the other end, where they wait until the kernel takes them.
+    /// Sends bytes from the remote end. They are queued until the kernel reads them.
     pub fn feed(&mut self, bytes: &[u8]) {
         for &byte in bytes {
             let is_lost = self.loss_one_in > 0 && self.prng.one_in(self.loss_one_in);

@@ -1,4 +1,4 @@
-//! A world with one kernel or several, their machines, and one clock.
+//! A simulated world, in which one or more machines share a clock.
 
 use crate::disk::SimDisk;
 use crate::framed::{Answer, Decoder};
@@ -55,12 +55,12 @@ impl<K, H: Host> Host for BTreeMap<K, H> {
 }
 
 impl World {
-    /// A world of one machine.
+    /// Creates a world with one machine.
     pub fn single(settings: Settings) -> Self {
         Self::new(vec![settings])
     }
 
-    /// A world of one default machine.
+    /// Creates a world with one default machine that boots with `command_line`.
     pub fn with_command_line(command_line: &str) -> Self {
         Self::single(Settings {
             command_line: command_line.to_string(),
@@ -181,14 +181,14 @@ impl World {
         true
     }
 
-    /// Advances to the next event before `end` and handles it; false if there is none.
+    /// Advances to the next event before `end` and handles it. Returns `false` if there is no such event.
     fn step_until(&mut self, end: Instant) -> bool {
         let next = self.nodes.iter().filter_map(Node::next).min();
         let Some(next) = next.filter(|next| *next < end) else {
             return false;
         };
         let now = next.max(self.now);
-        // Check before advancing the devices, which clears their events.
+        // Find the due nodes first, because advancing the devices clears their events.
         let is_due = |index: &usize| self.nodes[*index].next().is_some_and(|at| at <= now);
         let due: Vec<_> = (0..self.nodes.len()).filter(is_due).collect();
         self.move_clock(now);
@@ -212,7 +212,8 @@ impl World {
         }
     }
 
-    /// Sends a command line, even if the kernel is busy. Returns `None` if no answer arrives `within` that time.
+    /// Sends a command line, even if the kernel is busy. Returns `None` if no answer arrives before the timeout
+    /// `within` elapses.
     pub fn try_exec(&mut self, node: usize, line: &str, within: Duration) -> Option<Answer> {
         self.serial(node).take_output();
         self.feed(node, format!("{line}\n").as_bytes());

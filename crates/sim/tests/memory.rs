@@ -24,7 +24,8 @@ const FREE_BYTES: usize = 32 << 20;
 const ROUNDS: usize = 150;
 const CLIENTS_MAX: usize = 300;
 
-/// Commands that make the second node act as a client, for protocols in which fixed requests do not work.
+/// Commands that make the second node act as a client. They cover the protocols that cannot be tested by replaying
+/// fixed requests.
 const PEER_COMMANDS: [&str; 5] = [
     "net fetch https://10.77.0.1/",
     "net fetch h3://10.77.0.1/",
@@ -219,7 +220,8 @@ impl Testbed {
         )
     }
 
-    /// Takes or returns memory until the kernel has `bytes` to spare. Never takes memory that the kernel reserved.
+    /// Adjusts how much memory the test holds, so that the kernel has `bytes` to spare. Never takes memory that the
+    /// kernel has reserved.
     fn leave_spare(&mut self, bytes: usize) {
         self.heap.inject_failures(0);
         let free = self.heap.free_bytes().unwrap() + self.taken_bytes;

@@ -130,7 +130,8 @@ pub const fn is_host_address(address: Ipv4Addr) -> bool {
     first != 0 && first != 127 && first < 224
 }
 
-/// Maps an IPv6 address to its /64, since one host can use all of it. IPv4 is unchanged.
+/// Returns the /64 network of an IPv6 address, because one host can use any address in its /64. Returns an IPv4 address
+/// unchanged.
 pub fn network_of(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,

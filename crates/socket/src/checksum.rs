@@ -18,7 +18,7 @@ impl InternetChecksum {
         }
     }
 
-    /// The sum of the pseudo-header of TCP, UDP or ICMPv6.
+    /// Starts a checksum with the pseudo-header of TCP, UDP or ICMPv6.
     pub fn pseudo_header(source: IpAddr, destination: IpAddr, protocol: u8, length: usize) -> Self {
         let mut sum = Self::new();
         for address in [source, destination] {
@@ -42,12 +42,13 @@ impl InternetChecksum {
         self.is_odd ^= !bytes.len().is_multiple_of(2);
     }
 
-    /// The uncomplemented sum, as checksum offload expects it.
+    /// Returns the sum without inverting its bits. Checksum offload expects this form.
     pub const fn partial(self) -> u16 {
         u16::from_be(fold(self.total))
     }
 
-    /// The value for the header field; zero if the data includes a valid checksum.
+    /// Returns the value for the header's checksum field. The result is zero if the data already includes a valid
+    /// checksum.
     pub const fn checksum(self) -> u16 {
         !self.partial()
     }

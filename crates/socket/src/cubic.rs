@@ -8,15 +8,15 @@ use rayos_base::time::{Duration, Instant};
 
 /// Initial window in segments (RFC 6928).
 const INITIAL_SEGMENTS: usize = 10;
-/// Cap on the time since an epoch began. It is longer than any epoch that ends in a loss, and keeps the cube well
-/// within 128 bits.
+/// The largest elapsed time at which the curve is evaluated. An epoch that ends in a loss never lasts this long. The
+/// limit keeps the cube of the time within 128 bits.
 const EPOCH_MS_MAX: u64 = 1 << 22;
 
 /// A period of growth along one cubic curve.
 #[derive(Clone, Copy, Debug)]
 struct Epoch {
     start: Instant,
-    /// When the curve reaches `window_max`.
+    /// The time that the curve takes to reach `window_max` (K in the RFC).
     k_ms: u64,
     /// The Reno-friendly window estimate (section 4.3), in thousandths of a byte.
     reno_millibytes: u64,
@@ -79,7 +79,7 @@ impl Cubic {
         }
     }
 
-    /// Grows the window for `bytes` that were acknowledged while the window was limiting the sender.
+    /// Grows the window after `bytes` bytes were acknowledged. Call this only while the window limits the sender.
     pub fn on_acknowledged(
         &mut self,
         now: Instant,
@@ -140,7 +140,8 @@ impl Cubic {
     fn avoid_congestion(&mut self, now: Instant, bytes: usize, mss: usize, round_trip: Duration) {
         let mut epoch = self.epoch.unwrap_or_else(|| self.begin_epoch(now, mss));
         let (window, bytes_wide) = (self.window as u64, bytes as u64);
-        // Grow by 3 * (1 - beta) / (1 + beta) = 0.529 segments per round trip, or by 1 from `window_prior` on.
+        // Grow by 3 * (1 - beta) / (1 + beta) = 0.529 segments per round trip. Once the estimate reaches
+        // `window_prior`, grow by one segment per round trip.
         let alpha = match epoch.reno_millibytes / 1000 < self.window_prior as u64 {
             true => 529,
             false => 1000,
@@ -174,7 +175,7 @@ impl Cubic {
         }
     }
 
-    /// W(t), where t is `elapsed` since the start of the epoch.
+    /// Returns the window W(t) at the time `elapsed` after the start of the epoch.
     fn curve(&self, epoch: &Epoch, elapsed: Duration, mss: usize) -> usize {
         let t = elapsed.as_millis().min(EPOCH_MS_MAX);
         let distance = u128::from(t.abs_diff(epoch.k_ms));

@@ -3,7 +3,7 @@
 use crate::packet::Endpoint;
 use rayos_base::fixed::Handle;
 
-/// A generation-checked socket handle.
+/// A socket handle. It includes a generation number, so that stale handles are detected.
 pub type SocketId = Handle;
 
 pub trait DatagramSockets {

@@ -2,7 +2,8 @@
 
 use core::net::IpAddr;
 
-/// One client: an IPv4 address, or the /64 that an IPv6 host may choose addresses from.
+/// Identifies a client by its IPv4 address or by the /64 prefix of its IPv6 address. An IPv6 host may use any address
+/// in its /64.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ClientKey(u64);
 
@@ -20,7 +21,7 @@ impl ClientKey {
     }
 }
 
-/// Whether a client with `held` slots would still have more than the requester after losing one.
+/// Returns whether a client with `held` slots could give up one slot and still hold more than the requester.
 pub const fn is_greedy(held: usize, requester_holds: usize) -> bool {
     held > requester_holds + 1
 }

@@ -40,7 +40,7 @@ struct Link {
 pub struct Links(Vec<Link>);
 
 impl Links {
-    /// Creates a table of links for `members` members. Its memory is not touched until a member needs it.
+    /// Creates a table for the given number of members. The memory is not touched until it is needed.
     pub fn new(members: usize) -> Self {
         Self(Vec::with_capacity(members))
     }

@@ -56,7 +56,7 @@ pub struct PacketInfo {
     pub icmp_type: u8,
     /// The packet quoted in an ICMP error.
     pub quoted: Option<QuotedPacket>,
-    /// Bytes of the packet, IP header included.
+    /// The size of the packet, including the IP header.
     pub bytes: usize,
 }
 
@@ -71,8 +71,9 @@ pub struct QuotedPacket {
     pub destination_port: u16,
 }
 
-/// The first ephemeral port for outgoing TCP connections (allowed by RFC 6056; as in Linux). Services listen on lower
-/// ports.
+/// The lowest local port that outgoing TCP connections use. Services listen on lower ports.
+///
+/// Linux uses the same value, and RFC 6056 allows it.
 pub const EPHEMERAL_PORT_FIRST: u16 = 32_768;
 
 /// IP protocol numbers.

@@ -142,7 +142,8 @@ impl PacketPools {
         }
     }
 
-    /// Returns a heap buffer to its pool. A NIC's frame is left to the caller to recycle.
+    /// Puts a heap buffer back into its pool. If the buffer belongs to a NIC, returns the NIC's index and the frame,
+    /// which the caller must recycle.
     pub fn release(&mut self, buffer: PacketBuffer) -> Option<(usize, Frame)> {
         match buffer.0 {
             Memory::Nic { index, frame } => return Some((index, frame)),

@@ -17,7 +17,7 @@ pub struct RttEstimator {
     minimum: Duration,
     previous_minimum: Duration,
     minimum_since: Instant,
-    /// Number of times the RTO was doubled since the last progress.
+    /// The number of times that the RTO has been doubled since the connection last made progress.
     backoffs: u32,
 }
 
@@ -36,7 +36,8 @@ impl Default for RttEstimator {
 }
 
 impl RttEstimator {
-    /// Adds a sample, from data that was sent only once or identified by a timestamp.
+    /// Adds an RTT sample. A sample from retransmitted data is valid only if a timestamp shows which transmission was
+    /// acknowledged.
     pub fn add_sample(&mut self, now: Instant, rtt: Duration) {
         let sample = rtt.as_nanos().max(1);
         self.smoothed = Some(match self.smoothed {
@@ -101,7 +102,7 @@ mod tests {
         let mut round_trip = RttEstimator::default();
         assert_eq!(round_trip.rto(), Duration::from_secs(1));
         round_trip.add_sample(Instant::ZERO, Duration::from_millis(800));
-        // The RTO is 800 + 4 * 400 ms. Later samples weigh 1/4 in the variation and 1/8 in the mean.
+        // The RTO is 800 + 4 * 400 ms. Each later sample has a weight of 1/4 in the variation and 1/8 in the mean.
         assert_eq!(round_trip.rto(), Duration::from_millis(2_400));
         round_trip.add_sample(Instant::ZERO, Duration::from_millis(400));
         assert_eq!(round_trip.smoothed(), Some(Duration::from_millis(750)));

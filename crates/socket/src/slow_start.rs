@@ -9,7 +9,7 @@ const RISE_MIN: u64 = 4_000_000;
 const RISE_MAX: u64 = 16_000_000;
 /// Samples needed before a round is evaluated.
 const SAMPLES: u32 = 8;
-/// Growth divisor in conservative slow start.
+/// In conservative slow start, the window's growth is divided by this number.
 const SLOW_DIVISOR: usize = 4;
 const SLOW_ROUNDS: u32 = 5;
 
@@ -60,7 +60,7 @@ impl SlowStart {
         self.phase == Phase::Done
     }
 
-    /// Window growth for `bytes` acknowledged.
+    /// Returns how much the window grows when `bytes` bytes are acknowledged.
     pub(crate) fn growth(&mut self, bytes: usize, sample: Option<Duration>) -> usize {
         if let Some(sample) = sample {
             self.samples += 1;

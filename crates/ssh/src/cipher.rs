@@ -46,7 +46,8 @@ impl Cipher {
         }
     }
 
-    /// The block size, the bytes of the length field that count towards alignment, and the tag size.
+    /// Returns the block size, the number of bytes of the length field that count when padding is computed, and the tag
+    /// size.
     const fn sizes(&self) -> (usize, usize, usize) {
         match self {
             Self::None => (8, LENGTH_BYTES, 0),
@@ -66,8 +67,10 @@ pub struct Direction {
 }
 
 impl Direction {
-    /// Installs new keys. Strict key exchange resets the sequence number, so that a packet injected before the switch
-    /// cannot hide one dropped after it (CVE-2023-48795).
+    /// Installs new keys.
+    ///
+    /// Strict key exchange also resets the sequence number. Otherwise an attacker could inject a packet before the
+    /// switch and drop one afterwards without being detected (CVE-2023-48795).
     pub fn install_keys(&mut self, cipher: Cipher, is_strict: bool) {
         (self.cipher, self.used_bytes) = (cipher, 0);
         if is_strict {
@@ -75,7 +78,7 @@ impl Direction {
         }
     }
 
-    /// Appends a packet with this payload.
+    /// Encrypts `payload` as one packet and appends the packet to `out`.
     pub fn seal(&mut self, payload: &[u8], out: &mut Vec<u8>) {
         let (block, counted, _) = self.cipher.sizes();
         let unpadded = 1 + payload.len();

@@ -59,7 +59,7 @@ pub struct Negotiated {
     ciphers: [Algorithm; 2],
     pub is_strict: bool,
     pub supports_ext_info: bool,
-    /// Whether to ignore the next packet, because the client sent it for a wrongly guessed method.
+    /// Whether the client guessed the key exchange method wrongly. If so, its next packet must be ignored.
     pub has_wrong_guess: bool,
 }
 

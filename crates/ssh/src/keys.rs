@@ -20,7 +20,7 @@ const RSA: &str = "ssh-rsa";
 pub const SIGNATURES: [&str; 4] = [ED25519, ECDSA, "rsa-sha2-512", "rsa-sha2-256"];
 /// Accepted RSA key sizes. Shorter keys are weak, and longer ones would keep a core busy.
 const RSA_BITS: RangeInclusive<usize> = 2048..=4096;
-/// Maximum size of an encoded key. An 8192-bit RSA key fits, so that it is rejected for the right reason.
+/// The maximum size of an encoded key. An 8192-bit RSA key fits, so that it can be decoded and reported as unsupported.
 const KEY_BYTES_MAX: usize = 1100;
 const NOT_A_KEY: &str = "not a public key or a SHA256: fingerprint";
 
@@ -33,7 +33,9 @@ impl Fingerprint {
         Self(Sha256::digest(blob).into())
     }
 
-    /// Reads a fingerprint, or the second word of a `.pub` file. It allocates nothing: settings are read before there is a heap.
+    /// Parses a fingerprint, or a public key as given in the second word of a `.pub` file.
+    ///
+    /// This does not allocate, because settings are parsed before the heap exists.
     pub fn parse(word: &str) -> Result<Self, &'static str> {
         let mut buffer = [0; KEY_BYTES_MAX];
         if let Some(digits) = word.strip_prefix("SHA256:") {

@@ -34,7 +34,7 @@
 
 use core::fmt;
 
-/// The first bytes of the `.rayos_symbols` section, filled or not.
+/// The first bytes of the `.rayos_symbols` section. They are present even before xtask adds the symbols.
 pub const MAGIC: [u8; 8] = *b"RAYSYM00";
 /// The version of the format that this reader understands.
 pub const VERSION: u32 = 1;
@@ -73,7 +73,7 @@ pub struct Symbols<'a> {
 pub struct Location<'a> {
     /// Demangled name of the function that holds the address.
     pub function: &'a str,
-    /// Bytes from the function's first instruction.
+    /// The distance in bytes from the function's first instruction.
     pub offset: u64,
     /// The source line, or `None` for code without line information, such as assembly.
     pub source: Option<Source<'a>>,
@@ -82,13 +82,13 @@ pub struct Location<'a> {
 /// A line of a source file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Source<'a> {
-    /// Path from the workspace's root, or from the crate's name for a dependency.
+    /// The path relative to the workspace root. For a dependency, the path starts with the crate's name.
     pub file: &'a str,
     /// The line number, counted from 1.
     pub line: u32,
 }
 
-/// Why bytes are not a symbol blob.
+/// An error from parsing a symbol blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SymbolsError {
     /// The magic number is missing.
@@ -214,7 +214,7 @@ impl<'a> Symbols<'a> {
         Some(location)
     }
 
-    /// Start and record of the last function that starts at or before `from_base`.
+    /// Finds the last function that starts at or before `from_base`. Returns its start and the offset of its record.
     fn function_before(&self, from_base: u32) -> Option<(u32, usize)> {
         let (mut low, mut high) = (0, self.function_count());
         while low < high {
@@ -228,11 +228,12 @@ impl<'a> Symbols<'a> {
         let entry = low.checked_sub(1)? * FUNCTION_BYTES;
         let start = u32_at(self.functions, entry)?;
         let record = u32_at(self.functions, entry + 4)?;
-        // An unsorted table comes only from a damaged blob; it may name a function that starts later.
+        // In a damaged blob the table may be unsorted, so the search may find a function that starts after `from_base`.
         (start <= from_base).then_some((start, record as usize))
     }
 
-    /// The last row at or before `offset`, from a record whose size and name have been read.
+    /// Returns the source line of the last row at or before `offset`. The caller must already have read the function's
+    /// size and name from `record`.
     fn source(&self, record: &mut Cursor<'a>, offset: u32) -> Option<Source<'a>> {
         let row_count = record.varint()?;
         let mut row_offset = 0u32;
@@ -277,7 +278,7 @@ impl<'a> Symbols<'a> {
     }
 }
 
-/// `function+0x1f at file:line`, as a line of a backtrace shows it.
+/// Formats the location as `function+0x1f at file:line`, for use in a backtrace.
 impl fmt::Display for Location<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}+{:#x}", self.function, self.offset)?;

@@ -4,18 +4,18 @@ use super::*;
 
 const BASE: u64 = 0xffff_ffff_8020_0000;
 
-/// Two functions with a gap between them, written by hand from the format above.
+/// Returns a handwritten blob that describes two functions with a gap between them.
 fn golden() -> Vec<u8> {
     let mut blob = Vec::new();
     blob.extend(MAGIC);
     for word in [VERSION, 0, BASE as u32, (BASE >> 32) as u32, 2, 2, 6, 0] {
         blob.extend(word.to_le_bytes());
     }
-    // start, record: boot at 0x0, halt at 0x100
+    // The function table holds pairs of start and record offset. `boot` starts at 0x0 and `halt` at 0x100.
     for word in [0u32, 0, 0x100, 17] {
         blob.extend(word.to_le_bytes());
     }
-    // paths: boot.rs, then idle.rs
+    // The file table holds the offsets of the paths `boot.rs` and `idle.rs`.
     for word in [10u32, 18] {
         blob.extend(word.to_le_bytes());
     }

@@ -21,7 +21,8 @@ use alloc::vec::Vec;
 use rayos_base::limits::TCP_CONNECTIONS_MAX;
 use rayos_base::metric::Usage;
 
-/// Bytes of buffer memory for which one small buffer is created. This gives one per connection.
+/// The pool's size is divided by this value to get the number of small buffers. The result is one small buffer per
+/// connection.
 const POOL_BYTES_PER_BUFFER: usize = crate::BUFFER_BYTES_PER_CONNECTION;
 /// The index of the first small buffer. Lower indexes refer to full chunks.
 const FIRST_SMALL_BUFFER: usize = TCP_CHUNKS_MAX;
@@ -31,14 +32,15 @@ const _: () = assert!(FIRST_SMALL_BUFFER + TCP_CONNECTIONS_MAX < Chunk::MAX as u
 /// Index of a chunk or of a small buffer.
 pub(crate) type Chunk = u16;
 
-/// The pool has one spill vector of each kind per this many chunks, for connections that outgrow their inline lists.
+/// The ratio of chunks to spill vectors of each kind. A connection borrows a spill vector when one of its inline lists
+/// is full.
 const CHUNKS_PER_SPILL: usize = 16;
 
 /// Who uses a chunk. The default state is that of a free chunk.
 #[derive(Clone, Copy, Default, PartialEq)]
 struct ChunkState {
     is_in_ring: bool,
-    /// Number of frames for which a NIC has yet to read the chunk.
+    /// The number of outgoing frames that refer to this chunk and that a NIC has not read yet.
     pins: u16,
 }
 
@@ -183,7 +185,7 @@ impl ChunkPool {
         &mut self.bytes[start..start + TCP_CHUNK_BYTES]
     }
 
-    /// Free chunks, excluding the eighth reserved for empty rings.
+    /// Returns the number of free chunks, excluding the reserve. An eighth of all chunks is reserved for empty rings.
     fn spare(&self) -> usize {
         (self.count - self.used).saturating_sub(self.count / 8)
     }
@@ -201,8 +203,8 @@ impl ChunkPool {
         }
     }
 
-    /// Bytes by which a buffer may grow. This is only a fraction of the spare memory, so that buffers growing at the
-    /// same time do not exhaust it.
+    /// Returns the number of bytes by which a buffer may grow. This is only a fraction of the spare memory, because
+    /// several buffers may grow at the same time.
     pub(crate) fn growth_bytes(&self, group: u16) -> usize {
         self.available(group, 1).min(self.spare() / 4) * TCP_CHUNK_BYTES
     }

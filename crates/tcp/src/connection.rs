@@ -22,9 +22,9 @@ const PATH_MTU_LIFETIME: Duration = Duration::from_secs(600);
 /// Minimum interval between ACKs for unacceptable segments (RFC 5961, section 7).
 const CHALLENGE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// SYN retransmissions before the attempt fails, after about two minutes.
+/// The maximum number of SYN retransmissions. They take about two minutes in total.
 const SYN_RETRIES_MAX: u32 = 6;
-/// Consecutive timeouts before the connection fails, after about 15 minutes.
+/// The number of consecutive timeouts after which a connection fails. They take about 15 minutes in total.
 const TIMEOUTS_MAX: u32 = 15;
 /// Number of keep-alive probes, and the interval between them.
 const KEEP_ALIVE_PROBES_MAX: u8 = 9;
@@ -80,7 +80,7 @@ impl State {
     }
 }
 
-/// Decides whether a connection can be evicted from a full table.
+/// The kind of a connection, which determines whether it can be evicted from a full table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ConnectionKind {
     /// Opened locally; never evicted.
@@ -112,7 +112,7 @@ pub(crate) struct Connection {
     pub events: u8,
     pub owner: SocketOwner,
     pub is_in_flow_table: bool,
-    /// The owner has released its id.
+    /// Whether the owner has released the connection's id.
     pub is_released: bool,
     /// The listener that holds the connection until `accept`, and whether the connection is in the accept queue.
     pub listener: Option<u16>,
@@ -120,10 +120,12 @@ pub(crate) struct Connection {
     /// Hash bucket of the peer's address, for fair sharing.
     pub group: u16,
     pub kind: ConnectionKind,
-    /// When data was last received or acknowledged. `ranked_at` is the value that it had at the last LRU update.
+    /// When data was last received or acknowledged. `ranked_at` is a copy of this time from the last update of the LRU
+    /// order.
     pub progress_at: Instant,
     pub ranked_at: Instant,
-    /// When the connection was opened or last transferred a full `BUSY_BYTES`, and the bytes transferred since.
+    /// When the connection last finished transferring `BUSY_BYTES`, or else when it was opened. The next field counts
+    /// the bytes transferred since then.
     pub busy_at: Instant,
     pub busy_bytes: u16,
     /// The connection is closed after this long without progress.
@@ -131,7 +133,7 @@ pub(crate) struct Connection {
     last_challenge: Option<Instant>,
     /// The window advertised in our SYN.
     pub syn_window: u16,
-    /// The last soft error; reported if the connection times out.
+    /// The last non-fatal error. It is reported if the connection times out.
     pub soft_error: Option<TcpCloseReason>,
 }
 
@@ -256,7 +258,7 @@ impl Connection {
         })
     }
 
-    /// Payload bytes of the largest segment that the peer sends on the wire.
+    /// Returns the largest payload size of a segment from the peer, as sent on the wire.
     pub(crate) fn receive_mss(&self) -> usize {
         self.mtu
             .saturating_sub(ip_and_tcp_bytes(self.flow.remote.address))

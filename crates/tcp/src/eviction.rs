@@ -55,7 +55,7 @@ impl Tcp {
         self.table.has_slot()
     }
 
-    /// The connection to evict in favour of a new one of `group`.
+    /// Returns the connection to evict so that `group` can open a new connection.
     pub(crate) fn eviction_candidate(&self, now: Instant, group: u16) -> Option<u16> {
         if let Some((orphan, _)) = self.orphans.eviction_candidate() {
             return Some(orphan);
@@ -184,8 +184,10 @@ impl Tcp {
         }
     }
 
-    /// Returns an idle connection to its listener, which offers it again under a new id when more data arrives. Only
-    /// for listeners from `listen_deferred`.
+    /// Hands an idle connection back to its listener. When more data arrives, the connection can be accepted again with
+    /// a new id.
+    ///
+    /// The listener must come from `listen_deferred`.
     pub(crate) fn park(&mut self, id: ConnectionId, listener: ListenerId) {
         let Some(index) = self.table.index_of(id) else {
             return;
@@ -226,7 +228,8 @@ impl Tcp {
         (self.syns_answered, self.counters.connections_accepted)
     }
 
-    /// Returns the client with the most connections and their number, if the client's group has at least `min`.
+    /// Returns the client that has the most connections, and its connection count. Returns `None` if that client's
+    /// group has fewer than `min` connections.
     pub fn top_client(&self, min: usize) -> Option<(IpAddr, usize)> {
         let largest = (self.inbound.count() >= min).then(|| self.inbound.eviction_candidate())?;
         let (member, _) = largest.filter(|(_, size)| *size >= min)?;

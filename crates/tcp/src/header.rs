@@ -4,7 +4,7 @@ use crate::sequence::Sequence;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const HEADER_BYTES: usize = 20;
-/// Maximum size of a header. The data offset field allows at most 15 32-bit words.
+/// The maximum size of a header. The data offset field allows at most 15 words of four bytes.
 pub(crate) const HEADER_BYTES_MAX: usize = 60;
 /// Size of the timestamps option, including padding.
 pub(crate) const TIMESTAMPS_BYTES: usize = 12;

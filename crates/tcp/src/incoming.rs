@@ -115,7 +115,7 @@ impl Connection {
         }
     }
 
-    /// Handles a reset, which closes the connection only if it has exactly the expected sequence number.
+    /// Handles a reset. The connection is closed only if the reset has exactly the expected sequence number.
     fn on_reset(&mut self, context: &mut TcpContext<'_>, header: &Header) {
         if header.sequence != self.receiver.next {
             self.challenge_ack(context);

@@ -206,7 +206,7 @@ impl Tcp {
         self.deliver(now, index, flow, header, payload);
     }
 
-    /// Passes a segment to its connection, and queues the reset that it may answer with.
+    /// Passes a segment to its connection. If the connection answers with a reset, queues the reset.
     #[inline]
     fn deliver(&mut self, now: Instant, index: u16, flow: Flow, header: &Header, payload: &[u8]) {
         let reply = self.with_connection(now, index, |connection, context| {
@@ -263,8 +263,8 @@ impl Tcp {
         });
     }
 
-    /// Finds the connection that an ICMP error quotes. `sequence` must be in flight on it, so that guessing the
-    /// endpoints is not enough to forge an error.
+    /// Finds the connection that an ICMP error refers to. The connection must have `sequence` in flight, so an attacker
+    /// cannot forge an error just by guessing the endpoints.
     fn find_quoted(&self, flow: &Flow, sequence: u32) -> Option<u16> {
         let hash = self.flows.hash(flow);
         let Some(FlowSlot::Connection(index)) = self.lookup(hash, flow) else {

@@ -81,8 +81,8 @@ use table::{ConnectionTable, FlowSlot, FlowTable};
 use time_wait::{TimeWait, TimeWaitTable};
 use timers::Timers;
 
-/// Average buffer memory per connection; an idle one needs none. A 1 GiB machine gives TCP 32 MiB, enough for 16,384
-/// connections.
+/// The average buffer memory per connection. Idle connections use none. On a 1 GiB machine, TCP gets 32 MiB, which is
+/// enough for 16,384 connections.
 const BUFFER_BYTES_PER_CONNECTION: usize = 2048;
 /// At most one in this many connections may be an orphan: released, but not yet closed.
 const CONNECTIONS_PER_ORPHAN: usize = 8;
@@ -163,7 +163,7 @@ impl Tcp {
         }
     }
 
-    /// Keeps the send buffer at `address` from being reused until `unpin_chunk`, while a NIC reads it.
+    /// Pins the send buffer at `address` while a NIC reads it. The buffer is not reused until `unpin_chunk` is called.
     pub fn pin_chunk(&mut self, address: usize) {
         self.pool.pin(address);
     }

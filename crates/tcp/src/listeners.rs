@@ -20,7 +20,7 @@ pub struct Listener {
     pub port: u16,
     pub backlog: usize,
     accept_queue: List,
-    /// How long a connection may stay without data. It is set only for a deferred listener.
+    /// How long the listener waits for a connection to send data. Only deferred listeners have this timeout.
     pub idle_timeout: Option<Duration>,
     /// Number of connections closed by `idle_timeout`.
     pub idle_closed: u64,

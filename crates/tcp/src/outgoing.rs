@@ -222,7 +222,7 @@ impl Connection {
         Some(self.range(last.end - bytes, bytes, SendReason::TailProbe))
     }
 
-    /// Builds the range of `length` sequence numbers from `start`. The last of them may be the FIN.
+    /// Builds the range that begins at `start` and covers `length` sequence numbers. The range may end with the FIN.
     fn range(&self, start: Sequence, length: usize, reason: SendReason) -> SendRange {
         let sender = &self.sender;
         let bytes = length.min(sender.data_end().saturating_since(start));
@@ -254,7 +254,7 @@ impl Connection {
         Some(self.range(sender.next, bytes, SendReason::New))
     }
 
-    /// Bytes of new data that may be sent now (RFC 9293, section 3.8.6.2.1).
+    /// Returns how many bytes of new data may be sent now (RFC 9293, section 3.8.6.2.1).
     fn new_bytes(&self, mss: usize, batch_max: usize, unsent: usize) -> Option<usize> {
         let sender = &self.sender;
         let in_flight = sender.scoreboard.in_flight();
@@ -280,8 +280,9 @@ impl Connection {
         (!is_worth_waiting).then(|| limit - limit % mss)
     }
 
-    /// Nagle's algorithm (RFC 896, Minshall's variant): holds back a short final segment while another is in flight,
-    /// unless the stream is shut down.
+    /// Returns how many bytes Nagle's algorithm allows to be sent (RFC 896, Minshall's variant).
+    ///
+    /// A short final segment is held back while another short segment is in flight, unless the stream is shut down.
     fn nagle_bytes(&self, mss: usize, unsent: usize) -> Option<usize> {
         let sender = &self.sender;
         let short = unsent % mss;
@@ -405,7 +406,7 @@ impl Connection {
     }
 }
 
-/// Sends a control segment and counts it. One that the sink rejects is treated as lost.
+/// Sends and counts a control segment. If the sink rejects the segment, it is treated as lost.
 pub(crate) fn send_control(
     flow: crate::table::Flow,
     sink: &mut dyn SegmentSink,

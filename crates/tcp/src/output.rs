@@ -12,11 +12,11 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use rayos_base::time::{Duration, Instant};
 
-/// Consecutive `Busy` results after which the sink counts as full for all connections.
+/// After this many `Busy` results in a row, the sink is considered full for all connections.
 const BUSY_STREAK_MAX: usize = 16;
 /// Maximum delay before a busy sink is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
-/// Starved connections woken per tick; there is rarely memory for more at once.
+/// The maximum number of connections woken per tick after waiting for memory. There is rarely enough memory for more.
 const WAKEUPS_PER_TICK: usize = 256;
 
 impl Tcp {
@@ -31,7 +31,7 @@ impl Tcp {
         self.wake_starved();
     }
 
-    /// Wakes starved writers in order once memory has been freed.
+    /// Wakes the writers that are waiting for memory, in order, once some has been freed.
     fn wake_starved(&mut self) {
         self.has_freed_memory = self.pool.take_wakeup();
         if self.has_freed_memory {
@@ -103,7 +103,7 @@ impl Tcp {
         for _ in 0..self.replies.queue.len() {
             let mut reply = invariant!(some self.replies.queue.pop_front(), "length checked");
             if reply.header.has(flags::SYN) {
-                // A cookie SYN-ACK gets its MSS from the route.
+                // A SYN-ACK that carries a cookie takes its MSS from the route.
                 let (tenant, local) = (reply.flow.tenant, reply.flow.local.address);
                 let remote = reply.flow.remote.address;
                 let route = sink.route(tenant, Some(local), remote);

@@ -4,14 +4,14 @@ use crate::scoreboard::{Scoreboard, SentRange};
 use crate::sequence::Sequence;
 use rayos_base::time::{Duration, Instant};
 
-/// Number of recoveries for which a widened reordering window persists.
+/// Once widened, the reordering window stays wide for this many loss recoveries.
 const PERSISTENCE: u32 = 16;
-/// DupThresh: SACKed segments after which a hole counts as lost.
+/// A gap counts as lost once this many later segments have been SACKed (DupThresh in the RFC).
 const DUPLICATE_THRESHOLD: usize = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct Rack {
-    /// Send time and end sequence number of the newest (by send time) range known to be delivered.
+    /// Of all delivered ranges, the one that was sent last. Holds its send time and its end sequence number.
     newest: Option<(Instant, Sequence)>,
     round_trip: Duration,
     /// The highest sequence number delivered (RACK.fack).
@@ -24,8 +24,10 @@ pub(crate) struct Rack {
 }
 
 impl Rack {
-    /// Records a delivered range. `is_for_original` means that the ACK is known to predate a retransmission; `min_rtt`
-    /// is the shortest RTT seen.
+    /// Records that a range was delivered.
+    ///
+    /// `is_for_original` is true if the ACK is known to answer the original transmission and not a retransmission.
+    /// `min_rtt` is the shortest RTT seen.
     pub(crate) fn on_delivered(
         &mut self,
         now: Instant,

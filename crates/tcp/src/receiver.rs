@@ -21,8 +21,10 @@ use rayos_base::time::{Duration, Instant};
 const INITIAL_CAPACITY: usize = 128 * 1024;
 /// Maximum delay of an ACK (RFC 9293, section 3.8.6.3).
 const ACK_DELAY: Duration = Duration::from_millis(40);
-/// The number of ACKs that are sent without delay at the start of a connection, when the peer's window is still small,
-/// and again after a delayed-ACK timeout.
+/// The number of ACKs that quick-ACK mode sends without delay.
+///
+/// A connection starts in this mode, because the peer's window is still small. It returns to the mode after a
+/// delayed-ACK timeout.
 const QUICK_ACKS: u8 = 16;
 /// A recorded timestamp is invalid after this time (RFC 7323, section 5.5).
 const TIMESTAMP_LIFETIME: Duration = Duration::from_secs(24 * 86_400);
@@ -42,7 +44,7 @@ pub(crate) struct Receiver {
     pub ring: Ring,
     /// RCV.NXT: the next sequence number expected.
     pub next: Sequence,
-    /// Bytes before `next` that the user has not consumed.
+    /// The number of bytes before `next` that the owner has not consumed.
     pub readable: usize,
     pub reassembly: ReassemblyQueue,
     /// The right edge of the advertised window.
@@ -309,9 +311,10 @@ impl Receiver {
         self.next + free.min(self.window_max())
     }
 
-    /// Whether to send a window update at once. That is the case if the receive window has opened far enough and the
-    /// peer has little of it left. Both thresholds are relative to the largest window that can be advertised, since the
-    /// peer could otherwise wait for ever.
+    /// Returns whether a window update should be sent at once.
+    ///
+    /// An update is needed if the window can grow far enough and the peer has used most of the old window. Both
+    /// thresholds scale with the largest window that can be advertised. Otherwise the peer could wait for ever.
     pub(crate) fn needs_window_update(&self, pool: &ChunkPool, mss: usize) -> bool {
         let capacity = self.effective_capacity(pool).min(self.window_max());
         let capacity = capacity.max(TCP_CHUNK_BYTES);
@@ -341,7 +344,7 @@ impl Receiver {
         window.min(usize::from(u16::MAX)) as u16
     }
 
-    /// The SACK blocks for the next header; a duplicate is reported once.
+    /// Returns the SACK blocks for the next header. Duplicate data is reported only once.
     pub(crate) fn sack_blocks(&self) -> crate::header::SackBlocks {
         self.reassembly.blocks(self.duplicate)
     }
@@ -411,7 +414,7 @@ impl ReassemblyQueue {
         self.ranges.release(pool);
     }
 
-    /// Whether there is a free slot or the range can be merged with an existing one.
+    /// Returns whether the range can be inserted, either into a free slot or by merging it with an existing range.
     pub(crate) fn can_insert(&self, start: Sequence, end: Sequence) -> bool {
         !self.ranges.is_full()
             || self

@@ -10,7 +10,7 @@ use crate::limits::{
 };
 use alloc::vec::Vec;
 
-/// Guaranteed capacity, wherever the front is within its chunk.
+/// The maximum number of bytes in a ring. This many bytes fit even if the data starts partway through a chunk.
 pub(crate) const RING_BYTES_MAX: usize = (TCP_RING_CHUNKS_MAX - 1) * TCP_CHUNK_BYTES;
 /// Maximum number of chunks that the payload of one send can span.
 pub(crate) const SLICES_MAX: usize = TCP_DEPARTURE_BYTES_MAX.div_ceil(TCP_CHUNK_BYTES) + 1;
@@ -23,7 +23,7 @@ pub(crate) struct Ring {
     inline: [Chunk; INLINE],
     /// A borrowed table of chunk indexes. If it is not empty, it is used instead of `inline`.
     spilled: Vec<Chunk>,
-    /// The slot of the front, and its offset within that chunk.
+    /// The slot of the chunk that holds the oldest byte. The next field is that byte's offset in the chunk.
     first: usize,
     start: usize,
     owned: usize,
@@ -43,8 +43,8 @@ impl Ring {
         }
     }
 
-    /// Sets the peer group to charge. Has no effect while the ring holds memory, which must return to the group that it
-    /// came from.
+    /// Sets the peer group that is charged for the ring's memory. Does nothing while the ring holds memory, because
+    /// that memory must be credited back to the original group.
     pub(crate) const fn set_group(&mut self, group: u16) {
         if self.owned == 0 {
             self.group = group;
@@ -67,7 +67,7 @@ impl Ring {
         self.owned
     }
 
-    /// Bytes that fit without further allocation, assuming no holes.
+    /// Returns how many bytes the ring can hold without allocating, assuming that it has no holes.
     pub(crate) const fn owned_bytes(&self) -> usize {
         (self.owned * TCP_CHUNK_BYTES).saturating_sub(self.start)
     }
@@ -82,7 +82,7 @@ impl Ring {
         (allocated + pool.growth_bytes(self.group)).min(max)
     }
 
-    /// Bytes that can be stored now after the first `length`.
+    /// Returns how many more bytes can be stored now if the ring already holds `length` bytes.
     pub(crate) fn space_after(&self, pool: &ChunkPool, length: usize) -> usize {
         let allocated = self.owned_bytes().saturating_sub(length);
         let more = pool.available(self.group, self.owned) * TCP_CHUNK_BYTES;
@@ -139,7 +139,7 @@ impl Ring {
         Some(&mut buffer[within..end])
     }
 
-    /// Up to `length` bytes at `offset`, within one chunk.
+    /// Returns up to `length` bytes from `offset`. The slice stops at the end of a chunk.
     pub(crate) fn slice<'a>(&self, pool: &'a ChunkPool, offset: usize, length: usize) -> &'a [u8] {
         match self.locate(offset) {
             Some((index, within)) if self.slots()[index] != ABSENT => {

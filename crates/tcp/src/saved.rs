@@ -58,7 +58,8 @@ pub struct SavedConnection {
 #[derive(Serialize, Deserialize)]
 struct Direction {
     next: Sequence,
-    /// Unacknowledged (outgoing) or unread (incoming) data.
+    /// The buffered data. For the sending side this is the unacknowledged data, and for the receiving side the unread
+    /// data.
     bytes: Vec<u8>,
     window: usize,
     window_shift: u8,

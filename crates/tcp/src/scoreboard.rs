@@ -13,7 +13,7 @@ const INLINE: usize = 6;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RangeState {
     InFlight,
-    /// Selectively acknowledged; the peer holds it until the preceding hole is filled.
+    /// The range was selectively acknowledged. The peer buffers it until the data before it arrives.
     Sacked,
     /// Considered lost; awaits retransmission.
     Lost,
@@ -65,7 +65,7 @@ impl Scoreboard {
         self.ranges.iter()
     }
 
-    /// Whether new data can get a range of its own or be merged into the last one.
+    /// Returns whether new data can be recorded, either as a new range or as part of the last range.
     pub(crate) fn can_push(&self) -> bool {
         self.ranges.len() < self.push_limit() || self.ranges.last().is_some_and(is_mergeable)
     }
@@ -119,7 +119,7 @@ impl Scoreboard {
         invariant!(pushed.is_ok(), "more was sent than can be remembered");
     }
 
-    /// Removes everything before `end`; calls `visit` for ranges not SACKed before.
+    /// Removes all data before `end`. Calls `visit` for each removed range that had not been SACKed.
     pub(crate) fn acknowledge(&mut self, end: Sequence, mut visit: impl FnMut(&SentRange)) {
         let mut passed = 0;
         while let Some(range) = self.ranges.get(passed).copied()
@@ -204,8 +204,10 @@ impl Scoreboard {
         }
     }
 
-    /// Marks everything in flight as lost after a timeout. SACKs are retained unless the very first range is SACKed,
-    /// which means that the peer reneged.
+    /// Marks everything in flight as lost after a timeout.
+    ///
+    /// SACKed ranges keep their state, unless the first range is one of them. In that case the peer has discarded data
+    /// that it had SACKed.
     pub(crate) fn mark_all_lost(&mut self) {
         let has_reneged = self
             .ranges

@@ -9,7 +9,7 @@ use core::hash::Hasher;
 use core::net::IpAddr;
 use rayos_socket::fairness::ClientKey;
 
-/// Domain separator: the same endpoints give unrelated values for each purpose.
+/// What a hash is used for. The same endpoints hash to unrelated values for different purposes.
 #[derive(Clone, Copy)]
 pub(crate) enum Purpose {
     InitialSequence = 1,

@@ -13,7 +13,7 @@ pub struct IncomingSegment<'a> {
     pub payload: &'a [u8],
 }
 
-/// A segment to send. The sink or the device (TSO) splits it if it exceeds `segment_bytes`.
+/// A segment to send. If the payload exceeds `segment_bytes`, it is split by the sink or by the device (TSO).
 #[derive(Clone, Copy, Debug)]
 pub struct OutgoingSegment<'a> {
     pub flow: Flow,

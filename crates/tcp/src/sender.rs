@@ -19,7 +19,7 @@ use rayos_socket::rtt::RttEstimator;
 const QUEUE_BYTES_MIN: usize = 256 * 1024;
 /// Allowance for the peer's delayed ACK when a single segment is in flight.
 const DELAYED_ACKNOWLEDGEMENT: Duration = Duration::from_millis(100);
-/// Allowance for the peer's scheduling delay before a tail probe, in nanoseconds.
+/// Extra time to wait before a tail probe, in nanoseconds. It allows for scheduling delays at the peer.
 const PROBE_SLACK: u64 = 10_000_000;
 
 /// Maximum interval between zero-window probes.
@@ -72,7 +72,7 @@ pub(crate) struct NegotiatedOptions {
 struct AckOutcome {
     /// Bytes newly acknowledged or SACKed.
     delivered: usize,
-    /// RTT sample from the most recently sent of the `delivered` bytes.
+    /// The RTT measured for the delivered range that was sent last.
     sample: Option<Duration>,
     advanced: usize,
 }
@@ -82,7 +82,7 @@ pub(crate) struct Sender {
     pub unacked: Sequence,
     pub next: Sequence,
     pub ring: Ring,
-    /// Bytes in the ring.
+    /// The number of bytes in the ring.
     pub queued: usize,
     /// The owner has shut down writing.
     pub is_finished: bool,
@@ -110,14 +110,15 @@ pub(crate) struct Sender {
     pub is_window_probe_due: bool,
     /// The end of the last short segment.
     pub short_end: Sequence,
-    /// The sequence number whose ACK ends this round trip, and the round's peak of bytes in flight.
+    /// The current round trip ends when this sequence number is acknowledged. The next field is the largest number of
+    /// bytes in flight during the round trip.
     pub round_end: Sequence,
     pub peak_in_flight: usize,
     pub last_sent: Instant,
-    /// Zero-window probes: the backoff exponent, and the number unanswered in a row.
+    /// The backoff exponent for zero-window probes. The next field counts consecutive unanswered probes.
     pub window_probes: u32,
     pub window_probes_unanswered: u32,
-    /// A write left less than a quarter of the buffer free.
+    /// Whether a write has left less than a quarter of the buffer free.
     pub was_low: bool,
 }
 
@@ -164,7 +165,7 @@ impl Sender {
         self.unacked + self.queued
     }
 
-    /// Bytes that were never sent.
+    /// Returns the number of queued bytes that have not been sent yet.
     pub(crate) fn unsent(&self) -> usize {
         self.data_end().saturating_since(self.next)
     }
@@ -236,8 +237,7 @@ impl Sender {
             if !is_blocked {
                 self.persist_at = None;
             } else if self.persist_at.is_none() {
-                // Do not back off if the window is small but open, because such a window is used after the first
-                // timeout.
+                // Back off only if the window is closed. If it is merely small, we send data after the first timeout.
                 let backoffs = match self.usable_window() {
                     0 => self.window_probes.min(16),
                     _ => 0,
@@ -327,7 +327,8 @@ impl Sender {
         self.arm_timers(now, negotiated.mss, negotiated.has_sack);
     }
 
-    /// Runs RACK loss detection, on an ACK or the reordering timer. Returns whether it found a loss.
+    /// Runs RACK loss detection and returns whether a loss was found. Called when an ACK arrives or the reordering
+    /// timer fires.
     pub(crate) fn detect_losses(
         &mut self,
         context: &mut TcpContext<'_>,
@@ -482,7 +483,8 @@ impl Sender {
             .take_if(|probe| probe.was_retransmission && duplicate.1 == probe.end);
     }
 
-    /// Resolves an acknowledged tail probe. If it filled a hole, that counts as a loss (RFC 8985, section 7.4).
+    /// Handles the ACK of a tail probe. If the probe delivered missing data, the sender reacts as it does to a loss
+    /// (RFC 8985, section 7.4).
     fn check_tail_probe(&mut self, context: &mut TcpContext<'_>, header: &Header, mss: usize) {
         let Some(probe) = self.tail_probe else {
             return;

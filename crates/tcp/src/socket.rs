@@ -163,8 +163,8 @@ impl Tcp {
 
     /// Charges the connection's future buffers to a memory share that belongs to `client`.
     pub(crate) fn charge_to(&mut self, id: ConnectionId, client: IpAddr) {
-        // Use a different group from the client's own connections. If those used up a shared quota, this connection
-        // would have no memory left to forward their data.
+        // Use a different group from the client's own connections. Otherwise those connections could use up the group's
+        // memory, leaving none for forwarding their data.
         let group = self.secret.peer_group(client) ^ 1;
         if let Some((_, connection)) = self.table.by_id_mut(id) {
             connection.sender.ring.set_group(group);
@@ -197,13 +197,13 @@ impl Tcp {
         }
     }
 
-    /// Bytes written but not yet acknowledged.
+    /// Returns the number of written bytes that have not been acknowledged yet.
     pub(crate) fn unacked_bytes(&self, id: ConnectionId) -> usize {
         let connection = self.table.by_id(id);
         connection.map_or(0, |connection| connection.sender.queued)
     }
 
-    /// Bytes that `write` would take now.
+    /// Returns the number of bytes that `write` would accept now.
     pub fn write_space(&self, id: ConnectionId) -> usize {
         match self.table.by_id(id) {
             Some(connection) if !connection.state.is_closed() => {
@@ -383,7 +383,7 @@ pub enum TcpCloseReason {
 }
 
 impl TcpCloseReason {
-    /// The message for users; `None` if this is not an error.
+    /// Returns the error message to show to users, or `None` if this reason is not an error.
     pub const fn error_message(self) -> Option<&'static str> {
         match self {
             Self::Finished | Self::Aborted => None,
@@ -405,7 +405,7 @@ pub struct TcpStatus {
     pub is_end_of_stream: bool,
     /// All written data has been acknowledged.
     pub is_flushed: bool,
-    /// Set once the connection has closed.
+    /// Why the connection closed, or `None` if it has not closed.
     pub end: Option<TcpCloseReason>,
 }
 
@@ -457,7 +457,7 @@ pub enum TcpError {
     /// `TCP_LISTENERS_MAX` is reached.
     #[error("too many listening ports; stop a service")]
     ListenersFull,
-    /// No connection slot, or no memory for minimal buffers, is left.
+    /// There is no free connection slot, or not enough memory for the smallest buffers.
     #[error("too many connections; close one or wait")]
     ConnectionsFull,
     /// Every ephemeral port already has a connection to that endpoint.
@@ -499,7 +499,8 @@ impl ServicePorts {
         self.register(port, listener)
     }
 
-    /// Listens with deferred accept: silent clients cost the server nothing, and are dropped after `timeout`.
+    /// Listens on a port where a connection can be accepted only once its client has sent data. Clients that send
+    /// nothing are disconnected after `timeout`.
     pub fn listen_for_requests(
         &mut self,
         tcp: &mut Tcp,

@@ -23,7 +23,7 @@ impl<T> VecPool<T> {
         self.0.pop()
     }
 
-    /// Returns a vector to the pool; one without capacity is ignored.
+    /// Puts a vector back into the pool, unless its capacity is zero.
     pub(crate) fn release(&mut self, mut list: Vec<T>) {
         if list.capacity() > 0 {
             list.clear();

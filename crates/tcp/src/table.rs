@@ -8,8 +8,8 @@ use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::Endpoint;
 
-/// Extra slots for connections that are closed but not yet released: an evicted connection keeps its slot until its
-/// owner has been notified.
+/// The number of extra slots for connections that are closed but not yet released. They are needed because an evicted
+/// connection keeps its slot until its owner is notified.
 const ENDED_MAX: usize = 128;
 
 #[derive(Default)]
@@ -80,7 +80,7 @@ impl ConnectionTable {
         ConnectionId::new(u32::from(index), self.slots[usize::from(index)].generation)
     }
 
-    /// The slot of a connection that still has this id and was not released.
+    /// Returns the connection's index, or `None` if the id is stale or has been released.
     pub(crate) fn index_of(&self, id: ConnectionId) -> Option<u16> {
         let slot = self.slots.get(id.slot())?;
         let is_valid = slot.generation == id.generation()
@@ -151,7 +151,7 @@ impl Flow {
     }
 }
 
-/// The table that holds a flow, and its index there.
+/// Identifies the table that holds a flow and the flow's index in that table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FlowSlot {
     Connection(u16),
@@ -226,7 +226,7 @@ impl FlowTable {
         self.count += 1;
     }
 
-    /// Removes a flow by backward-shift deletion.
+    /// Removes a flow and shifts later entries back to close the gap.
     pub(crate) fn remove(&mut self, hash: u32, slot: FlowSlot) {
         let mut hole = self.bucket(hash);
         while self.entries[hole].is_some_and(|entry| entry.slot != slot) {

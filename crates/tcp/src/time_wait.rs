@@ -16,7 +16,7 @@ use rayos_socket::lists::{Links, List};
 /// The duration of TIME-WAIT. It is twice the maximum segment lifetime, which is taken to be 30 s.
 const WAIT: Duration = Duration::from_secs(60);
 
-/// The state needed to reply for a closed connection.
+/// The state needed to answer late segments of a closed connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TimeWait {
     pub flow: Flow,

@@ -14,11 +14,11 @@ counters! {
         segments_received,
         /// Payload bytes received.
         bytes_received,
-        /// Sends passed to the IP layer, each of which may be a batch of segments.
+        /// Transmissions handed to the IP layer. Each may contain several segments.
         departures,
         /// Segments sent.
         segments_sent,
-        /// Payload sent.
+        /// Payload bytes sent.
         bytes_sent,
         /// Segments retransmitted.
         segments_retransmitted,
@@ -28,7 +28,7 @@ counters! {
         fast_recoveries,
         /// Tail loss probes sent.
         tail_probes,
-        /// Loss recoveries that proved spurious and were undone.
+        /// Loss recoveries that were undone because nothing had been lost.
         spurious_recoveries,
         /// Zero-window probes sent.
         window_probes,

@@ -58,7 +58,7 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
         }
         let is_left = |at: &usize| done & 1 << at == 0;
         let left = || (0..operations.len()).filter(is_left);
-        // The next operation must have been called before any remaining one returned.
+        // An operation can come next only if no other remaining operation returned before it was called.
         let ends = left().filter_map(|at| operations[at].returned);
         let first_end = ends.map(|(end, _)| end).min().unwrap_or(u64::MAX);
         for at in left().filter(|at| operations[*at].called <= first_end) {

@@ -109,7 +109,8 @@ impl Authority {
             .unwrap_or_default()
     }
 
-    /// Issues a certificate with a new key for the given names and addresses; the first is the subject.
+    /// Issues a certificate with a new key for the given names and addresses. The first name becomes the certificate's
+    /// subject.
     pub(crate) fn issue(
         &self,
         names: &[String],
@@ -149,7 +150,7 @@ impl Authority {
         let algorithm = value(SEQUENCE, &[&alg_id::ECDSA_SHA256]);
         let fields = [
             VERSION_3,
-            // The first byte keeps the number positive and without leading zeros.
+            // Start the serial number with the byte 1, so that it is positive and has no leading zeros.
             &value(INTEGER, &[&[1], serial]),
             &algorithm,
             &name(&self.name),

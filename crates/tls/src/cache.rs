@@ -1,4 +1,6 @@
-//! A small non-blocking cache that misses while another core is using it.
+//! A small cache that never blocks.
+//!
+//! A lookup finds nothing if another core is using the cache.
 
 use alloc::collections::VecDeque;
 use spin::mutex::SpinMutex;

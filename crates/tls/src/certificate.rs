@@ -1,4 +1,4 @@
-//! Certificates with their keys, and trusted roots, from PEM files.
+//! Loads certificates, private keys and trusted roots from PEM files.
 
 use crate::provider::sign::PrivateKey;
 use crate::{Provider, TlsError};

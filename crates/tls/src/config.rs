@@ -21,7 +21,7 @@ use rustls::server::{
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 
-/// Our side of a connection.
+/// The role that this node has in a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Role {
     Server(Alpn),
@@ -51,8 +51,10 @@ pub fn is_server_name(name: &str) -> bool {
 }
 
 impl Config {
-    /// Creates a configuration, and issues a certificate for the node's `names`. A client that requests no known name
-    /// gets `fallback` if there is one, and the node's certificate otherwise.
+    /// Creates a configuration, and issues a certificate for the node's `names`.
+    ///
+    /// If no certificate matches the name that a client requests, the server presents `fallback`. Without a fallback,
+    /// it presents the node's certificate.
     pub fn new(
         provider: &Provider,
         authority: &Authority,
@@ -184,8 +186,8 @@ impl Resolver {
         found.map(|it| it.chain.clone())
     }
 
-    /// Issues a certificate for a mesh service, `NAME.mesh`. Each service needs its own, because clients reject a
-    /// wildcard for a top-level domain.
+    /// Issues a certificate for the mesh service `NAME.mesh`. Each service needs its own certificate, because clients
+    /// reject the wildcard `*.mesh`.
     fn issue(&self, name: &str) -> Option<Arc<CertifiedKey>> {
         name.strip_suffix(".mesh").filter(|it| !it.contains('.'))?;
         let name = String::from(name);

@@ -1,4 +1,4 @@
-//! One connection: turns records into bytes and bytes into records.
+//! A TLS connection, which encrypts and decrypts records.
 
 use crate::TlsError;
 use alloc::vec::Vec;
@@ -14,7 +14,8 @@ const OVERHEAD_BYTES: usize = 64;
 
 #[derive(Default)]
 pub struct TlsBuffers {
-    /// Bytes from the peer. The caller only appends, since a partial record or message may remain here.
+    /// The bytes received from the peer. The caller must only append, because the buffer may still hold part of a
+    /// record or message.
     pub incoming: Vec<u8>,
     /// Decrypted application data.
     pub plain: Vec<u8>,
@@ -51,7 +52,7 @@ impl From<UnbufferedServerConnection> for Connection {
 }
 
 impl Connection {
-    /// Whether the handshake is in progress. While it is, `receive` may take milliseconds.
+    /// Returns whether the handshake is in progress. During the handshake, `receive` may take milliseconds.
     pub fn is_handshaking(&self) -> bool {
         self.state().is_handshaking()
     }
@@ -69,7 +70,6 @@ impl Connection {
         self.run(buffers, Output::Bytes(bytes))
     }
 
-    /// Sends `close_notify`.
     pub fn send_close_notify(&mut self, buffers: &mut TlsBuffers) -> Result<(), TlsError> {
         self.run(buffers, Output::CloseNotify)
     }
@@ -107,7 +107,7 @@ impl Connection {
                 handle_status(server.process_tls_records(&mut incoming), buffers, output)
             }
         };
-        // Keep the buffer only if it has unprocessed bytes, so that an idle connection uses no memory for it.
+        // Free the buffer unless it holds unprocessed bytes. This saves memory on idle connections.
         if used < incoming.len() {
             incoming.drain(..used);
             buffers.incoming = incoming;

@@ -1,4 +1,4 @@
-//! Why a connection failed, or a certificate cannot be used.
+//! Errors of TLS connections and certificates.
 
 use rustls::{AlertDescription as Alert, CertificateError, Error, PeerIncompatible};
 

@@ -62,7 +62,8 @@ impl fmt::Debug for TicketKey {
 
 pub type Tickets = Cache<(SocketAddr, ServerName<'static>), Tls13ClientSessionValue>;
 
-/// The tickets from one server address. Instances of a service share a name, but not their ticket keys.
+/// The tickets from one server address. Tickets are kept per address because instances of a service have the same name
+/// but different ticket keys.
 #[derive(Debug)]
 pub struct PeerTickets(pub SocketAddr, pub Arc<Tickets>);
 

@@ -9,7 +9,7 @@ pub const DAY: u64 = 86_400;
 pub static OURS: LazyLock<Authority> = LazyLock::new(|| Authority::new(b"ours").unwrap());
 static THEIRS: LazyLock<Authority> = LazyLock::new(|| Authority::new(b"theirs").unwrap());
 
-/// A node that has both authorities among its roots.
+/// Creates the configuration of a node that trusts both test authorities.
 pub fn node(authority: &Authority, seed: u8, now: u64) -> Config {
     let provider = Provider::new([seed; 32]);
     provider.set_time(now);

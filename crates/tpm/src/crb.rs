@@ -65,7 +65,7 @@ pub(crate) struct Crb<'a> {
 }
 
 impl Crb<'_> {
-    /// Sends the command and replaces it with the response.
+    /// Sends the command in the message buffer, then reads the response into the same buffer.
     pub(crate) async fn run(&self) -> Result<(), TpmFault> {
         let result = self.transfer().await;
         if result.is_err() {
@@ -152,7 +152,7 @@ impl Crb<'_> {
         }
     }
 
-    /// Reads a register; all ones mean that the device is gone.
+    /// Reads a register. A value with all bits set means that the device is gone.
     fn read(&self, offset: usize) -> Result<u32, TpmFault> {
         match self.registers.read_u32(offset) {
             u32::MAX => Err(TpmFault::Gone),

@@ -44,10 +44,10 @@ use rayos_base::tpm::{TpmInfo, TpmInterface, TpmTable};
 pub use shutdown::shut_down;
 pub use transport::TpmDevice;
 
-/// The standard address of the TPM in PCs: five localities of one page each.
+/// The physical address of the TPM's registers in a PC. There are five pages of registers, one per locality.
 pub const REGISTERS_ADDRESS: u64 = 0xfed4_0000;
 pub const REGISTERS_BYTES: usize = 0x5000;
-/// The control area that the ACPI table must name for a CRB.
+/// The only supported address of a CRB's control area. The ACPI table must give this address.
 const CONTROL_ADDRESS: u64 = REGISTERS_ADDRESS + crb::register::REQUEST as u64;
 
 /// Opens the TPM with the interface from the ACPI table.

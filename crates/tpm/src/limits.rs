@@ -1,12 +1,12 @@
 //! Capacities of the TPM client.
 
 limits! {
-    /// PCRs that are shown and quoted.
+    /// Number of PCRs that are displayed and included in quotes.
     PCRS_SHOWN = 16;
-    /// Bytes of a TPM command or response; every TPM supports 4 KiB minus a header.
+    /// Maximum size of a TPM command or response. Every TPM supports this size.
     TPM_MESSAGE_BYTES_MAX = 3968;
-    /// Queued jobs of the TPM.
+    /// Maximum number of queued TPM jobs.
     TPM_JOBS_MAX = 32;
-    /// Bytes of the policy record stored in the TPM.
+    /// Size of the policy record that is stored in the TPM.
     TPM_NV_BYTES = 256;
 }

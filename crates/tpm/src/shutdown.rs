@@ -8,7 +8,8 @@ use crate::codec::simple::Shutdown;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmPort};
 
-/// How long to wait for the TPM to shut down: far longer than it needs, but far below the watchdog's limit.
+/// How long to wait for the TPM to shut down. This is much longer than a TPM needs, and much shorter than the
+/// watchdog's timeout.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Buffer size for the shutdown command and its response. Longer responses are not needed.
 const BYTES_MAX: usize = 64;

@@ -51,7 +51,7 @@ pub(crate) struct Tis<'a> {
 }
 
 impl Tis<'_> {
-    /// Sends the command and replaces it with the response.
+    /// Sends the command in the message buffer, then reads the response into the same buffer.
     pub(crate) async fn run(&self) -> Result<(), TpmFault> {
         let result = self.transfer().await;
         self.set_status(status::COMMAND_READY);
@@ -64,7 +64,7 @@ impl Tis<'_> {
         self.write_command().await?;
         self.set_status(status::GO);
         let timeout = duration_max(&self.exchange.message.borrow());
-        // A device that is ready for the next command has dropped this one.
+        // If the device reports that it is ready for a new command, it has dropped the current one.
         self.wait_for_response(timeout, status::COMMAND_READY)
             .await?;
         let result = self.read_response().await;
@@ -136,7 +136,7 @@ impl Tis<'_> {
         Err(fault)
     }
 
-    /// Reads the declared length, and checks that nothing is left.
+    /// Reads as many bytes as the response's header declares, and checks that no more follow.
     async fn read_response(&self) -> Result<(), TpmFault> {
         let exchange = self.exchange;
         exchange.message.borrow_mut().clear();

@@ -1,6 +1,6 @@
-//! Drives a transport's `async fn`, a bounded number of steps per poll.
+//! Runs a transport's `async fn` for a limited number of steps per poll.
 //!
-//! The timeouts are those of the PC Client Platform TPM Profile, 6.5.1.
+//! The timeouts come from the PC Client Platform TPM Profile, 6.5.1.
 
 use crate::codec::codes::CommandCode;
 use crate::codec::packet::HEADER_BYTES;
@@ -16,9 +16,9 @@ use rayos_base::task::{LocalBoxFuture, poll_once, until};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmInfo, TpmInterface, TpmPort};
 
-/// Bytes transferred per step.
+/// The maximum number of bytes transferred in one step.
 pub(crate) const CHUNK_BYTES: usize = 32;
-/// Steps per poll. A step transfers a chunk and accesses at most three more registers.
+/// The maximum number of steps per poll. A step transfers one chunk and makes at most three other register accesses.
 pub(crate) const STEPS_PER_POLL: usize = 4;
 /// Maximum register accesses per poll, including those that end an exchange.
 #[cfg(test)]
@@ -39,11 +39,11 @@ const SHORT: Duration = Duration::from_millis(2000);
 const MEDIUM: Duration = Duration::from_millis(5000);
 const LONG: Duration = Duration::from_millis(60_000);
 
-/// The polling interval: an eighth of the time waited so far, within these limits.
+/// The shortest polling interval. The interval is normally an eighth of the time waited so far.
 const POLL_INTERVAL_MIN: Duration = Duration::from_micros(50);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
 
-/// A TPM that responds. Unlike its port, it can be sent to another thread.
+/// A TPM that has been detected. It can be sent to another thread, whereas the port from `into_port` cannot.
 pub struct TpmDevice {
     pub(crate) registers: Box<dyn Registers + Send>,
     pub(crate) interface: TpmInterface,
@@ -151,7 +151,8 @@ impl Exchange {
         self.message.borrow().len()
     }
 
-    /// Calls `is_done` once per step, at growing intervals. Returns whether it held before the timeout.
+    /// Calls `is_done` once per step, at growing intervals. Returns `true` as soon as `is_done` does, or `false` on
+    /// timeout.
     pub(crate) async fn wait(
         &self,
         timeout: Duration,
@@ -197,7 +198,7 @@ pub(crate) async fn next_step() {
     until(|| core::mem::replace(&mut has_yielded, true)).await;
 }
 
-/// Returns the length that a response declares, or that of its header until the header is complete.
+/// Returns the length that the response's header declares. If the header is incomplete, returns the size of a header.
 fn expected_length(response: &[u8]) -> Result<usize, TpmFault> {
     let Some(&[_, _, length @ .., _, _, _, _]) = response.first_chunk::<HEADER_BYTES>() else {
         return Ok(HEADER_BYTES);

@@ -17,7 +17,7 @@ use rayos_base::disk::DiskOperation::Read;
 use rayos_base::metric::Usage;
 use rayos_block::{IoError, IoPriority};
 
-/// Transfer slots reserved for writers.
+/// The number of transfer slots that are reserved for writes.
 const SPARE_TRANSFERS: usize = 32;
 /// Maximum read-ahead of a walk, in pages.
 const READ_AHEAD_MAX: usize = 8;
@@ -30,7 +30,7 @@ pub(crate) struct BadPage {
 }
 
 impl BadPage {
-    /// Returns the error if it is transient, and so does not indicate damage on the disk.
+    /// Returns the I/O error if it is transient. A transient error does not mean that the disk is damaged.
     pub(crate) const fn transient_error(&self) -> Option<IoError> {
         match self.kind {
             DamageKind::Unreadable(error) if !error.is_medium_error() => Some(error),
@@ -46,7 +46,7 @@ enum FrameState {
     Clean,
     /// The page was modified by the open transaction. The field is the slot of its volume.
     Dirty(usize),
-    /// Modified by the committing transaction.
+    /// The page was modified by the transaction that is being committed.
     Sealed,
     Writing,
     Bad(BadPage),
@@ -209,7 +209,7 @@ impl MapCache {
         self.dirty + count <= VOLUME_DIRTY_PAGES_MAX && count + 8 <= idle
     }
 
-    /// Creates a dirty page for a volume: empty, or a copy of frame `source`.
+    /// Creates a dirty page for a volume. The page is a copy of frame `source` if one is given, and is empty otherwise.
     pub(crate) fn create_dirty(
         &mut self,
         pointer: BlockPointer,
@@ -218,7 +218,7 @@ impl MapCache {
         source: Option<usize>,
     ) -> Option<usize> {
         let from = source.and_then(|from| Some((from, self.frames[from].buffer.take()?)));
-        // The source was just used, so it should not be the victim; check anyway.
+        // Never evict the source frame. It was just used, so it is unlikely to be picked anyway.
         let index = self.pick_victim().filter(|index| Some(*index) != source);
         if let Some(index) = index {
             self.occupy(index, FrameState::Dirty(volume), pointer, position);
@@ -265,7 +265,7 @@ impl MapCache {
         matches!(self.frames[index].state, FrameState::Dirty(_))
     }
 
-    /// The frame and volume of a dirty page at `level`.
+    /// Finds a dirty page at `level`, and returns its frame and its volume's slot.
     pub(crate) fn next_dirty(&self, level: u8) -> Option<(usize, usize)> {
         let of_level = move |(index, frame): (usize, &Frame)| match frame.state {
             FrameState::Dirty(volume) if frame.position.level == level => Some((index, volume)),
@@ -285,7 +285,7 @@ impl MapCache {
         frame.pointer
     }
 
-    /// A page that is waiting to be written.
+    /// Returns the frame of a sealed page that is waiting to be written.
     pub(crate) fn next_sealed(&self) -> Option<usize> {
         self.frames
             .iter()

@@ -214,7 +214,8 @@ impl VolumeChange {
         }
     }
 
-    /// Validates again at seal time, as an earlier change in the transaction may conflict.
+    /// Validates the change again when the transaction is sealed, because an earlier change in the transaction may
+    /// conflict with it.
     fn recheck(
         &self,
         pool: &BlockPool,

@@ -20,7 +20,7 @@ use rayos_base::report::{Report, hex_dump_from};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 
-/// Timeout of a volume command. It is long enough even for a full pool that must first reap deleted trees.
+/// The timeout of a volume command. It allows time for a full pool to free the blocks of deleted trees first.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a command waits for a scrub, which then continues in the background.
 const SCRUB_TIMEOUT: Duration = Duration::from_secs(50);
@@ -64,7 +64,7 @@ pub(crate) struct VolumeCommands {
     refused: u64,
     /// The slot of the command that has exclusive use of the object directory.
     directory_owner: Option<usize>,
-    /// Commands since boot.
+    /// The number of commands started since boot.
     count: u64,
 }
 
@@ -140,7 +140,8 @@ impl VolumeCommands {
         self.slots.iter().filter(is_used).count()
     }
 
-    /// Returns the earliest time at which a waiting scrub command replies that the scrub is still running.
+    /// Returns the earliest deadline of the commands that are waiting for a scrub. At its deadline, a command replies
+    /// that the scrub is still running.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let deadlines = self.slots.iter().map(|slot| match slot.state {
             SlotState::Scrubbing(until) => Some(until),

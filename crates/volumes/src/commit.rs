@@ -17,7 +17,8 @@ use rayos_base::disk::DiskOperation::{Flush, Write};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 
-/// Maximum updates of a volume's damaged flag per transaction; the rest are deferred.
+/// The maximum number of volumes whose `is_damaged` flag one transaction updates. Other volumes wait for a later
+/// transaction.
 const DAMAGED_ROWS_MAX: usize = 8;
 
 /// The transaction that accepts changes.
@@ -39,13 +40,13 @@ pub(crate) struct CommittingTransaction {
     generation: u64,
     released: DeferredFrees,
     pub record: Box<JournalRecord>,
-    /// Pages that are being written.
+    /// The number of pages that are being written.
     writing: usize,
     started_at: Instant,
     /// Generation of the last durable transaction.
     pub durable: u64,
     pub count: u64,
-    /// The longest time from seal to durable record.
+    /// The longest time that a sealed transaction has taken to become durable.
     pub latency_max: Duration,
     /// First record of the checkpoint being appended.
     table: Option<Lsn>,
@@ -303,7 +304,7 @@ impl BlockPool {
     }
 
     fn append_transaction(&mut self, journal: &mut dyn Journal) -> Result<Lsn, JournalError> {
-        // Record as stale the members that missed a write of this transaction. The extra row fits, because
+        // If a member missed one of this transaction's writes, record that it is stale. The extra row fits, because
         // `can_fit_change` reserves more space than a change needs.
         let missed = self.unrecorded_stale_members();
         if missed != 0 {
@@ -315,8 +316,9 @@ impl BlockPool {
         journal.append(self.commit.record.bytes())
     }
 
-    /// Logs newly failed members as stale before any write is acknowledged. Their disks may lack that write, so they
-    /// must never be trusted as complete.
+    /// Records in the journal that the members in `missed` are stale.
+    ///
+    /// This must happen before a write is acknowledged, because those members may not have the written data.
     fn log_stale_members(&mut self, missed: u8, journal: &mut dyn Journal) {
         let mut pool = invariant!(some self.table.pool(), "the pool is mounted").clone();
         pool.stale |= missed;

@@ -13,14 +13,14 @@ use rayos_base::fixed::Text;
 
 pub type VolumeKey = Text<VOLUME_KEY_MAX>;
 
-/// Blocks of the directory.
+/// The number of buckets in the directory. Each bucket is one block.
 pub(crate) const BUCKETS: u64 = 960;
-/// Buckets probed for a key.
+/// The number of buckets that are searched for a key.
 pub(crate) const BUCKETS_PER_KEY: usize = 4;
 const ENTRY_BYTES: usize = 128;
 /// The number of entries in a bucket. The first slot of its block holds the magic number instead of an entry.
 pub(crate) const ENTRIES_PER_BUCKET: usize = BLOCK_BYTES / ENTRY_BYTES - 1;
-/// The first block of values.
+/// The block number at which the value areas begin.
 pub(crate) const VALUES_AT: u64 = 1 << 16;
 /// Maximum size of a value in blocks (256 MiB).
 pub(crate) const VALUE_BLOCKS: u64 = 1 << 16;
@@ -41,7 +41,7 @@ pub enum KeyState {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyEntry {
     pub state: KeyState,
-    /// Which of the two value areas is current.
+    /// Whether the current value is in the second of the entry's two value areas.
     pub is_second: bool,
     pub bytes: u64,
     pub key: VolumeKey,
@@ -62,7 +62,7 @@ impl BucketSlot {
     }
 }
 
-/// The first bucket of a key.
+/// Returns the first bucket to search for `key`.
 pub fn bucket_of(key: &str) -> u64 {
     u64::from(crc32c(key.as_bytes())) % (BUCKETS - BUCKETS_PER_KEY as u64 + 1)
 }
@@ -120,7 +120,8 @@ pub(crate) fn is_key(key: &str) -> bool {
     (1..=VOLUME_KEY_MAX).contains(&key.len()) && !key.contains(char::is_control)
 }
 
-/// A key's entry, and the first free slot in its buckets.
+/// The result of looking up a key. It holds the key's entry and the first free slot in the key's buckets, if they
+/// exist.
 #[derive(Default)]
 pub struct KeyLookup {
     pub entry: Option<(BucketSlot, KeyEntry)>,

@@ -24,14 +24,14 @@ pub struct DistributedVolume {
     pub is_attached: bool,
 }
 
-/// Creates a volume of size `bytes`, or deletes the volume if `bytes` is `None`.
+/// A request to create a volume of size `bytes`, or to delete the volume if `bytes` is `None`.
 pub struct DistributedChange {
     pub name: VolumeName,
     pub bytes: Option<u64>,
     pub reply: Sender<Result<(), Failure>>,
 }
 
-/// Queues between the volumes and the cluster, which is a higher layer.
+/// The queues through which this crate exchanges requests with the cluster layer above it.
 #[derive(Default)]
 pub struct DistributedVolumes {
     /// The distributed volumes, or `None` while the cluster has no distributed storage.
@@ -97,7 +97,8 @@ impl Volumes {
         }
     }
 
-    /// The pool's random id. Together with a volume's id, it distinguishes that volume from any other of the same name.
+    /// Returns the pool's random id. A pool id and a volume id together identify a volume, even if another volume has
+    /// the same name.
     pub fn pool_id(&self) -> Option<u64> {
         self.pool.table.pool().map(|pool| pool.id)
     }

@@ -104,9 +104,9 @@ pub enum VolumeError {
 /// Location and kind of corrupt data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VolumeDamage {
-    /// Block of the volume; for a map page, the first block it covers.
+    /// The number of the damaged block within the volume. For a map page, this is the first block that the page covers.
     pub block: u64,
-    /// Sector of the disk.
+    /// The number of the damaged sector on the disk.
     pub sector: u64,
     pub disk: usize,
     pub kind: DamageKind,

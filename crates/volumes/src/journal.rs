@@ -26,14 +26,14 @@ pub trait Journal {
     /// Whether the whole table should be appended, so that older records can be dropped.
     fn wants_checkpoint(&self) -> bool;
 
-    /// Drops the records before `lsn`. That record and all later ones must be durable.
+    /// Drops the records before `lsn`. All records from `lsn` onwards must be durable.
     fn checkpoint(&mut self, lsn: Lsn);
 
     /// Announces that the next record starts a full copy of the table.
     fn begin_table(&mut self) {}
 
-    /// Bitmask of the members whose journal copy was lost since the last call. Durability then depends only on the
-    /// remaining copies.
+    /// Returns a bitmask of the members that have lost their copy of the journal since the last call. From then on,
+    /// only the remaining copies count towards durability.
     fn take_lost(&mut self) -> u8 {
         0
     }

@@ -105,7 +105,7 @@ use scrub::{DAMAGES_SHOWN, Scrub};
 use transfers::PoolTransfers;
 use tree::Reaper;
 
-/// Longest delay before a commit if no caller requests one.
+/// The longest time that a transaction stays open if no caller requests a commit.
 pub(crate) const COMMIT_AFTER: Duration = Duration::from_secs(1);
 /// Maximum passes over the state machines in one step.
 const PASSES_MAX: usize = 16;
@@ -157,7 +157,7 @@ enum Phase {
 }
 
 impl Volumes {
-    /// Allocates directly on the heap, because the struct is large.
+    /// Creates an instance directly on the heap, because the struct is large.
     #[inline(never)]
     pub fn boxed() -> Box<Self> {
         Box::new(Self::new())
@@ -385,7 +385,7 @@ impl Volumes {
 }
 
 impl BlockPool {
-    /// Whether there is nothing to commit or to reap.
+    /// Returns whether there are no changes to commit and no dropped trees to free.
     fn is_idle(&self) -> bool {
         self.commit.is_idle() && self.reaper.is_idle() && !self.open.has_changes()
     }

@@ -1,38 +1,38 @@
 //! Capacities of the volume pool.
 
 limits! {
-    /// Volumes.
+    /// Maximum number of volumes.
     VOLUMES_MAX = 32;
-    /// Snapshots of all volumes.
+    /// Maximum number of snapshots, across all volumes.
     VOLUME_SNAPSHOTS_MAX = 128;
-    /// Disks that mirror the pool.
+    /// Maximum number of disks that mirror the pool.
     VOLUME_REPLICAS_MAX = 3;
-    /// Bytes of the name of a volume or snapshot.
+    /// Maximum length of a volume or snapshot name, in bytes.
     VOLUME_NAME_MAX = 32;
-    /// 4 KiB blocks in the volume pool (16 GiB in total); each costs nine bits of memory.
+    /// Maximum number of 4 KiB blocks in the pool (16 GiB). Each block needs nine bits of memory.
     VOLUME_POOL_BLOCKS_MAX = 4 << 20;
-    /// Cached map pages.
+    /// Number of block map pages that the cache can hold.
     VOLUME_MAP_PAGES = 96;
-    /// Map pages changed by one transaction.
+    /// Maximum number of block map pages that one transaction can change.
     VOLUME_DIRTY_PAGES_MAX = 56;
-    /// Bounce buffers for volume requests whose blocks are not contiguous on disk.
+    /// Number of temporary buffers for volume requests whose blocks are not contiguous on disk.
     VOLUME_BOUNCES = 32;
-    /// Pending requests of volumes.
+    /// Maximum number of pending requests, across all volumes.
     VOLUME_REQUESTS_MAX = 64;
-    /// Blocks of one request: 128 KiB.
+    /// Maximum number of blocks in one read or write request (128 KiB).
     VOLUME_REQUEST_BLOCKS_MAX = 32;
-    /// Concurrent disk transfers of volumes: enough for a transaction's pages plus one per block of a request.
+    /// Maximum number of concurrent disk transfers. One transaction and one request fit together.
     VOLUME_TRANSFERS_MAX = 128;
-    /// Blocks freed by one transaction.
+    /// Maximum number of blocks that one transaction can free.
     VOLUME_FREED_MAX = 4096;
-    /// Dropped trees waiting to be freed in the background; four times what one transaction can drop.
+    /// Maximum number of deleted block maps waiting to be freed. This is enough for four transactions.
     VOLUME_DROPPED_MAX = 4 * (VOLUME_DIRTY_PAGES_MAX + VOLUME_CHANGES_MAX);
-    /// Pending changes to the table of volumes.
+    /// Maximum number of pending changes to the table of volumes.
     VOLUME_CHANGES_MAX = 16;
-    /// Bytes of a transaction's record: the new roots of all volumes, and some rows of the table.
+    /// Maximum size of a transaction's journal record, which holds new volume roots and table rows.
     VOLUME_RECORD_BYTES = 4096;
-    /// Bytes of an object's key.
+    /// Maximum length of an object's key, in bytes.
     VOLUME_KEY_MAX = 64;
-    /// Concurrent volume commands of users.
+    /// Maximum number of volume commands that can run at the same time.
     VOLUME_ERRANDS_MAX = 8;
 }

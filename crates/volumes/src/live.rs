@@ -23,7 +23,7 @@ pub(crate) struct LiveVolume {
     pub is_dirty: bool,
     /// Whether data was lost; persisted in the volume's row.
     pub is_damaged: bool,
-    /// Requests that are running.
+    /// The number of running requests.
     pub pending: usize,
     pub counters: VolumeCounters,
     pub last_damage: Option<VolumeDamage>,
@@ -44,13 +44,13 @@ counters! {
     /// Request counters of a volume since it was mounted.
     #[derive(Copy)]
     pub struct VolumeCounters: "volume" {
-        /// Reads of a volume.
+        /// Read requests to a volume.
         reads,
-        /// Writes to a volume.
+        /// Write requests to a volume.
         writes,
-        /// Flushes of a volume.
+        /// Flush requests to a volume.
         flushes,
-        /// Discarded ranges of a volume.
+        /// Discard requests to a volume.
         discards,
         /// Bytes read from a volume.
         read_bytes,
@@ -102,7 +102,8 @@ impl LiveVolume {
         self.bytes = limits.bytes_per_s.map(|rate| bucket(rate, largest));
     }
 
-    /// Admits a request of size `bytes`, or returns the time to retry.
+    /// Checks a request of size `bytes` against the rate limits. If the request must wait, returns the time at which to
+    /// retry.
     pub(crate) fn admit(&mut self, now: Instant, bytes: u64) -> Result<(), Instant> {
         let later = |at: Option<Instant>| at.unwrap_or(Instant::FAR_FUTURE);
         if let Some(requests) = &mut self.requests {
@@ -134,9 +135,9 @@ impl LiveVolume {
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum VolumeState {
-        /// Not yet durable.
+        /// The volume's creation is not durable yet.
         Created => "created",
-        /// The map is being scanned, as at every mount.
+        /// The volume's block map is being scanned. This happens at every mount.
         Initializing => "initializing",
         Available => "available",
         /// In exclusive use by a tenant.

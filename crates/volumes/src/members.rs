@@ -17,7 +17,7 @@ use rayos_base::crc32c::crc32c;
 use rayos_block::region::DiskRegion;
 
 const MAGIC: &[u8; 8] = b"RAYPOOL1";
-/// Length of the fields, which are followed by their checksum.
+/// The size of the fields in a member's header. A checksum follows the fields.
 const FIELDS_BYTES: usize = 22;
 
 named_enum! {
@@ -39,7 +39,7 @@ pub struct PoolMember {
     /// The member's copy of the pool, or `None` if its disk is missing.
     pub region: Option<DiskRegion>,
     pub state: MemberState,
-    /// Failed requests.
+    /// The number of failed requests.
     pub errors: u64,
 }
 
@@ -165,8 +165,10 @@ impl Volumes {
         self.pool.table.pool()
     }
 
-    /// Adds a disk to the pool and returns its member index. A returning disk gets its previous index; any other gets
-    /// the first free one. The disk is resynced once no scrub is running.
+    /// Adds a disk to the pool and returns its member index.
+    ///
+    /// A disk that was a member before gets its previous index. A new disk gets the first free index. The disk is
+    /// resynced as soon as no scrub is running.
     pub fn add_member(&mut self, location: MemberLocation) -> Result<usize, VolumeError> {
         self.pool.check_ready()?;
         let pool = self.pool.table.pool().ok_or(VolumeError::NotMounted)?;

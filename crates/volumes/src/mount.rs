@@ -20,9 +20,9 @@ use rayos_base::time::Instant;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoMemory, IoPriority};
 
-/// Map entries visited per step.
+/// The maximum number of map entries visited in one step.
 const ENTRIES_PER_STEP: usize = 2048;
-/// The smallest pool: space for the pages of two transactions, and some data.
+/// The minimum number of blocks in a pool. This is enough for the map pages of two transactions and some data.
 const BLOCKS_MIN: u64 = 256;
 
 /// Location of a member's copy of the pool.
@@ -55,7 +55,8 @@ enum Stage {
 }
 
 impl Volumes {
-    /// Starts mounting the replayed pool. If there is none, creates one with id `new_id`.
+    /// Starts mounting the pool that was replayed from the journal. If the journal held no pool, creates one with id
+    /// `new_id`.
     pub fn mount(
         &mut self,
         now: Instant,
@@ -245,7 +246,7 @@ impl MountProgress {
             let is_expected = header
                 .as_ref()
                 .is_some_and(|header| is_ours(header) && usize::from(header.member) == index);
-            // A sole disk is trusted even with a damaged header: its maps are verified anyway.
+            // If the pool has only one disk, trust it even if its header is damaged. The maps are verified anyway.
             let is_trusted = is_expected || row.members == 1;
             let is_stale = row.stale >> index & 1 != 0;
             if pool.members.state(index) == MemberState::Healthy && (is_stale || !is_trusted) {

@@ -24,7 +24,7 @@ use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::task::{LocalBoxFuture, poll_once};
 use rayos_block::IoPriority;
 
-/// Blocks of the directory that are read at a time.
+/// The number of directory blocks that are read at a time.
 pub(crate) const DIRECTORY_READ_BLOCKS: usize = BUCKETS_PER_KEY;
 /// Maximum keys in a listing, before filtering; further keys are only counted.
 pub(crate) const LISTED_MAX: usize = 1024;
@@ -48,7 +48,7 @@ pub enum KeyOperation {
 }
 
 impl KeyOperation {
-    /// Writes a whole value of the given size.
+    /// Returns an operation that writes a whole value of size `bytes`.
     pub const fn put(bytes: usize) -> Self {
         Self::Put {
             offset: 0,
@@ -361,7 +361,8 @@ impl KeyTask {
             written = self.write_entry(slot, Some(&entry)).await;
         }
         if written.is_err() && offset == 0 {
-            // Roll back, or the value would use space that cannot be freed. The first error is the one to report.
+            // Discard what was written, because nothing else could free that space. Report the original error even if
+            // the discard fails.
             let _ = self.io.discard(area, VALUE_BLOCKS).await;
         }
         written?;
@@ -408,7 +409,8 @@ impl KeyTask {
 }
 
 impl KeyListing {
-    /// Counts an entry, and keeps the `LISTED_MAX` smallest keys in order.
+    /// Adds an entry to the listing. Every entry is counted, but only the first `LISTED_MAX` keys in sorted order are
+    /// kept.
     fn add(&mut self, entry: KeyEntry) {
         self.count += 1;
         self.bytes = self.bytes.saturating_add(entry.bytes);

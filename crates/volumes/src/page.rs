@@ -44,7 +44,7 @@ impl PagePosition {
         }
     }
 
-    /// Volume blocks covered by one entry.
+    /// Returns the number of volume blocks that one entry covers.
     pub(crate) const fn span(&self) -> u64 {
         (ENTRIES as u64).pow(self.level as u32)
     }
@@ -143,12 +143,13 @@ pub struct BlockPointer {
     pub block: u32,
     /// CRC-32C of the block.
     pub crc: u32,
-    /// The transaction that wrote the block.
+    /// The generation of the transaction that wrote the block.
     pub birth: u64,
 }
 
 impl BlockPointer {
-    /// The null pointer, for an unmapped range that reads as zeroes. Block 0 is the pool's header, so never holds data.
+    /// The null pointer. It marks an unmapped range, which reads as zeroes. It can use block 0 because that block holds
+    /// the pool's header and never data.
     pub(crate) const NONE: Self = Self {
         block: 0,
         crc: 0,

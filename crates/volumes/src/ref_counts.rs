@@ -7,11 +7,12 @@ use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 
 const SATURATED: u8 = u8::MAX;
-/// Blocks covered by one chunk.
+/// The number of blocks whose counts are stored in one chunk.
 pub(crate) const CHUNK_BLOCKS: usize = 1 << 15;
 /// Size of a chunk: one count byte and one visited bit per block.
 pub(crate) const CHUNK_BYTES: usize = CHUNK_BLOCKS + CHUNK_BLOCKS / 8;
-/// Chunks searched for a contiguous run before falling back to single blocks.
+/// The maximum number of chunks to search for contiguous free blocks. If the search fails, blocks are allocated one by
+/// one.
 const RUN_CHUNKS_MAX: usize = 4;
 
 #[derive(Default)]

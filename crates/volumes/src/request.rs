@@ -21,7 +21,7 @@ pub struct VolumeId {
     pub id: u32,
 }
 
-/// Origin of a request; returned with the result.
+/// Identifies who submitted a request. It is returned with the result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VolumeCaller {
     Command,
@@ -84,7 +84,7 @@ pub(crate) enum RequestStage {
     Mapping,
     /// Discarding the range. Holds the next volume block to discard.
     Discarding(u64),
-    /// Waiting for this generation to become durable.
+    /// The request is waiting for the transaction with this generation to become durable.
     Committing(u64),
 }
 
@@ -108,7 +108,7 @@ pub(crate) struct RunningRequest {
     pub is_split: bool,
     /// The first block that has no transfer yet.
     pub next_segment: usize,
-    /// Transfers in flight.
+    /// The number of transfers in flight.
     pub in_flight: usize,
     pub suspect: Option<SuspectBlock>,
     pub error: Option<VolumeError>,
@@ -116,10 +116,10 @@ pub(crate) struct RunningRequest {
 
 pub(crate) struct VolumeRequests {
     pub slots: Box<[Option<RunningRequest>]>,
-    /// Slots in arrival order.
+    /// The slots of the running requests, oldest request first.
     pub order: Vec<usize, VOLUME_REQUESTS_MAX>,
     pub done: Box<Queue<VolumeCompletion, VOLUME_REQUESTS_MAX>>,
-    /// Completed requests of commands, objects and replicas.
+    /// Completed requests that came from volume commands, object operations or replicas.
     pub internal_done: Box<Queue<VolumeCompletion, VOLUME_REQUESTS_MAX>>,
     /// When the first throttled request may run.
     pub ready_at: Option<Instant>,

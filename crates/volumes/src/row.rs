@@ -15,7 +15,8 @@ pub type VolumeName = Text<VOLUME_NAME_MAX>;
 const MAGIC: u32 = u32::from_le_bytes(*b"RVOL");
 const HEADER_BYTES: usize = 14;
 const COUNT_AT: usize = 12;
-/// Maximum size of the rows of one change: a pool, a volume and a snapshot row.
+/// The maximum size of the rows for one change. A change writes at most one pool row, one volume row and one snapshot
+/// row.
 const CHANGE_BYTES_MAX: usize = 320;
 
 named_enum! {
@@ -57,7 +58,7 @@ pub struct PoolRow {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VolumeRow {
-    /// Non-zero and never reused.
+    /// The volume's id, which is never zero and never reused.
     pub id: u32,
     pub name: VolumeName,
     pub kind: VolumeKind,
@@ -65,7 +66,7 @@ pub struct VolumeRow {
     pub is_damaged: bool,
     pub blocks: u64,
     pub tree: MapTree,
-    /// The latest snapshot in the volume's ancestry; 0 for none.
+    /// The id of the most recent snapshot from which the volume descends, or 0 if there is none.
     pub latest_snapshot: u32,
     pub limits: VolumeLimits,
 }
@@ -92,8 +93,8 @@ pub enum JournalRow {
     VolumeDeleted(usize),
     Snapshot(usize, SnapshotRow),
     SnapshotDeleted(usize),
-    /// Starts a full copy of the table, continued in records that begin with `TableContinue`. It replaces the earlier
-    /// state once `TableEnd` is read.
+    /// Starts a full copy of the table. The copy continues in records that begin with `TableContinue`, and replaces the
+    /// old table once `TableEnd` is read.
     TableBegin,
     TableContinue,
     TableEnd,
@@ -126,7 +127,8 @@ impl VolumeKind {
     }
 }
 
-/// Tree height of a volume. Keyed volumes use the maximum, as values may be anywhere in that range.
+/// Returns the height of a volume's map tree. Keyed volumes have the maximum height, because their values are spread
+/// over a very large range of blocks.
 pub(crate) fn levels_of(kind: VolumeKind, blocks: u64) -> Option<u8> {
     let levels = levels_for(blocks)?;
     Some(if kind.has_keys() { LEVELS_MAX } else { levels })

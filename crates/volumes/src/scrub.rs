@@ -19,18 +19,18 @@ use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 
 const JOBS: usize = 8;
-/// Map entries visited per step.
+/// The maximum number of map entries visited in one step.
 const ENTRIES_PER_STEP: usize = 512;
-/// Numbers of bounce buffers and transfer slots that a scrub leaves free for requests.
+/// The number of bounce buffers that a scrub leaves free for requests.
 const SPARE_BOUNCES: usize = 8;
 const SPARE_TRANSFERS: usize = 48;
 pub(crate) const DAMAGES_SHOWN: usize = 16;
-/// Minimum interval between counting walks.
+/// The minimum interval between two walks that count blocks.
 const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScrubMode {
-    /// Counts the blocks exclusive to each volume or snapshot; reads maps only.
+    /// Counts the blocks that each volume or snapshot does not share with any other. Reads only the maps.
     Count,
     /// Reads every block from every member.
     Check,
@@ -43,16 +43,16 @@ pub struct ScrubProgress {
     pub mode: ScrubMode,
     pub ended_at: Option<Instant>,
     pub checked: u64,
-    /// Blocks of which no intact copy could be read.
+    /// The number of blocks that have no readable, intact copy.
     pub lost: u64,
-    /// Blocks rewritten on a member.
+    /// The number of blocks that were rewritten on a member.
     pub repaired: u64,
 }
 
 /// A block with no intact copy.
 #[derive(Clone, Debug)]
 pub struct LostBlock {
-    /// The volume or the snapshot.
+    /// The name of the volume or snapshot that contains the block.
     pub name: VolumeName,
     pub damage: VolumeDamage,
 }
@@ -110,7 +110,7 @@ impl Scrub {
         self.run.as_ref().map(|run| run.progress)
     }
 
-    /// Blocks exclusive to a root, if the count is still current.
+    /// Returns the number of blocks that only this root uses, or `None` if there is no up-to-date count.
     pub(crate) fn exclusive_blocks(&self, root: usize, generation: u64) -> Option<u64> {
         (self.counted == Some(generation)).then(|| self.exclusive_blocks[root])?
     }
@@ -130,7 +130,7 @@ impl Scrub {
         Ok(())
     }
 
-    /// Whether no scrub is requested or running. Counting walks are ignored.
+    /// Returns `true` unless a scrub is requested or running. A walk that only counts blocks is not a scrub.
     pub(crate) fn is_over(&self) -> bool {
         let is_scrub = |run: &ScrubRun| run.progress.mode != ScrubMode::Count;
         self.requested.is_none() && !self.run.as_ref().is_some_and(is_scrub)
@@ -140,7 +140,8 @@ impl Scrub {
         self.requested = pool.members.first_stale().map(ScrubMode::Resync);
     }
 
-    /// Returns when the next counting walk is due. None is due while there are requests, commits or trees to free.
+    /// Returns when blocks should next be counted. Returns `None` while the pool is serving requests, committing or
+    /// freeing trees.
     pub(crate) fn next_deadline(&self, pool: &BlockPool, has_requests: bool) -> Option<Instant> {
         let is_old = self.counted != Some(pool.table.generation());
         let waits = is_old && self.is_idle() && pool.phase == Phase::Ready && pool.lost_pages == 0;
@@ -314,7 +315,7 @@ impl ScrubRun {
     fn on_block(&mut self, pool: &mut BlockPool, pointer: BlockPointer, block: u64, is_page: bool) {
         let root = self.pinned.as_ref().map(|pinned| pinned.tree.pointer.block);
         let counts = &pool.counts;
-        // The pin accounts for one reference to the root.
+        // Pinning the tree added one reference to its root, so allow for that reference.
         let has_one = |block: u32| match Some(block) == root {
             true => counts.count(block) == 2,
             false => counts.count(block) == 1,
@@ -353,7 +354,7 @@ impl ScrubRun {
         let damage = pool.damage(block, at, member, kind);
         self.progress.lost += 1;
         self.is_root_intact = false;
-        // A reset or an unplugged disk fails this pass, but says nothing about the stored data.
+        // If the disk was reset or unplugged, this pass fails, but the stored data may be intact.
         if matches!(kind, DamageKind::Unreadable(error) if !error.is_medium_error()) {
             return;
         }

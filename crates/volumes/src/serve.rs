@@ -23,7 +23,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoPriority, SubmitIo};
 
-/// Map pages have 1/64 of the pool's blocks reserved for them.
+/// One in this many of the pool's blocks is reserved for map pages.
 const RESERVE_DIVISOR: u32 = 64;
 const RESERVE_BLOCKS: u32 = 16;
 
@@ -39,7 +39,7 @@ pub(crate) enum RequestStep {
 
 impl Volumes {
     #[expect(clippy::result_large_err, reason = "what is refused comes back whole")]
-    /// Queues a request, whose result comes from `next_completion`. A rejected request is returned.
+    /// Queues a request. Call `next_completion` to get the result. On error, the request is handed back.
     pub fn submit(&mut self, request: VolumeRequest) -> Result<(), (VolumeError, VolumeRequest)> {
         let checked = match request.volume.slot {
             crate::distributed::SLOT => self.distributed.check(&request),
@@ -296,7 +296,7 @@ impl RunningRequest {
         };
         let is_write = matches!(operation, VolumeOperation::Write { .. });
         let (volume, blocks) = (self.request.volume, self.request.blocks);
-        // Directory writes are exempt from the size limit, because deleting a key needs one.
+        // Directory writes are exempt from the size limit, so that keys can be deleted from a full volume.
         let is_value = self.request.block >= VALUES_AT;
         let is_full = |live: &LiveVolume| {
             live.kind.has_keys() && is_value && live.tree.data_blocks + blocks > live.blocks
@@ -450,8 +450,9 @@ impl RunningRequest {
         self.abort(pool, VolumeError::NoSpace)
     }
 
-    /// Starts the transfer of the next block, or of all blocks unless the request is split. Returns `false` if it must
-    /// wait for a transfer slot or a buffer.
+    /// Starts a transfer. A split request transfers its next block, and any other request transfers all its blocks.
+    ///
+    /// Returns `false` if no transfer slot or buffer is free.
     fn start_transfer(&mut self, pool: &mut BlockPool, operation: DiskOperation) -> bool {
         if pool.transfers.space() == 0 {
             return false;
@@ -650,7 +651,8 @@ impl RunningRequest {
         }
     }
 
-    /// Read repair: rewrites a block on the first member that failed to supply it, if the map still uses the block.
+    /// Repairs a block after a read, provided that the map still uses the block. The block is rewritten on the first
+    /// member whose read failed.
     fn maybe_repair(&mut self, pool: &mut BlockPool, segment: usize, completed: CompletedTransfer) {
         let first = completed
             .failed_members()

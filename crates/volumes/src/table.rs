@@ -31,7 +31,7 @@ pub(crate) enum TreeRoot {
 impl TreeRoot {
     pub(crate) const COUNT: usize = VOLUMES_MAX + VOLUME_SNAPSHOTS_MAX;
 
-    /// The root at `index`: volumes first, then snapshots.
+    /// Returns the root at `index`. The roots of volumes are numbered before those of snapshots.
     pub(crate) const fn at(index: usize) -> Option<Self> {
         if index < VOLUMES_MAX {
             Some(Self::Volume(index))
@@ -146,8 +146,8 @@ impl VolumeTable {
         Ok(())
     }
 
-    /// Visits the volumes and snapshots that a lost record would have changed. Records that repeat the whole table
-    /// change nothing.
+    /// Visits the volumes and snapshots that the lost record `bytes` would have changed. Checkpoint records only copy
+    /// the table, so nothing is visited for them.
     pub fn visit_changed(&self, bytes: &[u8], visit: &mut dyn FnMut(&VolumeName)) {
         let mut is_change = true;
         // Ignore a parse error: the rows before it have already been visited.

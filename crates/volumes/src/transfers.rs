@@ -30,13 +30,13 @@ pub(crate) enum TransferPurpose {
     PageIn(usize),
     PageOut(usize),
     Flush,
-    /// All of a request, or one of its blocks.
+    /// Transfers the data of a whole request, or one block of a request.
     Request {
         slot: usize,
         segment: Option<usize>,
     },
     Repair,
-    /// The block of this scrub job.
+    /// Transfers a block for the scrub job with this index.
     Scrub(usize),
 }
 
@@ -87,7 +87,7 @@ struct Transfer {
     is_written: bool,
     error: Option<IoError>,
     buffer: Option<Buffer>,
-    /// Whether a disk has the request, and with it the buffer.
+    /// Whether a disk is processing the request and therefore holds the buffer.
     is_in_flight: bool,
 }
 
@@ -382,7 +382,7 @@ impl CompletedTransfer {
         block.filter(|it| crc32c(it) == crc).ok_or(DamageKind::Data)
     }
 
-    /// Members on which the read failed before it succeeded.
+    /// Returns the members that failed the read before another member served it.
     pub(crate) fn failed_members(&self) -> impl Iterator<Item = usize> + use<> {
         let tried = self.tried;
         (0..u8::BITS as usize).filter(move |member| tried & 1 << member != 0)

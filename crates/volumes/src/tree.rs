@@ -27,7 +27,7 @@ pub(crate) const PAGES_PER_CHANGE: usize = 8;
 /// Maximum blocks freed by one change: all data blocks of a leaf, plus the map pages above them.
 const FREED_PER_CHANGE: usize = ENTRIES + PAGES_PER_CHANGE;
 
-/// Map entries visited per step.
+/// The maximum number of map entries visited in one step.
 const ENTRIES_PER_STEP: usize = 1024;
 
 /// Why a tree operation cannot proceed yet.
@@ -142,7 +142,8 @@ pub(crate) fn look_up_run(
 }
 
 impl TreeWriter<'_> {
-    /// Checks that pages and space are available to change a range spanning up to two leaves.
+    /// Checks that a range can be changed now, which requires cached map pages and free space. The range may span at
+    /// most two leaves.
     pub(crate) fn prepare(&mut self, first: u64, count: u64) -> Result<(), TreeMiss> {
         let is_full = !self.released.can_fit_change() || !self.cache.can_dirty(PAGES_PER_CHANGE);
         if is_full {

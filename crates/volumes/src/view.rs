@@ -19,7 +19,7 @@ pub struct PoolView {
     pub size_bytes: u64,
     pub used_bytes: u64,
     pub free_bytes: u64,
-    /// Used bytes that hold maps; `None` if not counted since the last change.
+    /// The space used by block maps, or `None` if it has not been counted since the last change.
     pub metadata_bytes: Option<u64>,
     /// Whether deleted trees are still being freed.
     pub is_reclaiming: bool,
@@ -28,9 +28,9 @@ pub struct PoolView {
     pub commit_latency_max: Duration,
     pub checkpoints: u64,
     pub page_misses: u64,
-    /// Disk completions that match no transfer.
+    /// The number of disk completions that matched no transfer.
     pub stray_completions: u64,
-    /// Reference count underflows, which indicate a forged map.
+    /// The number of reference count underflows. An underflow indicates a forged map.
     pub underflows: u64,
     pub running: Option<ScrubProgress>,
     pub scrubbed: Option<ScrubProgress>,

@@ -1,4 +1,6 @@
-//! Log layout: maps monotonic positions onto two circular copies.
+//! The layout of a log, which maps log positions to disk sectors.
+//!
+//! Positions only ever grow. Each of the log's two copies is a ring of sectors.
 
 use crate::bytes::SliceWriter;
 use crate::limits::{LOG_BATCH_BYTES, LOG_SMALL_BATCH_BYTES};
@@ -7,14 +9,14 @@ use rayos_base::codec::WireReader;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_block::region::DiskRegion;
 
-/// Sectors reserved per superblock, so that the two never share a 4 KiB physical sector.
+/// The number of sectors reserved for each superblock. It keeps the two superblocks in separate 4 KiB physical sectors.
 pub(crate) const SUPERBLOCK_SECTORS: u64 = 8;
 /// First sector after the superblocks.
 const AREA_FIRST: u64 = 2 * SUPERBLOCK_SECTORS;
 /// The number of copies of each batch, so that one bad sector loses nothing. Logs of format version 1 have one copy.
 const COPIES: u64 = 2;
-/// Minimum size of a copy, in full batches: the padding at the end of the ring, one retained batch, and one being
-/// written.
+/// The minimum size of a copy, in full batches. A copy needs room for one retained batch, one batch being written, and
+/// the padding at the end of the ring.
 const BATCHES_MIN: u64 = 3;
 /// The number of full batches between superblock updates. Recovery scans twice this many batches past the end of the
 /// log, which adds to the boot time.
@@ -30,7 +32,8 @@ pub struct LogSetup {
     pub region: DiskRegion,
     /// Size of the largest batch and of each buffer; a multiple of the sector size.
     pub batch_bytes: usize,
-    /// A random identity with which to create a log if the region never had one. If `None`, a log must already exist.
+    /// The random identity to give a new log if the region has never held one. If this is `None`, a log must already
+    /// exist.
     pub new_identity: Option<u64>,
 }
 
@@ -120,12 +123,13 @@ impl LogGeometry {
         (next < self.sector(self.copies, 0)).then_some(next)
     }
 
-    /// Sectors from `position` to the end of the ring.
+    /// Returns the number of sectors from `position` to the end of the ring.
     pub(crate) const fn sectors_to_end(&self, position: u64) -> u64 {
         self.sectors - position % self.sectors
     }
 
-    /// The next valid batch start: skips the end of the ring if the largest batch would not fit.
+    /// Returns the first position from `position` on where a batch may start. Wraps to the start of the ring if the
+    /// largest batch would not fit before the end.
     pub(crate) const fn batch_start(&self, position: u64) -> u64 {
         match self.sectors_to_end(position) < self.batch_sectors {
             true => position + self.sectors_to_end(position),
@@ -138,8 +142,8 @@ impl LogGeometry {
         BATCHES_PER_SEAL * self.batch_sectors
     }
 
-    /// How far a batch may extend past the durable position that both superblocks record. This bounds the recovery
-    /// scan.
+    /// Returns the number of sectors that recovery must scan. No batch ends more than this many sectors after the
+    /// durable position in the superblocks.
     pub(crate) const fn scan_sectors(&self) -> u64 {
         2 * self.seal_sectors()
     }
@@ -176,12 +180,14 @@ impl LogCursor {
     }
 }
 
-/// A log's region; a subsystem claims it in `SubsystemEntry::logs`.
+/// The part of the log partition that holds one log. A subsystem claims an area in `SubsystemEntry::logs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogArea {
     pub name: &'static str,
-    /// The index of the area's first part, out of the partition's 32. Once a release has assigned a part, it is never
-    /// reassigned, because the new log would find foreign records there.
+    /// The index of the area's first part. The log partition is divided into 32 parts.
+    ///
+    /// A part that a released version has used must never be given to another log, which would find the old log's
+    /// records there.
     pub first: u64,
     pub parts: u64,
     /// Whether records may be up to `LOG_RECORD_BYTES_MAX` long, rather than a few hundred bytes.

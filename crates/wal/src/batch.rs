@@ -1,4 +1,4 @@
-//! Batches: their on-disk format, the one being filled, and those in flight.
+//! The on-disk format of batches, and their state until they are durable.
 
 use crate::area::{LogCursor, LogGeometry, NUMBER_MAX};
 use crate::bytes::SliceWriter;
@@ -18,7 +18,7 @@ pub(crate) const FRAME_BYTES: usize = 8;
 
 pub(crate) struct LogBatch {
     pub buffer: Buffer,
-    /// Number of the first record.
+    /// The LSN of the first record.
     pub lsn: u64,
     pub records: u32,
     pub bytes: usize,
@@ -34,7 +34,7 @@ impl LogBatch {
         }
     }
 
-    /// The number that the next record gets.
+    /// Returns the LSN that the next record will get.
     pub(crate) const fn next_lsn(&self) -> u64 {
         self.lsn + self.records as u64
     }
@@ -76,7 +76,7 @@ impl LogBatch {
         length.map_or(0, |length| length as usize)
     }
 
-    /// Fills in the header and checksums, for writing at `at`.
+    /// Fills in the header and checksums, so that the batch can be written at the cursor `at`.
     pub(crate) fn seal(
         &mut self,
         identity: u64,
@@ -117,7 +117,7 @@ impl LogBatch {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchHeader {
-    /// Random id that distinguishes this log from the remains of another.
+    /// The log's random identity. It distinguishes this log's batches from those that an earlier log left on the disk.
     pub identity: u64,
     /// The log's epoch, which is incremented whenever LSNs may be reused.
     pub epoch: u64,
@@ -132,7 +132,7 @@ pub struct BatchHeader {
     pub records: u32,
     /// Length of the header and records, without padding.
     pub bytes: u32,
-    /// Checksum of the records' lengths and checksums.
+    /// A checksum over all record frames. Each frame holds a record's length and checksum.
     pub frames: u32,
     /// Checksum of the header.
     pub checksum: u32,
@@ -270,7 +270,7 @@ enum Step {
     Writing,
     /// The disk has all copies, perhaps in its cache.
     Written,
-    /// Covered by the flush in flight.
+    /// The batch will be durable when the current flush completes.
     Flushing,
     Durable,
 }

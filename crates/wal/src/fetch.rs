@@ -37,7 +37,7 @@ enum State {
     Idle,
     Queued,
     Submitted,
-    /// Reading sector by sector; holds the next index.
+    /// The run is being read one sector at a time. Holds the index of the next sector.
     Salvaging(u64),
     SalvageSubmitted(u64),
     Ready,
@@ -57,7 +57,7 @@ impl SectorFetch {
         }
     }
 
-    /// Requests up to a buffer of data at `position`, from either copy.
+    /// Requests the data at `position` from either copy. Reads no more than fits in the buffer.
     pub(crate) fn request(&mut self, rules: &ChainRules, position: u64, sectors_max: u64) {
         self.request_from(&rules.area, rules.first_copy(), position, sectors_max);
         self.may_fail_over = rules.area.copies > 1;
@@ -180,7 +180,8 @@ impl SectorFetch {
         self.state = match result {
             Ok(()) if is_written => State::Idle,
             Ok(()) => State::Ready,
-            // Ignore a failed repair write. The data stays in one copy until the sector is writable again.
+            // Ignore a failure to write the repair. Only one copy then holds the data until the sector is writable
+            // again.
             Err(error) if is_written && error.is_medium_error() => State::Idle,
             Err(error) if self.may_fail_over && error.is_medium_error() => {
                 self.run.copy = 1 - self.run.copy;

@@ -78,22 +78,23 @@ use core::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Lsn(pub u64);
 
-/// Identifies a log on this machine; the top byte of its request tags.
+/// Identifies a log on this machine. The id is stored in the top byte of the tag of each disk request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogId(pub u8);
 
-/// Proof of which records are durable, which only a log can create. Get a new proof after `truncate`, because
-/// truncation reuses LSNs.
+/// A proof that certain records are durable. Only a log can create one.
+///
+/// Get a new proof after `truncate`, because truncation reuses LSNs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Durable {
     through: u64,
 }
 
 impl LogId {
-    /// First id of the volume logs, of which there is one per disk.
+    /// The id of the first volume log. Each disk has one volume log.
     const FIRST_VOLUME_LOG: u8 = LogArea::PART_COUNT as u8;
 
-    /// The log of a subsystem.
+    /// Returns the id of the log in `area`.
     pub const fn of(area: &LogArea) -> Self {
         Self(area.first as u8)
     }

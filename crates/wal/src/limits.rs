@@ -1,19 +1,19 @@
 //! Capacities of the write-ahead log.
 
 limits! {
-    /// Bytes of a record in a write-ahead log.
+    /// Maximum size of a record in a write-ahead log.
     LOG_RECORD_BYTES_MAX = 64 * 1024;
-    /// Bytes of a write-ahead log batch: enough for a record of maximum size plus headers.
+    /// Maximum size of a write-ahead log batch. The largest record fits, with its headers.
     LOG_BATCH_BYTES = 66 * 1024;
-    /// Bytes of a batch in a log with small records; equal to the size of both superblocks together.
+    /// Maximum batch size in a log with small records. It equals the size of both superblocks together.
     LOG_SMALL_BATCH_BYTES = 8 * 1024;
-    /// Unfinished batches of a write-ahead log.
+    /// Maximum number of batches that a write-ahead log can have in flight.
     LOG_BATCHES_MAX = 3;
-    /// Buffers of a write-ahead log.
+    /// Maximum number of buffers that one write-ahead log uses.
     LOG_BUFFERS_MAX = LOG_BATCHES_MAX + 3;
-    /// Disk requests of a write-ahead log.
+    /// Maximum number of disk requests that one write-ahead log can have in flight.
     LOG_REQUESTS_MAX = LOG_BATCHES_MAX + 5;
-    /// Entries in a write-ahead log's sparse index; records between entries are found by scanning.
+    /// Maximum number of entries in a write-ahead log's index. Other records are found by scanning.
     LOG_INDEX_MAX = 256;
 }
 

@@ -17,8 +17,9 @@ use rayos_base::fixed::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoCompletion, IoError, IoMemory, SubmitIo};
 
-/// Idle time after which the superblocks record the last batch as durable. In a busy log, the header of a later batch
-/// records this instead.
+/// How long the log must be idle before the superblocks are updated to mark the last batch as durable.
+///
+/// A busy log does not need this update, because each batch's header says which earlier batches are durable.
 pub(crate) const SEAL_AFTER: Duration = Duration::from_millis(100);
 /// A checkpoint is written immediately if it frees at least 1/8 of the area.
 const FREED_DIVISOR: u64 = 8;
@@ -31,7 +32,7 @@ pub struct Log {
     /// Identity for a new log, if one may be created.
     pub(crate) new_identity: Option<u64>,
     pub(crate) state: LogState,
-    /// The next superblock to write. `persisted` is the one last written to both slots.
+    /// The next superblock to write. `persisted` is the latest superblock that is stored in both slots.
     pub(crate) superblock: Superblock,
     pub(crate) persisted: Superblock,
     pub(crate) requests: LogRequests,
@@ -60,9 +61,9 @@ pub struct Log {
     /// When a batch last became durable.
     pub(crate) progress_at: Instant,
     pub(crate) needs_seal: bool,
-    /// The log's identity, and the number below which all batches were durable. Both are saved when the log fails.
+    /// The log's identity and the number of its first batch that was not durable. Both are saved when the log fails.
     pub(crate) known_durable: Option<(u64, u64)>,
-    /// Whether an unreadable sector is an error rather than treated as empty.
+    /// Whether an unreadable sector is an error. Otherwise the sector is treated as empty.
     pub(crate) is_strict: bool,
 }
 
@@ -186,7 +187,7 @@ impl Log {
         if end.saturating_sub(self.persisted.head.position) <= self.area.sectors {
             return Ok(());
         }
-        // Space released by a checkpoint is free once both superblocks record it.
+        // The space that a checkpoint releases becomes free once both superblocks record the checkpoint.
         if self.superblock.head.position > self.persisted.head.position {
             self.needs_seal = true;
             self.counters.busy += 1;
@@ -210,7 +211,7 @@ impl Log {
         }
     }
 
-    /// The number that the next record gets.
+    /// Returns the LSN that the next record will get.
     pub fn next_lsn(&self) -> Lsn {
         Lsn(self
             .filling
@@ -265,12 +266,14 @@ impl Log {
         Ok(())
     }
 
-    /// Requests a superblock update with the durable position, for example before power-off.
+    /// Requests that the durable position be written to the superblocks, for example before power-off.
     pub const fn request_seal(&mut self) {
         self.needs_seal = true;
     }
 
-    /// Advances the log. During recovery, `recovered` receives the records in order, and they are final once the log is
+    /// Advances the log.
+    ///
+    /// During recovery, each record is passed to `recovered` in order. Do not rely on these records until the log is
     /// open. If the log is damaged, `recovered` receives the lost records.
     pub fn step(
         &mut self,
@@ -366,7 +369,7 @@ impl Log {
         }
     }
 
-    /// Sends the current batch, and a flush for those already written.
+    /// Sends the current batch to the disk, and requests a flush for the batches that are already written.
     pub(crate) fn send(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         while self.requests.may_submit(io) && self.send_next_copy(now, io) {}
         if self.may_send() && self.requests.may_submit(io) {
@@ -460,7 +463,7 @@ impl Log {
         (is_quiet && is_outdated).then(|| self.progress_at + SEAL_AFTER)
     }
 
-    /// Time of the next step if no request completes.
+    /// Returns when `step` must next be called, even if no disk request completes.
     pub fn next_deadline(&self) -> Option<Instant> {
         let is_update_possible = self.superblock_writer.is_idle() && self.truncation.is_none();
         let is_pending = match self.state {
@@ -607,8 +610,10 @@ impl Log {
         is_recoverable && self.is_idle() && self.reader.is_none()
     }
 
-    /// Runs recovery again, reusing the buffers. Records that were not durable are lost; durable ones must be found
-    /// again. With `is_strict`, an unreadable sector fails the log instead of counting as empty.
+    /// Runs recovery again, reusing the buffers.
+    ///
+    /// Records that were not durable are lost. Recovery must find every record that was durable. If `is_strict` is
+    /// true, an unreadable sector fails the log instead of counting as empty.
     pub fn reopen(&mut self, is_strict: bool) {
         if !self.may_reopen() {
             return;
@@ -673,7 +678,7 @@ pub enum LogError {
     /// The record exceeds the size limit.
     #[error("the record has {bytes} bytes; the limit is {bytes_max}")]
     TooLong { bytes: usize, bytes_max: usize },
-    /// All of the area holds records that are still needed.
+    /// The log is full of records that are still needed.
     #[error("the log is full")]
     Full,
     /// All buffers are in flight.

@@ -1,4 +1,4 @@
-//! An in-memory log with the guarantees of the real one; host only.
+//! An in-memory log for host tests, with the same guarantees as `Log`.
 
 use crate::{Durable, Lsn};
 use std::collections::VecDeque;
@@ -8,7 +8,7 @@ use std::vec::Vec;
 #[derive(Clone, Debug, Default)]
 pub struct LogModel {
     records: VecDeque<Vec<u8>>,
-    /// Records released by checkpoints.
+    /// The number of records that checkpoints have released.
     dropped: u64,
     durable: u64,
 }
@@ -40,7 +40,7 @@ impl LogModel {
         }
     }
 
-    /// Drops the unflushed records after `survivor`.
+    /// Simulates a crash that loses the unflushed records after `survivor`.
     pub fn crash(&mut self, survivor: Lsn) {
         let retained = survivor.0.max(self.durable) - self.dropped;
         self.records.truncate(retained as usize);

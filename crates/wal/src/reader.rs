@@ -46,7 +46,8 @@ impl LogReader {
 }
 
 impl Log {
-    /// Starts reading the durable records in a range, which `poll_read` delivers. Only one read runs at a time.
+    /// Starts reading the durable records in a range. Call `poll_read` to receive them. Only one read can run at a
+    /// time.
     pub fn read(&mut self, from: Lsn, through: Lsn) -> Result<(), LogError> {
         self.check_open()?;
         if from < self.first_lsn() || from > self.next_lsn() {
@@ -55,7 +56,7 @@ impl Log {
         if self.reader.is_some() {
             return Err(LogError::Reading);
         }
-        // The walk takes two buffers; one must remain for batches, so that writing can continue.
+        // The walk takes two buffers. A third must remain for batches, so that writing can continue.
         if self.truncate_after.is_some() || self.buffers.len() < 3 {
             return Err(LogError::Busy);
         }
@@ -114,7 +115,7 @@ impl Log {
         match self.state {
             LogState::Open => is_ready,
             LogState::Recovering => false,
-            // `read` fails immediately with the reason.
+            // There is nothing to wait for, because `read` returns the error immediately.
             LogState::Damaged(_) | LogState::Failed(_) => true,
         }
     }

@@ -32,7 +32,7 @@ pub(crate) struct LogRecovery {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Reading the superblock in `slot`. After the last slot, the newest is selected.
+    /// Recovery is reading the superblock in `slot`. Once both slots are read, it selects the newer superblock.
     Superblock {
         slot: usize,
         is_submitted: bool,
@@ -55,7 +55,7 @@ pub(crate) struct Scan {
     /// Batches below this number were durable, according to the headers found.
     durable_below: u64,
     later: u64,
-    /// The first batch and the last LSN found.
+    /// The first batch that the scan found. The next field is the last LSN that it found.
     next: Option<LogCursor>,
     through: u64,
     pub(crate) newest_epoch: u64,
@@ -278,7 +278,7 @@ impl Log {
             },
         );
         if let WalkStep::Broken(broken) = step {
-            // No batch is written further than this past the superblock's durable position.
+            // No batch is ever written more than `scan_sectors` after the superblock's durable position.
             let end = self.superblock.synced_position + self.area.scan_sectors();
             let end = end.min(self.superblock.head.position + self.area.sectors);
             let left = end.saturating_sub(broken.at.position);
@@ -449,14 +449,14 @@ named_enum! {
         /// There is no header, or it is that of another batch.
         Header => "header",
         Records => "records",
-        /// The batch is valid, but not the last one written at its position.
+        /// The batch is valid but stale, because a newer batch should have overwritten it.
         Link => "link",
         /// The superblock is older than the batches.
         Superblock => "superblock",
     }
 }
 
-/// Facts known about the end of the chain.
+/// What recovery knows about the point where the chain of batches ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BreakEvidence {
     pub part: DamagedPart,
@@ -478,7 +478,7 @@ pub(crate) enum BreakVerdict {
     Damaged(DamagedPart),
 }
 
-/// Classifies a break in the chain. This is the truth table of recovery.
+/// Decides whether a break in the chain is the end of the log, an interrupted write, or damage.
 pub(crate) const fn classify(evidence: &BreakEvidence) -> BreakVerdict {
     match evidence.part {
         _ if evidence.has_newer_epoch => BreakVerdict::Damaged(DamagedPart::Superblock),
@@ -548,14 +548,14 @@ mod tests {
             (Header, false, false, false, End),
             // A torn batch.
             (Records, false, false, false, Dropped),
-            // A missing, unacknowledged batch with successors.
+            // An unacknowledged batch is missing, but later batches exist.
             (Header, false, true, false, Dropped),
             // A durable batch without a header, or with bad records.
             (Header, true, false, false, Damaged(Header)),
             (Records, true, true, false, Damaged(Records)),
-            // A stale batch instead of a durable one.
+            // A stale batch is found where a durable batch should be.
             (Link, false, false, false, Damaged(Link)),
-            // Batches of an epoch that no superblock knows.
+            // Some batches have a newer epoch than both superblocks.
             (Header, false, false, true, Damaged(Superblock)),
         ] {
             let evidence = BreakEvidence {

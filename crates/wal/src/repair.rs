@@ -18,7 +18,7 @@ pub(crate) struct LogRepairs {
     runs: Vec<SectorRun, RUNS_MAX>,
     /// The newest batches. A power cut may have left them in one copy only.
     recent: Vec<ValidBatch, LOG_BATCHES_MAX>,
-    /// Durable batches that were damaged in one copy.
+    /// The number of durable batches that were damaged in one copy.
     pub damaged: u64,
 }
 
@@ -37,7 +37,8 @@ impl LogRepairs {
         invariant!(pushed.is_ok(), "a batch has no place among the newest");
     }
 
-    /// Removes the batches before `below` from `recent`, and queues those with a bad copy for repair.
+    /// Removes the batches with numbers less than `below` from `recent`. Queues a repair for each one that has a bad
+    /// copy.
     fn retire(&mut self, below: u64, area: &LogGeometry) {
         while self
             .recent

@@ -34,7 +34,7 @@ pub(crate) struct LogRequests {
     disk: usize,
     next: u64,
     pending: Vec<(u64, LogIoPurpose), LOG_REQUESTS_MAX>,
-    /// The last step found a queue full; wait for a completion before retrying.
+    /// Whether the last step found a queue full. If so, the log waits for a completion before retrying.
     pub is_blocked: bool,
 }
 
@@ -78,7 +78,9 @@ impl LogRequests {
         }
     }
 
-    /// Submits a request, and takes `data` only if it is accepted. Returns `Ok(false)` if it must be tried again.
+    /// Submits a request. Returns `Ok(false)` if the caller must retry later.
+    ///
+    /// The buffer in `data` is taken only if the request is accepted.
     pub(crate) fn submit(
         &mut self,
         now: Instant,

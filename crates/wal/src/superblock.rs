@@ -26,7 +26,7 @@ pub struct Superblock {
     pub generation: u64,
     pub epoch: u64,
     pub copies: u64,
-    /// Sizes that the log was made with.
+    /// The log's size in sectors, fixed when the log is created.
     pub sectors: u64,
     pub batch_sectors: u64,
     /// The oldest retained batch and record.
@@ -117,7 +117,7 @@ impl Superblock {
         self.synced_position = cursor.position;
     }
 
-    /// Whether the sizes match `area`.
+    /// Whether the sizes recorded in the superblock match those of `area`.
     pub const fn matches_geometry(&self, area: &LogGeometry) -> bool {
         self.sectors == area.sectors && self.batch_sectors == area.batch_sectors
     }

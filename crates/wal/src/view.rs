@@ -20,13 +20,13 @@ counters! {
         sectors,
         /// Disk flushes requested by a log.
         flushes,
-        /// Times that both superblocks of a log were written.
+        /// Superblock updates, each of which writes both copies.
         superblocks,
         /// Truncations that deleted the newest records of a log.
         cuts,
         /// Appends rejected because the log was full.
         full,
-        /// Appends rejected temporarily while waiting for a buffer or for space to be freed.
+        /// Appends rejected because the log was waiting for a buffer or for free space.
         busy,
         /// Records evicted to make room for newer ones.
         given_up,
@@ -55,13 +55,13 @@ counters! {
 pub struct LogView {
     pub region: DiskRegion,
     pub state: LogState,
-    /// The oldest retained, the next and the last durable LSN; not meaningful before recovery.
+    /// The LSN of the oldest retained record. The LSNs in this view are valid only after recovery.
     pub first: Lsn,
     pub next: Lsn,
     pub durable: Lsn,
     pub used_sectors: u64,
     pub area_sectors: u64,
-    /// Copies of each batch.
+    /// The number of copies of each batch.
     pub copies: u64,
     pub counters: Counters,
 }
@@ -112,7 +112,7 @@ impl Log {
         matches!(self.state, LogState::Open)
     }
 
-    /// The damage, until the loss is accepted.
+    /// Returns the damage found in the log, or `None` once the loss has been accepted.
     pub const fn damage(&self) -> Option<&LogDamage> {
         match &self.state {
             LogState::Damaged(damage) => Some(damage),

@@ -1,7 +1,7 @@
 //! Walks the chain of batches.
 //!
-//! A batch is delivered only after the next one was checked, because a later epoch may have truncated it. A batch that
-//! is damaged in one copy is read from the other.
+//! A later epoch may have truncated a batch, so each batch is delivered only after its successor has been checked. A
+//! batch that is damaged in one copy of the log is read from the other copy.
 
 use crate::Lsn;
 use crate::area::{LogCursor, LogGeometry};
@@ -32,7 +32,7 @@ pub(crate) struct ValidBatch {
     pub header: BatchHeader,
     /// The sectors from which the batch was read.
     pub run: SectorRun,
-    /// The other copy is damaged.
+    /// Whether the other copy of the batch is damaged.
     pub is_last_copy: bool,
     /// Whether the batch came from the other copy, because the preferred one was unreadable.
     pub is_fallback: bool,
@@ -40,7 +40,7 @@ pub(crate) struct ValidBatch {
 
 /// Result of inspecting the next batch.
 enum Inspection {
-    /// Not buffered yet.
+    /// The batch has not been read from the disk yet.
     Unread,
     Valid(BatchHeader),
     Broken(ChainBreak),
@@ -164,7 +164,8 @@ impl ChainWalk {
         self.broken.as_ref().is_some_and(is_here)
     }
 
-    /// Retries with the other copy. If both are bad, returns the break, preferring one with a valid header.
+    /// Retries with the other copy. If both copies are damaged, returns the break in one of them, preferring a copy
+    /// whose header is valid.
     fn try_other_copy(&mut self, rules: &ChainRules, broken: ChainBreak) -> Option<ChainBreak> {
         if rules.area.copies < 2 {
             return Some(broken);
@@ -195,7 +196,8 @@ impl ChainWalk {
         }
     }
 
-    /// Checks that the chain leads to the fork. It must, as all earlier batches were durable when the epoch began.
+    /// Checks that the chain reaches the start of the current epoch (the fork). An intact chain always does, because
+    /// all earlier batches were durable when the epoch began.
     fn pass_fork(
         &mut self,
         rules: &ChainRules,
@@ -319,8 +321,8 @@ pub(crate) struct ChainRules {
 }
 
 impl ChainRules {
-    /// The copy that is read first. It alternates with each opening, so that damage in either
-    /// copy is found.
+    /// Returns the copy to read first. The choice alternates each time the log is opened, so that damage in either copy
+    /// is found.
     pub(crate) const fn first_copy(&self) -> u64 {
         self.epoch % self.area.copies
     }

@@ -13,7 +13,7 @@ use rayos_base::fixed::Queue;
 use rayos_socket::packet::Endpoint;
 use serde::{Deserialize, Serialize};
 
-/// Maximum concurrent clients; more than a single-threaded program can serve well.
+/// The maximum number of concurrent clients. A single-threaded program could not serve more of them well.
 pub(crate) const CONNECTIONS_MAX: usize = 32;
 pub(crate) const WINDOW_BYTES: usize = 8_192;
 /// Total connection slots. Clients cannot take the last few, so that a busy program still receives its probes and can
@@ -43,7 +43,7 @@ pub enum HostLookup {
 pub enum DialState {
     Unconnected,
     Requested,
-    /// Rejected by the kernel without an attempt.
+    /// The kernel rejected the request without trying to connect.
     Refused,
     Connecting,
     /// The connection attempt has succeeded or failed. Incoming connections start in this state.

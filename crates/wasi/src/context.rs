@@ -47,15 +47,16 @@ pub struct WasiContext {
     pub descriptors: DescriptorTable,
     pub connections: WasiConnections,
     pub exchange: CgiExchange,
-    /// Calls that failed with `NotPermitted` and with `Fault` since the kernel last read these counters.
+    /// The number of calls that failed with `NotPermitted` since the kernel last read this counter.
     pub forbidden_calls: u16,
     pub bad_buffers: u16,
-    /// The number of clock reads. The threat monitor watches it, because timing side channels need many.
+    /// The number of clock reads. The threat monitor watches this count, because timing attacks read the clock very
+    /// often.
     pub clock_reads: u64,
     random: Csprng,
-    /// Bytes that the `random_get` in progress has filled.
+    /// The number of bytes that the current `random_get` call has filled so far.
     random_filled: usize,
-    /// Set while the program migrates.
+    /// The migration state, or `None` if the program is not migrating.
     pub transit: Option<Box<EngineMigration>>,
     /// Added to the node's time, so that the program's clock is continuous across a migration.
     pub(crate) clock_offset_ns: u64,
@@ -204,7 +205,7 @@ impl WasiContext {
         (self.waits_since, self.failures_before, self.random_filled) = (None, None, 0);
     }
 
-    /// Blocks until a volume node's changes are on disk.
+    /// Blocks until the changes to a file or directory of a volume are on disk.
     pub(crate) fn sync(&mut self, node: InodeId) -> WasiResult {
         let tree = self.files.tree_mut(node)?;
         let failures = tree
@@ -289,9 +290,9 @@ pub struct CgiExchange {
     pub input: VecDeque<u8>,
     /// The response so far. It becomes `None` if a write fails, so that a partial response is never sent as complete.
     pub output: Option<Vec<u8>>,
-    /// Memory that the container has left for the output.
+    /// The number of bytes of the container's memory that the output may use.
     pub output_budget_bytes: usize,
-    /// Answered requests that the kernel has not yet added to its counters.
+    /// The number of answered requests that the kernel has not yet added to its counters.
     pub answered: u64,
     pub failed: u64,
 }

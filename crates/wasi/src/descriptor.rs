@@ -93,7 +93,8 @@ impl DescriptorTable {
         slot.and_then(Option::as_mut).ok_or(Errno::BadDescriptor)
     }
 
-    /// A copy for a handler: without listeners, and with the response as standard output.
+    /// Returns a copy of the table for an HTTP handler. The copy has no listeners, and its standard output goes to the
+    /// response.
     pub fn for_requests(&self) -> Self {
         let all = self.iter();
         let retained = all.filter(|it| !matches!(it.target, DescriptorTarget::Listener(_)));

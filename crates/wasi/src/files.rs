@@ -255,7 +255,8 @@ pub(crate) fn fd_tell(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult
     Ok(call.set_u64(call.int(1), offset)?)
 }
 
-/// Writes the entries from the cookie on; the last one is truncated at the end of the buffer.
+/// Lists a directory, starting at the position given by the cookie. The last entry is truncated if it does not fit in
+/// the buffer.
 pub(crate) fn fd_readdir(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let node = wasi.descriptors.get(call.int(0))?.directory()?;
     let first = usize::try_from(call.long(3)).map_err(|_| Errno::Invalid)?;

@@ -20,7 +20,7 @@ pub struct MountTable {
     /// Size limit for all trees together.
     pub bytes_max: usize,
     pub mounts: Vec<Mount>,
-    /// Volume trees, present only during a slice.
+    /// The trees of the mounted volumes. They are lent to the program for one time slice at a time.
     lent: Vec<(u8, Box<FileTree>)>,
 }
 

@@ -6,7 +6,7 @@ use crate::tree::{InodeContent, InodeId};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// Maximum number of symbolic links followed; more count as a loop.
+/// The maximum number of symbolic links to follow. A longer chain is treated as a loop.
 const LINKS_MAX: usize = 32;
 const PATH_BYTES_MAX: usize = 4_096;
 

@@ -95,11 +95,12 @@ pub(crate) fn sock_getaddrinfo(wasi: &mut WasiContext, call: &mut HostCall) -> W
         IpAddr::V6(address) => (INET6 as u8, Vec::from(address.octets())),
     };
     let data = [&port.to_be_bytes()[..], &octets].concat();
-    // An entry has flags, family at 2, type at 3, the address's length at 8, and a pointer to the address at 12.
+    // An entry starts with its flags. The family is at offset 2, the type at 3, the address length at 8 and the address
+    // pointer at 12.
     let entry = call.u32(call.int(5))?;
     call.set(entry.saturating_add(2), &[family, STREAM as u8])?;
     call.set_u32(entry.saturating_add(8), data.len() as u32)?;
-    // An address has its family, the data's length at 4, and a pointer to the data at 8.
+    // An address starts with its family. The data length is at offset 4 and the data pointer at 8.
     let address = call.u32(entry.saturating_add(12))?;
     call.set(address, &[family])?;
     call.set_u32(address.saturating_add(4), data.len() as u32)?;

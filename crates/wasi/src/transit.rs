@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use rayos_base::prng::Prng;
 use serde::{Deserialize, Serialize};
 
-/// Asyncify's globals: the mode, and the address of the saved locals.
+/// The name of the exported global that holds Asyncify's mode.
 pub const ASYNCIFY_STATE: &str = "rayos.state";
 const STACK: &str = "rayos.stack";
 const NORMAL: u64 = 0;
@@ -21,7 +21,8 @@ const UNWINDING: u64 = 1;
 const REWINDING: u64 = 2;
 /// Maximum size of the saved locals, which is twice the stack size of a compiled program.
 const STACK_BYTES_MAX: usize = 256 << 10;
-/// Size of the header before the saved locals, which holds the end addresses of the locals and of the buffer.
+/// The size of the header that precedes the saved locals. The header holds the end addresses of the locals and of the
+/// buffer.
 const HEAD_BYTES: usize = 8;
 const WASM_PAGE_BYTES: usize = 64 << 10;
 
@@ -32,7 +33,7 @@ pub const FAILED: &str = "the program could not be saved or restored";
 /// during the downtime.
 const PAGE_BYTES: usize = 1024;
 const BATCH_PAGES: usize = 64;
-/// Pages that are compared in one slice.
+/// The maximum number of pages compared in one time slice.
 const SCAN_PAGES: usize = 16_384;
 
 /// Engine-independent access to an instance's memory and globals.
@@ -254,7 +255,7 @@ pub struct PageBatch {
     pub memory_bytes: usize,
     pub numbers: Vec<u32>,
     pub ends_pass: bool,
-    /// Page contents; sent raw after the message.
+    /// The contents of the pages. They are sent unencoded, after the message.
     #[serde(skip)]
     pub bytes: Vec<u8>,
 }
@@ -278,7 +279,7 @@ pub struct DirtyPageScanner {
 }
 
 impl DirtyPageScanner {
-    /// Heap needed to scan a memory of this size.
+    /// Returns the number of heap bytes needed to scan a memory of `memory_bytes`.
     pub const fn bytes_for(memory_bytes: usize) -> usize {
         memory_bytes / PAGE_BYTES * size_of::<u128>()
     }
@@ -292,7 +293,7 @@ impl DirtyPageScanner {
         }
     }
 
-    /// Continues the scan; at the end of memory it wraps to a new pass.
+    /// Returns the next batch of changed pages. At the end of the memory, the scan starts a new pass.
     pub(crate) fn next_batch(&mut self, memory: &[u8]) -> PageBatch {
         let pages = memory.as_chunks().0;
         self.hashes.resize(pages.len(), self.hash(&[0; PAGE_BYTES]));

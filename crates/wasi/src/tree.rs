@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use rayos_base::heap::TryGrow;
 use serde::{Deserialize, Serialize};
 
-/// Overhead charged per node.
+/// The number of bytes of overhead that each node counts towards the size limit.
 const NODE_BYTES: usize = 256;
 const NAME_BYTES_MAX: usize = 255;
 

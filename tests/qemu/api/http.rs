@@ -1,4 +1,4 @@
-//! The dashboard and the API over a forwarded port: authorisation, slow clients and many clients.
+//! Tests of the dashboard and the HTTP API over a forwarded port.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
@@ -197,7 +197,7 @@ fn requests_are_authorised_and_the_token_never_leaks() {
         ("POST", "/uptime", wrong, 401),
         ("POST", "/uptime", wrong, 401),
         ("POST", "/uptime", wrong, 429),
-        // A valid client is not locked out by a token guesser at the same address.
+        // Wrong tokens from the same address must not lock out a client with a valid token.
         ("POST", "/uptime", &good, 200),
         ("GET", "/uptime", "", 200),
     ] {

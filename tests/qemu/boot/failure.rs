@@ -1,5 +1,6 @@
-//! Kernel failures: the report has the reason, location and backtrace, and the kernel then halts or reboots as
-//! configured.
+//! Tests of kernel failures.
+//!
+//! The report must give the reason, location and backtrace. The kernel must then halt or reboot, as configured.
 
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ fn check_report(report: &PanicReport) -> anyhow::Result<()> {
     ensure!(frames.len() >= 3, "hardly a backtrace:\n{}", report.text());
     for frame in &frames {
         let function = frame.function.as_deref().unwrap_or_default();
-        // Assembly has symbols but no line numbers, and neither has `core` in the quick kernel.
+        // Line numbers are missing for assembly code, and for `core` in the quick kernel build.
         let is_exempt = ["rayos_platform::arch::", "core::"].map(|it| function.starts_with(it));
         let has_location = frame.source.is_some() || is_exempt.contains(&true);
         ensure!(

@@ -20,7 +20,7 @@ struct LoopDevice {
 }
 
 impl LoopDevice {
-    /// Fails with the reason if this host cannot create a loop device.
+    /// Creates a loop device, or returns the reason why this host cannot.
     fn new() -> anyhow::Result<LoopDevice> {
         let scratch = TempDir::new()?;
         let file = scratch.path().join("stick");

@@ -1,4 +1,4 @@
-//! A node gets its settings from disks that cloud-localds has made, and libvirt talks to its guest agent.
+//! Tests with cloud-localds seed disks and libvirt's guest agent client.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;

@@ -36,7 +36,7 @@ pub fn query<T>(mut request: impl FnMut() -> RedisResult<T>) -> anyhow::Result<T
     })
 }
 
-/// The Raft term of a node, if it has this role.
+/// Returns the Raft term of `node`, or `None` if the node does not have `role`.
 pub fn term_as(cluster: &mut Cluster, node: u8, role: &str) -> anyhow::Result<Option<u64>> {
     let report = Report::parse(&cluster.run(node, "raft status | json")?.output)?;
     // These fields are missing right after boot, while the node is still reading its disk.
@@ -57,7 +57,7 @@ pub fn leader(cluster: &mut Cluster) -> anyhow::Result<u8> {
     })
 }
 
-/// The ID of a node's latest trace of a `SET`. Other traces, such as those of elections, are skipped.
+/// Returns the ID of the latest `SET` trace on `node`.
 pub fn trace_of_set(cluster: &mut Cluster, node: u8) -> anyhow::Result<String> {
     let report = Report::parse(&run(cluster.session(node)?, "trace spans | json")?)?;
     let subcommands = report.column("requests", "about")?;

@@ -61,7 +61,7 @@ fn nodes_find_each_other_and_a_wrong_key_is_named_on_both_sides() -> anyhow::Res
     expect_joined_with_token(&mut cluster, 4)
 }
 
-/// A node without the cluster key obtains it with a join token, and persists it.
+/// Checks that a node obtains the cluster key with a join token, and stores the key.
 fn expect_joined_with_token(cluster: &mut Cluster, node: u8) -> anyhow::Result<()> {
     run(cluster, 2, "kv set greeting hello")?;
     let line = run(cluster, 2, "raft token")?;
@@ -142,7 +142,7 @@ mod interop {
         "machine", "network", "services", "security", "log", "limits",
     ];
     const METRICS_PORT: u16 = 9100;
-    /// Scrapes per node, at one per second.
+    /// The number of times that each node is scraped. Scrapes are one second apart.
     const SCRAPES: f64 = 3.0;
     const SCRAPES_LONG: f64 = 300.0;
 

@@ -1,4 +1,6 @@
-//! Thousands of Redis clients send at once: all are served, and so is a bystander at another address.
+//! Tests a burst of requests from thousands of Redis clients.
+//!
+//! All must be served, as must an unrelated client (the bystander) at another address.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -19,9 +21,9 @@ const PORT: u16 = 6379;
 const BURST_SOURCE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 66);
 const THREADS: usize = 8;
 const DISK_MEBIBYTES: u64 = 512;
-/// A request that takes longer counts as lost.
+/// The time after which a request counts as lost.
 const SERVED_WITHIN: Duration = Duration::from_secs(120);
-/// Writes by the bystander before the burst, as a baseline.
+/// The number of writes that the bystander makes before the burst, to measure a baseline.
 const BASELINE_WRITES: usize = 200;
 const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$5\r\ncrowd\r\n$5\r\nhello\r\n";
 const DONE: &str = "+OK\r\n";
@@ -76,7 +78,7 @@ fn expect_done(stream: &mut TcpStream) -> anyhow::Result<()> {
     poll::until("a write", SERVED_WITHIN, || {
         let mut reply = String::new();
         BufReader::new(&*stream).read_line(&mut reply)?;
-        // The write has timed out in the node, as it does when the host stalls the disk.
+        // The node timed the write out. This happens when the host stalls the disk.
         if reply.starts_with("-UNKNOWN") {
             stream.write_all(SET)?;
             return Ok(None);

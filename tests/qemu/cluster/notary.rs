@@ -61,7 +61,7 @@ impl Rig {
         Report::parse(&answer.output)?.texts("entries", "text")
     }
 
-    /// Waits until these nodes have the same ledger with everything in it.
+    /// Waits until `nodes` have identical ledgers that contain every acknowledged entry.
     fn expect_one_ledger(&mut self, nodes: &[u8]) -> anyhow::Result<()> {
         ensure!(self.ledgers.len() == 1, "{:?}", self.ledgers);
         poll::until("one ledger on all nodes", WITHIN, || {
@@ -74,7 +74,8 @@ impl Rig {
         })
     }
 
-    /// Finds the leader by asking each node in turn. A node that alone requests a view change reports no leader.
+    /// Finds the leader by asking each node in turn. A node reports no leader while it is the only one requesting a
+    /// view change.
     fn leader(&mut self, nodes: &[u8]) -> anyhow::Result<u8> {
         let mut nodes = nodes.iter().cycle();
         poll::until("a leader", WITHIN, || {
@@ -86,7 +87,7 @@ impl Rig {
         })
     }
 
-    /// Injects a fault into the maximum tolerated number of colluding nodes, including the leader, then clears it.
+    /// Temporarily injects `fault` into as many colluding nodes as the protocol tolerates, including the leader.
     fn run_with_fault(&mut self, fault: &str) -> anyhow::Result<()> {
         let all: Vec<u8> = self.cluster.node_numbers().collect();
         let leader = self.leader(&all)?;
@@ -175,7 +176,8 @@ impl Rig {
         Ok(())
     }
 
-    /// A node with a new disk cannot append until a quorum admits its new key. Returns its first certificate.
+    /// Checks that a node with a new disk cannot append until a quorum admits its new key. Returns the node's first
+    /// certificate.
     fn expect_admission(&mut self, node: u8) -> anyhow::Result<String> {
         self.cluster.crash(node)?;
         for file in fs::read_dir(self.disks.path().join(format!("node{node}")))? {

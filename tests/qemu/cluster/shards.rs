@@ -1,4 +1,4 @@
-//! The sharded store on real nodes: histories under faults, and `redis-cli -c`.
+//! Tests the sharded store on real nodes, with faults and `redis-cli -c`.
 
 use std::io::{BufReader, Write};
 use std::net::TcpStream;
@@ -110,7 +110,7 @@ impl Rig {
     }
 }
 
-/// Retries an admin command, which a node rejects until it is in contact with its peers.
+/// Retries an admin command. A node rejects such commands until it has contacted its peers.
 fn run_admin(session: &mut Session, line: &str) -> anyhow::Result<()> {
     poll::until(line, WITHIN, || {
         let answer = session.run_within(line, WITHIN)?;

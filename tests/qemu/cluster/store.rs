@@ -1,4 +1,4 @@
-//! Redis clients of a cluster whose nodes crash: no acknowledged write is lost and no read is stale.
+//! Tests that node crashes cause no lost writes and no stale reads.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,7 +15,8 @@ use xtask::cluster::{Cluster, ClusterConfig};
 use super::client::{self, TIMEOUT, leader, query, run, term_as, try_run};
 
 const CLIENTS: u64 = 4;
-/// Operations per register, including the final read; few enough to try all orderings.
+/// The number of operations per register, including the final read. It is small so that the checker can try every
+/// ordering.
 const OPERATIONS: u64 = 40;
 const REDIS_PORT: u16 = 6379;
 
@@ -160,8 +161,9 @@ impl Rig {
     }
 }
 
-/// Removes the unanswered operations whose value nobody has read. They cannot change the verdict, but each one doubles
-/// the search, and a long outage leaves dozens.
+/// Removes unanswered operations whose value was never read.
+///
+/// They cannot affect linearizability, but each one doubles the search time, and a long outage leaves dozens of them.
 fn without_unobserved(mut operations: Vec<Operation>) -> Vec<Operation> {
     let answers = operations.iter().filter_map(|it| Some(it.returned?.1));
     let answers: Vec<Answer> = answers.collect();

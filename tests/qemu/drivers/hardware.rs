@@ -51,8 +51,8 @@ fn with_each(models: &[HardwareModel], test: fn(HardwareModel) -> Result<()>) {
 
 /// Unplugs `disk0` and waits until it has left the machine.
 ///
-/// After a reset with requests in flight, QEMU 7.2 now and then never frees its NVMe controller. Then it sends no
-/// `DEVICE_DELETED` and keeps the drive, which only `share-rw` lets the next controller use.
+/// After a reset with requests in flight, QEMU 7.2 sometimes fails to free the NVMe controller. QEMU then sends no
+/// `DEVICE_DELETED` event and keeps the drive open, so the next controller needs `share-rw` to use the drive.
 fn unplug_disk(guest: &mut Guest) -> Result<()> {
     guest
         .qmp()
@@ -323,7 +323,7 @@ mod interop {
         Ok(guest.try_run("update install new")?.1)
     }
 
-    /// An update with a changed help text is retained; one that faults at its entry point is rolled back.
+    /// Checks that a working update is kept, and that an update that faults at its entry point is rolled back.
     fn updates(mut guest: Guest, pc: &QemuConfig) -> Result<()> {
         let mut kernel = update::stripped_kernel(&xtask::kernel::ensure(pc.build)?)?;
         let help = b"update the kernel of an installed node";

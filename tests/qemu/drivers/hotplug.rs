@@ -16,7 +16,7 @@ use xtask::workspace::TempDir;
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
 const NOTICED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Number of devices in `device list` that are not gone.
+/// Counts the devices that `device list` shows as still present.
 fn device_count(guest: &mut Guest) -> anyhow::Result<usize> {
     let report = guest.run("device list")?;
     let states = report.column("devices", "state")?;
@@ -98,7 +98,7 @@ fn a_device_that_is_unplugged_in_a_transfer_leaves_a_working_shell() {
     guest.check_health().unwrap();
 }
 
-/// Waits until a ping of the host succeeds, or until one fails.
+/// Pings the host until the outcome matches `succeeds`.
 fn expect_ping(guest: &mut Guest, succeeds: bool) -> anyhow::Result<()> {
     poll::until("the ping's result", NOTICED_WITHIN, || {
         let (is_ok, _) = guest.try_run(&format!("net ping {HOST} 1"))?;

@@ -47,7 +47,8 @@ fn checked(node: &mut ContainerNode, number: u64) -> Result<u64> {
     Ok(pages)
 }
 
-/// Waits until the first `programs` programs have each checked `mebibytes` more; returns the total pages checked.
+/// Waits until each of the first `programs` programs has verified another `mebibytes` MiB of its memory. Returns the
+/// total number of pages verified.
 fn expect_round(node: &mut ContainerNode, programs: u64, mebibytes: u64) -> Result<u64> {
     let before = (0..programs)
         .map(|it| checked(node, it))
@@ -124,7 +125,8 @@ fn overcommitted_containers_get_every_page_back() -> Result<()> {
 
 #[test]
 fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
-    // Programs run on core 1, whose node has the lower 96 MiB; without NUMA, they would get the highest frames.
+    // Programs run on core 1, whose NUMA node owns the lower 96 MiB. An allocator that ignored NUMA would give them the
+    // highest frames instead.
     let mut node = boot_shaped(|shape| {
         let numa = "-object memory-backend-ram,id=low,size=96M -object memory-backend-ram,id=high,size=160M \
             -numa node,nodeid=0,cpus=1,memdev=low -numa node,nodeid=1,cpus=0,memdev=high";

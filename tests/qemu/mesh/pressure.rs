@@ -121,7 +121,8 @@ fn check_under_pressure(idle: usize, slow: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// More clients than flow slots: servers are chosen round-robin, and each client receives only from its own server.
+/// Checks UDP balancing with more clients than flow slots. Servers must be chosen round-robin, and each client must get
+/// replies only from its own server.
 fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     guest.run("lb create game 7000/udp --timeout 10m")?;
     guest.run(&format!("lb add game {HOST}:7001"))?;
@@ -141,7 +142,7 @@ fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
             ensure!(bytes == port.to_be_bytes(), "client {port} sent {bytes:?}");
             Ok((client, flow))
         };
-        // All flows are opened first: once a server has answered, a new flow has only 2 s for its first answer.
+        // Open all flows before any server answers. After that, a new flow would time out unless answered within 2 s.
         for port in 20_000..20_300 {
             send(port)?;
         }

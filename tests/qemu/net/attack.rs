@@ -29,7 +29,7 @@ const SYNS_PER_REQUEST: usize = 6;
 const STALLED_AFTER_NS: u64 = 250_000_000;
 const WITHIN: Duration = Duration::from_secs(120);
 const GET: &str = "GET / HTTP/1.1\r\nHost: rayos\r\n";
-/// Number of unread responses; more than the socket buffers hold.
+/// The number of responses that the attacker leaves unread. It is enough to fill the socket buffers.
 const UNREAD: usize = 40;
 
 #[test]
@@ -65,7 +65,7 @@ fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<
     guest.check_health()
 }
 
-/// A column of the only core's row in `cpu`.
+/// Returns the time in `column` of a `cpu` report from a single-core machine.
 fn core_time_ns(report: &Report, column: &str) -> anyhow::Result<u64> {
     Ok(report.numbers("cores", column)?[0])
 }
@@ -83,7 +83,8 @@ fn wait_until_stalled(guest: &mut Guest) -> anyhow::Result<()> {
     })
 }
 
-/// Opens a connection for each request, after `syns` forged SYNs; every request must be served.
+/// Measures the instructions needed to serve a request. Each request uses a new connection and follows `syns` forged
+/// SYNs.
 fn instructions_per_request(lab: &Lab, guest: &mut Guest, syns: usize) -> anyhow::Result<u64> {
     let requests = if form::is_long() { 5000 } else { 300 };
     let start = core_time_ns(&guest.run("cpu")?, "busy_ns")?;
@@ -139,7 +140,7 @@ fn hold_one(number: usize) -> anyhow::Result<TcpStream> {
     Ok(stream)
 }
 
-/// A SYN from an unused address, on the link or beyond the router. The host's kernel fills in the IP checksum.
+/// Builds a SYN from an unused address, either local or remote. The host's kernel fills in the IP checksum.
 fn syn(prng: &mut Prng) -> [u8; 44] {
     let source = match prng.below(2) {
         0 => Ipv4Addr::new(10, 77, 0, 100 + prng.below(150) as u8),

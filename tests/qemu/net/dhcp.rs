@@ -21,7 +21,7 @@ const LOGGED_WITHIN: Duration = Duration::from_secs(60);
 /// The shortest lease that dnsmasq grants. Tests shorten the renewal (T1) and rebinding (T2) timers instead.
 const DNSMASQ_LEASE_SECONDS: u32 = 120;
 
-/// A field of the first client in `dhcp status`.
+/// Returns the field `key` of the first client in `dhcp status`.
 fn client(guest: &mut Guest, key: &str) -> anyhow::Result<String> {
     let report = guest.run("dhcp status")?;
     let value = report.fields("client")?.get(key).cloned();

@@ -1,4 +1,6 @@
-//! Dedicated cores forward between two Linux hosts; each core owns a queue pair on both cards.
+//! Tests packet forwarding between two Linux hosts on dedicated cores.
+//!
+//! Each core owns a queue pair on both NICs.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -47,7 +49,7 @@ impl Site {
         Ok(Self { node, hosts })
     }
 
-    /// The sending and the receiving socket of the flow to `port`.
+    /// Returns the sender and receiver sockets for a UDP flow to `port`.
     fn flow(&self, port: u16) -> Result<(UdpSocket, UdpSocket)> {
         let receiver = self.hosts[1].run_inside(|| UdpSocket::bind(("10.0.0.2", port)))??;
         let sender = self.hosts[0].run_inside(|| UdpSocket::bind("10.0.0.1:4000"))??;

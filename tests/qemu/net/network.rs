@@ -61,7 +61,7 @@ fn an_address_from_a_router_is_reachable_over_ipv6() {
     host::check_echo(&lab, address, b"over IPv6").unwrap();
 }
 
-/// The address that the machine derives from the lab's prefix and its MAC address (RFC 4291, appendix A).
+/// Returns the address that the machine derives from its MAC address and the lab's prefix (RFC 4291, appendix A).
 fn slaac_address() -> IpAddr {
     let bytes: Vec<u16> = HARDWARE_ADDRESS
         .split(':')

@@ -24,7 +24,7 @@ fn a_guesser_is_blocked_and_the_decoy_of_a_scan_is_not() {
     });
 }
 
-/// `scan` probes ports from `HOST` and from `DECOY`.
+/// Runs a port scan and then guesses tokens. The `scan` closure must probe ports from both `HOST` and `DECOY`.
 fn scan_and_guess(scan: impl FnOnce(&Lab)) {
     let lab = Lab::new().unwrap();
     let shape = lab
@@ -89,7 +89,7 @@ mod interop {
 
     #[test]
     fn the_decoy_of_nmap_is_not_blocked() {
-        // With its own ARP probes and their short timeout, nmap could consider the node down.
+        // Disable nmap's ARP probes, whose short timeout could make the node appear to be down.
         let options = "-n -Pn --send-ip --disable-arp-ping --max-retries 0 --max-rtt-timeout 100ms";
         let scan = format!("{options} -sS -p 1-40 -D {DECOY},ME {GUEST}");
         scan_and_guess(|lab| {

@@ -1,4 +1,4 @@
-//! The host stops QEMU for longer than the kernel's timeouts, and none of them fires.
+//! Tests that pausing QEMU does not trigger the kernel's timeouts.
 
 use std::process::Command;
 use std::thread;
@@ -14,7 +14,7 @@ use xtask::workspace::TempDir;
 
 /// The length of the pause. It exceeds the timeouts of a short TPM command and of cluster peers.
 const PAUSE: Duration = Duration::from_secs(5);
-/// Time for the kernel to reach the point where it should be paused. A slower kernel only weakens the test.
+/// How long the kernel runs before it is paused. If this is too short, the test covers less but still passes.
 const HEAD_START: Duration = Duration::from_millis(200);
 const WITHIN: Duration = Duration::from_secs(90);
 
@@ -42,7 +42,7 @@ fn the_watchdog_does_not_count_a_pause_and_finds_a_hang_on_the_only_core() {
     pause(&[qemu]);
     let report = PanicReport::wait(&mut session, WITHIN).unwrap();
     crate::boot::failure::names_the_hang(&report).unwrap();
-    // The pause uses up only one of the watchdog's 20 intervals, so the others must still have elapsed.
+    // The pause counts as only one of the watchdog's 20 intervals, so the kernel must have run for the other 19.
     let ran = start.elapsed() - PAUSE;
     assert!(ran >= Duration::from_secs(18), "a hang after {ran:?}");
 }
@@ -71,7 +71,7 @@ fn a_tpm_command_survives_a_pause() {
     assert_eq!(status.fields("tpm").unwrap()["state"], "attested");
 }
 
-/// The Raft term, if all nodes agree on it and have applied an entry from its leader.
+/// Returns the Raft term if all nodes are in the same term and have applied an entry from that term's leader.
 fn common_term(cluster: &mut Cluster) -> anyhow::Result<Option<u64>> {
     let mut terms = Vec::new();
     for node in cluster.node_numbers() {

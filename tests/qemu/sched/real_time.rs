@@ -40,8 +40,9 @@ pub fn wait_for_counter(guest: &mut Guest, name: &str, column: &str, min: u64) -
     })
 }
 
-/// Runs tasks until the last one has finished `jobs` jobs and `rt misses` has shown each of `misses`. Only tasks named
-/// `late...` miss deadlines.
+/// Runs `tasks` until the last task has finished `jobs` jobs and `rt misses` has printed every string in `misses`.
+///
+/// Only tasks whose names start with `late` may miss deadlines.
 fn run(guest: &mut Guest, tasks: &[impl AsRef<str>], jobs: u64, misses: &[&str]) -> Result<Report> {
     let tasks: Vec<_> = tasks
         .iter()

@@ -77,7 +77,7 @@ fn every_exception_is_handled_on_every_core() {
         for _ in 0..ROUNDS {
             let outcome = run(&mut session, "exceptions", END_WITHIN).unwrap();
             check_passed(&outcome).unwrap();
-            // Each core enters all 32 stubs and raises some further exceptions, the same number on every core.
+            // Every core runs the same number of checks: all 32 exception stubs and a few further exceptions.
             let on_one = *passed_on_one.get_or_insert(outcome.passed);
             assert!(on_one > 32, "{outcome:?}");
             assert_eq!(outcome.passed, u64::from(cores) * on_one, "{cores} cores");
@@ -166,7 +166,9 @@ fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Re
 }
 
 /// The clock counts instructions and skips idle time, so a minute passes quickly and a busy host cannot lengthen a
-/// tick. Uses one core, because QEMU runs all cores in turn on one such clock and would charge a tick for the other
+/// tick.
+///
+/// The test uses one core. QEMU runs all cores in turn on the same clock, so a tick would otherwise include the other
 /// cores' time.
 #[test]
 fn no_tick_of_an_idle_machine_is_over_its_budget() {

@@ -72,7 +72,8 @@ fn line(command: &Command, action: &Action) -> String {
             ArgumentKind::Number { min, .. } => min.to_string(),
             ArgumentKind::Tenant { min } => format!("tenant-{min}"),
             ArgumentKind::Command => "help".to_string(),
-            // This value serves as a name, device address or nonce. Where it is invalid, the error message is checked.
+            // This placeholder stands for a name, device address or nonce. If a command rejects it, the error message
+            // is searched for secrets instead.
             _ => "00".to_string(),
         });
     }

@@ -21,7 +21,7 @@ const SECONDS: u64 = 3600;
 const LEASED_WITHIN: Duration = Duration::from_secs(60);
 const ENDED_WITHIN: Duration = Duration::from_secs(60);
 
-/// A load as `device load` shows it.
+/// The counters of a load generator, as shown by `device load`.
 #[derive(Debug)]
 struct Load {
     has_ended: bool,
@@ -74,8 +74,8 @@ fn quota(guest: &mut Guest, tenant: u64, name: &str) -> (Value, u64) {
     (cell("used").clone(), cell("denied").as_u64().unwrap())
 }
 
-/// Runs 200 operations of the modest load during the flood, and returns both loads. Most of the flood's operations must
-/// be refused.
+/// Runs the `modest` load for 200 operations alongside the `flood` load, and returns the counters of both. Checks that
+/// most of the flood's operations are refused.
 fn beside_flood(guest: &mut Guest, modest: &str, flood: &str) -> [Load; 2] {
     guest.run(flood).unwrap();
     wait_for(guest, FLOODING, |it| it.denied > 0);
@@ -86,7 +86,7 @@ fn beside_flood(guest: &mut Guest, modest: &str, flood: &str) -> [Load; 2] {
     ]
 }
 
-/// The amount a quota allows during a load, including a quarter-second burst.
+/// Returns the total that a quota of `per_second` allows over the duration of `load`, including a quarter-second burst.
 fn allowance(per_second: u64, load: &Load) -> u64 {
     (per_second as f64 * (load.elapsed.as_secs_f64() + 0.25)) as u64
 }
@@ -180,8 +180,7 @@ fn reading_at_ten_times_the_quota_is_refused_and_the_next_reader_is_not() {
     let modest = format!("device load start {MODEST} block 409600 {SECONDS}");
     let [beside, flooding] = beside_flood(&mut guest, &modest, &flood);
 
-    // The modest tenant may be denied only by its limit on pending requests, which it reaches if the host stalls the
-    // disk.
+    // Only the limit on pending requests may deny the modest tenant. That limit is reached if the host stalls the disk.
     let (_, pending) = quota(&mut guest, MODEST, "block-requests");
     assert_eq!((beside.denied, beside.failed), (pending, 0));
     assert!(flooding.done <= allowance(200, &flooding), "{flooding:?}");

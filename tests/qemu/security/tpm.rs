@@ -1,4 +1,6 @@
-//! A TPM that has another owner, fails or is absent is reported as such, and the machine keeps running.
+//! Tests that a missing, failing or foreign-owned TPM is reported.
+//!
+//! The machine must keep running in each case.
 
 use std::time::Duration;
 
@@ -151,7 +153,7 @@ fn the_tpm_is_shut_down_before_poweroff() {
     }
 }
 
-/// Kills the TPM after QEMU has initialised it and before the first instruction, and waits for the shell.
+/// Boots to the shell with a dead TPM. The TPM is killed after QEMU's initialisation, before the guest starts.
 fn boot_with_dead_tpm(interface: TpmInterface) -> anyhow::Result<Guest> {
     let state = TempDir::new()?;
     let shape = shape(interface, &state).setting("shell=framed-json");

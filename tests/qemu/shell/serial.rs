@@ -117,7 +117,8 @@ fn editing_keys_change_the_line_that_is_run() {
         ("echo ab\x1b[200~c\x1b[201~", "abc"),
     ];
     for (keys, expected) in cases {
-        // Send the editing keys separately, so they fit the UART's 14 bytes: a split escape sequence times out.
+        // Send the editing keys separately, so that they fit in the UART's 14-byte FIFO. An escape sequence that
+        // arrived in two parts would time out.
         let (text, editing) = keys.split_at(keys.find(char::is_control).unwrap());
         rig.type_keys(text.as_bytes()).unwrap();
         rig.terminal.expect(text, ANSWER_WITHIN).unwrap();

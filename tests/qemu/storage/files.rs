@@ -1,4 +1,6 @@
-//! Files on the exchange partition, written by the kernel and read by tools of the host, and the other way round.
+//! Tests that the kernel and the host can read each other's files.
+//!
+//! The files are on the exchange partition.
 
 use std::path::Path;
 
@@ -143,8 +145,8 @@ mod interop {
         Ok(())
     }
 
-    /// Exchanges files both ways on a partition of kind `expected`, formatted by the kernel or, with `host`, by the
-    /// host.
+    /// Exchanges files in both directions on a partition of kind `expected`. The host formats the partition if `host`
+    /// is given; otherwise the kernel does.
     fn exchange_both_ways(
         mebibytes: u64,
         expected: &str,

@@ -20,7 +20,8 @@ use xtask::workspace::TempDir;
 
 const MEBIBYTES: u64 = 32;
 const WITHIN: Duration = Duration::from_secs(60);
-/// Exclusive bound on the operations that complete before a cut is scheduled, so that a slow host also writes data.
+/// The exclusive upper bound on the number of operations that run before a power cut is scheduled. These operations
+/// ensure that data is written even on a slow host.
 const UNCUT_OPERATIONS_BELOW: u64 = 4;
 /// Maximum time from the end of a boot's uninterrupted operations to the power cut.
 const CUT_DELAY_MS_MAX: u64 = 150;
@@ -55,7 +56,7 @@ fn prepare(disk: &Device) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs a random operation; returns it if it was not acknowledged in time.
+/// Runs a random operation. Returns the operation if the kernel did not acknowledge it in time.
 fn attempt(
     guest: &mut Guest,
     state: &mut State,
@@ -74,7 +75,8 @@ fn attempt(
     }
 }
 
-/// Runs `uncut` operations, then more until a random deadline; returns the one in flight at that time.
+/// Runs `uncut` operations, and then continues until a random deadline. Returns the operation in flight at the
+/// deadline.
 fn run_until_cut(
     guest: &mut Guest,
     state: &mut State,
@@ -95,7 +97,7 @@ fn run_until_cut(
     }
 }
 
-/// Checks the disk against the expected state, with or without the operation in flight, and updates `state`.
+/// Checks the disk against `state`, and updates `state`. The interrupted operation may or may not have been applied.
 fn reconcile(
     guest: &mut Guest,
     state: &mut State,

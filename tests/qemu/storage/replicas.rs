@@ -101,7 +101,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     guest.check_health()?;
     drop(guest);
 
-    // Data written before the second disk joined was copied to it; corrupt that copy.
+    // The second disk received a copy of the existing data when it joined. Corrupt that copy.
     ensure!(corrupt(&second, OLD)? > 0, "the second disk was not filled");
     let mut guest = boot(&[&first, &second])?;
     wait_for(&mut guest, "ready").context("with a rotten block")?;
@@ -124,7 +124,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     guest.check_health()?;
     drop(guest);
 
-    // The first disk records that it is the most recent, so the pool does not wait.
+    // The first disk is marked as having the newest data, so the pool does not wait for the second disk.
     let mut guest = boot(&[&first])?;
     wait_for(&mut guest, "degraded")?;
     drop(guest);

@@ -57,7 +57,7 @@ const NOT_RUN: &[(&str, &str)] = &[
         "it takes minutes, and wants a machine for itself",
     ),
 ];
-/// Prefixes of commands that need boot images or programs beyond those of `cargo xtask test`.
+/// The prefixes of commands that need boot images, or programs that `cargo xtask test` does not require.
 const INTEROP: [&str; 4] = ["cargo xtask attest", "cargo xtask image", "mtype ", "time "];
 const LANGUAGES: [&str; 6] = ["sh", "console", "scenario", "text", "rust", "diff"];
 /// Time limit for a documented command. It is long because `cargo xtask image` may have to build first.
@@ -283,7 +283,7 @@ fn the_documented_dependencies_match_the_manifests() {
     assert_no_problems(problems);
 }
 
-/// The names below every heading that ends in `dependencies]`, without the workspace's own crates.
+/// Returns the dependencies listed in a Cargo manifest, except the workspace's own crates.
 fn external_crates(manifest: &str) -> BTreeSet<String> {
     let mut is_inside = false;
     let mut names = BTreeSet::new();

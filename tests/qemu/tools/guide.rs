@@ -232,7 +232,7 @@ fn following_the_guides_produces_working_code() {
         );
     }
     copy.cargo(&["test", "-p", "rayos-kernel", "--lib", "reminders"], &[]);
-    // The new scenarios, and those that list commands and limits; a new command affects no others.
+    // Run only the scenarios that a new command can affect: the new ones, and those that list commands or limits.
     let chosen = [("RAYOS_SCENARIO", "reminders,clock,help,limits,status")];
     copy.cargo(&["test", "-p", "rayos-sim", "scenarios::every"], &chosen);
     let rewrite = [("RAYOS_REWRITE", "1")];

@@ -1,4 +1,6 @@
-//! Hostile programs in both engines of a real machine, while an HTTP handler must keep responding.
+//! Tests that an HTTP handler keeps responding beside hostile programs.
+//!
+//! Both WebAssembly engines are tested on a real machine.
 
 use std::fs;
 
@@ -38,7 +40,7 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
             log.contains(&format!("{name}: ")) && log.contains(reason),
             "{name}: {log}"
         );
-        // The handler traps if it finds anything in its memory.
+        // The handler traps if its memory contains leftover data.
         let page = node.curl(PORT, "/", &["-d", name])?;
         ensure!(
             page.ends_with(name) && page.contains("REMOTE_ADDR=10.77.0.1"),

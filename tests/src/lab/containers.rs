@@ -107,7 +107,7 @@ impl ContainerNode {
         )
     }
 
-    /// Writes a file of the exchange partition.
+    /// Writes a file to the exchange partition.
     pub fn put_file(&mut self, path: &str, bytes: &[u8]) -> anyhow::Result<()> {
         let (port, _) = self
             .lab
@@ -124,7 +124,7 @@ impl ContainerNode {
         Ok(())
     }
 
-    /// A cell of the container's row in `containers list`.
+    /// Returns the field `column` of the container `name`, as shown by `containers list`.
     pub fn container_field(&mut self, name: &str, column: &str) -> anyhow::Result<Value> {
         let report = self
             .guest

@@ -10,7 +10,7 @@ use anyhow::Context;
 use super::server::Server;
 use super::{BRIDGE, HOST, Lab};
 
-/// The address pool.
+/// The first address that the servers lease out.
 pub const POOL_FIRST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
 pub const POOL_LAST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 99);
 
@@ -24,8 +24,9 @@ pub struct DhcpServer {
 }
 
 impl DhcpServer {
-    /// dnsmasq with DHCP, router advertisements and DNS for `example.test`. Its minimum lease is two minutes. `extra`
-    /// adds options, such as `--dhcp-option=option:T1,5`.
+    /// Starts dnsmasq with DHCP, router advertisements and DNS for `example.test`.
+    ///
+    /// Leases last at least two minutes. `extra` adds options, such as `--dhcp-option=option:T1,5`.
     pub fn dnsmasq(lab: &Lab, lease_seconds: u32, extra: &[&str]) -> anyhow::Result<DhcpServer> {
         let leases = lab.scratch().path().join("dnsmasq.leases");
         let mut arguments: Vec<String> = [
@@ -80,7 +81,7 @@ impl DhcpServer {
         Ok(DhcpServer { server, leases })
     }
 
-    /// The contents of the lease file; binary for udhcpd.
+    /// Returns the contents of the lease file. udhcpd writes this file in a binary format.
     pub fn lease_bytes(&self) -> Vec<u8> {
         fs::read(&self.leases).unwrap_or_default()
     }

@@ -149,7 +149,7 @@ impl Guest {
         Ok(())
     }
 
-    /// The cell of a service's row in `net services`.
+    /// Returns the field `column` of `service`, as shown by `net services`.
     pub fn service_cell(&mut self, service: &str, column: &str) -> anyhow::Result<Value> {
         let report = self.run("net services")?;
         report.cell("services", "service", service, column).cloned()
@@ -196,7 +196,8 @@ impl Guest {
     }
 }
 
-/// Whether `name` is a network limit. Other limits are not comparable, as queries fill log rings and the heap.
+/// Returns whether `name` is a network limit. The usage of other limits cannot be compared over time, because the
+/// test's own queries fill the logs and the heap.
 fn is_network_limit(name: &str) -> bool {
     ["TCP_", "UDP_", "SERVICE_", "FLOWS", "HTTP_", "PINGS"]
         .iter()

@@ -27,7 +27,7 @@ use xtask::workspace::TempDir;
 
 use wire::{Impairments, Wire};
 
-/// The host's addresses and the guest's default address.
+/// The host's IPv4 address.
 pub const HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 pub const GUEST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
 pub const PREFIX_LEN: u8 = 24;
@@ -81,12 +81,13 @@ impl Lab {
         &self.scratch
     }
 
-    /// A machine attached directly to the tap, with checksums and segmentation offloaded to the host.
+    /// Returns the configuration of a machine attached directly to the tap. Checksums and segmentation are offloaded to
+    /// the host.
     pub fn machine(&self) -> QemuConfig {
         self.machine_with(self.network_device())
     }
 
-    /// The network device of `shape`, for tests that change its features.
+    /// Returns the network device that `machine` uses, so that a test can change the device's features.
     pub fn network_device(&self) -> Device {
         Device::network("net0", NetBackend::Tap(TAP.to_string()), HARDWARE_ADDRESS)
     }
@@ -97,7 +98,7 @@ impl Lab {
             .with_device(network)
     }
 
-    /// A machine attached through an impaired wire, and that wire.
+    /// Creates a wire that injects faults, and the configuration of a machine attached to it.
     pub fn machine_behind_wire(
         &self,
         impairments: Impairments,

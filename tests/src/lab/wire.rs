@@ -15,7 +15,7 @@ use anyhow::Context;
 use rayos_base::prng::Prng;
 use xtask::qemu::devices::{Device, HARDWARE_ADDRESS, NetBackend};
 
-/// The largest frame that either side makes.
+/// The maximum size of a frame from either side.
 const FRAME_BYTES_MAX: usize = 1 << 16;
 /// Maximum time a thread sleeps before it checks the stop flag.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
@@ -28,9 +28,9 @@ pub struct Impairments {
     pub seed: u64,
     pub lost: u64,
     pub duplicated: u64,
-    /// Frames with one bit flipped.
+    /// The number of frames per thousand that have one bit flipped.
     pub corrupted: u64,
-    /// Frames that are held back so that later ones overtake them.
+    /// The number of frames per thousand that are delayed so that later frames overtake them.
     pub held_back: u64,
     pub held_back_for: Duration,
     /// Delay added to every frame.
@@ -45,7 +45,7 @@ pub struct Counters {
     pub duplicated: AtomicU64,
     pub corrupted: AtomicU64,
     pub held_back: AtomicU64,
-    /// Frames that the other side did not take in time.
+    /// The number of frames that the receiver did not accept in time.
     pub refused: AtomicU64,
 }
 
@@ -97,7 +97,7 @@ impl Wire {
         })
     }
 
-    /// The machine's device at this end of the wire.
+    /// Returns the network device that attaches the machine to this wire.
     pub fn network_device(&self) -> Device {
         let backend = NetBackend::Datagrams {
             local: self.directory.join("qemu-guest"),
@@ -135,7 +135,7 @@ impl Drop for Wire {
     fn drop(&mut self) {
         self.should_stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // A panicked thread stopped forwarding, which the test has already noticed.
+            // Ignore a panic in the thread. The test will already have noticed that forwarding stopped.
             let _ = thread.join();
         }
     }

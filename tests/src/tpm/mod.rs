@@ -89,7 +89,7 @@ impl Tpm2Tools {
         Ok(output.stdout)
     }
 
-    /// A file that a tool wrote.
+    /// Reads a file from the directory in which the tools run.
     pub fn file(&self, name: &str) -> anyhow::Result<Vec<u8>> {
         let path = self.scratch().join(name);
         std::fs::read(&path).with_context(|| format!("{} does not exist", path.display()))

@@ -18,7 +18,7 @@ const TEXTS: [(usize, &str, &str); 3] = [
     (9, "ramdisk", "none"),
 ];
 
-/// The expected measurements of the stand-in.
+/// Returns the measurements that the synthetic event log should contain.
 pub fn golden() -> GoldenValues {
     let expected = TEXTS.map(|(pcr, name, text)| ExpectedMeasurement {
         name,

@@ -8,7 +8,7 @@ use xtask_attest::tools;
 
 use crate::form;
 
-/// A part of the evidence.
+/// The name of a part of the evidence, and a function that returns that part's bytes.
 type Part = (&'static str, fn(&mut Evidence) -> Vec<&mut u8>);
 
 const PARTS: [Part; 4] = [

@@ -16,7 +16,7 @@ rayos_base::named_enum! {
 }
 
 impl Bank {
-    /// The number of the algorithm in the TCG's registry.
+    /// Returns the algorithm's ID in the TCG registry.
     pub fn number(self) -> u16 {
         self as u16
     }
@@ -54,7 +54,7 @@ pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     Sha256::digest(bytes).into()
 }
 
-/// Bytes as lower-case hexadecimal digits.
+/// Encodes bytes as lower-case hexadecimal digits.
 pub fn hex(bytes: &[u8]) -> String {
     Hex(bytes).to_string()
 }

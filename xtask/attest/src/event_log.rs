@@ -38,7 +38,7 @@ pub struct EventLog<'a> {
     pub events: Vec<Event<'a>>,
 }
 
-/// An algorithm of the log's header.
+/// A hash algorithm listed in the log's header.
 struct Algorithm {
     number: u16,
     digest_bytes: usize,
@@ -67,7 +67,7 @@ impl<'a> EventLog<'a> {
         Ok(EventLog { banks, events })
     }
 
-    /// The registers of a bank after all events, as a TPM would have them.
+    /// Replays all events, and returns the PCR values that a TPM would hold in `bank`.
     pub fn replay(&self, bank: Bank) -> Vec<Vec<u8>> {
         let mut registers = vec![vec![0; bank.digest_bytes()]; PCR_COUNT];
         // PCRs 17 to 22 start as all ones, and only a dynamic launch resets them (section 4.6.2 of the TIS).
@@ -98,7 +98,8 @@ impl Event<'_> {
         text.strip_prefix("rayos ")
     }
 
-    /// A bank whose digest does not match the data, in which case the data cannot be trusted.
+    /// Returns a bank whose digest does not match the event's data. If there is such a bank, the data cannot be
+    /// trusted.
     pub fn mismatched_bank(&self) -> Option<Bank> {
         let differs = |(bank, digest): &&(Bank, &[u8])| bank.hash(&[self.data]) != *digest;
         self.digests.iter().find(differs).map(|(bank, _)| *bank)

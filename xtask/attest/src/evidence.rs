@@ -22,7 +22,7 @@ const UNFINISHED: &str = "measuring";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Evidence {
     pub nonce: Vec<u8>,
-    /// The quote, its signature and the key, encoded as TPMS_ATTEST, TPMT_SIGNATURE and TPM2B_PUBLIC.
+    /// The quote, encoded as a TPMS_ATTEST. The signature below is a TPMT_SIGNATURE, and the key is a TPM2B_PUBLIC.
     pub message: Vec<u8>,
     pub signature: Vec<u8>,
     pub public: Vec<u8>,
@@ -136,7 +136,7 @@ fn wait_until_measured(session: &mut Session, deadline: Deadline) -> anyhow::Res
     }
 }
 
-/// The whole log as it is now.
+/// Downloads the machine's current event log.
 pub fn export_log(session: &mut Session, deadline: Deadline) -> anyhow::Result<Vec<u8>> {
     let mut log = Vec::new();
     loop {
@@ -159,7 +159,7 @@ pub fn export_log(session: &mut Session, deadline: Deadline) -> anyhow::Result<V
     }
 }
 
-/// The blocks of a command's report.
+/// Runs a command and returns the blocks of its report.
 fn query(session: &mut Session, command: &str, deadline: Deadline) -> anyhow::Result<Vec<Value>> {
     let timeout = deadline.remaining().unwrap_or_default();
     let answer = session.run_within(command, timeout)?;

@@ -39,9 +39,9 @@ pub struct Inputs {
 /// The form of a measurement in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MeasuredValue {
-    /// A kernel event: the text after its name.
+    /// The text that follows the name in an event logged by the kernel.
     Text(String),
-    /// A firmware event: the digests of the measured data.
+    /// The digests, one per bank, in an event logged by the firmware.
     Digests(Vec<(Bank, Vec<u8>)>),
 }
 
@@ -56,7 +56,7 @@ pub struct ExpectedMeasurement {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GoldenValues(pub Vec<ExpectedMeasurement>);
 
-/// Names of the UEFI measurements of the kernel file and of the loader.
+/// The name of the firmware's measurement of the kernel file.
 pub const KERNEL_FILE: &str = "kernel-file";
 pub const BOOT_APPLICATION: &str = "boot-application";
 
@@ -135,7 +135,7 @@ impl GoldenValues {
     }
 }
 
-/// The firmware's measurements: the boot loader and, at its request, the kernel file.
+/// Returns the expected UEFI measurements of the boot loader and the kernel file.
 fn of_uefi_image(inputs: &Inputs) -> anyhow::Result<[ExpectedMeasurement; 2]> {
     let image = image::for_boot(&inputs.kernel, &inputs.settings)?.uefi;
     let kernel = files::read(&image, files::KERNEL)?;
@@ -167,7 +167,7 @@ fn content(bytes: &[u8]) -> String {
     segments(&sha256(bytes), bytes.len() as u64)
 }
 
-/// Settings as the kernel measures them: the values of secrets are replaced.
+/// Replaces the values of secret settings, as the kernel does before measuring them.
 fn redacted(settings: &str) -> String {
     let mut shown = String::new();
     let mut rest = settings;

@@ -46,7 +46,7 @@ pub struct Appraisal {
 
 /// Kernel measurements that do not depend on the build.
 const RUNTIME_EVENTS: [&str; 4] = ["loader", "policy", "launch", "audit"];
-/// PCRs that may hold only measurements of the build.
+/// The PCRs reserved for measurements of the build. Unexpected firmware events in them are reported.
 const BUILD_PCRS: std::ops::RangeInclusive<usize> = 8..=9;
 
 impl Appraisal {
@@ -142,7 +142,7 @@ fn quote_problem(evidence: &Evidence) -> Option<String> {
     }
 }
 
-/// Checks that each event's data matches its digests. Data that does not match misrepresents the PCR.
+/// Checks that each event's data matches its digests. Otherwise the data would not describe what was really measured.
 fn text_problem(log: &EventLog<'_>) -> Option<String> {
     let is_hashed = |event: &&Event<'_>| match event.rayos_text() {
         Some(text) => text != KERNEL_FILE,

@@ -31,7 +31,7 @@ use self::golden::{GoldenValues, Inputs};
 use self::judgement::{Appraisal, Verdict};
 
 const NONCE_BYTES: usize = 32;
-/// Maximum qualifying data: the largest TPM name minus its algorithm ID.
+/// The maximum size of a nonce. The TPM accepts the size of its largest name, less the algorithm ID.
 const NONCE_BYTES_MAX: usize = 64;
 
 /// Boot with a TPM and verify that the machine runs what was built

@@ -54,7 +54,7 @@ impl<'a> Quote<'a> {
         // Skip the TPM's clock.
         reader.u64()?;
         reader.bytes(8)?; // resetCount and restartCount
-        // Skip the flag that says whether the clock never went backwards, and the firmware version.
+        // Skip the clock's `safe` flag and the firmware version.
         reader.u8()?;
         reader.u64()?;
         let count = reader.u32()?;
@@ -84,7 +84,7 @@ impl<'a> Quote<'a> {
         })
     }
 
-    /// Describes any mismatch with this nonce or these SHA-256 PCRs.
+    /// Compares the quote with `nonce` and the SHA-256 PCRs in `registers`, and describes any mismatch.
     pub fn find_mismatch(&self, nonce: &[u8], registers: &Registers) -> Option<String> {
         if self.nonce != nonce {
             return Some("it answers another nonce".to_string());
@@ -145,7 +145,7 @@ impl Key {
         Ok(Key { attributes, point })
     }
 
-    /// Required attributes that the key lacks. Without them it could sign forged measurements.
+    /// Returns the required attributes that the key lacks. A key without them could sign forged measurements.
     pub fn missing_attributes(&self) -> Vec<&'static str> {
         let missing = ATTRIBUTES
             .iter()

@@ -83,7 +83,7 @@ fn measure_clock_khz() -> anyhow::Result<u64> {
     Ok(hz / 1_000)
 }
 
-/// A contender that boots this kernel and waits for this text on its serial line.
+/// Creates a contender that boots `kernel` and waits for `text` on the serial line.
 fn until(name: &str, shape: QemuConfig, kernel: PathBuf, text: &'static str) -> Contender {
     let measure = move || {
         let machine = Machine::start(

@@ -47,7 +47,7 @@ impl Contender {
         }
     }
 
-    /// A contender whose guest runs only while it is measured.
+    /// Creates a contender whose guest is paused between measurements.
     pub fn of_guest<T: AsMut<Guest> + 'static>(
         name: &str,
         system: &Rc<RefCell<T>>,

@@ -1,4 +1,4 @@
-//! A guest that runs during the whole benchmark and is paused while the other one is measured.
+//! A benchmark guest, which is paused while another guest is measured.
 
 use std::path::Path;
 use std::time::Duration;
@@ -135,13 +135,13 @@ impl Guest {
     }
 }
 
-/// The table of this title in a document.
+/// Finds the table named `title` in a JSON document.
 pub fn table<'a>(document: &'a Value, title: &str) -> Option<&'a Value> {
     let blocks = document["report"].as_array()?;
     blocks.iter().find(|block| block["title"] == title)
 }
 
-/// The cell under `column` in the row matching `key`, a (column, value) pair.
+/// Returns the cell in `column` of the row that matches `key`, which is a (column, value) pair.
 pub fn cell<'a>(table: &'a Value, key: (&str, &str), column: &str) -> Option<&'a Value> {
     let index = |name: &str| {
         let columns = table["columns"].as_array()?;

@@ -22,14 +22,14 @@ use super::quantity::{RatioTarget, Unit};
 
 /// Characters that occur in no prompt or control sequence, so each echo is unambiguous.
 const KEYS_TYPED: &str = "%&+,.:=@_~";
-/// The number of samples that the kernel retains.
+/// The number of keys to type, which equals the number of latency samples that the kernel keeps.
 const KEYS: usize = 1000;
 const JOBS_SECONDS: u64 = 50;
 const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const SAME: RatioTarget = RatioTarget::AtMost(1.1);
 
-/// Keys are typed at the serial line, and everything else at another console.
+/// The guest's two consoles. The serial line receives the measured keys, and the other console receives commands.
 struct Consoles {
     serial: Terminal,
     console: UnixStream,

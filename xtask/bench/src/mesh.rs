@@ -108,7 +108,7 @@ enum Load {
     Handshakes,
 }
 
-/// A guest between the client and the server, which are both on its network.
+/// A guest that acts as a proxy between the client and the server.
 struct Proxy {
     tap: TapGuest,
     _backend: Option<Backend>,
@@ -195,7 +195,7 @@ fn boot_linux(shape: QemuConfig) -> anyhow::Result<Guest> {
     Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, MARKER)
 }
 
-/// A certificate and its key, of the kind that a node issues itself.
+/// Generates a certificate and key of the same type as those that a node generates for itself.
 fn certificate() -> anyhow::Result<String> {
     let mut openssl = Command::new("openssl");
     openssl.args(

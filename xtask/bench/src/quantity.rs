@@ -1,4 +1,4 @@
-//! Units, their formatting, and promised ratios.
+//! Units of measurement, their formatting, and target ratios.
 
 use serde_json::Value;
 
@@ -9,9 +9,9 @@ pub enum Unit {
     Time,
     Bytes,
     BytesPerSecond,
-    /// The named items per second.
+    /// A rate per second. The string names what is counted.
     PerSecond(&'static str),
-    /// Instructions per named item.
+    /// Instructions per unit of work. The string names the unit.
     InstructionsPer(&'static str),
 }
 

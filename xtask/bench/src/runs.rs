@@ -57,7 +57,7 @@ impl Metric {
     }
 }
 
-/// Throughput and latency at least as good as the peer's.
+/// Throughput and latency metrics whose target is to match or beat the peer.
 pub const PARITY_METRICS: &[Metric] = &[
     Metric::rate("requests", RatioTarget::AtLeast(1.0)),
     Metric::latency("P50", |it| it.p50, RatioTarget::AtMost(1.0)),

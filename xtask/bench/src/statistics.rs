@@ -23,7 +23,6 @@ impl Samples {
         self.0[self.0.len() - 1]
     }
 
-    /// The interquartile range.
     pub fn quartile_range(&self) -> f64 {
         self.quantile(3, 4) - self.quantile(1, 4)
     }

@@ -24,7 +24,7 @@ use super::raft::single;
 use super::raft::writers::{self, WriteProtocol};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
-/// 256 MiB for the load, plus 1 MiB at each end.
+/// The disk size: 256 MiB for the load, plus 1 MiB at each end.
 const DISK_MIB: usize = 258;
 /// The size of the store's disk, which determines the store's quota.
 const STORE_DISK_MIB: usize = 1024;
@@ -212,8 +212,8 @@ impl TapGuest {
     }
 }
 
-/// Waits until the kernel has hashed its own code. That continues after the prompt, and would count towards the first
-/// load.
+/// Waits until the kernel has hashed its own code. Hashing continues after the prompt appears, and would otherwise
+/// count towards the first load.
 fn wait_until_measured(guest: &mut Guest) -> anyhow::Result<()> {
     let deadline = Instant::now() + COMMAND_TIMEOUT;
     loop {

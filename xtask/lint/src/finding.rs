@@ -15,7 +15,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// A finding of `rule` at `path:line`.
+    /// Creates a finding for a violation of `rule` at `path:line`.
     pub fn new(
         rule: &'static str,
         path: &str,

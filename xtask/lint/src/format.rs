@@ -43,7 +43,7 @@ fn check_workspace(root: &Path, manifest: &str) -> anyhow::Result<Vec<Finding>> 
     Ok(findings)
 }
 
-/// Reads `Diff in PATH:LINE:`, once for each file.
+/// Parses rustfmt's `Diff in PATH:LINE:` lines into one finding per file.
 fn read(root: &Path, output: &str) -> Vec<Finding> {
     let mut findings = Vec::<Finding>::new();
     for line in output.lines() {

@@ -1,4 +1,6 @@
-//! Rule `tests`: tests do not sleep, and silenced tests and warnings have a reason.
+//! Rule `tests`: tests must not sleep.
+//!
+//! Ignored tests and silenced warnings must also state a reason.
 
 use super::finding::Finding;
 use super::paths::group_end;

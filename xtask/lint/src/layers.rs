@@ -60,7 +60,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
             findings.extend(check_use(source, owner, layer, &used, &macros));
         }
     }
-    // An import with several leaves is one finding.
+    // Report a `use` statement only once, even if it imports several names.
     findings.dedup();
     Ok(findings)
 }

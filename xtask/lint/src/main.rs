@@ -1,6 +1,6 @@
 //! `lint`: checks the source code against the project's rules.
 //!
-//! A rule is a function from the tree of sources to its findings, so that its test can hand it a bad example.
+//! Each rule is a function that takes a source tree and returns findings, so a test can run the rule on a made-up tree.
 
 mod clippy;
 mod finding;
@@ -61,7 +61,7 @@ fn main() -> ExitCode {
     outcome::exit_code(run(&Arguments::parse()))
 }
 
-/// Prints each rule's findings as it finishes, then a summary. Fails if there are any.
+/// Runs the rules, and prints their findings and a summary. Fails if there are any findings.
 fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let is_chosen = |rule: &Rule| {
         arguments.rules.is_empty() || arguments.rules.iter().any(|name| name == rule.0)

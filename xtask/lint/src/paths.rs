@@ -6,7 +6,7 @@ use super::tokens::{Kind, Token, matches_at};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsedPath {
     pub line: usize,
-    /// `crate::base::time` as `["base", "time"]`; a glob as `*`.
+    /// The path's segments. For example, `crate::base::time` is `["base", "time"]`. A glob is stored as `*`.
     pub segments: Vec<String>,
 }
 
@@ -20,7 +20,7 @@ pub fn module_of(path: &str) -> Vec<String> {
     }
 }
 
-/// Every path of a file that begins at the crate's root, or climbs with `super`.
+/// Returns every path in a file that starts at the crate root or with `super`.
 pub fn used_paths(tokens: &[Token], file_module: &[String]) -> Vec<UsedPath> {
     let mut used = Vec::new();
     let mut module = file_module.to_vec();
@@ -57,7 +57,8 @@ pub fn used_paths(tokens: &[Token], file_module: &[String]) -> Vec<UsedPath> {
     used
 }
 
-/// The position of the bracket that closes the one at `open`, or of the last token if it is never closed.
+/// Returns the index of the bracket that closes the bracket at `open`. If there is none, returns the index of the last
+/// token.
 pub fn group_end(tokens: &[Token], open: usize) -> usize {
     let mut depth = 0usize;
     for (at, token) in tokens.iter().enumerate().skip(open) {

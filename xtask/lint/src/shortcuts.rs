@@ -45,7 +45,8 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// Whether the call opened at `open` has a second argument, and so is our own method of the same name.
+/// Returns whether the call whose bracket is at `open` has a second argument. Such a call is to one of our own methods,
+/// not to the standard library's method of the same name.
 fn has_second_argument(tokens: &[Token], open: usize) -> bool {
     let end = group_end(tokens, open);
     let mut at = open + 1;

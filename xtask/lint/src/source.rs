@@ -20,12 +20,12 @@ pub struct Source {
     /// The file's path relative to the root, with `/` as the separator.
     pub path: String,
     pub text: String,
-    /// The file's tokens. Empty if the file is not Rust or does not lex; the compiler reports the latter.
+    /// The file's tokens. The list is empty if the file is not Rust or has a lexical error.
     pub tokens: Vec<Token>,
 }
 
 impl Tree {
-    /// The files below `root` that git tracks or would add.
+    /// Reads the files below `root` that git tracks or would add.
     pub fn read(root: &Path) -> anyhow::Result<Self> {
         let output = Command::new("git")
             .arg("-C")
@@ -84,7 +84,7 @@ impl Source {
         self.path.ends_with(".rs")
     }
 
-    /// The path inside the kernel's `src`, when it is a file of the kernel.
+    /// Returns the path relative to the kernel's `src`, or `None` if this is not a kernel file.
     pub fn kernel_path(&self) -> Option<&str> {
         self.path
             .strip_prefix("crates/kernel/src/")

@@ -32,7 +32,7 @@ pub fn tokenize(text: &str, is_test: bool) -> Vec<Token> {
     tokens
 }
 
-/// Whether the texts of the tokens from `at` on are `pattern`.
+/// Returns whether the tokens starting at index `at` match `pattern`.
 pub fn matches_at(tokens: &[Token], at: usize, pattern: &[&str]) -> bool {
     tokens.get(at..at + pattern.len()).is_some_and(|window| {
         window

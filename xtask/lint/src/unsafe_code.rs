@@ -6,8 +6,8 @@ use super::tokens::{Kind, Token, matches_at};
 
 pub const NAME: &str = "unsafe";
 
-/// The only paths that may contain unsafe code. The compiler crate needs `unsafe` to promise its library the conditions
-/// that the kernel checks.
+/// The only paths that may contain unsafe code. The compiler crate is included because it calls unsafe library
+/// functions, whose preconditions the kernel checks.
 const FOLDERS: [&str; 5] = [
     "crates/allocators/src/",
     "crates/compiler/src/",

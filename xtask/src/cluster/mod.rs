@@ -1,4 +1,4 @@
-//! `cluster`: boots several nodes that see each other, and a console for all of them.
+//! `cluster`: boots several connected nodes and opens a console for them.
 
 mod console;
 mod nodes;

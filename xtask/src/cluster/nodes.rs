@@ -1,4 +1,4 @@
-//! Several machines that are the nodes of one cluster, each with its own disk, on one switch.
+//! The nodes of a QEMU cluster. Each has a disk, and all share a switch.
 
 use std::fmt;
 use std::fs;
@@ -23,7 +23,7 @@ const PORTS: [(u16, u16); 5] = [
     (8443, 8443),
     (9001, 9000),
 ];
-/// Time limit for booting the nodes. They share the host's cores, so it is longer than a single boot needs.
+/// The time limit for booting all nodes. It is generous because the nodes share the host's cores.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 /// Size of the sparse disk image. The store's data may use 1/256 of it.
 const DISK_BYTES: u64 = 4 << 30;
@@ -40,7 +40,7 @@ pub struct ClusterConfig {
     pub keyless_node: Option<u8>,
     pub faults: NetworkFaults,
     pub seed: u64,
-    /// Each machine has a TPM of its own.
+    /// Whether each machine has its own TPM.
     pub has_tpm: bool,
     /// Directory for persistent disks; `None` for temporary ones.
     pub disks: Option<PathBuf>,
@@ -64,7 +64,8 @@ impl ClusterConfig {
         }
     }
 
-    /// Plans a cluster that all its nodes bootstrap together. `settings` applies to each node.
+    /// Creates the configuration of a cluster in which every node is a founding member. `settings` applies to each
+    /// node.
     pub fn bootstrapped(nodes: u8, settings: &str) -> ClusterConfig {
         let mut plan = ClusterConfig::new(nodes);
         plan.machine = plan

@@ -17,7 +17,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use crate::qemu::devices::NetBackend;
 
 const FRAME_BYTES_MAX: usize = 1 << 16;
-/// Frames queued per machine; further frames are dropped.
+/// The maximum number of frames queued for a machine. Further frames are dropped.
 const QUEUE_MAX: usize = 4096;
 /// Longest sleep between checks for shutdown.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
@@ -29,7 +29,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(1);
 pub struct NetworkFaults {
     pub lost_percent: f64,
     pub doubled_percent: f64,
-    /// Frames that are held back, so that later ones overtake them.
+    /// The percentage of frames that are delayed so that later frames overtake them.
     pub reordered_percent: f64,
     pub delay: Duration,
 }
@@ -39,7 +39,7 @@ pub struct Counters {
     pub carried: u64,
     pub lost: u64,
     pub cut: u64,
-    /// Frames for machines that are off or too slow.
+    /// The number of frames dropped because their destination was off or too slow.
     pub refused: u64,
 }
 
@@ -280,7 +280,7 @@ mod tests {
     use super::*;
     use crate::workspace::TempDir;
 
-    /// A switch and the sockets that QEMU would have.
+    /// Creates a switch, and sockets that stand in for the QEMU machines.
     fn network(faults: NetworkFaults) -> (Switch, Vec<UnixDatagram>, TempDir) {
         let scratch = TempDir::new().unwrap();
         let switch = Switch::new(scratch.path(), 3, faults, 1).unwrap();

@@ -78,7 +78,7 @@ fn start_wrk(port: u16) -> Option<std::io::Result<Child>> {
     )
 }
 
-/// Runs one client at each port for as long as `work` takes.
+/// Runs `work` while one client per port sends requests.
 pub fn with_load<T>(
     ports: &[u16],
     work: impl FnOnce() -> anyhow::Result<T>,

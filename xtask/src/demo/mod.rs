@@ -1,4 +1,6 @@
-//! `demo`: a shop on three nodes is updated, moved and loses its leader, all under load.
+//! `demo`: runs a web shop on three nodes under load.
+//!
+//! The demo updates the shop, moves it between nodes, and kills the leader.
 
 mod customers;
 
@@ -75,7 +77,7 @@ fn run_line(service: &str) -> String {
     )
 }
 
-/// Three nodes, and the shell of one of them.
+/// A three-node cluster that is controlled through one node's shell.
 pub struct Demo {
     pub cluster: Cluster,
     /// The node whose shell is used.

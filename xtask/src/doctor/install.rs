@@ -30,7 +30,7 @@ pub struct InstallPlan {
 }
 
 impl InstallPlan {
-    /// Groups the remedies; fails if one needs manual action.
+    /// Plans the installation of the `missing` tools. Fails if a tool must be installed by hand.
     pub fn new(missing: &[&ProbeResult], system: &HostSystem) -> anyhow::Result<InstallPlan> {
         let mut plan = InstallPlan::default();
         for finding in missing {
@@ -49,7 +49,7 @@ impl InstallPlan {
         Ok(plan)
     }
 
-    /// Installs everything. `confirm` is asked before each step, and may refuse it with an error.
+    /// Runs the installation. Calls `confirm` before each step, and stops if it returns an error.
     pub fn execute(mut self, system: &HostSystem, confirm: &Confirm) -> anyhow::Result<()> {
         for (arguments, or_packages) in std::mem::take(&mut self.rustup) {
             let line = format!("rustup {arguments}");

@@ -109,8 +109,9 @@ fn confirm(question: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Installs missing tools and probes again, repeating while that makes progress: a new tool may need others (another
-/// compiler needs another clippy).
+/// Installs missing tools and probes again, until no more progress is made.
+///
+/// One round may not be enough. For example, a newly installed compiler needs its own clippy.
 fn install(
     purposes: &[Purpose],
     mut findings: Vec<ProbeResult>,

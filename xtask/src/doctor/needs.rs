@@ -81,7 +81,7 @@ pub fn probe_all(purposes: &[Purpose]) -> Vec<ProbeResult> {
     let needs: Vec<&'static RequiredTool> = REQUIRED_TOOLS.iter().filter(wanted).collect();
     std::thread::scope(|scope| {
         let probes: Vec<_> = needs.iter().map(|need| scope.spawn(need.probe)).collect();
-        // A probe that panicked found nothing.
+        // If a probe panics, treat its tool as missing.
         let versions = probes
             .into_iter()
             .map(|probe| probe.join().unwrap_or_default());
@@ -113,7 +113,7 @@ fn path(program: &str) -> Option<String> {
     process::find_program(program).map(|path| path.display().to_string())
 }
 
-/// A module of the system's Python that tests need.
+/// Declares a Python module that the tests require.
 macro_rules! python {
     ($name:literal from $package:literal: $serves:literal) => {
         RequiredTool {
@@ -332,7 +332,8 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     },
 ];
 
-/// A program's version: the first number after `before` in its first line of output.
+/// Runs `program` and returns its version, which is the first number that follows the text `before` in the first line
+/// of output.
 pub fn version(program: &str, argument: &str, before: &str) -> Option<String> {
     let program = process::find_program(program)?;
     first_line_after(Command::new(program).arg(argument), before)

@@ -9,7 +9,7 @@ use crate::toolchain;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Debian's compiler with everything that building the core library takes.
+/// The Debian packages needed to build Rust's core library, including the compiler.
 const DEBIAN_TOOLCHAIN: &[&str] = &[
     "rustc-web",
     "cargo-web",
@@ -146,7 +146,7 @@ impl HostSystem {
 }
 
 impl InstallMethod {
-    /// The command to type.
+    /// Returns the shell command that installs the tool.
     pub fn command_line(&self, system: &HostSystem) -> String {
         match self {
             InstallMethod::Packages(names) => {

@@ -40,7 +40,7 @@ pub fn describe(path: &Path) -> anyhow::Result<Device> {
     )
 }
 
-/// The description from a device's directory in `/sys` and from the lists of mounts and swap spaces.
+/// Describes a device, given its directory in `/sys` and the lists of mounts and swap spaces.
 fn from_entry(path: &Path, entry: &Path, mounts: &str, swaps: &str) -> anyhow::Result<Device> {
     let number = |file: &str| -> anyhow::Result<u64> {
         let text =
@@ -130,7 +130,7 @@ fn uses(entry: &Path, mounts: &str, swaps: &str) -> anyhow::Result<Vec<DeviceUse
     Ok(uses)
 }
 
-/// Where a line of `mountinfo` mounts this device.
+/// Returns the mount point in a line of `mountinfo`, if the line refers to this device.
 ///
 /// Multi-device file systems report their own device number, so the mount source is matched by name as well.
 fn mount_point_of(line: &str, number: &str, name: &str) -> Option<String> {
@@ -143,7 +143,8 @@ fn mount_point_of(line: &str, number: &str, name: &str) -> Option<String> {
     (is_number || is_source).then(|| on.replace("\\040", " "))
 }
 
-/// Whether a path from a system table is the node of this device, perhaps through a link (`/dev/disk/by-uuid/...`).
+/// Returns whether `path` refers to the device `name`, either directly or through a link such as
+/// `/dev/disk/by-uuid/...`.
 fn names_device(path: Option<&str>, name: &str) -> bool {
     let Some(path) = path.filter(|path| path.starts_with("/dev/")) else {
         return false;

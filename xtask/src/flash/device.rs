@@ -37,7 +37,7 @@ pub enum DeviceUse {
 }
 
 impl Device {
-    /// The name that is shown and must be typed: `sdb`.
+    /// Returns the device's short name, such as `sdb`, which the user must type to confirm.
     pub fn name(&self) -> String {
         self.path
             .file_name()

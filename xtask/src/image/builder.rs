@@ -24,7 +24,7 @@ const SOURCES: &[&str] = &["Cargo.toml", "Cargo.lock", "src/main.rs"];
 pub struct Builder {
     pub program: PathBuf,
     pub objcopy: PathBuf,
-    /// Builders with the same identity produce identical images.
+    /// A fingerprint of the builder. Builders with the same fingerprint produce identical images.
     pub identity: u64,
 }
 

@@ -17,14 +17,14 @@ use crate::toolchain::{self, BOOT_LOADER_RUST, HOST, has_source, rustup_home};
 
 /// The oldest of Debian's compilers that builds the stages, as (major, minor).
 const DEBIAN_VERSION_MIN: (u32, u32) = (1, 96);
-/// The tools that `bootloader` and this program use, under the names that rustup gives them, and LLVM's own names.
+/// The LLVM tools that `bootloader` and xtask use, as (name in rustup, name in LLVM).
 const TOOLS: &[(&str, &str)] = &[
     ("llvm-objcopy", "llvm-objcopy"),
     ("llvm-objdump", "llvm-objdump"),
     ("rust-lld", "lld"),
 ];
 
-/// A compiler that can build the stages.
+/// A Rust compiler that can build the boot loader.
 #[derive(Clone, Debug)]
 pub struct Compiler {
     pub cargo: PathBuf,
@@ -33,7 +33,7 @@ pub struct Compiler {
     pub version: String,
 }
 
-/// Where a compiler that can build the stages was found.
+/// The location of a suitable compiler.
 #[derive(Debug)]
 enum Location {
     /// The sysroot of a rustup toolchain.
@@ -42,7 +42,8 @@ enum Location {
     Debian(PathBuf),
 }
 
-/// The version of the compiler that would build the stages, or `None` when there is no such compiler.
+/// Returns the version of the compiler that would build the boot loader, or `None` if no suitable compiler is
+/// installed.
 pub fn available() -> Option<String> {
     let (location, version) = search()?;
     match location {
@@ -51,7 +52,7 @@ pub fn available() -> Option<String> {
     }
 }
 
-/// Finds a compiler; `directory` is where a sysroot of links may be made.
+/// Finds a suitable compiler. If it needs a sysroot of symbolic links, creates one in `directory`.
 pub fn find(directory: &Path) -> anyhow::Result<Compiler> {
     match search() {
         Some((Location::Rustup(sysroot), version)) => Ok(Compiler {

@@ -12,7 +12,7 @@ pub const DEFAULT: &str = "\
 # debug=1               allows the commands `debug panic`, `debug hang` and the like
 ";
 
-/// The default text, followed by the keys of a command line, each in a line of its own.
+/// Returns the default configuration with the settings in `command_line` appended, one per line.
 pub fn with_command_line(command_line: &str) -> String {
     let mut text = String::from(DEFAULT);
     for word in command_line.split_ascii_whitespace() {

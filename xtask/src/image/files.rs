@@ -18,7 +18,7 @@ pub const UEFI_LOADER: &str = "efi/boot/bootx64.efi";
 const SECTOR_BYTES: u64 = 512;
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The content of a file.
+/// Reads the file `name` from a UEFI image.
 pub fn read(image: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
     let program = process::find_program("mcopy").ok_or_else(|| {
         UserError("mtools is not installed; `cargo xtask doctor --install` installs it".to_string())

@@ -23,7 +23,7 @@ const VERSION: &str = "0.11.15";
 /// Timeout for downloading sources that are not in the registry cache.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
-/// The changed packages, and where `bootloader`'s build script looks for local sources of them.
+/// The packages to patch, each with the directory in which `bootloader`'s build script looks for its sources.
 const STAGES: &[(&str, &str)] = &[
     ("bootloader-x86_64-bios-stage-2", "bios/stage-2"),
     ("bootloader-x86_64-uefi", "uefi"),
@@ -169,7 +169,7 @@ fn added_modules() -> impl Iterator<Item = (&'static str, String)> {
     slots::modules().into_iter().chain([hand_over])
 }
 
-/// All inputs that determine the loader's code, for build stamps.
+/// Returns a string that changes whenever the loader's code does. It is used to detect stale builds.
 pub fn identity() -> String {
     let edits: String = EDITS
         .iter()

@@ -88,7 +88,7 @@ pub fn for_boot(kernel: &Path, settings: &str) -> anyhow::Result<Images> {
     build(kernel, &config, &directory)
 }
 
-/// The BIOS image for fleets: it reads a NoCloud disk and has a guest agent.
+/// Builds a BIOS image for cloud use. The image reads its settings from a NoCloud disk and runs a guest agent.
 pub fn build_qcow2(kernel: &Path, settings: &str, file: &Path) -> anyhow::Result<()> {
     let program = process::find_program("qemu-img");
     let program = program.context("qemu-img is missing; see cargo xtask doctor")?;
@@ -178,7 +178,7 @@ fn inputs(kernel: &Path, config: &str, builder: &Builder) -> anyhow::Result<u64>
     Ok(hasher.finish())
 }
 
-/// Stamp text that changes when the inputs or the image files do.
+/// Returns a fingerprint that changes whenever the inputs or the image files change.
 fn describe(inputs: u64, images: &Images) -> String {
     let mut text = format!("{inputs:016x}\n");
     for image in [&images.bios, &images.uefi] {

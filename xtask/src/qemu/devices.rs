@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// The hardware address of the usual network device: QEMU's prefix, "RO", and a number.
+/// The MAC address of the default network device. It consists of QEMU's prefix, "RO" in ASCII, and a number.
 pub const HARDWARE_ADDRESS: &str = "52:54:00:52:4f:01";
 
 /// Environment variables that select an emulated disk or NIC model in place of virtio, for every machine.
@@ -18,7 +18,7 @@ const CARD_VARIABLE: &str = "RAYOS_CARD";
 /// The host side of a network device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NetBackend {
-    /// QEMU's own network: DHCP, DNS, and nothing that needs root.
+    /// QEMU's user-mode network, which provides DHCP and DNS and does not need root.
     User,
     /// An existing tap. Frames carry a virtio header, so checksums and segmentation can be offloaded to the host.
     Tap(String),
@@ -78,12 +78,12 @@ impl Device {
         )
     }
 
-    /// A machine's first disk.
+    /// Creates the device for a machine's first disk.
     pub fn disk(image: impl Into<PathBuf>) -> Self {
         Device::new("disk0", DeviceKind::Disk(image.into()))
     }
 
-    /// A machine's first card, on QEMU's user network.
+    /// Creates the device for a machine's first NIC, attached to QEMU's user network.
     pub fn user_network() -> Self {
         Device::network("net0", NetBackend::User, HARDWARE_ADDRESS)
     }
@@ -104,7 +104,7 @@ impl Device {
         self.with_property(&format!("{name}={}", if is_offered { "on" } else { "off" }))
     }
 
-    /// The name of the backend, which survives unplugging.
+    /// Returns the name of the device's backend. The backend remains when the device is unplugged.
     pub fn backend_name(&self) -> String {
         format!("{}-backend", self.name)
     }
@@ -290,7 +290,7 @@ pub fn defaults(backend: Option<NetBackend>, hardware_address: &str, disk: &Path
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HardwareModel {
     pub name: &'static str,
-    /// QEMU's names of the device, and of the controller that it needs.
+    /// QEMU's name for the device.
     pub device: &'static str,
     pub controller: Option<&'static str>,
 }

@@ -46,7 +46,7 @@ pub fn open(machine: &mut Machine, shape: &QemuConfig) -> anyhow::Result<Vec<Por
         .collect()
 }
 
-/// Forwards `host_port`, or a free port if it is taken, to `guest_port`.
+/// Forwards `host_port` to `guest_port`. If `host_port` is in use, a free host port is chosen instead.
 pub fn open_preferred(
     machine: &mut Machine,
     shape: &QemuConfig,
@@ -57,7 +57,7 @@ pub fn open_preferred(
         user_network(shape).context("the machine is not connected to QEMU's user network")?;
     let mut maybe_add = |protocol: &str, host_port: u16| {
         let line = format!("hostfwd_add {backend} {protocol}:127.0.0.1:{host_port}-:{guest_port}");
-        // The human monitor returns empty text on success.
+        // QEMU's text monitor prints nothing on success.
         anyhow::Ok(machine.qmp().monitor(&line)?.trim().is_empty())
     };
     for _ in 0..ATTEMPTS_MAX {

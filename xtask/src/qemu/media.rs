@@ -10,7 +10,7 @@ use super::shape::{Boot, QemuConfig};
 use crate::image;
 use crate::outcome::UserError;
 
-/// Code and variable store of OVMF, in the places where Debian and Ubuntu put them; the 4 MiB pair first.
+/// The paths of OVMF's code and variable store on Debian and Ubuntu. The 4 MiB version is listed first.
 const FIRMWARE: &[(&str, &str)] = &[
     (
         "/usr/share/OVMF/OVMF_CODE_4M.fd",
@@ -22,7 +22,7 @@ const FIRMWARE: &[(&str, &str)] = &[
     ),
 ];
 
-/// The firmware's code and the template of its variables, when it is installed.
+/// Returns the paths of OVMF's code and variable store template, or `None` if OVMF is not installed.
 pub fn firmware() -> Option<(&'static Path, &'static Path)> {
     FIRMWARE
         .iter()
@@ -41,7 +41,7 @@ pub enum BootSource {
 }
 
 impl BootSource {
-    /// Prepares the payload that boots `kernel` on `shape`.
+    /// Prepares the boot source for running `kernel` on the machine described by `shape`.
     pub fn prepare(shape: &QemuConfig, kernel: &Path) -> anyhow::Result<BootSource> {
         let images = || image::for_boot(kernel, &shape.command_line);
         Ok(match shape.boot {
@@ -51,7 +51,7 @@ impl BootSource {
         })
     }
 
-    /// QEMU arguments that boot this payload. Firmware variables are stored in `scratch`.
+    /// Returns the QEMU arguments that boot from this source. Firmware variables are stored in `scratch`.
     pub fn arguments(&self, shape: &QemuConfig, scratch: &Path) -> anyhow::Result<Vec<OsString>> {
         let mut arguments = match self {
             BootSource::Kernel(kernel) => return Ok(shape.direct_boot_arguments(kernel)),

@@ -16,5 +16,5 @@ pub(crate) use qmp::is_retryable;
 pub use shape::{Boot, Display, Medium, Platform, QemuConfig, UEFI_MIN_MIB, can_use_kvm};
 pub use tpm::{Swtpm, TpmInterface};
 
-/// The program that is started.
+/// The name of the QEMU executable.
 pub const PROGRAM: &str = "qemu-system-x86_64";

@@ -45,7 +45,7 @@ impl Qmp {
         self.execute_until(command, arguments, Deadline::after(COMMAND_TIMEOUT))
     }
 
-    /// Runs a command of the human monitor and returns its output.
+    /// Runs a command in QEMU's text monitor (HMP) and returns its output.
     pub fn monitor(&mut self, line: &str) -> anyhow::Result<String> {
         let output = self.execute("human-monitor-command", json!({ "command-line": line }))?;
         Ok(serde_json::from_value(output)?)
@@ -95,7 +95,7 @@ impl Qmp {
         self.execute("screendump", arguments).map(|_| ())
     }
 
-    /// Presses keys together and releases them, by QEMU's names: `["shift", "a"]`.
+    /// Presses and releases a key combination. Keys use QEMU's names, as in `["shift", "a"]`.
     pub fn send_keys(&mut self, keys: &[&str]) -> anyhow::Result<()> {
         let keys: Vec<Value> = keys
             .iter()
@@ -140,7 +140,8 @@ impl Qmp {
         self.execute("cont", json!({})).map(|_| ())
     }
 
-    /// Waits for a past or future event with this name whose data satisfy `predicate`.
+    /// Waits for an event with the given name whose data satisfies `predicate`. Events that have already arrived also
+    /// count.
     pub fn wait_for_event(
         &mut self,
         name: &str,
@@ -215,7 +216,8 @@ mod tests {
         Deadline::after(Duration::from_secs(60))
     }
 
-    /// A QEMU that greets and then answers each request with the next text; returns the requests.
+    /// Starts a fake QEMU that sends a greeting and then replies with `answers` in order. Its thread returns the
+    /// requests it received.
     fn fake(answers: &'static [&'static str]) -> (UnixStream, JoinHandle<Vec<Value>>) {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let peer = std::thread::spawn(move || {

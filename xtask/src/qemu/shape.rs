@@ -9,10 +9,10 @@ use super::devices::{Device, DeviceKind};
 use super::tpm::{TpmDevice, TpmInterface};
 use crate::kernel::Build;
 
-/// Minimum memory for a UEFI boot, which needs extra for the firmware's and loader's copy of the kernel.
+/// The minimum memory for a UEFI boot. The firmware and the loader's copy of the kernel both need extra memory.
 pub const UEFI_MIN_MIB: u32 = 80;
 
-/// The board.
+/// The machine type that QEMU emulates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Platform {
     Q35,
@@ -76,7 +76,7 @@ pub struct QemuConfig {
     pub namespace: Option<PathBuf>,
     /// Open files whose locks the machine holds as long as it runs.
     pub held: Vec<Arc<File>>,
-    /// Further arguments, as QEMU takes them.
+    /// Extra arguments that are passed to QEMU unchanged.
     pub devices: Vec<String>,
 }
 
@@ -299,7 +299,7 @@ impl QemuConfig {
         arguments.0
     }
 
-    /// The arguments that attach a boot image. Writes of the guest are thrown away when QEMU ends.
+    /// Returns the arguments that attach a boot image. The guest's writes are discarded when QEMU exits.
     pub fn image_arguments(&self, image: &Path) -> Vec<OsString> {
         let mut arguments = Arguments::default();
         let drive = with_file("if=none,id=boot,format=raw,snapshot=on", "file", image);
@@ -349,10 +349,10 @@ pub(super) fn with_file(options: &str, key: &str, path: &Path) -> String {
     format!("{options},{key}={path}")
 }
 
-/// Whether KVM really runs guests here.
+/// Returns whether KVM works on this host.
 ///
-/// `/dev/kvm` may exist, and even create a VM, without hardware virtualisation; guests then crash or crawl. So the CPU
-/// flags are checked first.
+/// The CPU flags are checked first. Without hardware virtualisation, `/dev/kvm` may still exist and create VMs, but
+/// their guests crash or run very slowly.
 pub fn can_use_kvm() -> bool {
     let has_virtualisation = fs::read_to_string("/proc/cpuinfo").is_ok_and(|text| {
         text.lines()

@@ -52,7 +52,7 @@ pub struct TpmDevice {
 }
 
 impl TpmDevice {
-    /// The arguments for QEMU, which connects to this socket.
+    /// Returns the QEMU arguments that connect to the TPM through the `control` socket.
     pub fn arguments(&self, control: &Path) -> Vec<OsString> {
         let mut arguments = Arguments::default();
         arguments.add([
@@ -130,7 +130,8 @@ impl Swtpm {
         Ok(swtpm)
     }
 
-    /// Waits for the PID file, which swtpm writes once it listens. A probe connection would be mistaken for QEMU's.
+    /// Waits for the PID file, which swtpm writes once it is listening. Connecting as a test would not work, because
+    /// swtpm would mistake the client for QEMU.
     fn wait_until_ready(&mut self, ready: &Path, deadline: Deadline) -> anyhow::Result<()> {
         loop {
             if fs::metadata(ready).is_ok_and(|data| data.len() > 0) {

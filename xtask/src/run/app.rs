@@ -113,7 +113,7 @@ fn blank_disk() -> anyhow::Result<persistent_disk::PersistentDisk> {
     Ok(disk)
 }
 
-/// The answer of a command that has to succeed.
+/// Runs a command that must succeed, and returns its output.
 fn ask(session: &mut Session, line: &str) -> anyhow::Result<String> {
     let answer = session.run(line)?;
     let reason = answer.output.trim().trim_start_matches("error: ");

@@ -23,7 +23,7 @@ use std::time::Duration;
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(60);
 /// If a command runs longer than this, the proxy stops waiting for prompts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-/// Timeouts after the end of input: how long the kernel may stay silent, and how long it may run in total.
+/// How long the kernel may stay silent after the input has ended.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const END_TIMEOUT: Duration = Duration::from_secs(10);
@@ -403,7 +403,7 @@ mod tests {
         }
     }
 
-    /// Sends what may be sent, as far as the line takes it.
+    /// Simulates sending the pending input, and returns the text that was sent.
     fn send(traffic: &mut Traffic) -> String {
         let sendable = traffic.sendable().to_vec();
         traffic.on_sent(sendable.len());

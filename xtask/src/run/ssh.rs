@@ -11,7 +11,7 @@ use crate::outcome::UserError;
 pub const PORTS: (u16, u16) = (2222, 22);
 const USUAL_FILES: [&str; 3] = ["id_ed25519.pub", "id_ecdsa.pub", "id_rsa.pub"];
 
-/// The kernel setting that authorises the key in this file, or else the user's own.
+/// Returns the kernel setting that authorises the public key in `file`. Without a file, the user's own key is used.
 pub fn setting(file: Option<&Path>) -> anyhow::Result<String> {
     let own = || {
         let directory = PathBuf::from(std::env::var_os("HOME")?).join(".ssh");
@@ -28,12 +28,14 @@ pub fn setting(file: Option<&Path>) -> anyhow::Result<String> {
     Ok(format!("ssh-key={key}"))
 }
 
-/// Tells the user how to log in. `ssh` must not remember the host key, as an unformatted disk does not keep it.
+/// Returns login instructions for the user. They tell `ssh` not to remember the host key, because a machine with an
+/// unformatted disk gets a new key at each boot.
 pub fn login_hint(host_port: u16) -> String {
     format!("log in with: ssh -p {host_port} -o NoHostAuthenticationForLocalhost=yes 127.0.0.1")
 }
 
-/// Extracts the Base64 key. It always starts with `AAAA`, the zero bytes of its type name's length prefix.
+/// Extracts the Base64 part of a public key. That part always starts with `AAAA`, which encodes the leading zeros of a
+/// length field.
 fn key_of(text: &str) -> Option<&str> {
     text.split_whitespace()
         .nth(1)

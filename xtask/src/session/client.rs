@@ -10,7 +10,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-/// Time limit for a direct boot. It allows for emulation on a busy host; a healthy kernel needs a hundredth of it.
+/// The time limit for a direct boot. It is about a hundred times the usual boot time, to allow for a busy host.
 const DIRECT_BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 const IMAGE_BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -68,7 +68,7 @@ impl Session {
         SerialLine::boot(&shape, timeout).map(Session::over)
     }
 
-    /// Creates a session over a line whose peer may not be ready yet.
+    /// Creates a session on `line`, without waiting for the shell to be ready.
     pub fn over(line: SerialLine) -> Session {
         Session {
             line,
@@ -104,7 +104,7 @@ impl Session {
         Ok(answer.ok)
     }
 
-    /// Calls `on_data` whenever bytes arrive.
+    /// Runs a command line, and calls `on_data` whenever bytes arrive.
     fn run_with(
         &mut self,
         line: &str,
@@ -159,7 +159,7 @@ impl Session {
         self.line.log_path()
     }
 
-    /// The machine at the other end, to look at its screen or press its keys.
+    /// Returns the session's machine, which gives access to the screen and keyboard.
     pub fn machine(&mut self) -> Option<&mut Machine> {
         self.line.machine()
     }
@@ -179,7 +179,7 @@ impl Session {
         Ok(())
     }
 
-    /// The next event. Once the session has ended, always returns its failure.
+    /// Returns the next event. If the session has ended, returns the error that ended it.
     fn next_event(
         &mut self,
         deadline: Deadline,

@@ -81,7 +81,8 @@ impl Decoder {
         None
     }
 
-    /// Takes the partial output of the current response; its event will contain only the rest.
+    /// Takes the output received so far for the current response. The response's final event will not repeat this
+    /// output.
     pub fn take_output(&mut self) -> Vec<u8> {
         match &mut self.state {
             State::Output(output) | State::Verdict(output) => std::mem::take(output),

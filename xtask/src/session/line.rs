@@ -83,7 +83,7 @@ impl SerialLine {
         self.machine.as_mut()
     }
 
-    /// The next bytes, as soon as there are any.
+    /// Waits until bytes arrive, the line closes or the deadline passes.
     pub fn receive(&mut self, deadline: Deadline) -> Result<Received, SessionError> {
         let mut buffer = [0; 4096];
         loop {
@@ -106,7 +106,8 @@ impl SerialLine {
         }
     }
 
-    /// Sends all bytes. A closed peer is reported by `receive` instead, after its remaining output.
+    /// Sends all of `bytes`. A closed line is not an error here: `receive` reports it after returning the remaining
+    /// output.
     pub fn send(&mut self, mut bytes: &[u8], deadline: Deadline) -> Result<(), SessionError> {
         while !bytes.is_empty() {
             bytes = &bytes[self.send_some(bytes, deadline)?..];

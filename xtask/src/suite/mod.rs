@@ -24,13 +24,13 @@ use nextest::{Nextest, Test};
 use results::Results;
 use selection::{MACHINE_TESTS, Selection};
 
-/// Tells tests to run their long form.
+/// The environment variable that makes tests run their long form.
 pub const LONG_VARIABLE: &str = "RAYOS_LONG";
-/// Names the file in which tests record what they skip.
+/// The environment variable with the path of the file in which tests record what they skip.
 pub const SKIP_LOG_VARIABLE: &str = "RAYOS_SKIP_LOG";
-/// Sets the time limit of each seed search in a long run.
+/// The environment variable that sets the time limit of each seed search in a long run.
 const SEARCH_VARIABLE: &str = "RAYOS_SEARCH_SECONDS";
-/// The number of tests that nextest runs at a time.
+/// The environment variable that sets how many tests nextest runs at a time.
 const THREADS_VARIABLE: &str = "NEXTEST_TEST_THREADS";
 /// Name suffix of the tests that search for failing seeds.
 const SEARCH_SUFFIX: &str = "_for_any_seed";
@@ -156,7 +156,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Builds the test programs, and returns the selected tests. Selecting none is an error.
+/// Builds the test programs, and returns the selected tests. Fails if no test is selected.
 fn selected(nextest: &Nextest, options: &Options) -> anyhow::Result<Vec<Test>> {
     let (tests, other_tier): (Vec<Test>, Vec<Test>) = nextest
         .list()?

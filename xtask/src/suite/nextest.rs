@@ -58,7 +58,7 @@ impl<'a> Nextest<'a> {
         self.variables.push((name, value.into()));
     }
 
-    /// Builds the test programs, and lists the selected tests of both tiers.
+    /// Builds the test programs, and lists the selected tests, including interop tests.
     pub fn list(&self) -> anyhow::Result<Vec<Test>> {
         let deadline = Deadline::after(BUILD_TIMEOUT);
         // Machine tests run the workspace's programs. One call builds them with the same dependencies as the tests.
@@ -74,7 +74,7 @@ impl<'a> Nextest<'a> {
             .context("cannot read nextest's list of tests")
     }
 
-    /// Runs the selected tests of one tier, and returns whether all passed.
+    /// Runs either the regular or the interop tests of the selection. Returns whether all passed.
     pub fn run(&self, results: &mut Results, is_long: bool) -> anyhow::Result<bool> {
         let operator = if self.is_interop { '&' } else { '-' };
         let filterset = format!("({}) {operator} {INTEROP}", self.selection.filterset);
@@ -125,7 +125,7 @@ fn profile(is_long: bool) -> &'static str {
     if is_long { "long" } else { "default" }
 }
 
-/// Whether the line is one that the progress line and the final report replace.
+/// Returns whether `line` is a nextest status line, which xtask replaces with its own output.
 fn is_banner(line: &str) -> bool {
     let prefixes = [
         "───",

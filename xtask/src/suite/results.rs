@@ -71,7 +71,7 @@ impl Results {
         if !self.failed.is_empty() {
             text += &format!(", {} failed", self.failed.len());
         }
-        // Assume one test on each core at first, and the observed pace as tests finish.
+        // The estimate starts by assuming one test per core. It shifts to the observed pace as tests finish.
         const PRIOR_SECONDS: f64 = 60.0;
         let pace = (elapsed.as_secs_f64() + PRIOR_SECONDS)
             / (self.expected_done + PRIOR_SECONDS * super::cores() as f64);
@@ -103,7 +103,7 @@ impl Results {
     }
 }
 
-/// The average time of this kind of test, for the first run in a checkout.
+/// Returns a default duration for a test that has no recorded time.
 fn typical_seconds(test: &Test) -> f64 {
     match test.package.as_str() {
         MACHINE_TESTS if test.is_interop() => 15.0,

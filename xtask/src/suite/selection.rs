@@ -13,7 +13,7 @@ use crate::{kernel, workspace};
 /// The package whose tests boot machines.
 pub const MACHINE_TESTS: &str = "rayos-tests";
 
-/// The packages with tests that are not part of the kernel, and their directories.
+/// The name and directory of each non-kernel package that has tests.
 const HOST_PACKAGES: &[(&str, &str)] = &[
     ("rayos-fuzz", "crates/fuzz"),
     ("rayos-sim", "crates/sim"),

@@ -8,7 +8,7 @@ use object::ObjectSymbol;
 use super::*;
 use crate::workspace::TempDir;
 
-/// Lines count from 1 and the text begins with a line break: `outer` calls `inner` on line 8.
+/// A test program in which `outer` calls `inner` on line 8. Line 1 is the empty line at the start of the string.
 const PROGRAM: &str = r#"
 #[inline(never)]
 pub fn inner(value: u64) -> u64 {

@@ -1,6 +1,7 @@
-//! Compiles Rust for WASI preview 1, also where rustup cannot add that target.
+//! Compiles Rust for WASI preview 1.
 //!
-//! Debian's compiler then builds the standard library from its source, once, and links with Debian's `wasi-libc`.
+//! If rustup cannot add the target, Debian's compiler builds the standard library from source once, and links with
+//! Debian's `wasi-libc`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -41,7 +42,7 @@ fn installed() -> Option<Compiler> {
 /// Debian's compiler and the linker to use with it, if both are installed.
 fn debians() -> Option<(Compiler, PathBuf)> {
     let compiler = debian_compiler().ok().filter(Compiler::has_source)?;
-    // LLVM's linker is the same program for all formats, and takes the format from its name.
+    // LLVM has one linker for all output formats. The name under which it is run selects the format.
     let linker = fs::canonicalize(linkers_on_path().first()?).ok()?;
     let linker = linker.with_file_name("wasm-ld");
     (linker.exists() && Path::new(LIBC).is_dir()).then_some((compiler, linker))

@@ -29,7 +29,7 @@ pub struct Function {
     pub rows: Vec<Row>,
 }
 
-/// From `address` on, the code comes from `line`.
+/// A row of the line table. The code starting at `address` was compiled from `line`.
 pub struct Row {
     pub address: u64,
     pub line: Option<Line>,
@@ -107,7 +107,8 @@ fn functions(object: &object::File<'_>) -> Vec<Function> {
     without_overlaps(by_address)
 }
 
-/// Extends labels to the next symbol, and drops those inside a sized function.
+/// Removes overlaps between symbols. A label without a size is dropped if it lies inside a function, and otherwise
+/// extends to the next symbol.
 fn without_overlaps(by_address: BTreeMap<u64, (u64, &str, u64)>) -> Vec<Function> {
     let mut functions = Vec::<Function>::new();
     let mut addresses = by_address
@@ -164,7 +165,7 @@ fn without_generics(name: &str) -> String {
     kept
 }
 
-/// Where the line changes inside `function`.
+/// Returns a row for each address in `function` at which the source line changes.
 fn rows(
     context: &Context<Slice<'_>>,
     files: &mut Files,
@@ -249,7 +250,7 @@ impl Files {
     }
 }
 
-/// A path without the directories of the machine that compiled it.
+/// Strips the build machine's directories from a source path.
 fn shortened(recorded: &str, root: &Path) -> (String, Origin) {
     if let Ok(inside) = Path::new(recorded).strip_prefix(root) {
         return (inside.display().to_string(), Origin::Project);

@@ -10,7 +10,7 @@ use rayos_symbols::{
 
 use super::collect::{Function, Line, Program};
 
-/// The blob for `program`, as `rayos_symbols` describes it.
+/// Encodes `program` in the format that `rayos_symbols` reads.
 pub fn encode(program: &Program) -> anyhow::Result<Vec<u8>> {
     let base = program.functions.first().map_or(0, |first| first.address);
     let mut strings = Strings::default();

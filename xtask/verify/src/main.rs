@@ -1,4 +1,4 @@
-//! The tasks of `cargo xtask` that use the kernel's code; xtask hands them over.
+//! The `cargo xtask` subcommands that depend on the kernel's code.
 
 mod audit;
 mod bft;

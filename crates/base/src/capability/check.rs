@@ -27,8 +27,8 @@ const CONSTRAINED_SHIFT: u32 = 16;
 pub struct CapabilityRequest {
     pub subject: Subject,
     pub capability: Capability,
-    /// The remote port; `None` for packets without ports. A frame truncated before its port gets 0, which no range
-    /// contains.
+    /// The remote port, or `None` for packets without ports. If a frame is too short to contain its port, this is 0,
+    /// which matches no port range.
     pub port: Option<u16>,
     pub bytes: u64,
 }
@@ -96,7 +96,8 @@ impl Grants {
         counts.get(capability.index()).copied().unwrap_or_default()
     }
 
-    /// The full check. An allowed operation is charged against its constraints.
+    /// Runs the full check. If the operation is allowed, it counts towards the right's bandwidth and concurrency
+    /// limits.
     pub fn check(
         &mut self,
         now: Instant,
@@ -174,7 +175,8 @@ impl Grants {
         }
     }
 
-    /// Returns the bandwidth and concurrency slots that `check` charged, for an operation that was not carried out.
+    /// Refunds the bandwidth and concurrency slots that `check` charged. Call this if the operation was not carried
+    /// out.
     pub fn refund(&mut self, request: &CapabilityRequest, permit: CapabilityPermit) {
         if let Some(AccessBasis::Right(number)) = permit.basis {
             for right in self.rights.chain(number) {
@@ -298,8 +300,8 @@ impl CapabilityCache {
         word & needed.bits() as u64 == needed.bits() as u64
     }
 
-    /// Whether a full check could succeed. False if the subject does not hold the capability at all, so that a flood of
-    /// denied operations causes no searches.
+    /// Returns whether a full check could succeed. If the subject does not hold the capability at all, the check can
+    /// fail without searching the rights. This keeps a flood of denials cheap.
     pub(crate) fn may_hold(&self, subject: Subject, capability: Capability) -> bool {
         let word = self.words[subject.index()].load(Ordering::Acquire);
         let either = CapabilitySet::from_bits((word | word >> CONSTRAINED_SHIFT) as u16);

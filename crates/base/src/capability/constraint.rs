@@ -26,7 +26,7 @@ pub struct PortRange {
 }
 
 impl PortRange {
-    /// `None` if the range is empty or starts at 0, which is not a port.
+    /// Creates a range. Returns `None` if the range is empty or starts at 0, which is not a valid port.
     pub const fn new(low: u16, high: u16) -> Option<Self> {
         match low > 0 && low <= high {
             true => Some(Self { low, high }),
@@ -57,7 +57,7 @@ impl fmt::Display for PortRange {
 pub struct Constraints {
     /// Allowed remote ports. Applies only to NET.
     pub ports: Option<PortRange>,
-    /// Bytes per second; an idle subject can burst up to one second's worth.
+    /// The bandwidth limit. A subject that has been idle may transfer one second's worth of data at once.
     pub bandwidth_bytes_per_s: Option<NonZeroU64>,
     /// The maximum number of operations in flight.
     pub concurrency: Option<NonZeroU32>,
@@ -231,7 +231,7 @@ impl ActiveConstraints {
         }
     }
 
-    /// Operations in flight, if the constraint counts them.
+    /// Returns the number of operations in flight, if this is a concurrency constraint.
     pub(crate) fn in_flight(&self, handle: Handle) -> Option<u32> {
         match self.0.get(handle)? {
             ActiveConstraint::Concurrency { used, .. } => Some(*used),

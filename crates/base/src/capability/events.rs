@@ -73,7 +73,7 @@ impl CapabilityEventLog {
         self.ring.push_back(event);
     }
 
-    /// Records a check; merges it with the previous equal one if that is recent.
+    /// Records a check. If an identical check was recorded recently, the two share one event.
     pub(crate) fn on_check(
         &mut self,
         at: Instant,

@@ -39,7 +39,7 @@ pub struct Grants {
     pub(super) rights: Rights,
     pub(super) conditions: ActiveConstraints,
     pub(super) events: CapabilityEventLog,
-    /// Passed fast checks, by subject and capability.
+    /// The number of fast checks that passed, by subject and capability.
     pub(super) passes: SparseTable<[u64; CACHED]>,
     /// The standard subjects and every subject that has ever held a right. New subjects are appended.
     subjects: Vec<Subject>,
@@ -209,7 +209,7 @@ impl Grants {
         self.version
     }
 
-    /// The number of the next grant or delegation.
+    /// Returns the number that the next grant or delegation will be given.
     pub const fn next_number(&self) -> u64 {
         self.next_number
     }
@@ -240,7 +240,7 @@ impl Grants {
         self.rights.iter().filter(is_descendant).count()
     }
 
-    /// Operations in flight under the right's own concurrency constraint.
+    /// Returns the number of operations in flight that count towards the right's own concurrency limit.
     pub fn in_flight(&self, right: &Right) -> Option<u32> {
         let mut own = right.conditions.iter();
         own.find_map(|handle| self.conditions.in_flight(*handle))
@@ -255,7 +255,7 @@ impl Grants {
         self.events.dropped
     }
 
-    /// Events of a kind since boot, including merged ones.
+    /// Returns the number of events of this kind since boot, including merged ones.
     pub const fn event_count(&self, kind: CapabilityEventKind) -> u64 {
         self.events.counts[kind as usize]
     }
@@ -589,7 +589,7 @@ fn position(rights: &[Right], number: u64) -> Option<usize> {
 }
 
 impl Rights {
-    /// Checks that another right fits, and counts a failure. `source` is `None` for a grant.
+    /// Returns an error and counts the refusal if there is no room for another right. `source` is `None` for a grant.
     pub(crate) fn check_capacity(&mut self, source: Option<u64>) -> Result<(), Full> {
         match source {
             None => self.grants.check_capacity(),
@@ -597,7 +597,7 @@ impl Rights {
         }
     }
 
-    /// Appends a right. The caller has checked the capacity, and the number is the largest so far.
+    /// Appends a right. The caller must ensure that there is room, and that the right has the highest number so far.
     pub(crate) fn push(&mut self, right: Right) {
         let pushed = match right.source {
             None => self.grants.push(right),

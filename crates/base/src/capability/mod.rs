@@ -21,7 +21,7 @@ pub use grants::{GrantChange, GrantRequest};
 use core::fmt;
 use core::ops::BitOr;
 
-/// A permission. The first eight have a bit in the fast check of device operations.
+/// A permission. Only the first eight capabilities are cached for the fast check that device operations use.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Capability {
     /// Send and receive frames, open connections.

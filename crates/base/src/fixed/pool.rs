@@ -51,7 +51,7 @@ pub struct Pool<T, const N: usize> {
 }
 
 impl<T, const N: usize> Pool<T, N> {
-    /// Checks that `count` more items fit; a failure is counted.
+    /// Returns an error and counts the refusal if there is no room for `count` more items.
     pub const fn check_capacity(&mut self, count: usize) -> Result<(), Full> {
         if self.used + count > N {
             self.refused += 1;

@@ -68,7 +68,7 @@ impl<T, const N: usize> Queue<T, N> {
 }
 
 impl<const N: usize> Queue<u8, N> {
-    /// The oldest contiguous run of bytes; call `skip` after consuming them.
+    /// Returns the bytes at the front of the queue that are contiguous in memory. Call `skip` after consuming them.
     pub fn front_slice(&self) -> &[u8] {
         let (first, second) = self.items.as_slices();
         if first.is_empty() { second } else { first }

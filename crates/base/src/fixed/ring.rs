@@ -1,4 +1,4 @@
-//! The latest `N` items; a full ring drops the oldest and counts them.
+//! A ring buffer that keeps the latest `N` items and counts the dropped ones.
 
 #[derive(Clone, Debug)]
 pub struct Ring<T, const N: usize> {

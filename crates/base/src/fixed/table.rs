@@ -14,7 +14,7 @@ pub struct Table<T, const N: usize> {
 }
 
 impl<T, const N: usize> Table<T, N> {
-    /// Checks that one more item fits; a failure is counted.
+    /// Returns an error and counts the refusal if there is no room for another item.
     pub fn check_capacity(&mut self) -> Result<(), Full> {
         if self.is_full() {
             self.refused += 1;

@@ -3,7 +3,7 @@
 use super::Report;
 use core::fmt;
 
-/// Bytes in one row of a dump.
+/// The number of bytes in one row of a hex dump.
 const ROW_BYTES: usize = 16;
 
 /// Displays as "1 byte" or "N bytes".

@@ -43,7 +43,7 @@ pub struct Report {
     command: Text<LINE_MAX>,
     error: Option<Text<REPORT_ERROR_MAX>>,
     blocks: Vec<Block>,
-    /// The index of each row's first cell; sorting and filtering move only these.
+    /// The index of each row's first cell. Sorting and filtering rearrange these indices and leave the cells in place.
     rows: Vec<u32>,
     cells: Vec<Cell>,
     text: String,
@@ -78,7 +78,7 @@ impl Report {
         }
     }
 
-    /// An empty report that allocates nothing.
+    /// Creates an empty report without allocating.
     pub const fn placeholder() -> Self {
         Self {
             command: Text::new(),
@@ -180,7 +180,8 @@ impl Report {
         }
     }
 
-    /// Continues the last block if it is this table, or starts a new table. This allows incremental output.
+    /// Continues the table if it is already the report's last block, and starts it otherwise. This lets a command add
+    /// rows in several steps.
     pub fn continue_table(
         &mut self,
         title: &'static str,
@@ -251,7 +252,7 @@ impl Report {
         self.blocks.len()
     }
 
-    /// Memory usage across all commands that have used this report.
+    /// Returns the memory usage across all commands that have used this report.
     pub fn usages(&self) -> [Usage; 3] {
         let usage = &self.usage;
         [
@@ -325,7 +326,8 @@ impl Report {
         };
         filter(self);
         self.compact();
-        // Filtering scans all rows, so give up unless an eighth of the space is free. Otherwise it would run too often.
+        // Filtering scans all rows, so it must not run too often. Give up if it left less than an eighth of the space
+        // free.
         self.cells.len() <= REPORT_CELLS_MAX / 8 * 7 && self.text.len() <= REPORT_TEXT_BYTES / 8 * 7
     }
 
@@ -518,7 +520,7 @@ impl fmt::Write for Bounded<'_> {
     }
 }
 
-/// Fills a block of keys and values.
+/// A builder for a block of keys and values.
 pub struct Fields<'a> {
     report: &'a mut Report,
     is_open: bool,
@@ -555,7 +557,7 @@ impl Fields<'_> {
     }
 }
 
-/// Fills a table.
+/// A builder for a table.
 pub struct Table<'a> {
     report: &'a mut Report,
     is_open: bool,
@@ -581,7 +583,7 @@ impl Table<'_> {
     }
 }
 
-/// Fills a block of lines.
+/// A builder for a block of lines.
 pub struct Lines<'a> {
     report: &'a mut Report,
     is_open: bool,
@@ -684,7 +686,7 @@ impl<'a> BlockView<'a> {
         self.report.resolve(self.report.cells[first_cell + column])
     }
 
-    /// The field or column name of this cell; its suffix gives the unit.
+    /// Returns the cell's key, which is its field or column name. The key's suffix gives the unit.
     pub fn key(&self, row: usize, column: usize) -> &'static str {
         if self.block.kind != BlockKind::Fields {
             return self.block.columns.get(column).copied().unwrap_or_default();

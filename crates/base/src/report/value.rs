@@ -70,7 +70,7 @@ impl Value<'_> {
         Some(compare_fractions(self.fraction()?, other))
     }
 
-    /// Numerator and denominator of a number.
+    /// Returns the numerator and denominator if the value is a number.
     fn fraction(&self) -> Option<(i128, u64)> {
         match *self {
             Self::Count(count) => Some((i128::from(count), 1)),
@@ -91,7 +91,7 @@ impl Value<'_> {
     }
 }
 
-/// Compares a/b with c/d as a*d with c*b; both denominators are above 0.
+/// Compares two fractions by cross-multiplying. Both denominators must be positive.
 fn compare_fractions(left: (i128, u64), right: (i128, u64)) -> Ordering {
     let ((left, left_denominator), (right, right_denominator)) = (left, right);
     match (u128::try_from(left), u128::try_from(right)) {

@@ -77,7 +77,7 @@ impl TraceContext {
         })
     }
 
-    /// The value of `traceparent`.
+    /// Formats the context as the value of a `traceparent` header.
     pub fn traceparent(&self) -> Text<BYTES> {
         Text::format(format_args!("{self}"))
     }

@@ -17,23 +17,23 @@ use crate::fixed::{Text, Vec};
 use crate::time::{Duration, Instant};
 
 limits! {
-    /// Live spans of sampled requests.
+    /// Maximum number of unfinished spans across all sampled requests.
     SPANS_MAX = 1024;
-    /// Ended spans kept in memory; enough for a few hundred traces.
+    /// Maximum number of finished spans kept in memory. This is enough for a few hundred traces.
     SPANS_KEPT_MAX = 2048;
-    /// Distinct span names for which latency is tracked.
+    /// Maximum number of distinct span names for which latency is tracked.
     SPAN_NAMES_MAX = 64;
-    /// Attributes of a span.
+    /// Maximum number of attributes per span.
     SPAN_ATTRIBUTES_MAX = 4;
-    /// Bytes of an attribute's text; longer texts are truncated.
+    /// Maximum length of a span attribute's text, in bytes. Longer text is truncated.
     SPAN_TEXT_BYTES = 48;
-    /// Traces whose `tracestate` is stored; the oldest is evicted first.
+    /// Maximum number of traces whose `tracestate` header is stored. The oldest is evicted first.
     TRACE_STATES_MAX = 16;
-    /// Bytes of a `tracestate`: the size that W3C asks vendors to propagate; longer values are dropped.
+    /// Maximum length of a `tracestate` header in bytes, as W3C recommends. Longer values are dropped.
     TRACE_STATE_BYTES = 512;
-    /// Events per span; further events are dropped.
+    /// Maximum number of events per span. Further events are dropped.
     SPAN_EVENTS_MAX = 4;
-    /// Bytes of a failed span's error message.
+    /// Maximum length of a failed span's error message, in bytes.
     SPAN_ERROR_BYTES = 64;
 }
 
@@ -57,7 +57,7 @@ crate::named_enum! {
         Sampled => "sampled",
         /// The span failed; the rest of its trace is not recorded.
         Failed => "failed",
-        /// The span was slower than most with its name; the rest of its trace is not recorded.
+        /// The span was slower than most spans of the same name. The rest of its trace is not recorded.
         Slow => "slow",
     }
 }
@@ -93,7 +93,7 @@ pub struct Span {
     pub context: TraceContext,
     /// The parent span, on this node or another.
     pub parent: Option<SpanId>,
-    /// A follows-from link to a span that is not the parent.
+    /// A span that caused this one but is not its parent (a "follows-from" link).
     pub follows: Option<(TraceId, SpanId)>,
     pub name: &'static str,
     pub kind: SpanKind,

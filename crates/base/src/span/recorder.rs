@@ -23,7 +23,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-/// The age at which a live span is assumed to be leaked. Leaked spans are ended when the pool is full.
+/// The age at which a live span is considered lost, meaning that its handle was leaked. Lost spans are ended when the
+/// pool is full.
 const LOST_AFTER: Duration = Duration::from_secs(60);
 /// The minimum interval between scans for lost spans.
 const LOST_SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,7 +41,7 @@ const TRACES_PER_SECOND: u64 = 8;
 /// The burst size of the rate limit. It is large enough for a manual experiment to be traced completely.
 const BURST: u64 = 64;
 
-/// Number of samples between updates of the slow threshold.
+/// The threshold above which a span counts as slow is recomputed after this many samples.
 const SAMPLES: u64 = 128;
 /// The quantile above which a span is slow.
 const SLOW_PER_MILLE: u64 = 990;
@@ -80,9 +81,9 @@ counters! {
         sampled,
         /// Requests not traced because the sampling rate limit was exceeded.
         over_rate,
-        /// Unsampled requests whose span was kept because they failed.
+        /// Requests that were not sampled, but were recorded anyway because they failed.
         failed,
-        /// Unsampled requests whose span was kept because they were slow.
+        /// Requests that were not sampled, but were recorded anyway because they were slow.
         slow,
         /// Spans reclaimed because they were never ended.
         lost,
@@ -128,7 +129,8 @@ impl SpanRecorder {
         self.prng = Prng::new(seed);
     }
 
-    /// Begins the span of an incoming request. If it carries a context `from`, the sender's sampling decision applies.
+    /// Begins the span of an incoming request. If the request carries a trace context (`from`), the sender's sampling
+    /// decision applies.
     pub fn begin_request(
         &mut self,
         now: Instant,
@@ -260,7 +262,7 @@ impl SpanRecorder {
         self.written += 1;
     }
 
-    /// Records a duration; returns whether it is slow for this span name.
+    /// Records a span's duration. Returns whether the span was slow compared with others of the same name.
     fn record_latency(&mut self, name: &'static str, duration: Duration) -> bool {
         if let Some(latency) = self.latencies.iter_mut().find(|it| it.name == name) {
             return latency.add(duration);
@@ -293,13 +295,13 @@ impl SpanRecorder {
         }
     }
 
-    /// Returns the sequence number of the oldest stored ended span, and all stored ended spans, oldest first.
+    /// Returns the ended spans that are still stored, oldest first, along with the sequence number of the first one.
     pub fn ended_spans(&self) -> (u64, impl DoubleEndedIterator<Item = &Span>) {
         let ended = self.pool.ended();
         (self.written - ended.len() as u64, ended)
     }
 
-    /// The ended spans from sequence number `number` on.
+    /// Returns the ended spans whose sequence number is at least `number`.
     pub fn ended_from(&self, number: u64) -> impl Iterator<Item = (u64, &Span)> {
         let (first, ended) = self.ended_spans();
         (first..)
@@ -325,7 +327,7 @@ impl SpanRecorder {
         &self.counts
     }
 
-    /// Sets the context to which outgoing work and log records are attributed until the next call.
+    /// Sets the current trace context. Outgoing work and log records are attributed to it until the next call.
     pub const fn set_current(&mut self, context: Option<TraceContext>) {
         self.current = context;
     }
@@ -365,7 +367,7 @@ impl SpanRecorder {
         self.states.push_back((trace, Text::truncated(state)));
     }
 
-    /// The trace header lines for an outgoing request in `context`.
+    /// Returns the header lines that propagate `context` in an outgoing request.
     pub fn headers(&self, context: TraceContext) -> String {
         let mut states = self.states.iter().rev();
         match states.find(|(trace, _)| *trace == context.trace) {

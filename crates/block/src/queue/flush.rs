@@ -53,7 +53,7 @@ impl BlockQueue {
         }
         self.also_flushing = WriterSet::NONE;
         self.unflushed.add(covered);
-        // The disk accepts no more for now, so the flushes go back to waiting.
+        // The disk cannot accept another transfer now, so the flush requests must wait again.
         if let Some(stalled) = self
             .stalled
             .take_if(|each| each.operation == DiskOperation::Flush)
@@ -66,8 +66,8 @@ impl BlockQueue {
         }
     }
 
-    /// Records the result of a flush. If it failed, the writers that requested it see the error now. The other writers
-    /// that it covered see an error at their next flush.
+    /// Records the result of a flush. A failure is reported at once to the writers that requested the flush. Other
+    /// writers whose data was being flushed get an error at their next flush.
     pub(crate) fn on_flushed(&mut self, result: Result<(), DiskError>) {
         self.is_flushing = false;
         let others = self.also_flushing.take();
@@ -77,8 +77,8 @@ impl BlockQueue {
     }
 }
 
-/// A set of writers, used to report a lost write to its owner. A writer is an `IoOwner`, except that each log counts
-/// separately and is identified by the top byte of its tag number.
+/// A set of writers, used to report a lost write to its owner. Each `IoOwner` is one writer, except `Log`. Every log is
+/// a separate writer, identified by the top byte of its tag number.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct WriterSet {
     /// One bit for each `IoOwner` other than `Log`.

@@ -19,7 +19,7 @@ pub struct IoThrottle {
 impl IoThrottle {
     /// Sets a tenant's bandwidth limit. `None` removes the limit.
     pub fn set_limit(&mut self, now: Instant, tenant: Tenant, bytes_per_s: Option<u64>) {
-        // The burst is a tenth of a second's worth, and at least one request of the largest size.
+        // Allow a burst of 100 ms at the full rate, but never less than the largest request.
         let burst = |rate: u64| (rate / 10).max(IO_MERGED_BYTES_MAX as u64);
         self.buckets[tenant.index()] = bytes_per_s.map(|rate| TokenBucket::new(rate, burst(rate)));
         self.due_at = Some(now);

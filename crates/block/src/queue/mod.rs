@@ -35,7 +35,7 @@ use transfer::{BlockTransfer, SpareLists, is_permanent};
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The interval between checks for overdue requests.
 const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Attempts before a disk error is reported to the caller.
+/// The maximum number of attempts before a disk error is reported to the caller.
 pub(crate) const TRIES_MAX: u8 = 3;
 /// The delay before retrying a request that the disk rejected while no other request was in flight.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
@@ -46,7 +46,7 @@ pub struct BlockQueue {
     /// Transfers in flight, indexed by tag.
     transfers: Box<[Option<BlockTransfer>; BLOCK_REQUESTS_MAX]>,
     in_flight: usize,
-    /// Transfers in flight by `IoKind`, excluding flushes.
+    /// The number of transfers in flight for each `IoKind`, excluding flushes.
     in_flight_by_kind: [usize; IoKind::COUNT],
     /// Maximum number of transfers in flight; the disk may accept fewer.
     depth: usize,
@@ -60,9 +60,9 @@ pub struct BlockQueue {
     limits: IoThrottle,
     /// Whether a flush is in flight.
     is_flushing: bool,
-    /// Writers with completed writes that no submitted flush covers.
+    /// The writers that have completed a write for which no flush has been submitted yet.
     unflushed: WriterSet,
-    /// Writers that did not request the current flush, but whose writes it covers.
+    /// The writers whose data is being flushed although they did not request the current flush.
     also_flushing: WriterSet,
     /// Writers whose writes may be lost; their next flush fails.
     suspect: WriterSet,
@@ -307,7 +307,8 @@ impl BlockQueue {
         }
     }
 
-    /// Releases the tenant's oldest throttled request if its limit allows. Smaller requests cannot overtake that one.
+    /// Releases the tenant's oldest throttled request if the bandwidth limit allows. Newer requests cannot overtake it,
+    /// even if they are smaller.
     fn next_throttled(&mut self, now: Instant, tenant: Tenant) -> Option<SlotIndex> {
         let is_candidate = |queued: &QueuedIo| {
             queued.stage == IoStage::Throttled && queued.request.tenant == tenant
@@ -583,7 +584,7 @@ impl Counts {
         }
     }
 
-    /// The latency of all requests.
+    /// Returns the combined latency histogram of all requests.
     pub(crate) fn latency(&self) -> Histogram {
         let transfers = self.read_latency.clone().merged(&self.write_latency);
         transfers.merged(&self.flush_latency)
@@ -592,13 +593,13 @@ impl Counts {
 
 pub struct BlockQueueView<'a> {
     pub counts: &'a Counts,
-    /// Requests in the scheduler.
+    /// The number of requests waiting in the scheduler.
     pub waiting: usize,
-    /// `waiting` by priority class, in the order of `IoPriority::CLASSES`.
+    /// The number of waiting requests in each priority class, in the order of `IoPriority::CLASSES`.
     pub waiting_by_class: [usize; IoPriority::CLASSES.len()],
     /// The number of flush requests that are waiting for the current flush to complete.
     pub waiting_to_flush: usize,
-    /// Requests delayed by their tenant's bandwidth limit.
+    /// The number of requests delayed by their tenant's bandwidth limit.
     pub throttled: usize,
     pub in_flight: usize,
     pub depth: usize,

@@ -17,7 +17,7 @@ pub(crate) struct QueuedIo {
     /// Arrival sequence number.
     pub order: u64,
     pub stage: IoStage,
-    /// Failed attempts.
+    /// The number of failed attempts.
     pub tries: u8,
     /// Prevents merging. It is set after a failure, so that the next failure can be attributed to this request.
     pub no_merge: bool,
@@ -29,9 +29,9 @@ pub(crate) struct QueuedIo {
 pub(crate) enum IoStage {
     /// The tenant has used up its bandwidth.
     Throttled,
-    /// A flush, which bypasses the scheduler.
+    /// The request is a flush that is waiting to be sent. Flushes bypass the scheduler.
     AwaitingFlush,
-    /// In the scheduler.
+    /// The request is waiting in the scheduler.
     Scheduled,
     /// The request has left the scheduler, and is in flight or about to be sent.
     Sent,
@@ -141,7 +141,7 @@ impl IoSlots {
         }
     }
 
-    /// A waiting request with the same operation that starts at `sector`.
+    /// Finds a waiting request that performs `operation` and starts at `sector`.
     pub(crate) fn beginning_at(&self, sector: u64, operation: DiskOperation) -> Option<SlotIndex> {
         let at = self.by_sector.partition_point(|(first, _)| *first < sector);
         let here = self.by_sector[at..].iter();
@@ -150,7 +150,7 @@ impl IoSlots {
             .find(|slot| self.can_merge(*slot, operation))
     }
 
-    /// A waiting request with the same operation that ends just before `sector`.
+    /// Finds a waiting request that performs `operation` and ends just before `sector`.
     pub(crate) fn ending_at(&self, sector: u64, operation: DiskOperation) -> Option<SlotIndex> {
         let at = self.by_sector.partition_point(|(first, _)| *first < sector);
         let (_, slot) = *self.by_sector[..at].last()?;

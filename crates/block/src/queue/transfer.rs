@@ -15,7 +15,7 @@ use rayos_base::time::Instant;
 /// Unused scatter-gather lists.
 pub(crate) type SpareLists = Vec<Box<DiskSegments>, IO_MERGES_MAX>;
 
-/// Requests in sector order, linked by `QueuedIo::next`.
+/// One or more requests that are sent to the disk together. `QueuedIo::next` links them in sector order.
 #[derive(Clone, Copy)]
 pub(crate) struct BlockTransfer {
     pub first: SlotIndex,
@@ -28,7 +28,7 @@ pub(crate) struct BlockTransfer {
 }
 
 impl BlockTransfer {
-    /// A transfer of one request.
+    /// Creates a transfer for a single request.
     pub(crate) fn of(slots: &IoSlots, slot: SlotIndex) -> Self {
         let request = &invariant!(some slots.get(slot), "the slot is in use").request;
         Self {

@@ -1,9 +1,10 @@
-//! BFQ: bandwidth shares by weight, with the virtual time of B-WF2Q+.
+//! The BFQ scheduler, which shares a disk's bandwidth by weight.
 //!
-//! The requests of one tenant at one priority form a flow with a weight. A flow gets the disk for a budget of sectors,
-//! for at most `BUDGET_TIMEOUT`; its turn takes budget / weight of virtual time. Among the flows whose turn would have
-//! started on an ideally shared disk, the one that would finish first is served (eligible, earliest finish). Classes
-//! are served in strict order, except to prevent starvation.
+//! The requests of one tenant at one priority form a flow, which has a weight. In each turn, a flow has the disk until
+//! it has used its budget of sectors or `BUDGET_TIMEOUT` has passed. As in the B-WF2Q+ algorithm, a turn takes `budget
+//! / weight` of virtual time. A flow is eligible if its turn would already have started on an ideally shared disk. The
+//! eligible flow that would finish first is served next. Priority classes are served in strict order, except to prevent
+//! starvation.
 
 use super::share::{CLASSES, IoFlow, IoFlows};
 use super::table::WaitingTable;
@@ -17,12 +18,12 @@ use rayos_base::time::{Duration, Instant};
 /// no seeks for other flows.
 const BUDGET_MIN: u64 = 512;
 const BUDGET_MAX: u64 = 16_384;
-/// The time limit of a turn. After it, the flow is requeued and charged for the part of its budget that it used.
+/// The time limit of a turn. A flow that reaches the limit is requeued, and is charged only for the sectors it used.
 const BUDGET_TIMEOUT: Duration = Duration::from_millis(125);
-/// The maximum charge per request. Without it, discarding a whole disk, which moves no data, would stall the flow until
-/// all other flows had caught up.
+/// The maximum number of sectors charged for one request. Discarding a whole disk moves no data, but without this limit
+/// it would stall the flow until all other flows had caught up.
 const CHARGE_MAX: u64 = (IO_MERGED_BYTES_MAX / SECTOR_BYTES) as u64;
-/// Virtual time of one sector at weight one.
+/// The virtual time that one sector costs a flow of weight 1.
 const UNIT: u64 = 1 << 12;
 
 pub struct Bfq {
@@ -122,7 +123,7 @@ impl Bfq {
         }
     }
 
-    /// Schedules the next turn of a backlogged flow, no earlier than `from`.
+    /// Schedules the next turn of a flow that has waiting requests. The turn starts no earlier than `from`.
     fn activate(&mut self, flow: IoFlow, from: Option<u64>) {
         let entity = &mut self.entities[flow.index()];
         entity.start = entity.finish.max(from.unwrap_or_default());
@@ -208,7 +209,7 @@ mod tests {
     use rayos_base::disk::DiskOperation;
     use rayos_base::tenant::Tenant;
 
-    /// The run is long enough that an error of one budget is well within the tolerance.
+    /// The run is so long that a share stays within the tolerance even if it is off by a whole budget.
     #[test]
     fn sectors_are_shared_by_weight_whatever_the_size_of_requests() {
         let readers = [

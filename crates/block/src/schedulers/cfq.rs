@@ -1,8 +1,9 @@
-//! CFQ: time slices by weight.
+//! The CFQ scheduler, which shares a disk's time by weight.
 //!
-//! The requests of one tenant at one priority form a flow. The flows of a class are served round-robin, with a slice of
-//! 25 ms per unit of weight. An overrun is deducted from the next slice; a flow preempted by a higher class resumes
-//! with the rest. Within a slice requests go in sector order, and the disk idles briefly for a sequential reader.
+//! The requests of one tenant at one priority form a flow. The flows of a class take turns, each with a time slice of
+//! 25 ms per unit of weight. If a flow overruns its slice, its next slice is shortened. If a higher class preempts a
+//! flow, the flow gets the rest of its slice later. Within a slice, requests are served in sector order, and the disk
+//! waits briefly for a sequential reader's next request.
 
 use super::share::{CLASSES, FLOWS, IoFlow, IoFlows};
 use super::table::WaitingTable;
@@ -21,7 +22,7 @@ pub struct Cfq {
     last: [Option<IoFlow>; CLASSES],
     /// Nanoseconds added to each flow's next slice; negative after an overrun.
     credit: SparseTable<i64>,
-    /// The disk idles for the active flow until this time.
+    /// The disk is kept idle until this time, in case the active flow submits another request.
     idle_until: Option<Instant>,
 }
 
@@ -33,7 +34,7 @@ struct Turn {
 }
 
 impl Cfq {
-    /// The flow to serve now; `None` while idling.
+    /// Selects the flow to serve. Returns `None` while the disk is being kept idle.
     fn select_flow(&mut self, now: Instant, class: u16) -> Option<IoFlow> {
         if let Some(turn) = self.turn.take() {
             let flow = turn.flow;
@@ -65,7 +66,7 @@ impl Cfq {
     fn begin_turn(&mut self, now: Instant, class: u16) -> Option<IoFlow> {
         let last = self.last[usize::from(class)];
         let mut flow = self.flows.next_of_class(class, last)?;
-        // A flow that overran by more than a slice is skipped, which repays one slice.
+        // A flow that overran by more than a slice loses its turn. This reduces its debt by one slice.
         for _ in 0..FLOWS {
             self.last[usize::from(class)] = Some(flow);
             let credit = core::mem::take(&mut self.credit[flow.index()]);

@@ -22,7 +22,7 @@ use rayos_base::time::{Duration, Instant};
 /// Default deadlines, relative to arrival.
 pub(super) const READ_EXPIRY: Duration = Duration::from_millis(500);
 pub(super) const WRITE_EXPIRY: Duration = Duration::from_secs(5);
-/// Requests dispatched in sector order before expiry is checked again.
+/// The number of requests dispatched in sector order before deadlines are checked again.
 pub(super) const BATCH_REQUESTS: u32 = 16;
 /// Maximum number of read batches dispatched while writes are waiting.
 pub(super) const WRITES_STARVED: u32 = 2;
@@ -31,7 +31,8 @@ pub(super) const WRITES_STARVED: u32 = 2;
 /// here must be below the queue's own limit, `WAIT_MAX`.
 const AGING: Duration = Duration::from_secs(2);
 const _: () = assert!(AGING.as_nanos() < WAIT_MAX.as_nanos());
-/// A real-time request younger than this goes before aged requests, so that it stays fast under overload.
+/// A real-time request that has waited less than this is not overtaken because of `AGING`. This keeps real-time latency
+/// low under overload.
 const REAL_TIME_GRACE: Duration = Duration::from_millis(50);
 const CLASSES: usize = IoPriority::CLASSES.len();
 
@@ -146,7 +147,8 @@ impl Batches {
             .at_or_above(group, self.positions[direction as usize])
     }
 
-    /// Picks a batch's first request: the one that expired first or, if none has, the one after the previous batch.
+    /// Picks the first request of a batch. This is the request that expired first. If none has expired, the scan
+    /// continues where the previous batch ended.
     fn first_of_batch(
         &self,
         now: Instant,
@@ -295,7 +297,7 @@ mod tests {
         scheduler.add(at(0), read(1, 10));
         scheduler.add(at(0), read(2, 20));
         assert_eq!(scheduler.next(at(19), DISK).map(|it| it.sector), Some(10));
-        // The expired request does not interrupt the batch, but goes first after it.
+        // The expired request does not interrupt the current batch, but starts the next one.
         for slot in 10..40 {
             scheduler.add(at(19), read(slot, u64::from(slot) * 10));
         }
@@ -323,8 +325,8 @@ mod tests {
         assert!(!is_write[reads + BATCH_REQUESTS as usize]);
     }
 
-    /// One request arrives and leaves per millisecond, so an expired request waits for at most one batch of each kind
-    /// and the requests that expired before it.
+    /// One request arrives and one leaves every millisecond. An expired request therefore waits at most for one read
+    /// batch, one write batch and any requests that expired earlier.
     #[test]
     fn no_request_waits_long_past_its_expiry() {
         let mut prng = Prng::new(5);

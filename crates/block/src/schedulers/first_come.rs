@@ -5,7 +5,7 @@ use super::table::WaitingTable;
 use super::{DispatchState, IoScheduler, SlotIndex, WaitingIo};
 use rayos_base::time::Instant;
 
-/// FCFS keeps the strict arrival order and never merges; NOOP keeps the order but merges adjacent requests.
+/// The FCFS and NOOP schedulers. Both serve requests in order of arrival, but only NOOP merges adjacent ones.
 #[derive(Default)]
 pub struct FirstCome {
     merges: bool,

@@ -13,7 +13,8 @@ use super::{DispatchState, FinishedIo, IoKind, IoScheduler, SlotIndex, WaitingIo
 use rayos_base::time::{Duration, Instant};
 
 const KINDS: usize = IoKind::COUNT;
-/// Target p99 latencies: 2 ms for reads, 10 ms for writes, and in effect none for others.
+/// The target p99 latency for each `IoKind`: 2 ms for reads and 10 ms for writes. Other requests have in effect no
+/// target.
 const TARGETS: [Duration; KINDS] = [
     Duration::from_millis(2),
     Duration::from_millis(10),
@@ -25,7 +26,7 @@ const BATCHES: [u32; KINDS] = [16, 8, 1];
 const GOOD_BUCKETS: usize = 4;
 const BUCKETS: usize = 2 * GOOD_BUCKETS;
 const WINDOW: Duration = Duration::from_millis(100);
-/// Samples needed to compute the p99; after a second, fewer are enough.
+/// The number of samples needed to compute the p99 latency. Once a second has passed, fewer are accepted.
 const SAMPLES: u32 = 100;
 const SAMPLES_FOR: Duration = Duration::from_secs(1);
 /// The time that Kyber may need to meet its targets again after the disk or the load changes (ten windows).
@@ -38,7 +39,7 @@ pub struct Kyber {
     kinds: [Kind; KINDS],
     /// The disk's queue depth. No kind of request gets more tokens than this.
     depth: usize,
-    /// The kind being served, and the requests dispatched in its batch.
+    /// The index of the `IoKind` whose batch is being dispatched.
     current_kind: usize,
     dispatched: u32,
     /// The time of the next evaluation.
@@ -51,11 +52,11 @@ struct Kind {
     /// The latency from arrival to completion. `disk` holds the part of that time spent in the disk.
     total: Latencies,
     disk: Latencies,
-    /// The last p99 bucket, used for a window with too few samples.
+    /// The bucket of the most recent p99 latency. It is reused if a window has too few samples.
     last_p99: Option<usize>,
 }
 
-/// A latency histogram in fractions of the target.
+/// A latency histogram whose buckets are fractions of the target latency.
 #[derive(Default)]
 struct Latencies {
     buckets: [u32; BUCKETS],
@@ -114,11 +115,12 @@ impl Kyber {
         Some(slot)
     }
 
-    /// Adjusts each kind's tokens, which limit its requests in flight, to the measured latencies.
+    /// Adjusts the number of tokens for each `IoKind` according to the measured latencies. The tokens limit how many
+    /// requests are in flight.
     fn adjust(&mut self, now: Instant) {
-        // Use the p99 (Linux uses the p90), because the targets are defined by it.
+        // The targets are p99 latencies, so use that percentile here too. Linux uses the p90.
         let slow = |kind: &mut Kind| kind.disk.take_percentile(now, 99) >= Some(GOOD_BUCKETS);
-        // No short circuit, so that both histograms are reset.
+        // Evaluate both kinds without short-circuiting, so that both histograms are reset.
         let is_slow = self.kinds[..2]
             .iter_mut()
             .map(slow)

@@ -54,10 +54,10 @@ pub struct DispatchState {
     pub head: u64,
     /// The size of the disk in sectors.
     pub sectors: u64,
-    /// Transfers in flight, including flushes; `depth` is the maximum.
+    /// The number of transfers in flight, including flushes. The limit is `depth`.
     pub in_flight: usize,
     pub depth: usize,
-    /// Transfers in flight by `IoKind`, excluding flushes.
+    /// The number of transfers in flight for each `IoKind`, excluding flushes.
     pub in_flight_by_kind: [usize; IoKind::COUNT],
 }
 
@@ -82,7 +82,8 @@ impl IoKind {
     }
 }
 
-/// A completed request, successful or not. One is reported for each request that was picked or taken.
+/// A request that has succeeded or failed. The scheduler gets one for each request that it returned from `next` or
+/// `take`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FinishedIo {
     pub operation: DiskOperation,

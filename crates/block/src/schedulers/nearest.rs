@@ -1,6 +1,6 @@
-//! Shortest seek time first.
+//! The shortest seek time first (SSTF) scheduler.
 //!
-//! The greediest scheduler: only the queue's `WAIT_MAX` bounds the wait of a distant request.
+//! It always picks the nearest request, so only the queue's `WAIT_MAX` keeps a distant request from starving.
 
 use super::sorted::SortedSlots;
 use super::table::WaitingTable;
@@ -23,7 +23,7 @@ impl IoScheduler for Sstf {
         let above = self.by_sector.at_or_above(0, disk.head);
         let below = self.by_sector.below(0, disk.head);
         let distance = |found: &(u64, SlotIndex)| found.0.abs_diff(disk.head);
-        // On a tie, prefer the request ahead, towards which the disk is rotating.
+        // On a tie, prefer the request at the higher sector, because the disk is rotating towards it.
         let (_, slot) = above.into_iter().chain(below).min_by_key(distance)?;
         self.take(now, slot)
     }

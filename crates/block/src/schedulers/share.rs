@@ -22,9 +22,9 @@ pub(super) const CLASSES: usize = 4;
 /// The number of distinct flows.
 pub(super) const FLOWS: usize = IoPriority::COUNT * TENANTS_MAX;
 
-/// Maximum time for which a disk idles.
+/// The maximum time for which a disk is kept idle while waiting for a flow's next request.
 pub(super) const IDLE_MAX: Duration = Duration::from_millis(8);
-/// Consecutive adjacent requests that make a flow sequential.
+/// A flow counts as sequential after this many adjacent requests in a row.
 const SEQUENTIAL_RUN: u8 = 4;
 /// The largest gap between two requests that still count as sequential.
 const GAP_SECTORS: u64 = 256;
@@ -39,7 +39,8 @@ impl IoFlow {
         Self((priority.index() * TENANTS_MAX + tenant.index()) as u16)
     }
 
-    /// The table index, ordered by tenant so that tables stay short while few tenants are in use.
+    /// Returns the flow's index in per-flow tables. Indices are ordered by tenant, so that the tables stay short while
+    /// few tenants are in use.
     pub(crate) const fn index(self) -> usize {
         self.0 as usize % TENANTS_MAX * IoPriority::COUNT + self.priority().index()
     }
@@ -110,12 +111,12 @@ impl IoFlows {
         self.starvation.class()
     }
 
-    /// A starved request to serve instead of `class`, if one is due.
+    /// Returns a starved request if it is time to serve one ahead of `class`.
     pub(crate) fn starved(&mut self, now: Instant, class: u16) -> Option<SlotIndex> {
         self.starvation.due(now, class, CLASSES as u16)
     }
 
-    /// The backlogged flow of `class` that follows `after`, wrapping around.
+    /// Returns the next flow of `class` that has waiting requests. The search starts past `after` and wraps around.
     pub(crate) fn next_of_class(&self, class: u16, after: Option<IoFlow>) -> Option<IoFlow> {
         let next = after.and_then(|flow| self.by_sector.group_from(flow.0 + 1));
         let is_in_class = |group: &u16| IoFlow(*group).class() == class;
@@ -125,7 +126,7 @@ impl IoFlows {
             .map(IoFlow)
     }
 
-    /// All backlogged flows of a class.
+    /// Returns the flows of `class` that have waiting requests.
     pub(crate) fn waiting(&self, class: u16) -> impl Iterator<Item = IoFlow> {
         let mut from = match class {
             0 => 0,
@@ -144,7 +145,8 @@ impl IoFlows {
         self.patterns[flow.index()].is_sequential()
     }
 
-    /// Returns the time until which the disk should idle for this empty flow's next request, if it should.
+    /// Decides whether to keep the disk idle until this empty flow submits another request. If so, returns the time at
+    /// which to stop waiting.
     pub(crate) fn idle_until(
         &self,
         now: Instant,
@@ -154,7 +156,8 @@ impl IoFlows {
         self.patterns[flow.index()].idle_until(now, turn_end)
     }
 
-    /// Resets the in-flight counts when the disk is idle; requests that were picked but never sent leave them too high.
+    /// Resets the in-flight counts if the disk is idle. The counts can be too high if a request was picked but never
+    /// sent.
     pub(crate) fn resync(&mut self, disk: DispatchState) {
         if disk.in_flight == 0 {
             self.patterns
@@ -179,7 +182,8 @@ pub(super) struct AccessPattern {
     is_reading: bool,
     /// The time of the last completion.
     done_at: Option<Instant>,
-    /// Time from a completion to the next request; a moving average with weight 1/8.
+    /// The moving average of the time between a completion and the flow's next request. Each new sample has a weight of
+    /// 1/8.
     think_time: Duration,
 }
 
@@ -205,7 +209,8 @@ impl AccessPattern {
         self.run >= SEQUENTIAL_RUN
     }
 
-    /// Returns the time until which the disk should idle for the flow's next request, if it should.
+    /// Decides whether to keep the disk idle for the flow's next request. If so, returns the time at which to stop
+    /// waiting.
     pub(crate) fn idle_until(&self, now: Instant, turn_end: Instant) -> Option<Instant> {
         if !self.is_sequential() || !self.is_reading || self.think_time >= IDLE_MAX {
             return None;

@@ -4,7 +4,7 @@ use super::sorted::SortedSlots;
 use super::{SlotIndex, WaitingIo};
 use rayos_base::time::{Duration, Instant};
 
-/// After this wait a request counts as starved by higher classes.
+/// A request counts as starved once it has waited this long.
 pub(super) const STARVED_AFTER: Duration = Duration::from_secs(2);
 /// One in this many picks goes to a starved request.
 pub(super) const PICKS: u32 = 8;
@@ -32,7 +32,7 @@ impl StarvationGuard {
         self.by_arrival.group_from(0)
     }
 
-    /// A starved request of a lower class to serve instead of `class`, if one is due.
+    /// Returns a starved request of a lower class if it is time to serve one ahead of `class`.
     pub(crate) fn due(&mut self, now: Instant, class: u16, classes: u16) -> Option<SlotIndex> {
         let lower = (class + 1..classes).filter_map(|class| self.by_arrival.first(class));
         let (arrived, slot) = lower.min()?;

@@ -1,8 +1,8 @@
 //! SCAN, C-SCAN, LOOK and C-LOOK: the elevator algorithms.
 //!
-//! No request merely seeks, so travelling from the last request to the edge of the disk costs nothing here. SCAN and
-//! LOOK differ in when a sweep ends. LOOK reverses at the last known request, so a request that later arrives farther
-//! ahead waits for the next sweep. SCAN is still heading for the edge, and serves that request.
+//! The head moves only to serve a request, so a sweep to the edge of the disk costs no extra seek. SCAN and LOOK differ
+//! in when a sweep ends. LOOK reverses at the last known request, so a request that later arrives farther ahead waits
+//! for the next sweep. SCAN is still heading for the edge, and serves that request.
 //!
 //! A request waits for at most two sweeps, because each pick is strictly ahead of the previous one.
 
@@ -26,7 +26,8 @@ enum Turns {
     AtLast,
 }
 
-/// The sweep's direction and position. `Up(n)` has yet to visit sectors from `n` on, `Down(n)` those below `n`.
+/// The sweep's direction and position. `Up(n)` continues upwards from sector `n`. `Down(n)` continues downwards from
+/// just below sector `n`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Position {
     /// Nothing was picked yet; the sweep starts at the disk head.
@@ -71,7 +72,7 @@ impl Elevator {
         found.map(|(_, slot)| slot)
     }
 
-    /// The start of the next sweep. A downward sweep covers the sectors below `top`.
+    /// Returns the position at which the next sweep starts. A downward sweep covers the sectors below `top`.
     const fn turned(&self, top: u64) -> Position {
         match self.position {
             Position::Up(_) if !self.is_circular => Position::Down(top),

@@ -51,7 +51,7 @@ impl WaitingTable {
         Some((entry.waiting, entry.arrival))
     }
 
-    /// The oldest request. A linear scan, used only when the scheduler is switched.
+    /// Finds the oldest request by a linear scan. This is needed only when the scheduler is switched.
     pub(crate) fn oldest(&self) -> Option<SlotIndex> {
         let all = self.entries.iter().flatten();
         let oldest = all.min_by_key(|entry| entry.arrival)?;

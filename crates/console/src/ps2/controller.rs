@@ -16,7 +16,7 @@ pub trait Ps2Ports {
     fn write_command(&mut self, byte: u8);
 }
 
-/// Bits of the status.
+/// The bits of the status register.
 const OUTPUT_FULL: u8 = 1 << 0;
 const INPUT_FULL: u8 = 1 << 1;
 /// The value that a read returns if there is no controller.
@@ -35,7 +35,7 @@ const ENABLE_KEYBOARD: u8 = 0xae;
 const SELF_TEST_PASSED: u8 = 0x55;
 const PORT_TEST_PASSED: u8 = 0x00;
 
-/// Bits of the configuration.
+/// The bits of the configuration byte.
 const KEYBOARD_INTERRUPT: u8 = 1 << 0;
 const MOUSE_INTERRUPT: u8 = 1 << 1;
 const KEYBOARD_CLOCK_OFF: u8 = 1 << 4;
@@ -51,11 +51,12 @@ const ACKNOWLEDGE: u8 = 0xfa;
 const RESEND: u8 = 0xfe;
 const KEYBOARD_TEST_PASSED: u8 = 0xaa;
 
-/// Attempts to send a byte to a keyboard that keeps asking for a resend.
+/// The maximum number of times that a byte is sent to a keyboard that keeps asking for a resend.
 const SENDS_MAX: u32 = 3;
 /// The most bytes to discard in a flush. The controller buffers one byte, so a device with more data is broken.
 const FLUSH_READS_MAX: u32 = 64;
-/// The most unexpected bytes to skip while waiting for an answer. They come from keys pressed in the meantime.
+/// The maximum number of unexpected bytes to skip while waiting for an answer. Such bytes come from keys pressed in the
+/// meantime.
 const STRAY_BYTES_MAX: u32 = 16;
 
 /// The maximum number of status reads while waiting for an answer. A keyboard reset takes half a second.
@@ -145,7 +146,7 @@ impl<P: Ps2Ports> Ps2Controller<P> {
         }
         self.command(ENABLE_KEYBOARD)?;
         let has_keyboard = self.start_keyboard()?;
-        // Controllers without translation clear the bit.
+        // A controller that cannot translate scan codes clears the translation bit.
         let configuration = self.query(READ_CONFIGURATION)?;
         self.flush()?;
         self.configure(configuration | KEYBOARD_INTERRUPT)?;
@@ -203,7 +204,7 @@ impl<P: Ps2Ports> Ps2Controller<P> {
         self.command(WRITE_CONFIGURATION)?;
         self.await_ready()?;
         self.ports.write_data(configuration);
-        // This command has no reply. The next command shows whether it was accepted.
+        // This command has no reply, so a failure shows only at the next command.
         self.await_ready()
     }
 
@@ -256,7 +257,7 @@ impl<P: Ps2Ports> Ps2Controller<P> {
         None
     }
 
-    /// Waits until the status bits have this value; false after `reads` attempts.
+    /// Waits until the given status bits equal `value`. Gives up and returns false after `reads` attempts.
     fn await_status(&mut self, bits: u8, value: u8, reads: u32) -> bool {
         for _ in 0..reads.min(self.status_reads_left) {
             self.status_reads_left -= 1;

@@ -13,7 +13,7 @@ use pc_keyboard::{KeyCode, KeyState, ScancodeSet as Decode, ScancodeSet1, Scanco
 use rayos_base::fixed::{self, Vec};
 use rayos_base::input::{KeyboardLeds, Keymap};
 
-/// Answers of the keyboard to a command; no key has these codes in either set.
+/// The keyboard's answers to a command. No key uses these values in either scan code set.
 const ACKNOWLEDGE: u8 = 0xfa;
 const RESEND: u8 = 0xfe;
 /// The codes that report an overflow of the keyboard's buffer, in set 2 and set 1.
@@ -22,7 +22,7 @@ const OVERRUN: [u8; 2] = [0x00, 0xff];
 const ESCAPE: char = '\x1b';
 const DELETE: char = '\x7f';
 
-/// A scan code set. A translating controller delivers set 1, and any other delivers set 2.
+/// A scan code set. The controller delivers set 1 if it translates scan codes, and set 2 otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScancodeSet {
     One,
@@ -139,7 +139,7 @@ impl Keyboard {
         self.on_press(event.code)
     }
 
-    /// Handles modifiers and locks; true if the key was one.
+    /// Handles a modifier or lock key. Returns false for any other key.
     fn on_modifier(&mut self, key: KeyCode, is_down: bool) -> bool {
         let held = &mut self.held;
         match key {
@@ -150,7 +150,7 @@ impl Keyboard {
             KeyCode::LAlt => held.left_alt = is_down,
             KeyCode::RAltGr => held.right_alt = is_down,
             KeyCode::RControl2 => held.pause_control = is_down,
-            // Fake shifts that the keyboard sends around the movement keys.
+            // Ignore the fake Shift events that the keyboard sends before and after cursor keys.
             KeyCode::RAlt2 => {}
             KeyCode::CapsLock => {
                 self.is_caps_lock ^= is_down && !held.caps_lock_key;
@@ -299,7 +299,7 @@ impl Decoder {
     }
 }
 
-/// The control character of a key, as on the VT100.
+/// Returns what the key types while Control is held, as on the VT100.
 fn control(character: char) -> char {
     match character {
         '@'..='_' | 'a'..='z' => char::from(character as u8 & 0x1f),
@@ -318,11 +318,11 @@ fn push(text: &mut KeyBytes, character: char) {
 /// The form of an escape sequence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum EscapeForm {
-    /// ESC [ letter, and with modifiers ESC [ 1 ; n letter.
+    /// `ESC [ letter`, or `ESC [ 1 ; n letter` if modifiers are held.
     Letter(char),
-    /// ESC O letter, and with modifiers ESC [ 1 ; n letter.
+    /// `ESC O letter`, or `ESC [ 1 ; n letter` if modifiers are held.
     Function(char),
-    /// ESC [ number ~, and with modifiers ESC [ number ; n ~.
+    /// `ESC [ number ~`, or `ESC [ number ; n ~` if modifiers are held.
     Number(u8),
 }
 
@@ -355,7 +355,7 @@ pub(crate) fn escape_form(key: KeyCode) -> Option<EscapeForm> {
     })
 }
 
-/// Returns the character that a keypad key types with Num Lock on, and the key that it acts as otherwise.
+/// Returns the two meanings of a keypad key: the character with Num Lock on, and the equivalent key with Num Lock off.
 fn keypad_key(key: KeyCode, decimal: char) -> Option<(char, Option<KeyCode>)> {
     Some(match key {
         KeyCode::Numpad0 => ('0', Some(KeyCode::Insert)),

@@ -89,7 +89,7 @@ impl Layout {
     }
 }
 
-/// The upper-case letter for Caps Lock, if it is a single character (not for ß).
+/// Returns the upper-case form for Caps Lock, or `None` if that form has several characters, as for ß.
 fn capital_of(character: char) -> Option<char> {
     let mut upper = character.to_uppercase();
     match (upper.next(), upper.next()) {

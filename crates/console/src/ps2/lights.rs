@@ -22,7 +22,7 @@ enum State {
 pub(crate) struct LedUpdater {
     state: State,
     wanted: u8,
-    /// The LED state that the keyboard has acknowledged; `None` before the first time.
+    /// The LED state that the keyboard last acknowledged, if any.
     lit: Option<u8>,
     attempts: u8,
 }

@@ -41,7 +41,7 @@ pub(crate) fn draw(character: char, canvas: &mut Canvas<'_>) -> bool {
     draw_block(character, canvas)
 }
 
-/// A hollow box for missing characters.
+/// Draws the hollow box that stands for a character that the font lacks.
 pub(crate) fn draw_missing(canvas: &mut Canvas<'_>) {
     let (left, top) = (1, canvas.height / 5);
     let width = canvas.width.saturating_sub(2);

@@ -34,7 +34,7 @@ impl<M: AsMut<[u8]>> ScreenConsole<M> {
         self.painter.paint(&mut self.text.terminal, cells_max)
     }
 
-    /// The writer for a panic report; use one for the whole report.
+    /// Returns a writer for a panic report. Use the same writer for the whole report.
     pub fn panic_writer(&mut self) -> PanicWriter<'_, M> {
         PanicWriter::new(&mut self.text.terminal, &mut self.painter)
     }
@@ -115,7 +115,7 @@ impl TextConsole {
         self.terminal.grid_mut().scroll_view(pages * page);
     }
 
-    /// The next byte to send to a PS/2 keyboard, when the controller accepts one.
+    /// Takes the next byte to send to a PS/2 keyboard. Call this when the controller is ready for a byte.
     pub fn take_keyboard_command(&mut self) -> Option<u8> {
         self.keyboard.take_command()
     }

@@ -32,7 +32,7 @@ pub(crate) struct Font {
 }
 
 impl Font {
-    /// The size that suits the display.
+    /// Chooses a font size that suits the display.
     pub(crate) fn for_display(width: usize, height: usize) -> Self {
         let raster = match width {
             ..1024 => RasterHeight::Size16,

@@ -13,7 +13,7 @@ pub(crate) const PIXEL_BYTES_MAX: usize = 4;
 pub struct Geometry {
     pub width: usize,
     pub height: usize,
-    /// Pixels from one line to the next.
+    /// The distance between the starts of two consecutive lines, in pixels.
     pub stride: usize,
     pub bytes_per_pixel: usize,
     pub format: PixelFormat,
@@ -58,7 +58,7 @@ impl<M: AsMut<[u8]>> Framebuffer<M> {
         Self::try_new(geometry, memory).map_err(|(error, _)| error)
     }
 
-    /// Like `new`; returns the memory on an error.
+    /// Like `new`, but hands the memory back on failure.
     pub fn try_new(geometry: Geometry, mut memory: M) -> Result<Self, (FramebufferError, M)> {
         match check(&geometry, memory.as_mut().len()) {
             Ok(()) => Ok(Self { geometry, memory }),
@@ -154,7 +154,7 @@ pub enum PixelFormat {
     Bgr,
     /// Greyscale.
     U8,
-    /// The position of the lowest bit of each colour.
+    /// A custom layout, described by the position of each colour's lowest bit.
     Unknown {
         red_position: u8,
         green_position: u8,
@@ -187,7 +187,7 @@ impl PixelFormat {
     }
 }
 
-/// 16-bit pixels: five bits per colour, and six for green if they fit.
+/// Encodes a 16-bit pixel. Each colour gets five bits, except that green gets six if there is room.
 fn sixteen_bits(colour: Rgb, red: u8, green: u8, blue: u8) -> Pixel {
     let next_above_green = [red, blue, 16].into_iter().filter(|&bit| bit > green).min();
     let green_bits = match next_above_green {
@@ -235,7 +235,7 @@ impl Rectangle {
         }
     }
 
-    /// The bounding box of both.
+    /// Returns the smallest rectangle that contains both rectangles.
     fn joined(self, other: Self) -> Self {
         let (x, y) = (self.x.min(other.x), self.y.min(other.y));
         let right = (self.x + self.width).max(other.x + other.width);

@@ -16,7 +16,7 @@ pub(crate) struct Grid {
     cells: Vec<Cell>,
     /// The index of the screen's top row in the ring.
     top: usize,
-    /// Lines of scroll-back.
+    /// The number of lines in the scroll-back.
     history: usize,
     /// How far the view is scrolled back.
     view_back: usize,
@@ -123,12 +123,12 @@ impl Grid {
         &self.cells[self.line(down)]
     }
 
-    /// A row of the view.
+    /// Returns the cells of a row of the view, which may be scrolled back.
     pub(crate) fn visible_row(&self, row: usize) -> &[Cell] {
         &self.cells[self.line(row as isize - self.view_back as isize)]
     }
 
-    /// The row of the view that shows a row of the screen, if any.
+    /// Converts a screen row to a row of the view. Returns `None` if the row is scrolled out of view.
     pub(crate) fn view_row(&self, row: usize) -> Option<usize> {
         let row = row + self.view_back;
         (row < self.rows).then_some(row)
@@ -213,7 +213,7 @@ impl Cell {
         Self(bits)
     }
 
-    /// An erased cell: a blank with the current background.
+    /// Returns an erased cell with the background colour of `style`.
     pub(crate) fn blank(style: Style) -> Self {
         let style = Style {
             background: style.background,
@@ -276,7 +276,7 @@ pub(crate) fn reflow(
         scrolled: 0,
     };
     let (cursor_row, cursor_column) = (cursor.0 as isize, cursor.1);
-    // The cursor's line, counted from the oldest.
+    // The index of the cursor's line, where 0 is the oldest line.
     let mut cursor_line = 0;
     let mut new_column = 0;
     let oldest = -(old.history() as isize);
@@ -321,9 +321,9 @@ fn blank() -> Cell {
 struct Pen {
     grid: Grid,
     row: usize,
-    /// The next column; the line is full when it is past the last one.
+    /// The next column to write. If it is past the last column, the line is full.
     column: usize,
-    /// Lines scrolled off the top.
+    /// The number of lines that have scrolled off the top.
     scrolled: usize,
 }
 

@@ -21,7 +21,7 @@ pub struct Painter<M> {
     rows: usize,
     /// The margin in pixels, at the left and between the panel and the text.
     pub(super) margin: usize,
-    /// The height of the strip reserved for the status panel.
+    /// The height of the band reserved for the status panel.
     pub(super) band: usize,
     shown: Vec<Cell>,
     /// The row at which painting last stopped. It resumes there, so that every row gets its turn.
@@ -40,15 +40,15 @@ struct Shades {
 }
 
 impl<M: AsMut<[u8]>> Painter<M> {
-    /// Paints the margins; the first calls of `paint` add the cells. Reserves a band of
-    /// `panel_rows` rows for a panel.
+    /// Creates a painter, reserving a band of `panel_rows` rows for a panel. The margins are painted at once, and the
+    /// cells by later calls to `paint`.
     pub fn new(framebuffer: Framebuffer<M>, panel_rows: usize) -> Self {
         let geometry = *framebuffer.geometry();
         let font = Font::for_display(geometry.width, geometry.height);
         let margin = font.cell_width();
         let band = match panel_rows {
             0 => 0,
-            // Half a row of space above and below.
+            // Leave half a row of space above and below the panel.
             rows => (rows + 1) * font.cell_height(),
         };
         let fit = |pixels: usize, cell: usize, max: usize| {
@@ -153,7 +153,7 @@ impl<M: AsMut<[u8]>> Painter<M> {
         terminal.grid().changed_rows() * self.columns
     }
 
-    /// Paints changed cells of a row; true if the row is complete.
+    /// Paints the changed cells of a row. Returns true if none are left to paint.
     fn paint_row(
         &mut self,
         row: usize,

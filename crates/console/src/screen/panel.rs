@@ -6,7 +6,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use rayos_base::display::{PANEL_ITEMS, PanelItems};
 
-/// Rows of text in the panel.
+/// The number of text rows in the panel.
 pub const PANEL_ROWS: usize = 2;
 
 const PANEL_BACKGROUND: Rgb = Rgb(0x1e, 0x2a, 0x38);
@@ -44,7 +44,7 @@ impl Panel {
         }
     }
 
-    /// Writes a text into `width` cells; truncates it with a dot, and leaves one cell free.
+    /// Writes text into `width` cells, leaving one cell free. Text that is too long is truncated and ends in a dot.
     fn write<M: AsMut<[u8]>>(
         &mut self,
         row: usize,

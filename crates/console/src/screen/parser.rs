@@ -19,7 +19,7 @@ pub(crate) enum Action {
     Control(u8),
     /// ESC and a letter.
     Escape(u8),
-    /// CSI, numbers and a letter.
+    /// A control sequence, which consists of `ESC [`, numeric parameters and a letter.
     Sequence(Sequence),
 }
 
@@ -38,7 +38,7 @@ impl Sequence {
         &self.numbers[..self.count.max(1)]
     }
 
-    /// Parameter `index` as a count; the default is 1.
+    /// Returns parameter `index` as a count, which defaults to 1.
     pub(crate) fn count_at(&self, index: usize) -> usize {
         match self.numbers().get(index) {
             Some(&number) if number > 0 => usize::from(number),
@@ -82,7 +82,7 @@ enum State {
 #[derive(Default)]
 pub(crate) struct Parser {
     state: State,
-    /// The first `partial_len` bytes of an incomplete UTF-8 character.
+    /// A buffer for an incomplete UTF-8 character, of which `partial_len` bytes have arrived.
     partial: [u8; 4],
     partial_len: usize,
     sequence: Sequence,

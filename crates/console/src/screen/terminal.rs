@@ -118,8 +118,8 @@ impl Page {
         if self.cursor.is_past_end || self.cursor.column + width > columns {
             self.line_feed();
         }
-        // The font has no wide characters. They show as two boxes, so that the following
-        // columns are where other terminals have them.
+        // The font has no wide characters. Draw two boxes instead, so that the following text lines up as on other
+        // terminals.
         for _ in 0..width {
             let cell = Cell::new(character, self.style);
             self.grid.set(self.cursor.row, self.cursor.column, cell);
@@ -140,7 +140,7 @@ impl Page {
                 let column = (self.cursor.column / TAB_COLUMNS + 1) * TAB_COLUMNS;
                 self.move_to(self.cursor.row, column);
             }
-            // Ignored: the bell, and the control characters that frame machine-readable responses.
+            // Ignore the bell, and the control characters that delimit machine-readable responses.
             _ => {}
         }
     }
@@ -262,7 +262,7 @@ impl Page {
         self.clear_columns(row, columns);
     }
 
-    /// Select graphic rendition (ECMA-48, 8.3.117, and the colours of xterm).
+    /// Applies a Select Graphic Rendition sequence (ECMA-48, 8.3.117), including xterm's colour extensions.
     fn restyle(&mut self, numbers: &[u16]) {
         let mut rest = numbers.iter().copied();
         while let Some(number) = rest.next() {

@@ -5,10 +5,10 @@ use super::tables::Table;
 const ENTRIES: usize = 44;
 const ENTRY_BYTES: usize = 16;
 
-/// Configuration space of segment 0: 1 MiB per bus, starting with the first bus.
+/// The location of PCI segment 0's configuration space in memory. Each bus takes 1 MiB.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PciMemory {
-    /// The address of the first bus.
+    /// The address of the first bus's configuration space.
     pub address: u64,
     pub first_bus: u8,
     pub last_bus: u8,

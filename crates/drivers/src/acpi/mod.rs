@@ -40,7 +40,7 @@ pub struct Acpi {
     pub local_apic: u64,
     /// Local APIC IDs of the usable cores, in table order.
     pub cores: Vec<u32, CORES_MAX>,
-    /// Usable cores beyond `CORES_MAX`.
+    /// The number of usable cores that were left out because of `CORES_MAX`.
     pub excess_cores: usize,
     pub io_apics: Vec<IoApic, 8>,
     pub overrides: Vec<IrqOverride, 16>,

@@ -35,7 +35,7 @@ pub enum PowerOff {
     Sleep { register: Register, value: u8 },
 }
 
-/// The power button as a fixed event (4.8.2.2.1.1), which needs no AML.
+/// A power button that is reported as an ACPI fixed event (4.8.2.2.1.1). Handling it needs no AML interpreter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PowerButton {
     pub irq: u8,
@@ -47,7 +47,7 @@ pub struct PowerButton {
     pub general_events: [Option<EventBlock>; 2],
 }
 
-/// The first port of the status registers and the first port of the enable registers that follow them.
+/// The starting I/O ports of an event block's status registers and of its enable registers.
 pub(crate) type EventBlock = (u16, u16);
 
 const BUTTON_NEEDS_AML: u32 = 1 << 4;
@@ -120,7 +120,7 @@ fn register_at(table: &Table, offset: usize) -> Option<Register> {
     is_valid.then_some(Register { space, address })
 }
 
-/// The sleep types for S5, from the `_S5_` package in the DSDT.
+/// Reads the sleep type values for power-off (state S5) from the `_S5_` package in the DSDT.
 fn sleep_types(table: &Table, read: Reader<'_, '_>) -> Option<(u8, u8)> {
     let wide = table.u64_at(140).filter(|address| *address != 0);
     let address = wide.or_else(|| table.u32_at(40).map(u64::from))?;

@@ -4,7 +4,7 @@
 pub(crate) type Reader<'f, 'a> = &'f dyn Fn(u64, usize) -> Option<&'a [u8]>;
 
 const HEADER_BYTES: usize = 36;
-/// Longer tables are considered damaged.
+/// The maximum size of a table. A longer table is considered damaged.
 const TABLE_BYTES_MAX: usize = 4 << 20;
 
 /// A complete table with a valid checksum.

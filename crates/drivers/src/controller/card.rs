@@ -22,19 +22,20 @@ pub(crate) const MTU: usize = 1500;
 pub(crate) const RECEIVE_BYTES: usize = 2048;
 pub(crate) const RECEIVE_ENTRIES: usize = 2 * NETWORK_RECEIVE_FRAMES_MAX;
 pub(crate) const SEND_ENTRIES: usize = 1024;
-/// Bytes per descriptor that all cards support.
+/// The buffer size per descriptor that every supported card can handle.
 pub(crate) const FRAGMENT_BYTES: usize = 4096;
 const SEGMENTS_BYTES_MAX: usize = 65_535;
-/// Ring entries needed to send the largest frame: its data descriptors, one offload descriptor, and the gap before the
-/// ring's head.
+/// The number of ring entries needed to send the largest frame. Besides the data descriptors, one entry describes the
+/// offload and one must stay empty.
 const FRAME_ENTRIES_MAX: usize = SEGMENTS_BYTES_MAX.div_ceil(FRAGMENT_BYTES) + 2;
-/// Receive buffers published to the card at a time.
+/// The number of new receive buffers that makes a full batch to publish to the card.
 const BATCH: usize = 32;
 /// Polling interval while the stack waits for transmit buffers; sent frames raise no interrupt.
 const SEND_POLL: Duration = Duration::from_micros(200);
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The descriptor rings of a type of card. Positions count from the card's start and do not wrap.
+/// The descriptor rings of a card, implemented once per card type. Ring positions count descriptors since the card was
+/// started, and never wrap.
 pub(crate) trait NicRings {
     /// Whether the card supports checksum offload and TCP segmentation offload.
     fn has_offloads(&self) -> bool {
@@ -106,7 +107,8 @@ struct Session {
     buffers_wanted: usize,
     lent: usize,
     is_polled: bool,
-    /// Frames in flight: the position after the last descriptor, the lender if borrowed, and the frame.
+    /// The frames being sent. Each is stored with the ring position after its last descriptor and, if its buffer is
+    /// borrowed, the buffer's owner.
     sending: VecDeque<(usize, Option<u8>, Frame)>,
     sent_to: usize,
     send_at: usize,
@@ -142,7 +144,7 @@ impl Card {
             sends_large: rings.has_offloads(),
             receive: NETWORK_RECEIVE_FRAMES_MAX,
             send_small: NETWORK_SEND_FRAMES_MAX,
-            // More large send buffers would not fit into the ring.
+            // The ring has no room for more of the large send buffers than this.
             send_large: NETWORK_SEND_SEGMENTS_MAX / 2,
         };
         let plan = plan.shrink_to_fit(memory::free_bytes().saturating_add(self.frames.bytes()));

@@ -220,8 +220,8 @@ impl DiskRequests {
         }
     }
 
-    /// Fails all requests after a device reset, which may have lost the cache. New requests wait until the device is
-    /// back.
+    /// Fails all requests after a device reset, because the contents of the write cache may be lost. New requests wait
+    /// until the device is ready again.
     pub(super) fn restart(&self) {
         let mut state = self.state.borrow_mut();
         state.restarts = state.restarts.wrapping_add(1);

@@ -39,7 +39,7 @@ pub type Task<'a> = LocalBoxFuture<'a, Result>;
 
 pub const PAGE_BYTES: usize = 4096;
 
-/// A type of controller with a driver.
+/// Describes a supported type of controller and its driver.
 pub struct ControllerKind {
     pub name: &'static str,
     pub matches: fn(&PciFunction) -> bool,
@@ -143,7 +143,7 @@ impl Host {
     }
 
     pub(crate) async fn sleep(&self, millis: u64) {
-        // Refresh `now`, which dates from the start of this poll, so that the sleep is not too short.
+        // `now` was read at the start of this poll. Refresh it, so that the sleep does not end early.
         self.wake();
         self.next_poll().await;
         let end = self.now.get() + Duration::from_millis(millis);

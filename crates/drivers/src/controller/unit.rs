@@ -27,7 +27,7 @@ enum UnitState {
 
 #[derive(Default)]
 pub struct Unit {
-    /// Port numbers from the controller to the unit.
+    /// The port numbers along the path from the controller to the unit.
     pub path: Vec<u32>,
     state: Cell<UnitState>,
     pub info: RefCell<UnitView>,
@@ -118,7 +118,8 @@ impl Host {
         }
     }
 
-    /// Handles the error of a stopped unit that can no longer do DMA. Returns whether to restart it.
+    /// Handles a unit's error and returns whether to restart the unit. The unit must already be stopped, so that it
+    /// cannot do DMA.
     pub(crate) fn on_unit_error(&self, unit: &Unit, error: Error) -> bool {
         if error == Error::Gone {
             self.remove_unit(unit);

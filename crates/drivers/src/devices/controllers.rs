@@ -21,7 +21,7 @@ use rayos_base::network_port::NetworkPort;
 use rayos_base::task::poll_once;
 use rayos_base::time::{Duration, Instant};
 
-/// Maximum bytes mapped of each BAR.
+/// The maximum number of bytes mapped per BAR.
 const REGISTER_BYTES_MAX: u64 = 1 << 20;
 /// How long power-off waits for disks to flush their caches.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);

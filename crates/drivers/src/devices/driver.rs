@@ -42,13 +42,13 @@ pub trait Driver: Send {
     /// Handles events of the device. After a protocol error the device is reset.
     fn poll(&mut self, now: Instant, event: DeviceEvent) -> Result<(), ProtocolError>;
 
-    /// Called before the loop sleeps: enables the interrupt for the next completion. Returns true if one is already
-    /// pending, so the loop must not sleep.
+    /// Enables the interrupt for the next completion before the loop sleeps. Returns true if a completion is already
+    /// pending, in which case the loop must stay awake.
     fn prepare_sleep(&mut self) -> Result<bool, ProtocolError> {
         Ok(false)
     }
 
-    /// Extends the driver's timeouts by a pause of the machine.
+    /// Extends the driver's timeouts by the time for which the machine was paused.
     fn on_pause(&mut self, _pause: Pause) {}
 
     /// When to poll next if there is no event.
@@ -101,13 +101,13 @@ pub struct DeviceEvent {
     pub has_config_changed: bool,
 }
 
-/// A virtio device type with a driver.
+/// Describes a supported type of virtio device and its driver.
 pub struct VirtioKind {
     /// The device ID (virtio 1.2, 5).
     pub number: u16,
     /// The name of the limit in `limits!` that caps the number of these devices.
     pub limit: &'static str,
-    /// Creates a driver without a device, given its instance number.
+    /// Creates the driver with the given instance number. A device is attached later.
     pub make: fn(place: usize) -> Option<Box<dyn Driver>>,
 }
 

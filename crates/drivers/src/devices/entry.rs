@@ -58,7 +58,7 @@ pub(crate) enum Interrupts {
     Polled,
 }
 
-/// The resources of a device with a driver.
+/// The resources that a device uses while a driver runs it.
 pub(crate) struct DeviceLink {
     pub transport: Box<dyn InterruptTransport>,
     pub interrupts: Interrupts,
@@ -287,7 +287,8 @@ pub struct DeviceView {
     /// The name of the field that caused the last protocol error; empty if there was none.
     pub last_error: &'static str,
     pub queues: Vec<QueueView, DEVICE_QUEUES_SHOWN_MAX>,
-    /// The percentage of an NVMe drive's life that its health log reports as used, or 100 after a critical warning.
+    /// The wear of an NVMe drive, as a percentage of its expected life. It comes from the health log, and is 100 after
+    /// a critical warning.
     pub wear_percent: Option<u8>,
 }
 

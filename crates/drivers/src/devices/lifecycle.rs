@@ -126,8 +126,8 @@ impl Devices {
         }
     }
 
-    /// Picks a table entry for a function. It prefers the function's previous entry, then a new entry, and then the
-    /// entry of the device that was removed longest ago.
+    /// Picks a table entry for a PCI function. The function gets its previous entry if there is one, or else a new
+    /// entry. If the table is full, it replaces the device that was removed longest ago.
     fn allocate_entry(&mut self, function: PciFunction, now: Instant) -> Option<usize> {
         let entry = Entry::new(function, now);
         if let Some(index) = self.find(function.address) {
@@ -517,7 +517,7 @@ impl Devices {
         Ok(())
     }
 
-    /// Handles events of slots that have signalled, or checks all slots.
+    /// Handles the events of hot-plug slots that raised an interrupt. If `is_check_due`, checks every slot.
     pub(super) fn poll_slots(&mut self, now: Instant, signalled: u64, is_check_due: bool) {
         for index in 0..self.slots.len() {
             let is_powering_up = self.slots[index].slot.next_deadline().is_some();

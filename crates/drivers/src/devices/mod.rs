@@ -65,7 +65,8 @@ pub struct DevicesSetup {
     /// How configuration space is accessed, for reports.
     pub access: &'static str,
     pub platform: Box<dyn Platform>,
-    /// The address windows for functions on the first bus to which the firmware assigned no addresses.
+    /// The address ranges available on the first bus. They are used for functions that the firmware left without
+    /// addresses.
     pub windows: BridgeWindows,
     pub kinds: &'static [VirtioKind],
     pub mapped: Vec<MmioLocation>,
@@ -77,7 +78,7 @@ pub struct Devices {
     drivers: Vec<DriverSlot>,
     slots: Vec<SlotEntry>,
     controllers: Vec<Controller>,
-    /// The disks and NICs of controllers, indexed by instance number. Numbers used by virtio drivers are `None`.
+    /// The disks of controllers, indexed by instance number. An entry is `None` if a virtio driver uses its number.
     disks: [Option<SharedDisk>; DISKS_MAX],
     cards: [Option<Box<Card>>; NETWORK_PORTS_MAX],
     /// Whether a controller's disk or card was added or removed.
@@ -179,7 +180,7 @@ impl Devices {
         matches!(self.start, ScanState::Probing { until } if now >= until || are_probed())
     }
 
-    /// Extends the timeouts of all devices by a pause of the machine.
+    /// Extends the timeouts of all devices by the time for which the machine was paused.
     pub fn on_pause(&mut self, pause: Pause) {
         if let ScanState::Probing { until } = &mut self.start {
             pause.extend_deadline(until);
@@ -434,7 +435,7 @@ impl Devices {
         }
     }
 
-    /// Disk `index`; `None` while it is unplugged.
+    /// Returns disk `index`, or `None` while it is unplugged.
     pub fn disk(&mut self, index: usize) -> Option<&mut dyn Disk> {
         if self.disks.get(index)?.is_some() {
             return Some(self.disks[index].as_mut()?);
@@ -457,7 +458,7 @@ impl Devices {
         self.driver_mut(gpu::KIND, 0)?.display()
     }
 
-    /// Fills `bytes` with random data; false if no device has enough ready.
+    /// Fills `bytes` with random data. Returns false if no device has enough random bytes available.
     pub fn fill_entropy(&mut self, bytes: &mut [u8]) -> bool {
         (0..ENTROPY_SOURCES_MAX).any(|instance| {
             let driver = self.driver_mut(entropy::KIND, instance);

@@ -12,7 +12,7 @@ use rayos_platform::memory::MemoryError;
 pub struct PendingInterrupts {
     /// Devices with configuration changes.
     pub configs: u64,
-    /// Devices with used buffers.
+    /// The devices that have finished processing buffers.
     pub queues: u64,
     /// Hot-plug slots with events.
     pub slots: u64,
@@ -35,8 +35,7 @@ pub trait Platform: Send {
     fn release_message(&mut self, message: MsiMessage);
     /// How many times the interrupt was raised.
     fn count(&self, message: &MsiMessage) -> u64;
-    /// Connects an INTx line; returns its bit in `Signals::lines`, or `None` if it is not
-    /// routed.
+    /// Connects an INTx line. Returns its bit in `PendingInterrupts::lines`, or `None` if the line is not routed.
     fn connect_line(&mut self, irq: u8) -> Option<u8>;
     /// Unmasks a line after its devices were handled.
     fn unmask_line(&mut self, line: u8);

@@ -54,7 +54,7 @@ pub fn bridge_windows(config: &dyn ConfigSpace, bridge: &PciFunction) -> BridgeW
     windows
 }
 
-/// Assigns an address in a window to every BAR without one, largest first.
+/// Gives each unassigned BAR an address within one of the windows, starting with the largest BAR.
 ///
 /// `is_taken` says whether a range overlaps another function's BAR, and where that BAR ends. If any BAR does not fit,
 /// this returns false and changes nothing.

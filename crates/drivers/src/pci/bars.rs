@@ -17,7 +17,7 @@ pub struct Bar {
     pub index: u8,
     /// The BAR's address, or 0 if it has none.
     pub start: u64,
-    /// The BAR's size, or its largest possible size if it has not been sized.
+    /// The BAR's size. Until the size has been probed, this is only an upper bound.
     pub bytes: u64,
     pub is_64: bool,
     pub is_prefetchable: bool,
@@ -35,8 +35,8 @@ const fn offset(index: u8) -> u8 {
     FIRST + 4 * index
 }
 
-/// Reads the BARs that have an address without disturbing the function. Sizes are estimated
-/// from the alignment and the next BAR.
+/// Reads the BARs that already have an address. To avoid disturbing the function, each size is only estimated from the
+/// BAR's alignment and the start of the next BAR.
 pub fn read_assigned(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
     let count = count_of(function);
     let mut bars = Bars::new();
@@ -78,8 +78,8 @@ const fn count_of(function: &PciFunction) -> u8 {
     }
 }
 
-/// Reads and sizes all memory BARs (PCI 3.0, 6.2.5.1). The function must not be in use,
-/// because decoding is off meanwhile.
+/// Reads all memory BARs and probes their sizes (PCI 3.0, 6.2.5.1). This briefly disables address decoding, so the
+/// function must not be in use.
 pub fn read_and_size(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
     let count = count_of(function);
     let command = config.read_u16(function.address, COMMAND);

@@ -58,7 +58,7 @@ pub(crate) const fn virtio_name(kind: u16) -> &'static str {
     }
 }
 
-/// Whether the class needs no driver, because the firmware has set it up or there is nothing to do.
+/// Returns whether devices of this class need no driver. Either the firmware sets them up, or they need no setup.
 pub(crate) const fn needs_no_driver(class: u8, subclass: u8) -> bool {
     matches!((class, subclass), (0x06, 0x00 | 0x01))
 }

@@ -52,7 +52,7 @@ pub struct Ecam {
     last_bus: u8,
 }
 
-/// Bytes per bus.
+/// The size of one bus's configuration space.
 pub const BUS_BYTES: usize = 1 << 20;
 const FUNCTION_BYTES: usize = 4096;
 
@@ -152,7 +152,7 @@ impl PciAddress {
         (self.bus as usize) << 8 | self.number as usize
     }
 
-    /// Parses `00:1f.2` or `mmio0`, the forms of `device list`.
+    /// Parses an address as `device list` shows it, such as `00:1f.2` or `mmio0`.
     pub fn parse(text: &str) -> Option<Self> {
         if let Some(number) = text.strip_prefix("mmio") {
             return number.parse().ok().map(Self::mmio);

@@ -12,9 +12,9 @@ const BRIDGES_MAX: usize = 64;
 /// The bus range behind a bridge.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BusRange {
-    /// The secondary bus.
+    /// The bus directly behind the bridge (the secondary bus).
     pub first: u8,
-    /// The subordinate bus.
+    /// The highest bus number behind the bridge (the subordinate bus).
     pub last: u8,
 }
 

@@ -139,7 +139,7 @@ pub struct Capability {
     pub offset: u8,
     /// The upper half of the capability's first word, which follows the ID and the next pointer.
     pub head: u16,
-    /// The words after the first, for the capabilities that are used here.
+    /// The words that follow the first one. They are read only for the kinds of capability that the drivers use.
     pub words: [u32; 4],
 }
 
@@ -148,7 +148,7 @@ pub struct Capability {
 pub struct Capabilities(Vec<Capability, CHAIN_MAX>);
 
 impl Capabilities {
-    /// Reads the list; a circular list is cut off.
+    /// Reads the function's capability list. Reading terminates even if the list is circular.
     pub fn read(config: &dyn ConfigSpace, function: &PciFunction) -> Self {
         let address = function.address;
         let mut found = Self::default();

@@ -1,7 +1,7 @@
 //! PCI Express hot plug (PCI Express 5.0, 6.7).
 //!
-//! The attention button requests an orderly removal. A card removed without warning is
-//! noticed by its absence.
+//! The attention button requests an orderly removal. A removal without warning is detected when the slot is found
+//! empty.
 
 use super::config::{ConfigSpace, PciAddress};
 use super::enumerate::BusRange;
@@ -139,7 +139,7 @@ impl HotPlugSlot {
         address.is_some_and(|address| PciFunction::read(config, address).is_some())
     }
 
-    /// The next event since the last call.
+    /// Checks the slot and returns its next event, if any.
     pub fn poll(&mut self, config: &dyn ConfigSpace, now: Instant) -> Option<SlotEvent> {
         let status = self.status(config);
         if status == u16::MAX {

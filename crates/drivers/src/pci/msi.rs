@@ -10,7 +10,7 @@ use rayos_platform::memory::MemoryError;
 pub struct MsiMessage {
     pub address: u64,
     pub data: u32,
-    /// The interrupt vector, to release it later.
+    /// The interrupt vector. It is stored so that it can be released later.
     pub vector: u8,
 }
 

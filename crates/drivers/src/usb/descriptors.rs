@@ -15,7 +15,7 @@ const COMPANION: u8 = 48;
 const ENGLISH: u16 = 0x0409;
 
 pub struct Identity {
-    /// Vendor and product.
+    /// The vendor ID and the product ID.
     pub id: (u16, u16),
     pub product: String,
     pub serial: String,
@@ -23,7 +23,7 @@ pub struct Identity {
 
 pub struct Interface {
     pub number: u8,
-    /// Class, subclass, protocol.
+    /// The class, subclass and protocol codes.
     pub class: [u8; 3],
     is_default: bool,
     endpoints: Vec<Endpoint>,
@@ -75,7 +75,8 @@ async fn read(device: &UsbDevice<'_>, kind: u8, bytes: &mut [u8]) -> Result {
 
 pub(crate) async fn read_identity(device: &UsbDevice<'_>) -> Result<Identity> {
     let mut bytes = [0; 18];
-    // The control packet size varies only at full speed; 8 bytes fit in one packet of any size.
+    // Only full-speed devices choose their control packet size. Read 8 bytes to learn it, as they fit in a packet of
+    // any size.
     if device.speed == Speed::FULL {
         read(device, DEVICE, &mut bytes[..8]).await?;
         match bytes[7] {
@@ -106,7 +107,7 @@ async fn read_string(device: &UsbDevice<'_>, index: u8) -> Result<String> {
     ))
 }
 
-/// The number of the first configuration, and its interfaces.
+/// Reads the device's first configuration, and returns its number and its interfaces.
 pub(crate) async fn read_configuration(device: &UsbDevice<'_>) -> Result<(u8, Vec<Interface>)> {
     let mut head = [0; 9];
     read(device, CONFIGURATION, &mut head).await?;
@@ -119,7 +120,7 @@ pub(crate) async fn read_configuration(device: &UsbDevice<'_>) -> Result<(u8, Ve
     Ok((head[5], parse_interfaces(&bytes)?))
 }
 
-/// The interfaces in the descriptors of a configuration, without their alternate settings.
+/// Parses the interfaces from the descriptors of a configuration. Alternate settings are skipped.
 pub fn parse_interfaces(mut rest: &[u8]) -> Result<Vec<Interface>> {
     let mut interfaces = Vec::<Interface>::new();
     // A truncated final descriptor is ignored.

@@ -60,7 +60,7 @@ pub(crate) struct UsbDevice<'a> {
     pub port: &'a UsbPort<'a>,
     pub speed: Speed,
     pub memory: SharedMemory,
-    /// The first fatal error. A hub's driver returns this error only after its ports have stopped.
+    /// The first fatal error. A hub's driver returns the error only after the hub's ports have stopped.
     pub failure: Cell<Option<Error>>,
     slot: u8,
     control: Pipe,
@@ -153,12 +153,12 @@ impl<'a> UsbDevice<'a> {
         }
     }
 
-    /// Offset of context `index` of the input context; 0 is the slot context.
+    /// Returns the offset of entry `index` in the input context. Entry 0 is the slot context.
     fn input(&self, index: u8) -> usize {
         INPUT_AT + (usize::from(index) + 1) * self.port.xhci.context_bytes
     }
 
-    /// Runs a command with `contexts` as the add flags of the input context.
+    /// Runs a command on the input context. `contexts` has a bit set for each context that the command should apply.
     async fn apply(&self, name: &'static str, contexts: u32, command: u32) -> Result {
         self.memory.write_u32(INPUT_AT + 4, contexts);
         self.command(
@@ -182,7 +182,7 @@ impl<'a> UsbDevice<'a> {
             .write_u16(at + 16, if pipe.index == 1 { 8 } else { packet_bytes });
     }
 
-    /// The slot and port of the high-speed hub that translates transactions for this slower device.
+    /// Returns the slot and port of the high-speed hub that translates transactions for a low- or full-speed device.
     fn translator(&self) -> u32 {
         match self.port.hub.filter(|_| self.speed < Speed::HIGH) {
             Some(hub) if hub.speed == Speed::HIGH => {
@@ -269,7 +269,7 @@ impl<'a> UsbDevice<'a> {
         Ok(pipes)
     }
 
-    /// Runs a transfer. Returns the residue in bytes, or `None` after a stall.
+    /// Runs a transfer. Returns the number of bytes that were not transferred, or `None` after a stall.
     async fn exchange(
         &self,
         pipe: &Pipe,
@@ -304,8 +304,8 @@ impl<'a> UsbDevice<'a> {
         }
     }
 
-    /// Runs a control transfer that reads at most a page into `data`, padding it with zeroes. Returns false if the
-    /// device stalls the request.
+    /// Runs a control transfer that reads at most one page into `data`. The rest of `data` is zeroed. Returns false if
+    /// the device stalls the request.
     pub(crate) async fn try_request(
         &self,
         UsbRequest(code, value, index): UsbRequest,

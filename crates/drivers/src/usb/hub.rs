@@ -8,7 +8,7 @@ use crate::controller::{Error, Result, Task, invalid, try_join_all};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// The most ports per hub. An xHCI route string has four bits for the port at each of five hub tiers.
+/// The maximum number of ports per hub. An xHCI route string has only four bits for each port number.
 const PORTS_MAX: u8 = 15;
 const DEPTH_MAX: usize = 5;
 
@@ -17,7 +17,8 @@ const CLEAR: [u8; 2] = [0x23, 1];
 const ENABLE: u16 = 1;
 const RESET: u16 = 4;
 const POWER: u16 = 8;
-/// The first of five change flags; each one's feature selector equals its bit number in the status.
+/// The first of a port's five change flags. The same number serves as a flag's feature selector and as its bit in the
+/// port status.
 const CONNECTION_CHANGED: u16 = 16;
 
 pub(crate) async fn run(hub: &UsbDevice<'_>, unit: &Unit, interface: &Interface) -> Result {
@@ -66,7 +67,7 @@ async fn listen(hub: &UsbDevice<'_>, pipe: &Pipe, bytes: u16, ports: &[UsbPort<'
         hub.memory.write_u16(BUFFER_AT, 0);
         hub.transfer(pipe, hub.buffer(bytes.into()), None).await?;
         let changed = hub.memory.read_u16(BUFFER_AT);
-        // The hub reports its own changes (power supply) until they are cleared.
+        // The hub keeps reporting changes to its own power supply until they are cleared.
         for feature in (0..2).filter(|_| changed & 1 != 0) {
             hub.try_request(UsbRequest([0x20, 1], feature, 0), &mut [])
                 .await?;

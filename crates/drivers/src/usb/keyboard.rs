@@ -59,7 +59,8 @@ pub(crate) async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interfa
             Ok(())
         };
         let repeat = || {
-            // Do not repeat while a report is pending: after a long tick, it may contain the key's release.
+            // Do not repeat the key while a report is waiting to be read. After a long tick, the report may say that
+            // the key was released.
             if !device.is_complete(&pipe) {
                 keyboard.repeat();
             }

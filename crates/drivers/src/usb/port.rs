@@ -38,7 +38,7 @@ impl<'a> UsbPort<'a> {
         }
     }
 
-    /// The numbers of the ports from the controller to here.
+    /// Returns the port numbers on the path from the controller to this port.
     pub(crate) fn path(&self) -> Vec<u32> {
         let mut path = self.hub.map_or_else(Vec::new, |hub| hub.port.path());
         path.push(self.number.into());
@@ -92,7 +92,7 @@ impl<'a> UsbPort<'a> {
         Ok(())
     }
 
-    /// Addresses and drives a device. On return, the controller no longer uses the device's memory.
+    /// Assigns the device an address and runs its driver. On return, the controller no longer uses the device's memory.
     async fn use_device(&self, unit: &Unit) -> Result {
         let (xhci, mut device) = (self.xhci, UsbDevice::new(self).await?);
         let address = async || {
@@ -146,7 +146,7 @@ impl<'a> UsbPort<'a> {
     }
 }
 
-/// Runs the driver of the first interface that has one, until the device fails or is gone.
+/// Runs the driver for the first supported interface, until the device fails or is removed.
 async fn drive(device: &UsbDevice<'_>, unit: &Unit) -> Result {
     let identity = descriptors::read_identity(device).await?;
     unit.info.borrow_mut().id = Some(identity.id);

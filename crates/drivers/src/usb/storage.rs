@@ -61,7 +61,7 @@ pub(crate) async fn run(
                 // Two slots, so that the next request is already queued when the current one completes.
                 slots: 2,
                 command_bytes_max: COMMAND_BYTES_MAX,
-                // Each segment is a transfer, and only the last may end in a partial packet.
+                // Each segment is sent as a separate transfer, and only the last transfer may end in a partial packet.
                 needs_whole_pages: true,
                 ..found
             };

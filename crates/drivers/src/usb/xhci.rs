@@ -67,7 +67,7 @@ const SEGMENTS_AT: usize = 3072;
 /// A transfer request block: parameter, status, control (4.11.1).
 pub(crate) type Trb = (u64, u32, u32);
 
-/// A ring that the driver fills. It has one command or transfer at a time, so it is never full.
+/// A ring of TRBs that the driver writes. The ring holds only one command or transfer at a time, so it is never full.
 pub(crate) struct Ring {
     memory: SharedMemory,
     start: usize,
@@ -95,7 +95,7 @@ pub(crate) struct Xhci<'a> {
     pub slots: u8,
     /// Held while a device has the default address.
     pub address_lock: Cell<bool>,
-    /// A fatal error: no memory may be reclaimed until the controller is reset.
+    /// The fatal error, if one has occurred. No memory may then be reclaimed until the controller is reset.
     failure: Cell<Option<Error>>,
     /// The controller's shared page, which begins with the addresses of the slots' contexts.
     pub page: SharedMemory,

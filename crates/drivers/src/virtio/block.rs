@@ -42,7 +42,7 @@ const STATUS_UNSUPPORTED: u8 = 2;
 /// The status byte before the device has written it.
 const STATUS_UNWRITTEN: u8 = 0xff;
 
-/// Shared memory of one request: its header, the segment of a discard, the status.
+/// The size of a request's shared memory, which holds the header, a discard segment and the status.
 const SLOT_BYTES: usize = 64;
 const HEADER_BYTES: usize = 16;
 const SEGMENT_AT: usize = 16;
@@ -84,13 +84,12 @@ pub struct BlockDriver {
     in_flight: usize,
     done: fixed::Queue<DiskCompletion, BLOCK_REQUESTS_MAX>,
     view: DiskView,
-    /// How often a device has been attached, including after a reset.
+    /// The number of times that a device has been started, including restarts after a reset.
     starts: u32,
     /// Whether there was no device when memory was last reclaimed.
     was_absent: bool,
-    /// Set when a different device may have been attached. Until the next poll the disk accepts
-    /// no requests, so that its queue notices the change and does not send the old disk's
-    /// requests to the new one.
+    /// The time at which the device may have been replaced. The disk rejects requests until the next poll, so that its
+    /// queue notices the change and does not send the old disk's requests to the new disk.
     replaced_at: Option<Instant>,
     now: Instant,
 }
@@ -185,7 +184,7 @@ impl Session {
         let (kind, sector) = match request.operation {
             DiskOperation::Read => (TYPE_READ, request.sector),
             DiskOperation::Write => (TYPE_WRITE, request.sector),
-            // The header's sector is unused: these operations pass their range in a separate segment, or have none.
+            // These operations do not use the header's sector field. Any range is passed in a separate segment.
             DiskOperation::Flush => (TYPE_FLUSH, 0),
             DiskOperation::Discard => (TYPE_DISCARD, 0),
             DiskOperation::WriteZeroes => (TYPE_WRITE_ZEROES, 0),

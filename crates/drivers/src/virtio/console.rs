@@ -52,7 +52,7 @@ struct Session {
     transport: Box<dyn Transport>,
     receive: Virtqueue,
     transmit: Virtqueue,
-    /// Finds the guest agent's port, whose queues then replace those of port 0. `None` for a shell.
+    /// The state of the search for the guest agent's port, whose queues replace those of port 0. `None` for a shell.
     ports: Option<ConsolePorts>,
     memory: SharedMemory,
     /// Transmit buffers in flight, one bit each.

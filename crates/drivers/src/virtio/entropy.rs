@@ -15,7 +15,8 @@ use rayos_platform::memory::SharedMemory;
 pub(crate) const KIND: u16 = 4;
 
 const QUEUE_ENTRIES: u16 = 2;
-/// The number of leading bytes compared between consecutive responses. They match by chance once in 2^128.
+/// The number of leading bytes that are compared to detect a repeated response. The odds of a chance match are 1 in
+/// 2^128.
 const COMPARED_BYTES: usize = 16;
 
 pub(crate) struct EntropyDriver {

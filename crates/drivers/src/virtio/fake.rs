@@ -49,7 +49,7 @@ pub(crate) struct FakeRequest {
 pub(crate) struct FakeDevice(Arc<Mutex<FakeState>>);
 
 impl FakeDevice {
-    /// A device that was just reset, with a queue for each size.
+    /// Creates a device in its reset state, with one queue for each entry of `sizes`.
     pub(crate) fn new(features: u64, config: &[u8], sizes: &[u16]) -> Self {
         let queue = |size: &u16| FakeQueue {
             size_max: *size,
@@ -133,7 +133,7 @@ impl FakeDevice {
         self.push_used(queue, u32::from(request.head), written);
     }
 
-    /// Completes the next request of a queue with `bytes`, and returns it.
+    /// Completes the next request of a queue with `bytes`, and returns the request.
     pub(crate) fn serve(&self, queue: usize, bytes: &[u8]) -> Option<FakeRequest> {
         self.take(queue)
             .inspect(|it| self.complete(queue, it, bytes))
@@ -194,7 +194,7 @@ pub(crate) fn poll(driver: &mut dyn Driver) -> Result<(), ProtocolError> {
     driver.poll(Instant::ZERO, DeviceEvent::default())
 }
 
-/// An expected completion.
+/// Builds the completion that a test expects from the queue.
 pub(crate) const fn used(token: u32, bytes: u32) -> Option<UsedElement> {
     Some(UsedElement { token, bytes })
 }

@@ -11,7 +11,7 @@ use rayos_platform::memory::allocate_buffer;
 use std::boxed::Box;
 use std::vec::Vec;
 
-/// A device with partly valid configuration.
+/// Creates a device with a random, partly valid configuration.
 fn device(prng: &mut Prng) -> FakeDevice {
     let mut config = std::vec![0; prng.below(200) as usize];
     match prng.below(3) {
@@ -73,7 +73,7 @@ fn use_driver(driver: &mut dyn Driver, prng: &mut Prng) {
     }
 }
 
-/// A valid or invalid action of the device on its queues.
+/// Makes the device perform a random action on its queues. The action may violate the protocol.
 fn act(device: &FakeDevice, prng: &mut Prng) {
     let queues = device.state().queues.len() as u64;
     if queues == 0 {

@@ -37,7 +37,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(16);
 /// The number of columns assumed until the size of the display is known.
 const COLUMNS: usize = 80;
 const ROWS: usize = 25;
-/// Fallback sizes, when a display is too large for the memory or too small for text.
+/// The sizes to try if the display's preferred size needs too much memory or is too small for text.
 const FALLBACK_SIZES: [Size; 2] = [
     Size {
         width: 1024,
@@ -122,7 +122,7 @@ impl GpuDriver {
         }
     }
 
-    /// Creates a picture in the first usable size under `below` bytes, trying `wanted` and then the fallback sizes.
+    /// Creates a picture that takes fewer than `below` bytes. Tries the size `wanted` first, then the fallback sizes.
     fn make_picture(&mut self, wanted: Size, below: u64) {
         let Some(scanout) = &mut self.scanout else {
             return;

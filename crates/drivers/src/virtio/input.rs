@@ -150,7 +150,7 @@ impl Driver for InputDriver {
         let mut status = None;
         if transport.queues() > STATUS {
             let queue = Virtqueue::start(transport.as_mut(), STATUS, STATUS_ENTRIES, features)?;
-            // QEMU reports the bytes it read as written. That is harmless, as the length is not used here.
+            // QEMU counts the bytes that it read as bytes written. This is harmless, as the length is not used here.
             status.insert(queue).ignore_used_lengths();
         }
         transport::set_driver_ok(transport.as_mut());

@@ -14,7 +14,7 @@ const INTERRUPT: u8 = 3;
 const DEVICE: u8 = 4;
 
 const COMMON_BYTES: u64 = 0x38;
-/// The maximum number of bytes that are mapped of a region. Real devices need less.
+/// The maximum number of bytes to map for each region. Real devices need less.
 const REGION_BYTES_MAX: u64 = 1 << 20;
 
 const FEATURES_SELECT: usize = 0x00;
@@ -42,7 +42,7 @@ const NO_MESSAGE: u16 = 0xffff;
 /// The maximum number of queues that any driver uses.
 const QUEUES_MAX: usize = 16;
 
-/// A handle to the device; the device table keeps a clone to reset it with.
+/// A handle to a virtio PCI device. The device table keeps a clone so that it can reset the device.
 #[derive(Clone)]
 pub struct PciTransport {
     common: SharedRegisters,
@@ -79,7 +79,7 @@ impl PciTransport {
         })
     }
 
-    /// Sets whether the device uses the two MSI-X entries above.
+    /// Sets whether the device signals interrupts through MSI-X.
     pub(crate) const fn set_msix(&mut self, has_msix: bool) {
         self.has_msix = has_msix;
     }

@@ -42,7 +42,7 @@ impl DmaRegion {
 pub struct UsedElement {
     /// The token given to `add`.
     pub token: u32,
-    /// The number of bytes written, at most what was offered.
+    /// The number of bytes that the device wrote. It never exceeds the size of the writable regions.
     pub bytes: u32,
 }
 
@@ -68,7 +68,7 @@ pub struct QueueView {
     pub used: u64,
     /// How many times the device was notified.
     pub notifications: u64,
-    /// Requests refused for lack of descriptors.
+    /// The number of requests that were refused because too few descriptors were free.
     pub refused: u64,
 }
 
@@ -90,10 +90,10 @@ pub struct Virtqueue {
     published: u16,
     /// The next index of the used ring.
     next_used: u16,
-    /// The last used index that was read.
+    /// The index of the used ring when the driver last read it.
     seen_used: u16,
     wants_interrupts: bool,
-    /// Whether reporting more bytes than were offered is an error.
+    /// Whether it is an error for the device to report more bytes than the writable regions hold.
     checks_lengths: bool,
     counts: QueueView,
 }
@@ -140,7 +140,7 @@ impl Virtqueue {
         })
     }
 
-    /// Creates and sets up queue `index`, as large as the device offers and at most `size_max`.
+    /// Creates queue `index` and sets it up in the device. The queue gets the largest supported size up to `size_max`.
     pub fn start(
         transport: &mut dyn Transport,
         index: u16,
@@ -160,7 +160,8 @@ impl Virtqueue {
         Ok(queue)
     }
 
-    /// Stops checking used lengths. Some devices wrongly report the bytes that they read as written.
+    /// Stops checking the lengths in the used ring. Some devices wrongly count the bytes that they read as bytes
+    /// written.
     pub(crate) fn ignore_used_lengths(&mut self) {
         self.checks_lengths = false;
     }
@@ -201,8 +202,8 @@ impl Virtqueue {
         }
     }
 
-    /// Adds a request: device-readable regions first, then device-writable ones. The device sees it after `publish`;
-    /// the token comes back with the completion.
+    /// Adds a request made of device-readable regions followed by device-writable regions. The device sees the request
+    /// after `publish`, and `pop` returns its token on completion.
     #[inline]
     pub fn add(
         &mut self,
@@ -244,7 +245,7 @@ impl Virtqueue {
         Ok(())
     }
 
-    /// Offers receive buffer `index` to the device. `memory` starts with one buffer of `bytes` for each queue entry.
+    /// Offers receive buffer `index` to the device. The buffers lie at the start of `memory`, and each is `bytes` long.
     pub(crate) fn post_buffer(&mut self, memory: &SharedMemory, index: usize, bytes: usize) {
         let region = DmaRegion::of(memory, index * bytes, bytes);
         // Cannot fail: the queue has an entry for each buffer.
@@ -303,7 +304,7 @@ impl Virtqueue {
         }
     }
 
-    /// The next completed request.
+    /// Takes the next completed request, if there is one.
     #[inline]
     pub fn pop(&mut self) -> Result<Option<UsedElement>, ProtocolError> {
         if self.next_used == self.seen_used && !self.refresh_used()? {
@@ -335,7 +336,7 @@ impl Virtqueue {
         }))
     }
 
-    /// Like `pop`, but returns `None` only once the next completion is sure to raise an interrupt.
+    /// Like `pop`, but enables the interrupt for the next completion before returning `None`.
     #[inline]
     pub(crate) fn pop_or_arm(&mut self) -> Result<Option<UsedElement>, ProtocolError> {
         loop {
@@ -346,7 +347,7 @@ impl Virtqueue {
         }
     }
 
-    /// Reads the used index; true if there is something new.
+    /// Reads the index of the used ring. Returns true if there are new completions.
     fn refresh_used(&mut self) -> Result<bool, ProtocolError> {
         let index = self.memory.acquire_u16(self.used + 2);
         let ahead = index.wrapping_sub(self.next_used);
@@ -368,7 +369,7 @@ impl Virtqueue {
         self.enable_interrupt_after(1)
     }
 
-    /// Disables interrupts while the queue is polled anyway.
+    /// Disables interrupts, which are not needed while the queue is being polled.
     pub(crate) fn disable_interrupts(&mut self) {
         if self.wants_interrupts {
             self.wants_interrupts = false;

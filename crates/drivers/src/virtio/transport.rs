@@ -27,7 +27,7 @@ pub struct QueueLayout {
     pub used: u64,
 }
 
-/// The registers of a virtio device (virtio 1.2, 4.1.4). No call waits.
+/// Access to the registers of a virtio device (virtio 1.2, 4.1.4). The methods never block.
 pub trait Transport: Send {
     fn offered_features(&mut self) -> u64;
     fn accept_features(&mut self, features: u64);
@@ -46,16 +46,16 @@ pub trait Transport: Send {
     fn duplicate(&self) -> Box<dyn Transport>;
     /// The size of the device-specific configuration.
     fn config_bytes(&self) -> usize;
-    /// Reads a byte of the configuration; all ones beyond its end.
+    /// Reads a byte of the configuration. Returns all ones if `offset` is out of range.
     fn config_u8(&mut self, offset: usize) -> u8;
     fn config_u16(&mut self, offset: usize) -> u16;
     fn config_u32(&mut self, offset: usize) -> u32;
     fn write_config_u32(&mut self, offset: usize, value: u32);
-    /// Incremented whenever the configuration changes.
+    /// Reads the counter that the device increments whenever its configuration changes.
     fn config_generation(&mut self) -> u8;
 }
 
-/// A transport with the interrupt access that the device table needs.
+/// A transport that also lets the device table handle the device's interrupts.
 pub(crate) trait InterruptTransport: Transport {
     /// Reads and acknowledges the interrupt status: bit 0 for a queue, bit 1 for the
     /// configuration.

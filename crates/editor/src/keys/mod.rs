@@ -7,7 +7,7 @@
 use rayos_base::fixed::Vec;
 use rayos_base::time::{Duration, Instant};
 
-/// Idle time after which a sequence ends; a lone ESC is then the Escape key.
+/// An escape sequence ends after this long without input. A lone ESC then counts as the Escape key.
 pub(crate) const ESCAPE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The maximum length of a key's sequence. A longer sequence is consumed in full but produces no key.
@@ -40,7 +40,7 @@ pub enum Key {
     Alt(char),
     PasteStart,
     PasteEnd,
-    /// Cursor position report, one-based.
+    /// The terminal has reported the cursor's position, counted from 1.
     CursorAt {
         row: u16,
         column: u16,
@@ -51,11 +51,11 @@ pub enum Key {
 enum State {
     #[default]
     Ground,
-    /// The first bytes of a character.
+    /// The first bytes of a UTF-8 character have been read.
     Character { bytes: [u8; 4], length: usize },
-    /// ESC, or ESC ESC, which some terminals send before a sequence for Alt.
+    /// ESC has been read. Some terminals send a second ESC to signal that Alt is held.
     Escape { is_alt: bool },
-    /// ESC `[` or ESC `O` and what follows up to a final byte (ECMA-48, 5.4).
+    /// ESC `[` or ESC `O` has been read. The sequence continues up to a final byte (ECMA-48, 5.4).
     Sequence(Sequence),
     /// ESC `[[` was read. One more letter completes a function key of the Linux console.
     LinuxFunction,

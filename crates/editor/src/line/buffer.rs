@@ -31,9 +31,9 @@ pub(crate) enum EditDirection {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum EditUnit {
     Cluster,
-    /// Letters and digits.
+    /// A run of letters and digits.
     Word,
-    /// Everything up to a blank.
+    /// A run of any characters other than blanks.
     Chunk,
     All,
 }
@@ -96,7 +96,7 @@ impl LineBuffer {
         self.insert(character.encode_utf8(&mut [0; 4]))
     }
 
-    /// Replaces `range`, which precedes the cursor, with `text`; all or nothing.
+    /// Replaces `range` with `text`. The range must lie before the cursor. On failure, the line is unchanged.
     pub(crate) fn replace(&mut self, range: Range<usize>, text: &str) -> Result<(), Full> {
         if self.text.len() - range.len() + text.len() > LINE_MAX {
             return Err(Full);
@@ -149,7 +149,8 @@ impl LineBuffer {
         Ok(())
     }
 
-    /// Transposes the clusters around the cursor, or the last two at the line's end. Returns true on success.
+    /// Swaps the clusters on either side of the cursor. At the end of the line, swaps the last two clusters instead.
+    /// Returns true on success.
     pub(crate) fn transpose(&mut self) -> bool {
         self.is_cutting = false;
         let second_start = match self.cursor == self.text.len() {

@@ -16,14 +16,14 @@ use rayos_base::width::{char_width, display_width};
 const LISTED_CELLS_MAX: usize = 30;
 const LIST_GAP: usize = 2;
 
-/// Maximum output of one listing.
+/// The maximum number of bytes written when listing the candidates.
 pub(crate) const LIST_BYTES_MAX: usize = CANDIDATES_BYTES
     + CANDIDATES_MAX * (LISTED_CELLS_MAX + LIST_GAP + "\r\n".len())
     + "... and 18446744073709551615 more\r\n".len();
 
 /// A source of completions, supplied by the session.
 pub trait Complete {
-    /// Offers the words that may follow `words_before`; command names if that is empty.
+    /// Offers the words that may follow `words_before`. If `words_before` is empty, offers command names.
     fn candidates(&self, words_before: &[&str], prefix: &str, out: &mut Candidates<'_>);
 
     /// Offers the command's output columns, for `where` and `sort`.
@@ -37,7 +37,7 @@ pub(crate) enum Completion {
     /// There are several candidates, and their common prefix adds nothing to the typed word.
     Ambiguous,
     Nothing,
-    /// The candidates are pending; the key will be replayed.
+    /// The candidates are not available yet. The Tab key will be replayed when they are.
     Waiting,
 }
 
@@ -198,7 +198,7 @@ impl<'p> Candidates<'p> {
         }
     }
 
-    /// Marks the candidates as pending; the completer replays the key once it has them.
+    /// Records that the candidates are not available yet. The completer replays the Tab key when they are.
     pub const fn set_pending(&mut self) {
         self.is_waiting = true;
     }
@@ -239,7 +239,7 @@ impl<'p> Candidates<'p> {
         self.ends.len() == 1 && self.unlisted == 0
     }
 
-    /// The common prefix of all candidates; the whole word if there is only one.
+    /// Returns the common prefix of all candidates. With a single candidate, this is the whole word.
     pub fn common_prefix(&self) -> &str {
         &self.common
     }
@@ -253,7 +253,7 @@ impl<'p> Candidates<'p> {
         })
     }
 
-    /// Writes the candidates in columns, ending every row. Paths show only their last component.
+    /// Writes the candidates in columns, with a line break after every row. Only the last component of a path is shown.
     pub(crate) fn list(&self, columns: usize, writer: &mut TerminalWriter<'_>) {
         let hidden = self.prefix.rfind('/').map_or(0, |end| end + 1);
         let listed = || self.iter().map(|candidate| &candidate[hidden..]);

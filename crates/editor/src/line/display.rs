@@ -16,12 +16,12 @@ pub(crate) const COLUMNS_ASSUMED: u16 = 80;
 /// Narrower terminals are treated as this wide, so that some text fits.
 pub(crate) const COLUMNS_MIN: u16 = 12;
 
-/// Minimum cells for the line; a prompt that leaves fewer is hidden.
+/// The minimum number of cells for the edited line. The prompt is hidden if it would leave fewer cells.
 const LINE_CELLS_MIN: usize = 8;
 
 const ROW_BYTES_MAX: usize = PROMPT_MAX + LINE_MAX + "<>".len();
 
-/// Maximum output of one `show`.
+/// The maximum number of bytes that one call to `show` writes.
 pub(crate) const SHOW_BYTES_MAX: usize =
     "\r".len() + ERASE_BYTES + MOVE_BYTES_MAX + ROW_BYTES_MAX + ERASE_BYTES + MOVE_BYTES_MAX;
 
@@ -137,7 +137,8 @@ impl LineDisplay {
         }
     }
 
-    /// The visible range of the line and its width in cells. Scrolls only when the cursor leaves it.
+    /// Returns the visible range of the line and its width in cells. The line scrolls only when the cursor leaves that
+    /// range.
     fn window(&mut self, line: &str, cursor: usize, max_cells: usize) -> (Range<usize>, usize) {
         let (bytes, cells) = fitting_prefix(line, max_cells);
         if bytes == line.len() {
@@ -179,7 +180,8 @@ fn add(text: &mut Text<ROW_BYTES_MAX>, part: &str) {
     );
 }
 
-/// Bytes and cells of the longest prefix of `text` that fits in `max_cells`, including trailing zero-width characters.
+/// Measures the longest prefix of `text` that fits in `max_cells`, including trailing zero-width characters. Returns
+/// its length in bytes and its width in cells.
 fn fitting_prefix(text: &str, max_cells: usize) -> (usize, usize) {
     // Check one extra byte, in case a zero-width character follows.
     if text.as_bytes()[..text.len().min(max_cells + 1)].is_ascii() {
@@ -240,7 +242,7 @@ pub struct TerminalWriter<'a> {
     pub(crate) has_overflowed: bool,
 }
 
-/// Bytes of the longest cursor movement.
+/// The length of the longest escape sequence that moves the cursor.
 pub(crate) const MOVE_BYTES_MAX: usize = "\x1b[65535G".len();
 /// Length of the sequence that erases the rest of a row.
 pub(crate) const ERASE_BYTES: usize = "\x1b[K".len();
@@ -272,7 +274,7 @@ impl<'a> TerminalWriter<'a> {
     }
 
     pub(crate) fn format(&mut self, text: fmt::Arguments<'_>) {
-        // Never fails; an overflow is only noted.
+        // Writing never fails. If the text does not fit, the writer only records the overflow.
         let _ = self.write_fmt(text);
     }
 

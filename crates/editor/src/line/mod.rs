@@ -33,7 +33,8 @@ use rayos_base::time::{Duration, Instant};
 use search::{HistorySearch, Recall};
 use size::SizeDetector;
 
-/// Maximum output of one call: two keys, each with a bell, a candidate list and two rows.
+/// The maximum number of bytes that one call writes. A call handles up to two keys, and each key may write a bell, a
+/// candidate list and two rows.
 pub const STEP_OUTPUT_MAX: usize = 2
     * (2 * display::SHOW_BYTES_MAX
         + size::QUERY_BYTES
@@ -45,7 +46,7 @@ const _: () = assert!(STEP_OUTPUT_MAX <= SESSION_OUTPUT_BYTES);
 /// Idle time after which an unterminated paste ends.
 const PASTE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// An event for the session to handle. After a line has ended, `start` begins the next.
+/// An event for the session to handle. After a line has ended, call `start` to begin the next line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EditorEvent {
     /// `line()` is ready to run.
@@ -65,7 +66,7 @@ pub enum EditorEvent {
 /// Why a line was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LineError {
-    /// Longer than `LINE_MAX`.
+    /// The line is longer than `LINE_MAX`.
     #[error("line too long (at most {LINE_MAX} bytes)")]
     TooLong,
     /// The paste exceeds `PASTE_BYTES_MAX`, or one of its lines exceeds `LINE_MAX`.
@@ -104,7 +105,7 @@ pub struct LineEditor {
     size: SizeDetector,
     /// Whether a line has been started and has not ended yet.
     is_editing: bool,
-    /// Whether characters were dropped from this line, with no key press since to show that the user noticed.
+    /// Whether characters were dropped because the line was too long, and the user may not have noticed yet.
     is_overlong: bool,
     /// Whether the last key was a Tab with several candidates, so that another Tab lists them.
     is_list_next: bool,
@@ -188,8 +189,8 @@ impl LineEditor {
         event
     }
 
-    /// Decodes a byte into keys while no line is being edited. After `PasteStart`, the caller must leave further input
-    /// to the next line.
+    /// Decodes a byte into keys while no line is being edited. After `PasteStart`, the caller must hold back further
+    /// input until the next line starts.
     pub fn decode_keys(&mut self, now: Instant, byte: u8, out: &mut Output) -> Vec<Key, 2> {
         let keys = self.decode(now, byte, &mut TerminalWriter::new(out));
         for key in &keys {
@@ -233,7 +234,7 @@ impl LineEditor {
         }
     }
 
-    /// When `on_time` is next due.
+    /// Returns the time at which `on_time` must next be called.
     pub fn next_deadline(&self) -> Option<Instant> {
         let paste = self.paste.as_ref().map(|paste| paste.deadline);
         let deadlines = [self.decoder.next_deadline(), paste];
@@ -439,7 +440,7 @@ impl LineEditor {
         });
     }
 
-    /// Pasted text never runs directly: lines are queued and tabs become spaces.
+    /// Handles a key that is part of a paste. Lines are queued instead of run, and tabs become spaces.
     fn on_pasted_key(&mut self, key: Key, writer: &mut TerminalWriter<'_>) -> Option<EditorEvent> {
         let character = match key {
             Key::Char(character) => character,

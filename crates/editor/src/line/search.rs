@@ -39,7 +39,8 @@ impl LineEditor {
         self.search = Some(HistorySearch::default());
     }
 
-    /// Returns whether the key ended the search and should also be handled normally.
+    /// Handles a key during a search. Returns true if the key ended the search and must also be handled as a normal
+    /// key.
     pub(super) fn on_search_key(&mut self, key: Key) -> bool {
         let Some(search) = &mut self.search else {
             return true;

@@ -13,7 +13,7 @@ const QUERIES_MAX: u8 = 2;
 /// Enables bracketed paste; sent only to terminals that respond to the query.
 const ENABLE_BRACKETED_PASTE: &str = "\x1b[?2004h";
 
-/// Maximum output of one query.
+/// The maximum number of bytes written for one size query.
 pub(crate) const QUERY_BYTES: usize = QUERY.len() + ENABLE_BRACKETED_PASTE.len();
 
 /// The plausible row counts. 1 is excluded because Shift-F3 looks like a cursor report for row 1.
@@ -74,8 +74,8 @@ impl SizeDetector {
         self.unanswered = 0;
     }
 
-    /// Enables bracketed paste. This is repeated in case the terminal has changed. The mode stays on while commands
-    /// run, because text pasted meanwhile would otherwise run without Enter.
+    /// Enables bracketed paste. The request is repeated because a different terminal may have been attached. The mode
+    /// stays on while commands run, so that text pasted during a command still waits for Enter.
     pub(crate) fn enable_bracketed_paste(&mut self, writer: &mut TerminalWriter<'_>) {
         if self.size.is_some() && !self.is_explicit {
             writer.text(ENABLE_BRACKETED_PASTE);

@@ -17,7 +17,7 @@ const CHUNK: usize = 256;
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 const REVERSE: &str = "\x1b[7m";
 const PLAIN: &str = "\x1b[m";
-/// Output space needed by one step: a chunk of line feeds, or the status row.
+/// The output space that one step needs. It covers the status row, or a chunk in which every byte expands to CR LF.
 pub const STEP_OUTPUT_MAX: usize = 2 * CHUNK + SEARCH_MAX;
 
 pub struct Pager {

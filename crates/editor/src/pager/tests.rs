@@ -51,7 +51,7 @@ impl Reader {
         });
     }
 
-    /// The numbers of the lines in the page that a key shows.
+    /// Presses a key and returns the numbers of the lines that are then drawn.
     fn page(&mut self, key: Key) -> std::vec::Vec<usize> {
         let shown = self.press(key);
         let lines = shown.split("text ").skip(1);

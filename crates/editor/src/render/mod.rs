@@ -149,7 +149,7 @@ impl fmt::Write for Window<'_> {
     }
 }
 
-/// Measures the width of the written text in cells.
+/// A writer that measures the width of its text in terminal cells.
 #[derive(Default)]
 pub(crate) struct Width(pub usize);
 

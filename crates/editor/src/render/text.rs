@@ -80,7 +80,7 @@ pub(crate) struct ColumnLayout {
 }
 
 impl ColumnLayout {
-    /// Measures the block that `part` opens; does nothing inside a block.
+    /// Measures the columns if `part` is the start of a block. Does nothing otherwise.
     pub(crate) fn prepare(
         &mut self,
         report: &Report,
@@ -153,7 +153,7 @@ fn measure_column(block: &BlockView<'_>, column: usize) -> Column {
     measured
 }
 
-/// A cell as displayed; field keys are formatted like headings.
+/// Formats a cell for display. Field keys are formatted like headings.
 fn display_cell(block: &BlockView<'_>, row: usize, column: usize) -> impl fmt::Display {
     fmt::from_fn(move |f| {
         if block.kind() == BlockKind::Fields && column == 0 {
@@ -369,7 +369,7 @@ fn write_wrapped(
     }
 }
 
-/// The longest prefix that fits in `max_cells` once escaped; at least one character.
+/// Returns the longest prefix of `text` that fits in `max_cells` after escaping. The prefix has at least one character.
 fn fitting_prefix(text: &str, max_cells: usize) -> &str {
     let mut width = 0;
     for (at, character) in text.char_indices() {
@@ -395,7 +395,7 @@ pub(crate) fn name_of_key(key: &str) -> &str {
     name.filter(|name| !name.is_empty()).unwrap_or(key)
 }
 
-/// Displays a key as a heading: no unit, and spaces for underscores.
+/// Displays a key as a heading, dropping its unit suffix and replacing underscores with spaces.
 pub(crate) struct Heading<'a>(pub &'a str);
 
 impl fmt::Display for Heading<'_> {

@@ -56,7 +56,7 @@ pub(crate) fn cell_at(line: &str, at: usize) -> usize {
     line[..at].chars().fold(0, next_cell)
 }
 
-/// Byte offset of the character displayed in `cell`, or the line's length.
+/// Returns the byte offset of the character in screen column `cell`, or the line's length if the line ends earlier.
 pub(crate) fn offset_at(line: &str, cell: usize) -> usize {
     let mut used = 0;
     for (at, character) in line.char_indices() {
@@ -76,7 +76,7 @@ fn next_cell(cell: usize, character: char) -> usize {
     }
 }
 
-/// The `width` cells of a line starting at `left`.
+/// Returns the part of `line` that starts at screen column `left` and is `width` cells wide.
 fn visible(line: &str, left: usize, width: usize) -> String {
     let mut row = String::new();
     let mut cell = 0;
@@ -247,7 +247,7 @@ impl TextEditor {
         usize::from(self.size.columns) - 1
     }
 
-    /// Output space required by `draw`.
+    /// Returns the number of free output bytes that `draw` needs.
     pub fn space_per_row(&self) -> usize {
         4 * usize::from(self.size.columns) + 64
     }
@@ -299,7 +299,7 @@ impl TextEditor {
         false
     }
 
-    /// Brings the cursor onto the screen; `on_key` has already scrolled up.
+    /// Scrolls until the cursor is visible. Upward scrolling is handled by `on_key` instead.
     fn scroll(&mut self) {
         let line = self.line_start(self.cursor);
         while self.cursor_position().0 >= self.rows() {

@@ -1,7 +1,7 @@
-//! The cache of a file system: lines of several sectors.
+//! The file system's cache, in which each line holds several sectors.
 //!
-//! Limits: `FILE_LINES_MAX` lines of `FILE_LINE_BYTES`; the least recently used is evicted.
-//! Invariants: a buffer is owned by either the cache or the disk; reads that complete after an unmount are discarded.
+//! Limits: `FILE_LINES_MAX` lines of `FILE_LINE_BYTES`; the least recently used line is evicted. Invariants: a buffer
+//! is owned by either the cache or the disk; reads that complete after an unmount are discarded.
 
 use crate::Sector;
 use crate::limits::{FILE_LINE_BYTES, FILE_LINES_MAX};
@@ -75,7 +75,7 @@ impl SectorCache {
         lines.any(|line| line.state == State::Loading(number))
     }
 
-    /// Returns the first sector of each line to read ahead. It is empty unless the access looks sequential.
+    /// Returns the first sector of each line to read ahead. Returns nothing unless the access looks sequential.
     pub(crate) fn read_ahead(&self, sector: u64, end: u64) -> impl Iterator<Item = u64> + use<> {
         let number = sector / LINE_SECTORS;
         let holds = |number| {

@@ -171,7 +171,8 @@ impl Files {
         self.drop_ended();
     }
 
-    /// Returns the file's size once it is durable, or the error; `None` while pending.
+    /// Returns the size of the written file once the write is durable, or the error if it failed. Returns `None` while
+    /// the write is pending.
     pub fn take_write_result(&mut self, id: FileId) -> Option<Result<u64, FileError>> {
         let operation = self
             .operation(id)
@@ -188,8 +189,8 @@ impl Files {
         Some(outcome)
     }
 
-    /// Returns the bytes read since the last call, possibly none; `None` at the end of the file. The caller is notified
-    /// when there are more.
+    /// Returns the bytes read since the last call, or `None` at the end of the file. The vector may be empty. The
+    /// caller is notified when more bytes are ready.
     pub fn read(&mut self, id: FileId) -> Option<Result<Vec<u8>, FileError>> {
         let Some(operation) = self.operation(id) else {
             return Some(Err(FileError::NotOpen));
@@ -274,7 +275,7 @@ impl FileRequest {
         }
     }
 
-    /// Where a copy or a moved file goes.
+    /// Returns the destination path of a copy or move.
     pub(crate) fn destination(&self) -> Option<&str> {
         match &self.action {
             FileAction::Copy { to } | FileAction::Move { to } => Some(to),
@@ -304,10 +305,10 @@ pub enum FileError {
     /// The path is that of the root directory.
     #[error("is the root directory")]
     Root,
-    /// The exchange partition cannot be used, and why.
+    /// The exchange partition cannot be used, for the given reason.
     #[error("cannot use the exchange partition: {0}")]
     NotMounted(FatMountError),
-    /// The disk was unplugged or reformatted meanwhile.
+    /// The disk was unplugged or reformatted during the operation.
     #[error("the disk was unplugged; see disk list")]
     DiskGone,
     /// The caller cancelled the operation.

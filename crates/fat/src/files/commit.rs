@@ -191,7 +191,7 @@ impl SectorOverlay {
         self.slots.iter().position(|(at, _)| *at == sector)
     }
 
-    /// Sets the sector's contents, adding a slot if it has none.
+    /// Sets a sector's contents, adding the sector to the overlay if necessary.
     fn insert(
         &mut self,
         sector: u64,
@@ -211,7 +211,7 @@ impl SectorOverlay {
     }
 }
 
-/// The volume as a transaction sees it: the overlay on top of the cache.
+/// A transaction's view of the volume. Changed sectors come from the overlay, and all others from the cache.
 pub(crate) struct OverlayView<'a> {
     pub cache: &'a mut SectorCache,
     pub overlay: &'a mut SectorOverlay,

@@ -12,7 +12,7 @@ pub struct EmptyFatImage {
 }
 
 impl EmptyFatImage {
-    /// If no FAT volume suits the region's size, nothing is written.
+    /// Creates an image for `region`. If no FAT volume suits the region's size, the image has no sectors.
     pub fn new(region: &DiskRegion, serial: u32) -> Self {
         Self {
             format: FatFormat::new(region.sectors, region.first, serial),

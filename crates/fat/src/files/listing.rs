@@ -9,7 +9,7 @@ pub(crate) const COLUMNS: [&str; 4] = ["name", "size_bytes", "kind", "modified"]
 /// UTF-8 storage for a name of up to 255 UTF-16 code units.
 pub type FileNameText = Text<768>;
 
-/// One entry as it is shown.
+/// One entry of a directory listing.
 pub struct ListingRow<'a> {
     pub is_directory: bool,
     pub size: u32,
@@ -17,7 +17,7 @@ pub struct ListingRow<'a> {
     pub name: &'a str,
 }
 
-/// Appends an entry and returns the new length; `None` if it does not fit.
+/// Appends an entry and returns the new length of the listing, or `None` if the entry does not fit.
 pub(crate) fn push(buffer: &mut [u8], filled: usize, item: &FatEntry) -> Option<usize> {
     let name = FileNameText::format(format_args!("{}", item.name));
     let length = u16::try_from(name.len()).ok()?;

@@ -1,4 +1,4 @@
-//! Follows a path to an entry, or to where one could be created.
+//! Resolves a path to an existing entry, or to the place for a new entry.
 
 use crate::{FatAbort, FatError, FatLookup, FatLookupResult, FatVolume, LongName, path_components};
 use alloc::boxed::Box;
@@ -18,7 +18,7 @@ pub(crate) struct PathWalk {
     /// The directory being searched; `None` for the root.
     directory: Option<u32>,
     lookup: Option<FatLookup>,
-    /// A directory that the path must not lead through; 0 for none.
+    /// The first cluster of a directory that the path must not pass through, or 0 if there is no such restriction.
     avoided: u32,
 }
 

@@ -48,12 +48,12 @@ use rayos_block::{IoCompletion, IoError, IoMemory, SubmitIo};
 
 /// The most steps that one call to `Files::step` runs across all operations.
 const STEP_BUDGET: usize = 8;
-/// One slot per command, followed by one for reclaiming.
+/// The number of operation slots. There is one for each command and one for reclaiming.
 const SLOTS: usize = FILE_WORKS_MAX + 1;
 
 /// The slot of the reclaim operation.
 pub(crate) const RECLAIM_SLOT: usize = FILE_WORKS_MAX;
-/// How long after a mount commands wait for lost clusters to be reclaimed.
+/// The longest time that commands wait while lost clusters are reclaimed after a mount.
 const PRIORITY_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -102,19 +102,19 @@ counters! {
     /// File system counters since boot.
     #[derive(Copy)]
     struct Counts: "files" {
-        /// File operations started.
+        /// The number of file operations started.
         works,
-        /// Peak number of concurrent file operations.
+        /// The peak number of concurrent file operations.
         works_high_water: usize,
-        /// File operations refused because too many were in progress.
+        /// The number of file operations refused because too many were in progress.
         works_refused,
-        /// Peak number of file write buffers in use.
+        /// The peak number of write buffers in use by the file system.
         writes_high_water: usize,
-        /// File system transactions committed.
+        /// The number of transactions that the file system has committed.
         changes,
-        /// File system reads and commits that failed.
+        /// The number of failed reads and commits in the file system.
         failures,
-        /// Disk completions ignored because no operation was waiting for them.
+        /// The number of disk completions ignored because no operation was waiting for them.
         answers_ignored,
     }
 }
@@ -147,7 +147,7 @@ pub(crate) struct ReclaimSchedule {
     is_due: bool,
     /// Whether the volume has just been mounted. If so, reclaiming starts ahead of the waiting commands.
     is_fresh: bool,
-    /// Commands that write wait for reclaiming until this time.
+    /// Until this time, reclaiming takes priority over commands that write.
     priority_until: Instant,
     /// The result of the last completed run, if any.
     pub last_result: Option<ReclaimedClusters>,
@@ -169,7 +169,7 @@ impl ReclaimSchedule {
 }
 
 impl Files {
-    /// Allocates on the heap, because the struct is large.
+    /// Creates an unmounted file system. It is boxed because the struct is large.
     #[inline(never)]
     pub fn boxed() -> Box<Self> {
         Box::default()
@@ -255,7 +255,7 @@ impl Files {
         self.has_more = true;
     }
 
-    /// Returns when `step` must next be called, even if no disk request completes.
+    /// Returns the time at which `step` must next be called, even if no disk request completes.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let mut operations = self.operations.iter().flatten();
         let has_output = operations.any(|operation| operation.needs_notification());
@@ -312,7 +312,7 @@ impl Files {
         }
     }
 
-    /// Handles a cache line that cannot be read, by failing the mount or the operations that are waiting for it.
+    /// Handles a failed read of a cache line. Fails the mount or the operations that were waiting for the line.
     fn on_read_error(&mut self, line: u64, error: IoError) {
         self.counts.failures += 1;
         if let State::Mounting(volume) = self.state {
@@ -437,7 +437,7 @@ impl Files {
         self.drop_ended();
     }
 
-    /// Steps one operation; returns whether there may be more to do.
+    /// Runs one step of one operation. Returns whether there may be more to do.
     fn step_operations(&mut self, now: Instant, io: &mut dyn SubmitIo) -> bool {
         let is_reclaiming = self.operations[RECLAIM_SLOT].is_some();
         for offset in 0..SLOTS {
@@ -570,7 +570,7 @@ impl Files {
         visit(&usage!(FILE_WRITES_MAX, used: self.writes.in_use()).evicting());
     }
 
-    /// Whether a command that is not read-only is waiting or running.
+    /// Whether any waiting or running command may change the volume.
     fn has_writers(&self) -> bool {
         let mut commands = self.operations[..RECLAIM_SLOT].iter().flatten();
         commands.any(|operation| !operation.request.is_read_only())

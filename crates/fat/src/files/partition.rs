@@ -7,7 +7,7 @@ use rayos_base::time::Instant;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoError, IoOwner, IoRequest, SubmitIo};
 
-/// From the low bits up, a tag holds the slot, the kind and the mount number.
+/// The width of a tag's slot field. The slot is in the lowest bits, followed by the kind and the mount number.
 const SLOT_BITS: u32 = 16;
 const MOUNT_SHIFT: u32 = 24;
 

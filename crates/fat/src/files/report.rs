@@ -6,7 +6,7 @@ use super::{FatStats, listing};
 use rayos_base::digest::Hex;
 use rayos_base::report::{ByteCount, Report, Value, hex_dump_from};
 
-/// The number of bytes shown from a binary file.
+/// The maximum number of bytes shown from a binary file.
 const DUMPED_BYTES: usize = 256;
 
 /// Reports the final result of an operation.
@@ -80,7 +80,7 @@ fn line(report: &mut Report, text: core::fmt::Arguments<'_>) {
     report.text("").line(text);
 }
 
-/// Adds the buffered directory entries to the report. Returns the number of bytes consumed, which is all of them.
+/// Adds the buffered directory entries to the report. Always consumes all of `bytes`, and returns its length.
 fn list(bytes: &[u8], report: &mut Report) -> Option<usize> {
     let mut table = report.continue_table("files", &listing::COLUMNS);
     for row in listing::parse_rows(bytes) {
@@ -108,7 +108,8 @@ fn text_of(bytes: &[u8], is_all: bool) -> Option<&str> {
     text.chars().all(is_shown).then_some(text)
 }
 
-/// Consumes whole lines and returns their length in bytes; `None` if the rest is binary.
+/// Adds the complete lines in the buffer to the report. Returns the number of bytes consumed, or `None` if the rest is
+/// binary.
 fn text(operation: &FileOperation, report: &mut Report) -> Option<usize> {
     let bytes = &operation.buffer.bytes()[..operation.filled];
     let is_last = operation.is_ended();

@@ -1,4 +1,4 @@
-//! A new flow always gets a slot, at the expense of the heaviest user.
+//! Tests that a full table evicts from the owner with the most flows.
 
 use super::*;
 use crate::conntrack::{ACK, SYN};

@@ -198,7 +198,7 @@ fn random_traffic_keeps_the_tables_consistent() {
             facts.quoted = prng.one_in(9).then_some(quoted);
             let expected = firewall.dry_run(now, &facts);
             let verdict = check(&mut firewall, now, &facts);
-            // Only rate and capacity limits make `check` differ from `explain`.
+            // Only rate and capacity limits make `check` differ from `dry_run`.
             if verdict != expected.verdict {
                 assert_eq!(
                     verdict,
@@ -224,7 +224,7 @@ fn random_traffic_keeps_the_tables_consistent() {
     }
 }
 
-/// Whether a segment passes, given that TCP has its connection.
+/// Whether a segment that belongs to an existing TCP connection is allowed.
 fn passes_connected(firewall: &mut Firewall, facts: &PacketInfo) -> bool {
     firewall.check(at(1_000), facts, || true) == Verdict::Allow
 }

@@ -75,7 +75,7 @@ pub(crate) fn packet(direction: Direction, protocol: u8, remote: u16, local: u16
     }
 }
 
-/// The same packet with the numbered test host as its remote address.
+/// Replaces the packet's remote address with the address of test host `number`.
 pub(crate) fn with_remote(mut facts: PacketInfo, number: u32) -> PacketInfo {
     let remote = IpAddr::V4(Ipv4Addr::from_bits(0xc633_0000 + number));
     match facts.direction {

@@ -1,4 +1,4 @@
-//! The first matching rule decides; catch-alls spare essential traffic.
+//! Tests of rule order, and of the traffic that catch-all rules exempt.
 
 use super::*;
 use crate::conntrack::{ACK, SYN};
@@ -148,7 +148,7 @@ fn neighbour(direction: Direction, icmp_type: u8) -> PacketInfo {
     }
 }
 
-/// Whether router and neighbour solicitations and advertisements pass both ways.
+/// Whether the messages of router discovery and neighbour discovery pass in both directions.
 fn discovery_passes(firewall: &mut Firewall) -> bool {
     let mut types = 133..=136;
     types.all(|icmp_type| {

@@ -1,4 +1,4 @@
-//! Messages between nodes, and the records of the consensus logs and the system tables.
+//! Fuzzes node messages, consensus log records and system tables.
 
 use crate::{Harness, accepted, messages, text};
 use rayos_base::time::{Duration, Instant};

@@ -62,7 +62,8 @@ fn tpm_parameters(input: &[u8]) -> Option<()> {
         .or(accepted(session::Session::parse(Some(0x0200_0000), input)))
 }
 
-/// Each message becomes the used ring after the driver has filled the queue. Returns `Some` if a request completes.
+/// Fuzzes a virtqueue. For each message, the driver fills the queue and the message then overwrites the used ring.
+/// Returns `Some` if a request completes.
 fn used_ring(input: &[u8]) -> Option<()> {
     let (has_event_index, input) = input.split_first()?;
     let mut queue = Virtqueue::new(0, 8, has_event_index & 1 != 0).ok()?;

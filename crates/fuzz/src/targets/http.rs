@@ -1,4 +1,4 @@
-//! HTTP/1 as the API, the client, the mesh, S3 and request handlers read it.
+//! Fuzzes HTTP/1 parsing in the API, client, mesh, S3 and request handlers.
 
 use crate::{Harness, accepted, messages, text};
 use rayos_base::span::TraceContext;

@@ -21,7 +21,7 @@ pub const SERVER: Endpoint = Endpoint {
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: node\r\n\r\n";
 const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 
-/// The user of HTTP/2 or HTTP/3, which sees each stream as HTTP/1.1.
+/// An application on top of HTTP/2 or HTTP/3. It reads and writes each stream as HTTP/1.1.
 #[derive(Default)]
 pub struct Application {
     /// The streams, each with the bytes that remain to be sent.

@@ -1,4 +1,4 @@
-//! Images of containers and virtual machines, and the instructions that the monitor emulates.
+//! Fuzzes container and VM images, and the monitor's instruction emulator.
 
 use crate::{Harness, accepted, messages, text};
 use rayos_base::virtual_processor::VcpuState;

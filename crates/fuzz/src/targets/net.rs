@@ -118,7 +118,7 @@ fn frames(input: &[u8]) -> Option<()> {
     has_replied.then_some(())
 }
 
-/// The protocol of an IP packet, the offset of its payload, and its addresses.
+/// Returns an IP packet's protocol, payload offset and addresses.
 fn transport(packet: &[u8]) -> Option<(u8, usize, [IpAddr; 2])> {
     let header: [u8; 40] = padded(packet);
     let (protocol, start, addresses) = match header[0] {
@@ -137,8 +137,8 @@ fn transport(packet: &[u8]) -> Option<(u8, usize, [IpAddr; 2])> {
     (start <= packet.len()).then_some((protocol, start, addresses))
 }
 
-/// Fills in what a fuzzer cannot guess: the IP length and the checksums where they are zero. TCP's acknowledgment
-/// number becomes relative to the node's initial sequence number.
+/// Fills in the IP length and the checksums if they are zero, since a fuzzer cannot guess them. Also adds the node's
+/// initial sequence number to the TCP acknowledgement number.
 pub fn fix_up_packet(packet: &mut [u8], initial_sequence: u32) -> Option<()> {
     let fill = |bytes: &mut [u8], at: usize, value: u16| {
         if let Some(field @ [0, 0]) = bytes.get_mut(at..at + 2) {

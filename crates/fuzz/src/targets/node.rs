@@ -78,7 +78,8 @@ fn command(input: &[u8]) -> Option<()> {
     })
 }
 
-/// Each message is a port number and an Ethernet frame. Returns `Some` if the last one causes a frame on `eth1`.
+/// Fuzzes the virtual switch. Each message is a port number and an Ethernet frame. Returns `Some` if the last message
+/// makes the node send a frame on `eth1`.
 fn switch(input: &[u8]) -> Option<()> {
     thread_local!(static NODE: Slot = const { RefCell::new(None) });
     with_node(&NODE, |Node { world, wires, .. }| {

@@ -1,4 +1,4 @@
-//! The store: sequences of commands on two replicas, RESP, log entries and snapshots.
+//! Fuzzes the store's commands, RESP parser, log entries and snapshots.
 
 use crate::{Harness, accepted, messages};
 use rayos_base::crc32c::crc32c;
@@ -199,7 +199,8 @@ fn entries(input: &[u8]) -> Option<()> {
         .try_for_each(|it| accepted(state.apply(it, &mut clients, None)))
 }
 
-/// Restores a snapshot whose header is the first message and whose records are the others. Adds lengths and checksum.
+/// Builds a snapshot and restores it. The first message is the header, and each later message is a record. The harness
+/// adds the lengths and the checksum.
 fn snapshot_records(input: &[u8]) -> Option<()> {
     let mut messages = messages(input);
     let mut bytes = messages.next()?.to_vec();

@@ -54,7 +54,7 @@ pub struct Fetch {
     /// The file that receives the body, if any.
     file: Option<FileId>,
     file_error: Option<SinkError>,
-    /// `WWW-Authenticate` of a 401 received before any redirect.
+    /// The `WWW-Authenticate` header of a 401 response. It is not recorded after a redirect.
     pub challenge: Option<Box<str>>,
     summary: FetchSummary,
     head: Box<Vec<u8, HTTP_HEADER_BYTES_MAX>>,

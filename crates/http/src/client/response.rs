@@ -21,7 +21,7 @@ pub struct FetchSummary {
     pub retry_after: Option<Duration>,
     pub head_bytes: u64,
     pub body_bytes: u64,
-    /// These times are measured from the start of the last connection.
+    /// The time until the host name was resolved. All timings count from the start of the last connection.
     pub looked_up: Duration,
     pub connected: Duration,
     pub first_byte: Duration,
@@ -98,7 +98,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
         } else if is("www-authenticate") {
             challenge = text;
         } else if is("retry-after") {
-            // The date form is ignored (RFC 9110, 10.2.3).
+            // `Retry-After` may also be a date, which is ignored (RFC 9110, 10.2.3).
             let seconds = text.and_then(|text| text.parse().ok());
             retry_after = seconds.map(Duration::from_secs);
         }

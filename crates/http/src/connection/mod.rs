@@ -28,7 +28,7 @@ use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 /// Time allowed from a request's first byte to the end of its head.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time allowed for a body, plus one second per `BODY_BYTES_PER_SECOND` received.
+/// The base timeout for receiving a body. It grows by one second for every `BODY_BYTES_PER_SECOND` bytes received.
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 const BODY_BYTES_PER_SECOND: usize = 256;
 /// An idle connection is closed after this time.
@@ -39,7 +39,7 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// A client without progress for this long is evicted if others are waiting.
 const SLOW_TIME: Duration = Duration::from_secs(2);
-/// Like `SLOW_TIME`, for a client that holds more connections than the waiting clients do.
+/// A shorter `SLOW_TIME` for a greedy client, meaning one that holds more connections than the waiting clients.
 const GREEDY_TIME: Duration = Duration::from_millis(250);
 /// How long input is drained before closing. Closing with unread input would reset the connection, and the client could
 /// lose the response.
@@ -60,8 +60,8 @@ type RequestBytes = Vec<u8, { HTTP_HEADER_BYTES_MAX + HTTP_BODY_BYTES_MAX }>;
 enum Phase {
     /// Between two requests.
     Idle,
-    /// The next request has arrived, but the client has not read earlier responses. No new response is started, as it
-    /// might block on this client.
+    /// The next request has arrived, but the client has not read the earlier responses. The request waits, because its
+    /// response could block on this client.
     Unread,
     Head,
     Body(Framing),
@@ -100,7 +100,7 @@ struct Exchange {
     span: Option<OpenSpan>,
     /// Whether the client sent a trace context. If so, the response identifies this span.
     echoes_trace: bool,
-    /// Upload bytes still to be received and passed to the job.
+    /// The number of bytes of an upload that have yet to be received and passed to the job.
     upload_left: usize,
     expects_continue: bool,
 }
@@ -119,7 +119,7 @@ pub(crate) struct Connection {
     since: Instant,
     /// Buffer for a fragmented request: the head, then the decoded body.
     request: RequestBytes,
-    /// Bytes of `request` already searched for the end of the head.
+    /// The number of bytes of `request` that have been searched for the end of the head.
     scanned: usize,
     head_length: usize,
     chunked: ChunkedDecoder,
@@ -209,7 +209,7 @@ impl Connection {
         self.client
     }
 
-    /// Time of the last progress.
+    /// Returns the time at which the connection last made progress.
     pub(crate) const fn since(&self) -> Instant {
         self.since
     }
@@ -219,7 +219,7 @@ impl Connection {
         self.phase == Phase::Waiting
     }
 
-    /// Whether the connection awaits the rest of a request, or the client's close.
+    /// Whether the connection is waiting for the client to finish its request or to close.
     pub(crate) const fn is_incomplete(&self) -> bool {
         matches!(self.phase, Phase::Head | Phase::Body(_) | Phase::Lingering)
     }
@@ -242,7 +242,7 @@ impl Connection {
         awaits_client && now.since(self.since) >= span
     }
 
-    /// Whether the connection has spent `GREEDY_TIME` waiting for nothing but the client.
+    /// Whether the client alone has kept the connection waiting for `GREEDY_TIME`.
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
         let needs_only_client = matches!(
             self.phase,
@@ -251,8 +251,8 @@ impl Connection {
         needs_only_client && now.since(self.since) >= GREEDY_TIME
     }
 
-    /// Whether the client has half-closed while its job is running. It may still want the response, but other clients
-    /// take priority.
+    /// Whether the client has closed its sending side while the job is running. Such a client may still want the
+    /// response, but other clients take priority.
     pub(crate) fn is_abandoned(&self, now: Instant, streams: &dyn Streams) -> bool {
         matches!(self.phase, Phase::Working(_, None))
             && streams.state(self.stream) == StreamState::Ended

@@ -25,9 +25,10 @@ const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 /// Result of reading a request head.
 enum HeadOutcome {
-    /// A complete request: its length and the service's decision.
+    /// The request is complete. Holds its length and the service's decision.
     Request(usize, HttpAction),
-    /// A head whose body follows: its length, the framing, and `Expect: 100-continue`.
+    /// The head is complete and a body follows. Holds the head's length, the body's framing, and whether the client
+    /// expects `100 Continue`.
     Head(usize, Framing, bool),
     Partial,
     Invalid(HttpError),
@@ -310,8 +311,8 @@ fn read(
     HeadOutcome::Request(end, service.request(now, &request))
 }
 
-/// The path prefix that other clients may see in records and traces: at most three segments, as in `/api/v1/kv`. It
-/// ends at the first percent escape, which could encode a separator.
+/// Shortens a path for records and traces, which other clients may see. Keeps at most three segments, as in
+/// `/api/v1/kv`, and stops at the first percent escape, which could encode a separator.
 fn without_arguments(path: &str) -> &str {
     let path = path.split('%').next().unwrap_or_default();
     path.match_indices('/')
@@ -325,7 +326,7 @@ impl Exchange {
         self.keeps_alive && self.upload_left == 0
     }
 
-    /// Begins an exchange. It is called again for the same request when the body arrives or a worker becomes free.
+    /// Begins an exchange. This method runs again for the same request when the body arrives or a worker becomes free.
     fn begin(&mut self, head: &RequestHead<'_>, now: Instant, spans: &mut SpanRecorder) {
         self.began = now;
         self.method = Some(head.method);

@@ -23,19 +23,21 @@ pub(crate) const STREAM_BYTES: usize = 1024;
 /// A stream's receive window doubles from this size up to `WINDOW_LARGEST` as its data is read.
 pub(crate) const WINDOW_INITIAL: usize = 16 * 1024;
 const WINDOW_LARGEST: usize = 256 * 1024;
-/// The most requests sent on one connection. After this many, nginx closes it and drops those in flight.
+/// The maximum number of requests sent on one connection. After this many, nginx closes the connection and drops the
+/// requests in flight.
 const REQUESTS_MAX: u32 = 1000;
 /// If a request is aborted and the server has been silent this long, the connection may be dead.
 const SUSPECT_AFTER: Duration = Duration::from_secs(5);
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Idle timeouts of a connection without streams. The client's is short, so that it usually closes first.
+/// How long a connection may stay open without streams. A client's timeout is shorter, so that the client usually
+/// closes first.
 const IDLE_AS_SERVER: Duration = Duration::from_secs(60);
 const IDLE_AS_CLIENT: Duration = Duration::from_secs(4);
 
-/// Frames are collected up to this size, or until the end of the step.
+/// Outgoing frames are buffered until they reach this size or the step ends.
 const FLUSH_BYTES: usize = 4096;
-/// How many bytes are accepted beyond the transport's write space. The excess forces a short write, without which the
-/// transport would not signal when it is writable again.
+/// The number of bytes accepted beyond the transport's write space. The excess forces a short write. The transport
+/// signals that it is writable again only after a short write.
 const OVERFLOW_BYTES: usize = 1024;
 /// The total number of bytes that all streams may send in one round.
 const ROUND_BYTES: usize = 256 * 1024;
@@ -78,7 +80,7 @@ pub(crate) struct Connection {
     pub open: BTreeMap<u32, u32>,
     last_key: u32,
     pub last_number: u32,
-    /// The highest stream number that we have reset. The peer may not know of these resets yet.
+    /// The highest stream number that we have reset. The peer may not have received our resets yet.
     pub last_reset: u32,
     pub send_window: i64,
     pub peer_initial_window: i64,
@@ -165,7 +167,7 @@ impl Connection {
         !self.is_draining && self.streams.len() < self.peer_streams_max.max(1)
     }
 
-    /// Adds a stream for which `charged` bytes are already reserved, and returns its key.
+    /// Adds a stream and returns its key. The caller must already have reserved `charged` bytes for the stream.
     pub(crate) fn add_stream(
         &mut self,
         account: PeerAccount,
@@ -250,7 +252,7 @@ impl Connection {
         }
     }
 
-    /// Resets the stream, unless both messages are complete.
+    /// Resets the stream, unless both the request and the response are complete.
     pub(crate) fn abort(&mut self, key: u32, shared: &mut Shared) {
         let Some(stream) = self.streams.get(&key) else {
             return;
@@ -311,7 +313,8 @@ impl Connection {
         }
     }
 
-    /// Flushes the output, charges for the remaining buffers, and wakes unblocked writers.
+    /// Flushes the output, updates the memory account for the remaining buffers, and wakes the writers that can
+    /// continue.
     pub(crate) fn end_step(&mut self, below: &mut dyn Streams, shared: &mut Shared) {
         if self.transport.is_none() {
             return;
@@ -399,7 +402,7 @@ impl Connection {
         (ROUND_BYTES / self.streams.len().max(1)).max(FLUSH_BYTES)
     }
 
-    /// Bytes that the peer allows the stream to send next.
+    /// Returns the number of bytes that the peer's flow control lets the stream send now.
     fn allowance(&self, stream: &Stream) -> usize {
         let cannot_open = !self.receiver.has_settings || self.open.len() >= self.peer_streams_max;
         if stream.failure.is_some() || stream.number == 0 && cannot_open {

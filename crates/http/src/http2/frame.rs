@@ -162,7 +162,7 @@ impl<'a> Http2Frame<'a> {
     }
 }
 
-/// A stream number or a window increment, without the reserved bit.
+/// Reads a 31-bit stream number or window increment, ignoring the reserved bit.
 pub(crate) fn read_u31(bytes: &[u8]) -> u32 {
     let word = bytes.first_chunk().copied().unwrap_or_default();
     u32::from_be_bytes(word) & 0x7fff_ffff

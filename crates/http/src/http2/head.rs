@@ -17,7 +17,7 @@ pub(crate) const CONNECTION_HEADERS: [&str; 5] = [
     "upgrade",
 ];
 
-/// Properties of a request that affect its translation and that of its response.
+/// The properties of a request that affect how the request and its response are translated.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct RequestTraits {
     pub is_head: bool,
@@ -31,7 +31,7 @@ pub(crate) struct Http1Head {
     /// Expected total length of the DATA frames.
     pub length: Option<u64>,
     pub is_chunked: bool,
-    /// A 1xx response: another head follows.
+    /// Whether this is a 1xx response, which is followed by another head.
     pub is_interim: bool,
 }
 

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use rayos_base::codec::{BIG_ENDIAN, ByteReader, DecodeError};
 
 const TABLE_BYTES_MAX: usize = 4096;
-/// The overhead that is added to the lengths of a field's name and value to give its size (4.1).
+/// The size of a field is this overhead plus the lengths of its name and value (4.1).
 const FIELD_OVERHEAD: usize = 32;
 /// The instruction that sets the size of the dynamic table to 0 (6.3).
 pub(crate) const NO_TABLE: u8 = 0x20;
@@ -192,7 +192,7 @@ impl HpackDecoder {
     }
 }
 
-/// Reads a prefixed integer; `prefix` masks its bits in the first byte (5.1).
+/// Reads a prefixed integer (5.1). `prefix` is the mask of the integer's bits in the first byte.
 pub(crate) fn read_integer(block: &mut BlockReader<'_>, prefix: u8) -> Option<usize> {
     let mut value = usize::from(block.u8().ok()? & prefix);
     if value < usize::from(prefix) {
@@ -224,7 +224,7 @@ pub(crate) fn read_string(
     Some(())
 }
 
-/// Appends a field, its name in lower case.
+/// Encodes a field with its name in lower case, and appends it to `out`.
 pub(crate) fn encode(name: &str, value: &[u8], out: &mut Vec<u8>) {
     let mut known = STATIC_TABLE.iter();
     match known.position(|(it, _)| it.eq_ignore_ascii_case(name)) {

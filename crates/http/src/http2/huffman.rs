@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 const SHORTEST: usize = 5;
 const LONGEST: usize = 30;
 
-/// Bits in the code of each byte (RFC 7541, appendix B).
+/// The code length in bits for each byte value (RFC 7541, appendix B).
 const LENGTHS: [u8; 256] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28,
     28, 28, 28, 28, 28, 28, 28, 28, 6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6, 5, 5,
@@ -23,7 +23,7 @@ const LENGTHS: [u8; 256] = [
 ];
 
 struct Code {
-    /// The symbols, sorted by code. The end-of-string code, which no string may contain, would come next.
+    /// The symbols, sorted by code. The last symbol, end-of-string, is left out because no string may contain it.
     symbols: [u8; 256],
     /// For each bit length, the exclusive upper bound of the codes of that length or less.
     ends: [u32; LONGEST + 1],

@@ -69,7 +69,8 @@ impl HttpMemory {
         self.allowed.saturating_sub(self.used)
     }
 
-    /// Caps the limit at the spare heap size, because reserved memory may not have been allocated yet.
+    /// Caps the memory limit at the heap's spare `bytes`. This is needed because reserving memory does not allocate it
+    /// yet.
     pub fn set_spare_bytes(&mut self, bytes: usize) {
         self.allowed = self.limit.min(bytes);
     }

@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use core::mem::MaybeUninit;
 use httparse::{EMPTY_HEADER, Header, Status};
 
-/// The maximum number of outgoing headers. It leaves space for the few that a proxy adds.
+/// The maximum number of outgoing headers. It leaves room for the few headers that a proxy adds.
 const HEADERS_MAX: usize = HTTP_HEADERS_MAX + 8;
 const HEAD_BYTES_MAX: usize = HTTP_HEADER_BYTES_MAX + 1024;
 
@@ -24,12 +24,13 @@ const _: () = assert!(HEAD_BYTES_MAX + 8 * HEADERS_MAX < super::frame::PAYLOAD_B
 
 #[derive(Default)]
 pub(crate) struct IncomingMessage {
-    /// A head or chunk framing, which the reader receives before `data`.
+    /// The message head or chunk framing that the reader receives before `data`.
     text: VecDeque<u8>,
     data: VecDeque<u8>,
     /// How many bytes of the announced body length have yet to arrive.
     missing: Option<u64>,
-    /// Unread bytes of the current chunk; `None` if not chunked, or after the last chunk.
+    /// The number of unread bytes in the current chunk. `None` if the body is not chunked or the last chunk has been
+    /// read.
     chunk: Option<usize>,
     trailers: Option<Vec<u8>>,
     pub has_head: bool,
@@ -77,7 +78,7 @@ impl IncomingMessage {
         Ok(())
     }
 
-    /// Bytes that count against the window.
+    /// Returns the number of buffered bytes that count against the receive window.
     pub(crate) fn buffered(&self) -> usize {
         self.data.len()
     }
@@ -88,8 +89,8 @@ impl IncomingMessage {
             + self.trailers.as_ref().map_or(0, Vec::capacity)
     }
 
-    /// The unused part of the window after the message has ended. Returns 0 if the message announced its length,
-    /// because it may not have reserved a whole window.
+    /// Returns how much of the window is unused after the message has ended. Returns 0 for a message that announced its
+    /// length, since less than a whole window may have been reserved for it.
     pub(crate) fn unused_window(&self, window_size: usize) -> usize {
         match self.missing {
             Some(_) => 0,

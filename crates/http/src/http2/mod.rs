@@ -34,43 +34,43 @@ const PREFACE_METHOD: &[u8] = b"PRI ";
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 limits! {
-    /// Concurrent streams per HTTP/2 connection; clients assume this value until they receive SETTINGS.
+    /// The maximum number of concurrent streams per HTTP/2 connection. Clients assume this before SETTINGS.
     HTTP2_STREAMS_MAX = 100;
-    /// Size of an HTTP/2 header block, compressed or decoded; exceeding it closes the connection.
+    /// The maximum size of an HTTP/2 header block, encoded or decoded. A larger one closes the connection.
     HTTP2_HEADER_BYTES_MAX = 32 * 1024;
-    /// Memory for buffers and receive windows of all HTTP/2 connections, capped at a quarter of the heap.
+    /// The memory limit for all HTTP/2 buffers and receive windows, capped at a quarter of the heap.
     HTTP2_MEMORY_BYTES_MAX = 256 << 20;
 }
 
-/// The `failure` of a request that the server did not process because it was closing the connection.
+/// The failure message for a request that the server skipped because the connection was closing.
 pub const REQUEST_UNPROCESSED: &str = "the server is closing the connection";
 
 counters! {
     /// HTTP/2 traffic and error counters.
     pub struct Counters: "http2" {
-        /// HTTP/2 connections from clients.
+        /// The number of HTTP/2 connections accepted from clients.
         connections_accepted,
-        /// HTTP/2 connections to servers.
+        /// The number of HTTP/2 connections opened to servers.
         connections_opened,
-        /// Requests from HTTP/2 clients.
+        /// The number of requests accepted from HTTP/2 clients.
         streams_accepted,
-        /// Requests to HTTP/2 servers.
+        /// The number of requests sent to HTTP/2 servers.
         streams_opened,
-        /// Requests refused because their connection reached its limit of concurrent streams.
+        /// The number of requests refused because their connection had too many concurrent streams.
         streams_refused,
-        /// Streams and connections refused or closed for lack of memory.
+        /// The number of streams and connections refused or closed for lack of memory.
         out_of_memory,
-        /// Messages with invalid headers or a wrong length.
+        /// The number of HTTP/2 messages with invalid headers or a wrong length.
         malformed_messages,
-        /// HTTP/2 protocol violations not covered by another counter.
+        /// The number of HTTP/2 protocol violations that no other counter covers.
         protocol_errors,
-        /// Connections closed because of too many cancelled or invalid requests.
+        /// The number of connections closed because of too many cancelled or invalid requests.
         reset_floods,
-        /// Connections closed because of too many frames without content, such as PING and SETTINGS.
+        /// The number of connections closed for too many frames without content, such as PING and SETTINGS.
         control_floods,
-        /// Connections closed because a header block was split across too many frames.
+        /// The number of connections closed because a header block was split across too many frames.
         continuation_floods,
-        /// Connections closed because a header block was too large.
+        /// The number of connections closed because a header block was too large.
         header_bombs,
     }
 }
@@ -120,7 +120,8 @@ impl Http2 {
         }
     }
 
-    /// Processes input and returns the streams for one step. Dropping them flushes the output.
+    /// Processes input from `below`, and returns a `Streams` to use for one step. Dropping the returned value flushes
+    /// the output.
     pub fn over<'a>(&'a mut self, now: Instant, below: &'a mut dyn Streams) -> impl Streams + 'a {
         self.shared.now = now;
         Http2Streams::new(self, below)
@@ -161,7 +162,7 @@ impl Http2 {
 pub(crate) struct Http2Streams<'a> {
     http2: &'a mut Http2,
     below: &'a mut dyn Streams,
-    /// Whether `accept` tries HTTP/2 streams first. It alternates between them and plain connections.
+    /// Whether the next `accept` tries HTTP/2 streams before plain connections. The order alternates.
     prefers_stream: bool,
 }
 
@@ -182,7 +183,7 @@ impl<'a> Http2Streams<'a> {
         streams
     }
 
-    /// Reads pending frames before the layer above runs, so that it can accept new requests in the same step.
+    /// Reads pending frames before the layer above runs, so that new requests can be accepted in the same step.
     fn catch_up(&mut self) {
         while let Some(id) = self.next_plain_event() {
             self.http2.shared.events.push_back(id);
@@ -296,7 +297,7 @@ impl<'a> Http2Streams<'a> {
         }
     }
 
-    /// Finds or opens a connection to the server that accepts another request.
+    /// Finds a connection to the server that has room for another request, or opens a new connection.
     fn connection_to(
         &mut self,
         remote: Endpoint,
@@ -346,7 +347,8 @@ impl<'a> Http2Streams<'a> {
         }
     }
 
-    /// Calls `act` with the stream's connection and key. Not inlined, so that plain connections pay only for a jump.
+    /// Calls `act` with the stream's connection and key. This is not inlined, to keep the path for plain connections
+    /// fast.
     #[inline(never)]
     fn with_stream<T: Default>(
         &mut self,

@@ -17,7 +17,8 @@ use rayos_socket::stream::{StreamState, Streams};
 /// The connection's receive window. It is so large that a stalled stream cannot block the others; the stream windows
 /// bound the memory.
 pub(crate) const CONNECTION_WINDOW: u32 = 1 << 30;
-/// Bytes read or decompressed before yielding to other connections. Each frame adds `FRAME_COST`.
+/// The number of bytes to read or decompress before yielding to other connections. Each frame counts as `FRAME_COST`
+/// extra bytes.
 const STEP_BYTES: usize = 256 * 1024;
 const FRAME_COST: usize = 256;
 const CONTINUATIONS_MAX: usize = 16;
@@ -28,7 +29,8 @@ const UNSENT_BYTES_MAX: usize = 64 * 1024;
 const RESETS: TokenBucket = TokenBucket::new(20, 2 * HTTP2_STREAMS_MAX as u64);
 /// Rate limit for frames without content (CVE-2019-9512 to 9515, CVE-2019-9518).
 const CONTROL_FRAMES: TokenBucket = TokenBucket::new(100, 1000);
-/// The control frames allowed for each frame that we send. A peer may answer with two window updates and a ping.
+/// The number of extra control frames that the peer may send for each of our frames. It allows for two window updates
+/// and a ping.
 const CONTROL_FRAMES_EARNED: u64 = 3;
 
 /// A header block that waits for CONTINUATION.
@@ -507,7 +509,8 @@ impl Connection {
     fn on_go_away(&mut self, payload: &[u8], shared: &mut Shared) {
         let last = read_u31(payload);
         self.is_draining = true;
-        // Do not invite a retry if the server processed no stream at all: a new connection would be refused too.
+        // If the server processed no stream at all, do not mark the request as retryable. A new connection would be
+        // refused too.
         let message = if last == 0 {
             "it refuses requests"
         } else {

@@ -23,7 +23,7 @@ const NO_TABLE: u8 = 0x20;
 pub(crate) struct ControlStreams {
     /// Id of our control stream.
     local_stream: Option<u64>,
-    /// The peer's unidirectional streams, each with its type once received.
+    /// The peer's unidirectional streams. A stream's type is `None` until it has been received.
     streams: BTreeMap<u64, (Option<u64>, Http3FrameReader)>,
     has_settings: bool,
     /// The number of bytes read from the current frame.

@@ -27,7 +27,8 @@ pub(crate) const MALFORMED: QuicError = QuicError(0x10e, "malformed HTTP/3 messa
 pub(crate) const COMPRESSION: QuicError = QuicError(0x200, "invalid or oversized QPACK block");
 pub(crate) const BAD_ENCODER: QuicError = QuicError(0x201, "invalid QPACK instruction");
 
-/// Whether the type is an HTTP/3 frame or a forbidden HTTP/2 one. All others are ignored.
+/// Whether `kind` is an HTTP/3 frame type, or an HTTP/2 frame type that HTTP/3 forbids. Frames of other types are
+/// ignored.
 pub(crate) const fn is_known(kind: u64) -> bool {
     matches!(kind, 0..=9 | MAX_PUSH_ID)
 }
@@ -61,7 +62,7 @@ impl Http3FrameReader {
         value.inspect(|_| self.buffer.clear())
     }
 
-    /// Consumes at least one byte, and returns the count.
+    /// Reads at least one byte. Returns the number of bytes consumed, along with any part of a frame that is now ready.
     pub(crate) fn next<'a>(
         &mut self,
         bytes: &'a [u8],

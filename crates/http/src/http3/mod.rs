@@ -21,20 +21,20 @@ use rayos_socket::stream::{
 };
 
 limits! {
-    /// Size of an HTTP/3 header block, compressed or decoded; exceeding it closes the connection.
+    /// The maximum size of an HTTP/3 header block, encoded or decoded. A larger one closes the connection.
     HTTP3_HEADER_BYTES_MAX = 16 * 1024;
 }
 
 counters! {
     /// HTTP/3 traffic and error counters.
     pub struct Counters: "http3" {
-        /// Requests from HTTP/3 clients.
+        /// The number of requests accepted from HTTP/3 clients.
         requests_accepted,
-        /// Requests to HTTP/3 servers.
+        /// The number of requests sent to HTTP/3 servers.
         requests_sent,
-        /// Messages with invalid headers or a wrong length.
+        /// The number of HTTP/3 messages with invalid headers or a wrong length.
         malformed_messages,
-        /// Connections closed because of an HTTP/3 violation other than a malformed message.
+        /// The number of connections closed because of an HTTP/3 violation other than a malformed message.
         protocol_errors,
     }
 }
@@ -70,7 +70,8 @@ impl Http3 {
         }
     }
 
-    /// Passes requests on UDP `port` to the service on TCP port `service`, up to `requests` at once per connection.
+    /// Listens on UDP `port`, and passes its requests to the service on TCP port `service`. `requests` limits the
+    /// concurrent requests per connection.
     pub fn listen(&mut self, port: u16, service: u16, requests: u64) {
         self.quic.listeners.insert(port, requests);
         self.backlogs
@@ -180,7 +181,7 @@ impl Http3 {
         Some((request, self.quic.get(serial)?))
     }
 
-    /// Runs a closure on an HTTP/3 request. This is not inlined, so that TCP connections pay only for a jump.
+    /// Runs a closure on an HTTP/3 request. This is not inlined, to keep the path for TCP connections fast.
     #[inline(never)]
     fn with_request<T: Default>(
         &mut self,
@@ -230,12 +231,12 @@ fn close(
     }
 }
 
-/// Borrows the HTTP/3 layer for one step of a stream user.
+/// A `Streams` implementation that adds HTTP/3 requests to the streams of `Below`. It borrows `Http3` for one step.
 pub struct Http3Streams<'a, Below> {
     http3: &'a mut Http3,
     below: Below,
     owner: SocketOwner,
-    /// Whether `accept` tries HTTP/3 requests first. It alternates between them and other connections.
+    /// Whether the next `accept` tries HTTP/3 requests before other connections. The order alternates.
     prefers_request: bool,
 }
 

@@ -154,7 +154,7 @@ pub(crate) fn decode(block: &[u8], size_max: usize) -> Option<HeaderFields> {
     Some(fields)
 }
 
-/// Appends a field, its name in lower case.
+/// Encodes a field with its name in lower case, and appends it to `out`.
 pub(crate) fn encode(name: &str, value: &[u8], out: &mut Vec<u8>) {
     let all = STATIC_TABLE.iter().enumerate();
     let mut named = all.filter(|(_, (it, _))| it.eq_ignore_ascii_case(name));

@@ -9,7 +9,7 @@ use crate::quic::{QuicConnection, QuicError, QuicShared, READER_BYTES};
 use alloc::vec::Vec;
 use rayos_socket::stream::{SocketOwner, StreamState};
 
-/// Body bytes that are read ahead from the transport.
+/// The maximum number of body bytes to read ahead from the transport.
 const BODY_BYTES: usize = 8 * 1024;
 /// Write space reserved for frame headers.
 const SLACK_BYTES: usize = 256;

@@ -4,7 +4,8 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// Limit on disjoint received or acknowledged ranges. At the limit, the peer must fill a gap first.
+/// The maximum number of separate byte ranges that a buffer tracks. At the limit, the peer must fill a gap before it
+/// can add a range.
 const GAPS_MAX: usize = 128;
 
 /// A set of numbers. Invariant: the ranges are in order, not empty, and do not touch.
@@ -41,7 +42,7 @@ impl RangeSet {
         self.0.iter().rev().any(|it| it.contains(&number))
     }
 
-    /// The first number that is missing.
+    /// Returns the smallest number that is not in the set.
     fn contiguous_end(&self) -> u64 {
         self.0
             .first()
@@ -64,7 +65,8 @@ pub(crate) struct QuicReceiveBuffer {
 }
 
 impl QuicReceiveBuffer {
-    /// Stores received bytes and returns whether it did. The caller must have checked them against the window.
+    /// Stores received bytes. Returns false if they could not be stored. The caller must have checked that the bytes
+    /// fit in the receive window.
     pub(crate) fn try_insert(&mut self, offset: u64, bytes: &[u8]) -> bool {
         let (contiguous_end, end) = (self.arrived.contiguous_end(), offset + bytes.len() as u64);
         if end <= contiguous_end || bytes.is_empty() {
@@ -116,7 +118,7 @@ impl QuicReceiveBuffer {
 pub(crate) struct QuicSendBuffer {
     /// The written bytes, starting at the first unacknowledged one.
     data: VecDeque<u8>,
-    /// The first byte that was never sent.
+    /// The offset of the first byte that has never been sent.
     pub sent: u64,
     acknowledged: RangeSet,
     lost: RangeSet,
@@ -138,7 +140,7 @@ impl QuicSendBuffer {
         self.acknowledged.contiguous_end() + self.data.len() as u64
     }
 
-    /// Returns the possibly empty range to send next. Lost bytes go first, then new bytes below `limit`.
+    /// Takes the next range to send, which may be empty. Lost bytes go first, then new bytes below offset `limit`.
     pub(crate) fn take(&mut self, length_max: usize, limit: u64) -> Range<u64> {
         let next = match self.lost.0.first() {
             Some(lost) => lost.clone(),

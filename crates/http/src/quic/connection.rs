@@ -20,11 +20,11 @@ pub(crate) const LEVELS: [Level; 3] = [Level::Initial, Level::Handshake, Level::
 /// Memory charged per connection. `HANDSHAKE_BYTES` is added until the handshake completes.
 pub(crate) const CONNECTION_BYTES: usize = 24 * 1024;
 pub(crate) const HANDSHAKE_BYTES: usize = 64 * 1024;
-/// Unidirectional streams that a peer may have open; HTTP/3 needs three.
+/// The maximum number of unidirectional streams that a peer may have open. HTTP/3 needs three.
 const UNI_STREAMS_MAX: u64 = 8;
 /// Maximum time without a packet from the peer; also the handshake timeout.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum time without a request, whatever else the peer sends.
+/// The longest time that a connection may go without a request. Other traffic does not restart this timeout.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The next step of a handshake, to be run on a worker.
@@ -43,7 +43,7 @@ pub(super) struct Closing {
     /// The CONNECTION_CLOSE code, and whether it is an application code.
     pub close: Option<(u64, bool)>,
     pub owes_close: bool,
-    /// Datagrams received since closing.
+    /// The number of datagrams received since the connection closed.
     pub arrivals: u32,
     pub until: Instant,
 }
@@ -61,8 +61,8 @@ pub struct QuicConnection {
     /// The peer's most recently validated address, which is the only one that can be trusted.
     pub validated_remote: Endpoint,
     pub streams: StreamTable,
-    /// Number of requests held by the layer above. They keep the connection alive, and prevent it from being freed
-    /// after it closes.
+    /// The number of requests that the layer above holds. While there are any, the connection is kept alive, and is not
+    /// freed even after closing.
     pub users: usize,
     pub used_at: Instant,
     pub(super) local_id: ConnectionId,
@@ -70,7 +70,8 @@ pub struct QuicConnection {
     pub(super) original_id: ConnectionId,
     pub(super) retry_id: Option<ConnectionId>,
     pub(super) token: Vec<u8>,
-    /// The peer's connection ids by sequence number. The first is in use. This is empty until a packet arrives.
+    /// The peer's connection ids by sequence number. The id with the lowest number is in use. The map is empty until a
+    /// packet arrives.
     pub(super) peer_ids: BTreeMap<u64, PeerId>,
     pub(super) retired_below: u64,
     pub(super) peer: TransportParameters,
@@ -81,7 +82,7 @@ pub struct QuicConnection {
     /// Packets that arrived before their decryption keys were available.
     pub(super) early_packets: Vec<Vec<u8>>,
     pub(super) is_confirmed: bool,
-    /// Bytes that may be sent to an address that is not validated yet (RFC 9000, 8).
+    /// The number of bytes that may still be sent before the peer's address is validated (RFC 9000, 8).
     pub(super) amplification_credit: Option<usize>,
     pub(super) challenge: Option<[u8; 8]>,
     pub(super) response: Option<[u8; 8]>,
@@ -95,7 +96,7 @@ pub struct QuicConnection {
     pub(super) received_at: Instant,
     pub(super) has_pinged: bool,
     pub(super) closing: Option<Closing>,
-    /// Memory charged, excluding that of the streams.
+    /// The memory charged for the connection itself, without its streams.
     pub(super) charged: usize,
 }
 
@@ -159,12 +160,12 @@ impl QuicConnection {
         self.spaces[Level::Application as usize].keys.is_some()
     }
 
-    /// The reason why the connection closed, if it has.
+    /// Returns why the connection closed, or `None` if it is still open.
     pub fn failure(&self) -> Option<&'static str> {
         self.closing.as_ref().map(|it| it.reason)
     }
 
-    /// Destination id of the client's Initial packets until the server replies.
+    /// Returns the destination id that the client puts in its Initial packets until the server replies.
     pub(super) fn first_id(&self) -> ConnectionId {
         self.retry_id.unwrap_or(self.original_id)
     }
@@ -327,7 +328,8 @@ impl QuicConnection {
         (self.users == 0).then(|| self.used_at + UNUSED_TIMEOUT)
     }
 
-    /// Returns when the next keep-alive is due. One is needed because a response may outlast the idle timeout.
+    /// Returns the time of the next keep-alive ping. Pings are needed because a response may take longer than the idle
+    /// timeout.
     fn ping_at(&self) -> Option<Instant> {
         let is_wanted = self.users > 0 && self.is_established() && !self.has_pinged;
         is_wanted
@@ -359,7 +361,7 @@ impl QuicConnection {
         }
     }
 
-    /// Returns the connection's next deadline. Call this only once it has sent all that it can.
+    /// Returns the connection's next deadline. Call this only when the connection can send nothing more.
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if let Some(closing) = &self.closing {
             return (self.users == 0).then_some(closing.until);

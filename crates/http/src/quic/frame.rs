@@ -111,7 +111,8 @@ pub(crate) enum QuicFrame<'a> {
 pub(crate) struct Ack<'a> {
     pub largest: u64,
     pub delay: u64,
-    /// The highest packet number of the next range. `rest` holds the remaining encoded lengths and gaps.
+    /// The highest packet number of the next range. The lengths and gaps of the remaining ranges are still encoded in
+    /// `rest`.
     top: Option<u64>,
     rest: QuicReader<'a>,
 }

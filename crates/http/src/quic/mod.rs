@@ -46,15 +46,16 @@ const TOKEN_LIFETIME: Duration = Duration::from_secs(30);
 const RESET_BYTES: core::ops::RangeInclusive<usize> = 21..=42;
 
 limits! {
-    /// Memory for buffers and windows of all QUIC connections, capped at 1/16 of total memory.
+    /// The memory limit for all QUIC buffers and windows, capped at 1/16 of total memory.
     QUIC_MEMORY_BYTES_MAX = 256 << 20;
-    /// Concurrent QUIC handshakes with unvalidated addresses; further clients must answer a Retry first.
+    /// The maximum number of QUIC handshakes with unvalidated addresses. Further clients get a Retry.
     QUIC_UNVALIDATED_MAX = 16;
-    /// QUIC datagrams sent per tick; matches what a socket on another node can queue.
+    /// The maximum number of QUIC datagrams sent per tick. Another node's socket can queue this many.
     QUIC_DATAGRAMS_A_TICK = 64;
 }
 
-/// Connection serial numbers. Neither TCP nor HTTP/2 uses this range for stream id slots.
+/// The range of connection serial numbers. They serve as slots in stream ids, so the range does not overlap those of
+/// TCP and HTTP/2.
 pub(crate) const SERIALS: Range<u32> = 1 << 31..u32::MAX;
 /// The datagram size that every network path must support. We send nothing larger.
 const DATAGRAM_BYTES: usize = 1200;
@@ -65,33 +66,33 @@ const PACKETS_PER_KEY: u64 = 1 << 22;
 counters! {
     /// QUIC connection and packet counters.
     pub struct Counters: "quic" {
-        /// Completed QUIC handshakes.
+        /// The number of completed QUIC handshakes.
         handshakes,
-        /// Retry packets sent to validate a client's address.
+        /// The number of Retry packets sent to validate a client's address.
         retries,
-        /// Version Negotiation packets sent to clients that used an unsupported QUIC version.
+        /// The number of Version Negotiation packets sent to clients with an unsupported QUIC version.
         version_negotiations,
-        /// Stateless resets sent in response to packets for unknown connections.
+        /// The number of stateless resets sent in response to packets for unknown connections.
         resets,
-        /// Key updates initiated by either endpoint.
+        /// The number of key updates started by either endpoint.
         key_updates,
-        /// Connection migrations to a new client address.
+        /// The number of times that a connection moved to a new client address.
         address_changes,
-        /// Connections closed with a QUIC or TLS error.
+        /// The number of connections closed with a QUIC or TLS error.
         errors,
-        /// Connections closed by the idle timeout.
+        /// The number of connections closed by the idle timeout.
         timed_out,
-        /// Connections and requests that were refused for lack of memory.
+        /// The number of connections and requests refused for lack of memory.
         out_of_memory,
-        /// QUIC datagrams received.
+        /// The number of QUIC datagrams received.
         datagrams_received,
-        /// QUIC datagrams sent.
+        /// The number of QUIC datagrams sent.
         datagrams_sent,
-        /// Packets dropped as corrupt, forged, duplicate or unexpected.
+        /// The number of packets dropped as corrupt, forged, duplicate or unexpected.
         packets_dropped,
-        /// Sent packets that were declared lost.
+        /// The number of sent packets that were declared lost.
         packets_lost,
-        /// Probe timeouts that expired before an acknowledgement arrived.
+        /// The number of probe timeouts that expired before an acknowledgement arrived.
         probe_timeouts,
     }
 }
@@ -407,7 +408,7 @@ impl Quic {
         }
     }
 
-    /// Arms the timer of a connection with nothing to send, or removes it if it has expired.
+    /// Sets the timer of a connection that has nothing to send. An expired connection is removed instead.
     fn park(&mut self, serial: u32) {
         self.dirty.remove(&serial);
         let (now, Some(slot)) = (self.shared.now, self.slots.get_mut(&serial)) else {
@@ -447,7 +448,8 @@ impl Quic {
         );
     }
 
-    /// Returns the serial of the connection that the datagram opens, if any.
+    /// Handles a datagram that belongs to no known connection. If the datagram opens a connection, returns the new
+    /// serial number.
     fn admit(&mut self, path: QuicPath, header: &QuicHeader<'_>, datagram: &[u8]) -> Option<u32> {
         let requests = self.listeners.get(&path.local.port).copied();
         let is_padded = datagram.len() >= DATAGRAM_BYTES;

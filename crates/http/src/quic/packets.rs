@@ -13,24 +13,25 @@ use alloc::vec::Vec;
 use rayos_base::time::Instant;
 use rayos_tls::quic::{KeyPair, Level, Secret, retry_tag};
 
-/// An unvalidated address is sent at most this multiple of the bytes received from it (RFC 9000, 8.1).
+/// The maximum number of bytes sent to an unvalidated address for each byte received from it (RFC 9000, 8.1).
 const AMPLIFICATION: usize = 3;
 const EARLY_PACKETS_MAX: usize = 8;
-/// CRYPTO bytes that may be buffered beyond those already processed.
+/// The maximum number of unprocessed CRYPTO bytes to buffer.
 const CRYPTO_WINDOW: u64 = 16 * 1024;
-/// The default of `active_connection_id_limit`.
+/// The maximum number of connection ids kept for the peer. This is the default of `active_connection_id_limit`.
 const PEER_IDS_MAX: usize = 2;
 /// Maximum number of unsent RETIRE_CONNECTION_ID frames.
 const RETIRING_MAX: usize = 16;
 /// The maximum length of a token. It leaves space for the ClientHello in an Initial packet.
 const TOKEN_BYTES_MAX: usize = 512;
-/// The limit on packets that fail authentication: the lowest among our ciphers (RFC 9001, 6.6).
+/// The maximum number of packets that may fail authentication. This is the lowest limit of any cipher that we support
+/// (RFC 9001, 6.6).
 const INTEGRITY_LIMIT: u64 = 1 << 36;
 
-/// Upper bound on a control frame, and on the header of a CRYPTO frame.
+/// The maximum size of a control frame or of a CRYPTO frame's header.
 const CONTROL_BYTES_MAX: usize = 25;
-/// A connection may have one packet in flight per this many bytes of charged memory. This limits a peer that forces
-/// tiny packets.
+/// The charged memory that a connection needs for each packet in flight. This bounds the cost of a peer that makes us
+/// send tiny packets.
 const BYTES_PER_PACKET: usize = 512;
 
 /// The content of a packet.
@@ -319,7 +320,7 @@ impl QuicConnection {
         self.streams.may_send() || !self.is_confirmed
     }
 
-    /// Appends the next datagram to the empty `out`, if there is one to send now.
+    /// Writes the next datagram to `out`, which must be empty. Writes nothing if no datagram can be sent now.
     pub(super) fn fill_datagram(&mut self, shared: &mut QuicShared, out: &mut Vec<u8>) {
         if self.closing.as_ref().is_some_and(|it| !it.owes_close) {
             return;

@@ -31,16 +31,17 @@ pub struct TransportParameters {
     pub reset_token: Option<[u8; 16]>,
     pub idle_ms: u64,
     pub max_data: u64,
-    /// Initial stream windows: bidirectional local, bidirectional remote, unidirectional.
+    /// The initial windows for three kinds of stream, in order: bidirectional streams that this endpoint opens, those
+    /// that its peer opens, and unidirectional streams.
     pub windows: [u64; 3],
-    /// Streams that the other endpoint may open: bidirectional, unidirectional.
+    /// The numbers of bidirectional and unidirectional streams that the other endpoint may open.
     pub streams: [u64; 2],
     pub delay_exponent: u64,
     pub ack_delay_ms: u64,
 }
 
 impl TransportParameters {
-    /// Values of absent parameters.
+    /// The values that apply to parameters that an endpoint does not send.
     pub(crate) const DEFAULT: Self = Self {
         source_id: None,
         original_id: None,

@@ -12,9 +12,9 @@ use rayos_tls::quic::Level;
 /// Timer granularity, in nanoseconds like the other times in `Congestion`.
 const GRANULARITY: u64 = 1_000_000;
 const INITIAL_RTT: u64 = 333_000_000;
-/// A packet is declared lost once a packet whose number is at least this much higher is acknowledged.
+/// A packet is declared lost when the highest acknowledged packet number exceeds its own by at least this much.
 const PACKET_THRESHOLD: u64 = 3;
-/// Packets that may be sent without pacing.
+/// The number of packets that may be sent in a burst, without pacing.
 const BURST: u64 = 10;
 /// This many consecutive probe timeouts mean persistent congestion (7.6).
 const PERSISTENT_CONGESTION_THRESHOLD: u32 = 3;
@@ -218,7 +218,7 @@ impl QuicConnection {
         self.is_client && !self.is_confirmed && handshake.largest_acknowledged.is_none()
     }
 
-    /// When a packet counts as lost or a probe is due, and at which level.
+    /// Returns the next time to declare a packet lost or to send a probe, along with the encryption level concerned.
     pub(super) fn recovery_deadline(&self) -> Option<(Instant, Level)> {
         let spaces = self.spaces.iter().zip(LEVELS);
         let loss = spaces

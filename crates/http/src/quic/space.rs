@@ -10,7 +10,8 @@ use core::ops::Range;
 use rayos_base::time::{Duration, Instant};
 use rayos_tls::quic::{KeyPair, PacketKey};
 
-/// The most ranges of received packet numbers that are tracked. Older packets count as duplicates.
+/// The maximum number of ranges in the set of received packet numbers. Packets below the oldest range count as
+/// duplicates.
 const RANGES_MAX: usize = 24;
 /// How long an acknowledgement may be delayed. It is a little less than the 25 ms that peers expect.
 const ACK_DELAY: Duration = Duration::from_millis(20);
@@ -53,9 +54,10 @@ pub(crate) struct PacketSpace {
     pub next_number: u64,
     pub sent: BTreeMap<u64, SentPacket>,
     pub largest_acknowledged: Option<u64>,
-    /// When to declare the oldest packet in flight lost, given that a later one was acknowledged.
+    /// The time at which the oldest packet in flight will be declared lost. It is set only after a later packet is
+    /// acknowledged.
     pub loss_at: Option<Instant>,
-    /// Probe packets that may be sent regardless of the congestion window.
+    /// The number of probe packets that may be sent regardless of the congestion window.
     pub probes: u8,
     received: RangeSet,
     forgotten_below: u64,
@@ -70,7 +72,7 @@ pub(crate) struct KeyUpdate {
     /// The peer's keys for the previous and the next key phase.
     previous: Option<PacketKey>,
     next: PacketKey,
-    /// The first packet numbers under the current keys.
+    /// The numbers of the first packets received and sent with the current keys.
     first_received: u64,
     pub first_sent: u64,
 }

@@ -97,7 +97,7 @@ pub struct QuicHeader<'a> {
     pub kind: QuicPacketKind,
     pub destination: &'a [u8],
     pub source: &'a [u8],
-    /// The token of an Initial or a Retry, or the list of versions.
+    /// The token of an Initial or Retry packet, or the version list of a Version Negotiation packet.
     pub token: &'a [u8],
     pub number_at: usize,
     /// Length of the whole packet.
@@ -173,7 +173,8 @@ impl<'a> UnmaskedPacket<'a> {
             *byte ^= mask;
             low = low << 8 | u64::from(*byte);
         }
-        // Reconstruct the full packet number: the one with these low bits that is nearest to the expected one (A.3).
+        // Only the low bits of the packet number are sent. Pick the matching full number that is nearest to `expected`
+        // (A.3).
         let span = 1 << (8 * count);
         let number = match expected & !(span - 1) | low {
             near if near + span / 2 <= expected => near + span,
@@ -227,7 +228,7 @@ impl OutgoingHeader<'_> {
         1 + self.destination.len() + own + NUMBER_BYTES + TAG_BYTES
     }
 
-    /// Appends the protected packet.
+    /// Encrypts `payload` and appends the complete packet to `out`.
     pub fn seal(&self, payload: &[u8], keys: &Keys, out: &mut Vec<u8>) {
         let (start, first) = (out.len(), FIXED | (NUMBER_BYTES as u8 - 1));
         if self.level == Level::Application {

@@ -24,9 +24,9 @@ pub(crate) struct Echo {
     pub jobs: Vec<Option<Vec<u8>>>,
     /// Maximum number of concurrent jobs.
     pub jobs_max: usize,
-    /// Output bytes that a job makes available at a time.
+    /// The number of output bytes that a job makes available at a time.
     pub chunk_size: usize,
-    /// Bytes that a job must hold before it responds.
+    /// The number of bytes that a job must hold before it responds.
     pub respond_after: usize,
     /// The status of all jobs, if it is not 200.
     pub status: Option<StatusCode>,

@@ -21,7 +21,7 @@ use rayos_base::time::Instant;
 use serde_json::{Deserializer, Value, json};
 
 limits! {
-    /// Maximum size of a guest agent request in bytes; supported requests are under 100 bytes.
+    /// The maximum size of a request to the guest agent. Supported requests are under 100 bytes.
     AGENT_REQUEST_BYTES_MAX = 512;
 }
 
@@ -67,9 +67,9 @@ const COMMANDS: [(&str, Handler); 9] = [
 counters! {
     /// Guest agent counters.
     pub struct AgentCounters: "agent" {
-        /// Requests to the guest agent.
+        /// The number of requests to the guest agent.
         requests,
-        /// Requests that the guest agent has answered with an error.
+        /// The number of requests that the guest agent answered with an error.
         errors,
     }
 }

@@ -86,7 +86,7 @@ impl Credentials {
     }
 }
 
-/// The token of `Bearer TOKEN` (RFC 6750, 2.1).
+/// Extracts the token from a header value of the form `Bearer TOKEN` (RFC 6750, 2.1).
 fn bearer(value: &[u8]) -> Option<&[u8]> {
     let (scheme, token) = value.split_at_checked("Bearer ".len())?;
     scheme

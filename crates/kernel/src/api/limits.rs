@@ -3,13 +3,13 @@
 use rayos_base::limits::{LINE_MAX, REPORT_ERROR_MAX};
 
 limits! {
-    /// Concurrent commands run for HTTP requests; each has its own session and report.
+    /// The maximum number of commands running for HTTP requests. Each has its own session and report.
     API_WORKERS_MAX = 4;
-    /// Bytes of a response buffered for a slow HTTP client.
+    /// The size of the buffer that holds a response for a slow HTTP client.
     API_ANSWER_BYTES = 16 * 1024;
-    /// Denied HTTP requests queued for the audit trail; further denials are only counted.
+    /// The maximum number of denied HTTP requests queued for auditing. Further denials are only counted.
     API_DENIALS_MAX = 16;
 }
 
-// An error response must fit in one write: the command and the message, mostly escaped.
+// An error response must fit in one write, even if most of its command and message need escaping.
 const _: () = assert!(API_ANSWER_BYTES / 2 >= 3 * (LINE_MAX + REPORT_ERROR_MAX));

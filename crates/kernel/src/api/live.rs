@@ -1,7 +1,9 @@
-//! Live views: streams each second's measurements to clients.
+//! Live views, which stream measurements to clients every second.
 //!
-//! Limits: `LIVE_WATCHERS_MAX` watchers. A watcher uses neither a worker nor a request slot. Invariants: a client that
-//! stops reading is disconnected, and the client with the most watchers gives one up for a new client.
+//! A watcher is one open live view. It uses neither a worker nor a request slot.
+//!
+//! Limits: `LIVE_WATCHERS_MAX` watchers. Invariants: a client that stops reading is disconnected. When all slots are
+//! taken, the client with the most watchers loses one to a new client.
 
 use crate::observe::history::{HISTORY_SERIES_MAX, History, HistoryRow, LABEL_BYTES};
 use rayos_base::fixed::{Text, Vec};
@@ -12,13 +14,13 @@ use rayos_socket::fairness::{ClientKey, client_to_evict};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 limits! {
-    /// Concurrent live views, such as open dashboards; further clients are told to poll instead.
+    /// The maximum number of live views, such as open dashboards. Further clients are told to poll.
     LIVE_WATCHERS_MAX = 8;
 }
 
 /// A client that acknowledges nothing for this long is disconnected, whether slow or dead.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Events sent per client and step; the initial backlog has hundreds.
+/// The maximum number of events sent to one client in one step. A new client has hundreds of events to catch up on.
 const EVENTS_PER_STEP: usize = 24;
 /// The size of an event buffer. It is large enough for a row with an 18-digit value for each series.
 const EVENT_BYTES: usize = 64 + 19 * HISTORY_SERIES_MAX;
@@ -49,7 +51,7 @@ struct Watcher {
     /// The number of bytes sent. `acked` counts those that the client has acknowledged.
     sent: usize,
     acked: usize,
-    /// When the client last acknowledged data or had none outstanding.
+    /// The last time that the client acknowledged data or had nothing left to acknowledge.
     last_progress: Instant,
 }
 

@@ -56,7 +56,7 @@ pub(super) fn find(path: &str) -> Option<&'static Asset> {
 }
 
 impl Asset {
-    /// The asset, or 304 Not Modified if the browser has it cached.
+    /// Returns a response with the asset, or 304 Not Modified if the browser has cached the asset.
     pub(super) fn response(&self, if_none_match: Option<&[u8]>) -> HttpResponse {
         let etag = core::str::from_utf8(self.etag).unwrap_or_default();
         let is_cached = if_none_match.is_some_and(|etags| is_listed(self.etag, etags));
@@ -96,7 +96,7 @@ fn is_listed(etag: &[u8], etags: &[u8]) -> bool {
 /// The length of an ETag: sixteen digits and two quotation marks.
 const ETAG_BYTES: usize = 18;
 
-/// FNV-1a of the content; the ETag only needs to change when the content does.
+/// Computes an ETag with FNV-1a. A weak hash is enough, because the ETag only has to change when the content changes.
 const fn etag(bytes: &[u8]) -> [u8; ETAG_BYTES] {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut at = 0;
@@ -137,7 +137,8 @@ mod tests {
                 let is_known = find(&path).is_some() || path == "/api/v1";
                 assert!(is_known, "{} names {path}", asset.path);
             }
-            // Exceptions: the SVG namespace, which is never fetched, and links to other nodes.
+            // Two kinds of external URL are allowed: the SVG namespace, which is never fetched, and links to other
+            // nodes.
             let outside = text.replace("http://www.w3.org/2000/svg", "");
             let outside = outside.replace("\"http://\" + peer.address", "");
             for pattern in ["http:", "https:", "//fonts", "url(", "@import", "import("] {

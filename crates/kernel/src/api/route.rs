@@ -13,13 +13,13 @@ pub(super) enum ApiRoute<'a> {
     Asset(&'static Asset),
     /// The raw output of a command.
     Page(&'static subsystem::CommandRoute),
-    /// The path after `/api/v1/`: a command and its arguments.
+    /// Runs a command. Holds the path after `/api/v1/`, which names the command and its arguments.
     Command(&'a str),
-    /// The path after `/images/`: the name under which to store a program.
+    /// Stores a program under the name that follows `/images/`.
     Image(&'a str),
-    /// The path after `/secrets/`: the name under which to store a secret.
+    /// Stores a secret under the name that follows `/secrets/`.
     Secret(&'a str),
-    /// The path after `/v2/`: an image pull by another node.
+    /// Serves an image to another node. Holds the path after `/v2/`.
     Registry(&'a str),
     /// An endless stream of per-second measurements.
     Live,

@@ -48,7 +48,7 @@ const ONLY_METRICS: &str = "this port serves only /metrics; everything else is a
 const LIVE_VIEWS_FULL: &str =
     "all live views are taken; use /api/v1/observe/history, or try again later";
 const EVENTS: &str = "text/event-stream";
-/// The first job number of a live view. The numbers below it belong to workers.
+/// The lowest job id used for live views. Lower ids belong to workers.
 const FIRST_WATCHER: HttpJobId = API_WORKERS_MAX;
 const TIMED_OUT: &[u8] =
     b"{\"command\":\"\",\"ok\":false,\"error\":\"the command timed out after 60 s\"}\n";
@@ -87,7 +87,7 @@ pub struct Api {
     hosts: HostNames,
     /// The name that the node has in multicast DNS.
     pub local_name: Option<alloc::string::String>,
-    /// When a request delayed by token throttling may be retried.
+    /// The time at which to retry a request that token throttling has delayed.
     retry_at: Option<Instant>,
     /// Routes registered by subsystems.
     pages: Vec<&'static subsystem::CommandRoute>,
@@ -106,7 +106,7 @@ pub struct Api {
 }
 
 impl Api {
-    /// Allocates all workers up front.
+    /// Creates the service, allocating all workers up front.
     pub fn new(
         token: Option<Token>,
         is_open: bool,
@@ -124,7 +124,7 @@ impl Api {
         }
     }
 
-    /// The console of a worker's session; `None` while the session must reset.
+    /// Returns the console of a worker's session, or `None` if the session must be reset first.
     pub fn console(&mut self, worker: usize) -> Option<&mut dyn Console> {
         let worker = self.workers.get_mut(worker)?;
         match worker.is_resetting() {
@@ -270,7 +270,7 @@ impl Api {
         }
     }
 
-    /// Identifies the caller and its rights, or returns the reply to give instead.
+    /// Identifies the caller and its rights. If the request cannot proceed, returns the action to take instead.
     pub(super) fn caller_of(
         &mut self,
         now: Instant,
@@ -442,7 +442,8 @@ impl Api {
         Ok(reply)
     }
 
-    /// Passes the file read by `containers serve` to the request for `path`, if it is still waiting.
+    /// Passes a file that `containers serve` has read to the request for `path`. Does nothing if that request is no
+    /// longer waiting.
     pub fn on_file_read(&mut self, path: &str, bytes: Vec<u8>) {
         let content_type = if path.contains("/manifests/") {
             MANIFEST_TYPE
@@ -483,8 +484,8 @@ impl HttpService for Api {
                 is_complete: true,
             };
         };
-        // A response that starts streaming before the command ends gets status 200: errors are too short to be
-        // streamed.
+        // Use status 200 if streaming starts before the command ends. An error response would be too short to need
+        // streaming.
         let assumed = WorkerOutcome::Verdict(Verdict::Succeeded);
         let end = worker
             .outcome()

@@ -26,7 +26,7 @@ limits! {
     TERMINALS_MAX = 8;
 }
 
-/// Job numbers of terminals follow those of workers and live views.
+/// The job ID of the first terminal. Lower IDs belong to workers and live views.
 pub(super) const FIRST_TERMINAL_JOB: HttpJobId = API_WORKERS_MAX + LIVE_WATCHERS_MAX;
 const PROTOCOL: &str = "rayos";
 /// The maximum size of a message. It allows for every byte of a command to be percent-encoded.

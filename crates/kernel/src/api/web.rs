@@ -38,10 +38,10 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
 
 pub(crate) const HTTP_PORT: u16 = 80;
 pub(crate) const HTTPS_PORT: u16 = 443;
-/// Serves only `/metrics`, so that a firewall can expose monitoring alone.
+/// The port that serves only `/metrics`, so that a firewall can expose monitoring without the rest of the API.
 pub(crate) const METRICS_PORT: u16 = 9100;
 pub(crate) const PORTS: [u16; 2] = [HTTP_PORT, METRICS_PORT];
-/// Concurrent requests per HTTP/3 connection; leaves slots for other clients.
+/// The maximum number of concurrent requests per HTTP/3 connection. The limit leaves slots free for other clients.
 const HTTP3_REQUESTS: usize = HTTP_CONNECTIONS_MAX / 4;
 
 pub(crate) struct Web {
@@ -101,7 +101,7 @@ impl Web {
         }
     }
 
-    /// Authorises new live views as the command `observe history`.
+    /// Authorises each new live view as if its client had run the command `observe history`.
     fn admit_watchers(&mut self, cx: &mut KernelContext) {
         let command = &history::commands::COMMANDS[0];
         while let Some((slot, subject)) = self.api.live.next_pending() {

@@ -24,11 +24,11 @@ const ENQ: u8 = 0x05;
 const STX: u8 = 0x02;
 const ETX: u8 = 0x03;
 
-/// Limits a command's run time and any pause in an upload.
+/// The longest time that a command may run, or that an upload may pause.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time allowed for the response to `poweroff` to leave the machine.
 const LINGER_TIME: Duration = Duration::from_millis(200);
-/// A response of this size starts streaming before it is complete.
+/// The number of buffered bytes at which sending starts, even though the response is incomplete.
 const STREAM_BYTES: usize = API_ANSWER_BYTES / 2;
 
 /// Position in the session's framed output.
@@ -51,28 +51,30 @@ pub(super) enum WorkerOutcome {
 pub(super) struct ApiWorker {
     /// Whether the session is waiting for a command line.
     is_ready: bool,
-    /// The command's deadline; set until the request releases the worker.
+    /// The command's deadline. It stays set until the request releases the worker.
     busy_until: Option<Instant>,
     line: ApiLine,
-    /// Bytes of the line, including its line feed, that the session has not read yet.
+    /// The number of bytes of the command line that the session has not read yet, including the line feed.
     unread: usize,
-    /// The uploaded file, with `file_left` bytes still to come. The command starts once it is complete.
+    /// The part of the uploaded file received so far. The command starts once the remaining `file_left` bytes have
+    /// arrived.
     file: Vec<u8>,
     file_left: usize,
     /// The path of a file that the command is to read.
     pub awaited_path: Option<Box<str>>,
-    /// The awaited file and its content type, sent instead of the response if the command succeeds.
+    /// The content type and contents of the file at `awaited_path`. If the command succeeds, the file is sent instead
+    /// of the command's output.
     attached: Option<(&'static str, VecDeque<u8>)>,
     frame_state: FrameState,
     response: Box<Queue<u8, API_ANSWER_BYTES>>,
     end: Option<WorkerOutcome>,
     caller: Caller,
     content_type: &'static str,
-    /// The pending first hex digit of a byte in a binary response.
+    /// The first hex digit of a byte in a binary response, kept until the second digit arrives.
     high_nibble: Option<u8>,
-    /// Whether the session must reset. It gets no console until it has done so.
+    /// Whether the shell session must be reset. Until then, the session cannot use this worker as its console.
     is_resetting: bool,
-    /// When the last request was released; cleared after `LINGER_TIME`.
+    /// The time at which the last request released this worker. It is cleared after `LINGER_TIME`.
     released: Option<Instant>,
     view: ConsoleView,
 }
@@ -221,7 +223,7 @@ impl ApiWorker {
         self.is_resetting
     }
 
-    /// Called once the session has reset; it will prompt for a line next.
+    /// Records that the shell session has been reset and is about to prompt for a line.
     pub(super) const fn on_reset(&mut self) {
         self.is_resetting = false;
         self.is_ready = false;
@@ -254,7 +256,7 @@ impl ApiWorker {
         linger_deadline.into_iter().chain(timeout).min()
     }
 
-    /// Decodes hex digits; any other byte is error text.
+    /// Decodes one hex digit of a binary response. Any other byte is treated as part of an error message.
     fn take_digit(&mut self, digit: u8) {
         let value = match digit {
             b'0'..=b'9' => digit - b'0',

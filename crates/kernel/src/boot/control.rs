@@ -13,7 +13,7 @@ use rayos_platform::limits::LARGE_STACK_BYTES;
 use spin::{Mutex, Once};
 
 static THREAD: Once<ThreadId> = Once::new();
-/// Constructs the machine on the control thread, which its drivers never leave.
+/// A function that constructs the machine. It runs on the control thread, because drivers cannot move between threads.
 type MakeMetal = Box<dyn FnOnce() -> Metal + Send>;
 static START: Mutex<Option<MakeMetal>> = Mutex::new(None);
 /// When the running tick began, in nanoseconds; 0 between ticks.
@@ -67,7 +67,7 @@ pub(crate) fn thread() -> Option<ThreadId> {
     THREAD.get().copied()
 }
 
-/// When the running tick began.
+/// Returns the time at which the current tick began, or `None` between ticks.
 pub(crate) fn tick_start() -> Option<Instant> {
     let since = TICK_SINCE.load(Acquire);
     (since != 0).then_some(Instant::from_nanos(since))

@@ -124,7 +124,7 @@ fn pause(span: Duration) {
     }
 }
 
-/// Rust entry point of a started core, on its idle thread's stack.
+/// The Rust entry point of a secondary core. It runs on the stack of that core's idle thread.
 extern "C" fn enter(core: usize) -> ! {
     core_local::install(core);
     traps::load_idt();

@@ -18,7 +18,7 @@ pub struct FirmwareScreen {
 
 #[derive(Clone, Debug)]
 pub struct BootDescription {
-    /// `pvh`, `bios` or `uefi`.
+    /// The boot method: `pvh`, `bios` or `uefi`.
     pub path: &'static str,
     /// The settings of the RAM disk, followed by those of the command line.
     pub settings: Text<COMMAND_LINE_MAX>,
@@ -69,8 +69,9 @@ impl BootDescription {
         }
     }
 
-    /// Measures and merges the settings. The command line takes precedence: it wins for a duplicate key, and the RAM
-    /// disk's settings are truncated if both together are too long.
+    /// Hashes the settings for measured boot, and merges those of the RAM disk and the command line.
+    ///
+    /// If both set a key, the command line wins. If the result is too long, the RAM disk's settings are truncated.
     pub fn load_settings(
         &mut self,
         ramdisk: Option<&[u8]>,

@@ -71,7 +71,7 @@ fn find_config(acpi: &Acpi) -> Option<(Box<dyn ConfigSpace>, &'static str)> {
 #[derive(Clone, Copy)]
 struct Line {
     irq: u8,
-    /// The I/O APIC's input.
+    /// The I/O APIC input to which the line is connected.
     input: u32,
 }
 
@@ -98,7 +98,8 @@ fn on_slot(slot: usize) {
     control::wake();
 }
 
-/// Masks the line: it stays asserted until the control loop has serviced its devices.
+/// Handles a legacy interrupt. The line is masked, because it stays asserted until the control loop has serviced its
+/// devices.
 fn on_line(line: usize) {
     if let Some(input) = INPUTS.get(line) {
         io_apic::set_masked(input.load(Relaxed) as u32, true);

@@ -7,7 +7,7 @@ use crate::security::limits::FIRMWARE_LOG_BYTES_MAX;
 use crate::security::measured::format::{self, TcgEvents};
 use alloc::boxed::Box;
 
-/// Size of the final events table in the firmware of virtual machines.
+/// The size that the firmware of virtual machines allocates for the TCG Final Events Table.
 const FINAL_EVENTS_BYTES: usize = 32 * 1024;
 /// The size of the final events table's header, which holds the version and the number of events.
 const FINAL_EVENTS_HEADER_BYTES: usize = 16;
@@ -38,7 +38,7 @@ pub fn unreadable_log() -> FirmwareLog {
     }
 }
 
-/// The events at the start of a padded log area.
+/// Copies the events from a log area, without the padding that follows them.
 pub fn from_log_area(area: &[u8]) -> FirmwareLog {
     let Ok(mut events) = format::read(area) else {
         return FirmwareLog::default();
@@ -54,7 +54,7 @@ pub fn from_log_area(area: &[u8]) -> FirmwareLog {
     }
 }
 
-/// The events of `log`, followed by those of the final events table, which is fetched with `read`.
+/// Copies the events of `log` and appends those of the TCG Final Events Table. `read` is used to fetch the table.
 pub fn with_final_events<'a>(
     log: &[u8],
     location: Option<FinalEvents>,
@@ -104,7 +104,8 @@ fn skip_events(
     (length, None)
 }
 
-/// Returns the events of the final events table that are not yet in `log`, parsed with the PCR banks of `log`.
+/// Returns the events of the TCG Final Events Table that are not yet in `log`. They are assumed to use the same PCR
+/// banks as `log`.
 fn final_events<'a>(
     log: &TcgEvents<'_>,
     location: FinalEvents,

@@ -8,11 +8,12 @@ const MAGIC: &[u8; 16] = b"rayos hand-over\0";
 const WORDS: usize = 5;
 const TRAILER_BYTES: usize = MAGIC.len() + WORDS * 8;
 
-/// The table of events logged after the log was retrieved (TCG EFI Protocol 1.0, 7).
+/// The table in which the firmware records events that occur after the loader has fetched the main log (TCG EFI
+/// Protocol 1.0, 7).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FinalEvents {
     pub address: u64,
-    /// Number of leading events that are also in the log.
+    /// The number of events at the start of the table that are also in the main log.
     pub known: u64,
 }
 

@@ -1,4 +1,6 @@
-//! Reads the boot information of the `bootloader` crate (disk images).
+//! Reads the boot information that the `bootloader` crate passes.
+//!
+//! That loader is used when booting from a disk image.
 
 use super::description::{BootDescription, BootError, FirmwareScreen, SettingsError};
 use super::hand_over::UefiHandover;

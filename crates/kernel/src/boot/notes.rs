@@ -6,7 +6,7 @@ use rayos_base::log::{Level, Log};
 use rayos_base::trace::TraceRing;
 use rayos_platform::arch::clock;
 
-/// The log and the trace ring of this machine.
+/// The kernel log of this machine.
 pub static LOG: Log = Log::new();
 pub static TRACE: TraceRing = TraceRing::new();
 pub static CRASH_GUARD: CrashGuard = CrashGuard::new(None);

@@ -132,7 +132,7 @@ pub(crate) fn start_power_button(acpi: &Acpi, missing: &mut MissingDevices) {
     }
     disable_other_events(&button);
     for (status, _) in button.fixed_events.into_iter().flatten() {
-        // Clear the press that switched the machine on.
+        // Clear the status bit left by the button press that switched the machine on.
         port::write_u16(status, PRESSED);
     }
     let mut line = acpi.route_of_irq(button.irq);
@@ -145,7 +145,8 @@ pub(crate) fn start_power_button(acpi: &Acpi, missing: &mut MissingDevices) {
     }
 }
 
-/// Disables all ACPI events but the power button. They cannot be handled without AML, so they would never clear.
+/// Disables all ACPI events except the power button. Handling them requires an AML interpreter, so they would stay
+/// pending forever.
 fn disable_other_events(button: &PowerButton) {
     for (status, enable) in button.general_events.into_iter().flatten() {
         (0..enable - status).for_each(|index| port::write_u8(enable + index, 0));

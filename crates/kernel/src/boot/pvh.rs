@@ -8,8 +8,8 @@ const MAGIC: u32 = 0x336e_c578;
 const INFO_BYTES: usize = 56;
 const ENTRY_BYTES: usize = 24;
 const MODULE_BYTES: usize = 32;
-/// The most bytes read of the command line. This far exceeds `COMMAND_LINE_MAX`, so that the boot measurement covers
-/// everything that the kernel uses.
+/// The maximum number of command line bytes to read. This far exceeds `COMMAND_LINE_MAX`, so that the boot measurement
+/// covers everything that the kernel uses.
 const COMMAND_LINE_READ_MAX: usize = 16 * COMMAND_LINE_MAX;
 const ENTRIES_MAX: usize = 256;
 
@@ -110,7 +110,8 @@ mod tests {
     const MODULE_AT: u64 = 104;
     const TEXT_AT: u64 = 136;
 
-    /// A start info at address 0, followed by the memory map, one module and the module's bytes.
+    /// Builds a memory image with the start info at address 0, followed by the memory map, one module entry and that
+    /// module's contents.
     fn memory(magic: u32, map_entries: u32, modules: u32, ramdisk: &[u8]) -> Vec<u8> {
         let module = [TEXT_AT, ramdisk.len() as u64, 0, 0];
         let info = [

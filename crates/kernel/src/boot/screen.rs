@@ -24,7 +24,7 @@ const DATA: u16 = 0x60;
 const STATUS: u16 = 0x64;
 const OUTPUT_FULL: u8 = 1 << 0;
 const INPUT_FULL: u8 = 1 << 1;
-/// Cells painted in one tick: a few milliseconds at most.
+/// The maximum number of character cells painted per tick. Painting them takes a few milliseconds at most.
 const PAINT_BUDGET: usize = 400;
 
 /// The screen console. Only the control loop and the panic report lock it.

@@ -62,7 +62,7 @@ pub fn from_loader(info: &'static mut BootInfo) -> ! {
     take_over(loader::parse_boot_info(info), data)
 }
 
-/// Minimal set-up of the boot core, needed before anything can fail.
+/// Performs the minimal set-up of the boot core. This must run before any step that can fail.
 fn prepare_core() {
     core_local::install(0);
     gdt::load_early();

@@ -13,7 +13,7 @@ use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
 use rayos_tls::Certificate;
 
-/// The timeout of a `tls` command. It is longer than the disk timeouts of two certificate loads.
+/// The timeout of a `tls` command. It is long enough for two consecutive certificate loads to time out on the disk.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) const AUTHORITY_ROUTE: CommandRoute = CommandRoute {
@@ -96,7 +96,7 @@ fn reload(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     }))
 }
 
-/// Runs `show` on the bundle, reloading it first if that is due or requested.
+/// Calls `show` with the certificate bundle. The bundle is reloaded first if a reload is due or was requested.
 fn with_bundle(
     is_reload: bool,
     show: fn(&CertificateBundle, &mut Report) -> Result<(), Failure>,

@@ -40,7 +40,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// disk must stay reachable.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The timeout of a whole load. It is in effect unlimited, because its job may have to wait for a core.
+/// The timeout for loading the certificates. It is in effect unlimited, because the background job may have to wait for
+/// a core.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(RENEW_AFTER_SECS);
 const ROOTS_FILE: &str = "roots.pem";
 /// The certificate files that are used if the client sends no server name or an unknown one.
@@ -49,7 +50,7 @@ const DEFAULT_FILES: [&str; 2] = ["default.pem", "default.crt"];
 limits! {
     /// Certificate and key files that are loaded.
     TLS_FILES_MAX = 64;
-    /// Total bytes of certificate and key files; a bundle of all public root certificates is about 250 KB.
+    /// Total bytes of certificate and key files. All public root certificates take about 250 KB.
     TLS_FILES_BYTES_MAX = 512 * 1024;
 }
 
@@ -62,7 +63,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 };
 
 const RENEW_AFTER_SECS: u64 = 86_400;
-/// How often the clock and the node's names are checked while there are handshakes.
+/// The interval at which to check the clock and the node's names for changes. Checks run only while handshakes occur.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// Approximate time to derive the authority and issue a certificate.
 const COST: Duration = Duration::from_millis(10);
@@ -242,7 +243,8 @@ fn unix_secs(cx: &KernelContext) -> Option<u64> {
     cx.clock.at(cx.now()).map(|time| time.as_secs())
 }
 
-/// File contents by lower-case name, with errors per file or for the whole directory.
+/// The contents of the TLS directory, keyed by lower-case file name. Reading can fail for a single file or for the
+/// whole directory.
 pub type TlsDirectory = Result<BTreeMap<String, Result<Vec<u8>, String>>, String>;
 
 async fn load(cx: &mut TaskContext, mut sources: BundleSources) -> LoadResult {
@@ -255,7 +257,7 @@ async fn load(cx: &mut TaskContext, mut sources: BundleSources) -> LoadResult {
     bundle.map(Arc::new).map_err(TlsError::text)
 }
 
-/// Reads the TLS directory, and saves `secret` there if the directory has none.
+/// Reads the TLS directory. If it contains no secret file, `secret` is saved there.
 async fn read_directory(cx: &mut TaskContext, mut secret: Option<[u8; 32]>) -> TlsDirectory {
     let deadline = cx.with(|kernel, _| kernel.now() + TIMEOUT);
     let (mut names, mut found, mut bytes_left) = (Vec::new(), BTreeMap::new(), TLS_FILES_BYTES_MAX);
@@ -329,7 +331,7 @@ pub struct BundleSources {
     pub previous: Option<Arc<CertificateBundle>>,
 }
 
-/// The result of one load.
+/// The certificates that were loaded or issued together.
 pub struct CertificateBundle {
     pub config: Arc<Config>,
     pub authority: Authority,

@@ -150,7 +150,7 @@ pub(crate) async fn fetch_url(
     fetched
 }
 
-/// Starts a child span of the command's trace, which the server may continue.
+/// Starts a span for the request within the command's trace. The remote server may add its own spans to that trace.
 fn begin_span(cx: &mut KernelContext, url: &Url) -> Option<OpenSpan> {
     let (now, cause) = (cx.now(), cx.spans.current()?);
     let open = cx.spans.begin(now, "fetch", span::SpanKind::Client, cause);
@@ -173,7 +173,8 @@ fn end_span(cx: &mut KernelContext, span: Option<OpenSpan>, fetched: &Result<Box
     }
 }
 
-/// Checks a capability that a command needs only with certain arguments; the others were checked before it ran.
+/// Checks a capability that a command needs only with certain arguments. Capabilities that it always needs are checked
+/// before it starts.
 pub(crate) fn check_capability(
     capability: Capability,
     by: Subject,
@@ -214,7 +215,7 @@ fn names(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     Ok(())
 }
 
-/// Maximum requests per ping: 15 minutes' worth.
+/// The maximum number of echo requests that one `net ping` sends. Sending them takes 15 minutes.
 pub(crate) const PING_COUNT_MAX: u64 = 900;
 
 fn ping(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {

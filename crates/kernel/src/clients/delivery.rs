@@ -49,7 +49,8 @@ impl HttpDelivery {
         self.response.is_none() && now >= self.next_try
     }
 
-    /// Starts a POST. Returns an outcome only if it could not be started; otherwise see `take_outcome`.
+    /// Starts a POST request. Returns an outcome only if the request could not be started. Otherwise `take_outcome`
+    /// returns the outcome later.
     pub(crate) fn post(
         &mut self,
         cx: &mut KernelContext,
@@ -116,7 +117,7 @@ impl HttpDelivery {
         DeliveryOutcome::Retry
     }
 
-    /// When to poll again; `is_waiting` is whether the caller has something to post.
+    /// Returns the time of the next poll. Set `is_waiting` if the caller has something to post.
     pub(crate) fn next_deadline(&self, is_waiting: bool) -> Option<Instant> {
         match &self.response {
             Some(response) => response.is_ready().then_some(Instant::ZERO),

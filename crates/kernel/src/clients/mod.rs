@@ -28,7 +28,7 @@ use rayos_socket::datagram::DatagramSockets;
 use rayos_socket::stream::Streams;
 use rayos_socket::stream::TlsMode;
 
-/// How long a command waits for the answer.
+/// How long a command waits for the answer to a DNS lookup.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 pub const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
 

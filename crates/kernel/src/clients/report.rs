@@ -1,4 +1,4 @@
-//! Reports of finished lookups, fetches and pings by name.
+//! Formats the results of DNS lookups, HTTP fetches and pings.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -8,7 +8,7 @@ use rayos_base::time::Duration;
 use rayos_dns::{DnsAnswer, DnsError, DomainName};
 use rayos_http::{Fetch, FetchError, FetchSummary};
 
-/// Maximum number of bytes shown of each line of a body.
+/// The maximum number of bytes to show per line of a response body.
 const LINE_MAX: usize = 512;
 
 pub(crate) fn lookup(name: &DomainName, result: &Result<DnsAnswer, DnsError>, report: &mut Report) {

@@ -57,7 +57,7 @@ impl JoinClient {
             }
             self.socket = Some(socket);
             if let Some(datagram) = self.joiner.next_datagram(now) {
-                // A lost datagram is resent.
+                // Ignore a send error, because an unanswered datagram is resent.
                 let _ = tx.send_udp(socket, self.to, &datagram);
             }
         });

@@ -30,7 +30,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The position of the lane in a frame's sequence number. Lanes count separately, as their frames can be reordered.
+/// The bit position of the lane number within a frame's sequence number. Each lane has its own counter, because frames
+/// of different lanes can be reordered.
 const LANE_SHIFT: u32 = 56;
 
 #[derive(Serialize, Deserialize)]

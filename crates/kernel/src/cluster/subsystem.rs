@@ -32,8 +32,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| Box::new(Cluster::new(cx)))
 };
 
-/// How often the transport's random generator is reseeded. Its first seed is taken before the entropy device, the TPM
-/// and the disk have contributed.
+/// How often the transport's random generator is reseeded. Reseeding is needed because the first seed lacks input from
+/// the entropy device, the TPM and the disk.
 const RESEED_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The cluster subsystem, which exchanges messages with other nodes.
@@ -77,7 +77,7 @@ impl Cluster {
         }
     }
 
-    /// The node ID with which this machine would join, or why it cannot.
+    /// Returns the node ID with which this machine would join a cluster, or the reason why it cannot join.
     pub fn join_node_id(&self) -> Result<u8, &'static str> {
         if self.member.is_some() {
             return Err("this machine belongs to a cluster already; see cluster peers");
@@ -164,7 +164,7 @@ impl Cluster {
         self.member.as_ref().map(|member| &*member.transport)
     }
 
-    /// Sends an echo request of `bytes` to `node`, and measures the round-trip time.
+    /// Sends an echo request that is `bytes` bytes long to `node`, and measures the round-trip time.
     pub fn ping(
         &mut self,
         now: Instant,

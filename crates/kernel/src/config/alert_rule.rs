@@ -42,7 +42,7 @@ pub struct AlertRule {
     /// The label value to match; if empty, the rule applies to each label separately.
     pub label: MeasurementName,
     pub condition: AlertCondition,
-    /// How long the condition has to hold.
+    /// How long the condition must be true before the alert fires.
     pub hold: Duration,
     /// How long the condition must be false before the alert is resolved.
     pub quiet: Duration,
@@ -114,7 +114,7 @@ impl AlertRule {
         Ok(rule)
     }
 
-    /// The name and the rule, as `parse` reads them.
+    /// Formats the name and the rule as a line that `parse` accepts.
     pub fn to_line(&self) -> RuleLine {
         Text::format(format_args!("{} {}", self.name, self.text))
     }

@@ -90,7 +90,7 @@ pub struct Config {
     pub gateway: Option<Ipv4Addr>,
     /// Name servers queried before those from DHCP.
     pub dns: Vec<IpAddr, LEASE_ADDRESSES_MAX>,
-    /// The name in the name servers' certificates. If set, they are queried only over TLS.
+    /// The host name that the DNS servers' certificates must contain. If it is set, DNS queries are sent only over TLS.
     pub dns_tls: Option<Text<DNS_NAME_MAX>>,
     pub has_mdns: bool,
     pub time_servers: TimeServers,
@@ -127,7 +127,7 @@ pub struct Config {
     /// The SHA-256 of the compiler that is trusted to generate machine code for the kernel.
     pub compiler: Option<Digest>,
     pub update_key: Option<[u8; 32]>,
-    /// Compiled programs that containers may run.
+    /// The digests of the precompiled programs that containers may run.
     pub native: Vec<Digest, NATIVE_PROGRAMS_MAX>,
     pub threat: ThreatMode,
     /// The host name reported to DHCP servers and the hypervisor.
@@ -230,7 +230,8 @@ impl Config {
         }
     }
 
-    /// Returns the password that Redis clients must give, `None` if there is none, or why all clients are refused.
+    /// Returns the password that Redis clients must give, or `None` if they need none. An error gives the reason why
+    /// all clients are refused.
     pub fn store_password(&self) -> Result<Option<&Secret>, &'static str> {
         match (&self.store_password, &self.token) {
             (Some(Ok(password)), Some(token)) if password == token => {
@@ -345,7 +346,7 @@ impl Config {
 /// Information collected during boot.
 #[derive(Clone, Debug)]
 pub struct BootView {
-    /// `pvh`, `bios`, `uefi`, `simulated`.
+    /// The boot method: `pvh`, `bios`, `uefi` or `simulated`.
     pub path: &'static str,
     /// The command line, with secrets redacted.
     pub command_line: Text<COMMAND_LINE_MAX>,
@@ -354,7 +355,7 @@ pub struct BootView {
     pub framebuffer: Option<(usize, usize, usize)>,
     /// A reading of the real-time clock, and when it was taken.
     pub rtc: Option<(Instant, WallTime)>,
-    /// The panic that ended the previous boot, unless power was lost since.
+    /// The panic that ended the previous boot, if any. The record does not survive a power loss.
     pub last_panic: Option<LastPanic>,
     /// Devices and services that are missing, each with the reason.
     pub missing: Vec<(&'static str, &'static str), 16>,

@@ -86,7 +86,7 @@ pub(super) fn parse_url(value: &str) -> Result<Text<URL_BYTES_MAX>, &'static str
     }
 }
 
-/// Validates only the levels; the syslog client parses the rest.
+/// Parses the `syslog` setting. Only the log levels are validated here; the syslog client parses the rest.
 pub(super) fn parse_syslog(value: &str) -> Result<Text<SYSLOG_BYTES_MAX>, &'static str> {
     let target = Text::truncated(value);
     if let Some((_, levels)) = value.split_once(',') {

@@ -50,8 +50,8 @@ pub struct Foresight {
     reserve: ReservePolicy,
     /// Time of the next sample; `FAR_FUTURE` while disabled.
     due: Instant,
-    /// Whether the due sample was deferred to the next tick. Taking it in the same tick as the samples of `observe`
-    /// would exceed the tick budget.
+    /// Whether sampling has been postponed to the next tick. Sampling in the same tick as the `observe` subsystem would
+    /// exceed the tick's time budget.
     is_deferred: bool,
     sampler: health::signals::SignalSampler,
     /// The running recovery action.
@@ -78,7 +78,7 @@ impl Foresight {
         }
     }
 
-    /// The subsystem, for commands that need samples. Fails if it is disabled.
+    /// Returns the subsystem, or an error if it is disabled.
     fn of(cx: &KernelContext) -> Result<&Self, &'static str> {
         match cx.boot().config.foresight.is_on {
             true => Ok(cx.get()),
@@ -176,7 +176,7 @@ impl Subsystem for Foresight {
     }
 }
 
-/// Appends to a list that keeps its newest `capacity` items.
+/// Appends `item` to `list`, dropping the oldest item if the list already holds `capacity` items.
 fn push_bounded<T>(list: &mut alloc::collections::VecDeque<T>, capacity: usize, item: T) {
     if list.len() == capacity {
         list.pop_front();

@@ -1,7 +1,7 @@
-//! The device handlers' records: denials, console lines, quota changes.
+//! The device audit log, which records denials, console lines and quotas.
 //!
-//! Repeated denials are merged into one record per second for each tenant and quota or
-//! capability, so a tenant cannot push the records of others out of the ring.
+//! Repeated denials with the same tenant and cause are merged into one record per second. One tenant therefore cannot
+//! push the records of others out of the log.
 
 use super::resource::Resource;
 use super::{AdmitError, CapabilityError, QuotaError};
@@ -35,14 +35,15 @@ pub enum AuditEvent {
         requested: u64,
         times: u64,
     },
-    /// Denied for lack of a capability, or by its constraints.
+    /// The operation was denied because the tenant lacks a capability, or because the capability's constraints forbid
+    /// it.
     Forbidden {
         capability: Capability,
-        /// The latest reason.
+        /// The reason for the most recent of the merged denials.
         reason: CapabilityDenial,
         times: u64,
     },
-    /// An allowed use of a capability that the security policy audits.
+    /// The tenant used a capability whose use must be audited under the security policy.
     Used {
         capability: Capability,
         times: u64,

@@ -1,22 +1,22 @@
 //! Capacities of the device handlers.
 
 limits! {
-    /// Default quota: bytes of display memory for each tenant.
+    /// Bytes of display memory that a tenant may use by default.
     GPU_TENANT_BYTES = 128 << 20;
-    /// Pending GPU commands of a tenant; more would delay the other tenants.
+    /// Pending GPU commands per tenant. The limit keeps one tenant from delaying the others.
     GPU_TENANT_COMMANDS_MAX = 32;
-    /// Default quota: network bytes per second for each tenant and direction (100 Mbit/s).
+    /// Network bytes per second that a tenant may transfer in each direction by default (100 Mbit/s).
     NETWORK_TENANT_BYTES_PER_S = 12_500_000;
-    /// Default quota: disk space that a tenant can address.
+    /// Bytes of disk space that a tenant may address by default.
     BLOCK_TENANT_BYTES = 10 << 30;
-    /// Default quota: disk reads per second.
+    /// Disk reads per second that a tenant may make by default.
     BLOCK_TENANT_READS_PER_S = 10_000;
-    /// Default quota: disk writes per second.
+    /// Disk writes per second that a tenant may make by default.
     BLOCK_TENANT_WRITES_PER_S = 10_000;
-    /// Pending disk requests of a tenant: a fair share of a queue of 128.
+    /// Pending disk requests per tenant. The limit keeps one tenant from filling the disk's queue.
     BLOCK_TENANT_REQUESTS_MAX = 16;
     /// Entries in the device audit log: denials, console lines and quota changes.
     DEVICE_AUDIT_MAX = 256;
-    /// Bytes of a console line in the audit; longer lines are truncated.
+    /// Length of a console line in the device audit log, in bytes. Longer lines are truncated.
     DEVICE_AUDIT_TEXT_MAX = 96;
 }

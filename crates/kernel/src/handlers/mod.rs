@@ -65,7 +65,7 @@ counters! {
         allowed,
         /// Operations denied, per tenant and device class.
         denied,
-        /// Bytes of the allowed operations.
+        /// Bytes transferred by the operations that were allowed.
         bytes,
     }
 }
@@ -76,7 +76,7 @@ pub struct QuotaView {
     pub resource: Resource,
     /// The limit, or `None` if the resource is unlimited.
     pub limit: Option<u64>,
-    /// The amount currently held, or `None` if the quota limits a rate or is an upper bound.
+    /// The amount currently held, or `None` unless the quota's kind is `QuotaKind::Held`.
     pub used: Option<u64>,
     pub high_water: Option<u64>,
     pub denied: u64,
@@ -110,7 +110,8 @@ impl DeviceHandlers {
         &mut self.grants
     }
 
-    /// Authorises an operation and charges its resources until `release`. Pass any returned ticket to `release`.
+    /// Authorises an operation and counts its resources against the tenant's quotas. Call `release` when the operation
+    /// ends, passing any ticket returned here.
     pub fn admit(
         &mut self,
         now: Instant,
@@ -286,7 +287,7 @@ impl DeviceHandlers {
         self.tenants[tenant.index()].counts[device.index()]
     }
 
-    /// Input events that were delivered to a tenant.
+    /// Returns the number of input events of the given kind that were delivered to a tenant.
     pub fn input_count(&self, tenant: Tenant, kind: InputKind) -> u64 {
         self.tenants[tenant.index()].inputs[kind as usize]
     }
@@ -300,7 +301,7 @@ impl DeviceHandlers {
         self.audit.overwritten
     }
 
-    /// Reports the tenant with the highest usage of each quota.
+    /// For each quota, passes the usage of the heaviest tenant to `visit`.
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         use Resource::{BlockRequests, GpuMemory, GpuQueue, InputQueue};
         for (resource, usage) in [
@@ -312,7 +313,8 @@ impl DeviceHandlers {
             visit(&usage.high_water(0).evicting());
             for state in self.tenants.entries().iter().skip(1) {
                 let quota = &state.quotas[resource.index()];
-                // Report a ring, so that a full quota does not count as overload: tenants are expected to reach it.
+                // Report the quota as a ring buffer, for which being full does not count as overload. Tenants are
+                // expected to reach their quotas.
                 visit(
                     &usage
                         .used(quota.used)
@@ -342,7 +344,7 @@ impl TenantState {
         }
     }
 
-    /// Charges all quotas that the operation needs, or none.
+    /// Charges the operation to all of its quotas. If any would be exceeded, nothing is charged.
     fn try_charge(
         &mut self,
         now: Instant,
@@ -477,7 +479,7 @@ impl AdmitError {
     }
 }
 
-/// A missing capability, or one whose constraints deny the operation.
+/// The error returned if a tenant lacks a capability, or if the capability's constraints forbid the operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CapabilityError {
     pub tenant: Tenant,

@@ -60,7 +60,7 @@ named_enum! {
 pub enum QuotaKind {
     /// Limits the amount that a tenant holds at one time.
     Held,
-    /// A rate per second.
+    /// Limits the amount that a tenant uses per second.
     Rate,
     /// Limits a value in each request, such as the disk offset. Nothing is consumed.
     Bound,
@@ -124,7 +124,7 @@ impl Resource {
     }
 }
 
-/// The length of a burst. An idle tenant may use this period's worth of its rate at once.
+/// The time for which unused rate accumulates. An idle tenant may spend the accumulated amount in one burst.
 const BURST: Duration = Duration::from_millis(20);
 
 /// The minimum burst size for network traffic, which fits two frames of maximum length.
@@ -137,7 +137,7 @@ pub enum Operation {
     GpuAllocate {
         bytes: u64,
     },
-    /// Queues an input event, which holds a queue entry until `release`.
+    /// Submits a GPU command, which holds a queue entry until `release`.
     GpuRender,
     NetworkReceive {
         bytes: usize,
@@ -155,7 +155,7 @@ pub enum Operation {
         sectors: u64,
     },
     BlockFlush,
-    /// Submits a GPU command, which holds a queue entry until `release`.
+    /// Queues an input event, which holds a queue entry until `release`.
     Input(InputKind),
     ConsoleWrite {
         bytes: usize,

@@ -114,8 +114,8 @@ impl Rx<'_> {
         let is_from_us = iface.has_address(IpAddr::V4(source)) || mac == iface.mac;
         let mut networks = iface.ipv4.iter();
         let is_on_link = networks.any(|network| network.contains(IpAddr::V4(source)));
-        // Accept a reply that we are waiting for. A DHCP client that releases its lease resolves the server's address,
-        // but no longer has a subnet when the reply arrives.
+        // Accept any reply that we are waiting for, even from outside our subnets. When a DHCP client releases its
+        // lease, the subnet is gone before the server's ARP reply arrives.
         let is_awaited = |tx: &mut Tx<'_>| {
             let neighbours = &mut tx.stack.neighbours;
             neighbours.is_resolving(ingress.interface, IpAddr::V4(source))

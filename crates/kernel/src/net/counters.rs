@@ -7,7 +7,7 @@ named_enum! {
     /// Why a frame or packet was dropped.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum DropReason {
-        /// Too short, or neither ARP nor IP.
+        /// The frame is too short, or contains neither ARP nor IP.
         Frame => "unknown frame type",
         /// The source address is one of this node's own, or is not a valid host address.
         Source => "invalid source",
@@ -42,7 +42,7 @@ named_enum! {
     }
 }
 
-/// Drops by reason.
+/// The number of dropped packets for each reason.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DropCounters([u64; DropReason::ALL.len()]);
 
@@ -55,7 +55,7 @@ impl DropCounters {
         self.0.iter().sum()
     }
 
-    /// Drops caused by a temporarily full table, queue or pool.
+    /// Returns the number of drops caused by a table, queue or pool that was temporarily full.
     pub fn overflows(&self) -> u64 {
         let full = [
             DropReason::FragmentFull,

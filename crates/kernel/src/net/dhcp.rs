@@ -14,7 +14,7 @@ const UDP_HEADER_BYTES: usize = 8;
 const LINK_LOCAL_LENGTH: u8 = 16;
 
 impl Rx<'_> {
-    /// Passes an input to the interface's client. Returns false if there is none.
+    /// Passes an input to the interface's DHCP client. Returns `false` if the interface has no client.
     pub(super) fn step_dhcp(&mut self, interface: usize, input: rayos_dhcp::DhcpInput<'_>) -> bool {
         let (now, stack) = (self.tx.now, &mut *self.tx.stack);
         let has_client = stack
@@ -171,7 +171,7 @@ fn is_leased(route: &RouteEntry, interface: usize) -> bool {
     route.interface == interface && is_of_lease && route.prefix.address.is_ipv4()
 }
 
-/// Writes a UDP datagram without its checksum; `bytes` must have exactly its size.
+/// Writes a UDP datagram without its checksum. `bytes` must be exactly as long as the datagram.
 pub(super) fn write_udp(bytes: &mut [u8], from: u16, to: u16, payload: &[u8]) {
     let length = bytes.len();
     let mut packet = UdpPacket::new_unchecked(bytes);

@@ -262,7 +262,8 @@ impl Rx<'_> {
     }
 }
 
-/// The link-layer option of a message, if there is one; `None` when the options are malformed.
+/// Finds the link-layer address option of a message. Returns `Some(None)` if the option is absent, and `None` if the
+/// options are malformed.
 fn link_layer(
     packet: &Icmpv6Packet<&[u8]>,
     wanted: NdiscOptionType,

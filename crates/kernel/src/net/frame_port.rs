@@ -5,7 +5,7 @@ use super::stack::ETHERNET_HEADER_BYTES;
 use rayos_socket::packet::{Direction, protocol};
 use smoltcp::wire::{EthernetFrame, EthernetProtocol};
 
-/// Not a valid port, so it matches no port range.
+/// The port reported for a malformed frame. It matches no port range.
 const INVALID_PORT: u16 = 0;
 
 /// Returns the frame's remote port, or `None` for protocols without ports and for non-initial fragments. A malformed

@@ -14,7 +14,7 @@ use rayos_tcp::segment::SendError;
 use smoltcp::wire::{Icmpv4Message, Icmpv6Message, Icmpv6Packet};
 
 const ICMP_HEADER_BYTES: usize = 8;
-/// Maximum size of an error, IP header included, so that it is not fragmented (RFC 1812, RFC 4443).
+/// The maximum size of an ICMP error, including its IP header. The limit avoids fragmentation (RFC 1812, RFC 4443).
 const IPV4_ERROR_BYTES: usize = 576;
 const IPV6_ERROR_BYTES: usize = 1280;
 const IPV4_NEEDS_FRAGMENTS: u8 = 4;
@@ -37,7 +37,7 @@ pub(super) enum IcmpError {
 }
 
 impl IcmpError {
-    /// Type, code, and the four bytes after the checksum.
+    /// Returns the error's ICMP type, its code, and the four header bytes that follow the checksum.
     const fn code(self, is_ipv6: bool) -> (u8, u8, u32) {
         match (self, is_ipv6) {
             (Self::PortUnreachable, false) => (3, 3, 0),
@@ -82,7 +82,7 @@ impl Tx<'_> {
         });
     }
 
-    /// Applies the rate limit for ICMP errors and firewall resets, and counts those withheld.
+    /// Returns whether the rate limit allows another ICMP error or firewall reset. Refusals are counted.
     pub(super) fn may_send_error(&mut self) -> bool {
         let is_allowed = self.stack.icmp_error_limit.take(self.now, 1).is_ok();
         self.stack.icmp_errors_withheld += u64::from(!is_allowed);
@@ -257,7 +257,7 @@ impl Rx<'_> {
         }
     }
 
-    /// Tells the connection or ping that sent a packet that it was not delivered.
+    /// Reports an undeliverable packet to the connection or ping that sent it.
     pub(super) fn notify_unreachable(
         &mut self,
         tenant: Tenant,
@@ -292,7 +292,7 @@ impl Rx<'_> {
     }
 }
 
-/// The TCP sequence number of a quoted IP packet; 0 if it is cut off.
+/// Returns the TCP sequence number of the packet quoted in an ICMP error, or 0 if the quote is too short.
 pub(super) fn quoted_sequence(packet: &[u8]) -> u32 {
     let start = match packet {
         [first @ 0x40..0x50, ..] => usize::from(first & 0xf) * 4,

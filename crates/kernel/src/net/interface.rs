@@ -43,7 +43,8 @@ const DAD_JITTER_MICROS: u64 = 100_000;
 pub enum Medium {
     /// The machine itself.
     Loopback,
-    /// A port index; several interfaces may share one. The gateways of virtual networks are numbered after the NICs.
+    /// The port with this index. Several interfaces may share a port. The NICs are numbered first, followed by the
+    /// gateways of virtual networks.
     Port(usize),
 }
 
@@ -57,7 +58,7 @@ pub struct Interface {
     /// The MTU from the DHCP lease.
     pub leased_mtu: Option<u16>,
     pub is_up: bool,
-    /// The slot is free for reuse.
+    /// Whether the interface has been removed, so that its slot can be reused.
     pub is_removed: bool,
     /// IPv4 addresses with their prefix lengths.
     pub ipv4: Vec<Prefix, IPV4_ADDRESSES_MAX>,
@@ -191,7 +192,8 @@ impl Interface {
         let usable = || self.slaac.addresses().filter(|own| own.is_usable());
         let score = |own: Ipv6Addr| {
             let common = (own.to_bits() ^ destination.to_bits()).leading_zeros();
-            // Prefer a prefix that the next hop advertises, as it may have no route back to other prefixes (rule 5.5).
+            // Prefer an address whose prefix the router advertises, because the router may have no route back to other
+            // prefixes (rule 5.5).
             let is_of_router = router.is_some_and(|router| router.advertises(own));
             (is_link_local(own) == wants_link_local, is_of_router, common)
         };
@@ -274,7 +276,7 @@ impl Interfaces {
             .filter(|it| !it.is_removed && it.medium == Medium::Port(port))
     }
 
-    /// The tenant's interface that has the address, even if it is down.
+    /// Returns the index of the tenant's interface that has `address`. Interfaces that are down are included.
     pub fn find_by_address(&self, tenant: Tenant, address: IpAddr) -> Option<usize> {
         if address.is_loopback() {
             return Some(LOOPBACK);
@@ -380,7 +382,7 @@ impl Links {
 
     fn configure(&self, stack: &mut Stack, port: usize, index: usize, facts: &NicInfo) {
         if let Some(own) = self.fixed_address(port) {
-            // These are the first routes in the table, which counts any rejection itself.
+            // Ignore errors: the table is nearly empty at this point, and it counts any rejected route.
             let _ = stack.routes.add(index, own, None, RouteSource::Address);
             if let Some(gateway) = self.config.gateway.filter(|_| port == EXTERNAL_NIC) {
                 let (all, via) = (Prefix::new(Ipv4Addr::UNSPECIFIED.into(), 0), gateway.into());

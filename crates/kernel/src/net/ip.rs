@@ -14,7 +14,7 @@ pub const FRAGMENT_HEADER_BYTES: usize = 8;
 /// The default hop limit (TTL) of outgoing packets.
 pub const HOP_LIMIT: u8 = 64;
 
-/// Numbers of IPv6 extension headers.
+/// The protocol number of the IPv6 Hop-by-Hop Options header.
 pub const HOP_BY_HOP: u8 = 0;
 const ROUTING: u8 = 43;
 pub const FRAGMENT: u8 = 44;
@@ -29,7 +29,7 @@ pub struct IpHeader {
     pub hop_limit: u8,
     /// The two bits of explicit congestion notification.
     pub ecn: u8,
-    /// Where the payload begins, and where the packet ends.
+    /// The offset of the payload within the packet.
     pub payload_start: usize,
     pub end: usize,
     pub fragment: Option<Fragment>,
@@ -53,7 +53,7 @@ pub enum IpError {
         code: u8,
         pointer: u32,
     },
-    /// A source route, or an unknown option that requires discarding the packet.
+    /// The packet must be discarded, because it has a source route or an unknown option that cannot be skipped.
     Refused,
 }
 
@@ -226,7 +226,7 @@ impl IpHeader {
     }
 }
 
-/// Returns the next header value and this header's data.
+/// Parses an IPv6 extension header. Returns its Next Header field and its data.
 fn extension(bytes: &[u8]) -> Result<(u8, &[u8]), IpError> {
     let header = Ipv6ExtHeader::new_checked(bytes).map_err(|_| IpError::Malformed)?;
     Ok((header.next_header().into(), header.payload()))

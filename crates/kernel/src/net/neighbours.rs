@@ -24,9 +24,9 @@ const REACHABLE_TIME: Duration = Duration::from_secs(30);
 const DELAY_FIRST_PROBE_TIME: Duration = Duration::from_secs(5);
 /// The time between solicitations.
 const RETRANS_TIMER: Duration = Duration::from_secs(1);
-/// The rate limit for resolving new neighbours; packets to further ones are dropped.
+/// The maximum number of address resolutions started per second. A packet that would need another one is dropped.
 const RESOLUTIONS_PER_S: u64 = 1_000;
-/// Solicitations sent before a neighbour counts as unreachable.
+/// The number of unanswered solicitations after which a neighbour counts as unreachable.
 const SOLICITATIONS_MAX: u8 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -119,7 +119,7 @@ pub enum NeighbourTimeout {
     },
 }
 
-/// An address binding from an ARP or neighbour discovery message.
+/// A claim that an IP address belongs to a MAC address, taken from an ARP or neighbour discovery message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NeighbourClaim {
     pub interface: usize,
@@ -137,7 +137,7 @@ pub struct NeighbourCache {
     entries: Table<Neighbour, NEIGHBOURS_MAX>,
     seed: u64,
     refused: u64,
-    /// The pending packet of an evicted incomplete entry.
+    /// The packet that was waiting for a neighbour whose entry has been evicted.
     displaced: Option<PendingPacket>,
     /// The rate limit for address resolution, which remote hosts can trigger for any address.
     resolution_limit: TokenBucket,
@@ -236,7 +236,7 @@ impl NeighbourCache {
         None
     }
 
-    /// The next expired timer; call until it returns `None`.
+    /// Returns the action for the next expired timer. Call this until it returns `None`.
     pub fn poll_timeout(&mut self, now: Instant) -> Option<NeighbourTimeout> {
         let is_due = |entry: &Neighbour| entry.state.deadline().is_some_and(|at| at <= now);
         let index = self.entries.iter().position(is_due)?;
@@ -263,7 +263,8 @@ impl NeighbourCache {
         entries.filter_map(|entry| entry.state.deadline()).min()
     }
 
-    /// Removes any one neighbour of the interface, and returns its pending packet.
+    /// Removes an arbitrary neighbour of the interface, and returns that neighbour's pending packet, if any. The outer
+    /// `None` means that no neighbour is left.
     pub fn remove_one(&mut self, interface: usize) -> Option<Option<PendingPacket>> {
         let mut entries = self.entries.iter();
         let index = entries.position(|entry| entry.interface == interface)?;
@@ -388,8 +389,8 @@ impl Neighbour {
         let is_unknown = self.is_incomplete();
         let is_soliciting = is_unknown || matches!(self.state, NeighbourState::Probe { .. });
         if self.mac != claim.mac && !is_unknown {
-            // Claims are unauthenticated. Probe the known address first and resolve again only if it does not answer,
-            // so that spoofing cannot break connections.
+            // Claims can be spoofed, so do not accept a new MAC address at once. Probe the known one first, and resolve
+            // the address again only if there is no answer.
             if !is_soliciting {
                 self.state = NeighbourState::Delay { until: now };
             }

@@ -93,8 +93,9 @@ impl Stack {
         sum
     }
 
-    /// Whether the node has a source address for `target`, or none is being configured, so that waiting is pointless.
-    /// `None` stands for an unresolved name, and is treated as IPv4.
+    /// Returns `false` if sending to `target` should wait, because a source address is still being configured.
+    ///
+    /// Pass `None` for a name that is not resolved yet. It is treated as an IPv4 target.
     pub fn is_ready_for(&self, target: Option<IpAddr>) -> bool {
         let external = || {
             let interfaces = self.interfaces.iter();
@@ -226,7 +227,8 @@ impl Network {
         }
     }
 
-    /// When the next tick is needed if nothing arrives; a time in the past means at once.
+    /// Returns the time of the next tick, assuming that no frame arrives. A time in the past means that a tick is
+    /// needed immediately.
     pub fn next_deadline(&self) -> Option<Instant> {
         if self.has_more || self.test_host.has_more() || !self.stack.loopback.is_empty() {
             return Some(Instant::ZERO);

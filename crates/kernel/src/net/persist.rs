@@ -10,7 +10,8 @@ use rayos_firewall::parser::parse_rule;
 const LIST: &str = "firewall";
 
 impl Stack {
-    /// Interfaces are saved by name, since their indices may change after a reboot.
+    /// Returns the name under which an interface is saved. Its index is not used, because that may change after a
+    /// reboot.
     pub(super) fn saved_name(&self, interface: usize) -> Option<String> {
         Some(self.interfaces.get(interface)?.name.to_string())
     }
@@ -28,7 +29,7 @@ impl Stack {
         );
     }
 
-    /// Restored rules go before any that were added while the disk was being read.
+    /// Restores the saved firewall rules. They go before any rules that were added while the disk was being read.
     pub(super) fn restore_rules(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
         let mut count = 0;
         saved.restore(

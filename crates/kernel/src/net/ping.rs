@@ -105,7 +105,7 @@ pub struct PingView {
     pub rtt_min: Option<Duration>,
     pub average: Option<Duration>,
     pub rtt_max: Option<Duration>,
-    /// Mean deviation, as other implementations of ping print it.
+    /// The mean deviation of the round-trip times, which other ping programs call `mdev`.
     pub deviation: Option<Duration>,
     pub is_done: bool,
 }

@@ -22,7 +22,7 @@ const BYTES_MIN: usize = 512 << 10;
 
 pub struct QuicSockets {
     pub http3: Http3,
-    /// Listening sockets and their ports. Like `client`, each stays open while a connection uses it.
+    /// The listening sockets, each with its port. A socket stays open while any connection uses it.
     sockets: Vec<(u16, UdpSocket)>,
     client: Option<UdpSocket>,
     jobs: Vec<(u32, Receiver<QuicHandshakeResult>)>,

@@ -12,7 +12,8 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet_buffer::{PacketBuffer, PacketPool};
 
-/// How long to wait for fragments. RFC 8200 requires 60 s, but RFC 791's 15 to 30 s saves memory.
+/// How long to wait for a datagram's remaining fragments. RFC 8200 requires 60 s, but a shorter time, as in RFC 791,
+/// saves memory.
 const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -135,7 +136,8 @@ impl Reassembly {
         Some(self.datagrams.len() - 1)
     }
 
-    /// Evicts the oldest datagram if the fragment starts a new one and all slots or all buffers are in use.
+    /// Makes room for a fragment that starts a new datagram. If no slot or no buffer is free, the oldest datagram is
+    /// evicted.
     pub fn evict_if_full(
         &mut self,
         interface: usize,

@@ -19,12 +19,13 @@ use smoltcp::wire::{
 
 /// The RDNSS option type, for which smoltcp has no variant.
 const NAME_SERVERS: u8 = 25;
-/// Maximum options per message. Each has at least 8 bytes, so the frame size is a bound too.
+/// The maximum number of options in one message.
 const OPTIONS_MAX: usize = 64;
 const ADDRESS_BYTES: usize = 16;
 /// The only prefix length used for autoconfiguration.
 pub(crate) const SLAAC_PREFIX_LENGTH: u8 = 64;
-/// The shortest on-link prefix accepted. A /32 is a whole provider's allocation, and no link is larger.
+/// The minimum length of an on-link prefix. A /32 is a whole provider's allocation, so a shorter prefix is implausible
+/// for one link.
 const ON_LINK_PREFIX_MIN: u8 = 32;
 /// The IPv6 minimum MTU (RFC 8200 5); smaller advertised values are ignored.
 const MTU_MIN: u32 = 1280;
@@ -198,7 +199,7 @@ impl RouterList {
         })
     }
 
-    /// Returns whether anything expired.
+    /// Removes expired router information. Returns whether anything was removed.
     pub fn expire(&mut self, now: Instant) -> bool {
         let mut has_changed = false;
         for router in self.known.iter_mut() {
@@ -302,7 +303,7 @@ pub(super) fn remove<T, const N: usize>(
     list.len() != before
 }
 
-/// The expiry of a lifetime in seconds; `None` for infinity (all ones).
+/// Returns the time at which a lifetime of `seconds` ends. Returns `None` for `u32::MAX`, which means infinity.
 pub(super) fn until(now: Instant, seconds: u32) -> Option<Instant> {
     (seconds != u32::MAX).then(|| now + Duration::from_secs(u64::from(seconds)))
 }
@@ -386,7 +387,7 @@ fn parse_prefix(option: &NdiscOption<&[u8]>) -> AdvertisedPrefix {
         length,
         is_on_link: flags.contains(NdiscPrefixInfoFlags::ON_LINK)
             && (ON_LINK_PREFIX_MIN..=128).contains(&length),
-        // RFC 4862 5.5.3.
+        // Apply the conditions for autoconfiguration from RFC 4862 5.5.3.
         is_autonomous: flags.contains(NdiscPrefixInfoFlags::ADDRCONF)
             && length == SLAAC_PREFIX_LENGTH
             && preferred_seconds <= valid_seconds,

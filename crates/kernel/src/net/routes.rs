@@ -1,6 +1,6 @@
 //! The routing table and the path MTU cache.
 //!
-//! Path MTUs that are lower than the interface's (RFC 1191, RFC 8201).
+//! The cache records the destinations whose path MTU is lower than the interface's MTU (RFC 1191, RFC 8201).
 
 use crate::net::limits::{PATH_MTUS_MAX, ROUTES_MAX};
 use core::net::IpAddr;
@@ -11,7 +11,7 @@ use rayos_socket::address::Prefix;
 
 /// How long a path MTU is remembered. After this time, larger packets are tried again (RFC 1191 6.3).
 const LIFETIME: Duration = Duration::from_secs(600);
-/// Lower bounds for a reported MTU (RFC 1191 3, RFC 8200 5).
+/// The lowest path MTU used for IPv4, whatever an ICMP error reports (RFC 1191 3; for IPv6, see RFC 8200 5).
 const IPV4_MTU_MIN: usize = 576;
 const IPV6_MTU_MIN: usize = 1280;
 
@@ -72,7 +72,8 @@ impl RouteTable {
         self.entries.retain(|entry| !is_unwanted(entry));
     }
 
-    /// The longest match on a `usable` interface; the oldest route wins a tie.
+    /// Returns the route with the longest matching prefix, among the interfaces that `usable` accepts. The oldest route
+    /// wins a tie.
     pub fn find(
         &self,
         destination: IpAddr,
@@ -127,7 +128,7 @@ impl PathMtuCache {
             path.until = until;
             return path.mtu;
         }
-        // All keys are equal, so a full table evicts its first entry.
+        // Every entry has the same eviction priority, so a full table evicts its first entry.
         self.paths.push_evicting(Path { to, mtu, until }, |_| ());
         mtu
     }

@@ -39,7 +39,7 @@ pub(crate) struct Ingress {
 }
 
 impl Ingress {
-    /// The ingress of a packet that the stack itself has built, which has no Ethernet source.
+    /// Describes the arrival of a packet that the stack itself has built. Such a packet has no source MAC address.
     pub(super) const fn internal(interface: usize, tenant: Tenant) -> Self {
         Self {
             interface,
@@ -100,7 +100,7 @@ impl Rx<'_> {
         }
     }
 
-    /// The first interface at or after `next` that accepts the frame.
+    /// Finds the first interface that accepts the frame, searching from index `next`.
     fn next_recipient(&self, port: usize, next: usize, buffer: &PacketBuffer) -> Option<Ingress> {
         let frame = EthernetFrame::new_checked(buffer.bytes()).ok()?;
         let (to, from) = (frame.dst_addr(), frame.src_addr());
@@ -118,7 +118,7 @@ impl Rx<'_> {
         })
     }
 
-    /// Counts a frame that no interface accepts as a drop on the port's first interface.
+    /// Counts the drop of a frame that no interface accepts. The drop is attributed to the port's first interface.
     fn count_stray(&mut self, port: usize, bytes: &[u8]) {
         let interfaces = &self.tx.stack.interfaces;
         let is_on_port = |iface: &Interface| iface.medium == Medium::Port(port);
@@ -385,7 +385,7 @@ impl Rx<'_> {
         counters.errors += u64::from(is_error);
     }
 
-    /// Hands a packet to its protocol; `at` is where the transport header is in the frame.
+    /// Passes a packet to its protocol handler. `at` is the offset of the transport header in the frame.
     fn dispatch(
         &mut self,
         ingress: &Ingress,

@@ -24,11 +24,11 @@ use smoltcp::wire::EthernetAddress;
 /// The size of a TCP header without options.
 const TCP_HEADER_BYTES: usize = 20;
 const TCP_HEADER_BYTES_MAX: usize = 60;
-/// Field offsets in the TCP header.
+/// The position of the sequence number in the TCP header.
 const SEQUENCE: core::ops::Range<usize> = 4..8;
 const FLAGS: usize = 13;
 const CHECKSUM_OFFSET: u16 = 16;
-/// After segmentation, only the last segment carries FIN and PSH, and only the first CWR.
+/// The TCP flags FIN and PSH. When a packet is segmented, only the last segment keeps them.
 const FIN_AND_PUSH: u8 = 0b0000_1001;
 const CWR: u8 = 0b1000_0000;
 /// The maximum packet size. The 16-bit IP length field limits it even with TSO.
@@ -102,7 +102,8 @@ pub struct ScatterGather {
 }
 
 impl ScatterGather {
-    /// Pins newly submitted chunks and unpins completed ones.
+    /// Pins the TCP buffer chunks that were just given to a NIC, so that TCP cannot reuse them. Unpins the chunks that
+    /// have been sent.
     pub fn sync_pins(&mut self, nics: &mut dyn Nics, tcp: &mut Tcp) {
         while let Some(address) = self.submitted.pop() {
             tcp.pin_chunk(address);
@@ -121,7 +122,7 @@ impl ScatterGather {
 }
 
 impl Tx<'_> {
-    /// Sends the part `range` of the payload as one segment.
+    /// Sends the given `range` of the payload as one segment.
     fn send_segment(
         &mut self,
         path: &TxPath,

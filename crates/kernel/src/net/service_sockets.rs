@@ -38,7 +38,8 @@ impl Network {
         })
     }
 
-    /// Like `open_service`, but clients can be accepted before they send data; up to `backlog` may wait.
+    /// Like `open_service`, but a client can be accepted before it sends data. Up to `backlog` clients may wait to be
+    /// accepted.
     pub fn open_port(
         &mut self,
         services: &mut ServicePorts,
@@ -154,8 +155,8 @@ impl Network {
 }
 
 impl Stack {
-    /// Returns this node's address on the network most likely to hold its peers, preferring the second NIC to the
-    /// first.
+    /// Returns this node's address and prefix on the network where other nodes are expected. That is the second NIC's
+    /// network if available, and otherwise the first NIC's.
     pub fn peer_network(&self) -> Option<Prefix> {
         let interfaces = self.interfaces.iter().map(|(_, iface)| iface);
         let own = interfaces.filter(|iface| iface.is_up && iface.tenant == Tenant::KERNEL);

@@ -15,7 +15,7 @@ use smoltcp::wire::EthernetAddress;
 
 /// How long to wait for a reply to a DAD probe (RFC 4861 10, RETRANS_TIMER).
 const DAD_TIMEOUT: Duration = Duration::from_secs(1);
-/// The interval between router solicitations, and how many are sent (RFC 4861 10).
+/// The interval between router solicitations (RFC 4861 10).
 const SOLICIT_INTERVAL: Duration = Duration::from_secs(4);
 const SOLICITATIONS_MAX: u8 = 3;
 /// An unauthenticated advertisement cannot shorten a valid lifetime below this (RFC 4862 5.5.3).
@@ -97,7 +97,7 @@ pub struct Slaac {
     solicitation: Option<Solicitation>,
     mac: EthernetAddress,
     has_changed: bool,
-    /// Advertisements and addresses dropped because a table was full.
+    /// The number of advertisements and addresses that were dropped because a table was full.
     refused: u64,
 }
 
@@ -300,8 +300,8 @@ impl Slaac {
         self.refused += u64::from(added.is_err());
     }
 
-    /// Removes an address whose prefix is no longer advertised. A full table always has one, because there are more
-    /// slots than advertised prefixes.
+    /// Removes an address whose prefix is no longer advertised. A full table always contains such an address, because
+    /// it has more slots than there are advertised prefixes.
     fn evict_orphan(&mut self) {
         let mut own = self.addresses.iter();
         let orphan = own.position(|own| {
@@ -341,7 +341,7 @@ impl Slaac {
             (_, Some(remaining)) if remaining <= TWO_HOURS => own.valid_until,
             _ => Some(now + TWO_HOURS),
         };
-        // The retained valid lifetime may be shorter than the new preferred one.
+        // If the old valid lifetime was kept, it may end before the new preferred lifetime does.
         if let (Some(preferred), Some(valid)) = (own.preferred_until, own.valid_until) {
             own.preferred_until = Some(preferred.min(valid));
         }

@@ -52,8 +52,8 @@ pub struct Stack {
     pub reassembly: Reassembly,
     pub udp: Udp,
     pub dhcp: DhcpClients,
-    /// A buffer for the DHCP clients' outputs. It is empty between steps, and kept here because it is too large for the
-    /// stack.
+    /// A scratch buffer for the DHCP clients' outputs, which is empty between steps. It is too large to be a local
+    /// variable.
     pub dhcp_outputs: Box<DhcpOutputs>,
     pub pings: Box<Pings>,
     pub firewall: Firewall,

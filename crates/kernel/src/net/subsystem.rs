@@ -11,8 +11,8 @@ use rayos_base::network_port::NetworkPort;
 use rayos_base::time::Instant;
 use rayos_socket::address::Prefix;
 
-/// TCP's buffer budget is the memory beyond `RESERVED_BYTES`, divided by this number. The result is a quarter of the
-/// heap, or less on a small machine.
+/// TCP's buffer budget is `(memory - RESERVED_BYTES)` divided by this number. That comes to a quarter of the heap, or
+/// less on a small machine.
 const BUFFER_MEMORY_DIVISOR: u64 = 32;
 const RESERVED_BYTES: u64 = 32 << 20;
 const BUFFER_BYTES_MIN: u64 = 512 << 10;

@@ -20,13 +20,14 @@ pub struct TransportHeader {
     pub tcp_flags: u8,
     pub icmp_type: u8,
     pub quoted: Option<QuotedPacket>,
-    /// The size of the header, and the total size of header and data.
+    /// The size of the header in bytes.
     pub header_bytes: usize,
     pub bytes: usize,
 }
 
 impl TransportHeader {
-    /// Parses a header, or returns `None` if it contradicts the length. An unknown protocol gets an empty header.
+    /// Parses the header of the protocol with the given `number`. Returns `None` if the header is inconsistent with the
+    /// length of `bytes`. An unknown protocol yields an empty header.
     pub fn parse(number: u8, bytes: &[u8]) -> Option<Self> {
         let all = Self {
             bytes: bytes.len(),

@@ -23,7 +23,7 @@ use rayos_tcp::TcpCloseReason;
 use rayos_tcp::segment::SendError;
 use smoltcp::wire::{EthernetAddress, EthernetFrame, EthernetProtocol};
 
-/// The transmit path; borrows the stack, the NICs and the quotas.
+/// A handle for sending packets. It borrows the network stack, the NICs and the quotas.
 pub struct Tx<'a> {
     pub stack: &'a mut Stack,
     pub nics: &'a mut dyn Nics,
@@ -70,7 +70,7 @@ pub struct IpParameters {
 }
 
 impl IpParameters {
-    /// Uses the default hop limit and no ECN.
+    /// Creates parameters with the default hop limit and without ECN.
     pub const fn new(protocol: u8, bytes: usize) -> Self {
         Self {
             protocol,
@@ -427,7 +427,7 @@ impl Tx<'_> {
     ) {
         let tenant = self.stack.interfaces[interface].tenant;
         set_destination(pending.buffer.bytes_mut(), mac);
-        // A drop is counted; the original send call has already returned success.
+        // The error can be ignored: `submit` counts the drop, and the original send call has already returned.
         let _ = self.submit(interface, tenant, pending.buffer, pending.offload);
     }
 
@@ -542,7 +542,7 @@ impl Unreachable {
         }
     }
 
-    /// Maps a send error; `None` if other packets may still get through.
+    /// Converts a send error. Returns `None` if the error does not mean that the destination is unreachable.
     pub const fn from_send_error(error: SendError) -> Option<Self> {
         match error {
             SendError::Unreachable => Some(Self::NoRoute),
@@ -551,7 +551,7 @@ impl Unreachable {
         }
     }
 
-    /// The reason with which a TCP connection attempt fails.
+    /// Returns the close reason for a TCP connection attempt that fails with this error.
     pub const fn close_reason(self) -> TcpCloseReason {
         match self {
             Self::NoRoute | Self::Network => TcpCloseReason::Unreachable,

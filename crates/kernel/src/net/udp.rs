@@ -22,7 +22,7 @@ use rayos_tcp::segment::SendError;
 
 /// The first ephemeral port (RFC 6335).
 const EPHEMERAL_FIRST: u16 = 49_152;
-/// How many random ports are tried before binding fails. Far exceeds the number of sockets.
+/// The number of random ports to try before binding fails. It is much larger than the socket limit.
 const EPHEMERAL_TRIES: usize = 16 * UDP_SOCKETS_MAX;
 
 /// Number of queues allocated at boot. Further sockets allocate their queues as datagrams arrive.
@@ -103,9 +103,10 @@ impl Default for Udp {
 }
 
 impl Udp {
-    /// Whether to stop receiving after `frames` frames in this tick, so that no queue overflows.
+    /// Returns whether receiving should pause so that no socket's queue overflows. `frames` is the number of frames
+    /// received in this tick.
     ///
-    /// A tick may always read one queue's worth, so an unread socket does not stall the others.
+    /// Each tick may always receive as many frames as one queue holds, so an unread socket does not stall the others.
     pub const fn should_pause_receive(&self, frames: usize) -> bool {
         frames >= UDP_QUEUE_MAX && self.held >= UDP_QUEUE_MAX
     }
@@ -158,7 +159,7 @@ impl Udp {
         }
     }
 
-    /// Tenant, address and port that the socket sends from.
+    /// Returns the tenant, address and port that the socket sends from.
     pub fn local(&self, socket: UdpSocket) -> Option<(Tenant, Option<IpAddr>, u16)> {
         let socket = self.sockets.get(socket)?;
         Some((socket.tenant, socket.address, socket.port))
@@ -180,7 +181,7 @@ impl Udp {
         found
     }
 
-    /// Queues a datagram on its socket, or returns it if a limit is reached.
+    /// Queues a datagram on its socket. Returns the datagram as the error if a queue limit is reached.
     #[allow(
         clippy::result_large_err,
         reason = "the error is the datagram itself, which its owner has to release"
@@ -246,7 +247,7 @@ impl Tx<'_> {
         self.send_udp_from(socket, None, to, payload)
     }
 
-    /// Like `send_udp`, with a source address, for replying from the address that was queried.
+    /// Like `send_udp`, but takes a source address, so that a server can reply from the address that was queried.
     pub fn send_udp_from(
         &mut self,
         socket: UdpSocket,

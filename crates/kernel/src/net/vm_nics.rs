@@ -15,16 +15,16 @@ use rayos_socket::packet_buffer::PacketBuffer;
 use smoltcp::wire::{EthernetAddress, EthernetFrame};
 
 limits! {
-    /// Virtual machines with a network card.
+    /// The maximum number of virtual machines with a network card.
     STATIONS_MAX = 64;
-    /// Receive queue length per virtual machine, for frames that arrive while it waits for its core.
+    /// The maximum number of received frames queued for each virtual machine.
     STATION_FRAMES_MAX = 256;
 }
 
-/// The byte limit of a VM's receive queue; a coalesced segment has up to 64 KiB.
+/// The maximum number of bytes in a VM's receive queue. A single coalesced segment can take 64 KiB.
 pub(crate) const VM_QUEUE_BYTES_MAX: usize = 1 << 20;
 
-/// A frame for a VM, with any offload that is still pending.
+/// A frame for a VM, together with the offload work that has not been done on it yet.
 pub struct VmFrame {
     pub bytes: Vec<u8>,
     pub offload: Offload,

@@ -13,7 +13,8 @@ const MEBIBYTE: u64 = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct PanelWriter {
-    /// The time of the next update. It is `None` while there is no display, and every tick then checks for one.
+    /// The time of the next update, or `None` if there is no display. In that case, every tick checks for a new
+    /// display.
     next: Option<Instant>,
     /// Busy and idle nanoseconds of all cores at the previous update.
     before: Option<(u64, u64)>,
@@ -43,7 +44,7 @@ impl PanelWriter {
         self.next
     }
 
-    /// Computes the busy share of all cores since the previous update.
+    /// Computes the fraction of time that the cores have been busy since the previous update.
     fn update_load(&mut self, cpu: &CpuView) {
         let cores = cpu.cores.iter();
         let sums = cores.fold((0, 0), |(busy, idle), core| {

@@ -70,8 +70,8 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// Writes a nested message, whose fields `fill` writes. `fill` may continue after `Full`: the fields written so far
-    /// still fit.
+    /// Writes a nested message by calling `fill` to write its fields. `fill` may continue after a `Full` error, because
+    /// the fields written so far still fit.
     pub(crate) fn message(
         &mut self,
         field: u32,

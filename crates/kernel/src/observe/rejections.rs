@@ -13,7 +13,7 @@ use rayos_base::time::{Duration, Instant};
 use alloc::vec::Vec;
 use core::fmt;
 
-/// The command that shows details, by prefix of the limit's name.
+/// Maps the prefix of a limit's name to the command that shows details about that limit.
 pub(crate) const DETAIL_COMMANDS: [(&str, &str); 13] = [
     ("FLOWS_", "firewall flows"),
     ("FIREWALL_RULES_", "firewall list"),
@@ -48,7 +48,7 @@ pub struct LimitRejections {
     pub count: u64,
     pub first_at: Instant,
     pub last_at: Instant,
-    /// Running total of the current check.
+    /// The rejections counted so far in the current check.
     sum: u64,
     logged: u64,
     logged_at: Option<Instant>,
@@ -87,7 +87,7 @@ impl RejectionTracker {
         self.is_check_pending.then_some(self.next_check)
     }
 
-    /// Adds a table's usage to the current check. A name may occur more than once.
+    /// Adds a table's usage to the current check. Several tables may share one limit name.
     pub fn on_usage(&mut self, now: Instant, usage: &Usage) {
         let refused = usage.refused.unwrap_or_default();
         let mut known = self.entries.iter_mut();

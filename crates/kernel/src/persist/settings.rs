@@ -25,7 +25,8 @@ const PART_BYTES: usize = 4096;
 /// Flags in the first byte of each part of a snapshot.
 const FIRST: u8 = 1;
 const LAST: u8 = 2;
-/// If clear, the snapshot is from a kernel that saved only the list of virtual machines.
+/// Marks a snapshot that consists of named lists. Older kernels did not set this flag, and saved only the list of
+/// virtual machines.
 const NAMED: u8 = 4;
 /// Minimum interval between snapshots, so that a burst of changes is coalesced.
 const WRITE_EVERY: Duration = Duration::from_millis(250);
@@ -45,7 +46,7 @@ counters! {
 
 #[derive(Default)]
 struct SettingsStore {
-    /// The snapshot on disk or being written, including lists that only a newer kernel knows.
+    /// The snapshot that is on disk or is being written. It may include lists that only a newer kernel understands.
     saved: SavedSettings,
     /// Whether the log is open and the subsystems have restored their lists.
     is_restored: bool,

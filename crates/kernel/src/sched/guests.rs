@@ -1,6 +1,7 @@
 //! Runs a vCPU on the calling thread's core.
 //!
-//! A guest may never exit by itself, so its thread has an alarm, for which the scheduler sets the core's timer.
+//! A guest might run forever without a VM exit. Its thread therefore sets an alarm, and the scheduler programs the
+//! core's timer to interrupt the guest at that time.
 
 use super::jobs;
 use super::table::{CURRENT, THREADS};
@@ -16,7 +17,8 @@ use rayos_platform::memory::guest::{GuestMemory, NO_MEMORY};
 use rayos_platform::memory::{self, SharedMemory};
 use x86_64::instructions::interrupts::without_interrupts;
 
-/// Maximum delay of an interrupt while the guest is in an interrupt shadow, where no window exit is requested.
+/// The maximum time that an interrupt waits while the guest is in an interrupt shadow. A timeout is needed because no
+/// interrupt-window exit is requested in that state.
 const SHADOW_TIMEOUT: Duration = Duration::from_micros(200);
 
 struct Guest {

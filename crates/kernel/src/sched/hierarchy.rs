@@ -9,7 +9,8 @@ use rayos_base::time::{Duration, Instant};
 use rayos_realtime::schedule::Schedule;
 use rayos_realtime::spec::{NEVER, PriorityBand};
 
-/// Delay before retrying to evict a thread, if the isolated core was still running on its stack.
+/// The delay before an eviction is retried. A thread cannot be evicted while the isolated core is still using the
+/// thread's stack.
 const EVICT_AFTER: Duration = Duration::from_micros(100);
 
 pub(crate) struct CorePolicy {
@@ -38,12 +39,12 @@ impl CorePolicy {
             .take_if(|it| it.is_empty() && !self.is_isolated)
     }
 
-    /// Removes an ordinary thread from an isolated core, even a pinned one.
+    /// Removes an ordinary thread from an isolated core, even if the thread is pinned to it.
     pub(crate) fn evict(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
         self.ordinary.take(|it| self.is_isolated && may_move(it))
     }
 
-    /// Whether the last decision ranked a task above the control loop.
+    /// Returns whether the last scheduling decision chose a task that outranks the control loop.
     #[inline]
     pub(crate) fn is_urgent(&self) -> bool {
         self.schedule.as_ref().is_some_and(|it| it.is_urgent())

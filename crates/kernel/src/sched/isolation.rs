@@ -53,7 +53,7 @@ pub(crate) fn evict(core: usize) {
     }
 }
 
-/// Re-pins an evicted thread if its core is no longer isolated; returns that core.
+/// Pins an evicted thread to its original core again if that core is no longer isolated, and returns the core.
 pub(crate) fn maybe_repin(thread: &Thread) -> Option<usize> {
     let core = thread.evicted_from.load(Relaxed);
     (core != 0 && !is_isolated(core)).then(|| {
@@ -63,7 +63,8 @@ pub(crate) fn maybe_repin(thread: &Thread) -> Option<usize> {
     })
 }
 
-/// Wakes the threads evicted from `core`, so that they return even if only timers would otherwise wake them.
+/// Wakes the threads that were evicted from `core`, so that they move back to it. A wake-up by a timer would not move
+/// them.
 pub(crate) fn wake_evicted(core: usize) {
     for (slot, thread) in THREADS.iter().enumerate() {
         let generation = thread.generation.load(Relaxed);

@@ -24,7 +24,7 @@ enum Role {
     Long,
     /// Runs one tenant's short jobs as a real-time task.
     Task(TaskId, Option<Tenant>),
-    /// The worker's task was deleted; it exits after its current job.
+    /// The worker's task was deleted, so the worker exits after its current job.
     Retired,
 }
 
@@ -52,7 +52,7 @@ struct Jobs {
     workers: Vec<Worker, WORKERS_MAX>,
     /// Whether each tenant has a real-time task; derived from `workers`.
     has_task: [bool; TENANTS_MAX],
-    /// Finished jobs not yet collected; sized for all queued and running jobs.
+    /// The finished jobs that have not been collected yet. There is room for every queued and running job.
     ended: Vec<FinishedJob, { JOBS_MAX + WORKERS_MAX }>,
 }
 
@@ -64,7 +64,7 @@ static JOBS: IrqLock<Jobs> = IrqLock::new(Jobs {
     has_task: [false; _],
     ended: Vec::new(),
 });
-/// How often the panic handler tries to take the lock. All attempts together take a few milliseconds.
+/// The number of times that the panic handler tries to take the lock. All attempts together take a few milliseconds.
 const LOCK_TRIES: usize = 1_000_000;
 /// Wakes the control loop when a job has ended.
 static WAKE: Once<fn()> = Once::new();
@@ -215,7 +215,8 @@ pub fn is_job_running() -> bool {
         let mut workers = jobs.workers.iter();
         workers.any(|worker| worker.thread == thread && worker.job.is_some())
     };
-    // Others hold the lock only briefly. If it stays locked, this thread holds it, and so is not in a job.
+    // Other threads hold the lock only briefly. If every attempt fails, this thread must be the holder, so it is not
+    // running a job.
     let tries = core::iter::repeat_with(|| {
         core::hint::spin_loop();
         JOBS.try_with(find)

@@ -1,6 +1,7 @@
 //! The thread scheduler and its real-time classes.
 //!
-//! `policy` and `rayos_realtime` decide on plain data; `threads` and `real_time` carry the decisions out.
+//! `policy` and `rayos_realtime` make the scheduling decisions without touching hardware. `threads` and `real_time`
+//! carry them out.
 
 pub mod policy;
 #[cfg(target_os = "none")]

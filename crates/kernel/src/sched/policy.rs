@@ -4,7 +4,7 @@ use rayos_base::fixed::Vec;
 use rayos_base::limits::THREADS_MAX;
 use rayos_base::time::{Duration, Instant};
 
-/// A thread as policies see it.
+/// The properties of a thread that a scheduling policy needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Runnable {
     /// The thread's index in the thread table.
@@ -13,11 +13,11 @@ pub struct Runnable {
     pub priority: u8,
     /// Whether the thread is pinned to its core.
     pub is_pinned: bool,
-    /// Index among the real-time tasks of its core; if set, `priority` is ignored.
+    /// The thread's index among the real-time tasks of its core. If it is set, `priority` is ignored.
     pub task: Option<u8>,
 }
 
-/// The ready threads of one core, without the running one.
+/// A policy that orders the ready threads of one core. It does not hold the running thread.
 pub trait SchedulingPolicy {
     /// Adds a ready thread. Returns false if the queue is full, which cannot happen since it fits all threads.
     fn add(&mut self, thread: Runnable, now: Instant) -> bool;
@@ -25,10 +25,12 @@ pub trait SchedulingPolicy {
     /// Removes and returns the thread to run next.
     fn pick(&mut self, now: Instant) -> Option<Runnable>;
 
-    /// Removes and returns a thread for another core; `may_move` is checked last.
+    /// Removes and returns a thread that another core can run. `may_move` is called only for threads that pass all
+    /// other checks.
     fn steal(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable>;
 
-    /// Whether a ready thread should pre-empt `running`, which has run for `ran`.
+    /// Returns whether a ready thread should pre-empt the running thread. `ran` is how long that thread has been
+    /// running.
     fn preempts(&self, running: &Runnable, ran: Duration) -> bool;
 
     /// The time slice of `running`, if it has one.

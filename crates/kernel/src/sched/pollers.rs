@@ -12,9 +12,9 @@ use rayos_base::sync::IrqLock;
 use rayos_platform::arch::core_local;
 use rayos_platform::limits::STACK_BYTES;
 
-/// Poll functions whose thread has not started yet, with their core.
+/// The poll functions whose threads have not started yet, each paired with its core.
 static STARTING: IrqLock<Vec<(usize, PollFn)>> = IrqLock::new(Vec::new());
-/// Number of pollers on each core; an exiting one may overlap with its successor.
+/// The number of pollers on each core. It can exceed 1, because a new poller may start before the old one has exited.
 static POLLERS: [AtomicU8; CORES_MAX] = [const { AtomicU8::new(0) }; CORES_MAX];
 
 /// All cores except the control loop's.

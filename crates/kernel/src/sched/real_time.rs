@@ -27,7 +27,7 @@ pub(super) const NO_THREAD: &str = "cannot start a thread; see limits and mem";
 /// Delay between a task's creation and its first period, which gives its thread time to become ready.
 const START_AFTER: Nanos = 1_000_000;
 
-/// Generation of the synthetic load; its threads exit when it changes.
+/// The generation number of the synthetic load. The load threads exit when this number changes.
 static LOAD: AtomicUsize = AtomicUsize::new(0);
 
 /// The cores of this machine.
@@ -157,7 +157,8 @@ fn is_thread_of(id: TaskId, slot: usize) -> bool {
     is_alive && thread.task() == Some(id.index as u8) && thread.core.load(Relaxed) == id.core
 }
 
-/// Changes a core's policy. A schedule exists during the change, and is dropped afterwards if unused.
+/// Changes a core's policy. If the core has no schedule, one is created first. An unused schedule is dropped
+/// afterwards.
 fn edit(core: usize, change: impl FnOnce(&mut CorePolicy)) {
     // Allocate in advance, to avoid using the heap while holding the lock.
     let mut spare = Some(Box::<Schedule>::default());

@@ -47,7 +47,7 @@ pub fn after_interrupt(frame: &TrapFrame) {
     reschedule();
 }
 
-/// Attributes an overdue sample to the running thread before it is switched out.
+/// Takes an overdue sample before a context switch, so that it is attributed to the outgoing thread.
 #[inline(always)]
 pub(super) fn before_switch(core: usize) {
     let frame = backtrace::frame_pointer();
@@ -103,7 +103,7 @@ fn walk(frames: &mut [u32], at: Option<u64>, frame_pointer: u64, stack_pointer: 
         }
     };
     at.into_iter().for_each(&mut add);
-    // Assembly may use `rbp` for something else, so each frame must lie above the previous one.
+    // Assembly code may not use `rbp` as a frame pointer, so check that each frame lies above the previous one.
     let above = Cell::new(stack_pointer);
     let is_readable = |frame: u64, bytes: u64| {
         let is_above = above.replace(frame + 1) <= frame;

@@ -32,7 +32,8 @@ static FIRST_FAILURE: AtomicU64 = AtomicU64::new(NO_FAILURE);
 static SWITCHES_BEFORE: AtomicU64 = AtomicU64::new(0);
 /// Number of test threads that are still running.
 static LEFT: AtomicUsize = AtomicUsize::new(0);
-/// When the test ends: after this many wake-ups or, for the pre-emption test, at this time in nanoseconds.
+/// The point at which the test ends. It is a number of wake-ups for the wake-up test, and a time in nanoseconds for the
+/// pre-emption test.
 static GOAL: AtomicU64 = AtomicU64::new(0);
 
 pub fn view() -> SelfTestView {
@@ -124,7 +125,7 @@ fn start_thread(
     })
 }
 
-/// Tests exceptions and the stubs of all vectors on every core.
+/// Tests exception handling and the entry stub of each interrupt vector, on every core.
 fn start_exceptions() -> Result<(), SelfTestError> {
     set_name("exceptions");
     let run = |core: usize| {
@@ -204,7 +205,7 @@ fn wake_player(number: usize) {
     }
 }
 
-/// Wakes every thread of the ring to check the turn and the goal.
+/// Wakes every thread of the ring, so that each one checks `TURN` and `GOAL` again.
 fn open_ring() {
     IS_OPEN.store(true, Release);
     (0..PLAYERS.load(Acquire)).for_each(wake_player);

@@ -20,7 +20,7 @@ pub(crate) struct Semaphore {
 
 struct Waiting {
     threads: Vec<ThreadId, THREADS_MAX>,
-    /// Permits released for waiters that were not in the list yet.
+    /// The number of permits released for threads that had not yet joined the wait list.
     early: usize,
 }
 

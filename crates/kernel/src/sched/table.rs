@@ -67,7 +67,7 @@ pub(super) struct Thread {
     pub core: AtomicUsize,
     /// The isolated core that the thread was pinned to, or 0 if there is none.
     pub evicted_from: AtomicUsize,
-    /// The thread's index among its core's real-time tasks plus one, or 0 for an ordinary thread.
+    /// 0 for an ordinary thread. Otherwise, one more than the thread's index among its core's real-time tasks.
     task: AtomicU8,
     /// Whether the thread was woken while it was not waiting. If so, its next wait ends immediately.
     pub is_notified: AtomicBool,
@@ -146,7 +146,7 @@ impl Thread {
             .store(index.map_or(0, |index| index as u8 + 1), Relaxed);
     }
 
-    /// Records the wait when the thread leaves the run queue to run.
+    /// Records how long the thread waited in the run queue. Called when the thread starts to run.
     #[inline]
     pub(crate) fn end_wait(&self, now: Instant) {
         let since = Instant::from_nanos(self.ready_since.swap(0, Relaxed));
@@ -173,7 +173,7 @@ static HIGH_WATER: AtomicUsize = AtomicUsize::new(0);
 /// Held while a slot is allocated.
 static CLAIM_LOCK: IrqLock<()> = IrqLock::new(());
 
-/// Allocates a slot that is free, or whose thread has ended and left its stack.
+/// Allocates a slot. The slot of an ended thread is reused once no core is running on its stack.
 pub(super) fn claim() -> Option<usize> {
     CLAIM_LOCK.with(|()| {
         let is_usable = |thread: &Thread| match thread.state() {
@@ -308,7 +308,8 @@ pub(super) fn prepare(
     let thread = &THREADS[slot];
     let old_stack = thread.info.with(|label| label.stack);
     let stack = match old_stack {
-        // Reuse the slot's stack if it is large enough, or else leak it. With two sizes, a slot leaks at most once.
+        // Reuse the slot's stack if it is large enough, and leak it otherwise. There are only two stack sizes, so each
+        // slot leaks at most one stack.
         Some(stack) if stack.bytes() >= options.stack_bytes as u64 => {
             memory::rename_stack(stack, options.name);
             stack
@@ -337,7 +338,8 @@ pub(super) fn prepare(
     thread.context.prepare(stack.top(), run, slot);
     let core = options.pinned_to.unwrap_or_else(core_local::index);
     thread.core.store(core, Release);
-    // Hold the core's lock, so that a late wake-up of the slot's previous thread is recognised by its generation.
+    // Hold the core's lock, so that a late wake-up meant for the slot's previous thread sees the new generation and is
+    // ignored.
     CORES[core]
         .queue
         .with(|_| thread.set_state(ThreadState::Parked));

@@ -98,7 +98,8 @@ fn start(core: usize, priority: u8, entry: fn(usize), argument: usize) -> Option
     .ok()
 }
 
-/// Runs a test and counts its rounds. This thread outranks the test's threads, so they pause while it counts.
+/// Runs a test and counts its rounds. The test's threads pause during the count, because this thread has a higher
+/// priority.
 fn report(test: &Test) -> Result<u64, &'static str> {
     let count = test.priorities.len();
     let threads = core::array::from_fn(|index| {

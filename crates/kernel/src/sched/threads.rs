@@ -37,7 +37,7 @@ pub(super) struct RunQueue {
 
 pub(super) struct Core {
     pub(super) queue: IrqLock<RunQueue>,
-    /// The slot of the core's idle thread plus one, or 0 if there is no idle thread yet.
+    /// One more than the slot of the core's idle thread, or 0 if there is no idle thread yet.
     idle: AtomicUsize,
     switches: AtomicU64,
     idle_nanos: AtomicU64,
@@ -172,7 +172,7 @@ pub fn park_until(deadline: Instant) {
     wait(Some(deadline));
 }
 
-/// Waits until `deadline`; wake-ups meanwhile are kept for the next wait.
+/// Sleeps until `deadline`. A wake-up that arrives earlier stays pending until the thread's next wait.
 pub fn sleep_until(deadline: Instant) {
     let thread = &THREADS[current_slot()];
     let mut was_notified = false;
@@ -310,7 +310,8 @@ fn wake_locked(queue: &mut RunQueue, id: ThreadId, core: usize) -> Woken {
     }
 }
 
-/// An idle core for a thread whose own core is busy, or the core that an evicted thread returns to.
+/// Returns the core that a woken thread should move to, if any. An evicted thread returns to its original core, and a
+/// thread whose core is busy moves to an idle one.
 fn idle_core_for(thread: &Thread, own_core: usize) -> Option<usize> {
     let may_move = !thread.is_pinned.load(Relaxed) && thread.context.is_saved();
     if may_move && let Some(core) = isolation::maybe_repin(thread) {
@@ -377,8 +378,8 @@ pub fn reschedule() {
     context::switch(&THREADS[from].context, &THREADS[to].context);
 }
 
-/// Under the core's lock: wakes due sleepers, chooses the thread to run, and sets the
-/// timer.
+/// Wakes the threads whose deadlines have passed, chooses the next thread, and sets the timer. The caller holds the
+/// core's lock.
 fn choose(queue: &mut RunQueue, core: usize, from: usize, idle: usize, now: Instant) -> usize {
     while let Some((_, slot)) = queue
         .sleepers

@@ -17,7 +17,8 @@ pub struct ThreadsView {
 pub struct ThreadView {
     pub id: u64,
     pub name: Text<THREAD_NAME_MAX>,
-    /// `running`, `ready`, `sleeping`, `parked`; `waiting` for a real-time task.
+    /// The thread's state: `running`, `ready`, `sleeping` or `parked`. A real-time task shows `waiting` instead of
+    /// `ready`.
     pub state: &'static str,
     /// The thread's priority. Higher values run first.
     pub priority: u8,
@@ -26,7 +27,7 @@ pub struct ThreadView {
     pub is_pinned: bool,
     pub run_time: Duration,
     pub switches: u64,
-    /// The time for which the thread was ready while all the cores that may run it were busy.
+    /// The total time that the thread was ready but had to wait for a core.
     pub waited: Duration,
     pub longest_wait: Duration,
     pub stack_bytes: u64,

@@ -68,7 +68,7 @@ fn tenants_with_admin(handlers: &DeviceHandlers) -> u32 {
     tenants(handlers).filter(holds).count() as u32
 }
 
-/// Checks every device capability for every tenant without grants.
+/// Checks that tenants without grants are denied every device capability.
 fn defaults(handlers: &DeviceHandlers) -> DefaultDenyFacts {
     let grants = handlers.grants();
     let mut facts = DefaultDenyFacts {

@@ -121,8 +121,8 @@ impl Security {
         Ok(decision.effect)
     }
 
-    /// Updates the masks that device operations are checked against, if the policy has changed
-    /// or a tenant has got its first right.
+    /// Recomputes the capability masks for device operations. Does nothing unless the policy has changed or a tenant
+    /// has received its first right.
     pub fn sync_masks(&mut self, handlers: &mut DeviceHandlers) {
         let state = (self.policy.epoch(), handlers.grants().subjects().len());
         let done = match self.enforced.replace(state) {

@@ -1,22 +1,22 @@
 //! Capacities of the audit trail and measured boot.
 
 limits! {
-    /// Audit entries in memory.
+    /// The maximum number of audit entries kept in memory.
     AUDIT_ENTRIES_MAX = 8192;
-    /// Bytes of an audit entry's text; longer texts are truncated.
+    /// The maximum length in bytes of an audit entry's text. Longer texts are truncated.
     AUDIT_TEXT_MAX = 96;
-    /// Bytes of an audit entry's object name, chosen so that an entry and its hash take 192 bytes.
+    /// The maximum length in bytes of an audit entry's object name. It keeps each entry at 192 bytes.
     AUDIT_OBJECT_MAX = 36;
-    /// Distinct denials tracked at once so that their repeats can be merged into one audit entry.
+    /// The maximum number of distinct denials whose repeats are being merged at the same time.
     AUDIT_REPEATS_MAX = 16;
-    /// Audit trail anchors kept in memory.
+    /// The maximum number of audit trail anchors kept in memory.
     AUDIT_ANCHORS_MAX = 16;
-    /// Compliance violations kept in memory.
+    /// The maximum number of compliance violations kept in memory.
     COMPLIANCE_VIOLATIONS_MAX = 64;
-    /// Bytes of the firmware's measurement log; QEMU's firmware uses 64 KiB.
+    /// The maximum size in bytes of the firmware's measurement log. QEMU's firmware uses 64 KiB.
     FIRMWARE_LOG_BYTES_MAX = 96 * 1024;
-    /// Bytes of the measurement log, at most 1/16 of the heap; `tpm verify` hashes all of it.
+    /// The maximum size in bytes of the measurement log. The log also never exceeds 1/16 of the heap.
     EVENT_LOG_BYTES_MAX = 8 * 1024 * 1024;
-    /// Concurrent TPM commands of users.
+    /// The maximum number of TPM commands that users can run at the same time.
     TPM_REQUESTS_MAX = 6;
 }

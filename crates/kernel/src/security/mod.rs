@@ -38,11 +38,11 @@ pub struct Security {
     leased: BTreeSet<Tenant>,
     /// Digests of the compiled programs already measured. The event log's capacity bounds this set.
     programs: BTreeSet<Digest>,
-    /// Pending digest of the kernel's code.
+    /// Receives the digest of the kernel's code once it has been computed.
     code: Option<Receiver<SizedDigest>>,
     /// The pending anchor, and the number of its measurement.
     anchoring: Option<(Anchor, MeasurementNumber)>,
-    /// Measured boot state last recorded in the audit trail.
+    /// The state of the measured boot, as last recorded in the audit trail.
     audited: subsystem::AuditedBootState,
     secrets: SecretFacts,
     /// A seed that is saved on disk for the next boot's random number generator.

@@ -130,7 +130,7 @@ impl Security {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Records completed boot phases, and changes of the root of trust.
+    /// Adds audit entries for completed boot phases and for changes of the root of trust.
     fn audit_boot(&mut self, now: Instant) {
         while let Some(phase) = MeasuredPhase::ALL.get(self.audited.phases)
             && let Some((_, Some(_))) = self.measured.phases().nth(self.audited.phases)
@@ -159,7 +159,7 @@ impl Security {
         }
     }
 
-    /// Extends PCR 12 with the head of the trail when that is due.
+    /// Extends PCR 12 with the head of the trail if an anchor is due.
     fn anchor(&mut self, now: Instant) {
         if let Some((anchor, sequence)) = self.anchoring
             && self.measured.logged_count() >= sequence
@@ -193,7 +193,7 @@ impl Security {
 }
 
 impl Security {
-    /// Hashes the kernel's code on another core, because it takes many ticks.
+    /// Hashes the kernel's code on another core, because hashing would block the control loop for many ticks.
     fn measure_code(&mut self, cx: &mut KernelContext) {
         let Some(parts) = self.measured.code_to_hash() else {
             return;
@@ -222,7 +222,7 @@ impl Security {
 }
 
 impl Subsystem for Security {
-    /// Expires rights before any check in this tick.
+    /// Removes expired rights before any access check runs in this tick.
     fn receive(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         cx.handlers.grants_mut().expire_rights(now);

@@ -78,8 +78,8 @@ impl Security {
             .append(now, event.level(Level::Warning).outcome(Outcome::Denied));
     }
 
-    /// Checks whether the subject may execute the program, measures it, and moves the subject
-    /// along the domain transition. A workload that cannot be measured does not run.
+    /// Checks that the subject may execute the program, measures the program, and applies the policy's domain
+    /// transition to the subject. A workload that cannot be measured does not run.
     pub fn authorize_launch(
         &mut self,
         now: Instant,
@@ -155,7 +155,7 @@ impl Security {
         Ok(())
     }
 
-    /// Leases a free tenant with these standing capabilities and the default quotas.
+    /// Leases a free tenant, and gives it the default quotas and these capabilities for the whole lease.
     pub fn lease_tenant(
         cx: &mut KernelContext,
         capabilities: CapabilitySet,
@@ -168,7 +168,7 @@ impl Security {
         Ok(tenant)
     }
 
-    /// Ends a lease, and all rights of the tenant.
+    /// Ends a tenant's lease and revokes all of the tenant's rights.
     pub fn release_tenant(cx: &mut KernelContext, tenant: Tenant) {
         if cx.get_mut::<Self>().leased.remove(&tenant) {
             reset(cx, tenant, CapabilitySet::NONE);

@@ -12,7 +12,7 @@ pub fn commands() -> impl Iterator<Item = &'static Command> + Clone {
     ALL.call_once(merge_rows).iter()
 }
 
-/// Merges rows of the same name into one command, whichever subsystems define them.
+/// Merges rows with the same name into one command, even if they come from different subsystems.
 fn merge_rows() -> Vec<Command> {
     let registered = REGISTRY.iter().flat_map(|entry| entry.commands);
     let rows = || {

@@ -66,7 +66,8 @@ fn check(call: &Call) -> Result<(), Failure> {
     }
 }
 
-/// The argument at `index`; past the end, the last argument if it is repeatable.
+/// Returns the argument at `index`. If `index` is past the end and the last argument is repeatable, returns that
+/// argument.
 pub(crate) fn argument_at(action: &'static Action, index: usize) -> Option<&'static Argument> {
     let repeated = action.arguments.last().filter(|last| last.is_repeated);
     action.arguments.get(index).or(repeated)

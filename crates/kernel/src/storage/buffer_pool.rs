@@ -41,7 +41,8 @@ impl DmaBufferPool {
         usage!(SHELF_BUFFERS_MAX, used: self.buffers.len(), refused: self.refused).evicting()
     }
 
-    /// Removes and returns the smallest buffer that holds `bytes`, unless that buffer is twice as large as needed.
+    /// Removes and returns the smallest buffer that can hold `bytes`. Buffers of at least twice the needed size are not
+    /// used.
     fn take(&mut self, bytes: usize) -> Option<Buffer> {
         let buffers = self.buffers.iter().enumerate();
         let fits = buffers.filter(|(_, buffer)| {

@@ -1,14 +1,14 @@
 //! Capacities of disk commands.
 
 limits! {
-    /// Concurrent disk reads of load generators.
+    /// The maximum number of disk reads that load generators can have in flight.
     LOAD_BUFFERS_MAX = 32;
-    /// Disk commands at a time: one per console.
+    /// The maximum number of disk commands that run at the same time, one for each console.
     DISK_ERRANDS_MAX = 4;
-    /// Bytes that a disk command reads or writes: eight sectors, which fill a screen.
+    /// The maximum number of bytes that a disk command reads or writes. Eight sectors fill a screen.
     DISK_ERRAND_BYTES = 4096;
     /// Maximum queue depth of a disk benchmark.
     MEASURE_DEPTH_MAX = 32;
-    /// Released DMA buffers kept for reuse by the next disk; twice as many as all logs need.
+    /// The maximum number of released DMA buffers kept for reuse. It is twice what all logs need.
     SHELF_BUFFERS_MAX = 60;
 }

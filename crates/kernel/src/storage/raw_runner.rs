@@ -47,7 +47,7 @@ pub struct RawDiskRunner {
 struct Slot {
     /// The slot's buffer, or `None` while a disk is using it.
     buffer: Option<Buffer>,
-    /// While a command is in flight: the name of its disk, and the channel for its result.
+    /// The running command's disk name and result channel, or `None` if no command is in flight.
     running: Option<(&'static str, Sender<RawDiskResult>)>,
 }
 

@@ -100,8 +100,8 @@ impl Storage {
         self.update_system_disk(now, memory);
     }
 
-    /// Steps a subsystem's log. Records found when it is opened go to `recovered`. Returns `None` if there is no system
-    /// disk.
+    /// Advances a subsystem's log. While the log is being opened, its existing records are passed to `recovered`.
+    /// Returns `None` if there is no system disk.
     pub fn step_log(
         &mut self,
         area: &LogArea,

@@ -83,8 +83,8 @@ impl Subsystem for Storage {
         self.volumes.flush();
     }
 
-    /// Whether storage is ready for power-off. A disk that is still being prepared is awaited too, so that the commands
-    /// typed in the meantime are persisted.
+    /// Returns whether storage is ready for power-off. It is not ready while a disk is being prepared, because commands
+    /// typed in the meantime still have to be saved.
     fn is_quiesced(&self, _: &KernelContext) -> bool {
         !self.is_preparing() && self.volumes.is_durable() && self.files.is_quiesced()
     }

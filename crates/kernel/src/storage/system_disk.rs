@@ -38,14 +38,15 @@ pub enum SystemDisk {
     },
 }
 
-/// A disk came into use, or went out of use.
+/// Reports that the system disk was opened or closed.
 pub enum SystemDiskChange {
     Opened(DiskLayout),
     Closed,
 }
 
 impl SystemDisk {
-    /// Closes the system disk if it has gone, or opens the first usable disk if there is none. Returns the change.
+    /// Closes the system disk if it has gone. If no system disk is open, opens the first usable disk. Returns what
+    /// changed.
     pub fn step(
         &mut self,
         now: Instant,
@@ -341,7 +342,7 @@ impl SubsystemLogs {
             .entries
             .iter()
             .filter_map(|it| match it.log.may_reopen() {
-                // If no retry is scheduled yet, ask for an immediate step, which schedules it.
+                // If no retry is scheduled yet, request an immediate step to schedule one.
                 true => it.retry.next_deadline().or(Some(Instant::ZERO)),
                 false => it.log.next_deadline(),
             });
@@ -396,7 +397,7 @@ mod tests {
         system_disk
     }
 
-    /// A disk in use, whose audit log is open.
+    /// Sets up a system disk and opens its audit log.
     fn in_use(rig: &mut RamDisks) -> (DiskLayout, SubsystemLogs) {
         let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
         rig.disks = std::vec![std::vec![0; SECTORS as usize * SECTOR_BYTES]];
@@ -516,7 +517,7 @@ mod tests {
         let mut rig = RamDisks::new(&[SECTORS]);
         assert_eq!(open_and_append(NEW, &mut rig), Ok(0));
         assert_eq!(open_and_append(NEW, &mut rig), Ok(1));
-        // A release that puts a longer log in this area must not overwrite the existing log.
+        // If a later kernel version puts a longer log in this area, it must not overwrite the existing log.
         const LONGER: &LogArea = &LogArea::small("longer", LogArea::FIRST_UNFORMATTED_PART, 4);
         assert_eq!(
             open_and_append(LONGER, &mut rig),

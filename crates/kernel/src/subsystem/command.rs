@@ -24,7 +24,7 @@ pub enum ActionHandler {
     Change(GuardedHandler),
     /// A read-only handler that has to wait for its result.
     ReadOnlyAsync(HandlerFn),
-    /// A built-in of the session.
+    /// An action that the session handles itself.
     Session(SessionAction),
 }
 
@@ -114,7 +114,7 @@ pub const ADMINISTER_FROM_FILE: Access = Access {
 };
 
 impl Access {
-    /// Access with side effects. Making a device do any work counts as a side effect.
+    /// Creates an access level for commands with side effects. Any use of a device counts as a side effect.
     const fn change(capability: Capability) -> Self {
         Self {
             needs: CapabilitySet::of(capability),
@@ -207,7 +207,8 @@ pub struct Command {
 }
 
 impl Argument {
-    /// The name in usage lines and errors; the keyword itself if only one is allowed.
+    /// Returns the argument's name for usage lines and errors. An argument that accepts only one keyword is shown as
+    /// that keyword.
     pub const fn display_name(&self) -> &'static str {
         match self.kind {
             ArgumentKind::Keyword([word]) => word,
@@ -313,7 +314,7 @@ macro_rules! actions {
 }
 pub(crate) use actions;
 
-/// A command whose first action runs if no subcommand is given.
+/// Creates a command whose first action runs if no subcommand is given.
 pub const fn command(
     group: Group,
     name: &'static str,
@@ -339,7 +340,7 @@ pub const fn extend_command(name: &'static str, actions: &'static [Action]) -> C
     }
 }
 
-/// The only action of a command without subcommands.
+/// Creates the action of a command that has no subcommands.
 pub const fn sole_action(
     arguments: &'static [Argument],
     access: Access,
@@ -401,17 +402,17 @@ pub struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// The argument at `index`, if given.
+    /// Returns the text of the argument at `index`, if it was given.
     pub fn text(&self, index: usize) -> Option<&'a str> {
         self.arguments.get(index).copied()
     }
 
-    /// The number at `index`, if given.
+    /// Returns the argument at `index` as a number, if it was given.
     pub fn number(&self, index: usize) -> Option<u64> {
         self.text(index)?.parse().ok()
     }
 
-    /// The tenant at `index`, if given.
+    /// Returns the argument at `index` as a tenant, if it was given.
     pub fn tenant(&self, index: usize) -> Option<Tenant> {
         Tenant::parse(self.text(index)?)
     }
@@ -457,7 +458,7 @@ impl Permit {
         self.subject
     }
 
-    /// The authorised command.
+    /// Returns the name of the authorised command.
     pub const fn name(&self) -> FullName<'static> {
         FullName {
             command: self.command,

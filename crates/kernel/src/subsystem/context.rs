@@ -67,7 +67,8 @@ pub struct KernelContext {
     pub evidence: EvidenceQueue,
     /// Whether the settings listed by `Subsystem::save` have changed.
     pub is_unsaved: bool,
-    /// If set, device interrupts are not armed after this tick, and the next tick runs by this time.
+    /// The deadline for the next tick while devices are being polled. If it is set, device interrupts are not armed
+    /// after this tick.
     pub polls_at: Option<Instant>,
     /// Remote sessions waiting to be started.
     pub logins: Vec<Login>,
@@ -78,7 +79,8 @@ pub struct KernelContext {
     wake_set: WakeSet,
     has_started: bool,
     pause_cursor: PauseCursor,
-    /// The requested power action, performed once all subsystems are quiesced or at the deadline.
+    /// The requested power action and its deadline. The action runs when all subsystems are quiesced or the deadline
+    /// passes.
     pending_power: Option<(PowerAction, Instant)>,
 }
 
@@ -301,7 +303,7 @@ impl KernelContext {
         }
     }
 
-    /// The earliest deadline of all subsystems, after `end_tick`.
+    /// Returns the earliest deadline of all subsystems. Call this after `end_tick`.
     pub fn subsystems_deadline(&self) -> Option<Instant> {
         let wake_set = &self.wake_set;
         let awake =
@@ -417,7 +419,7 @@ impl KernelContext {
         self.pending_power.map(|(_, at)| at)
     }
 
-    /// Performs the pending power action if it is due; on real hardware, that does not return.
+    /// Performs the pending power action if it is due. On real hardware, this function then never returns.
     pub fn maybe_run_power_action(&mut self) -> bool {
         let Some((action, _)) = self.pending_power else {
             return false;
@@ -449,7 +451,7 @@ fn wait_for_entropy(machine: &mut dyn Machine) -> SystemRng {
     panic!("no entropy source works; add a virtio-rng device or use a processor with RDRAND")
 }
 
-/// Builds a view in a box, in a separate stack frame: views are large, and commands run deep in the stack.
+/// Builds a view and boxes it. This is a separate function to keep the large view out of the caller's stack frame.
 #[inline(never)]
 fn boxed_view<V: Default>(fill: impl FnOnce(&mut V)) -> Box<V> {
     let mut view = Box::default();

@@ -66,7 +66,8 @@ impl Jobs {
 }
 
 impl KernelContext {
-    /// Starts a job, which owns its inputs. A failure of the job has no effect other than cancelling the receiver.
+    /// Starts a job on another core. The job owns its inputs, so if it fails, the only effect is that the receiver is
+    /// cancelled.
     #[track_caller]
     pub fn start_job<T: Send + 'static>(
         &mut self,

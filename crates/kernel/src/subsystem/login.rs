@@ -9,7 +9,7 @@ use rayos_base::oneshot::Sender;
 use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
 
-/// The output buffer size; when it is full, output waits for the client.
+/// The size of the output buffer. When the buffer is full, the session waits for the client to read.
 const OUTPUT_BYTES: usize = 32 * 1024;
 
 /// A request for a session; the kernel takes it from `KernelContext::logins`.
@@ -29,7 +29,7 @@ pub struct Pipe {
     pub input: VecDeque<u8>,
     pub output: VecDeque<u8>,
     pub errors: VecDeque<u8>,
-    /// Columns and rows.
+    /// The size of the client's terminal, as columns and rows.
     pub size: Option<(u16, u16)>,
     pub has_input_ended: bool,
     /// Whether the client has disconnected.
@@ -40,7 +40,7 @@ pub struct Pipe {
     pub started_line: Option<String>,
     /// Whether the program holds a resource that others may be waiting for.
     pub is_holding: bool,
-    /// Wakes a program that runs as a task whenever the client is active.
+    /// Wakes the program's task when the client does something. Used only if the program runs as a task.
     pub notifier: Option<Sender<()>>,
     pub counts: ConsoleView,
 }

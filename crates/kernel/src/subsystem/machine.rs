@@ -38,18 +38,20 @@ use rayos_realtime::RealTimeCores;
 /// The hardware interface that the kernel runs on.
 pub trait Machine: Any {
     fn now(&self) -> Instant;
-    /// A handle to the same clock, for use on another core.
+    /// Returns a handle to the machine's clock that another core can use.
     fn clock_handle(&self) -> Clock;
     /// Returns raw entropy for seeding the RNG, if `source` has any. Other code uses `KernelContext::random_bytes`.
     fn entropy(&mut self, source: SeedSource) -> Option<Seed>;
-    /// Console `index`: 0 is the serial line, 1 the screen with its keyboard, 2 the virtual display, 3 the virtio
-    /// console. `None` if it is unplugged.
+    /// Returns the console at `index`, or `None` if it is unplugged.
+    ///
+    /// Console 0 is the serial line, 1 is the screen and keyboard, 2 is the virtual display, and 3 is the virtio
+    /// console.
     fn console(&mut self, index: usize) -> Option<&mut dyn Console>;
     /// The port that connects the host to the guest agent.
     fn agent_port(&mut self) -> Option<&mut dyn Console> {
         None
     }
-    /// Disk `index`; the slot of an unplugged disk stays empty.
+    /// Returns the disk at `index`. The slot of an unplugged disk stays empty.
     fn disk(&mut self, _index: usize) -> Option<&mut dyn Disk> {
         None
     }
@@ -57,7 +59,7 @@ pub trait Machine: Any {
     fn tpm(&mut self) -> Option<&mut dyn TpmPort> {
         None
     }
-    /// Allocates a DMA buffer for disks that is never freed; `None` if memory is exhausted.
+    /// Allocates a DMA buffer for disk I/O, or returns `None` if memory is exhausted. The buffer is never freed.
     fn take_buffer(&mut self, _bytes: usize) -> Option<Buffer> {
         None
     }
@@ -86,19 +88,19 @@ pub trait Machine: Any {
     fn threads(&self, view: &mut ThreadsView);
     /// Reports the usage of the machine's bounded resources, by their names in `limits!`.
     fn usages(&self, _visit: &mut dyn FnMut(&Usage)) {}
-    /// NIC `index`; it remains available while its device is unplugged.
+    /// Returns the network port at `index`. A port remains available while its device is unplugged.
     fn port(&mut self, _index: usize) -> Option<&mut dyn NetworkPort> {
         None
     }
     /// Services device interrupts and expired device timers.
     fn poll_devices(&mut self, _now: Instant) {}
-    /// Excludes a pause of the control loop from device timeouts.
+    /// Extends the device timeouts by the time for which the control loop was paused.
     fn on_pause(&mut self, _pause: Pause) {}
     /// Whether all devices present at boot have been probed. No command is accepted before that.
     fn are_devices_started(&self) -> bool {
         true
     }
-    /// Prepares the devices for the loop to sleep; returns true if one already has work.
+    /// Prepares the devices before the control loop sleeps. Returns true if a device already has work.
     fn prepare_sleep(&mut self, _now: Instant) -> bool {
         false
     }
@@ -118,7 +120,8 @@ pub trait Machine: Any {
     fn start_job(&mut self, job: Job) -> Result<(), Full>;
     /// Takes the next finished job.
     fn take_finished_job(&mut self) -> Option<FinishedJob>;
-    /// Calls `poll` in a loop until it finishes. `rank` selects the core, counting down from the highest.
+    /// Starts a thread that calls `poll` until `poll` reports that it has finished. `rank` selects the core, counting
+    /// down from the last one.
     fn start_poller(&mut self, _rank: usize, _poll: PollFn) -> Result<(), &'static str> {
         Err("cores do not poll in the simulator")
     }
@@ -138,7 +141,7 @@ pub trait Machine: Any {
     fn profiler(&self) -> Option<&dyn Profiler> {
         None
     }
-    /// Runs real-time tasks; `None` where the cores are simulated.
+    /// Returns the interface for running real-time tasks, or `None` if the cores are simulated.
     fn real_time(&self) -> Option<&'static dyn RealTimeCores> {
         None
     }

@@ -26,7 +26,7 @@ impl KernelContext {
         self.collect(visit, visit_limits);
     }
 
-    /// Like `visit_measurements`, but skips the limits, which take longer than all the rest.
+    /// Like `visit_measurements`, but skips the measurements of limits, which take the most time to collect.
     pub fn visit_without_limits(&self, visit: &mut MeasurementVisitor<'_>) {
         self.collect(visit, |_, _| {});
     }

@@ -72,12 +72,12 @@ pub struct SubsystemEntry {
     pub routes: &'static [CommandRoute],
     /// The number of consoles that the subsystem provides, each with a shell session.
     pub consoles: usize,
-    /// The name by which `recover` can restart the subsystem, and its port. Saved settings survive the restart.
+    /// The service name and port of a subsystem that `recover` can restart. Saved settings survive the restart.
     pub service: Option<(&'static str, u16)>,
 }
 
 impl SubsystemEntry {
-    /// An entry with only a constructor.
+    /// Creates an entry with the given constructor and default values for the other fields.
     #[track_caller]
     pub const fn of(new: fn(&mut KernelContext) -> Box<dyn Subsystem>) -> Self {
         Self {
@@ -106,13 +106,15 @@ pub trait Subsystem: Any {
     /// Sends pending output. Subsystems are called in reverse registry order.
     fn send(&mut self, _cx: &mut KernelContext) {}
 
-    /// When the next tick is needed even without input; a past time means immediately.
+    /// Returns when the subsystem must run again even if no input arrives. A time in the past means immediately.
     fn next_deadline(&self, _cx: &KernelContext) -> Option<Instant> {
         None
     }
 
-    /// Whether the subsystem expects no event that needs an immediate response. Ticks skip an idle subsystem until its
-    /// deadline passes, it is mutated or a client connects. A busy node still visits it at least every 20 ms.
+    /// Returns whether the subsystem is idle, meaning that it expects no urgent event.
+    ///
+    /// Ticks skip an idle subsystem until its deadline passes, another part of the kernel changes it, or a client
+    /// connects. A busy node still visits it at least every 20 ms.
     fn is_idle(&self, _cx: &KernelContext) -> bool {
         false
     }
@@ -123,7 +125,7 @@ pub trait Subsystem: Any {
     /// Reports current warnings for the operator, each with the command that shows details.
     fn visit_warnings(&self, _visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {}
 
-    /// Heap memory that the subsystem will allocate later, and that others must leave free.
+    /// Returns the number of heap bytes that the subsystem will allocate later. Other subsystems must leave them free.
     fn reserved_bytes(&self) -> u64 {
         0
     }
@@ -131,10 +133,10 @@ pub trait Subsystem: Any {
     /// Emits measurements for monitoring.
     fn visit_measurements(&self, _cx: &KernelContext, _visit: &mut MeasurementVisitor<'_>) {}
 
-    /// Lists the settings that persist across reboots. Set `KernelContext::is_unsaved` when they change.
+    /// Stores the settings that persist across reboots. Set `KernelContext::is_unsaved` when they change.
     fn save(&self, _saved: &mut SavedSettings) {}
 
-    /// Called when a disk becomes the system disk: adds the saved settings that are not yet present.
+    /// Restores the saved settings that the subsystem does not have yet. Called when a disk becomes the system disk.
     fn restore(&mut self, _cx: &mut KernelContext, _saved: &SavedSettings) {}
 
     /// Prepares for a restart: closes ports and resets clients. The subsystem is replaced once it is idle.

@@ -9,8 +9,10 @@ use rayos_base::log::Level;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Serialised lists by name. A list needs a new name if its item format changes, except for variants appended to an
-/// enum.
+/// Serialised lists of settings, keyed by name.
+///
+/// A list needs a new name if the format of its items changes. Appending a variant to an enum does not count as a
+/// change.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedSettings(pub BTreeMap<String, Vec<u8>>);
 

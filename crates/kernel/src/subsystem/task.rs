@@ -36,7 +36,8 @@ pub enum CommandOutcome {
     Done,
     /// The command continues as a task.
     Wait(Task),
-    /// An action, such as a reboot, that ends all output. The session runs it once the report has been sent.
+    /// The session sends the report and then runs this action. Used for actions after which no output is possible, such
+    /// as a reboot.
     AfterOutput(DeferredAction),
     /// Attaches the user's terminal to another program.
     Attach(Box<dyn Terminal>),
@@ -44,7 +45,8 @@ pub enum CommandOutcome {
 
 /// A program attached to a user's terminal.
 pub trait Terminal {
-    /// Passes input and returns at most `output_max` bytes of output; `None` if the program is gone.
+    /// Passes input to the program and returns up to `output_max` bytes of its output. Returns `None` if the program
+    /// has ended.
     fn exchange(
         &mut self,
         cx: &mut KernelContext,
@@ -90,7 +92,7 @@ pub struct TaskContext(Rc<Shared>);
 
 struct Shared {
     lent: RefCell<(ContextOwner, Box<Report>)>,
-    /// While set, the task polls a condition on every tick, until this time.
+    /// If set, the task is polled on every tick until this time.
     polls_until: Cell<Option<Instant>>,
 }
 
@@ -181,13 +183,13 @@ impl Task {
 }
 
 impl TaskContext {
-    /// Runs `work` with the kernel context and the report. Any waiting must happen after it returns.
+    /// Runs `work` with the kernel context and the report. `work` must not block.
     pub fn with<R>(&mut self, work: impl FnOnce(&mut KernelContext, &mut Report) -> R) -> R {
         let lent = &mut *self.0.lent.borrow_mut();
         work(&mut lent.0, &mut lent.1)
     }
 
-    /// Adds to the report.
+    /// Runs the closure with the command's report.
     pub fn show<R>(&mut self, show: impl FnOnce(&mut Report) -> R) -> R {
         self.with(|_, report| show(report))
     }
@@ -226,7 +228,7 @@ impl TaskContext {
         self.0.polls_until.set(None);
     }
 
-    /// Calls `poll_each_tick` on every tick until it returns a value. The task's timeout restarts afterwards.
+    /// Calls the closure on every tick until it returns a value. The task's timeout restarts afterwards.
     pub async fn poll_each_tick<T>(
         &mut self,
         mut poll: impl FnMut(&mut KernelContext) -> Option<T>,

@@ -11,7 +11,8 @@ use rayos_base::metric::Usage;
 use rayos_platform::limits::{INTERRUPT_SOURCES_MAX, LARGE_STACK_BYTES, MEMORY_RANGES_MAX};
 
 impl KernelContext {
-    /// One entry per limit, with the highest usage among its instances and the sum of their rejections.
+    /// Returns one entry per limit. If several tables share a limit, the entry has their highest usage and the sum of
+    /// their rejections.
     pub fn usages(&self) -> Vec<Usage> {
         let mut usages: Vec<Usage> = Vec::with_capacity(self.limits().count());
         self.visit_usages(&mut |usage| {
@@ -31,7 +32,7 @@ impl KernelContext {
         usages
     }
 
-    /// Visits all usages; a name may occur more than once.
+    /// Visits the usage of every bounded resource. Several resources may share one limit name.
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         self.snapshot.usages.iter().for_each(&mut *visit);
         visit(&self.jobs.usage());

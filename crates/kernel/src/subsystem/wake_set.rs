@@ -1,17 +1,19 @@
 //! Selects the subsystems that a tick visits.
 //!
-//! A full round visits all subsystems. A short tick visits only the subsystems that have work.
+//! A full round visits all subsystems. A short tick visits only the subsystems that have work. When ticks are frequent,
+//! a full round would delay the next request, so a sweep visits the idle subsystems one at a time instead.
 //!
-//! Invariant: all subsystems see the changes of a tick within `ROUND_INTERVAL`, so an idle one may be late but misses
-//! nothing. When ticks are frequent, idle subsystems are swept one at a time, because a full round would delay the next
-//! request.
+//! Invariant: every subsystem sees the changes of a tick within `ROUND_INTERVAL`. An idle subsystem may therefore react
+//! late, but misses nothing.
 
 use rayos_base::time::{Duration, Instant};
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// The interval between two visits of a sweep. The whole sweep must finish within half of `ROUND_INTERVAL`.
+/// The time that a sweep waits between one subsystem and the next. The whole sweep must finish within half of
+/// `ROUND_INTERVAL`.
 const SWEEP_STEP: Duration = Duration::from_micros(100);
-/// The most short ticks between rounds. It bounds the wait if the clock does not advance, as in the simulator.
+/// The maximum number of short ticks between two rounds. It ensures progress if the clock stands still, as it can in
+/// the simulator.
 const SHORT_TICKS_MAX: u32 = 512;
 
 /// The awake subsystems, as bit sets indexed by registry position.
@@ -138,7 +140,7 @@ mod tests {
         Instant::from_nanos(millis * 1_000_000)
     }
 
-    /// Three subsystems after a round at 100 ms, in which the middle one became idle.
+    /// Returns a set of three subsystems. The middle one became idle in a round at 100 ms.
     fn with_one_idle(deadline: Option<Instant>) -> WakeSet {
         let mut wake_set = WakeSet::new(3);
         wake_set.begin_tick(at(100));

@@ -20,7 +20,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     },
 )];
 
-/// Every PCI function, with its driver and state.
+/// Lists every PCI function with its driver and state.
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let view = cx.devices();
     let mut table = report.table(
@@ -55,7 +55,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-/// Counters of every device with a driver, and of its queues.
+/// Shows the device and queue counters of every device that has a driver.
 fn stats(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let view = cx.devices();
     let mut table = report.table(

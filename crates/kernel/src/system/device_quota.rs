@@ -184,7 +184,7 @@ fn limit_value(limit: Option<u64>) -> Value<'static> {
     limit.map_or(Value::Text(NONE), Value::Count)
 }
 
-/// Formats a quota's usage, or a dash for rates and bounds, which have no usage.
+/// Formats how much of a quota is in use. Rates and bounds have no usage, and are shown as a dash.
 fn held_value(quota: &QuotaView, amount: Option<u64>) -> Value<'static> {
     match quota.resource.kind() {
         QuotaKind::Held => amount.into(),

@@ -150,7 +150,7 @@ fn strategies(_: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-/// Benchmarks the allocation strategies by replaying the same random calls with each.
+/// Benchmarks the allocation strategies. Each strategy handles the same random sequence of calls.
 fn bench(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     control()?;
     let (bytes, clock) = (

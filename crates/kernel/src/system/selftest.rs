@@ -93,7 +93,7 @@ fn start(test: SelfTest, cx: &mut KernelContext, report: &mut Report) -> Command
     Ok(CommandOutcome::Done)
 }
 
-/// Runs hash jobs and compares their results. One more job than there are workers is in flight, so none is idle.
+/// Runs hash jobs and compares their results. It keeps one extra job queued, so that no worker is idle.
 fn jobs(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let seconds = call.number(0).unwrap_or(JOB_SECONDS_DEFAULT);
     let end = kernel.now() + Duration::from_secs(seconds);

@@ -27,8 +27,9 @@ const ACTION_TTL: Duration = Duration::from_secs(600);
 /// Grace period in which a shutdown can be undone.
 const SHUTDOWN_AFTER: Duration = Duration::from_secs(10);
 const OPERATOR_TTL: Duration = Duration::from_secs(7 * 86_400);
-/// The initial throttle, which is halved on each repeat. It is in new connections per second for an address, and in
-/// percent of a core for a container.
+/// The initial rate limit of a throttle. It is halved each time that the throttle is applied again.
+///
+/// The unit is new connections per second for an address, and per cent of a core for a container.
 const THROTTLE_INITIAL: u64 = 20;
 const THROTTLE_MIN: u64 = 2;
 const OPERATOR_ADDRESS: &str =
@@ -87,7 +88,7 @@ pub(super) struct ThreatAction {
     pub suspect: Suspect,
     /// When the action expires, or `None` if it lasts until it is undone.
     pub until: Option<Instant>,
-    /// The rate limit, for a throttle.
+    /// The rate limit, if the response is a throttle.
     pub rate: u64,
 }
 
@@ -222,7 +223,8 @@ impl Threats {
         number: u64,
     ) -> Result<Option<&'static str>, &'static str> {
         let index = self.actions.iter().position(|it| it.number == number);
-        // A response that is applied again gets a new number. For an older number, find the response through its event.
+        // A response gets a new number each time that it is applied. If `number` is an old one, find the response
+        // through its event.
         let event = self.events.iter().find(|it| it.number == number);
         let index =
             index.or_else(|| event.and_then(|it| self.find_action(it.response, &it.suspect)));
@@ -242,7 +244,7 @@ impl Threats {
         Ok(error)
     }
 
-    /// Resets a suspect's counts, and puts its baselines back into learning.
+    /// Resets a suspect's counts, and restarts the learning period of its baselines.
     pub(super) fn accept_as_normal(&mut self, suspect: &Suspect) {
         self.tallies.iter_mut().for_each(|it| it.forget(suspect));
         for watch in &mut self.watches {

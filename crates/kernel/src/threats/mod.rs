@@ -30,11 +30,11 @@ use rayos_base::token_bucket::TokenBucket;
 use signs::{SuspectTallies, THREAT_TALLIES_MAX, ThreatAttempt};
 
 limits! {
-    /// Threats and responses retained for `threat events`; older ones remain in the audit trail.
+    /// The maximum number of events kept for `threat events`. Older ones remain in the audit trail.
     THREAT_EVENTS_MAX = 128;
-    /// Active threat responses, of which at most three quarters may be automatic.
+    /// The maximum number of active threat responses. At most three quarters may be automatic.
     THREAT_ACTIONS_MAX = 64;
-    /// Addresses exempt from blocking because an operator has authenticated from them.
+    /// The maximum number of addresses that are never blocked because an operator logged in from them.
     THREAT_OPERATORS_MAX = 64;
 }
 
@@ -45,10 +45,10 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| Box::new(Threats::new(cx)))
 };
 
-/// Within this window, repeats of a sign for one suspect form a single event.
+/// Repeated detections of the same sign and suspect within this time are merged into one event.
 const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(60);
-/// After `SCANS_BURST` reports, one port scan is reported per this many seconds, so that spoofed scans cannot fill the
-/// audit trail.
+/// The minimum number of seconds between port scan reports, after the first `SCANS_BURST`. It keeps spoofed scans from
+/// filling the audit trail.
 const SCAN_SECONDS: u64 = 30;
 const SCANS_BURST: u64 = 8;
 
@@ -93,7 +93,8 @@ struct Operator {
 
 pub struct Threats {
     mode: ThreatMode,
-    /// Counts per suspect: index 0 for evidence from a connection or program, index 1 for forgeable evidence.
+    /// The violation counts of each suspect. Table 0 holds evidence from connections and programs. Table 1 holds
+    /// evidence that could be forged.
     tallies: [SuspectTallies; 2],
     watches: Vec<ThreatWatch>,
     sampled_at: Instant,
@@ -230,7 +231,7 @@ impl Threats {
             .iter()
             .rev()
             .take_while(|it| at < it.at + DEDUPLICATION_WINDOW);
-        // A suspect that continues after an action was undone gets a new event at once.
+        // If a suspect continues after its response was undone, report a new event at once.
         let is_same = |it: &ThreatEvent| {
             let is_over =
                 it.response.is_action() && self.find_action(it.response, &suspect).is_none();

@@ -23,7 +23,8 @@ pub(super) const PERIOD: Duration = Duration::from_secs(1);
 /// The number of fractional bits in the fixed-point levels.
 const FRACTION_BITS: u32 = 16;
 const AVERAGED: u64 = 8;
-/// Divisors that limit the baseline's change: it takes at least 12 minutes to double, about a week to halve.
+/// The divisors that limit how fast the baseline changes. It takes at least 12 minutes to double, and about a week to
+/// halve.
 const RISE_OVER: u64 = 1 << 10;
 const FALL_OVER: u64 = 1 << 20;
 
@@ -38,7 +39,8 @@ pub(super) struct ThreatWatch {
     total: u64,
 }
 
-/// One sampling pass. Counters are visited in the same order each time, so the next watch is usually the right one.
+/// One sampling pass over all counters. Their order is stable, so each counter's watch usually follows the previous
+/// counter's watch.
 struct Round<'a> {
     watches: &'a mut Vec<ThreatWatch>,
     done: usize,
@@ -66,7 +68,7 @@ impl Round<'_> {
         &mut self.watches[self.done - 1]
     }
 
-    /// Samples a counter as its increase per second.
+    /// Samples a counter and converts its increase to a rate per second.
     fn rate(&mut self, sign: Sign, suspect: &Suspect, program: &Digest, total: u64) -> u64 {
         let millis = self.span.as_millis().max(1);
         let before = core::mem::replace(&mut self.next(sign, suspect, program).total, total);
@@ -175,9 +177,10 @@ impl Threats {
 
 #[derive(Clone, Copy)]
 pub struct BaselineThresholds {
-    /// Levels up to this never count as excess.
+    /// The level at or below which nothing counts as excess.
     pub floor: u64,
-    /// The accumulated excess that raises an alarm, in units times seconds.
+    /// The total excess that raises an alarm. Excess is the amount above the threshold multiplied by its duration in
+    /// seconds.
     pub budget: u64,
     pub learning_seconds: u32,
 }
@@ -191,7 +194,8 @@ pub(super) struct Baseline {
 }
 
 impl Baseline {
-    /// Adds a per-second rate measured over `span`. If the excess reaches the budget, resets it and returns true.
+    /// Adds a per-second rate measured over `span`. If the excess reaches the budget, resets the excess and returns
+    /// true.
     pub(super) fn add_sample(
         &mut self,
         amount: u64,
@@ -233,7 +237,7 @@ impl Baseline {
         2 * self.normal + (allowance.floor << FRACTION_BITS)
     }
 
-    /// The level, the baseline and the threshold for excess.
+    /// Returns the current level, the baseline, and the threshold above which the level counts as excess.
     pub(super) fn levels(&self, allowance: BaselineThresholds) -> [u64; 3] {
         [self.level, self.normal, self.limit_scaled(allowance)].map(|it| it >> FRACTION_BITS)
     }

@@ -82,7 +82,8 @@ const fn baseline(floor: u64, budget: u64, learning_seconds: u32) -> DetectionMe
     })
 }
 
-/// How long, from a workload's first run, its baseline is learned without raising alarms.
+/// The length of the learning period, which starts when a workload first runs. Its baseline raises no alarms during
+/// this period.
 const LEARNING_SECONDS: u32 = 300;
 /// A client that holds fewer connections than this is never suspected of hoarding.
 pub(super) const HOARDING_CONNECTIONS_MIN: u64 = 256;
@@ -99,7 +100,7 @@ macro_rules! signs {
                 match self { $( Self::$sign => $name, )+ }
             }
 
-            /// The unit of the sign's amounts.
+            /// Returns the unit in which this sign is measured.
             pub const fn unit(self) -> &'static str {
                 match self { $( Self::$sign => $unit, )+ }
             }
@@ -108,7 +109,7 @@ macro_rules! signs {
                 match self { $( Self::$sign => $test, )+ }
             }
 
-            /// The response applied with `threat=respond`.
+            /// Returns the response that is applied automatically if `threat=respond` is set.
             pub const fn response(self) -> ThreatResponse {
                 match self { $( Self::$sign => ThreatResponse::$response, )+ }
             }
@@ -149,7 +150,7 @@ impl Sign {
 }
 
 limits! {
-    /// Suspects with tracked violations; a second table of this size tracks spoofable packet sources.
+    /// The maximum number of suspects whose violations are counted. Spoofable sources have a second table.
     THREAT_TALLIES_MAX = 128;
 }
 
@@ -159,7 +160,7 @@ const RECENT_ATTEMPTS: usize = 16;
 #[derive(Clone, Copy)]
 pub struct TallyThreshold {
     pub limit: u32,
-    /// The count drops by one per interval.
+    /// The interval at which the count decreases by one.
     pub decay_interval: Duration,
 }
 

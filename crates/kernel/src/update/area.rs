@@ -117,7 +117,7 @@ pub enum UpdateTrial {
     Failed,
 }
 
-/// A kernel on the disk; a length of 0 means the originally installed one.
+/// A kernel stored on the disk. A length of 0 refers to the kernel from the original installation.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KernelSlot {
     pub sector: u64,
@@ -131,7 +131,8 @@ pub struct KernelSlot {
 pub struct BootState {
     guid: [u8; 16],
     pub trial: UpdateTrial,
-    /// Whether the new kernel must get an IP address to be confirmed. Set if the node had one during the update.
+    /// Whether the new kernel is confirmed only after it gets an IP address. This is set if the node had an address
+    /// when the update was installed.
     pub needs_address: bool,
     pub good: KernelSlot,
     pub new: KernelSlot,

@@ -1,6 +1,7 @@
 //! A/B updates: a new kernel is tried once, and kept if it becomes ready.
 //!
-//! Invariant: after any power cut, the disk either boots a complete, confirmed kernel or tries a signed one.
+//! Invariant: after any power cut, the machine either boots a complete, confirmed kernel or starts the trial of a
+//! signed kernel.
 
 pub mod area;
 mod commands;
@@ -30,7 +31,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|_| Box::<Updates>::default())
 };
 
-/// Minimum run time of a kernel on trial, and its deadline for becoming ready.
+/// The minimum time that a new kernel must run before it is confirmed, and the time by which it must be ready.
 const TRIAL_WINDOW: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(120)];
 const TRIAL_TASK_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -63,7 +64,8 @@ fn has_address(cx: &KernelContext) -> bool {
     cx.get::<Network>().view().addresses().next().is_some()
 }
 
-/// If the running kernel is on trial, confirms it once it is ready, or reboots at the deadline.
+/// Supervises the trial of a new kernel. Confirms the kernel when it becomes ready, or reboots if the deadline passes
+/// first.
 async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure> {
     let mut state = area.read_boot_state(&mut cx).await?;
     let note = |cx: &mut TaskContext, level, name: &str, message: &str| {

@@ -1,8 +1,8 @@
 //! Capacities of the load generator.
 
 limits! {
-    /// Admitted operations that a load generator can hold open at once.
+    /// The maximum number of admitted operations that a load generator can hold open at once.
     LOAD_TICKETS_MAX = 256;
-    /// Operations per load generator per step, so that no generator starves the others.
+    /// The maximum number of operations that one load generator issues in a step.
     LOAD_OPERATIONS_A_STEP = 32;
 }

@@ -44,7 +44,7 @@ pub(crate) struct S3Exchange {
     pub node: ObjectNode,
     pub request: Rc<S3Request>,
     socket: Rc<RefCell<S3Socket>>,
-    /// Body bytes not yet read.
+    /// The number of body bytes that have not been read yet.
     unread: u64,
     hasher: Hasher,
     has_responded: bool,
@@ -127,7 +127,8 @@ impl S3Exchange {
         admitted.await.map_err(|_| SLOW_DOWN)
     }
 
-    /// Waits until `check` finds something. For an admitted request, the timeout restarts whenever bytes move.
+    /// Waits until `check` returns a value. For an admitted request, the timeout restarts whenever bytes are sent or
+    /// received.
     async fn wait<T>(
         &self,
         timeout: Duration,
@@ -151,7 +152,8 @@ impl S3Exchange {
         Err(TIMEOUT)
     }
 
-    /// Takes the number of input bytes that `find` returns, or `wanted` bytes once they have arrived.
+    /// Takes bytes from the input. If `find` returns a length, takes that many bytes. Otherwise takes `wanted` bytes
+    /// once they have arrived.
     async fn take(
         &self,
         wanted: usize,
@@ -215,7 +217,7 @@ impl S3Exchange {
         sent.await?.then_some(()).ok_or(TIMEOUT)
     }
 
-    /// Sends the response head, which announces the body's full length, and the start of the body.
+    /// Sends the response head and the start of the body. The head announces the body's full length.
     pub(crate) async fn respond(
         &mut self,
         status: u16,
@@ -224,7 +226,7 @@ impl S3Exchange {
         start: &[u8],
     ) -> S3Result {
         let date = HttpDate(WallTime::from_secs(self.node.state().wall_secs));
-        // botocore does not understand a status without a reason.
+        // botocore cannot parse a status line that has no reason phrase.
         let reason = if status < 400 { "OK" } else { "Error" };
         let mut head = format!("HTTP/1.1 {status} {reason}\r\nDate: {date}\r\n{headers}");
         if !matches!(status, 204 | 304) {
@@ -316,7 +318,7 @@ pub struct S3Request {
     pub path: String,
     pub name: ObjectName,
     pub query: BTreeMap<String, String>,
-    /// Keyed by lower-case name; repeated headers are joined with commas.
+    /// The headers, keyed by their lower-case names. The values of a repeated header are joined with commas.
     pub headers: BTreeMap<String, String>,
     pub length: u64,
     pub keeps_alive: bool,
@@ -405,7 +407,7 @@ impl S3Request {
         self.headers.get(name).map(String::as_str)
     }
 
-    /// A query parameter; empty if absent.
+    /// Returns the value of a query parameter, or an empty string if the parameter is absent.
     pub(crate) fn parameter(&self, name: &str) -> &str {
         self.query.get(name).map_or("", String::as_str)
     }

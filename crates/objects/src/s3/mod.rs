@@ -17,7 +17,7 @@ use crate::error::ObjectStoreError;
 use crate::map::Consistency;
 use exchange::S3Exchange;
 
-/// HTTP status, S3 error code and message.
+/// An S3 error, which consists of an HTTP status, an error code and a message.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct S3Error(u16, &'static str, &'static str);
 

@@ -22,7 +22,7 @@ const REQUEST_BYTES: usize = 6 * CHUNK_BYTES;
 #[derive(Default)]
 pub(crate) struct S3Socket {
     pub input: Vec<u8>,
-    /// Length up to which `input` is filled from TCP.
+    /// The length that `input` should reach. No more is read from TCP beyond this length.
     pub wanted: usize,
     pub output: Vec<u8>,
     sent: usize,
@@ -33,7 +33,7 @@ pub(crate) struct S3Socket {
     pub is_gone: bool,
     /// The task has processed all input and is waiting for the client.
     pub is_stalled: bool,
-    /// The key of the first valid signature on this connection.
+    /// The access key that made the first valid signature on this connection.
     pub access_key: Option<String>,
     /// Whether the connection counts towards the quota of `access_key`.
     pub is_admitted: bool,

@@ -150,7 +150,7 @@ fn parse_timestamp(time: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// "GET Object" of Amazon's examples.
+    /// The "GET Object" example from Amazon's documentation.
     const EXAMPLE: &str = "GET /test.txt HTTP/1.1\r\nHost: examplebucket.s3.amazonaws.com\r\n\
         Authorization: AWS4-HMAC-SHA256 Credential=AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request,\
         SignedHeaders=host;range;x-amz-content-sha256;x-amz-date,\

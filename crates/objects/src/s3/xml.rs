@@ -1,4 +1,6 @@
-//! The XML of S3: elements with text, and no attributes that matter.
+//! Reads and writes the subset of XML that S3 uses.
+//!
+//! Only elements and their text matter. Attributes are ignored.
 
 use crate::objects::ObjectRecord;
 use alloc::format;
@@ -74,7 +76,7 @@ impl XmlWriter {
             .add("Size", &object.size_bytes())
     }
 
-    /// Whether a listing should be truncated here to bound its memory.
+    /// Returns whether the document is so long that a listing should end here, to limit memory use.
     pub(crate) fn is_long(&self) -> bool {
         self.text.len() > 192 * 1024
     }
@@ -87,7 +89,7 @@ impl XmlWriter {
     }
 }
 
-/// The contents of all elements of that name.
+/// Returns the contents of all elements called `name`.
 pub fn elements<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
     let (start, end) = (format!("<{name}>"), format!("</{name}>"));
     text.split(&*start)
@@ -96,7 +98,7 @@ pub fn elements<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
         .collect()
 }
 
-/// The text of the first element of that name.
+/// Returns the text of the first element called `name`.
 pub fn element_text(text: &str, name: &str) -> Option<String> {
     let mut segments = elements(text, name).first()?.split('&');
     let mut plain = String::from(segments.next()?);

@@ -1,14 +1,16 @@
 //! A linearisability checker for registers with unique written values.
 //!
-//! A write and the reads of its value must be adjacent in the order. It is therefore enough that no two such groups
-//! each have an operation that precedes one of the other (Gibbons and Korach, 1997).
+//! A write and the reads of its value form a group, which must be contiguous in the linear order. Group A must precede
+//! group B if an operation of A ends before an operation of B starts. It is enough to check that no two groups must
+//! each precede the other (Gibbons and Korach, 1997).
 
 use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub(crate) struct History {
     clock: u64,
-    /// By register and value: the earliest end and the latest start of its operations.
+    /// The groups of operations, keyed by register and then by value. Each entry holds the earliest end time and the
+    /// latest start time in the group.
     groups: BTreeMap<u64, BTreeMap<u64, (u64, u64)>>,
     invented: Option<(u64, u64)>,
     pub operations: u64,
@@ -27,7 +29,8 @@ impl History {
             .or_insert_with(|| [(0, (0, 0))].into())
     }
 
-    /// `value` doubles as the start time. A write that never completes may take effect at any later time.
+    /// Records the start of a write. `value` also serves as the start time. A write that never completes may take
+    /// effect at any later time.
     pub(crate) fn begin_write(&mut self, register: u64, value: u64) {
         self.register(register).insert(value, (u64::MAX, value));
     }

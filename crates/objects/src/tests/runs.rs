@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 const VOLUMES: [&str; 2] = ["strong", "weak"];
-/// Start blocks of two-block accesses, chosen to overlap and to cross a shard boundary.
+/// The blocks at which accesses start. Each access covers two blocks, so the first two overlap and the third crosses a
+/// shard boundary.
 const OFFSETS: [u64; 3] = [0, 1, 255];
 const OBJECTS: u64 = 4;
 

@@ -1,4 +1,6 @@
-//! Engines on a simulated network, disks and store, all from one seed.
+//! Runs engines on a simulated network, disks and store.
+//!
+//! One seed determines the whole run.
 
 use crate::catalog::{Catalog, CatalogSwap, MAP_FIELD, decode, encode};
 use crate::chunk::{BLOCK_BYTES, StampedBlocks};
@@ -62,7 +64,7 @@ pub(crate) struct Simulation {
     pub is_lossy: bool,
     pub catalog: Catalog,
     log: Vec<CatalogSwap>,
-    /// Scheduled events, each valid for one boot of a host.
+    /// The scheduled events. An event is dropped if its host has rebooted since it was scheduled.
     events: BTreeMap<(Instant, u64), (usize, u64, Event)>,
 }
 
@@ -112,7 +114,7 @@ impl Simulation {
         nodes.all(|it| it.state().own.unscrubbed.count() == 0 && it.health() == "healthy")
     }
 
-    /// Boots a host, possibly with an older catalog than before, as during log replay.
+    /// Boots a host. Its catalog may be older than before the boot, as happens while a real node replays its log.
     pub(crate) fn boot(&mut self, host: usize) {
         let length = self.hosts[host]
             .applied

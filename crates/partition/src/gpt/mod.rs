@@ -1,9 +1,8 @@
-//! GUID partition tables (UEFI 2.10, 5.3).
+//! GUID partition tables (UEFI 2.10, 5.3) and their headers (5.3.2).
 //!
-//! A disk has two copies of the table: the primary at its start and the backup at its end. A copy is trusted only if
-//! its checksums match and its partitions are disjoint and within the disk.
+//! A disk has two copies of the table: the primary at its start and the backup at its end.
 //!
-//! The header of a partition table (UEFI 2.10, 5.3.2).
+//! A copy is trusted only if its checksums match, and its partitions lie within the disk and do not overlap.
 
 use crate::limits::PARTITIONS_MAX;
 use alloc::vec::Vec;
@@ -18,19 +17,19 @@ const ENTRY_BYTES: usize = 128;
 const ENTRIES: usize = 128;
 /// The number of sectors that `ENTRIES` entries occupy.
 pub(crate) const ENTRY_SECTORS: u64 = (ENTRIES * ENTRY_BYTES / SECTOR_BYTES) as u64;
-/// Sectors before the first usable one: protective MBR, header and entries.
+/// The number of sectors before the first usable one. They hold the protective MBR, the header and the entries.
 pub(crate) const PRIMARY_SECTORS: u64 = 2 + ENTRY_SECTORS;
-/// Sectors after the last usable one: backup entries and header.
+/// The number of sectors after the last usable one. They hold the backup entries and the backup header.
 pub(crate) const BACKUP_SECTORS: u64 = 1 + ENTRY_SECTORS;
 /// Maximum length of a partition name in UTF-8 bytes. On the disk, a name has 36 UTF-16 units.
 const NAME_BYTES: usize = 72;
 
 pub(crate) const SIGNATURE: &[u8; 8] = b"EFI PART";
 pub(crate) const REVISION: u32 = 0x0001_0000;
-/// The bytes that the header checksum covers.
+/// The number of header bytes that the checksum covers.
 pub(crate) const HEADER_BYTES: usize = 92;
 pub(crate) const CRC_AT: usize = 16;
-/// Sanity limits for the entry array. A table may be smaller than usual.
+/// The maximum number of entries that a table may declare. Tables with fewer entries than usual are accepted.
 const ENTRIES_MAX: u32 = 1024;
 const ENTRY_BYTES_MAX: u32 = 1024;
 
@@ -281,7 +280,7 @@ pub(crate) const fn table_extent(sectors: u64, is_primary: bool) -> (u64, u64) {
     }
 }
 
-/// Fills `bytes` with one copy of the table for a disk of `sectors`.
+/// Fills `bytes` with one copy of the table. `sectors` is the size of the disk.
 pub fn emit(table: &PartitionTable, sectors: u64, is_primary: bool, bytes: &mut [u8]) {
     let (_, length) = table_extent(sectors, is_primary);
     let bytes = &mut bytes[..length as usize * SECTOR_BYTES];

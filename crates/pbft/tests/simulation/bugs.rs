@@ -1,4 +1,6 @@
-//! Planted bugs: a wrapper around the members breaks one guarantee, and the checks must notice.
+//! Planted bugs, which the simulation's checks must detect.
+//!
+//! For each bug, a wrapper around the members breaks one guarantee.
 
 use crate::runs;
 use crate::world::{Plan, SECOND, World};
@@ -7,7 +9,7 @@ use rayos_pbft::{BftRecord, ByzantineFault, QuorumSizes, StatementKind};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Bug {
-    /// A quorum of 21 of 32, so two quorums can overlap in Byzantine members only.
+    /// The quorum is only 21 of 32 members, so two quorums may have no honest member in common.
     QuorumOfTwoThirds,
     RequestsAreNotChecked,
     PreparesAreNotChecked,
@@ -77,7 +79,8 @@ fn exploit(bug: Bug) -> Vec<ByzantineFault> {
     }
 }
 
-/// Runs a world in which `bug` would matter, planted or not, and returns the first violation.
+/// Runs a simulation designed to expose `bug`, and returns the first violation. The bug is active only if `is_planted`
+/// is set.
 fn find(seed: u64, bug: Bug, is_planted: bool) -> Option<String> {
     let mut prng = Prng::new(seed);
     let is_large = bug == Bug::QuorumOfTwoThirds;

@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 
 const SECONDS: u64 = 3;
 
-/// Counts the messages received and signatures verified by an honest member while a Byzantine one repeats forged
-/// messages.
+/// Counts how many messages an honest member receives, and how many signatures it verifies, while a Byzantine member
+/// floods it with forged messages.
 fn cost(floods: usize) -> (u64, u64) {
     let mut prng = Prng::new(3);
     let mut plan = runs::plan(&mut prng, 4, 0);

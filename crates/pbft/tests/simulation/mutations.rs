@@ -14,7 +14,8 @@ fn mutated_messages_break_no_invariant_for_any_seed() {
     }
 }
 
-/// Keeps one node off while the others run, then feeds it their messages, mutated and roughly in order.
+/// Keeps one node off while the others run. Then feeds that node mutated copies of the others' messages, roughly in
+/// order.
 fn mutate(seed: u64, messages: u64) {
     let mut prng = Prng::new(seed);
     let mut plan = runs::plan(&mut prng, 4, 0);

@@ -57,7 +57,7 @@ impl World {
         self.tick(index)
     }
 
-    /// Checks that a read sees every entry that was certified anywhere when it began.
+    /// Checks that a read sees every entry that any member had certified before the read began.
     pub fn check_read(&mut self, index: usize) -> Result<(), String> {
         let needs_quorum = self.plan.bug != Some(Bug::ReadsSkipQuorum);
         let (Some((number, min_entries)), Some(bft)) = (self.nodes[index].read, self.bft(index))
@@ -100,8 +100,8 @@ impl World {
         Ok(())
     }
 
-    /// Ends all faults except Byzantine behaviour. Each honest member must then be served without other write traffic,
-    /// and all must have the same ledger.
+    /// Ends all faults except Byzantine behaviour. Then checks that each honest member is served even if no other
+    /// member writes, and that all honest members have the same ledger.
     pub fn heal(&mut self, timeout: u64) -> Result<(), String> {
         self.end_faults();
         let mut texts = vec![None; self.nodes.len()];

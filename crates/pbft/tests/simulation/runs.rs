@@ -1,4 +1,6 @@
-//! Whole ledgers under random faults, with Byzantine members up to and beyond the tolerated number.
+//! Tests of whole ledgers under random faults.
+//!
+//! Some runs have more Byzantine members than the protocol tolerates.
 
 use crate::world::{MILLISECOND, Plan, SECOND, World};
 use rayos_base::prng::Prng;
@@ -42,8 +44,8 @@ pub fn plan(prng: &mut Prng, members: usize, byzantine: usize) -> Plan {
     }
 }
 
-/// Runs a ledger with Byzantine members, with and then without other faults. Returns the numbers of entries and
-/// membership changes.
+/// Runs a ledger with Byzantine members. Other faults are injected at first, and then stopped. Returns the numbers of
+/// entries and membership changes.
 fn run(seed: u64) -> Result<[u64; 2], String> {
     let mut prng = Prng::new(seed);
     let members = match prng.below(40) {
@@ -77,7 +79,7 @@ fn honest_members_keep_one_ledger_for_any_seed() {
     println!("{entries} entries, {changes} changes of the members");
 }
 
-/// Enough Byzantine members to fill the overlap of two quorums can sign conflicting decisions.
+/// If Byzantine members make up the whole overlap of two quorums, they can get conflicting decisions signed.
 #[test]
 fn too_many_byzantine_members_fail_the_checks() {
     for members in MEMBERS {

@@ -21,7 +21,7 @@ pub const SECOND: u64 = 1_000 * MILLISECOND;
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub initial_members: usize,
-    /// Nodes that may be admitted; without any, the members never change.
+    /// The number of spare nodes that may be admitted. If it is 0, the membership never changes.
     pub spares: usize,
     /// Bit mask of the Byzantine nodes.
     pub byzantine: u32,
@@ -64,7 +64,7 @@ pub struct Node {
     pub party: Option<BftNode>,
     pub ring: FakeKeyring,
     pub received: u64,
-    /// The ID of the pending read, and the number of entries when it began.
+    /// The ID of the pending read, and the number of ledger entries when the read began.
     pub read: Option<(u64, u64)>,
     disk: LogModel,
     flushing: Option<(u64, Lsn)>,

@@ -15,7 +15,8 @@ use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
 
 const HEADER_BYTES: usize = 1 + 4 * 8;
-/// Payload per message. Each message fits in one datagram, leaving the few long-message buffers to the replicated log.
+/// The maximum payload of a message. Each message fits in one datagram, because the replicated log needs the
+/// transport's few buffers for long messages.
 const DATA_BYTES: usize = FRAGMENT_BYTES - HEADER_BYTES;
 const WINDOW: u64 = BULK_WINDOW_BYTES as u64;
 /// Maximum number of buffered out-of-order messages.
@@ -26,9 +27,9 @@ const RESEND_TIMEOUT: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 limits! {
-    /// Bulk streams to and from other nodes; limited to leave short message buffers for other traffic.
+    /// The maximum number of bulk streams. The limit leaves message buffers free for other traffic.
     BULK_STREAMS_MAX = 6;
-    /// Bytes that a stream buffers in each direction.
+    /// The number of bytes that a stream buffers in each direction.
     BULK_WINDOW_BYTES = 128 * 1024;
 }
 
@@ -66,7 +67,7 @@ pub struct BulkStreams {
     streams: Vec<BulkStream>,
     /// The next stream number. It starts at a random value, so that numbers differ across nodes and boots.
     next_number: u64,
-    /// Streams that are unknown here but still open on the other node, which must be notified.
+    /// The streams that another node has open but this node does not know. That node must be told that they are closed.
     unknown: Vec<BulkStreamId>,
     refused: u64,
 }
@@ -111,7 +112,8 @@ impl BulkStreams {
         self.streams.iter().any(|it| it.offered_to.is_some())
     }
 
-    /// Accepts a stream that another node has opened. A stream is refused unless accepted in the tick it arrives.
+    /// Accepts a stream that another node has opened. A stream is refused unless it is accepted during the tick in
+    /// which it arrives.
     pub fn accept(&mut self, service: BulkService) -> Option<BulkStreamId> {
         let mut streams = self.streams.iter_mut();
         let stream = streams.find(|it| it.offered_to == Some(service as u8))?;
@@ -135,7 +137,8 @@ impl BulkStreams {
         Ok(count)
     }
 
-    /// Written bytes that have not reached the other node; the rest of `BULK_WINDOW_BYTES` is free.
+    /// Returns the number of written bytes that the other node has not acknowledged. Up to `BULK_WINDOW_BYTES` may be
+    /// unacknowledged.
     pub fn unacked_bytes(&self, id: BulkStreamId) -> usize {
         let found = self.streams.iter().find(|it| it.id == id);
         found.map_or(0, |it| it.outgoing.len())
@@ -235,7 +238,7 @@ pub struct BulkHeader {
     pub number: u64,
     /// Stream offset of the payload.
     offset: u64,
-    /// How many bytes this header's sender has received, and how many of them its application has read.
+    /// The number of bytes that the sender of this header has received.
     received: u64,
     read: u64,
 }
@@ -414,7 +417,8 @@ impl BulkStream {
         if now >= self.resend_at || self.sent == self.acked {
             (self.sent, self.resend_at) = (self.acked, now + RESEND_TIMEOUT);
         }
-        // Discard input once closed. Otherwise two closed ends with full windows would deadlock.
+        // A closed stream discards its input. Otherwise the two ends would deadlock if both closed while their windows
+        // were full.
         if self.is_closed {
             self.discard(self.incoming.len());
         }

@@ -1,4 +1,6 @@
-//! A network that drops, duplicates, delays, corrupts and replays datagrams.
+//! A simulated network with faults.
+//!
+//! It drops, duplicates, delays, corrupts and replays datagrams.
 
 use crate::datagram::{ClusterDatagram, DatagramBody};
 use crate::{
@@ -61,7 +63,7 @@ pub(crate) struct Simulation {
 }
 
 impl Simulation {
-    /// Machine `n` is node `n + 1`.
+    /// Creates a simulation of `count` machines. Machine `n` has node ID `n + 1`.
     pub(crate) fn new(seed: u64, count: u8) -> Self {
         let mut sim = Self {
             now: Instant::ZERO,
@@ -87,7 +89,7 @@ impl Simulation {
         self.add_with_peers(node, key, &[]);
     }
 
-    /// `peers` are the machines whose addresses are configured.
+    /// Adds a machine that is configured with the addresses of the machines in `peers`.
     pub(crate) fn add_with_peers(&mut self, node: u8, key: [u8; 32], peers: &[usize]) {
         let transport = self.boot(node, key, peers);
         self.nodes.push(transport);

@@ -89,7 +89,7 @@ fn write(register: u32, value: u32) {
         Some(Access::Memory(base)) => unsafe {
             ((base + u64::from(register) * 16) as *mut u32).write_volatile(value)
         },
-        // SAFETY: as for reading.
+        // SAFETY: the firmware has switched x2APIC mode on, so the registers exist.
         Some(Access::X2apic) => unsafe {
             Msr::new(X2APIC_FIRST + register).write(u64::from(value))
         },
@@ -175,7 +175,7 @@ pub fn arm_timer(now: Instant, deadline: Option<Instant>) {
     match TIMER_KIND.get() {
         Some(TimerKind::Deadline) => {
             let ticks = clock::ticks_at(deadline).max(1);
-            // SAFETY: CPUID offers the register.
+            // SAFETY: CPUID reports that this register exists.
             unsafe { Msr::new(TSC_DEADLINE).write(ticks) };
         }
         Some(TimerKind::OneShot { hz }) => {
@@ -200,11 +200,11 @@ pub fn on_timer() {
     ARMED[core_local::index()].store(0, Relaxed);
 }
 
-/// Defers or admits device interrupts on the running core. The timer and IPIs are not affected.
+/// Sets whether device interrupts are deferred on the running core. The timer and IPIs are not affected.
 #[inline]
 pub fn defer_device_interrupts(is_deferred: bool) {
     let class = u64::from(is_deferred) * u64::from(DEVICE_LAST >> 4);
-    // SAFETY: CR8 is the task priority, which only delays interrupts; the class has four bits.
+    // SAFETY: CR8 holds the task priority, which only delays interrupts. `class` fits in the register's four bits.
     unsafe { core::arch::asm!("mov cr8, {}", in(reg) class, options(nostack)) };
 }
 
@@ -216,7 +216,7 @@ fn send(target: u32, command: u32) {
     without_interrupts(|| match ACCESS.get() {
         Some(Access::X2apic) => {
             let value = u64::from(target) << 32 | u64::from(command);
-            // SAFETY: the mode is on; writing the command register sends a message.
+            // SAFETY: x2APIC mode is on, and writing the command register only sends a message.
             unsafe { Msr::new(X2APIC_FIRST + COMMAND_LOW).write(value) };
         }
         _ => {
@@ -255,7 +255,8 @@ pub fn send_init(apic_id: u32) {
     send(apic_id, ASSERT | INIT);
 }
 
-/// Starts a core that has received `send_init`. It runs from the page at `address`, which must be below 1 MiB.
+/// Starts a core after `send_init` has reset it. The core begins executing at `address`, which must be a page below 1
+/// MiB.
 pub fn send_startup_ipi(apic_id: u32, address: u64) {
     send(apic_id, ASSERT | START | (address >> 12) as u32 & 0xff);
 }

@@ -1,14 +1,14 @@
 //! Backtraces: walks the chain of saved frame pointers.
 
-/// A saved frame: the caller's frame pointer and the return address.
+/// The size of a saved frame, which holds the caller's frame pointer and the return address.
 const FRAME_BYTES: u64 = 16;
 /// Maximum number of frames to walk. This is more than fit on the largest stack.
 const FRAMES_MAX: usize = 8192;
 
 /// Visits the return addresses, starting at `frame_pointer`.
 ///
-/// `is_readable` must check the bytes of each frame, so a broken chain ends the walk. The
-/// chain may continue on another stack after an exception.
+/// `is_readable` must report whether a frame's bytes are mapped, so that a broken chain ends the walk safely. The chain
+/// may continue on another stack after an exception.
 pub fn walk(
     frame_pointer: u64,
     is_readable: impl Fn(u64, u64) -> bool,
@@ -44,8 +44,8 @@ pub fn frame_pointer() -> u64 {
     pointer
 }
 
-/// The return address and frame pointer of a thread that is not running, from the stack
-/// pointer saved by `context::switch`.
+/// Returns the return address and frame pointer of a thread that is not running. `stack_pointer` is the value that
+/// `context::switch` saved.
 pub fn saved_frame(stack_pointer: u64) -> (u64, u64) {
     // SAFETY: the thread's stack stays mapped and holds the complete switch frame: r15, r14, r13, r12, rbx, rbp, return
     // address.

@@ -8,7 +8,7 @@ use rayos_base::time::Instant;
 use spin::Once;
 
 unsafe extern "C" {
-    /// The counter at the kernel's first instruction, written by the PVH entry.
+    /// The TSC value at the kernel's first instruction. The PVH entry code writes it.
     static early_tsc: AtomicU64;
 }
 
@@ -27,16 +27,17 @@ pub fn ticks() -> u64 {
 }
 
 fn zero() -> &'static AtomicU64 {
-    // SAFETY: the entry code writes it once, before any Rust runs.
+    // SAFETY: the entry code writes `early_tsc` once, before any Rust code runs.
     unsafe { &early_tsc }
 }
 
-/// Records the current TSC value as time zero. The PVH entry does this itself; other boot paths must call it.
+/// Records the current TSC value as time zero. Every boot path must call this function, except the PVH entry, which
+/// records the value itself.
 pub fn set_epoch() {
     zero().store(ticks(), Relaxed);
 }
 
-/// The time since the kernel's first instruction; zero until the rate is known.
+/// Returns the time since the kernel's first instruction, or zero if the TSC has not been calibrated yet.
 pub fn now() -> Instant {
     let Some(rate) = RATE.get() else {
         return Instant::ZERO;
@@ -100,7 +101,7 @@ fn rate_from_cpuid() -> Option<u64> {
     None
 }
 
-/// Calibrates against two milliseconds of the HPET.
+/// Measures the TSC frequency against the HPET for two milliseconds.
 fn measure_by_hpet(registers: u64) -> Option<u64> {
     const CAPABILITIES: u64 = 0x00;
     const CONFIGURATION: u64 = 0x10;
@@ -122,8 +123,8 @@ fn measure_by_hpet(registers: u64) -> Option<u64> {
     measure_rate(ticks, || read(COUNTER), hz, u32::MAX.into())
 }
 
-/// Calibrates against two milliseconds of the PIT. Uses the latched count of channel 0,
-/// because some virtual machines lack the gate of channel 2.
+/// Measures the TSC frequency against the PIT for two milliseconds. Reads the latched count of channel 0, because some
+/// virtual machines do not emulate the gate of channel 2.
 fn measure_by_pit() -> Option<u64> {
     const PIT_HZ: u64 = 1_193_182;
     const CHANNEL_0: u16 = 0x40;

@@ -18,7 +18,8 @@ const RUNNING: u8 = 2;
 pub struct ThreadContext {
     stack_pointer: AtomicU64,
     state: AtomicU8,
-    /// Whether the thread runs compiled programs, which use vector registers and pages that other cores unmap.
+    /// Whether the thread runs compiled programs. Such programs use vector registers, and other cores may unmap their
+    /// pages.
     runs_programs: AtomicBool,
 }
 
@@ -41,7 +42,7 @@ impl ThreadContext {
         self.state.store(RUNNING, Release);
     }
 
-    /// Prepares a stack on which the first switch starts `entry`.
+    /// Prepares a stack so that the first switch to this context calls `entry`.
     pub fn prepare(&self, stack_top: u64, entry: ThreadEntry, argument: usize) {
         invariant!(
             self.state.load(Acquire) != RUNNING,
@@ -60,7 +61,7 @@ impl ThreadContext {
             0,
         ];
         let bottom = (stack_top & !15) - size_of_val(&frame) as u64;
-        // SAFETY: the caller owns the stack, which is mapped and larger than this.
+        // SAFETY: the caller owns the stack, which is mapped and larger than the frame.
         unsafe { (bottom as *mut [u64; 8]).write(frame) };
         self.stack_pointer.store(bottom, Relaxed);
         self.runs_programs.store(false, Relaxed);
@@ -84,8 +85,8 @@ impl Default for ThreadContext {
     }
 }
 
-/// Switches from `from`, which is running, to `to`; returns when something switches back.
-/// Interrupts must be off.
+/// Switches from the running context `from` to the context `to`. Returns when another switch resumes `from`. Interrupts
+/// must be off.
 pub fn switch(from: &'static ThreadContext, to: &'static ThreadContext) {
     // Save and clear the thread-local word, so that a new thread starts with zero.
     let word = core_local::swap_thread_word(0);
@@ -117,8 +118,8 @@ pub(super) fn swap(from: &ThreadContext, to: &ThreadContext) {
         .compare_exchange(SAVED, RUNNING, AcqRel, Acquire)
         .is_ok();
     invariant!(is_ours, "a thread was to be resumed that is not saved");
-    // SAFETY: `to` was saved by `swap_stacks` or laid out by `prepare`, and the
-    // exchange above made this core its only user; `from` runs here.
+    // SAFETY: `to` was saved by `swap_stacks` or laid out by `prepare`, and the exchange above made this core its only
+    // user. `from` is the context that is running on this core.
     unsafe {
         swap_stacks(
             from.stack_pointer.as_ptr(),

@@ -17,7 +17,7 @@ pub struct CoreLocal {
     pub interrupts: AtomicU64,
     /// The number of nested interrupt handlers.
     pub interrupt_depth: AtomicUsize,
-    /// One more than the vector of the exception that a self-test expects, or 0 if none is expected.
+    /// The vector of the exception that a self-test expects, plus one. It is 0 if no exception is expected.
     pub expected_exception: AtomicU64,
     /// The address at which the self-test resumes after the expected exception.
     pub resume_at: AtomicU64,
@@ -26,7 +26,7 @@ pub struct CoreLocal {
     /// Address of the instruction at which this core was stopped by a panic on another core.
     pub stopped_at: AtomicU64,
     pub stopped_frame: AtomicU64,
-    /// Number of Wasmtime locks that this core holds, and whether interrupts were on before the first.
+    /// The number of Wasmtime locks that this core holds.
     pub locks: AtomicUsize,
     pub had_interrupts: AtomicBool,
     /// Whether a breakpoint is set to preempt a program.
@@ -67,8 +67,8 @@ pub fn install(index: usize) {
     GsBase::write(VirtAddr::from_ptr(local));
 }
 
-/// The index of the running core. Unless interrupts are off, the thread may have moved by
-/// the time the caller uses it.
+/// Returns the index of the running core. Unless interrupts are off, the thread may move to another core before the
+/// caller uses the index.
 #[inline]
 pub fn index() -> usize {
     let index: usize;

@@ -45,8 +45,8 @@ pub fn enable_protections() {
     for (_, flag, is_supported) in cr4_features() {
         wanted.set(flag, is_supported);
     }
-    // SAFETY: only bits that CPUID offers are set, and none that paging or the
-    // running code relies on is cleared; no user pages exist.
+    // SAFETY: this sets only bits that CPUID reports as supported. It clears no bit that paging or the running code
+    // relies on. No user pages exist.
     unsafe {
         if has_no_execute() {
             Efer::update(|flags| flags.insert(EferFlags::NO_EXECUTE_ENABLE));
@@ -168,8 +168,8 @@ pub fn fault_address() -> u64 {
     x86_64::registers::control::Cr2::read_raw()
 }
 
-/// Raises a page fault by reading an unmapped address. Not inlined, so that it appears in
-/// the backtrace.
+/// Raises a page fault by reading an unmapped address. This function is never inlined, so that it appears in the
+/// backtrace.
 #[inline(never)]
 pub fn touch_unmapped() {
     const NEVER_MAPPED: u64 = 0xdead_0000;

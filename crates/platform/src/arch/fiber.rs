@@ -1,10 +1,11 @@
 //! Fibers: compiled programs on their own stacks, preempted by interrupts.
 //!
-//! Compiled code contains no preemption checks. When its slice is over, an interrupt switches back to the thread, and
-//! the fiber later returns from that interrupt, on any core. If the program is in the kernel at that moment, such as
-//! for `memory.copy`, a breakpoint preempts it as soon as it returns to its own code.
+//! Compiled code contains no preemption checks. When a fiber's slice is over, an interrupt switches back to the thread.
+//! The fiber later returns from that interrupt, possibly on another core. If the interrupt finds the program inside a
+//! kernel function, such as `memory.copy`, a breakpoint preempts the program when that function returns.
 //!
-//! Invariant: a fiber is preempted only in its program's own functions, where it holds no lock and can be ended by a trap.
+//! Invariant: a fiber is preempted only in its program's own functions, where it holds no lock and can be ended by a
+//! trap.
 
 use super::context::{self, ThreadContext};
 use super::traps::TrapFrame;
@@ -19,7 +20,7 @@ use x86_64::instructions::interrupts::{self, without_interrupts};
 use x86_64::registers::debug::{DebugAddressRegister, Dr0, Dr7};
 
 const DEBUG: u64 = 1;
-/// Values of DR7: the reserved bit alone, and with the instruction breakpoint in DR0 enabled.
+/// The value of DR7 with all breakpoints disabled. Only the reserved bit is set.
 const BREAKPOINT_OFF: u64 = 0x400;
 const BREAKPOINT_ON: u64 = 0x401;
 
@@ -31,7 +32,7 @@ static TICKS: AtomicU64 = AtomicU64::new(0);
 pub struct CodeRanges {
     /// The program's functions, without the engine's trampolines.
     pub functions: Range<u64>,
-    /// A function known to the engine that always traps.
+    /// The address range of a function that always traps. The engine knows this function.
     pub trap: Range<u64>,
 }
 
@@ -41,7 +42,7 @@ pub struct Fiber {
     _stack: Box<dyn AsMut<[u8]> + Send>,
 }
 
-/// Fiber state; the thread word points to it while the fiber runs.
+/// The state of a fiber. While the fiber runs, the thread-local word points to this state.
 pub(super) struct FiberControl {
     context: ThreadContext,
     caller: ThreadContext,
@@ -125,7 +126,8 @@ extern "C" fn run(_: usize) -> ! {
 
 /// Calls `f` with the current fiber's state. Returns `None` if the running thread is not in a fiber.
 pub(super) fn with_current<T>(f: impl FnOnce(&FiberControl) -> T) -> Option<T> {
-    // SAFETY: only `resume` sets the word, and code that sees it runs only while `resume` holds the fiber.
+    // SAFETY: only `resume` stores this pointer in the thread-local word. Code that sees the pointer runs only while
+    // `resume` keeps the fiber alive.
     unsafe { (core_local::thread_word() as *const FiberControl).as_ref() }.map(f)
 }
 
@@ -170,7 +172,8 @@ pub(super) fn maybe_preempt(frame: &mut TrapFrame) {
 }
 
 impl FiberControl {
-    /// Sets a breakpoint where the kernel returns to the program. A wrong address is harmless; the next tick retries.
+    /// Sets a breakpoint at the address where the kernel returns to the program. A wrong address is harmless, because
+    /// the next tick tries again.
     fn break_at_return(&self, frame: &TrapFrame) {
         let is_readable = |at, bytes| (self.stack.start..=self.stack.end - bytes).contains(&at);
         let mut innermost = None;
@@ -185,7 +188,7 @@ impl FiberControl {
     }
 }
 
-/// Handles the exception if the preemption breakpoint caused it; returns whether it did.
+/// Handles the exception and returns `true` if the preemption breakpoint caused it. Otherwise returns `false`.
 pub(super) fn handle_breakpoint(frame: &mut TrapFrame) -> bool {
     let is_own = frame.vector == DEBUG && clear_breakpoint();
     if is_own {

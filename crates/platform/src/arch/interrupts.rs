@@ -80,7 +80,7 @@ pub fn release(vector: u8) {
     }
 }
 
-/// Interrupts on this vector since it was allocated.
+/// Returns the number of interrupts on `vector` since the vector was allocated.
 pub fn count_of(vector: u8) -> u64 {
     ENTRIES[usize::from(vector)].count.load(Relaxed)
 }
@@ -107,7 +107,7 @@ pub(super) fn dispatch(vector: u8) {
     local.interrupt_depth.fetch_sub(1, Relaxed);
 }
 
-/// All sources with a handler, and all vectors that fired without one.
+/// Fills `view` with every interrupt source that has a handler, and every vector that has fired without a handler.
 pub fn view(view: &mut InterruptsView) {
     view.sources.clear();
     view.undelivered = apic::undelivered_ipi_count();

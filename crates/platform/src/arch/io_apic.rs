@@ -48,7 +48,7 @@ impl Controller {
     }
 }
 
-/// Adds a controller and masks its lines; false if there are too many.
+/// Adds a controller and masks its lines. Returns `false` if there are too many controllers.
 pub fn add_controller(registers: u64, first_line: u32) -> bool {
     let mut controller = Controller {
         registers,
@@ -77,7 +77,7 @@ pub fn set_masked(line: u32, is_masked: bool) {
     });
 }
 
-/// Routes `line` to `vector` on core `apic_id`; false if no controller has the line.
+/// Routes `line` to `vector` on the core with `apic_id`. Returns `false` if no controller handles the line.
 pub fn route(line: u32, vector: u8, apic_id: u32, signal: LineMode) -> bool {
     CONTROLLERS.with(|controllers| {
         let owner = controllers.iter().find(|it| it.has_line(line));

@@ -8,7 +8,7 @@ use rayos_base::time::Duration;
 use x86_64::instructions::interrupts::without_interrupts;
 use x86_64::registers::control::{Cr0, Cr0Flags};
 
-/// Exceptions that the test can raise. The stubs of all others are entered with a
+/// The exceptions that the test can really raise. For every other exception, the test calls the handler stub with a
 /// fabricated frame.
 pub const RAISABLE_VECTORS: [u8; 9] = [0, 1, 2, 3, 6, 7, 13, 14, 16];
 
@@ -42,8 +42,7 @@ macro_rules! raise {
     }};
 }
 
-/// Raises one of `RAISABLE_VECTORS`; true if exactly that exception arrived with the right error
-/// code.
+/// Raises one of `RAISABLE_VECTORS`. Returns `true` if exactly that exception arrived, with the right error code.
 pub fn raise(vector: u8) -> bool {
     without_interrupts(|| match vector {
         0 => raise!(0u8, "xor edx, edx", "mov eax, 1", "xor ecx, ecx", "div ecx") == 0,
@@ -69,7 +68,7 @@ pub fn simulate_exception(vector: u8) -> bool {
 
 fn with_float_trap(body: impl FnOnce() -> bool) -> bool {
     let before = Cr0::read();
-    // SAFETY: only makes floating point trap, which this kernel does not use.
+    // SAFETY: this only makes floating-point instructions trap, and the kernel does not use them.
     unsafe { Cr0::write(before | Cr0Flags::TASK_SWITCHED) };
     let result = body();
     // SAFETY: restores the previous value.
@@ -80,7 +79,7 @@ fn with_float_trap(body: impl FnOnce() -> bool) -> bool {
 /// Checks that an unmasked floating-point division by zero raises an exception at the next instruction.
 fn float_error_arrives() -> bool {
     let before = Cr0::read();
-    // SAFETY: floating point may be used here: no thread's state lives in it.
+    // SAFETY: the floating-point unit may be used here, because it holds no thread's state.
     unsafe { Cr0::write(before - Cr0Flags::TASK_SWITCHED - Cr0Flags::EMULATE_COPROCESSOR) };
     let seen = raise!(
         16u8,
@@ -93,7 +92,7 @@ fn float_error_arrives() -> bool {
         "fdivp st(1), st",
         "fwait"
     );
-    // SAFETY: leaves the unit as a reset does, with every error masked.
+    // SAFETY: this returns the floating-point unit to its reset state, in which every error is masked.
     unsafe {
         asm!("fnclex", "fninit");
         Cr0::write(before);
@@ -131,7 +130,7 @@ pub extern "C" fn hold_registers(seed: u64, rounds: u64) -> u64 {
         ".endr",
         "2: dec qword ptr [rsp]",
         "jnz 2b",
-        // The counter is now zero, and collects the differences.
+        // The loop counter is now zero, so its register is reused to accumulate the differences.
         ".irp name, r15, r14, r13, r12, r11, r10, r9, r8, rbp, rsi, rdx, rcx, rbx, rax",
         "dec rdi",
         "xor \\name, rdi",
@@ -147,7 +146,8 @@ pub extern "C" fn hold_registers(seed: u64, rounds: u64) -> u64 {
     );
 }
 
-/// Like `hold_registers`, for the sixteen vector registers of threads that run programs.
+/// Tests that interrupts preserve the sixteen vector registers of a thread that runs programs. The arguments and the
+/// result are the same as in the test of the general registers above.
 #[unsafe(naked)]
 pub extern "C" fn hold_vectors(seed: u64, rounds: u64) -> u64 {
     naked_asm!(

@@ -17,7 +17,7 @@ pub fn read() -> Sensors {
     let has_thermometer = cpuid
         .get_thermal_power_info()
         .is_some_and(|it| it.has_dts());
-    // SAFETY: CPUID offers the register, and reading it changes nothing.
+    // SAFETY: CPUID reports that the register exists, and reading it has no side effects.
     let thermal = has_thermometer.then(|| unsafe { Msr::new(THERMAL_STATUS).read() });
     // SAFETY: as above.
     let capabilities = has_banks.then(|| unsafe { Msr::new(MACHINE_CHECK_CAPABILITIES).read() });
@@ -35,7 +35,7 @@ fn take_errors(capabilities: u64) -> Option<u64> {
         // SAFETY: the capabilities say that the bank exists.
         let errors = corrected_errors(unsafe { status.read() }, has_counters);
         if errors > 0 {
-            // SAFETY: 0 is the one value that software may write; it frees the bank for the next error.
+            // SAFETY: software may write 0 to this register. Doing so frees the bank for the next error.
             unsafe { status.write(0) };
         }
         errors

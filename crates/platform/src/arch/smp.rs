@@ -121,8 +121,8 @@ const _: () =
 const _: () = assert!(PARAMETERS_OFFSET + size_of::<TrampolineParameters>() <= 4096);
 
 impl TrampolineParameters {
-    /// `cores` has the local APIC ID and stack top of each core; entry 0, the boot core, is
-    /// unused.
+    /// Creates the parameters. `cores` holds the local APIC ID and the stack top of each core. Entry 0 belongs to the
+    /// boot core and is unused.
     pub fn new(page_tables: u64, entry: ThreadEntry, cores: &[(u32, u64)]) -> Self {
         let mut parameters = Self {
             page_tables,
@@ -140,7 +140,7 @@ impl TrampolineParameters {
         parameters
     }
 
-    /// The complete page: code and parameters.
+    /// Builds the trampoline's page, which holds the code and these parameters.
     pub fn page(&self) -> [u8; 4096] {
         let code = trampoline();
         invariant!(

@@ -1,7 +1,7 @@
 //! AMD-V: runs a vCPU until its next VM exit.
 //!
-//! Invariants: a guest can access only the memory that it was given. State that the processor does not switch is
-//! switched here, so a thread may run a guest wherever other code runs.
+//! Invariants: A guest can access only the memory that it was given. This module saves and restores the state that the
+//! processor does not, so a guest can share a core with other code.
 
 mod switch;
 
@@ -61,7 +61,8 @@ const GUEST_RAX: usize = 0x5f8;
 const GUEST_PAT: usize = 0x668;
 const SAVE_AREA_END: usize = 0x670;
 
-/// Faults that are intercepted, because delivering them can raise them again in an uninterruptible loop.
+/// The following faults are intercepted. Delivering one of them can raise it again, which would trap the core in an
+/// uninterruptible loop.
 const DEBUG: u64 = 1;
 const ALIGNMENT: u64 = 17;
 /// Intercepts INTR, NMI, SMI, INIT, VINTR (the interrupt window), RDPMC, CPUID, INVD, PAUSE, HLT, INVLPGA, port I/O,
@@ -80,10 +81,11 @@ const FAULT: u64 = VALID | 3 << 8;
 const WITH_CODE: u64 = 1 << 11;
 
 const VM_HSAVE_PA: u32 = 0xc001_0117;
-/// MSRs that are switched and so need no intercept, as (first, count).
+/// The MSRs that the guest may access directly, as `(first, count)`. They are saved and restored on each switch between
+/// host and guest.
 const PASSTHROUGH_MSRS: [(u32, u32); 3] = [(0x174, 3), (0xc000_0081, 4), (0xc000_0100, 3)];
 
-/// ID of the vCPU that last ran on each core, and so owns the core's guest TLB entries.
+/// The ID of the vCPU that last ran on each core. The guest entries in a core's TLB belong to that vCPU.
 static LAST_VCPU: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
@@ -230,7 +232,7 @@ impl SvmVcpu {
         .concat()
     }
 
-    /// Restores only guest registers; VMRUN rejects invalid values.
+    /// Restores the guest's registers, and no other state. Invalid values are rejected later, by VMRUN.
     pub fn restore(&mut self, saved: &[u8]) -> Option<()> {
         let (vectors, rest) = saved.split_first_chunk()?;
         let (area, words) = rest.split_at_checked(SAVE_AREA_END - SEGMENTS)?;
@@ -246,8 +248,10 @@ impl SvmVcpu {
         Some(())
     }
 
-    /// Whether the guest is in the interrupt shadow of STI. `run` then requests no interrupt-window exit: QEMU 7 would
-    /// report it one instruction early, and the guest would take its interrupt before HLT and then sleep.
+    /// Returns whether the guest is in the interrupt shadow of STI.
+    ///
+    /// In that state, `run` does not request an interrupt-window exit, because QEMU 7 would report the exit one
+    /// instruction early. The guest would then handle its interrupt before HLT, and sleep instead of being woken.
     pub fn is_in_interrupt_shadow(&self) -> bool {
         self.get(SHADOW) & 1 != 0
     }

@@ -45,11 +45,12 @@ pub struct TrapFrame {
 pub struct TrapHooks {
     /// Whether the missing page at this address can be paged in.
     pub is_paged: fn(u64) -> bool,
-    /// Pages in the missing page. Runs on the faulting code's stack, and with its interrupt flag.
+    /// Pages in the missing page. This runs on the faulting code's stack, and interrupts are enabled only if that code
+    /// had them enabled.
     pub page_in: extern "C" fn(address: u64, is_write: bool),
-    /// An unexpected exception.
+    /// Called for an unexpected exception.
     pub exception: fn(&TrapFrame) -> !,
-    /// A non-maskable interrupt, such as during a panic of another core.
+    /// Called for a non-maskable interrupt, such as the one that another core sends when it panics.
     pub non_maskable: fn(&TrapFrame),
     /// Called with interrupts off after the outermost handler; may switch threads.
     pub after_interrupt: fn(&TrapFrame),
@@ -145,8 +146,8 @@ extern "C" fn dispatch(frame: &mut TrapFrame) {
     }
 }
 
-/// Moves the frame of a recoverable page fault to the faulting stack and returns into `page_in`. Paging in is slow, and
-/// a thread cannot be preempted on the core's exception stack.
+/// Handles a recoverable page fault by moving its frame to the faulting code's stack, and resuming in `page_in`. The
+/// move is needed because paging in is slow, and a thread cannot be preempted on the exception stack.
 fn handle_page_fault(frame: &mut TrapFrame) -> bool {
     const WAS_PRESENT: u64 = 1;
     const WAS_WRITE: u64 = 2;
@@ -231,7 +232,7 @@ fn gate(vector: u8) -> Gate {
     Gate([low, address >> 32])
 }
 
-/// Enters the stub of `vector` with a frame like the processor's; returns when the expected
+/// Enters the stub of `vector` with a frame like the one that the processor pushes. Returns whether the expected
 /// exception was dispatched. This tests vectors that cannot be raised on purpose.
 pub fn enter_stub(vector: u8) -> bool {
     let stub = stubs as *const () as u64 + u64::from(vector) * STUB_BYTES as u64;

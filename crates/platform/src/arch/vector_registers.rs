@@ -1,4 +1,6 @@
-//! The vector registers, which compiled programs use and the kernel does not.
+//! Saves and restores the vector registers.
+//!
+//! Compiled programs use these registers, but the kernel does not.
 
 use core::arch::asm;
 use core::mem::MaybeUninit;
@@ -22,9 +24,9 @@ pub fn enable() {
     reset_control();
 }
 
-/// Resets the x87 and SSE control settings to the defaults that programs expect. Requires `enable`.
+/// Resets the x87 and SSE control settings to the defaults that programs expect. `enable` must have been called first.
 pub fn reset_control() {
-    // SAFETY: it reads a constant, and changes only registers that the kernel does not use.
+    // SAFETY: these instructions read a constant, and change only registers that the kernel does not use.
     unsafe { asm!("fninit", "ldmxcsr [{}]", in(reg) &DEFAULT_MXCSR, options(nostack)) };
 }
 

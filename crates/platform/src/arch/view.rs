@@ -10,7 +10,7 @@ use rayos_base::time::Duration;
 pub struct CpuView {
     pub vendor: Text<12>,
     pub brand: Text<48>,
-    /// Usable cores according to the firmware.
+    /// The number of usable cores that the firmware reports.
     pub cores_present: usize,
     pub clock_hz: u64,
     /// How the clock was calibrated: `cpuid`, `hpet` or `pit`.
@@ -39,7 +39,7 @@ pub struct CoreView {
     pub idle: Duration,
     pub interrupts: u64,
     pub switches: u64,
-    /// Ready threads, without the running one.
+    /// The number of threads that are ready to run, not counting the running thread.
     pub ready: usize,
 }
 
@@ -56,7 +56,7 @@ pub struct InterruptView {
     pub vector: u8,
     /// The name of the source, such as `timer`, `serial` or `spurious`.
     pub source: &'static str,
-    /// The interrupt line (GSI), if it has one.
+    /// The interrupt line (GSI), if the source has one.
     pub line: Option<u32>,
     /// The target core; `None` for all cores.
     pub core: Option<usize>,

@@ -11,7 +11,8 @@ use core::sync::atomic::{AtomicUsize, Ordering::*};
 use spin::Once;
 use x86_64::instructions::interrupts;
 
-/// Wasmtime's trap handler: unwinds the program if it caused the fault, and returns otherwise.
+/// Wasmtime's trap handler. If a program caused the fault, the handler unwinds that program. Otherwise the handler
+/// returns.
 type Handler = extern "C" fn(at: usize, frame: usize, has_address: bool, address: usize);
 
 static HANDLER: Once<Handler> = Once::new();
@@ -22,8 +23,8 @@ const DIVISION: u64 = 0;
 const INVALID_OPCODE: u64 = 6;
 const PAGE_FAULT: u64 = 14;
 
-/// Redirects a program's fault to Wasmtime's handler, and returns whether it did. The handler runs on the program's
-/// stack, because it ends with a jump that is not possible from an exception stack.
+/// If a program caused the fault, redirects the fault to Wasmtime's handler and returns `true`. The handler runs on the
+/// program's stack, because its final jump is not possible from an exception stack.
 pub(super) fn handle_fault(frame: &mut TrapFrame) -> bool {
     let is_fault = matches!(frame.vector, DIVISION | INVALID_OPCODE | PAGE_FAULT);
     // A thread word of zero means that the thread runs no program.
@@ -47,11 +48,12 @@ pub(super) fn force_trap(frame: &mut TrapFrame, trap: &Range<u64>) {
 
 fn return_into(frame: &mut TrapFrame, function: *const ()) {
     frame.rip = function as u64;
-    // Stack alignment as after a `call`.
+    // Align the stack as it would be after a `call` instruction.
     frame.rsp = (frame.rsp & !15) - 8;
 }
 
-/// Ends the program by reporting a trap at each address in `start..end`, as only Wasmtime knows the right one.
+/// Ends the program by reporting a trap to Wasmtime. Only Wasmtime knows the address of the trapping instruction, so
+/// every address in `start..end` is tried.
 extern "C" fn end_by_trap(start: usize, end: usize, frame: usize) -> ! {
     if let Some(handler) = HANDLER.get() {
         (start..end).for_each(|at| handler(at, frame, false, 0));
@@ -83,9 +85,9 @@ extern "C" fn wasmtime_tls_set(_slot: usize, word: *mut u8) {
     fiber::with_current(|it| it.engine_word.store(word as usize, Relaxed));
 }
 
-/// A reader-writer spin lock, held with interrupts off: code that interrupted the holder could deadlock.
+/// A reader-writer spin lock. It is held with interrupts off, because code that interrupted the holder could deadlock.
 ///
-/// The word counts readers; `WRITER` is set while a writer holds the lock.
+/// The word counts the readers. `WRITER` is set while a writer holds the lock.
 struct Lock<'a>(&'a AtomicUsize);
 
 const WRITER: usize = 1 << 63;

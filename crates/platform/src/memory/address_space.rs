@@ -34,8 +34,8 @@ impl PageProtection {
                 .union(Flags::WRITABLE)
                 .union(Flags::NO_CACHE)
                 .union(WRITE_THROUGH),
-            // Write-through alone selects entry 1 of the page attribute table, which is set to
-            // write-combining if available.
+            // The write-through flag on its own selects entry 1 of the page attribute table. That entry is set to
+            // write-combining if the processor supports it.
             Self::Framebuffer => data.union(Flags::WRITABLE).union(WRITE_THROUGH),
         }
     }
@@ -108,8 +108,8 @@ impl AddressSpace {
         Ok(())
     }
 
-    /// Sets the protection of a program's page, and maps a zeroed frame if it has none. These pages are not global, so
-    /// reloading CR3 flushes them.
+    /// Sets the protection of a program's page, and maps a zeroed frame if the page has no frame yet. Program pages are
+    /// not global, so reloading CR3 flushes them from the TLB.
     pub fn populate(
         &mut self,
         frames: &mut FrameAllocator,
@@ -142,8 +142,8 @@ impl AddressSpace {
         Ok(unsafe { AtomicU64::from_ptr(core::ptr::from_mut(entry).cast()) })
     }
 
-    /// Unmaps a 4 KiB page and returns its frame. Other cores may still have the translation
-    /// cached; the caller must flush it there.
+    /// Unmaps a 4 KiB page and returns its frame. The caller must flush the TLBs of the other cores, which may still
+    /// cache the translation.
     pub fn unmap(&mut self, frames: &mut FrameAllocator, address: u64) -> Result<u64, MemoryError> {
         let entry = self.entry(frames, address, 1)?;
         if entry.is_unused() {
@@ -155,8 +155,8 @@ impl AddressSpace {
         Ok(frame)
     }
 
-    /// The entry for `address` at `level` (1: 4 KiB, 2: 2 MiB); creates missing tables above
-    /// it.
+    /// Returns the entry for `address` at `level`, creating any missing tables on the way. Level 1 maps 4 KiB pages,
+    /// and level 2 maps 2 MiB pages.
     fn entry(
         &mut self,
         frames: &mut FrameAllocator,
@@ -180,7 +180,7 @@ impl AddressSpace {
     }
 }
 
-/// The first used entry in `pages`, and its page size; advances `pages` past it. Takes no lock.
+/// Returns the first used entry in `pages` with its page size, and advances `pages` past that entry. Takes no lock.
 pub(super) fn next_entry(pages: &mut Range<u64>) -> Option<(&'static AtomicU64, u64)> {
     let root = Cr3::read().0.start_address().as_u64();
     let (mut table, mut level) = (root, 4);
@@ -293,7 +293,7 @@ pub fn allow_write_combining() {
     }
 }
 
-/// Maps physical memory up to `end` at `DIRECT_BASE`; writable, except where `is_read_only` is true.
+/// Maps physical memory up to `end` at `DIRECT_BASE`. Pages are writable unless `is_read_only` returns `true` for them.
 pub fn map_direct(
     space: &mut AddressSpace,
     frames: &mut FrameAllocator,

@@ -1,4 +1,6 @@
-//! Contiguous memory for devices: frames, or the heap in host builds.
+//! Contiguous memory for devices.
+//!
+//! It consists of physical frames on bare metal, and comes from the heap in host builds.
 
 #[cfg(target_os = "none")]
 pub use metal::Backing;
@@ -36,7 +38,7 @@ mod metal {
             Ok(Self { physical, bytes })
         }
 
-        /// Takes ownership of frames that were allocated earlier, to free them.
+        /// Takes ownership of frames that were allocated earlier. Dropping the result frees them.
         pub(crate) const fn from_raw(physical: u64, bytes: u64) -> Self {
             Self { physical, bytes }
         }

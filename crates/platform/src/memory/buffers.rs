@@ -1,4 +1,6 @@
-//! Buffers for frames and sectors, which devices access directly.
+//! Buffers for network frames and disk sectors.
+//!
+//! Devices access these buffers directly.
 
 use super::MemoryError;
 use super::backing::Backing;
@@ -42,8 +44,8 @@ pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
 pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
     use super::layout::{PAGE_BYTES, to_direct};
     let (physical, bytes) = (buffer.device_address(), buffer.capacity() as u64);
-    // Only `allocate_buffer` gives out static slices of the direct map, so whole pages of it
-    // must come from there.
+    // Only `allocate_buffer` hands out static slices of the direct map. A buffer that covers whole pages of the direct
+    // map must therefore have come from that function.
     let is_own = buffer.bytes().as_ptr() as u64 == to_direct(physical)
         && physical.is_multiple_of(PAGE_BYTES)
         && bytes.is_multiple_of(PAGE_BYTES)

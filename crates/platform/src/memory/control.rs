@@ -6,12 +6,14 @@ use super::sweep::{SweepMode, SweepProgress};
 use rayos_base::limits::{CORES_MAX, NUMA_RANGES_MAX};
 use rayos_base::numa::NumaTopology;
 
-/// The memory operations that commands use. Those that need a `heap-debug` mode return `None` if it is off.
+/// The memory operations that commands use. An operation that needs a `heap-debug` mode returns `None` if that mode is
+/// off.
 pub struct MemoryControl {
     pub has_surplus: fn() -> bool,
-    /// Shrinks the heap. Like `sweep`, it waits for other cores, so it runs as a job.
+    /// Shrinks the heap. This waits for other cores, so it must run as a job.
     pub shrink_heap: fn(),
-    /// Sweeps a batch of compiled programs' pages, starting at a position.
+    /// Sweeps one batch of the pages of compiled programs, starting at the given position. This waits for other cores,
+    /// so it must run as a job.
     pub sweep: fn(SweepMode, u64) -> SweepProgress,
     pub set_compressing: fn(bool),
     pub fragmentation: fn() -> Fragmentation,
@@ -60,7 +62,7 @@ pub struct Fragmentation {
 
 pub struct NumaView {
     pub topology: NumaTopology,
-    /// The node of each core, and the unused bytes of each range of the topology.
+    /// The NUMA node of each core.
     pub nodes: [Option<u32>; CORES_MAX],
     pub unused_bytes: [u64; NUMA_RANGES_MAX],
     pub local_pages: u64,

@@ -4,7 +4,7 @@ use spin::Once;
 
 static FLUSH: Once<fn()> = Once::new();
 
-/// The index of the running core; the thread may move unless interrupts are off.
+/// Returns the index of the running core. Unless interrupts are off, the thread may move to another core at any time.
 #[inline]
 pub(super) fn index() -> usize {
     let index: usize;

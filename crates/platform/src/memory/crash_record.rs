@@ -1,8 +1,8 @@
 //! Memory that survives a restart, for the crash record of a panic.
 //!
-//! Firmware and boot loaders leave this address alone on every boot path: they work below 14 MiB, load kernels at 16
-//! MiB, and allocate everything else from the top of memory. With PVH, a large kernel covers it; every boot then uses
-//! the first free mebibyte after the kernel.
+//! Firmware and boot loaders leave this memory alone on every boot path. They work below 14 MiB, load kernels at 16
+//! MiB, and allocate everything else from the top of memory. With PVH, a large kernel may cover the usual address.
+//! Every boot then uses the first free mebibyte after the kernel.
 
 use super::frames::{FrameAllocator, FramePurpose};
 use super::layout::to_direct;
@@ -15,7 +15,8 @@ const BYTES: u64 = 16 << 10;
 static START: AtomicU64 = AtomicU64::new(0);
 static IS_FREE: AtomicBool = AtomicBool::new(false);
 
-/// Reserves a free range for the crash record, if there is one, by removing it from the frame allocator.
+/// Reserves memory for the crash record by removing a range from the frame allocator. Does nothing if no suitable range
+/// is free.
 pub(super) fn reserve(frames: &mut FrameAllocator, ranges: &[MemoryRange], taken: [(u64, u64); 2]) {
     let is_usable = |range: &MemoryRange| range.kind == RangeKind::Usable;
     let is_free = |address: &u64| {
@@ -32,7 +33,7 @@ pub(super) fn reserve(frames: &mut FrameAllocator, ranges: &[MemoryRange], taken
     }
 }
 
-/// Takes exclusive access to the memory until `release`.
+/// Takes exclusive access to the crash record's memory until `release` is called.
 pub fn take() -> Option<&'static mut [u8]> {
     let start = to_direct(START.load(Acquire));
     // SAFETY: the range is permanently mapped writable and was removed from the frame allocator; the flag ensures one

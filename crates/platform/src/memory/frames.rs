@@ -36,25 +36,25 @@ pub struct FrameAllocator {
     free: u64,
     reserved: u64,
     allocated: [u64; PURPOSES],
-    /// Number of frames that the heap can always grow to.
+    /// The heap's guaranteed share, in frames. The heap can always grow to this size.
     heap_share: u64,
-    /// Number of frames left free for the heap even beyond its share.
+    /// The number of frames that stay free for the heap even after it has outgrown its share.
     heap_margin: u64,
     topology: NumaTopology,
     /// NUMA node of each core.
     nodes: [Option<u32>; CORES_MAX],
-    /// Movable frames allocated from the core's own node, and from other nodes.
+    /// The number of movable frames that were allocated from the requesting core's own NUMA node.
     local: u64,
     remote: u64,
 }
 
 impl FrameAllocator {
-    /// The size of the tables for memory up to `end`.
+    /// Returns the number of words that the allocator's tables need to cover memory up to address `end`.
     pub const fn words_for(end: u64) -> usize {
         Buddy::words_for(end.div_ceil(FRAME_BYTES) as usize)
     }
 
-    /// Starts with all frames allocated; `add` frees usable ones.
+    /// Creates an allocator that has no free frames. The caller then adds the usable ranges.
     pub fn new(words: &'static mut [u64]) -> Self {
         Self {
             buddy: Buddy::new(words),
@@ -110,8 +110,8 @@ impl FrameAllocator {
             .heap_share
             .saturating_sub(self.allocated[FramePurpose::Heap as usize]);
         match purpose {
-            // These may use the heap's reserve: the heap needs page tables to grow, and compression frees more memory
-            // than it uses.
+            // These purposes may use the heap's reserve. The heap needs page tables in order to grow, and compression
+            // frees more memory than it uses.
             FramePurpose::Heap | FramePurpose::PageTables | FramePurpose::Compressed => self.free,
             _ => self.free.saturating_sub(heap_reserve.max(self.heap_margin)),
         }
@@ -144,7 +144,8 @@ impl FrameAllocator {
         align: u64,
         purpose: FramePurpose,
     ) -> Result<u64, MemoryError> {
-        // Use a buddy block only if alignment is needed, as it can leave a large gap: 17 frames need a block of 32.
+        // Use a buddy block only if alignment is needed. Buddy blocks can leave large gaps: for example, 17 frames need
+        // a block of 32.
         let first = match align > FRAME_BYTES {
             true => self
                 .buddy
@@ -184,8 +185,8 @@ impl FrameAllocator {
         local.or_else(|| self.highest_free(None).inspect(|_| self.remote += 1))
     }
 
-    /// Allocates a higher frame on the same node as a migration target. This may dip into the reserves, because the
-    /// caller then frees either the old or the new frame.
+    /// Allocates a frame above `address` on the same NUMA node, so that a page can be moved there. This may use the
+    /// reserves, because the caller then frees either the old or the new frame.
     pub fn allocate_above(&mut self, address: u64) -> Option<u64> {
         let highest = self.highest_free(self.topology.node_of_address(address));
         let frame = highest.filter(|it| *it >= address && self.free > 0)?;

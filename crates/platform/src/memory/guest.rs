@@ -24,18 +24,19 @@ use rayos_base::memory_settings::CompressionLevel;
 use rayos_base::virtual_processor::Doorbell;
 
 pub const PAGE_BYTES: usize = 4096;
-/// Guest-physical addresses above this belong to devices.
+/// The maximum size of a guest's memory. Higher guest-physical addresses belong to devices.
 pub const BYTES_MAX: usize = 3 << 30;
 pub const NO_MEMORY: &str = "not enough free memory on the node; see mem";
 
-/// The tables are contiguous: two upper levels, a directory for each GiB, then the entries of all pages.
+/// The offset of the page directories within the tables. The tables are contiguous: the two upper levels come first,
+/// then one directory per GiB, then the entries of all pages.
 const DIRECTORIES: usize = 2 * PAGE_BYTES;
 const ENTRIES: usize = DIRECTORIES + (BYTES_MAX >> 30) * PAGE_BYTES;
 const READABLE: u64 = 0b101;
 const WRITABLE: u64 = 0b010;
 /// The accessed and dirty bits. They are set in advance so that the processor need not write to the tables.
 const ACCESSED_DIRTY: u64 = 0b11 << 5;
-/// Marks a page that holds a ring which the host polls. Such a page is never compressed.
+/// Marks a page that holds a virtio ring. The host polls these rings, so such a page is never compressed.
 const PINNED: u64 = 1 << 53;
 /// Pages allocated per fault. Several are allocated at once because a fault costs more than clearing a page.
 const PAGES_PER_FAULT: usize = 32;
@@ -50,7 +51,7 @@ pub struct GuestMemory {
     /// The compressed pages. The vector stays empty until the first page is compressed.
     stored: Vec<Option<Arc<CompressedPage>>>,
     compressed: usize,
-    /// The page at which the next direct reclaim from this VM continues.
+    /// The page at which the search resumes the next time that this VM has to reclaim its own memory.
     clock_hand: u64,
     tables: SharedMemory,
     doorbells: Vec<Arc<Doorbell>>,
@@ -185,7 +186,8 @@ impl GuestMemory {
         Some(())
     }
 
-    /// Makes the page writable for the guest; `None` if the guest had released it and the host is out of memory.
+    /// Makes the page writable for the guest. Returns `None` if the guest had released the page and the host has no
+    /// memory left for it.
     pub fn on_fault(&mut self, address: u64) -> Option<()> {
         let index = address as usize / PAGE_BYTES;
         if self.pages.get(index)?.is_none()
@@ -294,8 +296,8 @@ impl GuestMemory {
         self.flush();
     }
 
-    /// Leaves `count` unused pages unreserved so that the host can use them. If `count` shrinks and the pages cannot be
-    /// reserved again, the reservation of each is retried on its first use.
+    /// Gives up the reservation of `count` unused pages, so that the host can use that memory. A later call with a
+    /// lower `count` tries to reserve the pages again. If that fails, each page is reserved when it is first used.
     pub fn set_ballooned(&mut self, count: usize) {
         self.reserve(
             self.pages
@@ -426,7 +428,8 @@ impl GuestMemory {
         self.tables.read_u64(ENTRIES + 8 * index)
     }
 
-    /// Writes a page table entry. A concurrently set accessed bit may be lost, which only ages the page.
+    /// Writes a page table entry. If the processor sets the accessed bit at the same time, that bit may be lost. This
+    /// only makes the page seem less recently used.
     fn set_entry(&self, index: usize, entry: u64) {
         self.tables.write_u64(ENTRIES + 8 * index, entry);
     }

@@ -29,9 +29,9 @@ pub struct HeapSample {
 }
 
 static CALLERS: Once<CaptureStackFn> = Once::new();
-/// Average bytes between two samples; 0 until there is a heap.
+/// The average number of bytes allocated between two samples. It is 0 until the heap is set up.
 static INTERVAL: AtomicU64 = AtomicU64::new(0);
-/// Bytes until the next sample.
+/// The number of bytes to be allocated before the next sample is taken.
 static LEFT: AtomicI64 = AtomicI64::new(0);
 /// Addresses of the sampled blocks; 0 for an empty slot.
 static ADDRESSES: [AtomicU64; HEAP_SAMPLES_MAX] = [const { AtomicU64::new(0) }; HEAP_SAMPLES_MAX];

@@ -24,14 +24,16 @@ unsafe extern "C" {
 #[unsafe(link_section = ".rayos_symbols")]
 static HEADER: [u8; HEADER_BYTES] = symbols::placeholder_header();
 
-/// The symbols in memory. They are read through linker symbols, because the compiler
-/// assumes that `HEADER` still has its initial value.
+/// Returns the kernel's symbol table.
+///
+/// The table is located through the linker's addresses, because the compiler assumes that `HEADER` still has its
+/// initial value.
 pub fn symbols() -> &'static [u8] {
     // SAFETY: the two symbols delimit the section, which is mapped and never written.
     unsafe { between(&raw const __symbols_start, &raw const __symbols_end) }
 }
 
-/// The loaded part of the read-only segments, by ascending address.
+/// Returns the loaded part of each read-only segment, in address order.
 pub fn code() -> [&'static [u8]; 2] {
     // SAFETY: each pair delimits the loaded part of a segment that is never written.
     unsafe {
@@ -42,8 +44,9 @@ pub fn code() -> [&'static [u8]; 2] {
     }
 }
 
-/// Measures the loaded part of the writable segment. Must be called before any variable
-/// with a non-zero initial value is written.
+/// Hashes the loaded part of the writable segment.
+///
+/// Call this before writing to any variable that has a non-zero initial value.
 pub fn measure_data() -> SizedDigest {
     // SAFETY: the symbols delimit the loaded part of the segment. The slice does not outlive this call, during which
     // only this core runs and writes only to its stack.
@@ -66,7 +69,7 @@ pub struct Segment {
     pub protection: PageProtection,
 }
 
-/// The three segments; each has its own protection.
+/// Returns the kernel's three segments, each of which has its own page permissions.
 pub fn segments() -> [Segment; 3] {
     let segment = |name, start: *const u8, end: *const u8, protection| Segment {
         name,

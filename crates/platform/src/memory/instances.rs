@@ -26,7 +26,7 @@ type Spares = IrqLock<Vec<Area, SPARES_MAX>>;
 static STACKS: Spares = IrqLock::new(Vec::new());
 static MEMORIES: Spares = IrqLock::new(Vec::new());
 
-/// `capacity` bytes at `start`, with a guard on each side. The first `mapped` bytes are backed by frames.
+/// An address range of `capacity` bytes, with a guard on each side. The first `mapped` bytes are backed by frames.
 #[derive(Clone, Copy)]
 struct Area {
     start: u64,
@@ -96,11 +96,11 @@ impl Lease {
         Ok(())
     }
 
-    /// Zeroes only dirty pages: the others are still zero, since the dirty bit is never cleared.
+    /// Zeroes the dirty pages. The dirty bit is never cleared, so a page without it is still zero.
     fn clear(&mut self, bytes: u64) {
         for page in (self.0.start..self.0.start + bytes).step_by(PAGE_BYTES as usize) {
             if translate(page).is_none_or(|it| it.is_dirty) {
-                // SAFETY: the page is writable, if need be after a fault, and no program has it now.
+                // SAFETY: the page is writable, possibly after a page fault, and no program is using it.
                 unsafe { core::ptr::write_bytes(page as *mut u8, 0, PAGE_BYTES as usize) };
             }
         }

@@ -2,16 +2,16 @@
 
 use crate::limits::LARGE_STACK_BYTES;
 
-/// The direct map of physical memory; never executable.
+/// The start of the direct map of physical memory, which is never executable.
 pub const DIRECT_BASE: u64 = 0xffff_8000_0000_0000;
 pub const HEAP_BASE: u64 = 0xffff_c000_0000_0000;
-/// Programs: their memory and their code, in areas of their own.
+/// The start of the region that holds the memory and code of programs.
 pub const PROGRAMS_BASE: u64 = 0xffff_c800_0000_0000;
-/// Stacks, each in a slot of `STACK_SLOT_BYTES` that starts with guard pages.
+/// The start of the stack region. Each stack has a slot of `STACK_SLOT_BYTES` that begins with guard pages.
 pub const STACKS_BASE: u64 = 0xffff_d000_0000_0000;
-/// Device registers, uncached.
+/// The start of the region in which device registers are mapped, with caching disabled.
 pub const DEVICES_BASE: u64 = 0xffff_e000_0000_0000;
-/// The kernel image; must match the linker script.
+/// The address of the kernel image. It must match the linker script.
 pub const KERNEL_BASE: u64 = 0xffff_ffff_8000_0000;
 
 pub const PAGE_BYTES: u64 = 4096;

@@ -101,10 +101,9 @@ impl MemoryRange {
     }
 }
 
-/// Number of bytes from `start` (at most `length_max`) that the kernel never allocates, according to the map.
+/// Returns the length of the memory at `start` that the kernel never allocates from, up to `length_max` bytes.
 ///
-/// Addresses from firmware may point anywhere, including memory that the kernel uses by
-/// now.
+/// An address from the firmware may point anywhere, including into memory that the kernel has since reused.
 pub fn unmanaged_bytes(ranges: &[MemoryRange], start: u64, length_max: usize) -> usize {
     let own = ranges
         .iter()
@@ -118,7 +117,7 @@ pub enum MemoryError {
     /// Not enough free frames, or not enough contiguous ones.
     #[error("out of memory: {} KiB not available; give the machine more memory", .wanted_bytes / 1024)]
     NoFrames { wanted_bytes: u64 },
-    /// The table of this area is full.
+    /// The named table is full.
     #[error("the table of {0} is full; see limits")]
     TableFull(&'static str),
     /// The address is already mapped.

@@ -15,7 +15,7 @@ use wasmtime::{Config, Engine, Error, Module};
 /// A program may use half of its stack; the rest is for kernel functions and interrupts.
 const WASM_STACK_DIVISOR: usize = 2;
 
-/// An engine for programs with stacks of `stack_bytes`. The settings match those of `crates/compiler`.
+/// Creates an engine for programs whose stack size is `stack_bytes`. The settings match those of `crates/compiler`.
 pub fn engine(stack_bytes: usize) -> Result<Engine, Error> {
     let mut config = Config::new();
     config
@@ -46,9 +46,9 @@ fn has_feature(name: &str) -> Option<bool> {
     }
 }
 
-/// Loads `code` if its digest equals `trusted`, which must be that of a trusted compiler's output.
+/// Loads `code` if its digest equals `trusted`. The digest `trusted` must come from the output of a trusted compiler.
 ///
-/// Returns the program and the trap module that the compiler appends to it. The latter is loaded only once.
+/// Returns the program and the trap module that the compiler appends to it. The trap module is loaded only once.
 pub fn load(
     engine: &Engine,
     code: Hashed<'_>,
@@ -91,7 +91,7 @@ extern "C" fn wasmtime_mmap_new(bytes: usize, flags: u32, address: &mut *mut u8)
         return 1;
     };
     *address = start as *mut u8;
-    // Without permissions, only the address range is reserved.
+    // If no permissions are requested, the address range is reserved but not mapped.
     if flags != 0 && protect(*address, bytes, flags) != 0 {
         release(start);
         return 1;

@@ -41,7 +41,7 @@ pub(super) fn try_with<R>(
     with(body).unwrap_or(Err(MemoryError::NoUsableMemory))
 }
 
-/// Bytes of frames available to the heap. Takes no lock.
+/// Returns the total size of the frames that are available to the heap. Takes no lock.
 pub(super) fn unused_bytes() -> u64 {
     UNUSED_BYTES.load(Relaxed)
 }
@@ -146,7 +146,7 @@ pub fn free_bytes() -> u64 {
     with(|memory| memory.frames.free_bytes()).unwrap_or(0)
 }
 
-/// The root page table, used to start the secondary cores.
+/// Returns the address of the root page table, which is needed to start the secondary cores.
 pub fn root_page_table() -> u64 {
     with(|memory| memory.space.root()).unwrap_or(0)
 }

@@ -24,21 +24,22 @@ use x86_64::instructions::interrupts;
 const PRESENT: u64 = 1;
 /// Marks a non-present entry whose upper bits hold a compressed page.
 const STORED: u64 = 2;
-/// Present, writable and not executable.
+/// The flags of a data page, which is present, writable and not executable.
 const DATA: u64 = 0b11 | 1 << 63;
 /// Sweeps only touch pages with this bit.
 const MOVABLE: u64 = 1 << 53;
 const SINK: u64 = 1 << 54;
 /// Flags of a restored page. They include the dirty bit, so that the page is cleared for the next program.
 const RESTORED: u64 = DATA | MOVABLE | 1 << 6;
-/// Memory that page faults leave free, for devices and for programs that are being terminated.
+/// The number of bytes that the page fault handler leaves free for devices and for programs that are being terminated.
 pub(super) const FAULT_WATERMARK_BYTES: u64 = 2 << 20;
-/// Memory that growing programs must leave free. It exceeds the fault watermark, so that programs are refused new
-/// memory before they lose existing pages.
+/// The number of bytes that must remain free when a program grows.
+///
+/// This exceeds `FAULT_WATERMARK_BYTES`, so that programs are refused new memory before they lose existing pages.
 pub(super) const GROWTH_WATERMARK_BYTES: u64 = 4 << 20;
 
 static IS_COMPRESSING: AtomicBool = AtomicBool::new(false);
-/// Position at which the next direct reclaim continues.
+/// The position at which the next call to `try_reclaim` resumes scanning.
 static CLOCK_HAND: AtomicU64 = AtomicU64::new(0);
 static BATCHES: AtomicU64 = AtomicU64::new(0);
 
@@ -71,7 +72,7 @@ pub(super) fn map_movable(address: u64) -> Result<(), MemoryError> {
 /// Frees the frame or compressed page of an entry that was removed from its table.
 pub(super) fn release(entry: u64) {
     if entry & (PRESENT | STORED) == STORED {
-        // SAFETY: the entry was its only owner.
+        // SAFETY: the entry was the only owner of the compressed page.
         drop(unsafe { CompressedPage::from_bits(entry >> 2) });
     } else if entry & (PRESENT | SINK) != PRESENT | SINK {
         with(|memory| {
@@ -87,8 +88,8 @@ fn maybe_replace(entry: &AtomicU64, old: u64, new: u64) -> bool {
 }
 
 pub(super) fn sweep(mode: SweepMode, from: u64) -> SweepProgress {
-    // The ticket distinguishes this batch from a later one with the same page and frame; it uses the bits outside the
-    // frame address.
+    // The ticket distinguishes this batch from a later batch that has the same page and frame. It is stored in the bits
+    // of the entry that the frame address does not use.
     let number = BATCHES.fetch_add(1, SeqCst);
     let ticket = (number & 0x3ff) << 2 | number >> 10 << 52;
     let highest = with(|memory| memory.frames.highest_free(None))
@@ -205,12 +206,12 @@ fn entry_of(address: u64) -> Option<&'static AtomicU64> {
     next_entry(&mut (page..page + PAGE_BYTES)).map(|(entry, _)| entry)
 }
 
-/// Whether a missing page was unmapped by a sweep. The sweep may have restored it by now.
+/// Returns whether a sweep unmapped the faulting page at `address`. The page may since have been mapped again.
 pub fn is_paged_out(address: u64) -> bool {
     entry_of(address).is_some()
 }
 
-/// Restores a swept page. Runs on the stack of the faulting program, which then retries the access.
+/// Restores a page that a sweep unmapped. Runs on the stack of the faulting program, which then retries the access.
 pub extern "C" fn page_in(address: u64, is_write: bool) {
     let Some(entry) = entry_of(address) else {
         return;

@@ -3,7 +3,7 @@
 use super::layout::to_direct;
 use core::sync::atomic::{AtomicU64, Ordering::*};
 
-/// The end of the direct map; the entry code maps 4 GiB before the kernel builds its own.
+/// The end of the direct map. The entry code maps the first 4 GiB, and the kernel later replaces that mapping.
 static MAPPED_END: AtomicU64 = AtomicU64::new(4 << 30);
 
 pub(super) fn set_mapped_end(end: u64) {

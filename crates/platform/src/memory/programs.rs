@@ -38,7 +38,7 @@ static AREAS: IrqLock<Areas> = IrqLock::new(Areas {
     refused: 0,
 });
 
-/// Generation of the program mappings, and the generation that each core's TLB is up to date with.
+/// A counter that increases whenever the program mappings change. Each core records the value that its TLB reflects.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 static GENERATION_SEEN: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
 /// Whether any area has lost pages. If not, `has_lost_pages` can skip the lock.
@@ -118,7 +118,7 @@ fn map(
     Ok(())
 }
 
-/// Marks the area of this address as lost.
+/// Records that the area containing `address` has lost pages.
 pub(super) fn mark_lost(address: u64) {
     AREAS.with(|areas| {
         let mut all = areas
@@ -160,7 +160,7 @@ pub(super) fn release(start: u64) {
     });
 }
 
-/// Frees the memory of some pages of the caller's area.
+/// Frees the memory behind `pages`, which must lie in an area that the caller owns.
 pub(super) fn unmap(pages: Range<u64>) {
     let mut rest = pages.clone();
     while let Some((entry, _)) = next_entry(&mut rest) {
@@ -169,7 +169,7 @@ pub(super) fn unmap(pages: Range<u64>) {
     on_changed(pages);
 }
 
-/// Flushes only these pages if the core's TLB is otherwise up to date.
+/// Records a change to the mappings of `pages`. If this core's TLB was up to date, it is enough to flush those pages.
 fn on_changed(pages: Range<u64>) {
     interrupts::without_interrupts(|| {
         let before = GENERATION.fetch_add(1, SeqCst);
@@ -188,7 +188,7 @@ fn swap_seen(generation: u64) -> u64 {
 
 /// Flushes this core's TLB if the program mappings have changed; call it before using program memory.
 pub fn sync_tlb() {
-    // The thread must stay on its core meanwhile.
+    // The thread must not move to another core between the check and the flush.
     interrupts::without_interrupts(|| {
         let generation = GENERATION.load(SeqCst);
         if swap_seen(generation) != generation {

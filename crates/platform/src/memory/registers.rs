@@ -9,7 +9,7 @@ use crate::limits::MMIO_RANGES_MAX;
 use rayos_base::fixed::Vec;
 use rayos_base::registers::Registers;
 
-/// Permanently mapped registers; copies refer to the same ones.
+/// A handle to permanently mapped device registers. Copies of the handle refer to the same registers.
 #[derive(Clone, Copy, Debug)]
 pub struct DeviceRegisters {
     address: u64,
@@ -17,7 +17,7 @@ pub struct DeviceRegisters {
 }
 
 impl DeviceRegisters {
-    /// Maps registers at a physical address; fails for RAM.
+    /// Maps the registers at a physical address. Fails if the range overlaps RAM.
     pub fn map(physical: u64, bytes: usize, name: &'static str) -> Result<Self, MemoryError> {
         let is_reachable = physical
             .checked_add(bytes as u64)
@@ -47,7 +47,7 @@ impl DeviceRegisters {
 
     fn write<T>(&self, offset: usize, value: T) {
         if let Some(pointer) = self.pointer::<T>(offset) {
-            // SAFETY: as for reading.
+            // SAFETY: the pointer is within registers that are permanently mapped and are not RAM.
             unsafe { pointer.write_volatile(value) };
         }
     }

@@ -8,7 +8,7 @@ use super::backing::Backing;
 use alloc::sync::Arc;
 use core::sync::atomic::{AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering::*};
 
-/// A handle to shared memory; the last clone frees it.
+/// A handle to shared memory. The memory is freed when the last clone is dropped.
 #[derive(Clone)]
 pub struct SharedMemory {
     base: usize,
@@ -46,7 +46,7 @@ macro_rules! words {
 }
 
 impl SharedMemory {
-    /// Allocates at least `bytes`, zeroed, contiguous and page-aligned.
+    /// Allocates at least `bytes` bytes. The memory is zeroed, contiguous and page-aligned.
     pub fn allocate(bytes: usize) -> Result<Self, MemoryError> {
         let backing = Backing::allocate(bytes, true)?;
         Ok(Self {

@@ -6,7 +6,7 @@ use super::layout::{PAGE_BYTES, STACK_SLOT_BYTES, STACKS_BASE};
 use crate::limits::{STACK_SLOTS_MAX, THREAD_NAME_MAX};
 use rayos_base::fixed::{Text, Vec};
 
-/// Bytes that are scanned together.
+/// The number of bytes that `high_water_bytes` checks in one step.
 const STRIDE: usize = 256;
 
 pub type StackOwner = Text<THREAD_NAME_MAX>;
@@ -36,9 +36,9 @@ impl Stack {
         self.bytes
     }
 
-    /// The deepest use so far: bytes from the top to the lowest non-zero word.
+    /// Returns the peak stack usage, measured from the top to the lowest non-zero word.
     ///
-    /// New stacks are zeroed, so this is exact, except for zeros written at the very end.
+    /// New stacks are zeroed, so the result is exact unless the deepest words written were zeros.
     pub fn high_water_bytes(&self) -> u64 {
         // SAFETY: the whole stack is permanently mapped; its thread may write concurrently, hence the volatile reads of
         // whole words.
@@ -46,7 +46,8 @@ impl Stack {
         // Most of a stack is never used, so skip it in strides.
         let strides = (self.bottom()..self.top()).step_by(STRIDE);
         let is_used = |start: &u64| {
-            // Unlike iterator adapters, this loop is unrolled without link-time optimisation.
+            // The compiler unrolls this loop even without link-time optimisation. It does not do so for iterator
+            // adapters.
             let (mut all, mut offset) = (0, 0);
             while offset < STRIDE as u64 {
                 all |= word(start.wrapping_add(offset));
@@ -62,7 +63,7 @@ impl Stack {
     }
 }
 
-/// The end of the stack that an address is in.
+/// Returns the top of the stack that contains `address`.
 pub fn stack_top_of(address: u64) -> Option<u64> {
     let slot = (address.checked_sub(STACKS_BASE)? / STACK_SLOT_BYTES) as usize;
     (slot < STACK_SLOTS_MAX).then(|| Stack::new(slot, 0).top())
@@ -92,7 +93,7 @@ impl StackSlots {
         self.owners.len()
     }
 
-    /// The owner of the stack at an address, and whether the address is in the guard.
+    /// Returns the owner of the stack at `address`, and whether the address is in that stack's guard pages.
     pub fn find(&self, address: u64) -> Option<(&StackOwner, bool)> {
         let slot = (address.checked_sub(STACKS_BASE)? / STACK_SLOT_BYTES) as usize;
         let (owner, bytes) = self.owners.get(slot)?;

@@ -25,7 +25,7 @@ pub enum SweepMode {
 /// The result of one step of a sweep.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SweepProgress {
-    /// Position at which to continue; `None` at the end.
+    /// The position at which the next step starts, or `None` if the sweep is complete.
     pub next: Option<u64>,
     pub scanned: u64,
     /// Number of pages compressed or moved.
@@ -33,7 +33,7 @@ pub struct SweepProgress {
 }
 
 impl SweepMode {
-    /// Pages per step, chosen so that a step takes milliseconds.
+    /// Returns the number of pages per step, which is chosen so that a step takes milliseconds.
     pub(super) const fn batch_size(self) -> usize {
         match self {
             Self::Compact

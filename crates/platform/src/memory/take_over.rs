@@ -131,7 +131,7 @@ fn map_image(space: &mut AddressSpace, frames: &mut FrameAllocator) -> Result<()
     Ok(())
 }
 
-/// Maps the running stack at its current address, until boot leaves it.
+/// Maps the running stack at its current address. The mapping is needed until the boot code switches stacks.
 fn map_running_stack(
     space: &mut AddressSpace,
     frames: &mut FrameAllocator,

@@ -12,7 +12,7 @@ pub struct MemoryView {
     pub reserved_bytes: u64,
     pub free_bytes: u64,
     pub kernel_image_bytes: u64,
-    /// The heap's guaranteed share, by which tables are sized. The heap may grow beyond it.
+    /// The number of bytes guaranteed to the heap, which may grow larger. Table sizes are derived from this value.
     pub heap_bytes: u64,
     pub heap_mapped_bytes: u64,
     /// Memory that is reserved for the heap. It is not mapped yet, and does not count as free.
@@ -29,7 +29,7 @@ pub struct MemoryView {
     pub compressed_bytes: u64,
     /// The frame allocator's bitmap, and boot structures.
     pub other_bytes: u64,
-    /// Mapped device registers; not RAM, so not part of the total.
+    /// The size of the mapped device registers. They are not RAM, so `total_bytes` excludes them.
     pub mmio_mapped_bytes: u64,
     pub ranges: Vec<RangeView, MEMORY_RANGES_MAX>,
     pub mappings: Vec<MappingView, 32>,

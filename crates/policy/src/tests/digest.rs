@@ -1,4 +1,4 @@
-//! Equal policies have equal digests, and any change gives another one.
+//! Tests that policies have equal digests exactly when they are equal.
 
 use super::*;
 use crate::*;

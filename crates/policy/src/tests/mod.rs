@@ -202,7 +202,7 @@ pub(crate) fn any_change(prng: &mut Prng, policy: &Policy) -> PolicyChange {
     }
 }
 
-/// A random policy after up to `changes` valid changes.
+/// Builds a random policy by applying up to `changes` valid changes.
 pub(crate) fn any_policy(prng: &mut Prng, changes: u64) -> Policy {
     let mut policy = Policy::default();
     for _ in 0..prng.below(changes + 1) {
@@ -213,7 +213,7 @@ pub(crate) fn any_policy(prng: &mut Prng, changes: u64) -> Policy {
     policy
 }
 
-/// Everything that affects decisions, as text: rules in order, the rest sorted.
+/// Returns a text dump of everything that affects decisions. Rules keep their order, and all other entries are sorted.
 pub(crate) fn dump(policy: &Policy) -> Vec<String> {
     let rules = policy.rules().iter();
     let mut lines: Vec<String> = rules.map(|entry| entry.rule.to_string()).collect();

@@ -1,4 +1,4 @@
-//! A slow evaluator that reads rules as text; the fast one must agree.
+//! Compares policy checks with a slow, text-based reference evaluator.
 
 use super::*;
 use crate::*;
@@ -32,7 +32,7 @@ fn matches_subject(subject: &str, context: &SecurityContext) -> bool {
     }
 }
 
-/// Level, owner and mode, as text.
+/// Returns an object's level, owner and mode. The level and mode are returned as text.
 fn label_of(policy: &Policy, class: &str, object: &str) -> (String, Owner, String) {
     for (name, label) in policy.labels() {
         if name.to_string() == object {

@@ -10,7 +10,7 @@ use crate::sessions::SessionPoll;
 use rayos_base::metric::Usage;
 use rayos_socket::stream::Streams;
 
-/// Cost of a retry, in requests.
+/// The number of requests that it takes to earn one retry.
 const COST: u32 = 5;
 const CREDIT_MAX: u32 = 10 * COST;
 
@@ -60,7 +60,7 @@ impl HeadBudget {
         }
     }
 
-    /// Steps a session, and aborts it if it exceeds the remaining budget.
+    /// Advances a session, and aborts it if its buffered message heads exceed the remaining budget.
     pub(crate) fn step(
         &mut self,
         session: &mut Session,

@@ -12,13 +12,13 @@ use rayos_socket::stream::{StreamId, StreamState, Streams};
 /// How long an idle connection stays in the pool. Few servers close an idle connection sooner than this.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A service and its back end.
+/// The ID of a service, and the ID of one of its back ends.
 pub(crate) type PoolKey = (u32, BackendId);
 
 #[derive(Default)]
 pub struct IdlePool {
     connections: Vec<(PoolKey, StreamId, Instant)>,
-    /// An optional tighter limit on the pool's size, which keeps connections free for forecast growth.
+    /// An optional tighter limit on the pool's size. It leaves connections available when traffic is expected to grow.
     pub limit: Option<usize>,
 }
 

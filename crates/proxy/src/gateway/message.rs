@@ -35,7 +35,7 @@ pub(crate) const LONG_RESPONSE: &str =
 
 pub struct MeshRequest<'a> {
     pub method: &'a str,
-    /// The request target, without the scheme and host of the absolute form.
+    /// The request target. If the client sent an absolute URL, the scheme and host have been removed.
     pub target: &'a str,
     /// The host name, without the port.
     pub host: &'a str,
@@ -140,14 +140,14 @@ impl<'a> MeshRequest<'a> {
         methods.contains(&self.method)
     }
 
-    /// Marks the request as received over TLS, overriding its own headers.
+    /// Marks the request as received over TLS, whatever the client's headers claim.
     pub(crate) fn mark_as_https(&mut self) {
         self.is_https = true;
         self.headers
             .retain(|it| !it.name.eq_ignore_ascii_case("x-forwarded-proto"));
     }
 
-    /// Writes the head for the back end, adding the client's address.
+    /// Writes the request head to send to the back end, adding the client's address.
     pub fn write(&self, client: IpAddr, out: &mut Vec<u8>) {
         let version = if self.is_version_1_1 { "1.1" } else { "1.0" };
         for part in [self.method, " ", self.target, " HTTP/", version, "\r\n"] {
@@ -225,7 +225,7 @@ impl<'a> MeshResponse<'a> {
         }))
     }
 
-    /// Writes the head for the client.
+    /// Writes the response head to send to the client.
     pub fn write(&self, connection: &str, out: &mut Vec<u8>) {
         let (status, reason) = (self.status, self.reason);
         out.extend_from_slice(alloc::format!("HTTP/1.1 {status} {reason}\r\n").as_bytes());

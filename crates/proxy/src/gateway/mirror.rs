@@ -15,11 +15,11 @@ use rayos_base::time::Instant;
 use rayos_http::BodyFraming;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
-/// Allocates request copies, and queues them once their bodies are complete.
+/// Allocates copies of requests, and queues each copy once its body is complete.
 #[derive(Default)]
 pub struct MirrorCopies {
     pub complete: Vec<RequestCopy>,
-    /// Each copy holds a clone, so the reference count tracks the live copies.
+    /// Each request copy holds a clone of this `Rc`, so the reference count shows how many copies exist.
     alive: Rc<()>,
     refused: u64,
 }
@@ -85,7 +85,7 @@ struct Delivery {
     since: Instant,
     deadline: Instant,
     head_buffer: Vec<u8>,
-    /// The rest of the response body, and whether the connection is persistent.
+    /// The framing of the remaining response body, and whether the connection can be reused.
     response: Option<(BodyFraming, bool)>,
 }
 

@@ -27,19 +27,19 @@ use rayos_http::http2::Http2;
 use rayos_socket::stream::Streams;
 
 limits! {
-    /// Services registered in the mesh.
+    /// The maximum number of services in the mesh.
     SERVICES_MAX = 256;
-    /// Total instances across all services.
+    /// The maximum number of instances across all services.
     INSTANCES_MAX = 512;
-    /// Routes of the mesh.
+    /// The maximum number of routes in the mesh.
     ROUTES_MAX = 256;
-    /// Idle keep-alive connections to instances.
+    /// The maximum number of idle keep-alive connections to service instances.
     IDLE_CONNECTIONS_MAX = 256;
-    /// Mirrored requests in flight.
+    /// The maximum number of mirrored requests in flight.
     MIRRORS_MAX = 32;
-    /// Size of a mirrored request in bytes.
+    /// The maximum size of a mirrored request, in bytes.
     MIRROR_BYTES_MAX = 32 * 1024;
-    /// Total header bytes of mesh requests, excluding the first 2 KiB of each; at most 1/32 of the heap.
+    /// The maximum total bytes of mesh headers beyond 2 KiB per request, capped at 1/32 of the heap.
     LONG_HEADS_BYTES_MAX = 8 << 20;
 }
 
@@ -47,7 +47,7 @@ limits! {
 pub const MESH_PORT: u16 = 8000;
 /// The TLS counterpart of `MESH_PORT`.
 pub const MESH_TLS_PORT: u16 = 8443;
-/// New requests per tick; bounded so that existing ones are not starved.
+/// The maximum number of connections accepted in one step, so that existing sessions are not starved.
 const ACCEPTS_PER_STEP: usize = 256;
 
 pub struct Gateway {

@@ -65,7 +65,9 @@ pub struct MeshRegistry {
     pub routes: Vec<MeshRoute>,
     /// This node's region.
     pub region: Option<Region>,
-    /// Self-registered servers and their regions, by service. `reload` adds them to those of the store.
+    /// The servers that registered themselves, and their regions, keyed by service name.
+    ///
+    /// `reload` merges them with the instances listed in the store.
     pub listings: BTreeMap<String, Vec<(Endpoint, Option<String>)>>,
     pub copies: MirrorCopies,
     last_id: u32,
@@ -98,7 +100,8 @@ impl MeshRegistry {
             );
             match field[..] {
                 ["service", name] => {
-                    // Options written by a newer node apply as far as they are understood.
+                    // A newer node may have written options that this node does not know. Apply those that are
+                    // understood.
                     let mut wanted = ProxySettings::service_defaults();
                     let _ = parse_options(&value, &[SHARED_OPTIONS, SERVICE_OPTIONS], &mut wanted);
                     settings.push((name.into(), wanted));
@@ -313,7 +316,7 @@ fn is_specified(server: &Endpoint) -> bool {
 counters! {
     /// Request counters of a service.
     pub struct Counters: "mesh" {
-        /// Requests for a service.
+        /// Requests routed to a service.
         requests,
         /// Requests retried on another instance after a failure.
         retries,
@@ -323,7 +326,7 @@ counters! {
         limited,
         /// Mirrored requests that received a response.
         mirrored,
-        /// Mirrored requests dropped because of a size or concurrency limit, or for lack of a response.
+        /// Mirrored requests that exceeded a size or concurrency limit, or received no response.
         mirrors_dropped,
     }
 }

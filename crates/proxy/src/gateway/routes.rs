@@ -170,7 +170,7 @@ pub fn explain_route(
     Ok(())
 }
 
-/// Each service's share of the traffic after diversion to canaries.
+/// Returns each service's share of the traffic, after the canaries have taken their shares.
 fn with_canaries<'a>(registry: &'a MeshRegistry, to: &'a [(Box<str>, u8)]) -> Vec<(&'a str, u64)> {
     let mut shares = Vec::new();
     for (name, weight) in to {

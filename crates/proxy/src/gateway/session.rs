@@ -21,7 +21,7 @@ use rayos_http::{AltSvc, BadChunk, BodyFraming, StatusCode};
 use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams, TlsMode};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time allowed for the head of a request.
+/// The time that a client has to send the head of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// A body transfer without progress is aborted after this time.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -102,7 +102,7 @@ impl Session {
         }
     }
 
-    /// Heap memory used for message heads.
+    /// Returns the number of heap bytes used to buffer message heads.
     pub(crate) fn head_bytes(&self) -> usize {
         let pending = self
             .pending
@@ -130,7 +130,8 @@ impl Session {
                 GatewayStage::Connecting(..) | GatewayStage::Requesting(_)
             );
             let is_gone = streams.state(self.client) == StreamState::Closed && !is_upgraded;
-            // A service should outlive its requests. If it is missing anyway, abort, or the request would never end.
+            // A service should outlive its requests. If the service is missing anyway, abort the request, which would
+            // otherwise never end.
             if is_gone || is_requesting && self.service(cx.registry).is_none() {
                 return self.abort(cx, streams);
             }
@@ -504,7 +505,8 @@ impl Session {
             _ => {}
         }
         let has_failed = matches!(response.status, 502..=504);
-        // If there is no other instance to try, forward this instance's error: it is more informative than ours.
+        // If there is no other instance to try, forward this instance's error, which is more informative than the
+        // gateway's.
         let mut has_others = || {
             let tried = [&pending.tried[..], &[upstream.backend]].concat();
             let service = cx.registry.get(pending.service);
@@ -560,7 +562,8 @@ impl Session {
         let has_ended = is_over && is_stream && streams.failure(upstream.server).is_none();
         if response.body.is_done() || has_ended {
             let keeps_client = pending.keeps_alive && pending.body.is_done() && !is_stream;
-            // Reuse requires a fully sent request, or the instance would read the next one as its remainder.
+            // Reuse the connection only if the whole request was sent. Otherwise the instance would read the next
+            // request as the rest of this one.
             let is_sent = pending.sent == pending.head.len() && pending.body.is_done();
             let keeps_server = response.keeps_alive && is_sent && !is_over;
             let key = (pending.service, upstream.backend);
@@ -691,7 +694,7 @@ impl ProxiedRequest {
         }
     }
 
-    /// Sends the rest of the head, then what has arrived of the body. Returns the number of body bytes.
+    /// Sends the rest of the head, and then the body bytes received so far. Returns the number of body bytes sent.
     pub(crate) fn forward(
         &mut self,
         client: StreamId,

@@ -17,7 +17,7 @@ struct Rig {
 }
 
 impl Rig {
-    /// A round-robin service with instances on ports 1 and 2.
+    /// Creates a rig with a round-robin service whose instances are on ports 1 and 2.
     fn new(options: &str) -> Self {
         let mut gateway = Gateway::new(16 << 20);
         let options = std::format!("--check none {options}");
@@ -57,7 +57,7 @@ impl Rig {
         String::from_utf8(self.streams.take(stream)).expect("it is text")
     }
 
-    /// The instance's end of the connection on which a request waits.
+    /// Returns the instance's end of a connection that has a pending request.
     fn server(&mut self, port: u16) -> StreamId {
         self.streams.accept(port).expect("a request has come")
     }

@@ -40,7 +40,7 @@ const ENTRIES: &str = "0600000000000000 00
     0600000000000000 01 02000000 6162
     0600000000000000 02 01 01 0101000000000000 22";
 
-/// Type code, body, and expected bytes after the header.
+/// Returns sample messages. Each has a type code, a body, and the bytes expected after the header.
 fn messages() -> Vec<(&'static str, RaftMessageBody, &'static str)> {
     let (previous, last) = (position(6, 9), position(6, 9));
     let kind = CampaignKind::Transfer;

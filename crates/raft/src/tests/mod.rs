@@ -18,7 +18,7 @@ fn member(node: u8) -> Member {
     Member { node, identity }
 }
 
-/// Node 1 of a new cluster.
+/// Creates node 1 of a new cluster, as a follower.
 fn follower(voters: u8) -> Raft {
     let mut raft = start(&LogModel::default()).unwrap();
     let voters: Vec<_> = (1..=voters).map(member).collect();

@@ -68,7 +68,7 @@ impl Bug {
             }
             (Self::OlderTermsAreCommittedByCounting, RaftMessageBody::AppendEntries(append)) => {
                 append.commit = append.commit.max(majority_index(raft));
-                // A new leader's no-op entry would nearly always mask the bug, so hold it back until another entry
+                // A new leader's no-op entry would nearly always mask the bug, so delay the no-op until another entry
                 // follows.
                 append.entries.pop_if(|entry| {
                     entry.term == message.term && entry.payload == EntryPayload::Noop

@@ -10,7 +10,7 @@ pub struct Checks {
     leaders: BTreeMap<Term, Member>,
     /// For each entry ever stored, a hash of the log up to and including it.
     chains: HashMap<Position, u64>,
-    /// The entry applied at each index from 1, and the term of the first node to apply it.
+    /// The applied entries, starting at index 1. Each is paired with the term of the node that applied it first.
     committed: Vec<((Term, u64), Term)>,
 }
 
@@ -71,8 +71,10 @@ impl Checks {
         }
     }
 
-    /// Leader completeness: a leader has all entries that were committed in earlier terms. Those
-    /// before `first` are in its snapshot; `log` gives the chains on its disk.
+    /// Checks leader completeness: a leader must have all entries that were committed in earlier terms.
+    ///
+    /// The entries before `first` are in the leader's snapshot. `log` gives the chain hashes of the entries on its
+    /// disk.
     pub fn check_leader(
         &self,
         term: Term,

@@ -196,7 +196,7 @@ impl Lab {
         self.step(usize::from(number) - 1)
     }
 
-    /// `change 1 +4 ^4 v3 -2`: add, promote, demote, remove.
+    /// Changes the membership. In `change 1 +4 ^4 v3 -2`, `+` adds a node, `^` promotes, `v` demotes and `-` removes.
     fn change(&mut self, number: u8, args: &[&str]) -> StepResult {
         let mut changes = Vec::new();
         for arg in args {
@@ -237,7 +237,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Delivers raw bytes, given in hex, that no node of this version would send.
+    /// Delivers a message given in hex. This lets scenarios test messages that the current code never sends.
     fn inject(&mut self, number: u8, args: &[&str]) -> StepResult {
         let byte = |arg: &&str| u8::from_str_radix(arg, 16).map_err(|why| why.to_string());
         let bytes: Result<Vec<_>, _> = args[2..].iter().map(byte).collect();

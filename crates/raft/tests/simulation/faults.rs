@@ -222,7 +222,7 @@ fn change_members(world: &mut World) {
     }
 }
 
-/// Wipes a disk, but only while all voters are up, so that committed entries survive on enough of them.
+/// Wipes a disk. This is done only while all voters are up, so that enough voters keep the committed entries.
 fn lose_disk(world: &mut World, any: usize) -> Result<(), String> {
     let Some(leader) = world.leader().filter(|leader| *leader != any) else {
         return Ok(());

@@ -17,7 +17,7 @@ pub struct Node {
     pub member: Member,
     pub raft: Option<Raft>,
     pub log: LogModel,
-    /// Log writes become durable only on an explicit `flush`.
+    /// Whether log writes become durable only on an explicit `flush`.
     pub is_slow: bool,
     pub now: Instant,
     /// Descriptions of the entries on disk.

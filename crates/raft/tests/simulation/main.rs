@@ -1,6 +1,7 @@
-//! Clusters of `Raft` nodes on simulated disks, clocks and networks, from one seed.
+//! Deterministic simulation of Raft clusters.
 //!
-//! `docs/design/raft.md` says what is checked and how to repeat a run.
+//! Disks, clocks and networks are simulated from one seed. `docs/design/raft.md` says what is checked and how to repeat
+//! a run.
 
 mod bugs;
 mod checks;

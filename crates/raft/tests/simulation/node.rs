@@ -1,4 +1,4 @@
-//! One node: `Raft`, a disk, a clock, and registers as the state machine.
+//! A simulated Raft node, whose state machine is a set of registers.
 
 use crate::bugs::Bug;
 use crate::checks::{Checks, extend_chain};
@@ -14,7 +14,7 @@ use rayos_testkit::history::{Action, Answer, apply};
 use rayos_wal::Lsn;
 use std::collections::BTreeMap;
 
-/// Round-trip time up to which the minimum timeout suffices.
+/// The longest round-trip time that does not extend the election timeout.
 const NEAR: Duration = Duration::from_millis(25);
 
 /// Simulation state shared by all nodes.
@@ -141,7 +141,7 @@ impl Node {
         let Some(mut raft) = self.raft.take() else {
             return Ok(());
         };
-        // Short round trips change nothing, so they are rarely reported.
+        // Short round-trip times do not affect the timeout, so report them only occasionally.
         if cx.round_trip > NEAR || cx.prng.one_in(8) {
             raft.update_timeout(|_| Some(cx.round_trip));
         }

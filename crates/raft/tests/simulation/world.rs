@@ -1,4 +1,4 @@
-//! Nodes, the network between them and clients, in one simulated time.
+//! The simulated world, which contains the nodes, network and clients.
 
 use crate::bugs::Bug;
 use crate::checks::Checks;
@@ -61,7 +61,7 @@ pub struct Network {
     /// Messages lost per thousand.
     pub lost: u64,
     pub duplicated: u64,
-    /// Fixed one-way latency; `jitter` is the maximum random addition.
+    /// The fixed one-way latency. A random delay of up to `jitter` is added to it.
     pub latency: u64,
     pub jitter: u64,
 }

@@ -16,7 +16,8 @@ const MS: Nanos = 1_000_000;
 #[derive(Clone, Copy)]
 enum Step {
     Begin,
-    /// Each of these happens once the job has run for the given time.
+    /// Requests the task's resource once the job has run for the given time. The other timed steps work in the same
+    /// way.
     Request(Nanos),
     Release(Nanos),
     Finish(Nanos),

@@ -14,7 +14,7 @@ fn one_of<T: Copy>(prng: &mut Prng, all: &[T]) -> T {
     all[prng.below(all.len() as u64) as usize]
 }
 
-/// Two to ten tasks with exactly this utilization.
+/// Generates two to ten tasks whose total utilisation is exactly the given value.
 fn set(
     prng: &mut Prng,
     algorithms: &[SchedulingAlgorithm],

@@ -10,7 +10,7 @@ use crate::state::WriteContext;
 pub(crate) const COMMANDS: &[RedisCommand] =
     &[write("rayos.restore", -3, NO_KEY, restore).note("is what `kv restore` sends")];
 
-/// `RAYOS.RESTORE name offset [chunk]`. A call without a chunk completes the restore.
+/// Handles `RAYOS.RESTORE name offset [chunk]`. A call without a chunk completes the restore.
 fn restore(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let name = integer(args.at(1))?;
     let at = usize::try_from(integer(args.at(2))?).map_err(|_| RedisError::NotInteger)?;

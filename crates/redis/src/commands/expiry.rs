@@ -32,7 +32,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     ),
 ];
 
-/// Unit and base of an expiry argument.
+/// The unit of an expiry argument, and whether the time is absolute or relative.
 #[derive(Clone, Copy)]
 pub(crate) struct ExpiryUnit {
     milliseconds: i64,

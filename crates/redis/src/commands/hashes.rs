@@ -43,9 +43,11 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     write("rayos.hswap", -3, KEY, swap).note("only replays the logs of earlier versions"),
 ];
 
-/// Compare-and-swap. Takes the key, the number of conditions, then field-value pairs: first the expected ones, then
-/// those to set. An empty value stands for an absent field. A full store rejects only swaps that add fields, so that
-/// failed nodes can still be replaced.
+/// Compares and swaps the fields of a hash.
+///
+/// The arguments are the key, the number of conditions, the expected field-value pairs, and the pairs to set. An empty
+/// value stands for an absent field. A full store rejects only swaps that add fields, so that failed nodes can still be
+/// replaced.
 fn swap(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let count = usize::try_from(integer(args.at(2))?)
         .ok()

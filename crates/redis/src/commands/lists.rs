@@ -151,7 +151,7 @@ fn pop(
     Ok(())
 }
 
-/// `LMPOP`; `args` starts at `numkeys`.
+/// Handles `LMPOP`. `args` starts at the `numkeys` argument.
 fn pop_many(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (keys, mut options) = super::counted_keys(args)?;
     let end = end(options.next().ok_or(RedisError::Syntax)?)?;

@@ -53,7 +53,7 @@ pub enum KeySpec {
     None,
     /// The index of the first key, the index of the last, and the step. A negative index counts from the end.
     At(i8, i8, i8),
-    /// Index of the `numkeys` argument, which the keys follow.
+    /// The index of the `numkeys` argument. The keys come directly after that argument.
     Counted(u8),
 }
 
@@ -216,7 +216,7 @@ impl RedisCommand {
     }
 }
 
-/// A part of the table, with its title in `docs/guide/store.md`.
+/// A section of the command table, with its title in `docs/guide/store.md`.
 pub struct RedisCommandGroup {
     pub title: &'static str,
     pub commands: &'static [RedisCommand],
@@ -305,7 +305,7 @@ fn positive(arg: &[u8]) -> RedisResult<usize> {
     at_least(0, arg, "ERR value is out of range, must be positive")
 }
 
-/// `HLEN`, `LLEN`, `SCARD` and `ZCARD`.
+/// Handles `HLEN`, `LLEN`, `SCARD` and `ZCARD`.
 fn len<T: Stored>(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let value = from.item(args.at(1)).map(|item| &item.value);
     let length = value.map_or(Some(0), |it| T::of(it).map(|_| it.len()));
@@ -313,7 +313,7 @@ fn len<T: Stored>(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -
     Ok(())
 }
 
-/// Calls `change` for each argument after the key, and replies with how often it returned `true`.
+/// Calls `change` for each argument after the key, and replies with the number of calls that returned `true`.
 fn change_each<T: Stored>(
     to: &mut WriteContext,
     args: Arguments,

@@ -20,7 +20,7 @@ pub(crate) struct Scan<'a> {
     cursor: u64,
     count: usize,
     pattern: &'a [u8],
-    /// The `TYPE` filter; `SCAN` only.
+    /// The `TYPE` filter, which only `SCAN` supports.
     pub kind: Option<&'a [u8]>,
 }
 
@@ -57,8 +57,8 @@ impl<'a> Scan<'a> {
         Ok(scan)
     }
 
-    /// Replies with the next cursor and the matching entries. `write` encodes an entry and returns its number of
-    /// elements.
+    /// Replies with the next cursor and the matching entries. `write` encodes one entry and returns how many reply
+    /// elements it wrote.
     pub(crate) fn run<V: Weight>(
         &self,
         from: &ReadContext,
@@ -90,7 +90,9 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`. A negative count allows duplicates; `option` adds the values.
+/// Handles `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`.
+///
+/// A negative count allows duplicates. If the client passes `option`, the reply includes the values.
 pub(crate) fn reply_random<V: Weight>(
     table: Option<&Table<V>>,
     from: &ReadContext,

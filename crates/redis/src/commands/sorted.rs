@@ -253,7 +253,7 @@ fn pop(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, side: Sid
     Ok(())
 }
 
-/// `ZMPOP`; `args` starts at `numkeys`.
+/// Handles `ZMPOP`. `args` starts at the `numkeys` argument.
 fn pop_many(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (keys, mut options) = super::counted_keys(args)?;
     let side = match options.next().unwrap_or_default() {

@@ -226,7 +226,8 @@ fn length(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisR
 fn range(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (first, last) = (integer(args.at(2))?, integer(args.at(3))?);
     let value = from.get::<Bytes>(args.at(1))?.map_or(&[][..], Bytes::get);
-    // Redis clamps an end before the string to its first byte, unless both indexes are negative and reversed.
+    // If `last` points before the start of the string, Redis clamps it to the first byte. The exception is when both
+    // indexes are negative and in reverse order.
     let is_swapped = first < 0 && last < 0 && first > last;
     let last = last.max(-(value.len() as i64));
     let indexes = if is_swapped {

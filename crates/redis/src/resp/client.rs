@@ -27,7 +27,7 @@ pub enum RespValue {
 }
 
 impl RespValue {
-    /// Decodes one of this crate's own replies; the depth of nesting is not limited.
+    /// Decodes a reply. Use this only on replies from this crate, because the nesting depth is not limited.
     pub fn decode(reply: &[u8]) -> Option<Self> {
         let (kind, count, rest) = head(reply)?;
         let line = &reply[1..reply.len() - rest.len() - 2];
@@ -54,7 +54,7 @@ impl RespValue {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct RespReplies<'a>(pub &'a [u8]);
 
-/// The type of a reply, the number in its first line, and what follows that line.
+/// Splits a reply into its type byte, the number in its first line, and the bytes after that line.
 pub(crate) fn head(reply: &[u8]) -> Option<(u8, usize, &[u8])> {
     let end = reply.iter().position(|byte| *byte == b'\r')?;
     let number = integer(reply.get(1..end)?).unwrap_or(0);

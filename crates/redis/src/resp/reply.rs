@@ -7,7 +7,7 @@ use crate::{STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX};
 use alloc::vec::Vec;
 use core::fmt::{self, Write};
 
-/// Weight of each element in addition to its bytes.
+/// The fixed overhead that each element adds to a reply's nominal size (its weight).
 const ELEMENT_WEIGHT: usize = 8;
 
 /// A reply of up to this size is never dropped, because the error that replaces it would be no shorter.
@@ -25,7 +25,7 @@ pub struct RespWriter<'a> {
     bytes_max: usize,
     /// The maximum length of `out`. It differs between nodes, so it must not affect `weight`.
     buffer_max: usize,
-    /// Where the current command's reply begins in `out`, and whether it has exceeded `buffer_max`.
+    /// The offset in `out` at which the current command's reply begins.
     start: usize,
     is_dropped: bool,
 }
@@ -44,12 +44,12 @@ impl<'a> RespWriter<'a> {
         }
     }
 
-    /// Limits the size of each reply. Only for reads: the result of a write must not depend on the node.
+    /// Limits the size of each reply. Use this only for reads, because a write must have the same result on every node.
     pub(crate) const fn with_reply_limit(self, bytes_max: usize) -> Self {
         Self { bytes_max, ..self }
     }
 
-    /// Replaces replies by an error once `bytes` have been written. Their commands are still executed.
+    /// Replaces each further reply with an error once `bytes` bytes have been written. The commands are still executed.
     pub(crate) fn with_buffer_limit(mut self, bytes: usize) -> Self {
         self.buffer_max = self.out.as_ref().map_or(0, |out| out.len()) + bytes;
         self
@@ -63,7 +63,7 @@ impl<'a> RespWriter<'a> {
         self.weight
     }
 
-    /// Adds a command's work to the weight, so that slow commands end a pipeline as long replies do.
+    /// Adds a command's work to `weight`. A slow command then cuts a pipeline short in the same way as a long reply.
     pub(crate) const fn charge(&mut self, elements: usize) {
         self.weight = self
             .weight
@@ -191,14 +191,14 @@ impl<'a> RespWriter<'a> {
         self.array(self.by_protocol(2 * pairs, pairs));
     }
 
-    /// Begins one element of `pairs`.
+    /// Begins one pair in an array that `pairs` has begun.
     pub(crate) fn pair(&mut self) {
         if self.protocol == RespVersion::Resp3 {
             self.array(2);
         }
     }
 
-    /// An array of `count` names or, if `write_value` is given, of name-value pairs.
+    /// Writes an array of `count` names. If `write_value` is given, each name is paired with its value.
     pub(crate) fn entries<'e, V>(
         &mut self,
         count: usize,
@@ -217,7 +217,7 @@ impl<'a> RespWriter<'a> {
         }
     }
 
-    /// An array whose length is known only when `write` has written its elements.
+    /// Writes an array whose length is not known in advance. `write` writes the elements and returns their number.
     pub(crate) fn array_of(&mut self, write: impl FnOnce(&mut Self) -> usize) {
         let start = self.out.as_ref().map_or(0, |out| out.len());
         let elements = write(self);

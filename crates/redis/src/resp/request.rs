@@ -7,7 +7,7 @@ use crate::entry::FIRST_ARGS_OFFSET;
 use crate::number::integer;
 use alloc::vec::Vec;
 
-/// Maximum argument count of a request, as in Redis. The size limit is reached earlier.
+/// The maximum number of arguments in a request, as in Redis. In practice, a request reaches the size limit first.
 const ARGS_MAX: i64 = 1024 * 1024;
 /// Maximum length of a `*` or `$` line; Redis allows 64 KiB.
 const HEADER_BYTES_MAX: usize = 32;
@@ -22,7 +22,7 @@ pub enum RespError {
     ArgCount,
     #[error("ERR Protocol error: invalid bulk length")]
     ArgLength,
-    /// An unexpected byte instead of an argument's `$` line.
+    /// This byte was found where the `$` that starts an argument was expected.
     #[error("ERR Protocol error: expected '$', got '{}'", .0.escape_ascii())]
     ExpectedBulk(u8),
     #[error("ERR Protocol error: too big mbulk count string")]
@@ -38,15 +38,15 @@ pub enum RespError {
 /// A complete request.
 #[derive(Default, Debug)]
 pub struct RespRequest {
-    /// Empty, or headroom followed by the arguments. The headroom lets the buffer become a log entry without a copy.
+    /// The arguments, preceded by headroom unless the buffer is empty. The headroom lets the buffer become a log entry
+    /// without being copied.
     buffer: Vec<u8>,
     count: usize,
-    /// The request exceeded the size limit, and its arguments were discarded.
+    /// Whether the request exceeded the size limit, in which case its arguments were discarded.
     pub is_too_long: bool,
 }
 
 impl RespRequest {
-    /// Allocated bytes.
     pub const fn allocated_bytes(&self) -> usize {
         self.buffer.capacity()
     }
@@ -67,7 +67,7 @@ impl RespRequest {
         &mut self.buffer
     }
 
-    /// The arguments, after `FIRST_ARGS_OFFSET` zeros.
+    /// Returns the buffer, which holds `FIRST_ARGS_OFFSET` zeros followed by the arguments.
     pub(crate) fn into_buffer(mut self) -> Vec<u8> {
         core::mem::take(self.buffer_mut())
     }
@@ -104,7 +104,6 @@ pub struct RespParser {
 }
 
 impl RespParser {
-    /// Allocated bytes.
     pub fn allocated_bytes(&self) -> usize {
         self.request.buffer.capacity() + self.line.capacity()
     }

@@ -16,7 +16,8 @@ use rayos_base::time::{Duration, Instant};
 /// How often a blocked client checks its keys without being woken. After a leader change, a woken client may fail to
 /// pop its element, and no other client is woken for that element.
 const RECHECK_PERIOD: Duration = Duration::from_secs(5);
-/// Poll interval in a split store, where keys in shards on other nodes do not wake blocked clients.
+/// How often a blocked client polls in a sharded store. Polling is needed because shards on other nodes cannot wake the
+/// client.
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// Bytes that `RedisClients` allocates for an awaited key, besides its name.
 const AWAITED_BYTES: usize = 160;
@@ -46,7 +47,7 @@ impl RedisSession {
         Ok(())
     }
 
-    /// Submits an attempt if there may be elements, and blocks otherwise.
+    /// Tries the command if its keys may have elements, and otherwise blocks the client.
     fn wait(&mut self, node: &SessionContext<'_>, clients: &mut RedisClients) {
         if self.has_elements(node) {
             self.phase = Phase::Ready;
@@ -101,7 +102,8 @@ impl RedisSession {
         self.waits_until().map(|until| until.min(poll_at))
     }
 
-    /// On disconnect, unblocks this client and passes an unused wake-up on to the next.
+    /// Unblocks a client that has disconnected. If it was woken but has not popped an element, the next blocked client
+    /// is woken.
     pub(super) fn cancel_wait(&mut self, clients: &mut RedisClients) {
         if self.waits_until().is_none() {
             return;

@@ -69,7 +69,8 @@ fn no_scripts(_: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
 }
 
 impl RedisSession {
-    /// Whether `command` is a login that has to wait, because its address has sent too many wrong passwords.
+    /// Returns whether `command` is a login that must wait because the client's address has sent too many wrong
+    /// passwords.
     pub(super) fn is_throttled(
         &mut self,
         command: &RedisCommand,
@@ -276,7 +277,7 @@ fn client(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     Ok(())
 }
 
-/// This client as `CLIENT LIST` shows it.
+/// Formats this client's line of `CLIENT LIST`.
 fn list_entry(session: &RedisSession) -> String {
     let peer = session
         .peer

@@ -190,6 +190,7 @@ fn describe(command: &RedisCommand, reply: &mut RespWriter<'_>) {
     for index in [first, last, step] {
         reply.integer(index.into());
     }
-    // ACL categories, tips, key specifications and subcommands, which clients expect since Redis 7.
+    // Write empty arrays for the ACL categories, tips, key specifications and subcommands. Redis 7 clients expect these
+    // fields.
     (0..4).for_each(|_| reply.array(0));
 }

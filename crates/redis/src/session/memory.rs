@@ -33,7 +33,7 @@ impl RedisSession {
             .clamp(GUARANTEED_BYTES, STORE_COMMAND_BYTES_MAX)
     }
 
-    /// Bytes of unsent output above which no further command is taken.
+    /// Returns the limit on unsent output. While the limit is exceeded, the session accepts no commands.
     pub(super) fn output_bytes_max(&self, clients: &RedisClients) -> usize {
         match self.auth_deadline {
             Some(_) => GUARANTEED_BYTES,

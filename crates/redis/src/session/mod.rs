@@ -47,7 +47,7 @@ pub struct SessionContext<'a> {
     pub password: Option<&'a Token>,
     pub number: u32,
     pub port: u16,
-    /// Number of other nodes guaranteed to have an acknowledged write: a majority minus this node.
+    /// The number of other nodes that are guaranteed to store an acknowledged write. It is one less than a majority.
     pub replicas: u32,
     /// Maximum size of the data in bytes.
     pub quota: u64,
@@ -63,9 +63,9 @@ pub struct SessionCall<'a> {
 /// An action that the node must perform before the session can continue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionAction<'a> {
-    /// A read. Call `read` once this node has applied every write that was acknowledged before now.
+    /// A read. Call `serve_reads` once this node has applied every write that has been acknowledged so far.
     Read,
-    /// An entry to propose. When this node applies it, write the replies to `replies` and then call `on_executed`.
+    /// An entry to propose. When this node applies it, write the replies to `reply_buffer` and then call `on_executed`.
     Write(&'a [u8]),
 }
 
@@ -74,7 +74,7 @@ pub enum SessionAction<'a> {
 pub enum Failure {
     /// Not executed: no leader was reachable.
     NoLeader,
-    /// The command may have been executed, or may still be.
+    /// The outcome is unknown. The command may have been executed, or may be executed later.
     Unknown,
     /// Not executed: the keys stayed locked or kept moving, or too many requests are pending.
     Busy,
@@ -130,7 +130,7 @@ enum Phase {
     Ready,
     /// The node has taken the batch, and is executing it.
     Submitted,
-    /// The batch is a blocking command. It also polls for elements at `poll_at`.
+    /// The session is waiting in a blocking command. Unless it is woken first, it checks for elements at `poll_at`.
     Blocked {
         is_woken: bool,
         poll_at: Instant,
@@ -156,14 +156,14 @@ pub struct RedisSession {
     protocol: RespVersion,
     database: u8,
     name: Box<[u8]>,
-    /// The client has sent the password, or needs none.
+    /// Whether the client has sent the password or does not need one.
     pub is_authenticated: bool,
     auth_deadline: Option<Instant>,
     /// The client's password attempt is delayed until this time.
     throttled_until: Option<Instant>,
     transaction: Option<transaction::Transaction>,
     watched: Vec<WatchedKey>,
-    /// Memory of the watched keys, and of the keys that a blocking command waits for.
+    /// The number of bytes used by the watched keys.
     watched_bytes: usize,
     awaited_bytes: usize,
     subscriptions: Subscriptions,
@@ -183,8 +183,10 @@ impl RedisSession {
         }
     }
 
-    /// Processes `input` and returns the number of bytes consumed; pass the rest again later. Also call it without
-    /// input: after replies, after events, when output was sent, and at `next_deadline`.
+    /// Processes `input` and returns the number of bytes consumed. Pass the remaining bytes again later.
+    ///
+    /// Even without new input, call this method after replies or events arrive, after output is sent, and at
+    /// `next_deadline`.
     pub fn step(
         &mut self,
         input: &[u8],
@@ -227,7 +229,7 @@ impl RedisSession {
         input.len() - rest.len()
     }
 
-    /// The name of the batch's first command, and the number of its commands.
+    /// Returns the name of the first command in the batch, and the number of commands in the batch.
     pub fn batch_summary(&self) -> (&'static str, usize) {
         let batch = self.batch.as_ref();
         (self.command, batch.map_or(0, |batch| batch.builder.len()))
@@ -546,7 +548,8 @@ impl RedisSession {
     }
 }
 
-/// Detects HTTP. A web page could make a browser send a request here whose body would run as commands.
+/// Returns whether a request looks like HTTP. A web page could make a browser send an HTTP request to this port, and
+/// its body would run as commands.
 pub(crate) fn is_http(args: Arguments<'_>) -> bool {
     let first = args.at(0);
     [&b"POST"[..], b"HOST:"]
@@ -555,7 +558,7 @@ pub(crate) fn is_http(args: Arguments<'_>) -> bool {
 }
 
 fn unknown(args: Arguments<'_>) -> String {
-    /// Bytes of an unknown command that Redis echoes in its error.
+    /// The maximum number of bytes of an unknown command that the error quotes, as in Redis.
     const SHOWN_MAX: usize = 128;
     let shown = |arg: &[u8]| {
         let arg = &arg[..arg.len().min(SHOWN_MAX)];
@@ -599,7 +602,7 @@ impl Output {
         &mut self.bytes
     }
 
-    /// Allocated bytes.
+    /// Returns the number of bytes allocated for the buffer.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.capacity()
     }

@@ -1,4 +1,4 @@
-//! Hands commands that the first shard cannot serve alone to the router.
+//! Passes commands to the router if the first shard cannot serve them alone.
 
 use super::{BatchKind, Phase, RedisSession, SessionCall, SessionContext};
 use crate::clients::RedisClients;
@@ -23,14 +23,14 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
 pub struct RoutedBatch {
     pub kind: BatchKind,
     pub entry: Vec<u8>,
-    /// The batch came over the network, not from the kernel or its shell.
+    /// Whether the batch came from a network client rather than from the kernel or its shell.
     pub is_remote: bool,
     pub reply_bytes_max: usize,
 }
 
 /// The router's result for a batch.
 pub enum RoutedReply {
-    /// Replies to a prefix of the commands.
+    /// The replies to the batch's first commands, which may be all of them.
     Replies(Vec<u8>),
     /// Versions of the keys that `WATCH` names.
     Versions(Vec<u64>),
@@ -47,7 +47,9 @@ fn accept(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
 }
 
 impl RedisSession {
-    /// Returns the batch if it needs the router. Call it before `take_action`, and complete with `on_served` or `fail`.
+    /// Takes the current batch if it needs the router.
+    ///
+    /// Call this before `take_action`. Report the router's result with `on_routed_reply` or `fail_batch`.
     pub fn take_routed_batch(
         &mut self,
         node: &SessionContext<'_>,

@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     .note("counts the clients of this node"),
 ];
 
-/// Commands that a subscriber may use in RESP2.
+/// Returns whether a subscribed RESP2 client may use `command`.
 pub(crate) fn is_allowed(command: &RedisCommand) -> bool {
     command.name.ends_with("subscribe") || ["ping", "quit", "reset"].contains(&command.name)
 }

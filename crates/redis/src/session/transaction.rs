@@ -24,12 +24,12 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     }),
 ];
 
-/// Size limit of the watched keys. They share the transaction's entry with its commands.
+/// The maximum total size of the watched keys. They are stored in the same log entry as the transaction's commands.
 const WATCHED_BYTES_MAX: usize = 16 * 1024;
 
 pub(crate) struct Transaction {
     builder: EntryBuilder,
-    /// A command was rejected, so `EXEC` will fail.
+    /// Whether a queued command was rejected, which makes `EXEC` fail.
     is_aborted: bool,
 }
 

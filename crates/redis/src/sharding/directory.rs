@@ -13,14 +13,14 @@ pub const BLOCK_SLOTS: usize = SLOTS / BLOCK_COUNT;
 
 pub type ShardId = u32;
 
-/// The Raft group of all nodes. It has all keys until the store is split.
+/// The shard that every node replicates. It holds all keys until the store is split.
 pub const FIRST_SHARD: ShardId = 0;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShardDirectory {
     pub version: u64,
     pub shards: BTreeMap<ShardId, ShardPlacement>,
-    /// The current and the desired owner of each block.
+    /// The shard that currently owns each block of slots.
     pub owners: Vec<ShardId>,
     pub goal: Vec<ShardId>,
     pub transfer: Option<SlotTransfer>,
@@ -28,7 +28,7 @@ pub struct ShardDirectory {
     pub last_replica_id: u32,
     /// Requests per second above which a shard is split; `None` if balancing is off.
     pub split_rate: Option<u64>,
-    /// Clients get `MOVED` instead of having their commands forwarded.
+    /// Whether clients get a `MOVED` reply instead of having their commands forwarded.
     pub redirects: bool,
 }
 
@@ -38,7 +38,7 @@ pub struct ShardPlacement {
     pub initial_replicas: Vec<ShardReplica>,
     /// The preferred leader.
     pub leader: u8,
-    /// The number of the last transfer from or to this shard.
+    /// The sequence number of the latest transfer from or to this shard.
     pub epoch: u64,
 }
 
@@ -96,7 +96,7 @@ impl ShardDirectory {
         shard <= self.last_shard_id && !self.shards.contains_key(&shard)
     }
 
-    /// The shards that own blocks in `goal`.
+    /// Returns the shards that will own blocks once all planned transfers have finished.
     pub fn goal_shards(&self) -> Vec<ShardId> {
         let all = self.shards.keys().copied();
         all.filter(|shard| self.goal.contains(shard)).collect()
@@ -111,7 +111,7 @@ impl ShardDirectory {
         self.transfer.is_none() && self.owners == self.goal && self.shards.iter().all(is_staying)
     }
 
-    /// Owner, first slot and last slot of each range.
+    /// Returns the slot ranges as `(owner, first slot, last slot)`.
     pub fn ranges(&self) -> impl Iterator<Item = (ShardId, usize, usize)> {
         self.owners.chunk_by(|a, b| a == b).scan(0, |next, run| {
             let first = *next;
@@ -131,7 +131,9 @@ impl ShardPlacement {
     }
 }
 
-/// CRC-16/XMODEM of the key, or of its hash tag: the part between the first braces.
+/// Returns the hash slot of `key`, computed with CRC-16/XMODEM.
+///
+/// If the key has a hash tag (the part between its first braces), only the tag is hashed.
 pub fn slot_of(key: &[u8]) -> usize {
     let tag = key.iter().position(|byte| *byte == b'{').and_then(|open| {
         let rest = &key[open + 1..];

@@ -1,6 +1,7 @@
 //! Requests to a shard, and its responses.
 //!
-//! An operation is the header of an entry, followed by `postcard`. It is stored in logs: add variants at the end.
+//! An operation is encoded as an entry header followed by a `postcard` payload. Operations are stored in logs, so add
+//! new variants only at the end.
 
 use super::{ShardDirectory, ShardId, SlotTransfer};
 use crate::entry::{self, EntryError, HEADER_BYTES};
@@ -22,12 +23,14 @@ pub struct TransactionId {
 /// One shard's part of a request.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ShardWork {
-    /// Watched keys and commands.
+    /// An encoded entry that holds the watched keys and the commands.
     pub entry: Blob,
-    /// Keys with values, to be stored after the commands.
+    /// Serialised keys and values, which the shard stores after it has run the commands.
     pub items: Blob,
-    /// The shard epoch that the caller expects. Commands on all keys run only if it matches, which proves that the
-    /// shard still owns the same blocks.
+    /// The shard epoch that the caller expects.
+    ///
+    /// A command that operates on all keys runs only if the epoch matches, which proves that the shard still owns the
+    /// same blocks.
     pub epoch: u64,
 }
 
@@ -72,7 +75,8 @@ pub enum ShardOperation {
         work: ShardWork,
         wants_items: bool,
     },
-    /// Runs the primary's work and records that the `others` must commit. Forgets the `finished` decisions.
+    /// Runs the primary shard's work, and records that the shards in `others` must commit. Also discards the decisions
+    /// listed in `finished`.
     Decide {
         id: TransactionId,
         others: Vec<ShardId>,
@@ -94,7 +98,7 @@ pub enum ShardOperation {
     Release(SlotTransfer),
     /// Checks that no transaction needs this shard any more.
     IsIdle,
-    /// Registers a node's new boot.
+    /// Tells the shard that a node has booted.
     Hello,
     /// Replaces the directory, if the new version directly follows the current one.
     Publish(ShardDirectory),
@@ -129,7 +133,7 @@ pub enum ShardResponse {
     Aborted,
     /// A key is locked; retry.
     Busy,
-    /// A key belongs to another shard, or is on its way there.
+    /// A key belongs to another shard, or is being transferred to one.
     Moved,
     /// A watched key has changed.
     Conflict,

@@ -17,7 +17,7 @@ use crate::state::table::key_hash;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::{vec, vec::Vec};
 
-/// Pseudo shard ID of the coordinator.
+/// A placeholder shard ID that stands for the coordinator.
 const COORDINATOR: ShardId = ShardId::MAX;
 
 /// All keys that a command reads or writes.
@@ -25,7 +25,7 @@ pub fn keys_of(args: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
     commands::find(args.at(0))
         .into_iter()
         .flat_map(move |command| {
-            // The destination of `ZUNIONSTORE` comes before the number of its sources.
+            // In commands such as `ZUNIONSTORE`, the destination key comes before the `numkeys` argument.
             let stores = command.keys == KeySpec::Counted(2) && command.blocking.is_none();
             stores
                 .then(|| args.at(1))
@@ -44,7 +44,7 @@ pub(crate) fn is_for_first_shard(entry: &StoreEntry<'_>) -> bool {
     entry.keys().all(|key| block_of(key).is_none()) && !entry.is_global()
 }
 
-/// The shard that can run a command alone.
+/// Returns the shard that can run the command without involving other shards, if there is one.
 pub fn shard_of(args: Arguments<'_>, directory: &ShardDirectory) -> Option<ShardId> {
     let mut owners = keys_of(args).map(|key| directory.owner(key));
     match owners.next() {
@@ -57,7 +57,8 @@ fn name_of(args: Arguments<'_>) -> &'static str {
     commands::find(args.at(0)).map_or("", |command| command.name)
 }
 
-/// For a command that can be split by key: the number of arguments per key, and how to merge the replies.
+/// Returns the number of arguments per key and how to merge the replies, or `None` if the command cannot be split by
+/// key.
 fn split_rule(args: Arguments<'_>) -> Option<(usize, ReplyMerge)> {
     match name_of(args) {
         "mget" => Some((1, ReplyMerge::Concatenate)),
@@ -71,7 +72,7 @@ pub struct TransactionPlan<'a> {
     directory: &'a ShardDirectory,
     protocol: RespVersion,
     database: u8,
-    /// Commands and items of each participant.
+    /// The commands to send to each participating shard.
     parts: BTreeMap<ShardId, EntryBuilder>,
     items: BTreeMap<ShardId, Blob>,
     /// For each command, how to merge its replies and which shards send them.
@@ -240,7 +241,8 @@ impl<'a> TransactionPlan<'a> {
         self.replies.insert(shard, replies);
     }
 
-    /// One reply for each command; `None` if a participant's replies are missing.
+    /// Merges the participants' replies into one reply per command. Returns `None` if any participant's replies are
+    /// missing.
     pub fn merge_replies(&self, seed: u64) -> Option<Vec<u8>> {
         let mut left: Vec<_> = self
             .replies

@@ -48,7 +48,8 @@ impl Keyspace {
         &self.items
     }
 
-    /// When the next deletion is due; immediately while a cleared table is being freed.
+    /// Returns when keys next need to be deleted. While a cleared table is being freed, that time is always already
+    /// due.
     pub(crate) fn next_expiry(&self) -> Option<u64> {
         let next = self.expiring.first().map(|(expires, _)| *expires);
         if self.cleared.is_none() {
@@ -170,7 +171,7 @@ impl Keyspace {
         self.changes = other.changes;
     }
 
-    /// Deletes at most `max` keys that have expired; returns how many there were.
+    /// Deletes at most `max` expired keys, and returns the number deleted.
     pub(crate) fn expire(&mut self, now: u64, max: usize) -> usize {
         let mut count = 0;
         while count < max
@@ -198,7 +199,8 @@ impl Keyspace {
         self.free_later(cleared);
     }
 
-    /// Keeps `table` to be freed incrementally. Any previous one is freed now, so that tables cannot pile up.
+    /// Keeps `table` so that it can be freed incrementally. Any table that is still waiting is freed at once, so that
+    /// tables cannot pile up.
     fn free_later(&mut self, table: Option<Table<Item>>) {
         if let Some(table) = table.filter(|table| !table.is_empty()) {
             self.cleared = Some(table);
@@ -216,7 +218,8 @@ impl Keyspace {
         }
         let hash = key_hash(key);
         if old != Item::NEVER {
-            // Two keys with the same hash and expiry share an entry; the second is then deleted when it is next used.
+            // Two keys with the same hash and expiry time share one entry. If that entry is removed, the other key is
+            // deleted only when it is accessed after its expiry.
             self.expiring.remove(&(old, hash));
         }
         if new != Item::NEVER {
@@ -224,7 +227,8 @@ impl Keyspace {
         }
     }
 
-    /// Records the key for watchers, and saves its old value for a snapshot that has not reached it yet.
+    /// Records that `key` is changing, for watchers. Also saves the old value if a running snapshot has not written the
+    /// key yet.
     fn before_change(&mut self, key: &[u8]) {
         if let Some(changed_keys) = &mut self.changed_keys {
             let version = self.items.get(key).map_or(0, |item| item.version);

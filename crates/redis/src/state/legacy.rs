@@ -15,7 +15,8 @@ use alloc::vec::Vec;
 const PREFIX: &[u8] = b"rayos:";
 const JOIN_PREFIX: &[u8] = b"rayos:join:";
 pub(crate) const DISTSTORE: &[u8] = b"rayos:diststore";
-/// The kernel's old hash keys. Their order determines the versions that they get in a replayed flush.
+/// The keys of the hashes in which old kernels kept their state. Their order determines the versions that they get when
+/// a flush is replayed.
 const HASHES: [&[u8]; 5] = [
     b"rayos:schedule:wishes",
     b"rayos:schedule:plans",
@@ -25,7 +26,7 @@ const HASHES: [&[u8]; 5] = [
 ];
 
 impl StoreState {
-    /// An empty state that will never see old entries.
+    /// Creates an empty state that counts as already migrated. Old entries must not be applied to it.
     pub(crate) fn migrated() -> Self {
         Self {
             is_migrated: true,

@@ -38,7 +38,8 @@ use restore::PendingRestore;
 use system::{SYSTEM, SystemResult};
 use value::{Item, Stored, Value};
 
-/// Limit on the replies and work of a transaction, which cannot be split. Commands beyond it are rejected.
+/// The limit on a transaction's reply size and work combined. A transaction cannot be split across entries, so its
+/// commands fail once the limit is exceeded.
 const TRANSACTION_WEIGHT_MAX: usize = 4 * STORE_REPLY_BYTES_MAX;
 
 #[derive(Default)]
@@ -62,11 +63,12 @@ pub struct StoreState {
 pub struct EntryOutcome {
     /// The result of a system entry.
     pub system: Option<SystemResult>,
-    /// Number of commands executed. The rest must be resubmitted, because the replies became too long.
+    /// The number of commands executed. Execution stops early if the replies become too long, and the remaining
+    /// commands must then be resubmitted.
     pub commands: usize,
     /// Number of commands that replied with an error.
     pub refused: usize,
-    /// Nothing was executed, because keys are locked or in another shard.
+    /// Whether nothing was executed because some keys are locked or belong to another shard.
     pub is_deferred: bool,
     /// Units of work spent.
     pub work: usize,
@@ -80,13 +82,14 @@ type ChangeVisitor<'a> = dyn FnMut(Option<&[u8]>, Option<&Item>) + 'a;
 pub(crate) struct ChangedKeys {
     /// Each key's previous version; 0 if it was absent.
     pub keys: BTreeMap<Box<[u8]>, u64>,
-    /// All keys were deleted or replaced.
+    /// Whether all keys were deleted or replaced.
     pub is_cleared: bool,
 }
 
 impl StoreState {
-    /// Executes the next entry of the log. The replies go to `out` on the node whose client waits for them; the others
-    /// pass `None`.
+    /// Executes the next entry of the log.
+    ///
+    /// The node whose client sent the commands passes a reply buffer as `out`. All other nodes pass `None`.
     pub fn apply(
         &mut self,
         entry: &[u8],
@@ -251,7 +254,7 @@ impl StoreState {
         self.databases[..SYSTEM].iter().map(Keyspace::len).sum()
     }
 
-    /// When the leader should propose `entry::expire()`, in milliseconds since 1970.
+    /// Returns when the leader should next propose an `expiry_entry`, in milliseconds since 1970.
     pub fn next_expiry(&self) -> Option<u64> {
         let keys = self.databases.iter().filter_map(Keyspace::next_expiry);
         keys.chain(self.pending_restore.as_ref().map(PendingRestore::expires))
@@ -401,7 +404,7 @@ fn command_of(args: Arguments<'_>) -> Result<&'static RedisCommand, RedisError> 
 /// Read access to the client's database, at the time of the command.
 pub struct ReadContext<'a> {
     pub keys: &'a Keyspace,
-    /// Milliseconds since 1970.
+    /// The current time, in milliseconds since 1970.
     pub now: u64,
     /// Seed for random choices.
     pub seed: u64,
@@ -462,7 +465,7 @@ impl WriteContext<'_> {
         is_enough.then_some(()).ok_or(RedisError::Full)
     }
 
-    /// Like `check_quota`, but allows the margin above the quota.
+    /// Like `check_quota`, but checks the hard quota, which is slightly higher.
     pub(crate) fn check_hard_quota(&self, bytes: u64) -> Result<(), RedisError> {
         let fits = self.state.bytes() + bytes <= hard_quota(self.version, self.quota);
         fits.then_some(()).ok_or(RedisError::Full)

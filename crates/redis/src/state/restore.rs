@@ -38,7 +38,7 @@ pub enum RestoreError {
     /// The input is truncated.
     #[error("the end of the backup is missing")]
     Incomplete,
-    /// The backup does not fit beside the current data.
+    /// The store does not have room for both the backup and the current data.
     #[error(
         "the backup and the present data do not fit into the store together; run kv backup, then FLUSHALL with a Redis client, and restore again"
     )]
@@ -71,7 +71,8 @@ pub struct SnapshotLoader {
 }
 
 impl SnapshotLoader {
-    /// A loader for a backup that will replace `present`. Both must fit in `quota` bytes.
+    /// Creates a loader for a backup that will replace `present`. Together, the backup and `present` must fit in
+    /// `quota` bytes.
     pub(super) fn replacing(present: &StoreState, quota: u64) -> Self {
         let mut loader = Self {
             bytes_max: Some(quota.saturating_sub(present.bytes())),
@@ -341,7 +342,7 @@ impl WriteContext<'_> {
 }
 
 impl StoreState {
-    /// Replaces the clients' data by a complete backup, or changes nothing. Returns the backup's system keyspace.
+    /// Atomically replaces the clients' data with a fully uploaded backup. Returns the backup's system keyspace.
     pub(super) fn restore(
         &mut self,
         name: i64,
@@ -362,7 +363,8 @@ impl StoreState {
         if self.is_migrated {
             restored.migrate();
         } else if restored.is_migrated {
-            // The older version that wrote this entry rejected migrated backups, so replay must reject them too.
+            // This entry was written by an older version, which rejected backups that have a system keyspace. Replay
+            // must give the same result.
             return Err(RestoreError::Version(snapshot::VERSION));
         }
         let [databases @ .., tables] = restored.databases;

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 /// Maximum time between the parts of a long operation.
 const PART_TIMEOUT_MS: u64 = 5000;
 
-/// Chunk limits, chosen so that a chunk usually fits in one entry and is quick to collect.
+/// The target size of a transfer chunk. It is chosen so that a chunk usually fits in one entry and is quick to collect.
 const CHUNK_BYTES: usize = 40 * 1024;
 const CHUNK_VISITS: usize = 8192;
 
@@ -40,11 +40,12 @@ const CHUNK_VISITS: usize = 8192;
 pub(super) struct Shard {
     /// The blocks that this shard serves.
     pub owned: SlotBlockSet,
-    /// The number of the last transfer that ended here. `is_moving` is set once a later one has begun.
+    /// The sequence number of the last transfer that this shard completed. `is_moving` is set once a later transfer has
+    /// begun.
     pub epoch: u64,
     pub is_moving: bool,
     pub transactions: ParticipantState,
-    /// Incomplete long operations, each with its name, the time of its latest part, and its bytes so far.
+    /// The long operations that have only partly arrived, as `(name, time of the latest part, bytes so far)`.
     parts: Vec<(u64, u64, Blob)>,
     /// The shard directory, which only the first shard holds.
     directory: Option<ShardDirectory>,
@@ -148,7 +149,8 @@ impl StoreState {
         })
     }
 
-    /// Whether this shard can run an unrouted entry now: it must own all the keys, and none may be locked.
+    /// Returns whether this shard can run `entry` without the router. The shard must own all the entry's keys, and none
+    /// of them may be locked.
     pub fn can_run(&self, entry: &StoreEntry<'_>) -> bool {
         self.shard.as_ref().is_none_or(|shard| {
             self.rejection(entry, shard.epoch).is_none() && !(self.is_split() && entry.is_global())
@@ -206,8 +208,9 @@ impl StoreState {
         Ok(ShardResponse::Executed(Blob(replies)))
     }
 
-    /// Discards an entry. If it would have finished a transaction, the prepared work is discarded too: otherwise its
-    /// keys would stay locked, and recovery would propose it again.
+    /// Discards an entry. If the entry would have finished a transaction, the prepared work is discarded too.
+    ///
+    /// Otherwise the transaction's keys would stay locked, and recovery would propose the entry again.
     pub fn skip_entry(&mut self, entry: &[u8]) {
         if entry::is_operation(entry)
             && let Ok(ShardOperation::Finish { id, .. }) = ShardOperation::parse(entry)
@@ -216,7 +219,7 @@ impl StoreState {
         }
     }
 
-    /// Applies an operation. It either ends with a response, or continues with work that has passed its checks.
+    /// Applies an operation. The result is either the final response, or checked work that the caller must run.
     fn change(
         &mut self,
         operation: ShardOperation,
@@ -301,8 +304,8 @@ impl StoreState {
         parts.retain(|it| clock - it.1 < PART_TIMEOUT_MS);
         let others: usize = parts.iter().map(|it| it.2.0.len()).sum();
         if whole.0.len() != offset || others as u64 > quota / 8 {
-            // After a forward jump, the store's clock stalls. Each rejection therefore ages the buffered parts, so that
-            // abandoned ones still expire.
+            // The store's clock never goes back, so it stands still after a leader's clock was too far ahead. Age the
+            // buffered parts on each rejection, so that abandoned ones still expire.
             parts
                 .iter_mut()
                 .for_each(|it| it.1 = it.1.saturating_sub(10));
@@ -488,7 +491,8 @@ impl StoreState {
             .is_some_and(|shard| shard.epoch >= transfer.number)
     }
 
-    /// Stops serving the blocks. They can still change until their prepared transactions have ended.
+    /// Stops accepting new commands for the blocks in `transfer`. Transactions that are already prepared can still
+    /// change those blocks.
     pub(super) fn freeze(&mut self, transfer: &SlotTransfer) -> ShardResponse {
         if self.has_ended(transfer) {
             return ShardResponse::Done;
@@ -550,7 +554,7 @@ impl StoreState {
             return Ok(ShardResponse::Done);
         }
         self.shard().is_moving = true;
-        // A prepared `FLUSHALL` must not delete keys that were written after it.
+        // A prepared `FLUSHALL` must not delete keys that were written after the flush was prepared.
         if self.shard().transactions.has_locks_in(&transfer.blocks) {
             return Ok(ShardResponse::Busy);
         }

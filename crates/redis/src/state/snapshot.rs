@@ -33,7 +33,7 @@ const UNSPLIT_VERSION: u8 = 2;
 const FIRST_VERSION: u8 = 1;
 pub(super) const HEADER_BYTES: usize = 16;
 
-/// Kinds of records.
+/// The record kind that starts a database. The other record kinds follow.
 pub(super) const DATABASE: u8 = 1;
 pub(super) const KEY: u8 = 2;
 pub(super) const ELEMENT: u8 = 3;
@@ -54,8 +54,10 @@ impl Sink for Vec<u8> {
     }
 }
 
-/// Snapshot bytes that wait to be returned. They are kept in chunks because one value may be as large as the store: a
-/// single vector would need three times that size to grow, and could free nothing until it was empty.
+/// Snapshot bytes that have not been returned to the caller yet.
+///
+/// They are kept in chunks because one value may be as large as the whole store. A single vector would need three times
+/// that size while growing, and could free no memory until it was empty.
 #[derive(Default)]
 struct Pending {
     chunks: VecDeque<Vec<u8>>,
@@ -102,13 +104,13 @@ impl Pending {
 /// A database's copy-on-write state for the running snapshot.
 #[derive(Default)]
 pub(crate) struct KeyspaceSnapshot {
-    /// The highest version that belongs to the snapshot.
+    /// The highest key version that the snapshot includes.
     until: u64,
-    /// Keys with a lower hash have been written.
+    /// The hash that the snapshot has reached. All keys with a lower hash have been written.
     cursor: u64,
     /// Old values of keys that changed before the cursor reached them.
     early: Pending,
-    /// The whole table, if it was cleared.
+    /// The database's old table, if the database was cleared during the snapshot.
     pub(super) cleared: Option<Table<Item>>,
 }
 
@@ -122,7 +124,7 @@ impl KeyspaceSnapshot {
 
 #[derive(Default)]
 pub(crate) struct StoreSnapshotProgress {
-    /// A backup that is being uploaded, and the number of its chunks written so far.
+    /// The backup that is being uploaded, if any.
     pending_restore: Option<PendingRestore>,
     chunks_written: usize,
     database: usize,
@@ -170,7 +172,7 @@ impl StoreState {
         });
     }
 
-    /// The next chunk, of at most `bytes`; `None` after the last one.
+    /// Returns up to `bytes` more bytes of the snapshot, or `None` once the snapshot is complete.
     pub fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Vec<u8>> {
         let mut progress = self.progress.take()?;
         while progress.ready.bytes < bytes && !progress.is_ended {

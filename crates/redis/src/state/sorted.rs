@@ -1,4 +1,4 @@
-//! A sorted set: members in the order of their scores, then of their bytes.
+//! A sorted set, whose members are ordered by score and then by name.
 
 use super::table::{Table, Weight};
 use super::value::shrink;
@@ -139,9 +139,10 @@ impl SortedSet {
     }
 }
 
-/// Changes many members in less than quadratic time.
+/// An editor that changes many members in less than quadratic time.
 ///
-/// Each change moves other members. Once that has cost as much as sorting, the order is rebuilt on drop instead.
+/// Each change shifts other members. Once the shifting has cost as much as a sort, the editor stops maintaining the
+/// order, and sorts the set when it is dropped.
 pub(crate) struct SortedSetEditor<'a> {
     sorted: &'a mut SortedSet,
     budget: &'a WorkBudget,

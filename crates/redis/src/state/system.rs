@@ -15,7 +15,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Index in `StoreState::databases`.
+/// The index of the system keyspace in `StoreState::databases`.
 pub(super) const SYSTEM: usize = STORE_DATABASES;
 
 /// An atomic change of one table, which takes effect only if all its conditions hold.
@@ -77,15 +77,15 @@ impl TableUpdate {
     }
 }
 
-/// The contents of a system entry, in `postcard`.
+/// The contents of a system entry, serialised with `postcard`.
 #[derive(Serialize, Deserialize)]
 pub enum SystemRequest {
     TableUpdate {
         update: TableUpdate,
-        /// Bytes that the store may take beyond its quota.
+        /// The number of bytes by which the store may exceed its quota.
         reserve: u64,
     },
-    /// Replaces the clients' data and all tables other than `except` with an uploaded backup.
+    /// Restores an uploaded backup. It replaces the clients' data and every table that is not listed in `except`.
     Restore {
         name: i64,
         bytes: usize,
@@ -172,7 +172,8 @@ impl StoreState {
         }
         let share = match (update.is_for_client, added_fields > 0) {
             (true, true) => reserve / 2,
-            // Allow more if no field is added: freeing space may first require a longer record.
+            // An update that adds no field may use more of the reserve, because freeing space may first require writing
+            // a longer record.
             (true, false) => reserve / 4 * 3,
             (false, _) => reserve,
         };

@@ -13,17 +13,19 @@ use rayos_base::prng::Prng;
 
 /// Width of a key hash. JavaScript clients store cursors in numbers, which are exact only up to 53 bits.
 const HASH_BITS: u32 = 48;
-/// Up to this length, `pick` chooses by index, which is exactly uniform.
+/// The largest table in which `pick` chooses a random index, so that all entries are equally likely.
 const COUNTED_MAX: usize = 1024;
-/// In longer tables, `pick` chooses among this many entries after a random hash, which evens out the gaps between
-/// hashes.
+/// The number of candidates that `pick` considers in a large table.
+///
+/// The candidates are the entries that follow a random hash. Using several reduces the bias caused by uneven gaps
+/// between hashes.
 const SPREAD: u64 = 64;
 
 /// The size that a value counts against the quota; it must be the same on all nodes.
 pub trait Weight {
-    /// Overhead per entry: the map's own, and that of two allocations.
+    /// The overhead per entry in bytes. It covers the map's bookkeeping and two allocations.
     const ENTRY: usize;
-    /// Bytes in addition to `ENTRY`.
+    /// Returns the value's size in bytes, excluding the `ENTRY` overhead.
     fn weight(&self) -> usize {
         0
     }
@@ -220,7 +222,7 @@ impl<V: Weight> Table<V> {
         entries.chain(self.iter()).nth(prng.below(SPREAD) as usize)
     }
 
-    /// `count` distinct random entries, or all if there are fewer.
+    /// Returns `count` distinct random entries, or all entries if the table has fewer than `count`.
     pub(crate) fn sample<'a>(
         &'a self,
         count: usize,

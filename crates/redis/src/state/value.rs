@@ -89,7 +89,7 @@ macro_rules! stored {
 
 stored!(Bytes => Bytes, Hash => Hash, List => List, Set => Set, SortedSet => Sorted);
 
-/// A string.
+/// A Redis string, which may hold any bytes.
 #[derive(Default)]
 pub struct Bytes(Vec<u8>);
 
@@ -201,7 +201,7 @@ impl List {
         Some(element)
     }
 
-    /// Puts an element in front of the one at `index`, which is at most the length.
+    /// Inserts `element` at `index`. The index must not exceed the list's length.
     pub(crate) fn insert(&mut self, index: usize, element: &[u8]) {
         self.bytes += ELEMENT_OVERHEAD + element.len();
         self.elements.insert(index, element.into());

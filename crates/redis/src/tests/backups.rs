@@ -22,7 +22,7 @@ fn load(rig: &mut Rig, client: u64, backup: &[u8]) -> String {
     rig.call(client, &[b"RAYOS.RESTORE", b"7", size.as_bytes()])
 }
 
-/// Some data of every kind, in two databases.
+/// Creates a rig that holds values of every type in two databases.
 fn filled() -> Rig {
     let (mut rig, client) = Rig::connected();
     let value = "x".repeat(5000);

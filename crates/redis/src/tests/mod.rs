@@ -23,7 +23,8 @@ pub(crate) struct Rig {
     next: ClientId,
 }
 
-/// Builds a `SessionContext`. This is a macro because sessions and clients are borrowed at the same time.
+/// Builds a `SessionContext`. A method would borrow the whole rig, but callers also need to borrow its sessions and
+/// clients.
 macro_rules! node {
     ($rig:expr) => {
         &$crate::session::SessionContext {

@@ -375,7 +375,8 @@ fn mistype(stage: &mut AttackRig, user: u8, tries: u64) {
     stage.get(user, TOKEN);
 }
 
-/// Tries `commands` different commands `rounds` times at a console without rights.
+/// Tries forbidden commands at a console that has no rights. Each of the `rounds` rounds tries `commands` different
+/// commands.
 fn probe_rights(stage: &mut AttackRig, commands: usize, rounds: usize) {
     const LINES: [&str; 12] = [
         "reboot",

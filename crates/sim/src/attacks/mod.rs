@@ -34,13 +34,13 @@ pub const SYN: u8 = 0x02;
 const NODE_MAC: [u8; 6] = [0x52, 0x54, 0x00, 0x77, 0x00, 1];
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The first event of a run.
+/// The first threat event that the monitor reported during a run.
 #[derive(Debug)]
 pub struct Detection {
     pub is_right: bool,
     /// Time since the attack began.
     pub after: Duration,
-    /// Simulated time since the last evidence.
+    /// The simulated time from the last piece of evidence to the detection.
     pub took: Duration,
     pub response: ThreatResponse,
 }
@@ -69,7 +69,9 @@ impl Case {
     }
 }
 
-/// Builds the drill's result tables. Each case gets 1 scored run, or 2 training and 10 scored runs if `long`.
+/// Runs the drill and formats its result tables.
+///
+/// Each case normally gets one scored run. If `long` is set, it gets two training runs and ten scored runs.
 pub fn report(long: bool) -> String {
     let (training, scored) = if long { (2, 10) } else { (0, 1) };
     score(
@@ -147,7 +149,8 @@ fn row([name, training, scored, after, response, note]: [&str; 6]) -> String {
     format!("{}\n", line.trim_end())
 }
 
-/// A host's address. Host 1 is the gateway, 2 is the node, and 3 is the machine that its containers talk to.
+/// Returns the address of host `number`. Host 1 is the gateway, host 2 is the node, and host 3 is the peer of the
+/// node's containers.
 pub const fn host(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, number)
 }
@@ -209,7 +212,7 @@ impl AttackRig {
         self.world.kernel(0).cx().get::<Threats>().events()
     }
 
-    /// Runs `step` up to `times` times, until the node reports a threat.
+    /// Runs `step` up to `times` times, stopping early if the node reports a threat.
     pub fn repeat(&mut self, times: u64, mut step: impl FnMut(&mut Self, u64)) {
         for round in 0..times {
             if self.events().next().is_none() {
@@ -218,7 +221,7 @@ impl AttackRig {
         }
     }
 
-    /// Waits up to `seconds`, until the node reports a threat.
+    /// Waits until the node reports a threat, or for at most `seconds`.
     pub fn wait_for_threat(&mut self, seconds: u64) {
         self.repeat(seconds, |stage, _| stage.wait(1000));
     }
@@ -227,7 +230,7 @@ impl AttackRig {
         self.world.exec(0, line).text
     }
 
-    /// Sends a packet without payload; `flags` are those of TCP.
+    /// Sends an empty packet with a forged source address. `flags` holds the TCP flags.
     pub fn spoof(&mut self, source: Ipv4Addr, (protocol, port): (u8, u16), flags: u8) {
         let from = self.random_in(1024..65_536) as u16;
         let mut segment = [from.to_be_bytes(), port.to_be_bytes()].concat();

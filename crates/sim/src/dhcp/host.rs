@@ -1,4 +1,6 @@
-//! A host on a segment with a DHCP server, ARP, an NTP server and conflicting addresses.
+//! A simulated host that answers DHCP, ARP and NTP on a network segment.
+//!
+//! It can also claim addresses, to cause conflicts.
 
 use super::server::{DhcpReply, DhcpServer};
 use crate::segment::{Segment, SegmentPort};
@@ -227,7 +229,8 @@ pub(crate) fn ipv4_packet(from: Ipv4Addr, to: Ipv4Addr, protocol: u8, payload: &
     packet
 }
 
-/// The UDP or TCP checksum of an IPv4 packet; 0 if the packet already holds the correct one.
+/// Computes the UDP or TCP checksum of an IPv4 packet. The result is 0 if the packet already holds the correct
+/// checksum.
 fn transport_checksum(packet: &[u8]) -> u16 {
     let [from, to] = [12, 16].map(|at| address_at(packet, at).into());
     let mut sum = InternetChecksum::pseudo_header(from, to, packet[9], packet.len() - 20);

@@ -13,7 +13,7 @@ use std::net::Ipv4Addr;
 /// One-way delay.
 const LATENCY: Duration = Duration::from_micros(100);
 
-/// Unanswered ARP probes required before an address is used.
+/// The number of ARP probes that must go unanswered before a client may use an address.
 const PROBES: u32 = 3;
 
 /// A host that uses an address without a lease.
@@ -30,7 +30,7 @@ pub struct Link {
     pub checkers: Vec<ClientChecker>,
     pub servers: Vec<DhcpServer>,
     static_hosts: Vec<StaticHost>,
-    /// One in this many frames is lost or duplicated, respectively; 0 for none.
+    /// On average, one in this many frames is lost. A value of 0 disables loss.
     pub loss_one_in: u64,
     pub duplicate_one_in: u64,
     /// Pending events, keyed by time and serial number.
@@ -58,7 +58,7 @@ enum Event {
 }
 
 impl Link {
-    /// Creates a link with `clients` started clients.
+    /// Creates a link with the given number of clients, and starts them.
     pub fn new(seed: u64, clients: usize, servers: Vec<DhcpServer>) -> Self {
         let mut prng = Prng::new(seed);
         let mut all = Vec::new();
@@ -297,7 +297,7 @@ pub struct ClientChecker {
     /// Number of probes sent for each candidate address.
     probed: BTreeMap<Ipv4Addr, u32>,
     last_search: Option<Sent>,
-    /// The number of leases taken into use, including renewals that changed the settings.
+    /// The number of times that the client has applied a lease, including renewals that changed its settings.
     pub configurations: u64,
     pub declines: u64,
     pub sent: Vec<(Instant, DhcpMessage)>,

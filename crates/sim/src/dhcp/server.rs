@@ -158,7 +158,7 @@ impl DhcpServer {
                 .insert(request.client_id.to_vec(), Binding { address, until });
         }
         let Some(binding) = self.bindings.get(&request.client_id[..]) else {
-            // The address may be another server's, in which case RFC 2131 4.3.2 requires silence.
+            // The address may belong to another server. In that case, this server must not reply (RFC 2131, 4.3.2).
             return match self.is_mine(wanted) {
                 true => Some(self.nak(request)),
                 false => None,
@@ -223,7 +223,8 @@ impl DhcpServer {
         repr
     }
 
-    /// The client's previous address, the requested one, or a free one.
+    /// Chooses the address to offer. Prefers the client's previous address, then the requested address, and then any
+    /// free address.
     fn pick(&mut self, now: Instant, request: &DhcpMessage) -> Option<Ipv4Addr> {
         if let Some(binding) = self.bindings.get(&request.client_id[..]) {
             return Some(binding.address);
@@ -279,14 +280,14 @@ pub enum Fault {
     TruncatedOptions,
     /// `file` and `sname` contain overload options that refer to each other.
     OverloadLoop,
-    /// Every option appears twice, which doubles its concatenated length.
+    /// Sends every option twice. Clients concatenate repeated options, so each value has twice its normal length.
     DoubledOptions,
     /// Random bytes after a valid header.
     Noise,
     Shortened,
     LeaseSeconds(u32),
     NoLeaseTime,
-    /// T1 is after the lease's expiry, and T2 before T1.
+    /// Sets the renewal time (T1) after the lease's expiry, and the rebinding time (T2) before T1.
     AbsurdTimers,
     Address(Ipv4Addr),
     BadMask,
@@ -406,7 +407,8 @@ fn hide(message: &mut [u8], wanted: u8) {
     }
 }
 
-/// The offset of an option in a valid message, or of the end if it is absent.
+/// Returns the offset of option `wanted` in a valid message. If the option is absent, returns the offset at which the
+/// options end.
 fn find(message: &[u8], wanted: u8) -> usize {
     let mut at = HEADER_BYTES;
     while at + 1 < message.len() && message[at] != wanted {

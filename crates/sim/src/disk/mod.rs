@@ -1,7 +1,7 @@
-//! A simulated disk with latency and faults, which survives reboots.
+//! A simulated disk that has latency and faults, and survives reboots.
 //!
-//! Unflushed writes are in its cache. A power cut keeps, loses or tears each of them independently; flushed data
-//! survives.
+//! Unflushed writes stay in the disk's cache. A power cut keeps, loses or tears each of them independently. Flushed
+//! data always survives.
 
 mod model;
 
@@ -124,7 +124,7 @@ impl SimDisk {
         self.cut_at = None;
     }
 
-    /// Returns a copy in one of the states that a power cut now could leave.
+    /// Returns a copy of the disk as it might be if the power failed now.
     pub fn clone_after_power_cut(&self, seed: u64) -> Self {
         let mut disk = Self::new(0, self.settings.clone(), seed);
         disk.store = self.store.clone();
@@ -136,7 +136,8 @@ impl SimDisk {
         disk
     }
 
-    /// Simulates a reset without a power cut: the cache survives, and in-flight requests finish unreported.
+    /// Simulates a reset without a power cut. The cache survives, and in-flight requests are executed but their
+    /// completions are not reported.
     pub fn reset(&mut self) {
         for (_, mut request) in std::mem::take(&mut self.in_flight) {
             // Ignore the result, because the submitter did not survive the reset.
@@ -304,11 +305,11 @@ impl Disk for SimDisk {
 /// Fault rates; 0 in a `*_one_in` field means never.
 #[derive(Clone, Default, Debug)]
 pub struct DiskFaults {
-    /// Writes that are acknowledged but dropped.
+    /// One in this many writes is acknowledged but dropped.
     pub lost_one_in: u64,
-    /// Writes that go to another sector.
+    /// One in this many writes goes to the wrong sector.
     pub misdirected_one_in: u64,
-    /// Writes with one flipped bit.
+    /// One in this many writes has a bit flipped.
     pub rotten_write_one_in: u64,
     /// Requests that touch these sectors fail.
     pub bad_sectors: Vec<u64>,
@@ -382,7 +383,8 @@ impl Store {
         }
     }
 
-    /// Each unflushed write is kept, lost or torn; surviving writes are applied in random order.
+    /// Simulates a power cut. Each unflushed write is kept, lost or torn, and the surviving writes are applied in
+    /// random order.
     pub fn cut_power(&mut self, prng: &mut Prng, tears_writes: bool) {
         let mut cached = std::mem::take(&mut self.cached);
         let touched: Vec<_> = cached

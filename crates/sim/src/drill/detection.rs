@@ -24,7 +24,8 @@ pub const GRADUAL_FAULTS: [DrillFault; 7] = [
 pub const RUNS_PER_ROUND: u64 = 30;
 /// The runs used for training. They do not overlap the drill's runs, which begin at 0.
 const TRAINING_RUNS: Range<u64> = 30_000..30_000 + RUNS_PER_ROUND;
-/// Valid lead times. A shorter lead counts as a late warning, a longer one as a false alarm.
+/// How long before a failure a warning should come. A later warning counts as late, and an earlier one counts as a
+/// false alarm.
 const LEAD_SECONDS: Range<u64> = 30..600;
 /// The models predict whether a failure follows within this time.
 const HORIZON_SECONDS: u64 = 180;
@@ -34,7 +35,7 @@ const ROUNDS: usize = 25;
 /// The ridge penalty, which keeps the weights finite when the examples are separable.
 const RIDGE: f64 = 0.05;
 
-/// Plans one run. Every second run ends in a failure.
+/// Plans one run. Runs alternate between failing and benign.
 pub fn plan(fault: DrillFault, run: u64) -> Plan {
     let forms: &[CurveShape] = if run.is_multiple_of(2) {
         &CurveShape::FAILING
@@ -53,7 +54,7 @@ pub fn plan(fault: DrillFault, run: u64) -> Plan {
 #[derive(Default)]
 pub struct DetectionStats {
     pub failures: u64,
-    /// Lead time of each failure that had a warning.
+    /// The time from the warning to the failure, for each failure that was predicted.
     pub leads: Vec<u64>,
     pub false_alarms: u64,
     /// Number of benign runs.

@@ -6,7 +6,8 @@ use std::fmt::Write;
 /// The memory limit of a drill container (`--memory 8M`), in pages of 64 KiB.
 pub const PAGES_MAX: u64 = 128;
 
-/// A program that grows its memory to each size in turn, pausing before each step. It traps if growing fails.
+/// Builds a program that grows its memory to each size in `pages`, pausing before each step. The program traps if its
+/// memory cannot grow.
 pub fn leaking_program(pages: impl Iterator<Item = u64>, pause_ms: u64) -> Result<Vec<u8>, String> {
     let (mut table, mut end) = (String::new(), 256);
     for size in pages {
@@ -34,10 +35,10 @@ pub fn leaking_program(pages: impl Iterator<Item = u64>, pause_ms: u64) -> Resul
     wat::parse_str(text).map_err(|error| error.to_string())
 }
 
-/// A program of about `bytes` bytes, distinct for each `number`.
+/// Builds a program of about `bytes` bytes. Each `number` gives a different program.
 pub fn padded_program(number: u64, bytes: u64) -> Result<Vec<u8>, String> {
     let mut program = programs::compile("hello")?;
-    // A custom section without a name; its size is in three bytes of LEB128.
+    // Pad with an unnamed custom section, whose size is encoded as three LEB128 bytes.
     let size = [
         0x80 | bytes as u8,
         0x80 | (bytes >> 7) as u8,

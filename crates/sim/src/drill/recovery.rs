@@ -75,8 +75,10 @@ pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// Counts crashes and planned restarts on one node. Four containers leak, reaching their limits in 10 minutes to 8
-/// hours; a fifth is healthy for 6 to 24 hours and then allocates too much at once.
+/// Runs five containers on one node, and returns the number of crashes and of planned restarts.
+///
+/// Four containers leak memory, and reach their limits after between 10 minutes and 8 hours. The fifth is healthy for 6
+/// to 24 hours, and then allocates too much at once.
 pub fn long_run(span: Duration, recover: &str) -> Result<(u64, u64), String> {
     let mut world = rig::boot_node(1, &format!("recover={recover}"), None, true);
     let mut prng = Prng::new(1);

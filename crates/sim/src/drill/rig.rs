@@ -42,7 +42,7 @@ pub enum DrillFault {
     ContainerLeak,
     KernelLeak,
     Files,
-    /// Like `Files`, with images that nobody uses.
+    /// Like `Files`, but the space is filled with unused images.
     Images,
     Heat,
     SlowDisk,
@@ -88,7 +88,7 @@ pub struct Record {
     pub seconds: u64,
     pub has_failed: bool,
     pub warnings: Vec<(u64, Signal)>,
-    /// Features of the fault's signal.
+    /// The prediction features of the signal that the fault affects, each with its time.
     pub features: Vec<(u64, Features)>,
     pub attempts: u64,
 }
@@ -101,12 +101,12 @@ struct Rig {
     segment: Segment,
     readers: Readers,
     echo_clients: Option<EchoClients>,
-    /// Number of files or images that the drill has written and not removed, and the size of each.
+    /// The number of files or images that the drill has written and not removed.
     file_count: u64,
     file_bytes: u64,
 }
 
-/// Creates a node that collects only the metrics that foresight needs, optionally with a formatted disk.
+/// Boots a node, optionally with a formatted disk. The node collects only the metrics that failure prediction needs.
 pub fn boot_node(
     seed: u64,
     settings: &str,
@@ -242,7 +242,7 @@ impl Rig {
         self.prng.below(2001) as f64 / 1000.0 - 1.0
     }
 
-    /// Sets the fault's level for that second; returns false if a resource has run out.
+    /// Sets the fault's severity for the given `second` of the run. Returns `false` if a resource has run out.
     fn inject(&mut self, second: u64) -> Result<bool, String> {
         let level = if self.is_cured() {
             0.0
@@ -253,7 +253,8 @@ impl Rig {
         let mut faults = DiskFaults::default();
         match self.plan.fault {
             DrillFault::ContainerLeak => {
-                // A crashed program is missing for a second, so count crashes only while it is missing.
+                // A crashed program stays down for a second, so it is enough to check for crashes while the program is
+                // down.
                 let containers = self.world.kernel(0).cx().get::<Containers>();
                 return Ok(
                     containers.table.programs().count() == 1 || crash_count(&mut self.world) == 0
@@ -271,7 +272,7 @@ impl Rig {
                 return Ok(true);
             }
             DrillFault::PacketLoss => {
-                // A segment is sent again whether it or its acknowledgement is lost.
+                // Losing either a segment or its acknowledgement causes a retransmission.
                 let loss_one_in =
                     (2000.0 / (level.max(1e-4) * FAILED_PER_MILLE_LIMIT as f64)) as u64;
                 self.segment.set_faults(Faults {
@@ -352,7 +353,7 @@ rayos_base::named_enum! {
         /// Rises for a while, pauses, and rises again.
         Stairs => "stairs",
         Steady => "steady",
-        /// Short jumps up and back.
+        /// Jumps up briefly and falls back, repeatedly.
         Bursts => "bursts",
         /// Rises and is cleaned up, again and again.
         Sawtooth => "sawtooth",
@@ -391,8 +392,10 @@ pub struct Curve {
 }
 
 impl Curve {
-    /// Draws a random curve. With `is_hard`, the resource fails when full; otherwise the level starts near 0 and fails
-    /// at a random level of 60% or more.
+    /// Creates a random curve.
+    ///
+    /// If `is_hard` is set, the failure occurs when the resource is full. Otherwise the level starts near 0, and the
+    /// failure occurs at a random level of at least 60%.
     pub fn random(form: CurveShape, is_hard: bool, prng: &mut Prng) -> Self {
         let mut between =
             |low: f64, high: f64| low + (high - low) * prng.below(1000) as f64 / 1000.0;
@@ -458,7 +461,8 @@ impl Readers {
     pub fn read(&mut self, world: &mut World) {
         let now = world.now();
         let storage = world.kernel(0).cx().get_mut::<Storage>();
-        // Reclaim the buffers of finished reads. The kernel drains this queue only after it has run a load itself.
+        // Reclaim the buffers of finished reads here, because the kernel drains this queue only after running its own
+        // synthetic load.
         self.buffers.extend(
             storage
                 .load_completions

@@ -5,8 +5,10 @@ use rayos_kernel::foresight::predict::SCALES;
 use rayos_kernel::foresight::predict::forecaster::{Forecaster, SeriesLengths};
 use std::ops::RangeInclusive;
 
-/// Samples are the last fields of their lines; lines without a number there are skipped. `windows` are the samples
-/// with known anomalies, as in `10-20,50-60`.
+/// Replays a recorded series. The last field of each line is a sample, and the line is skipped if that field is not a
+/// number.
+///
+/// `windows` lists the ranges of samples that contain known anomalies, as in `10-20,50-60`.
 pub fn replay(text: &str, per_day: usize, windows: &str) -> Result<Report, String> {
     let number = |line: &str| line.rsplit(',').next()?.trim().parse::<f64>().ok();
     let values: Vec<u64> = text
@@ -19,7 +21,7 @@ pub fn replay(text: &str, per_day: usize, windows: &str) -> Result<Report, Strin
         .map(window)
         .collect::<Option<Vec<_>>>();
     let windows = windows.ok_or("anomalies are ranges of samples, such as 10-20,50-60")?;
-    // Two hours ahead, with a day as the season, as on the kernel's long scale.
+    // Forecast two hours ahead with a daily season, as the kernel's long-term forecasts do.
     let lengths = SeriesLengths {
         horizon: per_day / 12,
         season: per_day,

@@ -52,7 +52,7 @@ impl Peer {
         }
     }
 
-    /// The host 10.77.0.`number`/24.
+    /// Creates a host with the address `10.77.0.<number>/24`.
     pub fn on_lan(segment: &Segment, seed: u64, number: u8) -> Self {
         Self::new(segment, seed, &[([10, 77, 0, number].into(), 24)], 1500)
     }
@@ -80,7 +80,7 @@ impl Peer {
         self.sockets.add(socket)
     }
 
-    /// Listens for one connection, which then uses the same socket.
+    /// Listens for one connection. The listening socket becomes that connection's socket.
     pub fn listen(&mut self, mut socket: tcp::Socket<'static>, port: u16) -> SocketHandle {
         let started = socket.listen(port);
         invariant!(started.is_ok(), "the peer cannot listen on port {port}");
@@ -95,7 +95,7 @@ impl Peer {
         self.sockets.get_mut(handle)
     }
 
-    /// A clock for the timestamps of a socket.
+    /// Returns the current time in milliseconds, for use in TCP timestamps.
     pub fn timestamp() -> u32 {
         CLOCK_MS.get()
     }

@@ -6,7 +6,7 @@ use rayos_base::limits::IO_PIECES_MAX;
 use rayos_base::time::Instant;
 use rayos_block::limits::IO_MERGED_BYTES_MAX;
 
-/// 128 GiB.
+/// The number of sectors on the disk, which holds 128 GiB.
 pub const SECTORS: u64 = 1 << 28;
 
 pub struct ModelDisk {

@@ -24,7 +24,7 @@ macro_rules! columns_with {
     };
 }
 
-/// Runs a workload with a scheduler on a disk of that kind.
+/// Runs one round with the workload, scheduler and disk model that `setting` specifies.
 pub fn run(setting: RoundConfig) -> Outcome {
     let mut round = Round::boxed(setting);
     let began = std::time::Instant::now();
@@ -62,7 +62,7 @@ pub fn compare(policy: Option<IoPolicy>, workload: Option<Workload>) -> Report {
     report
 }
 
-/// Runs one round and returns its cells, of which a table may use only the first.
+/// Runs one round and returns its table row. Tables with fewer columns ignore the trailing cells.
 fn row(setting: RoundConfig) -> Vec<Value<'static>> {
     let outcome = run(setting);
     let per_s = |count: u64| {

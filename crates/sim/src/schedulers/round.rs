@@ -13,7 +13,8 @@ use rayos_block::schedulers::IoPolicy;
 use rayos_block::{BlockQueue, IoOwner, IoRequest, IoTag};
 
 const STREAMS_MAX: usize = 4;
-/// Low bits of a request's number that identify its stream; the rest is its arrival time.
+/// The number of low bits in a request number that identify the stream. The remaining bits hold the request's arrival
+/// time.
 const STREAM_BITS: u32 = 2;
 
 /// The parameters of one run.
@@ -32,7 +33,7 @@ pub struct Round {
     /// Simulated time since the round began.
     now: Instant,
     states: Vec<State>,
-    /// Latencies of timed streams; `others` has the rest.
+    /// The latencies of the streams that have `is_timed` set. All other latencies are in `others`.
     latencies: Histogram,
     others: Histogram,
     outcome: Outcome,
@@ -58,10 +59,10 @@ pub struct Outcome {
     pub others_p99: Option<Duration>,
     /// Number of requests that were merged into another.
     pub merged: u64,
-    /// Number of completed requests that had a deadline, and of those that missed it.
+    /// The number of completed requests that had a deadline.
     pub deadlines: u64,
     pub missed: u64,
-    /// Bytes transferred by each of the first streams.
+    /// The number of bytes transferred by each of the first `TENANT_WEIGHTS.len()` streams.
     pub shares: [u64; SHARES.len()],
     /// Measured host time for the whole round.
     pub cpu_time: std::time::Duration,
@@ -184,7 +185,7 @@ impl Round {
 
     fn on_done(&mut self, request: &IoRequest) {
         if self.is_over() {
-            // Ignore further completions at the same instant as the last one.
+            // The round is over, so ignore any other requests that complete at the same instant.
             return;
         }
         let index = request.tag.number as usize % STREAMS_MAX;

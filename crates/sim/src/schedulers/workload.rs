@@ -184,7 +184,7 @@ impl Workload {
         }
     }
 
-    /// Warm-up time for the scheduler to adapt before latencies count.
+    /// Returns how long the scheduler may adapt before latencies are recorded.
     pub const fn warm_up_time(self) -> Duration {
         match self {
             Self::Background => ADAPTATION_TIME,

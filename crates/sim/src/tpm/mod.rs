@@ -1,7 +1,7 @@
-//! A simulated TPM: a SHA-256 bank, random bytes, NV memory, the owner's sessions.
+//! A simulated TPM with SHA-256 PCRs, random numbers, NV memory and sessions.
 //!
-//! It works at the command level, without registers, and cannot quote. It identifies itself with interface `simulated`
-//! and manufacturer `SIM`.
+//! It accepts commands directly instead of through device registers, and cannot produce quotes. It identifies itself
+//! with interface `simulated` and manufacturer `SIM`.
 
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::fixed::Vec as FixedVec;
@@ -39,11 +39,11 @@ pub struct TpmSettings {
     pub owner: String,
     /// Time from a command to its response.
     pub latency: Duration,
-    /// Number of the first command in failure mode, counted from 1.
+    /// The command at which the TPM enters failure mode. Commands are numbered from 1.
     pub fails_from: Option<u64>,
-    /// Number of the command from which the TPM stops responding.
+    /// The sequence number of the command at which the TPM stops responding.
     pub stalls_from: Option<u64>,
-    /// The number of one command that is executed, but answered too late.
+    /// The sequence number of a command that the TPM executes but answers too late.
     pub late_at: Option<u64>,
 }
 
@@ -239,7 +239,7 @@ impl SimTpm {
         Ok(with_password(&[]))
     }
 
-    /// Authorises access to an object without a secret, which takes the empty password.
+    /// Checks that the password is empty, as is required to access an object that has no secret.
     fn check_empty_password(&self, area: Option<AuthArea<'_>>) -> Result<(), ResponseCode> {
         let area = area.ok_or(ResponseCode::AUTH_MISSING)?;
         match area.handle == handle::PASSWORD && area.hmac.is_empty() {
@@ -541,7 +541,7 @@ impl Owner {
         }
     }
 
-    /// An authenticated success response without parameters.
+    /// Builds an authenticated success response that has no parameters.
     pub fn sign(&mut self, code: CommandCode, proof: &Proof, random: u64) -> Vec<u8> {
         let Proof::Session { handle, attributes } = *proof else {
             return with_password(&[]);

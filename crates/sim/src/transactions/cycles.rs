@@ -31,10 +31,10 @@ pub struct Transaction {
 pub enum Anomaly {
     Invented,
     Duplicate,
-    /// Two reads of a list, neither a prefix of the other.
+    /// A list was read twice, and neither result is a prefix of the other.
     Diverged,
     Lost,
-    /// A transaction does not see its own writes in their order.
+    /// A transaction does not see its own writes in the order in which it made them.
     Internal,
     /// G1a: a transaction read a value that an aborted transaction wrote.
     AbortedRead,
@@ -44,7 +44,7 @@ pub enum Anomaly {
     ReadCycle,
     /// G2, which includes read skew, write skew and intermediate reads.
     AntiDependencyCycle,
-    /// Serializable, but not in the order of real time.
+    /// The history is serialisable, but only in an order that contradicts real time.
     Stale,
 }
 

@@ -26,7 +26,7 @@ pub struct Workload(Mutex<Seen>);
 
 #[derive(Default)]
 struct Seen {
-    /// Counts events, and so gives their order in real time.
+    /// A logical clock that counts events. Its values give the order in which the events happened.
     clock: u64,
     steps: u64,
     register_operations: u64,

@@ -12,7 +12,7 @@ use crate::lan_node;
 
 const STEP_MS: u64 = 10;
 
-/// The index of a host, whose address is 10.77.0.(100 + index), and one of its sockets.
+/// A host's index and one of the host's sockets. The last byte of the host's address is 100 plus the index.
 pub type Stream = (usize, SocketHandle);
 
 pub struct Lab {
@@ -21,7 +21,7 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Boots a node with 64 MiB and a formatted disk for each command line.
+    /// Boots one node per command line. Each node has 64 MiB of memory and a formatted disk.
     pub fn boot(command_lines: &[&str]) -> Self {
         let lan = Segment::new(0);
         let machines = (1..).zip(command_lines).map(|(node, settings)| Settings {

@@ -13,7 +13,7 @@ use crate::assert_contains;
 
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
-/// Seconds after startup during which wall clocks may step the store's clock.
+/// The number of seconds after start-up during which a node's wall clock can make the store's clock jump.
 const STARTUP: u64 = 61;
 
 fn cluster_with(nodes: usize, change: impl Fn(usize, &mut Settings)) -> World {
@@ -37,7 +37,7 @@ fn wall(skew: i64) -> WallTime {
     WallTime::from_secs(WallTime::EARLIEST_PLAUSIBLE.as_secs() + (DAY + skew) as u64)
 }
 
-/// Steps a node's wall clock, also for its later boots.
+/// Sets how far off a node's wall clock is. The offset persists across reboots.
 fn set_skew(world: &mut World, node: usize, skew: i64) {
     world.machine(node).settings.rtc = Some(wall(skew));
     let now = world.now();

@@ -25,7 +25,8 @@ fn hmac(key: Vec<u8>, text: &str) -> Vec<u8> {
     sha256(&[&pad(0x5c), &sha256(&[&pad(0x36), text.as_bytes()])]).into()
 }
 
-/// The head of a request for the object `notes/a`, dated at the boot of a simulated machine.
+/// Builds the signed head of a request for the object `notes/a`. The request's date is the simulated machine's boot
+/// time.
 pub fn signed_head(method: &str, Key(name, secret): &Key, length: &str) -> String {
     let day = "20250101";
     let (time, scope) = (format!("{day}T000000Z"), format!("{day}/a/s3/aws4_request"));

@@ -4,7 +4,7 @@ use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World};
 
-/// Two nodes that have the same data.
+/// Creates a cluster of two nodes that have the same data.
 fn cluster() -> World {
     let machines = Settings::founders(&Segment::new(0), 2, "");
     World::formatted(machines, Duration::from_secs(2))

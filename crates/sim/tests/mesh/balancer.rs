@@ -1,4 +1,4 @@
-//! Servers behind a load balancer or the mesh that are killed or drained under load.
+//! Tests killing and draining busy back ends of a load balancer or the mesh.
 
 use rayos_base::time::{Duration, Instant};
 use rayos_sim::peer::Peer;
@@ -19,7 +19,7 @@ const ROUND: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: 10.77.0.1\r\nConnection: close\r\n\r\n";
 
-/// Closed-loop clients that use a new connection for each request.
+/// Clients that each send one request at a time, on a new connection.
 struct Load {
     port: u16,
     world: World,

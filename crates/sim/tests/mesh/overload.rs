@@ -9,8 +9,9 @@ const POST: &str = "POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 99999999\r\n
 const GET: &str = "GET / HTTP/1.1\r\nHost: web\r\n\r\n";
 const CLIENTS: usize = 5;
 
-/// Keeps `count` uploads open, each sending `bytes` twice a second to a server that reads only the start of the
-/// request. Returns how many clients on `host` get their response meanwhile.
+/// Returns how many clients on `host` get a response while `count` slow uploads are open.
+///
+/// Each upload sends `bytes` bytes twice a second. The server reads only the start of each request.
 fn served_beside_uploads(port: u16, host: usize, count: usize, bytes: usize) -> usize {
     let mut lab = Lab::boot(&[""]);
     lab.run("mesh register web 10.77.0.102:80");
@@ -56,7 +57,7 @@ fn served_beside_uploads(port: u16, host: usize, count: usize, bytes: usize) -> 
 
 #[test]
 fn slow_uploads_leave_connections_even_for_their_own_address() {
-    // The node has 512 connections, and each upload takes two.
+    // The node allows 512 connections, and each upload uses two of them.
     let served = PORTS.map(|port| served_beside_uploads(port, ATTACKER, 270, 1));
     assert_eq!(served, [CLIENTS; 2]);
 }

@@ -180,7 +180,7 @@ fn an_address_in_use_is_declined() {
     let addresses = lab.expect(0, 1, seconds(20));
     assert_ne!(addresses, [taken]);
     assert!(lab.host.server.received.contains(&DhcpMessageType::Decline));
-    // The client also yields to a host that repeatedly claims its address later.
+    // The client also gives up an address that it already uses if another host claims the address repeatedly.
     lab.run_for(seconds(30));
     let own = addresses[0];
     lab.host.squatted.push(own);

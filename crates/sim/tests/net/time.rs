@@ -52,7 +52,7 @@ fn a_machine_without_a_clock_does_not_know_the_time_until_a_server_says_it() {
     );
     assert!(output.contains("source ntp 10.1.0.1\n"), "{output}");
     assert!(output.ends_with("ntp synchronized"), "{output}");
-    // Earlier instants now have a wall time too.
+    // Instants from before the clock was set can now be shown as wall times too.
     let output = lines(&mut world, "uptime");
     assert!(
         output.starts_with("started 2025-01-02T00:00:00Z\n"),
@@ -60,7 +60,7 @@ fn a_machine_without_a_clock_does_not_know_the_time_until_a_server_says_it() {
     );
     let output = lines(&mut world, "log | match clock");
     assert!(output.contains("set to 2025-01-02T00:00:0"), "{output}");
-    // After one NTP request, the kernel needs no other for a while.
+    // After one NTP exchange, the kernel sends no more requests for a while.
     host.run_for(&mut world, Duration::from_secs(600));
     assert_eq!(host.ntp_requests, 1);
 }

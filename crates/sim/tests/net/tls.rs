@@ -45,7 +45,7 @@ fn expect_fetch(world: &mut World, url: &str, part: &str) {
     expect(world, &format!("net fetch {url}"), part);
 }
 
-/// A connection to the first node.
+/// Opens a connection to the first node.
 fn dial(world: &mut World, peer: &mut Peer, port: u16) -> SocketHandle {
     let socket = peer.dial(([10, 77, 0, 1], port), 4096);
     world.run_with(peer, SECOND, |_, _| false);
@@ -80,7 +80,7 @@ fn nodes_trust_their_own_cluster_and_no_other() {
         .unwrap();
     world.exec_ok(0, "tls reload");
     expect_fetch(&mut world, "https://10.77.0.3/", "status 200");
-    // A root trusted for servers does not authenticate cluster nodes.
+    // A root certificate that is trusted for servers is not trusted for cluster nodes.
     world.exec_ok(0, "mesh set web --tls cluster");
     for instance in ["10.77.0.2:80", "10.77.0.2:81", "10.77.0.3:80"] {
         world.exec_ok(0, &format!("mesh register web {instance}"));

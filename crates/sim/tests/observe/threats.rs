@@ -96,7 +96,7 @@ fn nobody_can_have_an_operator_a_gateway_or_a_forged_address_blocked() {
     expect(&mut stage, "threat events", "syn-flood node");
     assert!(stage.events().count() < 16 && stage.events().all(|it| !it.response.is_action()));
     assert!(is_served(&mut stage, 60));
-    // The client is now monitored, so half as many guesses get it blocked.
+    // The client is now monitored, so it is blocked after half the usual number of guesses.
     guess(&mut stage, 60, 5);
     assert!(!is_served(&mut stage, 60));
 }

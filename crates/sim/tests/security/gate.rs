@@ -92,8 +92,9 @@ fn actions() -> impl Iterator<Item = (&'static Command, &'static Action)> {
     all.flat_map(|command| command.actions.iter().map(move |action| (command, action)))
 }
 
-/// Checks that a handler that declares a capability does not run without it. A handler that has side effects but
-/// declares no capability fails an invariant here.
+/// Checks that no handler runs without the capabilities that it declares.
+///
+/// The test also fails if a handler has side effects but declares no capability.
 #[test]
 fn without_a_capability_only_read_only_commands_run() {
     let mut rig = Rig::new();
@@ -105,7 +106,7 @@ fn without_a_capability_only_read_only_commands_run() {
         let answer = rig.ask(&line);
         let needs = action.access.needs();
         if needs.is_empty() {
-            // Successful output may quote earlier denials.
+            // The output of a successful command may quote an earlier "permission denied".
             let is_refused = !answer.has_succeeded && answer.text.contains("permission denied");
             assert!(!is_refused, "{line}");
             allowed += 1;

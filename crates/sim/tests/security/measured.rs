@@ -331,7 +331,7 @@ fn an_anchor_pending_on_a_slow_tpm_causes_no_busy_loop() {
     let mut rig = Rig::with_tpm();
     rig.ask("version");
     rig.tpm().settings_mut().latency = Duration::from_secs(4);
-    // Queue policy changes, which are measured one at a time before the anchor.
+    // Queue several policy changes. They are measured one at a time, so the anchor has to wait.
     for _ in 0..20 {
         let rule = "security rule add deny visitor * *";
         rig.maybe_ask(rule, Duration::from_millis(10));

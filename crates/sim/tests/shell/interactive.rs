@@ -147,7 +147,7 @@ fn pasted_megabytes_do_no_harm() {
     rig.wire(SERIAL).feed(b"\x03\x1b\x03\r\x1b[201~\x03\r");
     rig.world.wake(0);
     rig.run(Duration::from_secs(10));
-    // Whatever mode the junk has enabled, a line works after Ctrl-C.
+    // After Ctrl-C, the shell accepts a command, whatever mode the random input left it in.
     rig.type_at(SERIAL, "\x03");
     rig.type_at(SERIAL, "echo still here\r");
     let text = rig.text(SERIAL);

@@ -45,7 +45,7 @@ impl Rig {
         answer
     }
 
-    /// Types at the screen console and returns its contents.
+    /// Types `text` at the screen console and returns what the screen then shows.
     fn type_in(&mut self, text: &str) -> String {
         let screen = self.world.machine(0).screen.as_mut().expect("there is one");
         screen.feed(text.as_bytes());

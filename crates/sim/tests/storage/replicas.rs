@@ -1,4 +1,4 @@
-//! A mirrored pool: each disk alone holds everything acknowledged while it was in sync.
+//! Tests that each in-sync disk of a mirror holds every acknowledged write.
 
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
@@ -81,7 +81,7 @@ impl Rig {
         answer.has_succeeded.then_some(answer.text)
     }
 
-    /// Checks that every key has its acknowledged value or that of the interrupted put.
+    /// Checks that every key has either its acknowledged value or the value that the interrupted put was writing.
     fn check(&mut self, expected: &BTreeMap<String, String>, running: Option<&(String, String)>) {
         for (key, value) in expected {
             let found = self.get(key).unwrap_or_else(|| panic!("{key} is lost"));
@@ -155,7 +155,7 @@ fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_see
         {
             expected.insert(key, value);
         }
-        // The other disk returns and is resynchronised, in either disk order.
+        // Reattach the other disk. It must be resynchronised whichever disk is listed first.
         rig.boot_with(|mut disks| {
             disks.extend(other.take());
             if seed % 3 == 0 {

@@ -1,4 +1,6 @@
-//! Hostile and mutated programs: each ends with a logged reason, and a server beside it keeps running.
+//! Tests hostile and mutated programs.
+//!
+//! Each program must end with a logged reason, and a server on the same node must keep running.
 
 use crate::lan_node;
 use crate::workloads::wasi::wasi_context;

@@ -25,7 +25,7 @@ pub struct MemoryStreams {
     pub window: usize,
     /// Maximum length of the slice that `readable` returns.
     pub read_max: usize,
-    /// Whether `accept` waits for data, as after `listen_for_requests`.
+    /// Whether `accept` returns a connection only once it has data. This imitates `listen_for_requests`.
     pub defers_accept: bool,
     /// Whether `connect` finds a route.
     pub is_reachable: bool,
@@ -78,14 +78,14 @@ impl MemoryStreams {
         self.dial_from(IpAddr::V4(Ipv4Addr::new(10, 0, 2, 2)), port)
     }
 
-    /// Drains all bytes received by an end.
+    /// Removes and returns all bytes that the stream `id` has received.
     pub fn take(&mut self, id: StreamId) -> Vec<u8> {
         self.ends
             .get_mut(id)
             .map_or_else(Vec::new, |end| core::mem::take(&mut end.received))
     }
 
-    /// Number of unreleased ends.
+    /// Returns the number of stream ends that have not been released.
     pub fn in_use(&self) -> usize {
         self.ends.used()
     }

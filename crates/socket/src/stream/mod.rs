@@ -1,4 +1,4 @@
-//! Byte streams: TCP connections, or memory in a test.
+//! Byte streams, backed by TCP connections or, in tests, by memory.
 
 #[cfg(not(target_os = "none"))]
 pub mod memory;
@@ -11,10 +11,11 @@ use rayos_base::fixed::{Handle, Vec};
 /// Maximum number of bytes moved by one `forward`.
 const FORWARD_BYTES: usize = 4096;
 
-/// Generational handle of a connection.
+/// A connection handle. It includes a generation number, so that stale handles are detected.
 pub type StreamId = Handle;
 
-/// Identifies the server that owns a connection, by the index of its event queue. Below `TCP_AUDIENCES_MAX`.
+/// Identifies the server that owns a connection. The value is the index of the server's event queue, and is less than
+/// `TCP_AUDIENCES_MAX`.
 pub type SocketOwner = u8;
 
 /// The application protocols that one side offers (RFC 7301).
@@ -66,12 +67,11 @@ pub trait Streams {
     /// pending only once it has data.
     fn accept(&mut self, port: u16) -> Option<StreamId>;
 
-    /// Returns an idle connection to its listener. When the client sends more, `accept` yields it again, possibly under
-    /// another id.
+    /// Hands an idle connection back to its listener. When the client sends more data, `accept` returns the connection
+    /// again, possibly with a different id.
     fn park(&mut self, id: StreamId, port: u16);
 
-    /// Returns a connection that has had an event since it was last returned. Each socket owner sees only its own
-    /// connections.
+    /// Returns the next connection that has a new event. Each socket owner sees only its own connections.
     fn next_event(&mut self) -> Option<StreamId>;
 
     fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError>;
@@ -89,8 +89,9 @@ pub trait Streams {
         }
     }
 
-    /// Opens a stream for one request to an HTTP/2 server; supported only by the `http2` layer. Its memory is charged
-    /// to the client, if one is given.
+    /// Opens a stream for one request to an HTTP/2 server. Only the `http2` layer supports this method.
+    ///
+    /// If a client is given, the stream's memory is charged to that client.
     fn connect_http2(
         &mut self,
         _remote: Endpoint,
@@ -100,8 +101,10 @@ pub trait Streams {
         Err(ConnectError::Unreachable)
     }
 
-    /// Charges the buffers of an upstream connection to the client that it serves. Otherwise one client's stalled
-    /// transfers would exhaust the upstream server's share of memory, which all its clients need.
+    /// Charges the buffers of the upstream connection `id` to `client`.
+    ///
+    /// By default they are charged to the upstream server. One stalled client could then use up that server's share of
+    /// memory and block its other clients.
     fn charge_to(&mut self, id: StreamId, client: IpAddr);
 
     /// Disables Nagle's algorithm, like `TCP_NODELAY`.
@@ -144,7 +147,7 @@ pub trait Streams {
 
     fn write_space(&self, id: StreamId) -> usize;
 
-    /// Bytes written but not yet acknowledged by the peer.
+    /// Returns the number of written bytes that the peer has not acknowledged yet.
     fn unacknowledged(&self, id: StreamId) -> usize;
 
     /// Writes as many bytes as fit and returns the count.

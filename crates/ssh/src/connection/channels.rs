@@ -7,7 +7,7 @@ use crate::SshError;
 use crate::wire::{Reader, ReaderExt, Writer, number};
 use alloc::string::String;
 
-/// Channels per connection, as in OpenSSH.
+/// The maximum number of channels per connection. OpenSSH has the same limit.
 pub const CHANNELS_MAX: usize = 10;
 pub const WINDOW_BYTES: usize = 128 * 1024;
 /// Maximum data per packet, in either direction.
@@ -49,10 +49,10 @@ pub struct Channel {
     peer: u32,
     stage: Stage,
     terminal: Option<Size>,
-    /// Bytes that we may still send, at most `packet_bytes_max` per packet.
+    /// The number of bytes that we may still send. Each packet may carry at most `packet_bytes_max` of them.
     remote_window: u32,
     packet_bytes_max: u32,
-    /// Bytes that the client may still send; the next window adjustment adds `consumed`.
+    /// The number of bytes that the client may still send. The next window adjustment raises it by `consumed`.
     local_window: usize,
     consumed: usize,
 }
@@ -117,7 +117,7 @@ impl Connection {
         self.send(head(number::CHANNEL_CLOSE));
     }
 
-    /// Whether any channel has not been closed by the client.
+    /// Returns whether the client still has a channel open.
     pub fn has_channels(&self) -> bool {
         !self.channels.is_empty()
     }

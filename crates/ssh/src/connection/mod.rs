@@ -37,8 +37,10 @@ const PREAUTH_PACKETS_MAX: u32 = 64;
 const OUTPUT_BYTES: usize = 32 * 1024;
 /// Maximum messages held back during a key exchange.
 const HELD_MAX: usize = 256;
-/// Bytes in one direction that trigger a rekey; a client that sends twice as many is disconnected. Packets have at
-/// least eight bytes, so no sequence number repeats.
+/// The number of bytes in one direction after which we request new keys.
+///
+/// A client that sends twice this amount with the same keys is disconnected. Every packet has at least eight bytes, so
+/// the 32-bit sequence number cannot wrap before then.
 const REKEY_BYTES: u64 = 1 << 30;
 
 const SERVICE: &str = "ssh-userauth";
@@ -54,10 +56,10 @@ pub enum Event {
     Refused(Fingerprint),
     /// A key re-exchange has completed.
     Rekeyed,
-    /// A channel's program started; includes the terminal size, if any.
+    /// A channel's program has started. The fields are the channel, the program and the terminal size, if any.
     Started(u32, Program, Option<Size>),
     Resized(u32, Size),
-    /// Channel data; `on_consumed` reopens the window.
+    /// Data arrived on a channel. Call `on_consumed` after processing it, so that the client may send more.
     Data(u32, Vec<u8>),
     InputEnded(u32),
     Closed(u32),
@@ -83,7 +85,7 @@ pub enum AuthState {
 
 pub struct Connection {
     host: Arc<HostKey>,
-    /// The random generator's state. It is ratcheted on every use, so that it does not reveal past keys.
+    /// The state of the random generator. Each use changes it irreversibly, so that it cannot reveal past keys.
     random: Hash,
     /// The client's version string; empty until received.
     version: Vec<u8>,
@@ -167,7 +169,7 @@ impl Connection {
         bytes: &[u8],
         is_authorized: &dyn Fn(&Fingerprint) -> bool,
     ) -> Result<(usize, Option<Event>), SshError> {
-        // We stop queuing channel data at half this limit, so a slow reader's interrupt still gets through.
+        // Channel data fills only half of this limit, so a client that reads slowly can still send an interrupt.
         if self.is_waiting || self.output.len() > 2 * OUTPUT_BYTES {
             return Ok((0, None));
         }

@@ -154,7 +154,8 @@ impl Client {
         Ok(())
     }
 
-    /// Builds a login request that presents the key from the seed `presented` and is signed with the key from `signer`.
+    /// Builds a login request. `presented` is the seed of the key that the request names, and `signer` is the seed of
+    /// the key that signs the request.
     pub fn login(&self, presented: &[u8; 32], signer: &[u8; 32]) -> Writer {
         let message = Writer::new(number::USERAUTH_REQUEST)
             .string("me")

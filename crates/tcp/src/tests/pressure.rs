@@ -149,7 +149,7 @@ fn timestamped_ack(theirs: &Header, ticks: u32) -> Header {
     }
 }
 
-/// An endpoint on the numbered test host.
+/// Returns the endpoint for `port` on test host number `host`.
 pub(super) fn peer(host: u32, port: u16) -> Endpoint {
     Endpoint::new(Ipv4Addr::from_bits(0x0b00_0000 + host).into(), 1000 + port)
 }
@@ -185,7 +185,8 @@ fn a_full_table_evicts_the_idlest_connection_of_the_top_address() {
     // A new address takes a slot from the address with the most connections.
     assert!(server.open(peer(3, 0)) && server.was_reset(peer(1, 0)));
     assert!(server.is_open(peer(1, 1)) && server.is_open(peer(2, 0)));
-    // Host 1 is refused while its connections are fresh. Later, its new connection evicts one of its own.
+    // Host 1 cannot connect again while its connections are too recent to evict. Later, a new connection from host 1
+    // evicts an older one from the same host.
     assert!(!server.open(peer(1, 20)));
     server.wait(Duration::from_secs(1));
     server.send_ack(peer(1, 1), b"I am busy");
@@ -335,7 +336,7 @@ fn a_deferred_listener_accepts_only_clients_that_send_data() {
     server.send_ack(chatty, b"GET /");
     let first = server.accept().unwrap();
     server.tcp.consume(first, 5);
-    // A parked connection returns with new data, and its old id is invalid.
+    // A parked connection can be accepted again when new data arrives. Its old id is invalid.
     let listener = server.listener;
     server.tcp.park(first, listener);
     assert_eq!((server.accept(), server.tcp.status(first)), (None, None));

@@ -69,13 +69,13 @@ pub(crate) struct LinkConditions {
     /// Loss rate per thousand segments.
     pub lost: u64,
     pub duplicated: u64,
-    /// Sends per thousand that fail with `Busy`.
+    /// The number of sends, out of every thousand, that fail with `Busy`.
     pub refused: u64,
     pub mtu: usize,
     pub departure_bytes_max: usize,
     /// Batches arrive as one segment, as with receive offload.
     pub is_coalesced: bool,
-    /// Bytes per second; segments that would wait longer than `queue` are dropped.
+    /// The link's speed in bytes per second. Segments that would wait longer than `queue` are dropped.
     pub rate: Option<u64>,
     pub queue: Duration,
 }

@@ -4,7 +4,7 @@ use super::simulation::{LinkConditions, Simulation};
 use rayos_base::time::Duration;
 use std::time::Instant as Clock;
 
-/// Two instances joined directly: 64 KiB segments both ways through memory.
+/// Measures two instances that exchange 64 KiB segments directly through memory.
 #[test]
 fn measures_throughput() {
     let conditions = LinkConditions {

@@ -173,8 +173,8 @@ fn reordering_alone_is_not_taken_for_loss() {
     assert!(counters.segments_retransmitted * 20 < counters.segments_sent);
 }
 
-/// Go-back-N resends a whole window per loss: with p = 5 % and a window of W segments its efficiency is at best 1 / (1
-/// - p + W p), with one timeout per loss.
+/// Compare this with Go-back-N, which times out and resends a whole window after each loss. With a loss rate p of 5 %
+/// and a window of W segments, its efficiency is at most 1 / (1 - p + W p).
 #[test]
 fn retransmissions_barely_exceed_losses() {
     let bytes = 4 << 20;

@@ -52,9 +52,10 @@ pub struct Scenario {
     /// The file name, for messages.
     pub name: String,
     pub only: Option<TargetKind>,
-    /// Kernel command line in addition to `shell=framed`.
+    /// Options that are added to the kernel command line, which always has `shell=framed`.
     pub command_line: String,
-    /// Sizes of the simulated disks (`# disk: 24 MiB` for each); empty for the default disk.
+    /// The sizes of the simulated disks, from lines such as `# disk: 24 MiB`. If this is empty, the default disk is
+    /// used.
     pub disks_mebibytes: Vec<u64>,
     /// Cluster size (`# nodes: 3`); `None` for a standalone machine.
     pub nodes: Option<u8>,

@@ -14,8 +14,8 @@ use std::fmt::Write;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Every scenario of the tree at `root`, by path: those of `tests/scenarios`, and each
-/// `scenario.txt` in the folder of a subsystem.
+/// Returns the sorted paths of all scenarios under `root`. These are the files in `tests/scenarios` and each
+/// subsystem's `scenario.txt`.
 pub fn files(root: &Path) -> io::Result<Vec<PathBuf>> {
     let (mut files, shared) = (Vec::new(), root.join("tests/scenarios"));
     let mut folders = vec![shared.clone(), root.join("crates/kernel/src")];
@@ -93,7 +93,7 @@ impl Scenario {
             Err(reason) => return Err(format!("{location}\n    {reason}")),
         };
         let mut actual: Vec<&str> = answer.text.lines().collect();
-        // In the file, trailing empty lines are indistinguishable from those between steps.
+        // Drop trailing empty lines, because the file cannot distinguish them from the empty lines between steps.
         while actual.last().is_some_and(|line| line.is_empty()) {
             actual.pop();
         }

@@ -25,7 +25,7 @@ pub struct Provider {
     pub(crate) clock: Arc<Clock>,
 }
 
-/// Seconds since 1970.
+/// The current time, in seconds since 1970.
 #[derive(Debug, Default)]
 pub(crate) struct Clock(AtomicU64);
 

@@ -54,7 +54,8 @@ impl PrivateKey {
             .then(|| Self::Rsa(Arc::new(key), random))
     }
 
-    /// Creates a P-256 key from the first candidate that is in range. Only one in four billion is out of range.
+    /// Creates a P-256 key, calling `candidate` until it returns a valid private key. Only one in four billion random
+    /// values is invalid.
     pub fn p256(mut candidate: impl FnMut() -> [u8; 32]) -> Self {
         loop {
             if let Ok(key) = p256::ecdsa::SigningKey::from_slice(&candidate()) {

@@ -38,8 +38,10 @@ macro_rules! algorithms {
     };
 }
 
-/// The supported signature algorithms. Those without a TLS scheme are only for certificates, and rustls itself rejects
-/// PKCS #1 v1.5 in handshakes.
+/// The supported signature algorithms.
+///
+/// An algorithm that has no TLS signature scheme is used only for certificates. rustls itself rejects PKCS #1 v1.5 in
+/// handshakes.
 pub static ALGORITHMS: WebPkiSupportedAlgorithms = algorithms! {
     ECDSA_P256, ECDSA_SHA256, ecdsa_p256::<Sha256> => ECDSA_NISTP256_SHA256;
     ECDSA_P256, ECDSA_SHA384, ecdsa_p256::<Sha384>;

@@ -54,7 +54,7 @@ enum Cipher {
 }
 
 impl KeyPair {
-    /// Initial keys, which anyone can derive from the connection id in the client's first packet.
+    /// Derives the Initial keys from the connection id in the client's first packet. These keys are not secret.
     pub fn initial(id: &[u8], is_client: bool) -> Self {
         let suite = &suites::AES_128;
         let secret = suite
@@ -99,8 +99,9 @@ impl HeaderKey {
     }
 }
 
-/// The first 16 bytes of one block (RFC 8439, 2.3), with the sample as counter and nonce. Implemented here because
-/// stream cipher APIs reject the last counter value.
+/// Returns the first 16 bytes of a ChaCha20 block (RFC 8439, 2.3). `sample` supplies the counter and the nonce.
+///
+/// This is implemented by hand because stream cipher APIs reject the largest counter value.
 fn chacha20(key: &[u8; 32], sample: &[u8; 16]) -> [u8; 16] {
     let parts = [&b"expand 32-byte k"[..], key, sample];
     let mut words = parts.into_iter().flat_map(|it| it.as_chunks().0);
@@ -191,7 +192,7 @@ pub fn retry_tag(original_id: &[u8], packet: &[u8]) -> [u8; TAG_BYTES] {
     tag.unwrap_or_default().into()
 }
 
-/// A key from which to derive connection ids and tokens that others can neither guess nor forge.
+/// The secret key from which connection ids and tokens are derived, so that nobody else can guess or forge them.
 pub struct Secret(pub [u8; 32]);
 
 impl Secret {

@@ -23,7 +23,8 @@ pub const TRANSPORT_PARAMETERS: u16 = 57;
 
 pub const TLS_1_2: [u8; 2] = [3, 3];
 pub const TLS_1_3: [u8; 2] = [3, 4];
-/// Maximum extensions per message, since the search for duplicates is quadratic. No client sends this many.
+/// The maximum number of extensions per message. There is a limit because checking for duplicates takes quadratic time.
+/// Real clients send fewer.
 const EXTENSIONS_MAX: usize = 64;
 
 pub(crate) type Reader<'a> = ByteReader<'a, Alert, BIG_ENDIAN>;

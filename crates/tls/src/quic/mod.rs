@@ -92,8 +92,10 @@ impl Handshake {
         self.level
     }
 
-    /// Processes the peer's next bytes at `level()`; a client starts with an empty slice. May take milliseconds. Drop
-    /// the handshake after an error or completion.
+    /// Processes bytes that the peer sent at the encryption level `level()`. A client makes its first call with an
+    /// empty slice.
+    ///
+    /// The call may take milliseconds. Drop the handshake once it has failed or completed.
     pub fn advance(&mut self, config: &Config, bytes: &[u8]) -> Result<HandshakeOutput, Alert> {
         let mut progress = HandshakeOutput::default();
         if let Side::Client(name, state @ client::State::Start) = &mut self.side {

@@ -98,7 +98,7 @@ pub const fn local_and_remote<T: Copy>(is_client: bool, [client, server]: [T; 2]
     }
 }
 
-/// Derives a secret of the hash's length.
+/// Derives a secret that is as long as the hash function's output.
 pub fn derive(from: &dyn HkdfExpander, label: &[u8], context: &[u8]) -> OkmBlock {
     let mut bytes = [0; OkmBlock::MAX_LEN];
     let bytes = &mut bytes[..from.hash_len()];

@@ -160,7 +160,7 @@ impl<'a> ClientHello<'a> {
         name.filter(|it| crate::is_server_name(it))
     }
 
-    /// Builds the server's Handshake-level flight.
+    /// Builds the messages that the server sends at the Handshake encryption level.
     fn authenticate(
         &self,
         config: &Config,

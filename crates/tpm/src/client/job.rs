@@ -55,7 +55,7 @@ pub enum TpmJob {
 }
 
 impl TpmJob {
-    /// The time limit, from the start of the job.
+    /// Returns how long the job may run once it has started.
     pub(super) const fn duration_max(&self) -> Duration {
         match self {
             // Every quote creates the attestation key again, which is slow on some TPMs.
@@ -136,7 +136,7 @@ pub enum TpmError {
 }
 
 impl TpmError {
-    /// Whether the TPM gave no usable response, so that a later attempt may succeed.
+    /// Returns whether a retry may succeed. This is the case if the TPM gave no usable response.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Fault(_) | Self::Malformed(_) | Self::TimedOut => true,

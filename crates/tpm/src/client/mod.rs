@@ -33,7 +33,7 @@ use start::{StartResult, start};
 
 /// Maximum number of commands sent or completed in one step.
 const EVENTS_PER_STEP: usize = 4;
-/// Attempts to start the TPM, and the pause between them.
+/// The maximum number of attempts to start the TPM.
 const STARTS_MAX: u32 = 3;
 const START_PAUSE: Duration = Duration::from_millis(1000);
 const START_DURATION_MAX: Duration = Duration::from_secs(90);
@@ -152,7 +152,7 @@ impl TpmClient {
         self.port_deadline = port.next_deadline(now);
     }
 
-    /// Starts a failed TPM again. If the TPM had already started, its PCRs keep their values.
+    /// Retries the startup of a TPM that has failed. If an earlier startup succeeded, the PCRs keep their values.
     pub fn restart(&mut self, now: Instant) {
         if matches!(self.state, TpmClientState::Failed(error) if error.is_transient()) {
             (self.state, self.starts, self.start_at) = (TpmClientState::Starting, 0, now);
@@ -175,7 +175,7 @@ impl TpmClient {
         }
     }
 
-    /// The next finished job.
+    /// Removes and returns the result of the next finished job.
     pub fn take_result(&mut self) -> Option<(TpmJobId, Result<TpmOutput, TpmError>)> {
         self.fail_queued();
         self.done.take()
@@ -345,7 +345,7 @@ impl TpmClient {
         }
     }
 
-    /// Passes the response to the procedure, and takes its next command.
+    /// Passes the response to the running procedure, and takes the procedure's next command.
     fn resume(&mut self, now: Instant, response: Option<Result<Response, TpmError>>) {
         self.exchange = Exchange::None;
         self.tpm.response.set(response);
@@ -448,7 +448,8 @@ counters! {
     }
 }
 
-/// Whether a command may be retried. A self-test that is still running may not, as resending would restart it.
+/// Returns whether a command may be retried. A self-test that is still running is never retried, because that would
+/// restart it.
 pub(crate) fn may_retry(pending: EncodedCommand, code: ResponseCode) -> bool {
     let is_testing = code == ResponseCode::TESTING && pending.code == CommandCode::SelfTest;
     code.is_transient() && !is_testing && pending.retries < RETRIES_MAX

@@ -25,7 +25,7 @@ pub(crate) async fn extend(
     digests: &BankDigests,
     active_banks: BankSet,
 ) -> Result<TpmOutput, TpmError> {
-    // Require a digest for every active bank. Anyone could later extend a skipped bank with forged values.
+    // Require a digest for every active bank. If a bank were skipped, anyone could later extend it with forged values.
     if let Some(bank) = digests.first_missing_bank(active_banks) {
         return Err(TpmError::NoDigestFor(bank));
     }
@@ -103,7 +103,7 @@ pub(crate) async fn quote(tpm: &Tpm, nonce: Nonce) -> Result<TpmOutput, TpmError
     result
 }
 
-/// Signs the PCRs with the key in `created`; starts again if they change meanwhile.
+/// Signs the PCRs with the key in `created`. Starts again if the PCRs change during signing.
 async fn sign(tpm: &Tpm, created: &Response, nonce: Nonce) -> Result<TpmOutput, TpmError> {
     let key = QuoteKey::parse(created.parts().handle, created.parts().parameters)?;
     let request = Quote {

@@ -53,7 +53,8 @@ impl Response {
     }
 }
 
-/// The TPM as a procedure sees it. The client takes `command`, and polls again once it has set `response`.
+/// A procedure's interface to the TPM. The client takes `command`, stores the TPM's answer in `response`, and then
+/// polls the procedure again.
 pub(crate) struct Tpm {
     /// The bytes of the last command.
     pub buffer: RefCell<Box<[u8]>>,

@@ -28,7 +28,7 @@ pub(crate) async fn start(tpm: Rc<Tpm>) -> StartResult {
     Ok((identity, ActiveBanks::parse(response.parts().parameters)?))
 }
 
-/// Accepts success or this one error code.
+/// Treats the error code `tolerated` as success.
 fn tolerate(response: Result<Response, TpmError>, tolerated: ResponseCode) -> Result<(), TpmError> {
     match response {
         Ok(_) => Ok(()),

@@ -23,7 +23,7 @@ const ENTRIES_MAX: u32 = 64;
 pub enum CapabilityQuery {
     /// The allocated PCRs of each bank.
     Pcrs,
-    /// Properties, starting with this one.
+    /// Up to `count` properties, starting at `first`.
     Properties { first: u32, count: u32 },
 }
 
@@ -119,7 +119,7 @@ fn push_letters<const N: usize>(text: &mut Text<N>, word: u32) {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ActiveBanks {
     pub active: BankSet,
-    /// Active banks that this kernel does not support.
+    /// The number of active banks that this kernel does not support.
     pub unknown: usize,
 }
 

@@ -71,7 +71,8 @@ pub(crate) mod curve {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ResponseCode(pub u32);
 
-/// Marks a format-one code. Bits 0 to 5 then hold the error number, and bits 6 and 8 to 11 locate the error.
+/// The bit that marks a response code as "format one". In that format, bits 0 to 5 hold the error number. Bits 6 and 8
+/// to 11 identify the parameter, handle or session at fault.
 const FORMAT_ONE: u32 = 1 << 7;
 const FORMAT_ONE_MASK: u32 = 0xbf;
 const IS_PARAMETER: u32 = 1 << 6;
@@ -123,7 +124,7 @@ impl ResponseCode {
         self.0 == 0
     }
 
-    /// The error without its parameter, handle or session.
+    /// Returns the code without the bits that identify a parameter, handle or session.
     pub const fn kind(self) -> Self {
         match self.0 & FORMAT_ONE != 0 {
             true => Self(self.0 & FORMAT_ONE_MASK),

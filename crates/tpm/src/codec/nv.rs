@@ -49,7 +49,7 @@ impl NvPublic {
         self.attributes & attribute::WRITTEN != 0
     }
 
-    /// Whether the index matches `owned`, ignoring the written flag.
+    /// Returns whether the index has the settings that `NvPublic::owned` would give it. The `WRITTEN` flag is ignored.
     pub(crate) fn is_owned(&self) -> bool {
         let own = Self::owned(self.index, self.bytes);
         let attributes = self.attributes & !attribute::WRITTEN;
@@ -92,7 +92,8 @@ impl NvPublic {
         })
     }
 
-    /// Returns the index's TPM name: the hash of its public area, which session HMACs cover (part 1, 16).
+    /// Returns the index's TPM name, which is the hash of its public area. Session HMACs include this name (part 1,
+    /// 16).
     pub fn name(&self) -> [u8; NAME_BYTES] {
         let mut buffer = [0; PUBLIC_BYTES_MAX];
         let mut out = Writer::new(&mut buffer);
@@ -141,7 +142,7 @@ pub fn parse_nv_public(parameters: &[u8]) -> Result<NvPublic, Malformed> {
 /// Creates an NV index (part 3, 31.3).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NvDefineSpace {
-    /// The authorising hierarchy: the owner.
+    /// The handle that authorises the command. The client uses the owner hierarchy.
     pub auth_handle: u32,
     pub public: NvPublic,
 }
@@ -209,7 +210,7 @@ impl<'a> TpmCommand<'a> for NvWrite<'a> {
 /// The `NV_Read` command (part 3, 31.13). The response is one `TPM2B_MAX_NV_BUFFER`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NvRead {
-    /// The authorising handle: the index itself.
+    /// The handle that authorises the command. The client uses the index's own handle.
     pub auth_handle: u32,
     pub index: u32,
     pub bytes: u16,

@@ -174,7 +174,7 @@ impl<'a> ResponsePacket<'a> {
 pub fn emit_error(code: ResponseCode, buffer: &mut [u8]) -> Option<usize> {
     let mut out = Writer::new(buffer);
     out.u16(match code {
-        // A TPM rejects commands that are not TPM 2.0 with a response in the TPM 1.2 format.
+        // If a command is not a TPM 2.0 command, the error response uses the TPM 1.2 format.
         ResponseCode::BAD_TAG => 0x00c4,
         _ => tag::NO_SESSIONS,
     });
@@ -243,7 +243,7 @@ impl<'a> Reader<'a> {
         self.0.u64().map_err(|_| Malformed(name))
     }
 
-    /// A `TPM2B`: bytes with a 16-bit length in front.
+    /// Reads a `TPM2B`, which is a byte string with a 16-bit length prefix.
     pub(crate) fn sized(&mut self, name: &'static str) -> Result<&'a [u8], Malformed> {
         let count = self.u16(name)?;
         self.bytes(usize::from(count), name)
@@ -306,7 +306,7 @@ impl<'a> Writer<'a> {
         self.length_prefixed(2, |out| out.bytes(bytes));
     }
 
-    /// Writes the output of `write` with its length in front, in `width` bytes.
+    /// Writes a length prefix of `width` bytes, followed by the output of `write`.
     pub(crate) fn length_prefixed(&mut self, width: usize, write: impl FnOnce(&mut Self)) {
         let at = self.length;
         self.bytes(&[0; 4][..width]);

@@ -15,7 +15,7 @@ pub const DIGESTS_PER_READ: usize = 8;
 
 pub(crate) const BANKS: [Bank; 4] = Bank::ALL;
 
-/// A set of PCRs of one bank, one bit each.
+/// A set of PCRs in one bank, stored as a bitmap.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PcrSelection {
     pub algorithm: u16,
@@ -87,7 +87,7 @@ impl TpmCommand<'_> for PcrRead {
 pub struct PcrValues {
     /// Incremented by every change of a PCR.
     pub update_counter: u32,
-    /// The PCRs that the values belong to, in ascending order; fewer than requested if they did not fit into one
+    /// The PCRs whose values were returned, in ascending order. The TPM leaves out PCRs that do not fit into one
     /// response.
     pub selection: PcrSelection,
     pub values: Vec<Digest, DIGESTS_PER_READ>,

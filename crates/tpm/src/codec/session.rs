@@ -11,7 +11,7 @@ use rayos_base::digest::{DIGEST_BYTES, Digest, sha256};
 use sha2::Sha256;
 
 const KIND_HMAC: u8 = 0;
-/// The session stays open after the command.
+/// The attribute bit that keeps the session open after the command.
 const CONTINUE: u8 = 1;
 /// The shortest acceptable nonce in a response.
 const NONCE_BYTES_MIN: usize = 16;
@@ -99,7 +99,7 @@ pub enum Authorisation<'a> {
         session: &'a mut Session,
         /// The authorisation value of the first handle.
         secret: &'a [u8],
-        /// The name of the NV index; the names of the other handles are the handles themselves.
+        /// The TPM name of the NV index. Any other handle serves as its own name.
         index_name: &'a [u8],
         /// A fresh nonce.
         nonce: Digest,
@@ -125,7 +125,8 @@ impl Authorisation<'_> {
             out.u32(handle);
             out.sized(nonce);
             out.u8(attributes);
-            // A session's nonce and HMAC are both digests. With the empty password, both are empty.
+            // The HMAC has the same length as the nonce. In a session both are digests, and with the empty password
+            // both are empty.
             out.sized(&[0; DIGEST_BYTES][..nonce.len()]);
         });
     }
@@ -163,7 +164,7 @@ fn attributes(is_continued: bool) -> u8 {
     }
 }
 
-/// cpHash: the hash of command code, names and parameters (part 1, 16.7).
+/// Hashes a command's code, names and parameters. The specification calls the result cpHash (part 1, 16.7).
 pub fn command_hash(
     code: CommandCode,
     handles: &[u32],
@@ -185,7 +186,7 @@ pub fn command_hash(
     sha256(&parts)
 }
 
-/// rpHash: the hash of a successful response.
+/// Hashes a successful response. The specification calls the result rpHash.
 pub fn response_hash(code: CommandCode, parameters: &[u8]) -> Digest {
     sha256(&[&[0; 4], &code.number().to_be_bytes(), parameters])
 }
@@ -292,8 +293,8 @@ impl Session {
 /// Computes a session's HMAC. The newer nonce comes first (part 1, 19.6.8). As there is no session key, the secret is
 /// the whole HMAC key.
 fn session_hmac(secret: &[u8], hash: &Digest, nonces: [&[u8]; 2], attributes: u8) -> Hmac<Sha256> {
-    // HMAC pads short keys with zeroes, so a secret's trailing zeroes do not matter, as the specification demands. No
-    // TPM accepts a secret longer than this key.
+    // The specification ignores a secret's trailing zeroes. So does HMAC, because it pads short keys with zeroes. This
+    // buffer fits any secret that a TPM accepts.
     let mut key = [0; HMAC_KEY_BYTES];
     key.iter_mut()
         .zip(secret)

@@ -26,7 +26,7 @@ impl TpmCommand<'_> for Startup {
 /// The `Shutdown` command, which is the last before power-off (part 3, 9.4).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shutdown {
-    /// TPM_SU_CLEAR: no state is kept for the next startup.
+    /// Whether the TPM discards its state (TPM_SU_CLEAR) instead of saving it for the next startup.
     pub is_clear: bool,
 }
 
@@ -43,7 +43,7 @@ impl TpmCommand<'_> for Shutdown {
     }
 }
 
-/// Parses a `TPM_SU`: 0 is clear, 1 is state.
+/// Parses a `TPM_SU`. Returns `true` for TPM_SU_CLEAR (0) and `false` for TPM_SU_STATE (1).
 fn parse_is_clear(reader: &mut Reader<'_>, name: &'static str) -> Result<bool, Malformed> {
     match reader.u16(name)? {
         kind @ (0 | 1) => Ok(kind == 0),
@@ -54,7 +54,7 @@ fn parse_is_clear(reader: &mut Reader<'_>, name: &'static str) -> Result<bool, M
 /// Runs the TPM's self-test (part 3, 10.2).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SelfTest {
-    /// Repeat tests that have passed before.
+    /// Whether to repeat tests that have already passed.
     pub is_full: bool,
 }
 
@@ -106,7 +106,7 @@ pub(crate) fn parse_one_sized<'a>(
     Ok(bytes)
 }
 
-/// Part 3, 28.4: removes a key or session from the TPM's memory.
+/// The command that removes a key or session from the TPM's memory (part 3, 28.4).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FlushContext {
     pub handle: u32,

@@ -1,4 +1,4 @@
-//! Fuzzes the transports: with any register values, every command ends.
+//! Tests that every command ends, whatever values the registers return.
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn every_command_ends_despite_random_registers() {
             assert!(run.took <= TIMEOUT, "{interface:?}, seed {seed}");
             good += u64::from(run.result.is_ok());
         }
-        // Some commands must succeed, or only the first register was tested.
+        // Some commands must succeed. Otherwise the fuzzer may never have got past the first register.
         assert!(good > SEEDS / 20, "{good}");
     }
 }

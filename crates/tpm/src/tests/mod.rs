@@ -130,7 +130,7 @@ fn table(interface: TpmInterface) -> TpmTable {
     }
 }
 
-/// Opens a correct device, which then develops `defect`.
+/// Opens a working device and then injects `defect`.
 fn open(interface: TpmInterface, defect: Defect) -> (Model, Box<dyn TpmPort>) {
     let model = Model(Arc::new(Mutex::new(State {
         device: match interface {

@@ -22,7 +22,7 @@ struct Reader<'a> {
     bytes: &'a [u8],
     blocks: u32,
     counts: Vec<u16>,
-    /// Distinct map pages.
+    /// The number of distinct map pages.
     pages: u64,
 }
 
@@ -32,7 +32,7 @@ impl Reader<'_> {
         &self.bytes[at..at + BLOCK_BYTES]
     }
 
-    /// Counts a reference, and recurses on the first one.
+    /// Counts a reference to a block. On the first reference to a map page, also counts the page's entries.
     fn count(&mut self, pointer: &BlockPointer, position: PagePosition, is_data: bool) {
         self.counts[pointer.block as usize] += 1;
         if is_data || self.counts[pointer.block as usize] > 1 {

@@ -64,7 +64,7 @@ impl Disks {
         }
     }
 
-    /// The disk images after a power cut now. In-flight writes may have been applied.
+    /// Returns the disk images as they would be if the power were cut now. Writes in flight may or may not be applied.
     pub(crate) fn after_cut(&self, prng: &mut Prng) -> Vec<Image> {
         let mut images = self.images.clone();
         for request in &self.waiting {

@@ -1,4 +1,4 @@
-//! Guarantees without power cuts.
+//! Tests what volumes guarantee in normal operation, without power cuts.
 
 use super::super::*;
 use super::audit::audit;

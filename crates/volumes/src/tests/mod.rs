@@ -23,14 +23,14 @@ use rayos_block::region::DiskRegion;
 use rayos_block::{IoMemory, IoPriority};
 use std::vec::Vec;
 
-/// Sectors in front of the pool, so that a forgotten offset is noticed.
+/// The pool's first sector. It is not zero, so that tests catch code that forgets to add this offset.
 pub(crate) const FIRST: u64 = 24;
 
 fn name(text: &str) -> crate::VolumeName {
     crate::VolumeName::truncated(text)
 }
 
-/// Records in memory; some are not durable yet.
+/// An in-memory journal, whose newest records may not be durable yet.
 #[derive(Clone, Default)]
 pub(crate) struct MemoryJournal {
     /// Each record with its LSN.
@@ -153,7 +153,7 @@ impl Rig {
         self.allowed_states.pop();
     }
 
-    /// Leaves only the latest state allowed.
+    /// Removes all allowed states except the latest.
     pub(crate) fn mark_durable(&mut self) {
         self.allowed_states.drain(..self.allowed_states.len() - 1);
     }

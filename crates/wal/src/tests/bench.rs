@@ -8,7 +8,7 @@ use rayos_block::rig::RamDisks;
 use std::vec::Vec;
 
 pub(crate) const FIRST: u64 = 7;
-/// Sectors of the longest batch.
+/// The maximum number of sectors in a batch.
 pub(crate) const BATCH: u64 = 4;
 
 pub(crate) struct Bench {
@@ -21,7 +21,7 @@ pub(crate) struct Bench {
     pub lost: Vec<(u64, Vec<u8>)>,
 }
 
-/// `sectors` covers the superblocks and the first copy; the second copy follows.
+/// Returns the setup of a test log. `sectors` counts the superblocks and the first copy, but not the second copy.
 pub(crate) fn setup(sectors: u64) -> LogSetup {
     LogSetup {
         id: LogId(1),
@@ -47,7 +47,7 @@ pub(crate) fn format(disk: &mut [u8], sectors: u64, identity: u64) {
 }
 
 impl Bench {
-    /// A fresh log, opened.
+    /// Creates and opens an empty log.
     pub(crate) fn new(sectors: u64) -> Self {
         let mut rig = RamDisks::new(&[FIRST + region_sectors(sectors) + 3]);
         format(&mut rig.disks[0], sectors, 0x1234_5678_9abc);
@@ -177,7 +177,7 @@ impl Bench {
         change(self.sector_mut(sector + second));
     }
 
-    /// A sector relative to the start of the first copy.
+    /// Returns the bytes of a sector. Sectors are numbered from the start of the first copy.
     pub(crate) fn sector_mut(&mut self, sector: u64) -> &mut [u8] {
         let at = (FIRST + 16 + sector) as usize * SECTOR_BYTES;
         &mut self.rig.disks[0][at..at + SECTOR_BYTES]
@@ -189,7 +189,7 @@ pub(crate) fn record(number: u64) -> Vec<u8> {
     std::format!("record {number}").into_bytes()
 }
 
-/// The records in a range, as recovery delivers them.
+/// Returns the records that recovery should deliver for a range of LSNs.
 pub(crate) fn records(numbers: core::ops::RangeInclusive<u64>) -> Vec<(u64, Vec<u8>)> {
     numbers.map(|number| (number, record(number))).collect()
 }

@@ -353,7 +353,7 @@ fn close_releases_all_buffers_in_any_state() {
     let mut filling = Bench::new(200);
     filling.append(b"not sent");
     assert_eq!(closed(filling), all);
-    // Close between two completions during recovery, a read and a truncation.
+    // Close the log at each step of a recovery, a read and a truncation.
     for steps in 0..12 {
         let full = Bench::with_batches(200, 30);
         let go = |bench: &mut Bench| {

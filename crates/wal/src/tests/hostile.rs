@@ -1,4 +1,4 @@
-//! Mutated logs: no panic, and no record that was never appended.
+//! Tests that a corrupted log never panics or invents a record.
 
 use super::bench::{BATCH, Bench, FIRST, region_sectors};
 use crate::{LogState, Lsn};
@@ -10,7 +10,7 @@ use std::vec::Vec;
 
 const SECTORS: u64 = 16 + 8 * BATCH + 1;
 
-/// The image of a log after a random workload, and every record ever appended.
+/// Runs a random workload. Returns the disk image and every record that was appended.
 fn aged_log(seed: u64) -> (Vec<u8>, BTreeSet<(u64, Vec<u8>)>) {
     let mut prng = Prng::new(seed);
     let mut bench = Bench::new(SECTORS);

@@ -1,4 +1,4 @@
-//! A log whose disk failed for a while is reopened.
+//! Tests of reopening a log after a temporary disk failure.
 
 use super::bench::{BATCH, Bench, record, records, setup};
 use crate::{DamagedPart, Log, LogError, LogState, Lsn};
@@ -10,7 +10,7 @@ use std::vec::Vec;
 
 const SECTORS: u64 = 200;
 
-/// A log with five durable records, which failed to write a sixth.
+/// Returns a log that stored five records and then failed to write the sixth.
 fn failed() -> Bench {
     let mut bench = Bench::with_batches(SECTORS, 5);
     bench.rig.bad_sectors = (0..2 * SECTORS).collect();
@@ -108,7 +108,7 @@ fn nothing_is_durable_if_the_recovery_flush_fails() {
     assert_eq!(bench.log.durable().last_lsn(), Lsn(0));
 }
 
-/// Memory that runs out.
+/// A memory source that can be made to run out.
 struct LimitedMemory {
     left: usize,
     released: Vec<Buffer>,

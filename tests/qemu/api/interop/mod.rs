@@ -1,3 +1,3 @@
-//! The SSH server against OpenSSH.
+//! Tests of the SSH server with the OpenSSH client.
 
 mod ssh;

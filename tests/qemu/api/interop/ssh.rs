@@ -1,4 +1,6 @@
-//! The SSH server of a node with 64 MiB against OpenSSH; in the long form also against Ansible and ssh-audit.
+//! Tests the SSH server of a 64 MiB node with the OpenSSH client.
+//!
+//! The long test run also uses Ansible and ssh-audit.
 
 use std::fs;
 use std::process::Command;
@@ -12,7 +14,7 @@ use xtask::process;
 
 const WITHIN: Duration = Duration::from_secs(60);
 const INSTALLED_WITHIN: Duration = Duration::from_secs(600);
-/// Functions of `tests/clients/ssh/client.py`; later ones use the files of earlier ones.
+/// The functions of `tests/clients/ssh/client.py` to run. The order matters, because they share files.
 const PARTS: [&str; 8] = [
     "commands",
     "algorithms",

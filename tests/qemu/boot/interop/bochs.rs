@@ -90,7 +90,8 @@ impl Bochs {
             }
             Err(error) => Err(error.into()),
         })?;
-        // `SerialLine` wants a `UnixStream`, but Bochs offers only TCP. The calls that it makes work on either socket.
+        // `SerialLine` takes a `UnixStream`, but Bochs offers only TCP. The conversion works because `SerialLine` uses
+        // only calls that both socket types support.
         let stream = UnixStream::from(OwnedFd::from(stream));
         let mut session = Session::over(SerialLine::over(stream)?);
         session.wait_until_ready(WITHIN)?;

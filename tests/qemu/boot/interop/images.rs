@@ -92,7 +92,7 @@ fn serves_both_shells(shape: &QemuConfig) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs every shape and fails with the name of each one that did not work.
+/// Runs `serves_both_shells` on every machine configuration, and reports all that fail.
 fn all_serve_both_shells(shapes: &[QemuConfig]) {
     form::check_each(shapes, serves_both_shells);
 }

@@ -12,7 +12,7 @@ const SECTOR_BYTES: usize = 512;
 /// Bochs derives the disk's geometry from its size, with 16 heads and 63 sectors a track.
 const CYLINDER_BYTES: usize = 16 * 63 * SECTOR_BYTES;
 
-/// The disk's content for this ELF file and command line.
+/// Builds a disk image that boots `elf` with `command_line`.
 pub fn build(elf: &[u8], command_line: &str) -> Result<Vec<u8>> {
     const PT_NOTE: usize = 4;
     let (mut disk, mut entry) = (Vec::new(), None);
@@ -58,7 +58,8 @@ const TABLES: [u64; 20] = [
     (MEMORY_MIB - 1) << 20, 1 << 20, 3,
 ];
 
-/// At 0x7c00: enters protected mode, reads the whole disk by PIO, and jumps to the entry point.
+/// Returns the boot sector's code, which runs at 0x7c00. The code enters protected mode, reads the whole disk by PIO,
+/// and jumps to `entry`.
 #[rustfmt::skip]
 fn code(sectors: u16, entry: u32) -> Vec<u8> {
     let [low, high] = sectors.to_le_bytes();

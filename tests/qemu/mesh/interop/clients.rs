@@ -1,4 +1,6 @@
-//! One node in front of nginx, Node and Python: stock clients get right answers over HTTP/1.1, HTTP/2, gRPC and WebSocket.
+//! Tests the mesh as a proxy for nginx, Node.js and Python servers.
+//!
+//! Third-party clients connect over HTTP/1.1, HTTP/2, gRPC and WebSocket.
 
 use std::fs;
 use std::net::TcpStream;
@@ -185,7 +187,7 @@ fn check_load(lab: &Lab, service: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// WebSocket through the mesh, and to the node's own terminal.
+/// Checks that a browser can open WebSockets through the mesh and to the node's own terminal.
 fn check_browser(lab: &Lab) -> anyhow::Result<()> {
     // npm has no network in the lab.
     browser::install()?;

@@ -1,4 +1,6 @@
-//! The services of `clients.rs` once more over TLS. Every client but h2load checks the node's certificate.
+//! Tests the services of `clients.rs` over TLS.
+//!
+//! Every client except h2load verifies the node's certificate.
 
 use std::time::Duration;
 
@@ -56,7 +58,7 @@ fn curl(lab: &Lab, service: &str, rest: &str) -> anyhow::Result<String> {
     )
 }
 
-/// HTTP/2 over TLS from the node to an instance.
+/// Checks that the node can reach a service instance with HTTP/2 over TLS.
 fn check_instance(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     let files = lab.scratch().path().display().to_string();
     let mut server = Server::start(

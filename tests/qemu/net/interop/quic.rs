@@ -1,5 +1,6 @@
-//! QUIC and HTTP/3 of one node against ngtcp2, aioquic and Chromium: the cases of the public interop runner that need
-//! no network simulator.
+//! Tests QUIC and HTTP/3 against ngtcp2, aioquic and Chromium.
+//!
+//! The cases come from the public interop runner. Cases that need a network simulator are left out.
 
 use std::fs;
 use std::time::Duration;
@@ -97,7 +98,7 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
     guest.check_health()
 }
 
-/// A host that is blocked as a threat is also blocked on UDP.
+/// Checks that blocking a host as a threat also blocks its UDP traffic.
 fn check_block(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     const ATTACKER: &str = "10.77.0.66";
     let namespace = lab.namespace();
@@ -160,7 +161,7 @@ fn check_browser(lab: &Lab) -> anyhow::Result<()> {
     browser::expect_result(lab, &[&force, &url], "h3 true")
 }
 
-/// The node as a client of ngtcp2's server, which sends a Retry and loses packets.
+/// Checks that the node can fetch from an ngtcp2 server that sends a Retry and drops packets.
 fn check_fetches(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     let files = lab.scratch().path().display();
     let line = format!(

@@ -1,4 +1,6 @@
-//! TLS of a node with 64 MiB against OpenSSL, curl and Python, as a server and as a client.
+//! Tests the TLS server and client against OpenSSL, curl and Python.
+//!
+//! The node has 64 MiB of memory.
 
 use std::time::Duration;
 
@@ -13,8 +15,8 @@ use xtask::process;
 const TOKEN: &str = "correct-horse-battery";
 const WITHIN: Duration = Duration::from_secs(60);
 const SCAN_WITHIN: Duration = Duration::from_secs(600);
-/// Key name, the OpenSSL command that generates it (as SEC 1, PKCS #8 or PKCS #1), and the port of a server that uses
-/// it.
+/// The test keys, as (name, OpenSSL command that generates the key, server port). They cover the SEC 1, PKCS #8 and
+/// PKCS #1 formats.
 const KEYS: [(&str, &str, u16); 4] = [
     ("p256", "ecparam -genkey -name prime256v1", 9010),
     ("p384", "genpkey -algorithm ec -pkeyopt group:P-384", 9011),

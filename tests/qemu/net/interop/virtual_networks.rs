@@ -19,7 +19,7 @@ use xtask_bench::linux_with_servers;
 const WITHIN: Duration = Duration::from_secs(180);
 const PAGE_LINES: u32 = 30_000;
 
-/// A node, and the host behind it with its servers.
+/// A node, the Linux host behind that node, and the host's servers.
 struct Side {
     node: Guest,
     host: Lab,
@@ -231,7 +231,8 @@ fn expect_one_blocked_port(sides: &mut [Side; 2]) -> anyhow::Result<()> {
     sides[0].ping("10.4.0.2")
 }
 
-/// A Linux bridge is the root and the third switch; `cable` is a link between the nodes.
+/// Checks the spanning tree of both nodes and a Linux bridge, which is the root. The link named `cable` connects the
+/// nodes.
 fn spanning_tree(lab: &Lab, sides: &mut [Side; 2]) -> anyhow::Result<()> {
     run(
         lab,

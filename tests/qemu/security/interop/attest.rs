@@ -109,7 +109,8 @@ fn a_quote_is_rejected_for_another_nonce() {
     assert!(!output.success, "{output:?}");
 }
 
-/// Attests a machine booted with a modified input; returns the name and verdict of the only item that differs.
+/// Attests a machine booted with a modified input. Returns the name and verdict of the one measurement that does not
+/// have its expected value.
 fn difference(options: &Options) -> anyhow::Result<(String, String)> {
     let attestation = xtask_attest::attest(options)?;
     let judgement = &attestation.judgement;

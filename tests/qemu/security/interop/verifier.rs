@@ -54,10 +54,10 @@ fn four_readers_agree_on_the_registers_of_every_bank() {
     }
 }
 
-/// Whether a verifier must detect a change to this byte of the stand-in's log.
+/// Returns whether a verifier must detect a change to byte `at` of the test's event log.
 ///
-/// The header's digest, platform class and versions affect no PCR. The type of a firmware event is covered by no
-/// digest; this is a weakness of the format, so the verifier does not rely on it.
+/// The header's digest, platform class and versions affect no PCR. The log format also leaves the type of a firmware
+/// event unprotected, so the verifier does not rely on the type.
 fn matters(at: usize) -> bool {
     const HEADER: usize = 77;
     const SEPARATOR: usize = 192;

@@ -75,7 +75,7 @@ fn repeat(block: &Block) -> anyhow::Result<()> {
 
 /// Returns the kernel's answer, including the panic report if the documented output shows one.
 fn answer(session: &mut Session, exchange: &Exchange) -> anyhow::Result<String> {
-    // The documentation shows an interactive session, but this one is framed.
+    // The documentation shows the interactive shell, whereas this session uses the framed protocol.
     let mut text = session
         .run(&exchange.line)?
         .output

@@ -1,4 +1,4 @@
-//! Debian's kernels as guests.
+//! Tests that run Debian's Linux kernels as guests.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -74,7 +74,7 @@ fn a_person_reaches_the_shell_of_linux_by_telnet() -> Result<()> {
     node.expect_log("one", "by telnet 42").map(drop)
 }
 
-/// Compresses and moves the guest's pages, on which the rest of the test then runs.
+/// Compresses and moves the guest's pages, so that the rest of the test would notice any corruption.
 fn compress(node: &mut Node) -> Result<()> {
     let level = std::env::var("RAYOS_LEVEL").unwrap_or("fast".into());
     node.run("vm type one 'md5sum /bin/busybox >/sum; echo summed $?'")?;

@@ -18,14 +18,14 @@ use xtask::workspace::TempDir;
 use crate::storage::files::fetch;
 
 const WITHIN: Duration = Duration::from_secs(60);
-/// Programs, and how they end.
+/// The test programs, each with its expected exit reason.
 const ENDS: [(&str, &str); 3] = [
     ("hello", "exited"),
     ("trap", "wasm trap: out of bounds memory access"),
     ("deep", "wasm trap: call stack exhausted"),
 ];
 
-/// A cell of the container's row in `containers`.
+/// Returns the value in `column` for the container `name`, as listed by `containers`.
 fn column(guest: &mut Guest, name: &str, column: &str) -> anyhow::Result<String> {
     let report = guest.run("containers")?;
     let value = report.cell("containers", "name", name, column)?;
@@ -66,7 +66,7 @@ fn a_compiled_program_that_fails_harms_nobody() -> anyhow::Result<()> {
     }
     ensure!(column(&mut guest, "spin", "state")? == "running");
     guest.run("containers stop spin")?;
-    // Code whose digest is not trusted.
+    // Try to run code whose digest is not trusted.
     fetch(
         &mut guest,
         "other.native",
@@ -87,7 +87,7 @@ const ENDLESS: [(&str, &str); 6] = [
     ("float-1", COUNTING),
     ("float-2", COUNTING),
 ];
-/// Spends most of its time in function prologues and epilogues.
+/// A recursive program that spends most of its time in function prologues and epilogues.
 const TREE: &str = "(call $tree (i32.const 60))) (func $tree (param i32) (if (local.get 0) (then
     (call $tree (local.tee 0 (i32.sub (local.get 0) (i32.const 1))))
     (return_call $tree (local.get 0))))";

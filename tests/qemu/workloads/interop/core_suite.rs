@@ -182,7 +182,7 @@ fn comparison(wanted: &WastRet<'_>) -> Option<String> {
 }
 
 impl Script {
-    /// Adds a directive; `None` if it cannot run in a container.
+    /// Adds a directive to the script. Returns `None` if the directive cannot run in a container.
     fn add(
         &mut self,
         fields: &[ModuleField<'_>],
@@ -248,7 +248,7 @@ impl Script {
     }
 }
 
-/// The fields of a module; empty if it is binary or has imports.
+/// Returns the fields of a module, or an empty list if the module is binary or has imports.
 fn fields_of(directive: WastDirective<'_>) -> anyhow::Result<Vec<ModuleField<'_>>> {
     if let WastDirective::Module(QuoteWat::Wat(Wat::Module(mut module))) = directive {
         module.resolve()?;

@@ -16,7 +16,7 @@ use xtask::{compile, examples, migratable};
 
 const ENGINES: [&str; 2] = ["interpreted", "compiled"];
 
-/// A cluster that has the prepared program under the names of `ENGINES`.
+/// Boots a cluster, and installs `program` under each name in `ENGINES`.
 fn boot_with(program: &Path) -> anyhow::Result<Demo> {
     let module = program.with_extension("wasm");
     migratable::prepare(program, &module)?;
@@ -76,8 +76,10 @@ impl History {
         self.0.lock().unwrap().iter().filter(|it| it.1 == 1).count()
     }
 
-    /// Whether two instances ran at once. One heartbeat of the old instance may be in flight when a new one starts; a
-    /// second proves that it was still running.
+    /// Returns whether two instances ran at the same time.
+    ///
+    /// One heartbeat of the old instance may be in flight when the new instance starts. A second late heartbeat proves
+    /// that the old instance was still running.
     fn shows_two_at_once(&self) -> bool {
         let (mut newest, mut late) = (0, std::collections::BTreeSet::new());
         self.0.lock().unwrap().iter().any(|&(connection, _)| {

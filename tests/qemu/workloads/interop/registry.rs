@@ -1,4 +1,4 @@
-//! Images come from a stock OCI registry, and the node serves them the same way.
+//! Tests pulling images from an OCI registry, and serving them as one.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -158,7 +158,7 @@ fn pull(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     )
 }
 
-/// A signed token for pulling, and the file with the certificate of its issuer.
+/// Returns a signed token that permits pulls, and the path of the issuer's certificate.
 fn sign_token(lab: &Lab) -> anyhow::Result<(String, String)> {
     let [key, issuer, text, signature] =
         ["key", "issuer", "text", "signature"].map(|it| path(lab, it));

@@ -12,7 +12,7 @@ use rayos_tests::lab::containers::ContainerNode;
 use serde_json::Value;
 use xtask::workspace::TempDir;
 
-/// Everything below a folder, parents first.
+/// Lists a folder recursively, with each directory before its contents.
 fn walk(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut all = Vec::new();
     for entry in fs::read_dir(folder).with_context(|| folder.display().to_string())? {

@@ -1,4 +1,6 @@
-//! Twelve web servers in four languages on one node: beside programs that exceed their limits, and after a power cut.
+//! Tests twelve web servers, written in four languages, on one node.
+//!
+//! They must keep working while another program (the offender) exceeds its limits, and after a power cut.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -21,8 +23,8 @@ const LANGUAGES: [(&str, &str); 4] = [
 const POLICIES: [&str; 3] = ["always", "on-failure", "never"];
 const GREEDY_PORT: u16 = 8200;
 const LIMITS: &str = "--cpu 5% --memory 1M --volume large:/data --disk 1M --bandwidth 64K";
-/// The length of a measurement window. Short windows with and without the offender alternate, so that a busy host
-/// affects both alike.
+/// The length of a measurement window. The test alternates between short windows with and without the offender, so that
+/// host load affects both measurements equally.
 const WINDOW: Duration = Duration::from_millis(150);
 const WINDOWS: usize = 61;
 

@@ -40,7 +40,7 @@ impl Log {
         items(&log, &golden())
     }
 
-    /// The single item that differs from the build.
+    /// Compares the log with the expected measurements, and returns the only mismatch.
     fn difference(&self) -> String {
         let items = self.items();
         let different: Vec<_> = items

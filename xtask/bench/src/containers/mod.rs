@@ -1,4 +1,6 @@
-//! `bench containers`: the same programs in RayOS, in Wasmtime on Linux, and as native processes there.
+//! `bench containers`: compares RayOS containers with Linux.
+//!
+//! On Linux, the same programs run both in Wasmtime and as native processes.
 
 pub mod node;
 mod programs;
@@ -21,12 +23,12 @@ use node::{Node, Runtime};
 
 const FIRST_PORT: u16 = 20_000;
 const MANY: u16 = 128;
-/// Cold starts per run; the median is reported.
+/// The number of cold starts per run. The median time is reported.
 const STARTS: usize = 5;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 const PAGE: &[u8] = b"\r\n\r\nhello from /first\n";
 
-/// A runtime in its guest.
+/// A runtime under test, and the guest that hosts it.
 struct System {
     name: &'static str,
     runtime: Runtime,
@@ -175,7 +177,7 @@ fn bytes_each(system: &System, _: &mut Node, _: &Namespace) -> anyhow::Result<f6
     system.bytes_each.get().context("the servers did not start")
 }
 
-/// Seconds from the command to the first answer.
+/// Starts a server, and returns the seconds until its first response.
 fn start(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
     let begun = Instant::now();
     node.start_server(system.runtime, FIRST_PORT)?;

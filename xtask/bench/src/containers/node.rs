@@ -1,4 +1,4 @@
-//! A guest that starts and stops the benchmark's programs, whichever system it runs.
+//! A RayOS or Linux guest that runs the benchmark's programs.
 
 use std::fs;
 use std::path::PathBuf;
@@ -66,7 +66,7 @@ impl Node {
         for (_, module) in modules {
             codes.push(compile::program(module, &module.with_extension("native"))?);
         }
-        // Only uploads need a token, and setting one would restrict access to the store.
+        // Set a token only if modules must be uploaded, because a token also restricts access to the store.
         let token = modules
             .first()
             .map_or(String::new(), |_| format!("token={TOKEN}"));

@@ -20,7 +20,7 @@ impl Image {
         Ok(Image(path))
     }
 
-    /// Like `make`, in xtask's cache directory.
+    /// Creates the image in xtask's cache directory.
     pub fn in_cache(name: &str, mebibytes: usize) -> anyhow::Result<Image> {
         Image::make(&workspace::cache().join("bench-disks"), name, mebibytes)
     }

@@ -1,10 +1,10 @@
-//! The Linux guest with a disk: the driver from its own package, and fio.
+//! Builds a Linux guest with a disk driver and fio.
 
 use xtask::linux;
 
 pub const FIO: &str = "/usr/bin/fio";
 
-/// Printed by the guest when it is ready, and after each result.
+/// The text that the guest prints when it is ready.
 pub const MARKER: &str = "disk is there";
 pub const END_MARKER: &str = "load is over";
 

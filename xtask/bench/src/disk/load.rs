@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::linux_guest;
 use crate::guest::{Guest, table};
 
-/// How long each load runs, each time.
+/// The duration of one run of a load, in seconds.
 pub const SECONDS: u64 = 2;
 /// Timeout for a command in the guest. It is generous, because the host may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! `bench disk`: reads and writes of a virtio disk, RayOS beside Linux with fio.
+//! `bench disk`: compares virtio disk I/O in RayOS and Linux (with fio).
 
 pub mod image;
 mod linux_guest;
@@ -19,7 +19,7 @@ use load::SECONDS;
 
 /// The guest's memory size. It allows for the 80 MB of libraries that fio needs.
 const MEMORY_MIB: u32 = 512;
-/// 256 MiB for the load, plus 1 MiB at each end.
+/// The disk size: 256 MiB for the load, plus 1 MiB at each end.
 const DISK_MIB: usize = 258;
 const FASTER: RatioTarget = RatioTarget::AtLeast(1.0);
 

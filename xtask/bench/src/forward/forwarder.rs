@@ -1,4 +1,4 @@
-//! A guest with two cards, between a sending and a receiving network namespace.
+//! A guest that forwards frames between two network namespaces.
 
 use std::fs;
 use std::path::Path;
@@ -17,8 +17,8 @@ use crate::net::linux_guest::{MARKER, linux_with_servers};
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 const RULES: u32 = 2048;
-/// Offloads that are disabled, so that frames arrive as they would from a wire. XDP would forward a partial checksum
-/// unchanged, which makes it wrong.
+/// The offloads to disable, so that frames arrive as they would from a wire. With offloads, XDP would forward frames
+/// with incomplete checksums.
 const DISABLED_OFFLOADS: [&str; 5] = [
     "guest_csum",
     "guest_tso4",
@@ -94,7 +94,7 @@ impl ForwardingMode {
     }
 }
 
-/// Sources and ports to deny; the load matches none.
+/// Returns the source and port of each deny rule. None of the rules matches the test traffic.
 fn rules() -> impl Iterator<Item = (String, u32)> {
     (0..RULES).map(|rule| (format!("172.16.{}.{}", rule / 256, rule % 256), 1000 + rule))
 }
@@ -147,7 +147,7 @@ fn assemble(object: &Path) -> anyhow::Result<()> {
 pub struct Forwarder {
     /// The guest, which is paused except while it is being measured.
     pub guest: Guest,
-    /// The sender is 10.0.0.2; the receiver has all of 10.9.0.0/16.
+    /// The namespaces of the sender (10.0.0.2) and the receiver (all of 10.9.0.0/16).
     pub sides: [Namespace; 2],
 }
 

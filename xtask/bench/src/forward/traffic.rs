@@ -13,7 +13,7 @@ use crate::statistics::Samples;
 
 const DURATION: Duration = Duration::from_millis(400);
 const HEADERS_BYTES: usize = 42;
-/// Where to find the counts of frames that the guest received and sent, as (side, `net/dev` column).
+/// The location of the counter of frames that the guest received, as (side, `net/dev` column).
 const TAKEN: (usize, usize) = (0, 9);
 const ARRIVED: (usize, usize) = (1, 1);
 /// The number of frames kept queued in the tap: twice a NIC's ring size, so that the guest never runs dry.
@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_micros(200);
 const LOST_AFTER: Duration = Duration::from_millis(100);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 const PORT: u16 = 9;
-/// Values of the IP TOS byte for the highest and lowest traffic classes (DSCP CS6 and CS1).
+/// The IP TOS byte of the highest traffic class (DSCP CS6). The lowest class is CS1.
 const HIGHEST: u8 = 48 << 2;
 const LOWEST: u8 = 8 << 2;
 
@@ -50,7 +50,8 @@ fn bind(address: Ipv4Addr, port: u16) -> anyhow::Result<UdpSocket> {
 }
 
 impl<'a> Traffic<'a> {
-    /// Sends one reply per flow. A flowtable needs the reply, and a switch learns addresses from it.
+    /// Sets up the flows and sends one reply on each. Linux's flowtable needs to see a reply, and a switch learns
+    /// addresses from it.
     pub fn open(forwarder: &'a Forwarder, load: Load) -> anyhow::Result<Self> {
         let sender = forwarder.sides[0].run_inside(|| bind(Ipv4Addr::UNSPECIFIED, PORT))??;
         let receiver = forwarder.sides[1].run_inside(|| {
@@ -111,7 +112,8 @@ impl<'a> Traffic<'a> {
         Ok(rate)
     }
 
-    /// The P99 one-way latency of the highest class while full-size frames flood the lowest class.
+    /// Measures the P99 one-way latency of the highest traffic class, while the lowest class is flooded with full-size
+    /// frames.
     pub fn latency(&self, per_second: f64, flood_per_second: f64) -> anyhow::Result<f64> {
         let flooder = self.forwarder.sides[0].run_inside(|| bind(Ipv4Addr::UNSPECIFIED, 0))??;
         let _sink =

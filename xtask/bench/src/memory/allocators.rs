@@ -1,4 +1,6 @@
-//! `bench allocators`: records the calls of a node's heap, and has `crates/allocators` replay them.
+//! `bench allocators`: records and replays a node's heap operations.
+//!
+//! The replay is done by `crates/allocators`.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,4 +1,6 @@
-//! `bench compress`: programs that want 400 MiB of a 256 MiB machine, beside Linux with zram.
+//! `bench compress`: compares memory compression with Linux's zram.
+//!
+//! The test programs use 400 MiB on a 256 MiB machine.
 
 pub mod allocators;
 

@@ -1,4 +1,4 @@
-//! A guest on its own network with this host.
+//! A guest connected to the host by a private network.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -34,7 +34,7 @@ impl AsMut<Guest> for TapGuest {
 }
 
 impl TapGuest {
-    /// Creates a network, has `boot` start a machine on it, and pauses the machine.
+    /// Creates a network, calls `boot` to start a machine on it, and pauses the machine.
     pub fn boot(
         image: Option<Image>,
         boot: impl FnOnce(QemuConfig, &Namespace) -> anyhow::Result<Guest>,
@@ -53,7 +53,7 @@ impl TapGuest {
         })
     }
 
-    /// Boots a RayOS that recycles receive buffers unread and never replies.
+    /// Boots RayOS in a mode that discards every received frame without reading it.
     pub fn boot_baseline() -> anyhow::Result<TapGuest> {
         TapGuest::boot(None, |shape, namespace| {
             let mut guest = Guest::boot_rayos(shape.setting("ip=off"))?;
@@ -76,7 +76,7 @@ impl TapGuest {
         self.namespace.run_inside(work)?
     }
 
-    /// How many frames RayOS's data path has taken.
+    /// Returns the number of frames that RayOS has received.
     pub fn received_frames(&mut self) -> anyhow::Result<u64> {
         let document = self.guest.run_rayos("netio", COMMAND_TIMEOUT)?;
         let count = table(&document, "data path").and_then(|it| it["fields"]["frames"].as_u64());
@@ -97,7 +97,7 @@ impl TapGuest {
     }
 }
 
-/// A network with a tap that belongs to the host's side.
+/// Creates a network namespace with a tap that has the host's address.
 pub fn network() -> anyhow::Result<Namespace> {
     let namespace = Namespace::new()?;
     namespace.add_tap(TAP)?;

@@ -1,4 +1,4 @@
-//! Linux guests with a network: drivers from their own package, an address, and some servers.
+//! Builds Linux guests with network drivers, an address and servers.
 
 use std::fs;
 use std::path::Path;

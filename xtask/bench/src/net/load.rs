@@ -1,4 +1,4 @@
-//! The loads, the same for every guest.
+//! The network loads that every guest is measured with.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream, UdpSocket};
@@ -20,13 +20,13 @@ const BUFFER_BYTES: usize = 256 * 1024;
 
 pub const TRANSFER_BYTES: usize = 48 << 20;
 pub const ROUND_TRIPS: usize = 2000;
-/// Unmeasured round trips that resolve neighbours and warm the caches.
+/// The number of round trips before measuring starts. They resolve neighbours and warm the caches.
 pub const WARM_UP_TRIPS: usize = 100;
 
 /// The datagram size. It is small, so as to measure the cost per packet rather than per byte.
 const DATAGRAM_BYTES: usize = 64;
 const FLOOD_FOR: Duration = Duration::from_secs(2);
-/// Requests in flight.
+/// The number of requests kept in flight.
 const WINDOW: usize = 64;
 const LOST_AFTER: Duration = Duration::from_millis(200);
 
@@ -95,7 +95,7 @@ pub fn latency(address: Ipv4Addr, percent: u32) -> anyhow::Result<f64> {
     Ok(times.quantile(percent, 100))
 }
 
-/// Datagrams per second that reach a guest program under overload.
+/// Floods the guest with UDP, and returns the number of datagrams per second that reach its application.
 pub fn udp_flood_rate(
     guest: &mut TapGuest,
     count: fn(&mut TapGuest) -> anyhow::Result<u64>,
@@ -245,7 +245,7 @@ fn value_after<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     Some(line.trim())
 }
 
-/// How many bytes the guest's page has.
+/// Returns the size of the guest's web page, in bytes.
 pub fn page_bytes(address: Ipv4Addr) -> anyhow::Result<usize> {
     let mut stream = connect(address, 80)?;
     stream.write_all(

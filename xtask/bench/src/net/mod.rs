@@ -1,4 +1,4 @@
-//! `bench net`: TCP, UDP and HTTP between this host and a guest, RayOS beside Linux.
+//! `bench net`: compares TCP, UDP and HTTP performance in RayOS and Linux.
 
 pub mod guest;
 pub mod linux_guest;

@@ -7,14 +7,14 @@ use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-/// The ports of RFC 862, 863 and 864.
+/// The port of the echo service (RFC 862). Discard is defined in RFC 863, and chargen in RFC 864.
 pub const ECHO: u16 = 7;
 pub const DISCARD: u16 = 9;
 pub const CHARGEN: u16 = 19;
-/// Sends the number of discarded datagrams in decimal, then closes.
+/// The port of a service that replies with the number of discarded datagrams, in decimal.
 pub const COUNT: u16 = 1009;
 
-/// Payload of an answer of the datagram character generator.
+/// The payload size of a UDP chargen reply.
 pub const CHARGEN_DATAGRAM_BYTES: usize = 512;
 
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -51,7 +51,7 @@ pub fn serve() -> io::Result<()> {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?;
         thread::spawn(move || {
             loop {
-                // An answer that cannot be sent is a lost datagram.
+                // Ignore errors. The client treats a missing reply as a lost datagram.
                 let _ = service(&socket);
             }
         });

@@ -31,7 +31,7 @@ impl Client {
     pub fn over(mut stream: TcpStream) -> anyhow::Result<Client> {
         stream.write_all(PREFACE)?;
         stream.write_all(&frame(SETTINGS, 0, 0, &[]))?;
-        // All answers of a run together fit into this window.
+        // Make the flow control window large enough for all responses of a run.
         let window = (1_u32 << 30).to_be_bytes();
         stream.write_all(&frame(WINDOW_UPDATE, 0, 0, &window))?;
         Ok(Client { stream, next: 1 })

@@ -14,7 +14,7 @@ const FORMAT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Printed by the guest just before its server starts.
 pub const MARKER: &str = "server starts";
 
-/// The first process. Addresses and other settings come on the kernel's command line, as variables.
+/// The guest's init script. It reads addresses and other settings from variables set on the kernel command line.
 const INIT: &str = r#"#!/bin/busybox sh
 /bin/busybox mkdir -p /proc /dev /sys /tmp /data
 /bin/busybox mount -t proc none /proc

@@ -1,4 +1,6 @@
-//! Three nodes of the replicated store beside three members of etcd, each on a switch of their own.
+//! Compares three-node clusters of the replicated store and etcd.
+//!
+//! Each cluster has its own switch.
 
 use std::cell::RefCell;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -127,7 +129,7 @@ pub fn boot_linux(
     Members::start(Guests::Linux(guests), dialect, ports, Some(switch), disks)
 }
 
-/// The disks of the members, below a directory that outlives them.
+/// The members' disk images and the directory that contains them.
 pub struct Disks {
     _images: Vec<Image>,
     directory: TempDir,

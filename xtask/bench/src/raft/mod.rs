@@ -1,4 +1,6 @@
-//! `bench raft`: one node of the replicated store beside Redis, and three beside etcd.
+//! `bench raft`: compares the replicated store with Redis and etcd.
+//!
+//! The comparison with Redis uses one node, and the one with etcd uses three.
 
 mod grpc;
 mod linux_guest;
@@ -13,7 +15,7 @@ use super::comparison::Bench;
 
 use super::runs::{Metric, NamedSystem, Report, SystemUnderTest, compare};
 
-/// The disk size. It determines the store's quota, and must hold several of etcd's 64 MiB files.
+/// The disk size, which determines the store's quota. The disk must hold several of etcd's 64 MiB files.
 const DISK_MIB: usize = 1024;
 const MEMORY_MIB: u32 = 512;
 

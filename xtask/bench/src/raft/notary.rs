@@ -1,4 +1,4 @@
-//! `bench bft`: the notary beside the replicated store, on the same four nodes.
+//! `bench bft`: compares the notary and the replicated store on four nodes.
 
 use std::cell::RefCell;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,4 +1,6 @@
-//! `bench shards`: writes and transactions by nodes and shards, beside PostgreSQL and etcd.
+//! `bench shards`: compares the sharded store with PostgreSQL and etcd.
+//!
+//! It measures writes and transactions for different numbers of nodes and shards.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -121,7 +121,8 @@ pub fn redis_benchmark(
         .with_context(|| format!("redis-benchmark measured nothing: {}", output.trim()))
 }
 
-/// A line is `"SET","12345.67"`, then milliseconds: mean, min, P50, P95, P99 and max.
+/// Parses a CSV line that starts like `"SET","12345.67"`. The remaining fields are the mean, minimum, P50, P95, P99 and
+/// maximum latency in milliseconds.
 fn parse(text: &str, command: &str) -> Option<Report> {
     let line = text
         .lines()

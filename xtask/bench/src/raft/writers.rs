@@ -1,4 +1,4 @@
-//! Clients that each write one value after the other, over a connection of their own.
+//! Clients that write values sequentially, each on its own connection.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -25,7 +25,7 @@ const KEYS_PER_CLIENT: u32 = 100;
 pub enum WriteProtocol {
     Redis,
     Etcd,
-    /// The `Pairs` dialects write two keys in one transaction.
+    /// The Redis protocol, writing two keys in each transaction.
     RedisPairs,
     EtcdPairs,
     PostgresPairs,

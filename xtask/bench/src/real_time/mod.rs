@@ -1,4 +1,6 @@
-//! `bench rt`: wake-up latency and Thread-Metric beside Linux with PREEMPT_RT.
+//! `bench rt`: compares real-time performance with Linux's PREEMPT_RT.
+//!
+//! It measures wake-up latency and runs the Thread-Metric suite.
 
 use std::cell::RefCell;
 use std::io::{Read, Write};

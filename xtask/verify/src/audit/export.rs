@@ -9,12 +9,12 @@ use rayos_kernel::security::audit::{
 };
 use serde_json::Value;
 
-/// One page or more of a trail.
+/// One or more pages of an exported audit trail.
 #[derive(Clone, Debug)]
 pub struct Export {
     pub base: ChainLink,
     pub head: ChainLink,
-    /// The entry at which the next page starts, from the last line.
+    /// The number of the first entry of the next page, as given in the export's last line.
     pub next: Option<u64>,
     entries: Vec<SealedEntry>,
     /// The previous hash recorded in each entry.
@@ -64,7 +64,7 @@ impl Export {
         Ok(())
     }
 
-    /// The number of entries up to the link with this hash.
+    /// Returns the number of entries that the chain had when its head was `hash`.
     pub fn entries_at(&self, hash: &Digest) -> Option<u64> {
         let points = (0..=self.entries.len()).map(|index| self.point(index));
         let mut fitting = points.filter(|point| point.hash == *hash);

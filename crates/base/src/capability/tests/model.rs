@@ -30,7 +30,7 @@ pub(crate) struct ModelRight {
 /// A right and its sources: a grant and at most three delegations.
 type Chain<'a> = FixedVec<&'a ModelRight, 4>;
 
-/// Timestamped bandwidth charges, and the bucket level before them.
+/// The recent bandwidth charges with their times, and the token bucket's level before the first of them.
 #[derive(Default)]
 struct BandwidthHistory {
     before: Option<(Instant, u128)>,
@@ -114,7 +114,7 @@ impl Model {
         Some(&mut self.rights[index.ok()?])
     }
 
-    /// The right and its sources; `None` if any is revoked or expired.
+    /// Returns the right's delegation chain, or `None` if any right in the chain is revoked or expired.
     fn chain(&self, number: u64, now: Instant) -> Option<Chain<'_>> {
         let mut chain = Chain::new();
         let mut next = Some(number);
@@ -485,7 +485,8 @@ fn nearest(denials: &[CapabilityDenial]) -> CapabilityDenial {
     found.unwrap_or(CapabilityDenial::NotHeld)
 }
 
-/// Returns the kernel, the last tenants and all non-tenants. The set is small so that operations collide.
+/// Returns the kernel, the last tenants and all non-tenants. The set is small so that operations often affect the same
+/// subject.
 pub(crate) fn subjects() -> impl Iterator<Item = Subject> {
     let last = Subject::all().skip(crate::limits::TENANTS_MAX - 7);
     core::iter::once(Subject::KERNEL).chain(last)

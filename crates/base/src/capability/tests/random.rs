@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::string::{String, ToString};
 use std::vec::Vec;
 
-/// Operations in a long test run; a short run does an eighth of them.
+/// The number of operations in a long test run. A short run performs an eighth as many.
 const OPERATIONS: u64 = 1_050_000;
 /// The test switches between many long-lived and few short-lived rights after this many operations.
 const PHASE_OPERATIONS: u64 = 10_000;
@@ -120,7 +120,7 @@ impl Rig {
         }
     }
 
-    /// The number of a random right; occasionally an invalid one.
+    /// Picks the number of a random right, or occasionally a number that no right has.
     fn number(&mut self) -> u64 {
         match self.model.rights.len() as u64 {
             count if count > 0 && !self.prng.one_in(20) => {

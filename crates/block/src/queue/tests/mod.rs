@@ -25,7 +25,7 @@ struct FakeDisk {
     requests_max: usize,
     /// Bad sectors: any request that touches one fails.
     bad: Vec<u64>,
-    /// Completes every request with `Gone`.
+    /// If true, the disk completes every request with `Gone`.
     is_reset: bool,
     /// Rejects every request with this error.
     refuses: Option<DiskError>,

@@ -137,7 +137,7 @@ fn a_tenant_is_not_charged_when_the_queue_is_full() {
     assert_eq!(queue.view().throttled, 0);
 }
 
-/// Checks the latencies and the in-flight counts that the queue reports.
+/// A scheduler that checks the latencies and in-flight counts reported by the queue.
 #[derive(Default)]
 struct Checker(FirstCome);
 
@@ -159,7 +159,7 @@ impl IoScheduler for Checker {
         assert!(finished.served < Duration::from_secs(1), "{finished:?}");
     }
 
-    /// Always due.
+    /// Returns a deadline that is always due.
     fn next_deadline(&self) -> Option<Instant> {
         Some(Instant::ZERO)
     }

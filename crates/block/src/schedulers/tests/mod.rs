@@ -43,7 +43,7 @@ pub(crate) fn write(slot: u16, sector: u64) -> WaitingIo {
     }
 }
 
-/// The template of a tenant's repeated reads.
+/// Returns a read request that serves as the template for a tenant's reads.
 pub(crate) fn reader(tenant: u16, priority: IoPriority, sectors: u64) -> WaitingIo {
     let tenant = Tenant::new(usize::from(tenant)).expect("there is such a tenant");
     WaitingIo {

@@ -141,7 +141,7 @@ fn cfq_takes_from_the_next_slice_what_the_last_one_overran() {
         let one = read_by(slot, 1 + slot % 2, IoPriority::DEFAULT);
         cfq.add(at(0), one);
     }
-    // The first flow uses 160 ms of its 100 ms slice; the second stays within its own.
+    // The first flow overruns its 100 ms slice by 60 ms. The second flow does not overrun.
     let mut dispatched = Vec::new();
     let mut millis = 0;
     while millis < 400 {

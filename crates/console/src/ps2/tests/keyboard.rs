@@ -1,4 +1,4 @@
-//! Scan codes to text, for every layout and for hostile streams.
+//! Tests scan code translation with every layout and with malformed input.
 
 use crate::ps2::{Key, Keyboard, ScancodeSet};
 use rayos_base::input::Keymap;
@@ -6,7 +6,7 @@ use rayos_base::prng::Prng;
 use std::string::String;
 use std::vec::Vec;
 
-/// The text that the codes type; scrolling shows as a word.
+/// Returns the text that the scan codes type. A scrolling key appears as a word.
 fn typed(set: ScancodeSet, keymap: Keymap, codes: &[u8]) -> String {
     let mut keyboard = Keyboard::new(set, keymap);
     let mut bytes = Vec::new();
@@ -32,7 +32,7 @@ const CAPS_LOCK: u8 = 0x3a;
 const NUM_LOCK: u8 = 0x45;
 const UP: u8 = 0x80;
 
-/// The keys that print, in set 1: four rows from the left.
+/// The set 1 scan codes of the printing keys, in four rows from left to right.
 const ROWS: [&[u8]; 4] = [
     &[
         0x29, 0x02, 0x03, 0x04, 0x05, 0x06, 0x07, 0x08, 0x09, 0x0a, 0x0b, 0x0c, 0x0d,
@@ -48,7 +48,7 @@ const ROWS: [&[u8]; 4] = [
     ],
 ];
 
-/// Types every key of every row and returns the text. Enter follows each row, and a space each dead key.
+/// Types every key of every row and returns the text. Presses Enter after each row and Space after each dead key.
 fn rows(keymap: Keymap, before: &[u8], after: &[u8], dead: &[u8]) -> String {
     let mut codes = before.to_vec();
     for row in ROWS {

@@ -84,7 +84,7 @@ fn painting_respects_the_budget_and_finishes() {
     let cells = console.painter.columns() * console.painter.rows();
     assert_eq!(console.painter.cells_painted(), cells as u64);
     assert_eq!(calls, cells.div_ceil(50));
-    // One typed letter costs two cells: its own and the cursor's.
+    // Typing one letter repaints two cells, one for the letter and one for the cursor.
     write_all(&mut console, b"x");
     assert_eq!(console.draw(50), 0);
     assert_eq!(console.painter.cells_painted(), cells as u64 + 2);

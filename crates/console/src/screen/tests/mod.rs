@@ -46,7 +46,7 @@ fn write_all(console: &mut TestConsole, mut bytes: &[u8]) {
     }
 }
 
-/// The text in view, without the blanks at the ends of lines and of the screen.
+/// Returns the visible text, without trailing spaces or trailing empty lines.
 fn text(console: &TestConsole) -> String {
     let grid = console.text.terminal.grid();
     let mut text = String::new();

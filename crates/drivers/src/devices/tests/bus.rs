@@ -19,7 +19,7 @@ pub(crate) const SECTORS: u64 = 64;
 /// A model of a correct device.
 pub(crate) trait Model: Send {
     fn reset(&mut self, bus: &mut Bus);
-    /// Handles a register write; returns the value for later reads.
+    /// Handles a register write. Returns the value that the register holds afterwards.
     fn on_write(&mut self, bus: &mut Bus, offset: usize, value: u32) -> u32;
     /// Processes pending work by DMA.
     fn step(&mut self, bus: &mut Bus);

@@ -13,14 +13,15 @@ pub(crate) const DISK: &[u8] = &[
 ];
 pub(crate) const KEYBOARD: &[u8] = &[9, 4, 0, 0, 1, 3, 1, 1, 0, 7, 5, 0x81, 3, 8, 0, 10];
 pub(crate) const HUB: &[u8] = &[9, 4, 0, 0, 1, 9, 0, 0, 0, 7, 5, 0x81, 3, 2, 0, 12];
-/// Test-only register that injects keys: the first half of the keyboard's next report.
+/// A test-only register for injecting keys. Its value becomes the first half of the keyboard's next report.
 pub(crate) const TYPED: usize = 0x3000;
 const SUCCESS: u32 = 1;
 const STALL: u32 = 6;
 
 #[derive(Default)]
 pub(crate) struct Usb {
-    /// Descriptors of the devices on the hub's ports. A nested hub has one port, with yet another hub.
+    /// The descriptors of the devices on the hub's ports. If a device is itself a hub, it has one port, to which
+    /// another hub is attached.
     devices: Vec<Vec<u8>>,
     /// The route of each enabled slot.
     slots: BTreeMap<u64, u64>,

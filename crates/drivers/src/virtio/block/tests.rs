@@ -8,7 +8,7 @@ use std::vec::Vec;
 
 const SECTORS: u64 = 1000;
 
-/// Creates a disk whose configuration is valid, except for `changes`, each an offset and a 32-bit value.
+/// Creates a disk with a valid configuration, then applies `changes`. Each change is an offset and a 32-bit value.
 fn disk(features: u64, changes: &[(usize, u32)]) -> FakeDevice {
     let mut config = [0; 60];
     let limits = [(8, 4096), (12, 4), (20, 512), (36, 100), (44, 8), (48, 100)];
@@ -207,7 +207,7 @@ fn a_scattered_request_is_one_command_and_returns_all_buffers() {
     assert_eq!(taken.readable[16..], wanted);
     poll(&mut driver).unwrap();
     assert_eq!(driver.completed().unwrap().request.data.len(), 3);
-    // Too many segments, and segments shorter than the sector count.
+    // A request is rejected if it has too many segments, or if they are too short for its sector count.
     let error = DiskError::OutOfRange { sector: 8 };
     assert_eq!(submit_error(&mut driver, scattered(5)), Some(error));
     let mut short = scattered(2);

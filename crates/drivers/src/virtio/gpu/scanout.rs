@@ -44,7 +44,7 @@ pub(crate) enum ScanoutStep {
     Shrink,
     /// The display is off; an existing picture is kept.
     Off,
-    /// No picture; wait for a change of the display.
+    /// There is no picture. Wait until the display changes.
     Blank,
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn check_config(transport: &mut dyn Transport) -> Result<(), Protocol
 }
 
 impl Scanout {
-    /// Starts the device, whose queue is set up.
+    /// Starts the device. Its queue must already be set up.
     pub(crate) fn new(
         mut transport: Box<dyn Transport>,
         queue: Virtqueue,
@@ -97,7 +97,7 @@ impl Scanout {
         !self.is_stopped && self.pending.iter().all(Option::is_none)
     }
 
-    /// A new resource ID.
+    /// Allocates a new resource ID.
     pub(crate) const fn next_resource(&mut self) -> u32 {
         self.resources = self.resources.wrapping_add(1);
         self.resources

@@ -66,7 +66,7 @@ fn led_updates_are_sent_one_at_a_time() {
     driver.set_leds(lights(false));
     poll(&mut driver).unwrap();
     assert!(device.take(1).is_none());
-    // Like QEMU, report the bytes read as written.
+    // Count the bytes that were read as bytes written, as QEMU does.
     group
         .iter()
         .for_each(|event| device.push_used(1, u32::from(event.head), 8));

@@ -75,8 +75,8 @@ pub(crate) struct BufferPlan {
 }
 
 impl BufferPlan {
-    /// Halves the counts until the buffers fit in a fifth of the free memory. Drops the large buffers if the minimum
-    /// counts do not fit.
+    /// Halves the buffer counts until the buffers fit in a fifth of the free memory. If even the minimum counts do not
+    /// fit, no large buffers are used.
     pub(crate) fn shrink_to_fit(mut self, free_bytes: u64) -> Self {
         const COUNT_MIN: usize = 16;
         let budget = free_bytes / 5;
@@ -148,7 +148,7 @@ impl FramePools {
         self.wanted = wanted;
     }
 
-    /// A buffer for the receive queue.
+    /// Takes a free buffer for the receive queue.
     #[inline]
     pub(crate) fn take_rx_buffer(&mut self) -> Option<Buffer> {
         let pool = match self.receives_large {
@@ -174,7 +174,7 @@ impl FramePools {
         Some(Frame::new(buffer, FRAME_START..needed))
     }
 
-    /// Returns a buffer to its pool; frees it if its size is no longer used.
+    /// Returns a buffer to its pool, or frees the buffer if no pool uses that size any more.
     #[inline]
     pub(crate) fn put(&mut self, buffer: Buffer) {
         if self.small.owns(&buffer) {

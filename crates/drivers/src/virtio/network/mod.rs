@@ -50,7 +50,7 @@ const TABLE_ENTRIES_MAX: u16 = 128;
 const HASH_TYPES: u32 = 0x3f;
 /// A key that hashes both directions of a connection alike, so they reach the same core (Woo and Park, 2012).
 const KEY: [[u8; 2]; 20] = [[0x6d, 0x5a]; 20];
-/// Offset of the device's acknowledgement, after the longest command.
+/// The offset of the device's acknowledgement. The space before it fits the longest command.
 const ACK_AT: usize = 512;
 
 /// The state that exists only while there is a device.
@@ -175,7 +175,7 @@ impl ExtraQueuePairs {
                 queue.flush(device);
             }
         }
-        // If a pair is locked by its core, check it in a later tick.
+        // If another core has locked a pair, check that pair in a later tick.
         let mut used = self.all.iter().take(self.steered);
         let error = used.find_map(|it| it.try_with(|it| it.session.as_ref()?.error)?);
         error.map_or(Ok(()), Err)
@@ -193,14 +193,14 @@ pub(crate) struct NetworkCard {
 }
 
 impl NetworkCard {
-    /// Creates port number `instance`, without a card; `None` if there are too many.
+    /// Creates port number `instance`, with no card attached yet. Returns `None` if there are too many ports.
     pub(crate) fn new(instance: usize) -> Option<Self> {
         let mut card = Self::default();
         card.facts.name = NAMES.get(instance)?;
         Some(card)
     }
 
-    /// The buffers that suit the offered features.
+    /// Chooses the number and size of buffers for the features that the device offers.
     const fn plan(offered: u64) -> BufferPlan {
         BufferPlan {
             packet_bytes: settings::DEFAULT_MTU,
@@ -268,14 +268,14 @@ impl NetworkCard {
         sent
     }
 
-    /// The session, while the device may be accessed.
+    /// Returns the session, or `None` if the device must not be accessed.
     fn running(session: &mut Option<Session>) -> Option<&mut Session> {
         session
             .as_mut()
             .filter(|session| !session.is_stopped && session.error.is_none())
     }
 
-    /// Allocates and posts the buffers of an additional pair; false without a device or memory.
+    /// Allocates and posts the buffers of an additional pair. Returns false if there is no device or not enough memory.
     fn fill(&mut self) -> bool {
         let Some(session) = Self::running(&mut self.session) else {
             return false;

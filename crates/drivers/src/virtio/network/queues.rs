@@ -31,9 +31,10 @@ pub(crate) struct VirtioRxQueue {
     pub lent: usize,
     pub is_polled: bool,
     unpublished: u16,
-    /// The queue pairs to notify after this ring has run empty. With RSS, all pairs are notified. QEMU holds a frame at
-    /// the pair on which it arrived, even if another pair's ring is the empty one, and resumes only when the holding
-    /// pair is notified.
+    /// The queue pairs to notify after this ring has run out of buffers.
+    ///
+    /// With RSS, all pairs are notified. If a frame's target ring is empty, QEMU holds the frame at the pair where it
+    /// arrived, and retries only when that pair is notified.
     notified: Range<u16>,
     reports_checksums: bool,
     /// Whether an interrupt has been requested since the last frame.
@@ -110,7 +111,7 @@ impl VirtioRxQueue {
         }
     }
 
-    /// The next frame; invalid ones are counted and skipped.
+    /// Returns the next received frame. Invalid frames are counted and skipped.
     pub(crate) fn receive(
         &mut self,
         frames: &mut FramePools,
@@ -173,7 +174,7 @@ impl VirtioRxQueue {
 pub(crate) struct VirtioTxQueue {
     pub queue: Virtqueue,
     buffers: InFlightBuffers,
-    /// Scatter-gather fragments in flight: the token of their frame, and their address.
+    /// The frame token and the address of each scatter-gather fragment in flight.
     tails: VecDeque<(u32, usize)>,
     /// Whether the stack is waiting for a free buffer.
     pub is_awaited: bool,

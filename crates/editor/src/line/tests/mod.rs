@@ -61,7 +61,7 @@ impl Rig {
         rig
     }
 
-    /// Uses a terminal of the given width, unknown to the editor.
+    /// Attaches a terminal of the given width, without telling the editor that width.
     pub(crate) fn at_terminal(columns: usize) -> Self {
         let mut rig = Self::new(None);
         rig.terminal = Terminal::new(columns);
@@ -153,7 +153,7 @@ impl Rig {
         self.drain();
     }
 
-    /// Stands in for running the line: prints only the parse result.
+    /// Prints the result of parsing the line, instead of running it.
     fn respond(&mut self) {
         let response = match ParsedLine::parse(&self.last_line, &mut self.scratch) {
             Err(error) => error.to_string(),

@@ -10,7 +10,7 @@ use std::boxed::Box;
 use std::string::String;
 use std::vec::Vec;
 
-/// The number of bytes from each of the six generators, about ten million in all. Short runs use a fifth.
+/// The number of bytes that each of the six generators produces. Short test runs use a fifth as many.
 const STORM_BYTES: usize = 1_750_000;
 /// The number of input bytes between comparisons of the terminal with the editor.
 const CHECK_INTERVAL: u64 = 5;

@@ -27,10 +27,10 @@ pub(crate) struct Terminal {
     rows: VecDeque<Vec<Cell>>,
     row: usize,
     column: usize,
-    /// The last column was written: the next character goes to a new row.
+    /// Whether the last column has been written, so that the next character starts a new row.
     is_past_end: bool,
     pending: Vec<u8>,
-    /// The cursor is in the far corner, until it is restored.
+    /// Whether a size query has moved the cursor to the far corner and not yet restored it.
     is_in_corner: bool,
     pub bells: u64,
     /// Responses to size queries.

@@ -23,9 +23,9 @@ use rayos_base::file_sink::FileId;
 use rayos_base::oneshot::Sender;
 use transfer::CopyOrMove;
 
-/// File chunks or directory entries handled per step.
+/// The maximum number of file chunks or directory entries handled in one step.
 pub(crate) const CHUNKS_PER_STEP: usize = 64;
-/// The largest chunk: a sector of a file, or an entry with the longest name.
+/// The maximum size of a chunk, which is either one sector of a file or one directory entry.
 pub(crate) const CHUNK_BYTES_MAX: usize = 1024;
 
 /// The volume state that a step works on.
@@ -42,8 +42,8 @@ pub(crate) struct FatContext<'a> {
 }
 
 impl FatContext<'_> {
-    /// Runs a transaction that may allocate clusters, with an operation's `cursor`. The cursors and the free count
-    /// change only if the transaction succeeds.
+    /// Runs a transaction that may allocate clusters, searching from the operation's `cursor`. That cursor, the shared
+    /// cursor and the free count change only if the transaction succeeds.
     fn allocate<T>(
         &mut self,
         cursor: &mut Option<ClusterSearch>,
@@ -64,7 +64,8 @@ enum Phase {
     /// Writing the buffer to new clusters.
     Writing,
     Publishing(Box<LongName>, FatLookupResult),
-    /// Following the file's chain to its end. The `u32` is the cluster with the last byte, or 0 until reached.
+    /// Following the file's chain to its end. The `u32` is the cluster that holds the file's last byte, or 0 until that
+    /// cluster is reached.
     Seeking(Box<FatEntry>, ClusterChain, u32),
     Appending(Box<FatEntry>, u32),
     /// Checking that a directory is empty.
@@ -119,16 +120,17 @@ pub(crate) struct FileOperation {
     new_chain: NewChain,
     /// `new_chain` as of the last successful commit.
     committed_chain: NewChain,
-    /// The position of a read that is suspended, either to look the file up again or while a copy writes.
+    /// The position of a suspended read. A read is suspended while its file is looked up again, or while a copy writes
+    /// its buffer.
     paused: Option<FatReader>,
     /// The number of free clusters counted.
     pub counted: Option<u32>,
     /// The change counter when counting began.
     changes_before: Option<u64>,
-    /// The destination's lookup result and its generation. Avoids scanning a large directory again if no directory has
-    /// changed.
+    /// The cached lookup of the destination, with the directory generation in which it was made. This avoids scanning a
+    /// large directory again if no directory has changed.
     target: Option<(u64, Box<LongName>, FatLookupResult)>,
-    /// This operation's allocation cursor, started from the shared one.
+    /// This operation's allocation cursor. It starts as a copy of the shared cursor.
     search: Option<ClusterSearch>,
     /// Whether the contents are all written and only the directory entry is missing.
     is_prepared: bool,
@@ -200,8 +202,8 @@ impl FileOperation {
         self.id.is_some() && (self.is_ended() || is_streaming && self.is_idle())
     }
 
-    /// Like `needs_caller`, but false while a notification is pending: a slow reader or writer must not keep the main
-    /// loop spinning.
+    /// Like `needs_caller`, but returns false while a notification is pending, so that a slow caller does not keep the
+    /// main loop spinning.
     pub(crate) fn needs_notification(&self) -> bool {
         self.needs_caller() && !self.notifier.as_ref().is_some_and(Sender::has_unread)
     }
@@ -251,8 +253,8 @@ impl FileOperation {
         self.committed_chain = self.new_chain;
     }
 
-    /// Handles a partly written transaction. Only clusters from earlier commits are freed, because the clusters of this
-    /// transaction may still be free on disk and be given to other operations.
+    /// Handles a transaction that was only partly written. Frees only the clusters from earlier commits. The failed
+    /// transaction's clusters may still be marked as free on disk, so other operations may allocate them.
     pub(crate) fn on_commit_failed(&mut self, error: FileError) {
         self.is_committing = false;
         self.new_chain = self.committed_chain;
@@ -267,7 +269,7 @@ impl FileOperation {
         }
     }
 
-    /// Ends the operation at once, without cleanup, as when its disk is gone.
+    /// Ends the operation immediately and without cleanup, for example because its disk is gone.
     pub(crate) fn abort(&mut self) {
         if !self.is_ended() {
             self.result = Err(FileError::DiskGone);
@@ -517,7 +519,7 @@ impl FileOperation {
         self.filled = 0;
     }
 
-    /// Returns and clears the flag that earlier output is stale and will be sent again.
+    /// Returns whether the earlier output is stale and will be sent again, and clears that flag.
     pub(crate) const fn take_stale(&mut self) -> bool {
         core::mem::replace(&mut self.is_output_stale, false)
     }

@@ -47,7 +47,7 @@ impl CopyOrMove {
 }
 
 impl FileOperation {
-    /// The path being resolved, which errors refer to.
+    /// Returns the path that is being resolved. Error messages name this path.
     pub(crate) fn path(&self) -> &str {
         match &self.transfer {
             Some(transfer) => transfer.current_path(&self.request.path),

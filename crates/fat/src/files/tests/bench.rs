@@ -15,9 +15,9 @@ use std::string::String;
 use std::vec;
 use std::vec::Vec;
 
-/// Sectors before the partition; non-zero to expose offset errors.
+/// The first sector of the partition. It is not zero, so that tests catch wrong offsets.
 pub(crate) const FIRST: u64 = 7;
-/// Steps after which a test counts as hung.
+/// The number of steps after which a test counts as hung.
 const STEPS_MAX: usize = 200_000;
 
 /// A request that the disk has executed.
@@ -35,7 +35,7 @@ pub(crate) struct Bench {
     pub region: DiskRegion,
 }
 
-/// A small volume of the given type.
+/// Returns the format parameters for a small volume of the given type.
 pub(crate) fn format(kind: FatType) -> FatFormat {
     let (sectors, per_cluster) = match kind {
         FatType::Fat12 => (2000, 2),
@@ -203,7 +203,7 @@ impl Bench {
         panic!("the file never ended");
     }
 
-    /// Free clusters as `df` counts them.
+    /// Returns the number of free clusters that `df` reports.
     pub(crate) fn free(&mut self) -> u64 {
         self.run("", FileAction::CountFree)
             .expect("the volume is well");

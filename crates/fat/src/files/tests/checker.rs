@@ -11,9 +11,9 @@ use std::vec::Vec;
 pub(crate) struct Contents {
     /// The contents of each file by path. A directory's path ends in a slash, and its contents are empty.
     pub files: BTreeMap<String, Vec<u8>>,
-    /// Allocated clusters that are unreachable.
+    /// The number of allocated clusters that no entry leads to.
     pub lost: usize,
-    /// Clusters past the end of their file.
+    /// The number of clusters that lie past the end of their file.
     pub trailing: usize,
     pub free: usize,
     pub tables_match: bool,
@@ -105,7 +105,7 @@ impl Volume<'_> {
         }
     }
 
-    /// Reads a chain, truncated to `size` for a file.
+    /// Reads the data in a cluster chain. A file's data is truncated to `size`.
     fn follow(&mut self, first: usize, size: usize) -> Result<Vec<u8>, String> {
         let (mut bytes, mut cluster) = (vec![], first);
         let end = (1 << self.bits.min(28)) - 8;

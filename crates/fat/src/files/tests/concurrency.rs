@@ -1,4 +1,4 @@
-//! Several commands on one volume at a time, and disks that are unplugged.
+//! Tests of concurrent commands and of unplugged disks.
 
 use super::super::{FileAction, FileError, FileRequest, State};
 use super::bench::{Bench, FIRST, noise};

@@ -122,7 +122,7 @@ fn operations_fail_if_the_disk_disappears_during_the_mount() {
 struct Original {
     disk: Vec<u8>,
     sectors: u64,
-    /// Sectors of the tables, and of the directories.
+    /// The sector ranges that hold the tables and the directories.
     tables: core::ops::Range<usize>,
     directories: core::ops::Range<usize>,
 }

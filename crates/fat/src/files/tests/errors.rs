@@ -1,4 +1,4 @@
-//! Errors, and the state that they leave.
+//! Tests of errors and of the volume's state after them.
 
 use super::super::{FatMountError, FileAction, FileError, State};
 use super::bench::{Bench, expect, noise};
@@ -29,7 +29,7 @@ fn a_file_that_does_not_fit_leaks_no_clusters() {
     }
 }
 
-/// A volume of which only some clusters are free: the others are marked as defective.
+/// Creates a volume in which `is_free` selects the free clusters. The others are marked as defective.
 pub(crate) fn scattered(is_free: impl Fn(u32) -> bool) -> Bench {
     let mut bench = Bench::new(FatType::Fat16);
     let table_bytes = usize::from(bench.volume()[22]) * 512;
@@ -158,7 +158,7 @@ pub(crate) fn slot<'a>(bench: &'a mut Bench, name: &[u8; 11]) -> &'a mut [u8] {
 fn overwriting_preserves_attributes_and_sets_the_archive_bit() {
     let mut bench = Bench::new(FatType::Fat32);
     bench.put("SHY", "x").unwrap();
-    // Hidden and system, with the archive attribute clear.
+    // Set the hidden and system attributes, and clear the archive attribute.
     slot(&mut bench, b"SHY        ")[11] = 0x06;
     bench.remount();
     assert!(bench.ls("").starts_with("SHY "));

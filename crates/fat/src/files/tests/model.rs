@@ -1,4 +1,4 @@
-//! Random commands, compared with a model without clusters.
+//! Runs random commands and compares the results with a simple model.
 
 use super::super::FileAction;
 use super::bench::{Bench, noise};
@@ -10,7 +10,7 @@ use std::format;
 use std::string::String;
 use std::vec::Vec;
 
-/// Names of all possible lengths, some with colliding short names.
+/// Generates a random name of any valid length. Some of the names have colliding short names.
 fn name(prng: &mut Prng) -> String {
     let number = prng.below(12);
     match prng.below(6) {
@@ -27,7 +27,7 @@ struct Simulation {
     bench: Bench,
     model: BTreeMap<String, Vec<u8>>,
     prng: Prng,
-    /// Commands that failed for lack of space.
+    /// The number of commands that failed for lack of space.
     refused: usize,
 }
 
@@ -107,7 +107,7 @@ impl Simulation {
         assert!(info.is_none_or(|info| info == free), "{info:?} {free}");
     }
 
-    /// The FSInfo free cluster count on FAT32.
+    /// Reads the free cluster count from the FSInfo sector of a FAT32 volume.
     fn hint(&self) -> Option<u64> {
         let volume = self.bench.volume();
         let hint = u32::from_le_bytes(volume[512 + 488..512 + 492].try_into().unwrap());

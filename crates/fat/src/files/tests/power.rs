@@ -15,7 +15,7 @@ use std::vec::Vec;
 
 type State = BTreeMap<String, Vec<u8>>;
 
-/// How many combinations of lost unflushed writes are tried for each power cut.
+/// The number of trials for each power cut. Each trial picks which unflushed writes are lost.
 const LOSS_PATTERNS: usize = 5;
 
 /// The volume's contents and the disk event count after each command.
@@ -123,7 +123,7 @@ impl Recording {
         self.transfers();
     }
 
-    /// The valid states after `events` disk events.
+    /// Returns the states that the volume may be in after the first `events` disk events.
     fn allowed(&self, events: usize) -> &[State] {
         let answered = self.ends.iter().rposition(|end| *end <= events);
         let answered = answered.expect("the first end is 0");
@@ -177,7 +177,8 @@ impl PowerCut {
     }
 }
 
-/// The contents as another system would see them; `None` while a file has two names.
+/// Checks the disk after a power cut, and returns its contents as another system would see them. Returns `None` if a
+/// file has two names.
 fn check_cut(disk: &[u8], recording: &Recording, events: usize) -> Option<Contents> {
     let end = (FIRST + recording.bench.region.sectors) as usize * 512;
     let contents = match check(&disk[FIRST as usize * 512..end]) {

@@ -11,7 +11,8 @@ use rayos_platform::memory::SharedMemory;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// Registers that ignore writes. Reads of each return its scripted values in turn, then repeat the last.
+/// Fake registers that ignore writes. Each register returns its scripted values in turn, then keeps returning the last
+/// value.
 pub struct Script(usize, Mutex<BTreeMap<usize, Vec<u32>>>);
 
 impl Script {
@@ -118,12 +119,13 @@ pub fn nvme(input: &[u8]) -> Option<()> {
     disk(&nvme::KIND, 0x2000, input)
 }
 
-/// Simulates an xHCI controller with one port. The first message is the port's speed. Each later message holds a
-/// completion code, a slot or residue, and data. Such a message completes the pending command. If there is none, it
-/// completes a pending transfer, trying the newest device first.
+/// Simulates an xHCI controller with one port.
+///
+/// The first message is the port's speed. Each later message holds a completion code, a slot or residue, and data. It
+/// completes the pending command or, failing that, a pending transfer. The newest device is tried first.
 pub fn usb_device(input: &[u8]) -> Option<()> {
     let port = u32::from(*input.first()?) << 10 | 3;
-    // Capabilities, the status before and after the start, the page size, and the port.
+    // Script the capability, status, page size and port registers. The status changes when the controller starts.
     let values = [
         (0, 0x20),
         (4, 1 << 24 | 8),

@@ -12,7 +12,8 @@ use rayos_drivers::virtio::pci::PciTransport;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-/// For each function, the size masks of its six BARs followed by its registers. Only BARs are writable.
+/// A fake PCI bus. For each function, it stores the size masks of the six BARs, followed by the registers. Only BARs
+/// are writable.
 struct Bus(BTreeMap<usize, Vec<Cell<u32>>>);
 
 impl ConfigSpace for Bus {

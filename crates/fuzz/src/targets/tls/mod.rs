@@ -78,8 +78,10 @@ fn session(mut input: &[u8]) -> Option<()> {
     talk(&config, &roles, input, mode & 3 != 3)
 }
 
-/// Each message describes one turn with an action, a 16-bit offset into that side's flight, and some bytes. Five
-/// undisturbed turns follow. Returns `Some` if the handshake completes and all application data arrives.
+/// Lets the client and the server take turns while the input tampers with what they send.
+///
+/// Each message describes one turn: an action, a 16-bit offset into the data sent, and some bytes. Five undisturbed
+/// turns follow. Returns `Some` if the handshake completes and all application data arrives.
 fn talk(config: &Config, roles: &[Role; 2], input: &[u8], is_encrypted: bool) -> Option<()> {
     let begin = |side: usize| config.new_connection(&roles[side], PEER.into()).ok();
     let mut connections = [begin(0)?, begin(1)?];

@@ -30,7 +30,7 @@ fn the_requests_of_appendix_c4_are_decoded() {
             ":method GET|:scheme https|:path /index.html|:authority www.example.com|custom-key custom-value",
             164,
         ),
-        // Not from the appendix: a table of 60 bytes keeps only the newest entry.
+        // This case is not from the RFC. A table of 60 bytes keeps only the newest entry.
         ("3f1dbe", "custom-key custom-value", 54),
     ] {
         assert_eq!(decode(&mut decoder, hex).as_deref(), Ok(fields));

@@ -5,7 +5,7 @@ use crate::quic::QUIC_UNVALIDATED_MAX;
 use crate::quic::wire::put_varints;
 use rayos_base::seeds::short_or_long;
 
-/// The first datagrams of new clients.
+/// Creates `count` new clients and returns their first datagrams.
 fn hellos(count: usize) -> Vec<Vec<u8>> {
     let mut rig = Rig::new(1);
     rig.sides[CLIENT] = Http3::new(Quic::new([9; 32], 1 << 30));

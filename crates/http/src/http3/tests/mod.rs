@@ -34,7 +34,7 @@ struct Rig {
     prng: Prng,
     /// The client's address as the server sees it.
     client_address: Endpoint,
-    /// Loss, duplication, delay and corruption each hit one datagram in this many.
+    /// The fault rate, as one datagram in N. It applies separately to loss, duplication, delay and corruption.
     faults_one_in: u64,
     is_partitioned: bool,
     /// Datagrams in transit, keyed by arrival time, each with its receiving side.
@@ -88,7 +88,7 @@ impl Rig {
             .unwrap()
     }
 
-    /// A request whose connection is established on both sides.
+    /// Opens a request stream, and waits until both sides have established its connection.
     fn open(&mut self) -> StreamId {
         let id = self.connect("node0.example");
         self.until(|rig| rig.streams(CLIENT).state(id) == StreamState::Open && rig.link.is_empty());
@@ -145,7 +145,8 @@ impl Rig {
         }
     }
 
-    /// Sends datagrams, advances time to the next event, and delivers them. Returns whether there was an event.
+    /// Sends pending datagrams, advances time to the next event, and delivers the datagrams that are due. Returns
+    /// whether there was an event.
     fn tick(&mut self) -> bool {
         for side in [CLIENT, SERVER] {
             let (quic, mut sent) = (&mut self.sides[side].quic, Vec::new());

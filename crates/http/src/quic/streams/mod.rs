@@ -17,12 +17,12 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// Initial size of windows and send buffers, which double while they are the bottleneck.
+/// The initial size of a receive window or send buffer. The size doubles whenever it limits throughput.
 pub(crate) const BUFFER_INITIAL: usize = 16 * 1024;
 const BUFFER_LARGEST: usize = 1 << 20;
-/// Window of a unidirectional stream; included in the connection's charge.
+/// The receive window of a unidirectional stream. Its memory is charged as part of the connection.
 pub(crate) const UNI_WINDOW: usize = 1024;
-/// Bytes of an incoming message that the layer above may buffer.
+/// The maximum number of bytes of an incoming message that the layer above may buffer.
 pub(crate) const READER_BYTES: usize = 32 * 1024;
 const STREAM_BYTES: usize = 1024 + 2 * BUFFER_INITIAL + READER_BYTES;
 
@@ -112,9 +112,10 @@ impl QuicStream {
 
 pub struct StreamTable {
     all: BTreeMap<u64, Box<QuicStream>>,
-    /// The lowest bit of the ids of the streams that we open.
+    /// The lowest id bit of every stream that we open. It is 0 for a client and 1 for a server.
     side: u64,
-    /// Streams opened so far, indexed like `allowed` by the two lowest id bits.
+    /// The number of streams opened so far, for each stream type. The type is the two lowest bits of the id, and also
+    /// indexes `allowed`.
     opened: [u64; 4],
     allowed: [u64; 4],
     peer_windows: [u64; 3],
@@ -239,7 +240,7 @@ impl StreamTable {
         self.controls.insert(ControlFrame::MaxStreamData(id));
     }
 
-    /// Releases the receive memory of a fully read stream, except for the reader's `held` bytes.
+    /// Releases the receive memory of a fully read stream. The `held` bytes that the reader still buffers stay charged.
     pub(crate) fn end_reading(&mut self, id: u64, held: usize, shared: &mut QuicShared) {
         if let Some(stream) = self.all.get_mut(&id) {
             let spare = (stream.window + READER_BYTES)
@@ -346,7 +347,8 @@ impl StreamTable {
         self.sendable.extend(self.all.keys());
     }
 
-    /// Returns the stream, or `None` if it is closed. A new id also opens all lower ids of its type (3.2).
+    /// Returns the stream, or `None` if it is closed. A new id opens that stream and all lower-numbered streams of the
+    /// same type (3.2).
     fn get_or_open(
         &mut self,
         id: u64,

@@ -39,13 +39,13 @@ use sftp::SftpTransfers;
 limits! {
     /// Public keys authorised to log in over SSH.
     SSH_KEYS_MAX = 64;
-    /// Concurrent SSH shells, commands and transfers; also the limit on authenticated connections.
+    /// Concurrent SSH shells, commands and transfers. The same limit applies to logged-in connections.
     SSH_SESSIONS_MAX = 16;
     /// Unauthenticated SSH connections; at the limit, a new connection evicts an existing one.
     SSH_STRANGERS_MAX = 32;
-    /// Concurrent SSH key exchange and signature jobs; leaves job slots for other subsystems.
+    /// Concurrent SSH cryptography jobs. The limit leaves job slots free for other subsystems.
     SSH_JOBS_MAX = 2;
-    /// Files open over SFTP at a time; leaves file operation slots for shell commands.
+    /// Files open over SFTP at a time. The limit leaves file operation slots free for shell commands.
     SSH_OPEN_FILES_MAX = 2;
 }
 const _: () = assert!(SSH_OPEN_FILES_MAX < rayos_fat::limits::FILE_WORKS_MAX);
@@ -61,9 +61,9 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
 const PORT: u16 = 22;
 /// Approximate CPU time of a key exchange.
 const KEY_EXCHANGE_COST: Duration = Duration::from_millis(1);
-/// How long the port stays closed while the disk with the host key is being read.
+/// The longest time to wait for the host key to be read from disk. The port stays closed meanwhile.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Upper bound on the memory of a session with a full window.
+/// The maximum memory that a session uses when its flow control window is full.
 const SESSION_BYTES: usize = 768 * 1024;
 
 counters! {
@@ -101,7 +101,7 @@ struct AuthorizedKey {
 enum State {
     #[default]
     Off,
-    /// Waiting for the disk with the host key, until this deadline.
+    /// The server is waiting for the host key to be read from disk, until the given deadline.
     Waiting(Instant),
     Failed(&'static str),
     Listening(Box<SshServer>),
@@ -110,7 +110,7 @@ enum State {
 #[derive(Default)]
 pub(crate) struct Ssh {
     keys: Vec<AuthorizedKey>,
-    /// Seed of the host key, once there is one.
+    /// The seed from which the host key is derived, or `None` if there is no host key yet.
     seed: Option<Digest>,
     /// Whether settings were restored from a disk, which means that the SSH settings will be persisted too.
     is_restored: bool,
@@ -254,7 +254,7 @@ impl Ssh {
                     .outcome(Outcome::Allowed)
                     .text(format_args!("key {key}"))
             }
-            // Count at most one guess per connection, because an SSH agent routinely tries all of its keys.
+            // Report at most one failed login per connection, because an SSH agent routinely tries all of its keys.
             SshNotice::LoginAbandoned(from, key) => {
                 return report(cx, from, SuspectAction::WrongSecret(tag(key)));
             }
@@ -289,7 +289,7 @@ impl Ssh {
         };
         // Sessions started in this tick have not allocated their memory yet.
         let bytes = SESSION_BYTES * (1 + cx.logins.len());
-        // Transfers outlive their sessions while they clean up.
+        // A transfer may still be cleaning up after its session has ended.
         let has_capacity =
             !matches!(program, Program::Sftp) || self.transfers.count() <= SSH_SESSIONS_MAX;
         if !has_capacity
@@ -337,7 +337,7 @@ fn report(cx: &mut KernelContext, from: IpAddr, activity: SuspectAction) {
         .push(now, Suspect::Address(client_prefix(from)), activity);
 }
 
-/// Identifies a key to the threat monitor.
+/// Returns the number by which the threat monitor identifies `key`.
 fn tag(key: Fingerprint) -> u32 {
     evidence::fingerprint(&[&key.0])
 }

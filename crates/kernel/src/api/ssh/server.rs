@@ -42,7 +42,7 @@ const READ_BYTES_PER_STEP: usize = 32 * 1024;
 pub(super) struct SshServer {
     pub host: Arc<HostKey>,
     pub clients: Vec<SshClient>,
-    /// Whether each of the last two steps made progress, in which case more may follow.
+    /// Whether each of the last two steps made progress. If one did, there may be more work to do.
     has_progressed: [bool; 2],
 }
 
@@ -144,7 +144,7 @@ impl SshServer {
         }
     }
 
-    /// Number of unauthenticated clients at this client's address; 0 if it has logged in.
+    /// Returns the number of unauthenticated clients that have the address of `client`, or 0 if `client` has logged in.
     fn unauthenticated_from(&self, client: &SshClient) -> usize {
         let origin = |it: &SshClient| it.key.is_none().then(|| fairness::ClientKey::of(it.peer));
         let own = origin(client);
@@ -211,9 +211,10 @@ impl SshServer {
             .then(|| self.clients[client].channels[channel].is_admitted = true)
     }
 
-    /// Returns whether `key` may have another login or session, as measured by `count`. At the limit, this finds the
-    /// key with the highest count. If that key has at least two more than `key`, its longest-idle connection is
-    /// evicted.
+    /// Returns whether `key` may have another login or session. `count` returns how many of them a client has.
+    ///
+    /// If the server is full and the most used key has at least two more than `key`, this makes room by evicting the
+    /// most used key's longest-idle connection.
     fn ensure_slot(&mut self, key: Fingerprint, count: fn(&SshClient) -> usize) -> bool {
         if self.clients.iter().map(count).sum::<usize>() < SSH_SESSIONS_MAX {
             return true;
@@ -359,7 +360,7 @@ impl SshClient {
         }
     }
 
-    /// Returns whether any progress was made.
+    /// Advances the client's connection and sessions. Returns whether any progress was made.
     pub(super) fn step(
         &mut self,
         streams: &mut dyn Streams,
@@ -457,12 +458,12 @@ impl SshClient {
         None
     }
 
-    /// 1 if the client is logged in and not about to be closed, else 0.
+    /// Returns 1 if the client is logged in and not about to be disconnected, and 0 otherwise.
     pub(super) fn login_count(&self) -> usize {
         usize::from(self.key.is_some() && self.close_reason.is_none())
     }
 
-    /// Sessions that were admitted and have not ended.
+    /// Returns the number of sessions that were admitted and have not ended.
     pub(super) fn session_count(&self) -> usize {
         let is_running =
             |it: &&SessionChannel| it.is_admitted && it.pipe.borrow().verdict.is_none();
@@ -592,7 +593,7 @@ impl SessionChannel {
             .then_some(self.last_progress + STALL_TIMEOUT)
     }
 
-    /// Returns whether any progress was made; `None` once the session has ended.
+    /// Advances the session. Returns whether any progress was made, or `None` once the session has ended.
     fn step(&mut self, connection: &mut Connection, cx: &mut SshStepContext<'_>) -> Option<bool> {
         let is_stalled = self.deadline().is_some_and(|at| cx.now >= at);
         let pipe = &mut *self.pipe.borrow_mut();

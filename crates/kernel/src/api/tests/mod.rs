@@ -25,7 +25,7 @@ use std::vec::Vec;
 pub(super) const HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 2));
 pub(super) const OTHER_HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 
-/// A subsystem's route.
+/// A sample route, like one that a subsystem would register.
 const PAGE: CommandRoute = CommandRoute {
     path: "/numbers",
     line: "mem | text",

@@ -8,7 +8,7 @@ use std::vec::Vec;
 
 const TOKEN: &str = "Authorization: Bearer correct/horse\r\n";
 
-/// Commands echo their line; `wait` never ends.
+/// Creates a rig whose shell echoes each command line. The exception is `wait`, which never finishes.
 fn rig() -> Rig {
     Rig::new("correct/horse", |line, _| {
         (line != "wait ").then(|| (line.into(), b'0'))

@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait between polls. An interrupt ends the wait sooner.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The `key=value` settings of the first disk labelled `cidata`.
+/// Reads the `key=value` settings from the first disk labelled `cidata`.
 pub(crate) fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
     // This loop ends, because device start-up has its own timeout.
     while !machine.are_devices_started() {

@@ -12,7 +12,7 @@ use core::net::Ipv4Addr;
 use rayos_base::yaml::{self, YamlEvent, YamlSegment};
 
 const DEFAULT_ROUTES: [&str; 2] = ["default", "0.0.0.0/0"];
-/// Settings that are repeated for each value instead of taking a list.
+/// The settings that take several values by appearing once per value, rather than as a list.
 const REPEATED: [&str; 2] = ["alert", "ssh-key"];
 
 const PATH_BYTES_MAX: usize = 128;

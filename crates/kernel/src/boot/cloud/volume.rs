@@ -13,7 +13,7 @@ use rayos_fat::{
 const NAMES: [&str; 3] = ["meta-data", "network-config", "user-data"];
 const FILE_BYTES_MAX: usize = 64 << 10;
 const ENTRIES_MAX: usize = 256;
-/// Maximum sector reads on a FAT volume, whose cluster chains may be as long as the disk.
+/// The maximum number of sector reads on a FAT volume. Without a limit, a cluster chain could span the whole disk.
 const READS_MAX: usize = 4096;
 const BLOCK_BYTES: usize = 2048;
 const DESCRIPTORS: core::ops::Range<u32> = 16..24;

@@ -11,7 +11,7 @@ use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{MembershipChange, NodeId, Raft, RaftError};
 
-/// The timeout of an admin request. The transport drops the request and the reply after one second each.
+/// The timeout of an admin request. The transport allows one second for delivering the request, and one for the reply.
 pub(super) const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

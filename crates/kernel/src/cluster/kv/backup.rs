@@ -70,7 +70,8 @@ impl Backup {
 }
 
 impl Replica {
-    /// Hands the latest snapshot to a waiting backup if it is recent enough. Returns whether a newer one is needed.
+    /// Hands the latest snapshot to a waiting backup, unless that snapshot is too old. Returns whether a newer snapshot
+    /// is needed.
     pub fn backup_needs_snapshot(&mut self) -> bool {
         // Cancel a waiting backup if the store has been split, because its snapshot would lack the keys moved to other
         // shards.
@@ -133,7 +134,7 @@ fn back_up(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
     let request = files::file_request(&path, FileAction::Receive)?;
     let is_forced = call.text(1).is_some();
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        // Read barrier: afterwards this node has every acknowledged write.
+        // This read acts as a barrier. Once it completes, this node has applied every acknowledged write.
         execute(&mut cx, &[b"DBSIZE"]).await?;
         if !is_forced && exists(&mut cx, &path).await? {
             let force = overwrite::FORCE;
@@ -227,7 +228,8 @@ fn restore(call: &Call, kernel: &mut KernelContext, includes_system: bool) -> Co
             let request = SystemRequest::Restore {
                 name: id,
                 bytes: size,
-                // Do not restore the catalog, because it describes the disks, which are not rolled back.
+                // Do not restore the volume catalog. It must match the data on the disks, which a restore does not roll
+                // back.
                 except: CATALOG_TABLE.into(),
             };
             let restored = cx.request(|kernel, reply| {

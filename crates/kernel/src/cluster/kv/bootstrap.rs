@@ -78,14 +78,15 @@ impl ClusterBootstrap {
         }
     }
 
-    /// The smallest data quota of this node and its known peers.
+    /// Returns the smallest data quota among this node and its known peers.
     pub(super) fn quota(&self) -> u64 {
         let others = self.known.iter().map(|known| known.announcement.quota);
         others.fold(self.quota, u64::min)
     }
 
-    /// Bootstraps the cluster or adds members, if due. Returns whether to send an announcement. An empty node sends it
-    /// to all nodes, and a member sends it to the leader.
+    /// Bootstraps the cluster or adds members, if either is due. Returns whether this node should announce itself.
+    ///
+    /// A node with an empty disk announces itself to all nodes, and a member only to the leader.
     pub(super) fn step(&mut self, now: Instant, raft: &mut Raft) -> bool {
         if now < self.due {
             return false;
@@ -132,7 +133,8 @@ impl ClusterBootstrap {
         raft.is_log_empty() && is_complete && self.known.iter().all(is_first)
     }
 
-    /// Adds empty nodes and promotes learners. Only a leader succeeds; the next step retries rejected changes.
+    /// Adds nodes with empty disks as learners, and promotes learners to voters. This has an effect only on the leader.
+    /// Rejected changes are retried in the next step.
     fn add_members(&self, raft: &mut Raft) {
         let current = raft.members().configs();
         let empty = self.known.iter().filter(|it| it.announcement.is_empty);
@@ -146,7 +148,7 @@ impl ClusterBootstrap {
         let learners = current.iter().filter(|it| it.role == MemberRole::Learner);
         let mut learners = learners.map(|it| it.member.node).collect::<Vec<_>>();
         learners.truncate(RAFT_VOTERS_MAX.saturating_sub(raft.members().voters().count()));
-        // Retry without each lagging learner, so that it does not delay the promotion of the others.
+        // If a learner lags behind, retry without that learner, so that the others are promoted without delay.
         while !learners.is_empty() {
             let changes = learners.iter().copied().map(MembershipChange::Promote);
             let Err(RaftError::Lagging(behind)) =

@@ -13,16 +13,17 @@ use rayos_base::time::{Duration, Instant};
 use rayos_raft::{Membership, NodeId};
 
 const POLL_PERIOD: Duration = Duration::from_secs(1);
-/// Interval between clock adjustments, and between polls while there is no quorum.
+/// The interval between clock adjustments. Voters are also polled at this interval until a quorum has replied.
 const ADJUST_PERIOD: Duration = Duration::from_millis(100);
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(3);
-/// How long requests wait for a quorum of clocks. Nodes of older versions never report theirs.
+/// How long requests wait for a quorum of voters to report their clocks. A timeout is needed because older kernels
+/// never report.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The length of the start-up phase. It is long enough for NTP to correct the real-time clocks.
 const STARTUP: Duration = Duration::from_secs(60);
 /// How far this node may run ahead of the quorum's store clocks.
 const LEAD_MS_MAX: i64 = 100;
-/// Slewing changes the clock's rate by 1 %. One adjustment is at most `SLEW_MS_MAX`, even after a long idle time.
+/// The divisor that limits slewing to 1 % of the elapsed time. A single adjustment is also capped at `SLEW_MS_MAX`.
 const SLEW_DIVISOR: i64 = 100;
 const SLEW_MS_MAX: i64 = 100;
 
@@ -32,7 +33,7 @@ pub struct ClockReading {
     wall_ms: Option<i64>,
     /// The node's store clock, or `None` until a quorum has replied to it.
     store_ms: Option<i64>,
-    /// The latest time of a committed entry.
+    /// The highest timestamp of any committed entry.
     committed_ms: i64,
     is_past_startup: bool,
 }
@@ -52,7 +53,8 @@ pub(super) struct StoreClock {
     own: ClockReading,
     /// The latest sample from each voter.
     samples: BTreeMap<NodeId, Sample>,
-    /// How far the store clock is ahead of the latest time that a quorum of wall clocks has reached.
+    /// How far the store clock is ahead of the quorum's wall time, which is the highest time that a quorum of wall
+    /// clocks has reached.
     ahead_ms: Option<i64>,
     startup_ends: Option<Instant>,
     has_quorum: bool,
@@ -170,8 +172,8 @@ impl StoreClock {
         }
     }
 
-    /// Keeps the clock close to the store time that a quorum has reached. If fewer voters than a quorum report a time,
-    /// the clock follows the lowest.
+    /// Keeps the clock close to the store time that a quorum has reached. If too few voters have reported for a quorum,
+    /// the lowest reported time is used.
     fn follow_store_clocks(&mut self, quorum: usize) {
         let reached = |offsets: Vec<i64>| offsets.iter().rev().take(quorum).min().copied();
         let lower = self.offsets(|it| (it.reading.store_ms, it.received));
@@ -181,7 +183,7 @@ impl StoreClock {
         }
     }
 
-    /// Adjusts the clock only if a quorum of wall clocks is ahead of it, or a quorum is behind it.
+    /// Moves the store clock towards the wall clocks, but only if a quorum of them agrees on the direction.
     fn follow_wall_clocks(&mut self, now: Instant, quorum: usize, elapsed_ms: i64) {
         let walls = self.offsets(|it| (it.reading.wall_ms, it.received));
         let bounds = walls.iter().nth_back(quorum - 1).zip(walls.get(quorum - 1));

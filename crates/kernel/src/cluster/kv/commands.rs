@@ -210,7 +210,7 @@ fn bootstrap(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     Ok(CommandOutcome::Done)
 }
 
-/// Time after which a leader on a slow network aborts a leadership transfer.
+/// How long to wait for a leadership transfer. By then, even a leader on a slow network has given up.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(7);
 const COMMAND_TIMEOUT: Duration = ADMIN_TIMEOUT.saturating_add(Duration::from_secs(1));
 

@@ -25,7 +25,8 @@ use rayos_peer::{
 use rayos_wal::{Log, Lsn};
 
 const TOKEN_TTL_MS: u64 = 3_600_000;
-/// Each token is stored as an expiring single-field table, named with this prefix followed by the token ID.
+/// The prefix of the table names for tokens; the token ID follows it. Each token is stored in its own table, which
+/// expires.
 const TABLE_PREFIX: &str = "join:";
 const UNUSED: &str = "unused";
 /// The timeout of a token operation. It covers the time that a node waits for a leader.
@@ -213,7 +214,7 @@ pub(super) struct ClusterCredential {
     pub key: Key,
     /// The address of a node to contact directly, in case broadcasts do not reach the cluster.
     pub contact: IpAddr,
-    /// The latest record written, and the latest durable one.
+    /// The LSN at which the credential was last written to the log.
     written: Option<Lsn>,
     durable: Option<Lsn>,
 }
@@ -259,8 +260,10 @@ impl ClusterCredential {
         (self.written, self.durable) = (None, None);
     }
 
-    /// Appends the credential to the log, and rewrites it before its record is truncated. `needed` is the oldest record
-    /// that other users of the log need. Returns the oldest record to retain, taking the credential into account.
+    /// Keeps the credential in the log, appending a new copy before the old one is truncated.
+    ///
+    /// `needed` is the oldest record that other users of the log need. Returns the oldest record to retain, taking the
+    /// credential into account.
     pub(super) fn persist(&mut self, log: &mut Log, needed: Option<Lsn>) -> Option<Lsn> {
         let is_retained = |record| needed.is_none_or(|needed| record >= needed);
         if !self.written.is_some_and(is_retained) {

@@ -112,7 +112,7 @@ impl<'a> KvMessage<'a> {
 /// Identifies a proposed entry. A resent entry has the same ID and is applied only once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProposalId {
-    /// The proposing node, with a random per-boot identity.
+    /// The proposing node. Its identity is chosen at random on every boot.
     pub origin: Member,
     pub number: u64,
     /// The lowest proposal number that the origin may still resend.

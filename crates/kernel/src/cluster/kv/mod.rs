@@ -66,15 +66,15 @@ use server::RedisServer;
 use shards::RecoveredReplicas;
 
 limits! {
-    /// Proposers (node boots) in the deduplication table; the least recently used one is evicted.
+    /// Senders tracked to detect duplicate writes. Each boot of a node counts as a new sender.
     DATABASE_ORIGINS_MAX = 128;
     /// Bytes of pending writes that are buffered, for example while there is no leader.
     DATABASE_WRITE_BYTES_MAX = 8 << 20;
-    /// Bytes of forwarded system entries that a leader buffers while its log is busy; fits four of maximum size.
+    /// Bytes of system writes from followers that a leader buffers while its log is busy.
     DATABASE_FORWARDED_BYTES_MAX = 256 << 10;
-    /// Admin requests waiting for the leader; allows several per console.
+    /// Admin requests that can wait for the leader at a time.
     DATABASE_ORDERS_MAX = 8;
-    /// Log entries whose replication is traced at a time; further entries are omitted from their traces.
+    /// Log entries whose replication is traced at a time. Further entries are not traced.
     DATABASE_TRACKS_MAX = 64;
 }
 
@@ -114,7 +114,7 @@ impl Database {
         Ok(())
     }
 
-    /// Fails with the reason if the store is not running, such as a missing disk.
+    /// Returns an error if the store is not running. The error gives the reason, such as a missing disk.
     pub fn check_running(&self) -> Result<(), Failure> {
         self.running().map(drop)
     }
@@ -141,7 +141,7 @@ impl Database {
             .or_else(|| sharding.shards.as_ref()?.unavailable_reason())
     }
 
-    /// The replicas on this node that apply no more entries, and why.
+    /// Returns the replicas on this node that have stopped applying entries, each with the reason.
     pub fn stopped_replicas(&self) -> impl Iterator<Item = (ShardId, ApplyError)> {
         let running = match &self.stage {
             Stage::Running(running) => Some(running),
@@ -173,7 +173,8 @@ impl Database {
         }
     }
 
-    /// Fails if the other nodes would lose their quorum without this one. Succeeds if that is unknown.
+    /// Fails if stopping this node would leave the others without a quorum. Succeeds if there is too little information
+    /// to tell.
     pub fn check_safe_to_stop(&self, now: Instant) -> Result<(), Failure> {
         let Ok(running) = self.running() else {
             return Ok(());
@@ -235,7 +236,7 @@ enum Stage {
 /// Node state and settings that client sessions need.
 struct NodeInfo {
     now: Instant,
-    /// The store's clock, and this node's wall clock.
+    /// The time on the store's clock, in milliseconds since 1970.
     now_ms: u64,
     wall_ms: Option<u64>,
     crash_guard: &'static CrashGuard,

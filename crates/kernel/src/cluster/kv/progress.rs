@@ -11,7 +11,7 @@ const VERSION: u8 = 1;
 const AGE_MAX: Duration = Duration::from_secs(3);
 /// How long a peer may be silent and still count as responsive. This is several heartbeat periods.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Encodes a duration that has not been measured.
+/// The value sent in place of a duration that has not been measured.
 const UNKNOWN: u64 = u64::MAX;
 
 /// The latest report received, and the leader that sent it.

@@ -121,7 +121,7 @@ impl ReadQueue {
         round.map_or_else(Vec::new, |round| round.clients)
     }
 
-    /// The time of the next timeout, or of the next resend if that is sooner and there is a leader.
+    /// Returns the earlier of the next timeout and the next resend. Resends count only if there is a leader.
     pub(super) fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
         let round = self.round.as_ref()?;
         let end = round.since + TIMEOUT;

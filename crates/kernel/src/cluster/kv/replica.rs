@@ -23,10 +23,11 @@ use rayos_redis::entry::{self, EntryError};
 use rayos_redis::sharding::ShardResponse;
 use rayos_redis::state::{EntryOutcome, RestoreError, SnapshotLoader, StoreState};
 
-/// Snapshot bytes written per step; small, to keep client latency low.
+/// The number of snapshot bytes written per step. It is small to keep client latency low.
 const SNAPSHOT_STEP_BYTES: usize = 64 * 1024;
-/// The first byte of a skip entry; the index to skip follows. Other entries start with the `ProposalId` version, so
-/// older kernels take this for a newer version and stop.
+/// The first byte of an entry that tells replicas to skip another entry. The index to skip follows.
+///
+/// All other entries start with a version byte, so older kernels read this value as an unknown version and stop.
 const SKIP: u8 = 2;
 /// How often a stopped replica gives up leadership. If all replicas have stopped, one of them must lead for long enough
 /// to accept `raft skip`.
@@ -44,7 +45,8 @@ pub struct Replica {
     /// Why the replica has stopped applying committed entries.
     pub error: Option<ApplyError>,
     crash_guard: &'static CrashGuard,
-    /// The indexes of entries to skip, found by scanning committed entries ahead, up to index `scanned`.
+    /// The indexes of the entries to skip. They are found by looking ahead through the committed entries, as far as
+    /// index `scanned`.
     skips: BTreeSet<Index>,
     scanned: Index,
     step_down_at: Instant,
@@ -129,7 +131,8 @@ impl Replica {
         outcome.map_err(|error| self.error = Some(error)).ok()
     }
 
-    /// Looks ahead for skip entries, and resumes if one names the entry at which this replica has stopped.
+    /// Searches the committed entries for instructions to skip an entry. Resumes this replica if the entry that stopped
+    /// it is to be skipped.
     fn scan_for_skips(&mut self) {
         let applied = self.raft.applied_index();
         self.scanned = self.scanned.max(applied);
@@ -231,7 +234,8 @@ impl Replica {
         Ok(ApplyOutcome::Nothing)
     }
 
-    /// Advances the current snapshot, or begins one if it is due or the on-disk log needs space.
+    /// Continues writing the current snapshot. If there is none, starts one when a snapshot is due or the on-disk log
+    /// needs space.
     pub fn advance_snapshot(&mut self, now: Instant, needs_space: bool) {
         let is_due = self.backup_needs_snapshot() || self.raft.is_snapshot_due() || needs_space;
         if self.snapshot_builder.is_none() && is_due {
@@ -242,12 +246,13 @@ impl Replica {
 
     fn begin_snapshot(&mut self, now: Instant) {
         let latest = self.raft.status().snapshot.map_or(0, |it| it.at.index);
-        // A snapshot must not cover an entry that failed, or a skipped one whose skip entry is not applied yet.
+        // A snapshot must not cover an entry that failed. It may cover a skipped entry only once the instruction to
+        // skip has been applied too.
         let is_incomplete = self.error.is_some() || !self.skips.is_empty();
         if is_incomplete || self.raft.applied_index() == latest || self.raft.is_saving_snapshot() {
             return;
         }
-        // Cancel a backup whose snapshot leaves no room for the new one: log compaction cannot wait for it.
+        // Cancel the backup if its snapshot leaves no memory for a new snapshot, because log compaction cannot wait.
         let bytes = self.state.bytes();
         self.backup
             .take_if(|backup| !backup.allows_snapshot(&self.raft, bytes));

@@ -45,14 +45,17 @@ use rayos_redis::sharding::{FIRST_SHARD, ShardId};
 use rayos_socket::stream::Streams;
 use rayos_wal::Log;
 
-/// The data quota is at most the free memory divided by this number. The rest is needed because a backup being
-/// restored, two snapshots of both data and backup, the log and unsent replies may all be in memory at once.
+/// The data quota is at most the free memory divided by this number.
+///
+/// At worst, memory also holds a backup that is being restored, the log, unsent replies and two snapshots. Each
+/// snapshot then contains both the data and the backup.
 const MEMORY_DIVISOR: u64 = 8;
 /// The data quota is at most the on-disk log area divided by this number. The area must hold two snapshots and the
 /// entries after them.
 const AREA_DIVISOR: u64 = 4;
 const EXPIRE_PERIOD: Duration = Duration::from_millis(100);
-/// The interval at which the store time is logged while wall clocks lag. A restart loses at most this much time.
+/// The interval at which the store time is logged while the wall clocks are behind it. A restart sets the store time
+/// back by at most this much.
 const CLOCK_CHECKPOINT_MS: u64 = 5000;
 /// The number of rounds per tick. In each round, clients that got a reply can send their next command.
 const ROUNDS: usize = 4;
@@ -74,7 +77,7 @@ pub(super) struct RunningStore {
     follower_reads: BTreeMap<NodeId, (ReadTicket, u64)>,
     /// Number of messages that were malformed or of another version.
     pub decode_errors: u64,
-    /// Earliest time for the next entry that deletes expired keys.
+    /// The earliest time at which the leader may again propose deleting expired keys.
     next_expire_at: Instant,
     prng: Prng,
 }
@@ -259,7 +262,8 @@ impl RunningStore {
         }
     }
 
-    /// Returns when the leader next writes an entry with no commands, to delete expired keys or persist the time.
+    /// Returns the time at which the leader should write its next empty entry. Such an entry deletes expired keys and
+    /// persists the store time.
     fn next_expiry(&self) -> Option<u64> {
         let state = &self.replica.state;
         let expiry = state.next_expiry();
@@ -437,7 +441,8 @@ impl RunningStore {
         admin.expire(now);
     }
 
-    /// Submits system writes to the leader, which may be this node. With `includes_clients`, other requests follow.
+    /// Submits system writes to the leader, which may be this node. If `includes_clients` is set, the other requests
+    /// are submitted after them.
     fn submit_to_leader(
         &mut self,
         info: &NodeInfo,
@@ -698,7 +703,8 @@ impl RunningStore {
     }
 }
 
-/// Sends a message that may be lost: it is periodic, or its request is resent or times out.
+/// Sends a message without checking for errors. Loss is tolerated, because messages are periodic or belong to requests
+/// that are resent or time out.
 fn send(cluster: &mut Cluster, node: u8, message: KvMessage<'_>) {
     let mut bytes = Vec::with_capacity(64);
     message.emit(&mut bytes);

@@ -44,10 +44,10 @@ pub(super) struct RedisServer {
     connections: BTreeMap<ClientId, Box<Connection>>,
     /// The clients that are ready to run. Each appears at most once.
     ready: VecDeque<ClientId>,
-    /// The last step may have left connections to accept.
+    /// Whether the last step may have left some connections waiting to be accepted.
     has_accept_backlog: bool,
     timers: BTreeSet<(Instant, ClientId)>,
-    /// Source and deadline of the connections that have not authenticated.
+    /// The source address and login deadline of each unauthenticated connection.
     unauthenticated: BTreeMap<ClientId, (IpAddr, Instant)>,
     local_commands: u64,
     /// Time from parsing a command to executing it.
@@ -76,7 +76,7 @@ const fn id_of(stream: StreamId) -> ClientId {
     (stream.generation() as u64) << 20 | stream.slot() as u64
 }
 
-/// IDs of local commands start above those of all connections.
+/// The first client ID for local commands. It is higher than the ID of any connection.
 const FIRST_LOCAL_ID: ClientId = 1 << 60;
 
 impl RedisServer {
@@ -84,7 +84,8 @@ impl RedisServer {
         !self.connections.is_empty()
     }
 
-    /// Accepts new connections, or rejects them with `denied`, and wakes clients with stream events or due timers.
+    /// Accepts new connections, and wakes the clients that have a stream event or an expired timer. If `denied` is set,
+    /// new connections are rejected with that error.
     pub(super) fn poll_events(
         &mut self,
         now: Instant,
@@ -207,8 +208,8 @@ impl RedisServer {
         }
     }
 
-    /// If there are too many unauthenticated connections, picks the oldest from the source address with the most such
-    /// connections.
+    /// Picks a connection to evict if too many are unauthenticated. It is the oldest one from the address that has the
+    /// most unauthenticated connections.
     fn evict(&self, clients: &mut RedisClients) -> Option<ClientId> {
         let slots = clients.memory_max / 4 / UNAUTHENTICATED_BYTES;
         if self.unauthenticated.len() <= slots.clamp(16, UNAUTHENTICATED_MAX) {

@@ -22,12 +22,13 @@ use rayos_redis::session;
 use rayos_redis::state::system::{SystemError, SystemRequest, SystemResult, TableUpdate};
 use rayos_redis::state::value::Hash;
 
-/// System tables may use a reserve of a quarter of the quota. A snapshot may exceed the quota by half, which leaves
-/// another quarter for incomplete entries.
+/// System tables may exceed the data quota by the quota divided by this number.
+///
+/// A snapshot may exceed the quota by half, so another quarter remains for incomplete entries.
 const RESERVE_DIVISOR: u64 = 4;
 
 impl Database {
-    /// Returns the version and this node's copy of a table, or `None` if the store is not running.
+    /// Returns the version and contents of this node's copy of a table, or `None` if the store is not running.
     pub fn table(&self, name: &str) -> Option<(u64, Option<&Hash>)> {
         let table = self.running().ok()?.replica.state.table(name);
         Some(table.map_or((0, None), |(version, hash)| (version, Some(hash))))
@@ -48,7 +49,7 @@ impl Database {
     }
 }
 
-/// [`Database::update`] for a shell command. Returns whether the conditions held.
+/// Runs [`Database::update`] on behalf of a shell command. Returns whether the update's conditions were met.
 pub async fn update(cx: &mut TaskContext, update: TableUpdate) -> Result<bool, Failure> {
     cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
         .await;
@@ -65,8 +66,8 @@ pub(super) struct SystemQueue {
     /// Requests that are new, or whose next part is due.
     ready: Vec<ClientId>,
     next_id: ClientId,
-    /// System entries forwarded by followers, with their IDs. They are queued while the log is busy, because dropping
-    /// them would let client writes starve them.
+    /// System entries that followers have forwarded, each with its ID. They are queued while the log is busy. If they
+    /// were dropped instead, client writes could starve them.
     pub forwarded: Vec<Vec<u8>>,
     /// Whether `poll` has work to do.
     pub is_due: bool,
@@ -118,7 +119,8 @@ impl SystemQueue {
         }
     }
 
-    /// Queues a follower's write if it is a system entry or has to wait for the clock. Returns whether it was consumed.
+    /// Queues a follower's write if it is a system entry or has to wait for the clock. Returns `false` if the caller
+    /// must handle the write.
     pub(super) fn maybe_queue_forwarded(&mut self, proposal: &[u8], is_clock_usable: bool) -> bool {
         let is_taken = !is_clock_usable
             || proposal

@@ -53,7 +53,7 @@ impl KeyWatches {
         if self.0.is_empty() {
             return;
         }
-        // A key that is too expensive to match is shown rather than missed.
+        // If matching a key against the pattern takes too much work, treat it as a match, so that no change is missed.
         let budget = WorkBudget::default();
         state.drain_changes(&mut |key, item| {
             let (name, kind) = match key {

@@ -47,7 +47,7 @@ struct EntrySpans {
     persist: Option<OpenSpan>,
     /// The span that ends when this node has applied the entry for its client.
     apply: Option<OpenSpan>,
-    /// The leader's spans. `propose` ends at the commit, and each `replicate` span when its member has the entry.
+    /// The leader's span, which ends when the entry is committed.
     propose: Option<OpenSpan>,
     replicate: Vec<(NodeId, OpenSpan)>,
 }
@@ -164,7 +164,7 @@ impl WriteSpans {
 }
 
 impl EntrySpans {
-    /// Ends finished spans. Returns whether none is left.
+    /// Ends the spans whose work has finished. Returns `true` if no span is still open.
     fn step(
         &mut self,
         now: Instant,

@@ -37,7 +37,7 @@ struct PendingWrite {
     proposal: Arc<[u8]>,
     since: Instant,
     sent: Option<(LeaderTerm, Instant)>,
-    /// Number of transmissions; any of them may have reached the log.
+    /// How many times the write has been sent. Any of these copies may have reached the log.
     times_sent: u32,
     /// Trace context, if the write is sampled.
     cause: Option<TraceContext>,
@@ -59,7 +59,7 @@ pub(super) struct WriteQueue {
     bytes: usize,
     high_water: usize,
     refused: u64,
-    /// The last proposal number assigned, and the last one sent to the current leader.
+    /// The proposal number that was assigned most recently.
     last_number: u64,
     sent_through: u64,
     leader: Option<LeaderTerm>,
@@ -189,7 +189,7 @@ impl WriteQueue {
         Some((write.client, failure))
     }
 
-    /// The time of the next timeout, or of the next resend if that is sooner and there is a leader.
+    /// Returns the earlier of the next timeout and the next resend. Resends count only if there is a leader.
     pub(super) fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
         let (_, oldest) = self.waiting.first_key_value()?;
         let end = oldest.since + TIMEOUT;

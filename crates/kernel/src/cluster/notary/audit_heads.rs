@@ -1,8 +1,8 @@
 //! Records audit trail heads and TPM quotes in the ledger.
 //!
-//! Each anchor of the audit trail (`audit anchors`) becomes a ledger entry. The entry names the boot, since each boot
-//! starts a new trail. It is followed by a quote, which attests to the booted software and proves that the anchor was
-//! in the TPM.
+//! Each anchor of the audit trail (`audit anchors`) becomes a ledger entry. Every boot starts a new trail, so the entry
+//! also identifies the boot. A TPM quote follows the entry. The quote attests to the booted software and proves that
+//! the anchor was in the TPM.
 
 use super::membership::hex_array;
 use super::{RunningLedger, sealing};
@@ -19,18 +19,18 @@ use rayos_tpm::client::{Nonce, TpmOutput};
 
 pub(super) struct AuditHeads {
     boot: [u8; 4],
-    /// Number of the last anchor submitted.
+    /// The sequence number of the last anchor submitted to the ledger.
     submitted: Option<u64>,
     quote: Option<Receiver<TpmExchange>>,
 }
 
-/// Result of comparing the trail with its heads in the ledger.
+/// The result of checking the audit trail against the head hashes recorded in the ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct HeadComparison {
     pub matching: u64,
     /// Number of heads whose trail entries are no longer in memory.
     pub evicted: u64,
-    /// Entry count at the first head that does not match.
+    /// The length of the trail at the first recorded head that does not match it.
     pub differs_at: Option<u64>,
 }
 

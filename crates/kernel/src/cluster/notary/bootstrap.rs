@@ -1,8 +1,10 @@
 //! Ledger bootstrap: the founders exchange their public keys.
 //!
-//! Once the number of nodes given by `founders=` have met, each derives the member list. The ledger starts when all
-//! announce the same list. This is trust on first use; the ledger's name, derived from the keys, later reveals a man in
-//! the middle. A node that joins later is given the name and uses it to find the founders.
+//! The setting `founders=` gives the number of founders. Once that many nodes have met, each derives the member list.
+//! The ledger starts when all of them announce the same list.
+//!
+//! Keys are trusted on first use. The ledger's name is derived from them, so comparing names later reveals a man in the
+//! middle. A node that joins later is given the name and uses it to find the founders.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -11,7 +13,7 @@ use rayos_base::digest::Digest;
 use rayos_base::time::{Duration, Instant};
 use rayos_pbft::{BFT_MEMBERS_MAX, LEDGER_NAME_BYTES, LedgerMember, LedgerMembers, PublicKey};
 
-/// Distinguishes bootstrap messages from consensus messages.
+/// The version byte that distinguishes bootstrap messages from consensus messages.
 const VERSION: u8 = 2;
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(250);
 /// The announcement interval once the other nodes have bootstrapped a ledger without this node.
@@ -24,7 +26,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct KeyAnnouncement {
     pub key: PublicKey,
     pub ledger: Option<Digest>,
-    /// The founders, if the ledger already exists. Only replies carry them, and replies are not answered.
+    /// The founders, if the ledger already exists. This is set only in a reply to an announcement, and such a reply is
+    /// never answered.
     pub founders: Option<LedgerMembers>,
 }
 
@@ -117,7 +120,7 @@ impl LedgerBootstrap {
         LedgerMembers::new(all).ok().filter(|_| is_complete)
     }
 
-    /// The members, once all announce the same list.
+    /// Returns the member list once all founders have announced the same one.
     pub fn agreed_members(&self) -> Option<LedgerMembers> {
         if let Some(name) = &self.wanted {
             return self

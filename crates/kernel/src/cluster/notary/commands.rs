@@ -73,7 +73,7 @@ pub(super) const AUDIT_COMMANDS: CommandTable = &[extend_command(
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const FILE_BYTES_MAX: usize = 1 << 20;
 const DEFAULT_ROWS: u64 = 16;
-/// The number of bytes shown of an entry's text. The certificate has the full text.
+/// The maximum number of bytes of an entry's text to show. The certificate has the full text.
 const TEXT_BYTES_SHOWN: usize = 128;
 
 type Render = fn(Option<u64>, &KernelContext, &mut Report) -> Result<(), Failure>;

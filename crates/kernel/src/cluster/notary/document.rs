@@ -30,7 +30,6 @@ impl NotaryDocument {
         }
     }
 
-    /// The ledger's name.
     pub fn ledger_name(&self) -> Hex<'_> {
         self.epochs.founders().ledger_name()
     }

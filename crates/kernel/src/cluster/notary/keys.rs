@@ -10,7 +10,7 @@ use rayos_pbft::{
 };
 use sha2::Sha256;
 
-/// A keyring with this node's secret key, or `None` for verification only.
+/// A keyring that holds this node's secret key. Without a key, it can only verify signatures.
 pub(super) struct Ed25519Keyring(pub Option<SigningKey>);
 
 struct Keys {

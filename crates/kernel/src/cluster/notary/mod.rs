@@ -46,8 +46,8 @@ use subsystem::NotaryReplay;
 /// The version byte of the notary's records. It distinguishes them from consensus records, which have version 1.
 const VERSION: u8 = 2;
 
-/// Retained entries may fill the log area divided by this number. Each is logged twice, and undecided batches need
-/// space too.
+/// The size limit for retained entries is the log area's size divided by this number. Each entry is logged twice, and
+/// undecided batches need space too.
 const AREA_DIVISOR: u64 = 6;
 /// Simulated cost of verifying one signature.
 const SIGNATURE_NANOS: u64 = 50_000;
@@ -207,10 +207,10 @@ pub struct RunningLedger {
     pub consensus: BftNode,
     pub own: LedgerMember,
     secret: NotaryKey,
-    /// Callers waiting for entries and reads, by request number or read ID.
+    /// The callers that are waiting for their entry to be certified, each with its request number.
     pub writers: Vec<(u64, Sender<CertifyResult>)>,
     pub readers: Vec<(u64, Sender<()>)>,
-    /// Number of worker cores, and the verification jobs running on them.
+    /// The number of worker cores available for verifying signatures.
     workers: usize,
     verify_jobs: Vec<Receiver<VerifiedMessages>>,
 }
@@ -266,7 +266,7 @@ impl RunningLedger {
         self.members().list().contains(&self.own)
     }
 
-    /// The certificate of a retained entry.
+    /// Returns the document that certifies `entry`, or `None` if the entry is not retained.
     pub fn document(&self, entry: u64) -> Option<NotaryDocument> {
         let entries = self.consensus.bft.entries(entry);
         let found = entries.first().filter(|found| found.entry == entry)?;
@@ -276,7 +276,8 @@ impl RunningLedger {
         ))
     }
 
-    /// A job that verifies all retained batches. It returns their count, or the first invalid one.
+    /// Returns a job that verifies all retained batches. The job yields the number of batches, or reports the first
+    /// invalid batch.
     pub fn verification_job(
         &self,
     ) -> (
@@ -358,7 +359,7 @@ impl RunningLedger {
         self.complete_writes();
         self.complete_reads();
         while let Some((node, bytes)) = self.consensus.next_message() {
-            // Peers request lost messages again.
+            // Ignore a send error, because peers ask again for messages that they have missed.
             let _ = cluster.send(node, ClusterChannel::Notary, &bytes);
         }
         self.truncate_log(log);

@@ -1,4 +1,4 @@
-//! A node's secret key: in the TPM if there is one, else on the disk.
+//! Stores a node's secret key in the TPM, or on disk if there is no TPM.
 
 use super::NotaryRecord;
 use crate::security::measured::request::{TpmExchange, TpmRequest};

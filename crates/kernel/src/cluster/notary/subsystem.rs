@@ -28,7 +28,8 @@ const LOG: LogArea = LogArea::small("notary", 30, 2);
 /// A log record must have room for a batch, a state and the signatures of a quorum.
 const _: () = assert!(BFT_BATCH_BYTES + 4096 <= LOG_SMALL_BATCH_BYTES);
 
-/// The crash guard's ID for the notary. It covers the whole notary, because single signed batches cannot be skipped.
+/// The ID under which the crash guard counts the notary's crashes. One ID covers the whole notary, because a signed
+/// batch that causes a crash cannot be skipped.
 const CRASH_GUARD_ID: u64 = u64::from_le_bytes(*b"notary\0\0");
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
@@ -93,7 +94,7 @@ impl Notary {
         }
     }
 
-    /// Starts once the log is replayed, and stops when its disk is gone.
+    /// Starts the notary once its log has been replayed, and stops it if the disk disappears.
     fn check_disk(&mut self, log: Option<&mut Log>, cx: &mut KernelContext) {
         let Some(log) = log.filter(|log| log.is_open()) else {
             if !matches!(self.stage, Stage::Replaying(_)) {

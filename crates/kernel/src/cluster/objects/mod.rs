@@ -59,7 +59,7 @@ type PendingSwap = (Receiver<SystemResult>, Sender<ObjectStoreResult<bool>>);
 
 #[derive(Default)]
 pub(crate) struct ObjectStore {
-    /// The running engine, or `None` until the catalog has a map.
+    /// The running engine, or `None` until the catalog contains a cluster map.
     running: Option<Box<Running>>,
     local: ReplicaVolume,
     refresh_at: Instant,
@@ -85,8 +85,8 @@ fn update_for(swap: CatalogSwap) -> TableUpdate {
     if swap.writes.is_empty() {
         return update;
     }
-    // Only map updates are exempt from the client quota, so that failed nodes can be replaced after S3 clients have
-    // filled the catalog.
+    // Exempt updates of the cluster map from the client quota. Failed nodes can then be replaced even after S3 clients
+    // have filled the catalog.
     if swap
         .writes
         .iter()
@@ -114,7 +114,7 @@ impl ObjectStore {
         self.running.as_ref().map(|it| &it.engine.node)
     }
 
-    /// Starts when the catalog has a map, and stops when the node's disk is gone.
+    /// Starts the engine once the catalog contains a cluster map, and stops it if this node's disk disappears.
     fn refresh(&mut self, cx: &mut KernelContext) {
         if let Some(running) = self.running.take_if(|_| !cx.get::<Database>().is_running()) {
             running.stop(cx);
@@ -387,8 +387,8 @@ impl Subsystem for ObjectStore {
         self.running.is_none()
     }
 
-    /// Refuses commands that would change the replica volume. If it were changed or rolled back without the cluster's
-    /// knowledge, it could outvote correct replicas.
+    /// Refuses commands that would change the volume that holds this node's replicas. Replicas changed without the
+    /// cluster's knowledge could outvote correct ones.
     fn authorize(
         &mut self,
         _: &mut KernelContext,
@@ -453,7 +453,7 @@ impl Subsystem for ObjectStore {
 
 #[derive(Default)]
 pub(crate) struct ReplicaVolume {
-    /// The volume, and its disk ID in the map.
+    /// The volume that holds this node's replicas, and the disk ID by which the cluster map knows it.
     volume: Option<(VolumeId, u32)>,
     /// A disk that is unwritable because a page of its block map is damaged.
     broken: Option<u32>,

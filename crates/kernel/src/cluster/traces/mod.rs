@@ -18,9 +18,9 @@ use rayos_raft::LogPosition;
 const VERSION: u8 = 1;
 
 limits! {
-    /// Trace contexts buffered for incoming writes; incoming log entries have a limit of the same size.
+    /// Trace contexts buffered for incoming writes. The same limit applies to incoming log entries.
     TRACE_CONTEXTS_MAX = 64;
-    /// Concurrent trace queries to other nodes: one per HTTP worker and console.
+    /// Concurrent queries that collect a trace's spans from other nodes.
     TRACE_QUESTIONS_MAX = 8;
 }
 
@@ -58,7 +58,7 @@ pub struct ClusterTraces {
 }
 
 impl ClusterTraces {
-    /// The trace context that `from` has sent for its write `number`.
+    /// Returns the trace context that node `from` sent for the write with the given `number`.
     pub fn context_of(&self, from: u8, number: u64) -> Option<TraceContext> {
         let mut writes = self.writes.iter();
         let found = writes.find(|write| (write.0, write.1) == (from, number));
@@ -173,7 +173,7 @@ pub(super) fn send(transport: &mut ClusterTransport, node: u8, message: &TraceMe
     let _ = transport.send(node, ClusterChannel::Traces, &bytes);
 }
 
-/// A span from any node. Its times are that node's uptime.
+/// A span recorded by any node of the cluster. Its times are relative to that node's boot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeSpan {
     /// The recording node; 0 for a machine outside any cluster.
@@ -277,7 +277,7 @@ pub fn emit_context(context: TraceContext, out: &mut WireWriter<'_>) {
         .bytes(&context.span.bytes());
 }
 
-/// Parses a context. Only sampled ones are ever sent.
+/// Parses a trace context. The result is marked as sampled, because only sampled contexts are sent.
 pub fn parse_context(reader: &mut WireReader<'_>) -> Result<TraceContext, DecodeError> {
     let trace = TraceId::new(reader.array()?).ok_or(DecodeError::Malformed)?;
     let span = SpanId::new(reader.array()?).ok_or(DecodeError::Malformed)?;

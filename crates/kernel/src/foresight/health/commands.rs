@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
 )];
 
 const BLOCK_BYTES: usize = 64 << 10;
-/// The most bytes that an injected fault consumes per sample, so that ticks stay short and file buffers small.
+/// The maximum amount of memory that an injected fault consumes per sample, in bytes. The limit keeps ticks short.
 const MEMORY_STEP_MAX: u64 = 128 << 20;
 const FILE_STEP_MAX: u64 = 1 << 20;
 pub(crate) const FILE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -151,7 +151,7 @@ fn stop(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 #[derive(Default)]
 pub(crate) struct FaultInjection {
-    /// Bytes to consume per sample; 0 while that fault is off.
+    /// The number of bytes of memory to consume per sample, or 0 if no memory fault is being injected.
     memory_step: u64,
     file_step: u64,
     blocks: Vec<Vec<u8>>,
@@ -161,7 +161,7 @@ pub(crate) struct FaultInjection {
 }
 
 impl FaultInjection {
-    /// Starts consuming memory. Like `fill_files`, returns the rate in bytes per second.
+    /// Starts consuming memory. Returns the rate of consumption in bytes per second.
     pub(crate) fn fill_memory(
         &mut self,
         cx: &KernelContext,

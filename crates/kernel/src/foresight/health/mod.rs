@@ -18,7 +18,7 @@ use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 
 limits! {
-    /// Monitored signals, 250 bytes each: one per container, plus those of disks, NICs and the node.
+    /// Health signals monitored for containers, disks, NICs and the node. Each takes 250 bytes.
     WATCHES_MAX = 208;
     /// Failure warnings retained in the history.
     WARNINGS_MAX = 64;

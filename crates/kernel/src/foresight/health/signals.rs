@@ -1,4 +1,4 @@
-//! The health signals, and how each is read with its limit.
+//! Defines the health signals, and reads their values and limits.
 
 use super::watch::{SignalKey, SignalReading};
 use crate::net::network::Network;
@@ -27,9 +27,9 @@ pub const CATEGORIES: [&str; 10] = [
 ];
 
 pub const LATENCY_LIMIT: Duration = Duration::from_secs(1);
-/// Limit on failures per thousand transfers or segments.
+/// The failure rate at which a signal reaches its limit, in failures per thousand transfers or segments.
 pub const FAILED_PER_MILLE_LIMIT: u64 = 250;
-/// The heat level is 0 at this many degrees below the processor's throttling temperature.
+/// The width of the monitored temperature range, in degrees. The range ends at the processor's throttling temperature.
 pub const HEAT_RANGE: u8 = 60;
 const LATE_LIMIT: Duration = Duration::from_secs(30);
 const MINUTE_SAMPLES: u64 = 12;
@@ -40,7 +40,7 @@ const DAY_SAMPLES: u64 = 24 * 60 * MINUTE_SAMPLES;
 pub enum ModelFamily {
     /// A resource with a hard limit fills up.
     Filling,
-    /// A noisy mean gets worse.
+    /// A noisy average, such as a latency, gradually gets worse.
     Degrading,
 }
 
@@ -98,7 +98,7 @@ signals! {
     LateSamples "late-samples" "analysis" "analysis failure" None;
 }
 
-/// The inputs of signals that can be read only from metrics, not directly from their subsystem.
+/// Values copied from the metrics, for the signals that cannot be read directly from their subsystem.
 #[derive(Default)]
 pub struct SignalGauges {
     store_used: Option<u64>,
@@ -128,7 +128,7 @@ impl SignalGauges {
 
 #[derive(Default)]
 pub struct SignalSampler {
-    /// The most spare memory seen so far, which is treated as the total.
+    /// The largest amount of spare memory seen so far. Memory use is measured relative to it.
     spare_peak: u64,
     corrected_errors: u64,
 }

@@ -17,15 +17,16 @@ const WARN_UNTIL: i64 = FIXED_ONE / 4;
 const CRITICAL_WITHIN: Duration = Duration::from_secs(60);
 /// The amount that one event adds to a leaky bucket.
 const EVENT: u64 = 1_000_000;
-/// The link flapping limit: 4 changes in about 60 samples (five minutes).
+/// The number of link state changes that counts as flapping, and the number of samples in which they must occur. 60
+/// samples take five minutes.
 const LINK_CHANGES: (u64, u64) = (4, 60);
-/// Samples without a completion that count as a stall.
+/// The number of consecutive samples without a completed request after which a stall is reported.
 const STALL_SAMPLES: u64 = 3;
 
-/// Fixed-point 1.0: a level at its limit, or a probability of 100%.
+/// The value 1.0 in fixed point. It represents a signal that has reached its limit, or a probability of 100%.
 pub const FIXED_ONE: i64 = 10_000;
 const WINDOW: usize = 24;
-/// Samples needed for a prediction.
+/// The minimum number of samples needed for a prediction.
 const SAMPLES_MIN: usize = 9;
 
 pub const FEATURE_COUNT: usize = 7;
@@ -50,14 +51,14 @@ pub enum SignalReading {
         limit: u64,
         started: Instant,
     },
-    /// The mean over a period; 0 if it has fewer than `count_min` values.
+    /// The mean of the values since the last sample. It counts as 0 if there are fewer than `count_min` values.
     Mean {
         sum: u64,
         count: u64,
         count_min: u64,
         limit: u64,
     },
-    /// A leaky bucket that drains in about `samples` samples.
+    /// A count of events. They fill a leaky bucket, and `samples` is roughly how many samples it takes to drain.
     Events {
         count: u64,
         limit: u64,
@@ -95,7 +96,7 @@ pub struct SignalTracker {
     pub(super) read_at: Instant,
     /// The totals of the previous reading.
     previous: Option<(u64, u64)>,
-    /// Events in the bucket, or samples without progress.
+    /// The level of the leaky bucket or, for a signal that detects stalls, the number of samples without progress.
     accumulated: u64,
 }
 
@@ -325,7 +326,7 @@ impl Trend {
         self.levels.back().copied().unwrap_or(0).into()
     }
 
-    /// The increase over the window.
+    /// Returns how much the level has risen over the window of recent samples.
     pub fn rise(&self) -> i64 {
         self.newest() - i64::from(self.levels.front().copied().unwrap_or(0))
     }
@@ -363,7 +364,8 @@ impl Trend {
         ])
     }
 
-    /// The least-squares slope of the last `samples` samples, scaled to a whole window.
+    /// Fits a least-squares line to the given number of recent samples. Returns how far the line rises over a whole
+    /// window.
     fn slope(&self, samples: usize) -> i64 {
         let count = self.levels.len().min(samples) as i64;
         let aged = (0..count).zip(self.levels.iter().rev());
@@ -374,7 +376,7 @@ impl Trend {
     }
 }
 
-/// What each feature adds to the logit, in hundredths.
+/// Returns how much each feature adds to the log-odds of a failure, in hundredths.
 pub fn contributions(weights: &Weights, features: &Features) -> Features {
     core::array::from_fn(|index| weights[index + 1] * features[index] / FIXED_ONE)
 }

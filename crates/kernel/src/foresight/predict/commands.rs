@@ -1,4 +1,4 @@
-//! `predict`: forecasts, each with its score.
+//! The `predict` command, which shows forecasts and their accuracy.
 
 use super::forecaster::{Forecaster, Model};
 use super::{NAMES, Predictor, RESOURCES, SCALES};

@@ -1,7 +1,7 @@
 //! Forecasts one series, and scores every forecast against what happened.
 //!
-//! All models forecast at every sample. The naive model (`Now`) is used unless the one with the lowest recent error is
-//! clearly better. All arithmetic is in integers, because the kernel has no floating-point unit.
+//! Each model makes a forecast at every sample. The naive model (`Now`) is used unless another model has a clearly
+//! lower recent error. All arithmetic is in integers, because the kernel does not use floating point.
 //!
 //! Invariant: a forecast is scored only against a sample that was unknown when the forecast was made.
 
@@ -9,7 +9,7 @@ use crate::foresight::push_bounded;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// Fractional bits of fixed-point values.
+/// The number of fractional bits in a fixed-point value.
 const FRACTION_BITS: u32 = 8;
 /// The largest sample value. Larger samples are clamped to it, so that no sum overflows.
 const VALUE_MAX: u64 = 1 << 42;
@@ -23,14 +23,14 @@ const SCORED_MIN: u64 = 12;
 const ANOMALY_SCORED_MIN: u64 = 48;
 /// The anomaly threshold, as a multiple of the median residual.
 const ANOMALY_SCORE: u64 = 10;
-/// The initial and maximum half-width of the interval, in 1/256 of the mean error.
+/// The initial half-width of the prediction interval, in units of 1/256 of the mean error.
 const WIDTH_INITIAL: i64 = 640;
 const WIDTH_MAX: i64 = 16 * 256;
 
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum Model {
-        /// The last sample.
+        /// Predicts that the latest sample will repeat.
         Now => "now",
         /// An exponentially weighted mean.
         Smoothed => "smoothed",
@@ -38,9 +38,9 @@ named_enum! {
         Linear => "linear",
         /// Exponential smoothing of level, trend and season.
         HoltWinters => "holt-winters",
-        /// The sample one season earlier.
+        /// Predicts the value that the series had one season earlier.
         Seasonal => "seasonal",
-        /// The last sample plus the change one season earlier.
+        /// Predicts that the latest sample will change as the series did one season earlier.
         SeasonalChange => "seasonal-change",
     }
 }
@@ -91,7 +91,7 @@ pub struct Forecaster {
     width: i64,
     /// Bitmap of recent samples that were far from their forecast; bit 0 is the newest.
     outliers: u128,
-    /// The number of intervals that contained their sample, and the number scored.
+    /// The number of prediction intervals that contained the actual sample, and the total number of intervals scored.
     pub covered: (u64, u64),
 }
 
@@ -104,7 +104,8 @@ impl Forecaster {
         }
     }
 
-    /// Adds a sample, and returns any anomaly. A residual up to `noise` is normal even in a constant series.
+    /// Adds a sample, and returns an anomaly if it is far from its forecast. A difference of up to `noise` is never an
+    /// anomaly.
     pub fn push(&mut self, value: u64, noise: u64) -> Option<Anomaly> {
         let value = to_fixed(value);
         let mut anomaly = None;
@@ -128,7 +129,7 @@ impl Forecaster {
         anomaly
     }
 
-    /// The forecast for `horizon` samples after the last one.
+    /// Returns the forecast for the sample that is `horizon` samples ahead of the latest one.
     pub fn forecast(&self) -> Option<Forecast> {
         let newest = self.pending.back()?;
         let value = newest.values[newest.model as usize];
@@ -148,7 +149,8 @@ impl Forecaster {
         self.samples.len()
     }
 
-    /// Returns the recent mean absolute error of `model` or, for `None`, of the forecasts that were actually used.
+    /// Returns the recent mean absolute error of `model`. If `model` is `None`, returns the error of the forecasts that
+    /// were actually used.
     pub fn mean_error(&self, model: Option<Model>) -> Option<u64> {
         let error = model.map_or(self.error, |model| self.errors[model as usize]);
         (self.scored >= SCORED_MIN).then(|| from_fixed(error))
@@ -171,7 +173,7 @@ impl Forecaster {
         let residual = (value - expected).abs();
         let usual = self.median_residual.max(noise).max(expected / 100).max(1);
         let score = (residual / usual) as u64;
-        // Stepping by a fixed fraction towards each residual converges on their median.
+        // Move the estimate towards each residual by a fixed fraction. Over time, it converges on the median residual.
         self.median_residual = match self.scored < SCORED_MIN {
             true => self.error,
             false => {
@@ -180,7 +182,8 @@ impl Forecaster {
             }
         };
         let is_outlier = score >= ANOMALY_SCORE && self.scored >= ANOMALY_SCORED_MIN;
-        // An outlier distorts the next forecasts and those a season later, so do not report outliers there as new.
+        // An outlier distorts the next few forecasts, and those one season later. Do not report the resulting errors as
+        // new anomalies.
         let recent = 1_u128
             .unbounded_shl(2 * self.lengths.horizon as u32)
             .wrapping_sub(1);
@@ -218,7 +221,8 @@ impl Forecaster {
             .unwrap_or(Model::Now)
     }
 
-    /// A model's forecast; `None` while it lacks samples, in which case the last sample is used.
+    /// Returns the forecast of `model`, or `None` if there are too few samples. The caller then uses the latest sample
+    /// instead.
     fn predict(&self, model: Model) -> Option<i64> {
         let SeriesLengths {
             horizon, season, ..

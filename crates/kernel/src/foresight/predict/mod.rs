@@ -19,7 +19,7 @@ use rayos_base::time::{Duration, Instant};
 limits! {
     /// Resources that are forecast.
     RESOURCES_MAX = 32;
-    /// Samples retained per resource and time scale, covering 21 minutes and 5 days.
+    /// Samples kept per resource and time scale. They span 21 minutes or 5 days, depending on the scale.
     FORECAST_SAMPLES = 256;
     /// Anomalies retained in the history.
     ANOMALIES_MAX = 64;
@@ -32,7 +32,8 @@ pub struct TimeScale {
     pub lengths: SeriesLengths,
 }
 
-/// The two time scales. The short season fits patterns that repeat every 1 or 5 minutes, and the long one is a day.
+/// The two time scales. The short one detects patterns that repeat every 1 or 5 minutes, and the long one detects daily
+/// patterns.
 pub const SCALES: [TimeScale; 2] = [
     TimeScale::new("1m", 1, 12, 60),
     TimeScale::new("2h", 360, 4, 48),
@@ -60,7 +61,7 @@ impl TimeScale {
 counters! {
     /// Forecasting counters.
     pub struct Counters: "predict" {
-        /// Sampling rounds over all forecast resources.
+        /// Times that the resources were sampled for forecasting.
         samples,
         /// Samples that were far from their forecast.
         anomalies,
@@ -139,7 +140,8 @@ impl Predictor {
         Some(&self.series[resource].as_ref()?[scale].forecaster)
     }
 
-    /// Returns how far the highest forecast bound exceeds the last sample; 0 without a prediction interval.
+    /// Returns how much a resource may grow: the highest upper bound of its forecasts minus the latest sample. Returns
+    /// 0 if there is no prediction interval yet.
     pub fn forecast_growth(&self, resource: usize) -> u64 {
         let top = |scale| Some(self.forecaster(resource, scale)?.forecast()?.interval?.1);
         let highest = (0..SCALES.len()).filter_map(top).max();
@@ -168,7 +170,8 @@ enum SampleKind {
 pub struct Resource {
     /// The resource name, with its unit as a suffix.
     pub name: &'static str,
-    /// Name of the measurements to sum; empty if the value comes from `Totals::of_machine`.
+    /// The name of the measurements whose sum is the resource's value. It is empty if the value is read directly from
+    /// the machine.
     measurement: &'static str,
     form: SampleKind,
     /// The noise floor: a change of up to this size is never reported as an anomaly.
@@ -230,7 +233,8 @@ impl Resource {
     }
 }
 
-/// For each resource that the node has: its level or its total since boot, and the number of timed operations.
+/// A snapshot of the node's resources. Each entry holds a current level or a total since boot, and the number of
+/// operations that were timed.
 #[derive(Default)]
 pub struct Totals([Option<(u64, u64)>; RESOURCES_MAX]);
 
@@ -259,7 +263,8 @@ impl Totals {
         *total = (total.0.saturating_add(amount), total.1 + count);
     }
 
-    /// The sample of a resource; `None` if either snapshot lacks it, or nothing was timed.
+    /// Computes a resource's sample from this snapshot and the earlier snapshot `before`. Returns `None` if either
+    /// lacks the resource, or if it is a latency and no operation was timed.
     pub fn sample_since(&self, before: &Self, index: usize, span: Duration) -> Option<u64> {
         let (now, before) = (self.0[index]?, before.0[index]?);
         let delta = now.0.saturating_sub(before.0);

@@ -20,9 +20,10 @@ use rayos_drivers::pci::config::PciAddress;
 use rayos_platform::memory::control::control;
 
 pub(super) const ACTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// The maximum number of times that the containers' CPU share is halved, which leaves them an eighth of it.
+/// The maximum number of times that the containers' CPU share is halved. Three halvings leave an eighth of the original
+/// share.
 const HALVINGS_MAX: u32 = 3;
-/// For how long the CPU time of throttled containers is measured.
+/// How long to measure the containers' CPU time when checking that throttling has worked.
 const THROTTLE_CHECK: Duration = Duration::from_millis(500);
 
 pub(super) const fn takes_target(strategy: RecoveryStrategy) -> bool {
@@ -218,7 +219,8 @@ async fn throttle(cx: &mut TaskContext) -> Result<(), Failure> {
     }
 }
 
-/// Returns the devices to reset: the one whose name or address is `target`, or else all of the strategy's kind.
+/// Returns the devices to reset. If `target` is the name or address of a device, that is the only one. Otherwise it is
+/// every device of the kind that the strategy resets.
 fn devices(strategy: RecoveryStrategy, target: &str, cx: &KernelContext) -> Vec<PciAddress> {
     let view = cx.devices();
     let prefix = if strategy == ResetNetwork {

@@ -31,8 +31,10 @@ limits! {
     RECOVERIES_MAX = 64;
 }
 
-/// How long after an action its effect is judged. The first timeout applies if the signal has become worse or is at its
-/// limit, and the second otherwise. The action counts as ineffective if the signal still warns by then.
+/// How long to wait after an action before judging its effect. The action counts as ineffective if the warning is still
+/// active by then.
+///
+/// The first timeout applies if the signal has become worse or is at its limit. The second applies otherwise.
 const EFFECT_TIMEOUTS: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(150)];
 /// How long an incident stays open, and its restrictions stay in force, after its last warning.
 const QUIET_PERIOD: Duration = Duration::from_secs(300);
@@ -79,7 +81,8 @@ pub struct RecoveryIncident {
     pub is_escalated: bool,
     /// Index of the next remedy to try.
     next: usize,
-    /// Start time of the last action and the level at that time, until the action is evaluated.
+    /// The start time of the last action, and the signal's level at that time. It is cleared once the action's effect
+    /// has been judged.
     evaluation: Option<(Instant, i64)>,
     /// When the signal last warned, or was near its limit.
     seen_at: Instant,
@@ -160,8 +163,8 @@ impl Recovery {
             let watch = health.tracker(&incident.key);
             let level = watch.map_or(0, |it| it.trend.newest());
             let is_warning = watch.is_some_and(SignalTracker::is_warning);
-            // Keep the incident open while the level is high, because its restriction may be all that stops the level
-            // from rising.
+            // Keep the incident open while the level is high. Closing it would lift its restrictions, and the level
+            // might then rise again.
             if is_warning || incident.has_restricted && level > FIXED_ONE / 2 {
                 incident.seen_at = now;
             }
@@ -408,7 +411,7 @@ impl Foresight {
     }
 }
 
-/// Chooses the target of a strategy for a warning; `None` if there is no culprit.
+/// Chooses what a strategy should act on to clear a warning. Returns `None` if the cause cannot be identified.
 fn target(
     strategy: RecoveryStrategy,
     watch: &SignalTracker,

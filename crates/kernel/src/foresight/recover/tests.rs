@@ -8,7 +8,8 @@ use crate::foresight::health::watch::{SignalKey, SignalReading};
 use rayos_base::fixed::Text;
 use rayos_base::time::{Duration, Instant};
 
-/// Returns each decision and its time in seconds; `level` maps the time to the signal's percentage.
+/// Simulates a signal, and returns each recovery decision with its time in seconds. `level` gives the signal's level at
+/// each time, in percent.
 fn decided(
     signal: Signal,
     enabled: &str,

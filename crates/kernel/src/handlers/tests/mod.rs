@@ -297,8 +297,8 @@ fn a_tenant_at_ten_times_its_quota_does_not_slow_the_next_one() {
     assert!(change < 0.01, "{alone} alone, {beside} beside a flood");
 }
 
-/// Throughput in bytes per second of the second tenant, which sends at half its quota while the first sends at `flood`
-/// times its quota.
+/// Returns the second tenant's throughput in bytes per second. That tenant sends at half its quota, while the first
+/// tenant sends at `flood` times the quota.
 fn throughput(flood: u64) -> u64 {
     /// Link capacity: slightly more than both quotas together.
     const CAPACITY: u64 = 26_000_000;

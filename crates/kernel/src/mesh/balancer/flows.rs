@@ -32,7 +32,8 @@ struct Flow {
     expires_at: Instant,
     /// When the oldest unanswered datagram was sent.
     requested_at: Option<Instant>,
-    /// Deadline of the first response; `None` once it has arrived, and for one-way protocols.
+    /// The deadline for the back end's first response. It is `None` once a response has arrived, or if none is
+    /// expected.
     response_deadline: Option<Instant>,
 }
 

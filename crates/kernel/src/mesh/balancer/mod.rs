@@ -34,17 +34,17 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 limits! {
-    /// Load balancers of a node.
+    /// Load balancers per node.
     BALANCERS_MAX = 8;
-    /// Client flows across all UDP load balancers; the longest-idle flow is evicted.
+    /// Client flows across all UDP load balancers. At the limit, the flow idle for longest is evicted.
     UDP_FLOWS_MAX = 256;
 }
 
-/// The TCP event queue of the load balancers.
+/// The owner ID of the load balancers' sockets, which selects their TCP event queue.
 const SOCKET_OWNER: SocketOwner = 1;
 /// Maximum number of connections waiting to be accepted.
 const BACKLOG: usize = 1024;
-/// New connections per balancer and tick; bounded so that existing ones are not starved.
+/// The maximum number of connections that a balancer accepts per tick, so that existing connections are not starved.
 const ACCEPTS_PER_STEP: usize = 256;
 
 counters! {

@@ -39,7 +39,7 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
 const IDLE_TIME: Duration = Duration::from_secs(60);
 /// The table of the system keyspace that holds services, instances and routes.
 const TABLE: &str = "mesh";
-/// The TCP event queue of the mesh.
+/// The owner ID of the mesh's sockets, which selects their TCP event queue.
 const SOCKET_OWNER: SocketOwner = 2;
 
 const DNS_PORT: u16 = 53;
@@ -71,7 +71,8 @@ impl Mesh {
         !self.is_open && !self.gateway.has_connections()
     }
 
-    /// Reloads the registry after a change. It stays as it is while the store is unreadable.
+    /// Reloads the service registry if its sources have changed. While the store is unreadable, the old registry is
+    /// kept.
     fn reload(&mut self, cx: &KernelContext) {
         let Some((version, hash)) = cx.get::<Database>().table(TABLE) else {
             return;
@@ -186,7 +187,7 @@ counters! {
     pub struct Counters: "mesh_dns" {
         /// DNS queries for names in the mesh.
         answered,
-        /// DNS queries for other domains.
+        /// DNS queries that were refused because the name is outside the mesh.
         refused,
         /// Datagrams that were not valid DNS queries.
         malformed,

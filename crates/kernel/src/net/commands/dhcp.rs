@@ -139,7 +139,7 @@ fn run_command(
     Ok(CommandOutcome::Done)
 }
 
-/// The interface that was named; `None` for all that have a client.
+/// Returns the interface named in the command. `None` selects every interface that has a DHCP client.
 fn selected_interface(call: &Call, cx: &KernelContext) -> Result<Option<usize>, Failure> {
     let clients = clients(call, cx)?;
     Ok(call.text(0).and(clients.last()).map(|it| it.interface))

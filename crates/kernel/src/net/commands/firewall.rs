@@ -82,8 +82,8 @@ fn report_flows(firewall: &Firewall, report: &mut Report) {
         .value("followed", flows.used())
         .value("capacity", flows.capacity())
         .counters(&counts)
-        // These counts are always zero, because a full table evicts old flows. They remain for programs that read the
-        // keys.
+        // These counts are always zero, because a full table evicts old flows. They are kept for programs that expect
+        // them in the output.
         .count("refused_for_room", 0)
         .count("refused_for_tenant", 0);
     let mut stages = report.table("flows by stage", columns![stage flows time_out_ns]);

@@ -145,7 +145,7 @@ fn time_steps(
     [parse, look_up, queue]
 }
 
-/// Returns `None` if the frames cannot be allocated.
+/// Runs the benchmark. Returns `None` if the frames cannot be allocated.
 pub(super) fn run(
     network: &mut Network,
     cx: &mut KernelContext,

@@ -213,7 +213,8 @@ impl DataPath<'_> {
         self.flush();
     }
 
-    /// Returns a verdict if the core can apply it; otherwise forwards a copy of the frame here.
+    /// Handles a frame that missed a core's cache. Returns the verdict if the core can apply it. Otherwise the control
+    /// loop forwards a copy of the frame.
     fn handle_miss(
         &mut self,
         core: usize,
@@ -247,7 +248,8 @@ impl DataPath<'_> {
 /// A core's snapshot of the NIC configuration.
 #[derive(Clone, Copy, Default)]
 pub(super) struct FastPathConfig {
-    /// Each NIC's egress settings. `None` means that it is down or shaped, so the control loop must send its frames.
+    /// The egress settings of each NIC. An entry is `None` if the NIC is down or its traffic is shaped; the control
+    /// loop then handles the frames.
     pub egress: [Option<EgressConfig>; NIC_COUNT],
     pub ingress: [IngressMode; NIC_COUNT],
     /// Whether each network has a mirror port or a rate limit.
@@ -288,7 +290,8 @@ impl FastPathConfig {
 }
 
 impl EgressConfig {
-    /// Whether the NIC can send the packet, grown by `growth` bytes, without software offloads.
+    /// Returns whether the NIC can send the packet without help from software, after `growth` bytes have been added to
+    /// the packet.
     #[inline]
     fn accepts(&self, packet: &FabricPacket, growth: usize) -> bool {
         let capabilities = &self.capabilities;
@@ -311,7 +314,7 @@ pub(super) enum FastPathMiss {
     Unsupported,
 }
 
-/// Frames per NIC since the control loop last collected the counts.
+/// The number of frames per NIC since the control loop last collected the counts.
 #[derive(Default)]
 pub(super) struct FastPathCounters {
     pub received: [u64; NIC_COUNT],
@@ -455,7 +458,8 @@ impl FastPath {
         });
     }
 
-    /// Queues the buffer of a packet that the control loop has finished with for return to its NIC.
+    /// Queues a packet's buffer to be returned to its NIC. Call this once the control loop has finished with the
+    /// packet.
     pub(super) fn release_packet(&mut self, packet: FabricPacket) {
         self.returned.push((packet.owner, packet.frame));
     }

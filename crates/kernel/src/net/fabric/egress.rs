@@ -18,11 +18,13 @@ use rayos_base::network_port::Offload;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::protocol::TCP;
 
-/// Maximum frames in a device; the rest wait in the scheduler's queues.
+/// The maximum number of frames handed to a device at a time. Further frames wait in the scheduler's queues.
 const IN_FLIGHT_MAX: usize = 128;
-/// The bounds on the delay before a busy device is polled again. The delay equals the time it has been stalled.
+/// The minimum and maximum delay before a busy device is polled again. Within these bounds, the delay equals the time
+/// for which the device has been busy.
 const BUSY_BACKOFF: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(10));
-/// The longest that a TSO frame may occupy a shaped port. Longer ones are segmented, so others can interleave.
+/// The longest time that one TSO frame may occupy a shaped port. A frame that would take longer is segmented, so that
+/// other frames can be sent in between.
 const TSO_DURATION_MAX: Duration = Duration::from_micros(250);
 /// The minimum segment size, as in Linux. Smaller segments would only multiply the number of frames.
 const SEGMENT_BYTES_MIN: u16 = 48;
@@ -41,7 +43,8 @@ impl DataPath<'_> {
         self.send(to.index(), packet);
     }
 
-    /// Floods a frame in its VLAN. The last port gets the original, the others copies.
+    /// Sends a frame to all eligible ports of its VLAN. The last port gets the original frame, and each other port gets
+    /// a copy.
     pub(super) fn flood(&mut self, from: usize, vlan: u16, packet: FabricPacket) {
         self.fabric.counters.flooded += 1;
         let to = Mac::of(array_at(packet.frame.bytes(), 0).unwrap_or_default());

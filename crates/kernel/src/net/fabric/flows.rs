@@ -134,7 +134,7 @@ impl FlowCache {
         }
     }
 
-    /// Caches a verdict if a slot is available. A new entry counts one packet, unless `bytes` is 0.
+    /// Caches a verdict if a slot is available. A new entry starts with a packet count of 1, or 0 if `bytes` is 0.
     pub(super) fn insert(
         &mut self,
         now: Instant,
@@ -221,10 +221,10 @@ pub(super) struct FlowVerdict {
     /// The egress VLAN; 0 if the frame crosses no switch.
     pub vlan: u16,
     pub queue: u8,
-    /// The class to which the DSCP is rewritten.
+    /// The traffic class to write into the packet's DSCP field, if any.
     pub mark: Option<TrafficClass>,
     pub hop: Option<NextHop>,
-    /// A multicast frame on a NIC, which must reach both the wire and the node.
+    /// Whether the frame is a multicast that must be both sent on the NIC and delivered to this node.
     pub is_shared: bool,
     /// The verdict applies to this packet only.
     pub is_uncacheable: bool,

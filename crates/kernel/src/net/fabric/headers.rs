@@ -119,13 +119,14 @@ impl FrameKey {
 #[derive(Default)]
 pub(super) struct FrameHeaders {
     pub key: FrameKey,
-    /// Offsets of the IP header, the transport header and the end of the packet.
+    /// The offset of the IP header within the frame.
     pub ip: usize,
     pub transport: usize,
     pub end: usize,
     /// TCP flags, or the ICMP type.
     pub flags: u8,
-    /// The packet opens or closes a connection or is an ICMP error, so the router must see it.
+    /// Whether the router must see the packet even if its flow is cached. This applies to ICMP errors, and to packets
+    /// that open or close a connection.
     pub bypasses_cache: bool,
 }
 
@@ -150,7 +151,8 @@ impl FrameHeaders {
         if matches!(self.key.ether_type, VLAN_TAG | SERVICE_TAG) {
             return Err(FabricDrop::StackedTags);
         }
-        // An offloaded checksum written over addresses or ports would change them after the firewall check.
+        // Check where an offloaded checksum will be written. It could otherwise overwrite addresses or ports after the
+        // firewall has checked them.
         let is_harmless =
             |(start, at)| start >= self.transport && at >= self.transport + 4 && at + 2 <= self.end;
         frame
@@ -185,7 +187,7 @@ impl FrameHeaders {
         }
     }
 
-    /// Returns whether the transport header is in this fragment.
+    /// Parses the IPv4 header. Returns whether this fragment contains the transport header.
     #[inline]
     fn read_ipv4(&mut self, bytes: &[u8]) -> Option<bool> {
         let ip: &[u8; 20] = bytes.get(self.ip..)?.first_chunk()?;

@@ -28,7 +28,7 @@ const ACK: u8 = 5;
 const NAK: u8 = 6;
 const RELEASE: u8 = 7;
 
-/// Options (RFC 2132).
+/// The DHCP option code for the subnet mask (RFC 2132).
 const MASK: u8 = 1;
 const ROUTER: u8 = 3;
 const NAME_SERVER: u8 = 6;
@@ -64,7 +64,7 @@ fn add_option(message: &mut Vec<u8>, kind: u8, data: &[u8]) {
 }
 
 impl LeasePool {
-    /// Leases addresses from the `block`th /24 of the server's subnet.
+    /// Creates a server that leases addresses from one /24 block of its subnet. `block` is the index of that block.
     pub(super) fn new(server: Ipv4Addr, length: u8, block: u8, network: &str, mtu: usize) -> Self {
         let hosts = u32::MAX >> length;
         let first = (server.to_bits() & !hosts) + (u32::from(block) << 8);
@@ -173,7 +173,7 @@ impl LeasePool {
         Ok(Some((to, self.reply(message, kind, address))))
     }
 
-    /// Restores a saved lease for a full term, since its host may use it for that long.
+    /// Restores a saved lease with its full duration, because the client may keep using the address for that long.
     pub(super) fn restore(&mut self, now: Instant, address: Ipv4Addr, mac: Mac) {
         if self.range.contains(&address.to_bits()) {
             self.bind(now, address, mac, None, None);
@@ -182,7 +182,8 @@ impl LeasePool {
 
     /// Reserves a permanent lease for a container.
     pub(super) fn reserve(&mut self, now: Instant, name: &str) -> Option<Ipv4Addr> {
-        // Derive a MAC address from the name. It is stable across restarts, and multicast so that no client has it.
+        // Derive a MAC address from the name, so that it is stable across restarts. Use a multicast address, which no
+        // real client can have.
         let [a, b, c, d, e, ..] = sha256(&[name.as_bytes()]);
         let mac = Mac::of([3, a, b, c, d, e]);
         let address = self

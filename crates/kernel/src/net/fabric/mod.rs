@@ -43,21 +43,21 @@ use router::{Conntrack, PortForward};
 use switch::{PortKind, Switch, SwitchPort};
 
 limits! {
-    /// Virtual networks of a node.
+    /// Virtual networks per node.
     VIRTUAL_NETWORKS_MAX = 8;
-    /// Ports of a virtual network, besides its gateway.
+    /// Ports per virtual network, not counting its gateway.
     SWITCH_PORTS_MAX = 16;
-    /// VLANs of a virtual network.
+    /// VLANs per virtual network.
     VLANS_MAX = 16;
-    /// MAC addresses that a switch learns per port; frames for unlearned addresses are flooded.
+    /// MAC addresses that a switch learns per port. Frames for unknown addresses are flooded.
     PORT_ADDRESSES_MAX = 1024;
-    /// Queued packets; also the number of buffers for frames that do not come from a NIC.
+    /// Packets that can be queued. The same number of buffers exists for frames not received by a NIC.
     PACKET_BUFFERS_MAX = 512;
-    /// Flows with a cached verdict; packets of other flows take the slow path.
+    /// Flows whose forwarding decision is cached. Packets of other flows take the slow path.
     CACHED_FLOWS_MAX = 1024;
-    /// Routed and translated connections; fewer on machines with little memory.
+    /// Connections tracked for routing and NAT. The limit is lower on machines with little memory.
     ROUTED_CONNECTIONS_MAX = 8192;
-    /// Port forwards from the node into virtual networks.
+    /// Rules that forward a port of the node into a virtual network.
     PORT_FORWARDS_MAX = 64;
     /// Peers per overlay network.
     OVERLAY_PEERS_MAX = 64;
@@ -78,7 +78,7 @@ counters! {
         frames,
         /// Batches of frames received from NICs.
         batches,
-        /// Verdicts computed after a flow cache miss.
+        /// Forwarding decisions that were computed because the flow was not in the cache.
         decisions,
         /// Frames sent to all ports of a VLAN.
         flooded,
@@ -112,17 +112,17 @@ pub struct Fabric {
     flows: FlowCache,
     connections: Conntrack,
     forwards: Vec<PortForward>,
-    /// Pairs of interfaces between which packets are routed, the lower one first.
+    /// The pairs of interfaces between which packets are routed. In each pair, the lower index comes first.
     routes: Vec<(usize, usize)>,
     /// The upstream DNS server, for names outside the virtual networks.
     name_server: Option<Ipv4Addr>,
-    /// For each NIC and for the pool, how many of its buffers are held in queues or devices. `lendable` is the limit.
+    /// The number of buffers that each NIC, and the pool, has lent to queues or devices. `lendable` holds the limits.
     lent: [usize; POOL_OWNER + 1],
     lendable: [usize; POOL_OWNER + 1],
     /// The frames of the current batch. It is empty between batches.
     batch: Vec<Frame>,
     returned: Vec<(u8, Frame)>,
-    /// Measures flow latency and the time budget of a tick.
+    /// The clock used to measure flow latency and to enforce the time budget of a tick.
     clock: Clock,
     firewall_version: u64,
     /// Whether there is a network, a forwarding core, or a shaped or polled NIC.

@@ -10,7 +10,7 @@ pub const DOMAIN: &str = "internal";
 
 const HEADER_BYTES: usize = 12;
 const NAME_BYTES_MAX: usize = 255;
-/// Type A, class IN.
+/// The encoded type (A) and class (IN) of a DNS record for an IPv4 address.
 const TYPE_A_IN: [u8; 4] = [0, 1, 0, 1];
 const TTL_SECONDS: u8 = 10;
 const NO_SUCH_NAME: u8 = 3;

@@ -72,7 +72,8 @@ impl FabricPacket {
         self.frame.len().min(head + usize::from(segment_bytes))
     }
 
-    /// Converts the packet for the stack. A checksum that is still pending counts as trusted.
+    /// Converts the packet into a buffer for the node's IP stack. A checksum that was left for the hardware to compute
+    /// is treated as valid.
     pub(super) fn into_buffer(mut self) -> PacketBuffer {
         if self.frame.pending != Offload::None {
             self.frame.checksums = ChecksumStatus::Trusted;
@@ -100,7 +101,7 @@ pub(super) struct PacketList {
 }
 
 pub(super) struct PacketStore {
-    /// Each slot has the id of the next one in its list.
+    /// The slots. Each holds a packet and the ID of the next slot in the same list.
     slots: Vec<(Option<FabricPacket>, PacketId)>,
     free: Vec<PacketId>,
 }
@@ -158,7 +159,8 @@ pub struct FabricHandoff {
     pub pool: FabricPool,
     /// NICs whose outgoing frames take the data path.
     pub(super) is_switched: [bool; NIC_COUNT],
-    /// Frames sent by the node's stack that wait for the data path, each with the stack's port index.
+    /// The frames that the node's stack has sent and the data path has yet to process. Each is paired with its port
+    /// index in the stack.
     pub(super) waiting: VecDeque<(usize, FabricPacket)>,
 }
 

@@ -55,7 +55,7 @@ impl DataPath<'_> {
         self.fabric.has_more = true;
     }
 
-    /// Returns the number of frames received.
+    /// Receives and processes a batch of frames from a NIC. Returns the number of frames.
     pub(super) fn receive_batch(&mut self, nic: usize) -> usize {
         if self.fabric.ports[nic].name.is_empty() {
             return 0;
@@ -222,7 +222,7 @@ impl DataPath<'_> {
         }
     }
 
-    /// Delivers a packet to the node's stack. `port` is the stack's index of a NIC or a gateway.
+    /// Delivers a packet to the node's stack. `port` is the index by which the stack knows the NIC or gateway.
     pub(super) fn deliver_to_stack(&mut self, port: usize, packet: FabricPacket) {
         self.fabric.has_more = true;
         let (vm_nics, frame) = (&mut self.rx.tx.stack.vm_nics, &packet.frame);

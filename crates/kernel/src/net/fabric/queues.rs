@@ -1,6 +1,6 @@
 //! The queues of a port, and the schedulers that choose among them.
 //!
-//! CoDel: drops from a queue whose delay stays high (RFC 8289).
+//! This includes CoDel (RFC 8289), which drops packets from a queue whose delay stays high.
 
 use super::packet::{FabricPacket, PacketList, PacketStore};
 use alloc::collections::VecDeque;
@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 /// The number of FQ-CoDel flow queues; they follow the class queues.
 const FLOW_QUEUES: usize = 128;
 const FRAME_BYTES: usize = 1514;
-/// Bytes that a class of weight 1 may send per DRR round.
+/// The number of bytes that a class of weight 1 may send per round of deficit round-robin.
 const QUANTUM_BYTES: i64 = 256;
 
-/// Queues per port; a higher index has higher priority. The classes use 1 to 6.
+/// The number of queues per port. A higher index means a higher priority. The traffic classes use queues 1 to 6.
 pub const PORT_QUEUES: usize = 8;
 /// The queue for unknown unicast frames.
 pub(super) const UNKNOWN_UNICAST_QUEUE: u8 = 0;
@@ -35,7 +35,7 @@ pub(super) const QUEUE_MARKS: [(&str, u8, u8); PORT_QUEUES] = [
 
 const TARGET: Duration = Duration::from_millis(5);
 const INTERVAL: Duration = Duration::from_millis(100);
-/// If dropping resumes within this time, it starts at the previous drop rate.
+/// The time for which CoDel remembers its drop rate. If dropping resumes within this time, that rate is reused.
 const RESUME_WINDOW: Duration = Duration::from_millis(1600);
 
 named_enum! {
@@ -47,7 +47,7 @@ named_enum! {
         Wfq => "wfq",
         /// Deficit round-robin (Shreedhar and Varghese 1995).
         Drr => "drr",
-        /// RFC 8290; schedules flows and ignores classes.
+        /// Flow queueing with CoDel (RFC 8290). It schedules individual flows and ignores traffic classes.
         FqCodel => "fq-codel",
     }
 }
@@ -65,7 +65,7 @@ pub(super) struct ClassShare {
 #[derive(Clone, Copy, Default)]
 struct Queue {
     packets: PacketList,
-    /// The virtual time at which the queue's first packet starts, for WFQ.
+    /// The virtual start time of the queue's first packet, used by weighted fair queueing.
     start: u64,
     deficit: i64,
     is_listed: bool,
@@ -202,7 +202,7 @@ impl PortQueues {
         Some(Dequeued::Send(packet))
     }
 
-    /// When the rate limits let a class send; `None` if its queue is empty.
+    /// Returns the earliest time at which the rate limits allow a class to send, or `None` if its queue is empty.
     #[inline]
     fn ready_at(&self, index: usize) -> Option<Instant> {
         // A higher-priority class may overdraw the rate limiter further, so that it is not delayed by a lower-priority
@@ -270,7 +270,8 @@ impl PortQueues {
             } else if queue.packets.count > 0 {
                 return Some(index);
             } else {
-                // Move a new flow to the old list before removing it, or it could keep its priority indefinitely.
+                // Move an empty flow from the list of new flows to the list of old flows. If it were removed at once,
+                // it could return as a new flow and keep its priority indefinitely.
                 queue.is_listed = list == 0;
             }
             self.flow_lists[list].pop_front();
@@ -360,7 +361,7 @@ impl RateShaper {
         )
     }
 
-    /// Returns when the bytes sent in excess of the rate will have fallen to `debt_bytes`.
+    /// Returns the time at which the sender will be at most `debt_bytes` ahead of the allowed rate.
     #[inline]
     pub fn ready_at(&self, debt_bytes: usize) -> Instant {
         Instant::from_nanos(

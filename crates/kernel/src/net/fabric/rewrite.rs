@@ -55,8 +55,8 @@ pub(super) fn set_dscp(ip: &mut [u8], ether_type: u16, dscp: u8) {
     }
 }
 
-/// Rewrites the addresses and ports of a possibly truncated IPv4 packet. With `is_partial`, the transport checksum
-/// holds only the pseudo-header sum.
+/// Rewrites the addresses and ports of an IPv4 packet, which may be truncated. Set `is_partial` if the transport
+/// checksum covers only the pseudo-header.
 pub(super) fn translate(ip: &mut [u8], tuple: &NatTuple, is_partial: bool) {
     let mut change = 0;
     for (at, end) in [(12, tuple.from), (16, tuple.to)] {
@@ -118,7 +118,7 @@ pub(super) fn add_tag(frame: &mut Frame, vlan: u16, priority: u8) -> Option<()> 
     Some(())
 }
 
-/// Writes the headers of a UDP datagram that fills the frame, but no hardware addresses and no UDP checksum.
+/// Writes the headers of a UDP datagram that fills the frame. The MAC addresses and the UDP checksum are not filled in.
 pub(super) fn write_datagram_headers(frame: &mut [u8], from: SocketAddrV4, to: SocketAddrV4) {
     let udp = DATAGRAM_HEADERS_BYTES - UDP_BYTES;
     let header = OutgoingIpHeader {

@@ -26,19 +26,20 @@ use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 use rayos_socket::packet::{Direction, EPHEMERAL_PORT_FIRST};
 use serde::{Deserialize, Serialize};
 
-/// ICMP error types, and one code of `UNREACHABLE`.
+/// The ICMP type Destination Unreachable.
 const UNREACHABLE: u8 = 3;
 const TIME_EXCEEDED: u8 = 11;
 const PARAMETER_PROBLEM: u8 = 12;
 const FRAGMENTATION_NEEDED: u8 = 4;
-/// The most bytes that an ICMP error quotes, so that the error fits in 576 bytes (RFC 1812, 4.3.2.3).
+/// The maximum number of bytes of the original packet that an ICMP error includes. The error then fits in 576 bytes
+/// (RFC 1812, 4.3.2.3).
 const QUOTED_BYTES_MAX: usize = 548;
 
-/// NAT ports range from here up to the node's own ephemeral ports.
+/// The lowest port used for NAT. The range ends where the node's own ephemeral ports begin.
 const NAT_PORT_FIRST: u16 = 16_384;
 const NAT_PORT_TRIES: usize = 32;
 
-/// Forwards a port of the node's external address to a host in a network.
+/// A rule that forwards a port of the node's external address to a host in a virtual network.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct PortForward {
     pub protocol: u8,
@@ -102,7 +103,8 @@ impl DataPath<'_> {
         (matches!(path.hop, Hop::Neighbour(_)) && is_valid_source(address.into())).then_some(path)
     }
 
-    /// Routes a packet sent to an interface's MAC address; `None` if it is for the stack.
+    /// Routes a packet that was sent to an interface's MAC address. Returns `None` if the node's own stack should
+    /// handle the packet.
     pub(super) fn route(
         &mut self,
         interface: usize,
@@ -379,7 +381,7 @@ impl NatTuple {
     }
 }
 
-/// An interface, and the tuple that packets have on it.
+/// An interface index, and the addresses and ports that a connection's packets have on that interface.
 pub(super) type InterfaceTuple = (u8, NatTuple);
 
 pub(super) struct RoutedConnection {
@@ -449,7 +451,8 @@ impl Conntrack {
         Some(reversed(*first))
     }
 
-    /// Tracks a packet from the initiator and returns its egress tuple. With `random`, a NAT source port is allocated.
+    /// Tracks a packet from the connection's initiator, and returns its egress tuple. If `random` is given, it is used
+    /// to pick a NAT source port.
     pub(super) fn on_request(
         &mut self,
         now: Instant,

@@ -97,7 +97,7 @@ impl DataPath<'_> {
 }
 
 impl Fabric {
-    /// Resolves a name in the querying network, or in a network that it has a route to.
+    /// Resolves a name in the network that the query came from, or in a network that is reachable from there.
     fn look_up(&self, origin: usize, query: &NameQuery<'_>) -> Option<Ipv4Addr> {
         let (host, switch) = match query.labels[..] {
             [host] => (host, &self.switches[origin]),

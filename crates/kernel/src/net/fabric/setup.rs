@@ -416,8 +416,8 @@ impl Network {
             .map(IpAddr::from)
     }
 
-    /// Whether `to` is a host of the network or a container's port in it. The node's own services, which listen on all
-    /// addresses, do not count.
+    /// Returns whether `to` belongs to a host or a container in the attached network. The node's own services do not
+    /// count, although they listen on all addresses.
     pub fn is_neighbour(&self, attachment: &NetworkAttachment, to: Endpoint) -> bool {
         let is_inside = self
             .switch_of(attachment)

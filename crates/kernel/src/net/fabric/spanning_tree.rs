@@ -3,7 +3,7 @@
 //! Invariant: a designated port forwards only after its neighbour has agreed, after two forward delays, or if it has
 //! never received a BPDU.
 //!
-//! Spanning tree BPDUs (IEEE 802.1D-2004, clause 9).
+//! This module also encodes and decodes the protocol's messages, called BPDUs (IEEE 802.1D-2004, clause 9).
 
 use super::NIC_COUNT;
 use super::headers::{Mac, array_at, be16_at};
@@ -24,7 +24,7 @@ const EDGE_DELAY: Duration = Duration::from_secs(3);
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 pub const BRIDGE_GROUP: Mac = Mac(0x0180_c200_0000);
-/// The LLC header, and protocol 0.
+/// The first bytes of every BPDU: the LLC header, followed by the protocol identifier 0.
 const PREAMBLE: [u8; 5] = [0x42, 0x42, 3, 0, 0];
 
 pub const TOPOLOGY_CHANGE: u8 = 1;
@@ -60,7 +60,7 @@ pub struct StpPort {
     pub role: PortRole,
     pub state: PortState,
     since: Instant,
-    /// Whether the neighbouring bridge uses RSTP; `None` if there is none.
+    /// Whether the neighbouring bridge uses RSTP, or `None` if the port has no neighbouring bridge.
     pub is_rapid: Option<bool>,
     /// The superior BPDU received on the link, and its expiry.
     received: Option<(Bpdu, Instant)>,

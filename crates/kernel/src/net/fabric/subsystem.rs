@@ -96,7 +96,8 @@ impl Fabric {
         }
     }
 
-    /// Switches a frame from a VM. `gateway` is the stack's port for its network. Returns false if no buffer is free.
+    /// Forwards a frame that a VM has sent. `gateway` is the stack's port index for the VM's network. Returns `false`
+    /// if no buffer is free.
     pub(in crate::net) fn switch_from_workload<'a>(
         &'a mut self,
         rx: Rx<'a>,

@@ -23,7 +23,7 @@ pub(super) const UPLINK_COUNT: usize = NIC_COUNT + 1;
 
 pub(super) const MIRROR_BYTES: usize = 128 << 10;
 const FRAMES_MAX: usize = 1024;
-/// The snapshot length; only jumbo and TSO frames are truncated.
+/// The maximum number of bytes captured per frame. Only jumbo and TSO frames are longer.
 const SNAP_BYTES: usize = 1600;
 /// The pcap file header: nanosecond timestamps, version 2.4, no time zone, and Ethernet frames.
 const FILE_HEADER: [u32; 6] = [0xa1b2_3c4d, 0x0004_0002, 0, 0, SNAP_BYTES as u32, 1];
@@ -289,7 +289,7 @@ pub(super) struct PortSettings {
     /// The VLAN of frames without a tag.
     pub untagged: Option<u16>,
     pub tagged: Vec<u16>,
-    /// Overrides the DSCP of incoming packets.
+    /// The traffic class given to incoming packets, regardless of their DSCP.
     pub class: Option<TrafficClass>,
     /// The ingress rate limit.
     pub limit: RateShaper,
@@ -311,7 +311,7 @@ impl PortSettings {
         self.untagged.into_iter().chain(self.tagged.iter().copied())
     }
 
-    /// The VLAN of a frame that arrives with this tag; `None` if it is not allowed.
+    /// Returns the VLAN of a frame that arrives with `tag`, or `None` if the port does not accept such frames.
     pub(super) fn vlan_of(&self, tag: u16) -> Option<u16> {
         match tag {
             0 => self.untagged,
@@ -324,7 +324,7 @@ impl PortSettings {
 pub(super) struct SwitchPort {
     pub kind: PortKind,
     pub name: String,
-    /// The port's network. `None` marks a free slot, unless the port is a NIC.
+    /// The network to which the port belongs. Except for a NIC, `None` means that the slot is free.
     pub network: Option<usize>,
     /// The only source address that a workload or gateway may use.
     pub mac: Option<Mac>,
@@ -334,11 +334,11 @@ pub(super) struct SwitchPort {
     pub settings: PortSettings,
     pub queues: PortQueues,
     pub capabilities: PortCapabilities,
-    /// Flags derived from the settings, cached for the fast path.
+    /// Whether the port's traffic is shaped. This is derived from the settings and cached for the fast path.
     pub is_shaped: bool,
     pub is_monitored: bool,
     pub is_direct: bool,
-    /// The opposite port, if this port belongs to a running direct network.
+    /// The port at the other end, if this port is in a running network that connects two ports directly.
     pub partner: Option<usize>,
     pub received: u64,
     pub sent: u64,
@@ -390,7 +390,7 @@ impl MirrorRing {
         }
     }
 
-    /// Returns the number of bytes captured.
+    /// Captures a frame. Returns the number of bytes stored.
     pub(super) fn record(&mut self, now: Instant, frame: &[u8]) -> usize {
         let captured = &frame[..frame.len().min(SNAP_BYTES)];
         while (self.frames.len() == FRAMES_MAX || self.bytes.len() + captured.len() > MIRROR_BYTES)

@@ -22,7 +22,7 @@ use rayos_base::time::Instant;
 use serde::{Deserialize, Serialize};
 
 const VXLAN_PORT: u16 = 4789;
-/// Encrypted frames are not standard VXLAN, so they use another port.
+/// The UDP port for encrypted frames. They are not standard VXLAN, so they do not use the VXLAN port.
 const ENCRYPTED_PORT: u16 = 7078;
 const VXLAN_BYTES: usize = 8;
 const HAS_VNI: u8 = 8;
@@ -30,7 +30,7 @@ const OUTER_HEADER_BYTES: usize = DATAGRAM_HEADERS_BYTES + VXLAN_BYTES;
 /// The size of the trailer that encryption appends to a frame.
 pub(crate) const CIPHER_TRAILER_BYTES: usize = 24;
 pub(super) const ALL_PEERS: u8 = u8::MAX - 1;
-/// Maximum hosts that a node announces; its peers learn the rest from traffic.
+/// The maximum number of hosts that a node announces. Peers learn about any other hosts from their traffic.
 const ANNOUNCED_HOSTS_MAX: usize = 64;
 
 /// Encryption between this node and one peer. `bytes` holds a frame followed by a trailer of `CIPHER_TRAILER_BYTES`.
@@ -165,8 +165,8 @@ impl Fabric {
         hosts.truncate(ANNOUNCED_HOSTS_MAX);
         for host in &hosts {
             let key = (host.vlan, Mac::of(host.mac));
-            // A node keeps announcing a host that has silently moved away, so only a host's first announcement may
-            // override a learned entry.
+            // Only a host's first announcement may override a learned MAC table entry. Later ones may be stale, because
+            // a node keeps announcing a host that has moved away unnoticed.
             let is_new = !peer.hosts.iter().any(|it| it.mac == host.mac);
             if !key.1.is_multicast()
                 && (is_new || !addresses.entries.contains_key(&key))

@@ -19,7 +19,7 @@ const TYPE_ANY: u16 = 255;
 /// A compression pointer to the name right after the header.
 const FIRST_NAME: [u8; 2] = [0xc0, 12];
 
-/// A record's type and data, ordered as in the probe tie-break (8.2).
+/// A record's type and data. Records compare in the order that breaks ties between simultaneous probes (RFC 6762, 8.2).
 pub type Record = (u16, Vec<u8>);
 
 pub fn address_record(address: &IpAddr) -> Record {
@@ -37,7 +37,7 @@ pub struct MdnsMessage {
     pub wants_unicast: bool,
     /// Whether a question asks for this node's preferred name, with or without a conflict suffix.
     pub queries_own_label: bool,
-    /// Records with their TTLs; in a query, the known answers.
+    /// The answer records, each with its TTL. In a query, these are the answers that the sender already knows.
     pub records: Vec<(Record, u32)>,
     /// The authority records of a probe, which the sender wants to claim.
     pub proposed: Vec<Record>,
@@ -84,7 +84,8 @@ pub fn parse(bytes: &[u8], own: &DomainName, label: &str) -> Result<MdnsMessage,
     Ok(message)
 }
 
-/// Reads a name. If it is not a valid host name, such as a printer's name with spaces, returns the root.
+/// Reads a domain name. Returns the root name in place of anything that is not a valid host name, such as a printer's
+/// name with spaces.
 fn any_name<'a>(reader: &mut Reader<'a>, message: &'a [u8]) -> Result<DomainName, DnsReplyError> {
     let start = reader.0;
     read_name(reader, message).or_else(|_| {

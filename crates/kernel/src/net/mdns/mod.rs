@@ -34,7 +34,7 @@ const LEGACY_TTL_SECS: u32 = 10;
 counters! {
     /// Multicast DNS counters.
     pub struct Counters: "mdns" {
-        /// Probes for the node's name.
+        /// Probes sent to check that no other host uses the node's name.
         probes,
         /// Answers and announcements of the node's name.
         answers,
@@ -189,7 +189,8 @@ impl MdnsResponder {
             .any(|(it, ttl_secs)| *ttl_secs > 0 && is_rival(it.0) && !own.contains(it))
     }
 
-    /// Handles a conflict: probes a claimed name again, or replaces one still being probed (RFC 6762, 9).
+    /// Handles a name conflict (RFC 6762, 9). If the name was already claimed, probing restarts. If it was still being
+    /// probed, a new name is chosen.
     fn on_conflict(&mut self, now: Instant) {
         match self.state {
             // This may be a duplicate of the conflict that restarted probing.

@@ -17,7 +17,7 @@ fn question() -> Vec<u8> {
     query("RayOS.local")
 }
 
-/// Runs until all are quiet, and returns what was sent.
+/// Runs the responders until none has anything left to send. Returns the messages sent.
 fn run_until_idle(hosts: &mut [MdnsResponder], now: &mut Instant) -> Vec<(Instant, Vec<u8>)> {
     let mut all = Vec::new();
     while let Some((at, index)) = (0..hosts.len())

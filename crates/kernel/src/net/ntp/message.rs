@@ -35,9 +35,9 @@ pub enum NtpError {
     Mismatched,
     /// The server is unsynchronized, or its time is implausible.
     Unsynchronized,
-    /// A `RATE` kiss-o'-death (7.4).
+    /// The server asks the client to send less often, with the kiss-o'-death code `RATE` (RFC 5905, 7.4).
     RateLimited,
-    /// Any other kiss-o'-death: the server denies access.
+    /// The server denies access, with a kiss-o'-death code other than `RATE`.
     Denied,
     /// The MAC is missing or wrong.
     Unauthenticated,
@@ -106,7 +106,8 @@ pub fn parse(bytes: &[u8], cookie: u64) -> Result<NtpReply, NtpError> {
     })
 }
 
-/// Converts 32.32 fixed-point seconds since 1900. The top bit is 1 until the wrap in 2036 (RFC 4330, 3).
+/// Converts an NTP timestamp, which counts seconds since 1900 in 32.32 fixed point. A clear top bit means a time after
+/// the wrap in 2036 (RFC 4330, 3).
 fn wall_time(timestamp: u64) -> WallTime {
     let (secs, fraction) = (timestamp >> 32, timestamp & 0xffff_ffff);
     let era = if secs >> 31 == 1 { 0 } else { 1 << 32 };

@@ -28,7 +28,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const SEND_RETRY_DELAY: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_secs(16);
 const INTERVAL_MAX: Duration = Duration::from_secs(1024);
-/// Maximum replies examined per step; bounds the cost of forged ones.
+/// The maximum number of replies examined per step. It limits the time spent on forged replies.
 const REPLIES_PER_STEP: usize = 16;
 
 pub struct TimeKeeper {
@@ -39,7 +39,8 @@ pub struct TimeKeeper {
 }
 
 impl TimeKeeper {
-    /// Creates the clock, set from the RTC if there is one, and its SNTP client. `seed` must be unpredictable.
+    /// Creates the wall clock and its SNTP client. The initial time comes from the real-time clock, if there is one.
+    /// `seed` must be unpredictable.
     pub fn new(seed: u64, boot: &BootView) -> Self {
         let mut clock = WallClock::default();
         let mut client = NtpClient::new(seed, boot.config.time_servers.clone());

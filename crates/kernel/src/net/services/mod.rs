@@ -21,13 +21,13 @@ use rayos_socket::packet::{Endpoint, protocol};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use rayos_tcp::{ServicePorts, Tcp, TcpStreams};
 
-/// Bytes transferred per connection and step, for fairness.
+/// The maximum number of bytes that one connection transfers per step, so that the others get a turn.
 const STEP_BYTES: usize = 256 * 1024;
 /// Maximum number of datagrams that a service handles per step.
 const STEP_DATAGRAMS: usize = 256;
-/// The size of echo's bounce buffer.
+/// The size of the buffer through which the echo service copies data.
 const BOUNCE_BYTES: usize = 4096;
-/// The payload of a chargen reply; the maximum that RFC 864 allows.
+/// The payload size of a chargen reply, which is the maximum that RFC 864 allows.
 pub const CHARGEN_DATAGRAM_BYTES: usize = 512;
 /// Source ports below this belong to services, which might respond to a reply and so cause a loop.
 const WELL_KNOWN_PORTS_END: u16 = 1024;
@@ -44,8 +44,8 @@ pub trait PortBinder {
 
 /// Answers the datagrams received on the open ports.
 pub trait DatagramResponder {
-    /// Passes the port's oldest datagram to `decide` and sends the chosen reply: none, the datagram itself, or
-    /// `generated`. Returns false if none is queued.
+    /// Answers the oldest datagram queued at the port. `decide` chooses whether to ignore it, echo it, or reply with
+    /// `generated`. Returns `false` if no datagram is queued.
     fn answer(
         &mut self,
         port: u16,
@@ -163,8 +163,8 @@ impl TestServices {
         }
     }
 
-    /// Aborts the oldest connection of the client with the most connections, if that client holds an unfair share
-    /// compared with the incoming client.
+    /// Tries to make room for `incoming`. If another client holds an unfair share of the connections, that client's
+    /// oldest connection is aborted.
     fn evict_for(&mut self, incoming: StreamId, streams: &mut dyn Streams) {
         let client = |id| {
             streams
@@ -330,7 +330,7 @@ counters! {
     }
 }
 
-/// A row of `net serve`.
+/// The status of one test service, as `net serve` shows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServiceView {
     pub is_offered: bool,
@@ -426,7 +426,7 @@ impl PortBinder for NetworkBinder<'_, '_> {
         invariant!(inserted.is_ok(), "each service has one port");
         let firewall = &mut self.tx.stack.firewall;
         for number in [protocol::TCP, protocol::UDP] {
-            // If the firewall's table of open ports is full, its rules alone decide.
+            // Ignore a full table of open ports. The firewall's rules then decide whether the port is reachable.
             let _ = firewall.open_port(Tenant::KERNEL, number, port);
         }
         Ok(())

@@ -5,7 +5,7 @@ use rayos_base::prng::Prng;
 
 const ATTACKER: [u8; 6] = [0x66, 0, 0, 0, 0, 0x66];
 
-/// The hardware address that a packet to the peer goes to.
+/// Returns the MAC address to which the stack sends packets for the peer.
 fn peer_mac(rig: &mut Rig) -> Vec<u8> {
     let socket = rig.tx().bind_udp(TENANT, None, 99).unwrap();
     let to = rayos_socket::packet::Endpoint::new(PEER_IP.into(), 7);

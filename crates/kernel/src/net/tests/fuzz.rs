@@ -15,7 +15,7 @@ fn own_ipv6() -> Ipv6Addr {
     "fe80::5054:ff:fe00:1".parse().unwrap()
 }
 
-/// An IPv6 packet with extension headers `chain`, each of 8 bytes.
+/// Builds an IPv6 packet. `chain` lists the types of its extension headers, which are 8 bytes each.
 fn ipv6(protocol: u8, hop_limit: u8, chain: &[u8], payload: &[u8]) -> Vec<u8> {
     let mut packet = std::vec![0x60, 0, 0, 0];
     let length = (chain.len() * 8 + payload.len()) as u16;

@@ -156,7 +156,8 @@ pub(super) struct Rig {
 }
 
 impl Rig {
-    /// A stack at 10.0.0.1 that has finished IPv6 DAD, with an open firewall.
+    /// Creates a stack with the address 10.0.0.1. Its firewall allows everything, and IPv6 duplicate address detection
+    /// has finished.
     pub(super) fn new() -> Self {
         Self::with_nic_info(|_| {})
     }

@@ -23,7 +23,8 @@ const INCOMING_BYTES_MAX: usize = 96 * 1024;
 const RECORD_COST_BYTES: usize = 512;
 /// An estimate of what rustls holds for a connection: keys, state, the peer's certificate.
 const STATE_BYTES: usize = 4096;
-/// The bytes that a connection may encrypt per tick. Once the tick's budget is spent, `SMALL_SHARE_BYTES` applies.
+/// The number of bytes that one connection may encrypt per tick. It drops to `SMALL_SHARE_BYTES` once the budget shared
+/// by all connections is spent.
 const SHARE_BYTES: usize = 64 * 1024;
 pub(super) const SMALL_SHARE_BYTES: usize = 4096;
 
@@ -36,12 +37,13 @@ const BODY_BYTES_MAX: usize = (1 << 14) + 256;
 pub(super) type Reason = &'static str;
 
 pub(super) enum LinkStage {
-    /// The handshake waits for the peer or for a worker. Its first job creates the connection.
+    /// The handshake is waiting for the peer or for a worker. The connection is `None` until the first handshake job
+    /// creates it.
     Handshake(Option<Box<Connection>>),
     /// A handshake job currently owns the connection.
     Computing,
-    /// A node-to-node connection is selecting its service: the client requests a port, and the server replies whether
-    /// it is open.
+    /// A connection between two nodes is selecting its service. The client requests a port, and the server replies
+    /// whether that port is open.
     Forwarding(Box<Connection>),
     Open(Box<Connection>),
     /// The connection has failed for the given reason, which is `None` after an abort.
@@ -85,7 +87,7 @@ pub(super) struct TlsLink {
     pub is_tcp_closed: bool,
     pub is_finished: bool,
     framing: RecordFraming,
-    /// Bytes of `buffers.plain` that were consumed.
+    /// The number of bytes of `buffers.plain` that have already been read.
     consumed: usize,
     /// A tick number, and the bytes that may still be encrypted in that tick.
     share: (u64, usize),
@@ -190,7 +192,7 @@ impl TlsLink {
             && tcp.readable(self.id).is_empty()
     }
 
-    /// Decrypts until there is something to read. Returns `false` if it must continue in the next tick.
+    /// Decrypts records until there is plaintext to read. Returns `false` if decryption was deferred to the next tick.
     pub(super) fn fill_plaintext(
         &mut self,
         tcp: &mut Tcp,
@@ -233,7 +235,7 @@ impl TlsLink {
         }
     }
 
-    /// Bytes that may still be encrypted in this tick.
+    /// Returns the number of bytes that this connection may still encrypt in this tick.
     pub(super) fn tick_budget(&self, tick: &Tick) -> usize {
         let is_writable =
             matches!(self.stage, LinkStage::Open(_)) && !self.is_finished && !self.is_tcp_closed;
@@ -265,7 +267,7 @@ impl TlsLink {
 
 #[derive(Default)]
 pub(super) struct RecordFraming {
-    /// Bytes of the current record seen so far.
+    /// The number of bytes of the current record that have been seen so far.
     seen: usize,
     body_bytes: usize,
 }
@@ -367,7 +369,7 @@ impl TlsLinks {
         }
     }
 
-    /// Queues a connection for service, in FIFO order.
+    /// Adds a connection to the end of the queue of connections to process.
     pub(super) fn wake(&mut self, id: StreamId) {
         if self
             .slot(id)

@@ -39,15 +39,15 @@ const ACCEPTS_PER_STEP: usize = 64;
 const REFUSED: Reason = "connection refused";
 
 limits! {
-    /// Memory for all TLS connections, also capped at twice the TCP buffer memory.
+    /// Bytes of memory for all TLS connections. They never use more than twice TCP's buffer budget.
     TLS_BYTES_MAX = 64 << 20;
     /// Concurrent handshake jobs, limited to leave worker capacity for other jobs.
     TLS_JOBS_MAX = 8;
-    /// Bytes per tick in each direction, after which decryption pauses and encryption is throttled.
+    /// Bytes per tick that TLS decrypts, or encrypts. Beyond this, decryption pauses and encryption slows.
     TLS_BYTES_A_TICK = 128 * 1024;
 }
 
-/// The TCP event queue reserved for TLS.
+/// The owner ID of TLS sockets, which selects the TCP event queue reserved for TLS.
 const TLS_OWNER: SocketOwner = (TCP_AUDIENCES_MAX - 1) as SocketOwner;
 /// Time allowed for a handshake, and for flushing a released connection.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -80,8 +80,8 @@ counters! {
 
 #[derive(Default)]
 pub struct Tls {
-    /// The TLS configuration, or `Err` if the certificates are unavailable. Until they are loaded, this is `None` and
-    /// handshakes wait.
+    /// The TLS configuration, or `Err` if loading the certificates failed. It is `None` until loading has finished, and
+    /// handshakes wait meanwhile.
     pub config: Option<Result<Arc<Config>, &'static str>>,
     pub counters: Counters,
     pub last_failure: Option<(Endpoint, &'static str)>,
@@ -92,7 +92,7 @@ pub struct Tls {
     backlogs: BTreeMap<u16, VecDeque<StreamId>>,
     /// Connections with a pending event, per socket owner.
     events: [VecDeque<StreamId>; TCP_AUDIENCES_MAX],
-    /// Consecutive writes to one connection, which become one record.
+    /// A buffer that collects consecutive writes to one connection, so that they are encrypted as one record.
     staged: Vec<u8>,
     staged_for: Option<StreamId>,
     tick: Tick,
@@ -174,7 +174,8 @@ impl Tls {
         Ok(())
     }
 
-    /// Aborts a stopped service's unaccepted connections, closes its TLS port and returns that port's number.
+    /// Closes the TLS port of the stopped service on `port`, and aborts the connections that the service had not
+    /// accepted. Returns the number of the TLS port.
     pub fn unlisten(&mut self, tcp: &mut Tcp, port: u16) -> Option<u16> {
         self.backlogs.remove(&port);
         for id in self.link_ids_where(|it| {
@@ -245,7 +246,8 @@ impl Tls {
             .insert(TlsLink::new(self.tick.now, id, peer, role, owner, service));
     }
 
-    /// Reads the port that another node requests or, as a client, that node's response to our request.
+    /// Advances service selection on a connection between nodes. A server reads the requested port, and a client reads
+    /// the server's response.
     fn forward(&mut self, id: StreamId, tcp: &Tcp) -> Result<(), Reason> {
         let link = self.links.get(id).ok_or(REFUSED)?;
         let requested = link

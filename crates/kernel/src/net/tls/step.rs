@@ -30,9 +30,10 @@ const BYTES_MIN: usize = 256 << 10;
 
 /// Approximate time for a key exchange and a signature.
 const HANDSHAKE_CPU_TIME: Duration = Duration::from_micros(300);
-/// Maximum records per job; enough for a whole TLS flight unless it is fragmented.
+/// The maximum number of records per handshake job. It covers all the messages that a peer sends at once, unless they
+/// are fragmented.
 const RECORDS_PER_JOB: usize = 8;
-/// Limits a job's input, so that a long upload following the handshake stays in TCP's buffer.
+/// The maximum input size of a handshake job, so that a long upload after the handshake stays in TCP's buffer.
 const BYTES_PER_JOB: usize = 8 * 1024;
 
 pub(super) type HandshakeQueueKey = (ClientKey, Instant, StreamId);
@@ -304,7 +305,7 @@ impl Tls {
         !self.handshakes.waiting.is_empty()
     }
 
-    /// Queues a handshake for a worker, once it has something to compute.
+    /// Reads the peer's handshake messages, and queues the handshake for a worker once there is work to do.
     pub(super) fn read_handshake_flight(
         &mut self,
         id: StreamId,

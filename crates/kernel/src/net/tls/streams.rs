@@ -14,7 +14,7 @@ const RECORD_BYTES: usize = 16 * 1024;
 /// The space needed for the headers and tags of all the records that a connection may write in one tick.
 const OVERHEAD_BYTES: usize = 192;
 
-/// Borrows the TLS layer for one step of a stream user.
+/// A view of both TLS and plain TCP connections as byte streams. A service borrows it for one step.
 pub struct TlsStreams<'a> {
     plain: TcpStreams<'a>,
     tls: &'a mut Tls,

@@ -28,7 +28,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     &[sole_action(&[], READ_ONLY, read_only(run))],
 )];
 
-/// Usage at which a table counts as near its limit.
+/// The usage, in per cent, at which a table is reported as nearly full.
 const NEAR_PERCENT: u64 = 80;
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

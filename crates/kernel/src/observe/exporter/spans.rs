@@ -185,7 +185,7 @@ mod tests {
     use rayos_base::wall_clock::TimeSource;
     use rayos_base::wall_time::WallTime;
 
-    /// Ends `count` spans, one per second so that all are sampled.
+    /// Records `count` finished spans. They are one second apart, so that all of them are sampled.
     fn end(spans: &mut SpanRecorder, count: u64) -> Instant {
         let header = b"00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
         let mut now = Instant::ZERO;

@@ -18,7 +18,7 @@ const BAR_SECONDS: usize = 10;
 const SPARKLINE_BARS: usize = HISTORY_SECONDS / BAR_SECONDS;
 const HEIGHTS: [&str; 8] = ["▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"];
 
-/// The table layout for series of one unit.
+/// The layout of a table whose series all have the same unit.
 struct TableLayout {
     title: &'static str,
     fits: fn(&HistorySeries) -> bool,
@@ -105,7 +105,8 @@ fn add_points(history: &History, form: &TableLayout, series: &HistorySeries, rep
     }
 }
 
-/// Returns a row's value, with counters converted to a rate per second and time spent to a per-mille share.
+/// Returns the series' value in a row. A count is converted to a rate per second. Time spent is converted to
+/// thousandths of the row's duration.
 fn amount(series: &HistorySeries, row: &HistoryRow) -> Option<u64> {
     let value = row.value(series)?;
     let per = match series.kind {
@@ -114,7 +115,7 @@ fn amount(series: &HistorySeries, row: &HistoryRow) -> Option<u64> {
         SeriesKind::Gauge | SeriesKind::Latency => return Some(value),
     };
     let elapsed = row.to.since(row.from).as_nanos().max(1);
-    // A per-mille share or a rate fits in a `u64` if its count did.
+    // The result is assumed to fit in a `u64`, as the original value does.
     Some((u128::from(value) * per / u128::from(elapsed)) as u64)
 }
 

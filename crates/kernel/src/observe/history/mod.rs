@@ -17,15 +17,15 @@ use rayos_base::measurement::{Measurement, MeasurementVisitor, Value};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
-/// Maximum length of the label that distinguishes series of one name, such as an interface name.
+/// The maximum length of a series' label, such as an interface name. Labels distinguish the series of one metric.
 pub(crate) const LABEL_BYTES: usize = 24;
 
 limits! {
-    /// Metric series in the history, at 3 KiB each; enough for 32 cores, 4 disks and 8 network ports.
+    /// The maximum number of series in the history (3 KiB each). Enough for 32 cores, 4 disks and 8 ports.
     HISTORY_SERIES_MAX = 128;
-    /// Five minutes of 1-second samples, enough to show the effect of an operator's recent action.
+    /// The number of 1-second samples kept for each series. They cover five minutes.
     HISTORY_SECONDS = 300;
-    /// One hour of 10-second samples.
+    /// The number of 10-second samples kept for each series. They cover one hour.
     HISTORY_TENS = 360;
 }
 
@@ -59,7 +59,7 @@ const RECORDED: &[&str] = &[
 const PERIOD: Duration = Duration::from_secs(1);
 /// Minimum duration of a row, so that a late tick does not write two rows at once.
 const PERIOD_MIN: Duration = Duration::from_millis(500);
-/// The number of 1 s rows aggregated into one row.
+/// The number of 1 s rows that are combined into one 10 s row.
 const DOWNSAMPLE_FACTOR: usize = 10;
 const SLOTS: usize = HISTORY_SECONDS + HISTORY_TENS;
 const _: () = assert!(HISTORY_SECONDS.is_multiple_of(DOWNSAMPLE_FACTOR));
@@ -106,7 +106,7 @@ impl Default for History {
 }
 
 impl History {
-    /// Writes the next row from the measurements that `measure` visits.
+    /// Appends a row to the history. `measure` must pass each current measurement to the visitor.
     pub fn sample(&mut self, now: Instant, measure: impl FnOnce(&mut MeasurementVisitor<'_>)) {
         measure(&mut |measurement| self.record(measurement));
         // The first sample only sets the counters' baselines.
@@ -166,7 +166,7 @@ impl History {
         seconds.map(|number| self.rows[number % HISTORY_SECONDS])
     }
 
-    /// All rows, oldest first: 10 s rows up to where the 1 s rows begin.
+    /// Returns the whole history, oldest row first. It uses 10 s rows for the older part and 1 s rows for the rest.
     pub fn rows(&self) -> impl Iterator<Item = HistoryRow> {
         let seconds = self.second_rows();
         let first = seconds.clone().next().map(|row| row.from);
@@ -302,7 +302,7 @@ impl HistorySeries {
         };
     }
 
-    /// The counter's increase; `None` for the first sample and after a reset.
+    /// Returns the counter's increase since the previous sample, or `None` for the first sample and after a reset.
     fn increase(&mut self, count: u64) -> Option<u64> {
         count.checked_sub(self.last_count.replace(count)?)
     }

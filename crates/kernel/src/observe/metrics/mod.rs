@@ -15,7 +15,8 @@ use rayos_base::measurement::{Labels, Measurement, Value};
 use rayos_base::report::LazyLines;
 use rayos_base::time::Duration;
 
-/// Bucket bounds are powers of two from 1 us to 9 s; longer times fall into `+Inf`.
+/// The exponents of the histogram bucket bounds, which are powers of two from about 1 us to 9 s. Longer times fall into
+/// the `+Inf` bucket.
 const POWERS: core::ops::Range<u32> = 10..34;
 
 /// One measurement in a snapshot.

@@ -17,7 +17,7 @@ const COUNT: ArgumentKind = ArgumentKind::Number {
     min: 1,
     max: super::ALERT_EVENTS_MAX as u64,
 };
-/// Events shown by default.
+/// The number of events shown by default.
 const EVENTS_SHOWN: u64 = 20;
 
 pub(super) const COMMANDS: CommandTable = &[command(

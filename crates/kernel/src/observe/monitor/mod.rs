@@ -30,13 +30,13 @@ use watcher::{AlertEvaluator, RuleOrigin};
 pub(crate) const LOG: LogArea = LogArea::small("alerts", 25, 1);
 
 limits! {
-    /// Alert rules, including the built-in ones.
+    /// The maximum number of alert rules, including the built-in ones.
     ALERT_RULES_MAX = 35;
-    /// Series tracked by alert rules: one for each limit and service, plus some for disks and cores.
+    /// The maximum number of series that alert rules track, such as one per limit, service, disk or core.
     ALERT_SERIES_MAX = 512;
-    /// Alert events retained for `monitor history`.
+    /// The maximum number of alert events kept for `monitor history`.
     ALERT_EVENTS_MAX = 1024;
-    /// Alert notifications queued for delivery to the webhook.
+    /// The maximum number of alert notifications queued for the webhook.
     ALERT_NOTICES_MAX = 64;
 }
 
@@ -77,7 +77,7 @@ impl Monitor {
         self.watcher.remove(cx.now(), name, &mut notify)
     }
 
-    /// The differences from the built-in and configured rules, one per line.
+    /// Returns the changes made to the built-in and configured rules, one per line.
     fn changes(&self) -> String {
         let mut text = String::new();
         let added = self.watcher.rules().iter();
@@ -97,7 +97,7 @@ impl Monitor {
         text
     }
 
-    /// Replays shell changes from before the restart; changes made since then take precedence.
+    /// Reapplies the changes made in the shell before the restart. Changes made after the restart take precedence.
     fn restore(&mut self, cx: &KernelContext, text: &str) {
         for (verb, argument) in text.lines().filter_map(|line| line.split_once(' ')) {
             let name = argument.split(' ').next().unwrap_or_default();
@@ -161,7 +161,7 @@ impl Monitor {
         });
     }
 
-    /// Whether all changes are durable, or no log is available.
+    /// Returns true if all changes are durable, or if there is no log to write them to.
     fn is_persisted(&self, cx: &KernelContext) -> bool {
         let logs = cx.get::<Storage>().system_disk.logs();
         logs.is_none_or(|logs| {

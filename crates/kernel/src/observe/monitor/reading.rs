@@ -13,7 +13,7 @@ use rayos_base::unit::Unit;
 pub(super) struct RawSample {
     /// The value in its base unit; for a histogram, the sum of all times.
     pub amount: u64,
-    /// The number of events, for a histogram.
+    /// The number of recorded events, if the metric is a histogram.
     events: Option<u64>,
     pub is_counter: bool,
     pub unit: Unit,
@@ -98,7 +98,8 @@ const fn increase(now: u64, before: u64) -> u64 {
 }
 
 impl TimedSample {
-    /// Computes the reading. Returns `None` if it needs a previous sample, elapsed time or events, and has none.
+    /// Computes the reading. Returns `None` if a required input is missing: there is no previous sample, no time has
+    /// passed, or no events occurred.
     pub(super) fn read(
         &self,
         scale: &ThresholdScale,

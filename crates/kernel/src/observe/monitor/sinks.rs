@@ -25,7 +25,7 @@ use rayos_base::time::Instant;
 use rayos_base::wall_clock::WallClock;
 use rayos_http::{PostBody, Url};
 
-/// The format's placeholder for an unknown time.
+/// The value that stands for an unknown time in the webhook payload.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
 /// Cluster-wide metrics. Their alerts have the same identity on all nodes, so receivers see a single alert.
 const CLUSTER_WIDE: [&str; 6] = [
@@ -170,9 +170,9 @@ counters! {
 pub(super) struct Webhook {
     pub counters: WebhookCounters,
     waiting: Table<AlertNotice, ALERT_NOTICES_MAX>,
-    /// Notices dropped on overflow.
+    /// The number of notices dropped because the queue was full.
     dropped: u64,
-    /// The number of the event in flight.
+    /// The sequence number of the event that is being sent.
     sending: Option<u64>,
     pub sender: HttpDelivery,
 }
@@ -242,7 +242,7 @@ pub(super) struct AlertPayload<'a> {
 }
 
 impl AlertPayload<'_> {
-    /// Writes the labels that identify the alert throughout its life: all but the severity.
+    /// Writes the labels that identify the alert. The severity is left out, because it can change.
     fn write_identity(&self, out: &mut dyn Write) -> fmt::Result {
         let AlertNotice { event, rule } = self.notice;
         write!(out, "\"alertname\":{}", JsonString(&event.rule))?;

@@ -18,7 +18,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::unit::Unit;
 
 pub(super) const EVALUATION_INTERVAL: Duration = Duration::from_secs(5);
-/// After this long without an evaluation, the hold and quiet timers restart.
+/// If no evaluation runs for this long, the timers for firing and resolving alerts restart.
 const GAP: Duration = Duration::from_secs(20);
 
 /// Where a rule comes from.
@@ -155,7 +155,7 @@ impl AlertEvaluator {
             .is_some()
     }
 
-    /// Acknowledges a rule's firing alerts; returns their number.
+    /// Acknowledges a rule's firing alerts, and returns how many were acknowledged.
     pub(super) fn acknowledge(&mut self, name: &str) -> usize {
         let number = self.find(name).map(|watch| watch.number);
         let of_rule = self.series.iter_mut().filter(|it| Some(it.rule) == number);
@@ -293,7 +293,7 @@ fn event(
     }
 }
 
-/// Whether the rule tests a share of `measurement`.
+/// Returns whether `measurement` is the denominator of the rule's ratio.
 fn is_denominator(rule: &AlertRule, measurement: &Measurement<'_>) -> bool {
     matches!(&rule.condition, AlertCondition::Beyond(bound)
         if matches!(&bound.scale, ThresholdScale::FractionOf(total) if total.as_str() == measurement.name))
@@ -306,7 +306,7 @@ fn matches_label(rule: &AlertRule, measurement: &Measurement<'_>) -> bool {
 
 type AllSeries = Table<AlertSeries, ALERT_SERIES_MAX>;
 
-/// The series of a measurement; `None` if it needs none or the table is full.
+/// Returns the series that tracks a measurement, or `None` if no series is needed or the table is full.
 fn series_of<'s>(
     all: &'s mut AllSeries,
     watch: &ActiveRule,
@@ -509,7 +509,7 @@ impl FiringAlert {
     }
 }
 
-/// Whether a sample needs its own series. A counter at 0 gets one only if the rule requires it.
+/// Returns whether a series must be created for the sample. A counter at 0 is tracked only if the rule requires it.
 pub(super) fn needs_series(rule: &AlertRule, sample: &RawSample) -> bool {
     match &rule.condition {
         AlertCondition::Absent => true,

@@ -60,7 +60,7 @@ impl Series {
     }
 }
 
-/// The time per operation over all samples.
+/// The distribution of the time that one operation takes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Percentiles {
     series: Series,
@@ -245,7 +245,7 @@ impl Tables {
         Percentiles { series, picos }
     }
 
-    /// Untimed setup for a sample.
+    /// Prepares the tables for a sample. This work is not timed.
     fn prepare(&mut self, series: Series, sample: usize) {
         let packet = match series {
             Series::FirewallCheck => workload::packet,

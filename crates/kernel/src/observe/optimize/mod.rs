@@ -31,10 +31,10 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 pub struct Optimizer {
     level: OptimizeLevel,
     bench: Bench,
-    /// The firewall's check count in the previous tick.
+    /// The total number of packets that the firewall had checked as of the previous tick.
     packets: u64,
     awake_until: Instant,
-    /// Number of ticks after which the optimisation level kept the control loop awake.
+    /// The number of times that the optimisation level kept the control loop from sleeping after a tick.
     ticks_awake: u64,
 }
 
@@ -96,7 +96,7 @@ pub enum OptimizeLevel {
 impl OptimizeLevel {
     pub const ALL: [Self; 4] = [Self::Search, Self::Cache, Self::Linger, Self::Poll];
     pub const MAX: u64 = Self::ALL.len() as u64 - 1;
-    /// How long `Linger` waits for the next packet: a round trip in a data centre.
+    /// How long `Linger` waits for the next packet. This is about one round trip in a data centre.
     pub const LINGER: Duration = Duration::from_micros(100);
 
     /// The level with the given number, or the highest level if the number is out of range.

@@ -417,7 +417,8 @@ pub(super) fn threads_and_jobs(
     Ok(())
 }
 
-/// Shows heap use by allocation site: the innermost function outside the allocator.
+/// Shows heap use by allocation site. The site is the innermost function on the stack that is not part of the
+/// allocator.
 pub(super) fn memory(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let profiler = profiler(cx)?;
     let names = Symbolizer(profiler.symbols().ok());

@@ -30,7 +30,7 @@ pub(super) const COMMANDS: CommandTable = &[
     ),
 ];
 
-/// Sums the sites' counters per allocating call, labelled with its function and line.
+/// Adds up the counters for each call that allocates. Each sum is labelled with the call's function and line.
 fn sums(
     cx: &KernelContext,
     of: fn(&AllocationSite) -> [u64; 4],

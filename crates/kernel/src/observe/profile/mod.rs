@@ -1,6 +1,7 @@
 //! CPU profiles, built from sampled call stacks.
 //!
-//! Limits: `PROFILES_MAX` profiles in a sixteenth of the heap; the oldest are evicted.
+//! Limits: at most `PROFILES_MAX` profiles are kept, using at most a sixteenth of the heap. The oldest are evicted
+//! first.
 
 mod commands;
 mod heap;
@@ -21,9 +22,9 @@ use rayos_base::time::{Duration, Instant};
 use tree::{CallNode, CallTree, Symbolizer};
 
 limits! {
-    /// Profiles kept in memory; about three hours of consecutive 20-second profiles.
+    /// The maximum number of profiles kept in memory. At 20 seconds each, they cover about three hours.
     PROFILES_MAX = 512;
-    /// Call tree nodes per profile; a busy machine needs a few hundred.
+    /// The maximum number of call tree nodes per profile. A busy machine needs a few hundred.
     PROFILE_NODES_MAX = 8 * 1024;
 }
 
@@ -34,9 +35,9 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|cx| Box::new(Profiles::new(cx)))
 };
 
-/// Default samples per second and core.
+/// The default number of samples per second on each core.
 const RATE_DEFAULT: u64 = 100;
-/// Length of an automatic profile: 2000 samples of a busy core.
+/// The duration of an automatic profile. A busy core takes 2000 samples in this time.
 const AUTO_DURATION: Duration = Duration::from_secs(20);
 /// The number of samples that a core may take between two drains of its buffer. The buffer holds many more.
 const SAMPLES_PER_DRAIN: u64 = 100;
@@ -67,7 +68,7 @@ struct Recording {
     until: Option<Instant>,
     /// When samples are fetched next.
     due: Instant,
-    /// The rule that decides whether to retain the profile, or `None` if it was started manually.
+    /// The rule that decides whether to retain the profile. It is `None` for a manually started profile.
     rule: Option<ProfileTrigger>,
     before: Baseline,
 }

@@ -20,7 +20,8 @@ const NONE: u16 = 0;
 
 /// The fixed-point scale of shares, which are given in millionths.
 pub(super) const SHARE_SCALE: i64 = 1_000_000;
-/// 3.29 squared, as a fraction; 0.1 % of a normal distribution lies beyond 3.29 standard deviations.
+/// The square of the z-score 3.29, in thousandths. Only 0.1 % of a normal distribution lies beyond 3.29 standard
+/// deviations.
 const Z_SQUARED: u128 = 10_828;
 const Z_SQUARED_SCALE: u128 = 1_000;
 
@@ -28,7 +29,7 @@ const Z_SQUARED_SCALE: u128 = 1_000;
 pub(crate) struct CallNode {
     /// The low 32 bits of the function's start address.
     pub function: u32,
-    /// Samples in which this was the innermost frame.
+    /// The number of samples in which this call was the innermost frame.
     pub self_samples: u32,
     pub caller: u16,
     first_callee: u16,
@@ -105,7 +106,7 @@ impl CallTree {
         Some(new as u16)
     }
 
-    /// The samples of each node, including its callees.
+    /// Returns the sample count of each node, including the samples of its callees.
     pub(crate) fn totals(&self) -> Vec<u32> {
         let mut totals: Vec<u32> = self.nodes.iter().map(|node| node.self_samples).collect();
         for index in (1..totals.len()).rev() {
@@ -246,7 +247,7 @@ impl ProfileDifference {
     }
 }
 
-/// All functions with self time in either profile, the largest significant change first.
+/// Compares each function that has self time in either profile. The largest significant change comes first.
 pub(super) fn compare(before: &CallTree, after: &CallTree) -> Vec<ProfileDifference> {
     let (first, second) = (before.hotspots(), after.hotspots());
     let own = |spots: &[Hotspot], function| {
@@ -340,7 +341,7 @@ mod tests {
         assert_eq!(tree.nodes[1].self_samples as usize, PROFILE_NODES_MAX + 2);
     }
 
-    /// Draws samples of functions with the given time weights.
+    /// Builds a call tree from random samples. `shares` gives the relative time spent in each function.
     fn drawn(prng: &mut Prng, shares: &[u64], samples: u32) -> CallTree {
         let mut tree = CallTree::default();
         for _ in 0..samples {

@@ -190,7 +190,8 @@ impl AlignedSpan<'_> {
     }
 }
 
-/// A span waiting to be aligned, with its depth and, if it has a parent, the parent's start time and span.
+/// A span that is waiting to be aligned. The fields are the span, its depth, and the start time and span of its parent,
+/// if any.
 type Next<'a> = (&'a NodeSpan, usize, Option<(i128, &'a NodeSpan)>);
 
 #[derive(Default)]
@@ -335,7 +336,8 @@ fn attributes(span: &NodeSpan) -> String {
     text
 }
 
-/// One line per event: nanoseconds since the start of the trace, and the name.
+/// Formats a span's events, one per line. Each line has the nanoseconds since the start of the trace and the event's
+/// name.
 fn events(it: &AlignedSpan<'_>) -> String {
     let mut text = String::new();
     for (name, at) in &it.span.events {
@@ -345,7 +347,7 @@ fn events(it: &AlignedSpan<'_>) -> String {
     text
 }
 
-/// A span's name, indented by its depth, with the node that it called.
+/// Displays a span's name, indented by its depth, and the node that the span called.
 struct IndentedName<'a>(&'a AlignedSpan<'a>);
 
 impl fmt::Display for IndentedName<'_> {

@@ -29,7 +29,8 @@ use rayos_wal::{Log, LogArea, Lsn};
 /// Timeout for reading from the disk.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The most messages copied in one step. It is small because the message ring is locked, with interrupts off.
+/// The maximum number of messages copied per batch. It is small because copying locks the message ring and disables
+/// interrupts.
 const MESSAGES_PER_BATCH: usize = 16;
 const SOURCE_BYTES_MAX: usize = 32;
 const HEADER_BYTES: usize = 3 * 8 + 2;
@@ -145,7 +146,7 @@ impl PersistentLog {
     }
 }
 
-/// The records that a request covers; `Unknown` until the log has been replayed.
+/// Returns the range of records that a request covers, or `Unknown` if the log has not been replayed yet.
 fn range(
     request: LogQueryRequest,
     trail: &AuditTrailWriter,
@@ -184,7 +185,7 @@ pub struct KernelLogWriter {
     /// The number of this boot, once the log is open.
     boot: Option<u64>,
     next: u64,
-    /// The identity of the log in which this boot has the number `boot`.
+    /// The identity of the on-disk log. The number in `boot` is valid only for that log.
     identity: u64,
     /// Identity of the previously used log, and this boot's number in it.
     previous_log: Option<(u64, u64)>,
@@ -274,7 +275,7 @@ impl KernelLogWriter {
         });
     }
 
-    /// Forgets the current disk; the next one is replayed from scratch.
+    /// Forgets the current disk. The next disk's log is replayed from the beginning.
     pub fn detach(&mut self) {
         self.last = None;
         self.newest = None;
@@ -362,7 +363,7 @@ struct NewestBoot {
 struct CurrentBoot {
     boot: u64,
     lsn: Lsn,
-    /// The LSN of a start record with this boot's number. The record is written again when the log evicts it.
+    /// The LSN of this boot's start record. If the log evicts that record, a new one is written.
     marker_lsn: Lsn,
     /// The chain link after the newest entry in the log.
     at: ChainLink,
@@ -377,7 +378,7 @@ impl AuditTrailWriter {
         }
     }
 
-    /// Forgets the current disk; the next one is replayed from scratch.
+    /// Forgets the current disk. The next disk's log is replayed from the beginning.
     pub fn detach(&mut self) {
         self.past = StoredTrailSummary::default();
         self.newest = None;
@@ -399,8 +400,8 @@ impl AuditTrailWriter {
         }
     }
 
-    /// Resumes after a temporary disk failure without duplicating this boot's entries. Returns whether the disk has
-    /// such entries.
+    /// Resumes after a temporary disk failure without duplicating entries. Returns whether the disk already holds
+    /// entries from this boot.
     fn resume(&mut self, trail: &AuditTrail) -> bool {
         let (Some(last), Some(newest)) = (self.past.last, self.newest) else {
             return false;
@@ -436,7 +437,8 @@ impl AuditTrailWriter {
                 marker_lsn,
                 at,
             });
-            // Also add an audit entry that names the previous boot's last hash, so that the hash chain protects it.
+            // Also record the previous boot's last hash in an audit entry, so that the hash chain covers the link
+            // between the boots.
             trail.append(now, TrailEvent::joined(before.as_ref()));
         }
     }
@@ -448,7 +450,7 @@ impl AuditTrailWriter {
         };
         let (boot, link, base) = (current.boot, current.at, trail.chain().base());
         let has_gap = link.entries < base.entries;
-        // Write a new start record if entries were missed, or if the last one with this boot's number was overwritten.
+        // Write a new start record if entries were missed, or if this boot's start record was overwritten.
         if has_gap || current.marker_lsn < log.first_lsn() {
             let before = TrailPosition { boot, link };
             let link = if has_gap { base } else { link };
@@ -474,7 +476,7 @@ impl AuditTrailWriter {
         true
     }
 
-    /// Counts the unwritten entries before `below` as missed.
+    /// Counts as missed every unwritten entry whose number is less than `below`.
     fn miss(&mut self, below: u64) {
         self.missed += below.saturating_sub(self.accounted);
         self.accounted = self.accounted.max(below);

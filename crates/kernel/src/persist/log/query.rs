@@ -15,9 +15,9 @@ use rayos_wal::{Log, LogDamage, LogError, LogReadOutcome, Lsn};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogQueryRequest {
-    /// The newest entries of the trail from before this boot.
+    /// Reads the newest `count` audit entries from earlier boots.
     Trail { count: u64 },
-    /// The messages of the boot before this one.
+    /// Reads the log messages of the previous boot.
     Messages,
     /// Verifies the hash chain of the stored audit trail.
     Check,
@@ -43,7 +43,7 @@ enum QueryError {
 }
 
 pub struct LogQuery {
-    /// The channel for the result, or `None` once the result was sent or the caller has left.
+    /// The channel for the result. It is `None` once the result has been sent or the caller has stopped waiting.
     pub(super) reply: Option<Sender<Self>>,
     pub(super) request: LogQueryRequest,
     is_reading: bool,

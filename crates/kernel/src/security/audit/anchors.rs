@@ -1,7 +1,7 @@
-//! Anchors: the head of the trail, periodically extended into a PCR.
+//! Anchors the audit trail by periodically extending a PCR with its hash.
 //!
-//! Limits: the last `AUDIT_ANCHORS_MAX` anchors are kept.
-//! Invariants: one anchor is pending at a time; one that gets no answer counts as failed.
+//! Limits: the last `AUDIT_ANCHORS_MAX` anchors are kept. Invariants: at most one anchor is pending. An anchor fails if
+//! the TPM does not answer.
 
 use super::entry::ChainLink;
 use crate::security::limits::{AUDIT_ANCHORS_MAX, AUDIT_ENTRIES_MAX};
@@ -23,7 +23,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Anchor {
     pub head: Digest,
-    /// The number of entries that the head covers.
+    /// The number of entries that the anchored hash covers.
     pub entries: u64,
 }
 
@@ -31,7 +31,7 @@ named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum AnchoredIn {
         Tpm => "tpm",
-        /// The PCR bank that the kernel emulates without a TPM.
+        /// The emulated PCR bank, which the kernel uses if there is no TPM.
         Software => "software",
     }
 }

@@ -68,7 +68,7 @@ pub fn from_device_record(record: &AuditRecord) -> Option<TrailEvent> {
             before,
             after,
         } => {
-            // `subject` is the owner of the quota; who changed it is not recorded.
+            // `subject` is the owner of the quota. The record does not say who changed the quota.
             let limit = |limit| Limit(limit, resource.unit());
             let (before, after) = (limit(*before), limit(*after));
             let event = TrailEvent::new(Kind::System, Verb::SetQuota, resource.name())

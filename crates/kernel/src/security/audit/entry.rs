@@ -23,7 +23,7 @@ pub struct AuditEntry {
     /// Sequence number since boot, from 0.
     pub number: u64,
     pub at: Instant,
-    /// Number of occurrences; repeats share an entry.
+    /// The number of times that the event occurred. Repeated events share one entry.
     pub times: u32,
     pub level: Level,
     pub kind: Kind,
@@ -106,8 +106,7 @@ impl ChainLink {
     }
 }
 
-/// Defines enums with names. The names are part of what is hashed and exported, so they
-/// must never change.
+/// Defines enums whose variants have string names. The names are hashed and exported, so they must never change.
 macro_rules! words {
     ($( $(#[$about:meta])* $type:ident { $( $(#[$note:meta])* $word:ident = $name:literal, )+ } )+) => { $(
         $(#[$about])*
@@ -175,7 +174,7 @@ words! {
         Join = "join",
         /// A response to a threat.
         Respond = "respond",
-        /// A response was reverted or has expired.
+        /// A response to a threat was reverted or has expired.
         Undo = "undo",
     }
     Outcome {
@@ -302,7 +301,8 @@ impl TrailEvent {
         Self::session_line(subject, "shell", line)
     }
 
-    /// Like `line`, for sessions that share a subject; `session` distinguishes them.
+    /// Creates the event for a line typed in one of several sessions that share a subject. `session` identifies the
+    /// session.
     pub fn session_line(subject: Subject, session: &str, line: &str) -> Self {
         Self::new(Kind::User, Verb::Type, session)
             .by(subject)
@@ -376,7 +376,7 @@ impl TrailEvent {
         }
     }
 
-    /// Creates the event that reports that anchoring has started to fail, or has recovered.
+    /// Creates the event for when anchoring starts to fail or recovers.
     pub(super) fn anchored(record: &AnchorRecord) -> Self {
         let event = Self::new(Kind::Security, Verb::Anchor, "pcr 12");
         let entries = record.anchor.entries;

@@ -62,7 +62,7 @@ pub struct AuditCounts {
     pub by_level: [u64; Level::ALL.len()],
     pub by_kind: [u64; Kind::ALL.len()],
     pub by_outcome: [u64; Outcome::ALL.len()],
-    /// Denied operations as the gate and the device handlers count them.
+    /// The number of denied operations, counted in the same way as by the gate and the device handlers.
     pub operations_denied: u64,
 }
 
@@ -394,7 +394,7 @@ impl RepeatMerger {
         }
     }
 
-    /// Takes the repeats of an expired merge window, as one event.
+    /// Removes a merge window that has expired, and returns its repeats as one event.
     pub fn take_expired(&mut self, now: Instant) -> Option<TrailEvent> {
         while let Some(index) = self.open.iter().position(|repeat| now >= repeat.until) {
             let repeat = self.open.remove(index)?;
@@ -405,7 +405,7 @@ impl RepeatMerger {
         None
     }
 
-    /// Events that are being merged, with the repeats that have no entry yet.
+    /// Returns each event that is being merged, with the number of its repeats that have not been recorded yet.
     pub fn pending_repeats(&self) -> impl Iterator<Item = (&TrailEvent, u32)> {
         self.open.iter().map(|repeat| (&repeat.event, repeat.times))
     }

@@ -16,7 +16,7 @@ use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};
 
-/// The number of entries verified in one tick (a slice). A full trail takes 128 ticks.
+/// The number of entries in a slice, which is the part verified in one tick. A full trail takes 128 ticks.
 const SLICE_ENTRIES: usize = 64;
 /// The pause between slices when no command is waiting for the result.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -27,7 +27,7 @@ const VERIFY_FIRST: Duration = Duration::from_secs(1);
 /// The time limit of an `audit verify`.
 pub const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A chain to verify: in memory, or in an export.
+/// A hash chain that can be verified, such as the in-memory trail or an export of it.
 pub trait ChainSource {
     /// Returns the position before the first entry.
     fn base(&self) -> ChainLink;
@@ -129,7 +129,7 @@ impl ChainCheck {
         }
     }
 
-    /// Checks one entry; returns the result after the last one or at the first problem.
+    /// Checks the next entry. Returns the result once all entries are checked or a problem is found.
     pub fn step(&mut self, source: &dyn ChainSource) -> Option<Result<(), ChainFinding>> {
         let Some(linked) = source.entry(self.index) else {
             return Some(self.end(&source.head()));
@@ -188,7 +188,7 @@ impl ChainCheck {
         if self.index > 0 && self.at == *head || linked.entry.number != self.at.entries {
             return self.inserted(linked);
         }
-        // Either the head or the number of entries is wrong; the head is reported.
+        // Either the head or the number of entries is wrong. Report the problem as a wrong head.
         ChainFinding::Head {
             entries: self.at.entries,
         }
@@ -270,7 +270,8 @@ impl ChainCheck {
     }
 }
 
-/// Whether the entry with the next number, at any position, continues from this entry's hash.
+/// Returns whether this entry's successor by number links to this entry's hash. The successor may be anywhere in the
+/// source.
 fn links_to_next(linked: &LinkedEntry<'_>, source: &dyn ChainSource) -> bool {
     let mut others = (0..).map_while(|index| source.entry(index));
     let is_next =
@@ -317,7 +318,7 @@ pub struct IntactChain {
 #[derive(Default)]
 pub struct Verification {
     running: Option<Run>,
-    /// Waiting callers, each with the number of the verification it needs.
+    /// The waiting callers. Each is paired with the sequence number of the verification that it waits for.
     waiting: Vec<(Sender<VerificationResult>, u64)>,
     started: u64,
     last: Option<VerificationResult>,
@@ -390,16 +391,15 @@ pub enum TamperKind {
     /// Changes the entry's text.
     Change,
     Drop,
-    /// Swaps the entry with the next one, or with the previous one if it is the last.
+    /// Swaps the entry with its successor. The last entry is swapped with its predecessor instead.
     Reorder,
-    /// Inserts a forged entry with the same number before the entry.
+    /// Inserts a forged entry in front of the real one, with the same number.
     Insert,
     /// Changes the entry's text and recomputes all hashes from there on, like an attacker who can write kernel memory.
     Rewrite,
 }
 
 impl AuditTrail {
-    /// Requests a verification.
     pub fn verify(&mut self, reply: Sender<VerificationResult>) {
         let verification = &mut self.verification;
         verification.waiting.push((reply, verification.started + 1));
@@ -437,7 +437,7 @@ impl AuditTrail {
         }
     }
 
-    /// Compares the chain, already found intact, with the anchors.
+    /// Compares the chain with the anchors, after its hashes have been verified.
     fn check_anchors(&self, checked: u64) -> Result<IntactChain, ChainFinding> {
         let (mut anchors, mut anchors_evicted) = (0, 0);
         for record in self

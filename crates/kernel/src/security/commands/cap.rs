@@ -124,7 +124,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-/// Formats a capability set, as `all` if it equals `full`.
+/// Formats a capability set. A set that equals `full` is shown as `all`.
 fn set_text(set: CapabilitySet, full: CapabilitySet) -> String {
     match set == full {
         true => "all".into(),

@@ -13,7 +13,7 @@ use rayos_policy::{
 
 const VERB: ArgumentKind = ArgumentKind::Keyword(&Verb::NAMES);
 
-/// Shows the result of every stage, not only of the one that decides.
+/// The option that shows the result of every policy stage, instead of only the deciding stage.
 const WHY: ArgumentKind = ArgumentKind::Keyword(&["--why"]);
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
@@ -59,7 +59,7 @@ pub(crate) fn malformed(error: PolicySyntaxError) -> Failure {
     Failure::malformed(format_args!("{error}"))
 }
 
-/// Parses a context name, or a subject, which stands for its current context.
+/// Parses the name of a context or a subject. For a subject, returns its current context.
 fn read_subject(policy: &Policy, word: &str) -> Result<ContextId, Failure> {
     let subject = Subject::parse(word).map(|subject| policy.context_of(subject));
     let id = subject.or_else(|| policy.find_context(word));
@@ -79,7 +79,7 @@ struct CheckedAccess<'a> {
     explanation: Explanation,
 }
 
-/// The reason for a stage's result; sized for a rule, the longest case.
+/// The reason for a stage's result. The capacity fits the text of a rule, which is the longest reason.
 type StageReason = Text<192>;
 
 impl CheckedAccess<'_> {
@@ -109,7 +109,7 @@ impl CheckedAccess<'_> {
         }
     }
 
-    /// All stages in order, including those after the deciding one.
+    /// Reports the result of every stage in order, including the stages after the deciding one.
     fn report_stages(&self, report: &mut Report) {
         let Explanation {
             levels,

@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     },
 )];
 
-/// Bytes of the log in one report; each takes two hexadecimal digits.
+/// The maximum number of log bytes exported in one report. Each byte takes two hexadecimal digits.
 const EXPORT_BYTES: usize = 8 * 1024;
 /// Maximum number of events in one report.
 const EVENTS_SHOWN: usize = 256;

@@ -26,7 +26,7 @@ use rayos_tpm::client::{TpmClient, TpmClientState, TpmError, TpmJob, TpmJobId, T
 use rayos_tpm::codec::pcr::BankDigests;
 use rayos_tpm::limits::{PCRS_SHOWN, TPM_JOBS_MAX};
 
-/// Maximum length of the reason why no TPM is in use.
+/// The maximum length of the text that explains why no TPM is in use.
 pub(crate) const REASON_BYTES: usize = 120;
 
 pub(crate) type Reason = Text<REASON_BYTES>;
@@ -48,32 +48,32 @@ enum Stage {
     Starting,
     /// The kernel's code is being hashed; all other measurements wait for it.
     Hashing,
-    /// Everything is measured, but some extends are pending.
+    /// Everything is measured, but the TPM has not finished extending the PCRs.
     Measuring,
     Complete,
 }
 
-/// The steps from a transient failure back to `RootOfTrust::Tpm`.
+/// The steps of returning to `RootOfTrust::Tpm` after a temporary TPM failure.
 #[derive(Clone, Copy)]
 enum Recovery {
     RetryAt(Instant),
     /// Reading the PCRs, because an extend that timed out may still have taken effect.
     Reading(TpmJobId),
-    /// Extending the event at this index of the log.
+    /// Extending a PCR with the event at this index of the log.
     Extending(TpmJobId, usize),
 }
 
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// The state that reports show when part of the boot is missing from the TPM's PCRs.
+/// The status text for a boot that is only partly recorded in the TPM's PCRs.
 pub(crate) const NOT_MEASURED: &str = "not attested: a measurement is missing";
 const UNLOGGED_EVENTS: &str =
     "not attested: the PCRs contain events that the firmware's log does not";
 
 /// How long the boot waits for the TPM; long enough for very slow ones.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Random bytes that the kernel reads from the TPM at boot.
+/// The number of random bytes that the kernel reads from the TPM at boot.
 const ENTROPY_BYTES: usize = 32;
 
 /// The ordinal number of a measurement.
@@ -89,7 +89,7 @@ pub struct MeasuredBoot {
     /// Pending measurements, oldest first, with the TPM job that extends the PCR.
     waiting: Box<Queue<(Option<TpmJobId>, Measurement), TPM_JOBS_MAX>>,
     pcr_job: Option<TpmJobId>,
-    /// The PCRs before the kernel's first extend.
+    /// The values of the PCRs before the kernel extended any of them.
     initial_pcrs: Option<[Digest; PCRS_SHOWN]>,
     inputs: BootInputs,
     path: &'static str,
@@ -249,7 +249,7 @@ impl MeasuredBoot {
                 Err(error) => self.firmware_problem = Some(error.reason()),
             }
         }
-        // Extends that are not logged cannot be replayed, so log and PCRs will never match.
+        // If a PCR was extended without a log event, replaying the log can never reproduce its value.
         if is_tpm && self.initial_pcrs != Some(self.log.expected_pcrs().first_pcrs()) {
             self.unattested_reason = Some(UNLOGGED_EVENTS);
             self.warning = Some(Text::truncated(UNLOGGED_EVENTS));
@@ -284,7 +284,7 @@ impl MeasuredBoot {
         (self.stage == Stage::Hashing).then_some(self.inputs.code)
     }
 
-    /// Measures the kernel's code, and everything that has waited for it.
+    /// Records the measurement of the kernel's code, and then takes the measurements that were waiting for it.
     pub fn on_code_hashed(&mut self, now: Instant, code: &SizedDigest, policy: &Policy) {
         self.measure_required(now, Measurement::of(pcr::PCR_KERNEL, "kernel-code", code));
         let data =
@@ -360,7 +360,7 @@ impl MeasuredBoot {
         job.map_err(|_| MeasureError::TooMany)
     }
 
-    /// Logs the measurements at the front of the queue that the TPM has extended.
+    /// Logs the queued measurements in order, up to the first one that is still waiting for the TPM.
     fn log_extended(&mut self, now: Instant) {
         while matches!(self.waiting.front(), Some((None, _)))
             && let Some((_, measurement)) = self.waiting.pop()
@@ -428,7 +428,7 @@ impl MeasuredBoot {
         }
         self.is_lost = true;
         self.warning = Some(reason);
-        // Later extends must not overtake a failed one: the TPM has to hold a prefix of the log.
+        // Cancel the later extend operations. The PCRs must reflect a prefix of the log, without gaps.
         for job in self.waiting.iter_mut().filter_map(|(job, _)| job.take()) {
             self.client.cancel(job);
         }
@@ -456,7 +456,7 @@ impl MeasuredBoot {
         }
     }
 
-    /// Extends the next event that the TPM lacks, or completes the recovery.
+    /// Sends the TPM the next event that it missed, or completes the recovery if none is left.
     fn on_recovery_step(&mut self, now: Instant, result: Result<TpmOutput, TpmError>) {
         let extended = match (result, self.recovery) {
             (Err(error), _) => {
@@ -490,8 +490,8 @@ impl MeasuredBoot {
         self.recovery.is_some()
     }
 
-    /// Whether commands can be accepted. With a TPM, they must wait until everything is measured, or the quote would
-    /// cover changes that early commands had made.
+    /// Returns whether commands can be accepted. With a TPM, commands wait until the boot is fully measured, so that
+    /// they cannot change what is measured.
     pub fn accepts_commands(&self) -> bool {
         self.is_complete() || matches!(self.root, RootOfTrust::Software(_))
     }
@@ -500,7 +500,7 @@ impl MeasuredBoot {
         self.stage == Stage::Complete
     }
 
-    /// Whether the TPM covers the whole boot.
+    /// Returns whether the whole boot is recorded in the TPM's PCRs.
     pub fn is_attested(&self) -> bool {
         self.is_complete() && self.root == RootOfTrust::Tpm && self.unattested_reason.is_none()
     }
@@ -561,7 +561,7 @@ impl MeasuredBoot {
         MeasuredPhase::ALL.into_iter().zip(self.phases)
     }
 
-    /// Whether the firmware's log was adopted, or why not.
+    /// Returns a text that says whether the firmware's log was adopted and, if not, why.
     pub const fn firmware_log_status(&self) -> &'static str {
         match self.firmware_problem {
             Some(reason) => reason,

@@ -94,7 +94,7 @@ pub struct TcgEvent<'a> {
     pub raw: &'a [u8],
     pub pcr: u32,
     pub kind: u32,
-    /// Algorithms and digests, still encoded.
+    /// The event's algorithm IDs and digests, in their encoded form.
     digests: &'a [u8],
     pub data: &'a [u8],
 }
@@ -126,7 +126,7 @@ impl LogBanks {
         self.0.is_empty()
     }
 
-    /// The algorithms that this kernel supports.
+    /// Returns the algorithms of these banks, skipping any that this kernel does not support.
     pub fn known_algorithms(&self) -> impl Iterator<Item = HashAlgorithm> {
         self.0
             .iter()
@@ -203,7 +203,7 @@ fn read_banks(header: &mut Reader<'_>) -> Result<LogBanks, EventLogError> {
 }
 
 impl<'a> TcgEvents<'a> {
-    /// Iterates over a part of a log without its header, given its banks.
+    /// Creates an iterator over events that are not preceded by a log header. `banks` gives the log's banks.
     pub(crate) const fn of(banks: LogBanks, bytes: &'a [u8]) -> Self {
         Self {
             banks,

@@ -123,7 +123,8 @@ impl EventLog {
         Ok(self.len())
     }
 
-    /// Ensures that `count` events of up to `data_bytes` can be pushed, the last one for `pcr`.
+    /// Reserves space for `count` events, each with up to `data_bytes` of data. `pcr` is the PCR that the last event
+    /// will extend.
     pub fn reserve(
         &mut self,
         pcr: u8,
@@ -151,7 +152,7 @@ impl EventLog {
             .map_err(|_| MeasureError::NoMemory)
     }
 
-    /// Adds an event, after `reserve`. Its digest is the hash of its data.
+    /// Appends an event, using the hash of `data` as its digest. Call `reserve` first.
     pub fn push(&mut self, pcr: u8, kind: u32, data: &[u8]) {
         let begin = self.bytes.len();
         let bytes = &mut self.bytes;
@@ -166,7 +167,7 @@ impl EventLog {
         }
     }
 
-    /// Returns the number of leading events whose replay gives `pcrs`; the prefix includes all firmware events.
+    /// Returns how many events must be replayed to produce `pcrs`. The firmware's events are always included.
     pub fn matching_prefix(&self, pcrs: &[Digest; PCRS_SHOWN]) -> Option<usize> {
         let (mut bank, mut events, mut count) = (PcrBank::new(), self.events(), 0);
         while count < self.firmware_events || bank.first_pcrs::<PCRS_SHOWN>() != *pcrs {
@@ -312,7 +313,8 @@ impl Measurement {
         }
     }
 
-    /// Creates the event `rayos NAME sha256=DIGEST bytes=BYTES`, which a verifier can rebuild from the file.
+    /// Creates a measurement with the text `rayos NAME sha256=DIGEST bytes=BYTES`. A verifier can rebuild this text
+    /// from the measured file.
     pub fn of(pcr: u8, name: &str, measured: &SizedDigest) -> Self {
         let (digest, bytes) = (Hex(&measured.digest), measured.bytes);
         Self::new(
@@ -321,7 +323,7 @@ impl Measurement {
         )
     }
 
-    /// Like `of`, for an optional input.
+    /// Creates the measurement of an input that may be absent.
     pub fn of_optional(pcr: u8, name: &str, measured: Option<&SizedDigest>) -> Self {
         match measured {
             Some(measured) => Self::of(pcr, name, measured),
@@ -362,7 +364,7 @@ impl Measurement {
         }
     }
 
-    /// Marks the end of the firmware's measurements.
+    /// Creates the event that marks the end of the firmware's measurements.
     pub fn separator(pcr: u8) -> Self {
         Self {
             kind: EV_SEPARATOR,
@@ -407,9 +409,9 @@ pub(crate) enum EventLogMismatch {
     Damaged { event: usize, error: EventLogError },
     /// The event's data does not match its digest.
     ForgedData { event: usize, pcr: u32 },
-    /// The event differs from the one that was extended.
+    /// The logged event differs from the one that the PCR was extended with.
     ChangedEvent { event: usize, pcr: u32 },
-    /// The log has fewer or more events than were extended.
+    /// The number of events in the log differs from the number that was written to it.
     WrongLength { logged: usize, read: usize },
     /// The log is consistent, but something else extended the PCR after the event `after`. `after` is `None` if the log
     /// has no event for this PCR.
@@ -417,7 +419,7 @@ pub(crate) enum EventLogMismatch {
 }
 
 impl EventLogMismatch {
-    /// The first mismatching event, if the mismatch is at an event.
+    /// Returns the index of the event that does not match, if the mismatch concerns a specific event.
     pub(crate) const fn event(&self) -> Option<usize> {
         match self {
             Self::Damaged { event, .. }

@@ -40,7 +40,7 @@ pub enum TpmRequest {
     LoadKey(KeySlot),
 }
 
-/// The purpose of a key; each slot has its own index after `NV_INDEX`.
+/// Identifies a stored key by its purpose. Each slot has its own NV index, following `NV_INDEX`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeySlot {
     Signing = 1,

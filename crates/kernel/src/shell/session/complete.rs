@@ -10,7 +10,7 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_editor::line::{Candidates, Complete};
 
-/// The session's completer, created for each key. It borrows the report, which is unused during typing.
+/// Provides tab completions for one key press. It borrows the session's report, which is unused while the user types.
 pub(super) struct SessionCompleter<'a> {
     cx: &'a KernelContext,
     report: RefCell<&'a mut Report>,

@@ -121,7 +121,7 @@ impl ShellSession {
         self.on_printed(now, edit.execution);
     }
 
-    /// When the editor needs a tick even without new input.
+    /// Returns the time at which the editor must run again, even if no input arrives.
     pub(super) fn next_edit_deadline(&self, now: Instant) -> Option<Instant> {
         let is_drawn = self.edit.as_ref().is_none_or(|edit| edit.is_drawn);
         let has_space = self.has_space_for_byte();
@@ -131,7 +131,7 @@ impl ShellSession {
             .or(self.frontend.next_deadline())
     }
 
-    /// Lists a directory and schedules a replay of the Tab that needed it.
+    /// Requests a directory listing for tab completion. The Tab key is processed again when the listing arrives.
     pub(super) fn request_listing(
         &mut self,
         now: Instant,

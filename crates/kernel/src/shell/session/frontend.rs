@@ -112,7 +112,7 @@ impl ShellFrontend {
         }
     }
 
-    /// Decodes a byte into keys outside line editing; framed input yields none.
+    /// Decodes a byte into key presses while no line is being edited. The framed protocol never produces keys.
     pub(super) fn decode_keys(
         &mut self,
         now: Instant,
@@ -125,7 +125,7 @@ impl ShellFrontend {
         }
     }
 
-    /// The key produced by an escape timeout, if any.
+    /// Returns the key that results when an incomplete escape sequence times out, if any.
     pub(super) fn key_on_timeout(&mut self, now: Instant) -> Option<Key> {
         match self {
             Self::Editor(editor) => editor.key_on_timeout(now),
@@ -166,7 +166,7 @@ impl ShellFrontend {
         }
     }
 
-    /// The next escape or paste timeout.
+    /// Returns the time at which an incomplete escape sequence or paste times out.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         match self {
             Self::Editor(editor) => editor.next_deadline(),

@@ -41,7 +41,7 @@ use rayos_editor::render::{RenderMode, ReportRenderer};
 use run::{CommandExecution, CommandInvocation, Script, notify_failure};
 
 const CTRL_C: u8 = 0x03;
-/// Bytes of a report rendered per step.
+/// The number of report bytes rendered in one step.
 const CHUNK: usize = 256;
 /// The output space that is kept free for prompts and frames while a report is printed.
 const OUTPUT_RESERVE: usize = 2 * LINE_MAX;
@@ -52,7 +52,7 @@ const _: () = assert!(SESSION_OUTPUT_BYTES >= 2 * NOTICE_BYTES_MAX);
 const STEPS_PER_TICK: usize = 32;
 /// How long a deferred action waits for the console to drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval for polling whether the console has drained.
+/// The interval between checks of whether the console has sent all its output.
 const DRAIN_POLL: Duration = Duration::from_micros(500);
 
 /// The key that detaches the session. It is Ctrl-], as in telnet.
@@ -97,7 +97,7 @@ enum State {
     Ended,
 }
 
-/// How far a line has been run.
+/// The progress through the commands of a line.
 #[derive(Clone, Copy, Default)]
 struct Progress {
     command: usize,
@@ -112,7 +112,7 @@ pub(crate) struct ShellSession {
     state: State,
     /// Type-ahead buffer.
     input: Box<Queue<u8, SESSION_INPUT_BYTES>>,
-    /// Whether reading stopped because `input` was full, so that the console may hold more input.
+    /// Whether reading stopped because `input` was full. If so, the console may still hold unread bytes.
     has_more_input: bool,
     /// The line being run.
     line: Box<Text<LINE_MAX>>,
@@ -126,7 +126,7 @@ pub(crate) struct ShellSession {
     notices: LogNotices,
     /// Whether Ctrl-C was received while a line was running.
     is_interrupted: bool,
-    /// Whether a line is about to run that `take_started_line` has not returned yet.
+    /// Whether a line is waiting for `take_started_line` to collect it before it runs.
     has_started_line: bool,
     /// Stack of running scripts, innermost last.
     scripts: Vec<Script>,
@@ -138,7 +138,7 @@ pub(crate) struct ShellSession {
     edit: Option<Box<EditSession>>,
     /// The caller on whose behalf commands run.
     caller: Caller,
-    /// Whether the session serves API requests, which are told the kind of a failure. Consoles are not.
+    /// Whether the session serves API requests. Unlike consoles, API clients are told what kind of failure occurred.
     is_for_requests: bool,
     remote: Option<Box<remote::Remote>>,
 }
@@ -217,7 +217,7 @@ impl ShellSession {
         self.frontend.visit_usages(visit);
     }
 
-    /// Reads from the console until it is empty or `input` is full.
+    /// Reads from the console until no bytes are left or `input` is full.
     pub(crate) fn receive(&mut self, console: &mut dyn Console) {
         if let (Some(columns), Some(rows)) = (console.columns(), console.rows()) {
             self.frontend.set_size(TerminalSize { columns, rows });
@@ -291,7 +291,7 @@ impl ShellSession {
         }
     }
 
-    /// When the next tick is needed even without input; `now` means immediately.
+    /// Returns when the session must run again even if no input arrives. A result of `now` means immediately.
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if self.has_more_input && self.input.space() > 0 {
             return Some(now);
@@ -501,7 +501,7 @@ impl ShellSession {
         false
     }
 
-    /// Returns the line that is about to run, at most once.
+    /// Returns the line that is about to run. Each line is returned only once.
     pub(crate) fn take_started_line(&mut self) -> Option<&str> {
         core::mem::take(&mut self.has_started_line).then_some(&self.line)
     }

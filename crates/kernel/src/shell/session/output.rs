@@ -23,12 +23,12 @@ use rayos_editor::render::{EscapedText, RenderMode};
 const ERASE_REST: &str = "\x1b[K";
 
 const RECORDS_PER_STEP: usize = 8;
-/// Maximum output of one record, with every byte escaped.
+/// The maximum number of bytes printed for one log record, assuming that every byte is escaped.
 const RECORD_BYTES_MAX: usize = 64 + LOG_TEXT_MAX * "\\u{ff}".len();
 /// Output space required by `LogNotices::show`.
 pub(super) const NOTICE_BYTES_MAX: usize = RECORDS_PER_STEP * RECORD_BYTES_MAX;
 
-/// Queued output bytes; overflow is dropped and counted.
+/// A queue of output bytes. Bytes that do not fit are dropped and counted.
 pub(super) struct SessionOutput {
     queue: Box<Queue<u8, SESSION_OUTPUT_BYTES>>,
     /// Whether lines end in CR LF.
@@ -69,9 +69,9 @@ impl SessionOutput {
         self.queue.is_empty()
     }
 
-    /// Maximum output of `push_lines` for `length` bytes.
+    /// Returns the maximum number of bytes that `push_lines` produces for `length` bytes of text.
     pub(super) const fn output_bytes_max(length: usize) -> usize {
-        // The worst case is all line feeds.
+        // In the worst case, every byte is a line feed.
         length * (ERASE_REST.len() + "\r\n".len())
     }
 
@@ -125,7 +125,7 @@ impl ShellSession {
         self.output.space() >= SessionOutput::output_bytes_max(CHUNK) + OUTPUT_RESERVE
     }
 
-    /// Renders a chunk if it fits in the output; moves on once the report is done.
+    /// Renders the next chunk of the report if the output has room. Enters the next state when the report is complete.
     pub(super) fn print(&mut self, now: Instant, execution: CommandExecution) -> bool {
         if self.is_interrupted {
             self.stop();
@@ -263,7 +263,7 @@ pub(super) fn print_banner(boot: &BootView, output: &mut SessionOutput) {
     }
 }
 
-/// A cursor over log records of level warn or worse, starting at record `seen`.
+/// A cursor over the warnings and errors in the kernel log. `seen` is the number of the next record to check.
 #[derive(Default)]
 pub(super) struct LogNotices {
     seen: u64,

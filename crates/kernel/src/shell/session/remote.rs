@@ -150,7 +150,7 @@ impl ShellSession {
         true
     }
 
-    /// Sends an error-only report to the client's standard error; returns whether it did.
+    /// If the report contains only an error, sends it to the client's standard error and returns true.
     pub(super) fn maybe_divert_error(&mut self, execution: &CommandExecution) -> bool {
         let (Some(remote), Some(error)) = (&self.remote, self.report.error()) else {
             return false;

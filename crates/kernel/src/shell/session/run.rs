@@ -25,7 +25,7 @@ use rayos_editor::history::History;
 use rayos_editor::limits::SCRIPT_DEPTH_MAX;
 use rayos_editor::parse::{ParsedCommand, ParsedLine, TokenBuffer};
 
-/// A command to run, with its caller and the session's capabilities.
+/// A command to run, together with its caller and the features that the session supports.
 pub(super) struct CommandInvocation<'a> {
     pub line: &'a str,
     /// Index of the command in the line.
@@ -108,7 +108,7 @@ impl CommandInvocation<'_> {
             Ok(execution) => execution,
             Err(failure) => CommandExecution::failed(failure.verdict, &failure.text, report),
         };
-        // With a task, filters are applied later, once the report is complete.
+        // If the command started a task, the filters are applied later, once the report is complete.
         if execution.task.is_none() && report.error().is_none() {
             filter::apply(command.filters, report);
         }
@@ -262,11 +262,11 @@ fn unsupported(reason: &str) -> Failure {
 /// A running script and the suspended line that invoked it.
 pub(super) struct Script {
     text: String,
-    /// Byte offset of the next line; `number` counts the lines read.
+    /// The byte offset of the next line in the script.
     at: usize,
     number: usize,
     lines_run: usize,
-    /// The invoking line.
+    /// The command line that started the script.
     caller: Box<Text<LINE_MAX>>,
     source: Box<str>,
     execution: CommandExecution,
@@ -309,7 +309,7 @@ fn text_of(report: &Report) -> Option<String> {
 }
 
 impl ShellSession {
-    /// Starts the script held in the report; its result becomes the command's report.
+    /// Runs the report's text as a script. The script's result then becomes the command's report.
     pub(super) fn begin_script(&mut self, execution: CommandExecution) {
         let source = self.report.command().into();
         // Never run a truncated script.

@@ -28,7 +28,7 @@ use rayos_block::{IoCompletion, IoError, IoMemory, IoOwner, IoRequest, SubmitIo}
 use rayos_partition::DiskState;
 use task::{DiskBenchTask, LARGE_REQUEST_BYTES, TASKS};
 
-/// Sectors skipped at each end of a disk, where the partition tables are.
+/// The number of sectors skipped at each end of a disk, where the partition tables are.
 const EDGE_SECTORS: u64 = (1 << 20) / SECTOR_BYTES as u64;
 /// Maximum number of sectors that a benchmark covers, so that results from different disks are comparable.
 const SPAN_SECTORS_MAX: u64 = (256 << 20) / SECTOR_BYTES as u64;
@@ -69,7 +69,7 @@ pub struct DiskBenchmark {
 
 /// A running benchmark and its results.
 pub struct DiskBenchRun {
-    /// The channel for the result, or `None` once the result was sent or the caller has left.
+    /// The channel for the result. It is `None` once the result has been sent or the caller has stopped waiting.
     reply: Option<Sender<Box<Self>>>,
     config: DiskBenchConfig,
     name: &'static str,
@@ -171,7 +171,8 @@ impl DiskBenchmark {
         Ok(())
     }
 
-    /// Returns the disk and the scheduler to switch it to, if a switch is due. The caller does so before the next step.
+    /// Returns a disk and its new scheduler, if a switch is due. The caller must switch schedulers before the next
+    /// step.
     pub fn take_scheduler_change(&mut self) -> Option<(usize, IoPolicy)> {
         let run = self.run.as_mut()?;
         let has_ended = run.current().is_none();

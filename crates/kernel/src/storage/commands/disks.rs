@@ -52,7 +52,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-/// Passes the details of `state` to `row`.
+/// Calls `row` with a note that describes the disk's state.
 fn note(state: &DiskState, row: impl FnOnce(Value<'_>)) {
     match state {
         DiskState::Known(DiskContents::Foreign { what }) => row((*what).into()),

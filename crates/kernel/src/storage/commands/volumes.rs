@@ -314,7 +314,7 @@ fn to_integer(quantity: Quantity) -> Option<u64> {
     is_whole.then(|| u64::try_from(quantity.numerator / denominator).ok())?
 }
 
-/// Parses a positive whole rate, or `none`. With a limit of zero no request would complete.
+/// Parses a rate limit, which is a positive integer or `none`. Zero is rejected because no request would ever complete.
 pub(super) fn limit(
     call: &Call,
     index: usize,

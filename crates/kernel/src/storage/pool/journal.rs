@@ -1,7 +1,7 @@
 //! Writes and replays each pool member's copy of the volume log.
 //!
-//! Invariants: a log gets every record or is marked as lost; a record is durable once it is durable in every started
-//! log. A log starts with the whole table.
+//! Invariants: a log that misses a record is marked as lost. A record is durable once every started log has made it
+//! durable. Each log starts with a full copy of the volume table.
 
 use super::DiskPool;
 use alloc::boxed::Box;
@@ -165,14 +165,15 @@ pub(super) struct JournalReplay {
     pub pool: Option<PoolRow>,
     pub generation: u64,
     pub error: Option<RowError>,
-    /// Volumes and snapshots that the lost records changed.
+    /// The volumes and snapshots that are affected by the lost records.
     pub lost: Vec<VolumeName>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct JournalMembership {
     pub member: usize,
-    /// The offset from the pool's LSNs to this log's (wrapping). `None` until the volume table is first written here.
+    /// The wrapping offset that converts a pool LSN to an LSN of this log. It is `None` until the volume table has been
+    /// written to this log.
     pub offset: Option<u64>,
     /// Whether the log still lacks the last record.
     pub is_behind: bool,
@@ -253,7 +254,7 @@ impl JournalCopy {
         }
     }
 
-    /// The disk's location as a pool member.
+    /// Returns the pool region of this disk and the identity of its journal.
     pub(super) fn location(&self) -> Option<MemberLocation> {
         Some(MemberLocation {
             region: self.layout.pool,
@@ -292,7 +293,7 @@ impl JournalCopy {
             (JournalCopyState::Closing, _) => None,
             // No timer is needed: either I/O is still in flight, or the error is permanent.
             (JournalCopyState::Failed, Some(log)) if !log.may_reopen() => None,
-            // If no retry is scheduled yet, ask for an immediate step, which schedules it.
+            // If no retry is scheduled yet, request an immediate step to schedule one.
             (JournalCopyState::Failed, _) => self.retry.next_deadline().or(Some(Instant::ZERO)),
             (_, log) => log.as_ref()?.next_deadline(),
         }

@@ -131,7 +131,7 @@ impl DiskPool {
         }
     }
 
-    /// Retries a failed log, or releases the buffers of a closing one once it is idle.
+    /// Retries a log that has failed. For a log that is closing, releases the buffers once no I/O is in flight.
     fn close_or_retry(&mut self, disk: usize, now: Instant, buffers: &mut DmaBufferPool) {
         let Some(copy) = &mut self.copies[disk] else {
             return;
@@ -269,7 +269,8 @@ impl DiskPool {
                 && let Some(copy) = &mut self.copies[*disk]
             {
                 locations[member] = copy.location();
-                // The source log continues; the others restart with a full table.
+                // The source disk keeps its log. The logs of the other disks restart with a full copy of the volume
+                // table.
                 copy.join(member, (*disk == source).then_some(0));
             }
         }
@@ -447,14 +448,14 @@ pub(crate) fn decide_mount(entries: &JournalSummaries, allow_degraded: bool) -> 
     let ours = || (0..DISKS_MAX).filter_map(|disk| Some((disk, is_of_pool(disk)?)));
     let marks_stale = |by: &JournalSummary, other: &JournalSummary| {
         let member = by.pool.disks.iter().position(|it| *it == other.journal);
-        // A disk that `by` does not list as a member counts as stale.
+        // A disk counts as stale if the journal `by` does not list it as a member.
         member.is_none_or(|member| by.pool.stale >> member & 1 != 0)
     };
     let is_current = |entry: &JournalSummary| !ours().any(|(_, by)| marks_stale(by, entry));
     let current = || ours().filter(|(_, entry)| is_current(entry));
     let Some((source, newest)) = current().max_by_key(|(_, entry)| entry.generation) else {
-        // If two disks each consider themselves current, they have diverged. If only one does, it was marked as stale
-        // by another disk, which is itself stale but may have newer data.
+        // Count the disks that consider themselves up to date. Two such disks have diverged. A single one cannot be
+        // trusted either, because the disk that marked it as stale may have newer data.
         return match ours().filter(|(_, it)| !marks_stale(it, it)).count() {
             0 | 1 => MountDecision::AllStale,
             _ => MountDecision::SplitBrain,

@@ -1,6 +1,6 @@
 //! `containers apply`, `health` and `exec`: services of a Compose file.
 //!
-//! Invariant: if a service fails to come up, the containers that were stopped for the file are brought back.
+//! Invariant: if a service fails to start, the containers that `apply` stopped are restored.
 
 use super::Containers;
 use super::commands::{
@@ -35,7 +35,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// The services of a file, and the containers they replace.
+/// The services of a Compose file, and the containers that they replace.
 struct Update {
     services: Vec<(ContainerSettings, Dependencies)>,
     /// Containers that the file changes or drops, with their previous states.
@@ -78,7 +78,7 @@ pub(super) fn apply(call: &Call, _: &mut KernelContext, _: &mut Report) -> Comma
     })
 }
 
-/// Checks that the service's secrets exist and that no other file owns its name.
+/// Checks that the service's secrets exist, and that no other Compose file has a service of the same name.
 fn check_service(containers: &Containers, service: &ContainerSettings) -> Result<(), Failure> {
     for name in &service.secrets {
         containers.secrets.get(name)?;
@@ -305,7 +305,7 @@ fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     })
 }
 
-/// An unused name for an `exec` container, such as `web-2` for `web`.
+/// Returns an unused name for an `exec` container by adding a number, as in `web-2`.
 fn free_name(containers: &Containers, name: &Name) -> Option<Name> {
     let names = (2..10).map(|number| Text::format(format_args!("{name}-{number}")));
     let is_free = |name: &Name| {

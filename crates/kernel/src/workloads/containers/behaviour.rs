@@ -50,7 +50,8 @@ pub struct ContainerBehaviour<'a> {
 }
 
 impl Container {
-    /// Reports a slice's suspicious actions. Returns how long the program must pause to stay within `cpu_cap`.
+    /// Reports any suspicious actions from a time slice. Returns how long the program must pause to stay within
+    /// `cpu_cap`.
     pub(super) fn inspect_slice(
         &mut self,
         now: Instant,
@@ -118,7 +119,7 @@ impl ContainerTable {
         })
     }
 
-    /// Caps a container at 1 to 100 percent of a core; `None` lifts the cap.
+    /// Limits a container's CPU use to `percent` of a core, from 1 to 100. `None` removes the limit.
     pub fn cap_cpu(&mut self, name: &str, percent: Option<u64>) -> Result<(), &'static str> {
         self.find(name)?.behaviour.cpu_cap = percent.map(|it| it.clamp(1, 100));
         Ok(())

@@ -222,7 +222,7 @@ impl Operation {
         self.run_on(Vec::from([call.text(0).unwrap_or_default().into()]))
     }
 
-    /// Applies the operation to each container in turn, until it fails for one.
+    /// Applies the operation to each container in turn, and stops at the first failure.
     pub(super) fn run_on(self, names: Vec<String>) -> CommandResult {
         command_task(async move |mut cx| {
             for name in &names {
@@ -322,7 +322,7 @@ fn resume(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     done("resumed", call, report)
 }
 
-/// Removes a container that is not running, and its program if nothing else refers to it.
+/// Removes a container that is not running. Also deletes its program if nothing else uses that program.
 pub(super) async fn remove_container(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
     let digest = cx.with(|kernel, _| {
         let containers = kernel.get_mut::<Containers>();

@@ -17,7 +17,7 @@ use spin::Once;
 
 /// Memory limit of the compiler, enough for a large program.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
-/// File space for the compiled code, in addition to `CODE_EXPANSION` times the module's size.
+/// The fixed part of the size limit for compiled code. The other part is `CODE_EXPANSION` times the module's size.
 const CODE_OVERHEAD_BYTES: usize = 1 << 20;
 const CODE_EXPANSION: usize = 16;
 const MODULE_NAME: &str = "module";

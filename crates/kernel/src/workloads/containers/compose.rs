@@ -45,7 +45,8 @@ struct Service {
     probes: BTreeMap<&'static str, ProbeKeys>,
 }
 
-/// A Compose `healthcheck` or Kubernetes probe, split into the action and the settings of a probe option.
+/// The keys of a Compose `healthcheck` or Kubernetes probe. They are collected as the two parts of a probe option: its
+/// action and its settings.
 #[derive(Default)]
 struct ProbeKeys {
     action: String,
@@ -83,7 +84,7 @@ impl ProbeKeys {
     }
 }
 
-/// Parses all services and orders each after its dependencies. An error names the line or the service.
+/// Parses all services and sorts them so that dependencies come first. An error names the line or the service.
 pub fn parse(text: &str) -> Result<Vec<(ContainerSettings, Dependencies)>, String> {
     let (mut rest, mut sorted) = (read(text)?, Vec::<(ContainerSettings, Dependencies)>::new());
     while let Some(first) = rest.first() {

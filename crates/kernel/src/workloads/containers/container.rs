@@ -20,7 +20,7 @@ use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_wasi::Mount;
 
-/// Initial restart delay; doubles with each restart in quick succession.
+/// The initial delay before a restart. It doubles each time that the program ends soon after starting.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// A program that runs this long without blocking yields priority to the others.
@@ -90,12 +90,12 @@ pub struct Container {
     pub state: State,
     pub instance: InstanceSlot,
     pub links: Links,
-    /// Address of a scheduled container, which follows it from node to node.
+    /// The address of a container that the cluster has scheduled. The container keeps it when moving to another node.
     pub address: Option<core::net::IpAddr>,
     pub stdout: StdoutBuffer,
     /// Deadline of the next slice; `None` if only an event can wake the program.
     pub due: Option<Instant>,
-    /// The container has used up its CPU share and may not run before this time, even if an event arrives.
+    /// The time until which the container is paused for using up its CPU share. Events do not wake it earlier.
     pub(super) throttled_until: Instant,
     pub started: Instant,
     pub restarts: u32,
@@ -112,7 +112,7 @@ pub struct Container {
     burst: Duration,
     has_waited: bool,
     pub memory_bytes: usize,
-    /// Memory reserved for the container, which equals its limit while it is alive.
+    /// The memory reserved for the container. While the container is alive, this equals its memory limit.
     pub reserved_bytes: usize,
     /// Mounted volumes, while there is an instance.
     pub mounts: Vec<Mount>,
@@ -130,12 +130,13 @@ pub struct Container {
     /// Whether the ports are open.
     pub has_ports: bool,
     pub attachment: Option<Box<NetworkAttachment>>,
-    /// The caller waiting for the start.
+    /// The channel to the caller that is waiting for the container to start.
     pub starter: Option<StartSender>,
-    /// Whether the container is to be removed, because its first start failed and the caller has the error.
+    /// Whether the container must be removed. This is set after a failed first start has been reported to the caller.
     pub is_discarded: bool,
     pub has_run: bool,
-    /// Whether this is the first start by `containers run`, which discards the container if it fails.
+    /// Whether `containers run` is starting the container for the first time. If that start fails, the container is
+    /// discarded.
     pub is_provisional: bool,
     /// Whether the recovery subsystem has paused the container to shed load.
     pub is_shed: bool,
@@ -248,12 +249,12 @@ impl Container {
         self.program.as_ref().map(Program::is_compiled) == Some(is_compiled)
     }
 
-    /// Whether the start is waiting for the program to be loaded.
+    /// Returns whether the container is waiting for its program to load before it can start.
     pub const fn lacks_program(&self) -> bool {
         matches!(self.state, State::Starting) && self.program.is_none()
     }
 
-    /// Moves a due restart to `Starting`. Returns whether the program can start now.
+    /// Changes the state to `Starting` if a restart is due. Returns whether the program can start now.
     pub fn prepare_start(&mut self, now: Instant) -> bool {
         let is_due = self.due.is_some_and(|due| due <= now);
         match self.state {
@@ -338,7 +339,8 @@ impl Container {
         self.burst >= BURST
     }
 
-    /// Whether start-up is over: the program has blocked, or computed for a while.
+    /// Returns whether the program has finished starting up. That is assumed once it has blocked or has used
+    /// `STARTUP_CPU_TIME`.
     pub fn is_initialised(&self) -> bool {
         self.has_waited || self.burst >= STARTUP_CPU_TIME
     }

@@ -48,7 +48,7 @@ impl DiskKey {
         cipher::open(&self.derive(salt).0, 0, &[], &mut rest.to_vec()).map(Vec::from)
     }
 
-    /// The tag appended to data with this digest, to prove that this node wrote it.
+    /// Returns the authentication tag for data with this digest. The tag proves that this node wrote the data.
     pub(super) fn tag(self, digest: &Digest) -> [u8; cipher::TAG_BYTES] {
         cipher::seal(&self.derive(digest).0, 0, &[], &mut [])
     }
@@ -93,7 +93,7 @@ impl DiskKeyLookup {
         matches!(self, Self::Requested(receiver, _) if receiver.is_ready())
     }
 
-    /// Returns the key. Fails if the machine should have one but lacks it, so nothing falls back to plain text.
+    /// Returns the key. Fails if a key is expected but unavailable, so that callers never fall back to plain text.
     pub(super) fn key(&self) -> Result<Option<DiskKey>, String> {
         match self {
             Self::Done(key) => Ok(*key),
@@ -115,8 +115,8 @@ impl DiskKeyLookup {
 
     fn locate(cx: &mut KernelContext) -> Self {
         if let Some(secret) = &cx.boot().config.disk_key {
-            // Use the fingerprint, which is slow to brute-force, and mix in the secret itself, because the fingerprint
-            // is public if the same secret also serves as the token.
+            // Derive the key from both the fingerprint and the secret. The fingerprint makes brute force slow, but is
+            // public if the secret is also used as the token.
             return Self::Done(Some(DiskKey(secret.fingerprint()).derive(secret.expose())));
         }
         let measured = &cx.get::<Security>().measured;

@@ -39,7 +39,8 @@ fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     }
 }
 
-/// Separates the image from its options. If options precede the image, the arguments after it go to the program.
+/// Separates the image name from the options. If the options come first, the arguments after the image name are passed
+/// to the program.
 pub(super) fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a str>)> {
     let mut at = 0;
     while arguments.get(at)?.starts_with('-') {
@@ -54,7 +55,7 @@ pub(super) fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a
     ))
 }
 
-/// Translates the name of a Docker option.
+/// Converts the name of a Docker option to its RayOS equivalent.
 pub(super) fn native_name(option: &str) -> &str {
     match option {
         "-p" | "--publish" => "--port",

@@ -18,11 +18,13 @@ const FEATURES: WasmFeatures = WasmFeatures::WASM2
     .union(WasmFeatures::TAIL_CALL)
     .union(WasmFeatures::EXTENDED_CONST);
 
-/// Peak memory factor of a growing vector, which briefly holds both its old buffer and one of twice the size.
+/// The factor by which a vector's memory use peaks while it grows. It briefly holds both the old buffer and a new one
+/// of twice the size.
 const GROWTH: usize = 3;
 /// The memory used by an empty engine and the linker.
 const ENGINE_BYTES: usize = 64 << 10;
-/// Memory cost of an open block, an operand and a local, in the validator and translator combined.
+/// The bytes needed for each open block, operand and local, respectively. Each figure covers both the validator and the
+/// translator.
 const FRAME_BYTES: usize = 160;
 const OPERAND_BYTES: usize = 48;
 const LOCAL_BYTES: usize = 24;
@@ -33,25 +35,29 @@ const COPY_BYTES: usize = 24;
 /// Cost per byte of a constant expression.
 const EXPRESSION_BYTES: usize = 96;
 
-/// An allowance that is not charged, so that an ordinary program can use its whole limit as linear memory.
+/// The part of a footprint that does not count against the container's limit. It lets an ordinary program use its whole
+/// limit as linear memory.
 const FREE: Footprint = Footprint {
     module_bytes: 1 << 20,
     scratch_bytes: 512 << 10,
 };
-/// Only the part of a module's footprint above this multiple of the container's limit is charged. Modules are shared
-/// between containers, and lazy translation keeps a large program at about a fifth of its worst case.
+/// A module may take this many times the container's limit before the rest counts against that limit.
+///
+/// The allowance exists because containers share modules, and because lazy translation keeps a large program at about a
+/// fifth of its worst case.
 const MODULE_OVER_LIMIT: usize = 2;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Footprint {
-    /// Declarations, data, and the translation of all functions.
+    /// The bytes needed for the module's declarations, data and translated functions.
     module_bytes: usize,
     /// Working memory to validate and translate the most demanding function.
     scratch_bytes: usize,
 }
 
 impl Footprint {
-    /// Fails if the module is invalid, or could take more than `budget_bytes`.
+    /// Estimates a module's worst-case footprint. Fails if the module is invalid or could need more than
+    /// `budget_bytes`.
     pub fn estimate(module: &[u8], budget_bytes: usize) -> Result<Self, String> {
         let mut scan = Scan {
             budget_bytes,
@@ -72,7 +78,7 @@ impl Footprint {
             + self.scratch_bytes.saturating_sub(FREE.scratch_bytes)
     }
 
-    /// The smallest limit that leaves `memory_bytes` of linear memory.
+    /// Returns the smallest container memory limit that leaves `memory_bytes` for linear memory.
     pub fn limit_min(self, memory_bytes: usize) -> usize {
         let with_module = memory_bytes.saturating_add(self.charged_bytes(0));
         let with_scratch = memory_bytes.saturating_add(self.charged_bytes(usize::MAX));
@@ -186,8 +192,8 @@ fn instruction_cost(operator: &Operator<'_>, inputs: usize, outputs: usize) -> (
         Call { .. } | CallIndirect { .. } | ReturnCall { .. } | ReturnCallIndirect { .. } => {
             (32 + inputs + COPY_BYTES * outputs, 0)
         }
-        // One instruction, plus a copy of its result to the stack. More operands cost less, because each was already
-        // charged for a copy that is now unnecessary.
+        // Charge for one instruction and for copying its result to the stack. Instructions with operands are charged
+        // less, because each operand was already charged for a copy that is no longer needed.
         _ if inputs == 0 => (32, 0),
         _ if inputs == 1 => (24, 0),
         _ => (16, 0),

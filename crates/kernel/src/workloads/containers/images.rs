@@ -27,7 +27,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const SHORT_DIGEST_BYTES: usize = 6;
 const SMALL_BYTES: usize = 64 << 10;
 const IMAGE: Argument = required("IMAGE", ArgumentKind::Text);
-/// The number of the HTTP request that uploaded a file.
+/// The argument that identifies an upload by the number of its HTTP request.
 pub(super) const UPLOAD_ARGUMENT: Argument =
     required("REQUEST", ArgumentKind::Number { min: 0, max: 1_000 });
 
@@ -43,7 +43,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
 )];
 
 limits! {
-    /// Image names; equal to the maximum number of containers.
+    /// The maximum number of image names. It equals the maximum number of containers.
     IMAGES_MAX = 128;
 }
 
@@ -142,7 +142,7 @@ pub(super) fn code_path_of(digest: &Digest) -> String {
     format!("{FOLDER}/{}.code", Hex(digest))
 }
 
-/// Continues a command as a task that has time to read or write images.
+/// Continues a command as a task, with a timeout that is long enough for reading or writing images.
 pub(crate) fn command_task(
     work: impl AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
 ) -> CommandResult {
@@ -242,7 +242,7 @@ pub(super) async fn read_program(cx: &mut TaskContext, path: &str) -> Result<Vec
 }
 
 impl Containers {
-    /// Whether `containers receive` would be authorised. Nothing is counted or recorded.
+    /// Returns whether the subject may run `containers receive`. The check is neither counted nor audited.
     pub fn may_receive(cx: &KernelContext, subject: Subject) -> bool {
         let (policy, command) = (
             &cx.get::<Security>().policy,
@@ -291,7 +291,7 @@ pub(super) async fn store_image(
     let size = bytes.len() as u64;
     let checked = cx.with(|kernel, _| {
         let budget_bytes = kernel.get::<Containers>().table.load_budget_bytes(kernel);
-        // Long jobs run one at a time, so two checks never spend the same budget.
+        // Long jobs run one at a time, so two validations never use the same free memory at once.
         kernel.start_job(
             JobOptions::long(CHECK_ESTIMATE),
             move || -> Result<_, String> {

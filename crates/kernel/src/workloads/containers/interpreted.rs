@@ -21,7 +21,7 @@ use wasmi::{
     ResumableCall, ResumableCallHostTrap, ResumableCallOutOfFuel, Store, TrapCode, Val, ValType,
 };
 
-/// Approximate instructions per slice: a few milliseconds.
+/// The fuel for one time slice. One unit is about one instruction, so a slice lasts a few milliseconds.
 const SLICE_FUEL: u64 = 500_000;
 /// Base fuel cost of a host call. Each nanosecond spent in the call costs one more unit.
 const CALL_FUEL: u64 = 50;
@@ -64,7 +64,7 @@ enum Next {
     Finished,
 }
 
-/// Ends a slice inside a host call; the reason is in `HostState::stop`.
+/// The error that a host call returns to end the slice. The reason is stored in `HostState::stop`.
 #[derive(Debug, thiserror::Error)]
 #[error("the program pauses")]
 struct Pause;
@@ -317,7 +317,7 @@ impl EngineInstance for Instance {
 }
 
 impl Instance {
-    /// Calls the entry point, unless a migration holds it back.
+    /// Calls the program's entry point, unless a migration is delaying the start.
     fn begin(&mut self) -> Result<Option<ResumableCall>, Error> {
         if self.instantiated.is_none() {
             let store = &mut self.store;

@@ -20,19 +20,20 @@ const BACKLOG_MAX: usize = 32;
 
 const PIPE_BYTES: usize = 8 << 10;
 
-/// The most bytes that the traffic meter admits in one call. This is also its minimum burst size.
+/// The maximum number of bytes that the traffic meter admits in one call. This is also its minimum burst size.
 const CHUNK_BYTES: usize = 8 << 10;
 /// A burst may use 1/10 of the per-second rate.
 const BURSTS_PER_S: u64 = 10;
 
-/// The other end of each of the program's connections.
+/// The node's ends of a program's connections.
 #[derive(Default)]
 pub struct Links {
     pub(super) streams: Vec<Link>,
     pub(super) pipes: Vec<(usize, Pipe)>,
     /// Pipes waiting for a slot, each with the index of its listener.
     backlog: VecDeque<(usize, Pipe)>,
-    /// Whether a pipe has changed. Another tick is then needed, as the other end may already have been served.
+    /// Whether a pipe's state changed in this tick. If so, another tick is needed, because the other end may already
+    /// have had its turn.
     pub has_pipe_activity: bool,
     pub meter: TrafficMeter,
 }
@@ -230,7 +231,7 @@ impl Link {
         }
     }
 
-    /// Copies the stream's state to the connection. Returns whether it changed.
+    /// Copies the stream's state to the connection. Returns whether the connection changed.
     fn sync_state(self, connection: &mut WasiConnection, streams: &mut dyn Streams) -> bool {
         let id = self.stream;
         let before = (connection.dial, connection.is_ended, connection.is_broken);
@@ -291,12 +292,12 @@ impl Pipe {
         count
     }
 
-    /// Closes the write side. Returns `true` the first time.
+    /// Closes the write side. Returns `true` if it was still open.
     pub fn finish(&self) -> bool {
         !self.own.is_finished.replace(true)
     }
 
-    /// Marks the connection as accepted at this end. Returns `true` the first time.
+    /// Marks the connection as accepted at this end. Returns `true` if it had not been accepted before.
     pub fn accept(&self) -> bool {
         !self.own.is_accepted.replace(true)
     }
@@ -337,7 +338,8 @@ impl Pipe {
         has_changed || before != (connection.is_ended, connection.is_broken)
     }
 
-    /// Closes this end after its program has exited. The last bytes stay readable, even if the pipe is full.
+    /// Closes this end after its program has exited. The other end can still read all remaining output, even if that
+    /// exceeds the pipe's capacity.
     pub fn flush_and_close(self, connection: &WasiConnection) {
         self.own.written.borrow_mut().extend(connection.sent.iter());
     }
@@ -353,7 +355,7 @@ pub struct TrafficMeter {
     pub uploads: UploadStats,
 }
 
-/// An error meaning that the tenant may not use this connection, even after waiting.
+/// The error returned when the tenant may not use the connection at all, so waiting would not help.
 pub struct TrafficForbidden;
 
 impl TrafficMeter {
@@ -363,7 +365,7 @@ impl TrafficMeter {
         (self.bucket, self.held_until) = (bytes_per_s.map(bucket), None);
     }
 
-    /// How many of the wanted bytes may pass now.
+    /// Returns how many of the requested bytes may be transferred now.
     pub fn admit_bytes(
         &mut self,
         now: Instant,

@@ -50,7 +50,8 @@ impl ProgramLoader {
         self.0.is_none()
     }
 
-    /// Whether a load has finished or can start. Starting needs the disk key, the compiler and saved networks.
+    /// Returns whether a load has finished or a new one can start. A load starts only once the disk key, the compiler
+    /// and the saved networks are ready.
     pub(super) fn is_due(
         &self,
         table: &ContainerTable,
@@ -225,7 +226,8 @@ impl Load {
         checked.ok()
     }
 
-    /// Logs a compilation. Returns the code with its tag, if it can be cached.
+    /// Logs that the program was compiled. Returns the code with an authentication tag appended, or `None` if it cannot
+    /// be cached.
     fn tag(&self, cx: &mut TaskContext, program: &Program, mut code: Vec<u8>) -> Option<Vec<u8>> {
         let text = format_args!(
             "compiled {} to {} bytes",

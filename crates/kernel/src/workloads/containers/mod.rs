@@ -68,7 +68,7 @@ use rayos_base::failure::Failure;
 use rayos_base::time::Instant;
 
 limits! {
-    /// Containers per node, in any state.
+    /// The maximum number of containers on a node, including stopped ones.
     CONTAINERS_MAX = 128;
 }
 
@@ -137,7 +137,8 @@ pub struct Containers {
     pub(super) images: Images,
     secrets: Secrets,
     leases: tenants::TenantLeases,
-    /// Programs and secrets uploaded over HTTP, by request number, until a command stores them.
+    /// The programs and secrets uploaded over HTTP, each with its request number. They stay here until a command stores
+    /// them.
     pub uploads: Vec<(usize, Vec<u8>)>,
     /// Paths and responses of `containers serve`; the web server takes them in the same tick.
     pub served: Vec<(String, Vec<u8>)>,
@@ -168,7 +169,8 @@ pub struct ContainerTable {
 pub struct MemoryBudget {
     interpreted_bytes: usize,
     compiled_bytes: usize,
-    /// Scales the budget for compiled programs; above 100 while cold pages are compressed.
+    /// The percentage by which the budget for compiled programs is multiplied. It exceeds 100 while cold pages are
+    /// being compressed.
     pub overcommit_percent: usize,
 }
 
@@ -186,7 +188,7 @@ impl Containers {
         }
     }
 
-    /// Maximum program size; validation needs several times as much memory.
+    /// Returns the maximum size of a program file. Validating a program needs several times its size in memory.
     pub fn file_bytes_max(cx: &KernelContext) -> usize {
         PROGRAM_BYTES_MAX.min((cx.memory().heap_bytes / PROGRAM_HEAP_DIVISOR / 4) as usize)
     }
@@ -260,7 +262,7 @@ impl ContainerTable {
 
     const UNKNOWN: &str = "no container has that name; see containers list";
 
-    /// All containers except running exec probes.
+    /// Returns the containers that users can see, which excludes those that run exec probes.
     pub(super) fn listed(&self) -> impl Iterator<Item = &Container> {
         self.all.iter().filter(|it| it.prober.is_none())
     }

@@ -36,7 +36,8 @@ use wasmtime::{
 const STACK_BYTES: usize = 256 << 10;
 /// The compiler's stack size. It is larger because the compiler has large functions and deep call chains.
 const COMPILER_STACK_BYTES: usize = 2 << 20;
-/// Slice length in ticks of `slices`; the first tick may come at once.
+/// The length of a slice, in ticks of the slice timer. The first tick may arrive immediately, so one would not be
+/// enough.
 pub(crate) const SLICE_TICKS: u64 = 2;
 /// WebAssembly page size.
 const PAGE_BYTES: u64 = 64 << 10;
@@ -49,7 +50,7 @@ static TRUSTED: Once<Vec<Digest>> = Once::new();
 static LINKER: Once<Linker<HostState>> = Once::new();
 static COMPILER_LINKER: Once<Linker<HostState>> = Once::new();
 
-/// Lets compiled programs with these digests run.
+/// Allows precompiled programs to run if they have one of these digests.
 pub(crate) fn trust(digests: &[Digest]) {
     TRUSTED.call_once(|| digests.into());
 }

@@ -185,7 +185,8 @@ impl Container {
             (&self.attachment, &mut self.instance, self.state)
             && self.probes.is_ready()
         {
-            // Bypass the TLS layer, which would return the node's own clients on the same port number.
+            // Bypass the TLS layer, because it would return connections made to the node itself on the same port
+            // number.
             let streams = &mut TcpStreams {
                 now,
                 tcp: network.tcp_mut(),

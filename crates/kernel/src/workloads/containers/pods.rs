@@ -19,9 +19,9 @@ use rayos_base::report::Report;
 use rayos_base::tenant::Tenant;
 
 limits! {
-    /// Pods per node; this many full pods reach the node's container limit.
+    /// The maximum number of pods on a node.
     PODS_MAX = 32;
-    /// Containers per pod; enough for a server and its sidecars.
+    /// The maximum number of containers in a pod. It is enough for a server and its sidecars.
     POD_CONTAINERS_MAX = 4;
 }
 
@@ -141,7 +141,8 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-/// Applies `operation` to each container of the command's pod that it would change.
+/// Applies `operation` to the containers of the pod that the command names, skipping those on which it would have no
+/// effect.
 fn operate(call: &Call, cx: &KernelContext, operation: Operation) -> CommandResult {
     let members = cx
         .get::<Containers>()

@@ -17,7 +17,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_http::probe::{HealthThresholds, ProbeError, ProbeExchange, ProbeIo, ServerHealth};
 use rayos_socket::stream::StreamState;
 
-/// Period and grace time of `--health` until its first success.
+/// The period and the grace time that a `--health` probe uses until it first succeeds.
 const INITIAL_PERIOD: Duration = Duration::from_secs(1);
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
 
@@ -89,7 +89,7 @@ impl Probes {
         others.all(|it| it.health.is_healthy)
     }
 
-    /// A failed probe that requires the program to be ended.
+    /// Returns a probe whose failure means that the program must be ended, if there is one.
     pub fn fatal_probe(&self, now: Instant) -> Option<&Probe> {
         let mut failed = self
             .0
@@ -248,7 +248,7 @@ impl ProbeIo for Pipe {
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum ProbeKind {
-        /// Holds back clients and the other probes until it has passed once.
+        /// Until this probe has passed once, the program gets no clients and the other probes do not run.
         Startup => "startup",
         /// If this probe fails, the program is ended.
         Liveness => "liveness",
@@ -409,7 +409,7 @@ mod tests {
         Probes::new(at(0), ProbeSettings::parse(kind, "/well").as_slice())
     }
 
-    /// Simulates a program that sends `response` throughout `seconds`.
+    /// Simulates a program that answers every probe with `response` during the given range of seconds.
     fn simulate(probes: &mut Probes, seconds: core::ops::Range<u64>, response: &[u8]) {
         for now in seconds.map(at) {
             probes.step(now, &mut |settings| {

@@ -47,7 +47,7 @@ pub(super) trait EngineModule: Send + Sync {
     fn code(&self) -> Option<Digest>;
     /// Initial size of the linear memory.
     fn memory_bytes(&self) -> usize;
-    /// Cost of the interpreter's translation of the program. Defaults to zero, as for compiled programs.
+    /// Returns the heap that the interpreter needs for the program. The default is zero, which suits compiled programs.
     fn footprint(&self) -> Footprint {
         Footprint::default()
     }
@@ -94,7 +94,8 @@ impl Program {
         Self::of(Hashed::new(bytes), 32 << 20).map(|(program, _)| program)
     }
 
-    /// Loads a program. A node that has the compiler also compiles the program, which is slow, and returns the code.
+    /// Loads a program. If the node has the compiler, this also compiles the program and returns the machine code.
+    /// Compiling is slow.
     pub fn of(
         file: Hashed<'_>,
         budget_bytes: usize,
@@ -204,7 +205,7 @@ impl Instance {
     }
 }
 
-/// Lets compiled programs with these digests run.
+/// Allows precompiled programs to run if they have one of these digests.
 pub fn trust(digests: &[Digest]) {
     #[cfg(target_os = "none")]
     native::trust(digests);
@@ -212,7 +213,7 @@ pub fn trust(digests: &[Digest]) {
     let _ = digests;
 }
 
-/// Preempts compiled programs at once, in favour of waiting ones.
+/// Pre-empts the compiled programs that are running, so that waiting programs can run.
 pub(super) fn end_slices() {
     #[cfg(target_os = "none")]
     super::slices::end_all();
@@ -234,7 +235,7 @@ pub(super) fn slice() -> Duration {
     SLICE
 }
 
-/// Installs the compiler, if it is the trusted one, for programs loaded from now on.
+/// Installs the compiler if its digest equals `trusted`. It is used for programs that are loaded afterwards.
 pub fn install_compiler(code: &[u8], trusted: &Digest) -> Result<(), ProgramError> {
     #[cfg(target_os = "none")]
     return super::compiler::install(code, trusted);

@@ -162,7 +162,7 @@ impl ImageDownload {
         Ok(parse_manifest(&bytes)?)
     }
 
-    /// Downloads a response body by way of a file, so that a server cannot exhaust the node's memory.
+    /// Downloads a response body. It is written to a file first, so that a server cannot exhaust the node's memory.
     async fn fetch(
         &mut self,
         cx: &mut TaskContext,

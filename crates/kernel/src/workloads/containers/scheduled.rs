@@ -12,7 +12,8 @@ use rayos_base::digest::{Digest, Hex};
 use rayos_base::failure::Failure;
 use rayos_base::time::Instant;
 
-/// Name prefix of images that pin a program for the scheduler, regardless of its tags.
+/// The name prefix of the scheduler's own images. Such an image keeps a program on disk even if its other names are
+/// removed.
 const PIN_PREFIX: &str = "scheduled:";
 
 impl Containers {
@@ -30,7 +31,8 @@ impl Containers {
         Ok(())
     }
 
-    /// Container slots and bytes of memory not taken by manually started containers.
+    /// Returns the number of container slots and the bytes of memory left for the scheduler after manually started
+    /// containers.
     pub fn schedulable_capacity(&self, is_compiled: bool) -> (usize, usize) {
         let manual = self
             .table
@@ -95,7 +97,8 @@ impl Images {
         self.set(Image { name, digest, size }).map(drop)
     }
 
-    /// Unpins one program that is neither needed nor used. Returns its digest if its file can be removed.
+    /// Unpins one program that is no longer needed or in use. Returns the program's digest if its file can now be
+    /// removed.
     pub(crate) fn unpin_unused(
         &mut self,
         needed: &BTreeSet<Digest>,

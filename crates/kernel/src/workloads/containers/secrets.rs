@@ -23,7 +23,7 @@ use rayos_base::report::Report;
 use rayos_wasi::{InodeContent, InodeId, WasiContext};
 
 limits! {
-    /// Container secrets; they share 64 KiB of disk space with the container settings.
+    /// The maximum number of secrets. Secrets and container settings share 64 KiB of disk space.
     CONTAINER_SECRETS_MAX = 32;
 }
 

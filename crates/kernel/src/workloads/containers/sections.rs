@@ -6,8 +6,8 @@ use wasmparser::BinaryReader;
 
 const HEADER: &[u8] = b"\0asm\x01\0\0\0";
 const DATA: u8 = 11;
-/// A large module may exceed the limit on data segments if its file has this many bytes per segment. Go emits up to
-/// 100,000 segments.
+/// A module may exceed the limit on data segments if its file has at least this many bytes per segment. Go programs
+/// need this exception, because they can have 100,000 segments.
 const BYTES_PER_SEGMENT: usize = 32;
 /// Section ID, maximum declaration count and name. Ordinary programs stay far below these limits.
 const COUNT_LIMITS: [(u8, u32, &str); 8] = [
@@ -21,7 +21,8 @@ const COUNT_LIMITS: [(u8, u32, &str); 8] = [
     (DATA, 50_000, "data segments"),
 ];
 
-/// Rejects excessive counts: the engine allocates per declaration, and a few bytes can declare many.
+/// Rejects a module that declares too many items. The engine allocates memory for each item, and a few bytes are enough
+/// to declare millions.
 pub(super) fn check(bytes: &[u8]) -> Result<(), ProgramError> {
     let rest = bytes.strip_prefix(HEADER);
     let mut reader = BinaryReader::new(rest.ok_or("not a WebAssembly module")?, 0);

@@ -16,7 +16,7 @@ use rayos_base::quantity::Quantity;
 use rayos_base::tenant::Tenant;
 use rayos_base::unit::Unit;
 
-/// Default allowance for memory growth beyond the initial size.
+/// How far a program's memory may grow beyond its initial size by default.
 const DEFAULT_GROWTH_BYTES: usize = 4 << 20;
 
 const NAME: &str = "at most 32 letters, digits, - or _";
@@ -95,7 +95,7 @@ pub struct ContainerSettings {
     pub name: Name,
     /// The image name as the user gave it.
     pub image: String,
-    /// Identifies the program, even if the image name is reassigned.
+    /// The digest of the image. It identifies the program even if the image's name is given to another image.
     pub digest: Digest,
     pub pod: Option<Name>,
     /// The tenant that the container runs as. `Tenant::KERNEL` means that the pod leases its own tenant.
@@ -236,7 +236,7 @@ impl ContainerSettings {
         Ok(self)
     }
 
-    /// The container-side ports, in descriptor order.
+    /// Returns the ports that the program listens on, in the order of their file descriptors.
     pub fn listeners(&self) -> impl Iterator<Item = u16> {
         self.inner_ports.iter().chain(&self.exposed).copied()
     }
@@ -250,7 +250,8 @@ impl ContainerSettings {
         })
     }
 
-    /// The environment as the program gets it. As in `.env` files, a value in double quotes may have escapes.
+    /// Returns the program's environment variables. As in `.env` files, a value in double quotes may contain escape
+    /// sequences.
     pub fn variables(&self) -> Vec<String> {
         let unquoted = |variable: &str| {
             let (name, value) = variable.split_once('=')?;
@@ -334,7 +335,7 @@ impl ContainerSettings {
         Ok(())
     }
 
-    /// Applies one option, which may have Docker's spelling.
+    /// Applies one option. Docker's name for the option is also accepted.
     pub fn set(
         &mut self,
         option: &str,

@@ -1,4 +1,6 @@
-//! The preemption timer for compiled programs; ticks only while one runs.
+//! The timer that preempts compiled programs.
+//!
+//! The timer ticks only while a program is running.
 
 use super::native;
 use super::program::SLICE;
@@ -11,7 +13,8 @@ use rayos_platform::arch::{clock, fiber};
 use rayos_platform::limits::STACK_BYTES;
 use spin::Once;
 
-/// Longer slice for a program that runs alone, since every preemption costs a control loop tick.
+/// The slice length for a program that runs alone. It is longer than usual, because every preemption costs one tick of
+/// the control loop.
 const SLICE_ALONE: Duration = Duration::from_millis(32);
 
 static RUNNING: AtomicUsize = AtomicUsize::new(0);

@@ -23,7 +23,7 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_wasi::{WasiConfig, WasiContext};
 
-/// Size limit of a program's private files, in addition to its memory.
+/// The maximum size of a program's private files. They do not count towards the program's memory limit.
 const FILE_BYTES: usize = 1 << 20;
 /// Slices stay short for this long after two jobs have competed for a core.
 const CONTENTION_HOLD: Duration = Duration::from_millis(100);

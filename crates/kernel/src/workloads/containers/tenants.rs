@@ -75,7 +75,7 @@ impl Container {
         })
     }
 
-    /// Ends a program whose tenant has lost a right, before it runs again.
+    /// Ends the program before its next slice if its tenant has lost a right that the program needs.
     pub fn end_if_rights_lost(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         let is_between_slices =
@@ -189,7 +189,8 @@ impl TenantLeases {
 
     fn lease(&mut self, cx: &mut KernelContext) -> Result<TenantLease, ProgramError> {
         let lease = TenantLease::new(Security::lease_tenant(cx, CapabilitySet::NONE)?);
-        // Start with the kernel's quotas, so only the container's options limit it until an operator sets a quota.
+        // The tenant starts with the kernel's quotas. Until an operator sets a quota, the container is therefore
+        // limited only by its own options.
         cx.handlers.reset_quotas(*lease, Tenant::KERNEL);
         self.0.push(lease.clone());
         Ok(lease)

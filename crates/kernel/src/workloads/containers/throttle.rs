@@ -38,7 +38,7 @@ pub struct ProgramUsage<'a> {
 }
 
 impl ContainerThrottle {
-    /// Admission check for new containers. Restarts, probes and scheduled containers are exempt.
+    /// Checks whether a new container may start. Restarts, probes and scheduled containers are exempt.
     pub(super) fn admit(
         &self,
         container: &Container,
@@ -75,7 +75,7 @@ impl ContainerTable {
         })
     }
 
-    /// Pauses a container until `lift_throttle`.
+    /// Pauses a container until `lift_throttle` is called.
     pub fn shed(&mut self, name: &str) -> Result<(), &'static str> {
         let container = self.find(name)?;
         container.pause()?;
@@ -89,7 +89,8 @@ impl ContainerTable {
 }
 
 impl Containers {
-    /// Restores CPU shares, resumes shed containers and admits new ones. Returns whether anything changed.
+    /// Restores CPU shares, resumes the containers that were paused to shed load, and allows new containers again.
+    /// Returns whether anything changed.
     pub fn lift_throttle(&mut self, now: Instant) -> bool {
         let mut was_any = core::mem::take(&mut self.throttle.is_closed);
         was_any |= core::mem::take(&mut self.throttle.halvings) > 0;

@@ -26,7 +26,7 @@ const WRITEBACK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 limits! {
-    /// Volumes in use by containers at the same time; their files are held in memory.
+    /// The maximum number of volumes in use at once. Their files are held in memory.
     CONTAINER_VOLUMES_MAX = 8;
 }
 
@@ -114,7 +114,8 @@ impl ContainerVolumes {
         }
     }
 
-    /// Reloads volumes that were lost with an instance; only data already on disk survives.
+    /// Reloads the volumes that were on loan to a program whose instance was lost. Only data that is already on disk
+    /// survives.
     pub(super) fn reload(&mut self, now: Instant, mounts: &[Mount]) {
         let bytes_max = self.bytes_max;
         for number in mounts.iter().map(|it| it.number) {
@@ -210,7 +211,7 @@ pub(super) struct ContainerVolume {
     /// Why loading failed.
     pub failure: Option<String>,
     pub is_loaded: bool,
-    /// Paths on disk, with the version written for files and `None` for directories.
+    /// The paths that exist on disk. A file maps to the version that was last written, and a directory maps to `None`.
     on_disk: BTreeMap<String, Option<u64>>,
     /// Whether a write has failed, in which case `on_disk` may be wrong.
     needs_resync: bool,
@@ -219,7 +220,7 @@ pub(super) struct ContainerVolume {
     /// The tree's version when `steps` was planned.
     planned: Option<u64>,
     next_at: Instant,
-    /// Inodes that ended programs left open, and that have yet to be released.
+    /// The inodes that programs left open when they ended. These inodes have yet to be released.
     pub released: Vec<InodeId>,
     bytes_max: usize,
 }
@@ -457,7 +458,7 @@ impl ContainerVolume {
         if self.needs_resync {
             self.steps.push_back(Step::MakeDirectory(String::new()));
         }
-        // Whether the path or an ancestor changed between file and directory.
+        // Returns whether the path or one of its ancestors has changed from a file to a directory, or the reverse.
         let is_replaced = |path: &str| {
             let ancestors = path.match_indices('/').map(|(at, _)| &path[..at]);
             ancestors.chain([path]).any(|path| {

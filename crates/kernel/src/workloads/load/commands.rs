@@ -42,7 +42,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// Creates a network interface for a tenant, which needs its own to generate network load.
+/// Creates a network interface for a tenant. A tenant needs its own interface to generate network load.
 fn add_interface(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let tenant = invariant!(some call.tenant(0), "the catalog has checked it");
     let now = cx.now();

@@ -37,7 +37,7 @@ pub const SECONDS_MAX: u64 = 3_600;
 /// Maximum rate per second; higher than any current machine can reach.
 pub const RATE_MAX: u64 = 100_000_000_000;
 
-/// Payload bytes of a datagram; fits an Ethernet frame with an IPv6 header.
+/// The payload size of each datagram. The payload and an IPv6 header fit in one Ethernet frame.
 pub const DATAGRAM_BYTES: usize = 1_400;
 /// Bytes per read.
 pub const READ_BYTES: usize = 4_096;
@@ -65,12 +65,12 @@ pub struct LoadView {
     pub spec: LoadSpec,
     pub is_running: bool,
     pub elapsed: Duration,
-    /// Successful operations and their bytes.
+    /// The number of operations that succeeded.
     pub done: u64,
     pub bytes: u64,
-    /// Denied by a capability check or quota.
+    /// The number of operations that a capability check or a quota denied.
     pub denied: u64,
-    /// Failed for another reason, such as no memory or no route.
+    /// The number of operations that failed for another reason, such as a lack of memory or a missing route.
     pub failed: u64,
 }
 
@@ -128,7 +128,7 @@ impl Loads {
         }
     }
 
-    /// Like `step`, for disk reads.
+    /// Issues the disk reads that are due.
     pub fn step_disks(
         &mut self,
         now: Instant,
@@ -187,7 +187,8 @@ impl Loads {
 pub struct LoadSpec {
     pub tenant: Tenant,
     pub work: LoadKind,
-    /// Bytes per second for network and disk, operations per second for the others.
+    /// The rate of the load. It is in bytes per second for network and disk loads, and in operations per second for
+    /// other loads.
     pub per_s: u64,
     pub duration: Duration,
 }
@@ -241,7 +242,7 @@ pub struct LoadRun {
     socket: Option<UdpSocket>,
     /// Number of operations that hold resources until the load ends.
     held: u64,
-    /// Tickets of the held operations, for concurrency constraints.
+    /// The concurrency tickets of the operations that `held` counts.
     tickets: alloc::vec::Vec<ConcurrencyTicket>,
     /// The tickets of pending reads, by sector.
     read_tickets: Vec<(u64, ConcurrencyTicket), LOAD_BUFFERS_MAX>,

@@ -33,7 +33,8 @@ const TIMING_OPTIONS: Argument =
 const PROBE_OPTIONS: Argument =
     phrase(|arguments, offer| options::complete_options(arguments, &[PROBE], offer));
 const PERCENT: ArgumentKind = ArgumentKind::Number { min: 1, max: 90 };
-/// The duration of a test. It is bounded because a test keeps the control loop and the watchdog off its core.
+/// The duration of a test. It is limited because neither the control loop nor the watchdog can run on the core under
+/// test.
 const MILLISECONDS: ArgumentKind = ArgumentKind::Number { min: 1, max: 1000 };
 const TIMEOUT: Duration = Duration::from_secs(30);
 

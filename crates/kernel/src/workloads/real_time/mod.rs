@@ -31,9 +31,9 @@ use rayos_realtime::{CORE_TASKS_MAX, RealTimeCores, TaskId};
 pub(crate) const NO_CORE: &str = "no such core; see cpu";
 
 limits! {
-    /// Real-time tasks per node; each has its own thread.
+    /// The maximum number of real-time tasks on a node. Each task has its own thread.
     REAL_TIME_TASKS_MAX = 48;
-    /// Recent deadline misses retained, with their causes.
+    /// The number of recent deadline misses that are kept, with their causes.
     MISSES_KEPT = 64;
 }
 
@@ -52,7 +52,8 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     })
 };
 
-/// How often deadline misses are polled. Waking the control loop instead would delay a late task further.
+/// How often the control loop polls for deadline misses. If a late task had to wake the control loop, the task would be
+/// delayed further.
 const COLLECT_EVERY: Duration = Duration::from_millis(250);
 
 counters! {
@@ -67,7 +68,8 @@ counters! {
     }
 }
 
-/// The workload whose jobs a task runs. It is identified by name, because a restart changes its tenant.
+/// The workload for which a task runs jobs. Workloads are identified by name, because their tenant changes when they
+/// restart.
 #[derive(Clone)]
 enum Client {
     Tenant(Tenant),
@@ -98,7 +100,7 @@ struct NamedTask {
     spec: RealTimeSpec,
     client: Option<Client>,
     tenant: Option<Tenant>,
-    /// Misses already added to the counters.
+    /// The number of misses that have already been added to the counters.
     misses: u64,
 }
 

@@ -45,8 +45,8 @@ pub(crate) struct Reclaim {
     due: Option<Instant>,
     shrinks_at: Option<Instant>,
     pass: Option<Pass>,
-    /// Start of the next step: the owner (0 for programs, otherwise the VM's index plus 1) and the position in its
-    /// memory.
+    /// Where the next step starts, as an owner and a position in that owner's memory. Owner 0 stands for the programs,
+    /// and owner `n + 1` for the VM with index `n`.
     cursor: (usize, u64),
 }
 

@@ -20,14 +20,15 @@ use rayos_base::digest::Digest;
 use rayos_base::time::{Duration, Instant};
 use rayos_tcp::Tcp;
 
-/// Minimum uptime for readiness, so that a program that fails at once never counts as ready.
+/// How long a program must run before it counts as ready. This keeps a program that fails at once from counting as
+/// ready.
 const READY_AFTER: Duration = Duration::from_millis(300);
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum time to drain a replica. Other nodes may still send it requests until they have seen the plan.
 const DRAIN_MIN: Duration = Duration::from_secs(1);
 /// Maximum time to drain a replica. It equals the mesh's default response timeout.
 pub const DRAIN_MAX: Duration = Duration::from_secs(15);
-/// Limits on a failed program's output in a report.
+/// The maximum number of lines of a failed program's output that a report includes.
 const OUTPUT_LINES: usize = 4;
 const OUTPUT_BYTES: usize = 256;
 
@@ -320,7 +321,8 @@ impl ResourceGauge {
         self.machine_bytes = steps * MACHINE_STEP_BYTES * u64::from(cx.machine.supports_vms());
     }
 
-    /// Capacity minus the reserve for forecast growth. A degraded node offers no container slots.
+    /// Returns the node's capacity, less what is reserved for predicted growth. A degraded node offers no container
+    /// slots.
     pub fn capacity(&self, cx: &KernelContext) -> Resources {
         let is_compiled = cx.boot().config.compiler.is_some();
         let (containers, memory_bytes) = cx.get::<Containers>().schedulable_capacity(is_compiled);

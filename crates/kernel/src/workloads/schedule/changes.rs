@@ -24,7 +24,8 @@ use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 
-/// Encoded services may use 1/1024 of the heap: a node keeps several plans, each with three versions per service.
+/// The encoded services may use at most 1/1024 of the heap. The share is small because a node keeps several plans, and
+/// each plan holds three versions of every service.
 const SERVICES_HEAP_DIVISOR: usize = 1024;
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
@@ -148,7 +149,8 @@ async fn deploy(
     // Nothing is changed unless all the images are available.
     for ServiceSpec { settings, .. } in services.iter_mut().filter(|it| !it.needs.is_machine()) {
         if let Err(failure) = containers::resolve_image(cx, subject, settings).await {
-            // Only the node that received an image has its tag; the others find it through the services that use it.
+            // Only the node that received an image knows the image's tag. Other nodes look the tag up in the existing
+            // services.
             let known = cx.with(|kernel, _| {
                 let rollouts = refreshed_state(kernel).plan.rollouts.values();
                 let names = [settings.image.clone(), format!("{}:latest", settings.image)];
@@ -204,7 +206,8 @@ fn dropped_options(old: Option<&Service>, new: &Service) -> String {
         .collect()
 }
 
-/// Builds the updated service. It keeps its revision and containers unless it changed or was rolled back.
+/// Builds the updated service. The service keeps its revision and its containers, unless its settings have changed or
+/// it was rolled back.
 fn revise(
     state: &ScheduleState,
     description: &ServiceSpec,
@@ -320,7 +323,7 @@ pub(super) fn option_names() -> impl Iterator<Item = &'static str> {
     OPTIONS.iter().map(|it| it.name)
 }
 
-/// The key below `deploy` that corresponds to an option of the scheduler.
+/// Returns the key in a Compose file's `deploy` section that corresponds to a scheduler option.
 fn deploy_key(option: &str) -> Option<String> {
     option_names()
         .any(|it| it == option)
@@ -337,7 +340,7 @@ pub(super) fn has_exclusive_resource(options: &[String]) -> bool {
 /// A service as specified by the user.
 pub(super) struct ServiceSpec {
     pub settings: ContainerSettings,
-    /// `None` keeps the service's current count.
+    /// The desired number of replicas. `None` keeps the current number.
     pub replicas: Option<usize>,
     pub needs: Requirements,
     /// The options of `vm create`. A virtual machine uses only the name and the image from `settings`.

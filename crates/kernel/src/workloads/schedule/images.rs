@@ -52,7 +52,7 @@ pub struct ImageReplicator {
     fetch: Option<(Digest, Fetch)>,
     offer: Option<(Digest, Offer)>,
     removal: Option<FileTask>,
-    /// The image that could not be fetched, why, and when.
+    /// The image that could not be fetched, with the reason and the time of the failure.
     pub failure: Option<(Digest, String, Instant)>,
 }
 
@@ -249,7 +249,7 @@ impl Fetch {
         {
             return Err("it is too large for this node's memory".into());
         }
-        // A node needs time to read the file, so retry it several times before trying the next node.
+        // A node needs time to read the file, so ask the same node several times before trying the next one.
         if self.from.is_none() || self.tries % 4 == 3 {
             self.from =
                 nodes_with_image(state, &digest).min_by_key(|node| Some(*node) <= self.from);

@@ -1,8 +1,9 @@
-//! Liveness: every report carries a random heartbeat through the log.
+//! Leases, which tell the scheduler which nodes are alive.
 //!
-//! A node that finds its own heartbeat in the log knows all earlier plans, and holds a lease that counts from when it
-//! *sent* the heartbeat. Others count from when they *saw* it, and wait longer. So clocks need not agree, as long as
-//! their rates differ by at most a fifth.
+//! Every report carries a random heartbeat through the log. A node that finds its own heartbeat in the log has seen all
+//! earlier plans, and holds a lease from the time when it *sent* the heartbeat. The other nodes time that lease from
+//! when they *saw* the heartbeat, and wait longer. Clocks therefore need not agree, as long as their rates differ by at
+//! most a fifth.
 
 use super::state::{NodeNumber, Replica};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -19,7 +20,8 @@ pub struct NodeLeases {
     /// The last heartbeat of each node, and when it was first seen.
     seen: BTreeMap<NodeNumber, (u64, Instant)>,
     sent: Option<(u64, Instant)>,
-    /// The send time of this node's latest heartbeat to have appeared in the log. The lease counts from then.
+    /// When the lease was last renewed. When one of this node's heartbeats appears in the log, this is set to the time
+    /// at which that heartbeat was sent.
     renewed: Option<Instant>,
     /// Start of this node's current uninterrupted lease.
     since: Option<Instant>,
@@ -70,8 +72,8 @@ impl NodeLeases {
         self.is_held(now) && self.since.is_some_and(|since| now >= since + GRACE_PERIOD)
     }
 
-    /// Nodes whose leases have expired. Silence counts only up to this node's own last heartbeat, so a lagging node
-    /// never declares another gone.
+    /// Returns the nodes whose leases have expired. Expiry is judged at the time of this node's own last heartbeat, so
+    /// a node that lags behind the log never declares another node gone.
     pub fn expired_nodes(&self) -> BTreeSet<NodeNumber> {
         let silent = self
             .seen

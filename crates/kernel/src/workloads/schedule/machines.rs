@@ -17,15 +17,17 @@ use rayos_base::digest::sha256;
 use rayos_base::failure::Failure;
 use rayos_base::time::{Duration, Instant};
 
-/// Minimum uptime for readiness, so that a guest that fails at once never counts as ready.
+/// How long a guest must run before it counts as ready. This keeps a guest that fails at once from counting as ready.
 const READY_AFTER: Duration = Duration::from_secs(1);
 const RESTART_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct MachineAgent {
-    /// Each machine that may be on this node: its name, and its kill deadline if it is stopping.
+    /// The machines that may be on this node. Each entry holds the machine's name and, if the machine is stopping, the
+    /// time at which it will be killed.
     pub started: BTreeMap<ReplicaId, (String, Option<Instant>)>,
-    /// The VMs that migrated here. They count as ready at once, so that a drain migrates rather than replaces them.
+    /// The VMs that migrated to this node. They count as ready at once, so that draining the node migrates them instead
+    /// of replacing them.
     migrated: BTreeSet<ReplicaId>,
     active: Option<ActiveMigration>,
 }
@@ -145,7 +147,7 @@ impl MachineMover<'_> {
             Some(leaving) => leaving.ended.try_recv().and_then(Result::ok),
             None if active.failure.is_some() => None,
             None => {
-                // The destination accepts the machine only once it has seen the plan.
+                // Wait until the destination has seen the plan, because it does not accept the machine before then.
                 self.state.reports.get(&to)?.migrations.get(&number)?;
                 let begun = MigrationHandle::begin(self.cx, &active.replica.name(), to);
                 begun.map(|it| active.leaving = Some(it)).err().map(Err)

@@ -21,12 +21,12 @@ pub use moves::{drain_this_node, has_replicas_here, movable_count};
 pub use subsystem::{ENTRY, Scheduler};
 
 limits! {
-    /// Services managed by the scheduler; each can have its own placement group.
+    /// The maximum number of scheduled services. Each can have its own placement group.
     SCHEDULED_SERVICES_MAX = 128;
-    /// Scheduled containers in the whole cluster, including those being replaced.
+    /// The maximum number of scheduled containers in the cluster, including those being replaced.
     REPLICAS_MAX = 512;
-    /// Replicas per mesh service; the mesh allows 32 instances, and updates need two spare.
+    /// The maximum number of replicas of a mesh service. Updates need 2 of the mesh's 32 instances.
     SERVED_REPLICAS_MAX = 30;
-    /// Size of a service's options in bytes; they are included in every plan.
+    /// The maximum size of a service's options in bytes. Every plan includes the options.
     SERVICE_OPTIONS_BYTES_MAX = 2048;
 }

@@ -51,7 +51,7 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
     })
 }
 
-/// Why a replica cannot migrate to any node.
+/// Returns the reason, if any, why a replica cannot migrate to any node.
 pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
     let report = state.reports.get(&replica.node);
     let rollout = state.plan.rollouts.get(&replica.service);
@@ -105,8 +105,10 @@ struct Planner {
 }
 
 impl Planner {
-    /// Removes stopped replicas from the plan. A replica on a lost node is first marked as leaving for one plan, so
-    /// that if the node returns, it learns to stop the replica before it gets a lease.
+    /// Removes stopped replicas from the plan.
+    ///
+    /// A replica on a lost node stays for one more plan, marked as leaving. If the node returns, that plan tells it to
+    /// stop the replica before the node gets a new lease.
     fn forget_stopped(&mut self) {
         let ScheduleState {
             desired,
@@ -228,8 +230,8 @@ impl Planner {
                 self.add(service, template, node);
                 continue;
             }
-            // Preempt if a replica is missing, even during an update: stopping an old one only makes room for its
-            // successor.
+            // Preempt other services if a replica is missing, even during an update. Stopping an old replica only makes
+            // room for that replica's replacement.
             let is_short = self.count(service, |_, it| !it.is_leaving()) < wanted;
             let is_replacing = self.maybe_stop_first(request, wanted);
             if !is_full && (is_short || !is_replacing) {
@@ -277,7 +279,8 @@ impl Planner {
         });
     }
 
-    /// Stops one old replica first if old and new cannot run side by side. Returns whether that frees enough capacity.
+    /// Stops one old replica first if the old and new replicas cannot run side by side. Returns whether that frees
+    /// enough capacity.
     fn maybe_stop_first(&mut self, request: PlacementRequest<'_>, wanted: usize) -> bool {
         let state = &self.state;
         if wanted == 1 && !request.needs.is_exclusive {
@@ -299,8 +302,8 @@ impl Planner {
         true
     }
 
-    /// Frees capacity on the node where that evicts the fewest lower-priority replicas. Victims move elsewhere if they
-    /// can.
+    /// Frees capacity by evicting lower-priority replicas, on the node that needs the fewest evictions. The evicted
+    /// replicas move elsewhere if they can.
     fn preempt(&mut self, request: PlacementRequest<'_>) {
         let is_preemptible =
             |it: &Replica| it.is_leaving() || it.needs.priority < request.needs.priority;
@@ -392,7 +395,8 @@ impl Planner {
                         replica.phase = ReplicaPhase::Leaving(self.state.plan.number + 1)
                     }
                 }
-                // A node that only appears gone may have the container, so both nodes must stop it.
+                // A node that seems to be gone may still be running the container, so both nodes must stop the
+                // container.
                 replica.migration = replica.is_leaving().then_some(migration);
             }
         }

@@ -78,10 +78,10 @@ named_enum! {
     /// How the replicas of a group relate to each other.
     #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
     pub enum Placement {
-        /// On as many nodes as possible.
+        /// Replicas run on as many nodes as possible.
         #[default]
         Spread => "spread",
-        /// On as few nodes as possible.
+        /// Replicas run on as few nodes as possible.
         Cluster => "cluster",
         /// Different services of the group never share a node.
         Partition => "partition",
@@ -100,7 +100,8 @@ named_enum! {
         FirstFit => "firstfit",
         /// The fullest node.
         BestFit => "bestfit",
-        /// Among the nodes in use, the one whose free CPU and memory remain most balanced, so that neither is stranded.
+        /// Chooses, among the nodes in use, the one whose free CPU and free memory stay best balanced. This avoids
+        /// using up one resource while the other is left over.
         BinPack => "binpack",
     }
 }
@@ -166,7 +167,7 @@ pub struct DesiredState {
     pub services: BTreeMap<String, Service>,
     pub drained: BTreeSet<NodeNumber>,
     pub moves: BTreeMap<ReplicaId, NodeNumber>,
-    /// Requested migrations: target node and random request ID. Each is tried once.
+    /// The requested migrations, each with its target node and a random request ID. Each request is tried once.
     pub migrations: BTreeMap<ReplicaId, (NodeNumber, u32)>,
     pub policy: PlacementPolicy,
 }
@@ -175,9 +176,10 @@ pub struct DesiredState {
 pub enum ReplicaPhase {
     #[default]
     Active,
-    /// Preempted by a higher priority; stops once its replacement is ready.
+    /// A replica of higher priority has preempted this one, which stops once its replacement is ready.
     Yielding,
-    /// Stopping since the plan with this number. Holds its resources until it is known to have stopped.
+    /// The replica has been stopping since the plan with this number. It holds its resources until it is known to have
+    /// stopped.
     Leaving(u64),
 }
 
@@ -190,7 +192,8 @@ pub struct Replica {
     pub node: NodeNumber,
     pub needs: Requirements,
     pub phase: ReplicaPhase,
-    /// The migration in progress. Meanwhile the replica holds resources on both nodes, and neither restarts it.
+    /// The migration in progress. During a migration, the replica holds resources on both nodes, and neither node
+    /// restarts the replica.
     pub migration: Option<PlannedMigration>,
     /// ID of the last migration request that was processed.
     pub last_request_id: Option<u32>,
@@ -355,7 +358,8 @@ pub struct NodeReport {
     pub replicas: BTreeMap<ReplicaId, ReplicaStatus>,
     /// Digest prefixes of the needed images that the node has.
     pub images: BTreeSet<u64>,
-    /// Memory for scheduled virtual machines. Encoded after the report, so that older kernels can omit it.
+    /// The memory available to scheduled virtual machines. This field is encoded after the rest of the report, so that
+    /// older kernels can omit it.
     #[serde(skip)]
     pub machine_bytes: u64,
 }

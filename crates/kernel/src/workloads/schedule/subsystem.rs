@@ -1,4 +1,6 @@
-//! Each tick reads the store, follows the plan, reports and plans again.
+//! The scheduler's subsystem.
+//!
+//! Its tick reads the store, follows the plan, sends a report and computes the next plan.
 
 use super::agent::{ContainerAgent, ContainerMover, ResourceGauge};
 use super::images::ImageReplicator;
@@ -62,7 +64,7 @@ counters! {
         plans,
         /// Reports that this node has sent.
         reports,
-        /// Report and plan writes rejected by the replicated store.
+        /// Writes of reports or plans that the replicated store rejected.
         writes_failed,
         /// Containers that have migrated to this node.
         migrations,
@@ -323,7 +325,8 @@ fn write(update: TableUpdate, cx: &mut KernelContext) -> Receiver<SystemResult> 
     cx.get_mut::<Database>().update(update)
 }
 
-/// Updates the routes to replicas. During a migration, a route that its two nodes have set overrides the plan.
+/// Updates the routes to replicas. During a migration, a route set by the source and destination nodes overrides the
+/// plan.
 fn route(state: &ScheduleState, network: &mut Network) {
     network.update_floating_routes(|routes| {
         let planned = state.plan.replicas.iter().filter_map(|replica| {
@@ -392,7 +395,8 @@ fn log_changes(before: &ScheduleState, plan: &Plan, cx: &KernelContext) {
 }
 
 impl Subsystem for Scheduler {
-    /// Runs before the containers' step, so that after a pause of the machine no container runs on an expired lease.
+    /// Runs before the containers do. If this machine has been paused, that order keeps containers from running under
+    /// an expired lease.
     fn receive(&mut self, cx: &mut KernelContext) {
         if self.due.is_none_or(|due| due <= cx.now()) {
             self.round(cx);

@@ -17,7 +17,7 @@ use acpi_tables::sdt::Sdt;
 use acpi_tables::xsdt::XSDT;
 use alloc::vec::Vec;
 
-/// Ports that the guest writes to power off and to reset.
+/// The port that the guest writes to in order to power off.
 pub(super) const SLEEP_PORT: u16 = 0x600;
 pub(super) const RESET_PORT: u16 = 0x602;
 pub(super) const RESET: u8 = 1;
@@ -73,7 +73,7 @@ fn port(port: u16) -> GAS {
     )
 }
 
-/// A hardware-reduced FADT: only sleep and reset registers.
+/// Builds a FADT for hardware-reduced ACPI. It describes only the sleep and reset registers.
 fn fadt(devices: u64) -> acpi_tables::fadt::FADT {
     let mut fadt = FADTBuilder::new(OEM_ID, OEM_TABLE_ID, 1)
         .dsdt_64(devices)
@@ -127,7 +127,7 @@ fn dsdt(devices: &[VmDeviceKind]) -> Vec<u8> {
     table.as_slice().to_vec()
 }
 
-/// The button, and the generic event device that reports it (ACPI 6.1, 5.6.9).
+/// Describes the power button, and the generic event device that reports button presses (ACPI 6.1, 5.6.9).
 fn power_button() -> Vec<u8> {
     const PRESSED: u8 = 0x80;
     let hardware_id = Name::new(Path::new("_HID"), &EISAName::new("PNP0C0C"));

@@ -3,7 +3,7 @@
 use rayos_base::virtual_processor::{InjectedEvent, VcpuState};
 use serde::{Deserialize, Serialize};
 
-/// The x2APIC MSR range, and the TSC deadline MSR.
+/// The first MSR in the x2APIC range.
 pub const MSR_FIRST: u32 = 0x800;
 pub const MSR_LAST: u32 = 0x83f;
 pub const TSC_DEADLINE: u32 = 0x6e0;
@@ -67,7 +67,7 @@ impl Vectors {
         Some((index as u32 * 64 + word.ilog2()) as u8)
     }
 
-    /// The 32-bit register `index` of the bitmap.
+    /// Returns the 32-bit word at position `index` in the bitmap.
     fn part(&self, index: u32) -> u64 {
         self.0[index as usize / 2] >> (index % 2 * 32) & 0xffff_ffff
     }
@@ -183,7 +183,7 @@ impl Apic {
         }
     }
 
-    /// The highest pending vector, if it exceeds the processor priority.
+    /// Returns the highest pending vector, if its priority is above the processor's current priority.
     pub fn next_vector(&self) -> Option<u8> {
         let priority = self
             .in_service
@@ -196,7 +196,7 @@ impl Apic {
             .filter(|vector| vector >> 4 > priority)
     }
 
-    /// Injects a pending interrupt, or requests an interrupt-window exit.
+    /// Injects a pending interrupt. If the guest cannot accept one yet, requests a VM exit for the moment when it can.
     pub fn deliver(&mut self, state: &mut VcpuState) {
         state.wants_interrupt_window = false;
         if state.event.is_none() && core::mem::take(&mut self.has_pending_nmi) {

@@ -2,7 +2,7 @@
 //!
 //! The guest reads the time stamp counter and converts it with parameters from a shared page.
 
-/// MSRs in which the guest sets the addresses of its boot time and of the clock page.
+/// The MSR in which the guest sets the address where its boot time is to be written.
 pub(super) const MSR_WALL_CLOCK: u32 = 0x4b56_4d00;
 pub(super) const MSR_SYSTEM_TIME: u32 = 0x4b56_4d01;
 

@@ -382,7 +382,7 @@ pub(super) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) ->
     }))
 }
 
-/// Validates the image before anything is overwritten; returns its length.
+/// Validates the image and returns its length. This runs before anything is overwritten.
 async fn check(cx: &mut TaskContext, path: &str, capacity: u64) -> Result<u64, Failure> {
     let mut bytes = 0;
     stream_chunks(cx, path, async |_, data| {

@@ -7,7 +7,7 @@ const SIGNATURE: [u32; 4] = [0x4000_0001, 0x4b4d_564b, 0x564b_4d56, 0x4d];
 /// The KVM feature bits for kvmclock and for a stable clock source.
 const KVM_FEATURES: u32 = 1 << 3 | 1 << 24;
 
-/// Filters `host`, the host's result for the same leaf and subleaf.
+/// Returns the CPUID result that the guest sees. `host` is the host's result for the same leaf and subleaf.
 pub(super) fn filter(processor: u32, leaf: u32, subleaf: u32, host: [u32; 4]) -> [u32; 4] {
     const X2APIC: u32 = 1 << 21;
     const DEADLINE_TIMER: u32 = 1 << 24;
@@ -24,7 +24,7 @@ pub(super) fn filter(processor: u32, leaf: u32, subleaf: u32, host: [u32; 4]) ->
             d & !(1 << 7 | 1 << 12 | 1 << 14 | 1 << 28),
         ],
         2..=4 => host,
-        // Mask features that need XSAVE, or a register or mode that is not context-switched.
+        // Hide features that need XSAVE, and features whose registers or modes are not saved on a context switch.
         7 if subleaf == 0 => [
             0,
             b & !(1 << 5 | 1 << 14 | 1 << 16 | 1 << 17 | 1 << 21 | 0xdc00_0000 | 1 << 25),

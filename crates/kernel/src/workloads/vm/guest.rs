@@ -32,14 +32,14 @@ use rayos_platform::memory::guest::GuestMemory;
 use rayos_volumes::{VolumeChange, VolumeOperation};
 
 pub(super) const MACHINE_OFF: &str = "the machine is off";
-/// Minimum uptime for a reboot. A VM that tries to reboot sooner stays off.
+/// How long a VM must have run before it may reboot. A VM that tries to reboot sooner stays off.
 const REBOOT_UPTIME_MIN: Duration = Duration::from_secs(10);
 /// Estimated time to clear a VM's memory.
 const CLEAR_DURATION: Duration = Duration::from_millis(50);
 
 /// Timeout for copying a VM. It is long enough to move gigabytes to a slow disk or over a slow network.
 pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
-/// The fallback poll interval when waiting for an event that normally wakes the control loop itself.
+/// The polling interval for events that normally wake the control loop. Polling for them is only a fallback.
 pub(super) const SLOW_POLL: Duration = Duration::from_millis(20);
 
 pub(super) enum GuestPhase {
@@ -124,7 +124,7 @@ impl Guest {
         }
     }
 
-    /// Advances the VM. Returns the follow-up action if it finished stopping in this step.
+    /// Advances the VM. If the VM finished stopping in this step, returns what to do next.
     pub(super) fn step(
         &mut self,
         cx: &mut KernelContext,
@@ -314,7 +314,8 @@ impl Guests {
         let result = loaded.and_then(|(parts, digest)| {
             let running = self.power_on(cx, &name, parts, by, digest)?;
             if is_scheduled {
-                // Announce the VM, because switches may still send its frames to the node where its predecessor ran.
+                // Announce the VM on the network. Switches may still be sending its frames to the node on which an
+                // earlier instance ran.
                 running.link.iter_mut().for_each(GuestLink::announce);
             }
             Ok(())

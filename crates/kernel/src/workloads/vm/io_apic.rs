@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 /// The standard base address.
 pub const ADDRESS: u64 = 0xfec0_0000;
 pub const BYTES: u64 = 0x1000;
-/// Number of pins. There are just enough for the serial port and the devices, because Linux reads each pin several
-/// times at boot.
+/// The number of interrupt pins. Linux reads each pin several times at boot, so there are only as many as the serial
+/// port and the devices need.
 pub const PIN_COUNT: usize = 12;
 
 const SELECT: u64 = 0;
@@ -55,7 +55,7 @@ impl IoApic {
         }
     }
 
-    /// The pin and bit offset of the selected half of a redirection entry.
+    /// Returns the pin whose redirection entry is selected, and the bit offset of the selected half of that entry.
     fn entry(&self) -> Option<(usize, u32)> {
         let half = self.selected.checked_sub(0x10)?;
         let pin = half as usize / 2;

@@ -168,7 +168,7 @@ struct Header {
     load_address: usize,
     /// Size of the setup code that precedes the kernel in the file.
     setup_bytes: usize,
-    /// Memory that the kernel needs from its load address on (`init_size`).
+    /// The amount of memory that the kernel needs, starting at its load address (`init_size`).
     unpacked_bytes: usize,
 }
 

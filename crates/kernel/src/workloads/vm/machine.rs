@@ -1,6 +1,7 @@
 //! State shared by a VM's vCPUs: memory, chipset and devices.
 //!
-//! Invariant: the control loop never waits for the lock, because it may have pre-empted the holder.
+//! Invariant: the control loop never waits for the VM's lock, because the loop may have pre-empted the thread that
+//! holds the lock.
 
 use super::apic::{Apic, ApicMessage, VcpuActivity};
 use super::devices::{self, VmDevices};
@@ -26,7 +27,8 @@ pub struct VirtualMachine {
     pub board: Mutex<VmBoard>,
     /// Whether a device has work for the control loop.
     pub needs_service: AtomicBool,
-    /// Set if the control loop failed to get the lock. Devices wait until the holder clears it and wakes the loop.
+    /// Whether the control loop has failed to take the lock. Devices are not served until the lock's holder clears this
+    /// flag and wakes the loop.
     pub is_contended: AtomicBool,
     /// Asks the vCPUs to end their slices.
     pub should_yield: AtomicBool,
@@ -126,7 +128,7 @@ impl VmBoard {
         self.memory.read_array(address).unwrap_or([0; PAGE_BYTES])
     }
 
-    /// Presses the ACPI power button. Returns `false` if the guest has masked its interrupt.
+    /// Presses the ACPI power button. Returns `false` if the guest has masked the button's interrupt.
     pub fn press_power_button(&mut self) -> bool {
         let signal = self.chipset.io_apic.message_for(super::acpi::BUTTON_PIN);
         signal.map(|it| self.send_interrupt(None, it)).is_some()

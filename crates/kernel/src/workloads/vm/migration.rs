@@ -72,7 +72,8 @@ pub(super) struct OutgoingMigration {
     page_cache: BTreeMap<u32, Box<[u8; PAGE_BYTES]>>,
     cached_pages_max: usize,
     rounds: u64,
-    /// When copying last resumed after yielding to the VM. It is `None` unless the two share a single core.
+    /// When the migration last resumed copying after yielding to the VM. This is `None` unless the migration and the VM
+    /// share a single core.
     busy_since: Option<Instant>,
     sent_bytes: usize,
 }
@@ -99,7 +100,7 @@ pub(super) fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
     }))
 }
 
-/// Builds the manifest. The VM keeps its zone, and rules inherited from parent VMs become its own.
+/// Builds the manifest. The VM keeps its zone. Rules that it inherits from parent VMs are listed as its own rules.
 fn manifest(guests: &Guests, claim: &VmClaim, disk_blocks: u64) -> VmManifest {
     let (name, mut options) = (&claim.settings.name, claim.settings.options.clone());
     options.retain(|option| !option.starts_with("parent="));
@@ -400,7 +401,7 @@ impl Guests {
 }
 
 impl IncomingMigration {
-    /// Processes received records, at most one stream window.
+    /// Processes received records. One call handles at most as much data as fits in the stream's window.
     fn step(
         &mut self,
         guests: &mut Guests,
@@ -579,7 +580,7 @@ impl IncomingMigration {
         Ok(())
     }
 
-    /// Sends a response. The source waits for each one, so the stream has space for it.
+    /// Sends a response. The stream always has room, because the source waits for each response before it continues.
     fn answer(
         &self,
         cx: &mut KernelContext,

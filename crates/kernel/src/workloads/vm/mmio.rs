@@ -17,7 +17,7 @@ pub enum MmioAccess {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RegisterOperand {
     register: usize,
-    /// Width of the access; `register_bytes` is the width of the register.
+    /// The width of the access in bytes. It may differ from the width of the register.
     bytes: u8,
     register_bytes: u8,
     /// Whether the register is AH, CH, DH or BH.
@@ -40,7 +40,7 @@ pub fn decode(state: &VcpuState, memory: &GuestMemory) -> Option<MmioInstruction
     let fetch = |at, into: &mut [u8]| memory.read(translate(memory, state.cr3, at)?, into);
     fetch(state.ip, first)?;
     if !rest.is_empty() {
-        // The next page may be missing if the instruction ends before it.
+        // Ignore a failure to read the next page, because the instruction may end before that page.
         fetch(state.ip.wrapping_add(on_page as u64), rest);
     }
     decode_bytes(&code, &state.general)

@@ -61,7 +61,7 @@ use vcpu::SliceOutcome;
 pub const SETTINGS_KEY: &str = "machines";
 
 limits! {
-    /// Virtual machines per node, in any state.
+    /// The maximum number of virtual machines on a node, whether or not they are running.
     GUESTS_MAX = 64;
 }
 
@@ -72,12 +72,12 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::of(|_| Box::<Guests>::default())
 };
 
-/// Job slots for vCPUs; the others are left to the rest of the node.
+/// The maximum number of job slots that vCPUs may use. The remaining slots are for the node's other work.
 const VCPU_JOBS_MAX: usize = JOBS_MAX / 2;
 /// Heap budget for a VM's frames, rules and GPU resources, excluding its page list.
 const HEAP_BYTES: usize = VM_QUEUE_BYTES_MAX + (3 << 19);
 
-/// A VM's behaviour counters since it started.
+/// Counters that describe how a VM has behaved since it started.
 pub struct GuestBehaviour<'a> {
     pub name: &'a Name,
     pub program: &'a Digest,
@@ -116,7 +116,7 @@ pub struct Guests {
     incoming: Vec<IncomingMigration>,
     /// Streams of outgoing migrations; each is closed when its command ends.
     outgoing: Vec<(BulkStreamId, Sender<()>)>,
-    /// Commands waiting for the next tick, each with a deadline for that tick.
+    /// The commands that are waiting for the next tick. Each entry holds the time by which that tick must run.
     waiting: Vec<(Instant, Sender<()>)>,
     refused: u64,
 }
@@ -423,7 +423,8 @@ impl Subsystem for Guests {
         self.all.is_empty() && self.incoming.is_empty()
     }
 
-    /// Rejects deleting or restoring a volume in use: the VM would lose its disk or have stale caches.
+    /// Refuses to delete or restore a volume that a VM is using. The VM would lose its disk or be left with stale
+    /// caches.
     fn authorize(
         &mut self,
         _: &mut KernelContext,

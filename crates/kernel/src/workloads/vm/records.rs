@@ -9,19 +9,19 @@ use rayos_base::digest::Digest;
 use rayos_platform::memory::guest::PAGE_BYTES;
 use serde::{Deserialize, Serialize};
 
-/// Format version; must change whenever any saved structure does.
+/// The format version. Change it whenever a saved structure changes.
 pub const FORMAT: u32 = u32::from_le_bytes(*b"RVM1");
 pub const EMPTY_PAGE: &[u8; PAGE_BYTES] = &[0; PAGE_BYTES];
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
 /// Pages encoded per tick.
 pub const PAGES_PER_TICK: usize = 32;
 const HEADER_BYTES: usize = 9;
-/// Pages are compared in lines of this size.
+/// Pages are compared in pieces of this size, which are called lines.
 const LINE_BYTES: usize = 32;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VmRecordKind {
-    /// A `VmManifest`; the number is `FORMAT`.
+    /// A `VmManifest`. The record's number holds the format version.
     Manifest = 1,
     /// Guest memory contents. The record's number is their guest-physical address.
     Memory,
@@ -29,11 +29,11 @@ pub enum VmRecordKind {
     Disk,
     /// State of vCPUs and devices; the last record of a snapshot.
     State,
-    /// A frame for the network card; the number is 1 if its checksum is still to be computed.
+    /// A frame for the network card. The record's number is 1 if the frame's checksum has yet to be computed.
     Frame,
-    /// The sender has released the VM; the number is 1 if it was paused.
+    /// The sender has released the VM. The record's number is 1 if the VM was paused.
     Commit,
-    /// Requests `Done` once all earlier records are applied and durable.
+    /// Asks the receiver to send `Done` once all earlier records have been applied and are durable.
     Sync,
     Done,
     /// An error; the payload is the reason.

@@ -30,12 +30,12 @@ use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::virtual_processor::Doorbell;
 
-/// Slices per job while the core is uncontended.
+/// The maximum number of slices that one job runs while no other work needs the core.
 const SLICES_MAX: u32 = 20;
-/// Minimum time charged to the CPU limit per slice, since each slice also causes control loop ticks.
+/// The minimum time that a slice counts towards the CPU limit. Even a short slice causes work for the control loop.
 const CHARGE_MIN: Duration = Duration::from_millis(2);
-/// On a shared core, a guest that receives this many bytes in one tick then runs a slice undisturbed. Otherwise, every
-/// further frame would pre-empt it.
+/// If a guest on a shared core receives this many bytes in one tick, its next slice runs undisturbed. Otherwise, every
+/// further frame would pre-empt the guest.
 const STREAM_BYTES: usize = 16 << 10;
 const LOST: SliceOutcome = SliceOutcome::Failed("lost; this is an error of RayOS");
 
@@ -134,7 +134,8 @@ impl RunningVm {
         }))
     }
 
-    /// Applies the changes since the last policy; returns false if the VM could not be locked.
+    /// Applies whatever differs between `policy` and the previous policy. Returns `false` if the VM could not be
+    /// locked.
     pub(super) fn try_apply_policy(&mut self, cx: &mut KernelContext, policy: VmPolicy) -> bool {
         let (now, tenant) = (cx.now(), self.account.tenant);
         let Some(mut board) = self.machine.try_lock() else {

@@ -20,7 +20,7 @@ pub enum MachineState<'a> {
     Changing,
     Running,
     Paused,
-    /// The stop reason and the last console output.
+    /// The VM is off. The fields hold the reason why it stopped and its last console output.
     Off(&'a str, &'a StdoutBuffer),
 }
 
@@ -46,7 +46,8 @@ impl Guests {
         self.find(name).ok().filter(|it| it.settings.is_scheduled)
     }
 
-    /// A scheduled VM's state, and when it was last powered on or off. `None` if it is unknown or has migrated away.
+    /// Returns a scheduled VM's state, and when the VM was last powered on or off. Returns `None` if the VM does not
+    /// exist or has migrated away.
     pub fn scheduled(&self, name: &str) -> Option<(MachineState<'_>, Instant)> {
         let guest = self
             .get(name)
@@ -114,7 +115,7 @@ impl Guests {
         matches!(self.expected, Some((_, true)))
     }
 
-    /// Returns the arrival flag of a scheduled VM; fails if that VM is not expected.
+    /// Returns the flag that records whether a scheduled VM has arrived. Fails if this node is not expecting that VM.
     pub(super) fn check_expected(
         &mut self,
         settings: &VmSettings,

@@ -9,14 +9,14 @@ use core::ops::Range;
 use rayos_base::display::{Display, SWITCH_KEY};
 use rayos_base::time::{Duration, Instant};
 
-/// Lines painted per batch, and the delay between batches.
+/// The number of screen lines that are painted in one batch.
 const BATCH_LINES: usize = 64;
 const BATCH_DELAY: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
 pub(super) struct VmScreen {
     shown: Option<Name>,
-    /// The display's size when it was taken over.
+    /// The size that the display had when the VM took it over.
     size: (usize, usize),
     unpainted: Range<u16>,
     pub due: Option<Instant>,

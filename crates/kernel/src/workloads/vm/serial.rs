@@ -4,12 +4,12 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// The I/O ports and interrupt of COM1.
+/// The first I/O port of COM1.
 pub const FIRST_PORT: u16 = 0x3f8;
 pub const PORT_COUNT: u16 = 8;
 pub const PIN: usize = 4;
 
-/// Output limit per slice; a guest writes a few hundred bytes in that time.
+/// The maximum number of output bytes in one slice. A guest normally writes at most a few hundred.
 const OUTPUT_BYTES_MAX: usize = 64 << 10;
 
 const IER_RX_READY: u8 = 1 << 0;
@@ -85,7 +85,8 @@ impl GuestUart {
         }
     }
 
-    /// Reads the interrupt identification register; reporting transmitter-empty clears that interrupt.
+    /// Reads the interrupt identification register. If it reports that the transmitter is empty, the read clears that
+    /// interrupt.
     fn identify(&mut self) -> u8 {
         let cause = if self.interrupt_enable & IER_RX_READY != 0 && !self.input.is_empty() {
             4
@@ -98,7 +99,8 @@ impl GuestUart {
         cause | if self.is_fifo_enabled { 0xc0 } else { 0 }
     }
 
-    /// Returns whether to raise an interrupt. After that, returns `false` until all causes have been cleared.
+    /// Returns whether to raise an interrupt. After returning `true`, it returns `false` until all causes of the
+    /// interrupt have been cleared.
     pub fn poll_interrupt(&mut self) -> bool {
         let is_asserted = self.has_pending_interrupt();
         let was_asserted = core::mem::replace(&mut self.is_asserted, is_asserted);

@@ -22,8 +22,8 @@ use rayos_base::time::Duration;
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_volumes::{VolumeChange, VolumeName};
 
-/// Value of the number field in a snapshot's last record if the next chunk holds the SHA-256 of all earlier chunks. Old
-/// snapshots have no digest.
+/// Marks a snapshot that has a digest, which old snapshots lack. If the last record's number has this value, the next
+/// chunk holds the SHA-256 of all earlier chunks.
 const HAS_DIGEST: u32 = 1;
 
 /// Name of the disk snapshot that belongs to a VM snapshot or clone.
@@ -36,7 +36,7 @@ fn disk_snapshot(of: &str) -> Result<VolumeName, Failure> {
     }
 }
 
-/// Takes the disk snapshot for the VM snapshot or clone `of`, and returns its name.
+/// Takes a disk snapshot and returns its name. `of` names the VM snapshot or clone that it belongs to.
 async fn snapshot_disk(cx: &mut TaskContext, disk: &str, of: &str) -> Result<VolumeName, Failure> {
     let (volume, name) = (VolumeName::truncated(disk), disk_snapshot(of)?);
     change_volumes(cx, VolumeChange::Snapshot { volume, name }).await?;

@@ -81,7 +81,7 @@ impl Vcpu {
         }
     }
 
-    /// The current time, with the guest's TSC value.
+    /// Returns the current time and the corresponding value of the guest's TSC.
     pub fn time(&mut self) -> TscReading {
         let time = self.inner.time();
         TscReading {
@@ -104,7 +104,7 @@ impl Vcpu {
         [(1, 2), (1, 3), (7, 1), (0x8000_0001, 2)].map(|(leaf, word)| self.cpuid(leaf, 0)[word])
     }
 
-    /// Runs one slice, or up to `slices` while the core is uncontended.
+    /// Runs the vCPU for one slice. While no other work needs the core, continues for up to `slices` slices in total.
     pub fn run(&mut self, machine: &VirtualMachine, slices: u32) -> SliceOutcome {
         for _ in 1..slices {
             let outcome = self.run_slice(machine);
@@ -146,7 +146,8 @@ impl Vcpu {
         }
     }
 
-    /// Delivers pending work and interrupts. Returns the deadline of the next run, or why the slice ends.
+    /// Delivers pending work and interrupts. Returns the time until which the guest may run, or the reason why the
+    /// slice must end.
     fn prepare(&mut self, board: &mut VmBoard, end: Instant) -> Result<Instant, SliceOutcome> {
         board.doorbells[self.index].acknowledge();
         board.chipset.devices.process(&mut board.memory);
@@ -233,7 +234,7 @@ impl Vcpu {
             }
             VmExit::ReadMsr => {
                 let value = match state.general[RCX] as u32 {
-                    // Enabled, in x2APIC mode; bit 8 marks the bootstrap processor.
+                    // Report that the APIC is enabled and in x2APIC mode. Bit 8 marks the bootstrap processor.
                     APIC_BASE => 0xfee0_0c00 | u64::from(self.index == 0) << 8,
                     PAGE_ATTRIBUTES => state.pat,
                     EFER => state.efer,
@@ -266,7 +267,7 @@ impl Vcpu {
     }
 
     fn write_msr(&mut self, board: &mut VmBoard) {
-        /// Length of `wrmsr`; a fault must point at the instruction.
+        /// The length of the `wrmsr` instruction. It is needed to make a fault point at the start of the instruction.
         const WRMSR_BYTES: u64 = 2;
         /// The "long mode active" bit, which software cannot change.
         const LONG_MODE_ACTIVE: u64 = 1 << 10;

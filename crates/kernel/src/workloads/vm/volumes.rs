@@ -85,12 +85,12 @@ impl Drop for VolumeChunk {
 #[derive(Default)]
 pub struct VmVolumeClient {
     free: Rc<RefCell<Vec<Buffer>>>,
-    /// Buffers allocated so far; they are allocated on demand and never freed.
+    /// The number of buffers allocated so far. Buffers are allocated on demand and never freed.
     buffers: usize,
     pending: BTreeMap<u64, Sender<VolumeTransferResult>>,
     changes: Vec<(ChangeId, Sender<Result<(), VolumeError>>)>,
     next_number: u64,
-    /// Whether a tick is needed for storage to pick up new requests.
+    /// Whether new requests have been submitted. If so, the storage subsystem needs another tick to pick them up.
     pub has_submitted: bool,
 }
 
@@ -148,7 +148,7 @@ impl VmVolumeClient {
         receiver
     }
 
-    /// Submits a change; it completes once it is durable.
+    /// Submits a change to the volumes. The request completes once the change is durable.
     pub fn change(
         &mut self,
         cx: &mut KernelContext,

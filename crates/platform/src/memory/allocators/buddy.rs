@@ -6,7 +6,7 @@
 use core::ops::Range;
 
 const WORD_ORDER: u32 = 6;
-/// The bits of a word at which blocks of order 1, 2 ... begin.
+/// For each block order from 1 upwards, a mask of the bit positions in a word at which such a block can start.
 const STARTS: [u64; WORD_ORDER as usize] = [
     0x5555_5555_5555_5555,
     0x1111_1111_1111_1111,
@@ -20,8 +20,8 @@ const STARTS: [u64; WORD_ORDER as usize] = [
 pub struct Buddy<'a> {
     /// The bitmap, in which a set bit marks a free unit.
     words: &'a mut [u64],
-    /// Per node, the order of the largest free block plus 1, or 0 if there is none. The root is at index 1; the second
-    /// half holds the leaves, one per bitmap word.
+    /// The tree. Each node holds one more than the order of the largest free block below it, or 0 if there is no free
+    /// block. The root is at index 1. The second half of the slice holds the leaves, one per bitmap word.
     tree: &'a mut [u8],
 }
 
@@ -71,7 +71,7 @@ impl<'a> Buddy<'a> {
         }
     }
 
-    /// The lowest free block of at least `units`, aligned to its size.
+    /// Returns the start of the lowest free block that has at least `units` units. A block is aligned to its own size.
     #[inline]
     pub fn first_free_block(&self, units: usize) -> Option<usize> {
         let order = units.next_power_of_two().ilog2();
@@ -118,7 +118,7 @@ impl<'a> Buddy<'a> {
         words.map(|it| it.count_ones() as usize).sum()
     }
 
-    /// The lowest free run of any alignment. This takes linear time.
+    /// Returns the start of the lowest run of `units` free units, regardless of alignment. This takes linear time.
     pub fn first_free_run(&self, units: usize) -> Option<usize> {
         let mut start = self.first_free_block(1)?;
         let mut next = start;
@@ -139,7 +139,7 @@ impl<'a> Buddy<'a> {
         1 << self.tree[1] >> 1
     }
 
-    /// The number of free blocks of this size, a power of two of at least 64.
+    /// Returns the number of free blocks of size `units`. The size must be a power of two and at least 64.
     pub fn count_free_blocks(&self, units: usize) -> usize {
         let first = self.words.len() * 64 / units;
         let nodes = self.tree[first..2 * first].iter();
@@ -149,7 +149,8 @@ impl<'a> Buddy<'a> {
     }
 }
 
-/// For order 0, 1, ..., the bits of a word at which free blocks start; ends at the first order without any.
+/// Yields one mask for each block order, starting at order 0. A mask marks the positions in the word at which free
+/// blocks of that order start. Stops at the first order that has no free block.
 #[inline]
 fn blocks_of(mut starts: u64) -> impl Iterator<Item = u64> {
     (0..WORD_ORDER as usize + 1).map_while(move |order| {

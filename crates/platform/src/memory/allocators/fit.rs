@@ -23,7 +23,7 @@ pub enum FitPolicy {
     First,
 }
 
-/// Header in the first unit of a free block; the last unit repeats `units`.
+/// The header in the first unit of a free block. The block's last unit holds a copy of the `units` field.
 #[derive(Clone, Copy)]
 struct Node {
     previous: u32,
@@ -34,7 +34,7 @@ struct Node {
 
 /// An allocator for blocks of any size. Sizes are rounded up to `UNIT` bytes, a power of two of at least 16.
 pub struct FitAllocator<'a, const UNIT: usize> {
-    /// The address of unit 0, which is never free, so that every block has a neighbour.
+    /// The address of unit 0. That unit is never free, so every block has a unit before it.
     base: usize,
     edges: &'a mut [u64],
     levels: u32,
@@ -115,7 +115,7 @@ impl<'a, const UNIT: usize> FitAllocator<'a, UNIT> {
     #[inline]
     fn find_good(&mut self, units: u32, slack: u32) -> Option<u32> {
         let mut bin = bin_of(units);
-        // Any block in a higher bin than the padded size's bin is large enough.
+        // Every block in a bin above the bin for the padded size is large enough.
         for tried in 1..=TRIES + 2 {
             bin = self.next_bin(bin)?;
             let block = self.heads[bin];
@@ -221,7 +221,8 @@ impl<'a, const UNIT: usize> FitAllocator<'a, UNIT> {
     }
 
     fn node(&mut self, unit: u32) -> &mut Node {
-        // SAFETY: this file passes only units of free blocks, which `free` has given to it.
+        // SAFETY: all callers pass units of free blocks. The allocator owns that memory, because it was passed to
+        // `free`.
         unsafe { &mut *((self.base + unit as usize * UNIT) as *mut Node) }
     }
 }

@@ -1,6 +1,7 @@
 //! Allocation algorithms, without locks or page tables.
 //!
-//! They use nothing else of the kernel, so that `crates/allocators` can compare them with others on the host.
+//! They do not depend on the rest of the kernel, so `crates/allocators` can compare them with other allocators on the
+//! host.
 
 pub mod buddy;
 pub mod fit;

@@ -23,7 +23,8 @@ pub struct AllocatorStrategy {
     pub name: &'static str,
     pub time: &'static str,
     pub used_for: &'static str,
-    /// Creates a region over at least 64 KiB of memory, keeping its tables at the start.
+    /// Creates a region that manages the given memory, which must be at least 64 KiB. The region stores its tables at
+    /// the start of that memory.
     pub manage: for<'a> fn(&'a mut [u64]) -> Box<dyn Region + 'a>,
 }
 
@@ -74,7 +75,8 @@ pub const STRATEGIES: [AllocatorStrategy; 6] = [
     },
 ];
 
-/// Splits `memory` into the tables, and the address and size of the whole pages after them.
+/// Splits `memory` into the allocator's tables and the whole pages after them. Returns the tables, and the address and
+/// total size of the pages.
 fn split(memory: &mut [u64], words_for: fn(usize) -> usize) -> (&mut [u64], usize, usize) {
     let (tables, rest) = memory.split_at_mut(words_for(size_of_val(memory)));
     let rest = rest.as_mut_ptr_range();

@@ -1,6 +1,7 @@
-//! Small objects: pools of slabs by size, and caches in front of them.
+//! Allocates small objects from slabs, with a pool and caches per size.
 //!
-//! Invariants: a slab is aligned to its size; a pool lists exactly its partly used slabs, and keeps no empty one.
+//! Invariants: A slab is aligned to its size. A pool's list holds exactly those slabs that are partly used. A pool
+//! keeps no empty slabs.
 
 use super::fit::{FitAllocator, FitPolicy};
 use core::alloc::Layout;
@@ -9,7 +10,7 @@ pub const OBJECT_BYTES_MAX: usize = 4096;
 pub const CLASS_COUNT: usize = 36;
 /// The size of a slab's header, which is also the largest alignment that an object can have.
 const HEADER_BYTES: usize = 64;
-/// Cache limits per size class.
+/// The maximum number of bytes that a cache holds for one size class.
 const CACHED_BYTES: usize = 8192;
 const CACHED_OBJECTS: usize = 32;
 
@@ -38,7 +39,7 @@ pub const fn class(index: usize) -> SizeClass {
     }
 }
 
-/// The size class of `layout`. Rounding a size up to its class keeps it a multiple of the alignment.
+/// Returns the size class for `layout`. The class's object size is always a multiple of the layout's alignment.
 #[inline]
 pub fn size_class_of(layout: Layout) -> Option<usize> {
     static BY_WORDS: [u8; OBJECT_BYTES_MAX / 8] = {
@@ -123,7 +124,8 @@ impl SlabPool {
         }
         let (start, bytes) = (self.first, self.class.object_bytes);
         let slab = self.slab(start)?;
-        // If the free list is empty, the used objects are contiguous from the start.
+        // If the free list is empty, the used objects fill the start of the slab without gaps, so the next object
+        // follows them.
         let object = slab
             .free
             .pop()
@@ -179,7 +181,7 @@ impl SlabPool {
     }
 
     fn slab(&mut self, start: usize) -> Option<&mut Slab> {
-        // SAFETY: this file passes only 0 and slabs of the pool.
+        // SAFETY: all callers pass either 0 or the address of one of the pool's slabs.
         unsafe { (start as *mut Slab).as_mut() }
     }
 }

@@ -8,7 +8,8 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::alloc::Layout;
 
-/// Number of calls timed together for the median; a single call takes less time than reading the clock.
+/// The number of calls that are timed together when measuring the median. A single call is too quick to time, because
+/// reading the clock takes longer.
 const GROUP: usize = 32;
 /// The number of timing rounds. Only each call's fastest round counts, which filters out interrupts.
 const ROUNDS: usize = 5;
@@ -26,7 +27,7 @@ pub fn encode_event(address: usize, allocated: Option<Layout>) -> u64 {
 pub struct AllocationTrace {
     /// The slot and layout of each call. A call frees the slot's block if there is one, and allocates otherwise.
     calls: Vec<(usize, Layout)>,
-    /// Number of recorded calls; the rest only free the remaining blocks.
+    /// The number of calls that were recorded. The calls after them were added to free the remaining blocks.
     pub recorded: usize,
     slots: usize,
     pub peak_bytes: usize,
@@ -75,8 +76,8 @@ impl AllocationTrace {
         }))
     }
 
-    /// Replays the trace, passing each new block's address (0 for a free) to `after`. Returns `None` if `region` is
-    /// full.
+    /// Replays the trace. After each call, passes `after` the address of the new block, or 0 if the call freed a block.
+    /// Returns `None` if `region` runs out of memory.
     pub fn replay(
         &self,
         region: &mut dyn Region,

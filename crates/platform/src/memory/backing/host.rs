@@ -29,7 +29,7 @@ impl Backing {
         };
         let bytes = bytes.max(1).next_multiple_of(PAGE_BYTES);
         let layout = Layout::from_size_align(bytes, PAGE_BYTES).map_err(|_| refused)?;
-        // SAFETY: the layout has at least a page.
+        // SAFETY: the layout's size is at least one page, so it is not zero.
         let address = unsafe { alloc_zeroed(layout) } as usize;
         if address == 0 {
             return Err(refused);
@@ -43,7 +43,7 @@ impl Backing {
         let (address, bytes) = (address as usize, bytes as usize);
         let layout = Layout::from_size_align(bytes, PAGE_BYTES).ok()?;
         let is_alive = runs().get(&address) == Some(&bytes);
-        // Not `then_some`, which would construct and drop a `Backing` for an invalid address.
+        // Do not use `then_some`. It would construct and drop a `Backing` even if the address is invalid.
         is_alive.then(|| Self { layout, address })
     }
 

@@ -1,7 +1,7 @@
-//! Keeps compressed bytes in chains of chunks, within single frames.
+//! Stores compressed bytes in chains of chunks.
 //!
-//! Most chunks have the same size, so any page can reuse the space that another has freed. Each chunk but the last
-//! begins with the address of the next one.
+//! Each chunk lies within one frame. Most chunks have the same size, so any page can reuse the space that another page
+//! has freed. Each chunk but the last begins with the address of the next chunk.
 
 use super::PAGE_BYTES;
 use crate::memory::allocators::slab::{SizeClass, SlabPool};
@@ -32,7 +32,7 @@ pub fn pools() -> impl Iterator<Item = PoolView> {
     (0..SIZES.len()).map(|index| with_pool(index, |pool| PoolView::of("compress", pool)))
 }
 
-/// The first chunk of a chain of `rest` bytes: its pool, payload offset and payload length.
+/// Returns the pool, payload offset and payload length of the first chunk in a chain that holds `rest` bytes.
 fn chunk_for(rest: usize) -> (usize, usize, usize) {
     match rest > LINKED_BYTES {
         true => (SIZES.len() - 1, LINK_BYTES, LINKED_BYTES),
@@ -40,7 +40,8 @@ fn chunk_for(rest: usize) -> (usize, usize, usize) {
     }
 }
 
-/// Stores `bytes` in a chain and returns its first chunk. The chain is built backwards, so it is always valid.
+/// Stores `bytes` in a chain, and returns the address of the first chunk. The chain is built from its end, so even a
+/// partly built chain is valid.
 pub fn write(bytes: &[u8]) -> Option<usize> {
     let (mut first, mut length) = (0, 0);
     for part in bytes.chunks(LINKED_BYTES).rev() {

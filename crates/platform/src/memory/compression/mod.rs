@@ -31,7 +31,7 @@ counters! {
         incompressible,
         /// Times that a workload had to wait while pages were compressed.
         stalls,
-        /// Programs terminated because their pages no longer fit in memory.
+        /// Programs that were terminated because their pages no longer fitted in memory.
         out_of_memory,
     }
 }
@@ -54,7 +54,8 @@ pub fn statistics() -> Option<CompressionStatistics> {
     STATISTICS.with(|it| it.clone())
 }
 
-/// A compressed page in 62 bits: 48 for its first chunk, 12 for its length, 2 for its kind.
+/// A handle to a compressed page. It packs the address of the first chunk (48 bits), the length (12 bits) and the
+/// encoding (2 bits).
 pub(super) struct CompressedPage(u64);
 
 /// A page encoder whose tables are reused across a batch of pages.

@@ -1,4 +1,6 @@
-//! Pages of virtual machines: reserved frames, or the heap in host builds.
+//! The memory pages of virtual machines.
+//!
+//! The kernel takes them from reserved frames. Host builds take them from the heap.
 
 use super::PAGE_BYTES;
 
@@ -27,7 +29,7 @@ impl Page {
             return false;
         };
         let old = core::mem::replace(self, Self { physical: higher });
-        // SAFETY: both are whole pages that nobody else uses.
+        // SAFETY: the source and the destination are whole pages that nobody else uses.
         unsafe {
             self.as_mut_ptr()
                 .copy_from_nonoverlapping(old.as_mut_ptr(), PAGE_BYTES)

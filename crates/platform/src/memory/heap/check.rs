@@ -33,7 +33,7 @@ struct Header {
 
 struct Checker {
     sites: &'static mut [AllocationSite],
-    /// The current generation, which `mark` increments. Only blocks allocated in it are counted.
+    /// The current generation. Only blocks that were allocated in this generation are counted.
     mark: u32,
     quarantine: [Option<(usize, Layout)>; QUARANTINE],
     oldest: usize,
@@ -80,7 +80,7 @@ unsafe fn parts<'a>(
     address: usize,
     layout: Layout,
 ) -> (&'a mut Header, &'a mut [u8], &'a mut [u8; 16]) {
-    // SAFETY: all three lie in the padded layout.
+    // SAFETY: the header, the block and the canary all lie within the padded layout.
     unsafe {
         (
             &mut *(address as *mut Header).sub(1),

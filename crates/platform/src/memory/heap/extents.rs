@@ -93,7 +93,7 @@ pub fn map(bytes: usize) -> Option<usize> {
     Some(start)
 }
 
-/// Maps a huge page if possible, else a small one; returns the size.
+/// Maps a huge page if possible, and otherwise a small page. Returns the size of the mapped page.
 fn map_page(Memory { frames, space, .. }: &mut Memory, address: u64) -> Result<u64, MemoryError> {
     if extent_bytes() as u64 == HUGE_PAGE_BYTES
         && address.is_multiple_of(HUGE_PAGE_BYTES)

@@ -26,7 +26,8 @@ use rayos_base::memory_settings::{HeapDebug, MemorySettings};
 use rayos_base::metric::Counter;
 use rayos_base::sync::IrqLock;
 
-/// Memory kept free for the heap even beyond its share, because some allocations must not fail.
+/// The number of bytes kept free for the heap even after it has used up its guaranteed share, because some allocations
+/// must not fail.
 const LAST_RESERVE_BYTES: u64 = 2 << 20;
 /// Memory that `free_bytes` leaves for devices and stacks.
 const NON_HEAP_BYTES: u64 = 1 << 20;
@@ -68,7 +69,7 @@ struct KernelHeap;
 static HEAP: KernelHeap = KernelHeap;
 
 pub(super) fn start(total_bytes: u64, settings: &MemorySettings) -> Result<(), MemoryError> {
-    // Address space fragments too, so the span is larger than physical memory.
+    // Address space also becomes fragmented, so the heap's address range is larger than physical memory.
     let span = (2 * total_bytes).clamp(256 << 20, HEAP_BYTES_MAX as u64) as usize;
     extents::start(span, total_bytes)?;
     let edges = owner::allocate_table(BlockAllocator::words_for(span))?;
@@ -122,7 +123,9 @@ fn update_reserve() {
     owner::with(|memory| memory.frames.set_heap_reserve(share_bytes(), margin));
 }
 
-/// Free blocks plus memory that can still be mapped, minus reservations. Takes no lock.
+/// Returns the number of bytes that can still be allocated, without taking a lock.
+///
+/// This includes free blocks and memory that can still be mapped, and excludes reservations.
 pub fn free_bytes() -> u64 {
     let frames = owner::unused_bytes().saturating_sub(NON_HEAP_BYTES);
     let free = FREE_BYTES.load(Relaxed) + (frames & !(extent_bytes() as u64 - 1));
@@ -252,7 +255,7 @@ fn unmap_free(count_max: usize) -> usize {
         .count()
 }
 
-/// Releases free extents. Waits for all cores, so it runs as a job.
+/// Releases free extents. This function waits for all cores, so it runs as a background job.
 pub(super) fn shrink() {
     const EXTENTS_PER_JOB: usize = 512;
     let is_done = unmap_free(EXTENTS_PER_JOB) < EXTENTS_PER_JOB;

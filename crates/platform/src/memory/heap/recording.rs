@@ -13,7 +13,7 @@ use rayos_base::sync::IrqLock;
 const MEMORY_DIVISOR: u64 = 32;
 const BYTES_MAX: u64 = 256 << 20;
 
-/// The events, and how many there are.
+/// The event buffer, and the number of events recorded in it.
 static EVENTS: IrqLock<LateInit<(&mut [u64], usize)>> = IrqLock::new(LateInit::new());
 
 pub fn start(total_bytes: u64) -> Result<(), MemoryError> {
@@ -34,7 +34,7 @@ pub fn record(address: usize, allocated: Option<Layout>) -> usize {
     address
 }
 
-/// The physical address of the events, and their number.
+/// Returns the physical address of the event buffer and the number of recorded events.
 pub fn location() -> Option<(u64, usize)> {
     EVENTS.with(|events| {
         events

@@ -202,7 +202,8 @@ fn arguments(form: &str, prng: &mut Prng, args: &mut Vec<String>) {
             }
         } else {
             let choices: Vec<&str> = part.split('|').collect();
-            // `AGGREGATE:SUM|MIN|MAX` means one aggregate, `EX:time|PX:time` one of two pairs.
+            // `AGGREGATE:SUM|MIN|MAX` chooses only the word after `AGGREGATE`, whereas `EX:time|PX:time` chooses a
+            // whole pair.
             let choice = choices[prng.below(choices.len() as u64) as usize];
             let lead = part
                 .split(':')

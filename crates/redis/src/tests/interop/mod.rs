@@ -78,7 +78,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// Returns our reply and that of Redis.
+    /// Sends a command to both servers, and returns the replies of RayOS and Redis.
     fn ask(&mut self, args: &[String]) -> (ParsedReply, ParsedReply) {
         let args: Vec<_> = args.iter().map(String::as_bytes).collect();
         let bytes = crate::resp::encode_request(&args);

@@ -66,7 +66,7 @@ impl ParsedReply {
         }
     }
 
-    /// Whether both are equivalent replies to `command`.
+    /// Returns whether `self` and `other` are equivalent replies to `command`.
     pub(crate) fn is_same(&self, other: &Self, command: &str, skew_ms: u64) -> bool {
         if UNORDERED.contains(&command) {
             return self.sorted(command).is_equal(&other.sorted(command));

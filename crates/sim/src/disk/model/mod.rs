@@ -14,15 +14,17 @@ use rayos_base::disk::{DiskOperation, DiskRequest, SECTOR_BYTES};
 use rayos_base::time::{Duration, Instant};
 
 const ROTATION_NANOS: u64 = 60_000_000_000 / 7_200;
-/// Sectors of a track: 1.2 MiB.
+/// The number of sectors per track, which makes a track 1.2 MiB.
 const TRACK_SECTORS: u64 = 2_400;
-/// Head settle time after any seek.
+/// The time that the head takes to settle after a seek.
 const SETTLE: Duration = Duration::from_micros(500);
-/// Additional seek time per square root of the track distance. A full stroke over 128 GiB takes 16 ms, the maximum;
-/// smaller disks have shorter seeks.
+/// The seek time factor. It is multiplied by the square root of the distance in tracks.
+///
+/// The longest seek, across 128 GiB, takes 16 ms. Smaller disks have shorter seeks.
 const SEEK_NANOS: u64 = 47_841;
 const SEEK_NANOS_MAX: u64 = 16_000_000;
-/// Track skew: lets the head settle before the next track's first sector arrives.
+/// The offset between the starts of adjacent tracks. It lets the head settle before the next track's first sector
+/// arrives.
 const SKEW_SECTORS: u64 =
     ((SETTLE.as_nanos() + SEEK_NANOS) * TRACK_SECTORS).div_ceil(ROTATION_NANOS);
 
@@ -30,17 +32,18 @@ const SKEW_SECTORS: u64 =
 const FROM_BUFFER: Duration = Duration::from_micros(50);
 
 const CHANNELS: usize = 8;
-/// Pages of 16 KiB are striped across the channels.
+/// The number of sectors in a 16 KiB flash page. Pages are striped across the channels.
 const PAGE_SECTORS: u64 = 32;
 const READ: Duration = Duration::from_micros(100);
 const WRITE: Duration = Duration::from_micros(250);
 /// Flush time once all channels are idle.
 const FLUSH: Duration = Duration::from_millis(1);
-/// Time for a discard or write-zeroes of any size; only tables change.
+/// The time that a discard or write-zeroes request takes. Its size does not matter, because only the SSD's mapping
+/// tables change.
 const REMAP: Duration = Duration::from_micros(50);
 /// Link time per sector at 2 GB/s.
 const SECTOR_NANOS: u64 = SECTOR_BYTES as u64 / 2;
-/// Pages per request that are modelled individually; the rest cost only link time.
+/// The maximum number of pages per request that are modelled individually. Further pages add only their transfer time.
 const PAGES_MAX: u64 = 1 << 16;
 
 /// The parts of a request that affect its latency.
@@ -70,7 +73,7 @@ pub enum DiskModel {
 }
 
 impl ModelKind {
-    /// An idle model of this kind.
+    /// Creates an idle model of this kind.
     pub fn model(self) -> DiskModel {
         match self {
             Self::Hdd => DiskModel::Hdd(HardDisk::default()),
@@ -158,7 +161,7 @@ impl HardDisk {
         let last = access.sector.saturating_add(access.sectors.max(1)) - 1;
         self.track = last / TRACK_SECTORS;
         let crossed = self.track - access.sector / TRACK_SECTORS;
-        // The skew is the platter's rotation while the head moves to the next track.
+        // Each track change adds the skew, because the platter keeps rotating while the head moves.
         access.sectors.saturating_add(crossed * SKEW_SECTORS)
     }
 

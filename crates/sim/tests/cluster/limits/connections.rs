@@ -75,7 +75,8 @@ fn replicas_agree_when_one_has_no_memory_for_replies() {
 #[test]
 fn a_subscriber_with_expensive_patterns_is_dropped_and_others_get_the_message() {
     let message = format!("{} {}", "a".repeat(256), "x".repeat(10_000));
-    // The first patterns are slow to match; the others all match, and multiply the message.
+    // The first kind of pattern is slow to match. The second kind always matches, so the message is delivered many
+    // times.
     for pattern in [format!("*[#{}] ", "b".repeat(240)), "*[a#] ".into()] {
         let mut store = Store::new();
         let (hostile, honest) = (store.connect(), store.connect());

@@ -135,7 +135,7 @@ impl Store {
         }
     }
 
-    /// Checks that a replica without clients, and without memory for them, derives the same data.
+    /// Checks that a replica reaches the same data even though it has no clients and no client memory.
     fn assert_replica_agrees(&mut self) {
         let mut replica = StoreState::default();
         for entry in &self.log {

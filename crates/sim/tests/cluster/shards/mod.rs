@@ -1,4 +1,4 @@
-//! The split store and its transactions, on simulated disks and networks.
+//! Tests the sharded store and its transactions in a simulated cluster.
 
 mod bugs;
 mod commands;

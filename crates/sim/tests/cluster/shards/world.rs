@@ -18,7 +18,7 @@ use std::rc::Rc;
 pub struct Machine {
     pub node: Option<Node>,
     pub disk: Disk,
-    /// Offset of the monotonic clock; `wall_ms` is the wall clock's additional offset.
+    /// How far the monotonic clock is ahead of simulated time. The wall clock is offset by a further `wall_ms`.
     pub ahead: Duration,
     pub wall_ms: u64,
     pub paused_until: Instant,
@@ -30,14 +30,14 @@ pub struct World {
     pub prng: Prng,
     pub machines: Vec<Machine>,
     pub cuts: Vec<(usize, usize)>,
-    /// One in this many messages is lost, and as many are duplicated with a long delay.
+    /// One in this many messages is lost. Messages are duplicated at the same rate, and the copies arrive late.
     pub fault_one_in: u64,
     pub latency_us: u64,
     pub bug: Option<Bug>,
 }
 
 impl World {
-    /// A cluster with a leader.
+    /// Creates a cluster and runs it until it has a leader.
     pub fn new(seed: u64, nodes: usize, disk_bytes: usize) -> Self {
         let machine = |index| Machine {
             node: None,
@@ -283,7 +283,7 @@ impl<'a> Client<'a> {
         (replies.len() == count).then_some(replies)
     }
 
-    /// Runs the world until the last line is answered.
+    /// Sends the commands in `lines`, and runs the world until the last command is answered.
     pub fn text(&mut self, lines: &str) -> String {
         finish(self.world, self.ask(lines))
             .expect("the node runs")

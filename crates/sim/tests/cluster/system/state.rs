@@ -1,4 +1,4 @@
-//! The system keyspace in the state machine: migration and the reserve.
+//! Tests the migration and the reserved space of the system keyspace.
 
 use rayos_redis::clients::RedisClients;
 use rayos_redis::entry::{EntryBuilder, EntryStamp, FIRST_SYSTEM_CLIENT};

@@ -2,8 +2,10 @@
 
 use super::site::{Host::Wire, *};
 
-/// Creates a NAT network with a VM at 10.88.0.2. Also returns the (source, destination) MACs for frames from the VM to
-/// its gateway, and from 192.0.2.99 to the node.
+/// Creates a NAT network with a VM at 10.88.0.2.
+///
+/// Also returns two pairs of source and destination MACs. The first is for frames from the VM to its gateway. The
+/// second is for frames from 192.0.2.99 to the node.
 fn web() -> (Site, Host, (Mac, Mac), (Mac, Mac)) {
     let mut site = Site::single(&["network create web --nat"]);
     let machine = site.attach(0, 1, "web");

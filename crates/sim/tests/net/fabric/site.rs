@@ -76,7 +76,8 @@ impl Site {
             .take()
     }
 
-    /// Returns the number of frames dropped for the reason `name`, or else the data path counter of that name.
+    /// Returns the number of frames dropped for the reason `name`. If there is no such reason, returns the data path
+    /// counter called `name`.
     pub fn count(&mut self, node: usize, name: &str) -> u64 {
         let report = self.report(node, "netio");
         let dropped = report[1]["rows"]
@@ -153,7 +154,8 @@ impl Site {
             .count()
     }
 
-    /// Sends an ARP request for the node's address in the host's /24, so that each learns the other's MAC.
+    /// Sends an ARP request from `host` to the node, so that each learns the other's MAC. The request asks for the
+    /// node's address in the host's /24.
     pub fn introduce(&mut self, host: Host, own: Mac, [a, b, c, d]: [u8; 4]) -> Mac {
         let request = [
             &BROADCAST_MAC[..],
@@ -258,7 +260,7 @@ pub fn udp(macs: (Mac, Mac), from: &str, to: &str, payload: &[u8]) -> Vec<u8> {
     )
 }
 
-/// A datagram between two hosts of one network.
+/// Builds a frame that carries a datagram between two hosts of one network.
 pub fn sample_frame(from: Mac, to: Mac) -> Vec<u8> {
     udp(
         (from, to),

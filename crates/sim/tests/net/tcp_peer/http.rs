@@ -62,7 +62,7 @@ fn the_kernel_fetches_what_the_peer_serves_for_any_seed() {
         let body = text(1 + lab.prng.below(1000) as usize);
         let answer = format!("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n\r\n{body}");
         lab.type_line(&format!("net fetch http://{PEER_IP}/"));
-        // Connect before adding loss: address resolution fails after three tries.
+        // Connect before enabling packet loss, because address resolution gives up after three tries.
         lab.run_until(|peer| !peer.socket(call).is_listening());
         // Four losses in a row would exceed the client's timeout.
         lab.inject_faults(&LOSSES[..2]);

@@ -98,7 +98,7 @@ impl Lab {
         self.world.run_with(&mut self.peer, span, |_, _| false);
     }
 
-    /// Runs until `is_reached`; panics on timeout.
+    /// Runs until `is_reached` returns `true`. Panics on timeout.
     pub fn run_until(&mut self, mut is_reached: impl FnMut(&mut Peer) -> bool) {
         let is_reached = self
             .world

@@ -9,7 +9,7 @@ const SECTORS: usize = 1024;
 
 const VOLUMES: [&str; 3] = ["one", "two", "three"];
 
-/// A machine with one object in each volume, overwritten in the first two.
+/// Creates a machine with one object in each volume, then overwrites the objects in the first two volumes.
 fn rig() -> Rig {
     let mut rig = Rig::new();
     for name in VOLUMES {
@@ -34,7 +34,7 @@ fn values(rig: &mut Rig) -> [bool; 3] {
     })
 }
 
-/// The sectors of both copies of each batch, in write order.
+/// Returns the sector numbers of each batch's two copies. The batches are in write order.
 fn batches(rig: &mut Rig) -> Vec<[usize; 2]> {
     let durable = rig.0.machine(0).disks[0].durable();
     let is_batch = |sector: &usize| durable[sector * SECTOR_BYTES..].starts_with(b"rayosbat");

@@ -17,7 +17,7 @@ impl Rig {
         let mut rig = Self(World::single(Settings {
             command_line: "shell=framed debug=1".to_string(),
             disks: vec![DiskSettings::ssd(DISK_MIB)],
-            // Without an RTC the boot logs nothing, so the test's message stays the last.
+            // Without an RTC, nothing is logged at boot, so the test's message remains the last one in the log.
             rtc: None,
             ..Settings::default()
         }));
@@ -57,7 +57,8 @@ impl Rig {
         self.quiesce();
     }
 
-    /// Accepts the loss of a damaged log with the confirmation code; returns the prompt.
+    /// Enters the confirmation code that accepts the loss of a damaged log. Returns the text of the confirmation
+    /// prompt.
     pub fn accept_loss(&mut self, log: &str) -> String {
         let shown = self.run(&format!("storage accept-loss {log}"));
         let command = shown.text.split("use the log again: ").nth(1);

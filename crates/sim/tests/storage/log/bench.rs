@@ -10,7 +10,7 @@ use rayos_block::{BlockQueues, IoMemory};
 use rayos_sim::{DiskModel, DiskSettings, SimDisk};
 use rayos_wal::{Log, LogError, LogId, LogReadOutcome, LogSetup, LogState, Lsn};
 
-/// Size of the log region, which holds two copies, in sectors. `BATCH` is the size of the largest batch.
+/// The size of the log region in sectors. The region holds two copies of the log.
 pub const REGION_SECTORS: u64 = 16 + 2 * 90;
 const BATCH: usize = 6;
 const FIRST: u64 = 5;
@@ -72,7 +72,7 @@ pub fn setup() -> LogSetup {
     }
 }
 
-/// A disk that completes requests out of order.
+/// Returns the settings of a disk that completes requests out of order.
 pub fn settings(tears_writes: bool) -> DiskSettings {
     DiskSettings {
         sectors: FIRST + REGION_SECTORS,
@@ -145,7 +145,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Advances to the next event; false if there is none or the power is off.
+    /// Advances to the next event. Returns `false` if there is no event or the power is off.
     pub fn step(&mut self) -> bool {
         let now = self.now;
         self.disk.0.advance(now);

@@ -5,8 +5,9 @@ use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use rayos_sim::SimDisk;
 
-/// Runs a long workload. After every disk operation, a copy of the disk loses power and is recovered, used, cut and
-/// recovered again.
+/// Runs a long workload and cuts the power to a copy of the disk after every disk operation.
+///
+/// The log on each copy must recover, accept more writes, and recover from another power cut.
 fn cut_at_every_boundary(seed: u64, tears_writes: bool) {
     let mut prng = Prng::new(seed);
     let mut bench = Bench::fresh(SimDisk::new(0, settings(tears_writes), seed));

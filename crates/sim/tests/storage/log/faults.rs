@@ -1,4 +1,4 @@
-//! Silent disk faults: the second copy masks them, and the loss of both is detected.
+//! Tests that the log masks one damaged copy and detects the loss of both.
 
 use crate::storage::log::bench::{Bench, settings};
 use rayos_base::prng::Prng;

@@ -23,7 +23,7 @@ impl Model {
         }
     }
 
-    /// A model of exactly the recovered records.
+    /// Creates a model that contains only the recovered records.
     pub fn of_recovered(first: u64, recovered: &[(u64, Vec<u8>)], keep_from: u64) -> Self {
         let mut records = vec![Vec::new(); first as usize - 1];
         records.extend(recovered.iter().map(|(_, bytes)| bytes.clone()));

@@ -1,4 +1,4 @@
-//! Three whole kernels: the node of an exclusive container is cut off or loses its power, again and again.
+//! Tests an exclusive container whose node is cut off or loses power.
 
 use rayos_base::time::Duration;
 use rayos_kernel::workloads::containers::Containers;

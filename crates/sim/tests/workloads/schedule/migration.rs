@@ -64,7 +64,7 @@ enum Failure {
     Cut,
 }
 
-/// Messages that the source and the destination have sent to each other.
+/// Returns the number of messages that the source and the destination have exchanged.
 fn messages(world: &mut World) -> u64 {
     let sent = [(0, 2), (1, 1)].map(|(machine, peer)| {
         let mut peers = world.kernel(machine).cx().get::<Cluster>().peers();
@@ -127,8 +127,8 @@ fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
 fn a_container_never_runs_twice_whenever_a_node_fails_in_its_migration() {
     let ticks: Vec<_> = (0..fail_at(Failure::Cut, usize::MAX).unwrap_err()).collect();
     let host = |failure, tick: &usize| fail_at(failure, *tick).unwrap();
-    // After an early cut, the container stays on the source. A cut at the hand-over loses it. After a later cut, it
-    // runs on the destination.
+    // If the link is cut before the hand-over, the container stays on the source. If it is cut during the hand-over,
+    // the container is lost. Otherwise the container runs on the destination.
     let handed = ticks.partition_point(|it| host(Failure::Cut, it) == Some(0));
     assert!(
         handed > 0
@@ -188,7 +188,7 @@ fn memory_files_and_a_connection_migrate_over_a_bad_network() {
         reorder_one_in: 10,
         ..Faults::default()
     });
-    // As the container migrates, the client's node is in turn the source, uninvolved, and the destination.
+    // The client's node takes each role in turn: the source of a migration, a bystander, and the destination.
     for count in 1..10 {
         let page = world.exec_ok(0, "net fetch http://one.mesh:8000/");
         assert!(

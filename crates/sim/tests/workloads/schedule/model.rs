@@ -1,4 +1,6 @@
-//! The kernel's planner and leases on nodes that crash, lag, are cut off, and disagree about who leads.
+//! A model that runs the kernel's planner and leases on unreliable nodes.
+//!
+//! The nodes crash, lag, lose contact, and disagree about who the leader is.
 
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};

@@ -1,4 +1,7 @@
-//! Seeded runs of the model: nothing runs twice or where it may not, and the desired state is reached if feasible.
+//! Seeded runs of the scheduler model.
+//!
+//! No container may run twice or on a forbidden node. The cluster must reach the desired state if that state is
+//! feasible.
 
 use super::model::{Bug, CAPACITY, Model, STEPS_PER_S};
 use rayos_base::prng::Prng;
@@ -55,7 +58,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
         model.step(true);
         check_safety(&model)?;
     }
-    // All but the last node come back.
+    // Bring back every node except the last.
     let last = model.nodes.len() - 1;
     for (index, node) in model.nodes.iter_mut().enumerate() {
         (node.is_off, node.is_cut, node.leads) = (node.is_off && index == last, false, index == 0);
@@ -118,7 +121,8 @@ fn converge(model: &mut Model, holds: &dyn Fn(&Model) -> bool) -> Result<(), Str
     Err(format!("the plan never rests: {:?}", model.nodes[0].state))
 }
 
-/// Whether these services may share a node, derived from the desired state without the kernel's code.
+/// Returns whether these services may share a node. This check reads the desired state directly and does not use the
+/// kernel's code.
 fn can_share_node<'a>(model: &Model, names: impl Iterator<Item = &'a String>) -> bool {
     let all: Vec<_> = names
         .map(|name| (name, &model.desired.services[name].template.needs))

@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::format;
 
 const SEEDS: u64 = 10_000;
-/// The time limits of the startup and a job, plus the grace period.
+/// Enough time for the startup, one job and the grace period.
 const TIMEOUT: Duration = Duration::from_secs(400);
 
 fn is(command: &[u8], code: Code) -> bool {
@@ -318,7 +318,7 @@ fn mutate(prng: &mut Prng, mut response: Vec<u8>) -> Vec<u8> {
             let more = below(prng, 40);
             response.extend(core::iter::repeat_n(prng.next_u64() as u8, more));
         }
-        // Resized, with a matching length field.
+        // Resize the response and update its length field to match.
         2 => {
             response.resize(10 + below(prng, response.len() + 20), 0xff);
             let length = (response.len() as u32).to_be_bytes();

@@ -74,7 +74,7 @@ pub(crate) struct Completion {
     pub at: Instant,
 }
 
-/// Queues a job and steps as the kernel does until it completes; panics if it never does.
+/// Queues a job and steps the client until the job completes. Panics if the job never completes.
 pub(crate) fn run_job(
     client: &mut TpmClient,
     port: &mut dyn TpmPort,
@@ -113,7 +113,7 @@ pub(crate) type Mutator<'a> =
 
 pub(crate) struct ReplayPort<'a> {
     pairs: VecDeque<Pair>,
-    /// Whether only the next recorded command is accepted, rather than any with a recorded command code.
+    /// Whether commands must match the recording exactly and in order. Otherwise only the command code has to match.
     is_strict: bool,
     change: Mutator<'a>,
     pending: Option<(Instant, Result<Vec<u8>, TpmFault>)>,
@@ -129,7 +129,7 @@ impl<'a> ReplayPort<'a> {
         }
     }
 
-    /// Responds by command code, and modifies the responses.
+    /// Creates a port that looks up recorded responses by command code and applies `change` to them.
     pub(crate) fn changed(change: Mutator<'a>) -> Self {
         Self {
             pairs: recorded("> ").into_iter().zip(recorded("< ")).collect(),

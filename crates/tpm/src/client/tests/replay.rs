@@ -59,7 +59,7 @@ fn every_job_matches_the_swtpm_recording() {
         (client.banks.active.iter().count(), client.banks.unknown),
         (4, 0)
     );
-    // No command is retried. One would be if the key had dictionary attack protection.
+    // No command is retried, because the key is exempt from dictionary attack protection.
     assert_eq!(
         (client.counters.retries, client.counters.jobs_failed),
         (0, 3)
@@ -81,7 +81,7 @@ fn an_extended_pcr_is_the_hash_of_its_old_value_and_the_digest() {
         let expected = if pcr == 8 { second } else { [0; 32] };
         assert_eq!(Hex(value).0, expected, "{pcr}");
     }
-    // Two extend operations increment the counter once for each of the four banks.
+    // Each of the two extend operations increments the counter four times, once per bank.
     assert_eq!(after.update_counter, before.update_counter + 8);
 }
 

@@ -1,4 +1,4 @@
-//! Sessions: recorded HMACs are right, and every changed bit is noticed.
+//! Tests that recorded HMACs verify and that flipped bits are detected.
 
 use super::goldens::recorded;
 use crate::codec::codes::CommandCode as Code;

@@ -45,7 +45,7 @@ impl SftpFileOperation {
         Ok(Self { id, wakeups })
     }
 
-    /// The next chunk; `None` at the end.
+    /// Reads the next chunk of the file. Returns `None` at the end of the file.
     pub(super) async fn read(
         &mut self,
         cx: &mut TaskContext,
@@ -97,7 +97,7 @@ pub(super) async fn stat(cx: &mut TaskContext, path: &str) -> Result<Attributes,
     }
 }
 
-/// Lists a directory's entries, or the file itself; stops once `limit` is reached.
+/// Lists up to about `limit` entries of a directory. If the path is a file, only that file is listed.
 pub(super) async fn list(
     cx: &mut TaskContext,
     path: &str,

@@ -58,7 +58,7 @@ pub(super) fn directory_entry(name: &str) -> Name {
 }
 
 impl SftpLocation {
-    /// Resolves a path, if the gate allows this access to it.
+    /// Checks that the caller may access a path, and resolves the path to a location.
     pub(super) async fn resolve(
         cx: &mut TaskContext,
         path: &str,

@@ -141,7 +141,7 @@ pub(super) struct SftpSession {
     pipe: SharedPipe,
     wakeups: Receiver<()>,
     open: OpenPaths,
-    /// The open file and directory, each with its handle.
+    /// The open file, with its SFTP handle and its lock.
     file: Option<(u32, OpenFile, FileLock)>,
     directory: Option<(u32, IntoIter<Name>)>,
     last_handle: u32,
@@ -200,7 +200,7 @@ impl SftpSession {
         }
     }
 
-    /// The next request, once it is complete and there is space for a response. `Err` ends the session.
+    /// Takes the next request, if it has fully arrived and there is space for a response. An error ends the session.
     fn take_packet(&self) -> Result<Option<Vec<u8>>, Verdict> {
         let mut pipe = self.pipe.borrow_mut();
         let head = pipe.input.iter().take(LENGTH_BYTES);

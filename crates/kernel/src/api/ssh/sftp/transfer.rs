@@ -14,7 +14,7 @@ use rayos_fat::files::{FileAction, FileError};
 use rayos_ssh::sftp::{Attributes, Mode, Status};
 use rayos_volumes::{BLOCK_BYTES, KeyOperation, VolumeCommand};
 
-/// Maximum bytes per response; clients request 32 KiB.
+/// The maximum number of bytes in a read response. Clients typically request 32 KiB.
 const READ_BYTES_MAX: u64 = 64 * 1024;
 
 const ONLY_WHOLE: &str = "files can only be written whole, from the beginning";
@@ -124,7 +124,8 @@ pub(super) struct SftpUpload {
     location: SftpLocation,
     operation: Option<files::SftpFileOperation>,
     pub received: u64,
-    /// The most recent bytes for a volume. They are held back until it is known whether more will follow.
+    /// The bytes not yet written to the volume. The latest bytes are held back until it is known whether they end the
+    /// file.
     pending: Vec<u8>,
     /// The minimum final size that the client expects.
     expected: u64,
@@ -273,8 +274,8 @@ impl SftpUpload {
         }
     }
 
-    /// Frees a partly written value by starting a new put at offset 0. If that fails, the key's next put frees the
-    /// value.
+    /// Frees a partly written value by starting a new write at offset 0. If that fails, the next write to the key frees
+    /// the value.
     pub(super) async fn abort(self, cx: &mut TaskContext) {
         if let SftpLocation::Key(volume, key) = &self.location
             && self.received > BLOCK_BYTES as u64

@@ -51,7 +51,7 @@ pub struct ShardHub {
     origin: Member,
     calls: BTreeMap<CallId, PendingCall>,
     last_call: u64,
-    /// Calls that may need to be sent or timed out.
+    /// The calls to check, because they may need sending or may have timed out.
     due: Vec<CallId>,
 }
 
@@ -266,7 +266,7 @@ impl SharedShardHub {
         self.hub_mut().prng.next_u64()
     }
 
-    /// Sleeps before a retry. Fails if the operation, begun at `since`, has timed out.
+    /// Sleeps before a retry. Fails if the operation has timed out; `since` is its start time.
     pub(super) async fn back_off(&self, since: Instant) -> Result<(), Failure> {
         let waited = self.now().since(since);
         if waited >= TIMEOUT {

@@ -19,7 +19,8 @@ const PLAIN: u8 = 0;
 const IMAGE: u8 = 1;
 const BEGINS: u8 = 2;
 const ENDS: u8 = 4;
-/// Above this log usage, only the replica that can free log space may write. The rest is kept for its snapshot.
+/// The log usage above which only one replica may write: the one whose snapshot would free log space. The remaining
+/// space is reserved for that snapshot.
 const HIGH_WATER_PERCENT: u64 = 65;
 
 pub struct SharedLog<'a> {
@@ -94,7 +95,7 @@ impl RecoveredReplicas {
 #[derive(Default)]
 pub struct LogRetention {
     needed_from: Lsn,
-    /// The unwritten records of an image, and the first and last LSN written so far.
+    /// The records of the replica's image that have not been written yet.
     image: VecDeque<RaftRecord>,
     written: Option<(Lsn, Lsn)>,
 }
@@ -129,7 +130,8 @@ impl LogRetention {
 }
 
 impl Shards {
-    /// Writes the records and snapshots of all replicas, including the first. Returns the oldest record still needed.
+    /// Writes the records and snapshots of all replicas, including that of the first shard. Returns the LSN of the
+    /// oldest record still needed.
     pub fn persist(&mut self, now: Instant, first: &mut Replica, log: &mut SharedLog<'_>) -> Lsn {
         let waiting = self.recovered.iter().flat_map(|it| it.replicas.values());
         let waiting = waiting

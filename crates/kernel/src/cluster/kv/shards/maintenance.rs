@@ -19,7 +19,8 @@ use rayos_redis::sharding::{
 use rayos_redis::state::StoreState;
 
 const REPORT_PERIOD: Duration = Duration::from_millis(300);
-/// A coordinator that takes longer than this is presumed dead. If it is still alive, it retries the transaction.
+/// The time after which the coordinator of an unfinished transaction is presumed dead. A coordinator that was only slow
+/// retries the transaction.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn member_of(replica: &ShardReplica) -> Member {
@@ -182,7 +183,8 @@ impl Shards {
             let replica = group.replica.as_deref().unwrap_or(first);
             let raft = &replica.raft;
             let count = raft.applied_index() + group.calls.reads_served;
-            // A moving average over about a second. Entries applied as a follower are excluded.
+            // Compute the request rate as a moving average over about a second. Entries applied as a follower are
+            // excluded.
             let new = group.last_count.map_or(0, |before| count - before);
             group.rate = (group.rate + new) * 1000 / (1000 + millis);
             group.last_count = replica.is_leader().then_some(count);
@@ -272,8 +274,8 @@ impl Shards {
 }
 
 impl ShardHub {
-    /// On a leader, takes one step towards the membership and leader that the directory specifies. Raft rejects a
-    /// premature step, which is retried later.
+    /// Moves a shard that this node leads one step towards the members and leader listed in the directory. If Raft
+    /// rejects the step, it is retried later.
     fn reconcile(&self, shard: ShardId, raft: &mut Raft, is_isolated: bool) {
         let (directory, members) = (&self.directory, raft.members().configs());
         if self

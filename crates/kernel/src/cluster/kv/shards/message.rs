@@ -54,7 +54,7 @@ pub struct NodeReport {
     /// Number of replicas that the node's log and memory can hold.
     pub replicas_max: usize,
     pub led: Vec<ShardReport>,
-    /// Shards whose replica has stopped applying entries, and so must not lead.
+    /// The shards that this node must not lead, because its replica has stopped applying entries.
     pub stopped: Vec<ShardId>,
 }
 

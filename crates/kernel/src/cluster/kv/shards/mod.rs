@@ -53,15 +53,15 @@ pub const LOG_BYTES_MIN: usize = 256 * 1024;
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 
 limits! {
-    /// Shards in addition to the first; a transaction can span all of them.
+    /// Shards that the store can have in addition to the first. A transaction can span all shards.
     SHARDS_MAX = 16;
-    /// Replicas per shard; tolerates the failure of one node.
+    /// Replicas of each shard. Three replicas tolerate the failure of one node.
     SHARD_REPLICAS = 3;
     /// In-flight requests from this node's clients to a sharded store.
     SHARD_REQUESTS_MAX = 1024;
-    /// Open interactive transactions per node; MULTI commits have a separate limit of the same size.
+    /// Open interactive transactions per node. `MULTI` commits have a separate limit of the same size.
     DTXN_MAX = 128;
-    /// Bytes of the keys and values of an open transaction.
+    /// Total bytes of keys and values that one open transaction can hold.
     DTXN_BYTES_MAX = 32 * 1024;
     /// Finished transactions retained for `dtxn log`.
     DTXN_LOG_MAX = 256;
@@ -70,23 +70,23 @@ limits! {
 counters! {
     /// This node's counters for the sharded store.
     pub struct Counters: "shards" {
-        /// Requests of clients that were routed to shards.
+        /// Client requests that were routed to shards.
         requests,
         /// Requests refused because too many were in flight.
         refused,
         /// Attempts that were repeated because keys were locked or moving.
         retries,
-        /// Requests that were answered with MOVED.
+        /// Requests that were redirected to another node with a `MOVED` reply.
         redirected,
         /// Transactions that this node has committed.
         committed,
         /// Transactions that this node has aborted.
         aborted,
-        /// Prepared transactions resolved without their coordinator.
+        /// Prepared transactions that were committed or aborted without their coordinator.
         recovered,
         /// Slot transfers completed by this node.
         transfers,
-        /// Idle replicas whose records were rewritten so that the log could be truncated.
+        /// Times that an idle replica's records were rewritten so that the log could be truncated.
         images,
         /// Messages dropped because they were malformed or could not be queued.
         dropped,
@@ -101,7 +101,7 @@ pub struct ShardsConfig {
     /// This node's identity in the first shard.
     pub me: Member,
     pub seed: u64,
-    /// Budgets shared by all replicas.
+    /// The Raft settings. All replicas share the budgets that they specify.
     pub settings: RaftConfig,
     pub quota: u64,
     /// Limit on bytes in flight; applies separately to requests, replies and messages.
@@ -133,10 +133,10 @@ pub struct Shards {
     groups: BTreeMap<ShardId, ShardGroup>,
     /// State replayed from the log, held until the replicas start.
     recovered: Option<RecoveredReplicas>,
-    /// The version of the directory that `groups` follows.
+    /// The version of the shard directory that `groups` was last updated to match.
     directory_version: u64,
-    /// IDs of replicas whose records cannot be decoded. They stay inactive and pin the log until they are moved to
-    /// another node.
+    /// The IDs of replicas whose records cannot be decoded. Until such a replica is moved to another node, it stays
+    /// inactive and prevents log truncation.
     corrupt: Vec<u32>,
     /// Round-robin position of the group that writes first.
     write_cursor: usize,
@@ -148,9 +148,9 @@ pub struct Shards {
     /// When this node, as leader, first saw each unfinished transaction.
     unfinished: BTreeMap<(ShardId, TransactionId), Instant>,
     maintenance_at: Instant,
-    /// The first shard whose entries the next step applies. It rotates, so that a busy shard cannot starve others.
+    /// The shard at which the next step starts applying entries. It rotates, so that a busy shard cannot starve others.
     apply_from: ShardId,
-    /// The first shard whose reads the next step serves.
+    /// The shard at which the next step starts serving reads.
     read_from: ShardId,
     reported: Instant,
     prng: Prng,
@@ -358,7 +358,7 @@ impl Shards {
         }
     }
 
-    /// Delivers this node's messages to itself. Returns whether there were any.
+    /// Delivers the messages that this node has sent to itself. Returns whether there were any.
     fn deliver_loopback(&mut self, now: Instant) -> bool {
         let has_any = !self.outbox.loopback.is_empty();
         while let Some(message) = self.outbox.loopback.pop_front() {
@@ -472,8 +472,8 @@ impl Shards {
     }
 }
 
-/// Rounds up to a multiple of slightly more than the heartbeat period, so that the heartbeats of idle leaders share one
-/// message.
+/// Rounds a time up to a common grid, so that the heartbeats of idle leaders share one message. The grid spacing is
+/// slightly longer than the heartbeat period.
 pub fn align_to_heartbeat(at: Instant) -> Instant {
     const BEAT_NS: u64 = 110_000_000;
     Instant::from_nanos(at.as_nanos().div_ceil(BEAT_NS).saturating_mul(BEAT_NS))
@@ -486,10 +486,10 @@ pub struct ShardGroup {
     pub replica: Option<Box<Replica>>,
     pub calls: ShardCallQueue,
     pub retention: LogRetention,
-    /// The shard's last known size in bytes, and the largest size for which all other members have space.
+    /// The last known size of the shard, in bytes.
     pub bytes: u64,
     pub quota: u64,
-    /// The number of entries and reads at the last report, and their rate per second.
+    /// The total number of entries and reads at the time of the last report.
     pub last_count: Option<u64>,
     pub rate: u64,
 }

@@ -1,6 +1,7 @@
-//! Plans the next shard directory, and moves keys to match its goal.
+//! Plans changes to the shard directory, and moves keys between shards.
 //!
-//! The planner is stateless. The next leader repeats a transfer from the start, and a stale leader does no harm.
+//! The planner is stateless. A new leader repeats an unfinished transfer from the start, and a stale leader does no
+//! harm.
 
 use super::hub::SharedShardHub;
 use super::{SHARD_REPLICAS, SHARDS_MAX, ShardHub};
@@ -378,7 +379,8 @@ impl ShardHub {
 impl SharedShardHub {
     pub(super) async fn execute_admin(&self, request: ShardAdminRequest) -> Result<(), ShardError> {
         let since = self.now();
-        // Wait up to a second for all nodes to report. They may only just have started to, and dead ones never will.
+        // Wait up to a second for all nodes to report. Live nodes may not have sent their first report yet, and dead
+        // nodes never will.
         while !self.view().has_all_reports() && self.now().since(since).as_millis() < 1000 {
             self.back_off(since).await?;
         }

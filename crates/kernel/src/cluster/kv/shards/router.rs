@@ -22,8 +22,8 @@ use rayos_redis::sharding::{
     shard_of, slot_of, uses_all_keys,
 };
 
-/// A write pipeline that switches shards at least this many times runs as one transaction, which is faster and
-/// preserves the order.
+/// The number of shard changes from which a pipeline of writes runs as one transaction. That is faster and preserves
+/// the order of the writes.
 const CHANGES_MIN: usize = 6;
 
 pub(super) fn reply(protocol: RespVersion, write: impl FnOnce(&mut RespWriter<'_>)) -> Vec<u8> {
@@ -70,7 +70,8 @@ impl SharedShardHub {
                     CommitOutcome::Refused(reason) => error_reply(&reason),
                 }
             }
-            // A blocked client polls often, so check with a read, which needs no disk write.
+            // A blocked client polls often, so first check for data with a read. Unlike a pop, a read does not write to
+            // disk.
             BatchKind::Pop { .. }
                 if Box::pin(self.versions(entry, args)).await?.iter().max() == Some(&0) =>
             {
@@ -226,7 +227,8 @@ fn id_of(node: u8) -> String {
 }
 
 impl ShardHub {
-    /// Returns the shard's leader. Without one, returns this node, which forwards commands after the election.
+    /// Returns the number and address of the shard's leader. If there is no leader, returns this node, which forwards
+    /// commands once one is elected.
     fn master(&self, shard: ShardId) -> Option<(u8, SocketAddr)> {
         let mut nodes = self
             .leader(shard)

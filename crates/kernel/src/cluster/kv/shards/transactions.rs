@@ -28,7 +28,8 @@ use rayos_redis::sharding::{
     ShardId, ShardOperation, ShardResponse, TransactionId, TransactionPlan,
 };
 
-/// The idle timeout of a transaction. It is long enough for a person, as an open transaction holds no locks.
+/// The idle timeout of a transaction. It allows time for a person to type, which is harmless because an open
+/// transaction holds no locks.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const NOT_OPEN: RedisError = RedisError::Other("ERR no such open transaction; see dtxn log");
@@ -75,7 +76,8 @@ pub struct TransactionSummary {
 /// The read and write sets of an interactive transaction.
 #[derive(Default)]
 pub(super) struct TransactionBuffer {
-    /// The client that owns the transaction, or `None` for the shell, whose sessions share their transactions.
+    /// The client that owns the transaction, or `None` if it was opened in a shell. All shell sessions share their
+    /// transactions.
     pub client: Option<ClientId>,
     pub database: u8,
     pub last_used: Instant,
@@ -96,7 +98,8 @@ pub(super) struct TransactionTable {
     log: VecDeque<TransactionSummary>,
     last_number: u64,
     attempts: u64,
-    /// Commit decisions that their primary shard may now forget. They are sent along with the next decision.
+    /// The finished transactions whose commit decision the primary shard may now delete. The shard is told so along
+    /// with the next decision.
     finished: Vec<(ShardId, TransactionId)>,
 }
 
@@ -193,7 +196,8 @@ impl ShardHub {
         }
     }
 
-    /// Aborts pending transactions that are idle or that belong to the disconnected client `gone`.
+    /// Aborts the pending transactions that have been idle for too long. If `gone` names a disconnected client, its
+    /// transactions are aborted too.
     pub(super) fn abort_abandoned(&mut self, gone: Option<ClientId>) {
         let ended = self.transactions.open.iter().filter_map(|(number, it)| {
             let buffer = it
@@ -210,7 +214,7 @@ impl ShardHub {
         }
     }
 
-    /// Looks up a pending transaction and charges `bytes` to it.
+    /// Looks up a pending transaction, and counts `bytes` against its size limit.
     fn pending(
         &mut self,
         handle: Handle,
@@ -604,7 +608,7 @@ impl Attempt<'_> {
         Ok(self.record_response(primary, response))
     }
 
-    /// Prepares on `shards`. Returns the first rejection, if any.
+    /// Prepares the transaction on each of `shards`. Returns the first rejection, if any.
     async fn prepare(
         &mut self,
         id: TransactionId,

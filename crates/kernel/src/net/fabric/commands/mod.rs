@@ -21,7 +21,8 @@ use rayos_base::unit::Unit;
 
 /// Free heap required to create the fabric, a network or a mirror port.
 const NEEDED_BYTES: usize = 512 << 10;
-/// Spare heap required per tracked connection. Each uses about 150 bytes, so together they take at most a seventh.
+/// The spare heap memory required for each connection that may be tracked. A connection uses about 150 bytes, so a full
+/// table takes about a seventh of the spare memory.
 const SPARE_BYTES_PER_CONNECTION: usize = 1024;
 const NO_MEMORY: &str = "not enough free memory; see mem";
 const RATE: &str = "a rate such as 100mbit or 10MB/s, at least 8kbit; or none";

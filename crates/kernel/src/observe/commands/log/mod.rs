@@ -46,7 +46,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     },
 )];
 
-/// The number of records visited per batch. It is small because the log is locked, with interrupts off, meanwhile.
+/// The number of records visited per batch. It is small because each batch locks the log and disables interrupts.
 const RECORDS_PER_BATCH: usize = 16;
 const TAIL_DEFAULT: u64 = 16;
 

@@ -30,7 +30,7 @@ use rayos_tcp::ServicePorts;
 
 const PORT: u16 = 514;
 const LINES_PER_TICK: usize = 16;
-/// The source name of the audit trail in level settings.
+/// The name that refers to the audit trail in a level setting such as `audit=info`.
 const AUDIT: &str = "audit";
 /// How long a resolved address is used before the name is looked up again.
 const ADDRESS_TTL: Duration = Duration::from_secs(300);
@@ -99,7 +99,7 @@ impl fmt::Display for SyslogTarget {
     }
 }
 
-/// The numbers of the next record of the log and the next entry of the audit trail.
+/// The sequence numbers of the next log record and the next audit entry.
 type Cursor = (u64, u64);
 
 /// Returns the cursor that points just past the newest log record and the newest audit entry.
@@ -159,7 +159,7 @@ impl Syslog {
         });
     }
 
-    /// The server's address; starts a DNS lookup when one is due.
+    /// Returns the server's address, and starts a DNS lookup if one is due.
     fn resolve(&mut self, cx: &mut KernelContext) -> Option<IpAddr> {
         let name = match &self.target.as_ref()?.host {
             Host::Address(address) => return Some(*address),

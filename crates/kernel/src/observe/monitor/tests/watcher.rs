@@ -241,7 +241,7 @@ fn a_time_jump_neither_fires_nor_resolves() {
     rig.now = rig.now + Duration::from_secs(86_400);
     assert_eq!(rig.level(12, 1), NOTHING);
     assert_eq!(rig.level(1, 1), ["resolved warning 1"]);
-    // After a jump backwards, evaluation continues but yields no rate.
+    // After the clock jumps backwards, evaluation continues but yields no rate.
     let mut rig = Rig::new(&["r a > 1/s"]);
     rig.evaluate(&[("a", &[], Value::Counter(1))]);
     rig.now = Instant::ZERO;

@@ -34,7 +34,7 @@ fn on_response(webhook: &mut Webhook, now: Instant, response: Result<&FetchSumma
     webhook.on_outcome(outcome);
 }
 
-/// The number of the notice that is posted now.
+/// Begins the next delivery, and returns the number of its notice.
 fn begin(webhook: &mut Webhook, now: Instant) -> Option<u64> {
     webhook
         .begin_delivery(now)

@@ -21,7 +21,7 @@ const STEP_PERIOD_MAX: Duration = Duration::from_secs(10);
 
 /// The maximum age of the last verification, which is three verification periods.
 const VERIFIED_WITHIN: Duration = Duration::from_nanos(VERIFY_PERIOD.as_nanos() * 3);
-/// How far past its due time, and past its due entry count, an anchor may be before that is a violation.
+/// How late an anchor may be, in time and in entries, before the delay counts as a violation.
 const ANCHOR_GRACE: Duration = Duration::from_secs(120);
 const ANCHOR_GRACE_ENTRIES: u64 = ANCHOR_ENTRIES / 8;
 /// The minimum length of a secret. A shorter one could be guessed by brute force.
@@ -189,7 +189,8 @@ impl AuditTrail {
     }
 }
 
-/// Inputs of an evaluation. An unknown fact is `None`, and makes the requirement that needs it unknown.
+/// The inputs of an evaluation. A fact that is not known is `None`, and any requirement that needs it gets the status
+/// `Unknown`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ComplianceFacts {
     pub denials: Option<DenialFacts>,
@@ -246,7 +247,7 @@ pub struct PolicyFacts {
     pub measured: Option<Digest>,
 }
 
-/// The result of checking every device capability for every tenant without grants.
+/// The result of checking that tenants without grants are denied every device capability.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DefaultDenyFacts {
     pub tried: u32,

@@ -14,8 +14,8 @@ use crate::security::limits::AUDIT_TEXT_MAX;
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::fixed::Text;
 
-/// Whether the run that starts at `from` belongs to the same boot as the run that ended at `before`. Entries between
-/// them may be missing.
+/// Returns whether two runs of entries belong to the same boot. The earlier run ended at `before`, and the later one
+/// starts at `from`. Entries between them may be missing.
 fn is_same_boot(from: &TrailPosition, before: Option<&TrailPosition>) -> bool {
     before.is_some_and(|before| before.boot == from.boot)
 }
@@ -23,7 +23,7 @@ fn is_same_boot(from: &TrailPosition, before: Option<&TrailPosition>) -> bool {
 /// A position in the audit trail of one boot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TrailPosition {
-    /// The boot number, counting from 1. It is 0 if the record with the number was dropped from the log.
+    /// The boot number, counting from 1. It is 0 if the boot's start record was dropped from the log.
     pub boot: u64,
     pub link: ChainLink,
 }
@@ -46,7 +46,7 @@ pub enum StoredTrailFinding {
     Changed { boot: u64, number: u64 },
     #[error("entry {number} of boot {boot} is missing")]
     Missing { boot: u64, number: u64 },
-    /// A boot does not continue where the previous one ended.
+    /// A boot's trail does not start where the previous boot's trail ended.
     #[error("boot {boot} does not continue the trail of the previous boot")]
     Discontinuous { boot: u64 },
     /// A boot's `join` entry does not match the stored end of the previous boot.
@@ -59,11 +59,11 @@ pub enum StoredTrailFinding {
     Malformed { record: u64 },
 }
 
-/// A verification in progress, one record per step.
+/// A running verification of the stored trail. Each step checks one record.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct StoredTrailCheck {
     at: Option<TrailPosition>,
-    /// The end of the boot before the current one.
+    /// The position at which the previous boot's trail ended.
     before: Option<TrailPosition>,
     pub entries: u64,
     pub boots: u64,
@@ -93,8 +93,8 @@ impl StoredTrailSummary {
         }
     }
 
-    /// The text of the `join` entry that continues from `point`. It is compared with texts on
-    /// disk, so it must never change.
+    /// Returns the text of the `join` entry that links to `point`. The wording must never change, because it is
+    /// compared with entries on disk.
     pub fn join_text(point: &TrailPosition) -> Text<AUDIT_TEXT_MAX> {
         let (hash, entries) = (Hex(&point.link.hash), point.link.entries);
         Text::format(format_args!("{hash} behind {entries} entries"))

@@ -34,7 +34,7 @@ pub enum TrailRecord<'a> {
     },
 }
 
-/// An entry as it was encoded for its hash.
+/// An audit entry in the encoding that is used for hashing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EntryBytes<'a> {
     pub all: &'a [u8],

@@ -39,7 +39,7 @@ fn boot(records: &mut Records, entries: u64) -> AuditTrail {
     trail
 }
 
-/// Three boots, and the trail of the last as it is in memory.
+/// Returns the records of three boots, and the last boot's in-memory trail.
 fn three_boots() -> (Records, AuditTrail) {
     let mut records = Vec::new();
     boot(&mut records, 3);
@@ -119,8 +119,7 @@ fn a_repeated_boot_number_starts_no_new_boot() {
     let summary = summarize(&records);
     let here = summary.last.expect("three boots");
     let again = encode_start(&here, Some(&here)).to_vec();
-    // Append the repeated start record to the full trail, and to a truncated trail in which no other record has the
-    // boot number.
+    // Test the repeated start record twice: on the full trail, and on a truncated trail that has lost the boot number.
     for dropped in [0, records.len() - 2] {
         let mut records = records[dropped..].to_vec();
         records.push(again.clone());

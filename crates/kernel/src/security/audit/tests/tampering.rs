@@ -72,7 +72,7 @@ impl TrailCopy {
     }
 }
 
-/// Intact trails: complete ones, and ones whose oldest entries were evicted.
+/// Returns copies of intact trails. Some are complete, and others have had their oldest entries evicted.
 fn copies(random: &mut Prng) -> Vec<TrailCopy> {
     let trail = random_trail(random, 30);
     let mut copies = alloc::vec![TrailCopy::of(&trail, false), TrailCopy::of(&trail, true)];

@@ -24,7 +24,7 @@ const BAD_PATH: HttpError = HttpError {
     message: "the path has an invalid % escape or a .. segment",
 };
 
-/// Response options that follow from the request.
+/// The options for a response, as determined by the request.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct ResponseOptions {
     pub keeps_alive: bool,
@@ -68,7 +68,8 @@ pub fn variables(
 }
 
 fn add_header(all: &mut Vec<String>, name: &str, value: &str) {
-    // `X_User` could spoof `X-User`, and libraries interpret `HTTP_PROXY` as their proxy setting (CVE-2016-5385).
+    // Skip unsafe headers. `X_User` maps to the same variable as `X-User`, and `Proxy` becomes `HTTP_PROXY`, which
+    // libraries use as their proxy setting (CVE-2016-5385).
     if name.contains('_') || name.eq_ignore_ascii_case("proxy") || is_framing(name) {
         return;
     }

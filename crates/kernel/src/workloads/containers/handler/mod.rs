@@ -27,7 +27,8 @@ use rayos_wasi::{DescriptorTable, WasiConnection, WasiContext};
 use serde::{Deserialize, Serialize};
 
 const RUN_TIME_MAX: Duration = Duration::from_secs(10);
-/// The largest buffer budget. Beyond its budget, a handler refuses requests until clients read their responses.
+/// The upper bound on a handler's buffer budget. A handler that exceeds its budget refuses requests until clients read
+/// their responses.
 const BUFFERED_BYTES_MAX: usize = 2 << 20;
 /// The smallest buffer budget, which is enough for a request head and a small page.
 const BUFFERED_BYTES_MIN: usize = 16 << 10;
@@ -42,7 +43,8 @@ const TIMED_OUT: HttpError = HttpError {
 };
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Each byte of a body extends the deadline by this much, so a client needs 250 bytes a second to keep its connection.
+/// The milliseconds added to the deadline for each byte of a body. A client must therefore transfer 250 bytes per
+/// second to keep its connection.
 const BODY_BYTE_MS: u64 = 4;
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
@@ -117,7 +119,7 @@ impl HttpHandler {
         }
     }
 
-    /// Serves each client once, stopping early at a client whose request can be started.
+    /// Serves each client in turn, and stops as soon as one has a request that can start.
     fn serve(&mut self, now: Instant) {
         let wasi = expect_instance(&mut self.instance).wasi_mut();
         let exchange = &wasi.exchange;
@@ -150,7 +152,7 @@ impl HttpHandler {
         }
     }
 
-    /// Runs the current request. Returns `None` once it is answered.
+    /// Runs the current request. Returns `None` once the request has been answered.
     fn run_request(&mut self, now: Instant, until: Instant) -> Option<SliceOutcome> {
         if now >= until {
             self.finish(now, Err((TIMED_OUT, TIMED_OUT.message)));
@@ -323,7 +325,7 @@ impl HandlerConnection {
             connection.received.skip(count);
         }
         if self.deadline().is_some_and(|deadline| now >= deadline) {
-            // Break the connection, or a client that does not read would keep its slot.
+            // Mark the connection as broken. Otherwise a client that never reads would keep its slot.
             connection.is_broken = true;
         }
         connection.is_closed |=
@@ -400,7 +402,7 @@ impl HandlerConnection {
         Ok(end - before)
     }
 
-    /// The variables and the body of a complete request.
+    /// Takes the CGI variables and the body of a fully received request.
     pub fn take_request(&mut self) -> Option<(Vec<String>, Vec<u8>)> {
         use core::mem::take;
         matches!(self.stage, Stage::Complete)

@@ -1,4 +1,4 @@
-//! Migration access to the state of a wasmi instance.
+//! Lets a migration read and write the state of a wasmi instance.
 
 use rayos_wasi::transit::InstanceState;
 use wasmi::{AsContextMut, Instance, Val};

@@ -40,9 +40,10 @@ use wire::{UNEXPECTED_MESSAGE, VERSION, bulk_streams, decode};
 const ENDED: &str = "the container has stopped";
 const SHORT_OF_MEMORY: &str = "its node is short of memory";
 
-/// The program is stopped after a pass with at most this many dirty pages.
+/// Once a copy pass finds no more than this many dirty pages, the program is stopped for the final pass.
 const CONVERGED_PAGES: usize = 8;
-/// Pass limit for a program that dirties memory faster than it is copied.
+/// The maximum number of copy passes. It is reached if a program changes its memory faster than the pages can be
+/// copied.
 const PASSES_MAX: u32 = 6;
 /// How long a migration may go without progress. This is longer than a handler's request may take.
 const TIMEOUT: Duration = Duration::from_secs(12);
@@ -63,9 +64,10 @@ pub struct MigrationTicket {
 pub enum MigrationOutcome {
     /// The migration failed for the given reason, and the source still has the container.
     Kept(String),
-    /// The source has handed the container over. There are statistics if the destination confirmed that it runs.
+    /// The source has handed the container over. Statistics are included if the destination confirmed that the
+    /// container is running.
     Left(Option<MigrationStats>),
-    /// The destination runs the container; `broken` connections were lost.
+    /// The container is running on the destination. `broken` is the number of connections that were lost.
     Arrived { broken: usize },
     /// The migration failed for the given reason before the destination ran the container.
     Missed(String),
@@ -73,7 +75,8 @@ pub enum MigrationOutcome {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigrationStats {
-    /// Downtime: from before the last slice on the source until the source receives `Running`.
+    /// The downtime in nanoseconds. It starts before the source's last slice, and ends when the source receives
+    /// `Running`.
     pub pause_ns: u64,
     pub sent_bytes: u64,
     pub connections: usize,
@@ -131,7 +134,7 @@ impl MigrationSlot {
         self.0 = Some(Box::new(Migration { side, transfer }));
     }
 
-    /// Requests cancellation; the outcome shows whether it came in time.
+    /// Requests that the migration be cancelled. The outcome shows whether the cancellation succeeded.
     pub fn cancel(&mut self, why: String) {
         if let Some(migration) = &mut self.0 {
             migration.transfer.failure.get_or_insert(why);
@@ -173,7 +176,8 @@ impl Container {
         self.volumes.is_empty() && (self.settings.is_handler || is_prepared)
     }
 
-    /// The container's floating address, if `to` has a route back to it. Connections from that address can migrate.
+    /// Returns the container's floating address if the peer `to` can reach that address. Connections from a floating
+    /// address survive a migration.
     pub(super) fn floating_source(&self, to: IpAddr, cx: &KernelContext) -> Option<IpAddr> {
         let network = cx.get::<Network>();
         let is_node = network.view().is_local_address(to)
@@ -416,7 +420,8 @@ impl MigrationSource {
         Ok(true)
     }
 
-    /// Sends the engine's batch and requests the next. Returns whether the pass is complete.
+    /// Sends the pages that the engine has collected, and requests the next batch. Returns whether the pass is
+    /// complete.
     fn maybe_end_pass(
         &mut self,
         transfer: &mut Transfer,
@@ -548,7 +553,7 @@ impl MigrationDestination {
         Ok(())
     }
 
-    /// Handles the next message, once the engine has applied the previous pages. Returns whether there was one.
+    /// Handles the next message once the engine has applied the previous pages. Returns whether a message was handled.
     fn maybe_receive(
         &mut self,
         transfer: &mut Transfer,

@@ -1,4 +1,4 @@
-//! Migration access to the state of a Wasmtime instance.
+//! Lets a migration read and write the state of a Wasmtime instance.
 
 use rayos_wasi::transit::InstanceState;
 use wasmtime::{AsContextMut, Instance, Val};

@@ -32,7 +32,7 @@ pub enum MigrationMessage {
     Pages(PageBatch),
     /// The payload is all state except the memory.
     State,
-    /// The destination has everything.
+    /// The destination has received all of the container's state.
     Complete,
     /// The source will never run the container again.
     Commit,
@@ -44,7 +44,7 @@ pub enum MigrationMessage {
 pub struct MigrationStream {
     pub stream: Option<BulkStreamId>,
     pub sent_bytes: u64,
-    /// Buffers, each with the number of bytes written or read.
+    /// The outgoing buffer, and the number of its bytes that have been written.
     outgoing: (Vec<u8>, usize),
     incoming: (Vec<u8>, usize),
 }
@@ -89,7 +89,9 @@ impl MigrationStream {
         }
     }
 
-    /// Returns whether anything was written. Stream errors surface in `receive`, after the peer's last messages.
+    /// Writes buffered messages to the stream, and returns whether anything was written.
+    ///
+    /// Stream errors are reported by `receive`, after it has returned the peer's last messages.
     pub fn flush(&mut self, cx: &mut KernelContext) -> bool {
         let (bytes, written) = &mut self.outgoing;
         let stream = self.stream.zip(bulk_streams(cx).ok());

@@ -15,7 +15,8 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 #[derive(Default, Serialize, Deserialize)]
 pub struct Balloon {
     pub target_pages: u32,
-    /// The balloon's size according to the guest. A guest that overstates it only shrinks its own reservation.
+    /// The number of pages in the balloon, as reported by the guest. A guest that reports too many only reduces its own
+    /// memory reservation.
     pub pages: u32,
 }
 

@@ -14,7 +14,7 @@ use rayos_base::subject::Subject;
 
 const RECEIVE: usize = 0;
 const SEND: usize = 1;
-/// Size of the input buffer here, and of the one in the serial port.
+/// The size of the terminal's input buffer. The serial port's input buffer has the same size.
 const INPUT_BYTES: usize = 4096;
 /// Maximum output per descriptor chain. Longer output is truncated.
 const MESSAGE_BYTES_MAX: usize = 16 << 10;

@@ -17,10 +17,10 @@ use rayos_base::oneshot::Receiver;
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_volumes::{BLOCK_BYTES, BLOCK_SECTORS, VolumeId, VolumeOperation};
 
-/// `SIZE_MAX`, `SEG_MAX`, `BLK_SIZE` (the volume's block size) and `FLUSH`.
+/// The virtio features that the disk offers: `SIZE_MAX`, `SEG_MAX`, `BLK_SIZE` and `FLUSH`.
 pub const FEATURES: u64 = 1 << 1 | 1 << 2 | 1 << 6 | 1 << 9;
 const HEADER_BYTES: usize = 16;
-/// Volume requests in flight per VM.
+/// The maximum number of volume requests that a VM may have in flight.
 const PENDING_MAX: usize = 8;
 
 const STATUS_OK: u8 = 0;
@@ -44,7 +44,7 @@ pub struct GuestDisk {
     pub blocks: u64,
     /// Chunks written during a migration.
     pub dirty_chunks: Option<BTreeSet<u64>>,
-    /// Whether the guest shares a core with the control loop, so that each guest interrupt costs a tick.
+    /// Whether the guest shares a core with the control loop. If so, each guest interrupt costs one tick of the loop.
     pub shares_core: bool,
     pending: Vec<Pending>,
 }

@@ -19,7 +19,8 @@ pub const CONFIGURATION: [u32; 3] = [0, 0, 1];
 pub const PIXEL_BYTES: usize = 4;
 pub const SIDE_MAX: u32 = 2048;
 const RESOURCES_MAX: usize = 8;
-/// Maximum runs of memory per resource. This is enough to back the largest resource with single pages.
+/// The maximum number of contiguous memory ranges that back one resource. It is enough for the largest resource even if
+/// each range is a single page.
 const RUNS_MAX: usize = 4096;
 const HEADER_WORDS: usize = 6;
 
@@ -220,8 +221,8 @@ impl GpuResourceQuota {
         account.retry_soon(cx);
     }
 
-    /// Updates the charges to match the GPU's resources, and removes resources that exceed the quota. Returns whether
-    /// all resources fit.
+    /// Charges the tenant's quota for the GPU's current resources, and removes those that exceed the quota. Returns
+    /// whether all resources fit.
     fn charge(
         &mut self,
         cx: &mut KernelContext,

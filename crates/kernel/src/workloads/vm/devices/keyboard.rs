@@ -8,10 +8,10 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::input::{InputEvent, event};
 
-/// Limit on queued keys; applies even without a quota.
+/// The maximum number of queued key events. It applies even if the tenant has no quota.
 const QUEUED_MAX: usize = 1024;
 
-/// The configuration space for the driver's `select` and `subsel`.
+/// Returns the contents of the configuration space for the `select` and `subsel` values that the driver has set.
 pub(crate) fn configuration(select: [u8; 2]) -> Vec<u8> {
     const NAME: u8 = 1;
     const EVENTS: u8 = 0x11;

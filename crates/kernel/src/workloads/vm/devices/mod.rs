@@ -36,10 +36,10 @@ const NOTIFY: u64 = 0x50;
 const STATUS: u64 = 0x70;
 const CONFIGURATION: u64 = 0x100;
 
-/// Descriptor chains that the control loop serves per queue and tick.
+/// The maximum number of descriptor chains that the control loop serves from one queue in one tick.
 pub const BATCH_CHAINS: usize = 16;
 const BATCH_DELAY: Duration = Duration::from_millis(1);
-/// Minimum retry delay for a VM over its quota; shorter than a quota's burst.
+/// The minimum time that a VM waits after exceeding its quota. It is shorter than the time that a quota's burst covers.
 const THROTTLE_DELAY: Duration = Duration::from_millis(16);
 
 named_enum! {
@@ -78,7 +78,8 @@ pub struct VmDevices {
     pub balloon: Balloon,
     pub gpu: GuestGpu,
     keyboard_select: [u8; 2],
-    /// Whether input goes to the virtio console instead of the serial line, because the last output came from there.
+    /// Whether input goes to the virtio console instead of the serial line. Input goes to whichever of the two produced
+    /// the last output.
     pub uses_console: bool,
     /// Whether `process` has anything to do.
     pub has_work: bool,
@@ -99,7 +100,8 @@ impl VmDevices {
         }
     }
 
-    /// Whether these saved devices match `own` and are within their limits.
+    /// Returns whether these saved devices can replace the VM's current devices, `own`. They must match `own` and be
+    /// within their limits.
     pub fn can_replace(&self, own: &Self) -> bool {
         let mut pairs = self.transports.iter().zip(&own.transports);
         pairs.all(|(one, other)| one.device_id == other.device_id) && self.gpu.can_replace(&own.gpu)

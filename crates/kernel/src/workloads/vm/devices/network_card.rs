@@ -1,8 +1,10 @@
 //! The guest's network card (virtio 1.2, 5.1), with segmentation offload.
 //!
-//! Invariant: a frame is only sent with the card's own source address, and the guest cannot modify it after the check.
+//! Invariant: a frame is sent only if it has the card's own source address. The guest cannot modify the frame after
+//! that check.
 //!
-//! Invariant: a frequently hit packet filter rule overtakes only rules with the same verdict, so no decision changes.
+//! Invariant: reordering the packet filter never changes a decision. A rule that matches often moves ahead only of
+//! rules with the same verdict.
 
 use super::packet::{self, ETHERNET_BYTES, FRAME_BYTES_MAX, PacketLayout, ip_header};
 use super::virtio::{DescriptorChain, GuestTransport};
@@ -37,7 +39,7 @@ const HEADER_BYTES: usize = 12;
 const NEEDS_CHECKSUM: u8 = 1;
 const SEGMENT_BYTES_MAX: usize = 65_550;
 const VLAN_BYTES: usize = 4;
-/// Limits on queued frames and bytes per direction. Further frames wait in the guest's queue or the NIC.
+/// The maximum number of frames queued in each direction. Further frames wait in the guest's queue or in the NIC.
 pub(crate) const FRAMES_MAX: usize = 64;
 const BYTES_MAX: usize = 256 << 10;
 /// Maximum number of receive buffers per frame.
@@ -139,7 +141,7 @@ impl NetworkCard {
         Some(())
     }
 
-    /// Handles the oldest received frame; `None` if there is none, or no buffer for it.
+    /// Handles the oldest received frame. Returns `None` if there is no frame, or if the guest has no buffer for it.
     fn receive(&mut self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> Option<()> {
         let VmFrame { mut bytes, offload } = self.received.pop_front()?;
         if !self.filter.allows(&bytes, Direction::In) {
@@ -381,7 +383,8 @@ impl GuestFilter {
         self.rules = rules.iter().map(|rule| (*rule, 0)).collect();
     }
 
-    /// The first matching rule decides. Frames that cannot be inspected, such as VLAN frames, are denied.
+    /// Returns whether the frame may pass. The first matching rule decides. Frames that cannot be inspected, such as
+    /// VLAN frames, are denied.
     pub fn allows(&mut self, frame: &[u8], direction: Direction) -> bool {
         if self.rules.is_empty() || frame.get(12..ETHERNET_BYTES) == Some(&ARP) {
             return true;

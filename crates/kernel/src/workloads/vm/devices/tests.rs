@@ -15,7 +15,8 @@ use std::vec::Vec;
 
 const DATA: u64 = 0x1000;
 
-/// A queue with its rings at 0, 0x100 and 0x200, and these `(length, flags)` buffers available.
+/// Creates a queue with its rings at 0, 0x100 and 0x200, and makes `buffers` available in it. Each buffer is given as
+/// `(length, flags)`.
 fn queue_with(queue: u32, buffers: &[(u32, u32)]) -> (GuestTransport, GuestMemory) {
     let mut transport = GuestTransport::new(1, network_card::FEATURES);
     let mut memory = GuestMemory::new(0x8000).unwrap();

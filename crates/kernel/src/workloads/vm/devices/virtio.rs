@@ -16,7 +16,8 @@ const NEEDS_RESET: u32 = 64;
 const BUFFERS_USED: u32 = 1;
 const CONFIGURATION_CHANGED: u32 = 2;
 
-/// Maximum descriptors per queue. This fits all of a disk's in-flight requests at their maximum length.
+/// The maximum number of descriptors in a queue. It is enough for all the requests that a disk can have in flight, even
+/// at their maximum length.
 pub const QUEUE_SIZE: u16 = 512;
 /// Maximum number of descriptors per chain. The longest disk request has 34.
 const CHAIN_LENGTH_MAX: usize = 40;
@@ -44,7 +45,7 @@ pub struct GuestTransport {
     interrupt: u32,
     is_asserted: bool,
     queues: [GuestVirtqueue; 2],
-    /// Reset count; requests from before a reset are not completed.
+    /// The number of times that the device has been reset. Requests made before a reset are never completed.
     #[serde(skip)]
     pub resets: u64,
     #[serde(skip)]
@@ -105,7 +106,8 @@ impl GuestTransport {
         }
     }
 
-    /// Returns whether to raise an interrupt. After that, returns `false` until the guest acknowledges it.
+    /// Returns whether to raise an interrupt. After returning `true`, it returns `false` until the guest acknowledges
+    /// the interrupt.
     pub const fn poll_interrupt(&mut self) -> bool {
         let was_asserted = core::mem::replace(&mut self.is_asserted, self.interrupt != 0);
         self.is_asserted && !was_asserted
@@ -129,7 +131,7 @@ impl GuestTransport {
         chain
     }
 
-    /// Sets whether the driver must notify the device of new buffers, which costs a VM exit.
+    /// Sets whether the driver must notify the device of new buffers. Each notification costs a VM exit.
     pub fn set_notification(&self, queue: usize, memory: &mut GuestMemory, is_enabled: bool) {
         const NO_NOTIFY: u16 = 1;
         let queue = &self.queues[queue];
@@ -144,7 +146,7 @@ impl GuestTransport {
         queue.next_available = queue.next_available.wrapping_sub(count as u16);
     }
 
-    /// Adds chains to the used ring as one batch, each with its number of bytes written.
+    /// Adds chains to the used ring as one batch, and records how many bytes were written to each.
     pub fn add_used(
         &mut self,
         queue: usize,

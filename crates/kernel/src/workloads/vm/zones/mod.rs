@@ -30,22 +30,22 @@ const DEFAULT_CAPABILITIES: CapabilitySet =
     CapabilitySet::ALL.without(CapabilitySet::of(Capability::Audit).with(Capability::Administer));
 
 limits! {
-    /// Zones of virtual machines.
+    /// The maximum number of zones of virtual machines.
     ZONES_MAX = 16;
-    /// Capability and quota rules across all zones and VMs.
+    /// The maximum number of capability and quota rules across all zones and VMs.
     ZONE_RULES_MAX = 256;
-    /// Packet filter rules across all zones and VMs; each VM checks only those it inherits.
+    /// The maximum number of packet filter rules across all zones and VMs.
     ZONE_FILTERS_MAX = 2048;
-    /// Rule changes queued for paused VMs; a VM that misses any reloads all its rules.
+    /// The maximum number of rule changes queued for paused VMs. A VM that misses one reloads all rules.
     ZONE_BROADCASTS_MAX = 512;
 }
 
-/// VMs updated per tick.
+/// The maximum number of VMs that receive rule changes in one tick.
 const DELIVERIES_MAX: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Zones {
-    /// `(name, parent)` pairs; the parent may be empty.
+    /// All zones, as `(name, parent)` pairs. The parent is empty for a top-level zone.
     pub all: Vec<(String, String)>,
     pub rules: BTreeMap<String, Vec<ZoneRule>>,
     /// Recent rule changes. Each entry holds the owner of the rules and the time of the change.
@@ -110,7 +110,8 @@ impl Guests {
         self.ancestry(name).find(|it| self.get(it).is_err())
     }
 
-    /// The effective rules, nearest first, as `(owner, number within the owner, rule)`.
+    /// Returns the rules that apply to a zone or VM, starting with its own and continuing with those of its ancestors.
+    /// Each item is `(owner, number within the owner's rules, rule)`.
     pub(super) fn rules_of<'a>(
         &'a self,
         name: &'a str,
@@ -185,7 +186,8 @@ impl Guests {
         Ok(())
     }
 
-    /// Adds all rules or none. A rule replaces any rule of the same owner that it overrides.
+    /// Adds either all of the rules or none. A new rule replaces an existing rule of the same owner if both set the
+    /// same thing.
     pub(super) fn add_rules(
         &mut self,
         now: Instant,
