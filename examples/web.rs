@@ -1,6 +1,4 @@
-//! A web page for `--handler cgi`.
-//!
-//! The node handles HTTP, and runs this program once for each request.
+//! A web page, for `--handler cgi`: the node speaks HTTP, and runs the program for each request.
 
 fn main() {
     println!("Content-Type: text/html\n\n<h1>hello from Rust</h1>");

@@ -11,7 +11,7 @@ fn devices_are_reset_and_failing_hardware_is_noticed() -> Result<()> {
     let mut drill = MachineDrill::boot()?;
     drill.run_recovery_strategies()?;
     drill.inject_hardware_faults()?;
-    match form::is_long() {
+    match form::is_long_run() {
         true => drill.inject_memory_leak()?,
         false => {
             form::record_skipped("a leak of two minutes; `cargo xtask test --long` injects it")
@@ -28,8 +28,8 @@ fn a_busy_container_is_throttled_shed_and_resumed() -> Result<()> {
         &path,
         rayos_sim::programs::compile("spin").map_err(anyhow::Error::msg)?,
     )?;
-    let mut node = ContainerNode::boot_shaped("interpreter", &[path], |shape| shape.cores(2))?;
-    node.run("spin", "spin", "")?;
+    let mut node = ContainerNode::boot_with_config("interpreter", &[path], |shape| shape.cores(2))?;
+    node.run_container("spin", "spin", "")?;
     poll::until("a busy container", TIMEOUT, || {
         Ok(node.guest.try_run("recover run throttle")?.0.then_some(()))
     })?;

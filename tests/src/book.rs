@@ -7,7 +7,7 @@ use xtask::workspace;
 
 /// A fenced block: ```` ```language argument ````.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Block {
+pub struct CodeBlock {
     /// Start of the block, for error messages: `docs/contributing/testing.md:12`.
     pub location: String,
     pub language: String,
@@ -41,9 +41,9 @@ impl Document {
         Document { path, text }
     }
 
-    pub fn blocks(&self) -> Vec<Block> {
+    pub fn blocks(&self) -> Vec<CodeBlock> {
         let mut blocks = Vec::new();
-        let mut open: Option<Block> = None;
+        let mut open: Option<CodeBlock> = None;
         for (index, line) in self.text.lines().enumerate() {
             let Some(mut block) = open.take() else {
                 open = line.strip_prefix("```").map(|info| self.begin(index, info));
@@ -60,9 +60,9 @@ impl Document {
         blocks
     }
 
-    fn begin(&self, index: usize, info: &str) -> Block {
+    fn begin(&self, index: usize, info: &str) -> CodeBlock {
         let (language, argument) = info.split_once(' ').unwrap_or((info, ""));
-        Block {
+        CodeBlock {
             location: format!("{}:{}", self.path, index + 1),
             language: language.to_string(),
             argument: argument.to_string(),
@@ -85,7 +85,7 @@ impl Document {
     }
 }
 
-impl Block {
+impl CodeBlock {
     /// The block's lines as file content.
     pub fn content(&self) -> String {
         let mut content = self.lines.join("\n");

@@ -33,7 +33,7 @@ impl Browser {
         let directory = install()?;
         let chromium = process::find_program("chromium").context("no Chromium")?;
         let node = process::find_program("node").context("no Node.js")?;
-        let pictures = workspace::target().join("pictures");
+        let pictures = workspace::target_dir().join("pictures");
         fs::create_dir_all(&pictures)?;
         let mut child = process::bound_command(&node)
             .arg(directory.join("look.mjs"))
@@ -79,7 +79,7 @@ impl Drop for Browser {
 /// Installs the script and its packages in the build directory, to keep the source tree clean.
 pub fn install() -> anyhow::Result<PathBuf> {
     let from = workspace::root().join("tests/clients/browser");
-    let to = workspace::target().join("browser");
+    let to = workspace::target_dir().join("browser");
     fs::create_dir_all(&to)?;
     // Lock the directory, because another test may be installing or starting the script.
     let directory = fs::File::open(&to)?;
@@ -109,7 +109,7 @@ pub fn install() -> anyhow::Result<PathBuf> {
 pub fn expect_result(lab: &Lab, arguments: &[&str], result: &str) -> anyhow::Result<()> {
     shell(lab, "mkdir -p .pki/nssdb")?;
     shell(lab, "certutil -d .pki/nssdb -A -n rayos -t C,, -i ca.pem")?;
-    let home = format!("HOME={}", lab.scratch().path().display());
+    let home = format!("HOME={}", lab.scratch_dir().path().display());
     let rules = format!("--host-resolver-rules=MAP *.mesh {GUEST}");
     let common = [
         &home,

@@ -96,7 +96,7 @@ impl Collector {
     }
 
     /// Returns the kernel command-line setting that sends spans to this collector.
-    pub fn setting(&self) -> String {
+    pub fn kernel_setting(&self) -> String {
         format!("otlp=http://{HOST}:{}", self.port)
     }
 
@@ -176,12 +176,12 @@ impl SyslogServer {
     }
 
     /// Returns the kernel command-line setting that sends the log and the audit trail to this server.
-    pub fn setting(&self) -> anyhow::Result<String> {
+    pub fn kernel_setting(&self) -> anyhow::Result<String> {
         let port = self.0.local_addr()?.port();
         Ok(format!("syslog={HOST}:{port},info,audit=info"))
     }
 
-    pub fn next(&self) -> anyhow::Result<SyslogMessage> {
+    pub fn next_message(&self) -> anyhow::Result<SyslogMessage> {
         let mut bytes = [0; 2048];
         let length = self.0.recv(&mut bytes).context("no message has come")?;
         let text = str::from_utf8(&bytes[..length])?;

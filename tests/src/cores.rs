@@ -13,7 +13,8 @@ pub fn wait_until_halted_for_ever(
     within: Duration,
 ) -> anyhow::Result<()> {
     poll::until("every core halts for ever", within, || {
-        let halted = count_halted_for_ever(&machine.qmp().monitor("info registers -a")?);
+        let halted =
+            count_halted_for_ever(&machine.qmp().run_monitor_command("info registers -a")?);
         Ok((halted == cores as usize).then_some(()))
     })
 }

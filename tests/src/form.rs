@@ -6,7 +6,7 @@ use std::io::Write;
 use xtask::suite::{LONG_VARIABLE, SKIP_LOG_VARIABLE};
 
 /// Whether tests run their long form.
-pub fn is_long() -> bool {
+pub fn is_long_run() -> bool {
     std::env::var_os(LONG_VARIABLE).is_some()
 }
 
@@ -36,15 +36,15 @@ pub fn short_or_long<T>(short: T, long: T, skipped: &str) -> T {
 
 /// Returns whether a long-only test must be skipped in this run, and if so logs `what_and_why`.
 pub fn skip_unless_long(what_and_why: &str) -> bool {
-    if !is_long() {
+    if !is_long_run() {
         record_skipped(what_and_why);
     }
-    !is_long()
+    !is_long_run()
 }
 
 /// Returns the cases for this run's form. A short run records the remaining cases as skipped.
-pub fn cases<T>(short: Vec<T>, long: impl FnOnce() -> Vec<T>) -> Vec<T> {
-    if is_long() {
+pub fn select_cases<T>(short: Vec<T>, long: impl FnOnce() -> Vec<T>) -> Vec<T> {
+    if is_long_run() {
         return long();
     }
     let skipped = long().len().saturating_sub(short.len());

@@ -23,7 +23,7 @@ pub struct PanicReport {
 }
 
 impl PanicReport {
-    pub fn of(text: &str) -> PanicReport {
+    pub fn from_text(text: &str) -> PanicReport {
         PanicReport {
             text: text.replace('\r', ""),
         }
@@ -35,7 +35,7 @@ impl PanicReport {
             Err(SessionError::Panicked {
                 report,
                 is_complete: true,
-            }) => Ok(PanicReport::of(&report)),
+            }) => Ok(PanicReport::from_text(&report)),
             Err(failure) => Err(failure.into()),
             Ok(()) => bail!("the kernel goes on as if nothing was wrong"),
         }
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_report_is_parsed() {
-        let report = PanicReport::of(REPORT);
+        let report = PanicReport::from_text(REPORT);
         assert_eq!(report.reason().unwrap(), "page fault");
         assert_eq!(report.register("rbx").unwrap(), 42);
         assert_eq!(report.register("cr2").unwrap(), 0xdead_0000);
@@ -184,10 +184,10 @@ mod tests {
 
     #[test]
     fn a_missing_section_is_an_error() {
-        let report = PanicReport::of("panic: x\nrebooting\n");
+        let report = PanicReport::from_text("panic: x\nrebooting\n");
         assert!(report.frames().is_err());
         assert!(report.register("rax").is_err());
         assert!(report.trace_event_count().is_err());
-        assert!(PanicReport::of("").reason().is_err());
+        assert!(PanicReport::from_text("").reason().is_err());
     }
 }

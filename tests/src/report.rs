@@ -102,12 +102,12 @@ impl Report {
     }
 
     /// The values of a column of strings.
-    pub fn texts(&self, title: &str, name: &str) -> anyhow::Result<Vec<String>> {
+    pub fn text_column(&self, title: &str, name: &str) -> anyhow::Result<Vec<String>> {
         strings(&json!(self.column(title, name)?))
     }
 
     /// The numbers in a column. Other cells are skipped.
-    pub fn numbers(&self, title: &str, name: &str) -> anyhow::Result<Vec<u64>> {
+    pub fn number_column(&self, title: &str, name: &str) -> anyhow::Result<Vec<u64>> {
         let cells = self.column(title, name)?;
         Ok(cells.into_iter().filter_map(Value::as_u64).collect())
     }

@@ -131,7 +131,7 @@ pub fn wait_for_text(
     name: &str,
     within: Duration,
 ) -> anyhow::Result<String> {
-    let directory = workspace::cache().join("screens");
+    let directory = workspace::cache_root().join("screens");
     std::fs::create_dir_all(&directory)?;
     let (dump, screenshot) = (
         directory.join(format!("{name}.ppm")),

@@ -36,7 +36,7 @@ pub struct CompiledProgram {
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let compiled = match &options.file {
         Some(file) => program(file, &file.with_extension("native"))?,
-        None => compiler()?,
+        None => build_node_compiler()?,
     };
     println!("{}", compiled.path.display());
     println!("{}", compiled.setting);
@@ -59,7 +59,7 @@ pub fn host_compiler() -> anyhow::Result<&'static Path> {
 }
 
 /// Builds the compiler that nodes run.
-pub fn compiler() -> anyhow::Result<CompiledProgram> {
+pub fn build_node_compiler() -> anyhow::Result<CompiledProgram> {
     doctor::ensure_installed(&[Purpose::Programs])?;
     build(WasiToolchain::prepare()?.cargo_build())?;
     let target = build(host_build("release"))?;
@@ -80,7 +80,7 @@ fn host_build(profile: &str) -> Command {
 /// Builds the compiler if its sources have changed; returns the target directory.
 fn build(mut cargo: Command) -> anyhow::Result<PathBuf> {
     let _lock = workspace::lock("compiler")?;
-    let target = workspace::target().join("compiler");
+    let target = workspace::target_dir().join("compiler");
     cargo
         .current_dir(workspace::root().join("crates/compiler"))
         .arg("--locked")
@@ -123,7 +123,7 @@ pub fn trust_setting(name: &str, code: &[u8]) -> String {
 }
 
 /// A single boot setting that makes a node trust all of `programs`.
-pub fn trust_all(programs: &[CompiledProgram]) -> String {
+pub fn trust_setting_for_all(programs: &[CompiledProgram]) -> String {
     let digests = programs
         .iter()
         .map(|it| it.setting.trim_start_matches("native="));

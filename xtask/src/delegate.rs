@@ -43,18 +43,18 @@ pub fn is_in_test_run() -> bool {
 /// Builds the program and replaces this process with it; returns only if that fails.
 pub fn run(package: &str, args: impl IntoIterator<Item: AsRef<OsStr>>) -> anyhow::Result<ExitCode> {
     if !is_in_test_run() {
-        prepare(package)?;
+        build_package(package)?;
     }
-    let program = workspace::target().join("debug").join(package);
+    let program = workspace::target_dir().join("debug").join(package);
     let error = Command::new(&program).args(args).exec();
     Err(error).with_context(|| format!("cannot start {}", program.display()))
 }
 
 /// Builds the program of a package.
-pub fn prepare(package: &str) -> anyhow::Result<()> {
+pub fn build_package(package: &str) -> anyhow::Result<()> {
     let mut cargo = workspace::cargo();
     cargo.args(["build", "--package", package, "--target-dir"]);
-    cargo.arg(workspace::target());
+    cargo.arg(workspace::target_dir());
     let label = format!("building {package}");
     progress::run(&label, &mut cargo, Deadline::after(BUILD_TIMEOUT))
 }

@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
 use crate::deadline::Deadline;
-use crate::qemu::devices::{self, DeviceKind, HARDWARE_ADDRESS, HardwareModel, NetBackend};
+use crate::qemu::devices::{self, DEFAULT_MAC_ADDRESS, DeviceKind, HardwareModel, NetBackend};
 use crate::qemu::{Boot, QemuConfig, Qmp};
 use crate::session::Session;
 use crate::table::Table;
@@ -89,10 +89,10 @@ impl MachineDrill {
         let mut shape = QemuConfig::new(Boot::Pvh)
             .cores(2)
             .setting("shell=framed-json debug=1");
-        for device in devices::defaults(Some(NetBackend::User), HARDWARE_ADDRESS, &disk) {
+        for device in devices::defaults(Some(NetBackend::User), DEFAULT_MAC_ADDRESS, &disk) {
             let is_disk = matches!(device.role, DeviceKind::Disk(_));
             shape = shape.with_device(if is_disk {
-                device.model(HardwareModel::NVME)
+                device.with_model(HardwareModel::NVME)
             } else {
                 device
             });
@@ -133,7 +133,7 @@ impl MachineDrill {
 
     fn note(&mut self, what: &str, result: &str, time: Duration) {
         self.table
-            .row([what.into(), result.into(), format!("{time:.1?}")]);
+            .add_row([what.into(), result.into(), format!("{time:.1?}")]);
     }
 
     pub fn run_recovery_strategies(&mut self) -> anyhow::Result<()> {
@@ -159,7 +159,7 @@ impl MachineDrill {
         // Inject a memory controller error, marked as valid and corrected, into each of nine machine-check banks.
         for bank in 0..9 {
             let line = format!("mce 0 {bank} 0x900000000000009f 0 0 0");
-            self.qmp()?.monitor(&line)?;
+            self.qmp()?.run_monitor_command(&line)?;
         }
         for (what, signal) in [
             ("cable pulled", "link"),

@@ -54,8 +54,8 @@ fn tool(mut command: Command, options: &str) -> Command {
 }
 
 fn zig() -> anyhow::Result<Command> {
-    let mut zig = Command::new(python_package(ZIG)?.join("ziglang/zig"));
-    let cache = workspace::cache().join("zig");
+    let mut zig = Command::new(install_python_package(ZIG)?.join("ziglang/zig"));
+    let cache = workspace::cache_root().join("zig");
     zig.envs(["ZIG_GLOBAL_CACHE_DIR", "ZIG_LOCAL_CACHE_DIR"].map(|name| (name, &cache)));
     Ok(zig)
 }
@@ -70,7 +70,7 @@ fn assemblyscript() -> anyhow::Result<Command> {
 }
 
 /// Installs a Python package into the cache, without its dependencies, and returns its directory.
-pub fn python_package(package: &str) -> anyhow::Result<PathBuf> {
+pub fn install_python_package(package: &str) -> anyhow::Result<PathBuf> {
     install("pip", &["--no-deps", "--no-compile", "--target"], package)
 }
 

@@ -46,7 +46,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Ok(mut session) => {
             open_ports(&mut session, &shape, options.shape.verbose)?;
             run_all(&mut session, &options.commands, within)
-                .unwrap_or_else(|failure| explain(&failure, Some(session.serial_log())))
+                .unwrap_or_else(|failure| explain(&failure, Some(session.serial_log_path())))
         }
         Err(failure) => explain(&failure, None),
     };

@@ -37,7 +37,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let targets = targets()?;
     let Some(target) = &options.target else {
         let mut table = Table::new(["target", "input"]);
-        targets.into_iter().for_each(|it| table.row(it.into()));
+        targets.into_iter().for_each(|it| table.add_row(it.into()));
         print!("{table}");
         return Ok(ExitCode::SUCCESS);
     };
@@ -51,7 +51,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
             "libFuzzer needs a C++ compiler; install g++".into()
         ));
     }
-    let directory = workspace::target().join("fuzzing").join(target);
+    let directory = workspace::target_dir().join("fuzzing").join(target);
     let corpus = directory.join("corpus");
     fs::create_dir_all(&corpus)?;
     let error = workspace::cargo()

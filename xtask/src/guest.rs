@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 
 use crate::deadline::Deadline;
-use crate::kernel::Build;
+use crate::kernel::BuildProfile;
 use crate::linux::{self, BUSYBOX, GRAPHICS_MODULES, GUEST_MODULES, Guest};
 use crate::outcome::Outcome;
 use crate::qemu::devices::Device;
@@ -117,7 +117,7 @@ pub fn write_files(system: GuestOs, directory: &Path) -> anyhow::Result<()> {
                 )?)?,
             )
         }
-        GuestOs::Small => (build_program()?, Vec::new()),
+        GuestOs::Small => (build_small_guest()?, Vec::new()),
     };
     fs::create_dir_all(directory)
         .and_then(|()| fs::copy(kernel, directory.join(KERNEL)))
@@ -142,7 +142,7 @@ fn make_ram_disk(version: &str, modules: &[&str]) -> anyhow::Result<PathBuf> {
 }
 
 /// Builds the small guest, if its sources have changed.
-pub fn build_program() -> anyhow::Result<PathBuf> {
+pub fn build_small_guest() -> anyhow::Result<PathBuf> {
     let toolchain::SearchOutcome::Found(toolchain) = toolchain::search() else {
         bail!("no compiler for bare metal; run `cargo xtask doctor --install`");
     };
@@ -155,7 +155,7 @@ pub fn build_program() -> anyhow::Result<PathBuf> {
         &mut cargo,
         Deadline::after(TIMEOUT),
     )?;
-    Ok(workspace::target()
+    Ok(workspace::target_dir()
         .join(toolchain::TARGET)
         .join("release/rayos-guest"))
 }
@@ -165,7 +165,7 @@ pub fn make_disk(
     image: &Path,
     bytes: u64,
     directory: &Path,
-    build: Build,
+    build: BuildProfile,
     commands: &[&str],
 ) -> anyhow::Result<()> {
     File::create(image)?.set_len(bytes)?;

@@ -54,7 +54,7 @@ pub fn crates() -> BTreeSet<String> {
 
 /// How the kernel is compiled; the names are those of cargo's profiles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Build {
+pub enum BuildProfile {
     /// Optimised: for images, benchmarks and `test --interop`.
     Release,
     /// Rebuilt within seconds after a change: for `run`, `exec` and `test`.
@@ -63,18 +63,18 @@ pub enum Build {
     Gdb,
 }
 
-impl Build {
+impl BuildProfile {
     fn name(self) -> &'static str {
         match self {
-            Build::Release => "release",
-            Build::Quick => "quick",
-            Build::Gdb => "gdb",
+            BuildProfile::Release => "release",
+            BuildProfile::Quick => "quick",
+            BuildProfile::Gdb => "gdb",
         }
     }
 
     /// The kernel's executable.
     fn elf(self) -> PathBuf {
-        workspace::target()
+        workspace::target_dir()
             .join(toolchain::TARGET)
             .join(self.name())
             .join("rayos")
@@ -82,7 +82,7 @@ impl Build {
 
     /// The file that records the build's inputs.
     fn stamp(self) -> PathBuf {
-        workspace::cache().join(format!("kernel-{}.stamp", self.name()))
+        workspace::cache_root().join(format!("kernel-{}.stamp", self.name()))
     }
 }
 
@@ -101,7 +101,7 @@ enum Action {
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     match options.action {
-        Action::Build => println!("{}", ensure(Build::Release)?.display()),
+        Action::Build => println!("{}", ensure_built(BuildProfile::Release)?.display()),
     }
     Ok(Outcome::Success.into())
 }
@@ -109,8 +109,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 /// Returns the path of the kernel to boot, building the kernel if needed.
 ///
 /// If `RAYOS_KERNEL` is set, returns that path instead. Only the first call in a process rebuilds.
-pub fn ensure(build: Build) -> anyhow::Result<PathBuf> {
-    static BUILT: Mutex<Vec<Build>> = Mutex::new(Vec::new());
+pub fn ensure_built(build: BuildProfile) -> anyhow::Result<PathBuf> {
+    static BUILT: Mutex<Vec<BuildProfile>> = Mutex::new(Vec::new());
     if let Some(path) = std::env::var_os(KERNEL_VARIABLE).map(PathBuf::from) {
         if !path.is_file() {
             return Err(UserError(format!(
@@ -132,7 +132,7 @@ pub fn ensure(build: Build) -> anyhow::Result<PathBuf> {
     Ok(build.elf())
 }
 
-fn build_when_stale(build: Build) -> anyhow::Result<()> {
+fn build_when_stale(build: BuildProfile) -> anyhow::Result<()> {
     // Serialises builds across processes; the later one finds the kernel up to date.
     let _lock = workspace::lock("kernel")?;
 
@@ -149,16 +149,16 @@ fn build_when_stale(build: Build) -> anyhow::Result<()> {
 }
 
 /// Returns whether the kernel needs to be rebuilt.
-pub fn is_stale(build: Build) -> bool {
+pub fn is_stale(build: BuildProfile) -> bool {
     std::env::var_os(KERNEL_VARIABLE).is_none() && !is_stamped(build, &fingerprint_of_sources())
 }
 
-fn is_stamped(build: Build, sources: &str) -> bool {
+fn is_stamped(build: BuildProfile, sources: &str) -> bool {
     fs::read_to_string(build.stamp()).is_ok_and(|stamp| stamp == stamped(build, sources))
 }
 
 /// The stamp's contents: the checkout path and the fingerprints of sources and executable.
-fn stamped(build: Build, sources: &str) -> String {
+fn stamped(build: BuildProfile, sources: &str) -> String {
     let root = workspace::root();
     let kernel = fingerprint(&build.elf());
     format!("{}\n{sources}{kernel}", root.display())
@@ -171,7 +171,7 @@ fn is_of_checkout(stamp: &str, root: &Path) -> bool {
 
 /// Compiles the kernel. Cargo's cache is reused only if it comes from this checkout, because cargo compares
 /// modification times, which are meaningless in a copy.
-fn run_cargo(build: Build, is_own: bool) -> anyhow::Result<()> {
+fn run_cargo(build: BuildProfile, is_own: bool) -> anyhow::Result<()> {
     let toolchain = match toolchain::search() {
         SearchOutcome::Found(toolchain) => toolchain,
         SearchOutcome::LinkerMissing(_) | SearchOutcome::CoreMissing => {
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_kernel_that_came_with_a_copied_checkout_is_not_taken_for_its_own() {
-        let stamp = stamped(Build::Release, &fingerprint_of_sources());
+        let stamp = stamped(BuildProfile::Release, &fingerprint_of_sources());
         assert!(is_of_checkout(&stamp, &workspace::root()));
         assert!(!is_of_checkout(&stamp, &workspace::root().join("copy")));
         assert!(!is_of_checkout("", &workspace::root()));

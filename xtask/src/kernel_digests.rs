@@ -23,7 +23,7 @@ pub struct KernelDigests {
 }
 
 /// Computes the digests of a kernel executable. Stripping its symbols does not change them.
-pub fn of(file: &[u8]) -> anyhow::Result<KernelDigests> {
+pub fn from_elf(file: &[u8]) -> anyhow::Result<KernelDigests> {
     Ok(KernelDigests {
         code: digest_of(file, false)?,
         data: digest_of(file, true)?,
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn segments_are_hashed_in_the_order_of_their_addresses_and_by_what_may_be_written() {
-        let digests = of(&executable()).unwrap();
+        let digests = from_elf(&executable()).unwrap();
         assert_eq!(digests.code.bytes, 6);
         assert_eq!(
             digests.code.digest,
@@ -105,13 +105,13 @@ mod tests {
     fn a_cut_or_spoiled_executable_is_an_error() {
         let whole = executable();
         for length in 0..whole.len() {
-            assert!(of(&whole[..length]).is_err(), "{length}");
+            assert!(from_elf(&whole[..length]).is_err(), "{length}");
         }
         for at in 0..whole.len() {
             let mut spoiled = whole.clone();
             spoiled[at] ^= 0xff;
             // Some bytes are irrelevant, so only check that nothing panics.
-            let _ = of(&spoiled);
+            let _ = from_elf(&spoiled);
         }
     }
 }

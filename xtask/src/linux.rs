@@ -153,7 +153,7 @@ impl Guest {
         let missing = "the Linux guest is missing; `cargo xtask doctor --install` fetches it";
         let (kernel, version) = match has_hardware() {
             true => generic_kernel()?,
-            false => kernel().zip(kernel_version()).context(missing)?,
+            false => kernel_path().zip(kernel_version()).context(missing)?,
         };
         Ok(Guest {
             initramfs: make(&version)?,
@@ -224,7 +224,7 @@ pub fn copy_with_libraries(root: &Path, program: &Path) -> anyhow::Result<()> {
 pub fn copy_modules(root: &Path, version: &str, names: &[&str]) -> anyhow::Result<()> {
     fs::create_dir_all(root.join("modules"))?;
     for name in names {
-        let from = module(version, name);
+        let from = module_file(version, name);
         fs::copy(&from, root.join(format!("modules/{name}.ko")))
             .with_context(|| format!("cannot copy {}", from.display()))?;
     }
@@ -252,24 +252,24 @@ pub fn pack_initramfs(root: &Path, name: &str) -> anyhow::Result<PathBuf> {
 }
 
 fn directory() -> PathBuf {
-    workspace::cache().join("linux")
+    workspace::cache_root().join("linux")
 }
 
 /// Returns the path of the Linux kernel, if it has been unpacked.
-pub fn kernel() -> Option<PathBuf> {
+pub fn kernel_path() -> Option<PathBuf> {
     find(&directory(), |name| name.starts_with(KERNEL_PREFIX))
 }
 
 /// The version of the unpacked kernel, or `None` if the kernel or its drivers are missing.
 pub fn kernel_version() -> Option<String> {
-    let version = version_of(&kernel()?)?;
+    let version = version_of(&kernel_path()?)?;
     let mut modules = all_modules();
-    let has_all = modules.all(|name| module(&version, name).is_file());
+    let has_all = modules.all(|name| module_file(&version, name).is_file());
     has_all.then_some(version)
 }
 
 /// The path of a cached kernel module.
-pub fn module(version: &str, name: &str) -> PathBuf {
+pub fn module_file(version: &str, name: &str) -> PathBuf {
     directory().join(format!("modules-{version}/{name}.ko"))
 }
 
@@ -335,7 +335,7 @@ fn other_kernel(
     let destination = directory().join(name);
     let cached = || find(&destination, |name| name.starts_with(KERNEL_PREFIX));
     let version = || cached().and_then(|kernel| version_of(&kernel));
-    if !version().is_some_and(|it| modules.iter().all(|name| module(&it, name).is_file())) {
+    if !version().is_some_and(|it| modules.iter().all(|name| module_file(&it, name).is_file())) {
         cached().map_or(Ok(()), fs::remove_file)?;
         fetch(packages, &destination, modules)?;
     }
@@ -401,7 +401,7 @@ fn cache_modules(unpacked: &Path, version: &str, names: &[&str]) -> anyhow::Resu
         let Some(found) = files.iter().find(|it| it.ends_with(&file)) else {
             bail!("the kernel's package has no {file} in it");
         };
-        let cached = module(version, name);
+        let cached = module_file(version, name);
         cached.parent().map_or(Ok(()), fs::create_dir_all)?;
         fs::copy(found, &cached).context("cannot store a driver")?;
     }

@@ -40,7 +40,7 @@ impl Namespace {
     }
 
     /// The namespace's file in `/proc`.
-    pub fn file(&self) -> &Path {
+    pub fn proc_path(&self) -> &Path {
         &self.file
     }
 
@@ -53,7 +53,7 @@ impl Namespace {
     }
 
     /// Runs `ip` in the namespace.
-    pub fn ip(&self, arguments: &str) -> anyhow::Result<String> {
+    pub fn run_ip(&self, arguments: &str) -> anyhow::Result<String> {
         let mut ip = self.command("ip")?;
         ip.args(arguments.split_whitespace());
         let output = process::output(&mut ip, Deadline::after(RESPONSE_TIMEOUT))?;
@@ -70,15 +70,15 @@ impl Namespace {
 
     /// Like `add_tap`, with extra `ip tuntap add` flags such as `multi_queue`.
     pub fn add_tap_with(&self, name: &str, flags: &str) -> anyhow::Result<()> {
-        self.ip(format!("tuntap add dev {name} mode tap vnet_hdr {flags}").trim_end())
+        self.run_ip(format!("tuntap add dev {name} mode tap vnet_hdr {flags}").trim_end())
             .map_err(|error| anyhow::Error::from(UserError(format!("{error:#}; {REMEDY}"))))?;
-        self.ip(&format!("link set {name} up")).map(|_| ())
+        self.run_ip(&format!("link set {name} up")).map(|_| ())
     }
 
     /// Moves an interface into another namespace; a tap stays connected to its machine.
     pub fn move_link(&self, name: &str, to: &Namespace) -> anyhow::Result<()> {
-        self.ip(&format!("link set {name} netns {}", to.holder.0.id()))?;
-        to.ip(&format!("link set {name} up")).map(|_| ())
+        self.run_ip(&format!("link set {name} netns {}", to.holder.0.id()))?;
+        to.run_ip(&format!("link set {name} up")).map(|_| ())
     }
 
     /// Runs `work` in the namespace. Sockets it creates stay there, wherever they are used later.
@@ -137,7 +137,7 @@ fn make() -> anyhow::Result<Namespace> {
     let file = PathBuf::from(format!("/proc/{}/ns/net", holder.0.id()));
     let mut namespace = Namespace { holder, file };
     namespace.wait_until_made()?;
-    namespace.ip("link set lo up")?;
+    namespace.run_ip("link set lo up")?;
     Ok(namespace)
 }
 

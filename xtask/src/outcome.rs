@@ -38,12 +38,12 @@ impl std::error::Error for UserError {}
 pub fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
     result.unwrap_or_else(|error| {
         eprintln!("error: {error:#}");
-        of_error(&error).into()
+        from_error(&error).into()
     })
 }
 
 /// The exit code of an error that reached `main`.
-pub fn of_error(error: &anyhow::Error) -> Outcome {
+pub fn from_error(error: &anyhow::Error) -> Outcome {
     if error.is::<UserError>() {
         Outcome::Unusable
     } else {

@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use crate::kernel::Build;
+use crate::kernel::BuildProfile;
 use crate::qemu::devices::{self, NetBackend};
 use crate::qemu::{Boot, Platform, QemuConfig, TpmInterface, persistent_disk, tpm};
 use crate::workspace;
 
 /// QEMU arguments that advance the guest clock by one nanosecond per instruction.
-pub const COUNT_INSTRUCTIONS: [&str; 2] = ["-icount", "shift=0,sleep=on"];
+pub const ICOUNT_ARGS: [&str; 2] = ["-icount", "shift=0,sleep=on"];
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct MachineOptions {
@@ -39,10 +39,10 @@ pub struct MachineOptions {
 
     /// Network: user, none, tap=NAME or socket=FILE
     #[arg(long, value_name = "NET", default_value = "user")]
-    pub net: Net,
+    pub net: NetOption,
 
     /// MAC address of the network card
-    #[arg(long, value_name = "ADDRESS", default_value = devices::HARDWARE_ADDRESS)]
+    #[arg(long, value_name = "ADDRESS", default_value = devices::DEFAULT_MAC_ADDRESS)]
     pub mac: String,
 
     /// Raw disk image to use instead of the default one below target/
@@ -76,9 +76,9 @@ pub struct MachineOptions {
 
 /// The value of `--net`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Net(Option<NetBackend>);
+pub struct NetOption(Option<NetBackend>);
 
-impl FromStr for Net {
+impl FromStr for NetOption {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -89,7 +89,7 @@ impl FromStr for Net {
             Some(("socket", path)) if !path.is_empty() => Some(NetBackend::Stream(path.into())),
             _ => return Err("must be user, none, tap=NAME or socket=FILE".to_string()),
         };
-        Ok(Net(backend))
+        Ok(NetOption(backend))
     }
 }
 
@@ -102,11 +102,11 @@ impl MachineOptions {
             .platform(self.machine);
         shape.initrd = self.initrd.clone();
         shape.build = match self.release {
-            true => Build::Release,
-            false => Build::Quick,
+            true => BuildProfile::Release,
+            false => BuildProfile::Quick,
         };
         if self.count_instructions {
-            shape = shape.qemu_args(&COUNT_INSTRUCTIONS);
+            shape = shape.qemu_args(&ICOUNT_ARGS);
         }
         shape.setting(&self.cmdline)
     }
@@ -134,7 +134,8 @@ impl MachineOptions {
             ),
             Some(path) => path.clone(),
             None => {
-                let disk = persistent_disk::lock_free_image(&workspace::cache().join("disks"))?;
+                let disk =
+                    persistent_disk::lock_unused_image(&workspace::cache_root().join("disks"))?;
                 shape.held.push(disk.lock);
                 disk.image
             }
@@ -156,7 +157,7 @@ pub fn with_tpm(
         // swtpm may have a different working directory.
         Some(state) => std::path::absolute(state)?,
         None => {
-            let (state, lock) = tpm::lock_free_state(&workspace::cache().join("tpm"))?;
+            let (state, lock) = tpm::lock_unused_state(&workspace::cache_root().join("tpm"))?;
             shape.held.push(lock);
             state
         }
@@ -170,17 +171,17 @@ mod tests {
 
     #[test]
     fn a_network_is_named_by_its_kind() {
-        assert_eq!("none".parse(), Ok(Net(None)));
+        assert_eq!("none".parse(), Ok(NetOption(None)));
         assert_eq!(
             "tap=t0".parse(),
-            Ok(Net(Some(NetBackend::Tap("t0".to_string()))))
+            Ok(NetOption(Some(NetBackend::Tap("t0".to_string()))))
         );
         assert_eq!(
             "socket=/s".parse(),
-            Ok(Net(Some(NetBackend::Stream("/s".into()))))
+            Ok(NetOption(Some(NetBackend::Stream("/s".into()))))
         );
         for text in ["", "tap", "tap=", "users", "bridge=b"] {
-            assert!(text.parse::<Net>().is_err(), "{text}");
+            assert!(text.parse::<NetOption>().is_err(), "{text}");
         }
     }
 }

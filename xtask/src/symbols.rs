@@ -16,7 +16,7 @@ pub const SECTION: &str = ".rayos_symbols";
 
 /// Statistics of a kernel's symbol section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Summary {
+pub struct SymbolStats {
     /// The number of named functions.
     pub functions: usize,
     /// The number of addresses at which the source line changes.
@@ -28,12 +28,12 @@ pub struct Summary {
 }
 
 /// Writes the symbol table into the kernel executable `elf`. An already filled symbol section is left unchanged.
-pub fn embed(elf: &Path) -> anyhow::Result<Summary> {
+pub fn embed(elf: &Path) -> anyhow::Result<SymbolStats> {
     let file = fs::read(elf).with_context(|| format!("cannot read {}", elf.display()))?;
     embed_bytes(elf, &file).with_context(|| format!("cannot embed symbols in {}", elf.display()))
 }
 
-fn embed_bytes(elf: &Path, file: &[u8]) -> anyhow::Result<Summary> {
+fn embed_bytes(elf: &Path, file: &[u8]) -> anyhow::Result<SymbolStats> {
     let object = object::File::parse(file).context("it is not an object file")?;
     let section = object
         .section_by_name(SECTION)
@@ -77,8 +77,8 @@ fn write_in_place(elf: &Path, at: u64, blob: &[u8], capacity: usize) -> anyhow::
     Ok(())
 }
 
-fn summary(symbols: &Symbols<'_>, section: &[u8]) -> Summary {
-    Summary {
+fn summary(symbols: &Symbols<'_>, section: &[u8]) -> SymbolStats {
+    SymbolStats {
         functions: symbols.function_count(),
         lines: symbols.row_count(),
         used_bytes: symbols.used_bytes(),

@@ -16,7 +16,7 @@ impl Table {
         }
     }
 
-    pub fn row<const N: usize>(&mut self, cells: [String; N]) {
+    pub fn add_row<const N: usize>(&mut self, cells: [String; N]) {
         self.rows.push(cells.to_vec());
     }
 
@@ -66,8 +66,8 @@ mod tests {
     #[test]
     fn text_is_aligned_left_and_numbers_right_without_trailing_blanks() {
         let mut table = Table::new(["name", "ms", "note"]);
-        table.row(["a".into(), "5.0".into(), "".into()]);
-        table.row(["long".into(), "12.5".into(), "x y".into()]);
+        table.add_row(["a".into(), "5.0".into(), "".into()]);
+        table.add_row(["long".into(), "12.5".into(), "x y".into()]);
         assert_eq!(
             table.to_string(),
             "name    ms  note\na      5.0\nlong  12.5  x y\n"

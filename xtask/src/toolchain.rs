@@ -22,7 +22,7 @@ use crate::workspace;
 
 pub const TARGET: &str = "x86_64-unknown-none";
 /// A Rust version that is known to build the boot loader.
-pub const BOOT_LOADER_RUST: &str = "1.96.0";
+pub const LOADER_RUST_VERSION: &str = "1.96.0";
 
 pub(crate) const HOST: &str = "x86_64-unknown-linux-gnu";
 
@@ -208,7 +208,7 @@ impl Toolchain {
             .arg(subcommand)
             .args(["--target", TARGET])
             .arg("--target-dir")
-            .arg(workspace::target());
+            .arg(workspace::target_dir());
         if self.origin != CoreOrigin::InstalledTarget {
             command.env("RUSTC_BOOTSTRAP", "1").args([
                 "-Zbuild-std=core,alloc,compiler_builtins",

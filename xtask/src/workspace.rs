@@ -42,7 +42,7 @@ fn root_above(start: &Path) -> Option<PathBuf> {
 }
 
 /// Returns cargo's target directory, respecting `CARGO_TARGET_DIR`.
-pub fn target() -> PathBuf {
+pub fn target_dir() -> PathBuf {
     match std::env::var_os("CARGO_TARGET_DIR") {
         Some(directory) if !directory.is_empty() => root().join(directory),
         _ => root().join("target"),
@@ -68,14 +68,14 @@ pub fn files_below(path: &Path) -> Vec<PathBuf> {
 }
 
 /// xtask's cache directory: stamps, downloaded benchmark peers and logs.
-pub fn cache() -> PathBuf {
-    target().join("xtask")
+pub fn cache_root() -> PathBuf {
+    target_dir().join("xtask")
 }
 
 /// Locks a part of the cache against other threads and processes until the file is dropped.
 pub fn lock(part: &str) -> anyhow::Result<File> {
-    let path = cache().join(format!("{part}.lock"));
-    let file = fs::create_dir_all(cache()).and_then(|()| File::create(&path));
+    let path = cache_root().join(format!("{part}.lock"));
+    let file = fs::create_dir_all(cache_root()).and_then(|()| File::create(&path));
     file.and_then(|file| file.lock().map(|()| file))
         .with_context(|| format!("cannot lock {}", path.display()))
 }
@@ -86,7 +86,10 @@ pub fn cached_dir(
     make: impl FnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<PathBuf> {
     let _lock = lock(name)?;
-    let (whole, part) = (cache().join(name), cache().join(format!("{name}.part")));
+    let (whole, part) = (
+        cache_root().join(name),
+        cache_root().join(format!("{name}.part")),
+    );
     if !whole.exists() {
         if part.exists() {
             fs::remove_dir_all(&part)?;
@@ -100,7 +103,7 @@ pub fn cached_dir(
 
 /// Returns a path for a new serial log, after creating its directory and pruning old logs.
 pub fn new_serial_log() -> io::Result<PathBuf> {
-    let directory = cache().join("serial");
+    let directory = cache_root().join("serial");
     fs::create_dir_all(&directory)?;
     prune(&directory, SERIAL_LOGS_MAX - 1)?;
     Ok(directory.join(format!("{}.log", unique_name())))
@@ -108,7 +111,7 @@ pub fn new_serial_log() -> io::Result<PathBuf> {
 
 /// A private temporary directory, removed on drop.
 ///
-/// The directory is in the system's temporary directory rather than under `target`, because the path of a Unix socket
+/// The directory is in the system's temporary directory rather than under `target_dir`, because the path of a Unix socket
 /// must fit in 108 bytes.
 #[derive(Debug)]
 pub struct TempDir(PathBuf);
@@ -216,8 +219,8 @@ mod tests {
             }
         });
         assert_eq!(made.into_inner(), 1);
-        fs::remove_dir_all(cache().join(&name)).unwrap();
-        fs::remove_file(cache().join(format!("{name}.lock"))).unwrap();
+        fs::remove_dir_all(cache_root().join(&name)).unwrap();
+        fs::remove_file(cache_root().join(format!("{name}.lock"))).unwrap();
     }
 
     #[test]

@@ -6,9 +6,9 @@ extern crate alloc;
 #[path = "../../platform/src/memory/allocators/mod.rs"]
 mod allocators;
 
-use allocators::buddy::Buddy;
+use allocators::buddy::BuddyAllocator;
 use allocators::region::{Region, STRATEGIES};
-use allocators::trace::Trace;
+use allocators::trace::AllocationTrace;
 use buddy_system_allocator::FrameAllocator;
 use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::NonNull;
@@ -65,7 +65,7 @@ peer!(
 /// Allocates in whole frames, so that allocators can be compared with the kernel's buddy frame allocator.
 struct InFrames<A>(A);
 
-impl Region for InFrames<Buddy<'_>> {
+impl Region for InFrames<BuddyAllocator<'_>> {
     fn allocate(&mut self, layout: Layout) -> Option<usize> {
         let count = layout.size().div_ceil(FRAME_BYTES);
         let first = self.0.lowest(count)?;
@@ -78,7 +78,8 @@ impl Region for InFrames<Buddy<'_>> {
     /// See the trait.
     unsafe fn free(&mut self, address: usize, layout: Layout) {
         let first = address / FRAME_BYTES;
-        self.0.mark(first..first + layout.size().div_ceil(FRAME_BYTES), true);
+        self.0
+            .mark(first..first + layout.size().div_ceil(FRAME_BYTES), true);
     }
 }
 
@@ -91,7 +92,8 @@ impl Region for InFrames<FrameAllocator> {
     ///
     /// See the trait.
     unsafe fn free(&mut self, address: usize, layout: Layout) {
-        self.0.dealloc(address / FRAME_BYTES, layout.size().div_ceil(FRAME_BYTES));
+        self.0
+            .dealloc(address / FRAME_BYTES, layout.size().div_ceil(FRAME_BYTES));
     }
 }
 
@@ -99,7 +101,8 @@ fn main() -> std::io::Result<()> {
     let (mut memory, begun) = (vec![1; REGION_BYTES / 8], Instant::now());
     for file in std::env::args().skip(1) {
         let bytes = std::fs::read(&file)?;
-        let trace = Trace::new(bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes));
+        let trace =
+            AllocationTrace::new(bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes));
         println!(
             "\n{file}: {} calls, at most {} KiB in use",
             trace.recorded,
@@ -110,7 +113,8 @@ fn main() -> std::io::Result<()> {
             "allocator", "median ns", "worst ns", "waste KiB"
         );
         let show = |name: &str, region: &mut dyn Region| {
-            let Some(cost) = trace.cost(region, || begun.elapsed().as_nanos() as u64) else {
+            let Some(cost) = trace.measure_cost(region, || begun.elapsed().as_nanos() as u64)
+            else {
                 return println!("{name:24} the trace does not fit");
             };
             let (median, waste) = (
@@ -137,8 +141,8 @@ fn main() -> std::io::Result<()> {
             show("buddy_system_allocator", &mut buddy);
         }
         show("mimalloc", &mut mimalloc::MiMalloc);
-        let mut tables = [0; Buddy::words_for(FRAMES.end)];
-        let (mut ours, mut peer) = (Buddy::new(&mut tables), FrameAllocator::new());
+        let mut tables = [0; BuddyAllocator::words_for(FRAMES.end)];
+        let (mut ours, mut peer) = (BuddyAllocator::new(&mut tables), FrameAllocator::new());
         ours.mark(FRAMES, true);
         peer.insert(FRAMES);
         show("buddy, in frames", &mut InFrames(ours));

@@ -31,7 +31,7 @@ impl HashAlgorithm {
         Self::ALL.into_iter().find(|algorithm| algorithm.id() == id)
     }
 
-    pub const fn digest_bytes(self) -> usize {
+    pub const fn digest_len(self) -> usize {
         match self {
             Self::Sha1 => 20,
             Self::Sha256 => 32,
@@ -48,7 +48,7 @@ impl HashAlgorithm {
             digest.copy_from_slice(&hasher.finalize());
         }
         let mut bytes = [0; DIGEST_BYTES_MAX];
-        let digest = &mut bytes[..self.digest_bytes()];
+        let digest = &mut bytes[..self.digest_len()];
         match self {
             Self::Sha1 => hash_with::<Sha1>(parts, digest),
             Self::Sha256 => hash_with::<Sha256>(parts, digest),
@@ -57,7 +57,7 @@ impl HashAlgorithm {
         }
         AnyDigest {
             bytes,
-            length: self.digest_bytes() as u8,
+            length: self.digest_len() as u8,
         }
     }
 }
@@ -96,7 +96,7 @@ mod tests {
         assert!(text(HashAlgorithm::Sha384).starts_with("cb00753f45a35e8bb5a03d699ac65007"));
         assert!(text(HashAlgorithm::Sha512).starts_with("ddaf35a193617abacc417349ae204131"));
         for algorithm in HashAlgorithm::ALL {
-            assert_eq!(text(algorithm).len(), 2 * algorithm.digest_bytes());
+            assert_eq!(text(algorithm).len(), 2 * algorithm.digest_len());
             assert_eq!(HashAlgorithm::from_id(algorithm.id()), Some(algorithm));
         }
     }

@@ -40,7 +40,7 @@ impl JobOptions {
     }
 
     /// Options for a job that may take seconds and must not block others.
-    pub const fn long(cost: Duration) -> Self {
+    pub const fn long_running(cost: Duration) -> Self {
         Self {
             is_long: true,
             ..Self::normal(cost)

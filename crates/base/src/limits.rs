@@ -56,7 +56,7 @@ limits! {
     BENCH_SAMPLES = 256;
     /// Number of recent keystrokes whose response time is recorded.
     ANSWERS_REMEMBERED = 1000;
-    /// Maximum number of security subjects: the tenants, four consoles and four remote interfaces.
+    /// Maximum number of security subjects: tenants, four consoles and four slots for remote clients.
     SUBJECTS_MAX = TENANTS_MAX + 8;
     /// Maximum number of capability grants.
     GRANTS_MAX = 256;

@@ -251,7 +251,7 @@ impl Log {
             retained: state.records.len() as u64,
             written: state.next,
             by_level: state.by_level,
-            dropped: state.records.dropped(),
+            dropped: state.records.dropped_count(),
             filtered: state.filtered,
             suppressed: state.sites.suppressed(),
         })

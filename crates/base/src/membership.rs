@@ -6,7 +6,7 @@ use crate::token::Secret;
 use core::net::{IpAddr, Ipv4Addr};
 
 /// The prefix length of the cluster network.
-pub const CLUSTER_PREFIX: u8 = 24;
+pub const CLUSTER_PREFIX_LEN: u8 = 24;
 
 /// A group of machines that are close to each other.
 pub type Region = Text<32>;

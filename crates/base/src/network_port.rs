@@ -181,7 +181,7 @@ impl Frame {
     }
 
     /// Removes `bytes` bytes from the start of the frame.
-    pub fn skip(&mut self, bytes: u8) {
+    pub fn trim_front(&mut self, bytes: u8) {
         self.window.start = self.window.end.min(self.window.start + usize::from(bytes));
         self.pending.shift(-i16::from(bytes));
     }
@@ -244,7 +244,7 @@ impl Offload {
 
     /// Returns the offset at which summing starts and the offset at which the checksum is stored.
     #[inline]
-    pub const fn partial_checksum(self) -> Option<(usize, usize)> {
+    pub const fn checksum_offsets(self) -> Option<(usize, usize)> {
         match self {
             Self::None => None,
             Self::Checksum { start, offset } | Self::Segments { start, offset, .. } => {

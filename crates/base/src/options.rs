@@ -65,7 +65,7 @@ pub fn complete_options<T>(
 }
 
 /// Like [`complete_options`], but omits the options that were already given.
-pub fn complete_unused<T>(
+pub fn complete_unused_options<T>(
     arguments: &[&str],
     choices: &[&[OptionSpec<T>]],
     offer: &mut dyn FnMut(&'static str),

@@ -16,7 +16,7 @@ const GAP_MAX: Duration = Duration::from_millis(20);
 /// Detects pauses as gaps between consecutive clock readings.
 pub struct PauseDetector {
     last: Cell<Instant>,
-    /// The deadline for the next clock reading. A later reading indicates a pause.
+    /// The deadline for the next clock reading. A reading more than `GAP_MAX` after it indicates a pause.
     due: Cell<Instant>,
     total: Cell<Duration>,
 }

@@ -95,7 +95,7 @@ impl SampleRing {
         Some(count)
     }
 
-    pub fn lost(&self) -> u64 {
+    pub fn lost_count(&self) -> u64 {
         self.lost.load(Relaxed)
     }
 }
@@ -120,11 +120,11 @@ mod tests {
         let mut frames = [0; SAMPLE_FRAMES_MAX];
         let (mut pushed, mut popped) = (0, 0);
         for round in 0..40u32 {
-            let lost = ring.lost();
-            while ring.lost() == lost {
+            let lost = ring.lost_count();
+            while ring.lost_count() == lost {
                 let sample = [pushed; SAMPLE_FRAMES_MAX];
                 ring.push(&sample[..1 + pushed as usize % SAMPLE_FRAMES_MAX]);
-                pushed += u32::from(ring.lost() == lost);
+                pushed += u32::from(ring.lost_count() == lost);
             }
             for _ in 0..100 + round {
                 let count = ring.pop(&mut frames).expect("the ring is full");
@@ -136,7 +136,7 @@ mod tests {
         while ring.pop(&mut frames).is_some() {
             popped += 1;
         }
-        assert_eq!((popped, ring.lost()), (pushed, 40));
+        assert_eq!((popped, ring.lost_count()), (pushed, 40));
     }
 
     #[test]

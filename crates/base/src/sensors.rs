@@ -10,7 +10,7 @@ pub struct Sensors {
 }
 
 /// Decodes the number of corrected errors from `IA32_MCi_STATUS` (Intel SDM 3B, 17.3.2.2).
-pub const fn corrected_errors(status: u64, has_counter: bool) -> u64 {
+pub const fn decode_corrected_errors(status: u64, has_counter: bool) -> u64 {
     let (is_valid, has_overflowed) = (status >> 63 != 0, status >> 62 & 1 != 0);
     let (is_uncorrected, counted) = (status >> 61 & 1 != 0, status >> 38 & 0x7fff);
     match is_valid && !is_uncorrected {
@@ -21,7 +21,7 @@ pub const fn corrected_errors(status: u64, has_counter: bool) -> u64 {
 }
 
 /// Decodes the degrees left before throttling from `IA32_THERM_STATUS` (Intel SDM 3B, 16.8.5.2).
-pub fn thermal_margin(status: u64) -> Option<u8> {
+pub fn decode_thermal_margin(status: u64) -> Option<u8> {
     let (is_valid, is_throttling) = (status >> 31 & 1 != 0, status & 1 != 0);
     is_valid.then_some(if is_throttling {
         0
@@ -36,17 +36,17 @@ mod tests {
 
     #[test]
     fn only_valid_and_corrected_errors_count() {
-        assert_eq!(corrected_errors(0x1000_0000_0000_009f, true), 0);
-        assert_eq!(corrected_errors(0xb000_0000_0000_009f, true), 0);
-        assert_eq!(corrected_errors(0x9000_0000_0000_009f, true), 1);
-        assert_eq!(corrected_errors(0xd000_0140_0000_009f, true), 5);
-        assert_eq!(corrected_errors(0xd000_0140_0000_009f, false), 2);
+        assert_eq!(decode_corrected_errors(0x1000_0000_0000_009f, true), 0);
+        assert_eq!(decode_corrected_errors(0xb000_0000_0000_009f, true), 0);
+        assert_eq!(decode_corrected_errors(0x9000_0000_0000_009f, true), 1);
+        assert_eq!(decode_corrected_errors(0xd000_0140_0000_009f, true), 5);
+        assert_eq!(decode_corrected_errors(0xd000_0140_0000_009f, false), 2);
     }
 
     #[test]
     fn a_processor_that_throttles_has_no_margin() {
-        assert_eq!(thermal_margin(0x8837_0000), Some(55));
-        assert_eq!(thermal_margin(0x8802_0001), Some(0));
-        assert_eq!(thermal_margin(0x0837_0000), None);
+        assert_eq!(decode_thermal_margin(0x8837_0000), Some(55));
+        assert_eq!(decode_thermal_margin(0x8802_0001), Some(0));
+        assert_eq!(decode_thermal_margin(0x0837_0000), None);
     }
 }

@@ -29,11 +29,11 @@ impl<T> SparseTable<T> {
     }
 
     /// The entries that were changed, in the order of their first change.
-    pub fn entries(&self) -> &[T] {
+    pub fn modified_entries(&self) -> &[T] {
         &self.entries
     }
 
-    pub fn entries_mut(&mut self) -> &mut [T] {
+    pub fn modified_entries_mut(&mut self) -> &mut [T] {
         &mut self.entries
     }
 }
@@ -77,6 +77,6 @@ mod tests {
         table[3] += 2;
         table[200] += 3;
         assert_eq!([0, 3, 200, 999].map(|index| table[index]), [7, 9, 11, 7]);
-        assert_eq!(table.entries(), [11, 9]);
+        assert_eq!(table.modified_entries(), [11, 9]);
     }
 }

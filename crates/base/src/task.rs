@@ -208,12 +208,12 @@ pub struct SemaphorePermit {
 }
 
 impl<const N: usize> LocalSemaphore<N> {
-    pub fn used(&self) -> usize {
+    pub fn used_permits(&self) -> usize {
         Rc::strong_count(&self.0) - 1
     }
 
     pub fn try_acquire(&self) -> Option<SemaphorePermit> {
-        (self.used() < N).then(|| SemaphorePermit {
+        (self.used_permits() < N).then(|| SemaphorePermit {
             _held: self.0.clone(),
         })
     }
@@ -228,6 +228,6 @@ pub fn poll_once<F: Future>(future: F) -> Option<F::Output> {
 }
 
 /// Waits for a condition, which is checked at each poll. Registers no waker.
-pub fn until(mut is_true: impl FnMut() -> bool) -> impl Future<Output = ()> {
+pub fn wait_until(mut is_true: impl FnMut() -> bool) -> impl Future<Output = ()> {
     poll_fn(move |_| is_true().then_some(()).map_or(Poll::Pending, Poll::Ready))
 }

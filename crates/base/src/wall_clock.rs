@@ -86,7 +86,7 @@ impl WallClock {
         adjustment
     }
 
-    pub const fn adjustment(&self) -> Option<&ClockAdjustment> {
+    pub const fn last_adjustment(&self) -> Option<&ClockAdjustment> {
         self.0.as_ref()
     }
 }

@@ -62,7 +62,7 @@ impl WallTime {
         let secs = (days - DAYS_BEFORE_1970) * SECONDS_PER_DAY + minutes * 60;
         let time = Self::from_secs(secs + u64::from(calendar.second));
         // The round trip rejects dates such as 30 February.
-        (time.calendar() == *calendar).then_some(time)
+        (time.to_calendar() == *calendar).then_some(time)
     }
 
     /// The `Display` form as a `Text`, for tables.
@@ -70,7 +70,7 @@ impl WallTime {
         Text::format(format_args!("{self}"))
     }
 
-    pub const fn calendar(self) -> CalendarTime {
+    pub const fn to_calendar(self) -> CalendarTime {
         let (days, second) = (
             self.as_secs() / SECONDS_PER_DAY,
             self.as_secs() % SECONDS_PER_DAY,
@@ -102,7 +102,7 @@ impl core::ops::Add<Duration> for WallTime {
 impl fmt::Display for WallTime {
     /// Formats the time like `2026-01-31T23:59:59Z`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let at = self.calendar();
+        let at = self.to_calendar();
         write!(f, "{}-{:02}-{:02}T", at.year, at.month, at.day)?;
         write!(f, "{:02}:{:02}:{:02}Z", at.hour, at.minute, at.second)
     }
@@ -127,16 +127,16 @@ mod tests {
         for (secs, text) in cases {
             let time = WallTime::from_secs(secs);
             assert_eq!(std::format!("{time}"), text);
-            assert_eq!(WallTime::from_calendar(&time.calendar()), Some(time));
+            assert_eq!(WallTime::from_calendar(&time.to_calendar()), Some(time));
         }
     }
 
     #[test]
     fn every_day_follows_the_one_before() {
-        let mut before = WallTime::from_secs(0).calendar();
+        let mut before = WallTime::from_secs(0).to_calendar();
         for day in 1..80_000 {
             let time = WallTime::from_secs(day * SECONDS_PER_DAY);
-            let at = time.calendar();
+            let at = time.to_calendar();
             let is_next = (at.year, at.month, at.day)
                 == (before.year, before.month, before.day + 1)
                 || (at.year, at.month, at.day) == (before.year, before.month + 1, 1)
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_dates() {
-        let good = WallTime::EARLIEST_PLAUSIBLE.calendar();
+        let good = WallTime::EARLIEST_PLAUSIBLE.to_calendar();
         let bad = [
             CalendarTime { month: 0, ..good },
             CalendarTime { month: 13, ..good },

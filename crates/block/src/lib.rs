@@ -58,7 +58,7 @@ use rayos_base::disk::DiskInfo;
 use rayos_base::time::Instant;
 
 /// The error message for a command whose disk has been unplugged.
-pub const UNPLUGGED: &str = "the disk was unplugged; see disk list";
+pub const UNPLUGGED_MESSAGE: &str = "the disk was unplugged; see disk list";
 
 /// Accepts disk requests.
 pub trait SubmitIo {

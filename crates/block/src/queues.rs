@@ -55,7 +55,7 @@ impl BlockQueues {
             }
             let queue = invariant!(some self.queue_mut(index), "it was just created");
             while let Some(done) = disk.completed() {
-                queue.on_done(now, done);
+                queue.on_completion(now, done);
             }
             // A disk that accepts no requests was unplugged, so treat it as absent. It stays listed only so that its
             // completions can be collected.
@@ -125,7 +125,7 @@ impl BlockQueues {
     }
 
     /// A tenant's default priority.
-    pub fn priority_of(&self, tenant: Tenant) -> IoPriority {
+    pub fn default_priority(&self, tenant: Tenant) -> IoPriority {
         match self.real_time_tenants.contains(&tenant) {
             true => IoPriority::REAL_TIME,
             false => IoPriority::DEFAULT,
@@ -133,7 +133,7 @@ impl BlockQueues {
     }
 
     /// Sets a tenant's bandwidth limit on each disk; `None` removes it.
-    pub fn set_limit(&mut self, now: Instant, tenant: Tenant, bytes_per_s: Option<u64>) {
+    pub fn set_bandwidth_limit(&mut self, now: Instant, tenant: Tenant, bytes_per_s: Option<u64>) {
         self.limits[tenant.index()] = bytes_per_s;
         for queue in self.queues.iter_mut().flatten() {
             queue.limits_mut().set_limit(now, tenant, bytes_per_s);
@@ -197,7 +197,7 @@ impl SubmitIo for BlockQueues {
             return Err((IoError::TooLong { bytes_max }, request));
         }
         if request.priority == IoPriority::DEFAULT {
-            request.priority = self.priority_of(request.tenant);
+            request.priority = self.default_priority(request.tenant);
         }
         match self.queue_mut(request.disk) {
             Some(queue) => queue.submit(now, request),

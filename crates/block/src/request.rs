@@ -169,7 +169,7 @@ impl IoPriority {
         }
     }
 
-    pub const fn class(self) -> &'static str {
+    pub const fn class_name(self) -> &'static str {
         Self::CLASSES[self.class_index()]
     }
 
@@ -199,7 +199,7 @@ mod tests {
         let all: Vec<_> = (0..IoPriority::COUNT as u8).map(IoPriority).collect();
         assert_eq!(all.len(), 18);
         assert!(all.is_sorted());
-        let of = |class| all.iter().filter(|each| each.class() == class).count();
+        let of = |class| all.iter().filter(|each| each.class_name() == class).count();
         assert_eq!(
             ["urgent", "real-time", "best-effort", "idle"].map(of),
             [1, 8, 8, 1]

@@ -683,7 +683,7 @@ impl DhcpMessageCounts {
         self.0[kind as usize - 1] += 1;
     }
 
-    pub const fn of(&self, kind: DhcpMessageType) -> u64 {
+    pub const fn count_of(&self, kind: DhcpMessageType) -> u64 {
         self.0[kind as usize - 1]
     }
 }

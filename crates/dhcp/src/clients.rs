@@ -79,7 +79,7 @@ impl DhcpClients {
 
     /// Runs a user command on the interface's client, or returns why the command cannot run.
     ///
-    /// `static_address` is the interface's manually configured address, if any.
+    /// `static_address` is the interface's IPv4 address, if any. It is used only if there is no lease.
     pub fn run_command(
         &mut self,
         interface: usize,

@@ -53,8 +53,8 @@ pub use replies::{DhcpError, DhcpErrorCounts};
 pub use state::{DhcpEvent, DhcpEventKind, DhcpHistory};
 pub use wire::code;
 pub use wire::{
-    CLIENT_MESSAGE_BYTES_MAX, CLIENT_PORT, COOKIE, DhcpMessage, DhcpMessageType, HEADER_BYTES,
-    SERVER_PORT,
+    CLIENT_MESSAGE_BYTES_MAX, CLIENT_PORT, DhcpMessage, DhcpMessageType, HEADER_BYTES,
+    MAGIC_COOKIE, SERVER_PORT,
 };
 
 use crate::limits::DHCP_OUTPUTS_MAX;

@@ -273,7 +273,7 @@ impl DhcpErrorCounts {
         self.0[error as usize] += 1;
     }
 
-    pub const fn of(&self, error: DhcpError) -> u64 {
+    pub const fn count_of(&self, error: DhcpError) -> u64 {
         self.0[error as usize]
     }
 

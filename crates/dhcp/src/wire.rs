@@ -20,7 +20,7 @@ pub(crate) const MESSAGE_BYTES_MIN: usize = 300;
 /// The size that every server must accept (RFC 2131 2), without IP and UDP headers. All client messages fit.
 pub const CLIENT_MESSAGE_BYTES_MAX: usize = 548;
 /// The magic cookie that distinguishes DHCP from BOOTP.
-pub const COOKIE: [u8; 4] = [99, 130, 83, 99];
+pub const MAGIC_COOKIE: [u8; 4] = [99, 130, 83, 99];
 
 pub(crate) type Reader<'a> = ByteReader<'a, DhcpError, BIG_ENDIAN>;
 
@@ -117,7 +117,7 @@ impl DhcpMessage {
         let (hardware_address, _padding) = (reader.array()?, reader.bytes(10)?);
         let (server_name, file, cookie) = (reader.bytes(64)?, reader.bytes(128)?, reader.bytes(4)?);
         let is_ethernet = (hardware_type, hardware_length) == (1, 6);
-        if !is_ethernet || !matches!(operation, 1 | 2) || cookie != COOKIE {
+        if !is_ethernet || !matches!(operation, 1 | 2) || cookie != MAGIC_COOKIE {
             return Err(DhcpError::NotDhcp);
         }
         let options = Options::new_checked(reader.rest(), file, server_name, errors)?;
@@ -189,7 +189,7 @@ impl DhcpMessage {
         header[20..24].copy_from_slice(&self.next_server.octets());
         header[24..28].copy_from_slice(&self.relay.octets());
         header[28..34].copy_from_slice(&self.hardware_address);
-        header[236..240].copy_from_slice(&COOKIE);
+        header[236..240].copy_from_slice(&MAGIC_COOKIE);
     }
 
     fn emit_options(&self, writer: &mut Writer<'_>) -> Result<(), Full> {
@@ -503,10 +503,10 @@ mod tests {
         let name = [15, 1, b'x'];
         let options = Options::new_checked(&[52, 1, 1], &file, &name, &mut errors).unwrap();
         assert!(options.value(15, &mut errors).is_none());
-        assert_eq!(errors.of(DhcpError::Overload), 1);
+        assert_eq!(errors.count_of(DhcpError::Overload), 1);
         let wrong = Options::new_checked(&[52, 1, 4, 52, 2, 1, 1], &[], &[], &mut errors);
         assert!(wrong.is_ok());
-        assert_eq!(errors.of(DhcpError::Overload), 3);
+        assert_eq!(errors.count_of(DhcpError::Overload), 3);
     }
 
     #[test]
@@ -518,9 +518,9 @@ mod tests {
             long.extend([b'x'; 255]);
         }
         assert!(checked(&long, &[], &[]).value(15, &mut errors).is_none());
-        assert_eq!(errors.of(DhcpError::OptionTooLong), 1);
+        assert_eq!(errors.count_of(DhcpError::OptionTooLong), 1);
         let doubled = [51, 4, 0, 0, 0, 1, 51, 4, 0, 0, 0, 2];
         let found = checked(&doubled, &[], &[]).array::<4>(51, &mut errors);
-        assert_eq!((found, errors.of(DhcpError::OptionLength)), (None, 1));
+        assert_eq!((found, errors.count_of(DhcpError::OptionLength)), (None, 1));
     }
 }

@@ -98,7 +98,7 @@ impl Resolver {
             lookup.state = State::Done(known);
         }
         let id = Handle::new(slot as u32, lookup.generation);
-        self.high_water = self.high_water.max(self.lookup_count());
+        self.high_water = self.high_water.max(self.active_lookup_count());
         Ok(id)
     }
 
@@ -170,7 +170,7 @@ impl Resolver {
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(
-            DNS_LOOKUPS_MAX, used: self.lookup_count(), high_water: self.high_water, refused: self.refused
+            DNS_LOOKUPS_MAX, used: self.active_lookup_count(), high_water: self.high_water, refused: self.refused
         ));
         visit(&self.cache.usage());
     }
@@ -181,7 +181,7 @@ impl Resolver {
     }
 
     /// The number of lookups that have not been released.
-    pub fn lookup_count(&self) -> usize {
+    pub fn active_lookup_count(&self) -> usize {
         let lookups = self.lookups.iter();
         lookups
             .filter(|lookup| !matches!(lookup.state, State::Free))

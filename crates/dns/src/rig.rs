@@ -21,7 +21,7 @@ pub struct MemoryDatagrams {
 }
 
 impl MemoryDatagrams {
-    pub fn reply(&mut self, socket: SocketId, from: IpAddr, bytes: &[u8]) {
+    pub fn build_reply(&mut self, socket: SocketId, from: IpAddr, bytes: &[u8]) {
         let from = Endpoint::new(from, 53);
         self.reply_from(socket, from, bytes);
     }
@@ -32,7 +32,7 @@ impl MemoryDatagrams {
         }
     }
 
-    pub fn open_sockets(&self) -> usize {
+    pub fn socket_count(&self) -> usize {
         self.sockets.used()
     }
 }
@@ -106,8 +106,8 @@ impl Rig {
     /// Answers the next query with `records`.
     pub fn answer_next(&mut self, flags: u16, records: &[Record<'_>]) {
         let (socket, server, next_query) = self.next_query();
-        let reply = reply(&next_query, flags, records, &[]);
-        self.wire.reply(socket, server, &reply);
+        let reply = build_reply(&next_query, flags, records, &[]);
+        self.wire.build_reply(socket, server, &reply);
         self.step();
     }
 
@@ -126,7 +126,7 @@ pub type Record<'a> = (&'a str, u16, u32, Vec<u8>);
 pub const OK: u16 = 0x8180;
 pub const NO_SUCH_NAME: u16 = 0x8183;
 
-pub fn name(text: &str) -> Vec<u8> {
+pub fn encode_name(text: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     for label in text.split('.').filter(|label| !label.is_empty()) {
         bytes.push(label.len() as u8);
@@ -140,12 +140,12 @@ pub fn a_record(owner: &str, ttl: u32, last: u8) -> Record<'_> {
     (owner, 1, ttl, [192, 0, 2, last].into())
 }
 
-pub fn cname<'a>(owner: &'a str, ttl: u32, target: &str) -> Record<'a> {
-    (owner, 5, ttl, name(target))
+pub fn cname_record<'a>(owner: &'a str, ttl: u32, target: &str) -> Record<'a> {
+    (owner, 5, ttl, encode_name(target))
 }
 
 /// Builds a server's reply to a query.
-pub fn reply(
+pub fn build_reply(
     question: &[u8],
     flags: u16,
     answers: &[Record<'_>],
@@ -156,7 +156,7 @@ pub fn reply(
     bytes[6..8].copy_from_slice(&(answers.len() as u16).to_be_bytes());
     bytes[8..10].copy_from_slice(&(authority.len() as u16).to_be_bytes());
     for (owner, number, ttl, data) in answers.iter().chain(authority) {
-        bytes.extend(name(owner));
+        bytes.extend(encode_name(owner));
         bytes.extend(number.to_be_bytes());
         bytes.extend(1u16.to_be_bytes());
         bytes.extend(ttl.to_be_bytes());

@@ -4,12 +4,12 @@
 //! requests are returned only after their port has completed them or has stopped.
 
 use crate::controller::disk::{
-    COMMAND_TIMEOUT_MILLIS, Command, DiskRequests, Geometry, ScatterList,
+    COMMAND_TIMEOUT_MILLIS, Command, DiskGeometry, DiskRequests, ScatterList,
 };
 use crate::controller::unit::Unit;
 use crate::controller::{
     ControllerKind, Error, Host, PAGE_BYTES, Result, Task, invalid, sanitize_string, try_join_all,
-    until, with_events,
+    wait_until, with_events,
 };
 use alloc::boxed::Box;
 use core::cell::Cell;
@@ -191,7 +191,8 @@ impl Port<'_> {
                     continue;
                 }
             }
-            until(|| self.events.take() & LINK_CHANGED != 0 || host.is_powering_off.get()).await;
+            wait_until(|| self.events.take() & LINK_CHANGED != 0 || host.is_powering_off.get())
+                .await;
             unit.info.borrow_mut().errors = 0;
         }
         Ok(())
@@ -275,7 +276,7 @@ impl Port<'_> {
     }
 
     /// Parses the IDENTIFY DEVICE data (ACS-3, 7.12.7).
-    fn identity(&self, unit: &Unit) -> Result<Geometry> {
+    fn identity(&self, unit: &Unit) -> Result<DiskGeometry> {
         let word = |index: usize| self.page.read_u16(DATA_AT + 2 * index);
         let text = |words: core::ops::Range<usize>| {
             sanitize_string(words.flat_map(|it| word(it).to_be_bytes()))
@@ -290,7 +291,7 @@ impl Port<'_> {
         }
         let can_queue = self.capabilities & CAN_QUEUE != 0 && word(76) & 1 << 8 != 0;
         let last_slot = usize::from(word(75) & 31).min(self.capabilities as usize >> 8 & 31);
-        Ok(Geometry {
+        Ok(DiskGeometry {
             serial: text(10..20),
             blocks,
             block_bytes: match word(106) & 0xd000 {
@@ -302,7 +303,7 @@ impl Port<'_> {
             can_discard: word(169) & 1 != 0,
             slots: if can_queue { last_slot + 1 } else { 1 },
             command_bytes_max: BLOCK_REQUEST_BYTES_MAX,
-            ..Geometry::default()
+            ..DiskGeometry::default()
         })
     }
 

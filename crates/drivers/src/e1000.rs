@@ -198,7 +198,7 @@ impl NicRings for Descriptors {
     fn received(&mut self, at: usize) -> Result<Option<usize>> {
         let offset = at % RECEIVE_ENTRIES * DESCRIPTOR_BYTES;
         let (status_at, length_at) = if self.is_advanced { (8, 12) } else { (12, 8) };
-        let status = self.receive.acquire_u16(offset + status_at);
+        let status = self.receive.read_u16_acquire(offset + status_at);
         if status & DONE == 0 {
             return Ok(None);
         }
@@ -256,6 +256,6 @@ impl NicRings for Descriptors {
 
     fn is_sent(&mut self, end: usize) -> Result<bool> {
         let offset = (end - 1) % SEND_ENTRIES * DESCRIPTOR_BYTES;
-        Ok(self.send.acquire_u16(offset + 12) & DONE != 0)
+        Ok(self.send.read_u16_acquire(offset + 12) & DONE != 0)
     }
 }

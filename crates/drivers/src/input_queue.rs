@@ -51,7 +51,7 @@ mod tests {
             queue.push(InputEvent::default());
         }
         assert_eq!(queue.pointer, capacity as u64 + 3);
-        assert_eq!(queue.events.dropped(), 3);
+        assert_eq!(queue.events.dropped_count(), 3);
         assert_eq!(queue.events.len(), INPUT_TENANT_EVENTS_MAX);
         assert_eq!(queue.events.iter().next().unwrap().value, 3);
     }

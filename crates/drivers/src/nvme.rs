@@ -4,7 +4,7 @@
 //! entries than all disks have slots, so it is never full.
 
 use crate::controller::disk::{
-    COMMAND_TIMEOUT_MILLIS, Command, DiskRequests, Geometry, ScatterList,
+    COMMAND_TIMEOUT_MILLIS, Command, DiskGeometry, DiskRequests, ScatterList,
 };
 use crate::controller::{
     ControllerKind, Error, Host, PAGE_BYTES, Result, invalid, sanitize_string,
@@ -183,7 +183,7 @@ async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<
     let text = |range: core::ops::Range<usize>| sanitize_string(range.map(|at| page.read_u8(at)));
     admin.execute(IDENTIFY, 0, page.device_address(), 1).await?;
     let (model, count) = (text(24..64), page.read_u32(516));
-    let common = Geometry {
+    let common = DiskGeometry {
         serial: text(4..24),
         has_write_cache: page.read_u8(525) & 1 != 0,
         can_discard: page.read_u16(520) & 1 << 2 != 0,
@@ -193,7 +193,7 @@ async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<
             _ => BLOCK_REQUEST_BYTES_MAX,
         },
         needs_whole_pages: true,
-        ..Geometry::default()
+        ..DiskGeometry::default()
     };
     // List the namespaces only if there are several. A version 1.0 controller has a single namespace and does not
     // support listing.
@@ -222,7 +222,7 @@ async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<
             );
             continue;
         }
-        let geometry = Geometry {
+        let geometry = DiskGeometry {
             blocks: page.read_u64(0),
             block_bytes: 1 << shift,
             is_read_only: page.read_u8(99) & 1 != 0,
@@ -270,7 +270,7 @@ impl<'a> NvmeQueuePair<'a> {
             self.counts[1] / self.entries,
             self.counts[1] % self.entries * 16,
         );
-        let status = self.completions.acquire_u16(at + 14);
+        let status = self.completions.read_u16_acquire(at + 14);
         (usize::from(status & 1) != round & 1).then(|| {
             self.counts[1] += 1;
             (self.completions.read_u16(at + 12), status >> 1)

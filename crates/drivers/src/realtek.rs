@@ -156,7 +156,7 @@ fn post_descriptor(ring: &SharedMemory, (at, entries): (usize, usize), address: 
 /// The status word of a descriptor; `None` while the card owns it.
 fn descriptor_status(ring: &SharedMemory, (at, entries): (usize, usize)) -> Option<u32> {
     let offset = at % entries * DESCRIPTOR_BYTES;
-    let upper = u32::from(ring.acquire_u16(offset + 2)) << 16;
+    let upper = u32::from(ring.read_u16_acquire(offset + 2)) << 16;
     (upper & OWNED == 0).then(|| upper | u32::from(ring.read_u16(offset)))
 }
 

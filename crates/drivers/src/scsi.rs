@@ -1,6 +1,6 @@
 //! SCSI block commands (SPC-4, SBC-3), for USB disks and virtio-scsi.
 
-use crate::controller::disk::{Command, Geometry};
+use crate::controller::disk::{Command, DiskGeometry};
 use crate::controller::unit::Unit;
 use crate::controller::{Host, Result, invalid, sanitize_string};
 use rayos_base::disk::DiskOperation;
@@ -82,7 +82,7 @@ pub(crate) async fn identify(
     unit: &Unit,
     description: &'static str,
     mut execute: impl AsyncFnMut(Cdb, &mut [u8]) -> Result<ScsiStatus>,
-) -> Result<Option<Geometry>> {
+) -> Result<Option<DiskGeometry>> {
     let idle = |reason: &str| {
         host.remove_disk(unit);
         unit.set_idle(reason.into());
@@ -136,11 +136,11 @@ pub(crate) async fn identify(
     // Request all mode pages with a length of 192 bytes. Windows does the same, so every USB stick tolerates this
     // request.
     let has_modes = execute(cdb6(0x1a, 0x3f, 192), &mut data).await? == ScsiStatus::Good;
-    Ok(Some(Geometry {
+    Ok(Some(DiskGeometry {
         blocks: last.saturating_add(1),
         block_bytes,
         is_read_only: has_modes && data[2] & 0x80 != 0,
         has_write_cache: execute(SYNCHRONIZE_CACHE, &mut []).await? != ScsiStatus::Unsupported,
-        ..Geometry::default()
+        ..DiskGeometry::default()
     }))
 }

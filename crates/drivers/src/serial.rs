@@ -126,7 +126,7 @@ impl Line {
     }
 
     fn receive(&mut self) {
-        while self.received.space() > 0 {
+        while self.received.free_space() > 0 {
             // Read the status before the byte that it describes.
             let status = self.uart.lsr();
             self.has_overrun |= status.contains(LSR::OVERRUN_ERROR);
@@ -162,7 +162,7 @@ impl Line {
     }
 
     fn control_flow(&mut self) {
-        let is_full = self.received.space() == 0;
+        let is_full = self.received.free_space() == 0;
         if is_full != self.is_full {
             match is_full {
                 true => self.uart.disable_interrupts(RECEIVE_INTERRUPTS),
@@ -246,7 +246,7 @@ impl Console for SerialConsole {
     }
 
     fn write_space(&self) -> usize {
-        with(|line| line.to_send.space()).unwrap_or(0)
+        with(|line| line.to_send.free_space()).unwrap_or(0)
     }
 
     fn write(&mut self, bytes: &[u8]) -> usize {

@@ -150,7 +150,7 @@ const fn locate(at: usize, entries: usize) -> (usize, u16) {
 /// Returns the byte offset of the completion at position `at`, or `None` if the card has not written it yet.
 fn completion(ring: &SharedMemory, at: usize, entries: usize) -> Option<usize> {
     let (offset, generation) = locate(at, entries);
-    (ring.acquire_u16(offset + 14) >> 15 == generation).then_some(offset)
+    (ring.read_u16_acquire(offset + 14) >> 15 == generation).then_some(offset)
 }
 
 impl NicRings for Descriptors {
@@ -158,7 +158,8 @@ impl NicRings for Descriptors {
         let (offset, generation) = locate(at, RECEIVE_ENTRIES);
         self.receive.write_u64(offset, address);
         self.receive.write_u16(offset + 8, RECEIVE_BYTES as u16);
-        self.receive.release_u16(offset + 10, generation << 15);
+        self.receive
+            .write_u16_release(offset + 10, generation << 15);
     }
 
     fn publish_buffers(&self, host: &Host, end: usize) {
@@ -206,7 +207,7 @@ impl NicRings for Descriptors {
             self.send.write_u64(offset, address + start as u64);
             self.send.write_u32(offset + 12, offload | last);
             self.send.write_u16(offset + 10, (size << 2) as u16);
-            self.send.release_u16(
+            self.send.write_u16_release(
                 offset + 8,
                 (bytes - start).min(FRAGMENT_BYTES) as u16 | generation << 14,
             );

@@ -1,9 +1,9 @@
 //! Appends a short text to a file.
 
-use crate::chain::{NewChain, extend};
+use crate::chain::{ChainBuilder, extend};
 use crate::directory::FatEntry;
 use crate::publish::set_contents;
-use crate::table::{ClusterSearch, FatLink, is_split, set_link};
+use crate::table::{ClusterSearch, FatLink, is_link_split, set_link};
 use crate::{CommitStage, FatAbort, FatError, FatVolume};
 use rayos_base::disk::SECTOR_BYTES;
 
@@ -36,14 +36,14 @@ pub(crate) fn append(
             return Ok(None);
         }
     }
-    let (new_chain, _) = extend(fat, search, NewChain::default(), rest)?;
+    let (new_chain, _) = extend(fat, search, ChainBuilder::default(), rest)?;
     fill(fat, last, used as usize, slack)?;
     let next = new_chain.first;
     let (first, stage) = match (last, next) {
         (0, first) => (first, CommitStage::Visible),
         (_, 0) => (item.first, CommitStage::Visible),
         _ => {
-            if is_split(fat.geometry, last) {
+            if is_link_split(fat.geometry, last) {
                 return Err(FatError::NotExtensible.into());
             }
             set_link(fat, last, FatLink::Next(next), CommitStage::Visible)?;

@@ -2,7 +2,7 @@
 
 use crate::directory::FatEntry;
 use crate::geometry::FatGeometry;
-use crate::table::{ClusterSearch, FatLink, adjust_free_hint, link, set_link};
+use crate::table::{ClusterSearch, FatLink, adjust_free_hint, read_link, set_link};
 use crate::{CommitStage, FatAbort, FatError, FatVolume};
 use rayos_base::disk::SECTOR_BYTES;
 
@@ -30,7 +30,7 @@ impl ClusterChain {
     /// Moves to the next cluster. At the end of the chain, the cursor stays in place and this returns false.
     pub(crate) fn advance(&mut self, fat: &mut FatVolume<'_>) -> Result<bool, FatAbort> {
         let cluster = self.cluster;
-        match link(fat, cluster)? {
+        match read_link(fat, cluster)? {
             FatLink::Next(next) if next != self.mark => {
                 self.cluster = next;
                 self.walked += 1;
@@ -128,7 +128,7 @@ impl FatReader {
 
 /// A cluster chain under construction.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct NewChain {
+pub struct ChainBuilder {
     /// The first cluster, or 0 while the chain is empty.
     pub first: u32,
     pub(crate) last: u32,
@@ -137,7 +137,7 @@ pub struct NewChain {
     pub size: u32,
 }
 
-impl NewChain {
+impl ChainBuilder {
     /// Returns the one-cluster chain of a new directory.
     pub(crate) const fn of_directory(first: u32) -> Self {
         Self {
@@ -156,9 +156,9 @@ impl NewChain {
 pub(crate) fn extend(
     fat: &mut FatVolume<'_>,
     search: &mut ClusterSearch,
-    mut new_chain: NewChain,
+    mut new_chain: ChainBuilder,
     data: &[u8],
-) -> Result<(NewChain, usize), FatAbort> {
+) -> Result<(ChainBuilder, usize), FatAbort> {
     let size = u32::try_from(data.len()).ok();
     let size = size.and_then(|bytes| new_chain.size.checked_add(bytes));
     if size.is_none() {

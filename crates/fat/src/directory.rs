@@ -53,7 +53,7 @@ impl SlotCursor {
     }
 
     /// The directory's first cluster; 0 for the root of FAT12 and FAT16.
-    pub(crate) const fn first(&self) -> u32 {
+    pub(crate) const fn first_cluster(&self) -> u32 {
         self.first
     }
 
@@ -257,7 +257,7 @@ impl FatLookup {
         let exact = exact_short_name(&name);
         let parts = match exact {
             Some(_) => 0,
-            None => name.parts(),
+            None => name.part_count(),
         };
         Self {
             walk: DirectoryWalk::new(directory),

@@ -40,7 +40,7 @@ impl FatTimestamp {
     };
 
     pub fn from_wall_time(time: WallTime) -> Self {
-        let at = time.calendar();
+        let at = time.to_calendar();
         let Some(year) = at.year.checked_sub(1980).filter(|year| *year < 128) else {
             return Self::EPOCH;
         };
@@ -51,7 +51,7 @@ impl FatTimestamp {
     }
 
     /// Converts the timestamp to wall time. Returns `None` for an invalid date.
-    pub fn time(self) -> Option<WallTime> {
+    pub fn to_wall_time(self) -> Option<WallTime> {
         WallTime::from_calendar(&CalendarTime {
             year: 1980 + (self.date >> 9),
             month: (self.date >> 5 & 0xf) as u8,

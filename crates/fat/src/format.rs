@@ -89,7 +89,7 @@ impl FatFormat {
         format
     }
 
-    pub const fn sectors(&self) -> u64 {
+    pub const fn sector_count(&self) -> u64 {
         self.sectors
     }
 
@@ -112,7 +112,7 @@ impl FatFormat {
     }
 
     /// The number of sectors to write, starting at sector 0.
-    pub(crate) const fn metadata_sectors(&self) -> u64 {
+    pub(crate) const fn metadata_sector_count(&self) -> u64 {
         match self.kind {
             FatType::Fat32 => self.data_first() + self.sectors_per_cluster,
             FatType::Fat12 | FatType::Fat16 => self.data_first(),
@@ -120,7 +120,7 @@ impl FatFormat {
     }
 
     /// Fills `bytes` with the contents of a metadata sector.
-    pub(crate) fn fill(&self, sector: u64, bytes: &mut Sector) {
+    pub(crate) fn fill_sector(&self, sector: u64, bytes: &mut Sector) {
         bytes.fill(0);
         let is_fat32 = self.kind == FatType::Fat32;
         let root = self.reserved + TABLES * self.table_sectors;

@@ -63,7 +63,7 @@ mod table;
 mod tests;
 
 pub(crate) use append::append;
-pub use chain::NewChain;
+pub use chain::ChainBuilder;
 pub(crate) use chain::extend;
 pub use chain::{ClusterChain, FatReader};
 pub use directory::{DirectoryWalk, FatEntry, FatLookup, FatLookupResult, SlotLocation};

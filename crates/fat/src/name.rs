@@ -93,7 +93,7 @@ impl LongName {
     }
 
     /// The number of long name slots.
-    pub(crate) fn parts(&self) -> usize {
+    pub(crate) fn part_count(&self) -> usize {
         self.units.len().div_ceil(PART_UNITS)
     }
 
@@ -210,7 +210,7 @@ impl LongNameBuilder {
 /// Returns part `number` of a name, counting from 1.
 pub(crate) fn long_name_part(name: &LongName, number: usize, checksum: u8) -> LongEntry {
     let units = name.units();
-    let parts = name.parts();
+    let parts = name.part_count();
     let first = (number - 1) * PART_UNITS;
     let unit = |at: usize| match units.get(first + at) {
         Some(unit) => *unit,

@@ -3,7 +3,7 @@
 use crate::directory::{FatEntry, FatLookupResult, SlotLocation, VacantSlots};
 use crate::entry::{ARCHIVE, ATTRIBUTES_AT, DELETED, SLOT_BYTES, SLOTS_PER_SECTOR, ShortEntry};
 use crate::name::{checksum, exact_short_name, long_name_part};
-use crate::table::{ClusterSearch, FatLink, adjust_free_hint, is_split, set_link};
+use crate::table::{ClusterSearch, FatLink, adjust_free_hint, is_link_split, set_link};
 use crate::{CommitStage, FatAbort, FatError, FatVolume, LongName, Sector, Sectors, put};
 
 /// The contents that a directory entry points to.
@@ -41,7 +41,9 @@ pub(crate) fn publish(
     let at = if let Some(at) = vacancy.at {
         insert(fat.sectors, vacancy, at, name, &short)?
     } else {
-        let tail = vacancy.tail.filter(|tail| !is_split(fat.geometry, *tail));
+        let tail = vacancy
+            .tail
+            .filter(|tail| !is_link_split(fat.geometry, *tail));
         let tail = tail.ok_or(FatError::DirectoryFull)?;
         let Some(cluster) = search.next_free(fat)? else {
             return Ok(None);
@@ -116,7 +118,7 @@ fn insert(
 fn emit(sector: &mut Sector, index: usize, name: &LongName, short: &ShortEntry) -> usize {
     let parts = match exact_short_name(name) {
         Some(_) => 0,
-        None => name.parts(),
+        None => name.part_count(),
     };
     let checksum = checksum(&short.name);
     for number in 1..=parts {

@@ -14,7 +14,8 @@ use crate::geometry::{FatGeometry, RootDirectory};
 use crate::moving::{end_move, set_parent};
 use crate::removal::remove;
 use crate::table::{
-    FatLink, is_split, is_usable, link, sector_of_link, set_free_hint, set_link, sync_copies,
+    FatLink, is_link_split, is_usable, read_link, sector_of_link, set_free_hint, set_link,
+    sync_copies,
 };
 use crate::{CommitStage, FatAbort, FatError, FatVolume};
 use alloc::boxed::Box;
@@ -117,7 +118,7 @@ impl Tree {
     fn parent(&self) -> u32 {
         match self.parents.is_empty() {
             true => 0,
-            false => self.walk.slots().first(),
+            false => self.walk.slots().first_cluster(),
         }
     }
 }
@@ -215,13 +216,13 @@ impl ClusterReclaimer {
         fat: &mut FatVolume<'_>,
     ) -> Result<bool, FatAbort> {
         let broken = || FatAbort::from(FatError::BrokenChain { cluster });
-        let next = match link(fat, cluster)? {
+        let next = match read_link(fat, cluster)? {
             FatLink::Next(next) => Some(next),
             FatLink::End => None,
             FatLink::Free | FatLink::Unusable => return Err(broken()),
         };
         // An entry that spans two sectors cannot be changed atomically.
-        let may_truncate = !is_split(fat.geometry, cluster);
+        let may_truncate = !is_link_split(fat.geometry, cluster);
         let is_truncated = needed == Some(1) && next.is_some() && may_truncate;
         if is_truncated {
             set_link(fat, cluster, FatLink::End, CommitStage::Visible)?;
@@ -310,7 +311,7 @@ impl ClusterReclaimer {
                 return Ok(None);
             };
             let is_used = *byte & bit != 0;
-            let mut link = link(fat, cluster)?;
+            let mut link = read_link(fat, cluster)?;
             let at = sector_of_link(fat.geometry, cluster);
             let mut is_changed = false;
             if seen != Some(at) {

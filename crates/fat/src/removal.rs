@@ -1,9 +1,9 @@
 //! Removes entries and frees their clusters.
 
-use crate::chain::NewChain;
+use crate::chain::ChainBuilder;
 use crate::directory::FatEntry;
 use crate::entry::DELETED;
-use crate::table::{FatLink, adjust_free_hint, is_usable, link, sector_of_link, set_link};
+use crate::table::{FatLink, adjust_free_hint, is_usable, read_link, sector_of_link, set_link};
 use crate::{CommitStage, FatAbort, FatVolume, Sectors};
 
 /// Removes an entry from its directory at `stage`. The caller frees its clusters afterwards.
@@ -45,7 +45,7 @@ impl ChainToFree {
     }
 
     /// Creates a cursor that frees an unpublished chain, up to its last known cluster.
-    pub const fn unpublished(new_chain: &NewChain) -> Self {
+    pub const fn unpublished(new_chain: &ChainBuilder) -> Self {
         Self {
             next: new_chain.first,
             last: new_chain.last,
@@ -67,7 +67,7 @@ impl ChainToFree {
             if changes > Self::SECTORS_PER_CALL {
                 break;
             }
-            let next = match link(fat, self.next)? {
+            let next = match read_link(fat, self.next)? {
                 FatLink::Free | FatLink::Unusable => {
                     self.next = 0;
                     break;

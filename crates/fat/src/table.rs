@@ -36,13 +36,13 @@ pub(crate) fn sector_of_link(geometry: &FatGeometry, cluster: u32) -> u64 {
 }
 
 /// Whether an entry spans two sectors. A power cut could update only one of them.
-pub(crate) fn is_split(geometry: &FatGeometry, cluster: u32) -> bool {
+pub(crate) fn is_link_split(geometry: &FatGeometry, cluster: u32) -> bool {
     geometry.kind == FatType::Fat12 && entry_position(geometry, cluster).1 == SECTOR_BYTES - 1
 }
 
 /// Whether the cluster may be allocated. A cluster is never allocated if its FAT entry spans two sectors.
 pub(crate) fn is_usable(geometry: &FatGeometry, cluster: u32) -> bool {
-    geometry.has_cluster(cluster) && !is_split(geometry, cluster)
+    geometry.has_cluster(cluster) && !is_link_split(geometry, cluster)
 }
 
 fn raw(fat: &mut FatVolume<'_>, cluster: u32) -> Result<u32, FatAbort> {
@@ -67,7 +67,7 @@ fn raw(fat: &mut FatVolume<'_>, cluster: u32) -> Result<u32, FatAbort> {
 }
 
 /// Reads the FAT entry of a cluster.
-pub(crate) fn link(fat: &mut FatVolume<'_>, cluster: u32) -> Result<FatLink, FatAbort> {
+pub(crate) fn read_link(fat: &mut FatVolume<'_>, cluster: u32) -> Result<FatLink, FatAbort> {
     fat.geometry.check_cluster(cluster)?;
     let raw = raw(fat, cluster)?;
     let end = match fat.geometry.kind {
@@ -125,7 +125,7 @@ pub(crate) fn set_link(
         }
     }
     copy(fat, sector, stage)?;
-    if is_split(fat.geometry, cluster) {
+    if is_link_split(fat.geometry, cluster) {
         copy(fat, sector + 1, stage)?;
     }
     Ok(())
@@ -180,7 +180,7 @@ impl FreeClusterCounter {
             if !fat.geometry.has_cluster(self.next) {
                 return Ok(Some(self.free));
             }
-            let is_free = link(fat, self.next)? == FatLink::Free;
+            let is_free = read_link(fat, self.next)? == FatLink::Free;
             self.free += u32::from(is_free && is_usable(fat.geometry, self.next));
             self.next += 1;
         }
@@ -246,7 +246,7 @@ impl ClusterSearch {
                 self.next = 2;
             }
             let cluster = self.next;
-            let is_free = link(fat, cluster)? == FatLink::Free;
+            let is_free = read_link(fat, cluster)? == FatLink::Free;
             self.next += 1;
             self.scanned = self.scanned.saturating_add(1);
             self.left -= 1;

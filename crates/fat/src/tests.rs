@@ -3,7 +3,7 @@
 use crate::FatVolume;
 use crate::geometry::{FatGeometry, RootDirectory};
 use crate::name::{LongName, checksum, display_name, exact_short_name, short_name_candidates};
-use crate::table::{FatLink, is_split, link, set_link};
+use crate::table::{FatLink, is_link_split, read_link, set_link};
 use crate::{
     CommitStage, FatAbort, FatError, FatFormat, FatTimestamp, FatType, FileNameError, Sector,
     Sectors, path_components,
@@ -42,8 +42,8 @@ impl Sectors for Memory {
 
 fn geometry_of(format: &FatFormat) -> Result<FatGeometry, FatError> {
     let mut boot = [0; 512];
-    format.fill(0, &mut boot);
-    FatGeometry::parse(&boot, format.sectors())
+    format.fill_sector(0, &mut boot);
+    FatGeometry::parse(&boot, format.sector_count())
 }
 
 fn name(text: &str) -> LongName {
@@ -94,7 +94,7 @@ fn a_corrupt_boot_sector_is_rejected_or_stays_within_the_partition() {
         let sectors = [2000, 40_000, 1 << 20][seed as usize % 3];
         let format = FatFormat::new(sectors, 0, 1).expect("it can be made");
         let mut boot = [0; 512];
-        format.fill(0, &mut boot);
+        format.fill_sector(0, &mut boot);
         for _ in 0..1 + prng.below(4) {
             let at = 11 + prng.below(41) as usize;
             boot[at] = match prng.below(3) {
@@ -139,18 +139,18 @@ fn setting_a_link_preserves_its_neighbours_and_updates_all_tables() {
         }
         for cluster in 2..geometry.clusters + 2 {
             let expected = model.get(&cluster).copied().unwrap_or(FatLink::Free);
-            assert_eq!(link(fat, cluster), Ok(expected), "{cluster}");
+            assert_eq!(read_link(fat, cluster), Ok(expected), "{cluster}");
         }
         for sector in 0..geometry.table_sectors {
             let at = geometry.table_first + sector;
             let copy = *fat.sectors.read(at + geometry.table_sectors).unwrap();
             assert_eq!(*fat.sectors.read(at).unwrap(), copy);
         }
-        let splits = (2..geometry.clusters + 2).filter(|cluster| is_split(geometry, *cluster));
+        let splits = (2..geometry.clusters + 2).filter(|cluster| is_link_split(geometry, *cluster));
         assert_eq!(splits.count() > 0, kind == FatType::Fat12);
         let outside = geometry.clusters + 2;
-        assert!(link(fat, outside).is_err());
-        assert!(link(fat, 0).is_err());
+        assert!(read_link(fat, outside).is_err());
+        assert!(read_link(fat, 0).is_err());
     }
 }
 

@@ -114,7 +114,7 @@ impl Firewall {
                 && icmp::is_error(facts.icmp_type, facts.protocol == protocol::ICMPV6)
                 && self
                     .flows
-                    .find(now, &FlowKey::of_quoted(facts, &quoted))
+                    .find(now, &FlowKey::from_quoted(facts, &quoted))
                     .is_some()
         })
     }
@@ -196,7 +196,7 @@ named_enum! {
 
 impl FlowState {
     /// How long a flow may be idle before it expires.
-    pub const fn timeout(self) -> Duration {
+    pub const fn idle_timeout(self) -> Duration {
         match self {
             Self::Opening | Self::Query => Duration::from_secs(30),
             Self::Closing => Duration::from_secs(60),
@@ -245,7 +245,7 @@ struct Progress {
 const STREAM_AFTER: Duration = Duration::from_secs(2);
 
 impl FlowKey {
-    pub const fn of(tuple: &PacketTuple) -> Self {
+    pub const fn from_tuple(tuple: &PacketTuple) -> Self {
         let source = Endpoint::new(tuple.source, tuple.source_port);
         let destination = Endpoint::new(tuple.destination, tuple.destination_port);
         let (local, remote) = match tuple.direction {
@@ -263,12 +263,12 @@ impl FlowKey {
 
     /// Returns the key of the packet that an ICMP error quotes. The quoted packet travelled in the opposite direction
     /// to the error.
-    pub(crate) const fn of_quoted(facts: &PacketInfo, quoted: &QuotedPacket) -> Self {
+    pub(crate) const fn from_quoted(facts: &PacketInfo, quoted: &QuotedPacket) -> Self {
         let direction = match facts.direction {
             Direction::In => Direction::Out,
             Direction::Out => Direction::In,
         };
-        Self::of(&PacketTuple {
+        Self::from_tuple(&PacketTuple {
             direction,
             interface: facts.interface,
             tenant: facts.tenant,
@@ -309,7 +309,7 @@ impl Flow {
         grant: FlowGrant,
     ) -> Self {
         let mut flow = Self {
-            key: FlowKey::of(&PacketTuple::of(facts)),
+            key: FlowKey::from_tuple(&PacketTuple::from_packet(facts)),
             origin,
             started_at: now,
             grant,
@@ -369,7 +369,7 @@ impl Flow {
     }
 
     pub(crate) fn expires_at(&self) -> Instant {
-        self.last_at + self.state().timeout()
+        self.last_at + self.state().idle_timeout()
     }
 }
 

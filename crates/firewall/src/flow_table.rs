@@ -24,7 +24,7 @@ use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_socket::address::network_of;
-use rayos_socket::lists::{Links, List};
+use rayos_socket::lists::{LinkTable, List};
 use rayos_socket::packet::Direction;
 
 /// The amount of machine memory for each slot of the table. This allows twice as many flows as TCP connections.
@@ -40,7 +40,7 @@ pub struct FlowTable {
     buckets: Buckets,
     seed: SeededHash,
     /// Each slot is in the queue of its flow's state, or in `free`.
-    order: Links,
+    order: LinkTable,
     by_state: [List; FlowState::ALL.len()],
     free: List,
     shares: FlowsByOwner,
@@ -74,7 +74,7 @@ impl FlowTable {
             slots: (0..flows).map(|_| None).collect(),
             buckets: Buckets::new(flows),
             seed,
-            order: Links::new(flows),
+            order: LinkTable::new(flows),
             by_state: [List::EMPTY; FlowState::ALL.len()],
             free: List::EMPTY,
             shares: FlowsByOwner::new(flows, seed),
@@ -138,7 +138,7 @@ impl FlowTable {
         self.buckets.insert(self.hash(&flow.key), slot);
         self.shares.add(slot, flow.owner());
         self.slots[usize::from(slot)] = Some(flow);
-        self.high_water = self.high_water.max(self.used());
+        self.high_water = self.high_water.max(self.flow_count());
     }
 
     fn ensure_slot(&mut self, now: Instant, flow: &Flow) {
@@ -223,7 +223,7 @@ impl FlowTable {
         self.by_state[state as usize].count()
     }
 
-    pub fn used(&self) -> usize {
+    pub fn flow_count(&self) -> usize {
         self.capacity() - self.free.count()
     }
 
@@ -238,7 +238,7 @@ impl FlowTable {
     pub(crate) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(
             &Usage::of("FLOWS_MAX", self.capacity())
-                .used(self.used() as u64)
+                .used(self.flow_count() as u64)
                 .high_water(self.high_water as u64)
                 .refused(self.counts.pushed_out)
                 .evicting(),
@@ -332,13 +332,13 @@ pub(crate) struct FlowsByOwner {
     /// The remote addresses, grouped by flow count. `ranks[n]` lists the addresses with n flows, least recently used
     /// first. `ranks[0]` lists the free slots.
     ranks: Vec<List>,
-    order: Links,
+    order: LinkTable,
     /// No rank above this one is in use.
     highest: usize,
     /// The owner slot of each flow.
     owner_of: Vec<u16>,
     /// Links for each owner's queue of flows.
-    flows: Links,
+    flows: LinkTable,
 }
 
 #[derive(Clone, Copy)]
@@ -359,10 +359,10 @@ impl FlowsByOwner {
             buckets: Buckets::new(slots),
             seed,
             ranks: alloc::vec![List::EMPTY; flows + 1],
-            order: Links::new(slots),
+            order: LinkTable::new(slots),
             highest: 0,
             owner_of: alloc::vec![NONE; flows],
-            flows: Links::new(flows),
+            flows: LinkTable::new(flows),
         };
         for slot in TENANTS_MAX..slots {
             shares.order.append(&mut shares.ranks[0], slot as u16);
@@ -417,7 +417,7 @@ impl FlowsByOwner {
     }
 
     /// Modifies an owner's flows and moves the owner to the back of its new rank.
-    fn rank(&mut self, slot: u16, change: impl FnOnce(&mut Links, &mut List)) {
+    fn rank(&mut self, slot: u16, change: impl FnOnce(&mut LinkTable, &mut List)) {
         let flows = &mut self.owners[usize::from(slot)].flows;
         let before = flows.count();
         change(&mut self.flows, flows);

@@ -69,7 +69,7 @@ impl ThreatGuard {
             return false;
         }
         let source = network_of(facts.source);
-        if self.blocks(source) {
+        if self.is_blocked(source) {
             return true;
         }
         let mut limits = self.hosts.iter_mut().filter(|(host, _)| *host == source);
@@ -78,7 +78,7 @@ impl ThreatGuard {
 
     /// Whether the host is blocked, or excluded by a lock-down. QUIC calls this because the firewall cannot recognise
     /// new QUIC connections.
-    pub fn blocks(&self, source: IpAddr) -> bool {
+    pub fn is_blocked(&self, source: IpAddr) -> bool {
         let host = network_of(source);
         let is_outside = self
             .allow_list

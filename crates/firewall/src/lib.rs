@@ -104,7 +104,7 @@ pub struct VerdictCounts {
 }
 
 impl VerdictCounts {
-    pub const fn checks(&self) -> u64 {
+    pub const fn total(&self) -> u64 {
         self.allowed + self.denied + self.rejected
     }
 }
@@ -168,8 +168,8 @@ impl Firewall {
 
     /// Returns the decision that `check` would make, without changing any state.
     pub fn dry_run(&self, now: Instant, facts: &PacketInfo) -> FirewallDecision {
-        let tuple = PacketTuple::of(facts);
-        let key = FlowKey::of(&tuple);
+        let tuple = PacketTuple::from_packet(facts);
+        let key = FlowKey::from_tuple(&tuple);
         let flow = self.flows.find(now, &key);
         let flow = flow.and_then(|slot| self.flows.get(slot));
         if flow.is_some_and(|flow| !flow.is_reopened_by(facts)) {
@@ -194,8 +194,8 @@ impl Firewall {
         facts: &PacketInfo,
         is_connected: impl Fn() -> bool,
     ) -> FirewallDecision {
-        let tuple = PacketTuple::of(facts);
-        let key = FlowKey::of(&tuple);
+        let tuple = PacketTuple::from_packet(facts);
+        let key = FlowKey::from_tuple(&tuple);
         if let Some(decision) = self.track(now, facts, &key) {
             return decision;
         }
@@ -285,7 +285,7 @@ impl Firewall {
         });
     }
 
-    pub fn open_ports(&self) -> impl Iterator<Item = OpenPort> {
+    pub fn listening_ports(&self) -> impl Iterator<Item = OpenPort> {
         self.policy.open_ports()
     }
 
@@ -320,7 +320,7 @@ impl Firewall {
 
     /// Returns the number of checks that needed no rule search, and the total number of checks.
     pub fn fast_path_hits(&self) -> (u64, u64) {
-        let checks = self.counts.checks();
+        let checks = self.counts.total();
         (
             checks - self.rules.lookup_counts().search.min(checks),
             checks,
@@ -328,7 +328,7 @@ impl Firewall {
     }
 
     /// Turns the fast paths on or off. With them off, every packet outside a flow needs a rule search.
-    pub const fn set_fast_paths(&mut self, is_on: bool) {
+    pub const fn set_fast_paths_enabled(&mut self, is_on: bool) {
         self.rules.has_fast_paths = is_on;
     }
 

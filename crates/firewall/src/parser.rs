@@ -138,7 +138,7 @@ impl RuleParser {
                 RuleSyntax::Rule => State::Verdict,
                 RuleSyntax::Packet => State::Clause,
             },
-            rule: Rule::any(Verdict::Deny),
+            rule: Rule::catch_all(Verdict::Deny),
             number: None,
             seen: 0,
         }

@@ -55,7 +55,7 @@ pub struct PortRange {
 
 impl Rule {
     /// Creates a rule that matches every packet.
-    pub fn any(verdict: Verdict) -> Self {
+    pub fn catch_all(verdict: Verdict) -> Self {
         Self {
             verdict,
             direction: None,

@@ -14,7 +14,7 @@
 use crate::cache::Cache;
 use crate::limits::FIREWALL_RULES_MAX;
 use crate::rule::{PortRange, Prefix, Rule, Verdict};
-use crate::tuple::{PacketTuple, SeededHash, bits};
+use crate::tuple::{PacketTuple, SeededHash, address_bits};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::fixed::Full;
@@ -249,7 +249,7 @@ fn denied_host(rule: &Rule, direction: Direction) -> Option<IpAddr> {
     let prefix = rule.source.prefix.filter(|prefix| prefix.is_host())?;
     let match_all = Rule {
         direction: Some(direction),
-        ..Rule::any(rule.verdict)
+        ..Rule::catch_all(rule.verdict)
     };
     let is_source_only = Rule {
         source: Default::default(),
@@ -337,8 +337,8 @@ impl RuleIndex {
             set.intersect(self.source_ports.find(tuple.source_port));
         }
         if !set.is_empty() {
-            set.intersect(self.sources.find(bits(tuple.source)));
-            set.intersect(self.destinations.find(bits(tuple.destination)));
+            set.intersect(self.sources.find(address_bits(tuple.source)));
+            set.intersect(self.destinations.find(address_bits(tuple.destination)));
         }
         set.into_indexes()
     }
@@ -346,7 +346,7 @@ impl RuleIndex {
 
 /// The first and last address with the prefix.
 fn bounds(prefix: &Prefix) -> (u128, u128) {
-    let first = bits(prefix.address);
+    let first = address_bits(prefix.address);
     let width = if prefix.address.is_ipv4() { 32 } else { 128 };
     let hosts = u128::MAX.unbounded_shr(128 - width + u32::from(prefix.length));
     (first, first | hosts)

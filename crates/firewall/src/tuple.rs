@@ -18,7 +18,7 @@ pub struct PacketTuple {
 }
 
 impl PacketTuple {
-    pub const fn of(facts: &PacketInfo) -> Self {
+    pub const fn from_packet(facts: &PacketInfo) -> Self {
         Self {
             direction: facts.direction,
             interface: facts.interface,
@@ -33,7 +33,7 @@ impl PacketTuple {
 }
 
 /// Converts an address to a 128-bit number. The address family must be compared separately.
-pub(crate) const fn bits(address: IpAddr) -> u128 {
+pub(crate) const fn address_bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => address.to_bits() as u128,
         IpAddr::V6(address) => address.to_bits(),
@@ -57,7 +57,7 @@ impl SeededHash {
     }
 
     pub(crate) const fn mix_address(self, address: IpAddr) -> Self {
-        let bits = bits(address);
+        let bits = address_bits(address);
         self.mix(bits as u64)
             .mix((bits >> 64) as u64 ^ address.is_ipv6() as u64)
     }

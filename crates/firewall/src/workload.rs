@@ -23,10 +23,10 @@ const PACKETS_EACH_WAY: u32 = 12;
 /// A fresh firewall with `RULE_COUNT` rules.
 pub fn firewall(seed: u64) -> Firewall {
     let mut firewall = Firewall::new(seed, 0);
-    let mut scanner = Rule::any(Verdict::Deny);
+    let mut scanner = Rule::catch_all(Verdict::Deny);
     scanner.source.prefix = Some(Prefix::host(SCANNER));
     let ports = (DENIED_PORTS..).map(|port| {
-        let mut rule = Rule::any(Verdict::Deny);
+        let mut rule = Rule::catch_all(Verdict::Deny);
         (rule.direction, rule.protocol) = (Some(Direction::In), Some(protocol::TCP));
         rule.destination.ports = PortRange::new(port, port);
         rule

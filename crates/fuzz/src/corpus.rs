@@ -17,7 +17,7 @@ pub struct Entry {
 }
 
 impl Target {
-    pub fn entries(&self) -> Vec<Entry> {
+    pub fn corpus_entries(&self) -> Vec<Entry> {
         let text = self.corpus.replace("\n ", " ");
         let lines = text
             .lines()
@@ -47,7 +47,7 @@ impl Target {
     }
 
     /// Formats an input as an entry, without the verdict.
-    pub fn format(&self, input: &[u8]) -> String {
+    pub fn format_entry(&self, input: &[u8]) -> String {
         let ((name, _), bytes) = self.select(input);
         let is_text =
             |byte: &u8| matches!(byte, b' '..=b'~' | b'\r' | b'\n') && !b"'\"\\".contains(byte);
@@ -85,8 +85,12 @@ mod tests {
     fn every_fuzz_input_gets_its_verdict() {
         let mut wrong = Vec::new();
         for target in TARGETS {
-            for entry in target.entries() {
-                let line = format!("{}: {:.100}", target.name, target.format(&entry.input));
+            for entry in target.corpus_entries() {
+                let line = format!(
+                    "{}: {:.100}",
+                    target.name,
+                    target.format_entry(&entry.input)
+                );
                 // Print the entry first, to identify the input if the harness panics.
                 println!("{line}");
                 if target.run(&entry.input) != entry.is_accepted {
@@ -100,7 +104,7 @@ mod tests {
     #[test]
     fn every_fuzz_harness_has_a_seed_that_it_accepts() {
         for target in TARGETS {
-            let mut seeds = target.entries();
+            let mut seeds = target.corpus_entries();
             seeds.retain(|it| it.is_accepted);
             for (index, (name, _)) in (0..).zip(target.harnesses) {
                 assert!(seeds.iter().any(|it| it.input[0] == index), "{name}");
@@ -111,8 +115,8 @@ mod tests {
     #[test]
     fn a_printed_fuzz_input_is_read_back_unchanged() {
         for target in TARGETS {
-            for entry in target.entries() {
-                let line = format!("reject {}", target.format(&entry.input));
+            for entry in target.corpus_entries() {
+                let line = format!("reject {}", target.format_entry(&entry.input));
                 assert_eq!(target.parse(&line).unwrap().input, entry.input, "{line}");
             }
         }

@@ -34,7 +34,7 @@ impl Target {
         let heap = HEAP.with(|heap| *heap);
         heap.set_free_bytes(self.heap_bytes_max);
         let ((_, harness), bytes) = self.select(input);
-        heap.charge(|| harness(bytes)).is_some()
+        heap.track_allocations(|| harness(bytes)).is_some()
     }
 
     fn select<'a>(&self, mut input: &'a [u8]) -> ((&'static str, Harness), &'a [u8]) {

@@ -129,7 +129,7 @@ pub fn print(text: &str) {
     text.bytes().for_each(|byte| write_port(SERIAL, byte));
 }
 
-pub fn read_key() -> Option<u8> {
+pub fn typed() -> Option<u8> {
     (read_port(SERIAL + 5) & 1 != 0).then(|| read_port(SERIAL))
 }
 
@@ -196,7 +196,7 @@ pub fn transport(slot: usize) -> Option<MmioTransport<'static>> {
 }
 
 /// A `Hal` for identity-mapped memory.
-pub struct IdentityHal;
+pub struct Direct;
 
 fn layout(pages: usize) -> Layout {
     let Ok(layout) = Layout::from_size_align(pages * PAGE_SIZE, PAGE_SIZE) else {

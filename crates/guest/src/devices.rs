@@ -104,7 +104,7 @@ impl Devices {
     }
 
     /// Fills the screen with a colour.
-    pub fn fill_screen(&mut self, colour: u32) -> Result {
+    pub fn draw(&mut self, colour: u32) -> Result {
         self.gpu = None;
         let gpu = self.gpu.insert(VirtIOGpu::new(present(transport(GPU))?)?);
         gpu.setup_framebuffer()?
@@ -115,7 +115,7 @@ impl Devices {
     }
 
     /// Prompts for a line on the virtio console and returns it.
-    pub fn prompt_line(&self) -> Result<String> {
+    pub fn ask(&self) -> Result<String> {
         let (mut console, mut line) = (
             VirtIOConsole::<Direct, _>::new(present(transport(CONSOLE))?)?,
             String::new(),

@@ -23,7 +23,7 @@ const TIMEOUT_US: u64 = 20_000;
 const WORDS: [u32; 12] = [0, 0, 0, 1, 1, 2, 4, 8, 64, 4096, 1 << 31, u32::MAX];
 const LENGTHS: [u32; 12] = [0, 1, 11, 16, 16, 24, 48, 64, 1526, 4097, 4112, 200_000];
 
-struct HostileDriver {
+struct Liar {
     random: u64,
     slot: usize,
     memory_bytes: u64,

@@ -277,7 +277,7 @@ mod tests {
                     .forward(near, server, &mut streams, &mut |_| ())
                     .expect("it is valid");
                 assert!(moved > 0, "it stands still");
-                received.extend(streams.take(far));
+                received.extend(streams.take_received(far));
             }
             assert_eq!(received, bytes);
             assert_eq!(streams.readable(near), b"GET /next");

@@ -267,7 +267,7 @@ impl<'a> RequestHead<'a> {
 }
 
 fn framing(method: Method, head: &MessageHead<'_, '_>) -> Result<Framing, HttpError> {
-    match head.request_body() {
+    match head.request_framing() {
         Ok(BodyFraming::Chunks(_)) if method == Method::Put => Err(http_error(
             StatusCode::LENGTH_REQUIRED,
             "the length of the file is missing; send it in Content-Length",

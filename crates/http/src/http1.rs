@@ -72,12 +72,12 @@ impl MessageHead<'_, '_> {
             && (self.is_version_1_1 || self.has_connection_option(b"keep-alive"))
     }
 
-    pub fn request_body(&self) -> Result<BodyFraming, HttpError> {
+    pub fn request_framing(&self) -> Result<BodyFraming, HttpError> {
         Ok(framing(self.headers, self.is_version_1_1)?.unwrap_or(BodyFraming::NONE))
     }
 
     /// Returns the framing of a response's body. `is_head` says whether the request's method was HEAD.
-    pub fn response_body(&self, status: u16, is_head: bool) -> Result<BodyFraming, HttpError> {
+    pub fn response_framing(&self, status: u16, is_head: bool) -> Result<BodyFraming, HttpError> {
         let announced = framing(self.headers, self.is_version_1_1)?;
         match is_head || matches!(status, 100..200 | 204 | 304) {
             true => Ok(BodyFraming::NONE),

@@ -14,7 +14,7 @@ use rayos_base::wall_time::WallTime;
 /// A response body made of static slices, which are sent in order.
 pub type StaticBody = [&'static [u8]; 3];
 
-pub const JSON: &str = "application/json";
+pub const JSON_CONTENT_TYPE: &str = "application/json";
 
 /// Header lines for responses that must not be cached.
 pub const NO_STORE_HEADERS: &str = "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n";
@@ -37,7 +37,7 @@ impl HttpResponse {
     pub const fn error(status: StatusCode, message: &'static str) -> Self {
         Self {
             status,
-            content_type: JSON,
+            content_type: JSON_CONTENT_TYPE,
             headers: NO_STORE_HEADERS,
             etag: "",
             retry_after_secs: None,
@@ -234,13 +234,13 @@ impl StatusCode {
 }
 
 #[derive(Default)]
-pub struct DateLine {
+pub struct DateHeader {
     /// The second that `line` shows; `None` if the time is unknown.
     secs: Option<u64>,
     line: Text<40>,
 }
 
-impl DateLine {
+impl DateHeader {
     pub fn refresh(&mut self, now: Instant, clock: &WallClock) {
         let time = clock.at(now);
         let secs = time.map(WallTime::as_secs);
@@ -268,7 +268,7 @@ impl fmt::Display for HttpDate {
         const MONTHS: [&str; 12] = [
             "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
         ];
-        let at = self.0.calendar();
+        let at = self.0.to_calendar();
         let weekday = DAYS[(self.0.as_secs() / 86_400 % 7) as usize];
         let month = MONTHS[usize::from(at.month) - 1];
         write!(f, "{weekday}, {:02} {month} {} ", at.day, at.year)?;
@@ -283,7 +283,7 @@ pub struct AltSvc(u16);
 
 impl AltSvc {
     /// Creates the advertisement from `host`, which is the request's `Host` header.
-    pub fn of(host: &str) -> Self {
+    pub fn from_host(host: &str) -> Self {
         let port = host
             .rsplit_once(':')
             .and_then(|(_, port)| port.parse().ok());

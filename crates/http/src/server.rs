@@ -9,7 +9,7 @@ use crate::connection::{Connection, ConnectionContext, ConnectionPoll};
 use crate::head::{HttpRequest, Method};
 use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_PATH_SHOWN, HTTP_REQUESTS_SHOWN};
 use crate::response::{
-    ConnectionLine, DateLine, HeaderBytes, HttpResponse, ResponseFraming, ResponseHeader,
+    ConnectionLine, DateHeader, HeaderBytes, HttpResponse, ResponseFraming, ResponseHeader,
     StatusCode,
 };
 use alloc::boxed::Box;
@@ -37,7 +37,7 @@ const ROUND_DURATION: Duration = Duration::from_millis(1);
 pub struct HttpServer {
     /// Source of the `Date` header.
     pub clock: WallClock,
-    date: DateLine,
+    date: DateHeader,
     slots: Slots,
     counters: ServerCounters,
     records: Box<Ring<RequestRecord, HTTP_REQUESTS_SHOWN>>,
@@ -62,7 +62,7 @@ impl HttpServer {
         spare.resize_with(HTTP_CONNECTIONS_MAX, Connection::spare);
         Self {
             clock: WallClock::default(),
-            date: DateLine::default(),
+            date: DateHeader::default(),
             slots: Slots {
                 ports,
                 connections: Vec::with_capacity(HTTP_CONNECTIONS_MAX),

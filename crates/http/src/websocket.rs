@@ -45,7 +45,7 @@ impl<'a> WebSocketHandshake<'a> {
 
     /// Builds the handshake response, selecting `protocol` if the client offered it. Returns `None` if the request is
     /// not a WebSocket handshake.
-    pub fn accept_response(&self, protocol: &str) -> Option<String> {
+    pub fn upgrade_response(&self, protocol: &str) -> Option<String> {
         let is_upgrade = self.upgrade?.eq_ignore_ascii_case(b"websocket") && self.version? == b"13";
         let key = self.key.filter(|key| is_upgrade && key.len() == 24)?;
         let digest = Sha1::digest([key, b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"].concat());
@@ -54,12 +54,16 @@ impl<'a> WebSocketHandshake<'a> {
         if self.offered_protocols().any(|it| it == protocol.as_bytes()) {
             head.extend(["Sec-WebSocket-Protocol: ", protocol, "\r\n"]);
         }
-        head.extend(["Sec-WebSocket-Accept: ", &base64(&digest), "\r\n\r\n"]);
+        head.extend([
+            "Sec-WebSocket-Accept: ",
+            &encode_base64(&digest),
+            "\r\n\r\n",
+        ]);
         Some(head)
     }
 }
 
-pub fn base64(bytes: &[u8]) -> String {
+pub fn encode_base64(bytes: &[u8]) -> String {
     Base64::encode_string(bytes)
 }
 

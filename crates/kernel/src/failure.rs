@@ -107,7 +107,7 @@ pub fn on_exception(frame: &TrapFrame) -> ! {
         true => "protection violation",
         false => "not mapped",
     };
-    let region = memory::explain(address);
+    let region = memory::classify_address(address);
     report_and_end(
         format_args!("{name}: {access} {address:#x}, {region}; {cause}"),
         &fault,

@@ -66,7 +66,7 @@ impl Attachment {
     /// Whether the session can wait until the next round.
     fn may_skip(self, session: &ShellSession, cx: &KernelContext) -> bool {
         let is_skipped = match self {
-            Self::Machine(_) => !cx.ends_round(),
+            Self::Machine(_) => !cx.is_end_of_round(),
             Self::Subsystem(..) => self.is_idle(cx),
         };
         is_skipped && session.is_idle()
@@ -152,7 +152,7 @@ impl Kernel {
             now = self.record_phase(index, now);
         }
         self.cx.end_tick();
-        self.cx.skip_pauses(now);
+        self.cx.extend_timeouts_after_pause(now);
         let polls_at = self.cx.polls_at.take();
         if polls_at.is_none() && self.cx.machine.prepare_sleep(now) {
             return Some(now);
@@ -183,7 +183,7 @@ impl Kernel {
         if used > phase.budget {
             phase.overruns += 1;
             let (used, budget) = (used.as_nanos(), phase.budget.as_nanos());
-            let trace = self.cx.trace();
+            let trace = self.cx.trace_ring();
             trace.push(now, 0, TraceEventKind::SlowTick, used, budget);
         }
         now
@@ -192,12 +192,12 @@ impl Kernel {
     /// Polls devices and delivers their input: disk completions, frames and keys.
     fn sense(&mut self) {
         let now = self.cx.now();
-        self.cx.skip_pauses(now);
+        self.cx.extend_timeouts_after_pause(now);
         self.cx.machine.poll_devices(now);
         if self.cx.machine.take_power_button() {
             self.cx.on_power_button();
         }
-        self.cx.deliver_jobs();
+        self.cx.deliver_job_results();
         self.cx.for_each_awake(|it, cx| it.receive(cx));
         if !self.cx.accepts_commands() {
             return;
@@ -223,7 +223,7 @@ impl Kernel {
 
     /// Runs background tasks and shell commands.
     fn shell(&mut self) {
-        self.cx.step_background();
+        self.cx.poll_background_tasks();
         // A line that arrives in this tick runs in the next one.
         if all_sessions(&self.sessions, &self.remotes).any(ShellSession::may_run) {
             self.snapshot_sessions();
@@ -259,7 +259,8 @@ impl Kernel {
                 && let Attachment::Machine(index) = attachment
                 && let Some(by) = Subject::console(*index)
             {
-                self.cx.for_each(|it, cx| it.on_line(cx, by, line));
+                self.cx
+                    .for_each_subsystem(|it, cx| it.on_line(cx, by, line));
             }
         }
     }

@@ -100,7 +100,7 @@ fn objects(catalog: &Catalog) -> impl Iterator<Item = ObjectStoreResult<(Vec<Chu
 }
 
 /// The extent of the object, part or pending write that contains `chunk`.
-pub fn object_at(catalog: &Catalog, chunk: u64) -> ObjectStoreResult<Option<ChunkExtent>> {
+pub fn extent_at(catalog: &Catalog, chunk: u64) -> ObjectStoreResult<Option<ChunkExtent>> {
     for record in objects(catalog) {
         if let Some(extent) = record?.0.iter().find(|it| it.chunks().contains(&chunk)) {
             return Ok(Some(*extent));

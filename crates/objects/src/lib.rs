@@ -59,7 +59,7 @@ limits! {
     DISTSTORE_SHARDS = 256;
     /// The maximum number of distributed volumes. It equals the limit on local volumes.
     DISTSTORE_VOLUMES_MAX = 32;
-    /// The maximum number of concurrent chunk reads per node, and likewise of writes. Others wait.
+    /// The maximum number of concurrent client chunk reads per node, and likewise of writes. Others wait.
     DISTSTORE_TRANSFERS_MAX = 8;
     /// The maximum number of requests from other nodes that a replica serves at once. Others are retried.
     DISTSTORE_SERVED_MAX = 64;

@@ -119,7 +119,7 @@ impl ObjectName {
             .ok_or(ObjectStoreError::NoBucket)
     }
 
-    pub fn find(&self, catalog: &Catalog) -> ObjectStoreResult<ObjectRecord> {
+    pub fn find_record(&self, catalog: &Catalog) -> ObjectStoreResult<ObjectRecord> {
         self.check_bucket(catalog)?;
         catalog::get_record(catalog, &self.catalog_field())?.ok_or(ObjectStoreError::NoObject)
     }
@@ -162,14 +162,14 @@ impl ObjectName {
 
 /// Selects one page of a listing.
 #[derive(Default)]
-pub struct ListingPage<'a> {
+pub struct ListingQuery<'a> {
     pub prefix: &'a str,
     pub delimiter: &'a str,
     pub after: &'a str,
     pub limit: usize,
 }
 
-impl ListingPage<'_> {
+impl ListingQuery<'_> {
     /// Returns the first names below `folder`, and whether more follow. Each name comes with its record, or with `None`
     /// if it is a common prefix.
     pub fn list<'a>(
@@ -383,7 +383,7 @@ impl ObjectNode {
 
     pub async fn find_object(&self, name: ObjectName) -> ObjectStoreResult<ObjectRecord> {
         self.catalog
-            .look_up(move |catalog| name.find(catalog))
+            .look_up(move |catalog| name.find_record(catalog))
             .await
     }
 

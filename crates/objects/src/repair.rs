@@ -7,7 +7,7 @@
 //! Replicas only pull data. An unacknowledged write may exist on a single replica, so a comparison that omitted a
 //! replica is repeated once all replicas are up.
 
-use crate::catalog::{SpaceMap, object_at};
+use crate::catalog::{SpaceMap, extent_at};
 use crate::chunk::{CHUNK_BLOCKS, ChunkSpan, stripes};
 use crate::map::{ReplicaMove, ShardMember};
 use crate::node::ObjectNode;
@@ -297,7 +297,7 @@ impl Repairer {
         let object = self
             .node
             .catalog
-            .look_up(move |catalog| object_at(catalog, chunk));
+            .look_up(move |catalog| extent_at(catalog, chunk));
         let (object, map) = (object.await.ok()?, self.node.map());
         let mut volumes = map.volumes.values();
         Some(match object {

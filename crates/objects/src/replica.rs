@@ -21,7 +21,7 @@ use rayos_base::task::LocalSemaphore;
 use rayos_base::time::{Duration, Instant};
 
 /// Maximum number of concurrent disk requests; each holds a chunk in memory.
-pub const LOCKS_MAX: usize = 12;
+pub const CHUNK_LOCKS_MAX: usize = 12;
 /// The delay before a damaged chunk is repaired. It lets any write that this replica has acknowledged reach a majority
 /// first.
 const REPAIR_AFTER: Duration = ROUND_TIMEOUT.saturating_add(Duration::from_secs(1));
@@ -143,7 +143,7 @@ impl LocalReplica<'_> {
             let is_disjoint = locks
                 .iter()
                 .all(|(it, _)| it.end <= chunks.start || chunks.end <= it.start);
-            (is_disjoint && locks.len() < LOCKS_MAX)
+            (is_disjoint && locks.len() < CHUNK_LOCKS_MAX)
                 .then(|| locks.push((chunks.clone(), Rc::downgrade(&held))))
         };
         let locked = self.node.tasks.timeout(ROUND_TIMEOUT, is_free);

@@ -52,7 +52,7 @@ impl BootImage {
                 let header = GptHeader::parse(sector(1)?.first_chunk()?, 1, facts.sectors).ok()?;
                 let table = PartitionTable::parse(&header, sector(2)?).ok()?;
                 let boot = table
-                    .find(EFI_SYSTEM)
+                    .find_by_kind(EFI_SYSTEM)
                     .filter(|it| it.first == PRIMARY_SECTORS)?;
                 let volume = sector(boot.first)?;
                 LABELS_AT

@@ -30,7 +30,7 @@ use rayos_base::limits::DISKS_MAX;
 use rayos_base::oneshot::Sender;
 use rayos_base::prng::Prng;
 use rayos_base::report::Report;
-use rayos_base::task::{LocalBoxFuture, poll_once, until};
+use rayos_base::task::{LocalBoxFuture, poll_once, wait_until};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::limits::IO_REQUESTS_MAX;
 use rayos_block::region::DiskRegion;
@@ -133,7 +133,7 @@ impl DiskLayouts {
                 (disk, code, Some(find_source_image(&self.shared, disk)?))
             }
         };
-        let facts = io.facts(disk).ok_or(rayos_block::UNPLUGGED)?;
+        let facts = io.facts(disk).ok_or(rayos_block::UNPLUGGED_MESSAGE)?;
         if self.job.is_some() {
             return Err(Self::BUSY);
         }
@@ -323,7 +323,7 @@ impl LayoutJob {
             let must_restart = || {
                 shared.is_outdated.get() || shared.facts.get() != Some(facts) || reply.is_closed()
             };
-            until(|| shared.is_queue_empty.get() || must_restart()).await;
+            wait_until(|| shared.is_queue_empty.get() || must_restart()).await;
             if !must_restart() {
                 // From here on, formatting completes even if the caller goes away.
                 self.write_layout(&layout).await?;

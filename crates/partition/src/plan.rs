@@ -85,9 +85,9 @@ impl DiskLayout {
             |each: &&GptPartition| each.kind == EXCHANGE && each.name.as_str() == EXCHANGE_NAME;
         Some(Self {
             exchange: region(table.partitions.iter().find(is_exchange)?),
-            log: region(table.find(LOG)?),
-            pool: region(table.find(POOL)?),
-            updates: table.find(UPDATES).map(region),
+            log: region(table.find_by_kind(LOG)?),
+            pool: region(table.find_by_kind(POOL)?),
+            updates: table.find_by_kind(UPDATES).map(region),
         })
     }
 
@@ -150,12 +150,12 @@ impl DiskLayout {
 pub fn log_setup(layout: &DiskLayout, area: &LogArea) -> LogSetup {
     let region = layout.log_area(area);
     let id = match *area == LogArea::VOLUMES {
-        true => LogId::of_volumes(region.disk),
-        false => LogId::of(area),
+        true => LogId::for_volume_log(region.disk),
+        false => LogId::for_area(area),
     };
     match area.is_large {
-        true => LogSetup::large(id, region),
-        false => LogSetup::small(id, region),
+        true => LogSetup::for_large_records(id, region),
+        false => LogSetup::for_small_records(id, region),
     }
 }
 

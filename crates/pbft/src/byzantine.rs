@@ -74,7 +74,7 @@ impl ByzantineInjector {
         let signers = config
             .colluders
             .iter()
-            .filter_map(|it| epoch.members.signer(*it));
+            .filter_map(|it| epoch.members.signer_of(*it));
         Self {
             me: bft.me,
             sizes: epoch.members.sizes(),

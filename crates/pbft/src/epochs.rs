@@ -63,7 +63,7 @@ impl Bft {
         let mut epochs = self.epochs.clone();
         epochs.push(last.clone());
         let first = epochs.current().first.clone();
-        let me = epochs.current().signer(&self.start.own);
+        let me = epochs.current().signer_of(&self.start.own);
         let mut ledger = mem::take(&mut self.ledger);
         ledger.skip_to(first.clone());
         let mut next = RecoveredReplica::new(epochs, ledger);
@@ -129,7 +129,7 @@ impl LedgerEpoch {
     }
 
     /// Returns the member's index, or `NON_MEMBER` if no member has both this node ID and this key.
-    pub fn signer(&self, member: &LedgerMember) -> Signer {
+    pub fn signer_of(&self, member: &LedgerMember) -> Signer {
         let index = self.members.list().iter().position(|it| it == member);
         index.map_or(Signer::NON_MEMBER, |index| Signer(index as u8))
     }
@@ -140,7 +140,7 @@ impl LedgerEpoch {
             .agreed_change
             .and_then(|it| it.apply(&self.members).ok());
         let members = members.unwrap_or_else(|| self.members.clone());
-        let number = |member| last.last_number(self.signer(member));
+        let number = |member| last.last_request_number(self.signer_of(member));
         let state = LedgerState {
             numbers: members.list().iter().map(number).collect(),
             epoch: self.number().saturating_add(1),
@@ -240,7 +240,9 @@ impl LedgerMemberChange {
                 list.push(new);
             }
             Self::Remove(node) => {
-                let signer = members.signer(node).ok_or(BftError::NoSuchMember(node))?;
+                let signer = members
+                    .signer_of(node)
+                    .ok_or(BftError::NoSuchMember(node))?;
                 list.remove(signer.index());
             }
         }

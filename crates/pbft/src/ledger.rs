@@ -31,7 +31,7 @@ impl DecidedBatch {
     fn bytes(&self) -> usize {
         let signatures = 65 * self.checkpoint.proof.0.len();
         let consents = 70 * self.before.consents.len();
-        self.batch.bytes() + signatures + consents + 16 * self.before.numbers.len() + 256
+        self.batch.size_bytes() + signatures + consents + 16 * self.before.numbers.len() + 256
     }
 }
 
@@ -148,7 +148,7 @@ impl LedgerState {
     }
 
     /// The request number of the last entry by `author`.
-    pub fn last_number(&self, author: Signer) -> u64 {
+    pub fn last_request_number(&self, author: Signer) -> u64 {
         self.numbers.get(author.index()).copied().unwrap_or(0)
     }
 

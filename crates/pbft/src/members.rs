@@ -57,12 +57,12 @@ impl LedgerMembers {
         QuorumSizes::of(self.list.len())
     }
 
-    pub fn signer(&self, node: u8) -> Option<Signer> {
+    pub fn signer_of(&self, node: u8) -> Option<Signer> {
         let index = self.list.iter().position(|member| member.node == node)?;
         Some(Signer(index as u8))
     }
 
-    pub fn node(&self, signer: Signer) -> Option<u8> {
+    pub fn node_of(&self, signer: Signer) -> Option<u8> {
         Some(self.list.get(signer.index())?.node)
     }
 

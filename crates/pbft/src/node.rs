@@ -104,7 +104,7 @@ impl BftNode {
         bytes: &[u8],
     ) -> Result<(), DecodeError> {
         let bft = &mut self.bft;
-        let from = bft.epochs.current().members.signer(node);
+        let from = bft.epochs.current().members.signer_of(node);
         let Some(from) = from.filter(|from| *from != bft.me && bft.is_active()) else {
             return Ok(());
         };
@@ -194,7 +194,7 @@ impl BftNode {
         let tag = self.bft.keys.tag(self.bft.me, to, message);
         let envelope = BftEnvelope::Authenticated(epoch.number(), tag, message).to_bytes();
         self.ready
-            .extend(epoch.members.node(to).zip(Some(envelope)));
+            .extend(epoch.members.node_of(to).zip(Some(envelope)));
     }
 
     /// The next message to send, with its destination. Receivers request lost messages again.

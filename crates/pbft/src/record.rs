@@ -194,7 +194,7 @@ impl BftRecovery {
         self.accepted.retain(|it| it.1 > newest.sequence);
         self.prepared.retain(|it| it.sequence > newest.sequence);
         self.requests
-            .retain(|it| it.number > newest.last_number(it.author));
+            .retain(|it| it.number > newest.last_request_number(it.author));
         Ok(())
     }
 

@@ -161,7 +161,7 @@ impl LedgerEntry {
 impl Bft {
     pub(crate) fn resume(recovered: RecoveredReplica, start: BftStartup, now: Instant) -> Self {
         let epoch = recovered.epochs.current();
-        let (me, members) = (epoch.signer(&start.own), epoch.members.list().len());
+        let (me, members) = (epoch.signer_of(&start.own), epoch.members.list().len());
         let mut bft = Self {
             me,
             sizes: (start.settings.sizes)(members),
@@ -211,7 +211,7 @@ impl Bft {
     }
 
     /// Submits an entry to the ledger and returns this member's request number for it.
-    pub fn append(&mut self, now: Instant, text: &[u8]) -> Result<u64, BftError> {
+    pub fn append_entry(&mut self, now: Instant, text: &[u8]) -> Result<u64, BftError> {
         match Consent::parse(text) {
             // Reject text that would be read as consent. Otherwise an outsider could change the membership by
             // submitting such text through an application on every node.
@@ -234,7 +234,7 @@ impl Bft {
         if text.len() > BFT_TEXT_BYTES_MAX {
             return Err(BftError::TooLong);
         }
-        let executed = self.state.last_number(self.me);
+        let executed = self.state.last_request_number(self.me);
         let number = self.requests.last_number(self.me);
         let number = number.unwrap_or_default().max(executed) + 1;
         let request = LedgerRequest::new(self.me, number, text.into(), &*self.keys);
@@ -448,7 +448,7 @@ impl Bft {
                 if state.apply_request(request) && state.entries >= first {
                     entries.push(LedgerEntry {
                         entry: state.entries,
-                        node: members.node(request.author).unwrap_or_default(),
+                        node: members.node_of(request.author).unwrap_or_default(),
                         request: request.clone(),
                         decided: decided.clone(),
                     });
@@ -473,7 +473,7 @@ impl Bft {
 
     /// How many entries of a member are in the ledger.
     pub fn entry_count_of(&self, author: Signer) -> u64 {
-        self.ledger.newest().state.last_number(author)
+        self.ledger.newest().state.last_request_number(author)
     }
 }
 

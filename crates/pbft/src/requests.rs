@@ -135,9 +135,9 @@ impl RequestPool {
             for (own, last) in self.waiting.iter().zip(&mut numbers) {
                 let next = own.get(&(*last + 1)).map(|waiting| &waiting.request);
                 if let Some(next) = next
-                    && bytes + next.bytes() <= BFT_BATCH_BYTES
+                    && bytes + next.size_bytes() <= BFT_BATCH_BYTES
                 {
-                    bytes += next.bytes();
+                    bytes += next.size_bytes();
                     *last += 1;
                     batch.push(next.clone());
                 }
@@ -199,7 +199,7 @@ impl LedgerRequest {
         last.map(|last| *last = self.number).is_some()
     }
 
-    pub fn bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         FRAME_BYTES + self.text.len()
     }
 
@@ -257,8 +257,8 @@ impl RequestBatch {
         self.digest
     }
 
-    pub fn bytes(&self) -> usize {
-        self.requests.iter().map(LedgerRequest::bytes).sum()
+    pub fn size_bytes(&self) -> usize {
+        self.requests.iter().map(LedgerRequest::size_bytes).sum()
     }
 
     pub fn emit(&self, out: &mut WireWriter<'_>) {
@@ -270,7 +270,7 @@ impl RequestBatch {
         let count = reader.u32()?;
         let one = || LedgerRequest::parse(reader);
         let batch = Self::new(parse_list(count, BFT_BATCH_BYTES / FRAME_BYTES, one)?);
-        match batch.bytes() <= BFT_BATCH_BYTES {
+        match batch.size_bytes() <= BFT_BATCH_BYTES {
             true => Ok(batch),
             false => Err(DecodeError::Malformed),
         }

@@ -74,7 +74,7 @@ impl Statement {
     }
 
     /// Returns the bytes to sign. They include `ledger`, so the signature is not valid for any other ledger.
-    pub fn bytes(&self, ledger: &Digest) -> [u8; STATEMENT_BYTES] {
+    pub fn bytes_to_sign(&self, ledger: &Digest) -> [u8; STATEMENT_BYTES] {
         let mut bytes = [0; STATEMENT_BYTES];
         let (view, sequence) = (self.view.to_le_bytes(), self.sequence.to_le_bytes());
         let kind = [self.kind as u8];

@@ -251,7 +251,7 @@ impl Bft {
     fn enter(&mut self, installed: InstalledView) {
         self.view = installed.new.view;
         self.phase = ViewPhase::Normal;
-        self.view_start = ViewStart::of(&installed.changes);
+        self.view_start = ViewStart::from_changes(&installed.changes);
         self.installed_view = Some(installed);
         self.pending_view = None;
         self.record_view();
@@ -475,7 +475,7 @@ pub struct ViewStart {
 impl ViewStart {
     /// Derives the start of a view from `changes`. Batches that may have been decided keep their sequence numbers, and
     /// empty batches fill the gaps.
-    pub fn of(changes: &[Arc<ViewChange>]) -> Self {
+    pub fn from_changes(changes: &[Arc<ViewChange>]) -> Self {
         let base = changes.iter().map(|it| it.checkpoint.state.sequence);
         let base = base.max().unwrap_or_default();
         let prepared = || changes.iter().flat_map(|it| &it.prepared);

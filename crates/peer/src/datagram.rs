@@ -141,7 +141,7 @@ impl<'a> ClusterDatagram<'a> {
     }
 
     /// Encodes the datagram and appends its MAC. Do not use this for a `Sealed` datagram.
-    pub fn sign(&self, key: &Key) -> Vec<u8, CONTROL_BYTES_MAX> {
+    pub fn to_signed_bytes(&self, key: &Key) -> Vec<u8, CONTROL_BYTES_MAX> {
         let mut bytes = Vec::new();
         self.emit(&mut bytes);
         let tag = mac(key, &bytes).finalize().into_bytes();
@@ -288,7 +288,7 @@ mod tests {
             let mut bytes: Vec<u8, 64> = Vec::new();
             repr.emit(&mut bytes);
             assert_eq!(&bytes[..], golden);
-            let signed = repr.sign(&[7; 32]);
+            let signed = repr.to_signed_bytes(&[7; 32]);
             let is_sealed = matches!(body, DatagramBody::Sealed { .. });
             assert_eq!(
                 ClusterDatagram::parse(if is_sealed { golden } else { &signed }),

@@ -236,7 +236,7 @@ impl JoinHandshake {
             initiation: &self.initiation,
         };
         let (from, to) = (self.node, ANY_NODE);
-        Some(ClusterDatagram { from, to, body }.sign(&self.token.key()))
+        Some(ClusterDatagram { from, to, body }.to_signed_bytes(&self.token.key()))
     }
 
     /// Handles an untrusted datagram.

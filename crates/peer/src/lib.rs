@@ -387,7 +387,7 @@ impl ClusterTransport {
             to: node,
             body,
         }
-        .sign(&key);
+        .to_signed_bytes(&key);
         // If the queue is full, the datagram counts as lost and a retry follows.
         let _ = self.control_queue.push((to, datagram));
     }

@@ -214,7 +214,7 @@ impl ClusterTransport {
     }
 
     /// The smoothed round-trip time; `None` for an unreachable node.
-    pub fn round_trip(&self, node: u8) -> Option<Duration> {
+    pub fn round_trip_time(&self, node: u8) -> Option<Duration> {
         let peer = self.peer(node)?;
         let round_trip = peer.send_queue.round_trip.smoothed();
         round_trip.filter(|_| peer.has_joined)

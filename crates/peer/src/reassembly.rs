@@ -61,7 +61,7 @@ impl MessageReassembler {
         let total = fragment.total as usize;
         let inbox = &mut self.inboxes[fragment.channel as usize];
         // A short message must not stay in `partial`, which has room only for the long ones.
-        if inbox.space() == 0 && fragment_count(total) == 1 {
+        if inbox.free_space() == 0 && fragment_count(total) == 1 {
             return None;
         }
         let known = |part: &Incomplete| (part.from, part.number) == (from, fragment.message);
@@ -81,7 +81,7 @@ impl MessageReassembler {
         };
         let part = &mut self.partial[index];
         let missing = part.missing & !(1 << fragment.index);
-        if missing == 0 && inbox.space() == 0 {
+        if missing == 0 && inbox.free_space() == 0 {
             return None;
         }
         let target = part.message.bytes_mut();

@@ -100,7 +100,7 @@ impl PeerSendQueue {
     }
 
     pub(crate) fn has_space(&self) -> bool {
-        self.queue.space() > 0
+        self.queue.free_space() > 0
     }
 
     /// Queues a message; the queue must not be full.

@@ -15,7 +15,7 @@
 //!
 //! let ring = SharedMemory::allocate(4096).unwrap();
 //! assert!(write_as_device(ring.device_address() + 2, &[0x34, 0x12]));
-//! assert_eq!(ring.acquire_u16(2), 0x1234);
+//! assert_eq!(ring.read_u16_acquire(2), 0x1234);
 //! ```
 #![cfg_attr(target_os = "none", no_std)]
 

@@ -62,7 +62,7 @@ pub(crate) fn contexts() -> impl Iterator<Item = SecurityContext> {
             uid: id,
             gid: if is_trusted { 0 } else { id },
         },
-        capabilities: CapabilityBits::of(capabilities),
+        capabilities: CapabilityBits::from_set(capabilities),
         is_trusted,
     };
     let [kernel, operator, api, visitor, load] = CONTEXT_NAMES;
@@ -91,7 +91,7 @@ fn tenant(number: usize) -> SecurityContext {
         name: Name::format(format_args!("tenant-{number}")),
         level: SensitivityLevel::Private,
         owner: Owner { uid: id, gid: id },
-        capabilities: CapabilityBits::of(DEVICES),
+        capabilities: CapabilityBits::from_set(DEVICES),
         is_trusted: false,
     }
 }

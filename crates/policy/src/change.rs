@@ -4,7 +4,7 @@
 
 use crate::context::{
     CapabilityBits, ContextId, Owner, SecurityContext, SensitivityLevel, Transition,
-    check_escalation, is_context_name,
+    check_escalation, is_valid_context_name,
 };
 use crate::limits::POLICY_RULES_MAX;
 use crate::object::{Label, Name, Object, ObjectName, Verb, command_name};
@@ -208,7 +208,7 @@ impl Policy {
     }
 
     fn create_context(&mut self, spec: NewContext) -> Result<Undo, PolicyError> {
-        if !is_context_name(&spec.name) {
+        if !is_valid_context_name(&spec.name) {
             return Err(PolicyError::NotAContextName);
         }
         let is_subject = Subject::parse(&spec.name).is_some();

@@ -37,7 +37,7 @@ impl ContextId {
 pub struct CapabilityBits(pub u64);
 
 impl CapabilityBits {
-    pub const fn of(set: CapabilitySet) -> Self {
+    pub const fn from_set(set: CapabilitySet) -> Self {
         Self(set.bits() as u64)
     }
 
@@ -96,7 +96,7 @@ pub struct SecurityContext {
 }
 
 /// Whether `name` starts with a letter and contains only lower-case letters, digits, `-`, `_` and `.`.
-pub fn is_context_name(name: &str) -> bool {
+pub fn is_valid_context_name(name: &str) -> bool {
     let is_valid = |byte: u8| {
         byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_' | b'.')
     };

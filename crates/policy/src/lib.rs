@@ -52,7 +52,7 @@ pub use change::{NewContext, PolicyChange};
 pub use change::{PolicyError, PolicyTable};
 pub use context::SensitivityLevel;
 pub use context::Transition;
-pub use context::{CapabilityBits, ContextId, Owner, SecurityContext, is_context_name};
+pub use context::{CapabilityBits, ContextId, Owner, SecurityContext, is_valid_context_name};
 pub use decision::{Decision, DecisionReason, Explanation, PolicyStage};
 pub use object::{Label, Party, PermissionMode};
 pub use object::{Name, Object, ObjectClass, ObjectName, command_name};
@@ -110,7 +110,7 @@ pub struct PolicyCounts {
 }
 
 impl PolicyCounts {
-    pub fn checks(&self) -> u64 {
+    pub fn check_count(&self) -> u64 {
         self.by_effect.iter().sum()
     }
 }

@@ -212,7 +212,7 @@ impl Label {
     /// All subjects except the owner count as "others". They may `look` at commands, and may use a device if they hold
     /// its capability. Devices and storage are private, because they carry tenant data. Network addresses are internal,
     /// because data sent there has left the tenant.
-    pub const fn of_class(class: ObjectClass) -> Self {
+    pub const fn default_for(class: ObjectClass) -> Self {
         let (level, mode) = match class {
             ObjectClass::Command => (SensitivityLevel::Internal, 0o775),
             ObjectClass::Device => (SensitivityLevel::Private, 0o777),
@@ -273,7 +273,7 @@ impl PermissionMode {
     }
 
     /// The permission that a verb needs: `r`, `w` or `x`.
-    pub const fn letter(verb: Verb) -> char {
+    pub const fn required_letter(verb: Verb) -> char {
         match verb {
             Verb::Look | Verb::Read => 'r',
             Verb::Write | Verb::Create | Verb::Delete | Verb::Administer => 'w',
@@ -283,7 +283,7 @@ impl PermissionMode {
 
     /// Whether the mode allows the verb for this party.
     pub(crate) const fn allows(self, party: Party, verb: Verb) -> bool {
-        let bit = match Self::letter(verb) {
+        let bit = match Self::required_letter(verb) {
             'r' => 0o4,
             'w' => 0o2,
             _ => 0o1,
@@ -343,7 +343,7 @@ impl Labels {
 
     /// The object's own label, or the default of its class.
     pub(crate) fn of(&self, object: &Object<'_>) -> Label {
-        self.get(object).unwrap_or(Label::of_class(object.class))
+        self.get(object).unwrap_or(Label::default_for(object.class))
     }
 
     /// Sets an object's label, and returns its previous label.

@@ -4,7 +4,7 @@
 //! completions for a partial rule.
 
 use crate::builtin;
-use crate::context::{SensitivityLevel, is_context_name, parse_id};
+use crate::context::{SensitivityLevel, is_valid_context_name, parse_id};
 use crate::limits::{POLICY_NAME_MAX, POLICY_RULES_MAX};
 use crate::object::{Name, ObjectClass, Verb, VerbSet, is_name_byte};
 use crate::rule::{Effect, NamePattern, ObjectPattern, Rule, SubjectPattern};
@@ -95,7 +95,7 @@ fn parse_subject(word: &str) -> Result<SubjectPattern, PolicySyntaxError> {
     }
     let (name, is_prefix) = split_star(word);
     let is_wildcard = name.is_empty() && is_prefix;
-    if !is_wildcard && !is_context_name(name) {
+    if !is_wildcard && !is_valid_context_name(name) {
         return Err(PolicySyntaxError::InvalidSubject(excerpt(word)));
     }
     Ok(SubjectPattern::Context(NamePattern {

@@ -188,7 +188,7 @@ impl Backend {
     pub(crate) fn on_response(&mut self, now: Instant, latency: Duration) {
         self.counters.requests += 1;
         self.counters.latency.add(latency);
-        self.rate.add(now);
+        self.rate.record_event(now);
     }
 
     /// Records that a connection has ended.

@@ -162,11 +162,11 @@ impl BackendGroup {
         &self.backends
     }
 
-    pub const fn high_water(&self) -> usize {
+    pub const fn peak_backend_count(&self) -> usize {
         self.high_water
     }
 
-    pub fn get(&mut self, id: BackendId) -> Option<&mut Backend> {
+    pub fn backend_mut(&mut self, id: BackendId) -> Option<&mut Backend> {
         self.backends.iter_mut().find(|it| it.id == id)
     }
 
@@ -214,7 +214,7 @@ impl BackendGroup {
         if stick > Duration::ZERO {
             self.affinity.record(now, client, id);
         }
-        let backend = self.get(id)?;
+        let backend = self.backend_mut(id)?;
         backend.open += 1;
         backend.breaker.on_attempt(now);
         Some(id)
@@ -233,7 +233,7 @@ impl BackendGroup {
 
     /// Records that a back end accepted a connection or responded.
     pub fn on_success(&mut self, now: Instant, id: BackendId) {
-        if let Some(backend) = self.get(id)
+        if let Some(backend) = self.backend_mut(id)
             && backend.breaker.on_success()
         {
             backend.on_health_change(now, None);
@@ -242,7 +242,7 @@ impl BackendGroup {
 
     /// Records a failed connection or request.
     pub fn on_failure(&mut self, now: Instant, id: BackendId, problem: &str) {
-        if let Some(backend) = self.get(id)
+        if let Some(backend) = self.backend_mut(id)
             && backend.breaker.on_failure(now)
         {
             backend.on_health_change(now, Some(problem));
@@ -251,7 +251,7 @@ impl BackendGroup {
 
     /// Records that an attempt has failed and that its connection is closed.
     pub fn on_refused(&mut self, now: Instant, id: BackendId, problem: &str) {
-        if let Some(backend) = self.get(id) {
+        if let Some(backend) = self.backend_mut(id) {
             backend.counters.refused += 1;
             backend.on_connection_closed();
         }
@@ -259,10 +259,10 @@ impl BackendGroup {
     }
 
     /// Starts the health checks that are due, and collects the results of those that have finished.
-    pub fn poll_checks(&mut self, now: Instant, streams: &mut dyn Streams) {
+    pub fn poll_health_checks(&mut self, now: Instant, streams: &mut dyn Streams) {
         self.remove_drained();
         if self.policy.check == HealthCheck::None {
-            return self.end_checks(streams);
+            return self.cancel_health_checks(streams);
         }
         self.abandoned
             .drain(..)
@@ -318,7 +318,7 @@ impl BackendGroup {
                 backend.open,
                 counters.connections,
                 counters.requests,
-                backend.rate.per_s(now),
+                backend.rate.per_second(now),
                 counters.latency.quantile_per_mille(500),
                 counters.latency.quantile_per_mille(990),
                 counters.refused,
@@ -329,7 +329,7 @@ impl BackendGroup {
     }
 
     /// Closes the connections of all health checks, and discards the checks' results.
-    pub fn end_checks(&mut self, streams: &mut dyn Streams) {
+    pub fn cancel_health_checks(&mut self, streams: &mut dyn Streams) {
         self.abandoned
             .drain(..)
             .for_each(|probe| probe.abort(streams));
@@ -517,7 +517,7 @@ mod tests {
             let (mut group, mut streams) = (group(1..=1), MemoryStreams::default());
             streams.is_reachable = is_reachable;
             for minute in 0..9 {
-                group.poll_checks(at(60 * minute), &mut streams);
+                group.poll_health_checks(at(60 * minute), &mut streams);
                 assert_eq!(group.backends()[0].health.is_healthy, is_reachable);
                 streams.is_full = true;
             }
@@ -554,7 +554,10 @@ mod tests {
             assert_ne!(group.choose(at(1), 0, &[]), Some(id));
         }
         for id in open {
-            group.get(id).expect("it is there").on_connection_closed();
+            group
+                .backend_mut(id)
+                .expect("it is there")
+                .on_connection_closed();
         }
         assert_eq!(group.backends()[0].state(at(1)), BackendState::Offline);
         assert_eq!(group.remove(end(1)), Ok(()));
@@ -576,7 +579,10 @@ mod tests {
         let mut group = group(1..=BACKENDS_MAX as u16);
         assert_eq!(group.add(end(1), 1), Err(DUPLICATE));
         assert_eq!(group.add(end(99), 1), Err(FULL));
-        assert_eq!((group.refused, group.high_water()), (1, BACKENDS_MAX));
+        assert_eq!(
+            (group.refused, group.peak_backend_count()),
+            (1, BACKENDS_MAX)
+        );
     }
 
     #[test]
@@ -586,11 +592,15 @@ mod tests {
         let mut states = Vec::new();
         for second in 0..8 {
             streams.is_reachable = second > 1;
-            group.poll_checks(at(second), &mut streams);
+            group.poll_health_checks(at(second), &mut streams);
             states.push(group.healthy_count(at(second)));
         }
         assert_eq!(states, [0, 0, 0, 0, 1, 1, 1, 1]);
-        assert_eq!(streams.in_use(), 3, "the servers' ends of three checks");
+        assert_eq!(
+            streams.open_end_count(),
+            3,
+            "the servers' ends of three checks"
+        );
     }
 
     #[test]
@@ -618,10 +628,13 @@ mod tests {
         let mut group = group(1..=1);
         group.policy.check = check;
         let mut streams = MemoryStreams::default();
-        group.poll_checks(at(0), &mut streams);
-        assert_eq!((streams.in_use(), group.remove(end(1))), (2, Ok(())));
-        group.poll_checks(at(0), &mut streams);
-        assert_eq!(streams.in_use(), 1, "the server's end");
+        group.poll_health_checks(at(0), &mut streams);
+        assert_eq!(
+            (streams.open_end_count(), group.remove(end(1))),
+            (2, Ok(()))
+        );
+        group.poll_health_checks(at(0), &mut streams);
+        assert_eq!(streams.open_end_count(), 1, "the server's end");
     }
 
     fn backends(weights: &[u8]) -> Vec<Backend> {

@@ -152,11 +152,11 @@ mod tests {
             (progress.up, progress.down, progress.state),
             (8, 0, PipeState::Open)
         );
-        assert_eq!(streams.take(server), b"question");
+        assert_eq!(streams.take_received(server), b"question");
         assert_eq!(streams.state(server), StreamState::Ended);
         streams.write(server, b"answer");
         assert_eq!(step(&mut streams).state, PipeState::Open);
-        assert_eq!(streams.take(client), b"answer");
+        assert_eq!(streams.take_received(client), b"answer");
         streams.finish(server);
         assert_eq!(step(&mut streams).state, PipeState::Ended);
         assert_eq!(streams.state(client), StreamState::Ended);
@@ -174,7 +174,7 @@ mod tests {
             pipe.step(Instant::ZERO, near, far, &mut streams);
             assert!(sent <= received + 2000, "somebody stores what nobody reads");
             if round % 5 == 0 {
-                received += streams.take(client).len();
+                received += streams.take_received(client).len();
             }
         }
         assert!(received > 100_000);
@@ -190,7 +190,7 @@ mod tests {
         streams.abort(server);
         let progress = pipe.step(Instant::ZERO, near, far, &mut streams);
         assert!(matches!(progress.state, PipeState::Lingering(_)));
-        assert_eq!(streams.take(client), b"half");
+        assert_eq!(streams.take_received(client), b"half");
         let progress = pipe.step(Instant::ZERO, near, far, &mut streams);
         assert_eq!(progress.state, PipeState::Broken);
         assert_eq!(streams.state(client), StreamState::Closed);

@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(probe.step(Instant::ZERO, &mut streams), None);
         assert!(
             streams
-                .take(server)
+                .take_received(server)
                 .starts_with(b"GET /health HTTP/1.1\r\n")
         );
         streams.write(server, response.as_bytes());

@@ -12,7 +12,7 @@ const PROXY: u8 = 0x21;
 pub type ProxyHeader = Vec<u8, HEADER_BYTES_MAX>;
 
 /// Builds the header that precedes the client's bytes.
-pub fn header(client: Endpoint, local: Endpoint) -> ProxyHeader {
+pub fn encode_header(client: Endpoint, local: Endpoint) -> ProxyHeader {
     let mut header = ProxyHeader::new();
     let mut add = |bytes: &[u8]| {
         let added = header.extend_from_slice(bytes);
@@ -50,11 +50,11 @@ mod tests {
             address: address.parse().expect("an address"),
             port,
         };
-        let short = header(end("192.0.2.1", 0x1234), end("10.0.0.9", 80));
+        let short = encode_header(end("192.0.2.1", 0x1234), end("10.0.0.9", 80));
         let expected =
             b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x01\x0a\0\0\x09\x12\x34\0\x50";
         assert_eq!(short[..], expected[..]);
-        let long = header(end("fd00::1", 1), end("fd00::2", 2));
+        let long = encode_header(end("fd00::1", 1), end("fd00::2", 2));
         assert_eq!((long.len(), &long[12..16]), (52, &[0x21, 0x21, 0, 36][..]));
     }
 }

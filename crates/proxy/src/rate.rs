@@ -19,7 +19,7 @@ const fn second_of(now: Instant) -> u64 {
 }
 
 impl EventRate {
-    pub fn add(&mut self, now: Instant) {
+    pub fn record_event(&mut self, now: Instant) {
         let second = second_of(now);
         if self.first.is_none() {
             (self.first, self.newest) = (Some(second), second);
@@ -35,7 +35,7 @@ impl EventRate {
     /// Returns the average number of events per second.
     ///
     /// Returns `None` until the clock has moved past the second that contains the first event.
-    pub fn per_s(&self, now: Instant) -> Option<u64> {
+    pub fn per_second(&self, now: Instant) -> Option<u64> {
         let second = second_of(now);
         let span = (second - self.first?).min(SECONDS);
         let seconds = second - span..second;
@@ -54,14 +54,14 @@ mod tests {
     fn only_the_last_ten_whole_seconds_count() {
         let at = |millis| Instant::ZERO + Duration::from_millis(millis);
         let mut rate = EventRate::default();
-        assert_eq!(rate.per_s(at(5_000)), None);
-        (5_000..8_000).for_each(|millis| rate.add(at(millis)));
-        assert_eq!(rate.per_s(at(5_999)), None);
-        assert_eq!(rate.per_s(at(7_500)), Some(1000));
-        assert_eq!(rate.per_s(at(15_100)), Some(300));
-        assert_eq!(rate.per_s(at(17_100)), Some(100));
-        assert_eq!(rate.per_s(at(18_000)), Some(0));
-        rate.add(at(60_000));
-        assert_eq!(rate.per_s(at(69_999)), Some(0));
+        assert_eq!(rate.per_second(at(5_000)), None);
+        (5_000..8_000).for_each(|millis| rate.record_event(at(millis)));
+        assert_eq!(rate.per_second(at(5_999)), None);
+        assert_eq!(rate.per_second(at(7_500)), Some(1000));
+        assert_eq!(rate.per_second(at(15_100)), Some(300));
+        assert_eq!(rate.per_second(at(17_100)), Some(100));
+        assert_eq!(rate.per_second(at(18_000)), Some(0));
+        rate.record_event(at(60_000));
+        assert_eq!(rate.per_second(at(69_999)), Some(0));
     }
 }

@@ -18,7 +18,7 @@ pub(crate) const NAME_BYTES_MAX: usize = 32;
 pub type Name = Text<NAME_BYTES_MAX>;
 
 /// Parses a name. Only letters, digits and dashes are allowed, so that the name can be part of a host name.
-pub fn name(word: &str) -> Option<Name> {
+pub fn parse_name(word: &str) -> Option<Name> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     let fits = !word.is_empty() && word.len() <= NAME_BYTES_MAX && word.bytes().all(is_valid);
     fits.then(|| Text::truncated(word))
@@ -101,14 +101,14 @@ impl ProxySettings {
     }
 }
 
-pub fn invalid_name(word: &str) -> Failure {
+pub fn invalid_name_error(word: &str) -> Failure {
     Failure::malformed(format_args!(
         "invalid name \"{}\"; use at most 32 letters, digits and -",
         excerpt(word)
     ))
 }
 
-pub fn invalid_address(word: &str) -> Failure {
+pub fn invalid_address_error(word: &str) -> Failure {
     Failure::malformed(format_args!(
         "invalid address \"{}\"; expected ADDRESS:PORT, such as 10.0.2.2:8080",
         excerpt(word)
@@ -144,7 +144,7 @@ pub const SHARED_OPTIONS: &[OptionSpec<ProxySettings>] = choices! { settings, wo
             "cluster" => TlsMode::Cluster,
             _ => TlsMode::Tls(word.into()),
         };
-        rayos_tls::is_server_name(word).then_some(())?;
+        rayos_tls::is_valid_server_name(word).then_some(())?;
     };
     "--timeout" SPAN => settings.timeout = span(word)?;
 };
@@ -274,7 +274,11 @@ mod tests {
         ] {
             assert_eq!(settings(line), None, "{line}");
         }
-        assert!(name("web-1").is_some());
-        assert!(name("").is_none() && name("a.b").is_none() && name(&"a".repeat(33)).is_none());
+        assert!(parse_name("web-1").is_some());
+        assert!(
+            parse_name("").is_none()
+                && parse_name("a.b").is_none()
+                && parse_name(&"a".repeat(33)).is_none()
+        );
     }
 }

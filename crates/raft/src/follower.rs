@@ -188,7 +188,7 @@ impl Raft {
             },
         };
         let next = receiving.snapshot.chunks.len() as u32;
-        let bytes = receiving.snapshot.bytes() + chunk.bytes.len();
+        let bytes = receiving.snapshot.size_bytes() + chunk.bytes.len();
         if chunk.number == next && next < receiving.count && !chunk.bytes.is_empty() {
             if bytes > self.settings.snapshot_bytes_max {
                 self.counters.full += 1;

@@ -124,7 +124,7 @@ impl Raft {
         };
         let next = self.log.last().index;
         leader.peers.retain(|peer| members.contains(peer.member));
-        for config in members.configs() {
+        for config in members.member_configs() {
             if config.member != self.me && leader.peer(config.member).is_none() {
                 leader.peers.push(PeerProgress::new(config.member, next));
             }
@@ -290,7 +290,7 @@ impl Raft {
         let term = self.term();
         let entry = RaftEntry { term, payload };
         let bytes_max = self.settings.log_bytes_max;
-        // Limit the number of uncommitted entries. A later leader must append an entry of its own to commit them, which
+        // Limit the uncommitted entries. A later leader must append an entry of its own to commit them, which
         // it cannot do if the followers' memory is full.
         let (commit, last) = (self.commit, self.log.last().index);
         let is_backlogged = last - commit > RAFT_ENTRIES_MAX as u64 / 4

@@ -69,7 +69,7 @@ pub use message::{
 pub use node::RaftConfig;
 pub use node::{Committed, Raft, RaftStartup};
 pub use persisted::Persisted;
-pub use persistence::AppendRecord;
+pub use persistence::AppendRecordFn;
 pub use persistence::RaftRecovery;
 pub use persistence::{RaftRecord, SnapshotEnd};
 pub use reads::{ReadState, ReadTicket};

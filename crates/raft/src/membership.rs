@@ -82,7 +82,7 @@ impl Membership {
             .then_some(Self { configs })
     }
 
-    pub fn configs(&self) -> &[MemberConfig] {
+    pub fn member_configs(&self) -> &[MemberConfig] {
         &self.configs
     }
 
@@ -208,7 +208,7 @@ impl Membership {
 pub(crate) fn quorum_value(members: &Membership, reached: impl Fn(Member) -> u64) -> u64 {
     let majority = |role: fn(&MemberConfig) -> MemberRole| {
         let mut values: Vec<u64, RAFT_MEMBERS_MAX> = Vec::new();
-        for config in members.configs() {
+        for config in members.member_configs() {
             if role(config) == MemberRole::Voter {
                 let pushed = values.push(reached(config.member));
                 invariant!(pushed.is_ok(), "more voters than members");
@@ -258,7 +258,12 @@ impl Raft {
             config.role == MemberRole::Voter && config.old_role != MemberRole::Voter
         };
         let is_lagging = |config: &&MemberConfig| !leader.has_caught_up(config.member, self.timing);
-        if let Some(config) = members.configs().iter().filter(is_new).find(is_lagging) {
+        if let Some(config) = members
+            .member_configs()
+            .iter()
+            .filter(is_new)
+            .find(is_lagging)
+        {
             return Err(RaftError::Lagging(config.member.node));
         }
         self.try_append(EntryPayload::Members(Arc::new(members)))
@@ -288,7 +293,7 @@ impl Raft {
     pub(crate) fn reject_vote(&mut self, from: Member) {
         let (_, members) = self.log.members_at(self.commit);
         // A node with an empty disk knows no members, so it cannot tell whether the candidate was removed.
-        let is_removed = !members.configs().is_empty() && !members.contains(from);
+        let is_removed = !members.member_configs().is_empty() && !members.contains(from);
         match is_removed {
             true => self.reply(from, RaftMessageBody::Removed(self.commit)),
             false => self.reply(from, RaftMessageBody::Rejected),

@@ -162,7 +162,7 @@ impl Raft {
         Ok(raft)
     }
 
-    pub const fn me(&self) -> Member {
+    pub const fn local_member(&self) -> Member {
         self.me
     }
 
@@ -372,7 +372,11 @@ impl Raft {
     /// Returns how much more memory the log and the snapshots may need, if the state machine holds at most
     /// `state_bytes`.
     pub fn headroom_bytes(&self, state_bytes: u64) -> u64 {
-        let snapshot = self.snapshots.latest.as_ref().map_or(0, |it| it.bytes());
+        let snapshot = self
+            .snapshots
+            .latest
+            .as_ref()
+            .map_or(0, |it| it.size_bytes());
         // The previous snapshot is kept until the next one is complete.
         let bytes_max = self.settings.log_bytes_max as u64 + 2 * state_bytes;
         bytes_max.saturating_sub(self.log.bytes() + snapshot as u64)

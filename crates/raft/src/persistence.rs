@@ -16,7 +16,7 @@ use rayos_wal::Lsn;
 const VERSION: u8 = 1;
 
 /// Appends one record, given in parts, to the WAL. Returns `None` if the WAL cannot take it now.
-pub type AppendRecord<'a> = dyn FnMut(&[&[u8]]) -> Option<Lsn> + 'a;
+pub type AppendRecordFn<'a> = dyn FnMut(&[&[u8]]) -> Option<Lsn> + 'a;
 
 #[derive(Default)]
 pub(crate) struct RaftSnapshots {
@@ -88,7 +88,7 @@ impl SnapshotSave {
 impl Raft {
     /// Passes pending records to `append` until it returns `None`. A message that depends on a record is held back
     /// until `step` gets a token that covers the record.
-    pub fn persist(&mut self, append: &mut AppendRecord<'_>) {
+    pub fn persist(&mut self, append: &mut AppendRecordFn<'_>) {
         let mut scratch = core::mem::take(&mut self.scratch);
         let mut write = |record: &RaftRecord| append(&record.emit_vectored(&mut scratch));
         self.persist_all(&mut write);
@@ -185,11 +185,11 @@ impl Raft {
     }
 
     /// Returns whether memory can hold a new snapshot of size `bytes` in addition to the latest snapshot and `other`.
-    pub fn snapshot_fits_beside(&self, other: &Arc<RaftSnapshot>, bytes: u64) -> bool {
+    pub fn has_room_for_snapshot(&self, other: &Arc<RaftSnapshot>, bytes: u64) -> bool {
         let newest = self
             .latest_snapshot()
             .filter(|newest| !Arc::ptr_eq(newest, other));
-        let others = other.bytes() + newest.map_or(0, |newest| newest.bytes());
+        let others = other.size_bytes() + newest.map_or(0, |newest| newest.size_bytes());
         others as u64 + bytes <= 2 * self.settings.snapshot_bytes_max as u64
     }
 

@@ -168,7 +168,7 @@ impl PeerProgress {
             ProgressState::Probe { is_waiting } => !is_waiting,
             ProgressState::Replicate => {
                 let bytes = log.bytes_between(self.matched, self.next - 1);
-                self.in_flight.space() > 0 && bytes < RAFT_BYTES_IN_FLIGHT_MAX as u64
+                self.in_flight.free_space() > 0 && bytes < RAFT_BYTES_IN_FLIGHT_MAX as u64
             }
             ProgressState::Snapshot(_) => false,
         }

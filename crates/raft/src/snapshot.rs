@@ -25,7 +25,7 @@ impl RaftSnapshot {
         }
     }
 
-    pub fn bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         self.chunks.iter().map(|chunk| chunk.len()).sum()
     }
 }
@@ -108,7 +108,7 @@ impl SnapshotBuilder {
     }
 
     pub fn write(&mut self, mut bytes: &[u8]) -> Result<(), Full> {
-        if self.snapshot.bytes() + self.chunk.len() + bytes.len() > self.bytes_max {
+        if self.snapshot.size_bytes() + self.chunk.len() + bytes.len() > self.bytes_max {
             return Err(Full);
         }
         while !bytes.is_empty() {

@@ -155,7 +155,7 @@ impl Raft {
             Role::Leader(_) => RaftRole::Leader,
             Role::Candidate(_) => RaftRole::Candidate,
             Role::Follower(_) if self.is_removed => RaftRole::Removed,
-            Role::Follower(_) if self.members().is_voter(self.me) => RaftRole::Follower,
+            Role::Follower(_) if self.membership().is_voter(self.me) => RaftRole::Follower,
             Role::Follower(_) => RaftRole::Learner,
         };
         let saving = self.snapshots.saving.as_ref();
@@ -175,7 +175,7 @@ impl Raft {
             bytes: self.log.bytes(),
             snapshot: latest.map(|snapshot| RaftSnapshotStatus {
                 at: snapshot.at,
-                bytes: snapshot.bytes(),
+                bytes: snapshot.size_bytes(),
                 finished: self.snapshots.finished,
             }),
             snapshot_progress: saving.or(receiving),
@@ -197,7 +197,7 @@ impl Raft {
     }
 
     /// The membership in effect.
-    pub fn members(&self) -> &Membership {
+    pub fn membership(&self) -> &Membership {
         self.log.members().1
     }
 

@@ -47,7 +47,7 @@ limits! {
 }
 
 /// The tests of the Thread-Metric suite.
-pub const THREAD_METRIC: [&str; 8] = [
+pub const THREAD_METRIC_TESTS: [&str; 8] = [
     "basic",
     "cooperative",
     "preemptive",
@@ -80,7 +80,7 @@ pub trait RealTimeCores: Sync {
     fn isolate(&self, core: usize, is_isolated: bool);
     /// Starts threads that put load on `core` and on the heap. Passing `None` stops them.
     fn load(&self, core: Option<usize>) -> Result<(), &'static str>;
-    /// Runs one Thread-Metric test and returns its operations per second. This method blocks, so call it only from a
+    /// Runs `THREAD_METRIC_TESTS[test]` and returns its operations per second. This method blocks, so call it only from a
     /// job.
     fn measure(&self, test: usize, span: Duration) -> Result<u64, &'static str>;
 }

@@ -92,7 +92,7 @@ impl Schedule {
         Some(task)
     }
 
-    pub fn take_miss(&mut self) -> Option<DeadlineMiss> {
+    pub fn take_deadline_miss(&mut self) -> Option<DeadlineMiss> {
         self.misses.pop()
     }
 
@@ -108,7 +108,7 @@ impl Schedule {
 
     /// Whether a task is running on reserved time.
     #[inline]
-    pub fn is_urgent(&self) -> bool {
+    pub fn is_using_reserved_time(&self) -> bool {
         self.is_urgent
     }
 
@@ -291,7 +291,7 @@ impl Schedule {
 
     /// Requests the task's lock, or sends a message to its service. The task runs again when it has the lock or the
     /// reply.
-    pub fn request(&mut self, index: usize, message: u64, now: Nanos) {
+    pub fn request_resource(&mut self, index: usize, message: u64, now: Nanos) {
         self.charge(now);
         if let Some(task) = self.task_mut(index) {
             (task.claim, task.message) = (Claim::Wanted, message);
@@ -303,7 +303,7 @@ impl Schedule {
     }
 
     /// Receives the message that the service was scheduled to handle.
-    pub fn receive(&mut self, service: usize) -> Option<u64> {
+    pub fn receive_message(&mut self, service: usize) -> Option<u64> {
         let sender = self.holder(Resource::Service(service))?.index;
         let sender = self.task_mut(sender)?;
         sender.claim = Claim::Received;
@@ -311,7 +311,7 @@ impl Schedule {
     }
 
     /// Releases the task's lock or, for a service, answers the current message.
-    pub fn release(&mut self, index: usize) {
+    pub fn release_resource(&mut self, index: usize) {
         let client = self.client(index).map(|it| it.index);
         if let Some(client) = client.and_then(|it| self.task_mut(it)) {
             client.claim = Claim::None;

@@ -33,7 +33,7 @@ pub enum RedisClientEvent<'a> {
 
 impl RedisClientEvent<'_> {
     /// Approximate size in the client's output buffer.
-    pub fn bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         match self {
             Self::Message {
                 pattern,
@@ -150,12 +150,12 @@ impl RedisClients {
                 // subscriber.
                 topic.clients.retain(|&client| {
                     let bytes = delivered.entry(client).or_default();
-                    *bytes += event.bytes();
+                    *bytes += event.size_bytes();
                     let fits = *bytes <= 2 * STORE_OUTPUT_BYTES_MAX
-                        && self.memory + event.bytes() <= self.memory_max;
+                        && self.memory + event.size_bytes() <= self.memory_max;
                     if fits {
-                        self.memory += event.bytes();
-                        self.work += BYTE_WORK * event.bytes();
+                        self.memory += event.size_bytes();
+                        self.work += BYTE_WORK * event.size_bytes();
                         notify(client, event);
                     } else {
                         self.overflowed.insert(client);
@@ -275,7 +275,7 @@ impl Subscribers {
         self.0.get(name).map_or(0, |topic| topic.clients.len())
     }
 
-    pub fn names(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+    pub fn topic_names(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.0.keys().map(|name| &**name)
     }
 }

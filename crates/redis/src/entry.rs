@@ -71,7 +71,7 @@ pub(crate) const TREE_WORK: usize = 4;
 const ARGUMENT_WORK: usize = 256;
 
 /// Whether `entry` is a system entry, or a part of one.
-pub fn is_system(entry: &[u8]) -> bool {
+pub fn is_system_entry(entry: &[u8]) -> bool {
     match parse_part(entry) {
         Ok((_, Some(part))) => part.owner.1 >= FIRST_SYSTEM_CLIENT,
         _ => entry.get(1) == Some(&SYSTEM),
@@ -84,7 +84,7 @@ pub(crate) const fn operation_header() -> [u8; HEADER_BYTES] {
     header
 }
 
-pub fn is_operation(entry: &[u8]) -> bool {
+pub fn is_shard_operation(entry: &[u8]) -> bool {
     entry.get(1) == Some(&OPERATION)
 }
 
@@ -152,7 +152,7 @@ fn read_header(reader: &mut Reader<'_>) -> Result<([u8; 4], EntryStamp), EntryEr
 }
 
 /// Writes `stamp` into the entry's header.
-pub fn stamp(entry: &mut [u8], stamp: EntryStamp) -> Result<(), EntryError> {
+pub fn write_stamp(entry: &mut [u8], stamp: EntryStamp) -> Result<(), EntryError> {
     let field = entry.get_mut(STAMP).ok_or(EntryError::Malformed)?;
     let numbers = [stamp.now_ms, stamp.seed, stamp.quota];
     field.copy_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
@@ -356,7 +356,7 @@ impl EntryBuilder {
         !part.is_last
     }
 
-    pub fn bytes(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
@@ -521,7 +521,7 @@ impl WorkBudget {
     }
 
     /// Fails if less than `work` is left.
-    pub const fn check(&self, work: usize) -> Result<(), RedisError> {
+    pub const fn check_remaining(&self, work: usize) -> Result<(), RedisError> {
         if work > self.limit - self.spent() {
             return Err(RedisError::TooMuchWork);
         }
@@ -530,7 +530,7 @@ impl WorkBudget {
 
     /// Charges for work before it is done.
     pub(crate) fn charge(&self, work: usize) -> Result<(), RedisError> {
-        self.check(work).map(|()| self.record(work))
+        self.check_remaining(work).map(|()| self.record(work))
     }
 
     /// Charges for work that is already done. If this exhausts the budget, only later commands fail.

@@ -49,7 +49,7 @@ impl Default for Heap {
 
 impl Heap {
     /// Runs `body` and charges its allocations to this heap until they are freed.
-    pub fn charge<R>(self, body: impl FnOnce() -> R) -> R {
+    pub fn track_allocations<R>(self, body: impl FnOnce() -> R) -> R {
         with_current(Some(self), body)
     }
 

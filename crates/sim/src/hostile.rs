@@ -4,7 +4,7 @@ use crate::programs;
 use rayos_base::prng::Prng;
 
 /// Container options for these programs.
-pub const OPTIONS: &str = "--memory 1M";
+pub const CONTAINER_OPTIONS: &str = "--memory 1M";
 
 const FRAME: &str = r#"(module
   (import "wasi_snapshot_preview1" "proc_exit" (func $exit (param i32)))
@@ -50,13 +50,13 @@ pub struct HostileProgram {
 pub fn all() -> impl Iterator<Item = HostileProgram> {
     ALL.iter().map(|(name, body, reason)| HostileProgram {
         name,
-        module: module(body),
+        module: build_module(body),
         reason,
     })
 }
 
 /// Builds a program whose entry function has this body.
-pub fn module(body: &str) -> Vec<u8> {
+pub fn build_module(body: &str) -> Vec<u8> {
     wat::parse_str(FRAME.replace("BODY", body)).unwrap_or_else(|error| panic!("{error}"))
 }
 

@@ -10,14 +10,14 @@ const FILES: u64 = 5;
 const KEYS: u64 = 6;
 const SNAPSHOTS: u64 = 3;
 
-pub type Texts = BTreeMap<String, String>;
+pub type ContentsByName = BTreeMap<String, String>;
 
 /// Expected files, objects and snapshots, by name. A snapshot holds the objects expected after restoring it.
 #[derive(Clone, Debug, Default)]
-pub struct State {
-    pub files: Texts,
-    pub objects: Texts,
-    pub snapshots: BTreeMap<String, Texts>,
+pub struct StorageState {
+    pub files: ContentsByName,
+    pub objects: ContentsByName,
+    pub snapshots: BTreeMap<String, ContentsByName>,
     operations: u64,
 }
 
@@ -51,7 +51,7 @@ impl StorageOperation {
     }
 }
 
-impl State {
+impl StorageState {
     /// Picks a random operation that is valid in this state.
     pub fn random_operation(&self, prng: &mut Prng) -> StorageOperation {
         let file = format!("file-{}.txt", prng.below(FILES));
@@ -97,7 +97,7 @@ impl State {
     }
 
     /// A diff between this state and `seen`.
-    pub fn difference(&self, seen: &State) -> String {
+    pub fn difference(&self, seen: &StorageState) -> String {
         let mut text = String::new();
         for (own, seen) in [(&self.files, &seen.files), (&self.objects, &seen.objects)] {
             for (sign, one, other) in [('-', own, seen), ('+', seen, own)] {
@@ -106,7 +106,7 @@ impl State {
                 }
             }
         }
-        let names = |state: &State| {
+        let names = |state: &StorageState| {
             state
                 .snapshots
                 .keys()
@@ -121,7 +121,7 @@ impl State {
     }
 
     /// Whether `seen` matches this state.
-    pub fn matches(&self, seen: &State) -> bool {
+    pub fn matches(&self, seen: &StorageState) -> bool {
         self.files == seen.files
             && self.objects == seen.objects
             && self.snapshots.keys().eq(seen.snapshots.keys())

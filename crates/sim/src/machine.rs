@@ -32,7 +32,7 @@ use rayos_kernel::sched::view::{ThreadView, ThreadsView};
 use rayos_kernel::subsystem::Machine;
 use rayos_platform::arch::view::{CoreView, CpuView, FeatureView, InterruptView, InterruptsView};
 use rayos_platform::limits::STACK_BYTES;
-use rayos_platform::memory::view::{MappingView, MemoryView, RangeView};
+use rayos_platform::memory::view::{MappingView, MemoryRangeView, MemoryView};
 use rayos_tpm::shut_down;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -76,7 +76,7 @@ impl Settings {
     }
 
     /// The settings of nodes that bootstrap a cluster together. `settings` applies to each node.
-    pub fn founders(lan: &Segment, nodes: usize, settings: &str) -> Vec<Self> {
+    pub fn founding_nodes(lan: &Segment, nodes: usize, settings: &str) -> Vec<Self> {
         let key = "scenario-key-0123456789abcdef0123";
         let settings = format!("cluster-key={key} founders={nodes} {settings}");
         let node = |node| Self::cluster_node(lan, node, settings.trim_end());
@@ -230,7 +230,9 @@ fn disks(settings: &Settings) -> Vec<SimDisk> {
 fn ports(settings: &Settings) -> Vec<SegmentPort> {
     let names = ["eth0", "eth1", "eth2", "eth3"];
     let pairs = names.into_iter().zip(&settings.segments);
-    pairs.map(|(name, segment)| segment.join(name)).collect()
+    pairs
+        .map(|(name, segment)| segment.add_port(name))
+        .collect()
 }
 
 /// Returns the inputs of measured boot. No image was loaded, so placeholders stand in for its code and data.
@@ -389,7 +391,7 @@ impl Machine for SimMachine {
             heap_bytes: total_bytes / 8,
             ..MemoryView::default()
         };
-        let _ = view.ranges.push(RangeView {
+        let _ = view.ranges.push(MemoryRangeView {
             start: 0,
             bytes: total_bytes,
             kind: "simulated",
@@ -428,19 +430,19 @@ impl Machine for SimMachine {
     }
 
     fn devices(&self, view: &mut DevicesView) {
-        self.hardware.view(view);
+        self.hardware.fill_view(view);
     }
 
     fn reset_device(&mut self, address: PciAddress) -> Result<(), ResetError> {
-        self.hardware.reset(address)
+        self.hardware.reset_device(address)
     }
 
     fn start_job(&mut self, job: Job) -> Result<(), Full> {
-        self.workers.start(self.now, job)
+        self.workers.start_job(self.now, job)
     }
 
     fn take_finished_job(&mut self) -> Option<FinishedJob> {
-        self.workers.take_ended(self.now)
+        self.workers.take_finished_job(self.now)
     }
 
     fn power(&mut self, action: PowerAction) {
@@ -486,7 +488,7 @@ impl Hardware {
         addresses.zip(self.labels.iter().copied())
     }
 
-    pub fn view(&self, view: &mut DevicesView) {
+    pub fn fill_view(&self, view: &mut DevicesView) {
         *view = DevicesView::default();
         for (address, label) in self.devices() {
             // Cannot fail: the list has room for every device on a bus.
@@ -513,7 +515,7 @@ impl Hardware {
         }
     }
 
-    pub fn reset(&mut self, address: PciAddress) -> Result<(), ResetError> {
+    pub fn reset_device(&mut self, address: PciAddress) -> Result<(), ResetError> {
         let found = self.devices().find(|it| it.0 == address);
         found.ok_or(ResetError::NoSuchDevice)?;
         self.resets += 1;
@@ -538,7 +540,7 @@ impl Workers {
         }
     }
 
-    pub fn start(&mut self, now: Instant, job: Job) -> Result<(), Full> {
+    pub fn start_job(&mut self, now: Instant, job: Job) -> Result<(), Full> {
         self.queue.push(job)?;
         self.advance(now);
         Ok(())
@@ -560,7 +562,7 @@ impl Workers {
         }
     }
 
-    pub fn take_ended(&mut self, now: Instant) -> Option<FinishedJob> {
+    pub fn take_finished_job(&mut self, now: Instant) -> Option<FinishedJob> {
         let index = self.busy.iter().position(|(at, ..)| *at <= now)?;
         let (at, tenant, ended) = self.busy.remove(index);
         self.queue.on_job_finished(tenant);

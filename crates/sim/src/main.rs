@@ -29,10 +29,10 @@ fn run(args: &[&str]) -> Result<(), String> {
         ["drill", part, form] => {
             let (is_wanted, is_long) = (|name| part == name || part == "all", form == "long");
             if is_wanted("failures") {
-                show(&drill::failures(is_long)?);
+                show(&drill::run_failure_drill(is_long)?);
             }
             if is_wanted("crashes") {
-                show(&drill::crashes(is_long)?);
+                show(&drill::run_crash_drill(is_long)?);
             }
             if is_wanted("attacks") {
                 print!("{}", rayos_sim::attacks::report(is_long));

@@ -40,7 +40,7 @@ pub fn apply(frame: &mut [u8], offload: Offload, send: &mut dyn FnMut(&[u8])) {
                     tcp.set_fin(false);
                     tcp.set_psh(false);
                 }
-                tcp.set_checksum(sum.partial());
+                tcp.set_checksum(sum.partial_sum());
                 complete(&mut segment, start, offset);
                 send(&segment);
             }

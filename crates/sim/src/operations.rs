@@ -9,6 +9,6 @@ pub fn measure() -> Report {
     let since = || Duration::from_nanos(start.elapsed().as_nanos() as u64);
     let results = BenchResults::measure_all(&mut || Instant::ZERO + since());
     let mut report = Report::new();
-    results.report(&mut report);
+    results.write_report(&mut report);
     report
 }

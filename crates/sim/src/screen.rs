@@ -48,7 +48,7 @@ impl TextScreen {
     }
 
     /// Returns the text of the row that the cursor is on, including trailing blanks.
-    pub fn cursor_row(&self) -> String {
+    pub fn cursor_row_text(&self) -> String {
         self.rows[self.row].iter().collect()
     }
 
@@ -146,7 +146,7 @@ mod tests {
         let mut screen = TextScreen::new(10);
         screen.feed(b"hello\rHE\x1b[K\x08\x1b[5Gx\r\n\x07end");
         assert_eq!(screen.text(), "HE  x\nend");
-        assert_eq!(screen.cursor_row(), "end");
+        assert_eq!(screen.cursor_row_text(), "end");
         screen.feed(b"\x1b[H\x1b[2J0123456789ab");
         assert_eq!(screen.text(), "0123456789\nab");
     }

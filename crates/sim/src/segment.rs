@@ -149,7 +149,7 @@ impl Segment {
     }
 
     /// Adds a port to the segment. `name` is the port's device name on its machine.
-    pub fn join(&self, name: &'static str) -> SegmentPort {
+    pub fn add_port(&self, name: &'static str) -> SegmentPort {
         let mut wire = self.lock();
         let index = wire.ports.len();
         wire.ports.push(PortState {

@@ -55,12 +55,12 @@ impl Wire {
         };
     }
 
-    pub fn set_loss(&mut self, one_in: u64) {
+    pub fn set_loss_one_in(&mut self, one_in: u64) {
         self.loss_one_in = one_in;
     }
 
     /// Stalls or resumes transmission. A stalled line accepts bytes only until its buffer is full.
-    pub fn set_stuck(&mut self, is_stuck: bool) {
+    pub fn set_stalled(&mut self, is_stuck: bool) {
         self.is_stuck = is_stuck;
     }
 

@@ -69,7 +69,7 @@ impl World {
     }
 
     /// Boots the machines, formats the first disk of each, and then runs for `span`.
-    pub fn formatted(machines: Vec<Settings>, span: Duration) -> Self {
+    pub fn with_formatted_disks(machines: Vec<Settings>, span: Duration) -> Self {
         let mut world = Self::new(machines);
         world.run_for(Duration::from_secs(1));
         (0..world.nodes.len()).for_each(|node| world.format_disk(node, "disk0"));
@@ -195,7 +195,7 @@ impl World {
         for index in due {
             let node = &mut self.nodes[index];
             let heap = node.kernel.machine::<SimMachine>().heap;
-            match heap.charge(|| catch_unwind(AssertUnwindSafe(|| node.kernel.tick()))) {
+            match heap.track_allocations(|| catch_unwind(AssertUnwindSafe(|| node.kernel.tick()))) {
                 Ok(deadline) => node.deadline = deadline,
                 Err(panic) if panic.is::<InjectedPanic>() => self.reboot_after_panic(index),
                 Err(panic) => resume_unwind(panic),
@@ -225,7 +225,7 @@ impl World {
         let (mut decoder, mut answer) = (Decoder::default(), None);
         self.run_until(within, |world| {
             let bytes = world.serial(node).take_output();
-            answer = decoder.answers(&bytes).pop().or(answer.take());
+            answer = decoder.decode_answers(&bytes).pop().or(answer.take());
             answer.is_some()
         });
         answer
@@ -273,7 +273,7 @@ impl World {
     }
 
     /// Runs the kernels and `host` for at most `span`; returns whether `is_reached` became true.
-    pub fn run_with<H: Host>(
+    pub fn run_with_host<H: Host>(
         &mut self,
         host: &mut H,
         span: Duration,

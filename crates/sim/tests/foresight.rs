@@ -5,9 +5,9 @@ use rayos_base::time::Duration;
 use rayos_kernel::foresight::health::signals::Signal;
 use rayos_kernel::workloads::containers::Containers;
 use rayos_kernel::workloads::schedule::agent::ResourceGauge;
-use rayos_sim::drill::detection::{DetectionStats, GRADUAL_FAULTS, plan};
-use rayos_sim::drill::recovery::{CASES, compare, long_run};
-use rayos_sim::drill::rig::{self, CurveShape, Plan};
+use rayos_sim::drill::detection::{DetectionStats, GRADUAL_FAULTS, plan_run};
+use rayos_sim::drill::recovery::{CASES, compare_recovery, run_leaking_containers};
+use rayos_sim::drill::rig::{self, CurveShape, DrillPlan};
 use rayos_sim::drill::{programs, series};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -25,37 +25,46 @@ fn a_linear_failure_of_each_kind_is_announced_and_a_steady_run_is_not() {
             (6, CurveShape::Linear),
             (1, CurveShape::Steady),
         ] {
-            tally.add(
+            tally.add_run(
                 fault,
-                &rig::run(Plan {
+                &rig::run(DrillPlan {
                     form,
-                    ..plan(fault, run)
+                    ..plan_run(fault, run)
                 })
                 .unwrap(),
             );
         }
         assert_eq!((tally.failures, tally.false_alarms), (2, 0), "{fault:?}");
-        assert!(tally.timely_warnings() > 0, "{fault:?}: {:?}", tally.leads);
+        assert!(
+            tally.timely_warning_count() > 0,
+            "{fault:?}: {:?}",
+            tally.leads
+        );
     }
 }
 
 #[test]
 fn recovery_averts_what_has_a_remedy_and_nothing_else() {
     for (name, fault, is_curable) in CASES {
-        let plans = [Plan {
+        let plans = [DrillPlan {
             is_curable,
-            ..plan(fault, 0)
+            ..plan_run(fault, 0)
         }];
-        let [_, without, with, _] = compare(plans.into_iter()).unwrap();
+        let [_, without, with, _] = compare_recovery(plans.into_iter()).unwrap();
         assert_eq!((without, with), (1, u64::from(!is_curable)), "{name}");
     }
 }
 
 #[test]
 fn containers_that_leak_are_restarted_only_if_that_is_enabled() {
-    let (crashes, restarts) = long_run(seconds(3600), "safe").unwrap();
+    let (crashes, restarts) = run_leaking_containers(seconds(3600), "safe").unwrap();
     assert!(crashes >= 2 && restarts == 0, "{crashes} {restarts}");
-    assert_eq!(long_run(seconds(3600), "restart-container").unwrap().0, 0);
+    assert_eq!(
+        run_leaking_containers(seconds(3600), "restart-container")
+            .unwrap()
+            .0,
+        0
+    );
 }
 
 #[test]
@@ -107,7 +116,7 @@ fn the_container_that_uses_up_the_nodes_memory_is_paused_and_no_other() {
         "{}",
         world.exec_ok(0, "health history; recover history")
     );
-    assert!(world.kernel(0).cx().spare_bytes() > 0);
+    assert!(world.kernel(0).cx().spare_heap_bytes() > 0);
 }
 
 #[test]

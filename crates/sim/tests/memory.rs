@@ -189,7 +189,8 @@ impl Testbed {
             segments: vec![Segment::new(node), lan.clone()],
             ..Settings::default()
         };
-        let mut world = World::formatted(vec![machine(1), machine(2)], Duration::from_secs(3));
+        let mut world =
+            World::with_formatted_disks(vec![machine(1), machine(2)], Duration::from_secs(3));
         let program = programs::compile("cgi").unwrap();
         for node in 0..2 {
             world.put_file(node, "cgi.wasm", &program).unwrap();
@@ -226,7 +227,7 @@ impl Testbed {
         self.heap.inject_failures(0);
         let free = self.heap.free_bytes().unwrap() + self.taken_bytes;
         self.heap.set_free_bytes(free);
-        let spare = self.world.kernel(0).cx().spare_bytes();
+        let spare = self.world.kernel(0).cx().spare_heap_bytes();
         // Do not refill the part of the reserve that the kernel has used.
         self.taken_bytes = match spare.saturating_sub(self.taken_bytes) {
             0 if bytes == 0 => self.taken_bytes,
@@ -347,7 +348,7 @@ fn all_services_survive_failing_allocations_and_recover_for_any_seed() {
         // Lets requests time out and circuit breakers close.
         testbed
             .world
-            .run_with(&mut testbed.peer, Duration::from_secs(70), |_, _| false);
+            .run_with_host(&mut testbed.peer, Duration::from_secs(70), |_, _| false);
         testbed.expect_all_served(&exchanges);
     }
 }

@@ -16,7 +16,7 @@ fn three_machines() -> World {
 fn transcripts() -> Vec<Vec<u8>> {
     let mut world = three_machines();
     for node in 0..3 {
-        world.serial(node).set_loss(50);
+        world.serial(node).set_loss_one_in(50);
         world.serial(node).set_speed(9_600);
     }
     for line in [
@@ -70,12 +70,12 @@ fn machines_in_one_world_are_independent() {
 #[test]
 fn a_line_that_loses_bytes_loses_commands_and_nothing_else() {
     let mut world = World::single(Settings::default());
-    world.serial(0).set_loss(7);
+    world.serial(0).set_loss_one_in(7);
     for _ in 0..500 {
         world.feed(0, b"echo some words; mem map | limit 2\n");
         world.run_for(Duration::from_millis(1));
     }
-    world.serial(0).set_loss(0);
+    world.serial(0).set_loss_one_in(0);
     world.feed(0, b"\n");
     world.run_for(Duration::from_millis(1));
     let _ = world.serial(0).take_output();

@@ -87,7 +87,7 @@ pub fn is_valid_source(address: IpAddr) -> bool {
 }
 
 /// The solicited-node group of an address (RFC 4291, 2.7.1).
-pub const fn solicited_node(address: Ipv6Addr) -> Ipv6Addr {
+pub const fn solicited_node_group(address: Ipv6Addr) -> Ipv6Addr {
     let bits = address.to_bits() & 0x00ff_ffff;
     Ipv6Addr::from_bits(0xff02_0000_0000_0000_0000_0001_ff00_0000 | bits)
 }
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn derived_addresses_match_the_rfcs() {
         let address: Ipv6Addr = "4037::01:800:200e:8c6c".parse().unwrap();
-        let group = solicited_node(address);
+        let group = solicited_node_group(address);
         assert_eq!(std::format!("{group}"), "ff02::1:ff0e:8c6c");
         let mac = multicast_mac(IpAddr::V6(group));
         assert_eq!(mac.0, [0x33, 0x33, 0xff, 0x0e, 0x8c, 0x6c]);

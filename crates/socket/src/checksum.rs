@@ -43,14 +43,14 @@ impl InternetChecksum {
     }
 
     /// Returns the sum without inverting its bits. Checksum offload expects this form.
-    pub const fn partial(self) -> u16 {
+    pub const fn partial_sum(self) -> u16 {
         u16::from_be(fold(self.total))
     }
 
     /// Returns the value for the header's checksum field. The result is zero if the data already includes a valid
     /// checksum.
     pub const fn checksum(self) -> u16 {
-        !self.partial()
+        !self.partial_sum()
     }
 }
 
@@ -141,7 +141,7 @@ mod tests {
             let sum = InternetChecksum::pseudo_header(source, destination, 17, 1234);
             let (from, to) = (IpAddress::from(source), IpAddress::from(destination));
             let expected = theirs::pseudo_header(&from, &to, IpProtocol::Udp, 1234);
-            assert_eq!(sum.partial(), expected);
+            assert_eq!(sum.partial_sum(), expected);
         }
     }
 }

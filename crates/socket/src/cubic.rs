@@ -48,7 +48,7 @@ impl Cubic {
     }
 
     /// The slow start threshold; `None` during the initial slow start.
-    pub const fn threshold(&self) -> Option<usize> {
+    pub const fn slow_start_threshold(&self) -> Option<usize> {
         self.threshold
     }
 
@@ -63,7 +63,7 @@ impl Cubic {
     }
 
     /// Undoes the reduction after a spurious loss.
-    pub const fn restore(&mut self, window: usize, threshold: Option<usize>) {
+    pub const fn undo_reduction(&mut self, window: usize, threshold: Option<usize>) {
         self.window = window;
         self.threshold = threshold;
         self.epoch = None;
@@ -268,7 +268,7 @@ mod tests {
                     since_loss -= one_in;
                     losses += 1;
                     cubic.on_loss(SEGMENT);
-                    cubic.set_window(cubic.threshold().unwrap());
+                    cubic.set_window(cubic.slow_start_threshold().unwrap());
                 }
             }
             let average = sum / rounds;
@@ -287,7 +287,7 @@ mod tests {
             assert_eq!(cubic.window(), doubled * SEGMENT);
         }
         cubic.on_loss(SEGMENT);
-        assert_eq!(cubic.threshold(), Some(56 * SEGMENT));
+        assert_eq!(cubic.slow_start_threshold(), Some(56 * SEGMENT));
     }
 
     #[test]
@@ -295,7 +295,7 @@ mod tests {
         let mut cubic = Cubic::new(SEGMENT);
         for _ in 0..40 {
             cubic.on_loss(SEGMENT);
-            cubic.set_window(cubic.threshold().unwrap());
+            cubic.set_window(cubic.slow_start_threshold().unwrap());
         }
         assert_eq!(cubic.window(), 2 * SEGMENT);
     }

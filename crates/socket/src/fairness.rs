@@ -16,7 +16,7 @@ impl ClientKey {
         }
     }
 
-    pub const fn number(self) -> u64 {
+    pub const fn as_u64(self) -> u64 {
         self.0
     }
 }

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 const NONE: u16 = u16::MAX;
 
-/// One list; its members are linked in `Links`.
+/// One list; its members are linked in `LinkTable`.
 #[derive(Clone, Copy, Debug)]
 pub struct List {
     first: u16,
@@ -37,9 +37,9 @@ struct Link {
     next: u16,
 }
 
-pub struct Links(Vec<Link>);
+pub struct LinkTable(Vec<Link>);
 
-impl Links {
+impl LinkTable {
     /// Creates a table for the given number of members. The memory is not touched until it is needed.
     pub fn new(members: usize) -> Self {
         Self(Vec::with_capacity(members))
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn lists_agree_with_ordinary_queues() {
-        let mut links = Links::new(64);
+        let mut links = LinkTable::new(64);
         let mut lists = [List::EMPTY; 3];
         let mut models: [VecDeque<u16>; 3] = Default::default();
         let mut prng = Prng::new(1);

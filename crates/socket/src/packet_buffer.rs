@@ -46,7 +46,7 @@ impl PacketBuffer {
     }
 
     /// Returns the checksum status. Heap buffers never left the machine, so their checksums are trusted.
-    pub const fn checksums(&self) -> ChecksumStatus {
+    pub const fn checksum_status(&self) -> ChecksumStatus {
         match &self.0 {
             Memory::Nic { frame, .. } => frame.checksums,
             Memory::Heap { .. } => ChecksumStatus::Trusted,

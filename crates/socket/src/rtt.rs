@@ -84,7 +84,7 @@ impl RttEstimator {
         self.backoffs = self.backoffs.saturating_add(1);
     }
 
-    pub const fn backoffs(&self) -> u32 {
+    pub const fn backoff_count(&self) -> u32 {
         self.backoffs
     }
 

@@ -59,14 +59,14 @@ impl Cipher {
 
 /// Cipher state for one direction.
 #[derive(Default)]
-pub struct Direction {
+pub struct CipherState {
     cipher: Cipher,
     pub sequence: u32,
     /// Bytes processed with the current keys.
     pub used_bytes: u64,
 }
 
-impl Direction {
+impl CipherState {
     /// Installs new keys.
     ///
     /// Strict key exchange also resets the sequence number. Otherwise an attacker could inject a packet before the

@@ -13,17 +13,17 @@ use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 pub type Hash = [u8; 32];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Method {
+pub enum KexMethod {
     /// ML-KEM and X25519: recorded traffic is safe from quantum computers.
     Hybrid,
     /// X25519 alone (RFC 8731), for OpenSSH before 9.9 and most other clients.
     Curve,
 }
 
-const METHODS: [(&str, Method); 3] = [
-    ("mlkem768x25519-sha256", Method::Hybrid),
-    ("curve25519-sha256", Method::Curve),
-    ("curve25519-sha256@libssh.org", Method::Curve),
+const METHODS: [(&str, KexMethod); 3] = [
+    ("mlkem768x25519-sha256", KexMethod::Hybrid),
+    ("curve25519-sha256", KexMethod::Curve),
+    ("curve25519-sha256@libssh.org", KexMethod::Curve),
 ];
 pub const CIPHERS: [(&str, Algorithm); 2] = [
     ("chacha20-poly1305@openssh.com", Algorithm::ChaCha),
@@ -53,8 +53,8 @@ pub fn kexinit_with(cookie: &[u8], methods: &str, ciphers: &str) -> Writer {
 
 /// The algorithms and options negotiated from the client's KEXINIT.
 #[derive(Clone, Copy)]
-pub struct Negotiated {
-    method: Method,
+pub struct NegotiatedAlgorithms {
+    method: KexMethod,
     /// The cipher for each direction: client to server, then server to client.
     ciphers: [Algorithm; 2],
     pub is_strict: bool,
@@ -63,7 +63,7 @@ pub struct Negotiated {
     pub has_wrong_guess: bool,
 }
 
-impl Negotiated {
+impl NegotiatedAlgorithms {
     pub fn parse(mut reader: Reader<'_>) -> Result<Self, SshError> {
         reader.array::<16>()?;
         let mut lists = [""; 10];
@@ -102,7 +102,7 @@ fn choose<T: Copy>(list: &str, known: &[(&str, T)], kind: &'static str) -> Resul
 
 /// The inputs for replying to a client's key share.
 pub struct KexInput {
-    pub negotiated: Negotiated,
+    pub negotiated: NegotiatedAlgorithms,
     /// Hash state covering both version strings and both KEXINITs.
     pub transcript: Sha256,
     pub share: Vec<u8>,
@@ -128,11 +128,11 @@ impl KexInput {
         }
         let own_point = x25519(self.random[0], X25519_BASEPOINT_BYTES);
         let (own_share, secret) = match self.negotiated.method {
-            Method::Curve if lattice_key.is_empty() => {
+            KexMethod::Curve if lattice_key.is_empty() => {
                 (own_point.to_vec(), Writer::default().mpint(&curve_secret))
             }
-            Method::Curve => return None,
-            Method::Hybrid => {
+            KexMethod::Curve => return None,
+            KexMethod::Hybrid => {
                 let key = EncapsulationKey::<MlKem768>::new(lattice_key.try_into().ok()?).ok()?;
                 let (sealed, secret) = key.encapsulate_deterministic(&self.random[1].into());
                 let both = sha256(&[&secret, &curve_secret]);

@@ -17,7 +17,7 @@ pub const ED25519: &str = "ssh-ed25519";
 const ECDSA: &str = "ecdsa-sha2-nistp256";
 const RSA: &str = "ssh-rsa";
 /// Accepted signature algorithms. `ssh-rsa` is excluded because it uses SHA-1.
-pub const SIGNATURES: [&str; 4] = [ED25519, ECDSA, "rsa-sha2-512", "rsa-sha2-256"];
+pub const SIGNATURE_ALGORITHMS: [&str; 4] = [ED25519, ECDSA, "rsa-sha2-512", "rsa-sha2-256"];
 /// Accepted RSA key sizes. Shorter keys are weak, and longer ones would keep a core busy.
 const RSA_BITS: RangeInclusive<usize> = 2048..=4096;
 /// The maximum size of an encoded key. An 8192-bit RSA key fits, so that it can be decoded and reported as unsupported.
@@ -128,11 +128,11 @@ impl<'a> UserKey<'a> {
             .ok_or(SshError::Malformed)
     }
 
-    pub fn signs_with(&self, algorithm: &str) -> bool {
+    pub fn supports_algorithm(&self, algorithm: &str) -> bool {
         match self {
             Self::Ed25519(_) => algorithm == ED25519,
             Self::Ecdsa(_) => algorithm == ECDSA,
-            Self::Rsa { .. } => SIGNATURES[2..].contains(&algorithm),
+            Self::Rsa { .. } => SIGNATURE_ALGORITHMS[2..].contains(&algorithm),
         }
     }
 

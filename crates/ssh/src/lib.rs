@@ -22,7 +22,9 @@ mod tests;
 mod wire;
 mod work;
 
-pub use connection::{CHANNELS_MAX, Connection, Event, Program, Size, Stream, WINDOW_BYTES};
+pub use connection::{
+    CHANNELS_MAX, ChannelStream, Connection, Event, Program, PtySize, WINDOW_BYTES,
+};
 pub use error::SshError;
 pub use keys::{Fingerprint, HostKey};
 pub use work::{CryptoJob, CryptoResult};

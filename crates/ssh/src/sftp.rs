@@ -16,7 +16,7 @@ const HAS_TIMES: u32 = 8;
 #[derive(Debug, PartialEq, Eq)]
 pub enum Request<'a> {
     Init,
-    Open(&'a str, Mode),
+    Open(&'a str, OpenFlags),
     Close(u32),
     Read {
         handle: u32,
@@ -45,7 +45,7 @@ pub enum Request<'a> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mode {
+pub struct OpenFlags {
     pub writes: bool,
     pub appends: bool,
     pub creates: bool,
@@ -76,7 +76,7 @@ impl<'a> Request<'a> {
                     [2, 4, 8, 16, 32].map(|bit| flags & bit != 0);
                 Self::Open(
                     path,
-                    Mode {
+                    OpenFlags {
                         writes,
                         appends,
                         creates,
@@ -147,7 +147,7 @@ impl Attributes {
 
 /// An entry of a directory.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Name {
+pub struct DirEntry {
     pub name: String,
     pub attributes: Attributes,
 }
@@ -159,7 +159,7 @@ pub enum Response {
     Handle(u32),
     Data(Vec<u8>),
     /// Each entry with its human-readable timestamp.
-    Names(Vec<(Name, String)>),
+    Names(Vec<(DirEntry, String)>),
     Attributes(Attributes),
 }
 
@@ -176,7 +176,7 @@ impl Response {
                 let head = head(104).u32(names.len() as u32);
                 names
                     .iter()
-                    .fold(head, |writer, (Name { name, attributes }, time)| {
+                    .fold(head, |writer, (DirEntry { name, attributes }, time)| {
                         let mode = attributes.size_bytes.map_or("drwxr-xr-x", |_| "-rw-r--r--");
                         let size = attributes.size_bytes.unwrap_or(0);
                         let line = format!("{mode} 1 rayos rayos {size:>11} {time:>20} {name}");

@@ -41,20 +41,20 @@ pub const VERSION: u32 = 1;
 /// Size of the fixed header.
 pub const HEADER_BYTES: usize = 40;
 /// Size of one entry in the function table.
-pub const FUNCTION_BYTES: usize = 8;
+pub const FUNCTION_ENTRY_BYTES: usize = 8;
 /// Size of one entry in the file table.
-pub const FILE_BYTES: usize = 4;
+pub const FILE_ENTRY_BYTES: usize = 4;
 
 /// Number of low bits in a row's first varint that select its encoding.
-pub const WAY_BITS: u32 = 2;
+pub const ROW_KIND_BITS: u32 = 2;
 /// The row is in the same file as the previous row.
-pub const WAY_SAME_FILE: u32 = 0;
+pub const ROW_SAME_FILE: u32 = 0;
 /// The row returns to the file that was in use before the current one.
-pub const WAY_FILE_BEFORE: u32 = 1;
+pub const ROW_PREVIOUS_FILE: u32 = 1;
 /// The row names its file.
-pub const WAY_OTHER_FILE: u32 = 2;
+pub const ROW_OTHER_FILE: u32 = 2;
 /// The row has no source line.
-pub const WAY_NO_SOURCE: u32 = 3;
+pub const ROW_NO_SOURCE: u32 = 3;
 
 /// A checked view of a symbol blob.
 #[derive(Clone, Copy, Debug)]
@@ -76,12 +76,12 @@ pub struct Location<'a> {
     /// The distance in bytes from the function's first instruction.
     pub offset: u64,
     /// The source line, or `None` for code without line information, such as assembly.
-    pub source: Option<Source<'a>>,
+    pub source: Option<SourceLine<'a>>,
 }
 
 /// A line of a source file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Source<'a> {
+pub struct SourceLine<'a> {
     /// The path relative to the workspace root. For a dependency, the path starts with the crate's name.
     pub file: &'a str,
     /// The line number, counted from 1.
@@ -146,8 +146,8 @@ impl<'a> Symbols<'a> {
             tables = rest;
             Ok(table)
         };
-        let functions = take(word(24), FUNCTION_BYTES)?;
-        let files = take(word(28), FILE_BYTES)?;
+        let functions = take(word(24), FUNCTION_ENTRY_BYTES)?;
+        let files = take(word(28), FILE_ENTRY_BYTES)?;
         let records = take(word(36), 1)?;
         Ok(Self {
             base,
@@ -162,7 +162,7 @@ impl<'a> Symbols<'a> {
 
     /// How many functions have a name.
     pub fn function_count(&self) -> usize {
-        self.functions.len() / FUNCTION_BYTES
+        self.functions.len() / FUNCTION_ENTRY_BYTES
     }
 
     /// The number of rows in the line tables.
@@ -219,13 +219,13 @@ impl<'a> Symbols<'a> {
         let (mut low, mut high) = (0, self.function_count());
         while low < high {
             let middle = low + (high - low) / 2;
-            if u32_at(self.functions, middle * FUNCTION_BYTES)? <= from_base {
+            if u32_at(self.functions, middle * FUNCTION_ENTRY_BYTES)? <= from_base {
                 low = middle + 1;
             } else {
                 high = middle;
             }
         }
-        let entry = low.checked_sub(1)? * FUNCTION_BYTES;
+        let entry = low.checked_sub(1)? * FUNCTION_ENTRY_BYTES;
         let start = u32_at(self.functions, entry)?;
         let record = u32_at(self.functions, entry + 4)?;
         // In a damaged blob the table may be unsorted, so the search may find a function that starts after `from_base`.
@@ -234,25 +234,25 @@ impl<'a> Symbols<'a> {
 
     /// Returns the source line of the last row at or before `offset`. The caller must already have read the function's
     /// size and name from `record`.
-    fn source(&self, record: &mut Cursor<'a>, offset: u32) -> Option<Source<'a>> {
+    fn source(&self, record: &mut Cursor<'a>, offset: u32) -> Option<SourceLine<'a>> {
         let row_count = record.varint()?;
         let mut row_offset = 0u32;
         let (mut here, mut before) = (FileLine::default(), FileLine::default());
         let mut is_known = false;
         for _ in 0..row_count {
             let step = record.varint()?;
-            row_offset = row_offset.checked_add(step >> WAY_BITS)?;
+            row_offset = row_offset.checked_add(step >> ROW_KIND_BITS)?;
             if row_offset > offset {
                 break;
             }
-            let way = step & ((1 << WAY_BITS) - 1);
+            let way = step & ((1 << ROW_KIND_BITS) - 1);
             match way {
-                WAY_SAME_FILE => here.move_by(record.zigzag()?)?,
-                WAY_FILE_BEFORE => {
+                ROW_SAME_FILE => here.move_by(record.zigzag()?)?,
+                ROW_PREVIOUS_FILE => {
                     (here, before) = (before, here);
                     here.move_by(record.zigzag()?)?;
                 }
-                WAY_OTHER_FILE => {
+                ROW_OTHER_FILE => {
                     before = here;
                     here = FileLine {
                         file: record.varint()?,
@@ -261,11 +261,14 @@ impl<'a> Symbols<'a> {
                 }
                 _ => {}
             }
-            is_known = way != WAY_NO_SOURCE;
+            is_known = way != ROW_NO_SOURCE;
         }
-        let path = u32_at(self.files, (here.file as usize).checked_mul(FILE_BYTES)?)?;
+        let path = u32_at(
+            self.files,
+            (here.file as usize).checked_mul(FILE_ENTRY_BYTES)?,
+        )?;
         let file = self.string(path)?;
-        is_known.then_some(Source {
+        is_known.then_some(SourceLine {
             file,
             line: here.line,
         })
@@ -283,7 +286,7 @@ impl fmt::Display for Location<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}+{:#x}", self.function, self.offset)?;
         match self.source {
-            Some(Source { file, line }) => write!(formatter, " at {file}:{line}"),
+            Some(SourceLine { file, line }) => write!(formatter, " at {file}:{line}"),
             None => Ok(()),
         }
     }

@@ -455,7 +455,7 @@ impl Connection {
         if *is_due || *retry_at > context.now {
             return;
         }
-        if self.sender.rtt.backoffs() >= SYN_RETRIES_MAX {
+        if self.sender.rtt.backoff_count() >= SYN_RETRIES_MAX {
             let end = self.soft_error.unwrap_or(TcpCloseReason::TimedOut);
             self.close_with(end);
             return;
@@ -469,7 +469,7 @@ impl Connection {
         let now = context.now;
         let sender = &mut self.sender;
         if sender.retransmit_at() <= now {
-            if sender.rtt.backoffs() >= TIMEOUTS_MAX {
+            if sender.rtt.backoff_count() >= TIMEOUTS_MAX {
                 self.close_with(self.soft_error.unwrap_or(TcpCloseReason::TimedOut));
                 return;
             }

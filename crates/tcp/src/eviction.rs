@@ -16,7 +16,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::address::network_of;
 use rayos_socket::fairness::is_greedy;
-use rayos_socket::lists::{Links, List};
+use rayos_socket::lists::{LinkTable, List};
 
 /// A connection that transfers less than `BUSY_BYTES` in this time can be evicted to make room for any peer.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(1);
@@ -230,7 +230,7 @@ impl Tcp {
 
     /// Returns the client that has the most connections, and its connection count. Returns `None` if that client's
     /// group has fewer than `min` connections.
-    pub fn top_client(&self, min: usize) -> Option<(IpAddr, usize)> {
+    pub fn busiest_client(&self, min: usize) -> Option<(IpAddr, usize)> {
         let largest = (self.inbound.count() >= min).then(|| self.inbound.eviction_candidate())?;
         let (member, _) = largest.filter(|(_, size)| *size >= min)?;
         let group = self.table.get(member)?.group;
@@ -284,7 +284,7 @@ impl Tcp {
 
 pub(crate) struct PeerGroups {
     groups: Box<[List]>,
-    links: Links,
+    links: LinkTable,
     count: usize,
     high_water: usize,
 }
@@ -293,7 +293,7 @@ impl PeerGroups {
     pub(crate) fn new(connections: usize) -> Self {
         Self {
             groups: alloc::vec![List::EMPTY; GROUPS].into_boxed_slice(),
-            links: Links::new(connections),
+            links: LinkTable::new(connections),
             count: 0,
             high_water: 0,
         }

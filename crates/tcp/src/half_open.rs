@@ -19,7 +19,7 @@ use alloc::boxed::Box;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
-/// The maximum number of SYN-ACK retransmissions. The delays between them are 1, 2, 4, 8 and 16 s.
+/// The maximum number of SYN-ACK retransmissions. The delays before them are 1, 2, 4, 8 and 16 s.
 const RETRIES_MAX: u32 = 5;
 
 /// How often SYN cookies change. A cookie is valid in the period in which it was sent and in the next.

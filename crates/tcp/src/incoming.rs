@@ -155,7 +155,7 @@ impl Connection {
             };
             return None;
         }
-        if self.sender.rtt.backoffs() == 0 {
+        if self.sender.rtt.backoff_count() == 0 {
             self.sender.rtt.add_sample(now, now.since(sent));
         }
         self.enter_established();

@@ -209,7 +209,7 @@ impl Tcp {
     }
 
     /// Number of idle connections that the listeners on `port` have closed.
-    pub fn idle_closed(&self, port: u16) -> u64 {
+    pub fn idle_close_count(&self, port: u16) -> u64 {
         let listeners = self.listeners().filter(|listener| listener.port == port);
         listeners.map(|listener| listener.idle_closed).sum()
     }

@@ -11,7 +11,7 @@ use core::net::IpAddr;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
-use rayos_socket::lists::{Links, List};
+use rayos_socket::lists::{LinkTable, List};
 
 /// A listening socket.
 pub struct Listener {
@@ -48,7 +48,7 @@ struct Slot {
 
 pub(crate) struct Listeners {
     slots: Box<[Slot]>,
-    links: Links,
+    links: LinkTable,
     refused: u64,
     pub is_accept_ready: bool,
 }
@@ -58,7 +58,7 @@ impl Listeners {
         let slots = (0..TCP_LISTENERS_MAX).map(|_| Slot::default());
         Self {
             slots: slots.collect(),
-            links: Links::new(connections),
+            links: LinkTable::new(connections),
             refused: 0,
             is_accept_ready: false,
         }

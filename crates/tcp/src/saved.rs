@@ -94,7 +94,7 @@ const fn clock_offset(now: Instant, clock: u32) -> u32 {
 
 impl Tcp {
     /// Saves and removes a connection without notifying the peer. If it is not open, does nothing and returns `None`.
-    pub fn save(&mut self, now: Instant, id: ConnectionId) -> Option<SavedConnection> {
+    pub fn save_connection(&mut self, now: Instant, id: ConnectionId) -> Option<SavedConnection> {
         self.save_at(now, self.table.index_of(id)?)
     }
 
@@ -141,7 +141,11 @@ impl Tcp {
 
     /// Restores a connection. Returns `None` if `saved` is invalid or no slot or memory is free; the peer then gets a
     /// reset.
-    pub fn restore(&mut self, now: Instant, saved: &SavedConnection) -> Option<ConnectionId> {
+    pub fn restore_connection(
+        &mut self,
+        now: Instant,
+        saved: &SavedConnection,
+    ) -> Option<ConnectionId> {
         self.now = now;
         if !saved.is_valid() {
             return None;
@@ -190,7 +194,7 @@ impl Tcp {
 
     fn restore_unowned(&mut self, now: Instant, saved: &SavedConnection) -> Option<()> {
         let listener = self.listeners.find(&flow(saved.endpoints))?;
-        let index = self.restore(now, saved)?.slot() as u16;
+        let index = self.restore_connection(now, saved)?.slot() as u16;
         if saved.is_released {
             self.release_at(index);
         } else {

@@ -56,7 +56,7 @@ impl Secret {
 
     /// The group in which the connections of an address are counted.
     pub(crate) fn peer_group(&self, address: IpAddr) -> u16 {
-        let client = ClientKey::of(address).number();
+        let client = ClientKey::of(address).as_u64();
         (self.hash(&client.to_le_bytes()) % GROUPS as u64) as u16
     }
 

@@ -381,7 +381,7 @@ impl Sender {
     fn save_undo(&mut self, now: Instant, clock_offset: u32) {
         self.undo = Some(Undo {
             window: self.congestion.window(),
-            threshold: self.congestion.threshold(),
+            threshold: self.congestion.slow_start_threshold(),
             clock: clock_at(now, clock_offset),
         });
     }
@@ -543,7 +543,7 @@ impl Sender {
         if timestamps.echo != 0 && is_for_original {
             context.counters.spurious_recoveries += 1;
             let window = self.congestion.window().max(undo.window);
-            self.congestion.restore(window, undo.threshold);
+            self.congestion.undo_reduction(window, undo.threshold);
             self.scoreboard.mark_none_lost();
             self.phase = Phase::Open;
             self.rack.on_spurious_recovery();
@@ -567,7 +567,7 @@ impl Sender {
     }
 
     fn set_window_to_threshold(&mut self) {
-        if let Some(threshold) = self.congestion.threshold() {
+        if let Some(threshold) = self.congestion.slow_start_threshold() {
             self.congestion.set_window(threshold);
         }
     }
@@ -619,7 +619,7 @@ impl Sender {
             return;
         };
         let in_flight = self.scoreboard.in_flight();
-        let threshold = self.congestion.threshold().unwrap_or(2 * mss);
+        let threshold = self.congestion.slow_start_threshold().unwrap_or(2 * mss);
         let allowed = if in_flight > threshold {
             (delivered as u64 * threshold as u64)
                 .div_ceil(initial_in_flight as u64)

@@ -308,7 +308,7 @@ impl Tcp {
     }
 
     /// Whether a connection exists between the endpoints, including in TIME-WAIT.
-    pub fn is_connected(&self, flow: Flow) -> bool {
+    pub fn has_flow(&self, flow: Flow) -> bool {
         self.lookup(self.flows.hash(&flow), &flow).is_some()
     }
 
@@ -511,7 +511,7 @@ impl ServicePorts {
         self.register(port, listener)
     }
 
-    pub fn is_open(&self, port: u16) -> bool {
+    pub fn is_listening(&self, port: u16) -> bool {
         self.listeners.get(&port).is_some()
     }
 

@@ -11,7 +11,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::lists::{Links, List};
+use rayos_socket::lists::{LinkTable, List};
 
 /// The duration of TIME-WAIT. It is twice the maximum segment lifetime, which is taken to be 30 s.
 const WAIT: Duration = Duration::from_secs(60);
@@ -61,7 +61,7 @@ impl TimeWait {
 /// A fixed table with entries linked in order of expiry, and a free list.
 pub(crate) struct TimeWaitTable {
     slots: Box<[Option<TimeWait>]>,
-    links: Links,
+    links: LinkTable,
     by_expiry: List,
     free: Vec<u16>,
     high_water: usize,
@@ -71,7 +71,7 @@ impl TimeWaitTable {
     pub(crate) fn new() -> Self {
         Self {
             slots: alloc::vec![None; TCP_TIME_WAIT_MAX].into_boxed_slice(),
-            links: Links::new(TCP_TIME_WAIT_MAX),
+            links: LinkTable::new(TCP_TIME_WAIT_MAX),
             by_expiry: List::EMPTY,
             free: (0..TCP_TIME_WAIT_MAX as u16).rev().collect(),
             high_water: 0,

@@ -42,7 +42,7 @@ pub struct Decoder {
 impl Decoder {
     /// Decodes `bytes` and returns the answers that are now complete. If the kernel has panicked, panics with the
     /// kernel's report.
-    pub fn answers(&mut self, bytes: &[u8]) -> Vec<Answer> {
+    pub fn decode_answers(&mut self, bytes: &[u8]) -> Vec<Answer> {
         let answer = |byte: &u8| match self.push(*byte)? {
             Event::Answer(answer) => Some(answer),
             Event::Panic(report) => panic!("{report}"),

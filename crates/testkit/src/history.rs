@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Action {
+pub enum RegisterAction {
     Read,
     Write(u64),
     /// Writes `new` if the value is `old`.
@@ -17,7 +17,7 @@ pub enum Action {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum RegisterResult {
     Value(u64),
     Written,
     Swapped(bool),
@@ -25,21 +25,21 @@ pub enum Answer {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
-    pub action: Action,
+    pub action: RegisterAction,
     pub called: u64,
     /// The return time and result. An unanswered operation may take effect at any later time, or never.
-    pub returned: Option<(u64, Answer)>,
+    pub returned: Option<(u64, RegisterResult)>,
 }
 
 /// Maximum number of operations in one history.
 pub const OPERATIONS_MAX: usize = 64;
 
-pub fn apply(value: u64, action: Action) -> (u64, Answer) {
+pub fn apply(value: u64, action: RegisterAction) -> (u64, RegisterResult) {
     match action {
-        Action::Read => (value, Answer::Value(value)),
-        Action::Write(new) => (new, Answer::Written),
-        Action::Swap { old, new } if old == value => (new, Answer::Swapped(true)),
-        Action::Swap { .. } => (value, Answer::Swapped(false)),
+        RegisterAction::Read => (value, RegisterResult::Value(value)),
+        RegisterAction::Write(new) => (new, RegisterResult::Written),
+        RegisterAction::Swap { old, new } if old == value => (new, RegisterResult::Swapped(true)),
+        RegisterAction::Swap { .. } => (value, RegisterResult::Swapped(false)),
     }
 }
 
@@ -78,7 +78,12 @@ mod tests {
     use super::*;
     use rayos_base::prng::Prng;
 
-    fn operation(action: Action, called: u64, returned: u64, answer: Answer) -> Operation {
+    fn operation(
+        action: RegisterAction,
+        called: u64,
+        returned: u64,
+        answer: RegisterResult,
+    ) -> Operation {
         let returned = Some((returned, answer));
         Operation {
             action,
@@ -88,11 +93,21 @@ mod tests {
     }
 
     fn write(value: u64, called: u64, returned: u64) -> Operation {
-        operation(Action::Write(value), called, returned, Answer::Written)
+        operation(
+            RegisterAction::Write(value),
+            called,
+            returned,
+            RegisterResult::Written,
+        )
     }
 
     fn read(value: u64, called: u64, returned: u64) -> Operation {
-        operation(Action::Read, called, returned, Answer::Value(value))
+        operation(
+            RegisterAction::Read,
+            called,
+            returned,
+            RegisterResult::Value(value),
+        )
     }
 
     #[test]
@@ -102,7 +117,14 @@ mod tests {
         let back_in_time = [write(1, 0, 9), read(1, 1, 2), read(0, 3, 4)];
         let invented = [write(1, 0, 1), read(7, 2, 3)];
         let (old, new) = (0, 5);
-        let swap = |at| operation(Action::Swap { old, new }, at, at + 9, Answer::Swapped(true));
+        let swap = |at| {
+            operation(
+                RegisterAction::Swap { old, new },
+                at,
+                at + 9,
+                RegisterResult::Swapped(true),
+            )
+        };
         let won_twice = [swap(0), swap(1)];
         for history in [
             &stale_read[..],

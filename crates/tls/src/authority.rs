@@ -70,7 +70,7 @@ impl Authority {
         let mut state = Sha256::new_with_prefix(b"rayos authority")
             .chain_update(secret)
             .finalize();
-        let key = PrivateKey::p256(|| {
+        let key = PrivateKey::generate_p256(|| {
             for _ in 0..STRETCH_ROUNDS {
                 state = Sha256::digest(state);
             }
@@ -116,7 +116,7 @@ impl Authority {
         names: &[String],
         provider: &Provider,
     ) -> Result<Certificate, TlsError> {
-        let key = PrivateKey::p256(|| provider.random.bytes());
+        let key = PrivateKey::generate_p256(|| provider.random.bytes());
         let alternatives = names.iter().flat_map(|name| match name.parse() {
             Ok(IpAddr::V4(address)) => value(IP_ADDRESS, &[&address.octets()]),
             Ok(IpAddr::V6(address)) => value(IP_ADDRESS, &[&address.octets()]),

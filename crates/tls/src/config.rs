@@ -36,7 +36,7 @@ pub struct Config {
     /// The node's own certificate.
     pub identity: Certificate,
     pub(crate) provider: Provider,
-    pub(crate) resolver: Arc<Resolver>,
+    pub(crate) resolver: Arc<CertificateResolver>,
     /// Checks the certificates of servers.
     pub(crate) server_verifier: Arc<WebPkiServerVerifier>,
     server: ServerConfig,
@@ -46,7 +46,7 @@ pub struct Config {
 }
 
 /// Whether `name` is a valid DNS name or IP address.
-pub fn is_server_name(name: &str) -> bool {
+pub fn is_valid_server_name(name: &str) -> bool {
     ServerName::try_from(name).is_ok()
 }
 
@@ -65,7 +65,7 @@ impl Config {
     ) -> Result<Self, TlsError> {
         let identity = authority.issue(names, provider)?;
         certificates.push(identity.clone());
-        let resolver = Arc::new(Resolver {
+        let resolver = Arc::new(CertificateResolver {
             certificates,
             fallback: fallback.unwrap_or(&identity).chain.clone(),
             authority: authority.clone(),
@@ -150,7 +150,7 @@ fn server(
 }
 
 #[derive(Debug)]
-pub struct Resolver {
+pub struct CertificateResolver {
     /// The certificates to choose from. The first match is used.
     pub certificates: Vec<Certificate>,
     pub fallback: Arc<CertifiedKey>,
@@ -159,7 +159,7 @@ pub struct Resolver {
     pub issued: Cache<String, Arc<CertifiedKey>>,
 }
 
-impl Resolver {
+impl CertificateResolver {
     /// Chooses the certificate for `name`, which must be in lower case.
     pub fn choose_certificate(
         &self,
@@ -205,7 +205,7 @@ impl Resolver {
     }
 }
 
-impl ResolvesServerCert for Resolver {
+impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.choose_certificate(hello.server_name(), hello.signature_schemes()))
     }

@@ -23,7 +23,7 @@ mod tests;
 pub use authority::Authority;
 pub use certificate::{Certificate, TrustedRoots};
 pub use cmac::cmac;
-pub use config::{Alpn, Config, Role, is_server_name};
+pub use config::{Alpn, Config, Role, is_valid_server_name};
 pub use connection::{Connection, TlsBuffers};
 pub use error::TlsError;
 pub use provider::Provider;

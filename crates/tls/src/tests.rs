@@ -10,7 +10,7 @@ pub static OURS: LazyLock<Authority> = LazyLock::new(|| Authority::new(b"ours").
 static THEIRS: LazyLock<Authority> = LazyLock::new(|| Authority::new(b"theirs").unwrap());
 
 /// Creates the configuration of a node that trusts both test authorities.
-pub fn node(authority: &Authority, seed: u8, now: u64) -> Config {
+pub fn node_config(authority: &Authority, seed: u8, now: u64) -> Config {
     let provider = Provider::new([seed; 32]);
     provider.set_time(now);
     let names = ["node1".into(), "10.0.0.1".into()];
@@ -79,10 +79,13 @@ fn the_same_secret_gives_the_same_root() {
 
 #[test]
 fn a_session_is_resumed_until_the_server_has_new_keys() {
-    let (one, other) = (node(&OURS, 1, NOW), node(&OURS, 2, NOW));
+    let (one, other) = (node_config(&OURS, 1, NOW), node_config(&OURS, 2, NOW));
     assert_eq!(connect(&one, "node1", &other), Ok(false));
     assert_eq!(connect(&one, "node1", &other), Ok(true));
-    assert_eq!(connect(&one, "node1", &node(&OURS, 3, NOW)), Ok(false));
+    assert_eq!(
+        connect(&one, "node1", &node_config(&OURS, 3, NOW)),
+        Ok(false)
+    );
 }
 
 #[test]
@@ -97,9 +100,9 @@ fn a_server_needs_the_right_name_time_and_authority() {
         ("node1", &OURS, NOW + 2 * DAY, Err(TlsError::NotYetValid)),
         ("node1", &untrusted, NOW, Err(TlsError::UnknownAuthority)),
     ] {
-        let server = node(authority, 2, issued);
+        let server = node_config(authority, 2, issued);
         assert_eq!(
-            connect(&node(&OURS, 1, NOW), name, &server),
+            connect(&node_config(&OURS, 1, NOW), name, &server),
             expected,
             "{name}"
         );
@@ -108,10 +111,13 @@ fn a_server_needs_the_right_name_time_and_authority() {
 
 #[test]
 fn only_nodes_of_one_authority_accept_each_other() {
-    let (one, server) = (node(&OURS, 1, NOW), node(&OURS, 2, NOW));
+    let (one, server) = (node_config(&OURS, 1, NOW), node_config(&OURS, 2, NOW));
     let connect_node = |from, role| exchange([(from, role), (&server, Role::NodeServer)], |_| {});
     assert_eq!(connect_node(&one, Role::NodeClient), Ok(false));
-    let (foreign, old) = (node(&THEIRS, 3, NOW), node(&OURS, 4, NOW - DAY));
+    let (foreign, old) = (
+        node_config(&THEIRS, 3, NOW),
+        node_config(&OURS, 4, NOW - DAY),
+    );
     assert_eq!(
         connect_node(&foreign, Role::NodeClient),
         Err(TlsError::UnknownAuthority)
@@ -128,7 +134,7 @@ fn only_nodes_of_one_authority_accept_each_other() {
 #[test]
 fn the_same_seed_gives_the_same_bytes() {
     let bytes = |seed| {
-        let (own, mut all) = (node(&OURS, seed, NOW), Vec::new());
+        let (own, mut all) = (node_config(&OURS, seed, NOW), Vec::new());
         let sides = [(&own, Role::NodeClient), (&own, Role::NodeServer)];
         exchange(sides, |flight| all.extend_from_slice(flight)).unwrap();
         all
@@ -146,7 +152,7 @@ fn a_changed_byte_never_panics_and_never_changes_the_data() {
     };
     let offsets = (0..1100).step_by(step);
     let unnoticed = offsets.clone().filter(|offset: &usize| {
-        let (own, mut passed) = (node(&OURS, 1, NOW), 0);
+        let (own, mut passed) = (node_config(&OURS, 1, NOW), 0);
         let sides = [(&own, client("node1")), (&own, Role::Server(Alpn::Http))];
         let wire = |flight: &mut Vec<u8>| {
             if let Some(byte) = flight.get_mut(offset.wrapping_sub(passed)) {

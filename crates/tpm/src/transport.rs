@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use rayos_base::pause::Pause;
 use rayos_base::registers::Registers;
-use rayos_base::task::{LocalBoxFuture, poll_once, until};
+use rayos_base::task::{LocalBoxFuture, poll_once, wait_until};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmInfo, TpmInterface, TpmPort};
 
@@ -195,7 +195,7 @@ impl Exchange {
 /// Ends the current step, so that the port can bound the register accesses of a poll.
 pub(crate) async fn next_step() {
     let mut has_yielded = false;
-    until(|| core::mem::replace(&mut has_yielded, true)).await;
+    wait_until(|| core::mem::replace(&mut has_yielded, true)).await;
 }
 
 /// Returns the length that the response's header declares. If the header is incomplete, returns the size of a header.

@@ -10,7 +10,7 @@ use crate::live::{LiveVolume, VolumeEvent, VolumeState};
 use crate::objects::Objects;
 use crate::page::{BLOCK_BYTES, PagePosition};
 use crate::row::{
-    JournalRow, MapTree, SnapshotRow, VolumeKind, VolumeLimits, VolumeName, VolumeRow,
+    BlockMapTree, JournalRow, SnapshotRow, VolumeKind, VolumeLimits, VolumeName, VolumeRow,
     is_valid_name,
 };
 use crate::table::TreeRoot;
@@ -407,7 +407,7 @@ impl BlockPool {
         match change {
             VolumeChange::Create { name, kind, bytes } => {
                 let blocks = bytes.div_ceil(BLOCK_BYTES as u64);
-                self.add_volume(name, *kind, blocks, MapTree::default(), 0)
+                self.add_volume(name, *kind, blocks, BlockMapTree::default(), 0)
             }
             VolumeChange::Snapshot { volume, name } => self.apply_snapshot(volume, name),
             VolumeChange::Restore { volume, snapshot } => self.apply_restore(volume, snapshot),
@@ -470,7 +470,7 @@ impl BlockPool {
         name: &VolumeName,
         kind: VolumeKind,
         blocks: u64,
-        tree: MapTree,
+        tree: BlockMapTree,
         latest_snapshot: u32,
     ) -> Result<(), VolumeError> {
         let slot = self.free_slot()?;

@@ -313,7 +313,7 @@ impl BlockPool {
                 self.put_row(JournalRow::Pool(pool));
             }
         }
-        journal.append(self.commit.record.bytes())
+        journal.append(self.commit.record.as_bytes())
     }
 
     /// Records in the journal that the members in `missed` are stale.
@@ -325,7 +325,7 @@ impl BlockPool {
         self.commit.record.begin(self.commit.generation);
         // A row always fits into an empty record.
         let _ = self.commit.record.push(&JournalRow::Pool(pool));
-        match journal.append(self.commit.record.bytes()) {
+        match journal.append(self.commit.record.as_bytes()) {
             Ok(lsn) => {
                 self.table.mark_stale(missed);
                 self.commit.stage = Stage::Journal(lsn);
@@ -357,7 +357,7 @@ impl BlockPool {
             if self.commit.table.is_none() {
                 journal.begin_table();
             }
-            match journal.append(record.bytes()) {
+            match journal.append(record.as_bytes()) {
                 Ok(lsn) => {
                     self.commit.table.get_or_insert(lsn);
                     self.commit.table_rows += taken;

@@ -63,7 +63,7 @@ impl BucketSlot {
 }
 
 /// Returns the first bucket to search for `key`.
-pub fn bucket_of(key: &str) -> u64 {
+pub fn first_bucket(key: &str) -> u64 {
     u64::from(crc32c(key.as_bytes())) % (BUCKETS - BUCKETS_PER_KEY as u64 + 1)
 }
 
@@ -197,7 +197,7 @@ mod tests {
             slot(0, 30).value_at(true) + VALUE_BLOCKS
         );
         for key in ["a", "b", "another"] {
-            assert!(bucket_of(key) + BUCKETS_PER_KEY as u64 <= BUCKETS);
+            assert!(first_bucket(key) + BUCKETS_PER_KEY as u64 <= BUCKETS);
         }
     }
 }

@@ -276,7 +276,7 @@ impl Volumes {
     }
 
     /// Requests a commit of the open transaction.
-    pub fn flush(&mut self) {
+    pub fn request_commit(&mut self) {
         self.pool.open.is_commit_requested = true;
     }
 

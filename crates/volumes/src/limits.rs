@@ -25,7 +25,7 @@ limits! {
     VOLUME_TRANSFERS_MAX = 128;
     /// Maximum number of blocks that one transaction can free.
     VOLUME_FREED_MAX = 4096;
-    /// Maximum number of deleted block maps waiting to be freed. This is enough for four transactions.
+    /// Maximum number of dropped map trees waiting to be freed. This is enough for four transactions.
     VOLUME_DROPPED_MAX = 4 * (VOLUME_DIRTY_PAGES_MAX + VOLUME_CHANGES_MAX);
     /// Maximum number of pending changes to the table of volumes.
     VOLUME_CHANGES_MAX = 16;

@@ -3,7 +3,7 @@
 use crate::error::VolumeDamage;
 use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use crate::page::BLOCK_BYTES;
-use crate::row::{MapTree, VolumeKind, VolumeLimits, VolumeName, VolumeRow, levels_of};
+use crate::row::{BlockMapTree, VolumeKind, VolumeLimits, VolumeName, VolumeRow, levels_of};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
@@ -18,7 +18,7 @@ pub(crate) struct LiveVolume {
     pub kind: VolumeKind,
     pub blocks: u64,
     /// The volume's map tree, including the changes of the open transaction.
-    pub tree: MapTree,
+    pub tree: BlockMapTree,
     /// Whether `tree` differs from the one in the table.
     pub is_dirty: bool,
     /// Whether data was lost; persisted in the volume's row.

@@ -286,7 +286,7 @@ impl KeyTask {
     }
 
     async fn find(&mut self) -> Result<KeyLookup, VolumeError> {
-        let first = directory::bucket_of(&self.key);
+        let first = directory::first_bucket(&self.key);
         let blocks = self.io.read_buckets(first, &mut self.buckets).await?;
         directory::find_key(blocks, first, &self.key)
     }
@@ -399,7 +399,7 @@ impl KeyTask {
         entry: Option<&KeyEntry>,
     ) -> Result<(), VolumeError> {
         let buffer = invariant!(some self.buckets.as_mut(), "`find` has read the buckets");
-        let from = (slot.bucket - directory::bucket_of(&self.key)) as usize * BLOCK_BYTES;
+        let from = (slot.bucket - directory::first_bucket(&self.key)) as usize * BLOCK_BYTES;
         buffer.bytes_mut().copy_within(from..from + BLOCK_BYTES, 0);
         directory::set_entry(&mut buffer.bytes_mut()[..BLOCK_BYTES], slot.index, entry);
         self.io

@@ -30,7 +30,7 @@ named_enum! {
 
 /// The root and size of a tree of map pages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct MapTree {
+pub struct BlockMapTree {
     pub root: BlockPointer,
     pub data_blocks: u64,
     pub map_pages: u64,
@@ -65,7 +65,7 @@ pub struct VolumeRow {
     pub tenant: Option<Tenant>,
     pub is_damaged: bool,
     pub blocks: u64,
-    pub tree: MapTree,
+    pub tree: BlockMapTree,
     /// The id of the most recent snapshot from which the volume descends, or 0 if there is none.
     pub latest_snapshot: u32,
     pub limits: VolumeLimits,
@@ -81,7 +81,7 @@ pub struct SnapshotRow {
     /// The previous snapshot in the chain; 0 for none.
     pub parent: u32,
     pub blocks: u64,
-    pub tree: MapTree,
+    pub tree: BlockMapTree,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -89,7 +89,7 @@ pub enum JournalRow {
     Pool(PoolRow),
     Volume(usize, VolumeRow),
     /// A volume's new tree.
-    Tree(usize, u32, MapTree),
+    Tree(usize, u32, BlockMapTree),
     VolumeDeleted(usize),
     Snapshot(usize, SnapshotRow),
     SnapshotDeleted(usize),
@@ -169,11 +169,11 @@ impl JournalRecord {
         self.0.len() + CHANGE_BYTES_MAX <= VOLUME_RECORD_BYTES
     }
 
-    pub fn bytes(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    pub fn count(&self) -> u16 {
+    pub fn row_count(&self) -> u16 {
         u16::from_le_bytes([self.0[COUNT_AT], self.0[COUNT_AT + 1]])
     }
 
@@ -185,7 +185,7 @@ impl JournalRecord {
             self.0.truncate(before);
             return Err(Full);
         }
-        let count = self.count() + 1;
+        let count = self.row_count() + 1;
         self.0[COUNT_AT..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
         Ok(())
     }
@@ -268,7 +268,7 @@ fn put_name(put: &mut Put<'_>, name: &VolumeName) -> Result<(), Full> {
     put(name.as_bytes())
 }
 
-fn put_tree(put: &mut Put<'_>, tree: &MapTree) -> Result<(), Full> {
+fn put_tree(put: &mut Put<'_>, tree: &BlockMapTree) -> Result<(), Full> {
     put(&tree.root.emit())?;
     put(&tree.data_blocks.to_le_bytes())?;
     put(&tree.map_pages.to_le_bytes())
@@ -305,14 +305,14 @@ fn read_blocks(reader: &mut Reader<'_>) -> Result<u64, RowError> {
     require(blocks, blocks > 0 && levels_for(blocks).is_some())
 }
 
-fn read_tree(reader: &mut Reader<'_>) -> Result<MapTree, RowError> {
+fn read_tree(reader: &mut Reader<'_>) -> Result<BlockMapTree, RowError> {
     let root = BlockPointer::parse(&reader.array::<POINTER_BYTES>()?);
-    let tree = MapTree {
+    let tree = BlockMapTree {
         root,
         data_blocks: reader.u64()?,
         map_pages: reader.u64()?,
     };
-    require(tree, !root.is_none() || tree == MapTree::default())
+    require(tree, !root.is_none() || tree == BlockMapTree::default())
 }
 
 fn read_limit(reader: &mut Reader<'_>) -> Result<Option<u64>, RowError> {

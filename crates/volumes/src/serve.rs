@@ -61,7 +61,7 @@ impl Volumes {
     }
 
     /// Number of further requests that can be accepted.
-    pub fn free_request_slots(&self) -> usize {
+    pub fn available_request_slots(&self) -> usize {
         self.requests.space()
     }
 

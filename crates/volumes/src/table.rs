@@ -5,7 +5,7 @@
 use crate::error::VolumeError;
 use crate::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use crate::row::{
-    JournalRecord, JournalRow, MapTree, PoolRow, RowError, SnapshotRow, VolumeName, VolumeRow,
+    BlockMapTree, JournalRecord, JournalRow, PoolRow, RowError, SnapshotRow, VolumeName, VolumeRow,
     levels_of,
 };
 use alloc::boxed::Box;
@@ -116,7 +116,7 @@ impl VolumeTable {
     }
 
     /// Returns the tree below a root, and the tree's number of levels.
-    pub(crate) fn tree(&self, root: TreeRoot) -> Option<(MapTree, u8)> {
+    pub(crate) fn tree(&self, root: TreeRoot) -> Option<(BlockMapTree, u8)> {
         let (tree, kind, blocks) = match root {
             TreeRoot::Volume(slot) => {
                 let row = self.volume(slot)?;
@@ -284,7 +284,7 @@ impl VolumeTable {
         }
     }
 
-    fn check_tree(&self, tree: &MapTree) -> Result<(), RowError> {
+    fn check_tree(&self, tree: &BlockMapTree) -> Result<(), RowError> {
         let pool = self.pool.as_ref().ok_or(RowError::Inconsistent)?;
         require(tree.root.block < pool.blocks && tree.root.birth <= self.generation)
     }
@@ -353,7 +353,7 @@ mod tests {
                 tenant: None,
                 is_damaged: false,
                 blocks: 10,
-                tree: MapTree::default(),
+                tree: BlockMapTree::default(),
                 latest_snapshot,
                 limits: VolumeLimits::default(),
             },
@@ -370,7 +370,7 @@ mod tests {
                 volume: 1,
                 parent,
                 blocks: 10,
-                tree: MapTree::default(),
+                tree: BlockMapTree::default(),
             },
         )
     }
@@ -403,7 +403,7 @@ mod tests {
         for row in [pool(4), volume(0, 1, "db", 0)] {
             assert_eq!(table.apply(row), Ok(()));
         }
-        let mut far = MapTree::default();
+        let mut far = BlockMapTree::default();
         far.root.block = 100;
         let contradictions = [
             volume(1, 2, "db", 0),
@@ -413,7 +413,7 @@ mod tests {
             snapshot(0, 2, "a", 2),
             JournalRow::SnapshotDeleted(0),
             JournalRow::VolumeDeleted(1),
-            JournalRow::Tree(0, 2, MapTree::default()),
+            JournalRow::Tree(0, 2, BlockMapTree::default()),
             JournalRow::Tree(0, 1, far),
             pool(3),
         ];
@@ -437,12 +437,12 @@ mod tests {
             assert_eq!(record.push(&row), Ok(()));
         }
         let mut other = VolumeTable::new();
-        assert_eq!(other.replay(record.bytes()), Ok(()));
-        assert_eq!(other.replay(record.bytes()), Ok(()));
+        assert_eq!(other.replay(record.as_bytes()), Ok(()));
+        assert_eq!(other.replay(record.as_bytes()), Ok(()));
         assert!(other.rows().eq(table.rows()));
         assert_eq!(other.generation(), 5);
         assert_eq!(
-            other.replay(JournalRecord::new(4).bytes()),
+            other.replay(JournalRecord::new(4).as_bytes()),
             Err(RowError::Inconsistent)
         );
     }

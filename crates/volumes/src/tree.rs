@@ -14,7 +14,7 @@ use crate::cache::{BadPage, MapCache};
 use crate::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUME_DROPPED_MAX, VOLUME_FREED_MAX};
 use crate::page::{BlockPointer, ENTRIES, PagePosition, is_empty, set_entry};
 use crate::ref_counts::RefCounts;
-use crate::row::MapTree;
+use crate::row::BlockMapTree;
 use crate::walk::{TreeItem, TreeWalk};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -64,7 +64,7 @@ pub(crate) struct TreeWriter<'a> {
     pub cache: &'a mut MapCache,
     pub counts: &'a mut RefCounts,
     pub released: &'a mut DeferredFrees,
-    pub tree: &'a mut MapTree,
+    pub tree: &'a mut BlockMapTree,
     pub levels: u8,
     pub volume: usize,
     pub generation: u64,
@@ -327,7 +327,13 @@ impl TreeWriter<'_> {
 }
 
 /// Seals a dirty page and stores its checksum in its parent. Call from the leaves upwards.
-pub(crate) fn seal(cache: &mut MapCache, frame: usize, crc: u32, tree: &mut MapTree, levels: u8) {
+pub(crate) fn seal(
+    cache: &mut MapCache,
+    frame: usize,
+    crc: u32,
+    tree: &mut BlockMapTree,
+    levels: u8,
+) {
     let (_, position) = cache.expected_page(frame);
     let sealed = cache.seal(frame, crc);
     let (mut pointer, mut above) = (tree.root, PagePosition::root(levels));

@@ -63,7 +63,7 @@ pub struct LogCursor {
 
 impl LogSetup {
     /// Sets up a log for records of up to `LOG_RECORD_BYTES_MAX`.
-    pub const fn large(id: LogId, region: DiskRegion) -> Self {
+    pub const fn for_large_records(id: LogId, region: DiskRegion) -> Self {
         Self {
             id,
             region,
@@ -73,10 +73,10 @@ impl LogSetup {
     }
 
     /// Sets up a log for records of a few hundred bytes.
-    pub const fn small(id: LogId, region: DiskRegion) -> Self {
+    pub const fn for_small_records(id: LogId, region: DiskRegion) -> Self {
         Self {
             batch_bytes: LOG_SMALL_BATCH_BYTES,
-            ..Self::large(id, region)
+            ..Self::for_large_records(id, region)
         }
     }
 
@@ -234,7 +234,7 @@ mod tests {
         };
         let setup = LogSetup {
             batch_bytes: 8 * SECTOR_BYTES,
-            ..LogSetup::large(LogId(0), region)
+            ..LogSetup::for_large_records(LogId(0), region)
         };
         let area = setup.area().expect("it is large enough");
         let starts = [32, 33, 39, 40, 72 + 1].map(|position| area.batch_start(position));

@@ -283,7 +283,7 @@ pub(crate) struct InFlightBatches {
 
 impl InFlightBatches {
     pub(crate) fn space(&self) -> usize {
-        self.batches.space()
+        self.batches.free_space()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -95,12 +95,12 @@ impl LogId {
     const FIRST_VOLUME_LOG: u8 = LogArea::PART_COUNT as u8;
 
     /// Returns the id of the log in `area`.
-    pub const fn of(area: &LogArea) -> Self {
+    pub const fn for_area(area: &LogArea) -> Self {
         Self(area.first as u8)
     }
 
     /// The volume log on `disk`.
-    pub const fn of_volumes(disk: usize) -> Self {
+    pub const fn for_volume_log(disk: usize) -> Self {
         Self(Self::FIRST_VOLUME_LOG + disk as u8)
     }
 
@@ -110,7 +110,7 @@ impl LogId {
     }
 
     /// The log that a request tag belongs to.
-    pub const fn of_tag(number: u64) -> Self {
+    pub const fn from_tag(number: u64) -> Self {
         Self((number >> 56) as u8)
     }
 

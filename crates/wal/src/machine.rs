@@ -61,7 +61,7 @@ pub struct Log {
     /// When a batch last became durable.
     pub(crate) progress_at: Instant,
     pub(crate) needs_seal: bool,
-    /// The log's identity and the number of its first batch that was not durable. Both are saved when the log fails.
+    /// The log's identity and the number of its first batch that was not durable. Both are saved by `reopen`.
     pub(crate) known_durable: Option<(u64, u64)>,
     /// Whether an unreadable sector is an error. Otherwise the sector is treated as empty.
     pub(crate) is_strict: bool,

@@ -48,7 +48,7 @@ impl LogReader {
 impl Log {
     /// Starts reading the durable records in a range. Call `poll_read` to receive them. Only one read can run at a
     /// time.
-    pub fn read(&mut self, from: Lsn, through: Lsn) -> Result<(), LogError> {
+    pub fn start_read(&mut self, from: Lsn, through: Lsn) -> Result<(), LogError> {
         self.check_open()?;
         if from < self.first_lsn() || from > self.next_lsn() {
             return Err(LogError::OutOfRange);
@@ -108,14 +108,14 @@ impl Log {
         Some(end)
     }
 
-    /// Whether `read` can be called without having to retry.
+    /// Whether `start_read` can be called without having to retry.
     pub fn may_read(&self) -> bool {
         let is_ready =
             self.reader.is_none() && self.truncate_after.is_none() && self.buffers.len() >= 3;
         match self.state {
             LogState::Open => is_ready,
             LogState::Recovering => false,
-            // There is nothing to wait for, because `read` returns the error immediately.
+            // There is nothing to wait for, because `start_read` returns the error immediately.
             LogState::Damaged(_) | LogState::Failed(_) => true,
         }
     }

@@ -26,7 +26,7 @@ pub struct Superblock {
     pub generation: u64,
     pub epoch: u64,
     pub copies: u64,
-    /// The log's size in sectors, fixed when the log is created.
+    /// The size of one copy of the log in sectors, fixed when the log is created.
     pub sectors: u64,
     pub batch_sectors: u64,
     /// The oldest retained batch and record.

@@ -83,7 +83,7 @@ impl WasiConnections {
     }
 
     /// Allocates a slot for an incoming connection on this port, if one is free.
-    pub fn open(&mut self, port: usize) -> Option<usize> {
+    pub fn open_incoming(&mut self, port: usize) -> Option<usize> {
         let waiting = self.waiting.get_mut(port)?;
         let index = self.slots.iter().position(Option::is_none)?;
         self.slots[index] = Some(Box::default());
@@ -145,11 +145,11 @@ impl WasiConnection {
     }
 
     pub(crate) fn is_writable(&self) -> bool {
-        (self.dial == DialState::Done && self.sent.space() > 0) || self.is_broken
+        (self.dial == DialState::Done && self.sent.free_space() > 0) || self.is_broken
     }
 
     /// Whether the program has closed the connection and nothing more can be sent.
-    pub fn is_over(&self) -> bool {
+    pub fn is_fully_closed(&self) -> bool {
         self.is_closed && (self.sent.is_empty() || self.is_broken)
     }
 }

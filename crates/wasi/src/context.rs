@@ -10,7 +10,7 @@
 
 use crate::connections::{DialState, WasiConnection, WasiConnections};
 use crate::descriptor::DescriptorTarget::{Input, Output};
-use crate::descriptor::{DescriptorTable, DescriptorTarget, FileDescriptor, Flags};
+use crate::descriptor::{DescriptorTable, DescriptorTarget, FdFlags, FileDescriptor};
 use crate::errno::Errno;
 use crate::guest::copy_prefix;
 use crate::mounts::{Mount, MountTable};
@@ -155,7 +155,7 @@ impl WasiContext {
         // The table is empty, so these get descriptors 0, 1 and 2, and the ports start at 3.
         let standard = [Input, Output, Output].into_iter();
         for target in standard.chain(ports).chain(directories) {
-            let descriptor = FileDescriptor::new(target, Flags::empty());
+            let descriptor = FileDescriptor::new(target, FdFlags::empty());
             let _ = wasi.descriptors.add(descriptor);
         }
         wasi
@@ -233,7 +233,7 @@ impl WasiContext {
     }
 
     /// Approximate size of the saved state.
-    pub fn saved_bytes(&self) -> usize {
+    pub fn saved_state_size(&self) -> usize {
         let connections = self.connections.slots.iter().flatten();
         let queued = connections.map(|it| it.received.len() + it.sent.len());
         self.files.own.used_bytes() + queued.sum::<usize>()

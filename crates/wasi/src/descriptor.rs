@@ -13,14 +13,14 @@ const DESCRIPTORS_MAX: usize = 256;
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct FileDescriptor {
     pub target: DescriptorTarget,
-    pub flags: Flags,
+    pub flags: FdFlags,
     pub can_read: bool,
     pub can_write: bool,
 }
 
 impl FileDescriptor {
     /// Creates the descriptor of a standard stream, a socket or a preopened directory.
-    pub(crate) fn new(target: DescriptorTarget, flags: Flags) -> Self {
+    pub(crate) fn new(target: DescriptorTarget, flags: FdFlags) -> Self {
         Self {
             target,
             flags,
@@ -39,10 +39,10 @@ impl FileDescriptor {
 
 /// WASI's `fdflags`.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub struct Flags(u16);
+pub struct FdFlags(u16);
 
 bitflags::bitflags! {
-    impl Flags: u16 {
+    impl FdFlags: u16 {
         const APPEND = 1;
         const DATA_SYNC = 2;
         const NON_BLOCKING = 4;
@@ -95,7 +95,7 @@ impl DescriptorTable {
 
     /// Returns a copy of the table for an HTTP handler. The copy has no listeners, and its standard output goes to the
     /// response.
-    pub fn for_requests(&self) -> Self {
+    pub fn clone_for_handler(&self) -> Self {
         let all = self.iter();
         let retained = all.filter(|it| !matches!(it.target, DescriptorTarget::Listener(_)));
         let mut retained = Self(retained.map(Some).collect());
@@ -110,7 +110,7 @@ impl DescriptorTable {
     }
 
     /// The open files and directories.
-    pub fn nodes(&self) -> impl Iterator<Item = InodeId> {
+    pub fn open_inodes(&self) -> impl Iterator<Item = InodeId> {
         self.iter().filter_map(|it| it.target.node())
     }
 

@@ -1,7 +1,7 @@
 //! `fd_...`: operations on open files and directories.
 
 use crate::context::{WasiContext, WasiResult, WasiStop};
-use crate::descriptor::{DescriptorTarget, Flags};
+use crate::descriptor::{DescriptorTarget, FdFlags};
 use crate::errno::Errno;
 use crate::guest::{HostCall, copy_prefix};
 use crate::mounts::MountTable;
@@ -75,12 +75,12 @@ pub(crate) fn fd_fdstat_get(wasi: &mut WasiContext, call: &mut HostCall) -> Wasi
     bytes[2..4].copy_from_slice(&descriptor.flags.bits().to_le_bytes());
     bytes[8..16].copy_from_slice(&rights.to_le_bytes());
     bytes[16..].copy_from_slice(&inherited.to_le_bytes());
-    Ok(call.set(call.int(1), &bytes)?)
+    Ok(call.write_bytes(call.int(1), &bytes)?)
 }
 
 pub(crate) fn fd_fdstat_set_flags(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let flags = u16::try_from(call.int(1)).map_err(|_| Errno::Invalid)?;
-    let flags = Flags::from_bits(flags).ok_or(Errno::Invalid)?;
+    let flags = FdFlags::from_bits(flags).ok_or(Errno::Invalid)?;
     wasi.descriptors.get_mut(call.int(0))?.flags = flags;
     Ok(())
 }
@@ -147,7 +147,7 @@ pub(crate) fn fd_filestat_get(wasi: &mut WasiContext, call: &mut HostCall) -> Wa
                 }
                 _ => SOCKET,
             };
-            Ok(call.set(call.int(1), &bytes)?)
+            Ok(call.write_bytes(call.int(1), &bytes)?)
         }
     }
 }
@@ -174,7 +174,7 @@ pub(crate) fn write_stat(
     for (field, number) in bytes.chunks_exact_mut(8).zip(numbers) {
         field.copy_from_slice(&number.to_le_bytes());
     }
-    call.set(at, &bytes)
+    call.write_bytes(at, &bytes)
 }
 
 const fn kind(node: &Inode) -> u8 {
@@ -224,7 +224,7 @@ pub(crate) fn fd_pread(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResul
     }
     let mut offset = call.long(3);
     let count = call.for_each_iovec(|into| wasi.files.read(node, &mut offset, into))?;
-    Ok(call.set_u32(call.int(4), count)?)
+    Ok(call.write_u32(call.int(4), count)?)
 }
 
 pub(crate) fn fd_pwrite(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
@@ -232,7 +232,7 @@ pub(crate) fn fd_pwrite(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
     let mut offset = call.long(3);
     let now = wasi.wall_time_ns();
     let count = call.for_each_iovec(|it| wasi.files.write(node, &mut offset, it, now))?;
-    Ok(call.set_u32(call.int(4), count)?)
+    Ok(call.write_u32(call.int(4), count)?)
 }
 
 pub(crate) fn fd_seek(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
@@ -247,12 +247,12 @@ pub(crate) fn fd_seek(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult
     let offset = offset.filter(|offset| i64::try_from(*offset).is_ok());
     let offset = offset.ok_or(Errno::Invalid)?;
     wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
-    Ok(call.set_u64(call.int(3), offset)?)
+    Ok(call.write_u64(call.int(3), offset)?)
 }
 
 pub(crate) fn fd_tell(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let (_, offset) = file(wasi, call.int(0))?;
-    Ok(call.set_u64(call.int(1), offset)?)
+    Ok(call.write_u64(call.int(1), offset)?)
 }
 
 /// Lists a directory, starting at the position given by the cookie. The last entry is truncated if it does not fit in
@@ -279,7 +279,7 @@ pub(crate) fn fd_readdir(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRes
             break;
         }
     }
-    Ok(call.set_u32(call.int(4), used as u32)?)
+    Ok(call.write_u32(call.int(4), used as u32)?)
 }
 
 const PREOPEN_DIRECTORY: u8 = 0;
@@ -298,7 +298,7 @@ pub(crate) fn fd_prestat_get(wasi: &mut WasiContext, call: &mut HostCall) -> Was
     let mut bytes = [0; 8];
     bytes[0] = kind;
     bytes[4..].copy_from_slice(&(length as u32).to_le_bytes());
-    Ok(call.set(call.int(1), &bytes)?)
+    Ok(call.write_bytes(call.int(1), &bytes)?)
 }
 
 pub(crate) fn fd_prestat_dir_name(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
@@ -309,7 +309,7 @@ pub(crate) fn fd_prestat_dir_name(wasi: &mut WasiContext, call: &mut HostCall) -
         } => {
             let name = wasi.files.name_of(node).as_bytes();
             match name.len() <= call.int(2) as usize {
-                true => Ok(call.set(call.int(1), name)?),
+                true => Ok(call.write_bytes(call.int(1), name)?),
                 false => Err(Errno::NameTooLong.into()),
             }
         }

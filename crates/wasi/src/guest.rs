@@ -42,33 +42,33 @@ impl<'a> HostCall<'a> {
     }
 
     /// Returns the string whose address and length are the arguments `index` and `index + 1`.
-    pub fn text(&self, index: usize) -> Result<&str, Errno> {
+    pub fn str_argument(&self, index: usize) -> Result<&str, Errno> {
         let bytes = self.bytes(self.int(index), self.int(index + 1))?;
         core::str::from_utf8(bytes).map_err(|_| Errno::IllegalBytes)
     }
 
-    pub(crate) fn u32(&self, at: u32) -> Result<u32, Errno> {
+    pub(crate) fn read_u32(&self, at: u32) -> Result<u32, Errno> {
         let bytes = self.bytes(at, 4)?.try_into();
         bytes.map(u32::from_le_bytes).map_err(|_| Errno::Fault)
     }
 
-    pub fn u64(&self, at: u32) -> Result<u64, Errno> {
+    pub fn read_u64(&self, at: u32) -> Result<u64, Errno> {
         let bytes = self.bytes(at, 8)?.try_into();
         bytes.map(u64::from_le_bytes).map_err(|_| Errno::Fault)
     }
 
-    pub fn set(&mut self, at: u32, bytes: &[u8]) -> Result<(), Errno> {
+    pub fn write_bytes(&mut self, at: u32, bytes: &[u8]) -> Result<(), Errno> {
         let length = u32::try_from(bytes.len()).map_err(|_| Errno::Fault)?;
         self.bytes_mut(at, length)?.copy_from_slice(bytes);
         Ok(())
     }
 
-    pub(crate) fn set_u32(&mut self, at: u32, value: u32) -> Result<(), Errno> {
-        self.set(at, &value.to_le_bytes())
+    pub(crate) fn write_u32(&mut self, at: u32, value: u32) -> Result<(), Errno> {
+        self.write_bytes(at, &value.to_le_bytes())
     }
 
-    pub(crate) fn set_u64(&mut self, at: u32, value: u64) -> Result<(), Errno> {
-        self.set(at, &value.to_le_bytes())
+    pub(crate) fn write_u64(&mut self, at: u32, value: u64) -> Result<(), Errno> {
+        self.write_bytes(at, &value.to_le_bytes())
     }
 
     /// Passes each buffer of the `iovec` array in arguments 1 and 2 to `transfer`, which reads or fills it. Stops at a
@@ -79,7 +79,7 @@ impl<'a> HostCall<'a> {
     ) -> Result<u32, Errno> {
         let mut total = 0_u32;
         for index in 0..self.int(2).min(IOVECS_MAX) {
-            let iovec = self.u64(self.int(1).saturating_add(index * IOVEC_BYTES))?;
+            let iovec = self.read_u64(self.int(1).saturating_add(index * IOVEC_BYTES))?;
             let bytes = self.bytes_mut(iovec as u32, (iovec >> 32) as u32)?;
             let count = transfer(bytes)?;
             total = total.saturating_add(count as u32);

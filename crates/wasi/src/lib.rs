@@ -59,7 +59,7 @@ pub use mounts::{Mount, MountTable};
 pub use tree::{FileTree, InodeContent, InodeId, WritebackState};
 
 /// The module under which programs import these functions.
-pub const MODULE: &str = "wasi_snapshot_preview1";
+pub const IMPORT_MODULE: &str = "wasi_snapshot_preview1";
 const ARGUMENTS_MAX: usize = 9;
 
 /// The raw arguments of a host call.

@@ -35,11 +35,11 @@ impl MountTable {
     }
 
     /// Gives the program exclusive use of a volume's tree for one slice.
-    pub fn lend(&mut self, number: u8, tree: Box<FileTree>) {
+    pub fn lend_volume(&mut self, number: u8, tree: Box<FileTree>) {
         self.lent.push((number, tree));
     }
 
-    pub fn take_back(&mut self) -> impl Iterator<Item = (u8, Box<FileTree>)> {
+    pub fn take_volumes(&mut self) -> impl Iterator<Item = (u8, Box<FileTree>)> {
         self.lent.drain(..)
     }
 

@@ -1,7 +1,7 @@
 //! `path_...`: operations on files and directories by path.
 
 use crate::context::{WasiContext, WasiResult};
-use crate::descriptor::{DescriptorTarget, FileDescriptor, Flags};
+use crate::descriptor::{DescriptorTarget, FdFlags, FileDescriptor};
 use crate::errno::Errno;
 use crate::files::{MAY_READ, MAY_WRITE, set_times, write_stat};
 use crate::guest::HostCall;
@@ -26,7 +26,7 @@ fn lookup(
     follow_links: bool,
 ) -> Result<ResolvedPath, Errno> {
     let node = wasi.descriptors.get(call.int(directory))?.directory()?;
-    find(&wasi.files, node, call.text(path)?, follow_links)
+    find(&wasi.files, node, call.str_argument(path)?, follow_links)
 }
 
 pub(crate) fn path_create_directory(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
@@ -83,7 +83,7 @@ pub(crate) fn path_open(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
     let follow_links = call.int(1) & FOLLOW != 0;
     let (open_flags, rights) = (call.int(4), call.long(5));
     let has = |flag| open_flags & flag != 0;
-    let flags = Flags::from_bits_truncate(call.int(7) as u16);
+    let flags = FdFlags::from_bits_truncate(call.int(7) as u16);
     if has(CREATE) && has(DIRECTORY) {
         return Err(Errno::Invalid.into());
     }
@@ -126,7 +126,7 @@ pub(crate) fn path_open(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
         can_write,
     })?;
     wasi.files.tree_mut(node)?.hold(node)?;
-    Ok(call.set_u32(call.int(8), number)?)
+    Ok(call.write_u32(call.int(8), number)?)
 }
 
 pub(crate) fn path_readlink(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
@@ -136,8 +136,8 @@ pub(crate) fn path_readlink(wasi: &mut WasiContext, call: &mut HostCall) -> Wasi
         return Err(Errno::Invalid.into());
     };
     let count = target.len().min(call.int(4) as usize);
-    call.set(call.int(3), &target.as_bytes()[..count])?;
-    Ok(call.set_u32(call.int(5), count as u32)?)
+    call.write_bytes(call.int(3), &target.as_bytes()[..count])?;
+    Ok(call.write_u32(call.int(5), count as u32)?)
 }
 
 pub(crate) fn path_remove_directory(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
@@ -166,7 +166,7 @@ pub(crate) fn path_unlink_file(wasi: &mut WasiContext, call: &mut HostCall) -> W
 
 pub(crate) fn path_symlink(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let lookup = lookup(wasi, call, 2, 3, false)?;
-    let target = call.text(0)?;
+    let target = call.str_argument(0)?;
     if target.starts_with('/') {
         return Err(Errno::NotPermitted.into());
     }

@@ -46,7 +46,7 @@ pub(crate) fn poll_oneoff(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRe
         let state = match tag {
             CLOCK => clock(wasi, call, subscription, since, now)?,
             READ | WRITE => {
-                let number = call.u32(subscription.saturating_add(16))?;
+                let number = call.read_u32(subscription.saturating_add(16))?;
                 descriptor(wasi, number, tag == READ).unwrap_or_else(|errno| {
                     State::Ready(Event {
                         errno: errno as u16,
@@ -59,7 +59,7 @@ pub(crate) fn poll_oneoff(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRe
         match state {
             State::Ready(event) => {
                 let at = events.saturating_add(ready * EVENT_BYTES);
-                write(call, at, call.u64(subscription)?, tag, &event)?;
+                write(call, at, call.read_u64(subscription)?, tag, &event)?;
                 ready += 1;
             }
             State::Pending(at) => until = until.into_iter().chain(at).min(),
@@ -69,7 +69,7 @@ pub(crate) fn poll_oneoff(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRe
         0 => Err(WasiStop::Blocked(
             until.map(|at| wasi.now() + at.since(now)),
         )),
-        _ => Ok(call.set_u32(call.int(3), ready)?),
+        _ => Ok(call.write_u32(call.int(3), ready)?),
     }
 }
 
@@ -80,9 +80,9 @@ fn clock(
     since: Instant,
     now: Instant,
 ) -> Result<State, Errno> {
-    let time = call.u64(subscription.saturating_add(24))?;
-    let is_absolute = call.u32(subscription.saturating_add(40))? & IS_ABSOLUTE != 0;
-    let until = match (is_absolute, call.u32(subscription.saturating_add(16))?) {
+    let time = call.read_u64(subscription.saturating_add(24))?;
+    let is_absolute = call.read_u32(subscription.saturating_add(40))? & IS_ABSOLUTE != 0;
+    let until = match (is_absolute, call.read_u32(subscription.saturating_add(16))?) {
         (false, _) => since + Duration::from_nanos(time),
         (true, REALTIME) => now + Duration::from_nanos(time.saturating_sub(wasi.wall_time_ns())),
         (true, _) => Instant::from_nanos(time),
@@ -101,17 +101,17 @@ fn descriptor(wasi: &mut WasiContext, number: u32, is_read: bool) -> Result<Stat
                 event.has_hung_up = it.is_ended || it.is_broken;
                 it.received.len() as u64
             }
-            it if !is_read && it.is_writable() => it.sent.space() as u64,
+            it if !is_read && it.is_writable() => it.sent.free_space() as u64,
             _ => return Ok(State::Pending(None)),
         },
         DescriptorTarget::Listener(port) => match &wasi.connections.waiting[port] {
             waiting if waiting.is_empty() => return Ok(State::Pending(None)),
             waiting => waiting.len() as u64,
         },
-        DescriptorTarget::Output if !is_read && wasi.output.space() == 0 => {
+        DescriptorTarget::Output if !is_read && wasi.output.free_space() == 0 => {
             return Ok(State::Pending(None));
         }
-        DescriptorTarget::Output => wasi.output.space() as u64,
+        DescriptorTarget::Output => wasi.output.free_space() as u64,
         DescriptorTarget::Input => wasi.exchange.input.len() as u64,
         // These descriptors are always ready.
         DescriptorTarget::Response
@@ -128,5 +128,5 @@ fn write(call: &mut HostCall, at: u32, user: u64, tag: u8, event: &Event) -> Res
     bytes[10] = tag;
     bytes[16..24].copy_from_slice(&event.bytes.to_le_bytes());
     bytes[24] = u8::from(event.has_hung_up);
-    call.set(at, &bytes)
+    call.write_bytes(at, &bytes)
 }

@@ -28,10 +28,10 @@ pub(crate) fn environ_sizes_get(wasi: &mut WasiContext, call: &mut HostCall) -> 
 fn list(texts: &[String], call: &mut HostCall) -> WasiResult {
     let (mut pointer_at, mut at) = (call.int(0), call.int(1));
     for text in texts {
-        call.set_u32(pointer_at, at)?;
-        call.set(at, text.as_bytes())?;
+        call.write_u32(pointer_at, at)?;
+        call.write_bytes(at, text.as_bytes())?;
         let end = at.saturating_add(text.len() as u32);
-        call.set(end, &[0])?;
+        call.write_bytes(end, &[0])?;
         (pointer_at, at) = (pointer_at.saturating_add(4), end.saturating_add(1));
     }
     Ok(())
@@ -39,14 +39,14 @@ fn list(texts: &[String], call: &mut HostCall) -> WasiResult {
 
 fn sizes(texts: &[String], call: &mut HostCall) -> WasiResult {
     let bytes: usize = texts.iter().map(|text| text.len() + 1).sum();
-    call.set_u32(call.int(0), texts.len() as u32)?;
-    call.set_u32(call.int(1), bytes as u32)?;
+    call.write_u32(call.int(0), texts.len() as u32)?;
+    call.write_u32(call.int(1), bytes as u32)?;
     Ok(())
 }
 
 pub(crate) fn clock_res_get(_: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     match call.int(0) {
-        REALTIME | MONOTONIC => Ok(call.set_u64(call.int(1), 1)?),
+        REALTIME | MONOTONIC => Ok(call.write_u64(call.int(1), 1)?),
         _ => Err(Errno::Invalid.into()),
     }
 }
@@ -58,7 +58,7 @@ pub(crate) fn clock_time_get(wasi: &mut WasiContext, call: &mut HostCall) -> Was
         MONOTONIC => wasi.monotonic().as_nanos(),
         _ => return Err(Errno::Invalid.into()),
     };
-    Ok(call.set_u64(call.int(2), time)?)
+    Ok(call.write_u64(call.int(2), time)?)
 }
 
 pub(crate) fn random_get(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {

@@ -4,7 +4,7 @@
 
 use crate::connections::{DialState, HostLookup, WasiConnection};
 use crate::context::{WasiContext, WasiResult, WasiStop};
-use crate::descriptor::{DescriptorTarget, FileDescriptor, Flags};
+use crate::descriptor::{DescriptorTarget, FdFlags, FileDescriptor};
 use crate::errno::Errno;
 use crate::guest::HostCall;
 use alloc::vec::Vec;
@@ -27,10 +27,10 @@ pub(crate) fn sock_open(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
         .connections
         .open_unconnected()
         .ok_or(Errno::TooManyOpen)?;
-    let descriptor = FileDescriptor::new(DescriptorTarget::Connection(slot), Flags::empty());
+    let descriptor = FileDescriptor::new(DescriptorTarget::Connection(slot), FdFlags::empty());
     let added = wasi.descriptors.add(descriptor);
     let number = added.inspect_err(|_| wasi.connections.remove(slot))?;
-    Ok(call.set_u32(call.int(2), number)?)
+    Ok(call.write_u32(call.int(2), number)?)
 }
 
 pub(crate) fn socket(
@@ -51,7 +51,7 @@ pub(crate) fn sock_connect(wasi: &mut WasiContext, call: &mut HostCall) -> WasiR
         DialState::Requested | DialState::Connecting => {}
         DialState::Unconnected => {
             let at = call.int(1);
-            let bytes = call.bytes(call.u32(at)?, call.u32(at.saturating_add(4))?)?;
+            let bytes = call.bytes(call.read_u32(at)?, call.read_u32(at.saturating_add(4))?)?;
             let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
             let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
             let to = Endpoint {
@@ -62,7 +62,7 @@ pub(crate) fn sock_connect(wasi: &mut WasiContext, call: &mut HostCall) -> WasiR
             wasi.connections.dialed.push_back((slot, to));
         }
     }
-    Err(match flags.contains(Flags::NON_BLOCKING) {
+    Err(match flags.contains(FdFlags::NON_BLOCKING) {
         true => Errno::InProgress.into(),
         false => WasiStop::Blocked(None),
     })
@@ -75,8 +75,8 @@ pub(crate) fn sock_getsockopt(wasi: &mut WasiContext, call: &mut HostCall) -> Wa
         OPTION_ERROR => connection.error.map_or(0, |errno| errno as u32),
         _ => return Err(Errno::NotSupported.into()),
     };
-    call.set_u32(call.int(3), value)?;
-    Ok(call.set_u32(call.int(4), 4)?)
+    call.write_u32(call.int(3), value)?;
+    Ok(call.write_u32(call.int(4), 4)?)
 }
 
 /// Writes one address into the first entry of a list that the program has allocated.
@@ -84,8 +84,8 @@ pub(crate) fn sock_getaddrinfo(wasi: &mut WasiContext, call: &mut HostCall) -> W
     if call.int(1).max(call.int(3)) > HOST_BYTES_MAX || call.int(6) == 0 {
         return Err(Errno::Invalid.into());
     }
-    let host = call.text(0)?.trim_end_matches('\0');
-    let port: u16 = match call.text(2)?.trim_end_matches('\0') {
+    let host = call.str_argument(0)?.trim_end_matches('\0');
+    let port: u16 = match call.str_argument(2)?.trim_end_matches('\0') {
         "http" => 80,
         "https" => 443,
         number => number.parse().unwrap_or(0),
@@ -97,15 +97,15 @@ pub(crate) fn sock_getaddrinfo(wasi: &mut WasiContext, call: &mut HostCall) -> W
     let data = [&port.to_be_bytes()[..], &octets].concat();
     // An entry starts with its flags. The family is at offset 2, the type at 3, the address length at 8 and the address
     // pointer at 12.
-    let entry = call.u32(call.int(5))?;
-    call.set(entry.saturating_add(2), &[family, STREAM as u8])?;
-    call.set_u32(entry.saturating_add(8), data.len() as u32)?;
+    let entry = call.read_u32(call.int(5))?;
+    call.write_bytes(entry.saturating_add(2), &[family, STREAM as u8])?;
+    call.write_u32(entry.saturating_add(8), data.len() as u32)?;
     // An address starts with its family. The data length is at offset 4 and the data pointer at 8.
-    let address = call.u32(entry.saturating_add(12))?;
-    call.set(address, &[family])?;
-    call.set_u32(address.saturating_add(4), data.len() as u32)?;
-    call.set(call.u32(address.saturating_add(8))?, &data)?;
-    Ok(call.set_u32(call.int(7), 1)?)
+    let address = call.read_u32(entry.saturating_add(12))?;
+    call.write_bytes(address, &[family])?;
+    call.write_u32(address.saturating_add(4), data.len() as u32)?;
+    call.write_bytes(call.read_u32(address.saturating_add(8))?, &data)?;
+    Ok(call.write_u32(call.int(7), 1)?)
 }
 
 fn resolve(wasi: &mut WasiContext, host: &str) -> Result<IpAddr, WasiStop> {

@@ -1,7 +1,7 @@
 //! `fd_read`, `fd_write`, and sockets.
 
 use crate::context::{WasiContext, WasiResult, WasiStop};
-use crate::descriptor::{DescriptorTarget, FileDescriptor, Flags};
+use crate::descriptor::{DescriptorTarget, FdFlags, FileDescriptor};
 use crate::errno::Errno;
 use crate::guest::{HostCall, copy_prefix};
 use crate::sockets::socket;
@@ -11,7 +11,7 @@ const SHUTDOWN_WRITE: u32 = 2;
 
 pub(crate) fn fd_read(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let count = read(wasi, call)?;
-    Ok(call.set_u32(call.int(3), count)?)
+    Ok(call.write_u32(call.int(3), count)?)
 }
 
 fn read(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
@@ -40,7 +40,7 @@ fn read(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
 
 pub(crate) fn fd_write(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let count = write(wasi, call)?;
-    Ok(call.set_u32(call.int(3), count)?)
+    Ok(call.write_u32(call.int(3), count)?)
 }
 
 fn write(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
@@ -53,7 +53,7 @@ fn write(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
         DescriptorTarget::Output => {
             let count = call.for_each_iovec(|bytes| Ok(wasi.output.push_partial(bytes)))?;
             match count {
-                0 if wasi.output.space() == 0 => Err(wait(descriptor)),
+                0 if wasi.output.free_space() == 0 => Err(wait(descriptor)),
                 _ => Ok(count),
             }
         }
@@ -62,13 +62,13 @@ fn write(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
             if connection.is_broken || connection.is_finished {
                 return Err(Errno::BrokenPipe.into());
             }
-            if connection.sent.space() == 0 {
+            if connection.sent.free_space() == 0 {
                 return Err(wait(descriptor));
             }
             Ok(call.for_each_iovec(|bytes| Ok(connection.sent.push_partial(bytes)))?)
         }
         DescriptorTarget::File { node, mut offset } => {
-            if descriptor.flags.contains(Flags::APPEND) {
+            if descriptor.flags.contains(FdFlags::APPEND) {
                 offset = wasi.files.node(node)?.size();
             }
             let now = wasi.wall_time_ns();
@@ -80,7 +80,7 @@ fn write(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
 }
 
 const fn wait(descriptor: FileDescriptor) -> WasiStop {
-    match descriptor.flags.contains(Flags::NON_BLOCKING) {
+    match descriptor.flags.contains(FdFlags::NON_BLOCKING) {
         true => WasiStop::Failed(Errno::Again),
         false => WasiStop::Blocked(None),
     }
@@ -94,11 +94,11 @@ pub(crate) fn sock_accept(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRe
     let Some(index) = wasi.connections.waiting[port].front().copied() else {
         return Err(wait(descriptor));
     };
-    let flags = Flags::from_bits_truncate(call.int(1) as u16);
+    let flags = FdFlags::from_bits_truncate(call.int(1) as u16);
     let accepted = FileDescriptor::new(DescriptorTarget::Connection(index), flags);
     let number = wasi.descriptors.add(accepted)?;
     wasi.connections.waiting[port].pop_front();
-    Ok(call.set_u32(call.int(2), number)?)
+    Ok(call.write_u32(call.int(2), number)?)
 }
 
 pub(crate) fn sock_recv(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
@@ -116,14 +116,14 @@ pub(crate) fn sock_recv(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
             })?
         }
     };
-    call.set_u32(call.int(4), count)?;
-    Ok(call.set(call.int(5), &[0, 0])?)
+    call.write_u32(call.int(4), count)?;
+    Ok(call.write_bytes(call.int(5), &[0, 0])?)
 }
 
 pub(crate) fn sock_send(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     socket(wasi, call.int(0))?;
     let count = write(wasi, call)?;
-    Ok(call.set_u32(call.int(4), count)?)
+    Ok(call.write_u32(call.int(4), count)?)
 }
 
 pub(crate) fn sock_shutdown(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {

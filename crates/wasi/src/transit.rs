@@ -27,7 +27,7 @@ const HEAD_BYTES: usize = 8;
 const WASM_PAGE_BYTES: usize = 64 << 10;
 
 /// The error that ends a program when saving or restoring it fails.
-pub const FAILED: &str = "the program could not be saved or restored";
+pub const MIGRATION_FAILED: &str = "the program could not be saved or restored";
 
 /// The page size. It is small because a request makes small, scattered writes, and the pages that they touch are sent
 /// during the downtime.
@@ -102,7 +102,7 @@ impl EngineMigration {
     }
 
     /// Whether `on_call` has work to do.
-    pub fn wants_call(&self) -> bool {
+    pub fn intercepts_host_call(&self) -> bool {
         self.goal != MigrationGoal::Copy || self.wants_batch
     }
 
@@ -112,7 +112,7 @@ impl EngineMigration {
     }
 
     /// Whether the program is running normally again.
-    pub const fn is_over(&self) -> bool {
+    pub const fn has_resumed(&self) -> bool {
         matches!(
             (self.goal, &self.stage),
             (MigrationGoal::Run, Stage::Running)
@@ -280,7 +280,7 @@ pub struct DirtyPageScanner {
 
 impl DirtyPageScanner {
     /// Returns the number of heap bytes needed to scan a memory of `memory_bytes`.
-    pub const fn bytes_for(memory_bytes: usize) -> usize {
+    pub const fn heap_bytes_needed(memory_bytes: usize) -> usize {
         memory_bytes / PAGE_BYTES * size_of::<u128>()
     }
 

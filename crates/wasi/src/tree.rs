@@ -273,7 +273,7 @@ impl FileTree {
     }
 
     /// Whether there are changes that are not on disk.
-    pub fn is_unsaved(&self) -> bool {
+    pub fn has_unsaved_changes(&self) -> bool {
         self.writeback
             .as_ref()
             .is_some_and(|writeback| writeback.saved < self.version)

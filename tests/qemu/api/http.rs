@@ -233,14 +233,14 @@ fn requests_are_authorised_and_the_token_never_leaks() {
     server.guest.run("debug panic").unwrap();
     let report = PanicReport::wait(&mut server.guest.session, WITHIN).unwrap();
     assert!(!report.text().contains(TOKEN), "{}", report.text());
-    let log = std::fs::read_to_string(server.guest.session.serial_log()).unwrap();
+    let log = std::fs::read_to_string(server.guest.session.serial_log_path()).unwrap();
     assert!(!log.contains(TOKEN), "{log}");
 }
 
 #[test]
 fn without_a_token_the_api_is_read_only_and_exporters_work() {
     let (collector, syslog) = (Collector::start().unwrap(), SyslogServer::start().unwrap());
-    let settings = [collector.setting(), syslog.setting().unwrap()].join(" ");
+    let settings = [collector.kernel_setting(), syslog.kernel_setting().unwrap()].join(" ");
     let mut server = HttpServer::boot(&settings).unwrap();
     prometheus_reads(&server).unwrap();
     a_collector_gets_whole_traces(&mut server, &collector).unwrap();
@@ -330,7 +330,7 @@ fn a_syslog_server_gets_the_log(syslog: &SyslogServer) -> anyhow::Result<()> {
     const AUDIT: u8 = 13;
     let (mut has_boot, mut has_audit) = (false, false);
     while !has_boot || !has_audit {
-        let message = syslog.next()?;
+        let message = syslog.next_message()?;
         has_boot |= message.facility == 0 && message.id == "boot" && message.severity == 6;
         has_audit |= message.facility == AUDIT && message.text.starts_with("kernel boot ");
     }

@@ -222,7 +222,7 @@ fn the_interactive_shell_shows_the_panic_report() {
     terminal.expect(PROMPT, REPORT_WITHIN).unwrap();
     terminal.send(b"debug panic\r", REPORT_WITHIN).unwrap();
     terminal.expect("\x18", REPORT_WITHIN).unwrap();
-    let report = PanicReport::of(&terminal.expect("\x04", REPORT_WITHIN).unwrap());
+    let report = PanicReport::from_text(&terminal.expect("\x04", REPORT_WITHIN).unwrap());
     check_report(&report).unwrap();
     let failure = terminal.expect(PROMPT, END_WITHIN).unwrap_err();
     assert!(matches!(failure, SessionError::Ended(_)), "{failure}");

@@ -12,7 +12,7 @@ const WITHIN: Duration = Duration::from_secs(180);
 #[test]
 fn the_agent_survives_garbage_and_a_missing_disk_is_reported() {
     let lab = Lab::new().unwrap();
-    let socket = lab.scratch().path().join("agent");
+    let socket = lab.scratch_dir().path().join("agent");
     let backend = format!(
         "socket,id=agent,path={},server=on,wait=off",
         socket.display()
@@ -57,7 +57,7 @@ mod interop {
     use std::net::{IpAddr, Ipv4Addr};
     use std::path::PathBuf;
 
-    use xtask::kernel::{self, Build};
+    use xtask::kernel::{self, BuildProfile};
     use xtask::qemu::devices::{Device, DeviceKind};
     use xtask::{image, process, workspace};
 
@@ -69,7 +69,7 @@ mod interop {
     fn example(lab: &Lab, name: &str) -> String {
         let text = fs::read_to_string(workspace::root().join("examples/fleet").join(name)).unwrap();
         let text = text.replace("change-this-key", "key-of-the-fleet-0123456789abcdef");
-        let directory = lab.scratch().path().to_str().unwrap();
+        let directory = lab.scratch_dir().path().to_str().unwrap();
         let text = text
             .replace("10.0.0.", "10.77.0.")
             .replace("/var/lib/libvirt/images", directory);
@@ -79,7 +79,7 @@ mod interop {
     }
 
     fn seed(lab: &Lab, file_system: &str) -> PathBuf {
-        let seed = lab.scratch().path().join("node7-seed.img");
+        let seed = lab.scratch_dir().path().join("node7-seed.img");
         let (network, user) = (example(lab, "network-config"), example(lab, "user-data"));
         let arguments = [
             "-f",
@@ -125,9 +125,9 @@ mod interop {
     #[test]
     fn libvirt_boots_a_node_and_uses_its_agent() {
         let lab = Lab::new().unwrap();
-        let directory = lab.scratch().path();
+        let directory = lab.scratch_dir().path();
         seed(&lab, "iso");
-        let kernel = kernel::ensure(Build::Release).unwrap();
+        let kernel = kernel::ensure_built(BuildProfile::Release).unwrap();
         image::build_qcow2(&kernel, "", &directory.join("node7.qcow2")).unwrap();
         let domain = example(&lab, "libvirt.xml");
         let text = fs::read_to_string(&domain)

@@ -100,7 +100,7 @@ fn check_cores(machine: &Machine) -> anyhow::Result<()> {
 
 /// Checks for the kernel's own threads and one idle thread per core.
 fn check_threads(machine: &Machine) -> anyhow::Result<()> {
-    let names = HashSet::from_iter(machine.report("threads")?.texts("threads", "name")?);
+    let names = HashSet::from_iter(machine.report("threads")?.text_column("threads", "name")?);
     let idle = (0..machine.shape.cores).map(|core| format!("idle-{core}"));
     let own = ["control", "watchdog"].map(str::to_string);
     let expected: HashSet<String> = idle.chain(own).collect();
@@ -184,7 +184,7 @@ fn reports_are_consistent_on_every_board() {
         );
     }
     let corners = boards.map(|platform| shape(Boot::Pvh, 2, 256).platform(platform));
-    check_all(&form::cases(corners.to_vec(), || shapes));
+    check_all(&form::select_cases(corners.to_vec(), || shapes));
 }
 
 #[test]
@@ -199,12 +199,12 @@ mod interop {
     #[test]
     fn reports_are_consistent_after_a_bios_boot() {
         let corners = vec![shape(Boot::Bios, 1, 64), shape(Boot::Bios, 4, 4096)];
-        check_all(&form::cases(corners, || every_size(Boot::Bios)));
+        check_all(&form::select_cases(corners, || every_size(Boot::Bios)));
     }
 
     #[test]
     fn reports_are_consistent_after_a_uefi_boot() {
         let corners = vec![shape(Boot::Uefi, 4, 64), shape(Boot::Uefi, 1, 4096)];
-        check_all(&form::cases(corners, || every_size(Boot::Uefi)));
+        check_all(&form::select_cases(corners, || every_size(Boot::Uefi)));
     }
 }

@@ -37,7 +37,7 @@ pub fn query<T>(mut request: impl FnMut() -> RedisResult<T>) -> anyhow::Result<T
 }
 
 /// Returns the Raft term of `node`, or `None` if the node does not have `role`.
-pub fn term_as(cluster: &mut Cluster, node: u8, role: &str) -> anyhow::Result<Option<u64>> {
+pub fn term_if_role(cluster: &mut Cluster, node: u8, role: &str) -> anyhow::Result<Option<u64>> {
     let report = Report::parse(&cluster.run(node, "raft status | json")?.output)?;
     // These fields are missing right after boot, while the node is still reading its disk.
     let raft = report.fields("raft").ok().filter(|it| it["role"] == role);
@@ -46,10 +46,10 @@ pub fn term_as(cluster: &mut Cluster, node: u8, role: &str) -> anyhow::Result<Op
 }
 
 /// Waits until a node reports that it is the Raft leader, and returns its number.
-pub fn leader(cluster: &mut Cluster) -> anyhow::Result<u8> {
+pub fn wait_for_leader(cluster: &mut Cluster) -> anyhow::Result<u8> {
     poll::until("a leader", TIMEOUT, || {
         for node in cluster.node_numbers() {
-            if term_as(cluster, node, "leader")?.is_some() {
+            if term_if_role(cluster, node, "leader")?.is_some() {
                 return Ok(Some(node));
             }
         }
@@ -58,7 +58,7 @@ pub fn leader(cluster: &mut Cluster) -> anyhow::Result<u8> {
 }
 
 /// Returns the ID of the latest `SET` trace on `node`.
-pub fn trace_of_set(cluster: &mut Cluster, node: u8) -> anyhow::Result<String> {
+pub fn latest_set_trace_id(cluster: &mut Cluster, node: u8) -> anyhow::Result<String> {
     let report = Report::parse(&run(cluster.session(node)?, "trace spans | json")?)?;
     let subcommands = report.column("requests", "about")?;
     let row = subcommands.iter().rposition(|it| *it == "set");

@@ -8,7 +8,7 @@ use rayos_tests::prometheus::WebhookReceiver;
 use rayos_tests::report::Report;
 use xtask::cluster::{Cluster, ClusterConfig, NetworkFaults};
 
-use super::client::{self, leader};
+use super::client::{self, wait_for_leader};
 
 const SEEN_WITHIN: Duration = Duration::from_secs(120);
 
@@ -41,7 +41,8 @@ fn expect_all(cluster: &mut Cluster, nodes: &[u8], wanted: &str) -> anyhow::Resu
 
 #[test]
 fn nodes_find_each_other_and_a_wrong_key_is_named_on_both_sides() -> anyhow::Result<()> {
-    let mut plan = ClusterConfig::new(4).setting(3, "cluster-key=another-key-0123456789abcdef0123");
+    let mut plan =
+        ClusterConfig::new(4).with_node_setting(3, "cluster-key=another-key-0123456789abcdef0123");
     plan.machine = plan.machine.memory_mib(64).setting("founders=2");
     plan.keyless_node = Some(4);
     let mut cluster = Cluster::boot(&plan)?;
@@ -82,7 +83,7 @@ fn run(cluster: &mut Cluster, node: u8, line: &str) -> anyhow::Result<String> {
 
 /// Checks that a webhook reports the leader's crash and its return.
 fn expect_crash_and_recovery_alerts(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let leader = leader(cluster)?;
+    let leader = wait_for_leader(cluster)?;
     let witness = leader % 3 + 1;
     let hook = WebhookReceiver::listen()?;
     let url = format!("http://10.0.2.2:{}/", hook.port);
@@ -150,23 +151,23 @@ mod interop {
     fn the_dashboard_and_prometheus_show_a_dead_node_and_its_return() -> anyhow::Result<()> {
         let cluster = &mut Cluster::boot(&ClusterConfig::bootstrapped(3, "api=open"))?;
         expect_all(cluster, &[1, 2, 3], "joined")?;
-        let leader = leader(cluster)?;
+        let leader = wait_for_leader(cluster)?;
         let witness = leader % 3 + 1;
         // Record the trace before there are other requests.
         run(cluster, witness, "trace sampling 100")?;
         run(cluster, witness, "kv set greeting hello")?;
-        let trace = client::trace_of_set(cluster, witness)?;
+        let trace = client::latest_set_trace_id(cluster, witness)?;
         // The browser's requests must not evict that trace.
         run(cluster, witness, "trace sampling 0")?;
         let mut ports = Vec::new();
         for node in cluster.node_numbers() {
-            ports.push(cluster.forward(node, METRICS_PORT)?);
+            ports.push(cluster.forward_port(node, METRICS_PORT)?);
         }
         let prometheus = Prometheus::start(&ports, "max(rayos_cluster_nodes_gone)>0")?;
         run(cluster, witness, "profile start --for 1s")?;
         let mut browser = Browser::open(cluster.host_port(witness, 80).context("no port")?)?;
         browser.run("moves")?;
-        let is_long = form::is_long();
+        let is_long = form::is_long_run();
         let more = MORE_PAGES.into_iter().filter(|_| is_long);
         for page in PAGES.into_iter().chain(more) {
             browser.run(&format!("judge {page}"))?;

@@ -165,7 +165,7 @@ mod interop {
         }
 
         fn client(&mut self, node: u8, action: &str) -> Result<()> {
-            let port = self.cluster.forward(node, 9000)?.to_string();
+            let port = self.cluster.forward_port(node, 9000)?.to_string();
             let mut python = Command::new("/usr/bin/python3");
             python
                 .arg(workspace::root().join("tests/clients/s3/client.py"))

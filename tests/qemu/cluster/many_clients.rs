@@ -39,7 +39,7 @@ fn all_clients_that_send_at_once_are_answered() -> anyhow::Result<()> {
     client::run(&mut guest.session, "kv set crowd nobody")?;
     lab.add_address(BURST_SOURCE)?;
     // Lengthen the tap's queue to match a real switch. By default it holds only 1,000 frames, and would drop the burst.
-    lab.namespace().ip("link set tap0 txqueuelen 20000")?;
+    lab.namespace().run_ip("link set tap0 txqueuelen 20000")?;
 
     let is_over = AtomicBool::new(false);
     let (baseline, bystander, latencies) = lab.in_namespace(|| {

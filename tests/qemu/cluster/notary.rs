@@ -46,7 +46,7 @@ impl Rig {
             let answer = self.cluster.run(node, &format!("bft append \"{text}\""))?;
             Ok(answer.ok.then_some(answer.output))
         })?;
-        let document = NotaryDocument::from_output(&certificate);
+        let document = NotaryDocument::from_shell_output(&certificate);
         let document = document.map_err(|error| anyhow::anyhow!("{error}: {certificate}"))?;
         let verdict = document.verify();
         ensure!(verdict.is_ok(), "{verdict:?}: {certificate}");
@@ -58,7 +58,7 @@ impl Rig {
 
     fn entries(&mut self, node: u8) -> anyhow::Result<Vec<String>> {
         let answer = self.cluster.run(node, "bft entries 256 | json")?;
-        Report::parse(&answer.output)?.texts("entries", "text")
+        Report::parse(&answer.output)?.text_column("entries", "text")
     }
 
     /// Waits until `nodes` have identical ledgers that contain every acknowledged entry.

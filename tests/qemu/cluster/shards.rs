@@ -81,7 +81,7 @@ impl Rig {
     }
 
     fn progress(&self, when: &str) -> anyhow::Result<()> {
-        let goal = self.workload.committed_count() + if form::is_long() { 40 } else { 10 };
+        let goal = self.workload.committed_count() + if form::is_long_run() { 40 } else { 10 };
         poll::until(&format!("commits {when}"), WITHIN, || {
             Ok((self.workload.committed_count() >= goal).then_some(()))
         })
@@ -137,7 +137,7 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
             .and_then(|mut it| poll_once(Workload::prepare(&mut it))?))
     })?;
     let result = thread::scope(|scope| {
-        for client in 0..if form::is_long() {
+        for client in 0..if form::is_long_run() {
             CLIENTS_LONG
         } else {
             CLIENTS
@@ -189,13 +189,13 @@ mod interop {
     fn boot_in(lab: &Lab, node: u8) -> anyhow::Result<Session> {
         let (tap, disk) = (
             format!("node{node}"),
-            lab.scratch().path().join(format!("disk{node}")),
+            lab.scratch_dir().path().join(format!("disk{node}")),
         );
         lab.namespace().add_tap(&tap)?;
         lab.namespace()
-            .ip(&format!("link set {tap} master {BRIDGE}"))?;
+            .run_ip(&format!("link set {tap} master {BRIDGE}"))?;
         std::fs::File::create(&disk)?.set_len(512 << 20)?;
-        let shape = lab.machine_with(Device::network(
+        let shape = lab.machine_with_nic(Device::network(
             "net0",
             NetBackend::Tap(tap),
             &format!("52:54:00:52:00:0{node}"),

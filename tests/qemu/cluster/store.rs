@@ -1,4 +1,4 @@
-//! Tests that node crashes cause no lost writes and no stale reads.
+//! Tests that node crashes lose no acknowledged write and cause no stale read.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,13 +6,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use rayos_sim::history::{Action, Answer, Operation, is_linearizable};
+use rayos_sim::history::{Operation, RegisterAction, RegisterResult, is_linearizable};
 use rayos_tests::report::{Report, wait_for_lease};
 use rayos_tests::{form, poll};
 use redis::{Commands, Connection, RedisError};
 use xtask::cluster::{Cluster, ClusterConfig};
 
-use super::client::{self, TIMEOUT, leader, query, run, term_as, try_run};
+use super::client::{self, TIMEOUT, query, run, term_if_role, try_run, wait_for_leader};
 
 const CLIENTS: u64 = 4;
 /// The number of operations per register, including the final read. It is small so that the checker can try every
@@ -108,18 +108,20 @@ impl Rig {
         let register = number / (OPERATIONS - 1);
         let key = format!("register-{register}");
         let (action, called) = match number % 3 {
-            0 => (Action::Read, self.now()),
+            0 => (RegisterAction::Read, self.now()),
             // Values are unique and differ from the initial 0.
-            _ => (Action::Write(number + 1), self.now()),
+            _ => (RegisterAction::Write(number + 1), self.now()),
         };
         let answer = match action {
-            Action::Write(value) => connection.set(key, value).map(|()| Answer::Written),
+            RegisterAction::Write(value) => {
+                connection.set(key, value).map(|()| RegisterResult::Written)
+            }
             _ => connection
                 .get(key)
-                .map(|value: Option<u64>| Answer::Value(value.unwrap_or(0))),
+                .map(|value: Option<u64>| RegisterResult::Value(value.unwrap_or(0))),
         };
         let returned = answer.as_ref().ok().map(|answer| (self.now(), *answer));
-        if matches!(returned, Some((_, Answer::Written))) {
+        if matches!(returned, Some((_, RegisterResult::Written))) {
             self.written.fetch_max(called, Ordering::Relaxed);
         }
         let operation = Operation {
@@ -148,9 +150,9 @@ impl Rig {
             let called = self.now();
             let value: Option<u64> = query(|| connection.get(format!("register-{register}")))?;
             let read = Operation {
-                action: Action::Read,
+                action: RegisterAction::Read,
                 called,
-                returned: Some((self.now(), Answer::Value(value.unwrap_or(0)))),
+                returned: Some((self.now(), RegisterResult::Value(value.unwrap_or(0)))),
             };
             history.push((register, read));
             let seen = history.iter().filter(|(of, _)| *of == register);
@@ -166,10 +168,10 @@ impl Rig {
 /// They cannot affect linearizability, but each one doubles the search time, and a long outage leaves dozens of them.
 fn without_unobserved(mut operations: Vec<Operation>) -> Vec<Operation> {
     let answers = operations.iter().filter_map(|it| Some(it.returned?.1));
-    let answers: Vec<Answer> = answers.collect();
+    let answers: Vec<RegisterResult> = answers.collect();
     operations.retain(|it| {
         it.returned.is_some()
-            || matches!(it.action, Action::Write(value) if answers.contains(&Answer::Value(value)))
+            || matches!(it.action, RegisterAction::Write(value) if answers.contains(&RegisterResult::Value(value)))
     });
     operations
 }
@@ -177,13 +179,13 @@ fn without_unobserved(mut operations: Vec<Operation>) -> Vec<Operation> {
 /// Traces a write on a node that remains a follower throughout the write, and returns that node.
 fn trace_write_on_follower(cluster: &mut Cluster) -> anyhow::Result<u8> {
     poll::until("a write without an election", TIMEOUT, || {
-        let node = leader(cluster)? % 3 + 1;
-        let term = term_as(cluster, node, "follower")?;
+        let node = wait_for_leader(cluster)? % 3 + 1;
+        let term = term_if_role(cluster, node, "follower")?;
         let session = cluster.session(node)?;
         run(session, "trace sampling 100")?;
         let written = try_run(session, "kv set traced yes")?;
         run(session, "trace sampling 10")?;
-        let is_same_term = term.is_some() && term == term_as(cluster, node, "follower")?;
+        let is_same_term = term.is_some() && term == term_if_role(cluster, node, "follower")?;
         Ok((written.is_some() && is_same_term).then_some(node))
     })
 }
@@ -191,7 +193,10 @@ fn trace_write_on_follower(cluster: &mut Cluster) -> anyhow::Result<u8> {
 /// Checks that a write on a follower yields one trace that includes the other nodes' spans.
 fn check_trace(cluster: &mut Cluster) -> anyhow::Result<()> {
     let node = trace_write_on_follower(cluster)?;
-    let show = format!("trace show {} | json", client::trace_of_set(cluster, node)?);
+    let show = format!(
+        "trace show {} | json",
+        client::latest_set_trace_id(cluster, node)?
+    );
     let mut shown = String::new();
     // `trace show` leaves out the spans that are still open, and the nodes that answer late.
     let result = poll::until("a complete trace", TIMEOUT, || {
@@ -239,13 +244,13 @@ fn inject_faults(cluster: &mut Cluster, rig: &Rig, crashes: u32) -> anyhow::Resu
     rig.until_written(0)?;
     let mut outages = Vec::new();
     for _ in 0..crashes {
-        let leader = leader(cluster)?;
+        let leader = wait_for_leader(cluster)?;
         cluster.crash(leader)?;
         outages.push(rig.until_written(rig.now())?);
         cluster.start(&[leader])?;
         rig.refresh_ports(cluster)?;
     }
-    let leader = leader(cluster)?;
+    let leader = wait_for_leader(cluster)?;
     cluster.isolate(leader)?;
     rig.until_written(rig.now())?;
     cluster.switch().heal();
@@ -261,7 +266,7 @@ fn inject_faults(cluster: &mut Cluster, rig: &Rig, crashes: u32) -> anyhow::Resu
 
 #[test]
 fn three_nodes_lose_nothing_that_they_acknowledged() -> anyhow::Result<()> {
-    try_cluster(3, if form::is_long() { 3 } else { 1 })
+    try_cluster(3, if form::is_long_run() { 3 } else { 1 })
 }
 
 #[test]

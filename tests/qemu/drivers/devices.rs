@@ -99,7 +99,7 @@ fn a_virtio_console_has_a_shell_and_every_line_of_it_is_audited() {
     let device = Device::new("console0", DeviceKind::Console);
     let mut guest = Guest::boot_plain(&shape().with_device(device)).unwrap();
     let machine = guest.session.machine().unwrap();
-    let mut line = UnixStream::connect(machine.scratch().join("console0")).unwrap();
+    let mut line = UnixStream::connect(machine.scratch_dir().join("console0")).unwrap();
     line.set_read_timeout(Some(Duration::from_millis(200)))
         .unwrap();
     line.write_all(b"echo on the other console\r").unwrap();

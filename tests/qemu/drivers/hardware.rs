@@ -14,11 +14,11 @@ use serde_json::json;
 use xtask::deadline::Deadline;
 use xtask::image::update;
 use xtask::qemu::devices::{Device, HardwareModel};
-use xtask::qemu::{Boot, BootSource, Machine, Medium, Platform, QemuConfig};
+use xtask::qemu::{Boot, BootMedium, BootSource, Machine, Platform, QemuConfig};
 use xtask::session::{SerialLine, Session};
 use xtask::workspace::TempDir;
 
-use crate::drivers::hotplug::address_of;
+use crate::drivers::hotplug::find_bus_address;
 
 const WITHIN: Duration = Duration::from_secs(60);
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
@@ -26,7 +26,7 @@ const ADDRESS: IpAddr = IpAddr::V4(GUEST);
 fn disk(scratch: &TempDir, model: HardwareModel) -> Result<(PathBuf, Device)> {
     let path = scratch.path().join(model.name);
     File::create(&path)?.set_len(768 << 20)?;
-    Ok((path.clone(), Device::disk(path).model(model)))
+    Ok((path.clone(), Device::disk(path).with_model(model)))
 }
 
 fn has_no_errors(guest: &mut Guest) -> Result<()> {
@@ -42,7 +42,7 @@ fn has_no_errors(guest: &mut Guest) -> Result<()> {
 /// Runs `test` with every model before reporting any failure.
 fn with_each(models: &[HardwareModel], test: fn(HardwareModel) -> Result<()>) {
     let (models, missing): (Vec<HardwareModel>, Vec<HardwareModel>) =
-        models.iter().partition(|it| it.is_emulated());
+        models.iter().partition(|it| it.is_supported());
     missing
         .iter()
         .for_each(|it| println!("{} is skipped: this QEMU does not have it", it.name));
@@ -85,7 +85,7 @@ fn reset_and_unplug_under_load(scratch: &TempDir, model: HardwareModel) -> Resul
     for sector in [0, 81912] {
         guest.run(&format!("disk {erase} disk0 {sector} 8 force"))?;
     }
-    guest.format_disk()?;
+    guest.format_first_disk()?;
     guest.run("put kept.txt from before")?;
     let devices = guest.run("device list")?;
     let controller = devices.column("attached", "controller")?[0]
@@ -136,7 +136,7 @@ fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> R
     let mut guest = Guest::boot_plain(&shape)?;
     guest.wait_for_output("log warn", "no virtio device at 0xfeb00400")?;
     guest.wait_for_output("status", "10.0.2.15")?;
-    guest.format_disk()?;
+    guest.format_first_disk()?;
     guest.run("put kept.txt from before")?;
     guest.run("device reset mmio0")?;
     guest.run("put second.txt from afterwards")?;
@@ -186,15 +186,15 @@ fn a_bad_sector_fails_its_own_request_and_no_other() {
 fn every_card_carries_streams_and_survives_a_reset_and_unplugging_under_load() {
     with_each(&HardwareModel::CARDS, |model| {
         let lab = Lab::new()?;
-        let device = lab.network_device().model(model);
-        let mut guest = Guest::boot(&lab.machine_with(device.clone()))?;
+        let device = lab.network_device().with_model(model);
+        let mut guest = Guest::boot(&lab.machine_with_nic(device.clone()))?;
         guest.wait_for_output("device list", "eth0")?;
         guest.wait_until_reachable(&lab, ADDRESS)?;
         let mut bytes = vec![0; 100_000];
         rayos_base::prng::Prng::new(1).fill(&mut bytes);
         // Repeat the transfer often enough for every ring to wrap around.
         (0..40).try_for_each(|_| host::check_echo(&lab, ADDRESS, &bytes))?;
-        let card = address_of(&mut guest, "name", "eth0")?;
+        let card = find_bus_address(&mut guest, "name", "eth0")?;
         guest.run("device load start 1 network 1MB 60 10.77.0.1:9")?;
         guest.run(&format!("device reset {card}"))?;
         host::check_echo(&lab, ADDRESS, b"after a reset")?;
@@ -261,9 +261,9 @@ mod interop {
     fn installs(boot: Boot, model: HardwareModel) -> Result<()> {
         let scratch = TempDir::new()?;
         let (path, device) = disk(&scratch, model)?;
-        let card = Device::user_network().model(HardwareModel::E1000E);
+        let card = Device::user_network().with_model(HardwareModel::E1000E);
         let pc = QemuConfig::new(boot)
-            .medium(Medium::UsbStorage)
+            .medium(BootMedium::UsbStorage)
             .with_device(card)
             .setting(&update::key_setting(&UPDATE_KEY))
             .qemu_args(&["-machine", "i8042=off"]);
@@ -310,7 +310,7 @@ mod interop {
 
     fn boot_installed(pc: &QemuConfig) -> Result<Guest> {
         let machine = Machine::start(pc, &BootSource::Installed, Deadline::after(WITHIN))?;
-        let mut session = Session::over(SerialLine::to_machine(machine)?);
+        let mut session = Session::from_line(SerialLine::from_machine(machine)?);
         session.wait_until_ready(3 * WITHIN)?;
         Ok(Guest { session })
     }
@@ -325,7 +325,7 @@ mod interop {
 
     /// Checks that a working update is kept, and that an update that faults at its entry point is rolled back.
     fn updates(mut guest: Guest, pc: &QemuConfig) -> Result<()> {
-        let mut kernel = update::stripped_kernel(&xtask::kernel::ensure(pc.build)?)?;
+        let mut kernel = update::stripped_kernel(&xtask::kernel::ensure_built(pc.build)?)?;
         let help = b"update the kernel of an installed node";
         let at = kernel
             .windows(help.len())
@@ -368,7 +368,7 @@ mod interop {
     #[test]
     fn a_bios_stick_installs_itself_and_the_disk_boots() {
         with_each(
-            &form::cases(vec![], || vec![HardwareModel::SATA, HardwareModel::NVME]),
+            &form::select_cases(vec![], || vec![HardwareModel::SATA, HardwareModel::NVME]),
             |model| installs(Boot::Bios, model),
         );
     }
@@ -376,7 +376,7 @@ mod interop {
     #[test]
     fn a_uefi_stick_installs_itself_and_the_disk_boots() {
         with_each(
-            &form::cases(vec![HardwareModel::NVME], || {
+            &form::select_cases(vec![HardwareModel::NVME], || {
                 vec![HardwareModel::NVME, HardwareModel::SATA]
             }),
             |model| installs(Boot::Uefi, model),

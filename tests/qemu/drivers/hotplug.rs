@@ -50,7 +50,7 @@ fn expect_removal_listed(guest: &mut Guest) -> anyhow::Result<()> {
 fn a_network_device_that_is_unplugged_works_again_when_it_is_back() {
     let lab = Lab::new().unwrap();
     let device = lab.network_device();
-    let mut guest = Guest::boot_in(&lab, &lab.machine_with(device.clone())).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.machine_with_nic(device.clone())).unwrap();
     let before = device_count(&mut guest).unwrap();
 
     guest.unplug("net0").unwrap();
@@ -69,7 +69,7 @@ fn a_network_device_that_is_unplugged_works_again_when_it_is_back() {
 fn a_device_can_be_replugged_many_times() {
     let lab = Lab::new().unwrap();
     let device = lab.network_device();
-    let mut guest = Guest::boot(&lab.machine_with(device.clone())).unwrap();
+    let mut guest = Guest::boot(&lab.machine_with_nic(device.clone())).unwrap();
     for _ in 0..3 {
         guest.wait_until_reachable(&lab, ADDRESS).unwrap();
         guest.unplug("net0").unwrap();
@@ -88,7 +88,7 @@ fn a_device_that_is_unplugged_in_a_transfer_leaves_a_working_shell() {
     let mut rest = stream.try_clone().unwrap();
     let reader = std::thread::spawn(move || std::io::copy(&mut rest, &mut std::io::sink()));
     poll::until("bytes of the transfer", NOTICED_WITHIN, || {
-        let sent = guest.service_cell("chargen", "sent_bytes")?.as_u64();
+        let sent = guest.service_field("chargen", "sent_bytes")?.as_u64();
         Ok((sent > Some(100_000)).then_some(()))
     })
     .unwrap();
@@ -119,7 +119,7 @@ fn a_cable_that_is_pulled_is_noticed_and_so_is_its_return() {
 }
 
 /// The bus address of the device that has `value` in `column`.
-pub fn address_of(guest: &mut Guest, column: &str, value: &str) -> anyhow::Result<String> {
+pub fn find_bus_address(guest: &mut Guest, column: &str, value: &str) -> anyhow::Result<String> {
     let report = guest.run("device list")?;
     let address = report.cell("devices", column, value, "address")?;
     Ok(address.as_str().unwrap_or_default().to_string())
@@ -133,11 +133,11 @@ fn free_memory(guest: &mut Guest) -> anyhow::Result<u64> {
 fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
     let lab = Lab::new().unwrap();
     let device = lab.network_device();
-    let mut guest = Guest::boot_in(&lab, &lab.machine_with(device.clone())).unwrap();
-    let card = address_of(&mut guest, "name", "eth0").unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.machine_with_nic(device.clone())).unwrap();
+    let card = find_bus_address(&mut guest, "name", "eth0").unwrap();
     let mut stream = host::connect(&lab, ADDRESS, 7).unwrap();
     let mut free = None;
-    let rounds = if form::is_long() { 20 } else { 3 };
+    let rounds = if form::is_long_run() { 20 } else { 3 };
     for round in 0..rounds {
         // Leaves frames queued in the stack, waiting for a neighbour that does not exist.
         let (is_answered, _) = guest.try_run("net ping 10.77.0.200 1").unwrap();
@@ -183,7 +183,7 @@ fn reset_device(guest: &mut Guest) -> anyhow::Result<()> {
     let mut drivers = report.column("devices", "driver")?.into_iter();
     let driver = drivers.find_map(|it| it.as_str().filter(|it| it.starts_with("virtio")));
     let driver = driver.context("no virtio device is driven")?;
-    let address = address_of(guest, "driver", driver)?;
+    let address = find_bus_address(guest, "driver", driver)?;
     guest.run(&format!("device reset {address}"))?;
     poll::until("the device that was reset", NOTICED_WITHIN, || {
         let report = guest.run("device list")?;
@@ -226,7 +226,7 @@ fn every_other_device_can_be_replugged() {
 /// Number of file operation slots in use.
 fn files_in_use(guest: &mut Guest) -> anyhow::Result<u64> {
     let report = guest.run("limits | where name=FILE_WORKS_MAX")?;
-    Ok(report.numbers("limits", "used")?[0])
+    Ok(report.number_column("limits", "used")?[0])
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn files_are_there_again_when_their_disk_is_back() {
     let device = Device::disk(image);
     let shape = QemuConfig::new(Boot::Pvh).with_device(device.clone());
     let mut guest = Guest::boot_plain(&shape).unwrap();
-    guest.format_disk().unwrap();
+    guest.format_first_disk().unwrap();
     guest.run("put kept.txt from before").unwrap();
     for round in 0..3 {
         guest.unplug("disk0").unwrap();

@@ -18,7 +18,7 @@ fn boot_shaped(change: impl Fn(QemuConfig) -> QemuConfig) -> Result<ContainerNod
     let scratch = TempDir::new()?;
     let module = examples::build(PAGES_SOURCE, scratch.path())?;
     let code = compile::program(&module, &scratch.path().join("pages.native"))?;
-    ContainerNode::boot_shaped("native", &[code.path], |shape| {
+    ContainerNode::boot_with_config("native", &[code.path], |shape| {
         change(shape).setting(&code.setting)
     })
 }
@@ -28,7 +28,7 @@ fn start(node: &mut ContainerNode, number: u64, mebibytes: u64, rest: &str) -> R
         "--memory {}M -- {mebibytes} {number} {rest}",
         mebibytes + 4.max(mebibytes / 25)
     );
-    node.run("pages", &format!("p{number}"), &options)
+    node.run_container("pages", &format!("p{number}"), &options)
 }
 
 fn checked(node: &mut ContainerNode, number: u64) -> Result<u64> {
@@ -82,7 +82,7 @@ fn expect_stored(node: &mut ContainerNode, is_right: fn(u64) -> bool) -> Result<
 /// The long form uses 400 MiB on a 256 MiB machine, for `RAYOS_SECONDS` seconds.
 #[test]
 fn overcommitted_containers_get_every_page_back() -> Result<()> {
-    let (machine, each, seconds) = if form::is_long() {
+    let (machine, each, seconds) = if form::is_long_run() {
         (256, 100, 60)
     } else {
         (96, 16, 0)

@@ -16,7 +16,7 @@ use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX_LEN};
 use rayos_tests::report::Report;
 use rayos_tests::{form, poll};
 use rustix::net::{AddressFamily, SendFlags, SocketType, ipproto};
-use xtask::shape_options::COUNT_INSTRUCTIONS;
+use xtask::shape_options::ICOUNT_ARGS;
 
 const PORT: u16 = 80;
 const ATTACKER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 66);
@@ -36,11 +36,11 @@ const UNREAD: usize = 40;
 fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<()> {
     let lab = Lab::new()?;
     let shape = lab.machine().cores(1).memory_mib(1024);
-    let mut guest = Guest::boot_in(&lab, &shape.qemu_args(&COUNT_INSTRUCTIONS))?;
+    let mut guest = Guest::boot_in(&lab, &shape.qemu_args(&ICOUNT_ARGS))?;
     let address = format!("{ATTACKER}/{PREFIX_LEN} dev {BRIDGE}");
-    lab.namespace().ip(&format!("addr add {address}"))?;
+    lab.namespace().run_ip(&format!("addr add {address}"))?;
     // Enlarge the tap's queue, because dropped frames would be retransmitted during a measurement.
-    lab.namespace().ip("link set tap0 txqueuelen 20000")?;
+    lab.namespace().run_ip("link set tap0 txqueuelen 20000")?;
     // Wait until the kernel has hashed its image for measured boot, or that work would count towards the first
     // requests.
     poll::until("the kernel to measure itself", WITHIN, || {
@@ -57,7 +57,7 @@ fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<
     ensure!(sockets.number("tcp", "connections")? >= (HELD / 3) as u64);
     ensure!(sockets.number("tcp refusals", "syn_cookies_sent")? > 0);
     // The attacker vanishes without sending FIN or RST.
-    lab.namespace().ip(&format!("addr del {address}"))?;
+    lab.namespace().run_ip(&format!("addr del {address}"))?;
     drop(held);
     let after = instructions_per_request(&lab, &mut guest, 0)?;
     println!("instructions: {before} before, {beside} beside, {flooded} flooded, {after} after");
@@ -67,7 +67,7 @@ fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<
 
 /// Returns the time in `column` of a `cpu` report from a single-core machine.
 fn core_time_ns(report: &Report, column: &str) -> anyhow::Result<u64> {
-    Ok(report.numbers("cores", column)?[0])
+    Ok(report.number_column("cores", column)?[0])
 }
 
 /// Waits until the server has stopped responding to the attacker and treats its connections as stalled.
@@ -86,7 +86,7 @@ fn wait_until_stalled(guest: &mut Guest) -> anyhow::Result<()> {
 /// Measures the instructions needed to serve a request. Each request uses a new connection and follows `syns` forged
 /// SYNs.
 fn instructions_per_request(lab: &Lab, guest: &mut Guest, syns: usize) -> anyhow::Result<u64> {
-    let requests = if form::is_long() { 5000 } else { 300 };
+    let requests = if form::is_long_run() { 5000 } else { 300 };
     let start = core_time_ns(&guest.run("cpu")?, "busy_ns")?;
     lab.in_namespace(|| {
         let raw = rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::RAW))?;

@@ -170,7 +170,7 @@ fn eight_clients_side_by_side_have_eight_addresses() {
             .unwrap();
     }
     // Each client has its own MAC address, and hence its own lease on the server.
-    let macs = String::from_utf8(dhcp.lease_bytes()).unwrap();
+    let macs = String::from_utf8(dhcp.read_lease_file()).unwrap();
     let macs = macs.lines().filter_map(|line| line.split(' ').nth(1));
     let macs: BTreeSet<_> = macs.filter(|word| word.len() == 17).collect();
     assert_eq!(macs.len(), CLIENTS);
@@ -227,7 +227,7 @@ fn an_address_in_use_by_another_host_is_declined() {
     dhcp.server.wait_for_log(&released, LOGGED_WITHIN).unwrap();
     // The lab's host answers ARP for all of its addresses.
     lab.namespace()
-        .ip(&format!("addr add {address}/32 dev lo"))
+        .run_ip(&format!("addr add {address}/32 dev lo"))
         .unwrap();
     guest.run("dhcp renew").unwrap();
     let declined = format!("DHCPDECLINE(bridge0) {address}");

@@ -36,13 +36,13 @@ impl Site {
                 NetBackend::QueuedTap(tap, 3),
                 &address,
             );
-            shape = shape.with_device(device.with_property("mq").feature("rss", has_rss));
+            shape = shape.with_device(device.with_property("mq").with_feature("rss", has_rss));
         }
-        let shape = shape.in_namespace(hosts[0].file());
+        let shape = shape.in_namespace(hosts[0].proc_path());
         let mut node = Guest::boot_plain(&shape.setting("ip=10.0.0.9/24 services=echo"))?;
         hosts[0].move_link("tap1", &hosts[1])?;
         for (side, host) in hosts.iter().enumerate() {
-            host.ip(&format!("addr add 10.0.0.{}/24 dev tap{side}", side + 1))?;
+            host.run_ip(&format!("addr add 10.0.0.{}/24 dev tap{side}", side + 1))?;
         }
         node.run("network create n --uplink eth0 --uplink eth1")?;
         node.run("netio dedicate 2")?;
@@ -135,7 +135,7 @@ impl Site {
 
     fn forwarded(&mut self) -> Result<Vec<u64>> {
         let cores = self.node.run("netio cores")?;
-        cores.numbers("forwarding cores", "forwarded")
+        cores.number_column("forwarding cores", "forwarded")
     }
 }
 

@@ -20,7 +20,7 @@ fn the_page_is_served_over_tls_http2_and_http3() -> anyhow::Result<()> {
     let proxied = shell(&lab, &format!("{curl} https://localhost:8443/"))?;
     ensure!(proxied == format!("{page}2"), "{proxied}");
     guest.run(&format!("net fetch h3://{GUEST}/ -o page"))?;
-    fs::write(lab.scratch().path().join("page"), page)?;
+    fs::write(lab.scratch_dir().path().join("page"), page)?;
     let sum = shell(&lab, "sha256sum page")?;
     ensure!(guest.try_run("sum page")?.1.contains(&sum[..64]));
     guest.check_health()

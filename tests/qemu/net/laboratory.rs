@@ -11,7 +11,7 @@ use xtask::namespace::Namespace;
 fn a_namespace_isolates_interfaces_and_ports() {
     let namespace = Namespace::new().unwrap();
     namespace.add_tap("tap7").unwrap();
-    assert!(namespace.ip("link show").unwrap().contains("tap7"));
+    assert!(namespace.run_ip("link show").unwrap().contains("tap7"));
     assert!(!Path::new("/sys/class/net/tap7").exists());
     // Avoid 127.0.0.1, where another test may be listening on the same port.
     let listener = namespace
@@ -30,8 +30,8 @@ fn a_namespace_isolates_interfaces_and_ports() {
 fn a_lab_is_cleaned_up_after_a_panic() {
     let holder = std::thread::spawn(|| {
         let lab = Lab::new().unwrap();
-        let file = lab.namespace().file().to_path_buf();
-        let directory = lab.scratch().path().to_path_buf();
+        let file = lab.namespace().proc_path().to_path_buf();
+        let directory = lab.scratch_dir().path().to_path_buf();
         let _server = DhcpServer::dnsmasq(&lab, 120, &[]).unwrap();
         std::panic::panic_any((file, directory));
     });
@@ -44,7 +44,7 @@ fn a_lab_is_cleaned_up_after_a_panic() {
 
 #[test]
 fn a_failed_command_in_a_namespace_is_reported() {
-    let error = Namespace::new().unwrap().ip("link set nothing up");
+    let error = Namespace::new().unwrap().run_ip("link set nothing up");
     let error = error.unwrap_err().to_string();
     assert!(error.contains("ip link set nothing up fails"), "{error}");
 }
@@ -61,12 +61,12 @@ mod interop {
     /// Requests a lease with busybox's udhcpc, on an interface attached to the bridge.
     fn take_lease(lab: &Lab) -> String {
         lab.namespace()
-            .ip("link add client0 type veth peer name plug0")
+            .run_ip("link add client0 type veth peer name plug0")
             .unwrap();
         lab.namespace()
-            .ip(&format!("link set plug0 master {BRIDGE} up"))
+            .run_ip(&format!("link set plug0 master {BRIDGE} up"))
             .unwrap();
-        lab.namespace().ip("link set client0 up").unwrap();
+        lab.namespace().run_ip("link set client0 up").unwrap();
         let arguments = "udhcpc -i client0 -f -q -n -t30 -s /bin/true".split(' ');
         let output = lab.try_run("busybox", &Vec::from_iter(arguments)).unwrap();
         assert!(output.success, "{}", output.stderr);

@@ -14,7 +14,7 @@ use rayos_tests::lab::host;
 use rayos_tests::lab::wire::Impairments;
 use rayos_tests::lab::{GUEST, HOST, HOST_V6, Lab};
 use rayos_tests::poll;
-use xtask::qemu::devices::HARDWARE_ADDRESS;
+use xtask::qemu::devices::DEFAULT_MAC_ADDRESS;
 
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
 const CONFIGURED_WITHIN: Duration = Duration::from_secs(60);
@@ -63,7 +63,7 @@ fn an_address_from_a_router_is_reachable_over_ipv6() {
 
 /// Returns the address that the machine derives from its MAC address and the lab's prefix (RFC 4291, appendix A).
 fn slaac_address() -> IpAddr {
-    let bytes: Vec<u16> = HARDWARE_ADDRESS
+    let bytes: Vec<u16> = DEFAULT_MAC_ADDRESS
         .split(':')
         .map(|byte| u16::from_str_radix(byte, 16).unwrap())
         .collect();
@@ -79,7 +79,7 @@ fn slaac_address() -> IpAddr {
 fn jumbo_frames_pass_if_the_device_supports_them() {
     let lab = Lab::with_mtu(9000).unwrap();
     let device = lab.network_device().with_property("host_mtu=9000");
-    let mut guest = Guest::boot_in(&lab, &lab.machine_with(device)).unwrap();
+    let mut guest = Guest::boot_in(&lab, &lab.machine_with_nic(device)).unwrap();
     // These sizes exceed a standard Ethernet frame, and the bridge never reassembles fragments.
     for size in 8900..8903 {
         host::ping(&lab, ADDRESS, size, REPLY_WITHIN).unwrap();
@@ -94,9 +94,9 @@ fn transfers_both_ways(lab: &Lab, guest: &mut Guest, bytes: u64) -> anyhow::Resu
     let sum = host::send_pattern(lab, ADDRESS, bytes)?;
     let sent_within = begun.elapsed();
     poll::until("the machine's own sum", CONFIGURED_WITHIN, || {
-        Ok((guest.service_cell("discard", "last_bytes")? == bytes).then_some(()))
+        Ok((guest.service_field("discard", "last_bytes")? == bytes).then_some(()))
     })?;
-    let reported = guest.service_cell("discard", "last_sum")?;
+    let reported = guest.service_field("discard", "last_sum")?;
     ensure!(
         reported == format!("{sum:016x}"),
         "the host sent {sum:016x}, the machine read {reported}"
@@ -145,9 +145,9 @@ fn transfers_work_without_optional_device_features() {
         "ctrl_vq",
     ];
     let device = plain.iter().fold(lab.network_device(), |device, name| {
-        device.feature(name, false)
+        device.with_feature(name, false)
     });
-    let mut guest = Guest::boot(&lab.machine_with(device)).unwrap();
+    let mut guest = Guest::boot(&lab.machine_with_nic(device)).unwrap();
     transfers_both_ways(&lab, &mut guest, 1_000_000).unwrap();
 }
 
@@ -163,7 +163,7 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
     // The first connection triggers one-off allocations.
     host::check_echo(&lab, ADDRESS, b"first").unwrap();
     let mut before = guest.limit_usage().unwrap();
-    if !form::is_long() {
+    if !form::is_long_run() {
         // The state of closed connections takes a minute to expire, so the short form ignores it.
         before.retain(|(name, _)| !LINGERING_LIMITS.contains(&name.as_str()));
         before.extend(LINGERING_LIMITS.map(|name| (name.to_string(), u64::MAX)));
@@ -189,7 +189,9 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
     })
     .unwrap();
     assert_eq!(served, count + 1);
-    guest.wait_for_usage(&before, EXPIRED_WITHIN).unwrap();
+    guest
+        .wait_for_baseline_usage(&before, EXPIRED_WITHIN)
+        .unwrap();
     guest.check_health().unwrap();
 }
 
@@ -206,7 +208,7 @@ fn a_port_that_nobody_listens_on_is_not_opened() {
 
 /// A plausible but malformed frame.
 fn hostile_frame(prng: &mut Prng) -> Vec<u8> {
-    let hardware: Vec<u8> = HARDWARE_ADDRESS
+    let hardware: Vec<u8> = DEFAULT_MAC_ADDRESS
         .split(':')
         .map(|byte| u8::from_str_radix(byte, 16).unwrap())
         .collect();

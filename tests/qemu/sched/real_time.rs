@@ -42,7 +42,7 @@ pub fn wait_for_counter(guest: &mut Guest, name: &str, column: &str, min: u64) -
 
 /// Runs `tasks` until the last task has finished `jobs` jobs and `rt misses` has printed every string in `misses`.
 ///
-/// Only tasks whose names start with `late` may miss deadlines.
+/// Tasks whose names start with `late` must miss a deadline, and the others must not.
 fn run(guest: &mut Guest, tasks: &[impl AsRef<str>], jobs: u64, misses: &[&str]) -> Result<Report> {
     let tasks: Vec<_> = tasks
         .iter()
@@ -73,7 +73,7 @@ fn run(guest: &mut Guest, tasks: &[impl AsRef<str>], jobs: u64, misses: &[&str])
 #[test]
 fn random_sets_that_reserve_98_percent_miss_nothing_under_edf() -> Result<()> {
     let mut guest = boot_counting()?;
-    for seed in 0..if form::is_long() { 60 } else { 12 } {
+    for seed in 0..if form::is_long_run() { 60 } else { 12 } {
         let mut prng = Prng::new(seed);
         let weights: Vec<_> = (0..2 + prng.below(7))
             .map(|_| 10 + prng.below(40))
@@ -237,11 +237,11 @@ mod interop {
         let mut node = ContainerNode::boot_compiled(&[compile_module(
             &scratch,
             "spin",
-            &hostile::module("(loop (br 0))"),
+            &hostile::build_module("(loop (br 0))"),
         )?])?;
         node.guest
             .run("rt create task --container spin --budget 2ms")?;
-        node.run("spin", "spin", "")?;
+        node.run_container("spin", "spin", "")?;
         wait_for_counter(&mut node.guest, "task", "throttled", 20)?;
         node.guest.run("containers restart spin")?;
         let before = measured(&node.guest.run("rt tasks")?, "task", "throttled")?;

@@ -19,7 +19,7 @@ fn boot(cores: u32) -> anyhow::Result<Session> {
 }
 
 #[derive(Debug)]
-pub struct Outcome {
+pub struct SelfTestOutcome {
     passed: u64,
     failed: u64,
     switches: u64,
@@ -27,7 +27,7 @@ pub struct Outcome {
 }
 
 /// Starts a self test and waits until it is over.
-pub fn run(session: &mut Session, test: &str, within: Duration) -> anyhow::Result<Outcome> {
+pub fn run(session: &mut Session, test: &str, within: Duration) -> anyhow::Result<SelfTestOutcome> {
     Report::query(session, &format!("selftest {test}"))?;
     let report = poll::until(&format!("the end of {test}"), within, || {
         let report = Report::query(session, "selftest status")?;
@@ -35,7 +35,7 @@ pub fn run(session: &mut Session, test: &str, within: Duration) -> anyhow::Resul
         Ok((!is_running).then_some(report))
     })?;
     let number = |key| report.number(TITLE, key);
-    Ok(Outcome {
+    Ok(SelfTestOutcome {
         passed: number("passed")?,
         failed: number("failed")?,
         switches: number("switches")?,
@@ -44,7 +44,7 @@ pub fn run(session: &mut Session, test: &str, within: Duration) -> anyhow::Resul
 }
 
 /// Checks that at least one check ran and none failed.
-pub fn check_passed(outcome: &Outcome) -> anyhow::Result<()> {
+pub fn check_passed(outcome: &SelfTestOutcome) -> anyhow::Result<()> {
     ensure!(outcome.failed == 0, "{outcome:?}");
     ensure!(outcome.passed > 0, "{outcome:?}");
     ensure!(
@@ -172,7 +172,7 @@ fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Re
 /// cores' time.
 #[test]
 fn no_tick_of_an_idle_machine_is_over_its_budget() {
-    let minutes = if form::is_long() { 10 } else { 1 };
+    let minutes = if form::is_long_run() { 10 } else { 1 };
     let shape = QemuConfig::new(Boot::Pvh).cores(1);
     let mut session = report::boot(&shape.qemu_args(&["-icount", "shift=0,sleep=off"])).unwrap();
     let mut overruns = |after: Duration| {

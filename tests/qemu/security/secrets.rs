@@ -59,7 +59,7 @@ fn shape(state: &TempDir, shell: &str) -> QemuConfig {
 /// A command line for an action, with all required arguments filled in.
 fn line(command: &Command, action: &Action) -> String {
     let mut words = vec![command.name.to_string()];
-    if command.has_actions() {
+    if command.has_subcommands() {
         words.push(action.name.to_string());
     }
     for argument in action
@@ -84,7 +84,7 @@ fn line(command: &Command, action: &Action) -> String {
 fn read_only_actions() -> Vec<String> {
     let actions =
         commands().flat_map(|command| command.actions.iter().map(move |action| (command, action)));
-    let read_only_actions = actions.filter(|(_, action)| !action.access.is_change());
+    let read_only_actions = actions.filter(|(_, action)| !action.access.is_mutating());
     read_only_actions
         .map(|(command, action)| line(command, action))
         .collect()
@@ -176,7 +176,7 @@ fn no_command_page_log_or_panic_leaks_a_secret() {
     transcript.add("the failure report", report.text());
     transcript.add(
         "the serial line",
-        std::fs::read(session.serial_log()).unwrap(),
+        std::fs::read(session.serial_log_path()).unwrap(),
     );
     transcript.expect_no_secret();
 }
@@ -189,7 +189,7 @@ fn human_readable_output_leaks_no_secret() {
     run_all_commands(&mut session, &mut transcript);
     transcript.add(
         "the serial line",
-        std::fs::read(session.serial_log()).unwrap(),
+        std::fs::read(session.serial_log_path()).unwrap(),
     );
     transcript.expect_no_secret();
 }

@@ -20,7 +20,7 @@ use xtask::workspace::TempDir;
 use xtask_attest::bank::Bank;
 use xtask_attest::event_log::EventLog;
 use xtask_attest::evidence::Evidence;
-use xtask_attest::golden::{GoldenValues, Inputs};
+use xtask_attest::golden::{BootInputs, GoldenValues};
 use xtask_attest::judgement::{self, Verdict};
 use xtask_attest::quote::Quote;
 
@@ -63,13 +63,13 @@ fn the_quote_matches_the_log_and_the_log_matches_the_build() -> anyhow::Result<(
     for (number, value) in &evidence.registers {
         assert_eq!(replayed[*number], value, "PCR {number}");
     }
-    let golden = GoldenValues::of(&Inputs {
+    let golden = GoldenValues::from_inputs(&BootInputs {
         boot: shape.boot,
-        kernel: kernel::ensure(shape.build)?,
+        kernel: kernel::ensure_built(shape.build)?,
         settings: shape.command_line,
         initrd: None,
     })?;
-    for item in judgement::items(&log, &golden) {
+    for item in judgement::compare_measurements(&log, &golden) {
         assert_eq!(item.verdict, Verdict::AsBuilt, "{}", item.name);
     }
     Ok(())
@@ -167,7 +167,7 @@ fn boot_with_dead_tpm(interface: TpmInterface) -> anyhow::Result<Guest> {
 
 #[test]
 fn a_tpm_failure_during_boot_is_reported() {
-    let interfaces = form::cases(vec![TpmInterface::Tis], || {
+    let interfaces = form::select_cases(vec![TpmInterface::Tis], || {
         vec![TpmInterface::Tis, TpmInterface::Crb]
     });
     for interface in interfaces {

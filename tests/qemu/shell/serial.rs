@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use rayos_drivers::limits::SERIAL_RECEIVE_BYTES;
 use rayos_editor::limits::PASTE_BYTES_MAX;
 use rayos_tests::report::{self, Report};
-use xtask::qemu::{Boot, Exit, Platform, QemuConfig};
+use xtask::qemu::{Boot, ExitKind, Platform, QemuConfig};
 use xtask::session::{PROMPT, Terminal};
 
 const BOOT_WITHIN: Duration = Duration::from_secs(60);
@@ -68,7 +68,7 @@ impl Rig {
     fn counts(&mut self) -> anyhow::Result<(u64, u64)> {
         let status = self.ask("status | json")?;
         let report = Report::parse(&status)?;
-        let counts = |column| report.numbers("consoles", column);
+        let counts = |column| report.number_column("consoles", column);
         Ok((counts("received_bytes")?[0], counts("dropped_bytes")?[0]))
     }
 
@@ -117,7 +117,7 @@ fn editing_keys_change_the_line_that_is_run() {
         ("echo ab\x1b[200~c\x1b[201~", "abc"),
     ];
     for (keys, expected) in cases {
-        // Send the editing keys separately, so that they fit in the UART's 14-byte FIFO. An escape sequence that
+        // Send the editing keys separately, so that they fit in the UART's burst of 14 bytes. An escape sequence that
         // arrived in two parts would time out.
         let (text, editing) = keys.split_at(keys.find(char::is_control).unwrap());
         rig.type_keys(text.as_bytes()).unwrap();
@@ -272,7 +272,7 @@ fn poweroff_ends_qemu_with_success_on_every_board() {
         let mut rig = Rig::at(&QemuConfig::new(Boot::Pvh).platform(platform)).unwrap();
         rig.type_keys(b"poweroff\r").unwrap();
         let ending = rig.terminal.wait_for_exit(END_WITHIN).unwrap();
-        assert_eq!(ending.exit, Exit::Success, "{platform:?}");
+        assert_eq!(ending.exit, ExitKind::Success, "{platform:?}");
         assert_eq!(
             ending.reason.as_deref(),
             Some("guest-shutdown"),

@@ -75,7 +75,7 @@ fn files_are_there_after_a_power_cut() -> anyhow::Result<()> {
     let scratch = TempDir::new()?;
     let image = blank_image(&scratch, 4096)?;
     let mut guest = boot(&image)?;
-    guest.format_disk()?;
+    guest.format_first_disk()?;
     ensure!(guest.run("df")?.text("", "kind")? == "FAT32");
     let large = noise(1);
     write_on_the_kernel(&mut guest, &large)?;
@@ -155,7 +155,7 @@ mod interop {
         let scratch = TempDir::new()?;
         let image = blank_image(&scratch, mebibytes)?;
         let mut guest = boot(&image)?;
-        guest.format_disk()?;
+        guest.format_first_disk()?;
         if let Some((bits, sectors_per_cluster)) = host {
             drop(guest);
             ExchangePartition::in_image(&image)?.format(bits, sectors_per_cluster)?;

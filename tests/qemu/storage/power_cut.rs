@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use rayos_base::prng::Prng;
-use rayos_sim::life::{State, StorageOperation, VOLUME};
+use rayos_sim::life::{StorageOperation, StorageState, VOLUME};
 use rayos_tests::cut_state::read;
 use rayos_tests::lab::blank_image;
 use rayos_tests::lab::guest::Guest;
@@ -59,7 +59,7 @@ fn prepare(disk: &Device) -> anyhow::Result<()> {
 /// Runs a random operation. Returns the operation if the kernel did not acknowledge it in time.
 fn attempt(
     guest: &mut Guest,
-    state: &mut State,
+    state: &mut StorageState,
     prng: &mut Prng,
     within: Duration,
 ) -> anyhow::Result<Option<StorageOperation>> {
@@ -79,7 +79,7 @@ fn attempt(
 /// deadline.
 fn run_until_cut(
     guest: &mut Guest,
-    state: &mut State,
+    state: &mut StorageState,
     prng: &mut Prng,
     uncut: u64,
 ) -> anyhow::Result<StorageOperation> {
@@ -100,7 +100,7 @@ fn run_until_cut(
 /// Checks the disk against `state`, and updates `state`. The interrupted operation may or may not have been applied.
 fn reconcile(
     guest: &mut Guest,
-    state: &mut State,
+    state: &mut StorageState,
     running: Option<&StorageOperation>,
 ) -> anyhow::Result<()> {
     let seen = read(guest)?;
@@ -160,7 +160,7 @@ fn run_cuts(
     };
     prepare(&disk)?;
     let mut prng = Prng::new(seed);
-    let mut state = State::default();
+    let mut state = StorageState::default();
     let mut running = None;
     for cut in 0..=cuts {
         let context = || format!("seed {seed}, after {cut} cuts");
@@ -185,7 +185,7 @@ fn run_cuts(
 }
 
 fn cuts() -> u64 {
-    if form::is_long() { CUTS_LONG } else { CUTS }
+    if form::is_long_run() { CUTS_LONG } else { CUTS }
 }
 
 #[test]
@@ -218,7 +218,7 @@ mod interop {
 
     #[test]
     fn fsck_finds_no_error_after_power_cuts_on_other_disk_models() {
-        for model in form::cases(vec![], || HardwareModel::DISKS.into()) {
+        for model in form::select_cases(vec![], || HardwareModel::DISKS.into()) {
             run_cuts_with_fsck(3, CUTS_OTHER_DISKS, Some(model))
                 .context(model.name)
                 .unwrap();

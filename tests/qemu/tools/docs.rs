@@ -11,7 +11,7 @@ use std::time::Duration;
 use rayos_base::trace::TraceEventKind;
 use rayos_kernel::config::Config;
 use rayos_sim::scenario::{Scenario, SimTarget};
-use rayos_tests::book::{self, Block, Document};
+use rayos_tests::book::{self, CodeBlock, Document};
 use rayos_tests::xtask_binary;
 use xtask::deadline::Deadline;
 use xtask::workspace::TempDir;
@@ -63,11 +63,11 @@ const LANGUAGES: [&str; 6] = ["sh", "console", "scenario", "text", "rust", "diff
 /// Time limit for a documented command. It is long because `cargo xtask image` may have to build first.
 const COMMAND_WITHIN: Duration = Duration::from_secs(10 * 60);
 
-fn blocks(language: &str) -> Vec<Block> {
+fn blocks(language: &str) -> Vec<CodeBlock> {
     let blocks = book::documents()
         .into_iter()
         .flat_map(|document| document.blocks());
-    let blocks: Vec<Block> = blocks.filter(|block| block.language == language).collect();
+    let blocks: Vec<CodeBlock> = blocks.filter(|block| block.language == language).collect();
     assert!(
         !blocks.is_empty(),
         "no block of the book is marked {language}"

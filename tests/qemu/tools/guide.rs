@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use rayos_tests::book::{Block, Document};
+use rayos_tests::book::{CodeBlock, Document};
 use rayos_tests::form;
 use xtask::deadline::Deadline;
 use xtask::{process, workspace};
@@ -38,7 +38,7 @@ struct TreeCopy {
 impl TreeCopy {
     fn new(changes: &[(String, String)]) -> TreeCopy {
         let copy = TreeCopy {
-            root: workspace::cache().join("guide/tree"),
+            root: workspace::cache_root().join("guide/tree"),
         };
         let mut wanted = Vec::new();
         for name in COPIED {
@@ -108,8 +108,11 @@ impl TreeCopy {
             .args(["--config", "profile.dev.debug=1"])
             .args(["--config", "profile.dev.package.'*'.debug=false"])
             .args(arguments)
-            .env("CARGO_TARGET_DIR", workspace::cache().join("guide/target"))
-            .env("CARGO_BUILD_BUILD_DIR", workspace::target())
+            .env(
+                "CARGO_TARGET_DIR",
+                workspace::cache_root().join("guide/target"),
+            )
+            .env("CARGO_BUILD_BUILD_DIR", workspace::target_dir())
             .env_remove("RAYOS_REWRITE")
             .envs(variables.iter().copied());
         process::checked_output(&mut command, BUILD_WITHIN).unwrap();
@@ -181,7 +184,7 @@ fn changes() -> Vec<(String, String)> {
 }
 
 /// Applies a diff block whose hunks are separated by `@@`. Each hunk must match exactly once.
-fn apply(text: &str, block: &Block) -> String {
+fn apply(text: &str, block: &CodeBlock) -> String {
     let mut text = text.to_string();
     for hunk in block.lines.split(|line| line == "@@") {
         let (mut old, mut new) = (String::new(), String::new());
@@ -226,7 +229,7 @@ fn following_the_guides_produces_working_code() {
     let copy = TreeCopy::new(&changes);
     let paths = changes.iter().map(|(path, _)| path.as_str());
     copy.check_format(paths.filter(|path| path.ends_with(".rs")));
-    if !form::is_long() {
+    if !form::is_long_run() {
         return form::record_skipped(
             "building the result, which takes minutes; `cargo xtask test --long` builds it",
         );

@@ -24,13 +24,13 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
         files.push(file);
     }
     let mut node = ContainerNode::boot(engine, &files)?;
-    node.run(
+    node.run_container(
         "cgi",
         "cgi",
         &format!("--port {PORT} --handler cgi --health /"),
     )?;
     for hostile::HostileProgram { name, reason, .. } in hostile::all() {
-        node.run(name, name, hostile::OPTIONS)?;
+        node.run_container(name, name, hostile::CONTAINER_OPTIONS)?;
         let ending = node.wait_for_exit(name)?;
         let (_, log) = node
             .guest
@@ -80,7 +80,7 @@ mod interop {
 
     #[test]
     fn compiled_mutants_end_with_a_reason_and_a_handler_survives() -> anyhow::Result<()> {
-        let rounds = form::cases((0..40).collect(), || (0..10_000).collect::<Vec<_>>());
+        let rounds = form::select_cases((0..40).collect(), || (0..10_000).collect::<Vec<_>>());
         let (scratch, mut outcomes) = (TempDir::new()?, BTreeMap::<&str, usize>::new());
         let handler = compile_module(
             &scratch,
@@ -99,10 +99,10 @@ mod interop {
             }
             let mut node = ContainerNode::boot_with(
                 "native",
-                &xtask::compile::trust_all(&codes),
+                &xtask::compile::trust_setting_for_all(&codes),
                 &[codes[0].path.clone()],
             )?;
-            node.run("cgi", "cgi", &format!("--port {PORT} --handler cgi"))?;
+            node.run_container("cgi", "cgi", &format!("--port {PORT} --handler cgi"))?;
             for ((round, _), code) in batch.iter().zip(&codes[1..]) {
                 let outcome = run_mutant(&mut node, &format!("m{round}"), &fs::read(&code.path)?)?;
                 *outcomes.entry(outcome).or_default() += 1;
@@ -123,7 +123,7 @@ mod interop {
         node.put_file("bad.native", code)?;
         let line = format!(
             "containers run bad.native --name {name} {}",
-            hostile::OPTIONS
+            hostile::CONTAINER_OPTIONS
         );
         if let (false, why) = node.guest.try_run(&line)? {
             ensure!(

@@ -48,7 +48,7 @@ impl ContainerNode {
 
     pub fn boot_compiled(codes: &[compile::CompiledProgram]) -> anyhow::Result<ContainerNode> {
         let files: Vec<_> = codes.iter().map(|it| it.path.clone()).collect();
-        ContainerNode::boot_with("native", &compile::trust_all(codes), &files)
+        ContainerNode::boot_with("native", &compile::trust_setting_for_all(codes), &files)
     }
 
     pub fn boot_with(
@@ -56,16 +56,16 @@ impl ContainerNode {
         settings: &str,
         files: &[PathBuf],
     ) -> anyhow::Result<ContainerNode> {
-        ContainerNode::boot_shaped(engine, files, |shape| shape.setting(settings))
+        ContainerNode::boot_with_config(engine, files, |shape| shape.setting(settings))
     }
 
-    pub fn boot_shaped(
+    pub fn boot_with_config(
         engine: &'static str,
         files: &[PathBuf],
         change: impl FnOnce(QemuConfig) -> QemuConfig,
     ) -> anyhow::Result<ContainerNode> {
         let lab = Lab::new()?;
-        let disk = super::blank_image(lab.scratch(), 256)?;
+        let disk = super::blank_image(lab.scratch_dir(), 256)?;
         let shape = lab
             .machine()
             .memory_mib(512)
@@ -73,7 +73,7 @@ impl ContainerNode {
             .with_device(Device::disk(disk));
         let shape = change(shape);
         let mut guest = Guest::boot(&shape)?;
-        guest.format_disk()?;
+        guest.format_first_disk()?;
         guest.wait_until_reachable(&lab, GUEST.into())?;
         let node = ContainerNode {
             guest,
@@ -117,7 +117,7 @@ impl ContainerNode {
         Ok(())
     }
 
-    pub fn run(&mut self, image: &str, name: &str, options: &str) -> anyhow::Result<()> {
+    pub fn run_container(&mut self, image: &str, name: &str, options: &str) -> anyhow::Result<()> {
         self.guest
             .run(&format!("containers run {image} --name {name} {options}"))?;
         ensure!(self.container_field(name, "engine")? == self.engine);

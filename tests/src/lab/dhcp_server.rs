@@ -10,7 +10,7 @@ use anyhow::Context;
 use super::server::Server;
 use super::{BRIDGE, HOST, Lab};
 
-/// The first address that the servers lease out.
+/// The lowest address that the servers may lease out.
 pub const POOL_FIRST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
 pub const POOL_LAST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 99);
 
@@ -28,7 +28,7 @@ impl DhcpServer {
     ///
     /// Leases last at least two minutes. `extra` adds options, such as `--dhcp-option=option:T1,5`.
     pub fn dnsmasq(lab: &Lab, lease_seconds: u32, extra: &[&str]) -> anyhow::Result<DhcpServer> {
-        let leases = lab.scratch().path().join("dnsmasq.leases");
+        let leases = lab.scratch_dir().path().join("dnsmasq.leases");
         let mut arguments: Vec<String> = [
             "--keep-in-foreground",
             "--conf-file=/dev/null",
@@ -64,7 +64,7 @@ impl DhcpServer {
 
     /// Starts udhcpd, which supports leases of a few seconds. `extra` adds configuration lines.
     pub fn udhcpd(lab: &Lab, lease_seconds: u32, extra: &str) -> anyhow::Result<DhcpServer> {
-        let directory = lab.scratch().path();
+        let directory = lab.scratch_dir().path();
         let leases = directory.join("udhcpd.leases");
         fs::write(&leases, "").context("the lease file cannot be made")?;
         let configuration = directory.join("udhcpd.conf");
@@ -82,7 +82,7 @@ impl DhcpServer {
     }
 
     /// Returns the contents of the lease file. udhcpd writes this file in a binary format.
-    pub fn lease_bytes(&self) -> Vec<u8> {
+    pub fn read_lease_file(&self) -> Vec<u8> {
         fs::read(&self.leases).unwrap_or_default()
     }
 }

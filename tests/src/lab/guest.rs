@@ -40,9 +40,9 @@ impl Guest {
 
     /// Like `boot_in`, with a newly formatted disk.
     pub fn boot_with_disk(lab: &Lab, shape: QemuConfig, mebibytes: u64) -> anyhow::Result<Guest> {
-        let disk = Device::disk(blank_image(lab.scratch(), mebibytes)?);
+        let disk = Device::disk(blank_image(lab.scratch_dir(), mebibytes)?);
         let mut guest = Guest::boot_in(lab, &shape.with_device(disk))?;
-        guest.format_disk()?;
+        guest.format_first_disk()?;
         Ok(guest)
     }
 
@@ -106,7 +106,10 @@ impl Guest {
     /// Writes the node's root certificate to `ca.pem` in the lab's directory.
     pub fn save_ca_certificate(&mut self, lab: &Lab) -> anyhow::Result<()> {
         let root = self.run("tls authority")?.lines("")?.join("\n");
-        Ok(std::fs::write(lab.scratch().path().join("ca.pem"), root)?)
+        Ok(std::fs::write(
+            lab.scratch_dir().path().join("ca.pem"),
+            root,
+        )?)
     }
 
     /// Makes the node trust the `roots.pem` that the host serves on `port`.
@@ -117,7 +120,7 @@ impl Guest {
     }
 
     /// Formats the first disk, and waits until its files are available.
-    pub fn format_disk(&mut self) -> anyhow::Result<()> {
+    pub fn format_first_disk(&mut self) -> anyhow::Result<()> {
         self.format("disk0")?;
         self.wait_for_file_system()
     }
@@ -150,7 +153,7 @@ impl Guest {
     }
 
     /// Returns the field `column` of `service`, as shown by `net services`.
-    pub fn service_cell(&mut self, service: &str, column: &str) -> anyhow::Result<Value> {
+    pub fn service_field(&mut self, service: &str, column: &str) -> anyhow::Result<Value> {
         let report = self.run("net services")?;
         report.cell("services", "service", service, column).cloned()
     }
@@ -167,7 +170,7 @@ impl Guest {
     }
 
     /// Waits until no network resource has a higher usage than in `before`.
-    pub fn wait_for_usage(
+    pub fn wait_for_baseline_usage(
         &mut self,
         before: &[(String, u64)],
         within: Duration,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_kernel::config::values::TestService;
-use rayos_kernel::net::services::{Pattern, StreamSum};
+use rayos_kernel::net::services::{ChargenPattern, StreamChecksum};
 use rayos_socket::checksum::checksum;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType, ipproto};
@@ -90,15 +90,15 @@ pub fn ping(lab: &Lab, address: IpAddr, size: usize, timeout: Duration) -> anyho
 /// Sends `bytes` bytes of the pattern to the discard service; returns their checksum once the machine has read them.
 pub fn send_pattern(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<u64> {
     let mut stream = connect(lab, address, TestService::Discard.port())?;
-    let pattern = Pattern::new();
-    let mut sum = StreamSum::new();
-    while sum.bytes() < bytes {
-        let chunk = pattern.chunk(sum.bytes());
-        let left = usize::try_from(bytes - sum.bytes()).unwrap_or(usize::MAX);
+    let pattern = ChargenPattern::new();
+    let mut sum = StreamChecksum::new();
+    while sum.byte_count() < bytes {
+        let chunk = pattern.chunk(sum.byte_count());
+        let left = usize::try_from(bytes - sum.byte_count()).unwrap_or(usize::MAX);
         let chunk = &chunk[..chunk.len().min(left)];
         stream
             .write_all(chunk)
-            .with_context(|| format!("after {} bytes", sum.bytes()))?;
+            .with_context(|| format!("after {} bytes", sum.byte_count()))?;
         sum.add(chunk);
     }
     stream.shutdown(Shutdown::Write)?;
@@ -112,7 +112,7 @@ pub fn send_pattern(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<u6
 /// Reads and verifies `bytes` bytes from the chargen service.
 pub fn receive_pattern(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<()> {
     let mut stream = connect(lab, address, TestService::Chargen.port())?;
-    let pattern = Pattern::new();
+    let pattern = ChargenPattern::new();
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut received = 0;
     while received < bytes {

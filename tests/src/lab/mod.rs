@@ -21,7 +21,7 @@ use anyhow::Context;
 use xtask::deadline::Deadline;
 use xtask::namespace::Namespace;
 use xtask::process::{self, CommandOutput};
-use xtask::qemu::devices::{Device, HARDWARE_ADDRESS, NetBackend};
+use xtask::qemu::devices::{DEFAULT_MAC_ADDRESS, Device, NetBackend};
 use xtask::qemu::{Boot, QemuConfig};
 use xtask::workspace::TempDir;
 
@@ -56,19 +56,19 @@ impl Lab {
     pub fn with_mtu(mtu: u16) -> anyhow::Result<Lab> {
         let namespace = Namespace::new()?;
         // Disable the spanning tree and snooping, so that the bridge forwards from the first frame on.
-        namespace.ip(&format!(
+        namespace.run_ip(&format!(
             "link add {BRIDGE} type bridge stp_state 0 forward_delay 0 mcast_snooping 0"
         ))?;
         namespace.add_tap(TAP)?;
         for interface in [TAP, BRIDGE] {
-            namespace.ip(&format!("link set {interface} mtu {mtu}"))?;
+            namespace.run_ip(&format!("link set {interface} mtu {mtu}"))?;
         }
-        namespace.ip(&format!("link set {TAP} master {BRIDGE}"))?;
-        namespace.ip(&format!("addr add {HOST}/{PREFIX_LEN} dev {BRIDGE}"))?;
-        namespace.ip(&format!(
+        namespace.run_ip(&format!("link set {TAP} master {BRIDGE}"))?;
+        namespace.run_ip(&format!("addr add {HOST}/{PREFIX_LEN} dev {BRIDGE}"))?;
+        namespace.run_ip(&format!(
             "addr add {HOST_V6}/{PREFIX_LEN_V6} dev {BRIDGE} nodad"
         ))?;
-        namespace.ip(&format!("link set {BRIDGE} up"))?;
+        namespace.run_ip(&format!("link set {BRIDGE} up"))?;
         let scratch = TempDir::new().context("cannot create a temporary directory")?;
         Ok(Lab { namespace, scratch })
     }
@@ -77,24 +77,28 @@ impl Lab {
         &self.namespace
     }
 
-    pub fn scratch(&self) -> &TempDir {
+    pub fn scratch_dir(&self) -> &TempDir {
         &self.scratch
     }
 
     /// Returns the configuration of a machine attached directly to the tap. Checksums and segmentation are offloaded to
     /// the host.
     pub fn machine(&self) -> QemuConfig {
-        self.machine_with(self.network_device())
+        self.machine_with_nic(self.network_device())
     }
 
     /// Returns the network device that `machine` uses, so that a test can change the device's features.
     pub fn network_device(&self) -> Device {
-        Device::network("net0", NetBackend::Tap(TAP.to_string()), HARDWARE_ADDRESS)
+        Device::network(
+            "net0",
+            NetBackend::Tap(TAP.to_string()),
+            DEFAULT_MAC_ADDRESS,
+        )
     }
 
-    pub fn machine_with(&self, network: Device) -> QemuConfig {
+    pub fn machine_with_nic(&self, network: Device) -> QemuConfig {
         QemuConfig::new(Boot::Pvh)
-            .in_namespace(self.namespace.file())
+            .in_namespace(self.namespace.proc_path())
             .with_device(network)
     }
 
@@ -104,7 +108,7 @@ impl Lab {
         impairments: Impairments,
     ) -> anyhow::Result<(QemuConfig, Wire)> {
         let wire = Wire::new(self.scratch.path(), impairments)?;
-        let mut shape = self.machine_with(wire.network_device());
+        let mut shape = self.machine_with_nic(wire.network_device());
         shape.devices.extend(wire.tap_arguments(TAP));
         Ok((shape, wire))
     }
@@ -112,7 +116,7 @@ impl Lab {
     /// Gives the host another address on the bridge.
     pub fn add_address(&self, address: impl Display) -> anyhow::Result<()> {
         let line = format!("addr add {address}/{PREFIX_LEN} dev {BRIDGE}");
-        self.namespace.ip(&line).map(drop)
+        self.namespace.run_ip(&line).map(drop)
     }
 
     /// Runs a host tool in the namespace and returns its output, even if it fails.
@@ -142,7 +146,7 @@ impl Lab {
 
 /// Runs `line` with `sh` in the lab's namespace and scratch directory. `$clients` is set to `tests/clients`.
 pub fn shell(lab: &Lab, line: &str) -> anyhow::Result<String> {
-    let files = lab.scratch().path().display();
+    let files = lab.scratch_dir().path().display();
     lab.run(
         "sh",
         &[

@@ -26,7 +26,7 @@ impl Server {
         program: &str,
         arguments: impl IntoIterator<Item = S>,
     ) -> anyhow::Result<Server> {
-        let log = lab.scratch().path().join(format!("{name}.log"));
+        let log = lab.scratch_dir().path().join(format!("{name}.log"));
         let output = File::create(&log).context("a server's log cannot be made")?;
         let mut command = lab.namespace().command(program)?;
         command
@@ -45,7 +45,7 @@ impl Server {
 
     /// Starts chrony, which serves the host's time without adjusting its clock.
     pub fn chrony(lab: &Lab, more_settings: &[&str]) -> anyhow::Result<Server> {
-        let pid = format!("pidfile {}/chronyd.pid", lab.scratch().path().display());
+        let pid = format!("pidfile {}/chronyd.pid", lab.scratch_dir().path().display());
         let settings = ["local stratum 10", "allow all", "cmdport 0", &pid];
         let arguments = [&["-d", "-x", "-u", "root"], &settings, more_settings].concat();
         Server::start(lab, "chronyd", "chronyd", arguments)

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use rayos_base::prng::Prng;
-use xtask::qemu::devices::{Device, HARDWARE_ADDRESS, NetBackend};
+use xtask::qemu::devices::{DEFAULT_MAC_ADDRESS, Device, NetBackend};
 
 /// The maximum size of a frame from either side.
 const FRAME_BYTES_MAX: usize = 1 << 16;
@@ -103,7 +103,7 @@ impl Wire {
             local: self.directory.join("qemu-guest"),
             remote: self.directory.join("wire-guest"),
         };
-        Device::network("net0", backend, HARDWARE_ADDRESS)
+        Device::network("net0", backend, DEFAULT_MAC_ADDRESS)
     }
 
     /// QEMU arguments that attach the far end of the wire to a tap.

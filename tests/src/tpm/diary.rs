@@ -17,18 +17,18 @@ const PCR_EXTEND: u32 = 0x182;
 const EVENT_SEQUENCE_COMPLETE: u32 = 0x185;
 
 /// The PCRs of every bank after replaying the log.
-pub struct Registers(Vec<(Bank, Vec<Vec<u8>>)>);
+pub struct PcrBanks(Vec<(Bank, Vec<Vec<u8>>)>);
 
-impl Registers {
-    fn fresh() -> Registers {
+impl PcrBanks {
+    fn fresh() -> PcrBanks {
         let bank = |bank: Bank| {
-            let mut registers = vec![vec![0; bank.digest_bytes()]; PCR_COUNT];
+            let mut registers = vec![vec![0; bank.digest_len()]; PCR_COUNT];
             registers[17..=22]
                 .iter_mut()
                 .for_each(|register| register.fill(0xff));
             (bank, registers)
         };
-        Registers(Bank::ALL.map(bank).to_vec())
+        PcrBanks(Bank::ALL.map(bank).to_vec())
     }
 
     pub fn of_bank(&self, bank: Bank) -> &[Vec<u8>] {
@@ -38,9 +38,9 @@ impl Registers {
 }
 
 /// Replays the log of one TPM run.
-pub fn read(path: &Path) -> anyhow::Result<Registers> {
+pub fn read(path: &Path) -> anyhow::Result<PcrBanks> {
     let text = fs::read_to_string(path).context("the TPM keeps no diary")?;
-    let mut registers = Registers::fresh();
+    let mut registers = PcrBanks::fresh();
     let mut extensions = 0;
     let messages = messages(&text)?;
     for pair in messages.chunks_exact(2) {
@@ -51,7 +51,7 @@ pub fn read(path: &Path) -> anyhow::Result<Registers> {
             continue;
         }
         match number(command, 6)? {
-            STARTUP => registers = Registers::fresh(),
+            STARTUP => registers = PcrBanks::fresh(),
             PCR_EXTEND => {
                 let register = usize::try_from(number(command, 10)?)?;
                 let mut at = 18 + usize::try_from(number(command, 14)?)?;
@@ -60,12 +60,12 @@ pub fn read(path: &Path) -> anyhow::Result<Registers> {
                 for _ in 0..count {
                     let kind = command.get(at..at + 2).context("a digest is cut")?;
                     let kind = u16::from_be_bytes(kind.try_into()?);
-                    let bank = Bank::of_number(kind).context("an unknown bank")?;
-                    let digest = command.get(at + 2..at + 2 + bank.digest_bytes());
+                    let bank = Bank::from_algorithm_id(kind).context("an unknown bank")?;
+                    let digest = command.get(at + 2..at + 2 + bank.digest_len());
                     let digest = digest.context("a digest is cut")?;
                     let (_, values) = registers.0.iter_mut().find(|it| it.0 == bank).unwrap();
                     values[register] = bank.hash(&[&values[register], digest]);
-                    at += 2 + bank.digest_bytes();
+                    at += 2 + bank.digest_len();
                 }
                 extensions += 1;
             }

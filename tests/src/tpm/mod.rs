@@ -60,7 +60,7 @@ impl Tpm2Tools {
     }
 
     /// The directory in which the tools run.
-    pub fn scratch(&self) -> &Path {
+    pub fn scratch_dir(&self) -> &Path {
         self.scratch.path()
     }
 
@@ -75,7 +75,7 @@ impl Tpm2Tools {
         let mut command = Command::new(path);
         command
             .args(arguments)
-            .current_dir(self.scratch())
+            .current_dir(self.scratch_dir())
             .env("TPM2TOOLS_TCTI", address);
         process::output(&mut command, Deadline::after(TOOL_WITHIN))
     }
@@ -90,8 +90,8 @@ impl Tpm2Tools {
     }
 
     /// Reads a file from the directory in which the tools run.
-    pub fn file(&self, name: &str) -> anyhow::Result<Vec<u8>> {
-        let path = self.scratch().join(name);
+    pub fn read_file(&self, name: &str) -> anyhow::Result<Vec<u8>> {
+        let path = self.scratch_dir().join(name);
         std::fs::read(&path).with_context(|| format!("{} does not exist", path.display()))
     }
 }

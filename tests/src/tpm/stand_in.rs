@@ -19,7 +19,7 @@ const TEXTS: [(usize, &str, &str); 3] = [
 ];
 
 /// Returns the measurements that the synthetic event log should contain.
-pub fn golden() -> GoldenValues {
+pub fn golden_values() -> GoldenValues {
     let expected = TEXTS.map(|(pcr, name, text)| ExpectedMeasurement {
         name,
         pcr,
@@ -29,7 +29,7 @@ pub fn golden() -> GoldenValues {
 }
 
 /// Reads the PCRs of a bank from the TPM.
-pub fn registers(tools: &Tpm2Tools, bank: Bank) -> anyhow::Result<Vec<Vec<u8>>> {
+pub fn read_pcrs(tools: &Tpm2Tools, bank: Bank) -> anyhow::Result<Vec<Vec<u8>>> {
     let numbers: Vec<String> = (0..24).map(|number: u32| number.to_string()).collect();
     let line = format!(
         "tpm2_pcrread -Q -o registers {}:{}",
@@ -37,13 +37,10 @@ pub fn registers(tools: &Tpm2Tools, bank: Bank) -> anyhow::Result<Vec<Vec<u8>>> 
         numbers.join(",")
     );
     tools.run(&line)?;
-    let bytes = tools.file("registers")?;
-    ensure!(
-        bytes.len() == 24 * bank.digest_bytes(),
-        "half the registers"
-    );
+    let bytes = tools.read_file("registers")?;
+    ensure!(bytes.len() == 24 * bank.digest_len(), "half the registers");
     Ok(bytes
-        .chunks(bank.digest_bytes())
+        .chunks(bank.digest_len())
         .map(<[u8]>::to_vec)
         .collect())
 }
@@ -69,7 +66,7 @@ pub fn evidence(
     tools.run(&format!(
         "tpm2_quote -Q -c ak.ctx -l {QUOTED} -q {nonce_digits} -m message -s signature -g sha256"
     ))?;
-    let registers = registers(&tools, Bank::Sha256)?;
+    let registers = read_pcrs(&tools, Bank::Sha256)?;
     let registers = registers.into_iter().take(16).enumerate();
     let registers = registers.map(|(number, value)| {
         let value = value.try_into().ok().context("no register of SHA-256")?;
@@ -77,9 +74,9 @@ pub fn evidence(
     });
     let evidence = Evidence {
         nonce: nonce.to_vec(),
-        message: tools.file("message")?,
-        signature: tools.file("signature")?,
-        public: tools.file("ak.pub")?,
+        message: tools.read_file("message")?,
+        signature: tools.read_file("signature")?,
+        public: tools.read_file("ak.pub")?,
         registers: registers.collect::<anyhow::Result<_>>()?,
         log,
     };
@@ -105,7 +102,7 @@ fn measure(
         log.extend(number.to_le_bytes());
     }
     for (bank, digest) in digests {
-        log.extend(bank.number().to_le_bytes());
+        log.extend(bank.algorithm_id().to_le_bytes());
         log.extend(digest);
     }
     log.extend(u32::try_from(data.len())?.to_le_bytes());
@@ -117,8 +114,8 @@ fn header() -> Vec<u8> {
     let mut data = b"Spec ID Event03\0".to_vec();
     data.extend([0, 0, 0, 0, 0, 2, 0, 2, 4, 0, 0, 0]);
     for bank in Bank::ALL {
-        data.extend(bank.number().to_le_bytes());
-        data.extend((bank.digest_bytes() as u16).to_le_bytes());
+        data.extend(bank.algorithm_id().to_le_bytes());
+        data.extend((bank.digest_len() as u16).to_le_bytes());
     }
     data.push(0);
     let mut log = [0, EV_NO_ACTION].map(u32::to_le_bytes).concat();

@@ -22,14 +22,14 @@ const PARTS: [Part; 4] = [
 ];
 
 /// Checks that the evidence is accepted and every corruption is rejected; returns the number of corruptions.
-pub fn every_changed_byte_is_refused(evidence: &Evidence) -> anyhow::Result<usize> {
+pub fn check_tampering_detected(evidence: &Evidence) -> anyhow::Result<usize> {
     let scratch = TempDir::new()?;
     let is_accepted = |evidence: &Evidence| -> anyhow::Result<bool> {
         let files = evidence.write(scratch.path())?;
         Ok(tools::check_quote(&files, &evidence.nonce)?.success)
     };
     ensure!(is_accepted(evidence)?, "it is refused as it is");
-    let bits = form::cases(vec![0], || (0..8).collect());
+    let bits = form::select_cases(vec![0], || (0..8).collect());
     let mut changes = 0;
     for (name, part) in PARTS {
         let count = part(&mut evidence.clone()).len();

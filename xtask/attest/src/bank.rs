@@ -17,15 +17,17 @@ rayos_base::named_enum! {
 
 impl Bank {
     /// Returns the algorithm's ID in the TCG registry.
-    pub fn number(self) -> u16 {
+    pub fn algorithm_id(self) -> u16 {
         self as u16
     }
 
-    pub fn of_number(number: u16) -> Option<Bank> {
-        Bank::ALL.into_iter().find(|bank| bank.number() == number)
+    pub fn from_algorithm_id(number: u16) -> Option<Bank> {
+        Bank::ALL
+            .into_iter()
+            .find(|bank| bank.algorithm_id() == number)
     }
 
-    pub fn digest_bytes(self) -> usize {
+    pub fn digest_len(self) -> usize {
         match self {
             Bank::Sha1 => 20,
             Bank::Sha256 => 32,
@@ -71,11 +73,11 @@ mod tests {
     #[test]
     fn every_bank_hashes_to_its_own_size_and_is_found_by_number_and_name() {
         for bank in Bank::ALL {
-            assert_eq!(bank.hash(&[b"abc"]).len(), bank.digest_bytes());
-            assert_eq!(Bank::of_number(bank.number()), Some(bank));
+            assert_eq!(bank.hash(&[b"abc"]).len(), bank.digest_len());
+            assert_eq!(Bank::from_algorithm_id(bank.algorithm_id()), Some(bank));
             assert_eq!(Bank::parse(bank.name()), Some(bank));
         }
-        assert_eq!(Bank::of_number(0x12), None);
+        assert_eq!(Bank::from_algorithm_id(0x12), None);
     }
 
     #[test]

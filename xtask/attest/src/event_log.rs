@@ -62,14 +62,14 @@ impl<'a> EventLog<'a> {
         }
         let banks = algorithms
             .iter()
-            .filter_map(|it| Bank::of_number(it.number))
+            .filter_map(|it| Bank::from_algorithm_id(it.number))
             .collect();
         Ok(EventLog { banks, events })
     }
 
     /// Replays all events, and returns the PCR values that a TPM would hold in `bank`.
     pub fn replay(&self, bank: Bank) -> Vec<Vec<u8>> {
-        let mut registers = vec![vec![0; bank.digest_bytes()]; PCR_COUNT];
+        let mut registers = vec![vec![0; bank.digest_len()]; PCR_COUNT];
         // PCRs 17 to 22 start as all ones, and only a dynamic launch resets them (section 4.6.2 of the TIS).
         for register in &mut registers[17..=22] {
             register.fill(0xff);
@@ -121,7 +121,7 @@ fn header(reader: &mut WireReader<'_>) -> anyhow::Result<Vec<Algorithm>> {
         pcr == 0 && kind == EV_NO_ACTION,
         "the first event is not of the kind that describes a log"
     );
-    reader.bytes(Bank::Sha1.digest_bytes())?;
+    reader.bytes(Bank::Sha1.digest_len())?;
     let mut data = WireReader::over(event_data(reader)?);
     ensure!(
         data.bytes(16)? == SPECIFICATION,
@@ -137,9 +137,9 @@ fn header(reader: &mut WireReader<'_>) -> anyhow::Result<Vec<Algorithm>> {
     let mut algorithms: Vec<Algorithm> = Vec::new();
     for _ in 0..count {
         let (number, digest_bytes) = (data.u16()?, usize::from(data.u16()?));
-        if let Some(bank) = Bank::of_number(number) {
+        if let Some(bank) = Bank::from_algorithm_id(number) {
             ensure!(
-                digest_bytes == bank.digest_bytes(),
+                digest_bytes == bank.digest_len(),
                 "{} has no digests of {digest_bytes} bytes",
                 bank.name()
             );
@@ -176,7 +176,7 @@ fn event<'a>(reader: &mut WireReader<'a>, algorithms: &[Algorithm]) -> anyhow::R
         let algorithm = algorithm
             .with_context(|| format!("the header does not name algorithm {number:#06x}"))?;
         let digest = reader.bytes(algorithm.digest_bytes)?;
-        if let Some(bank) = Bank::of_number(number) {
+        if let Some(bank) = Bank::from_algorithm_id(number) {
             ensure!(
                 digests.iter().all(|(it, _)| *it != bank),
                 "two digests of {}",

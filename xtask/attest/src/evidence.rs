@@ -11,7 +11,7 @@ use xtask::session::Session;
 
 use super::bank::{hex, parse_hex};
 use super::event_log::PCR_COUNT;
-use super::quote::{Key, Registers, registers_file};
+use super::quote::{AttestationKey, PcrValues, encode_pcr_file};
 
 /// Download limit: twice the kernel's log capacity.
 const LOG_BYTES_MAX: usize = 16 << 20;
@@ -26,7 +26,7 @@ pub struct Evidence {
     pub message: Vec<u8>,
     pub signature: Vec<u8>,
     pub public: Vec<u8>,
-    pub registers: Registers,
+    pub registers: PcrValues,
     /// The event log, truncated to its length at the time of the quote.
     pub log: Vec<u8>,
 }
@@ -36,31 +36,31 @@ pub struct Evidence {
 pub struct EvidenceFiles(pub PathBuf);
 
 impl EvidenceFiles {
-    pub fn message(&self) -> PathBuf {
+    pub fn message_path(&self) -> PathBuf {
         self.0.join("quote.msg")
     }
 
-    pub fn signature(&self) -> PathBuf {
+    pub fn signature_path(&self) -> PathBuf {
         self.0.join("quote.sig")
     }
 
-    pub fn public(&self) -> PathBuf {
+    pub fn public_key_path(&self) -> PathBuf {
         self.0.join("ak.pub")
     }
 
-    pub fn pem(&self) -> PathBuf {
+    pub fn pem_path(&self) -> PathBuf {
         self.0.join("ak.pem")
     }
 
-    pub fn registers(&self) -> PathBuf {
+    pub fn pcrs_path(&self) -> PathBuf {
         self.0.join("pcrs.bin")
     }
 
-    pub fn log(&self) -> PathBuf {
+    pub fn log_path(&self) -> PathBuf {
         self.0.join("eventlog.bin")
     }
 
-    pub fn nonce(&self) -> PathBuf {
+    pub fn nonce_path(&self) -> PathBuf {
         self.0.join("nonce.hex")
     }
 }
@@ -103,15 +103,18 @@ impl Evidence {
         fs::create_dir_all(directory)
             .with_context(|| format!("cannot create {}", directory.display()))?;
         let files = EvidenceFiles(directory.to_path_buf());
-        let pem = Key::parse(&self.public).map(|key| key.pem());
+        let pem = AttestationKey::parse(&self.public).map(|key| key.pem());
         for (path, bytes) in [
-            (files.message(), self.message.as_slice()),
-            (files.signature(), &self.signature),
-            (files.public(), &self.public),
-            (files.pem(), pem.unwrap_or_default().as_bytes()),
-            (files.registers(), &registers_file(&self.registers)),
-            (files.log(), &self.log),
-            (files.nonce(), format!("{}\n", hex(&self.nonce)).as_bytes()),
+            (files.message_path(), self.message.as_slice()),
+            (files.signature_path(), &self.signature),
+            (files.public_key_path(), &self.public),
+            (files.pem_path(), pem.unwrap_or_default().as_bytes()),
+            (files.pcrs_path(), &encode_pcr_file(&self.registers)),
+            (files.log_path(), &self.log),
+            (
+                files.nonce_path(),
+                format!("{}\n", hex(&self.nonce)).as_bytes(),
+            ),
         ] {
             fs::write(&path, bytes).with_context(|| format!("cannot write {}", path.display()))?;
         }
@@ -193,7 +196,7 @@ fn field_bytes(block: &Value, key: &str) -> anyhow::Result<Vec<u8>> {
     bytes.with_context(|| format!("the kernel's answer has no bytes {key}"))
 }
 
-fn registers_of(table: &Value) -> anyhow::Result<Registers> {
+fn registers_of(table: &Value) -> anyhow::Result<PcrValues> {
     let column = |name: &str| {
         let columns = table["columns"].as_array();
         let index = columns.and_then(|it| it.iter().position(|column| column == name));
@@ -203,7 +206,7 @@ fn registers_of(table: &Value) -> anyhow::Result<Registers> {
     let rows = table["rows"]
         .as_array()
         .context("the registers have no rows")?;
-    let mut registers = Registers::new();
+    let mut registers = PcrValues::new();
     for row in rows {
         let number = row[number_at]
             .as_u64()

@@ -28,7 +28,7 @@ const TOKEN_ROUNDS: usize = 4096;
 
 /// The files and settings that are to be booted.
 #[derive(Clone, Debug)]
-pub struct Inputs {
+pub struct BootInputs {
     pub boot: Boot,
     pub kernel: PathBuf,
     /// The settings as the machine receives them: `key=value` pairs separated by spaces.
@@ -61,7 +61,7 @@ pub const KERNEL_FILE: &str = "kernel-file";
 pub const BOOT_APPLICATION: &str = "boot-application";
 
 impl GoldenValues {
-    pub fn of(inputs: &Inputs) -> anyhow::Result<GoldenValues> {
+    pub fn from_inputs(inputs: &BootInputs) -> anyhow::Result<GoldenValues> {
         let mut expected = Vec::new();
         let mut add = |name, pcr, text| {
             let measured = MeasuredValue::Text(text);
@@ -73,7 +73,7 @@ impl GoldenValues {
         };
         let kernel = fs::read(&inputs.kernel)
             .with_context(|| format!("cannot read the kernel {}", inputs.kernel.display()))?;
-        let kernel = kernel_digests::of(&kernel)?;
+        let kernel = kernel_digests::from_elf(&kernel)?;
         for (name, part) in [("kernel-code", kernel.code), ("kernel-data", kernel.data)] {
             add(name, 8, segments(&part.digest, part.bytes));
         }
@@ -136,8 +136,8 @@ impl GoldenValues {
 }
 
 /// Returns the expected UEFI measurements of the boot loader and the kernel file.
-fn of_uefi_image(inputs: &Inputs) -> anyhow::Result<[ExpectedMeasurement; 2]> {
-    let image = image::for_boot(&inputs.kernel, &inputs.settings)?.uefi;
+fn of_uefi_image(inputs: &BootInputs) -> anyhow::Result<[ExpectedMeasurement; 2]> {
+    let image = image::build_with_settings(&inputs.kernel, &inputs.settings)?.uefi;
     let kernel = files::read(&image, files::KERNEL)?;
     let loader = files::read(&image, files::UEFI_LOADER)?;
     let parts = authenticode::hashed_parts(&loader).context("the image's boot loader")?;

@@ -10,12 +10,12 @@ use super::evidence::{Evidence, EvidenceFiles};
 use super::golden::{
     BOOT_APPLICATION, ExpectedMeasurement, GoldenValues, KERNEL_FILE, MeasuredValue,
 };
-use super::quote::{Key, Quote};
+use super::quote::{AttestationKey, Quote};
 use super::tools;
 
 /// A check of the evidence that is independent of what was booted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Check {
+pub struct EvidenceCheck {
     pub name: &'static str,
     /// The reason for failure, if any.
     pub problem: Option<String>,
@@ -32,7 +32,7 @@ pub enum Verdict {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Item {
+pub struct MeasurementResult {
     pub name: String,
     pub pcr: usize,
     pub verdict: Verdict,
@@ -40,8 +40,8 @@ pub struct Item {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Appraisal {
-    pub checks: Vec<Check>,
-    pub items: Vec<Item>,
+    pub checks: Vec<EvidenceCheck>,
+    pub items: Vec<MeasurementResult>,
 }
 
 /// Kernel measurements that do not depend on the build.
@@ -50,13 +50,13 @@ const RUNTIME_EVENTS: [&str; 4] = ["loader", "policy", "launch", "audit"];
 const BUILD_PCRS: std::ops::RangeInclusive<usize> = 8..=9;
 
 impl Appraisal {
-    pub fn of(
+    pub fn from_evidence(
         evidence: &Evidence,
         files: &EvidenceFiles,
         golden: &GoldenValues,
     ) -> anyhow::Result<Appraisal> {
         let mut checks = Vec::new();
-        let mut check = |name, problem| checks.push(Check { name, problem });
+        let mut check = |name, problem| checks.push(EvidenceCheck { name, problem });
         check("signature", signature_problem(evidence, files)?);
         check("key", key_problem(evidence));
         check("quote", quote_problem(evidence));
@@ -67,7 +67,7 @@ impl Appraisal {
             check("registers", register_problem(log, evidence));
             check("tpm2_eventlog", reader_problem(log, files));
         }
-        let items = items(&log.unwrap_or_default(), golden);
+        let items = compare_measurements(&log.unwrap_or_default(), golden);
         Ok(Appraisal { checks, items })
     }
 
@@ -121,12 +121,12 @@ fn signature_problem(evidence: &Evidence, files: &EvidenceFiles) -> anyhow::Resu
     let output = tools::check_quote(files, &evidence.nonce)?;
     Ok((!output.success).then(|| {
         let reason = output.stderr.lines().next().unwrap_or("it says nothing");
-        format!("{} refuses it: {reason}", tools::CHECK_QUOTE)
+        format!("{} refuses it: {reason}", tools::CHECK_QUOTE_TOOL)
     }))
 }
 
 fn key_problem(evidence: &Evidence) -> Option<String> {
-    match Key::parse(&evidence.public) {
+    match AttestationKey::parse(&evidence.public) {
         Ok(key) => {
             let missing = key.missing_attributes();
             (!missing.is_empty()).then(|| format!("the key is not {}", missing.join(", ")))
@@ -209,8 +209,8 @@ fn reader_problem(log: &EventLog<'_>, files: &EvidenceFiles) -> Option<String> {
 }
 
 /// Verdicts for all expected measurements, followed by the unexpected events.
-pub fn items(log: &EventLog<'_>, golden: &GoldenValues) -> Vec<Item> {
-    let mut items: Vec<Item> = golden
+pub fn compare_measurements(log: &EventLog<'_>, golden: &GoldenValues) -> Vec<MeasurementResult> {
+    let mut items: Vec<MeasurementResult> = golden
         .0
         .iter()
         .map(|expected| compare(log, expected))
@@ -218,7 +218,7 @@ pub fn items(log: &EventLog<'_>, golden: &GoldenValues) -> Vec<Item> {
     for event in &log.events {
         if !golden.0.iter().any(|expected| is_about(event, expected)) && is_of_interest(event) {
             let measured = describe(event);
-            items.push(Item {
+            items.push(MeasurementResult {
                 name: "other".to_string(),
                 pcr: event.pcr,
                 verdict: Verdict::Unexpected { measured },
@@ -228,7 +228,7 @@ pub fn items(log: &EventLog<'_>, golden: &GoldenValues) -> Vec<Item> {
     items
 }
 
-fn compare(log: &EventLog<'_>, expected: &ExpectedMeasurement) -> Item {
+fn compare(log: &EventLog<'_>, expected: &ExpectedMeasurement) -> MeasurementResult {
     let events: Vec<_> = log
         .events
         .iter()
@@ -271,7 +271,7 @@ fn compare(log: &EventLog<'_>, expected: &ExpectedMeasurement) -> Item {
             count: several.len(),
         },
     };
-    Item {
+    MeasurementResult {
         name: expected.name.to_string(),
         pcr: expected.pcr,
         verdict,

@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use serde_json::json;
 use xtask::deadline::Deadline;
-use xtask::kernel::{self, Build};
+use xtask::kernel::{self, BuildProfile};
 use xtask::outcome::{Outcome, UserError};
 use xtask::qemu::{Boot, BootSource, Machine, Platform, QemuConfig, TpmInterface};
 use xtask::session::{SerialLine, Session, SessionError};
@@ -27,7 +27,7 @@ use xtask::workspace;
 
 use self::bank::parse_hex;
 use self::evidence::{Evidence, EvidenceFiles};
-use self::golden::{GoldenValues, Inputs};
+use self::golden::{BootInputs, GoldenValues};
 use self::judgement::{Appraisal, Verdict};
 
 const NONCE_BYTES: usize = 32;
@@ -145,8 +145,8 @@ pub fn attest_with(
         bail!(UserError(problem));
     }
     let machine = change(machine);
-    let built = kernel::ensure(Build::Release)?;
-    let golden = GoldenValues::of(&Inputs {
+    let built = kernel::ensure_built(BuildProfile::Release)?;
+    let golden = GoldenValues::from_inputs(&BootInputs {
         boot: options.boot,
         kernel: built.clone(),
         settings: shape(options, &options.cmdline, None).command_line,
@@ -154,7 +154,7 @@ pub fn attest_with(
     })?;
     let out = match &options.out {
         Some(out) => out.clone(),
-        None => workspace::cache().join("attest"),
+        None => workspace::cache_root().join("attest"),
     };
     let kernel = options.kernel.as_ref().unwrap_or(&built);
     let deadline = || Deadline::after(Duration::from_secs(options.timeout));
@@ -163,7 +163,7 @@ pub fn attest_with(
     drop(session);
     let files = evidence.write(&out)?;
     golden::write(&golden, &out)?;
-    let judgement = Appraisal::of(&evidence, &files, &golden)?;
+    let judgement = Appraisal::from_evidence(&evidence, &files, &golden)?;
     Ok(Attestation {
         evidence,
         files,
@@ -188,7 +188,7 @@ fn boot(shape: &QemuConfig, kernel: &Path, deadline: Deadline) -> anyhow::Result
     }
     let payload = BootSource::prepare(shape, kernel)?;
     let machine = Machine::start(shape, &payload, deadline)?;
-    let mut session = Session::over(SerialLine::to_machine(machine)?);
+    let mut session = Session::from_line(SerialLine::from_machine(machine)?);
     session.wait_until_ready(deadline.remaining().unwrap_or_default())?;
     Ok(session)
 }
@@ -222,10 +222,10 @@ fn print_text(attestation: &Attestation) {
     let mut table = Table::new(["check", "pcr", "verdict"]);
     for check in &judgement.checks {
         let verdict = check.problem.clone().unwrap_or_else(|| "holds".to_string());
-        table.row([check.name.to_string(), String::new(), verdict]);
+        table.add_row([check.name.to_string(), String::new(), verdict]);
     }
     for item in &judgement.items {
-        table.row([
+        table.add_row([
             item.name.clone(),
             item.pcr.to_string(),
             item.verdict.to_string(),

@@ -30,7 +30,7 @@ const ATTRIBUTES: &[(u32, &str)] = &[
 type Reader<'a> = ByteReader<'a, DecodeError, BIG_ENDIAN>;
 
 /// The quoted PCRs of one bank, in ascending order.
-pub type Registers = Vec<(usize, [u8; 32])>;
+pub type PcrValues = Vec<(usize, [u8; 32])>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quote<'a> {
@@ -85,12 +85,12 @@ impl<'a> Quote<'a> {
     }
 
     /// Compares the quote with `nonce` and the SHA-256 PCRs in `registers`, and describes any mismatch.
-    pub fn find_mismatch(&self, nonce: &[u8], registers: &Registers) -> Option<String> {
+    pub fn find_mismatch(&self, nonce: &[u8], registers: &PcrValues) -> Option<String> {
         if self.nonce != nonce {
             return Some("it answers another nonce".to_string());
         }
         let numbers: Vec<usize> = registers.iter().map(|(number, _)| *number).collect();
-        if self.selection != [(Bank::Sha256.number(), numbers)] {
+        if self.selection != [(Bank::Sha256.algorithm_id(), numbers)] {
             return Some("it is about other registers than those that came with it".to_string());
         }
         let values: Vec<u8> = registers.iter().flat_map(|(_, value)| *value).collect();
@@ -103,14 +103,14 @@ impl<'a> Quote<'a> {
 
 /// The public part of an attestation key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Key {
+pub struct AttestationKey {
     attributes: u32,
     point: [[u8; COORDINATE_BYTES]; 2],
 }
 
-impl Key {
+impl AttestationKey {
     /// Parses a TPM2B_PUBLIC.
-    pub fn parse(public: &[u8]) -> anyhow::Result<Key> {
+    pub fn parse(public: &[u8]) -> anyhow::Result<AttestationKey> {
         let mut outer = Reader::over(public);
         let mut reader = Reader::over(tpm2b(&mut outer)?);
         ensure!(outer.is_empty(), "there are bytes behind the key");
@@ -142,7 +142,7 @@ impl Key {
         );
         let point = [coordinate(&mut reader)?, coordinate(&mut reader)?];
         ensure!(reader.is_empty(), "there are bytes behind the key's point");
-        Ok(Key { attributes, point })
+        Ok(AttestationKey { attributes, point })
     }
 
     /// Returns the required attributes that the key lacks. A key without them could sign forged measurements.
@@ -185,12 +185,12 @@ fn coordinate(reader: &mut Reader<'_>) -> anyhow::Result<[u8; COORDINATE_BYTES]>
 
 /// Encodes PCRs as for `tpm2_quote -o` and `tpm2_checkquote -f`, which use raw little-endian C structures: a
 /// TPML_PCR_SELECTION, a count, and lists of eight digests each.
-pub fn registers_file(registers: &Registers) -> Vec<u8> {
+pub fn encode_pcr_file(registers: &PcrValues) -> Vec<u8> {
     const SELECTIONS: usize = 16;
     const DIGESTS_OF_LIST: usize = 8;
     const DIGEST_BYTES_MAX: usize = 64;
     let mut file = 1_u32.to_le_bytes().to_vec();
-    file.extend(Bank::Sha256.number().to_le_bytes());
+    file.extend(Bank::Sha256.algorithm_id().to_le_bytes());
     let mut bits = [0_u8; PCR_COUNT / 8];
     for (number, _) in registers {
         bits[number / 8] |= 1 << (number % 8);

@@ -13,8 +13,8 @@ use xtask::process::{self, CommandOutput};
 use super::bank::{Bank, hex, parse_hex};
 use super::evidence::EvidenceFiles;
 
-pub const CHECK_QUOTE: &str = "tpm2_checkquote";
-pub const EVENT_LOG: &str = "tpm2_eventlog";
+pub const CHECK_QUOTE_TOOL: &str = "tpm2_checkquote";
+pub const EVENT_LOG_TOOL: &str = "tpm2_eventlog";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The PCRs that a log extends, by bank and index.
@@ -22,7 +22,7 @@ pub type ReplayedPcrs = BTreeMap<Bank, BTreeMap<usize, Vec<u8>>>;
 
 /// Fails if a required tool is missing.
 pub fn require_installed() -> anyhow::Result<()> {
-    for program in [CHECK_QUOTE, EVENT_LOG, xtask::qemu::tpm::PROGRAM] {
+    for program in [CHECK_QUOTE_TOOL, EVENT_LOG_TOOL, xtask::qemu::tpm::PROGRAM] {
         find(program)?;
     }
     Ok(())
@@ -39,29 +39,32 @@ fn find(program: &str) -> anyhow::Result<PathBuf> {
 
 /// Verifies the quote's signature, nonce and PCRs.
 pub fn check_quote(files: &EvidenceFiles, nonce: &[u8]) -> anyhow::Result<CommandOutput> {
-    let mut command = Command::new(find(CHECK_QUOTE)?);
+    let mut command = Command::new(find(CHECK_QUOTE_TOOL)?);
     command
         .arg("--public")
-        .arg(files.pem())
+        .arg(files.pem_path())
         .arg("--message")
-        .arg(files.message())
+        .arg(files.message_path())
         .arg("--signature")
-        .arg(files.signature())
+        .arg(files.signature_path())
         .arg("--pcr")
-        .arg(files.registers())
+        .arg(files.pcrs_path())
         .args(["--hash-algorithm", "sha256", "--qualification", &hex(nonce)]);
     process::output(&mut command, Deadline::after(TIMEOUT))
 }
 
 /// Computes the PCRs of every bank from the log.
 pub fn replay(files: &EvidenceFiles) -> anyhow::Result<ReplayedPcrs> {
-    let mut command = Command::new(find(EVENT_LOG)?);
-    command.arg(files.log());
+    let mut command = Command::new(find(EVENT_LOG_TOOL)?);
+    command.arg(files.log_path());
     let output = process::output(&mut command, Deadline::after(TIMEOUT))?;
     if !output.success {
-        bail!("{EVENT_LOG} cannot read the log: {}", output.stderr.trim());
+        bail!(
+            "{EVENT_LOG_TOOL} cannot read the log: {}",
+            output.stderr.trim()
+        );
     }
-    parse_registers(&output.stdout).with_context(|| format!("what {EVENT_LOG} says"))
+    parse_registers(&output.stdout).with_context(|| format!("what {EVENT_LOG_TOOL} says"))
 }
 
 /// Parses the final `pcrs:` section.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use xtask::deadline::Deadline;
-use xtask::kernel::{self, Build};
+use xtask::kernel::{self, BuildProfile};
 use xtask::linux;
 use xtask::qemu::{Boot, BootSource, Machine, Platform, QemuConfig};
 use xtask::session::{PROMPT, SerialLine, Session, Terminal};
@@ -26,7 +26,7 @@ const BOARDS: &[(Platform, &str, f64)] = &[
 ];
 
 pub fn bench() -> anyhow::Result<Bench> {
-    let rayos = kernel::ensure(Build::Release)?;
+    let rayos = kernel::ensure_built(BuildProfile::Release)?;
     let guest = linux::Guest::prepare()?;
     let clock_khz = measure_clock_khz()?;
     let comparisons = BOARDS.iter().map(|(platform, name, ratio_max)| Comparison {
@@ -92,12 +92,12 @@ fn until(name: &str, shape: QemuConfig, kernel: PathBuf, text: &'static str) -> 
             Deadline::after(START_TIMEOUT),
         )?;
         let (started, command_line) = (machine.started_at(), machine.command_line().to_string());
-        let mut terminal = Terminal::over(SerialLine::to_machine(machine)?);
-        let serial_log = terminal.serial_log().to_path_buf();
+        let mut terminal = Terminal::from_line(SerialLine::from_machine(machine)?);
+        let serial_log = terminal.serial_log_path().to_path_buf();
         terminal
             .expect(text, BOOT_TIMEOUT)
             .map_err(|failure| anyhow!("{failure}; serial log: {}", serial_log.display()))?;
-        Ok(Sample::time(started.elapsed(), command_line))
+        Ok(Sample::from_duration(started.elapsed(), command_line))
     };
     Contender::new(name, measure)
 }

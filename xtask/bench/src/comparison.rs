@@ -25,7 +25,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    pub fn time(time: Duration, command_line: String) -> Self {
+    pub fn from_duration(time: Duration, command_line: String) -> Self {
         Sample {
             value: time.as_secs_f64(),
             command_line,
@@ -48,7 +48,7 @@ impl Contender {
     }
 
     /// Creates a contender whose guest is paused between measurements.
-    pub fn of_guest<T: AsMut<Guest> + 'static>(
+    pub fn from_guest<T: AsMut<Guest> + 'static>(
         name: &str,
         system: &Rc<RefCell<T>>,
         measure: impl Fn(&mut T) -> anyhow::Result<f64> + 'static,
@@ -190,10 +190,14 @@ impl Outcome {
                 "failed_runs": measured.failures,
             });
             document[key("median")] = number(samples.median());
-            document[key("quartile_range")] = number(samples.quartile_range());
+            document[key("quartile_range")] = number(samples.interquartile_range());
             document[key("min")] = number(samples.min());
             document[key("max")] = number(samples.max());
-            document[key("samples")] = samples.all().iter().map(|value| number(*value)).collect();
+            document[key("samples")] = samples
+                .as_slice()
+                .iter()
+                .map(|value| number(*value))
+                .collect();
             document
         };
         let mut document = json!({
@@ -237,13 +241,13 @@ impl Results {
                 (&outcome.peer, "1".into(), String::new()),
             ] {
                 let samples = &measured.samples;
-                table.row([
+                table.add_row([
                     outcome.conditions.clone(),
                     measured.name.clone(),
-                    samples.all().len().to_string(),
+                    samples.as_slice().len().to_string(),
                     measured.failures.to_string(),
                     outcome.unit.format(samples.median()),
-                    outcome.unit.format(samples.quartile_range()),
+                    outcome.unit.format(samples.interquartile_range()),
                     outcome.unit.format(samples.min()),
                     outcome.unit.format(samples.max()),
                     ratio,
@@ -296,7 +300,7 @@ mod tests {
             turns.borrow_mut().push(noted.clone());
             index += 1;
             let time = Duration::from_millis(milliseconds[(index - 1) % milliseconds.len()]);
-            Ok(Sample::time(time, format!("run {noted}")))
+            Ok(Sample::from_duration(time, format!("run {noted}")))
         };
         Contender::new(&name, measure)
     }
@@ -331,7 +335,7 @@ mod tests {
         let mut results = vec![Err(anyhow::anyhow!("it hangs"))];
         bench.comparisons[0].peer.measure = Box::new(move || match results.pop() {
             Some(failure) => failure,
-            None => Ok(Sample::time(
+            None => Ok(Sample::from_duration(
                 Duration::from_millis(100),
                 "run peer".to_string(),
             )),

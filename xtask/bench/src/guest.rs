@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use xtask::cluster;
 use xtask::deadline::Deadline;
-use xtask::kernel::{self, Build};
+use xtask::kernel::{self, BuildProfile};
 use xtask::qemu::{BootSource, Machine, QemuConfig};
 use xtask::session::{SerialLine, Session, Terminal};
 
@@ -34,7 +34,7 @@ pub struct Guest {
 
 impl Guest {
     pub fn boot_rayos(shape: QemuConfig) -> anyhow::Result<Guest> {
-        Self::boot_kernel(shape, &kernel::ensure(Build::Release)?)
+        Self::boot_kernel(shape, &kernel::ensure_built(BuildProfile::Release)?)
     }
 
     /// Like `boot_rayos`, with the given kernel.
@@ -43,7 +43,7 @@ impl Guest {
         let payload = BootSource::prepare(&shape, kernel)?;
         let machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
         let command_line = machine.command_line().to_string();
-        let mut session = Session::over(SerialLine::to_machine(machine)?);
+        let mut session = Session::from_line(SerialLine::from_machine(machine)?);
         session.wait_until_ready(BOOT_TIMEOUT)?;
         Ok(Guest {
             console: Console::RayOs(session),
@@ -64,8 +64,8 @@ impl Guest {
         let payload = BootSource::Kernel(kernel.to_path_buf());
         let machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
         let command_line = machine.command_line().to_string();
-        let mut terminal = Terminal::over(SerialLine::to_machine(machine)?);
-        let serial_log = terminal.serial_log().to_path_buf();
+        let mut terminal = Terminal::from_line(SerialLine::from_machine(machine)?);
+        let serial_log = terminal.serial_log_path().to_path_buf();
         terminal
             .expect(marker, BOOT_TIMEOUT)
             .map_err(|failure| anyhow!("{failure}; serial log: {}", serial_log.display()))?;

@@ -69,7 +69,7 @@ impl Consoles {
         serial.expect(PROMPT, BOOT_TIMEOUT)?;
         let machine = serial.machine().context("there is no machine")?;
         let command_line = machine.command_line().to_string();
-        let console = UnixStream::connect(machine.scratch().join("console0"))?;
+        let console = UnixStream::connect(machine.scratch_dir().join("console0"))?;
         console.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         Ok(Consoles {
             serial,

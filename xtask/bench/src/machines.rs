@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use xtask::guest::{self, DISK_BYTES, GuestOs};
-use xtask::kernel::Build;
+use xtask::kernel::BuildProfile;
 use xtask::namespace::Namespace;
 use xtask::qemu::devices::Device;
 use xtask::workspace::TempDir;
@@ -19,7 +19,7 @@ use xtask::{linux, process, qemu};
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
 use super::guest::{Guest, table};
-use super::net::guest::{HOST, network, shape};
+use super::net::guest::{HOST, create_network, machine_config};
 use super::quantity::{RatioTarget, Unit};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -107,10 +107,10 @@ pub fn bench() -> anyhow::Result<Bench> {
 
 impl Host {
     fn boot(is_rayos: bool) -> anyhow::Result<Self> {
-        let (namespace, scratch) = (network()?, TempDir::new()?);
+        let (namespace, scratch) = (create_network()?, TempDir::new()?);
         let (image, root) = (scratch.path().join("disk.img"), scratch.path().join("root"));
         guest::write_files(GuestOs::Debian, &root)?;
-        let shape = shape(&namespace)
+        let shape = machine_config(&namespace)
             .memory_mib(768)
             .with_device(Device::disk(image.clone()));
         let mut machine = if is_rayos {
@@ -122,7 +122,7 @@ impl Host {
                 "scalability rule add g limit network-in none",
                 "scalability rule add g limit network-out none",
             ];
-            guest::make_disk(&image, DISK_BYTES, &root, Build::Release, &commands)?;
+            guest::make_disk(&image, DISK_BYTES, &root, BuildProfile::Release, &commands)?;
             let mut machine = Guest::boot_rayos(shape)?;
             machine.run_rayos("ls", TIMEOUT)?;
             machine

@@ -16,7 +16,7 @@ use super::comparison::Bench;
 use super::disk::image::Image;
 use super::guest::Guest;
 use super::net::guest::{GUEST, HOST, PREFIX_LEN, TapGuest};
-use super::net::linux_guest::{self, MARKER, NGINX};
+use super::net::linux_guest::{self, NGINX, READY_MARKER};
 use super::net::load::{HTTP_CONNECTIONS, measure_handshakes, measure_http, measure_url};
 use super::quantity::RatioTarget;
 use super::runs::{Metric, NamedSystem, PARITY_METRICS, Report, SystemUnderTest, compare};
@@ -122,7 +122,7 @@ struct Backend {
 
 pub fn bench() -> anyhow::Result<Bench> {
     let share = |proxy| Rc::new(RefCell::new(proxy));
-    let image = Image::in_cache("mesh.img", DISK_MIB)?;
+    let image = Image::create_in_cache("mesh.img", DISK_MIB)?;
     let rayos = share(Proxy::boot(Some(image), boot_rayos)?);
     let linux = share(Proxy::boot(None, boot_linux)?);
     let tcp = [("HAProxy", CONNECTIONS)];
@@ -192,7 +192,7 @@ fn boot_linux(shape: QemuConfig) -> anyhow::Result<Guest> {
         Ok(())
     })?;
     let shape = shape.setting(&format!("net.ifnames=0 address={GUEST}/{PREFIX_LEN}"));
-    Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, MARKER)
+    Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, READY_MARKER)
 }
 
 /// Generates a certificate and key of the same type as those that a node generates for itself.

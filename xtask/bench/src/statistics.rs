@@ -23,11 +23,11 @@ impl Samples {
         self.0[self.0.len() - 1]
     }
 
-    pub fn quartile_range(&self) -> f64 {
+    pub fn interquartile_range(&self) -> f64 {
         self.quantile(3, 4) - self.quantile(1, 4)
     }
 
-    pub fn all(&self) -> &[f64] {
+    pub fn as_slice(&self) -> &[f64] {
         &self.0
     }
 
@@ -63,7 +63,7 @@ mod tests {
         let samples = samples(&[10.0, 11.0, 12.0, 13.0, 1000.0]);
         assert_eq!(samples.max(), 1000.0);
         assert_eq!(samples.min(), 10.0);
-        assert_eq!(samples.quartile_range(), 2.0);
+        assert_eq!(samples.interquartile_range(), 2.0);
     }
 
     #[test]

@@ -10,12 +10,12 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use xtask::kernel::{self, Build};
-use xtask::shape_options::COUNT_INSTRUCTIONS;
+use xtask::kernel::{self, BuildProfile};
+use xtask::shape_options::ICOUNT_ARGS;
 
 use super::comparison::{Bench, Comparison, Contender};
 use super::disk::image::Image;
-use super::disk::load::{self as disk_load, SECONDS};
+use super::disk::load::{self as disk_load, RUN_SECONDS};
 use super::guest::{Guest, cell, table};
 use super::net::guest::{GUEST, PREFIX_LEN, TapGuest};
 use super::net::load::{self, HTTP_SECONDS, ROUND_TRIPS, TRANSFER_BYTES, WARM_UP_TRIPS};
@@ -77,15 +77,15 @@ const LOADS: &[Load] = &[
         },
     },
     Kind::Plain.load("TCP into the guest", "KiB", |machine| {
-        machine.transfer(load::send_stream)
+        machine.transfer(load::measure_upload)
     }),
     Kind::Plain.load("TCP out of the guest", "KiB", |machine| {
-        machine.transfer(load::receive_stream)
+        machine.transfer(load::measure_download)
     }),
     Kind::Plain.load("TCP round trip of a byte", "round trip", |machine| {
         machine
             .namespace
-            .run_inside(|| load::round_trips(GUEST))??;
+            .run_inside(|| load::round_trip_times(GUEST))??;
         Ok((WARM_UP_TRIPS + ROUND_TRIPS) as f64)
     }),
     Kind::Plain.load("HTTP, 16 connections", "request", |machine| {
@@ -107,7 +107,7 @@ const LOADS: &[Load] = &[
 
 /// Sets up the comparison. `against` is either another kernel executable or other settings for this kernel.
 pub fn bench(against: &str) -> anyhow::Result<Bench> {
-    let kernel = kernel::ensure(Build::Release)?;
+    let kernel = kernel::ensure_built(BuildProfile::Release)?;
     let (other, settings) = match against.contains('=') {
         true => (kernel.clone(), against),
         false => (PathBuf::from(against), ""),
@@ -145,7 +145,7 @@ pub fn bench(against: &str) -> anyhow::Result<Bench> {
 }
 
 fn contender(name: &str, machine: &Rc<RefCell<TapGuest>>, load: &'static Load) -> Contender {
-    Contender::of_guest(name, machine, |machine| {
+    Contender::from_guest(name, machine, |machine| {
         let before = machine.instructions()?;
         let count = (load.run)(machine)?;
         Ok((machine.instructions()? - before) / count)
@@ -158,10 +158,10 @@ fn boot(kind: Kind, kernel: &Path, settings: &str, name: &str) -> anyhow::Result
         Kind::Store => ("store=open", STORE_DISK_MIB),
     };
     let name = format!("work-{name}-{mib}.img");
-    TapGuest::boot(Some(Image::in_cache(&name, mib)?), |shape, _| {
+    TapGuest::boot(Some(Image::create_in_cache(&name, mib)?), |shape, _| {
         let shape = shape
             .setting(&format!("ip={GUEST}/{PREFIX_LEN} {offers} {settings}"))
-            .qemu_args(&COUNT_INSTRUCTIONS);
+            .qemu_args(&ICOUNT_ARGS);
         let mut guest = Guest::boot_kernel(shape, kernel)?;
         match kind {
             Kind::Plain => disk_load::check_disk_is_blank(&mut guest)?,
@@ -200,7 +200,7 @@ impl TapGuest {
 
     fn use_store(&self, command: &str, requests: u32) -> anyhow::Result<f64> {
         let address = (GUEST, single::PORT).into();
-        let served = || writers::wait_until_served(WriteProtocol::Redis, address);
+        let served = || writers::wait_until_writable(WriteProtocol::Redis, address);
         self.namespace.run_inside(served)??;
         single::redis_benchmark(&self.namespace, command, 1, requests)?;
         Ok(requests.into())
@@ -208,7 +208,7 @@ impl TapGuest {
 
     fn use_disk(&mut self, name: &str, depth: u64) -> anyhow::Result<f64> {
         let rate = disk_load::measure_rayos(&mut self.guest, name, depth)?;
-        Ok(rate * SECONDS as f64)
+        Ok(rate * RUN_SECONDS as f64)
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::bail;
 
 use super::finding::Finding;
-use super::source::Tree;
+use super::source::SourceTree;
 use xtask::deadline::Deadline;
 use xtask::outcome::UserError;
 use xtask::toolchain::{self, SearchOutcome};
@@ -19,7 +19,7 @@ pub const NAME: &str = "clippy";
 
 const TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
+pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
     let bare_metal = bare_metal()?;
     // Run both checks in parallel, since checking the kernel uses only one core.
     let (on_host, on_bare_metal) = thread::scope(|scope| {

@@ -1,7 +1,7 @@
 //! Rule `first-line`: the first line of every kernel file describes it.
 
 use super::finding::Finding;
-use super::source::Tree;
+use super::source::SourceTree;
 
 pub const NAME: &str = "first-line";
 
@@ -9,7 +9,7 @@ const COLUMNS_MAX: usize = 79;
 /// Minimum word count; a shorter description would only repeat the file name.
 const WORDS_MIN: usize = 3;
 
-pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
+pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
     let mut findings = Vec::new();
     let folders: Vec<_> = xtask::kernel::crates()
         .iter()

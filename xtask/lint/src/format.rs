@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 
 use super::finding::Finding;
-use super::source::Tree;
+use super::source::SourceTree;
 use xtask::deadline::Deadline;
 use xtask::{process, workspace};
 
@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The manifests of the workspaces to check. The image builder is a workspace of its own.
 const WORKSPACES: [&str; 2] = ["Cargo.toml", "crates/image/Cargo.toml"];
 
-pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
+pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for manifest in WORKSPACES {
         if tree.source(manifest).is_some() {
@@ -71,7 +71,7 @@ fn read(root: &Path, output: &str) -> Vec<Finding> {
 #[cfg(test)]
 mod interop {
     use super::*;
-    use crate::source::Source;
+    use crate::source::SourceFile;
     use crate::tests::findings;
     use std::fs;
     use xtask::workspace::TempDir;
@@ -82,9 +82,9 @@ mod interop {
         fs::create_dir(scratch.path().join("src")).unwrap();
         fs::write(scratch.path().join("Cargo.toml"), manifest).unwrap();
         fs::write(scratch.path().join("src/main.rs"), program).unwrap();
-        findings(check(&Tree {
+        findings(check(&SourceTree {
             root: scratch.path().to_path_buf(),
-            sources: vec![Source::new("Cargo.toml", manifest)],
+            sources: vec![SourceFile::new("Cargo.toml", manifest)],
         }))
     }
 

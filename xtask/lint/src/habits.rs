@@ -4,7 +4,7 @@
 
 use super::finding::Finding;
 use super::paths::group_end;
-use super::source::{Source, Tree};
+use super::source::{SourceFile, SourceTree};
 use super::tokens::matches_at;
 
 pub const NAME: &str = "tests";
@@ -12,11 +12,11 @@ pub const NAME: &str = "tests";
 /// The only file in which a test may sleep, between polls of a condition.
 const POLLING_HELPER: &str = "tests/src/poll.rs";
 
-pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
+pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
     Ok(tree.sources.iter().flat_map(check_source).collect())
 }
 
-fn check_source(source: &Source) -> Vec<Finding> {
+fn check_source(source: &SourceFile) -> Vec<Finding> {
     let tokens = &source.tokens;
     let mut findings = Vec::new();
     for (at, token) in tokens.iter().enumerate() {
@@ -67,7 +67,7 @@ fn check_source(source: &Source) -> Vec<Finding> {
 }
 
 /// Matches `sleep(...)` and `thread::sleep(...)`, but not methods, which may be the code under test.
-fn is_sleep(source: &Source, at: usize) -> bool {
+fn is_sleep(source: &SourceFile, at: usize) -> bool {
     let tokens = &source.tokens;
     let follows = |text: &str| at > 0 && matches_at(tokens, at - 1, &[text]);
     let is_path = follows(":");
@@ -79,7 +79,7 @@ fn is_sleep(source: &Source, at: usize) -> bool {
 }
 
 /// Whether the word at `at` is the first in `#[...]`, in `#![...]` or in an argument of `cfg_attr`.
-fn is_in_attribute(source: &Source, at: usize) -> bool {
+fn is_in_attribute(source: &SourceFile, at: usize) -> bool {
     let tokens = &source.tokens;
     let opens =
         |pattern: &[&str]| at >= pattern.len() && matches_at(tokens, at - pattern.len(), pattern);

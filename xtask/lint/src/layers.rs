@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::finding::Finding;
 use super::paths::{self, UsedPath};
-use super::source::{Source, Tree};
-use super::tokens::{Kind, Token, matches_at};
+use super::source::{SourceFile, SourceTree};
+use super::tokens::{Token, TokenKind, matches_at};
 
 pub const NAME: &str = "layers";
 
@@ -26,7 +26,7 @@ const LAYERS: [(&str, &[&str]); 10] = [
     ("8", &["kernel", "boot", "failure", "main", "lib"]),
 ];
 
-pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
+pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
     let kernel = tree
         .sources
         .iter()
@@ -72,7 +72,7 @@ fn layer_of(module: &str) -> Option<usize> {
 }
 
 fn check_use(
-    source: &Source,
+    source: &SourceFile,
     owner: &str,
     layer: usize,
     used: &UsedPath,
@@ -122,7 +122,7 @@ fn macro_names(tokens: &[Token]) -> impl Iterator<Item = String> {
 }
 
 /// Checks that `lib.rs` contains only module declarations.
-fn only_declares(source: &Source) -> Vec<Finding> {
+fn only_declares(source: &SourceFile) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut rest = source.tokens.as_slice();
     while let Some(first) = rest.first() {
@@ -154,7 +154,7 @@ fn declaration_length(tokens: &[Token]) -> usize {
         if matches_at(tokens, 0, declaration)
             && tokens
                 .get(name_at)
-                .is_some_and(|token| token.kind == Kind::Word)
+                .is_some_and(|token| token.kind == TokenKind::Word)
             && matches_at(tokens, name_at + 1, &[";"])
         {
             return name_at + 2;

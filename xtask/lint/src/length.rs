@@ -2,14 +2,14 @@
 
 use super::finding::Finding;
 use super::paths::group_end;
-use super::source::Tree;
+use super::source::SourceTree;
 use super::tokens::{Token, matches_at};
 
 pub const NAME: &str = "length";
 
 const LINES_MAX: usize = 1000;
 
-pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
+pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for source in tree.sources.iter().filter(|source| source.is_rust()) {
         let lines = source.text.lines().count() - test_module_lines(&source.tokens);

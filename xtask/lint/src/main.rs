@@ -25,7 +25,7 @@ use clap::Parser;
 use clap::builder::PossibleValuesParser;
 
 use finding::Finding;
-use source::Tree;
+use source::SourceTree;
 
 use xtask::doctor::{self, Purpose};
 use xtask::outcome::{self, Outcome};
@@ -41,7 +41,10 @@ struct Arguments {
 }
 
 /// A rule's name and its check.
-type Rule = (&'static str, fn(&Tree) -> anyhow::Result<Vec<Finding>>);
+type Rule = (
+    &'static str,
+    fn(&SourceTree) -> anyhow::Result<Vec<Finding>>,
+);
 
 /// Fast rules first, rules that compile last.
 const RULES: [Rule; 10] = [
@@ -71,7 +74,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if chosen.iter().any(needs_tools) {
         doctor::ensure_installed(&[Purpose::Lint])?;
     }
-    let tree = Tree::read(&workspace::root())?;
+    let tree = SourceTree::read(&workspace::root())?;
     let mut output = io::stdout().lock();
     let mut finding_count = 0;
     for (name, check) in &chosen {

@@ -1,7 +1,7 @@
 //! Rule `names`: no tracked file contains paths or mirrors of one particular machine.
 
 use super::finding::Finding;
-use super::source::{Source, Tree};
+use super::source::{SourceFile, SourceTree};
 
 pub const NAME: &str = "names";
 
@@ -25,11 +25,11 @@ const MIRRORS: [(&str, &str); 5] = [
 
 const CRATES_IO: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
-pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
+pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
     Ok(tree.sources.iter().flat_map(check_source).collect())
 }
 
-fn check_source(source: &Source) -> Vec<Finding> {
+fn check_source(source: &SourceFile) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (index, line) in source.text.lines().enumerate() {
         let mut add = |problem: String, advice| {

@@ -1,7 +1,7 @@
 //! Rule `orphan`: every test file is declared in its test binary.
 
 use super::finding::Finding;
-use super::source::Tree;
+use super::source::SourceTree;
 use super::tokens::matches_at;
 
 pub const NAME: &str = "orphan";
@@ -9,7 +9,7 @@ pub const NAME: &str = "orphan";
 /// Test binaries whose files cargo does not discover.
 const PROGRAMS: [&str; 2] = ["crates/sim/tests/", "tests/qemu/"];
 
-pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
+pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for program in PROGRAMS {
         let main = format!("{program}main.rs");

@@ -1,6 +1,6 @@
 //! Finds the crate-internal paths that a kernel file uses.
 
-use super::tokens::{Kind, Token, matches_at};
+use super::tokens::{Token, TokenKind, matches_at};
 
 /// A path from the crate's root.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,21 +31,21 @@ pub fn used_paths(tokens: &[Token], file_module: &[String]) -> Vec<UsedPath> {
     while let Some(token) = tokens.get(at) {
         let mut next = at + 1;
         match (token.kind, token.text.as_str()) {
-            (Kind::Open, "{") => {
+            (TokenKind::Open, "{") => {
                 depth += 1;
                 if at >= 2 && matches_at(tokens, at - 2, &["mod"]) {
                     module.push(tokens[at - 1].text.clone());
                     module_depths.push(depth);
                 }
             }
-            (Kind::Close, "}") => {
+            (TokenKind::Close, "}") => {
                 if module_depths.last() == Some(&depth) {
                     module_depths.pop();
                     module.pop();
                 }
                 depth -= 1;
             }
-            (Kind::Word, first) if begins_path(tokens, at) => {
+            (TokenKind::Word, first) if begins_path(tokens, at) => {
                 if let Some(prefix) = prefix_of(first, &module) {
                     next = read_tree(tokens, at + 3, prefix, &mut used);
                 }
@@ -63,8 +63,8 @@ pub fn group_end(tokens: &[Token], open: usize) -> usize {
     let mut depth = 0usize;
     for (at, token) in tokens.iter().enumerate().skip(open) {
         match token.kind {
-            Kind::Open => depth += 1,
-            Kind::Close => depth -= 1,
+            TokenKind::Open => depth += 1,
+            TokenKind::Close => depth -= 1,
             _ => {}
         }
         if depth == 0 {
@@ -105,7 +105,7 @@ fn read_tree(tokens: &[Token], at: usize, prefix: Vec<String>, used: &mut Vec<Us
     };
     let has_more = matches_at(tokens, at + 1, &[":", ":"]);
     match (token.kind, token.text.as_str()) {
-        (Kind::Open, "{") => {
+        (TokenKind::Open, "{") => {
             let end = group_end(tokens, at);
             let mut next = at + 1;
             while next < end {
@@ -116,17 +116,17 @@ fn read_tree(tokens: &[Token], at: usize, prefix: Vec<String>, used: &mut Vec<Us
             }
             end + 1
         }
-        (Kind::Word, "super") if has_more => read_tree(tokens, at + 3, parent(&prefix), used),
-        (Kind::Word, "self") => {
+        (TokenKind::Word, "super") if has_more => read_tree(tokens, at + 3, parent(&prefix), used),
+        (TokenKind::Word, "self") => {
             emit(prefix);
             at + 1
         }
-        (Kind::Word, word) | (Kind::Punctuation, word @ "*") => {
+        (TokenKind::Word, word) | (TokenKind::Punctuation, word @ "*") => {
             let mut segments = prefix;
             segments.push(word.to_owned());
             let continues = has_more
                 && tokens.get(at + 3).is_some_and(|next| {
-                    next.kind == Kind::Word
+                    next.kind == TokenKind::Word
                         || matches_at(tokens, at + 3, &["{"])
                         || next.text == "*"
                 });

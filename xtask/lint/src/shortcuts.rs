@@ -2,8 +2,8 @@
 
 use super::finding::Finding;
 use super::paths::group_end;
-use super::source::Tree;
-use super::tokens::{Kind, Token, matches_at};
+use super::source::SourceTree;
+use super::tokens::{Token, TokenKind, matches_at};
 
 pub const NAME: &str = "shortcuts";
 
@@ -23,7 +23,7 @@ const SHORTCUTS: [(&[&str], &str); 6] = [
 const INSTEAD_OF_UNWRAP: &str =
     "return the error, handle the empty case, or state the invariant with `invariant!`";
 
-pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
+pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for source in &tree.sources {
         for (at, token) in source.tokens.iter().enumerate() {
@@ -51,7 +51,7 @@ fn has_second_argument(tokens: &[Token], open: usize) -> bool {
     let end = group_end(tokens, open);
     let mut at = open + 1;
     while at < end {
-        if tokens[at].kind == Kind::Open {
+        if tokens[at].kind == TokenKind::Open {
             at = group_end(tokens, at);
         } else if matches_at(tokens, at, &[","]) {
             return at + 1 < end;

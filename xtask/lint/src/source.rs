@@ -9,14 +9,14 @@ use anyhow::{Context, ensure};
 use super::tokens::{self, Token};
 
 /// All files that the rules check.
-pub struct Tree {
+pub struct SourceTree {
     pub root: PathBuf,
     /// Sorted by path.
-    pub sources: Vec<Source>,
+    pub sources: Vec<SourceFile>,
 }
 
 /// A text file.
-pub struct Source {
+pub struct SourceFile {
     /// The file's path relative to the root, with `/` as the separator.
     pub path: String,
     pub text: String,
@@ -24,7 +24,7 @@ pub struct Source {
     pub tokens: Vec<Token>,
 }
 
-impl Tree {
+impl SourceTree {
     /// Reads the files below `root` that git tracks or would add.
     pub fn read(root: &Path) -> anyhow::Result<Self> {
         let output = Command::new("git")
@@ -48,7 +48,7 @@ impl Tree {
         for path in String::from_utf8_lossy(&output.stdout).split_terminator('\0') {
             // Skips uncommitted deletions and binary files.
             if let Ok(text) = fs::read_to_string(root.join(path)) {
-                sources.push(Source::new(path, text));
+                sources.push(SourceFile::new(path, text));
             }
         }
         sources.sort_by(|one, other| one.path.cmp(&other.path));
@@ -61,12 +61,12 @@ impl Tree {
     }
 
     /// The file at exactly this path.
-    pub fn source(&self, path: &str) -> Option<&Source> {
+    pub fn source(&self, path: &str) -> Option<&SourceFile> {
         self.sources.iter().find(|source| source.path == path)
     }
 }
 
-impl Source {
+impl SourceFile {
     pub fn new(path: &str, text: impl Into<String>) -> Self {
         let text = text.into();
         let tokens = match path.ends_with(".rs") {
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn this_file_is_among_the_sources_with_its_tokens() {
-        let tree = Tree::read(&xtask::workspace::root()).unwrap();
+        let tree = SourceTree::read(&xtask::workspace::root()).unwrap();
         let own = tree.source("xtask/lint/src/source.rs").unwrap();
         assert!(own.tokens.iter().any(|token| token.text == "Tree"));
         assert!(own.line(1).starts_with("//! Reads the source"));

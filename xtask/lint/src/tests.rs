@@ -2,16 +2,16 @@
 
 use std::path::PathBuf;
 
-use super::source::Source;
+use super::source::SourceFile;
 use super::*;
 
 /// Builds an in-memory tree with these files.
-pub fn tree(files: &[(&str, &str)]) -> Tree {
-    Tree {
+pub fn tree(files: &[(&str, &str)]) -> SourceTree {
+    SourceTree {
         root: PathBuf::new(),
         sources: files
             .iter()
-            .map(|(path, text)| Source::new(path, *text))
+            .map(|(path, text)| SourceFile::new(path, *text))
             .collect(),
     }
 }

@@ -5,7 +5,7 @@ use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 /// A token and its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
-    pub kind: Kind,
+    pub kind: TokenKind,
     /// A word, one character of punctuation, an opening or closing bracket, or a literal as written.
     pub text: String,
     /// The line number, counted from 1.
@@ -15,7 +15,7 @@ pub struct Token {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum TokenKind {
     Word,
     Punctuation,
     Literal,
@@ -38,7 +38,7 @@ pub fn matches_at(tokens: &[Token], at: usize, pattern: &[&str]) -> bool {
         window
             .iter()
             .zip(pattern)
-            .all(|(token, text)| token.kind != Kind::Literal && token.text == *text)
+            .all(|(token, text)| token.kind != TokenKind::Literal && token.text == *text)
     })
 }
 
@@ -76,9 +76,9 @@ fn push(tree: &TokenTree, is_test: bool, tokens: &mut Vec<Token>) {
     };
     let line = tree.span().start().line;
     let last = match tree {
-        TokenTree::Ident(word) => token(Kind::Word, word.to_string(), line),
-        TokenTree::Punct(punct) => token(Kind::Punctuation, punct.as_char().to_string(), line),
-        TokenTree::Literal(literal) => token(Kind::Literal, literal.to_string(), line),
+        TokenTree::Ident(word) => token(TokenKind::Word, word.to_string(), line),
+        TokenTree::Punct(punct) => token(TokenKind::Punctuation, punct.as_char().to_string(), line),
+        TokenTree::Literal(literal) => token(TokenKind::Literal, literal.to_string(), line),
         TokenTree::Group(group) => {
             let (open, close) = match group.delimiter() {
                 Delimiter::Parenthesis => ("(", ")"),
@@ -86,10 +86,10 @@ fn push(tree: &TokenTree, is_test: bool, tokens: &mut Vec<Token>) {
                 Delimiter::Bracket => ("[", "]"),
                 Delimiter::None => ("", ""),
             };
-            tokens.push(token(Kind::Open, open.to_owned(), line));
+            tokens.push(token(TokenKind::Open, open.to_owned(), line));
             flatten(group.stream(), is_test, tokens);
             token(
-                Kind::Close,
+                TokenKind::Close,
                 close.to_owned(),
                 group.span_close().start().line,
             )
@@ -154,7 +154,7 @@ mod tests {
     /// The words of `text`, with test-only words marked by `*`.
     fn words(text: &str) -> String {
         let tokens = tokenize(text, false);
-        let words = tokens.iter().filter(|token| token.kind == Kind::Word);
+        let words = tokens.iter().filter(|token| token.kind == TokenKind::Word);
         words
             .map(|token| format!("{}{} ", token.text, if token.is_test { "*" } else { "" }))
             .collect()

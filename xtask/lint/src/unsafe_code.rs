@@ -1,8 +1,8 @@
 //! Rule `unsafe`: unsafe code only in the platform crate, and always with a reason.
 
 use super::finding::Finding;
-use super::source::{Source, Tree};
-use super::tokens::{Kind, Token, matches_at};
+use super::source::{SourceFile, SourceTree};
+use super::tokens::{Token, TokenKind, matches_at};
 
 pub const NAME: &str = "unsafe";
 
@@ -16,12 +16,12 @@ const FOLDERS: [&str; 5] = [
     "crates/sim/src/heap.rs",
 ];
 
-pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
+pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for source in &tree.sources {
         let is_allowed = FOLDERS.iter().any(|folder| source.path.starts_with(folder));
         for (at, token) in source.tokens.iter().enumerate() {
-            if token.kind != Kind::Word || token.text != "unsafe" {
+            if token.kind != TokenKind::Word || token.text != "unsafe" {
                 continue;
             }
             let finding = |problem: &str, advice: &str| {
@@ -97,28 +97,28 @@ fn is_function(tokens: &[Token], at: usize) -> bool {
     if matches_at(tokens, next, &["extern"]) {
         let has_convention = tokens
             .get(next + 1)
-            .is_some_and(|token| token.kind == Kind::Literal);
+            .is_some_and(|token| token.kind == TokenKind::Literal);
         next += 1 + usize::from(has_convention);
     }
     matches_at(tokens, next, &["fn"])
         && tokens
             .get(next + 1)
-            .is_some_and(|token| token.kind == Kind::Word)
+            .is_some_and(|token| token.kind == TokenKind::Word)
 }
 
 /// Whether `at` is directly inside `impl Trait for Type`, whose contract the trait documents.
 fn is_in_trait_impl(tokens: &[Token], at: usize) -> bool {
     let mut depth = 0usize;
     let open = tokens[..at].iter().rposition(|token| match token.kind {
-        Kind::Close => {
+        TokenKind::Close => {
             depth += 1;
             false
         }
-        Kind::Open if depth > 0 => {
+        TokenKind::Open if depth > 0 => {
             depth -= 1;
             false
         }
-        kind => kind == Kind::Open,
+        kind => kind == TokenKind::Open,
     });
     let Some(open) = open else {
         return false;
@@ -130,7 +130,7 @@ fn is_in_trait_impl(tokens: &[Token], at: usize) -> bool {
 }
 
 /// Whether a comment gives the reason. It may be on the line, above the line or above the enclosing statement.
-fn has_reason(source: &Source, at: usize, reason: Reason) -> bool {
+fn has_reason(source: &SourceFile, at: usize, reason: Reason) -> bool {
     let line = source.tokens[at].line;
     let statement = source.tokens[item_start(&source.tokens, at)].line;
     // A trait documents its methods' contracts; an implementation explains why it upholds them.
@@ -143,7 +143,7 @@ fn has_reason(source: &Source, at: usize, reason: Reason) -> bool {
 /// The first token of the statement or item around `at`.
 fn item_start(tokens: &[Token], at: usize) -> usize {
     let ends = |token: &Token| {
-        matches!(token.text.as_str(), ";" | "{" | "}") && token.kind != Kind::Literal
+        matches!(token.text.as_str(), ";" | "{" | "}") && token.kind != TokenKind::Literal
     };
     tokens[..at]
         .iter()
@@ -152,7 +152,7 @@ fn item_start(tokens: &[Token], at: usize) -> usize {
 }
 
 /// The lines right above `line` that are comments or attributes, nearest first.
-fn comment_above(source: &Source, line: usize) -> impl Iterator<Item = &str> {
+fn comment_above(source: &SourceFile, line: usize) -> impl Iterator<Item = &str> {
     let above = source
         .text
         .lines()

@@ -208,7 +208,7 @@ mod tests {
         let mut console =
             Console::new(Cluster::new(&crate::cluster::ClusterConfig::new(2)).unwrap());
         console.execute("! cut 1", &mut |_| {}).unwrap();
-        assert_eq!(console.cluster.switch().cuts(), [(0, 1), (1, 0)]);
+        assert_eq!(console.cluster.switch().blocked_links(), [(0, 1), (1, 0)]);
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub use nodes::{Cluster, ClusterConfig, format_disk};
 pub use switch::{Counters, NetworkFaults, Switch};
 
 use crate::doctor::{self, Purpose};
-use crate::kernel::Build;
+use crate::kernel::BuildProfile;
 use crate::outcome::Outcome;
 use crate::workspace;
 
@@ -94,9 +94,9 @@ impl Options {
         let mut plan = ClusterConfig::new(self.nodes);
         plan.machine = plan.machine.cores(self.smp).memory_mib(self.mem);
         if !self.release {
-            plan.machine.build = Build::Quick;
+            plan.machine.build = BuildProfile::Quick;
         }
-        plan.machine = plan.machine.setting(&self.cmdline).with_open_api();
+        plan.machine = plan.machine.setting(&self.cmdline).without_api_auth();
         plan.faults = NetworkFaults {
             lost_percent: self.loss,
             doubled_percent: self.double,
@@ -106,7 +106,7 @@ impl Options {
         plan.seed = self.seed;
         plan.has_tpm = self.tpm;
         plan.has_usual_ports = true;
-        plan.disks = Some(workspace::cache().join("cluster"));
+        plan.disks = Some(workspace::cache_root().join("cluster"));
         plan
     }
 }

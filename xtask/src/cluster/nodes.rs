@@ -75,15 +75,15 @@ impl ClusterConfig {
     }
 
     /// Adds settings to the command line of one node.
-    pub fn setting(mut self, node: u8, setting: &str) -> ClusterConfig {
+    pub fn with_node_setting(mut self, node: u8, setting: &str) -> ClusterConfig {
         self.own_settings.push((node, setting.to_string()));
         self
     }
 
     /// Creates a powered-off node with its switch port and disk.
-    pub fn node(&self, node: u8, switch: &Switch, disks: &Path) -> anyhow::Result<Node> {
+    pub fn create_node(&self, node: u8, switch: &Switch, disks: &Path) -> anyhow::Result<Node> {
         // Each node has a directory, so that it finds its own disk again.
-        let disk = persistent_disk::lock_free_image(&disks.join(format!("node{node}")))?;
+        let disk = persistent_disk::lock_unused_image(&disks.join(format!("node{node}")))?;
         let address = |port: u8| format!("52:54:00:52:{port:02x}:{node:02x}");
         let lan = switch.backend(usize::from(node - 1));
         let mut shape = self
@@ -144,7 +144,7 @@ impl Cluster {
             plan.seed,
         )?;
         let disks = plan.disks.as_deref().unwrap_or(scratch.path());
-        let nodes = (1..=plan.nodes).map(|node| plan.node(node, &switch, disks));
+        let nodes = (1..=plan.nodes).map(|node| plan.create_node(node, &switch, disks));
         Ok(Cluster {
             nodes: nodes.collect::<anyhow::Result<_>>()?,
             switch,
@@ -219,14 +219,14 @@ impl Cluster {
 
     /// The host loopback port forwarded to `guest_port`, which must be in `PORTS`.
     pub fn host_port(&self, number: u8, guest_port: u16) -> Option<u16> {
-        let node = &self.nodes[self.index(number).ok()?];
+        let node = &self.nodes[self.switch_port(number).ok()?];
         let mut forwards = node.forwards.iter();
         let forward = forwards.find(|forward| forward.guest_port == guest_port)?;
         Some(forward.host_port)
     }
 
     /// Forwards a free host loopback port to any port of a node, for as long as the node runs.
-    pub fn forward(&mut self, number: u8, guest_port: u16) -> anyhow::Result<u16> {
+    pub fn forward_port(&mut self, number: u8, guest_port: u16) -> anyhow::Result<u16> {
         let node = self.node(number)?;
         let machine = node.session.as_mut().and_then(Session::machine);
         let machine = machine.context("the machine is off")?;
@@ -243,7 +243,7 @@ impl Cluster {
     }
 
     /// The index of a node's switch port.
-    pub fn index(&self, number: u8) -> anyhow::Result<usize> {
+    pub fn switch_port(&self, number: u8) -> anyhow::Result<usize> {
         let count = self.nodes.len();
         let index = usize::from(number).checked_sub(1);
         let index = index.filter(|index| *index < count);
@@ -252,7 +252,8 @@ impl Cluster {
 
     /// Blocks traffic from `from` to `to`, in that direction only.
     pub fn cut_link(&self, from: u8, to: u8) -> anyhow::Result<()> {
-        self.switch.cut(self.index(from)?, self.index(to)?);
+        self.switch
+            .cut_link(self.switch_port(from)?, self.switch_port(to)?);
         Ok(())
     }
 
@@ -263,7 +264,7 @@ impl Cluster {
     }
 
     fn node(&mut self, number: u8) -> anyhow::Result<&mut Node> {
-        let index = self.index(number)?;
+        let index = self.switch_port(number)?;
         Ok(&mut self.nodes[index])
     }
 }
@@ -321,7 +322,7 @@ impl fmt::Display for Cluster {
             };
             writeln!(f, "node {number}: {state}")?;
         }
-        for (from, to) in self.switch.cuts() {
+        for (from, to) in self.switch.blocked_links() {
             writeln!(f, "cut: {} to {}", from + 1, to + 1)?;
         }
         Ok(())

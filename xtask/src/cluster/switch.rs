@@ -106,7 +106,7 @@ impl Switch {
     }
 
     /// Blocks traffic from `from` to `to`, in that direction only.
-    pub fn cut(&self, from: usize, to: usize) {
+    pub fn cut_link(&self, from: usize, to: usize) {
         self.lock().cuts.insert((from, to));
     }
 
@@ -115,7 +115,7 @@ impl Switch {
         self.lock().cuts.clear();
     }
 
-    pub fn cuts(&self) -> Vec<(usize, usize)> {
+    pub fn blocked_links(&self) -> Vec<(usize, usize)> {
         self.lock().cuts.iter().copied().collect()
     }
 
@@ -322,7 +322,7 @@ mod tests {
     #[test]
     fn a_cut_is_one_way_until_it_is_healed() {
         let (switch, machines, _scratch) = network(NetworkFaults::default());
-        switch.cut(0, 1);
+        switch.cut_link(0, 1);
         machines[0].send(&frame(0xff, 0, 1)).unwrap();
         assert_eq!(next(&machines[2]), 1);
         machines[1].send(&frame(0xff, 1, 2)).unwrap();

@@ -94,7 +94,7 @@ pub fn with_load<T>(
             .cycle()
             .take_while(|_| !is_over.load(Ordering::Relaxed));
         services
-            .map(|service| get(port, service))
+            .map(|service| http_get(port, service))
             .collect::<Vec<_>>()
     };
     thread::scope(|scope| {
@@ -123,7 +123,7 @@ pub fn with_load<T>(
     })
 }
 
-pub fn get(port: u16, host: &str) -> anyhow::Result<()> {
+pub fn http_get(port: u16, host: &str) -> anyhow::Result<()> {
     let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     let answer = String::from_utf8(request_once(port, &request, RESPONSE_TIMEOUT)?)?;
     ensure!(answer.split(' ').nth(1) == Some("200"), "{host}: {answer}");

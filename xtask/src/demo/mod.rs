@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 use crate::cluster::{Cluster, ClusterConfig};
 use crate::doctor::{self, Purpose};
 use crate::examples;
-use crate::kernel::{self, Build};
+use crate::kernel::{self, BuildProfile};
 use crate::outcome::Outcome;
 use crate::serve_once::serve_once;
 use crate::workspace::TempDir;
@@ -33,7 +33,7 @@ pub fn command(_: &Options) -> anyhow::Result<ExitCode> {
     doctor::ensure_installed(&[Purpose::Build, Purpose::Run, Purpose::Programs])?;
     let scratch = TempDir::new()?;
     let program = examples::build("examples/web.rs", scratch.path())?;
-    kernel::ensure(Build::Release)?;
+    kernel::ensure_built(BuildProfile::Release)?;
     let _cluster = run_demo(std::fs::read(program)?)?;
     if io::stdin().is_terminal() {
         println!("the cluster keeps running; press Enter to stop it");
@@ -93,7 +93,7 @@ impl Demo {
             .machine
             .memory_mib(256)
             .setting(&format!("founders=3 store=open {settings}"))
-            .with_open_api();
+            .without_api_auth();
         let mut demo = Self {
             cluster: Cluster::boot(&plan)?,
             at: 1,
@@ -102,7 +102,7 @@ impl Demo {
         Ok(demo)
     }
 
-    pub fn pull(&mut self, image: &str, program: Vec<u8>) -> anyhow::Result<()> {
+    pub fn pull_image(&mut self, image: &str, program: Vec<u8>) -> anyhow::Result<()> {
         let (port, _) = serve_once(program)?;
         self.run(&format!("containers pull http://10.0.2.2:{port}/ {image}"))
             .map(drop)
@@ -110,7 +110,7 @@ impl Demo {
 
     fn deploy(&mut self, program: Vec<u8>) -> anyhow::Result<()> {
         let began = Instant::now();
-        self.pull("web", program)?;
+        self.pull_image("web", program)?;
         for service in SERVICES {
             self.run(&run_line(service))?;
         }
@@ -127,7 +127,7 @@ impl Demo {
                 .cluster
                 .host_port(1, port)
                 .context("the port is not forwarded")?;
-            customers::get(port, "localhost")?;
+            customers::http_get(port, "localhost")?;
             println!("the {name} answers at http://localhost:{port}/");
         }
         Ok(())
@@ -144,7 +144,7 @@ impl Demo {
     }
 
     fn migrate(&mut self) -> anyhow::Result<()> {
-        let rows = self.rows("schedule containers")?;
+        let rows = self.query_rows("schedule containers")?;
         let mut names = rows
             .iter()
             .filter(|it| it["node"] != 2)
@@ -188,7 +188,7 @@ impl Demo {
         );
         self.wait_until("all nodes report", |demo| {
             Ok(demo
-                .rows("schedule nodes")?
+                .query_rows("schedule nodes")?
                 .iter()
                 .all(|it| it["state"] == "ready"))
         })?;
@@ -220,14 +220,14 @@ impl Demo {
 
     fn is_converged(&mut self) -> anyhow::Result<bool> {
         Ok(self
-            .rows("schedule status")?
+            .query_rows("schedule status")?
             .iter()
             .all(|it| it["state"] == "running")
             && self.is_complete_without(0)?)
     }
 
     fn is_complete_without(&mut self, node: u8) -> anyhow::Result<bool> {
-        let rows = self.rows("schedule containers")?;
+        let rows = self.query_rows("schedule containers")?;
         Ok(rows.len() == SERVICES.len() * REPLICAS
             && rows
                 .iter()
@@ -236,7 +236,7 @@ impl Demo {
 
     fn is_alerting(&mut self) -> anyhow::Result<bool> {
         Ok(self
-            .rows("monitor alerts")?
+            .query_rows("monitor alerts")?
             .iter()
             .any(|it| it["alert"] == "node-down" && it["state"] == "firing"))
     }
@@ -265,7 +265,7 @@ impl Demo {
     }
 
     /// Runs a command and returns the rows of its first table, keyed by column name.
-    pub fn rows(&mut self, command: &str) -> anyhow::Result<Vec<Map<String, Value>>> {
+    pub fn query_rows(&mut self, command: &str) -> anyhow::Result<Vec<Map<String, Value>>> {
         let answer: Value = serde_json::from_str(&self.run(&format!("{command} | json"))?)?;
         let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let table = &answer["report"][0];

@@ -18,7 +18,7 @@ const QEMU: &str = "qemu-system-x86";
 const QEMU_UTILITIES: &str = "qemu-utils";
 
 /// Asks the user a question. An error means that the answer was no.
-pub type Confirm = dyn Fn(&str) -> anyhow::Result<()>;
+pub type ConfirmFn = dyn Fn(&str) -> anyhow::Result<()>;
 
 /// Installation steps, in order.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ impl InstallPlan {
     pub fn new(missing: &[&ProbeResult], system: &HostSystem) -> anyhow::Result<InstallPlan> {
         let mut plan = InstallPlan::default();
         for finding in missing {
-            match finding.need.remedy(system) {
+            match finding.need.install_method(system) {
                 InstallMethod::Packages(names) => plan.add_packages(&names),
                 InstallMethod::Rustup(arguments, or_packages) => {
                     plan.rustup.push((arguments, or_packages))
@@ -50,7 +50,7 @@ impl InstallPlan {
     }
 
     /// Runs the installation. Calls `confirm` before each step, and stops if it returns an error.
-    pub fn execute(mut self, system: &HostSystem, confirm: &Confirm) -> anyhow::Result<()> {
+    pub fn execute(mut self, system: &HostSystem, confirm: &ConfirmFn) -> anyhow::Result<()> {
         for (arguments, or_packages) in std::mem::take(&mut self.rustup) {
             let line = format!("rustup {arguments}");
             confirm(&format!("Run `{line}`?"))?;

@@ -16,7 +16,7 @@ pub use needs::postgres_home;
 
 use crate::outcome::{Outcome, UserError};
 use crate::table::Table;
-use install::{Confirm, InstallPlan};
+use install::{ConfirmFn, InstallPlan};
 use needs::ProbeResult;
 use remedy::HostSystem;
 
@@ -49,7 +49,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let mut findings = needs::probe_all(purposes);
     let system = HostSystem::inspect();
     if options.install {
-        let confirm: &Confirm = if options.yes { &|_| Ok(()) } else { &confirm };
+        let confirm: &ConfirmFn = if options.yes { &|_| Ok(()) } else { &confirm };
         findings = install(purposes, findings, &system, confirm)?;
     }
     if options.json {
@@ -116,7 +116,7 @@ fn install(
     purposes: &[Purpose],
     mut findings: Vec<ProbeResult>,
     system: &HostSystem,
-    confirm: &Confirm,
+    confirm: &ConfirmFn,
 ) -> anyhow::Result<Vec<ProbeResult>> {
     let mut tried = Vec::new();
     loop {
@@ -135,7 +135,7 @@ fn install(
 fn missing(findings: &[ProbeResult]) -> Vec<&ProbeResult> {
     findings
         .iter()
-        .filter(|finding| finding.version.is_none() && finding.need.is_required())
+        .filter(|finding| finding.version.is_none() && finding.need.is_mandatory())
         .collect()
 }
 
@@ -147,7 +147,7 @@ fn explain(missing: &[&ProbeResult], system: &HostSystem) -> String {
             "missing: {} ({}): {}\n",
             need.name,
             need.serves,
-            need.remedy(system).command_line(system)
+            need.install_method(system).command_line(system)
         ));
     }
     text.push_str("`cargo xtask doctor --install` installs everything");
@@ -158,7 +158,7 @@ fn as_table(findings: &[ProbeResult], system: &HostSystem) -> String {
     let mut table = Table::new(["tool", "serves", "what for", "found", "install"]);
     for finding in findings {
         let need = finding.need;
-        table.row([
+        table.add_row([
             need.name.to_string(),
             need.purpose_names().join(", "),
             need.serves.to_string(),
@@ -178,7 +178,7 @@ fn as_json(findings: &[ProbeResult], system: &HostSystem) -> Value {
                 "name": need.name,
                 "purposes": need.purpose_names(),
                 "serves": need.serves,
-                "required": need.is_required(),
+                "required": need.is_mandatory(),
                 "found": finding.version,
                 "install": finding.install_command(system),
             })

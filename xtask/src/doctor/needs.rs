@@ -44,11 +44,11 @@ pub struct RequiredTool {
 
 impl RequiredTool {
     /// Whether the tool is mandatory; debugging tools are optional.
-    pub fn is_required(&self) -> bool {
+    pub fn is_mandatory(&self) -> bool {
         self.purposes != [Purpose::Debugging]
     }
 
-    pub fn remedy(&self, system: &HostSystem) -> InstallMethod {
+    pub fn install_method(&self, system: &HostSystem) -> InstallMethod {
         (self.remedy)(system)
     }
 
@@ -66,7 +66,7 @@ pub struct ProbeResult {
 impl ProbeResult {
     /// The command that installs the tool, if it is missing.
     pub fn install_command(&self, system: &HostSystem) -> Option<String> {
-        let command = || self.need.remedy(system).command_line(system);
+        let command = || self.need.install_method(system).command_line(system);
         self.version.is_none().then(command)
     }
 }
@@ -141,7 +141,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
             SearchOutcome::LinkerMissing(_) | SearchOutcome::CoreMissing => None,
         },
         remedy: |system| match toolchain::search() {
-            SearchOutcome::LinkerMissing(_) => system.packages(&[system.lld()]),
+            SearchOutcome::LinkerMissing(_) => system.packages(&[system.lld_package()]),
             _ => system.bare_metal_toolchain(),
         },
     },
@@ -149,14 +149,14 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         name: "cargo-nextest",
         purposes: &[Purpose::HostTests, Purpose::Tests],
         serves: "runs the tests",
-        probe: || cargo_component("nextest", "cargo-nextest "),
+        probe: || component_version("nextest", "cargo-nextest "),
         remedy: |_| InstallMethod::Crate("cargo-nextest"),
     },
     RequiredTool {
         name: "Rust for WASI",
         purposes: &[Purpose::Programs],
         serves: "compiles the demo's shop and the nodes' compiler",
-        probe: toolchain::wasi::available,
+        probe: toolchain::wasi::available_version,
         remedy: HostSystem::wasi_toolchain,
     },
     program! {
@@ -165,7 +165,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     },
     program! {
         "UEFI firmware" from "ovmf", Images | Interop: "boots the UEFI image",
-        qemu::firmware().map(|(code, _)| code.display().to_string())
+        qemu::ovmf_paths().map(|(code, _)| code.display().to_string())
     },
     RequiredTool {
         name: "boot loader's compiler",
@@ -194,21 +194,21 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         name: "rustfmt",
         purposes: &[Purpose::Lint, Purpose::Tests],
         serves: "checks the formatting",
-        probe: || cargo_component("fmt", "rustfmt "),
+        probe: || component_version("fmt", "rustfmt "),
         remedy: |system| system.component("rustfmt"),
     },
     RequiredTool {
         name: "clippy",
         purposes: &[Purpose::Lint],
         serves: "checks the code",
-        probe: || cargo_component("clippy", "clippy "),
+        probe: || component_version("clippy", "clippy "),
         remedy: |system| system.component("clippy"),
     },
     RequiredTool {
         name: "clippy for bare metal",
         purposes: &[Purpose::Lint],
         serves: "checks the kernel as the machine runs it",
-        probe: bare_metal_clippy,
+        probe: bare_metal_clippy_version,
         remedy: |system| match toolchain::search() {
             SearchOutcome::Found(toolchain) if toolchain.origin == CoreOrigin::DebianSource => {
                 system.packages(&["rust-web-clippy"])
@@ -339,13 +339,13 @@ pub fn version(program: &str, argument: &str, before: &str) -> Option<String> {
     first_line_after(Command::new(program).arg(argument), before)
 }
 
-pub fn cargo_component(subcommand: &str, before: &str) -> Option<String> {
+pub fn component_version(subcommand: &str, before: &str) -> Option<String> {
     let mut command = crate::workspace::cargo();
     command.args([subcommand, "--version"]);
     first_line_after(&mut command, before)
 }
 
-pub fn bare_metal_clippy() -> Option<String> {
+pub fn bare_metal_clippy_version() -> Option<String> {
     let SearchOutcome::Found(toolchain) = toolchain::search() else {
         return None;
     };

@@ -94,7 +94,7 @@ impl HostSystem {
         }
     }
 
-    pub fn lld(&self) -> &'static str {
+    pub fn lld_package(&self) -> &'static str {
         if self.is_debian_12 { "lld-22" } else { "lld" }
     }
 
@@ -126,7 +126,7 @@ impl HostSystem {
         if !self.has_rustup {
             return InstallMethod::Advice(INSTALL_RUSTUP);
         }
-        let version = toolchain::BOOT_LOADER_RUST;
+        let version = toolchain::LOADER_RUST_VERSION;
         let options = "--profile minimal --component rust-src,llvm-tools";
         InstallMethod::Rustup(format!("toolchain install {version} {options}"), Vec::new())
     }
@@ -214,7 +214,7 @@ mod tests {
             for remedy in [
                 system.bare_metal_toolchain(),
                 system.boot_loader_compiler(),
-                system.packages(&[system.lld()]),
+                system.packages(&[system.lld_package()]),
             ] {
                 let text = format!("{remedy:?}");
                 assert!(!text.contains("-web") && !text.contains("-22"), "{text}");

@@ -85,7 +85,7 @@ impl Device {
 pub(super) mod tests {
     use super::*;
 
-    pub fn stick() -> Device {
+    pub fn fake_usb_stick() -> Device {
         Device {
             path: PathBuf::from("/dev/sdb"),
             kind: BlockDeviceKind::Disk,
@@ -100,7 +100,7 @@ pub(super) mod tests {
 
     #[track_caller]
     fn assert_refused(reason: &str, change: impl FnOnce(&mut Device)) {
-        let mut device = stick();
+        let mut device = fake_usb_stick();
         change(&mut device);
         let message = device.rejection_reason(1 << 30, true).unwrap();
         assert!(message.contains(reason), "{message}");
@@ -108,7 +108,7 @@ pub(super) mod tests {
 
     #[test]
     fn only_a_whole_writable_stick_that_is_large_enough_may_be_overwritten() {
-        assert_eq!(stick().rejection_reason(1 << 30, false), None);
+        assert_eq!(fake_usb_stick().rejection_reason(1 << 30, false), None);
         assert_refused("sdb is not removable", |it| it.is_removable = false);
         assert_refused("sdb is write-protected", |it| it.is_read_only = true);
         assert_refused("sectors of 4096 bytes", |it| it.sector_bytes = 4096);
@@ -131,7 +131,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_loop_device_wants_to_be_allowed_and_is_then_checked_like_a_stick() {
-        let mut device = stick();
+        let mut device = fake_usb_stick();
         (device.kind, device.is_removable) = (BlockDeviceKind::Loop, false);
         assert!(
             device

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 
 pub use self::device::{BlockDeviceKind, Device, DeviceUse};
-use crate::kernel::{self, Build};
+use crate::kernel::{self, BuildProfile};
 use crate::outcome::{Outcome, UserError};
 use crate::{image, workspace};
 
@@ -46,9 +46,9 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     check(&options.device, 0, options.allow_loop)?;
     let config = image::config::with_command_line(&options.cmdline);
     let images = image::build(
-        &kernel::ensure(Build::Release)?,
+        &kernel::ensure_built(BuildProfile::Release)?,
         &config,
-        &workspace::target(),
+        &workspace::target_dir(),
     )?;
     let image = match options.boot {
         Firmware::Bios => images.bios,
@@ -151,7 +151,7 @@ mod tests {
         Device {
             path: PathBuf::from("/dev/sdq"),
             size_bytes: 31_457_280_000,
-            ..device::tests::stick()
+            ..device::tests::fake_usb_stick()
         }
     }
 

@@ -29,8 +29,8 @@ pub struct Builder {
 }
 
 /// Returns the builder, rebuilding it first if it is out of date.
-pub fn ensure() -> anyhow::Result<Builder> {
-    let directory = workspace::cache().join("image-builder");
+pub fn ensure_built() -> anyhow::Result<Builder> {
+    let directory = workspace::cache_root().join("image-builder");
     fs::create_dir_all(&directory)
         .with_context(|| format!("cannot create {}", directory.display()))?;
     // Two processes must not prepare the same sources: the later one waits, and then finds everything up to date.
@@ -55,7 +55,7 @@ pub fn ensure() -> anyhow::Result<Builder> {
 fn identity(compiler: &Compiler) -> anyhow::Result<u64> {
     let mut hasher = DefaultHasher::new();
     compiler.version.hash(&mut hasher);
-    loader::identity().hash(&mut hasher);
+    loader::fingerprint().hash(&mut hasher);
     for source in SOURCES {
         let path = sources().join(source);
         fs::read(&path)

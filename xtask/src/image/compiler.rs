@@ -13,7 +13,7 @@ use std::process::Command;
 use anyhow::Context;
 
 use crate::outcome::UserError;
-use crate::toolchain::{self, BOOT_LOADER_RUST, HOST, has_source, rustup_home};
+use crate::toolchain::{self, HOST, LOADER_RUST_VERSION, has_source, rustup_home};
 
 /// The oldest of Debian's compilers that builds the stages, as (major, minor).
 const DEBIAN_VERSION_MIN: (u32, u32) = (1, 96);
@@ -44,7 +44,7 @@ enum Location {
 
 /// Returns the version of the compiler that would build the boot loader, or `None` if no suitable compiler is
 /// installed.
-pub fn available() -> Option<String> {
+pub fn available_version() -> Option<String> {
     let (location, version) = search()?;
     match location {
         Location::Rustup(_) => Some(version),
@@ -70,7 +70,7 @@ pub fn find(directory: &Path) -> anyhow::Result<Compiler> {
             version,
         }),
         None => Err(UserError(format!(
-            "the disk images' boot loader needs Rust {BOOT_LOADER_RUST} with its source and LLVM's tools; \
+            "the disk images' boot loader needs Rust {LOADER_RUST_VERSION} with its source and LLVM's tools; \
              `cargo xtask doctor --install` installs them"
         ))
         .into()),
@@ -79,12 +79,12 @@ pub fn find(directory: &Path) -> anyhow::Result<Compiler> {
 
 fn search() -> Option<(Location, String)> {
     let toolchain =
-        rustup_home().map(|home| home.join(format!("toolchains/{BOOT_LOADER_RUST}-{HOST}")));
+        rustup_home().map(|home| home.join(format!("toolchains/{LOADER_RUST_VERSION}-{HOST}")));
     if let Some(sysroot) = toolchain
         && has_source(&sysroot)
         && host_directory(&sysroot).join("bin/llvm-objcopy").exists()
     {
-        return Some((Location::Rustup(sysroot), BOOT_LOADER_RUST.to_string()));
+        return Some((Location::Rustup(sysroot), LOADER_RUST_VERSION.to_string()));
     }
     let llvm = debian_llvm(Path::new("/usr/lib"))?;
     let version = toolchain::debian_version().filter(|_| has_source(Path::new("/usr")))?;

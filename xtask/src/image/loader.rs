@@ -170,7 +170,7 @@ fn added_modules() -> impl Iterator<Item = (&'static str, String)> {
 }
 
 /// Returns a string that changes whenever the loader's code does. It is used to detect stale builds.
-pub fn identity() -> String {
+pub fn fingerprint() -> String {
     let edits: String = EDITS
         .iter()
         .flat_map(|edit| [edit.file, edit.before, edit.after])

@@ -20,11 +20,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
 
-pub use self::compiler::available as boot_loader_compiler;
+pub use self::compiler::available_version as boot_loader_compiler;
 
 use self::builder::Builder;
 use crate::deadline::Deadline;
-use crate::kernel::{self, Build};
+use crate::kernel::{self, BuildProfile};
 use crate::outcome::Outcome;
 use crate::workspace::TempDir;
 use crate::{process, workspace};
@@ -49,15 +49,19 @@ pub struct Options {
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     if options.qcow2 {
-        let file = workspace::target().join("rayos.qcow2");
-        build_qcow2(&kernel::ensure(Build::Release)?, &options.cmdline, &file)?;
+        let file = workspace::target_dir().join("rayos.qcow2");
+        build_qcow2(
+            &kernel::ensure_built(BuildProfile::Release)?,
+            &options.cmdline,
+            &file,
+        )?;
         println!("{}", file.display());
         return Ok(Outcome::Success.into());
     }
     let images = build(
-        &kernel::ensure(Build::Release)?,
+        &kernel::ensure_built(BuildProfile::Release)?,
         &config::with_command_line(&options.cmdline),
-        &workspace::target(),
+        &workspace::target_dir(),
     )?;
     println!("{}", images.bios.display());
     println!("{}", images.uefi.display());
@@ -72,17 +76,17 @@ pub struct Images {
 }
 
 /// Builds the image builder in advance, which takes minutes.
-pub fn prepare() -> anyhow::Result<()> {
-    builder::ensure().map(|_| ())
+pub fn prepare_builder() -> anyhow::Result<()> {
+    builder::ensure_built().map(|_| ())
 }
 
 /// The images for booting with these settings. Each configuration has its own directory, so that concurrent tests do
 /// not overwrite each other's images.
-pub fn for_boot(kernel: &Path, settings: &str) -> anyhow::Result<Images> {
+pub fn build_with_settings(kernel: &Path, settings: &str) -> anyhow::Result<Images> {
     let config = config::with_command_line(settings);
     let mut hasher = DefaultHasher::new();
     config.hash(&mut hasher);
-    let directory = workspace::cache()
+    let directory = workspace::cache_root()
         .join("images")
         .join(format!("{:016x}", hasher.finish()));
     build(kernel, &config, &directory)
@@ -92,7 +96,7 @@ pub fn for_boot(kernel: &Path, settings: &str) -> anyhow::Result<Images> {
 pub fn build_qcow2(kernel: &Path, settings: &str, file: &Path) -> anyhow::Result<()> {
     let program = process::find_program("qemu-img");
     let program = program.context("qemu-img is missing; see cargo xtask doctor")?;
-    let images = for_boot(kernel, &format!("cloud=nocloud agent=on {settings}"))?;
+    let images = build_with_settings(kernel, &format!("cloud=nocloud agent=on {settings}"))?;
     let mut convert = Command::new(program);
     convert.args(["convert", "-c", "-f", "raw", "-O", "qcow2"]);
     step(
@@ -103,7 +107,7 @@ pub fn build_qcow2(kernel: &Path, settings: &str, file: &Path) -> anyhow::Result
 
 /// Builds the images in `out_dir`, unless they are up to date.
 pub fn build(kernel: &Path, config: &str, out_dir: &Path) -> anyhow::Result<Images> {
-    let builder = builder::ensure()?;
+    let builder = builder::ensure_built()?;
     let images = Images {
         bios: out_dir.join("rayos-bios.img"),
         uefi: out_dir.join("rayos-uefi.img"),

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use ed25519_dalek::{Signer, SigningKey};
 use sha2::{Digest, Sha256};
 
-use crate::kernel::{self, Build};
+use crate::kernel::{self, BuildProfile};
 use crate::kernel_digests;
 use crate::outcome::Outcome;
 use crate::workspace::{self, TempDir};
@@ -33,11 +33,11 @@ pub struct Options {
 pub fn command(options: &Options) -> Result<ExitCode> {
     let key = secret(&options.key)?;
     let package = sign_package(
-        &stripped_kernel(&kernel::ensure(Build::Release)?)?,
+        &stripped_kernel(&kernel::ensure_built(BuildProfile::Release)?)?,
         &options.name,
         &key,
     )?;
-    let file = workspace::target().join("rayos.update");
+    let file = workspace::target_dir().join("rayos.update");
     fs::write(&file, package).with_context(|| format!("cannot write {}", file.display()))?;
     println!(
         "{}\nnodes accept it with the setting {}",
@@ -78,7 +78,7 @@ pub fn key_setting(secret: &[u8; 32]) -> String {
 pub fn stripped_kernel(kernel: &Path) -> Result<Vec<u8>> {
     let scratch = TempDir::new()?;
     let file = scratch.path().join("kernel");
-    super::strip(&super::builder::ensure()?, kernel, &file)?;
+    super::strip(&super::builder::ensure_built()?, kernel, &file)?;
     Ok(fs::read(file)?)
 }
 
@@ -91,7 +91,7 @@ pub fn sign_package(kernel: &[u8], name: &str, secret: &[u8; 32]) -> Result<Vec<
         b"RAYOS PACKAGE 1\0",
         &(kernel.len() as u64).to_le_bytes()[..],
         &Sha256::digest(kernel),
-        &kernel_digests::of(kernel)?.code.digest,
+        &kernel_digests::from_elf(kernel)?.code.digest,
         format!("{name:\0<NAME_BYTES$}").as_bytes(),
     ]
     .concat();

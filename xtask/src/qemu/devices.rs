@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 /// The MAC address of the default network device. It consists of QEMU's prefix, "RO" in ASCII, and a number.
-pub const HARDWARE_ADDRESS: &str = "52:54:00:52:4f:01";
+pub const DEFAULT_MAC_ADDRESS: &str = "52:54:00:52:4f:01";
 
 /// Environment variables that select an emulated disk or NIC model in place of virtio, for every machine.
 const DISK_VARIABLE: &str = "RAYOS_DISK";
@@ -85,10 +85,10 @@ impl Device {
 
     /// Creates the device for a machine's first NIC, attached to QEMU's user network.
     pub fn user_network() -> Self {
-        Device::network("net0", NetBackend::User, HARDWARE_ADDRESS)
+        Device::network("net0", NetBackend::User, DEFAULT_MAC_ADDRESS)
     }
 
-    pub fn model(mut self, model: HardwareModel) -> Self {
+    pub fn with_model(mut self, model: HardwareModel) -> Self {
         self.model = Some(model);
         self
     }
@@ -100,7 +100,7 @@ impl Device {
     }
 
     /// Enables or disables a virtio feature bit. `name` is QEMU's property for it, such as `mrg_rxbuf`.
-    pub fn feature(self, name: &str, is_offered: bool) -> Self {
+    pub fn with_feature(self, name: &str, is_offered: bool) -> Self {
         self.with_property(&format!("{name}={}", if is_offered { "on" } else { "off" }))
     }
 
@@ -324,7 +324,7 @@ impl HardwareModel {
     }
 
     /// Whether the installed QEMU supports this model; `igb` needs version 8.
-    pub fn is_emulated(self) -> bool {
+    pub fn is_supported(self) -> bool {
         let mut qemu = Command::new(super::PROGRAM);
         process::checked_output(qemu.args(["-device", "help"]), Duration::from_secs(30))
             .is_ok_and(|it| it.contains(&format!("name \"{}\"", self.device)))
@@ -377,7 +377,7 @@ mod tests {
         Device::network(
             "net0",
             NetBackend::Tap("tap3".to_string()),
-            HARDWARE_ADDRESS,
+            DEFAULT_MAC_ADDRESS,
         )
     }
 
@@ -403,8 +403,8 @@ mod tests {
     #[test]
     fn a_feature_bit_is_offered_or_withheld() {
         let device = tap()
-            .feature("mrg_rxbuf", false)
-            .feature("guest_uso4", true);
+            .with_feature("mrg_rxbuf", false)
+            .with_feature("guest_uso4", true);
         let line = line(&device, Platform::Q35);
         assert!(line.contains("mrg_rxbuf=off,guest_uso4=on"), "{line}");
         let again = device.plug_arguments(Platform::Q35);

@@ -37,7 +37,7 @@ impl fmt::Display for PortForward {
 /// Forwards the default ports, or free ones if those are taken. Forwards nothing if the machine is not on QEMU's user
 /// network.
 pub fn open(machine: &mut Machine, shape: &QemuConfig) -> anyhow::Result<Vec<PortForward>> {
-    if user_network(shape).is_none() {
+    if user_network_backend(shape).is_none() {
         return Ok(Vec::new());
     }
     DEFAULT_PORTS
@@ -53,12 +53,12 @@ pub fn open_preferred(
     mut host_port: u16,
     guest_port: u16,
 ) -> anyhow::Result<PortForward> {
-    let backend =
-        user_network(shape).context("the machine is not connected to QEMU's user network")?;
+    let backend = user_network_backend(shape)
+        .context("the machine is not connected to QEMU's user network")?;
     let mut maybe_add = |protocol: &str, host_port: u16| {
         let line = format!("hostfwd_add {backend} {protocol}:127.0.0.1:{host_port}-:{guest_port}");
         // QEMU's text monitor prints nothing on success.
-        anyhow::Ok(machine.qmp().monitor(&line)?.trim().is_empty())
+        anyhow::Ok(machine.qmp().run_monitor_command(&line)?.trim().is_empty())
     };
     for _ in 0..ATTEMPTS_MAX {
         if maybe_add("tcp", host_port)? {
@@ -86,7 +86,7 @@ pub fn open_free(
 }
 
 /// The backend name of the device on QEMU's user network.
-pub fn user_network(shape: &QemuConfig) -> Option<String> {
+pub fn user_network_backend(shape: &QemuConfig) -> Option<String> {
     let mut devices = shape.virtio.iter();
     let network = devices.find(|device| {
         matches!(

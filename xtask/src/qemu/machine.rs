@@ -32,7 +32,7 @@ const DEBUG_EXIT_FAILURE: i32 = 0x11;
 
 /// How a QEMU process ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Exit {
+pub enum ExitKind {
     Success,
     Failed,
     /// QEMU ended without a power-off or an exit request from the kernel. Holds QEMU's messages.
@@ -42,7 +42,7 @@ pub enum Exit {
 /// How a machine stopped, as reported by QEMU.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MachineExit {
-    pub exit: Exit,
+    pub exit: ExitKind,
     /// QEMU's shutdown reason, such as `guest-shutdown`, `guest-reset` or `host-qmp-quit`.
     pub reason: Option<String>,
 }
@@ -157,7 +157,7 @@ impl Machine {
     }
 
     /// The directory that holds the machine's sockets. It is removed when the machine is dropped.
-    pub fn scratch(&self) -> &Path {
+    pub fn scratch_dir(&self) -> &Path {
         self.scratch.path()
     }
 
@@ -228,13 +228,13 @@ fn accept(
     }
 }
 
-fn exit_of(status: ExitStatus, stderr: &str) -> Exit {
+fn exit_of(status: ExitStatus, stderr: &str) -> ExitKind {
     const SUCCESS: i32 = DEBUG_EXIT_SUCCESS << 1 | 1;
     const FAILURE: i32 = DEBUG_EXIT_FAILURE << 1 | 1;
     match status.code() {
-        Some(0 | SUCCESS) => Exit::Success,
-        Some(FAILURE) => Exit::Failed,
-        _ => Exit::Unknown(format!("{}: {stderr}", process::describe_exit(status))),
+        Some(0 | SUCCESS) => ExitKind::Success,
+        Some(FAILURE) => ExitKind::Failed,
+        _ => ExitKind::Unknown(format!("{}: {stderr}", process::describe_exit(status))),
     }
 }
 
@@ -256,13 +256,13 @@ mod tests {
     #[test]
     fn exit_statuses_are_classified() {
         let exit = |code: i32| exit_of(ExitStatus::from_raw(code << 8), "why");
-        assert_eq!(exit(0), Exit::Success);
-        assert_eq!(exit(33), Exit::Success);
-        assert_eq!(exit(35), Exit::Failed);
-        assert_eq!(exit(1), Exit::Unknown("exit status 1: why".to_string()));
+        assert_eq!(exit(0), ExitKind::Success);
+        assert_eq!(exit(33), ExitKind::Success);
+        assert_eq!(exit(35), ExitKind::Failed);
+        assert_eq!(exit(1), ExitKind::Unknown("exit status 1: why".to_string()));
         assert_eq!(
             exit_of(ExitStatus::from_raw(9), "why"),
-            Exit::Unknown("signal 9: why".to_string())
+            ExitKind::Unknown("signal 9: why".to_string())
         );
     }
 }

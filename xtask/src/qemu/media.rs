@@ -23,7 +23,7 @@ const FIRMWARE: &[(&str, &str)] = &[
 ];
 
 /// Returns the paths of OVMF's code and variable store template, or `None` if OVMF is not installed.
-pub fn firmware() -> Option<(&'static Path, &'static Path)> {
+pub fn ovmf_paths() -> Option<(&'static Path, &'static Path)> {
     FIRMWARE
         .iter()
         .map(|(code, variables)| (Path::new(*code), Path::new(*variables)))
@@ -43,7 +43,7 @@ pub enum BootSource {
 impl BootSource {
     /// Prepares the boot source for running `kernel` on the machine described by `shape`.
     pub fn prepare(shape: &QemuConfig, kernel: &Path) -> anyhow::Result<BootSource> {
-        let images = || image::for_boot(kernel, &shape.command_line);
+        let images = || image::build_with_settings(kernel, &shape.command_line);
         Ok(match shape.boot {
             Boot::Pvh => BootSource::Kernel(kernel.to_path_buf()),
             Boot::Bios => BootSource::Image(images()?.bios),
@@ -59,7 +59,7 @@ impl BootSource {
             BootSource::Installed => Vec::new(),
         };
         if shape.boot == Boot::Uefi {
-            let (code, template) = firmware().ok_or_else(|| {
+            let (code, template) = ovmf_paths().ok_or_else(|| {
                 UserError(
                     "no UEFI firmware is installed; `cargo xtask doctor --install` installs ovmf"
                         .to_string(),

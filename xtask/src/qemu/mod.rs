@@ -9,11 +9,11 @@ mod qmp;
 mod shape;
 pub mod tpm;
 
-pub use machine::{Exit, Machine, MachineExit};
-pub use media::{BootSource, firmware};
+pub use machine::{ExitKind, Machine, MachineExit};
+pub use media::{BootSource, ovmf_paths};
 pub use qmp::Qmp;
 pub(crate) use qmp::is_retryable;
-pub use shape::{Boot, Display, Medium, Platform, QemuConfig, UEFI_MIN_MIB, can_use_kvm};
+pub use shape::{Boot, BootMedium, Display, Platform, QemuConfig, UEFI_MIN_MIB, can_use_kvm};
 pub use tpm::{Swtpm, TpmInterface};
 
 /// The name of the QEMU executable.

@@ -21,7 +21,7 @@ pub struct PersistentDisk {
 }
 
 /// Locks the first free image in `directory`, creating it if necessary.
-pub fn lock_free_image(directory: &Path) -> anyhow::Result<PersistentDisk> {
+pub fn lock_unused_image(directory: &Path) -> anyhow::Result<PersistentDisk> {
     let Some((number, lock)) = take_number(directory, "disk")? else {
         bail!(
             "all {IMAGES_MAX} disk images in {} are in use; name one with --disk FILE",
@@ -66,21 +66,21 @@ mod tests {
     #[test]
     fn two_machines_get_two_images_and_a_later_one_the_first_again() {
         let scratch = TempDir::new().unwrap();
-        let first = lock_free_image(scratch.path()).unwrap();
-        let second = lock_free_image(scratch.path()).unwrap();
+        let first = lock_unused_image(scratch.path()).unwrap();
+        let second = lock_unused_image(scratch.path()).unwrap();
         assert_ne!(first.image, second.image);
         assert_eq!(fs::metadata(&first.image).unwrap().len(), IMAGE_BYTES);
         let image = first.image.clone();
         drop(first);
-        assert_eq!(lock_free_image(scratch.path()).unwrap().image, image);
+        assert_eq!(lock_unused_image(scratch.path()).unwrap().image, image);
     }
 
     #[test]
     fn what_was_written_is_still_there() {
         let scratch = TempDir::new().unwrap();
-        let image = lock_free_image(scratch.path()).unwrap().image;
+        let image = lock_unused_image(scratch.path()).unwrap().image;
         fs::write(&image, b"kept").unwrap();
-        let image = lock_free_image(scratch.path()).unwrap().image;
+        let image = lock_unused_image(scratch.path()).unwrap().image;
         assert_eq!(&fs::read(&image).unwrap()[..4], b"kept");
     }
 }

@@ -46,7 +46,7 @@ impl Qmp {
     }
 
     /// Runs a command in QEMU's text monitor (HMP) and returns its output.
-    pub fn monitor(&mut self, line: &str) -> anyhow::Result<String> {
+    pub fn run_monitor_command(&mut self, line: &str) -> anyhow::Result<String> {
         let output = self.execute("human-monitor-command", json!({ "command-line": line }))?;
         Ok(serde_json::from_value(output)?)
     }

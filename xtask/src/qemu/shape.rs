@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::devices::{Device, DeviceKind};
 use super::tpm::{TpmDevice, TpmInterface};
-use crate::kernel::Build;
+use crate::kernel::BuildProfile;
 
 /// The minimum memory for a UEFI boot. The firmware and the loader's copy of the kernel both need extra memory.
 pub const UEFI_MIN_MIB: u32 = 80;
@@ -33,7 +33,7 @@ pub enum Boot {
 
 /// How a boot image is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Medium {
+pub enum BootMedium {
     Ide,
     /// A stick on an xHCI controller, as on real hardware.
     UsbStorage,
@@ -53,10 +53,10 @@ pub enum Display {
 /// The configuration of a machine.
 #[derive(Clone, Debug)]
 pub struct QemuConfig {
-    pub build: Build,
+    pub build: BuildProfile,
     pub platform: Platform,
     pub boot: Boot,
-    pub medium: Medium,
+    pub medium: BootMedium,
     pub display: Display,
     pub cores: u32,
     pub memory_mib: u32,
@@ -84,10 +84,10 @@ impl QemuConfig {
     /// The default machine, with two cores and 256 MiB. It has a screen if the boot path needs one.
     pub fn new(boot: Boot) -> Self {
         QemuConfig {
-            build: Build::Release,
+            build: BuildProfile::Release,
             platform: Platform::Q35,
             boot,
-            medium: Medium::Ide,
+            medium: BootMedium::Ide,
             // The boot loader's BIOS stage hangs without a card to query for a video mode.
             display: if boot == Boot::Pvh {
                 Display::Absent
@@ -114,7 +114,7 @@ impl QemuConfig {
         self
     }
 
-    pub fn medium(mut self, medium: Medium) -> Self {
+    pub fn medium(mut self, medium: BootMedium) -> Self {
         self.medium = medium;
         self
     }
@@ -150,7 +150,7 @@ impl QemuConfig {
 
     /// Lets the dashboard work without a token, unless the user's settings might configure access control. Use only for
     /// machines that no other host can reach.
-    pub fn with_open_api(self) -> Self {
+    pub fn without_api_auth(self) -> Self {
         let keys = ["api", "token", "hosts", "cloud"];
         match self.initrd.is_some() || keys.iter().any(|key| self.has_setting(key)) {
             true => self,
@@ -305,8 +305,8 @@ impl QemuConfig {
         let drive = with_file("if=none,id=boot,format=raw,snapshot=on", "file", image);
         arguments.add(["-drive", &drive]);
         match self.medium {
-            Medium::Ide => arguments.add(["-device", "ide-hd,drive=boot,bootindex=0"]),
-            Medium::UsbStorage => arguments.add([
+            BootMedium::Ide => arguments.add(["-device", "ide-hd,drive=boot,bootindex=0"]),
+            BootMedium::UsbStorage => arguments.add([
                 "-device",
                 "qemu-xhci,id=usb",
                 "-device",
@@ -412,7 +412,7 @@ mod tests {
 
     #[test]
     fn an_image_can_be_a_stick_and_is_never_written() {
-        let shape = QemuConfig::new(Boot::Uefi).medium(Medium::UsbStorage);
+        let shape = QemuConfig::new(Boot::Uefi).medium(BootMedium::UsbStorage);
         let line = line(&shape.image_arguments(Path::new("/a,b.img")));
         assert!(line.contains("snapshot=on,file=/a,,b.img"), "{line}");
         assert!(

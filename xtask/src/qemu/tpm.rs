@@ -190,7 +190,7 @@ fn option(before: &str, path: &Path) -> anyhow::Result<String> {
 }
 
 /// Locks the first TPM state in `directory` that no running machine uses.
-pub fn lock_free_state(directory: &Path) -> anyhow::Result<(PathBuf, std::sync::Arc<File>)> {
+pub fn lock_unused_state(directory: &Path) -> anyhow::Result<(PathBuf, std::sync::Arc<File>)> {
     match persistent_disk::take_number(directory, "tpm")? {
         Some((number, lock)) => Ok((directory.join(number.to_string()), lock)),
         None => bail!(
@@ -240,11 +240,11 @@ mod tests {
     #[test]
     fn a_state_belongs_to_one_machine_at_a_time() {
         let scratch = TempDir::new().unwrap();
-        let first = lock_free_state(scratch.path()).unwrap();
-        let second = lock_free_state(scratch.path()).unwrap();
+        let first = lock_unused_state(scratch.path()).unwrap();
+        let second = lock_unused_state(scratch.path()).unwrap();
         assert_ne!(first.0, second.0);
         let path = first.0.clone();
         drop(first);
-        assert_eq!(lock_free_state(scratch.path()).unwrap().0, path);
+        assert_eq!(lock_unused_state(scratch.path()).unwrap().0, path);
     }
 }

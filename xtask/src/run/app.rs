@@ -108,7 +108,7 @@ fn command_line(ports: &[u16], arguments: &[String]) -> anyhow::Result<String> {
 }
 
 fn blank_disk() -> anyhow::Result<persistent_disk::PersistentDisk> {
-    let disk = persistent_disk::lock_free_image(&workspace::cache().join("app-disks"))?;
+    let disk = persistent_disk::lock_unused_image(&workspace::cache_root().join("app-disks"))?;
     File::create(&disk.image)?.set_len(DISK_BYTES)?;
     Ok(disk)
 }

@@ -13,7 +13,7 @@ use anyhow::{Context, bail};
 
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
-use crate::kernel::{self, Build};
+use crate::kernel::{self, BuildProfile};
 use crate::outcome::UserError;
 use crate::qemu::devices::DeviceKind;
 use crate::qemu::{
@@ -72,19 +72,19 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         None => options.shape.machine_with_devices()?,
     }
     .allow_reboot();
-    if forward::user_network(&shape).is_some() {
-        shape = shape.with_open_api();
+    if forward::user_network_backend(&shape).is_some() {
+        shape = shape.without_api_auth();
     }
     if let Some(file) = &options.ssh {
-        shape = shape.setting(&ssh::setting(file.as_deref())?);
+        shape = shape.setting(&ssh::authorized_key_setting(file.as_deref())?);
     }
     if options.gdb {
-        shape.build = Build::Gdb;
+        shape.build = BuildProfile::Gdb;
     }
     if kernel::is_stale(shape.build) {
         doctor::ensure_installed(&[Purpose::Build])?;
     }
-    let kernel = kernel::ensure(shape.build)?;
+    let kernel = kernel::ensure_built(shape.build)?;
     if options.display {
         check_window(&shape)?;
         shape = shape.display(Display::Window);
@@ -129,7 +129,7 @@ fn with_guest(mut options: MachineOptions, directory: &Path) -> anyhow::Result<Q
         "storage create guest block 256M",
         "vm create guest kernel=vmlinuz initrd=initrd mem=192 disk=guest net=eth0 display=1024x768",
     ];
-    let disk = persistent_disk::lock_free_image(&workspace::cache().join("guest-disks"))?;
+    let disk = persistent_disk::lock_unused_image(&workspace::cache_root().join("guest-disks"))?;
     guest::make_disk(
         &disk.image,
         guest::DISK_BYTES,
@@ -150,7 +150,7 @@ pub fn print_machine_details(machine: &Machine, shape: &QemuConfig) {
     for device in &shape.virtio {
         match &device.role {
             DeviceKind::Console => {
-                let socket = machine.scratch().join(&device.name);
+                let socket = machine.scratch_dir().join(&device.name);
                 eprintln!("{}: unix socket {}", device.name, socket.display());
             }
             DeviceKind::Disk(path) => eprintln!("{}: {}", device.name, path.display()),

@@ -7,7 +7,7 @@
 
 use crate::deadline::Deadline;
 use crate::outcome::Outcome;
-use crate::qemu::{Exit, Machine, is_retryable};
+use crate::qemu::{ExitKind, Machine, is_retryable};
 use crate::session::PROMPT;
 use anyhow::{Context, anyhow};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -187,10 +187,12 @@ pub fn attach_terminal(mut machine: Machine, waits_for_prompt: bool) -> anyhow::
         End::Machine => {
             let ending = machine.wait(Deadline::after(END_TIMEOUT))?;
             match ending.map(|ending| ending.exit) {
-                Some(Exit::Success) if traffic.has_panicked && is_scripted => Ok(Outcome::Crashed),
-                Some(Exit::Success) => Ok(Outcome::Success),
-                Some(Exit::Failed) => Ok(Outcome::Crashed),
-                Some(Exit::Unknown(status)) => Err(anyhow!("QEMU ended with {status}")),
+                Some(ExitKind::Success) if traffic.has_panicked && is_scripted => {
+                    Ok(Outcome::Crashed)
+                }
+                Some(ExitKind::Success) => Ok(Outcome::Success),
+                Some(ExitKind::Failed) => Ok(Outcome::Crashed),
+                Some(ExitKind::Unknown(status)) => Err(anyhow!("QEMU ended with {status}")),
                 None => Err(anyhow!(
                     "QEMU closed the serial line and still runs; it is ended"
                 )),

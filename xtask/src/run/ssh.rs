@@ -12,7 +12,7 @@ pub const PORTS: (u16, u16) = (2222, 22);
 const USUAL_FILES: [&str; 3] = ["id_ed25519.pub", "id_ecdsa.pub", "id_rsa.pub"];
 
 /// Returns the kernel setting that authorises the public key in `file`. Without a file, the user's own key is used.
-pub fn setting(file: Option<&Path>) -> anyhow::Result<String> {
+pub fn authorized_key_setting(file: Option<&Path>) -> anyhow::Result<String> {
     let own = || {
         let directory = PathBuf::from(std::env::var_os("HOME")?).join(".ssh");
         let mut files = USUAL_FILES.iter().map(|name| directory.join(name));

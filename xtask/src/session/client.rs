@@ -4,7 +4,7 @@ use super::framing::{Decoder, Event};
 use super::line::{Received, SerialLine};
 use crate::deadline::Deadline;
 use crate::outcome::{Outcome, UserError};
-use crate::qemu::{Boot, Exit, Machine, MachineExit, QemuConfig};
+use crate::qemu::{Boot, ExitKind, Machine, MachineExit, QemuConfig};
 use std::collections::VecDeque;
 use std::fmt;
 use std::path::Path;
@@ -65,11 +65,11 @@ impl Session {
         } else {
             shape.clone().setting("shell=framed")
         };
-        SerialLine::boot(&shape, timeout).map(Session::over)
+        SerialLine::boot(&shape, timeout).map(Session::from_line)
     }
 
     /// Creates a session on `line`, without waiting for the shell to be ready.
-    pub fn over(line: SerialLine) -> Session {
+    pub fn from_line(line: SerialLine) -> Session {
         Session {
             line,
             decoder: Decoder::default(),
@@ -155,7 +155,7 @@ impl Session {
     }
 
     /// The log file of all received bytes.
-    pub fn serial_log(&self) -> &Path {
+    pub fn serial_log_path(&self) -> &Path {
         self.line.log_path()
     }
 
@@ -301,9 +301,9 @@ impl fmt::Display for SessionError {
             SessionError::Ended(MachineExit { exit, reason }) => match (reason.as_deref(), exit) {
                 (Some("guest-reset"), _) => f.write_str("the kernel reset the machine"),
                 (Some("guest-shutdown"), _) => f.write_str("the machine powered off"),
-                (_, Exit::Success) => f.write_str("QEMU ended"),
-                (_, Exit::Failed) => f.write_str("the kernel ended QEMU with its failure code"),
-                (_, Exit::Unknown(status)) => write!(f, "QEMU ended with {status}"),
+                (_, ExitKind::Success) => f.write_str("QEMU ended"),
+                (_, ExitKind::Failed) => f.write_str("the kernel ended QEMU with its failure code"),
+                (_, ExitKind::Unknown(status)) => write!(f, "QEMU ended with {status}"),
             },
             SessionError::TimedOut { waiting_for, after } => {
                 write!(f, "no {waiting_for} within {:.1} s", after.as_secs_f64())
@@ -351,7 +351,10 @@ mod tests {
             }
             received
         });
-        (Session::over(SerialLine::over(ours).unwrap()), thread)
+        (
+            Session::from_line(SerialLine::from_stream(ours).unwrap()),
+            thread,
+        )
     }
 
     fn expected(output: &str, ok: bool) -> Answer {
@@ -444,7 +447,7 @@ mod tests {
     #[test]
     fn a_silent_peer_costs_the_time_it_was_given() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
-        let mut session = Session::over(SerialLine::over(ours).unwrap());
+        let mut session = Session::from_line(SerialLine::from_stream(ours).unwrap());
         let failure = session.run_within("version", SHORT_TIMEOUT).unwrap_err();
         assert_eq!(failure.to_string(), "no prompt within 0.1 s");
         assert_eq!(failure.outcome(), crate::outcome::Outcome::TimedOut);
@@ -453,7 +456,7 @@ mod tests {
     #[test]
     fn an_answer_after_its_time_is_not_taken_for_the_next_one() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
-        let mut session = Session::over(SerialLine::over(ours).unwrap());
+        let mut session = Session::from_line(SerialLine::from_stream(ours).unwrap());
         theirs.write_all(b"\x05").unwrap();
         assert!(matches!(
             session.run_within("slow", SHORT_TIMEOUT),
@@ -494,7 +497,7 @@ mod tests {
         let (mut session, _thread) = peer(b"boot\n\x05", &[b"\x02a\n\x030"], 1000);
         session.run("x").unwrap();
         assert_eq!(
-            std::fs::read(session.serial_log()).unwrap(),
+            std::fs::read(session.serial_log_path()).unwrap(),
             b"boot\n\x05\x02a\n\x030"
         );
     }

@@ -11,7 +11,7 @@ use anyhow::Context;
 use super::client::SessionError;
 use super::client::timed_out;
 use crate::deadline::Deadline;
-use crate::qemu::{BootSource, Exit, Machine, MachineExit, QemuConfig, is_retryable};
+use crate::qemu::{BootSource, ExitKind, Machine, MachineExit, QemuConfig, is_retryable};
 use crate::{kernel, workspace};
 
 /// Time allowed for QEMU to exit after the serial line closes.
@@ -45,24 +45,24 @@ impl SerialLine {
             return Err(SessionError::Unusable(problem));
         }
         let start = || {
-            let kernel = kernel::ensure(shape.build)?;
+            let kernel = kernel::ensure_built(shape.build)?;
             let payload = BootSource::prepare(shape, &kernel)?;
-            SerialLine::to_machine(Machine::start(shape, &payload, Deadline::after(timeout))?)
+            SerialLine::from_machine(Machine::start(shape, &payload, Deadline::after(timeout))?)
         };
         start().map_err(|error: anyhow::Error| SessionError::from_start_error(&error))
     }
 
-    pub fn to_machine(mut machine: Machine) -> anyhow::Result<SerialLine> {
+    pub fn from_machine(mut machine: Machine) -> anyhow::Result<SerialLine> {
         let stream = machine
             .take_serial()
             .context("the machine's serial line is in use")?;
-        let mut line = SerialLine::over(stream)?;
+        let mut line = SerialLine::from_stream(stream)?;
         line.machine = Some(machine);
         Ok(line)
     }
 
     /// Wraps a stream to any peer that speaks the kernel's serial protocol.
-    pub fn over(stream: UnixStream) -> anyhow::Result<SerialLine> {
+    pub fn from_stream(stream: UnixStream) -> anyhow::Result<SerialLine> {
         let log_path =
             workspace::new_serial_log().context("cannot create the serial log's directory")?;
         let log = File::create(&log_path)
@@ -134,7 +134,7 @@ impl SerialLine {
     /// Returns how the peer terminated, after the line has closed.
     pub fn wait_for_exit(&mut self) -> MachineExit {
         let unknown = |what: &str| MachineExit {
-            exit: Exit::Unknown(what.to_string()),
+            exit: ExitKind::Unknown(what.to_string()),
             reason: None,
         };
         let Some(machine) = &mut self.machine else {

@@ -25,10 +25,10 @@ pub struct Terminal {
 impl Terminal {
     /// Starts a machine with an interactive shell, without waiting for its prompt.
     pub fn boot(shape: &QemuConfig, timeout: Duration) -> Result<Terminal, SessionError> {
-        SerialLine::boot(shape, timeout).map(Terminal::over)
+        SerialLine::boot(shape, timeout).map(Terminal::from_line)
     }
 
-    pub fn over(line: SerialLine) -> Terminal {
+    pub fn from_line(line: SerialLine) -> Terminal {
         Terminal {
             line,
             unread: Vec::new(),
@@ -91,7 +91,7 @@ impl Terminal {
         String::from_utf8_lossy(&self.unread).into_owned()
     }
 
-    pub fn serial_log(&self) -> &Path {
+    pub fn serial_log_path(&self) -> &Path {
         self.line.log_path()
     }
 
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn text_is_found_across_the_cuts_between_bytes() {
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let mut terminal = Terminal::over(SerialLine::over(ours).unwrap());
+        let mut terminal = Terminal::from_line(SerialLine::from_stream(ours).unwrap());
         let thread = std::thread::spawn(move || {
             for byte in b"boot\nrayos> hello\nrayos> rest" {
                 (&theirs).write_all(&[*byte]).unwrap();
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn a_large_send_drains_output_meanwhile() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
-        let mut terminal = Terminal::over(SerialLine::over(ours).unwrap());
+        let mut terminal = Terminal::from_line(SerialLine::from_stream(ours).unwrap());
         let echo = std::thread::spawn(move || {
             std::io::copy(&mut theirs.try_clone().unwrap(), &mut theirs).unwrap()
         });
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn waiting_for_the_end_buffers_the_final_output() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
-        let mut terminal = Terminal::over(SerialLine::over(ours).unwrap());
+        let mut terminal = Terminal::from_line(SerialLine::from_stream(ours).unwrap());
         assert!(terminal.wait_for_exit(Duration::from_millis(50)).is_err());
         theirs.write_all(b"bye").unwrap();
         drop(theirs);
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn text_that_does_not_come_is_named() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
-        let mut terminal = Terminal::over(SerialLine::over(ours).unwrap());
+        let mut terminal = Terminal::from_line(SerialLine::from_stream(ours).unwrap());
         let failure = terminal
             .expect("login", Duration::from_millis(50))
             .unwrap_err();

@@ -17,12 +17,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 
 use crate::doctor::{self, Purpose};
-use crate::kernel::{self, Build};
+use crate::kernel::{self, BuildProfile};
 use crate::outcome::{Outcome, UserError};
 use crate::{compile, delegate, guest, image, workspace};
 use nextest::{Nextest, Test};
 use results::Results;
-use selection::{MACHINE_TESTS, Selection};
+use selection::{QEMU_TESTS_PACKAGE, Selection};
 
 /// The environment variable that makes tests run their long form.
 pub const LONG_VARIABLE: &str = "RAYOS_LONG";
@@ -72,10 +72,10 @@ pub struct Options {
 }
 
 impl Options {
-    fn build(&self) -> Build {
+    fn build(&self) -> BuildProfile {
         match self.release || self.interop {
-            true => Build::Release,
-            false => Build::Quick,
+            true => BuildProfile::Release,
+            false => BuildProfile::Quick,
         }
     }
 
@@ -105,7 +105,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         options.provide_tools()?;
         // Run the builds in parallel, because each compilation of the kernel uses only one core for its first minute.
         let (tests, built) = thread::scope(|scope| {
-            let built = scope.spawn(|| kernel::ensure(options.build()));
+            let built = scope.spawn(|| kernel::ensure_built(options.build()));
             (selected(&nextest, options), built.join())
         });
         built.unwrap_or_else(|panic| resume_unwind(panic))?;
@@ -113,7 +113,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     } else {
         selected(&nextest, options)?
     };
-    if tests.iter().any(|test| test.package == MACHINE_TESTS) {
+    if tests.iter().any(|test| test.package == QEMU_TESTS_PACKAGE) {
         nextest.env(kernel::KERNEL_VARIABLE, prepare_machines(options)?);
     } else if options.interop {
         options.provide_tools()?;
@@ -127,21 +127,21 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         // Run one more test than there are cores, because machine tests often sit waiting for a kernel timer.
         nextest.env(THREADS_VARIABLE, (cores() + 1).to_string());
     }
-    let skip_log = workspace::cache().join("skipped.txt");
-    fs::create_dir_all(workspace::cache())?;
+    let skip_log = workspace::cache_root().join("skipped.txt");
+    fs::create_dir_all(workspace::cache_root())?;
     fs::write(&skip_log, "")?;
     nextest.env(SKIP_LOG_VARIABLE, &skip_log);
 
     let history = match options.long {
-        true => workspace::cache().join("test-times-long.json"),
-        false => workspace::cache().join("test-times.json"),
+        true => workspace::cache_root().join("test-times-long.json"),
+        false => workspace::cache_root().join("test-times.json"),
     };
     let mut results = Results::new(&tests, &history);
-    let junit_report = Nextest::junit_report(options.long);
+    let junit_report = Nextest::junit_report_path(options.long);
     // Remove the old report, so that it is not mistaken for the result of an aborted run.
     let _ = fs::remove_file(&junit_report);
     let is_success = nextest.run(&mut results, options.long)? && results.have_all_passed();
-    results.save(&history)?;
+    results.save_timings(&history)?;
     let skipped = fs::read_to_string(&skip_log)?.lines().count();
     if skipped > 0 {
         println!("{skipped} cases were skipped; see {}", skip_log.display());
@@ -176,20 +176,20 @@ fn selected(nextest: &Nextest, options: &Options) -> anyhow::Result<Vec<Test>> {
 /// Prebuilds everything that would take minutes inside a test and so look like a hang. Returns the kernel's path.
 fn prepare_machines(options: &Options) -> anyhow::Result<PathBuf> {
     options.provide_tools()?;
-    let kernel = kernel::ensure(options.build())?;
+    let kernel = kernel::ensure_built(options.build())?;
     if options.filters.is_empty() {
         // Prebuild these only in an unfiltered run; the few tests that need them also build them on demand.
-        guest::build_program()?;
+        guest::build_small_guest()?;
         if options.interop {
-            image::prepare()?;
+            image::prepare_builder()?;
             compile::host_compiler()?;
         }
     } else {
         // Build these programs explicitly, because the selected packages may not include them.
-        delegate::prepare(delegate::VERIFY)?;
-        delegate::prepare(delegate::SIM)?;
+        delegate::build_package(delegate::VERIFY)?;
+        delegate::build_package(delegate::SIM)?;
         if options.interop {
-            delegate::prepare(delegate::ATTEST)?;
+            delegate::build_package(delegate::ATTEST)?;
         }
     }
     Ok(kernel)

@@ -106,7 +106,7 @@ impl<'a> Nextest<'a> {
     }
 
     /// Where [`Nextest::run`] leaves its JUnit XML. nextest does not follow `CARGO_TARGET_DIR` here.
-    pub fn junit_report(is_long: bool) -> PathBuf {
+    pub fn junit_report_path(is_long: bool) -> PathBuf {
         let store = workspace::root().join("target/nextest");
         store.join(profile(is_long)).join("junit.xml")
     }

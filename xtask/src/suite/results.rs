@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 
 use super::nextest::Test;
-use super::selection::MACHINE_TESTS;
+use super::selection::QEMU_TESTS_PACKAGE;
 use crate::progress::format_duration;
 
 const SLOWEST_SHOWN: usize = 10;
@@ -59,7 +59,7 @@ impl Results {
     }
 
     /// Keeps the times for the next run's estimate.
-    pub fn save(&self, history: &Path) -> anyhow::Result<()> {
+    pub fn save_timings(&self, history: &Path) -> anyhow::Result<()> {
         fs::write(history, serde_json::to_string_pretty(&self.history)?)
             .with_context(|| format!("cannot write {}", history.display()))
     }
@@ -106,8 +106,8 @@ impl Results {
 /// Returns a default duration for a test that has no recorded time.
 fn typical_seconds(test: &Test) -> f64 {
     match test.package.as_str() {
-        MACHINE_TESTS if test.is_interop() => 15.0,
-        MACHINE_TESTS => 5.0,
+        QEMU_TESTS_PACKAGE if test.is_interop() => 15.0,
+        QEMU_TESTS_PACKAGE => 5.0,
         "rayos-sim" => 0.7,
         _ => 0.05,
     }
@@ -151,7 +151,7 @@ mod tests {
         assert_eq!(first.status(Duration::ZERO), "0/1, about 0:00 left");
         let time = Duration::from_secs_f64(90.5 * crate::suite::cores() as f64);
         first.record(tests[0].clone(), true, time);
-        first.save(&history).unwrap();
+        first.save_timings(&history).unwrap();
         let second = Results::new(&tests, &history);
         assert_eq!(second.status(Duration::ZERO), "0/1, about 1:30 left");
     }

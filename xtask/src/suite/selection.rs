@@ -11,14 +11,14 @@ use crate::outcome::UserError;
 use crate::{kernel, workspace};
 
 /// The package whose tests boot machines.
-pub const MACHINE_TESTS: &str = "rayos-tests";
+pub const QEMU_TESTS_PACKAGE: &str = "rayos-tests";
 
 /// The name and directory of each non-kernel package that has tests.
 const HOST_PACKAGES: &[(&str, &str)] = &[
     ("rayos-fuzz", "crates/fuzz"),
     ("rayos-sim", "crates/sim"),
     ("rayos-testkit", "crates/testkit"),
-    (MACHINE_TESTS, "tests"),
+    (QEMU_TESTS_PACKAGE, "tests"),
     ("xtask", "xtask"),
     ("xtask-attest", "xtask/attest"),
     ("xtask-bench", "xtask/bench"),
@@ -55,7 +55,7 @@ impl Selection {
         let all = packages();
         let candidates = all
             .iter()
-            .filter(|(name, _)| !is_host_only || *name != MACHINE_TESTS);
+            .filter(|(name, _)| !is_host_only || *name != QEMU_TESTS_PACKAGE);
         if filters.is_empty() {
             return Ok(Selection {
                 packages: candidates.map(|(name, _)| name.clone()).collect(),
@@ -147,7 +147,10 @@ mod tests {
     #[test]
     fn an_area_selects_its_module_in_every_package() {
         let net = select("net", false).unwrap();
-        assert_eq!(net.packages, ["rayos-kernel", "rayos-sim", MACHINE_TESTS]);
+        assert_eq!(
+            net.packages,
+            ["rayos-kernel", "rayos-sim", QEMU_TESTS_PACKAGE]
+        );
         assert_eq!(net.filterset, "test(/^net::/)");
         assert_eq!(
             select("net", true).unwrap().packages,

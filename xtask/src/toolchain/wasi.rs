@@ -29,7 +29,7 @@ pub struct WasiToolchain {
 }
 
 /// The compiler's version, if the prerequisites of `WasiToolchain::prepare` are installed.
-pub fn available() -> Option<String> {
+pub fn available_version() -> Option<String> {
     let compiler = installed().or_else(|| Some(debians()?.0))?;
     Some(short(&compiler.version).to_string())
 }

@@ -26,11 +26,11 @@ pub struct Function {
     pub size_bytes: u64,
     pub name: String,
     /// The rows, sorted by address and starting at the function's address. Adjacent rows have different lines.
-    pub rows: Vec<Row>,
+    pub rows: Vec<LineRow>,
 }
 
 /// A row of the line table. The code starting at `address` was compiled from `line`.
-pub struct Row {
+pub struct LineRow {
     pub address: u64,
     pub line: Option<Line>,
 }
@@ -170,9 +170,9 @@ fn rows(
     context: &Context<Slice<'_>>,
     files: &mut Files,
     function: &Function,
-) -> anyhow::Result<Vec<Row>> {
+) -> anyhow::Result<Vec<LineRow>> {
     let end = function.address + function.size_bytes;
-    let mut rows = vec![Row {
+    let mut rows = vec![LineRow {
         address: function.address,
         line: None,
     }];
@@ -181,7 +181,7 @@ fn rows(
         match rows.last_mut() {
             Some(last) if last.line == line => {}
             Some(last) if last.address >= address => last.line = line,
-            _ => rows.push(Row { address, line }),
+            _ => rows.push(LineRow { address, line }),
         }
     }
     Ok(rows)

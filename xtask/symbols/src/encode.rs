@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use anyhow::Context;
 use rayos_symbols::{
-    FILE_BYTES, FUNCTION_BYTES, HEADER_BYTES, MAGIC, VERSION, WAY_BITS, WAY_FILE_BEFORE,
-    WAY_NO_SOURCE, WAY_OTHER_FILE, WAY_SAME_FILE,
+    FILE_ENTRY_BYTES, FUNCTION_ENTRY_BYTES, HEADER_BYTES, MAGIC, ROW_KIND_BITS, ROW_NO_SOURCE,
+    ROW_OTHER_FILE, ROW_PREVIOUS_FILE, ROW_SAME_FILE, VERSION,
 };
 
 use super::collect::{Function, Line, Program};
@@ -36,8 +36,8 @@ pub fn encode(program: &Program) -> anyhow::Result<Vec<u8>> {
     blob.extend(narrow(used_bytes as u64)?.to_le_bytes());
     blob.extend(base.to_le_bytes());
     for count in [
-        functions.len() / FUNCTION_BYTES,
-        files.len() / FILE_BYTES,
+        functions.len() / FUNCTION_ENTRY_BYTES,
+        files.len() / FILE_ENTRY_BYTES,
         row_count,
         records.len(),
     ] {
@@ -61,24 +61,24 @@ fn push_record(
     // The latest line in the current source file, and in the previously used file.
     let (mut here, mut before) = (None::<Line>, None::<Line>);
     for row in &function.rows {
-        let distance = narrow((row.address - address) << WAY_BITS)?;
+        let distance = narrow((row.address - address) << ROW_KIND_BITS)?;
         address = row.address;
         let Some(line) = row.line else {
-            push_varint(records, distance | WAY_NO_SOURCE);
+            push_varint(records, distance | ROW_NO_SOURCE);
             continue;
         };
         match (here, before) {
             (Some(last), _) if last.file == line.file => {
-                push_varint(records, distance | WAY_SAME_FILE);
+                push_varint(records, distance | ROW_SAME_FILE);
                 push_zigzag(records, line.number.wrapping_sub(last.number) as i32);
             }
             (_, Some(last)) if last.file == line.file => {
-                push_varint(records, distance | WAY_FILE_BEFORE);
+                push_varint(records, distance | ROW_PREVIOUS_FILE);
                 push_zigzag(records, line.number.wrapping_sub(last.number) as i32);
                 before = here;
             }
             _ => {
-                push_varint(records, distance | WAY_OTHER_FILE);
+                push_varint(records, distance | ROW_OTHER_FILE);
                 push_varint(records, narrow(line.file as u64)?);
                 push_varint(records, line.number);
                 before = here;

@@ -12,7 +12,7 @@ use rayos_kernel::cluster::notary::NotaryDocument;
 use xtask::outcome::{Outcome, UserError};
 use xtask_attest::bank::{hex, parse_hex};
 use xtask_attest::evidence::EvidenceFiles;
-use xtask_attest::quote::{Key, Quote};
+use xtask_attest::quote::{AttestationKey, Quote};
 
 /// Check certificates of the notary
 #[derive(clap::Args, Debug)]
@@ -48,7 +48,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         quote,
     } = &options.action;
     let text = read(file)?;
-    let document = NotaryDocument::from_output(&text)
+    let document = NotaryDocument::from_shell_output(&text)
         .map_err(|error| UserError(format!("{}: no certificate: {error}", file.display())))?;
     match verify_certificate(&document, ledger.as_deref()) {
         Ok(summary) => {
@@ -92,12 +92,12 @@ fn write_quote(text: &[u8], directory: &Path) -> anyhow::Result<()> {
     };
     let nonce = Quote::parse(&message)?.nonce;
     let nonce = format!("{}\n", hex(nonce));
-    let key = Key::parse(&public)?.pem();
+    let key = AttestationKey::parse(&public)?.pem();
     let files = EvidenceFiles(directory.to_path_buf());
     fs::create_dir_all(directory)
-        .and_then(|()| fs::write(files.message(), &message))
-        .and_then(|()| fs::write(files.signature(), signature))
-        .and_then(|()| fs::write(files.pem(), key))
-        .and_then(|()| fs::write(files.nonce(), nonce))
+        .and_then(|()| fs::write(files.message_path(), &message))
+        .and_then(|()| fs::write(files.signature_path(), signature))
+        .and_then(|()| fs::write(files.pem_path(), key))
+        .and_then(|()| fs::write(files.nonce_path(), nonce))
         .with_context(|| format!("cannot write to {}", directory.display()))
 }

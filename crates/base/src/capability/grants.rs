@@ -95,7 +95,7 @@ impl Grants {
                 subject,
                 capabilities,
             } => self
-                .set_standing(now, by, *subject, *capabilities)
+                .set_standing_capabilities(now, by, *subject, *capabilities)
                 .map(|()| None),
         }
     }
@@ -142,7 +142,7 @@ impl Grants {
     }
 
     /// Sets the subject's standing capabilities, which never expire.
-    pub fn set_standing(
+    pub fn set_standing_capabilities(
         &mut self,
         now: Instant,
         by: Subject,
@@ -210,7 +210,7 @@ impl Grants {
     }
 
     /// Returns the number that the next grant or delegation will be given.
-    pub const fn next_number(&self) -> u64 {
+    pub const fn next_right_number(&self) -> u64 {
         self.next_number
     }
 

@@ -51,7 +51,7 @@ impl<T, const N: usize> Queue<T, N> {
         self.items.is_empty()
     }
 
-    pub fn space(&self) -> usize {
+    pub fn free_space(&self) -> usize {
         N - self.items.len()
     }
 
@@ -85,7 +85,7 @@ impl<const N: usize> Queue<u8, N> {
 
     /// Appends as many bytes as fit and returns their number.
     pub fn push_partial(&mut self, bytes: &[u8]) -> usize {
-        let count = bytes.len().min(self.space());
+        let count = bytes.len().min(self.free_space());
         self.items.extend(bytes[..count].iter().copied());
         self.high_water = self.high_water.max(self.len());
         count

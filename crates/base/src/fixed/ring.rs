@@ -49,7 +49,7 @@ impl<T, const N: usize> Ring<T, N> {
     }
 
     /// The number of items evicted by newer ones.
-    pub const fn dropped(&self) -> u64 {
+    pub const fn dropped_count(&self) -> u64 {
         self.dropped
     }
 }
@@ -72,7 +72,7 @@ mod tests {
             ring.iter().copied().collect::<std::vec::Vec<_>>(),
             [3, 4, 5]
         );
-        assert_eq!((ring.dropped(), ring.newest()), (2, Some(&5)));
+        assert_eq!((ring.dropped_count(), ring.newest()), (2, Some(&5)));
         ring.replace_newest(6);
         assert_eq!((ring.len(), ring.newest()), (3, Some(&6)));
     }

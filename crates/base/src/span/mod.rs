@@ -29,7 +29,7 @@ limits! {
     SPAN_TEXT_BYTES = 48;
     /// Maximum number of traces whose `tracestate` header is stored. The oldest is evicted first.
     TRACE_STATES_MAX = 16;
-    /// Maximum length of a `tracestate` header in bytes, as W3C recommends. Longer values are dropped.
+    /// Maximum length of a `tracestate` header in bytes, the least W3C asks for. Longer values are dropped.
     TRACE_STATE_BYTES = 512;
     /// Maximum number of events per span. Further events are dropped.
     SPAN_EVENTS_MAX = 4;

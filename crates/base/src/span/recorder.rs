@@ -66,7 +66,7 @@ impl OpenSpan {
         self.context
     }
 
-    pub const fn start(&self) -> Instant {
+    pub const fn started_at(&self) -> Instant {
         self.start
     }
 }
@@ -302,7 +302,7 @@ impl SpanRecorder {
     }
 
     /// Returns the ended spans whose sequence number is at least `number`.
-    pub fn ended_from(&self, number: u64) -> impl Iterator<Item = (u64, &Span)> {
+    pub fn ended_spans_from(&self, number: u64) -> impl Iterator<Item = (u64, &Span)> {
         let (first, ended) = self.ended_spans();
         (first..)
             .zip(ended)
@@ -328,11 +328,11 @@ impl SpanRecorder {
     }
 
     /// Sets the current trace context. Outgoing work and log records are attributed to it until the next call.
-    pub const fn set_current(&mut self, context: Option<TraceContext>) {
+    pub const fn set_current_context(&mut self, context: Option<TraceContext>) {
         self.current = context;
     }
 
-    pub const fn current(&self) -> Option<TraceContext> {
+    pub const fn current_context(&self) -> Option<TraceContext> {
         self.current
     }
 

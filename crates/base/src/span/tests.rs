@@ -129,7 +129,7 @@ fn the_newest_spans_are_read_by_number() {
     }
     let (first, _) = spans.ended_spans();
     assert_eq!((first, spans.ended_count()), (3, SPANS_KEPT_MAX as u64 + 3));
-    let from = |number| spans.ended_from(number).map(|(number, _)| number);
+    let from = |number| spans.ended_spans_from(number).map(|(number, _)| number);
     assert_eq!(from(0).next(), Some(3));
     assert_eq!(from(spans.ended_count() - 2).count(), 2);
     assert_eq!(from(spans.ended_count()).count(), 0);
@@ -150,10 +150,10 @@ fn tracestate_is_propagated() {
 fn log_records_get_the_current_trace_if_it_is_sampled() {
     let mut spans = sampling(100);
     let open = spans.begin_request(at(0), "GET", None);
-    spans.set_current(Some(open.context()));
+    spans.set_current_context(Some(open.context()));
     assert_eq!(spans.sampled_trace_id(), Some(open.context().trace));
     spans.sampler.set_percent(0);
     let other = spans.begin_request(at(0), "GET", None);
-    spans.set_current(Some(other.context()));
+    spans.set_current_context(Some(other.context()));
     assert_eq!(spans.sampled_trace_id(), None);
 }

@@ -194,7 +194,7 @@ impl BlockQueue {
     }
 
     /// Handles a completion from the disk.
-    pub fn on_done(&mut self, now: Instant, done: DiskCompletion) {
+    pub fn on_completion(&mut self, now: Instant, done: DiskCompletion) {
         let index = usize::try_from(done.request.tag).unwrap_or(usize::MAX);
         let entry = self.transfers.get_mut(index);
         let Some(transfer) = entry.and_then(Option::take) else {

@@ -37,12 +37,12 @@ const REAL_TIME_GRACE: Duration = Duration::from_millis(50);
 const CLASSES: usize = IoPriority::CLASSES.len();
 
 #[derive(Default)]
-pub struct Deadline {
+pub struct DeadlineScheduler {
     table: WaitingTable,
     batches: Batches,
 }
 
-impl IoScheduler for Deadline {
+impl IoScheduler for DeadlineScheduler {
     fn add(&mut self, _: Instant, waiting: WaitingIo) {
         self.table.add(waiting);
         self.batches.add(&waiting);
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn an_expired_request_goes_before_a_near_one() {
-        let mut scheduler = Deadline::default();
+        let mut scheduler = DeadlineScheduler::default();
         scheduler.add(at(0), read(0, 900_000));
         for slot in 1..100 {
             scheduler.add(at(1), read(slot, u64::from(slot) * 10));
@@ -288,7 +288,7 @@ mod tests {
 
     #[test]
     fn an_own_deadline_counts_when_it_is_earlier() {
-        let mut scheduler = Deadline::default();
+        let mut scheduler = DeadlineScheduler::default();
         let urgent = WaitingIo {
             deadline: Some(at(20)),
             ..read(0, 900_000)
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn reads_pass_writes_for_a_bounded_number_of_batches() {
-        let mut scheduler = Deadline::default();
+        let mut scheduler = DeadlineScheduler::default();
         for slot in 0..100 {
             scheduler.add(at(0), read(slot, u64::from(slot)));
             scheduler.add(at(0), write(100 + slot, u64::from(slot)));
@@ -330,7 +330,7 @@ mod tests {
     #[test]
     fn no_request_waits_long_past_its_expiry() {
         let mut prng = Prng::new(5);
-        let mut scheduler = Deadline::default();
+        let mut scheduler = DeadlineScheduler::default();
         let mut free: Vec<u16> = (0..200).collect();
         for millis in 0..60_000 {
             if let Some(slot) = free.pop() {
@@ -377,7 +377,8 @@ mod tests {
             scheduler.add(at(0), WaitingIo { sector, ..request });
         }
         let picks: Vec<_> =
-            core::iter::from_fn(|| Some(scheduler.next(at(1), DISK)?.priority.class())).collect();
+            core::iter::from_fn(|| Some(scheduler.next(at(1), DISK)?.priority.class_name()))
+                .collect();
         let expected = ["urgent", "real-time", "best-effort", "idle"];
         assert_eq!(picks, expected);
     }
@@ -391,7 +392,7 @@ mod tests {
             let request = of(IoPriority::real_time(0), slot);
             scheduler.add(arrived, WaitingIo { arrived, ..request });
         }
-        let class = |picked: Option<WaitingIo>| picked.map(|it| it.priority.class());
+        let class = |picked: Option<WaitingIo>| picked.map(|it| it.priority.class_name());
         assert_eq!(class(scheduler.next(at(1_999), DISK)), Some("real-time"));
         assert_eq!(class(scheduler.next(at(2_000), DISK)), Some("idle"));
         assert_eq!(class(scheduler.next(at(2_000), DISK)), Some("real-time"));

@@ -17,10 +17,10 @@ mod table;
 
 pub use bfq::Bfq;
 pub use cfq::Cfq;
-pub use deadline::{Deadline, MqDeadline};
+pub use deadline::{DeadlineScheduler, MqDeadline};
 pub use first_come::FirstCome;
 pub use kyber::{ADAPTATION_TIME, Kyber};
-pub use nearest::Sstf;
+pub use nearest::ShortestSeekFirst;
 pub use sweep::Elevator;
 pub use table::WaitingTable;
 
@@ -177,12 +177,12 @@ impl IoPolicy {
     pub fn new_scheduler(self) -> Box<dyn IoScheduler> {
         match self {
             Self::Fcfs => Box::new(FirstCome::fcfs()),
-            Self::Sstf => Box::new(Sstf::default()),
+            Self::Sstf => Box::new(ShortestSeekFirst::default()),
             Self::Scan => Box::new(Elevator::scan()),
             Self::CScan => Box::new(Elevator::c_scan()),
-            Self::Look => Box::new(Elevator::look()),
+            Self::Look => Box::new(Elevator::new_look()),
             Self::CLook => Box::new(Elevator::c_look()),
-            Self::Deadline => Box::new(Deadline::default()),
+            Self::Deadline => Box::new(DeadlineScheduler::default()),
             Self::Cfq => Box::new(Cfq::default()),
             Self::Noop => Box::new(FirstCome::noop()),
             Self::Bfq => Box::new(Bfq::default()),

@@ -8,12 +8,12 @@ use super::{DispatchState, IoScheduler, SlotIndex, WaitingIo};
 use rayos_base::time::Instant;
 
 #[derive(Default)]
-pub struct Sstf {
+pub struct ShortestSeekFirst {
     table: WaitingTable,
     by_sector: SortedSlots,
 }
 
-impl IoScheduler for Sstf {
+impl IoScheduler for ShortestSeekFirst {
     fn add(&mut self, _: Instant, waiting: WaitingIo) {
         self.table.add(waiting);
         self.by_sector.insert(0, waiting.sector, waiting.slot);
@@ -48,7 +48,7 @@ mod tests {
     #[test]
     fn no_request_that_waits_is_nearer_than_the_one_that_is_picked() {
         let mut prng = Prng::new(3);
-        let mut scheduler = Sstf::default();
+        let mut scheduler = ShortestSeekFirst::default();
         let mut waiting = Vec::new();
         for slot in 0..200 {
             let sector = prng.below(DISK.sectors);

@@ -161,7 +161,7 @@ impl IoFlows {
     pub(crate) fn resync(&mut self, disk: DispatchState) {
         if disk.in_flight == 0 {
             self.patterns
-                .entries_mut()
+                .modified_entries_mut()
                 .iter_mut()
                 .for_each(|it| it.in_flight = 0);
         }

@@ -45,7 +45,7 @@ impl Elevator {
         Self::new(Turns::AtEdge, true)
     }
 
-    pub fn look() -> Self {
+    pub fn new_look() -> Self {
         Self::new(Turns::AtLast, false)
     }
 
@@ -144,7 +144,7 @@ mod tests {
     const VARIANTS: [fn() -> Elevator; 4] = [
         Elevator::scan,
         Elevator::c_scan,
-        Elevator::look,
+        Elevator::new_look,
         Elevator::c_look,
     ];
 
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn scan_and_look_sweep_up_and_then_down() {
-        for scheduler in [Elevator::scan(), Elevator::look()] {
+        for scheduler in [Elevator::scan(), Elevator::new_look()] {
             let found = order(&mut filled(scheduler, &SECTORS), NOW);
             assert_eq!(found, [65, 67, 98, 122, 124, 183, 37, 14]);
         }
@@ -187,7 +187,7 @@ mod tests {
         };
         last_and_later(Elevator::scan(), &[500, 10]);
         last_and_later(Elevator::c_scan(), &[500, 10]);
-        last_and_later(Elevator::look(), &[10, 500]);
+        last_and_later(Elevator::new_look(), &[10, 500]);
         last_and_later(Elevator::c_look(), &[10, 500]);
     }
 

@@ -34,7 +34,7 @@ pub type KeyBytes = fixed::Text<12>;
 
 /// The effect of a key press.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Key {
+pub enum KeyAction {
     /// Bytes for the shell.
     Bytes(KeyBytes),
     /// Show older lines.
@@ -108,7 +108,7 @@ impl Keyboard {
         self.lights.take_leds()
     }
 
-    pub(crate) fn feed(&mut self, byte: u8) -> Option<Key> {
+    pub(crate) fn feed(&mut self, byte: u8) -> Option<KeyAction> {
         match byte {
             ACKNOWLEDGE => self.lights.on_acknowledge(),
             RESEND => self.lights.on_resend(),
@@ -122,7 +122,7 @@ impl Keyboard {
         None
     }
 
-    fn on_scancode(&mut self, byte: u8) -> Option<Key> {
+    fn on_scancode(&mut self, byte: u8) -> Option<KeyAction> {
         let event = match &mut self.decoder {
             Decoder::One(decoder) => decoder.advance_state(byte),
             Decoder::Two(decoder) => decoder.advance_state(byte),
@@ -186,7 +186,7 @@ impl Keyboard {
         self.held.left_alt || (self.held.right_alt && !self.layout.has_alt_gr)
     }
 
-    fn on_press(&mut self, key: KeyCode) -> Option<Key> {
+    fn on_press(&mut self, key: KeyCode) -> Option<KeyAction> {
         if let Some((character, movement)) = keypad_key(key, self.layout.keypad_decimal) {
             // Shift switches the keypad to its other function.
             if self.is_num_lock && !self.is_shift() {
@@ -201,7 +201,7 @@ impl Keyboard {
         let character = match key {
             KeyCode::Return | KeyCode::NumpadEnter => '\r',
             KeyCode::Tab if self.is_shift() => {
-                return Some(Key::Bytes(KeyBytes::truncated("\x1b[Z")));
+                return Some(KeyAction::Bytes(KeyBytes::truncated("\x1b[Z")));
             }
             KeyCode::Tab => '\t',
             KeyCode::Escape => ESCAPE,
@@ -216,10 +216,10 @@ impl Keyboard {
         self.typed(character)
     }
 
-    fn on_movement(&self, key: KeyCode, is_shift: bool) -> Option<Key> {
+    fn on_movement(&self, key: KeyCode, is_shift: bool) -> Option<KeyAction> {
         match key {
-            KeyCode::PageUp if is_shift => return Some(Key::ScrollBack),
-            KeyCode::PageDown if is_shift => return Some(Key::ScrollForward),
+            KeyCode::PageUp if is_shift => return Some(KeyAction::ScrollBack),
+            KeyCode::PageDown if is_shift => return Some(KeyAction::ScrollForward),
             _ => {}
         }
         let form = escape_form(key)?;
@@ -227,7 +227,7 @@ impl Keyboard {
         let modifiers =
             1 + u8::from(is_shift) + 2 * u8::from(self.is_alt()) + 4 * u8::from(self.is_control());
         let sequence = |rest: fmt::Arguments<'_>| KeyBytes::format(format_args!("{ESCAPE}{rest}"));
-        Some(Key::Bytes(match (form, modifiers) {
+        Some(KeyAction::Bytes(match (form, modifiers) {
             (EscapeForm::Letter(letter), 1) => sequence(format_args!("[{letter}")),
             (EscapeForm::Function(letter), 1) => sequence(format_args!("O{letter}")),
             (EscapeForm::Letter(letter) | EscapeForm::Function(letter), _) => {
@@ -238,7 +238,7 @@ impl Keyboard {
         }))
     }
 
-    fn on_printing(&mut self, key: KeyCode) -> Option<Key> {
+    fn on_printing(&mut self, key: KeyCode) -> Option<KeyAction> {
         let shifts = LevelModifiers {
             is_shift: self.is_shift(),
             is_alt_gr: self.is_alt_gr(),
@@ -254,7 +254,7 @@ impl Keyboard {
     }
 
     /// Applies Control, Alt and a pending dead key to a character.
-    fn typed(&mut self, character: char) -> Option<Key> {
+    fn typed(&mut self, character: char) -> Option<KeyAction> {
         let character = if self.is_control() {
             control(character)
         } else {
@@ -278,7 +278,7 @@ impl Keyboard {
                 }
             },
         }
-        Some(Key::Bytes(text))
+        Some(KeyAction::Bytes(text))
     }
 }
 
@@ -422,7 +422,7 @@ pub(crate) fn scancodes(key: u16, is_down: bool) -> Scancodes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ps2::{Key, Keyboard, ScancodeSet};
+    use crate::ps2::{KeyAction, Keyboard, ScancodeSet};
     use rayos_base::input::Keymap;
 
     fn typed(keys: &[(u16, bool)]) -> std::string::String {
@@ -430,7 +430,7 @@ mod tests {
         let mut text = String::new();
         for &(key, is_down) in keys {
             for &code in &scancodes(key, is_down) {
-                if let Some(Key::Bytes(bytes)) = keyboard.feed(code) {
+                if let Some(KeyAction::Bytes(bytes)) = keyboard.feed(code) {
                     text.push_str(&bytes);
                 }
             }

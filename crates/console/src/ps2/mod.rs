@@ -6,7 +6,7 @@ mod layout;
 mod lights;
 
 pub use controller::{Ps2Controller, Ps2Error, Ps2Info, Ps2Ports};
-pub use keyboard::{Key, KeyBytes, Keyboard, ScancodeSet};
+pub use keyboard::{KeyAction, KeyBytes, Keyboard, ScancodeSet};
 
 #[cfg(test)]
 mod tests;

@@ -6,7 +6,7 @@ use super::panic::PanicWriter;
 use super::terminal::Terminal;
 use crate::limits::{KEYBOARD_INPUT_BYTES, SCREEN_WRITE_BYTES};
 use crate::ps2::keyboard::scancodes;
-use crate::ps2::{Key, Keyboard, ScancodeSet};
+use crate::ps2::{KeyAction, Keyboard, ScancodeSet};
 use rayos_base::console::{Console, ConsoleView};
 use rayos_base::fixed::Queue;
 use rayos_base::input::{InputEvent, KeyboardLeds, Keymap};
@@ -82,18 +82,18 @@ impl TextConsole {
     /// Handles a byte from the keyboard.
     pub fn feed_scancode(&mut self, byte: u8) {
         match self.keyboard.feed(byte) {
-            Some(Key::Bytes(bytes)) => {
+            Some(KeyAction::Bytes(bytes)) => {
                 self.terminal.grid_mut().view_to_bottom();
                 // Queue a key's whole sequence or none of it, because a partial sequence would be read as another key.
-                if bytes.len() <= self.input.space() {
+                if bytes.len() <= self.input.free_space() {
                     self.input.push_partial(bytes.as_bytes());
                     self.view.received_bytes += bytes.len() as u64;
                 } else {
                     self.view.receive_dropped_bytes += bytes.len() as u64;
                 }
             }
-            Some(Key::ScrollBack) => self.move_view(1),
-            Some(Key::ScrollForward) => self.move_view(-1),
+            Some(KeyAction::ScrollBack) => self.move_view(1),
+            Some(KeyAction::ScrollForward) => self.move_view(-1),
             None => {}
         }
     }

@@ -10,7 +10,7 @@ pub(crate) const PIXEL_BYTES_MAX: usize = 4;
 
 /// The geometry that the boot loader reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Geometry {
+pub struct FramebufferGeometry {
     pub width: usize,
     pub height: usize,
     /// The distance between the starts of two consecutive lines, in pixels.
@@ -48,18 +48,21 @@ impl FramebufferError {
 }
 
 pub struct Framebuffer<M = &'static mut [u8]> {
-    geometry: Geometry,
+    geometry: FramebufferGeometry,
     memory: M,
 }
 
 impl<M: AsMut<[u8]>> Framebuffer<M> {
     /// Creates a frame buffer, after checking that `geometry` is valid and fits into `memory`.
-    pub fn new(geometry: Geometry, memory: M) -> Result<Self, FramebufferError> {
+    pub fn new(geometry: FramebufferGeometry, memory: M) -> Result<Self, FramebufferError> {
         Self::try_new(geometry, memory).map_err(|(error, _)| error)
     }
 
     /// Like `new`, but hands the memory back on failure.
-    pub fn try_new(geometry: Geometry, mut memory: M) -> Result<Self, (FramebufferError, M)> {
+    pub fn try_new(
+        geometry: FramebufferGeometry,
+        mut memory: M,
+    ) -> Result<Self, (FramebufferError, M)> {
         match check(&geometry, memory.as_mut().len()) {
             Ok(()) => Ok(Self { geometry, memory }),
             Err(error) => Err((error, memory)),
@@ -70,7 +73,7 @@ impl<M: AsMut<[u8]>> Framebuffer<M> {
         self.memory
     }
 
-    pub(crate) fn geometry(&self) -> &Geometry {
+    pub(crate) fn geometry(&self) -> &FramebufferGeometry {
         &self.geometry
     }
 
@@ -81,7 +84,7 @@ impl<M: AsMut<[u8]>> Framebuffer<M> {
 
     /// Writes encoded pixels to a line, clipped to the picture.
     pub(crate) fn write_run(&mut self, x: usize, y: usize, pixels: &[u8]) {
-        let Geometry {
+        let FramebufferGeometry {
             width,
             height,
             stride,
@@ -117,7 +120,7 @@ impl<M: AsMut<[u8]>> Framebuffer<M> {
 }
 
 /// Checks that the picture fits into `length` bytes.
-fn check(geometry: &Geometry, length: usize) -> Result<(), FramebufferError> {
+fn check(geometry: &FramebufferGeometry, length: usize) -> Result<(), FramebufferError> {
     if !(1..=PIXEL_BYTES_MAX).contains(&geometry.bytes_per_pixel) {
         return Err(FramebufferError::PixelSize);
     }
@@ -274,7 +277,7 @@ mod tests {
     use super::*;
     use alloc::vec;
 
-    const SMALL: Geometry = Geometry {
+    const SMALL: FramebufferGeometry = FramebufferGeometry {
         width: 160,
         height: 100,
         stride: 163,
@@ -284,7 +287,7 @@ mod tests {
 
     const ORANGE: Rgb = Rgb(0xff, 0x80, 0x08);
 
-    fn error(geometry: Geometry, bytes: usize) -> Option<FramebufferError> {
+    fn error(geometry: FramebufferGeometry, bytes: usize) -> Option<FramebufferError> {
         Framebuffer::new(geometry, vec![0; bytes]).err()
     }
 
@@ -301,7 +304,7 @@ mod tests {
     #[test]
     fn an_impossible_display_is_refused_with_its_reason() {
         use FramebufferError::*;
-        let refused = |change: fn(&mut Geometry)| {
+        let refused = |change: fn(&mut FramebufferGeometry)| {
             let mut geometry = SMALL;
             change(&mut geometry);
             error(geometry, 1 << 20)

@@ -17,7 +17,7 @@ mod terminal;
 pub use console::ScreenConsole;
 pub use console::TextConsole;
 pub use framebuffer::PixelFormat;
-pub use framebuffer::{Framebuffer, FramebufferError, Geometry};
+pub use framebuffer::{Framebuffer, FramebufferError, FramebufferGeometry};
 pub use painter::Painter;
 pub use panel::{PANEL_ROWS, Panel};
 pub use panic::PanicWriter;

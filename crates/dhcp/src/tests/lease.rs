@@ -112,5 +112,5 @@ fn the_leased_address_is_not_accepted_as_a_router() {
         .unwrap();
     let mut errors = DhcpErrorCounts::default();
     let lease = Lease::from_reply(&message, Instant::ZERO, &mut errors).unwrap();
-    assert_eq!((lease.gateway(), errors.of(ServerAddress)), (None, 1));
+    assert_eq!((lease.gateway(), errors.count_of(ServerAddress)), (None, 1));
 }

@@ -51,7 +51,7 @@ fn message(head: &[u8], options: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0; HEADER_BYTES];
     bytes[..head.len()].copy_from_slice(head);
     bytes[28..34].copy_from_slice(&HARDWARE_ADDRESS);
-    bytes[236..].copy_from_slice(&COOKIE);
+    bytes[236..].copy_from_slice(&MAGIC_COOKIE);
     bytes.extend(options);
     bytes.resize(bytes.len().max(MESSAGE_BYTES_MIN), 0);
     bytes
@@ -172,6 +172,6 @@ fn lists_that_are_too_long_are_cut_and_counted() {
         (DhcpError::OptionText, 1),
         (DhcpError::Mtu, 1),
     ] {
-        assert_eq!(errors.of(error), times, "{error:?}");
+        assert_eq!(errors.count_of(error), times, "{error:?}");
     }
 }

@@ -1,7 +1,9 @@
 //! Resolver behaviour that callers rely on.
 
 use crate::limits::{DNS_ADDRESSES_MAX, DNS_CACHE_MAX, DNS_LOOKUPS_MAX};
-use crate::rig::{FIRST_SERVER, NO_SUCH_NAME, OK, Rig, SECOND, a_record, cname, name, reply};
+use crate::rig::{
+    FIRST_SERVER, NO_SUCH_NAME, OK, Rig, SECOND, a_record, build_reply, cname_record, encode_name,
+};
 use crate::{DnsError, DnsRecordType};
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_socket::stream::Streams;
@@ -44,7 +46,7 @@ fn an_answer_names_its_server_and_is_cached_for_its_ttl() {
     assert!(cached.is_cached && cached.ttl.as_millis() == 1_000);
     rig.wait(1_000);
     assert_eq!(look_up(&mut rig, X), None);
-    assert_eq!((rig.wire.sent.len(), rig.wire.open_sockets()), (1, 1));
+    assert_eq!((rig.wire.sent.len(), rig.wire.socket_count()), (1, 1));
 }
 
 #[test]
@@ -63,7 +65,7 @@ fn servers_are_tried_in_rotation_until_the_timeout() {
     ids.dedup();
     assert_eq!(ids.len(), 4);
     assert_eq!(rig.result(id), Some(Err(DnsError::TimedOut)));
-    assert_eq!(rig.wire.open_sockets(), 0);
+    assert_eq!(rig.wire.socket_count(), 0);
 }
 
 #[test]
@@ -92,8 +94,8 @@ fn aliases_are_followed_within_and_across_replies() {
         OK,
         &[
             a_record("c.example", 50, 1),
-            cname("b.example", 40, "c.example"),
-            cname(X, 70, "b.example"),
+            cname_record("b.example", 40, "c.example"),
+            cname_record(X, 70, "b.example"),
         ],
     );
     let answer = rig.result(id).unwrap().unwrap();
@@ -102,7 +104,7 @@ fn aliases_are_followed_within_and_across_replies() {
         ("c.example", 40_000)
     );
     let id = rig.resolve("w.example", DnsRecordType::A);
-    rig.answer_next(OK, &[cname("w.example", 9, "v.example")]);
+    rig.answer_next(OK, &[cname_record("w.example", 9, "v.example")]);
     assert_eq!(rig.result(id), None);
     rig.answer_next(OK, &[a_record("v.example", 50, 2)]);
     let answer = rig.result(id).unwrap().unwrap();
@@ -121,15 +123,15 @@ fn endless_alias_chains_are_rejected() {
             format!("n{index}.example"),
             format!("n{}.example", index + 1),
         );
-        rig.answer_next(OK, &[cname(&owner, 60, &target)]);
+        rig.answer_next(OK, &[cname_record(&owner, 60, &target)]);
     }
     assert_eq!(rig.result(id), Some(Err(DnsError::TooManyAliases)));
     let id = rig.resolve("a.example", DnsRecordType::A);
     rig.answer_next(
         OK,
         &[
-            cname("a.example", 60, "b.example"),
-            cname("b.example", 60, "a.example"),
+            cname_record("a.example", 60, "b.example"),
+            cname_record("b.example", 60, "a.example"),
         ],
     );
     assert_eq!(rig.result(id), None);
@@ -144,12 +146,12 @@ fn negative_answers_are_cached_for_the_soa_ttl() {
     ] {
         let mut rig = Rig::default();
         let id = rig.resolve(X, DnsRecordType::A);
-        let mut soa = [name("ns.example"), name("root.example")].concat();
+        let mut soa = [encode_name("ns.example"), encode_name("root.example")].concat();
         soa.extend_from_slice(&[0; 16]);
         soa.extend_from_slice(&10u32.to_be_bytes());
         let (socket, server, question) = rig.next_query();
-        let bytes = reply(&question, flags, &[], &[("example", 6, 30, soa)]);
-        rig.wire.reply(socket, server, &bytes);
+        let bytes = build_reply(&question, flags, &[], &[("example", 6, 30, soa)]);
+        rig.wire.build_reply(socket, server, &bytes);
         rig.step();
         assert_eq!(rig.result(id), Some(Err(failure)));
         rig.wait(9_999);
@@ -168,11 +170,11 @@ fn negative_answers_are_cached_for_the_soa_ttl() {
 fn a_negative_answer_expires_with_its_alias() {
     let mut rig = Rig::default();
     rig.resolve(X, DnsRecordType::A);
-    rig.answer_next(OK, &[cname(X, 1, "y.example")]);
+    rig.answer_next(OK, &[cname_record(X, 1, "y.example")]);
     let (socket, server, question) = rig.next_query();
-    let soa = [name("ns"), name("root"), [1; 20].into()].concat();
-    let bytes = reply(&question, NO_SUCH_NAME, &[], &[("example", 6, 30, soa)]);
-    rig.wire.reply(socket, server, &bytes);
+    let soa = [encode_name("ns"), encode_name("root"), [1; 20].into()].concat();
+    let bytes = build_reply(&question, NO_SUCH_NAME, &[], &[("example", 6, 30, soa)]);
+    rig.wire.build_reply(socket, server, &bytes);
     rig.step();
     assert_eq!(rig.resolver.cached_count(rig.now), 1);
     rig.wait(1_000);
@@ -184,16 +186,19 @@ fn a_truncated_reply_is_retried_over_tcp() {
     let mut rig = Rig::default();
     let id = rig.resolve(X, DnsRecordType::A);
     let (socket, server, question) = rig.next_query();
-    rig.wire
-        .reply(socket, server, &reply(&question, OK | 0x0200, &[], &[]));
+    rig.wire.build_reply(
+        socket,
+        server,
+        &build_reply(&question, OK | 0x0200, &[], &[]),
+    );
     rig.step();
     rig.step();
     let stream = rig.streams.accept(53).unwrap();
-    let queried = rig.streams.take(stream);
+    let queried = rig.streams.take_received(stream);
     assert_eq!(queried[..2], (question.len() as u16).to_be_bytes());
     assert_eq!(queried[2..], question);
     let records: Vec<_> = (0..20).map(|last| a_record(X, 60, last)).collect();
-    let bytes = reply(&queried[2..], OK, &records, &[]);
+    let bytes = build_reply(&queried[2..], OK, &records, &[]);
     let mut framed = (bytes.len() as u16).to_be_bytes().to_vec();
     framed.extend(bytes);
     for chunk in framed.chunks(7) {
@@ -205,7 +210,10 @@ fn a_truncated_reply_is_retried_over_tcp() {
     assert_eq!(answer.addresses.len(), DNS_ADDRESSES_MAX);
     assert_eq!(answer.omitted, 20 - DNS_ADDRESSES_MAX);
     rig.streams.release(stream);
-    assert_eq!((rig.streams.in_use(), rig.wire.open_sockets()), (0, 0));
+    assert_eq!(
+        (rig.streams.open_end_count(), rig.wire.socket_count()),
+        (0, 0)
+    );
     assert_eq!(rig.resolver.counters.by_tcp, 1);
 }
 
@@ -224,7 +232,7 @@ fn excess_lookups_are_refused_until_slots_are_released() {
         rig.resolver.release(*id, &mut rig.wire, &mut rig.streams);
     }
     assert_eq!(
-        (rig.wire.open_sockets(), rig.resolver.next_deadline()),
+        (rig.wire.socket_count(), rig.resolver.next_deadline()),
         (0, None)
     );
     let fresh = rig.resolve("fresh", DnsRecordType::A);
@@ -263,5 +271,5 @@ fn tls_never_falls_back_to_plain_dns() {
     // The lookup fails because in-memory streams do not support TLS.
     let id = rig.resolve("example.com", DnsRecordType::A);
     assert!(rig.resolver.answer(id).is_some_and(Result::is_err));
-    assert_eq!((rig.wire.sent.len(), rig.streams.in_use()), (0, 0));
+    assert_eq!((rig.wire.sent.len(), rig.streams.open_end_count()), (0, 0));
 }

@@ -4,7 +4,7 @@ use crate::DnsRecordType::{A, Aaaa};
 use crate::DomainName;
 use crate::message::DnsReplyError::{Malformed, WrongId, WrongQuestion};
 use crate::message::{self, DnsReply};
-use crate::rig::{FIRST_SERVER, OK, Rig, SECOND, a_record, cname, reply};
+use crate::rig::{FIRST_SERVER, OK, Rig, SECOND, a_record, build_reply, cname_record};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::prng::Prng;
 
@@ -88,25 +88,26 @@ fn forged_replies_are_counted_and_change_nothing() {
     let mut rig = Rig::default();
     let id = rig.resolve(X, A);
     let (socket, server, question) = rig.next_query();
-    let good = reply(&question, OK, &[a_record(X, 60, 1)], &[]);
-    rig.wire.reply(socket, SECOND, &good);
+    let good = build_reply(&question, OK, &[a_record(X, 60, 1)], &[]);
+    rig.wire.build_reply(socket, SECOND, &good);
     let mut other_id = good.clone();
     other_id[1] ^= 1;
-    rig.wire.reply(socket, server, &other_id);
+    rig.wire.build_reply(socket, server, &other_id);
     let mut other_name = good.clone();
     other_name[13] = b'y';
-    rig.wire.reply(socket, server, &other_name);
+    rig.wire.build_reply(socket, server, &other_name);
     let mut no_reply = good.clone();
     no_reply[2] &= 0x7f;
-    rig.wire.reply(socket, server, &no_reply);
-    rig.wire.reply(socket, server, &good[..good.len() - 1]);
-    rig.wire.reply(socket, server, &[]);
+    rig.wire.build_reply(socket, server, &no_reply);
+    rig.wire
+        .build_reply(socket, server, &good[..good.len() - 1]);
+    rig.wire.build_reply(socket, server, &[]);
     rig.step();
     assert_eq!(rig.result(id), None);
     let counters = rig.resolver.counters;
     assert_eq!((counters.wrong_sender, counters.wrong_id), (1, 1));
     assert_eq!((counters.wrong_question, counters.malformed), (2, 2));
-    rig.wire.reply(socket, FIRST_SERVER, &good);
+    rig.wire.build_reply(socket, FIRST_SERVER, &good);
     rig.step();
     assert!(rig.result(id).unwrap().is_ok());
 }
@@ -115,7 +116,7 @@ fn forged_replies_are_counted_and_change_nothing() {
 fn pointer_loops_and_false_counts_are_malformed() {
     let queried = DomainName::parse(X).unwrap();
     let question = message::build_query(7, &queried, A);
-    let good = reply(&question, OK, &[], &[]);
+    let good = build_reply(&question, OK, &[], &[]);
     for tail in [
         // Compression pointers that point to themselves, forwards, and outside the message.
         &[0xc0, good.len() as u8][..],
@@ -140,11 +141,11 @@ fn mutated_replies_do_not_panic() {
     let queried = DomainName::parse(X).unwrap();
     let question = message::build_query(7, &queried, A);
     let records = [
-        cname(X, 60, "b.example"),
+        cname_record(X, 60, "b.example"),
         a_record("b.example", 60, 1),
         a_record("b.example", 60, 2),
     ];
-    let good = reply(&question, OK, &records, &[]);
+    let good = build_reply(&question, OK, &records, &[]);
     let mut prng = Prng::new(3);
     let mut read = 0;
     for _ in 0..100_000 {

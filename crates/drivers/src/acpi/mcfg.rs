@@ -7,7 +7,7 @@ const ENTRY_BYTES: usize = 16;
 
 /// The location of PCI segment 0's configuration space in memory. Each bus takes 1 MiB.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PciMemory {
+pub struct PciConfigRegion {
     /// The address of the first bus's configuration space.
     pub address: u64,
     pub first_bus: u8,
@@ -15,7 +15,7 @@ pub struct PciMemory {
 }
 
 /// Parses the entry of segment 0; other segments are not supported.
-pub(crate) fn parse(table: &Table) -> Option<PciMemory> {
+pub(crate) fn parse(table: &Table) -> Option<PciConfigRegion> {
     let count = table.bytes().len().saturating_sub(ENTRIES) / ENTRY_BYTES;
     (0..count).find_map(|index| {
         let at = ENTRIES + index * ENTRY_BYTES;
@@ -24,7 +24,7 @@ pub(crate) fn parse(table: &Table) -> Option<PciMemory> {
         // The base address is that of bus 0, even if the range starts at a later bus.
         let address = base.checked_add(u64::from(first_bus) << 20)?;
         let is_usable = segment == 0 && base != 0 && first_bus <= last_bus;
-        (is_usable && base.is_multiple_of(1 << 20)).then_some(PciMemory {
+        (is_usable && base.is_multiple_of(1 << 20)).then_some(PciConfigRegion {
             address,
             first_bus,
             last_bus,

@@ -11,8 +11,8 @@ mod srat;
 mod tables;
 mod tpm2;
 
-pub use mcfg::PciMemory;
-pub use power::{AddressSpace, PowerButton, PowerOff, Register, Reset};
+pub use mcfg::PciConfigRegion;
+pub use power::{AddressSpace, PowerButton, PowerOffMethod, Register, ResetMethod};
 
 use rayos_base::fixed::Vec;
 use rayos_base::limits::CORES_MAX;
@@ -46,10 +46,10 @@ pub struct Acpi {
     pub overrides: Vec<IrqOverride, 16>,
     pub hpet: Option<u64>,
     /// PCI configuration space in memory.
-    pub pci: Option<PciMemory>,
+    pub pci: Option<PciConfigRegion>,
     pub tpm: Option<TpmTable>,
-    pub reset: Option<Reset>,
-    pub power_off: Option<PowerOff>,
+    pub reset: Option<ResetMethod>,
+    pub power_off: Option<PowerOffMethod>,
     pub power_button: Option<PowerButton>,
     pub topology: NumaTopology,
     /// The register of the real-time clock that holds the century.

@@ -17,13 +17,13 @@ pub struct Register {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Reset {
+pub struct ResetMethod {
     pub register: Register,
     pub value: u8,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PowerOff {
+pub enum PowerOffMethod {
     /// Write `value_a` and `value_b` to the two control blocks (the second may be absent).
     Control {
         a: u16,
@@ -62,18 +62,18 @@ pub(crate) fn parse(table: &Table, acpi: &mut Acpi, read: Reader<'_, '_>) {
         && let Some(register) = register_at(table, 116)
         && let Some(value) = table.u8_at(128)
     {
-        acpi.reset = Some(Reset { register, value });
+        acpi.reset = Some(ResetMethod { register, value });
     }
     acpi.century = table.u8_at(108).filter(|register| *register != 0);
     let is_reduced = flags & HARDWARE_REDUCED != 0;
     acpi.power_button =
         power_button(table).filter(|_| !is_reduced && flags & BUTTON_NEEDS_AML == 0);
     acpi.power_off = sleep_types(table, read).and_then(|(type_a, type_b)| match is_reduced {
-        true => register_at(table, 244).map(|register| PowerOff::Sleep {
+        true => register_at(table, 244).map(|register| PowerOffMethod::Sleep {
             register,
             value: type_a << 2 | SLEEP_ENABLE_REDUCED,
         }),
-        false => control_blocks(table).map(|(a, b)| PowerOff::Control {
+        false => control_blocks(table).map(|(a, b)| PowerOffMethod::Control {
             a,
             value_a: u16::from(type_a) << 10 | SLEEP_ENABLE,
             b,

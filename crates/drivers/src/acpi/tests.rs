@@ -106,12 +106,12 @@ fn a_machine_is_read_from_its_tables() {
     };
     assert_eq!(
         acpi.reset,
-        Some(Reset {
+        Some(ResetMethod {
             register,
             value: 0x0f
         })
     );
-    let off = PowerOff::Control {
+    let off = PowerOffMethod::Control {
         a: 0x604,
         value_a: 5 << 10 | 1 << 13,
         b: None,

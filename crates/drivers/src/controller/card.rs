@@ -147,7 +147,8 @@ impl Card {
             // The ring has no room for more of the large send buffers than this.
             send_large: NETWORK_SEND_SEGMENTS_MAX / 2,
         };
-        let plan = plan.shrink_to_fit(memory::free_bytes().saturating_add(self.frames.bytes()));
+        let plan =
+            plan.shrink_to_fit(memory::free_bytes().saturating_add(self.frames.total_bytes()));
         self.frames.prepare(&plan)?;
         self.facts.hardware_address = address;
         self.facts.has_checksum_offload = rings.has_offloads();
@@ -325,7 +326,7 @@ fn prepare(frame: &mut Frame) -> Option<Option<TcpOffload>> {
     let pending = frame.pending;
     let bytes = frame.bytes_mut();
     let is_short = (ETHERNET_BYTES..=RECEIVE_BYTES).contains(&bytes.len());
-    let Some((start, checksum_at)) = pending.partial_checksum() else {
+    let Some((start, checksum_at)) = pending.checksum_offsets() else {
         return is_short.then_some(None);
     };
     let partial_sum = u16::from_be_bytes(*bytes.get(checksum_at..)?.first_chunk()?);

@@ -26,7 +26,7 @@ const RANGE_BLOCKS_MAX: u64 = 0x8000;
 const SECTOR: u64 = SECTOR_BYTES as u64;
 
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Geometry {
+pub struct DiskGeometry {
     pub serial: String,
     pub blocks: u64,
     pub block_bytes: u64,
@@ -55,7 +55,7 @@ pub(crate) struct Command {
 pub(crate) type ScatterList = Vec<(u64, u32)>;
 
 pub struct DiskRequests {
-    pub geometry: Geometry,
+    pub geometry: DiskGeometry,
     /// The disk's name. It is empty until the device table assigns one.
     pub name: Cell<&'static str>,
     driver_due: Rc<Cell<Instant>>,
@@ -93,7 +93,7 @@ impl Slots {
 }
 
 impl DiskRequests {
-    pub(super) fn new(geometry: Geometry, driver_due: Rc<Cell<Instant>>) -> Result<Self> {
+    pub(super) fn new(geometry: DiskGeometry, driver_due: Rc<Cell<Instant>>) -> Result<Self> {
         if !matches!(geometry.block_bytes, 512 | 1024 | 2048 | 4096) {
             return invalid("block size", geometry.block_bytes);
         }

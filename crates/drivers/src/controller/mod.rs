@@ -32,7 +32,7 @@ use rayos_platform::memory::SharedMemory;
 use unit::Unit;
 
 pub use crate::virtio::transport::StartError as Error;
-pub(crate) use rayos_base::task::until;
+pub(crate) use rayos_base::task::wait_until;
 
 pub type Result<T = ()> = core::result::Result<T, Error>;
 pub type Task<'a> = LocalBoxFuture<'a, Result>;
@@ -139,7 +139,7 @@ impl Host {
     /// Waits for the next poll, which comes within a second.
     pub(crate) async fn next_poll(&self) {
         let mut has_waited = false;
-        until(|| core::mem::replace(&mut has_waited, true)).await;
+        wait_until(|| core::mem::replace(&mut has_waited, true)).await;
     }
 
     pub(crate) async fn sleep(&self, millis: u64) {
@@ -185,7 +185,7 @@ impl Host {
 
     /// Runs `work` while holding `lock`.
     pub(crate) async fn with_lock<T>(&self, lock: &Cell<bool>, work: impl AsyncFnOnce() -> T) -> T {
-        until(|| !lock.replace(true)).await;
+        wait_until(|| !lock.replace(true)).await;
         let result = work().await;
         lock.set(false);
         self.wake();

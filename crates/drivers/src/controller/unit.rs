@@ -2,7 +2,7 @@
 //!
 //! Units fail independently: a protocol error restarts only the unit concerned.
 
-use super::disk::{DiskRequests, Geometry};
+use super::disk::{DiskGeometry, DiskRequests};
 use super::{Error, Host, Result};
 use crate::devices::entry::UnitView;
 use crate::limits::DEVICE_ERRORS_MAX;
@@ -94,7 +94,7 @@ impl Host {
     pub(crate) fn register_disk(
         &self,
         unit: &Unit,
-        geometry: Geometry,
+        geometry: DiskGeometry,
     ) -> Result<Rc<DiskRequests>> {
         let known = unit.disk.borrow().clone();
         let disk = match known.filter(|disk| disk.geometry == geometry) {

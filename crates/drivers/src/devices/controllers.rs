@@ -1,7 +1,7 @@
 //! The life cycle of controllers, and the names of their disks and cards.
 
 use super::entry::{DeviceState, DeviceView, UnitView, connect_line};
-use super::platform::{PendingInterrupts, Signal};
+use super::platform::{InterruptSignal, PendingInterrupts};
 use super::{Devices, POLL_INTERVAL};
 use crate::controller::card::Card;
 use crate::controller::disk::SharedDisk;
@@ -98,13 +98,13 @@ impl Devices {
             host.virtio = Some(PciTransport::find(&capabilities, bars, map)?);
         }
         let table = MsixTable::find(function, &capabilities, bars, map);
-        let message = platform.allocate_message(kind.name, Signal::Queues(entry));
+        let message = platform.allocate_message(kind.name, InterruptSignal::Queues(entry));
         let interrupt = match (message, table.filter(|_| kind.uses_msix)) {
             (Some(message), Some(table)) => {
                 table.set_enabled(config, true);
-                table.set(0, &message);
+                table.set_entry(0, &message);
                 if let Some(transport) = &mut host.virtio {
-                    transport.set_msix(table.set(QUEUES_MESSAGE, &message));
+                    transport.set_msix(table.set_entry(QUEUES_MESSAGE, &message));
                 }
                 Interrupt::Message("msi-x", message)
             }

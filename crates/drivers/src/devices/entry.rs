@@ -1,6 +1,6 @@
 //! An entry of the device table, and its snapshot for reports.
 
-use super::platform::{Platform, Signal};
+use super::platform::{InterruptSignal, Platform};
 use crate::limits::{DEVICE_QUEUES_SHOWN_MAX, DEVICE_REASON_BYTES, PCI_FUNCTIONS_MAX};
 use crate::pci::bars::{self, Bars};
 use crate::pci::config::{ConfigSpace, PciAddress};
@@ -111,7 +111,7 @@ impl Entry {
 
     /// Reads and sizes the device's BARs. The device must not be in use.
     pub(crate) fn size_bars(&mut self, config: &dyn ConfigSpace) {
-        self.bars = bars::read_and_size(config, &self.function);
+        self.bars = bars::probe_all(config, &self.function);
     }
 
     /// Whether all BARs that the driver needs have an address.
@@ -143,7 +143,7 @@ impl Entry {
         let function = &self.function;
         let mut transport = PciTransport::find(capabilities, &self.bars, map)?;
         let table = MsixTable::find(function, capabilities, &self.bars, map);
-        let interrupts = match table.filter(|table| table.count() > QUEUES_MESSAGE) {
+        let interrupts = match table.filter(|table| table.entry_count() > QUEUES_MESSAGE) {
             Some(table) => connect_msix(table, config, platform, index, source),
             None => connect_line(&self.function, config, platform)
                 .map_or(Interrupts::Polled, Interrupts::Line),
@@ -196,15 +196,15 @@ fn connect_msix(
     index: usize,
     source: &'static str,
 ) -> Interrupts {
-    let Some(first) = platform.allocate_message(source, Signal::Config(index)) else {
+    let Some(first) = platform.allocate_message(source, InterruptSignal::Config(index)) else {
         return Interrupts::Polled;
     };
-    let Some(second) = platform.allocate_message(source, Signal::Queues(index)) else {
+    let Some(second) = platform.allocate_message(source, InterruptSignal::Queues(index)) else {
         platform.release_message(first);
         return Interrupts::Polled;
     };
-    table.set(CONFIG_MESSAGE, &first);
-    table.set(QUEUES_MESSAGE, &second);
+    table.set_entry(CONFIG_MESSAGE, &first);
+    table.set_entry(QUEUES_MESSAGE, &second);
     table.set_enabled(config, true);
     Interrupts::Msix {
         table,

@@ -1,7 +1,7 @@
 //! The life cycle of a device: discovery, start, reset and removal.
 
 use super::entry::{DeviceLink, DeviceState, Entry, Interrupts};
-use super::platform::{PendingInterrupts, Platform, Signal};
+use super::platform::{InterruptSignal, PendingInterrupts, Platform};
 use super::{Devices, DriverSlot, driver, undriven};
 use crate::devices::driver::DeviceEvent;
 use crate::limits::{DEVICE_ERRORS_MAX, DRIVERS_MAX, PCI_FUNCTIONS_MAX};
@@ -41,7 +41,7 @@ impl SlotEntry {
         let capabilities = Capabilities::read(config, function);
         let slot = HotPlugSlot::find(config, function, &capabilities)?;
         let message = platform
-            .allocate_message("pcie slot", Signal::Slot(number))
+            .allocate_message("pcie slot", InterruptSignal::Slot(number))
             .and_then(|message| {
                 match connect(config, platform, function, &capabilities, &message) {
                     true => Some(message),
@@ -76,7 +76,7 @@ fn connect(
     let map = &mut |physical, bytes| platform.map(physical, bytes);
     function.update_command(config, COMMAND_MEMORY | COMMAND_MASTER, 0);
     if let Some(table) = MsixTable::find(function, capabilities, &bars, map) {
-        table.set(0, message);
+        table.set_entry(0, message);
         table.set_enabled(config, true);
         return true;
     }
@@ -509,7 +509,7 @@ impl Devices {
         transport.check_version()?;
         let line = self.setup.mapped[usize::from(number)].line;
         let platform = self.setup.platform.as_mut();
-        let edge = platform.connect_edge(source, line, Signal::Queues(index));
+        let edge = platform.connect_edge(source, line, InterruptSignal::Queues(index));
         self.entries[index].link = Some(DeviceLink {
             transport: Box::new(transport),
             interrupts: edge.map_or(Interrupts::Polled, |it| Interrupts::Edge(line, it)),

@@ -290,7 +290,7 @@ impl Devices {
     }
 
     /// Returns network port `index`. A port continues to exist after its card is removed.
-    pub fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
+    pub fn network_port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
         if self.cards.get(index)?.is_some() {
             return Some(self.cards[index].as_deref_mut()?);
         }
@@ -323,7 +323,7 @@ impl Devices {
         }
     }
 
-    pub fn view(&self, view: &mut DevicesView) {
+    pub fn fill_view(&self, view: &mut DevicesView) {
         view.devices.clear();
         view.unlisted = self.unlisted;
         view.access = self.setup.access;

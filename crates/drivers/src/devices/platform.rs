@@ -22,7 +22,7 @@ pub struct PendingInterrupts {
 
 /// Identifies the bit in `PendingInterrupts` that an interrupt sets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Signal {
+pub enum InterruptSignal {
     Config(usize),
     Queues(usize),
     Slot(usize),
@@ -31,7 +31,11 @@ pub enum Signal {
 pub trait Platform: Send {
     fn map(&self, physical: u64, bytes: usize) -> Result<SharedRegisters, MemoryError>;
     /// Allocates a message-signalled interrupt that sets `signal`; `None` if there is no free vector.
-    fn allocate_message(&mut self, source: &'static str, signal: Signal) -> Option<MsiMessage>;
+    fn allocate_message(
+        &mut self,
+        source: &'static str,
+        signal: InterruptSignal,
+    ) -> Option<MsiMessage>;
     fn release_message(&mut self, message: MsiMessage);
     /// How many times the interrupt was raised.
     fn count(&self, message: &MsiMessage) -> u64;
@@ -40,7 +44,12 @@ pub trait Platform: Send {
     /// Unmasks a line after its devices were handled.
     fn unmask_line(&mut self, line: u8);
     /// Connects an I/O APIC input, triggered on its rising edge; `None` if it is absent or no vector is free.
-    fn connect_edge(&mut self, _: &'static str, _input: u32, _: Signal) -> Option<MsiMessage> {
+    fn connect_edge(
+        &mut self,
+        _: &'static str,
+        _input: u32,
+        _: InterruptSignal,
+    ) -> Option<MsiMessage> {
         None
     }
     fn release_edge(&mut self, _input: u32, _: MsiMessage) {}

@@ -7,7 +7,7 @@ mod usb_model;
 
 use super::driver::VIRTIO_KINDS;
 use super::entry::{DeviceView, DevicesView};
-use super::platform::{PendingInterrupts, Platform, Signal};
+use super::platform::{InterruptSignal, PendingInterrupts, Platform};
 use super::{Devices, DevicesSetup, ResetError};
 use crate::pci::assign::BridgeWindows;
 use crate::pci::config::SharedRegisters;
@@ -139,7 +139,7 @@ impl Platform for FakePlatform {
         }))
     }
 
-    fn allocate_message(&mut self, _: &'static str, _: Signal) -> Option<MsiMessage> {
+    fn allocate_message(&mut self, _: &'static str, _: InterruptSignal) -> Option<MsiMessage> {
         let mut vectors = self.shared.vectors.lock().unwrap();
         let vector = (48..60).find(|vector| !vectors.contains(vector))?;
         vectors.insert(vector);
@@ -239,14 +239,14 @@ fn rig() -> Rig {
 impl Rig {
     fn row(&self, bus: u8, device: u8, function: u8) -> DeviceView {
         let mut view = Box::new(DevicesView::default());
-        self.devices.view(&mut view);
+        self.devices.fill_view(&mut view);
         let address = at(bus, device, function);
         let row = view.devices.iter().find(|row| row.address == address);
         row.unwrap().clone()
     }
 
     fn is_up(&mut self) -> bool {
-        self.devices.port(0).unwrap().info().is_link_up
+        self.devices.network_port(0).unwrap().info().is_link_up
     }
 
     fn raise_slot_interrupt(&mut self) {
@@ -291,7 +291,7 @@ fn a_card_is_reset_after_a_protocol_error_and_disabled_after_too_many() {
     let mut rig = rig();
     for error in 1..=5 {
         rig.card.push_used(0, 9_999, 60);
-        assert!(rig.devices.port(0).unwrap().receive().is_none());
+        assert!(rig.devices.network_port(0).unwrap().receive().is_none());
         rig.devices.poll(NOW);
         let row = rig.row(1, 0, 0);
         assert_eq!(
@@ -303,7 +303,7 @@ fn a_card_is_reset_after_a_protocol_error_and_disabled_after_too_many() {
         assert!(rig.is_up());
     }
     rig.card.push_used(0, 9_999, 60);
-    assert!(rig.devices.port(0).unwrap().receive().is_none());
+    assert!(rig.devices.network_port(0).unwrap().receive().is_none());
     rig.devices.poll(NOW);
     assert_eq!(rig.row(1, 0, 0).state, "failed");
     assert!(!rig.is_up());
@@ -317,8 +317,11 @@ fn repeated_hot_plug_of_a_card_leaks_nothing() {
     let mut rig = rig();
     let vectors = rig.vectors();
     for round in 0..20 {
-        let frame = rig.devices.port(0).unwrap().take_frame(60).unwrap();
-        rig.devices.port(0).unwrap().transmit(frame, Offload::None);
+        let frame = rig.devices.network_port(0).unwrap().take_frame(60).unwrap();
+        rig.devices
+            .network_port(0)
+            .unwrap()
+            .transmit(frame, Offload::None);
         match round % 2 {
             0 => rig.config.space().press(),
             _ => {

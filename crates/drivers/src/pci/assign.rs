@@ -1,6 +1,6 @@
 //! Assigns addresses to BARs that the firmware left without one.
 
-use super::bars::{Bar, Bars, write};
+use super::bars::{Bar, Bars, write_address};
 use super::config::ConfigSpace;
 use super::function::{COMMAND_MEMORY, PciFunction};
 use rayos_base::fixed::Vec;
@@ -98,7 +98,9 @@ pub fn assign_bars(
         }
     }
     function.update_command(config, 0, COMMAND_MEMORY);
-    assigned.iter().for_each(|bar| write(config, function, bar));
+    assigned
+        .iter()
+        .for_each(|bar| write_address(config, function, bar));
     *bars = assigned;
     true
 }

@@ -80,7 +80,7 @@ const fn count_of(function: &PciFunction) -> u8 {
 
 /// Reads all memory BARs and probes their sizes (PCI 3.0, 6.2.5.1). This briefly disables address decoding, so the
 /// function must not be in use.
-pub fn read_and_size(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
+pub fn probe_all(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
     let count = count_of(function);
     let command = config.read_u16(function.address, COMMAND);
     config.write_u16(function.address, COMMAND, command & !COMMAND_MEMORY);
@@ -144,7 +144,7 @@ fn probe(config: &dyn ConfigSpace, function: &PciFunction, index: u8) -> u32 {
 }
 
 /// Sets the address of a BAR. Decoding must be off.
-pub fn write(config: &dyn ConfigSpace, function: &PciFunction, bar: &Bar) {
+pub fn write_address(config: &dyn ConfigSpace, function: &PciFunction, bar: &Bar) {
     config.write_u32(function.address, offset(bar.index), bar.start as u32);
     if bar.is_64 {
         let high = (bar.start >> 32) as u32;

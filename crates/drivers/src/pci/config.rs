@@ -29,9 +29,9 @@ pub trait ConfigSpace: Send {
 }
 
 /// The configuration space of a machine without PCI.
-pub struct NoBus;
+pub struct NoPciBus;
 
-impl ConfigSpace for NoBus {
+impl ConfigSpace for NoPciBus {
     fn last_bus(&self) -> u8 {
         0
     }

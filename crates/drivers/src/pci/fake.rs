@@ -9,7 +9,10 @@ const PORT: PciAddress = at(0, 2, 0);
 const CARD: PciAddress = at(1, 0, 0);
 
 pub(crate) const fn at(bus: u8, device: u8, function: u8) -> PciAddress {
-    match PciAddress::new(bus, device, function) { Some(address) => address, None => panic!("no such address") }
+    match PciAddress::new(bus, device, function) {
+        Some(address) => address,
+        None => panic!("no such address"),
+    }
 }
 
 /// Returns a port at 00:02.0 with a hot-plug slot on bus 1, and its Express capability at 0x40.

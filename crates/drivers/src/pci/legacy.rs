@@ -15,7 +15,7 @@ pub struct LegacyPorts;
 
 impl LegacyPorts {
     /// Detects port-based access by checking that the address register reads back a written value.
-    pub fn find() -> Option<Self> {
+    pub fn detect() -> Option<Self> {
         let keeps = PORTS.with(|()| {
             port::write_u32(ADDRESS, ENABLED);
             port::read_u32(ADDRESS) == ENABLED

@@ -57,12 +57,12 @@ impl MsixTable {
         })
     }
 
-    pub const fn count(&self) -> u16 {
+    pub const fn entry_count(&self) -> u16 {
         self.count
     }
 
     /// Sets an entry; false if it does not exist.
-    pub fn set(&self, entry: u16, message: &MsiMessage) -> bool {
+    pub fn set_entry(&self, entry: u16, message: &MsiMessage) -> bool {
         if entry >= self.count {
             return false;
         }

@@ -90,7 +90,7 @@ fn bars_are_sized_and_restored() {
         .bar(4, 0x8_0000_4000, 0x4000, true);
     let config = FakeConfig::with([(at(0, 3, 0), fake.clone())]);
     let function = PciFunction::read(&config, at(0, 3, 0)).unwrap();
-    let sized = bars::read_and_size(&config, &function);
+    let sized = bars::probe_all(&config, &function);
     let seen: Vec<_> = sized
         .iter()
         .map(|bar| (bar.index, bar.start, bar.bytes))
@@ -128,14 +128,14 @@ fn a_function_without_addresses_is_placed_in_the_bridges_windows() {
         ]
     );
     let function = PciFunction::read(&config, at(1, 0, 0)).unwrap();
-    let mut sized = bars::read_and_size(&config, &function);
+    let mut sized = bars::probe_all(&config, &function);
     let is_taken = |start: u64, _: u64| (start == 0xfe00_0000).then_some(0xfe00_0800);
     assert!(assign_bars(
         &config, &function, &mut sized, &windows, &is_taken
     ));
     let starts: Vec<_> = sized.iter().map(|bar| bar.start).collect();
     assert_eq!(starts, [0xfe00_1000, 0x8_0000_0000]);
-    assert_eq!(bars::read_and_size(&config, &function), sized);
+    assert_eq!(bars::probe_all(&config, &function), sized);
     let mut again = sized.clone();
     assert!(!assign_bars(
         &config,
@@ -222,7 +222,7 @@ fn scanning_random_configuration_spaces_terminates() {
         for function in found(&config) {
             let capabilities = Capabilities::read(&config, &function);
             let _ = capabilities.find(VENDOR);
-            let mut sized = bars::read_and_size(&config, &function);
+            let mut sized = bars::probe_all(&config, &function);
             bars::read_assigned(&config, &function);
             let windows = bridge_windows(&config, &function);
             assign_bars(&config, &function, &mut sized, &windows, &|_, _| None);

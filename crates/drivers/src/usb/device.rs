@@ -5,7 +5,7 @@
 use super::descriptors::Endpoint;
 use super::port::UsbPort;
 use super::xhci::{RING_BYTES, Ring, SUCCESS, Trb};
-use crate::controller::{Error, Host, PAGE_BYTES, Result, invalid, until};
+use crate::controller::{Error, Host, PAGE_BYTES, Result, invalid, wait_until};
 use core::cell::Cell;
 use rayos_platform::memory::SharedMemory;
 
@@ -285,7 +285,7 @@ impl<'a> UsbDevice<'a> {
         let mut waited = Ok(());
         match timeout_millis {
             Some(limit) => waited = xhci.host.wait_for("transfer", limit, is_done).await,
-            None => until(is_done).await,
+            None => wait_until(is_done).await,
         }
         let Some(completion) = xhci.take_completion(&pipe.ring) else {
             self.abandoned.update(|pipes| pipes | 1 << pipe.index);

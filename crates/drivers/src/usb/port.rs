@@ -5,7 +5,7 @@ use super::device::{Speed, UsbDevice};
 use super::xhci::Xhci;
 use super::{hub, keyboard, storage};
 use crate::controller::unit::Unit;
-use crate::controller::{Error, Result, invalid, until};
+use crate::controller::{Error, Result, invalid, wait_until};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
@@ -82,7 +82,7 @@ impl<'a> UsbPort<'a> {
             if !self.is_connected().await {
                 host.remove_unit(&unit);
             }
-            until(|| self.has_lost_device()).await;
+            wait_until(|| self.has_lost_device()).await;
             host.remove_unit(&unit);
             // Debounce (USB 2.0, 7.1.7.3).
             while self.has_changed.take() && !self.is_closed() {
@@ -167,7 +167,7 @@ async fn drive(device: &UsbDevice<'_>, unit: &Unit) -> Result {
         unit.set_idle(format!(
             "no driver for class {class:02x}{subclass:02x}{protocol:02x}"
         ));
-        until(|| device.is_gone()).await;
+        wait_until(|| device.is_gone()).await;
         return Err(Error::Gone);
     };
     unit.info.borrow_mut().description = description;

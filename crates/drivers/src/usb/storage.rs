@@ -4,9 +4,9 @@
 
 use super::descriptors::{Endpoint, Interface};
 use super::device::{BUFFER_AT, Pipe, UsbDevice};
-use crate::controller::disk::{COMMAND_TIMEOUT_MILLIS, DiskRequests, Geometry, ScatterList};
+use crate::controller::disk::{COMMAND_TIMEOUT_MILLIS, DiskGeometry, DiskRequests, ScatterList};
 use crate::controller::unit::Unit;
-use crate::controller::{Error, Result, invalid, until};
+use crate::controller::{Error, Result, invalid, wait_until};
 use crate::scsi::{self, Cdb, REQUEST_SENSE, SENSE_BYTES, ScsiStatus};
 use alloc::string::String;
 use rayos_base::disk::DiskOperation;
@@ -55,7 +55,7 @@ pub(crate) async fn run(
             false => transport.sense().await,
         };
         if let Some(found) = scsi::identify(host, unit, "USB disk", execute).await? {
-            let geometry = Geometry {
+            let geometry = DiskGeometry {
                 serial: serial.clone(),
                 is_removable: true,
                 // Two slots, so that the next request is already queued when the current one completes.
@@ -71,7 +71,7 @@ pub(crate) async fn run(
             host.remove_disk(unit);
         }
         let retry_at = host.now.get() + MEDIUM_POLL;
-        until(|| host.now.get() >= retry_at || device.is_gone()).await;
+        wait_until(|| host.now.get() >= retry_at || device.is_gone()).await;
     }
 }
 
@@ -80,7 +80,7 @@ impl Transport<'_> {
     async fn serve(&mut self, disk: &DiskRequests) -> Result {
         let (device, mut segments) = (self.device, ScatterList::new());
         loop {
-            until(|| disk.next_operation().is_some() || device.is_gone()).await;
+            wait_until(|| disk.next_operation().is_some() || device.is_gone()).await;
             let command = disk
                 .next_command(device.host().now.get(), &mut segments)
                 .ok_or(Error::Gone)?;

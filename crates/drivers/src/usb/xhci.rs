@@ -2,7 +2,7 @@
 
 use super::port::UsbPort;
 use crate::controller::{
-    ControllerKind, Error, Host, PAGE_BYTES, Result, Task, invalid, try_join_all, until,
+    ControllerKind, Error, Host, PAGE_BYTES, Result, Task, invalid, try_join_all, wait_until,
     with_events,
 };
 use crate::limits::USB_DEVICES_MAX;
@@ -143,7 +143,7 @@ impl Ring {
             self.memory.write_u32(at + 8, status);
             self.memory.write_u16(at + 14, (control >> 16) as u16);
             self.memory
-                .release_u16(at + 12, control as u16 | position as u16 & 1);
+                .write_u16_release(at + 12, control as u16 | position as u16 & 1);
         };
         write(index, trb);
         if index + 1 == Self::USABLE {
@@ -322,7 +322,7 @@ impl<'a> Xhci<'a> {
         }
         for count in first..first + EVENT_ENTRIES {
             let at = count % EVENT_ENTRIES * TRB_BYTES;
-            let control = self.events.acquire_u16(at + 12);
+            let control = self.events.read_u16_acquire(at + 12);
             if usize::from(control & 1) == (count / EVENT_ENTRIES) & 1 {
                 break;
             }
@@ -430,7 +430,7 @@ impl<'a> Xhci<'a> {
         if let Err(error) = result {
             self.failure.set(Some(error));
             self.host.wake();
-            until(|| false).await;
+            wait_until(|| false).await;
         }
     }
 }

@@ -87,7 +87,7 @@ impl ConsoleDriver {
             return Ok(());
         };
         self.has_backlog = true;
-        while self.input.space() >= BUFFER_BYTES {
+        while self.input.free_space() >= BUFFER_BYTES {
             let Some(used) = session.receive.pop_or_arm()? else {
                 self.has_backlog = false;
                 break;
@@ -224,7 +224,7 @@ impl Driver for ConsoleDriver {
 
     fn next_deadline(&self) -> Option<Instant> {
         let is_running = !self.session.as_ref()?.is_stopped;
-        let has_space = self.input.space() >= BUFFER_BYTES;
+        let has_space = self.input.free_space() >= BUFFER_BYTES;
         (is_running && self.has_backlog && has_space).then_some(self.now)
     }
 
@@ -274,7 +274,7 @@ impl Console for ConsoleDriver {
     }
 
     fn write_space(&self) -> usize {
-        self.output.space()
+        self.output.free_space()
     }
 
     fn write(&mut self, bytes: &[u8]) -> usize {

@@ -68,7 +68,7 @@ impl InputDriver {
             return Ok(());
         };
         self.has_backlog = true;
-        while self.events.space() > 0 {
+        while self.events.free_space() > 0 {
             let Some(used) = session.queue.pop_or_arm()? else {
                 self.has_backlog = false;
                 break;
@@ -182,7 +182,7 @@ impl Driver for InputDriver {
             .session
             .as_ref()
             .filter(|session| !session.is_stopped)?;
-        let has_more = self.has_backlog && self.events.space() > 0;
+        let has_more = self.has_backlog && self.events.free_space() > 0;
         let has_leds = session.pending_leds.is_some()
             && session
                 .status

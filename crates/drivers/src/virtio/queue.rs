@@ -2,7 +2,7 @@
 //!
 //! Nothing that the device can write to is trusted: the driver keeps its own record of the
 //! descriptors in flight, their chains and their lengths.
-//! Invariant: a chain is in flight from `add` until `pop` or `drain` returns its token.
+//! Invariant: a chain is in flight from `add` until `pop` or `pop_unfinished` returns its token.
 
 use super::transport::{EVENT_INDEX, ProtocolError, QueueLayout, StartError, Transport, invalid};
 use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
@@ -186,7 +186,7 @@ impl Virtqueue {
     }
 
     /// The number of free descriptors.
-    pub(crate) const fn space(&self) -> u16 {
+    pub(crate) const fn free_descriptors(&self) -> u16 {
         self.free
     }
 
@@ -271,7 +271,7 @@ impl Virtqueue {
         if old == new {
             return false;
         }
-        self.memory.release_u16(self.available + 2, new);
+        self.memory.write_u16_release(self.available + 2, new);
         self.published = new;
         // The index must be visible before the notification flag is read; otherwise both sides
         // could wait for each other.
@@ -349,7 +349,7 @@ impl Virtqueue {
 
     /// Reads the index of the used ring. Returns true if there are new completions.
     fn refresh_used(&mut self) -> Result<bool, ProtocolError> {
-        let index = self.memory.acquire_u16(self.used + 2);
+        let index = self.memory.read_u16_acquire(self.used + 2);
         let ahead = index.wrapping_sub(self.next_used);
         if ahead > self.in_flight {
             return Err(ProtocolError::UsedIndex {
@@ -423,7 +423,7 @@ impl Virtqueue {
     }
 
     /// Takes back one unfinished request after the device was reset.
-    pub(crate) fn drain(&mut self) -> Option<u32> {
+    pub(crate) fn pop_unfinished(&mut self) -> Option<u32> {
         let head = self.slots.iter().position(|slot| slot.chain > 0)?;
         let token = self.slots[head].token;
         self.release(head as u16);

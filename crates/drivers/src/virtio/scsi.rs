@@ -7,7 +7,7 @@ use super::pci::PciTransport;
 use super::queue::{DmaRegion, Virtqueue};
 use super::transport;
 use super::transport::{EVENT_INDEX, Transport};
-use crate::controller::disk::{COMMAND_TIMEOUT_MILLIS, DiskRequests, Geometry, ScatterList};
+use crate::controller::disk::{COMMAND_TIMEOUT_MILLIS, DiskGeometry, DiskRequests, ScatterList};
 use crate::controller::{ControllerKind, Error, Host, Result, invalid, sanitize_string};
 use crate::limits::VIRTIO_QUEUE_ENTRIES_MAX;
 use crate::scsi::{self, Cdb, SENSE_BYTES, ScsiStatus};
@@ -128,7 +128,7 @@ impl Adapter<'_> {
                 inquiry[1] = 1;
                 self.execute(lun, inquiry, &mut page).await?;
                 let serial = sanitize_string(page.escape_ascii());
-                let geometry = Geometry {
+                let geometry = DiskGeometry {
                     serial,
                     slots: SLOTS,
                     command_bytes_max,
@@ -242,7 +242,7 @@ impl Adapter<'_> {
         for index in (0..disks.len()).map(|it| (first + it) % disks.len()) {
             let (lun, disk) = &disks[index];
             disk.check_timeouts(now)?;
-            while usize::from(self.queue.space()) >= IO_PIECES_MAX + 2
+            while usize::from(self.queue.free_descriptors()) >= IO_PIECES_MAX + 2
                 && let Some(command) = disk.next_command(now, segments)
             {
                 let is_write = command.operation == DiskOperation::Write;

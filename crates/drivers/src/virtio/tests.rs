@@ -57,7 +57,10 @@ fn a_request_reaches_the_device_and_its_response_the_driver() {
     rig.device.complete(0, &request, b"pong");
     assert_eq!(rig.queue.pop(), Ok(used(77, 4)));
     assert_eq!(rig.memory.read_u8(1), b'o');
-    assert_eq!((rig.queue.space(), rig.queue.in_flight()), (4, 0));
+    assert_eq!(
+        (rig.queue.free_descriptors(), rig.queue.in_flight()),
+        (4, 0)
+    );
 }
 
 #[test]
@@ -125,8 +128,8 @@ fn every_error_of_the_used_ring_is_named() {
         // Every later `pop` returns the same error.
         assert_eq!(rig.queue.pop(), Err(error));
         assert_eq!(rig.queue.in_flight(), 1);
-        assert_eq!(rig.queue.drain(), Some(5));
-        assert_eq!(rig.queue.drain(), None);
+        assert_eq!(rig.queue.pop_unfinished(), Some(5));
+        assert_eq!(rig.queue.pop_unfinished(), None);
         error.field_name()
     };
     assert_eq!(error_of(&|device| device.push_used(0, 8, 0)), "used id");
@@ -236,7 +239,7 @@ fn a_random_used_ring_yields_only_completions_or_errors() {
                 }
             }
         }
-        while rig.queue.drain().is_some() {}
-        assert_eq!(rig.queue.space(), 8);
+        while rig.queue.pop_unfinished().is_some() {}
+        assert_eq!(rig.queue.free_descriptors(), 8);
     }
 }

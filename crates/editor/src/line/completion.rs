@@ -265,7 +265,7 @@ impl<'p> Candidates<'p> {
         let mut rest = self.ends.len();
         for (index, candidate) in listed().enumerate() {
             rest -= 1;
-            writer.text(candidate);
+            writer.write_text(candidate);
             if rest == 0 || (index + 1) % per_row == 0 {
                 writer.new_row();
             } else {

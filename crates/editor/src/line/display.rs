@@ -67,7 +67,7 @@ impl LineDisplay {
     /// Erases the row to make way for other output.
     pub(crate) fn hide(&mut self, writer: &mut TerminalWriter<'_>) {
         if self.is_dirty || !self.shown.text.is_empty() {
-            writer.text("\r");
+            writer.write_text("\r");
             writer.erase_rest_of_row();
             self.shown = Row::default();
             self.is_dirty = false;
@@ -98,7 +98,7 @@ impl LineDisplay {
             writer.move_cursor(old.cursor, row.cursor);
         } else {
             writer.move_cursor(old.cursor, row.cells - display_width(changed));
-            writer.text(changed);
+            writer.write_text(changed);
             if row.cells < old.cells {
                 writer.erase_rest_of_row();
             }
@@ -255,7 +255,7 @@ impl<'a> TerminalWriter<'a> {
         }
     }
 
-    pub fn text(&mut self, text: &str) {
+    pub fn write_text(&mut self, text: &str) {
         self.bytes(text.as_bytes());
     }
 
@@ -264,7 +264,7 @@ impl<'a> TerminalWriter<'a> {
     }
 
     /// Writes text, converting LF to CR LF.
-    pub(crate) fn lines(&mut self, text: &[u8]) {
+    pub(crate) fn write_lines(&mut self, text: &[u8]) {
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             if index > 0 {
                 self.new_row();
@@ -279,15 +279,15 @@ impl<'a> TerminalWriter<'a> {
     }
 
     pub(crate) fn bell(&mut self) {
-        self.text("\x07");
+        self.write_text("\x07");
     }
 
     pub(crate) fn new_row(&mut self) {
-        self.text("\r\n");
+        self.write_text("\r\n");
     }
 
     pub(crate) fn erase_rest_of_row(&mut self) {
-        self.text("\x1b[K");
+        self.write_text("\x1b[K");
     }
 
     /// Moves the cursor between two zero-based cells of the row.
@@ -296,8 +296,8 @@ impl<'a> TerminalWriter<'a> {
             return;
         }
         match (to, from.wrapping_sub(to)) {
-            (0, _) => self.text("\r"),
-            (_, 1) => self.text("\x08"),
+            (0, _) => self.write_text("\r"),
+            (_, 1) => self.write_text("\x08"),
             // An absolute position corrects for terminals that measure character widths differently.
             _ => self.format(format_args!("\x1b[{}G", to + 1)),
         }
@@ -306,7 +306,7 @@ impl<'a> TerminalWriter<'a> {
 
 impl Write for TerminalWriter<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.text(text);
+        self.write_text(text);
         Ok(())
     }
 }

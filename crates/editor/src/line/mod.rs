@@ -123,12 +123,12 @@ impl Complete for NoCompletion {
 
 impl LineEditor {
     /// The terminal size, if known.
-    pub const fn size(&self) -> Option<TerminalSize> {
+    pub const fn terminal_size(&self) -> Option<TerminalSize> {
         self.size.size()
     }
 
     /// Sets the terminal size explicitly, so that the terminal need not be queried.
-    pub fn set_size(&mut self, size: TerminalSize) {
+    pub fn set_terminal_size(&mut self, size: TerminalSize) {
         self.size.set(size);
         self.display.set_columns(Some(size.columns));
     }
@@ -143,14 +143,14 @@ impl LineEditor {
         if !self.pasted.has_next() {
             self.size.query(&mut writer);
             self.display
-                .set_columns(self.size().map(|size| size.columns));
+                .set_columns(self.terminal_size().map(|size| size.columns));
             self.size.enable_bracketed_paste(&mut writer);
         }
         self.redraw_after_overflow(&writer);
     }
 
     /// Whether a pasted line is ready to run.
-    pub const fn has_pasted(&self) -> bool {
+    pub const fn has_pasted_line(&self) -> bool {
         self.pasted.has_next()
     }
 
@@ -165,7 +165,7 @@ impl LineEditor {
     }
 
     /// Discards the pasted lines that have not run yet.
-    pub fn drop_pasted(&mut self) {
+    pub fn discard_paste(&mut self) {
         self.pasted.clear();
     }
 
@@ -287,7 +287,7 @@ impl LineEditor {
     }
 
     /// Returns the number of characters that did not fit into a line or search.
-    pub const fn refused_characters(&self) -> u64 {
+    pub const fn dropped_char_count(&self) -> u64 {
         self.refused_characters
     }
 
@@ -505,7 +505,7 @@ impl LineEditor {
         self.paste = None;
         self.pasted.clear();
         self.display.move_to_end(writer);
-        writer.text("^C");
+        writer.write_text("^C");
         self.leave_row(writer);
         self.buffer.set("");
         EditorEvent::Interrupt

@@ -63,7 +63,7 @@ impl SizeDetector {
     pub(crate) fn query(&mut self, writer: &mut TerminalWriter<'_>) {
         if self.has_terminal && self.unanswered < QUERIES_MAX {
             self.unanswered += 1;
-            writer.text(QUERY);
+            writer.write_text(QUERY);
         } else if self.has_terminal {
             self.size = None;
         }
@@ -78,7 +78,7 @@ impl SizeDetector {
     /// stays on while commands run, so that text pasted during a command still waits for Enter.
     pub(crate) fn enable_bracketed_paste(&mut self, writer: &mut TerminalWriter<'_>) {
         if self.size.is_some() && !self.is_explicit {
-            writer.text(ENABLE_BRACKETED_PASTE);
+            writer.write_text(ENABLE_BRACKETED_PASTE);
         }
     }
 }

@@ -74,7 +74,7 @@ impl Pager {
         }
         let is_shown = self.lines.number >= self.show_from;
         match self.lines.next_fragment(report) {
-            Some(fragment) if is_shown => writer.lines(fragment),
+            Some(fragment) if is_shown => writer.write_lines(fragment),
             Some(_) => {}
             None => self.show_until = self.lines.number,
         }
@@ -148,7 +148,7 @@ impl Pager {
         self.lines = Lines::new(self.lines.mode);
         self.show_from = line;
         self.show_until = line + self.rows;
-        writer.text(CLEAR_SCREEN);
+        writer.write_text(CLEAR_SCREEN);
     }
 
     fn search(&mut self, from: usize, report: &Report, writer: &mut TerminalWriter<'_>) {
@@ -162,28 +162,28 @@ impl Pager {
     fn show_status(&mut self, writer: &mut TerminalWriter<'_>) {
         self.is_status_shown = true;
         if let Some(search_input) = &self.search_input {
-            writer.text("/");
-            return writer.text(search_input);
+            writer.write_text("/");
+            return writer.write_text(search_input);
         }
-        writer.text(REVERSE);
+        writer.write_text(REVERSE);
         if core::mem::take(&mut self.is_not_found) {
-            writer.text("not found: ");
-            writer.text(&self.pattern);
+            writer.write_text("not found: ");
+            writer.write_text(&self.pattern);
         } else {
             let (line, count) = (self.lines.number, self.count);
             writer.format(format_args!("line {line} of {count}"));
-            writer.text(match line == count {
+            writer.write_text(match line == count {
                 true => " (end; space or q quits)",
                 false => " (q quits, space goes on)",
             });
         }
-        writer.text(PLAIN);
+        writer.write_text(PLAIN);
     }
 
     /// Erases the status row.
     fn hide_status(&mut self, writer: &mut TerminalWriter<'_>) {
         if core::mem::take(&mut self.is_status_shown) {
-            writer.text("\r");
+            writer.write_text("\r");
             writer.erase_rest_of_row();
         }
     }

@@ -248,12 +248,12 @@ impl TextEditor {
     }
 
     /// Returns the number of free output bytes that `draw` needs.
-    pub fn space_per_row(&self) -> usize {
+    pub fn draw_bytes_max(&self) -> usize {
         4 * usize::from(self.size.columns) + 64
     }
 
     /// Sets the terminal size. Returns whether it changed.
-    pub fn set_size(&mut self, size: TerminalSize) -> bool {
+    pub fn set_terminal_size(&mut self, size: TerminalSize) -> bool {
         let is_new = core::mem::replace(&mut self.size, size) != size;
         if is_new {
             self.redraw();
@@ -287,9 +287,9 @@ impl TextEditor {
                 continue;
             }
             move_cursor(index, 0, writer);
-            writer.text(if is_status { REVERSE } else { "" });
-            writer.text(&row);
-            writer.text(if is_status { PLAIN } else { "" });
+            writer.write_text(if is_status { REVERSE } else { "" });
+            writer.write_text(&row);
+            writer.write_text(if is_status { PLAIN } else { "" });
             writer.erase_rest_of_row();
             self.shown[index] = Some(row);
             return true;

@@ -1,7 +1,7 @@
 //! The file system's cache, in which each line holds several sectors.
 //!
-//! Limits: `FILE_LINES_MAX` lines of `FILE_LINE_BYTES`; the least recently used line is evicted. Invariants: a buffer
-//! is owned by either the cache or the disk; reads that complete after an unmount are discarded.
+//! Limits: `FILE_LINES_MAX` lines of `FILE_LINE_BYTES`; the least recently used line is evicted.
+//! Invariants: a buffer is owned by either the cache or the disk; reads that complete after an unmount are discarded.
 
 use crate::Sector;
 use crate::limits::{FILE_LINE_BYTES, FILE_LINES_MAX};

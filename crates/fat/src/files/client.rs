@@ -15,7 +15,7 @@ use rayos_base::time::Duration;
 use rayos_block::IoError;
 
 /// Command timeout; long enough for a large file on a slow disk.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub const FILE_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl FileSink for Files {
     fn write_space(&mut self, id: FileId) -> usize {
@@ -98,7 +98,7 @@ impl Files {
     }
 
     /// Whether all commands that write have finished.
-    pub fn is_quiesced(&self) -> bool {
+    pub fn are_writes_finished(&self) -> bool {
         let mut operations = self.operations[..FILE_WORKS_MAX].iter().flatten();
         operations.all(|operation| operation.is_ended() || operation.request.is_read_only())
     }

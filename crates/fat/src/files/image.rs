@@ -27,10 +27,10 @@ impl FormatImage for EmptyFatImage {
         let first = self.next;
         let (chunks, _) = buffer.as_chunks_mut::<SECTOR_BYTES>();
         for chunk in chunks {
-            if self.next == format.metadata_sectors() {
+            if self.next == format.metadata_sector_count() {
                 break;
             }
-            format.fill(self.next, chunk);
+            format.fill_sector(self.next, chunk);
             self.next += 1;
         }
         (self.next > first).then_some((first, self.next - first))

@@ -21,7 +21,9 @@ mod operation;
 mod partition;
 mod report;
 
-pub use client::{FatMountError, FileAction, FileError, FileRequest, FileTask, TIMEOUT};
+pub use client::{
+    FILE_COMMAND_TIMEOUT, FatMountError, FileAction, FileError, FileRequest, FileTask,
+};
 pub use image::EmptyFatImage;
 
 use crate::limits::{
@@ -456,7 +458,7 @@ impl Files {
             let is_loading = |sector| self.cache.is_loading_sector(sector);
             if is_held
                 || operation.is_ended()
-                || operation.is_idle()
+                || operation.is_waiting_for_caller()
                 || operation.waits_for.is_some_and(is_loading)
             {
                 continue;

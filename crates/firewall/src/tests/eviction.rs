@@ -35,7 +35,7 @@ fn a_syn_flood_creates_no_flows() {
         let stray = with_remote(tcp(In, port, 80, ACK), 10_000 + number);
         assert!(firewall.passes(at(1), &stray));
     }
-    assert_eq!(firewall.flows().used(), 1);
+    assert_eq!(firewall.flows().flow_count(), 1);
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn abandoned_flows_are_evicted_for_other_hosts() {
     for port in 0..3 * FLOWS as u16 {
         connect_in(&mut firewall, at(0), ATTACKER, port);
     }
-    assert_eq!(firewall.flows().used(), FLOWS as usize);
+    assert_eq!(firewall.flows().flow_count(), FLOWS as usize);
     // Add inbound flows from other hosts, and outbound flows.
     for number in 100..300 {
         connect_in(&mut firewall, at(1), number, 5_000);
@@ -61,7 +61,7 @@ fn abandoned_flows_are_evicted_for_other_hosts() {
     }
     // Idle flows expire after ten minutes.
     firewall.step(at(602));
-    assert_eq!(firewall.flows().used(), 0);
+    assert_eq!(firewall.flows().flow_count(), 0);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_tenant_is_limited_to_its_flow_quota() {
     for number in 0..5_000 {
         assert!(firewall.passes(at(0), &query(tenant, number)));
     }
-    assert_eq!(firewall.flows().used(), 1 + FLOWS_TENANT_MAX);
+    assert_eq!(firewall.flows().flow_count(), 1 + FLOWS_TENANT_MAX);
     let pushed_out = firewall.flows().counts().pushed_out_for_tenant;
     assert_eq!(pushed_out, 5_000 - FLOWS_TENANT_MAX as u64);
     // Inbound flows do not count towards a tenant's quota.
@@ -155,7 +155,7 @@ fn outbound_flows_are_evicted_when_there_are_no_others() {
     for number in 0..2 * FLOWS {
         connect_out(&mut firewall, at(0), number, 50_000);
     }
-    assert_eq!(firewall.flows().used(), FLOWS as usize);
+    assert_eq!(firewall.flows().flow_count(), FLOWS as usize);
     assert_eq!(
         firewall.flows().count_in_state(FlowState::Established),
         FLOWS as usize
@@ -179,7 +179,7 @@ fn flows_can_be_removed_by_address_or_network() {
     }
     let mut left_after = |word| {
         firewall.remove_flows(&RemoteFilter::parse(word).unwrap());
-        firewall.flows().used()
+        firewall.flows().flow_count()
     };
     assert_eq!(left_after("198.51.0.3:81"), 20);
     assert_eq!(left_after("198.51.0.3:80"), 18);
@@ -198,7 +198,7 @@ fn tenants_with_the_most_flows_are_evicted_first() {
         }
     }
     let flows = firewall.flows();
-    assert_eq!(flows.used(), flows.capacity());
+    assert_eq!(flows.flow_count(), flows.capacity());
     let own = flows
         .iter()
         .filter(|(_, it)| it.key.tenant == Tenant::KERNEL);

@@ -206,7 +206,7 @@ fn random_traffic_keeps_the_tables_consistent() {
                     "seed {seed}, step {step}: {facts:?}"
                 );
             }
-            let flows = firewall.flows().used();
+            let flows = firewall.flows().flow_count();
             let by_state: usize = FlowState::ALL
                 .map(|state| firewall.flows().count_in_state(state))
                 .iter()
@@ -215,10 +215,10 @@ fn random_traffic_keeps_the_tables_consistent() {
         }
         let counts = firewall.counts();
         let decided: u64 = counts.by_reason.iter().map(|hits| hits.packets).sum();
-        assert_eq!((counts.checks(), decided), (60_000, 60_000));
+        assert_eq!((counts.total(), decided), (60_000, 60_000));
         firewall.step(Instant::FAR_FUTURE);
         assert_eq!(
-            (firewall.flows().used(), firewall.next_deadline()),
+            (firewall.flows().flow_count(), firewall.next_deadline()),
             (0, None)
         );
     }
@@ -237,7 +237,7 @@ fn a_flow_expires_after_ten_idle_minutes_and_is_recreated() {
     assert_eq!(firewall.next_deadline(), Some(at(600)));
     firewall.step(at(600));
     assert_eq!(
-        (firewall.flows().used(), firewall.next_deadline()),
+        (firewall.flows().flow_count(), firewall.next_deadline()),
         (0, None)
     );
     // Any segment may reach an open port, and our reply recreates the flow.
@@ -257,7 +257,7 @@ fn an_outbound_connection_resumes_from_either_side() {
         // Without a TCP connection the segment counts as forged.
         assert!(!firewall.passes(at(1_000), &data));
         assert!(!passes_connected(&mut firewall, &tcp(In, 443, 40_000, SYN)));
-        assert_eq!(firewall.flows().used(), 0);
+        assert_eq!(firewall.flows().flow_count(), 0);
         assert!(passes_connected(&mut firewall, &data));
         assert_eq!(firewall.flows().count_in_state(FlowState::Established), 1);
         firewall.step(at(5_000));
@@ -286,7 +286,7 @@ fn a_deny_rule_ends_matching_flows_immediately() {
     }
     add(&mut firewall, "deny from 198.51.0.2 at 1");
     add(&mut firewall, "deny out tcp to 198.51.0.11");
-    assert_eq!(firewall.flows().used(), 4);
+    assert_eq!(firewall.flows().flow_count(), 4);
     assert_eq!(firewall.flows().counts().ended, 2);
     // Outbound segments to the denied host do not reopen the inbound path.
     let data = with_remote(tcp(In, 5, 80, ACK), 2);
@@ -297,7 +297,7 @@ fn a_deny_rule_ends_matching_flows_immediately() {
     assert!(!passes_connected(&mut firewall, &data));
     let out = with_remote(tcp(Out, 80, 50_000, ACK), 11);
     assert!(!passes_connected(&mut firewall, &out));
-    assert_eq!(firewall.flows().used(), 4);
+    assert_eq!(firewall.flows().flow_count(), 4);
     // Other flows are unaffected.
     assert!(firewall.passes(at(1), &with_remote(tcp(In, 5, 80, ACK), 3)));
     assert!(firewall.remove_rule(1).is_some());

@@ -101,7 +101,7 @@ pub(crate) fn any_rule(prng: &mut Prng) -> Rule {
         return Rule {
             source,
             direction: any_of(prng, &[None, Some(In), Some(Out)]),
-            ..Rule::any(any_of(prng, &Verdict::ALL))
+            ..Rule::catch_all(any_of(prng, &Verdict::ALL))
         };
     }
     Rule {

@@ -4,7 +4,7 @@ use super::*;
 use crate::conntrack::{ACK, SYN};
 use crate::limits::FIREWALL_RULES_MAX;
 use crate::rules::Rules;
-use crate::tuple::bits;
+use crate::tuple::address_bits;
 use crate::{EndpointMatch, Firewall, PacketTuple, Prefix, Rule, Verdict, VerdictReason};
 use rayos_base::prng::Prng;
 use rayos_socket::packet::Direction::{self, In, Out};
@@ -17,7 +17,7 @@ fn naive(rules: &[Rule], facts: &PacketInfo) -> Option<usize> {
         let prefix_fits = |side: &EndpointMatch, address: IpAddr| {
             let top = if address.is_ipv4() { 31 } else { 127 };
             side.prefix.is_none_or(|own| {
-                let differing = bits(own.address) ^ bits(address);
+                let differing = address_bits(own.address) ^ address_bits(address);
                 own.address.is_ipv4() == address.is_ipv4()
                     && (0..own.length).all(|bit| differing >> (top - bit) & 1 == 0)
             })
@@ -67,7 +67,7 @@ fn lookups_agree_with_a_linear_scan_for_a_million_packets() {
                 false => any_packet(&mut prng),
             };
             let expected = naive(&list, &facts);
-            let found = rules.decide(&PacketTuple::of(&facts));
+            let found = rules.decide(&PacketTuple::from_packet(&facts));
             assert_eq!(found, expected, "seed {seed}, round {round}: {facts:?}");
             checks += 1;
             decided[usize::from(found.is_some())] += 1;
@@ -118,13 +118,13 @@ fn a_full_list_refuses_new_rules_and_stays_intact() {
     let mut firewall = firewall(1);
     for number in 0..FIREWALL_RULES_MAX {
         let source = core::net::Ipv4Addr::from_bits(number as u32).into();
-        let mut rule = Rule::any(Verdict::Deny);
+        let mut rule = Rule::catch_all(Verdict::Deny);
         rule.source.prefix = Some(Prefix::host(source));
         assert_eq!(firewall.add_rule(rule, None), Ok(number + 1));
     }
     assert!(
         firewall
-            .add_rule(Rule::any(Verdict::Deny), Some(1))
+            .add_rule(Rule::catch_all(Verdict::Deny), Some(1))
             .is_err()
     );
     assert_eq!(firewall.rules().len(), FIREWALL_RULES_MAX);
@@ -233,7 +233,7 @@ fn the_machine_reaches_itself_unless_a_rule_names_the_loopback() {
         ..tcp(In, 5, 80, SYN)
     };
     assert!(!firewall.passes(at(0), &outside));
-    assert_eq!(firewall.flows().used(), 0);
+    assert_eq!(firewall.flows().flow_count(), 0);
     add(&mut firewall, "deny tcp port 23 interface 0");
     assert!(!firewall.passes(at(0), &tcp(In, 5, 23, SYN)));
 }
@@ -254,7 +254,7 @@ fn the_first_matching_icmpv6_rule_decides_neighbour_discovery() {
                 icmp_type: any_of(&mut prng, &[133, 134, 135, 136, 143]),
                 ..any_packet(&mut prng)
             };
-            let tuple = PacketTuple::of(&facts);
+            let tuple = PacketTuple::from_packet(&facts);
             let mut naming = rules.iter().filter(|rule| rule.protocol == Some(58));
             let first = naming.find(|rule| rule.matches(&tuple));
             let expected = first.map_or(Verdict::Allow, |rule| rule.verdict);

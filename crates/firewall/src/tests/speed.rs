@@ -20,7 +20,7 @@ fn two_thirds_of_a_busy_node_s_packets_need_no_search() {
     assert!(fast * 3 >= checks * 2, "{fast} of {checks}");
     assert!(firewall.lookup_counts().deny_list > 2_000);
     assert!(firewall.counts().allowed * 12 >= checks * 10);
-    firewall.set_fast_paths(false);
+    firewall.set_fast_paths_enabled(false);
     let (searches, before) = (firewall.lookup_counts().search, firewall.counts().denied);
     let verdict = check(&mut firewall, at(0), &workload::last_rule_packet(1));
     assert_eq!(verdict, Verdict::Deny);
@@ -46,9 +46,13 @@ fn the_time_of_a_decision_is_measured() {
             let facts = |number| with_remote(tcp(In, number as u16, port, SYN), number);
             let expected = (port >= 1_000).then(|| usize::from(port - 1_000));
             let search = nanos(|number| {
-                assert_eq!(rules.find(&PacketTuple::of(&facts(number))), expected);
+                assert_eq!(
+                    rules.find(&PacketTuple::from_packet(&facts(number))),
+                    expected
+                );
             });
-            let table = nanos(|_| assert_eq!(rules.decide(&PacketTuple::of(&facts(5))), expected));
+            let table =
+                nanos(|_| assert_eq!(rules.decide(&PacketTuple::from_packet(&facts(5))), expected));
             std::println!("{count:>5}  {name:<5}  {search:>9}  {table:>8}");
         }
     }

@@ -38,7 +38,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(notary::bootstrap::KeyAnnouncement::parse(it))
     }),
     ("overlay", |it| {
-        accepted(postcard::from_bytes::<overlays::Announcement>(it))
+        accepted(postcard::from_bytes::<overlays::OverlayAnnouncement>(it))
     }),
     ("migration", migration),
     ("schedule", schedule),
@@ -118,7 +118,7 @@ fn migration(input: &[u8]) -> Option<()> {
             links
                 .used
                 .iter()
-                .try_for_each(|(.., it)| accepted(tcp.restore(Instant::ZERO, it)))
+                .try_for_each(|(.., it)| accepted(tcp.restore_connection(Instant::ZERO, it)))
         }
         _ => Some(()),
     }
@@ -163,7 +163,7 @@ fn diststore_catalog(input: &[u8]) -> Option<()> {
             catalog::decode::<rayos_objects::ObjectRecord>(record).map(|it| it.0.size_bytes()),
         );
     }
-    accepted(catalog::object_at(&table, 1));
+    accepted(catalog::extent_at(&table, 1));
     let mut map: rayos_objects::PlacementMap =
         catalog::get_record(&table, catalog::MAP_FIELD).ok()??;
     map.plan_moves();

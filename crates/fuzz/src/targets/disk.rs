@@ -36,8 +36,12 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("volume-page", volume_page),
     ("volume-directory", |it| {
         accepted(
-            directory::parse_entry(&padded::<BLOCK_BYTES>(it), directory::bucket_of("key"), 0)
-                .ok()?,
+            directory::parse_entry(
+                &padded::<BLOCK_BYTES>(it),
+                directory::first_bucket("key"),
+                0,
+            )
+            .ok()?,
         )
     }),
     ("update", update),
@@ -126,7 +130,7 @@ fn partition_table(input: &[u8]) -> Option<()> {
     sector[16..20].copy_from_slice(&crc32(header).to_le_bytes());
     let mut header = gpt::GptHeader::parse(&sector, 1, SECTORS).ok()?;
     let mut entries = entries.to_vec();
-    entries.resize(header.entries_bytes(), 0);
+    entries.resize(header.entry_array_len(), 0);
     header.entries_crc = crc32(&entries);
     let partitions = gpt::PartitionTable::parse(&header, &entries)
         .ok()?

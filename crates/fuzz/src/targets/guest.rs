@@ -39,7 +39,7 @@ fn wasi(input: &[u8]) -> Option<()> {
         clock: Box::new(|| Instant::ZERO),
         wall: Default::default(),
     });
-    world.connections.open(0);
+    world.connections.open_incoming(0);
     let mut messages = messages(input);
     let mut memory = padded::<1024>(messages.next()?);
     let mut outcome = None;
@@ -102,7 +102,7 @@ fn vm_disk(input: &[u8]) -> Option<()> {
             VolumeOperation::Read => assert_eq!(message.write(&mut memory, 0, data), data.len()),
             _ => message.read_into(&memory, 16, data),
         }
-        let room = message.writable_bytes();
+        let room = message.writable_len();
         assert_eq!(message.write(&mut memory, room - 1, &[0]), 1);
         transport.add_used(0, &mut memory, &[(message, room)]);
     }
@@ -147,7 +147,7 @@ fn chips(input: &[u8]) -> Option<()> {
             apic.receive(signal);
         }
         apic.update_timer(value);
-        apic.deliver(&mut state);
+        apic.deliver_interrupt(&mut state);
     }
     (state.event.is_some() || state.wants_interrupt_window).then_some(())
 }

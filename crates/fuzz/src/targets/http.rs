@@ -20,7 +20,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("s3-request", s3_request),
     ("s3-xml", s3_xml),
     ("cgi", |it| {
-        accepted(cgi::response(it, cgi::ResponseOptions::default(), ""))
+        accepted(cgi::build_response(it, cgi::ResponseOptions::default(), ""))
     }),
     ("url", |it| accepted(Url::parse(text(it)?))),
     ("traceparent", |it| accepted(TraceContext::parse(it))),
@@ -30,7 +30,7 @@ fn request(input: &[u8]) -> Option<()> {
     let (bytes, body) = input.split_at(find_head_end(input, 0).ok()??);
     let head = parse_head(bytes).ok()?;
     accepted(line::build(head.path.trim_start_matches('/'), body));
-    accepted(cgi::variables(&head, bytes, None))
+    accepted(cgi::request_variables(&head, bytes, None))
 }
 
 /// Decodes a chunked body both whole and byte by byte, and asserts that the results are equal.
@@ -52,14 +52,14 @@ fn chunked(input: &[u8]) -> Option<()> {
 fn mesh_request(input: &[u8]) -> Option<()> {
     let (mut request, mut head) = (MeshRequest::parse(input).ok()??, Vec::new());
     accepted(request.cookie("id"));
-    request.write([10, 0, 0, 2].into(), &mut head);
+    request.write_head([10, 0, 0, 2].into(), &mut head);
     assert_crlf(&head);
     messages(&input[request.length..]).try_for_each(|it| accepted(request.body.advance(it)))
 }
 
 fn mesh_response(input: &[u8]) -> Option<()> {
     let (mut response, mut head) = (MeshResponse::parse(input, false).ok()??, Vec::new());
-    response.write("", &mut head);
+    response.write_head("", &mut head);
     assert_crlf(&head);
     messages(&input[response.length..]).try_for_each(|it| accepted(response.body.advance(it)))
 }

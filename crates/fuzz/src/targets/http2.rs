@@ -69,7 +69,7 @@ fn run(input: &[u8], is_server: bool) -> Option<()> {
     } else {
         for _ in 0..2 {
             let id = http2
-                .over(now, &mut tcp)
+                .layer_over(now, &mut tcp)
                 .connect_http2(SERVER, &TlsMode::None, None);
             application.request(id.ok()?);
         }
@@ -82,8 +82,8 @@ fn run(input: &[u8], is_server: bool) -> Option<()> {
         }
         tcp.write(peer, message);
         http2.wake_all();
-        application.step(&mut http2.over(now, &mut tcp));
-        tcp.take(peer);
+        application.step(&mut http2.layer_over(now, &mut tcp));
+        tcp.take_received(peer);
     }
     application.has_received.then_some(())
 }

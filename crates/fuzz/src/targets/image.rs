@@ -9,7 +9,7 @@ use rayos_kernel::workloads::vm::mmio;
 use rayos_platform::memory::guest::GuestMemory;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
-    ("wasm", |it| accepted(Program::check(it, 16 << 20))),
+    ("wasm", |it| accepted(Program::validate(it, 16 << 20))),
     ("oci-manifest", |it| accepted(pull::parse_manifest(it))),
     ("oci-reference", |it| {
         accepted(pull::ImageReference::parse(text(it)?))

@@ -50,7 +50,7 @@ fn ntp_reply(input: &[u8]) -> Option<()> {
 }
 
 fn dns_query(input: &[u8]) -> Option<()> {
-    let local = NameQuery::parse(input).map(|it| it.answer(Some([10, 0, 0, 1].into())));
+    let local = NameQuery::parse(input).map(|it| it.build_answer(Some([10, 0, 0, 1].into())));
     rayos_dns::DnsQuestion::parse(input)?.reply(rayos_dns::DnsVerdict::NoSuchName);
     accepted(local)
 }
@@ -83,7 +83,7 @@ fn frames(input: &[u8]) -> Option<()> {
         services: config.services,
     });
     let segment = Segment::new(0);
-    let (mut port, mut peer) = (OnePort(segment.join("eth0")), segment.join("peer"));
+    let (mut port, mut peer) = (OnePort(segment.add_port("eth0")), segment.add_port("peer"));
     let addresses = [port.0.hardware_address(), peer.hardware_address()];
     let (mut handlers, mut now) = (DeviceHandlers::new(), Instant::ZERO);
     let (mut initial_sequence, mut has_replied) = (0, false);

@@ -46,7 +46,7 @@ impl Node {
         world.run_for(Duration::from_secs(3));
         Self {
             world,
-            wires: segments.map(|it| it.join("host")),
+            wires: segments.map(|it| it.add_port("host")),
             inputs: 0,
         }
     }

@@ -11,7 +11,7 @@ use rayos_http::quic::{Quic, QuicPath};
 use rayos_socket::stream::Streams;
 use rayos_socket::stream::memory::MemoryStreams;
 use rayos_socket::stream::{Alpn, TlsMode};
-use rayos_tls::quic::{KeyPair, Level};
+use rayos_tls::quic::{EncryptionLevel, KeyPair};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("datagram", |it| {
@@ -58,11 +58,11 @@ impl Peer {
             );
         }
         self.http3.step();
-        while let Some((serial, job)) = self.http3.quic.next_job() {
+        while let Some((serial, job)) = self.http3.quic.take_handshake_job() {
             let computed = config().map(|config| job.run(config));
             self.http3
                 .quic
-                .on_job_done(serial, computed.ok_or("no configuration"));
+                .on_handshake_job_done(serial, computed.ok_or("no configuration"));
         }
         self.application.step(&mut streams(&mut self.http3));
         self.http3
@@ -82,7 +82,7 @@ fn initial(input: &[u8]) -> Option<()> {
     let keys = KeyPair::initial(destination, true).local;
     for (number, frames) in (0..16).zip(messages(input)) {
         let header = OutgoingHeader {
-            level: Level::Initial,
+            level: EncryptionLevel::Initial,
             destination,
             source: &[],
             token: &[],
@@ -94,7 +94,7 @@ fn initial(input: &[u8]) -> Option<()> {
         server.exchange(vec![packet]);
     }
     let connection = server.http3.quic.connections().next()?;
-    connection.failure().is_none().then_some(())
+    connection.close_reason().is_none().then_some(())
 }
 
 /// Completes a handshake, then sends each message as the frames of a 1-RTT packet.

@@ -2,12 +2,12 @@
 
 use crate::{Harness, accepted, messages};
 use rayos_ssh::test_client::Client;
-use rayos_ssh::{Event, Stream, sftp};
+use rayos_ssh::{ChannelStream, Event, sftp};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("bytes", bytes),
-    ("kex", |it| packets(it, Client::greeted(0))),
-    ("userauth", |it| packets(it, Client::secure(0))),
+    ("kex", |it| packets(it, Client::after_greeting(0))),
+    ("userauth", |it| packets(it, Client::after_key_exchange(0))),
     ("channels", |it| packets(it, Client::logged_in(1))),
     ("sftp", |it| accepted(sftp::Request::parse(it)?.1)),
 ];
@@ -29,9 +29,9 @@ fn packets(input: &[u8], mut client: Client) -> Option<()> {
             !client.events.iter().any(is_login),
             "logged in without the key"
         );
-        client.server.write(0, Stream::Output, b"output");
+        client.server.write(0, ChannelStream::Output, b"output");
         client.server.on_sent(client.server.output().len());
     }
-    client.server.exit(0, 0);
+    client.server.exit_channel(0, 0);
     Some(())
 }

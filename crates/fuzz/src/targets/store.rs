@@ -4,8 +4,8 @@ use crate::{Harness, accepted, messages};
 use rayos_base::crc32c::crc32c;
 use rayos_base::time::Instant;
 use rayos_redis::clients::RedisClients;
-use rayos_redis::commands::{COMMAND_GROUPS, find};
-use rayos_redis::entry::{EntryStamp, stamp};
+use rayos_redis::commands::{COMMAND_GROUPS, find_command};
+use rayos_redis::entry::{EntryStamp, write_stamp};
 use rayos_redis::session::{RedisSession, SessionAction, SessionContext};
 use rayos_redis::state::{SnapshotLoader, StoreState};
 
@@ -73,10 +73,12 @@ impl Cluster {
         let is_busy = need.is_some();
         match need {
             None => {}
-            Some(SessionAction::Read) => session.read(&node(&self.leader, now_ms), now_ms, clients),
+            Some(SessionAction::Read) => {
+                session.serve_reads(&node(&self.leader, now_ms), now_ms, clients)
+            }
             Some(SessionAction::Write(entry)) => {
                 let mut entry = entry.to_vec();
-                let executed = stamp(
+                let executed = write_stamp(
                     &mut entry,
                     EntryStamp {
                         now_ms,
@@ -88,7 +90,10 @@ impl Cluster {
                     self.follower
                         .apply(&entry, &mut RedisClients::default(), None)
                 })
-                .and_then(|_| self.leader.apply(&entry, clients, Some(session.replies())))
+                .and_then(|_| {
+                    self.leader
+                        .apply(&entry, clients, Some(session.reply_buffer()))
+                })
                 .unwrap_or_else(|error| panic!("a session proposed a bad entry: {error}"));
                 session.on_executed(executed, &node(&self.leader, now_ms), clients);
             }
@@ -153,7 +158,8 @@ fn request(line: &str, free_bytes: &mut usize) -> Option<Vec<u8>> {
     let mut words = line.split(' ');
     let name = words.next()?.as_bytes();
     let table = || COMMAND_GROUPS.iter().flat_map(|group| group.commands);
-    let command = find(name).or_else(|| table().nth(crc32c(name) as usize % table().count()))?;
+    let command =
+        find_command(name).or_else(|| table().nth(crc32c(name) as usize % table().count()))?;
     let (mut body, mut count) = (String::new(), 0);
     let mut push = |word: &str| {
         let encoded = format!("${}\r\n{word}\r\n", word.len());

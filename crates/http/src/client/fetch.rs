@@ -122,7 +122,7 @@ impl Fetch {
     }
 
     /// The first bytes of a text body.
-    pub fn preview(&self) -> &[u8] {
+    pub fn body_preview(&self) -> &[u8] {
         &self.preview
     }
 

@@ -121,7 +121,9 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
         location,
         challenge,
         retry_after,
-        end: head.response_body(status, false).map_err(|_| BadResponse)?,
+        end: head
+            .response_framing(status, false)
+            .map_err(|_| BadResponse)?,
         length: head.length,
     }))
 }

@@ -85,7 +85,7 @@ impl Rig {
         let stream = self.streams.accept(port).expect("nobody has connected");
         (
             stream,
-            String::from_utf8(self.streams.take(stream)).unwrap(),
+            String::from_utf8(self.streams.take_received(stream)).unwrap(),
         )
     }
 
@@ -115,10 +115,10 @@ fn fetch(
         rig.streams.finish(server);
     }
     let result = rig.result();
-    let shown = String::from_utf8(rig.fetch.preview().to_vec()).unwrap();
+    let shown = String::from_utf8(rig.fetch.body_preview().to_vec()).unwrap();
     rig.streams.release(server);
     if result.is_some() {
-        assert_eq!(rig.streams.in_use(), 0);
+        assert_eq!(rig.streams.open_end_count(), 0);
     }
     (result, shown)
 }
@@ -153,7 +153,7 @@ fn post_body_is_sent_completely_through_a_small_window() {
     let (server, mut request) = rig.accept(80);
     while !request.ends_with(&body) {
         rig.step();
-        let more = rig.streams.take(server);
+        let more = rig.streams.take_received(server);
         assert!(!more.is_empty(), "{request}");
         request.push_str(&String::from_utf8(more).unwrap());
     }
@@ -311,7 +311,7 @@ fn unreachable_or_silent_server_fails_the_fetch() {
     rig.now = rig.now + Duration::from_secs(1);
     assert_eq!(rig.error(), TimedOut);
     rig.streams.release(server);
-    assert_eq!(rig.streams.in_use(), 0);
+    assert_eq!(rig.streams.open_end_count(), 0);
 }
 
 #[test]
@@ -394,7 +394,7 @@ fn file_sink_applies_backpressure() {
             .expect("the file is safe")
             .expect("all went well");
         assert_eq!(fetched.body_bytes, 10);
-        assert!(!rig.files.is_aborted && rig.fetch.preview().is_empty());
+        assert!(!rig.files.is_aborted && rig.fetch.body_preview().is_empty());
     }
 }
 

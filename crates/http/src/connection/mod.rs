@@ -32,7 +32,7 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 const BODY_BYTES_PER_SECOND: usize = 256;
 /// An idle connection is closed after this time.
-pub const IDLE_TIME: Duration = Duration::from_secs(30);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time that a request may wait for a worker.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may go without reading any of its response.

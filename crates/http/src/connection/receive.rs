@@ -333,7 +333,7 @@ impl Exchange {
         self.path = redacted(without_arguments(head.path));
         self.keeps_alive = head.keeps_alive;
         self.is_version_1_1 = head.is_version_1_1;
-        self.alt_svc = head.host.map(AltSvc::of);
+        self.alt_svc = head.host.map(AltSvc::from_host);
         self.sent_bytes = 0;
         self.expects_continue = head.expects_continue;
         self.upload_left = match (head.method, head.framing) {

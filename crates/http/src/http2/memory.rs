@@ -71,7 +71,7 @@ impl HttpMemory {
 
     /// Caps the memory limit at the heap's spare `bytes`. This is needed because reserving memory does not allocate it
     /// yet.
-    pub fn set_spare_bytes(&mut self, bytes: usize) {
+    pub fn set_spare_heap_bytes(&mut self, bytes: usize) {
         self.allowed = self.limit.min(bytes);
     }
 

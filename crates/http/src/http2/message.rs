@@ -266,7 +266,7 @@ fn encode_request(
     // gRPC servers refuse requests without `te: trailers`.
     encode("te", b"trailers", block);
     encode_headers(request.headers, encode, block);
-    let body = OutgoingMessage::of_body(request.request_body().ok()?);
+    let body = OutgoingMessage::of_body(request.request_framing().ok()?);
     Some(Status::Complete((request.length, body)))
 }
 
@@ -286,7 +286,7 @@ fn encode_response(
     let next = match status {
         ..100 | 101 => return None,
         100..200 => OutgoingMessage::Response(Vec::new()),
-        _ => OutgoingMessage::of_body(response.response_body(status, request.is_head).ok()?),
+        _ => OutgoingMessage::of_body(response.response_framing(status, request.is_head).ok()?),
     };
     Some(Status::Complete((response.length, next)))
 }

@@ -122,7 +122,11 @@ impl Http2 {
 
     /// Processes input from `below`, and returns a `Streams` to use for one step. Dropping the returned value flushes
     /// the output.
-    pub fn over<'a>(&'a mut self, now: Instant, below: &'a mut dyn Streams) -> impl Streams + 'a {
+    pub fn layer_over<'a>(
+        &'a mut self,
+        now: Instant,
+        below: &'a mut dyn Streams,
+    ) -> impl Streams + 'a {
         self.shared.now = now;
         Http2Streams::new(self, below)
     }
@@ -135,8 +139,8 @@ impl Http2 {
         }
     }
 
-    pub fn set_spare_bytes(&mut self, bytes: usize) {
-        self.shared.memory.set_spare_bytes(bytes);
+    pub fn set_spare_heap_bytes(&mut self, bytes: usize) {
+        self.shared.memory.set_spare_heap_bytes(bytes);
     }
 
     pub fn connection_count(&self) -> usize {
@@ -147,7 +151,7 @@ impl Http2 {
         &self.shared.counters
     }
 
-    pub fn usage(&self) -> Usage {
+    pub fn memory_usage(&self) -> Usage {
         let usage = self.shared.memory.usage("HTTP2_MEMORY_BYTES_MAX");
         usage.refused(self.shared.counters.out_of_memory)
     }

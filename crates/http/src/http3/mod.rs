@@ -96,7 +96,7 @@ impl Http3 {
                 continue;
             };
             let session = self.sessions.entry(serial).or_default();
-            if connection.is_established() && connection.failure().is_none() {
+            if connection.is_established() && connection.close_reason().is_none() {
                 session.control.start(connection, shared);
                 if connection.is_client && !connection.streams.has_opened() {
                     connection.streams.open(0, shared);
@@ -112,7 +112,7 @@ impl Http3 {
             if self
                 .quic
                 .get(serial)
-                .is_some_and(|it| it.failure().is_some())
+                .is_some_and(|it| it.close_reason().is_some())
             {
                 let requests = self
                     .sessions
@@ -224,7 +224,7 @@ fn close(
     shared: &mut QuicShared,
     counters: &mut Counters,
 ) {
-    if connection.failure().is_none() {
+    if connection.close_reason().is_none() {
         counters.protocol_errors += 1;
         shared.last_failure = Some((connection.path.remote, fault.1));
         connection.close(fault, shared);

@@ -109,7 +109,7 @@ impl RequestStream {
         }
         // A response that has arrived completely stays valid.
         if !(is_client && self.incoming.has_ended) {
-            self.failure = self.failure.or(connection.failure());
+            self.failure = self.failure.or(connection.close_reason());
         }
         Ok(())
     }

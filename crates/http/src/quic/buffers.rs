@@ -4,8 +4,8 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// The maximum number of separate byte ranges that a buffer tracks. At the limit, the peer must fill a gap before it
-/// can add a range.
+/// The limit on separate received or acknowledged byte ranges. At the limit, the peer must fill a gap before a buffer
+/// accepts out-of-order bytes or sends new bytes.
 const GAPS_MAX: usize = 128;
 
 /// A set of numbers. Invariant: the ranges are in order, not empty, and do not touch.

@@ -14,9 +14,13 @@ use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 use rayos_tls::Config;
-use rayos_tls::quic::{Alert, Handshake, HandshakeOutput, KeyPair, Level};
+use rayos_tls::quic::{Alert, EncryptionLevel, Handshake, HandshakeOutput, KeyPair};
 
-pub(crate) const LEVELS: [Level; 3] = [Level::Initial, Level::Handshake, Level::Application];
+pub(crate) const LEVELS: [EncryptionLevel; 3] = [
+    EncryptionLevel::Initial,
+    EncryptionLevel::Handshake,
+    EncryptionLevel::Application,
+];
 /// Memory charged per connection. `HANDSHAKE_BYTES` is added until the handshake completes.
 pub(crate) const CONNECTION_BYTES: usize = 24 * 1024;
 pub(crate) const HANDSHAKE_BYTES: usize = 64 * 1024;
@@ -157,11 +161,13 @@ impl QuicConnection {
     }
 
     pub(crate) const fn is_established(&self) -> bool {
-        self.spaces[Level::Application as usize].keys.is_some()
+        self.spaces[EncryptionLevel::Application as usize]
+            .keys
+            .is_some()
     }
 
     /// Returns why the connection closed, or `None` if it is still open.
-    pub fn failure(&self) -> Option<&'static str> {
+    pub fn close_reason(&self) -> Option<&'static str> {
         self.closing.as_ref().map(|it| it.reason)
     }
 
@@ -174,7 +180,7 @@ impl QuicConnection {
         self.handshake.as_ref().is_some_and(|it| {
             let is_new = self.is_client
                 && self.spaces[0].crypto_out.written() == 0
-                && it.level() == Level::Initial;
+                && it.level() == EncryptionLevel::Initial;
             is_new
                 || !self.spaces[it.level() as usize]
                     .crypto_in
@@ -226,7 +232,7 @@ impl QuicConnection {
             space.crypto_out.write(bytes);
         }
         if progress.handshake_keys.is_some() {
-            self.spaces[Level::Handshake as usize].keys = progress.handshake_keys;
+            self.spaces[EncryptionLevel::Handshake as usize].keys = progress.handshake_keys;
         }
         self.pending_keys = progress.application_keys.or(self.pending_keys.take());
         if let Some(bytes) = progress.peer_parameters {
@@ -236,7 +242,7 @@ impl QuicConnection {
             self.handshake = Some(handshake);
             return Ok(());
         }
-        let space = &mut self.spaces[Level::Application as usize];
+        let space = &mut self.spaces[EncryptionLevel::Application as usize];
         space.keys = self.pending_keys.take();
         space.enable_key_updates();
         shared.counters.handshakes += 1;
@@ -262,10 +268,10 @@ impl QuicConnection {
 
     pub(super) fn confirm_handshake(&mut self) {
         self.is_confirmed = true;
-        self.discard_space(Level::Handshake);
+        self.discard_space(EncryptionLevel::Handshake);
     }
 
-    pub(super) fn discard_space(&mut self, level: Level) {
+    pub(super) fn discard_space(&mut self, level: EncryptionLevel) {
         if self.spaces[level as usize].keys.is_some() {
             let space = core::mem::take(&mut self.spaces[level as usize]);
             self.in_flight -= space.sent.values().map(|it| it.bytes).sum::<usize>();
@@ -304,7 +310,7 @@ impl QuicConnection {
     }
 
     fn three_ptos(&self) -> Duration {
-        Duration::from_nanos(3 * self.probe_timeout(Level::Application).as_nanos())
+        Duration::from_nanos(3 * self.probe_timeout(EncryptionLevel::Application).as_nanos())
     }
 
     fn idle_timeout(&self) -> Duration {
@@ -368,8 +374,11 @@ impl QuicConnection {
         }
         let paced = self.has_unsent().then_some(self.congestion.next_at);
         // Ignore send deadlines that have passed: those sends are waiting for the peer, not for a timer.
-        let sends = [paced, self.spaces[Level::Application as usize].ack_at]
-            .map(|it| it.filter(|at| *at > now));
+        let sends = [
+            paced,
+            self.spaces[EncryptionLevel::Application as usize].ack_at,
+        ]
+        .map(|it| it.filter(|at| *at > now));
         let recovery = self.recovery_deadline().map(|(at, _)| at);
         let timers = [
             Some(self.idle_at()),

@@ -2,16 +2,16 @@
 
 use super::Quic;
 use super::wire::OutgoingHeader;
-use rayos_tls::quic::Level;
+use rayos_tls::quic::EncryptionLevel;
 
 impl Quic {
     /// Seals arbitrary frames into a valid packet of the first connection.
     pub fn forge_packet(&mut self, payload: &[u8]) -> Option<Vec<u8>> {
         let connection = &mut self.slots.values_mut().next()?.connection;
-        let space = &mut connection.spaces[Level::Application as usize];
+        let space = &mut connection.spaces[EncryptionLevel::Application as usize];
         let (keys, mut out) = (&space.keys.as_ref()?.local, Vec::new());
         let header = OutgoingHeader {
-            level: Level::Application,
+            level: EncryptionLevel::Application,
             destination: &connection.peer_ids.get(&0)?.id,
             source: &[],
             token: &[],

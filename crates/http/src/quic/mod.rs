@@ -35,7 +35,7 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::fairness::ClientKey;
 use rayos_socket::packet::Endpoint;
-use rayos_tls::quic::{Level, Secret};
+use rayos_tls::quic::{EncryptionLevel, Secret};
 use wire::{FIXED, ID_BYTES, QuicPacketKind, QuicReader};
 
 /// Maximum number of stateless replies queued in one tick.
@@ -122,7 +122,9 @@ impl QuicShared {
 
     fn random_bytes<const COUNT: usize>(&mut self) -> [u8; COUNT] {
         self.random_counter += 1;
-        let tag = self.secret.tag(b'U', &[&self.random_counter.to_be_bytes()]);
+        let tag = self
+            .secret
+            .compute_tag(b'U', &[&self.random_counter.to_be_bytes()]);
         core::array::from_fn(|index| tag[index])
     }
 
@@ -131,7 +133,7 @@ impl QuicShared {
     }
 
     fn reset_token(&self, id: &[u8]) -> [u8; 16] {
-        self.secret.tag(b'R', &[id])
+        self.secret.compute_tag(b'R', &[id])
     }
 
     /// Builds an address validation token, bound to the retry id and the original id.
@@ -140,7 +142,7 @@ impl QuicShared {
         let lengths = [client.len() as u8, id.len() as u8];
         let tag = self
             .secret
-            .tag(b'T', &[&time, &lengths, client.as_bytes(), id, original_id]);
+            .compute_tag(b'T', &[&time, &lengths, client.as_bytes(), id, original_id]);
         [&time[..], &tag, original_id].concat()
     }
 
@@ -344,8 +346,8 @@ impl Quic {
         !self.waiting.is_empty()
     }
 
-    /// Returns the next handshake job; pass its result to `on_job_done`.
-    pub fn next_job(&mut self) -> Option<(u32, QuicHandshakeJob)> {
+    /// Returns the next handshake job; pass its result to `on_handshake_job_done`.
+    pub fn take_handshake_job(&mut self) -> Option<(u32, QuicHandshakeJob)> {
         loop {
             let next = self
                 .last_served
@@ -364,7 +366,11 @@ impl Quic {
     }
 
     /// Handles the result of a handshake job. If the job did not run, the outer error says why.
-    pub fn on_job_done(&mut self, serial: u32, result: Result<QuicHandshakeResult, &'static str>) {
+    pub fn on_handshake_job_done(
+        &mut self,
+        serial: u32,
+        result: Result<QuicHandshakeResult, &'static str>,
+    ) {
         let result = result.map_err(|why| QuicError(QuicError::INTERNAL, why));
         let result = result.and_then(|it| {
             it.map_err(|alert| QuicError(QuicError::TLS + u64::from(alert.0), alert.1.text()))
@@ -454,7 +460,7 @@ impl Quic {
         let requests = self.listeners.get(&path.local.port).copied();
         let is_padded = datagram.len() >= DATAGRAM_BYTES;
         match (header.kind, requests) {
-            (QuicPacketKind::Protected(Level::Initial), Some(requests))
+            (QuicPacketKind::Protected(EncryptionLevel::Initial), Some(requests))
                 if is_padded && header.destination.len() >= ID_BYTES =>
             {
                 return self.on_initial(path, header, requests);
@@ -463,7 +469,7 @@ impl Quic {
                 self.shared.counters.version_negotiations += 1;
                 self.reply(path, wire::version_negotiation(header));
             }
-            (QuicPacketKind::Protected(Level::Application), Some(_))
+            (QuicPacketKind::Protected(EncryptionLevel::Application), Some(_))
                 if datagram.len() > *RESET_BYTES.start() =>
             {
                 let noise = (datagram.len() - 1).min(*RESET_BYTES.end()) - 16;
@@ -475,7 +481,7 @@ impl Quic {
                 self.shared.counters.resets += 1;
                 self.reply(path, reset);
             }
-            (QuicPacketKind::Protected(Level::Application), None) => {
+            (QuicPacketKind::Protected(EncryptionLevel::Application), None) => {
                 self.maybe_on_reset(path, datagram)
             }
             _ => self.shared.counters.packets_dropped += 1,

@@ -11,7 +11,7 @@ use super::wire::{
 use super::{DATAGRAM_BYTES, QuicPath, QuicShared};
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
-use rayos_tls::quic::{KeyPair, Level, Secret, retry_tag};
+use rayos_tls::quic::{EncryptionLevel, KeyPair, Secret, retry_tag};
 
 /// The maximum number of bytes sent to an unvalidated address for each byte received from it (RFC 9000, 8.1).
 const AMPLIFICATION: usize = 3;
@@ -36,7 +36,7 @@ const BYTES_PER_PACKET: usize = 512;
 
 /// The content of a packet.
 struct PendingPacket {
-    level: Level,
+    level: EncryptionLevel,
     payload: Vec<u8>,
     /// The frames to track until they are acknowledged. This is empty unless the packet is ack-eliciting.
     frames: Vec<SentFrame>,
@@ -86,7 +86,9 @@ impl QuicConnection {
             let packet;
             (packet, rest) = rest.split_at_mut(length);
             let taken = match (kind, source) {
-                (QuicPacketKind::Protected(Level::Initial), _) if !is_padded && !self.is_client => {
+                (QuicPacketKind::Protected(EncryptionLevel::Initial), _)
+                    if !is_padded && !self.is_client =>
+                {
                     Ok(false)
                 }
                 (QuicPacketKind::Protected(level), Some(source)) => {
@@ -121,21 +123,21 @@ impl QuicConnection {
         self.spaces[0].keys = Some(KeyPair::initial(&id, true));
         (self.in_flight, self.pto_count, self.congestion) = (0, 0, Congestion::new());
         for packet in core::mem::take(&mut self.spaces[0].sent).into_values() {
-            self.retransmit(Level::Initial, packet.frames);
+            self.retransmit(EncryptionLevel::Initial, packet.frames);
         }
     }
 
     /// Processes a received packet. Returns whether it was accepted.
     fn on_packet(
         &mut self,
-        level: Level,
+        level: EncryptionLevel,
         path: QuicPath,
         source: ConnectionId,
         packet: &mut [u8],
         number_at: usize,
         shared: &mut QuicShared,
     ) -> Result<bool, QuicError> {
-        let is_ahead = level != Level::Initial && !self.is_established();
+        let is_ahead = level != EncryptionLevel::Initial && !self.is_established();
         let (space, length) = (&mut self.spaces[level as usize], packet.len());
         let Some(keys) = &space.keys else {
             let is_buffered = is_ahead
@@ -175,9 +177,9 @@ impl QuicConnection {
             );
         }
         QuicError::PROTOCOL.unless(!has_reserved_bits && !payload.is_empty())?;
-        if level == Level::Handshake && !self.is_client {
+        if level == EncryptionLevel::Handshake && !self.is_client {
             self.amplification_credit = None;
-            self.discard_space(Level::Initial);
+            self.discard_space(EncryptionLevel::Initial);
         }
         (self.received_at, self.has_pinged) = (shared.now, false);
         let (mut elicits_ack, mut is_probing) = (false, true);
@@ -185,7 +187,7 @@ impl QuicConnection {
         while !payload.is_empty() && self.closing.is_none() {
             let frame = QuicFrame::parse(&mut payload)?;
             QuicError::PROTOCOL
-                .unless(level == Level::Application || frame.is_allowed_in_handshake())?;
+                .unless(level == EncryptionLevel::Application || frame.is_allowed_in_handshake())?;
             elicits_ack |= frame.elicits_ack();
             is_probing &= frame.is_probing();
             // If a frame is not accepted, leave the packet unacknowledged, so that the peer retransmits the frame.
@@ -214,7 +216,7 @@ impl QuicConnection {
     /// Processes a received frame. Returns whether it was accepted.
     fn on_frame(
         &mut self,
-        level: Level,
+        level: EncryptionLevel,
         frame: QuicFrame<'_>,
         shared: &mut QuicShared,
     ) -> Result<bool, QuicError> {
@@ -228,7 +230,7 @@ impl QuicConnection {
             QuicFrame::Padding | QuicFrame::Ping | QuicFrame::Blocked | QuicFrame::NewToken => {}
             QuicFrame::Ack(ack) => self.on_ack(level, ack, shared)?,
             // Session tickets are ignored, and a client sends no post-handshake messages.
-            QuicFrame::Crypto { .. } if level == Level::Application => {
+            QuicFrame::Crypto { .. } if level == EncryptionLevel::Application => {
                 QuicError::PROTOCOL.unless(self.is_client)?
             }
             QuicFrame::Crypto { offset, data } => {
@@ -334,7 +336,7 @@ impl QuicConnection {
             self.spaces[level as usize]
                 .keys
                 .as_ref()
-                .filter(|_| is_full_size || level != Level::Initial)?;
+                .filter(|_| is_full_size || level != EncryptionLevel::Initial)?;
             let payload_max = capacity.checked_sub(self.header(level).overhead())?;
             let packet = self.build_packet(level, payload_max, shared.now);
             if packet.payload.is_empty() {
@@ -354,13 +356,14 @@ impl QuicConnection {
         self.amplification_credit = self.amplification_credit.map(|it| it - out.len());
         if let Some(closing) = &mut self.closing {
             closing.owes_close = false;
-        } else if self.is_client && self.spaces[Level::Handshake as usize].next_number > 0 {
-            self.discard_space(Level::Initial);
+        } else if self.is_client && self.spaces[EncryptionLevel::Handshake as usize].next_number > 0
+        {
+            self.discard_space(EncryptionLevel::Initial);
         }
     }
 
     fn maybe_update_keys(&mut self, shared: &mut QuicShared) {
-        let space = &mut self.spaces[Level::Application as usize];
+        let space = &mut self.spaces[EncryptionLevel::Application as usize];
         let Some(first) = space.update.as_ref().map(|it| it.first_sent) else {
             return;
         };
@@ -376,7 +379,7 @@ impl QuicConnection {
         }
     }
 
-    fn header(&self, level: Level) -> OutgoingHeader<'_> {
+    fn header(&self, level: EncryptionLevel) -> OutgoingHeader<'_> {
         let (space, known) = (&self.spaces[level as usize], self.peer_ids.values().next());
         OutgoingHeader {
             level,
@@ -391,7 +394,7 @@ impl QuicConnection {
         }
     }
 
-    fn may_add(&self, level: Level, now: Instant) -> bool {
+    fn may_add(&self, level: EncryptionLevel, now: Instant) -> bool {
         let space = &self.spaces[level as usize];
         let has_memory = space.sent.len() * BYTES_PER_PACKET < self.charged + self.streams.charged;
         // Packets in flight to the old address must not delay the path challenge to the new address.
@@ -399,16 +402,21 @@ impl QuicConnection {
         space.probes > 0 || has_memory && has_window && self.congestion.next_at <= now
     }
 
-    fn build_packet(&mut self, level: Level, capacity: usize, now: Instant) -> PendingPacket {
+    fn build_packet(
+        &mut self,
+        level: EncryptionLevel,
+        capacity: usize,
+        now: Instant,
+    ) -> PendingPacket {
         let mut packet = PendingPacket {
             level,
             payload: Vec::new(),
             frames: Vec::new(),
-            needs_padding: level == Level::Initial && self.is_client,
+            needs_padding: level == EncryptionLevel::Initial && self.is_client,
         };
         if let Some(closing) = &self.closing {
             match closing.close.filter(|_| capacity >= CONTROL_BYTES_MAX) {
-                Some((code, true)) if level == Level::Application => {
+                Some((code, true)) if level == EncryptionLevel::Application => {
                     put_varints(&mut packet.payload, &[frame::APPLICATION_CLOSE, code, 0])
                 }
                 Some((_, true)) => put_varints(
@@ -433,7 +441,7 @@ impl QuicConnection {
         if self.may_add(level, now) && ack_bytes + CONTROL_BYTES_MAX <= capacity {
             packet.payload.reserve(capacity);
             match level {
-                Level::Application => self.add_stream_frames(capacity, &mut packet),
+                EncryptionLevel::Application => self.add_stream_frames(capacity, &mut packet),
                 _ => self.add_crypto(capacity, &mut packet),
             }
             let probes = &mut self.spaces[level as usize].probes;
@@ -448,7 +456,7 @@ impl QuicConnection {
         } else if ack_bytes > 0 {
             self.spaces[level as usize].ack_at = None;
         }
-        packet.needs_padding |= level == Level::Initial && !packet.frames.is_empty();
+        packet.needs_padding |= level == EncryptionLevel::Initial && !packet.frames.is_empty();
         packet
     }
 

@@ -7,7 +7,7 @@ use super::{DATAGRAM_BYTES, QuicShared};
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::cubic::Cubic;
-use rayos_tls::quic::Level;
+use rayos_tls::quic::EncryptionLevel;
 
 /// Timer granularity, in nanoseconds like the other times in `Congestion`.
 const GRANULARITY: u64 = 1_000_000;
@@ -83,8 +83,8 @@ impl Congestion {
 
 impl QuicConnection {
     /// The probe timeout (PTO), without backoff.
-    pub(super) fn probe_timeout(&self, level: Level) -> Duration {
-        let delay = if level == Level::Application {
+    pub(super) fn probe_timeout(&self, level: EncryptionLevel) -> Duration {
+        let delay = if level == EncryptionLevel::Application {
             self.peer.ack_delay_ms
         } else {
             0
@@ -96,7 +96,7 @@ impl QuicConnection {
 
     pub(super) fn on_ack(
         &mut self,
-        level: Level,
+        level: EncryptionLevel,
         ack: Ack<'_>,
         shared: &mut QuicShared,
     ) -> Result<(), QuicError> {
@@ -153,7 +153,12 @@ impl QuicConnection {
         Ok(())
     }
 
-    fn on_delivered(&mut self, level: Level, carried: SentFrame, shared: &mut QuicShared) {
+    fn on_delivered(
+        &mut self,
+        level: EncryptionLevel,
+        carried: SentFrame,
+        shared: &mut QuicShared,
+    ) {
         match carried {
             SentFrame::Crypto(range) => self.spaces[level as usize]
                 .crypto_out
@@ -169,7 +174,7 @@ impl QuicConnection {
         }
     }
 
-    pub(super) fn retransmit(&mut self, level: Level, carried: Vec<SentFrame>) {
+    pub(super) fn retransmit(&mut self, level: EncryptionLevel, carried: Vec<SentFrame>) {
         for carried in carried {
             match carried {
                 SentFrame::Crypto(range) => self.spaces[level as usize].crypto_out.on_lost(range),
@@ -181,7 +186,7 @@ impl QuicConnection {
     }
 
     /// Detects lost packets. Returns whether the congestion window was reduced.
-    fn detect_losses(&mut self, level: Level, shared: &mut QuicShared) -> bool {
+    fn detect_losses(&mut self, level: EncryptionLevel, shared: &mut QuicShared) -> bool {
         let delay =
             (self.congestion.smoothed_rtt.max(self.congestion.latest_rtt) * 9 / 8).max(GRANULARITY);
         let mut is_congested = false;
@@ -206,7 +211,7 @@ impl QuicConnection {
         if is_congested {
             let cubic = &mut self.congestion.cubic;
             cubic.on_loss(DATAGRAM_BYTES);
-            cubic.set_window(cubic.threshold().unwrap_or(cubic.window()));
+            cubic.set_window(cubic.slow_start_threshold().unwrap_or(cubic.window()));
             self.congestion.recovery_since = Some(shared.now);
         }
         is_congested
@@ -214,12 +219,12 @@ impl QuicConnection {
 
     /// Whether a client must send a probe to unblock a server that has not validated the client's address (6.2.2.1).
     fn must_probe(&self) -> bool {
-        let handshake = &self.spaces[Level::Handshake as usize];
+        let handshake = &self.spaces[EncryptionLevel::Handshake as usize];
         self.is_client && !self.is_confirmed && handshake.largest_acknowledged.is_none()
     }
 
     /// Returns the next time to declare a packet lost or to send a probe, along with the encryption level concerned.
-    pub(super) fn recovery_deadline(&self) -> Option<(Instant, Level)> {
+    pub(super) fn recovery_deadline(&self) -> Option<(Instant, EncryptionLevel)> {
         let spaces = self.spaces.iter().zip(LEVELS);
         let loss = spaces
             .clone()
@@ -241,7 +246,7 @@ impl QuicConnection {
         };
         let probed = spaces
             .clone()
-            .filter(|(_, level)| *level != Level::Application || self.is_confirmed);
+            .filter(|(_, level)| *level != EncryptionLevel::Application || self.is_confirmed);
         let probe = probed
             .filter_map(|(it, level)| Some(after(it.sent.last_key_value()?.1.at, level)))
             .min();
@@ -251,7 +256,7 @@ impl QuicConnection {
         })
     }
 
-    pub(super) fn on_recovery_deadline(&mut self, level: Level, shared: &mut QuicShared) {
+    pub(super) fn on_recovery_deadline(&mut self, level: EncryptionLevel, shared: &mut QuicShared) {
         if self.spaces[level as usize].loss_at.is_some() {
             self.detect_losses(level, shared);
             return;

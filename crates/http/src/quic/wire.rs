@@ -3,7 +3,9 @@
 use super::frame::QuicError;
 use alloc::vec::Vec;
 use rayos_base::codec::{BIG_ENDIAN, ByteReader, ReadError};
-use rayos_tls::quic::{HeaderKey, Keys, Level, PacketKey, TAG_BYTES, retry_tag};
+use rayos_tls::quic::{
+    DirectionalKeys, EncryptionLevel, HeaderKey, PacketKey, TAG_BYTES, retry_tag,
+};
 
 pub(crate) const VERSION: u32 = 1;
 pub(crate) const VARINT_MAX: u64 = (1 << 62) - 1;
@@ -85,7 +87,7 @@ pub(crate) fn put_varints(out: &mut Vec<u8>, numbers: &[u64]) {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QuicPacketKind {
-    Protected(Level),
+    Protected(EncryptionLevel),
     EarlyData,
     Retry,
     VersionNegotiation,
@@ -109,7 +111,7 @@ impl<'a> QuicHeader<'a> {
         let mut rest = QuicReader::over(datagram);
         let first = rest.u8().ok()?;
         let mut header = Self {
-            kind: QuicPacketKind::Protected(Level::Application),
+            kind: QuicPacketKind::Protected(EncryptionLevel::Application),
             destination: &[],
             source: &[],
             token: &[],
@@ -125,11 +127,14 @@ impl<'a> QuicHeader<'a> {
         (header.kind, header.token) = match (version, first >> 4 & 7) {
             (0, _) => (QuicPacketKind::VersionNegotiation, rest.0),
             (VERSION, 4) => (
-                QuicPacketKind::Protected(Level::Initial),
+                QuicPacketKind::Protected(EncryptionLevel::Initial),
                 rest.varint_prefixed().ok()?,
             ),
             (VERSION, 5) => (QuicPacketKind::EarlyData, &[][..]),
-            (VERSION, 6) => (QuicPacketKind::Protected(Level::Handshake), &[][..]),
+            (VERSION, 6) => (
+                QuicPacketKind::Protected(EncryptionLevel::Handshake),
+                &[][..],
+            ),
             (VERSION, 7) => (
                 QuicPacketKind::Retry,
                 rest.0.split_last_chunk::<TAG_BYTES>()?.0,
@@ -208,7 +213,7 @@ const fn protected_bits(first: u8) -> u8 {
 
 /// The header of a packet to send.
 pub struct OutgoingHeader<'a> {
-    pub level: Level,
+    pub level: EncryptionLevel,
     pub destination: &'a [u8],
     pub source: &'a [u8],
     pub token: &'a [u8],
@@ -221,27 +226,29 @@ impl OutgoingHeader<'_> {
     pub(crate) const fn overhead(&self) -> usize {
         let long = 4 + 2 + self.source.len() + 2;
         let own = match self.level {
-            Level::Initial => long + 1 + (self.token.len() >= 0x40) as usize + self.token.len(),
-            Level::Handshake => long,
-            Level::Application => 0,
+            EncryptionLevel::Initial => {
+                long + 1 + (self.token.len() >= 0x40) as usize + self.token.len()
+            }
+            EncryptionLevel::Handshake => long,
+            EncryptionLevel::Application => 0,
         };
         1 + self.destination.len() + own + NUMBER_BYTES + TAG_BYTES
     }
 
     /// Encrypts `payload` and appends the complete packet to `out`.
-    pub fn seal(&self, payload: &[u8], keys: &Keys, out: &mut Vec<u8>) {
+    pub fn seal(&self, payload: &[u8], keys: &DirectionalKeys, out: &mut Vec<u8>) {
         let (start, first) = (out.len(), FIXED | (NUMBER_BYTES as u8 - 1));
-        if self.level == Level::Application {
+        if self.level == EncryptionLevel::Application {
             out.push(first | (u8::from(self.key_phase) * KEY_PHASE));
             out.extend_from_slice(self.destination);
         } else {
-            let kind = if self.level == Level::Initial {
+            let kind = if self.level == EncryptionLevel::Initial {
                 0
             } else {
                 0x20
             };
             put_long(out, first | kind, VERSION, [self.destination, self.source]);
-            if self.level == Level::Initial {
+            if self.level == EncryptionLevel::Initial {
                 put_varints(out, &[self.token.len() as u64]);
                 out.extend_from_slice(self.token);
             }

@@ -64,7 +64,7 @@ fn server_survives_mutated_requests_without_leaks() {
             rest = later;
         }
         rig.step();
-        assert!(is_response_or_empty(&rig.streams.take(client)));
+        assert!(is_response_or_empty(&rig.streams.take_received(client)));
         // Leave some clients in the middle of a request.
         silent.push(client);
         if silent.len() > 20 || !prng.one_in(10) {

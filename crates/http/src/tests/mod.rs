@@ -184,7 +184,7 @@ impl Rig {
     /// Returns the server's output so far.
     pub(crate) fn read(&mut self, client: StreamId) -> String {
         self.step();
-        String::from_utf8(self.streams.take(client)).unwrap()
+        String::from_utf8(self.streams.take_received(client)).unwrap()
     }
 
     /// Sends one request on a new connection and returns the response.
@@ -212,7 +212,7 @@ impl Rig {
         self.wait(100);
         self.wait(100);
         assert_eq!(self.server.view().connections, 0);
-        assert_eq!(self.streams.in_use(), 0);
+        assert_eq!(self.streams.open_end_count(), 0);
         assert!(self.service.jobs.iter().all(Option::is_none));
     }
 }

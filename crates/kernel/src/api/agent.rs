@@ -28,9 +28,9 @@ limits! {
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Network"],
     limits: &[LIMITS],
-    ..SubsystemEntry::of(|cx| {
+    ..SubsystemEntry::with_constructor(|cx| {
         Box::new(GuestAgent {
-            is_enabled: cx.boot().config.has_agent,
+            is_enabled: cx.boot_view().config.has_agent,
             ..GuestAgent::default()
         })
     })
@@ -169,7 +169,7 @@ fn interfaces(_: &Value, cx: &mut KernelContext) -> Result<Value, &'static str> 
         let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
         json!({"ip-address": address.to_string(), "ip-address-type": family, "prefix": prefix})
     };
-    let all = cx.get::<Network>().view().interfaces().map(|(_, it)| {
+    let all = cx.get::<Network>().stack().interfaces().map(|(_, it)| {
         let ipv4 = it.ipv4.iter().map(|own| address(own.address, own.length));
         let ipv6 = it
             .slaac
@@ -196,9 +196,9 @@ fn shut_down(arguments: &Value, cx: &mut KernelContext) -> Result<Value, &'stati
         format_args!("{name} requested by the host through the guest agent"),
     );
     cx.write_log(Level::Warn, "power", text);
-    let event = TrailEvent::new(Kind::System, Verb::Perform, name).text(text);
+    let event = TrailEvent::new(Kind::System, Verb::Perform, name).with_text(text);
     cx.get_mut::<Security>().audit.append(now, event);
-    cx.request_power(action);
+    cx.request_power_action(action);
     Ok(Value::Null)
 }
 

@@ -30,7 +30,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .value("connections", view.connections)
         .value("connections_high_water", view.connections_high_water)
         .value("connections_max", HTTP_CONNECTIONS_MAX)
-        .value("workers_busy", web.api.workers_busy())
+        .value("workers_busy", web.api.busy_worker_count())
         .value("workers_max", API_WORKERS_MAX);
     report.fields("requests").counters(&view.counters);
     report.fields("commands").counters(&web.api.counters());

@@ -25,11 +25,11 @@ impl ApiLineError {
     }
 }
 
-pub type ApiLine = Text<LINE_MAX>;
+pub type ApiCommandLine = Text<LINE_MAX>;
 
 /// Builds the command from a path such as `net/ping/10.0.2.2`; each line of the body adds an argument.
-pub fn build(path: &str, body: &[u8]) -> Result<ApiLine, ApiLineError> {
-    let mut line = ApiLine::new();
+pub fn build(path: &str, body: &[u8]) -> Result<ApiCommandLine, ApiLineError> {
+    let mut line = ApiCommandLine::new();
     let path = path.strip_suffix('/').unwrap_or(path);
     for part in path.split('/') {
         let mut bytes = [0; LINE_MAX];
@@ -68,7 +68,7 @@ fn digit(byte: u8) -> Option<u8> {
 }
 
 /// Appends a word in single quotes. Any `'` in the word is put in double quotes instead.
-fn add_word(line: &mut ApiLine, word: &str) -> Result<(), ApiLineError> {
+fn add_word(line: &mut ApiCommandLine, word: &str) -> Result<(), ApiLineError> {
     if word.chars().any(char::is_control) {
         return Err(ApiLineError::ControlCharacter);
     }

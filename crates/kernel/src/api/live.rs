@@ -3,9 +3,9 @@
 //! A watcher is one open live view. It uses neither a worker nor a request slot.
 //!
 //! Limits: `LIVE_WATCHERS_MAX` watchers. Invariants: a client that stops reading is disconnected. When all slots are
-//! taken, the client with the most watchers loses one to a new client.
+//! taken, the client with the most watchers loses one to a new client if it exceeds its fair share.
 
-use crate::observe::history::{HISTORY_SERIES_MAX, History, HistoryRow, LABEL_BYTES};
+use crate::observe::history::{HISTORY_SERIES_MAX, HistoryRow, LABEL_BYTES, MetricHistory};
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
@@ -127,7 +127,7 @@ impl LiveViews {
     }
 
     /// The next watcher that awaits authorisation.
-    pub fn next_pending(&self) -> Option<(usize, Subject)> {
+    pub fn next_to_authorize(&self) -> Option<(usize, Subject)> {
         let mut slots = self.watchers.iter().enumerate();
         slots.find_map(|(slot, watcher)| {
             let watcher = watcher.as_ref()?;
@@ -146,7 +146,7 @@ impl LiveViews {
     }
 
     /// Sends new events to every watcher that has buffer space.
-    pub fn step(&mut self, now: Instant, streams: &mut dyn Streams, history: &History) {
+    pub fn step(&mut self, now: Instant, streams: &mut dyn Streams, history: &MetricHistory) {
         self.has_more = false;
         while let Some(stream) = self.displaced.pop() {
             streams.abort(stream);
@@ -197,7 +197,7 @@ impl Watcher {
         now: Instant,
         stream: StreamId,
         streams: &mut dyn Streams,
-        history: &History,
+        history: &MetricHistory,
     ) -> StepOutcome {
         // Discard any further input.
         let unread = streams.readable(stream).len();
@@ -235,7 +235,7 @@ impl Watcher {
         &mut self,
         stream: StreamId,
         streams: &mut dyn Streams,
-        history: &History,
+        history: &MetricHistory,
     ) -> bool {
         let event = if let Some(series) = history.series.get(self.series) {
             self.series += 1;
@@ -255,7 +255,7 @@ impl Watcher {
 }
 
 /// Formats a row: its end time and duration in milliseconds, then one value per series.
-fn row_event(row: &HistoryRow, history: &History) -> Event {
+fn row_event(row: &HistoryRow, history: &MetricHistory) -> Event {
     let (to, took) = (row.to.as_nanos(), row.to.since(row.from));
     let (to, took) = (to / 1_000_000, took.as_millis());
     let mut event = Event::format(format_args!("data: [{to},{took}"));

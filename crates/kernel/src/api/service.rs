@@ -3,7 +3,7 @@
 //! Limits: `API_WORKERS_MAX` commands at a time; more requests wait for a worker.
 
 use super::credentials::{ApiAccess, ApiAuthError, Credentials};
-use super::line::{self, ApiLine};
+use super::line::{self, ApiCommandLine};
 use super::live::LiveViews;
 use super::origin::{self, OriginError};
 use super::route::{self, ApiRoute};
@@ -13,7 +13,7 @@ use super::worker::{ApiWorker, WorkerOutcome};
 use crate::api::limits::{API_DENIALS_MAX, API_WORKERS_MAX};
 use crate::config::HostNames;
 use crate::subsystem::{self, OCTET_STREAM};
-use crate::workloads::containers::{MANIFEST_TYPE, SECRET_BYTES_MAX};
+use crate::workloads::containers::{MANIFEST_MEDIA_TYPE, SECRET_BYTES_MAX};
 use alloc::format;
 use alloc::vec::Vec;
 use core::net::IpAddr;
@@ -27,8 +27,8 @@ use rayos_base::time::Instant;
 use rayos_base::token::Token;
 use rayos_base::verdict::Verdict;
 use rayos_http::{
-    ApiCounters, Framing, HttpAction, HttpJobId, HttpRequest, HttpResponse, HttpService, JSON,
-    JobResponse, JobResponseHead, Method, NO_STORE_HEADERS, StatusCode,
+    ApiCounters, Framing, HttpAction, HttpJobId, HttpRequest, HttpResponse, HttpService,
+    JSON_CONTENT_TYPE, JobResponse, JobResponseHead, Method, NO_STORE_HEADERS, StatusCode,
 };
 use rayos_socket::fairness::ClientKey;
 use rayos_socket::stream::StreamId;
@@ -183,7 +183,7 @@ impl Api {
         self.credentials.has_token()
     }
 
-    pub fn workers_busy(&self) -> usize {
+    pub fn busy_worker_count(&self) -> usize {
         self.workers
             .iter()
             .filter(|worker| worker.is_busy())
@@ -191,7 +191,9 @@ impl Api {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        visit(&usage!(API_WORKERS_MAX, used: self.workers_busy(), high_water: self.high_water));
+        visit(
+            &usage!(API_WORKERS_MAX, used: self.busy_worker_count(), high_water: self.high_water),
+        );
         visit(&self.live.usage());
         visit(&self.terminals.usage());
         visit(&self.credentials.offenders.usage());
@@ -299,7 +301,7 @@ impl Api {
         let caller = self.caller_of(now, request)?;
         // The body of a GET is ignored (RFC 9110, 9.3.1).
         let body = if caller.may_change { request.body } else { &[] };
-        Ok(self.start_command(now, &line::build(path, body)?, caller, JSON))
+        Ok(self.start_command(now, &line::build(path, body)?, caller, JSON_CONTENT_TYPE))
     }
 
     fn watch(&mut self, now: Instant, request: &HttpRequest<'_>) -> ApiResult {
@@ -321,7 +323,7 @@ impl Api {
     pub(super) fn start_command(
         &mut self,
         now: Instant,
-        line: &ApiLine,
+        line: &ApiCommandLine,
         caller: Caller,
         content_type: &'static str,
     ) -> HttpAction {
@@ -330,7 +332,7 @@ impl Api {
         };
         self.workers[index].start_command(now, line, caller, content_type);
         self.counters.started += 1;
-        self.high_water = self.high_water.max(self.workers_busy());
+        self.high_water = self.high_water.max(self.busy_worker_count());
         HttpAction::Job(index)
     }
 
@@ -358,7 +360,7 @@ impl Api {
             ApiRoute::Asset(asset) => asset.response(request.head.if_none_match),
             ApiRoute::Page(page) => {
                 let caller = self.caller_of(now, request)?;
-                let line = ApiLine::truncated(page.line);
+                let line = ApiCommandLine::truncated(page.line);
                 return Ok(self.start_command(now, &line, caller, page.content_type));
             }
             ApiRoute::Command(path) => return self.command(now, path, request),
@@ -415,7 +417,7 @@ impl Api {
         if !self.workers[index].start_upload(length, is_buffered) {
             return Err(reject(StatusCode::UNAVAILABLE, NO_MEMORY));
         }
-        Ok(self.start_command(now, &line, caller, JSON))
+        Ok(self.start_command(now, &line, caller, JSON_CONTENT_TYPE))
     }
 
     /// Serves the part of the OCI distribution protocol that `containers pull` needs.
@@ -435,7 +437,7 @@ impl Api {
             return Err(HttpAction::Wait);
         }
         let line = line::build("containers/serve", path.as_bytes())?;
-        let reply = self.start_command(now, &line, caller, JSON);
+        let reply = self.start_command(now, &line, caller, JSON_CONTENT_TYPE);
         if let HttpAction::Job(index) = reply {
             self.workers[index].awaited_path = Some(path.into());
         }
@@ -446,7 +448,7 @@ impl Api {
     /// longer waiting.
     pub fn on_file_read(&mut self, path: &str, bytes: Vec<u8>) {
         let content_type = if path.contains("/manifests/") {
-            MANIFEST_TYPE
+            MANIFEST_MEDIA_TYPE
         } else {
             OCTET_STREAM
         };
@@ -462,7 +464,7 @@ impl Api {
         workers.filter_map(|(index, worker)| Some((index, worker.take_file()?)))
     }
 
-    pub fn is_busy(&self, worker: usize) -> bool {
+    pub fn is_worker_busy(&self, worker: usize) -> bool {
         self.workers.get(worker).is_some_and(ApiWorker::is_busy)
     }
 }

@@ -4,7 +4,7 @@
 
 use super::Api;
 use super::credentials::ApiAccess;
-use super::line::{self, ApiLine};
+use super::line::{self, ApiCommandLine};
 use super::live::LIVE_WATCHERS_MAX;
 use super::service::{ApiResult, reject};
 use super::worker::WorkerOutcome;
@@ -17,7 +17,8 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_http::websocket::{self, CloseCode, WebSocketFrame, WebSocketHandshake, emit};
 use rayos_http::{
-    HttpAction, HttpJobId, HttpRequest, HttpResponse, HttpService, JSON, Method, StatusCode,
+    HttpAction, HttpJobId, HttpRequest, HttpResponse, HttpService, JSON_CONTENT_TYPE, Method,
+    StatusCode,
 };
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
@@ -52,7 +53,7 @@ struct Terminal {
     /// The fragments of the current message that have been received so far.
     message: Option<Vec<u8>>,
     /// A command that waits for a worker.
-    line: Option<ApiLine>,
+    line: Option<ApiCommandLine>,
     worker: Option<HttpJobId>,
     /// Whether part of the current report has been sent.
     is_responding: bool,
@@ -96,7 +97,8 @@ fn offered_authorization(handshake: &WebSocketHandshake<'_>) -> Option<Vec<u8>> 
 impl Api {
     pub(super) fn start_terminal(&mut self, now: Instant, request: &HttpRequest<'_>) -> ApiResult {
         let mut head = *request.head;
-        let (Method::Get, Some(response)) = (head.method, head.websocket.accept_response(PROTOCOL))
+        let (Method::Get, Some(response)) =
+            (head.method, head.websocket.upgrade_response(PROTOCOL))
         else {
             return Err(HttpAction::Response(HttpResponse {
                 headers: "Sec-WebSocket-Version: 13\r\n",
@@ -197,7 +199,8 @@ impl Terminal {
     /// Starts the queued command and forwards any available output.
     fn maybe_respond(&mut self, now: Instant, api: &mut Api) -> Result<bool, CloseCode> {
         if let Some(line) = &self.line
-            && let HttpAction::Job(worker) = api.start_command(now, line, self.caller, JSON)
+            && let HttpAction::Job(worker) =
+                api.start_command(now, line, self.caller, JSON_CONTENT_TYPE)
         {
             (self.line, self.worker) = (None, Some(worker));
         }

@@ -4,7 +4,7 @@ use super::{Api, ApiAuthError};
 use crate::api::limits::API_WORKERS_MAX;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
-use crate::observe::history::{self, History};
+use crate::observe::history::{self, MetricHistory};
 use crate::security::Security;
 use crate::security::audit::TrailEvent;
 use crate::subsystem::{CommandRequest, KernelContext, Subsystem, SubsystemEntry};
@@ -18,7 +18,7 @@ use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 use rayos_http::limits::HTTP_CONNECTIONS_MAX;
-use rayos_http::{HttpServer, HttpServerView, IDLE_TIME};
+use rayos_http::{HttpServer, HttpServerView, IDLE_TIMEOUT};
 use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
 
@@ -33,7 +33,7 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     ],
     consoles: API_WORKERS_MAX,
     service: Some(("web", HTTP_PORT)),
-    ..SubsystemEntry::of(|cx| Box::new(Web::new(cx)))
+    ..SubsystemEntry::with_constructor(|cx| Box::new(Web::new(cx)))
 };
 
 pub(crate) const HTTP_PORT: u16 = 80;
@@ -53,7 +53,7 @@ pub(crate) struct Web {
 
 impl Web {
     fn new(cx: &KernelContext) -> Self {
-        let config = &cx.boot().config;
+        let config = &cx.boot_view().config;
         let routes = cx.routes().collect();
         let mut api = Api::new(
             config.token.clone(),
@@ -61,7 +61,7 @@ impl Web {
             config.hosts.clone(),
             routes,
         );
-        api.file_bytes_max = Containers::file_bytes_max(cx);
+        api.file_bytes_max = Containers::program_bytes_max(cx);
         Self {
             server: HttpServer::new(&PORTS),
             api,
@@ -78,8 +78,8 @@ impl Web {
         self.is_open = true;
         PORTS
             .into_iter()
-            .try_for_each(|port| network.open_service(&mut self.ports, port, IDLE_TIME))?;
-        network.open_tls(HTTPS_PORT, TlsPort::SharedWith(HTTP_PORT, Alpn::Http1))?;
+            .try_for_each(|port| network.open_service(&mut self.ports, port, IDLE_TIMEOUT))?;
+        network.open_tls_port(HTTPS_PORT, TlsPort::SharedWith(HTTP_PORT, Alpn::Http1))?;
         network.open_http3(HTTPS_PORT, HTTP_PORT, HTTP3_REQUESTS)
     }
 
@@ -104,7 +104,7 @@ impl Web {
     /// Authorises each new live view as if its client had run the command `observe history`.
     fn admit_watchers(&mut self, cx: &mut KernelContext) {
         let command = &history::commands::COMMANDS[0];
-        while let Some((slot, subject)) = self.api.live.next_pending() {
+        while let Some((slot, subject)) = self.api.live.next_to_authorize() {
             let permit = cx.authorize(&CommandRequest {
                 arguments: &[],
                 subject,
@@ -120,7 +120,7 @@ impl Web {
         let mut server = self.server.view();
         // Take this count from TCP, which is the layer that times out idle connections.
         server.counters.idle_timeouts = PORTS
-            .map(|port| network.tcp().idle_closed(port))
+            .map(|port| network.tcp().idle_close_count(port))
             .iter()
             .sum();
         server
@@ -129,7 +129,7 @@ impl Web {
     /// Hands uploaded files to the commands that store them, and drops unclaimed ones.
     fn forward_uploads(&mut self, cx: &mut KernelContext) {
         let uploads = &mut cx.get_mut::<Containers>().uploads;
-        uploads.retain(|(worker, _)| self.api.is_busy(*worker));
+        uploads.retain(|(worker, _)| self.api.is_worker_busy(*worker));
         for (worker, file) in self.api.take_uploads() {
             uploads.retain(|(other, _)| *other != worker);
             uploads.push((worker, file));
@@ -143,12 +143,12 @@ impl Subsystem for Web {
         let now = cx.now();
         let is_listening = cx.accepts_commands();
         self.api.may_store_images =
-            self.api.has_token() && Containers::may_receive(cx, Subject::Api);
+            self.api.has_token() && Containers::may_upload(cx, Subject::Api);
         for (path, bytes) in cx.get_mut::<Containers>().served.drain(..) {
             self.api.on_file_read(&path, bytes);
         }
         self.server.clock = cx.clock;
-        cx.with(|history: &mut History, cx| {
+        cx.with(|history: &mut MetricHistory, cx| {
             cx.with(|network: &mut Network, cx| {
                 if is_listening && let Err(reason) = self.open(network) {
                     cx.write_log(Level::Error, "http", format_args!("{reason}"));

@@ -3,7 +3,7 @@
 //! The session sees the worker as a console. The response arrives between STX and ETX, followed by the verdict; see the
 //! serial protocol.
 
-use super::line::ApiLine;
+use super::line::ApiCommandLine;
 use crate::api::limits::API_ANSWER_BYTES;
 use crate::subsystem::OCTET_STREAM;
 use alloc::boxed::Box;
@@ -16,7 +16,7 @@ use rayos_base::heap::TryGrow;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;
-use rayos_http::JSON;
+use rayos_http::JSON_CONTENT_TYPE;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -53,7 +53,7 @@ pub(super) struct ApiWorker {
     is_ready: bool,
     /// The command's deadline. It stays set until the request releases the worker.
     busy_until: Option<Instant>,
-    line: ApiLine,
+    line: ApiCommandLine,
     /// The number of bytes of the command line that the session has not read yet, including the line feed.
     unread: usize,
     /// The part of the uploaded file received so far. The command starts once the remaining `file_left` bytes have
@@ -84,7 +84,7 @@ impl ApiWorker {
         Self {
             is_ready: false,
             busy_until: None,
-            line: ApiLine::new(),
+            line: ApiCommandLine::new(),
             unread: 0,
             file: Vec::new(),
             file_left: 0,
@@ -94,7 +94,7 @@ impl ApiWorker {
             response: Box::default(),
             end: None,
             caller: Caller::read_only(Subject::Anonymous),
-            content_type: JSON,
+            content_type: JSON_CONTENT_TYPE,
             high_nibble: None,
             is_resetting: false,
             released: None,
@@ -116,7 +116,7 @@ impl ApiWorker {
     pub(super) fn start_command(
         &mut self,
         now: Instant,
-        line: &ApiLine,
+        line: &ApiCommandLine,
         caller: Caller,
         content_type: &'static str,
     ) {
@@ -241,7 +241,7 @@ impl ApiWorker {
         }
         self.response.clear();
         self.response.push_partial(error);
-        self.content_type = JSON;
+        self.content_type = JSON_CONTENT_TYPE;
         self.end = Some(end);
         self.is_resetting = true;
         true
@@ -256,7 +256,7 @@ impl ApiWorker {
         linger_deadline.into_iter().chain(timeout).min()
     }
 
-    /// Decodes one hex digit of a binary response. Any other byte is treated as part of an error message.
+    /// Decodes one hex digit of a binary response. Line breaks are ignored, and any other byte is error text.
     fn take_digit(&mut self, digit: u8) {
         let value = match digit {
             b'0'..=b'9' => digit - b'0',
@@ -329,7 +329,7 @@ impl Console for ApiWorker {
 
     fn write_space(&self) -> usize {
         match self.frame_state {
-            FrameState::Body => self.response.space(),
+            FrameState::Body => self.response.free_space(),
             FrameState::Outside | FrameState::Verdict => API_ANSWER_BYTES,
         }
     }
@@ -368,7 +368,7 @@ mod tests {
         let caller = Caller::read_only(Subject::Anonymous);
         worker.start_command(
             Instant::ZERO,
-            &ApiLine::truncated("x"),
+            &ApiCommandLine::truncated("x"),
             caller,
             OCTET_STREAM,
         );

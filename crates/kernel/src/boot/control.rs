@@ -63,12 +63,12 @@ pub(crate) fn wake() {
     }
 }
 
-pub(crate) fn thread() -> Option<ThreadId> {
+pub(crate) fn thread_id() -> Option<ThreadId> {
     THREAD.get().copied()
 }
 
 /// Returns the time at which the current tick began, or `None` between ticks.
-pub(crate) fn tick_start() -> Option<Instant> {
+pub(crate) fn tick_started_at() -> Option<Instant> {
     let since = TICK_SINCE.load(Acquire);
     (since != 0).then_some(Instant::from_nanos(since))
 }

@@ -75,7 +75,7 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
         }
     }
     let parameters = TrampolineParameters::new(memory::root_page_table(), enter, &cores);
-    let page = TrampolinePage::install(&parameters.page())?;
+    let page = TrampolinePage::install(&parameters.to_page())?;
     let others = &ids[1..];
     others.iter().for_each(|id| apic::send_init(*id));
     // Intel SDM 3A, 9.4.4 requires 10 ms; virtual CPUs need no delay.
@@ -84,11 +84,11 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
     }
     others
         .iter()
-        .for_each(|id| apic::send_startup_ipi(*id, page.physical()));
+        .for_each(|id| apic::send_startup_ipi(*id, page.physical_address()));
     if !wait_for(others.len(), Duration::from_millis(20)) {
         for (core, id) in ids.iter().enumerate().skip(1) {
             if !is_online(core) {
-                apic::send_startup_ipi(*id, page.physical());
+                apic::send_startup_ipi(*id, page.physical_address());
             }
         }
         if !wait_for(others.len(), TIMEOUT) {

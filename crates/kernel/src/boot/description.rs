@@ -4,7 +4,7 @@ use super::hand_over::UefiHandover;
 use rayos_base::boot_inputs::SizedDigest;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::COMMAND_LINE_MAX;
-use rayos_console::screen::Geometry;
+use rayos_console::screen::FramebufferGeometry;
 use rayos_platform::limits::MEMORY_RANGES_MAX;
 use rayos_platform::memory::MemoryRange;
 
@@ -13,7 +13,7 @@ use rayos_platform::memory::MemoryRange;
 pub struct FirmwareScreen {
     pub physical: u64,
     pub bytes: u64,
-    pub geometry: Geometry,
+    pub geometry: FramebufferGeometry,
 }
 
 #[derive(Clone, Debug)]
@@ -99,7 +99,7 @@ impl BootDescription {
 
     /// Adds a memory range. If it continues the last range of the same kind, the two are joined.
     pub fn add_memory(&mut self, range: MemoryRange) -> Result<(), BootError> {
-        if range.bytes() == 0 {
+        if range.size_bytes() == 0 {
             return Ok(());
         }
         if let Some(last) = self.memory.last_mut()
@@ -134,7 +134,7 @@ mod tests {
                 .unwrap();
         }
         assert_eq!(description.memory.len(), 2);
-        assert_eq!(description.memory[0].bytes(), 20);
+        assert_eq!(description.memory[0].size_bytes(), 20);
     }
 
     fn loaded(

@@ -14,10 +14,10 @@ use rayos_base::time::Instant;
 use rayos_drivers::acpi::{Acpi, IrqOverride};
 use rayos_drivers::devices::DevicesSetup;
 use rayos_drivers::devices::driver::{VIRTIO_KINDS, VIRTIO_KINDS_WITH_AGENT};
-use rayos_drivers::devices::platform::{PendingInterrupts, Platform, Signal};
+use rayos_drivers::devices::platform::{InterruptSignal, PendingInterrupts, Platform};
 use rayos_drivers::limits::DEVICE_LINES_MAX;
 use rayos_drivers::pci::assign::BridgeWindows;
-use rayos_drivers::pci::config::{BUS_BYTES, ConfigSpace, Ecam, NoBus, SharedRegisters};
+use rayos_drivers::pci::config::{BUS_BYTES, ConfigSpace, Ecam, NoPciBus, SharedRegisters};
 use rayos_drivers::pci::legacy::LegacyPorts;
 use rayos_drivers::pci::msi::MsiMessage;
 use rayos_platform::arch::{apic, interrupts, io_apic};
@@ -30,8 +30,12 @@ static SLOTS: AtomicU64 = AtomicU64::new(0);
 static LINES: AtomicU64 = AtomicU64::new(0);
 
 /// Prepares device discovery, which the control loop runs after the shell has printed its banner.
-pub(crate) fn start(acpi: &Acpi, settings: &Config, missing: &mut MissingDevices) -> Option<DevicesSetup> {
-    let without = || (!settings.mmio.is_empty()).then(|| (Box::new(NoBus) as _, "none"));
+pub(crate) fn prepare_discovery(
+    acpi: &Acpi,
+    settings: &Config,
+    missing: &mut MissingDevices,
+) -> Option<DevicesSetup> {
+    let without = || (!settings.mmio.is_empty()).then(|| (Box::new(NoPciBus) as _, "none"));
     let Some((config, access)) = find_config(acpi).or_else(without) else {
         note_missing(missing, "pci", "no PCI bus found");
         return None;
@@ -63,7 +67,7 @@ fn find_config(acpi: &Acpi) -> Option<(Box<dyn ConfigSpace>, &'static str)> {
     });
     match memory {
         Some(config) => Some((config, "memory")),
-        None => Some((Box::new(LegacyPorts::find()?), "ports")),
+        None => Some((Box::new(LegacyPorts::detect()?), "ports")),
     }
 }
 
@@ -117,15 +121,19 @@ impl Platform for MetalPlatform {
         Ok(Arc::new(registers))
     }
 
-    fn allocate_message(&mut self, source: &'static str, signal: Signal) -> Option<MsiMessage> {
+    fn allocate_message(
+        &mut self,
+        source: &'static str,
+        signal: InterruptSignal,
+    ) -> Option<MsiMessage> {
         let (run, argument): (fn(usize), usize) = match signal {
-            Signal::Config(function) => (on_config, function),
-            Signal::Queues(function) => (on_queues, function),
-            Signal::Slot(slot) => (on_slot, slot),
+            InterruptSignal::Config(function) => (on_config, function),
+            InterruptSignal::Queues(function) => (on_queues, function),
+            InterruptSignal::Slot(slot) => (on_slot, slot),
         };
         // The destination field of an MSI address has eight bits, so larger APIC IDs cannot be addressed.
         let core = u8::try_from(apic::id()).ok()?;
-        let vector = interrupts::allocate(source, None, 0, run, argument)?;
+        let vector = interrupts::allocate_vector(source, None, 0, run, argument)?;
         Some(MsiMessage {
             address: MESSAGE_ADDRESS | u64::from(core) << 12,
             data: u32::from(vector),
@@ -134,7 +142,7 @@ impl Platform for MetalPlatform {
     }
 
     fn release_message(&mut self, message: MsiMessage) {
-        interrupts::release(message.vector);
+        interrupts::release_vector(message.vector);
     }
 
     fn count(&self, message: &MsiMessage) -> u64 {
@@ -153,14 +161,14 @@ impl Platform for MetalPlatform {
         if index == DEVICE_LINES_MAX {
             return None;
         }
-        let vector = interrupts::allocate("pci line", Some(input), 0, on_line, index)?;
+        let vector = interrupts::allocate_vector("pci line", Some(input), 0, on_line, index)?;
         INPUTS[index].store(u64::from(input), Relaxed);
         let signal = io_apic::LineMode {
             is_active_low: irq_override.is_some_and(|entry| entry.is_active_low),
             is_level: true,
         };
         if !io_apic::route(input, vector, apic::id(), signal) {
-            interrupts::release(vector);
+            interrupts::release_vector(vector);
             return None;
         }
         // Cannot fail: the length was checked above.
@@ -178,7 +186,7 @@ impl Platform for MetalPlatform {
         &mut self,
         source: &'static str,
         input: u32,
-        signal: Signal,
+        signal: InterruptSignal,
     ) -> Option<MsiMessage> {
         const RISING: io_apic::LineMode = io_apic::LineMode {
             is_active_low: false,
@@ -231,7 +239,7 @@ pub(super) fn route_line(
     source: &'static str,
     run: fn(usize),
 ) -> Result<(), &'static str> {
-    let vector = interrupts::allocate(source, Some(line.line), 0, run, 0)
+    let vector = interrupts::allocate_vector(source, Some(line.line), 0, run, 0)
         .ok_or("no free interrupt vector")?;
     let signal = io_apic::LineMode {
         is_active_low: line.is_active_low,

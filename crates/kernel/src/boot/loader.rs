@@ -7,7 +7,7 @@ use super::hand_over::UefiHandover;
 use bootloader_api::BootInfo;
 use bootloader_api::config::{BootloaderConfig, Mapping};
 use bootloader_api::info::{FrameBuffer, MemoryRegionKind, PixelFormat};
-use rayos_console::screen::{Geometry, PixelFormat as Format};
+use rayos_console::screen::{FramebufferGeometry, PixelFormat as Format};
 use rayos_platform::memory::address_space::translate;
 use rayos_platform::memory::layout::DIRECT_BASE;
 use rayos_platform::memory::{MemoryRange, RangeKind, physical};
@@ -79,7 +79,7 @@ fn screen_of(buffer: &FrameBuffer) -> Option<FirmwareScreen> {
         },
         _ => return None,
     };
-    let geometry = Geometry {
+    let geometry = FramebufferGeometry {
         width: info.width,
         height: info.height,
         stride: info.stride,

@@ -81,13 +81,18 @@ impl Metal {
 impl Metal {
     /// Applies the settings of a NoCloud disk, and adds them to the boot measurement.
     pub(crate) fn with_cloud_settings(mut self) -> Self {
-        match self.boot.config.is_cloud.then(|| cloud::fetch(&mut self)) {
+        match self
+            .boot
+            .config
+            .is_cloud
+            .then(|| cloud::read_cloud_settings(&mut self))
+        {
             None => {}
             Some(Err(reason)) => note_missing(&mut self.boot.missing, "cloud-init", reason),
             Some(Ok(settings)) => {
                 settings
                     .iter()
-                    .for_each(|setting| self.boot.config.apply(setting));
+                    .for_each(|setting| self.boot.config.apply_setting(setting));
                 let text = settings.join(" ");
                 let shown = alloc::format!("{}\n{text}", self.boot.command_line);
                 self.boot.command_line = token::redacted(&shown);
@@ -144,7 +149,7 @@ impl Machine for Metal {
     }
 
     fn tpm(&mut self) -> Option<&mut dyn TpmPort> {
-        self.tpm.as_deref_mut()
+        self.tpm.as_deref_mut().map(|port| port as _)
     }
 
     fn take_buffer(&mut self, bytes: usize) -> Option<Buffer> {
@@ -208,7 +213,7 @@ impl Machine for Metal {
             brand: cpu::brand(),
             cores_present: self.cores_present,
             clock_hz: clock::hz(),
-            clock_source: clock::source(),
+            clock_source: clock::calibration_source(),
             timer: apic::timer_name(),
             features: cpu::features(),
             cores: Vec::new(),
@@ -234,11 +239,11 @@ impl Machine for Metal {
     }
 
     fn interrupts(&self, view: &mut InterruptsView) {
-        interrupts::view(view);
+        interrupts::fill_view(view);
     }
 
     fn memory(&self, view: &mut MemoryView) {
-        memory::view(view);
+        memory::fill_view(view);
     }
 
     fn heap_free_bytes(&self) -> u64 {
@@ -263,7 +268,7 @@ impl Machine for Metal {
     }
 
     fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
-        self.devices.as_mut()?.port(index)
+        self.devices.as_mut()?.network_port(index)
     }
 
     fn poll_devices(&mut self, now: Instant) {
@@ -293,7 +298,7 @@ impl Machine for Metal {
 
     fn devices(&self, view: &mut DevicesView) {
         match &self.devices {
-            Some(devices) => devices.view(view),
+            Some(devices) => devices.fill_view(view),
             None => *view = DevicesView::default(),
         }
     }

@@ -35,6 +35,6 @@ pub use notes::{CRASH_GUARD, LOG, TRACE};
 #[cfg(target_os = "none")]
 pub use power::reboot;
 #[cfg(target_os = "none")]
-pub use screen::write_in_emergency as write_to_screen_in_emergency;
+pub use screen::with_panic_writer as write_to_screen_in_emergency;
 #[cfg(target_os = "none")]
 pub use start::{from_loader, from_pvh};

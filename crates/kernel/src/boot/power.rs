@@ -7,9 +7,9 @@ use core::sync::atomic::AtomicBool;
 use core::sync::atomic::Ordering::Relaxed;
 use rayos_base::log::Level;
 use rayos_base::sync::IrqLock;
-use rayos_drivers::acpi::{Acpi, AddressSpace, PowerButton, PowerOff, Register, Reset};
+use rayos_drivers::acpi::{Acpi, AddressSpace, PowerButton, PowerOffMethod, Register, ResetMethod};
 use rayos_platform::arch::{cpu, port};
-use rayos_platform::memory::DeviceByte;
+use rayos_platform::memory::ByteRegister;
 use spin::Once;
 
 /// Power button bit in the fixed-event status and enable registers (ACPI 6.5, 4.8.3.1).
@@ -18,12 +18,12 @@ const PRESSED: u16 = 1 << 8;
 /// A register that can be written at any time, even during a panic.
 enum Target {
     Port(u16),
-    Memory(IrqLock<DeviceByte>),
+    Memory(IrqLock<ByteRegister>),
 }
 
 struct PowerMethods {
     reset: Option<(Target, u8)>,
-    off: Option<PowerOff>,
+    off: Option<PowerOffMethod>,
     /// The mapped register of `PowerOff::Sleep`, and its value.
     sleep: Option<(Target, u8)>,
 }
@@ -35,10 +35,10 @@ pub(crate) fn init(acpi: &Acpi) {
     METHODS.call_once(|| PowerMethods {
         reset: acpi
             .reset
-            .and_then(|Reset { register, value }| Some((target(register)?, value))),
+            .and_then(|ResetMethod { register, value }| Some((target(register)?, value))),
         off: acpi.power_off,
         sleep: match acpi.power_off {
-            Some(PowerOff::Sleep { register, value }) => target(register).zip(Some(value)),
+            Some(PowerOffMethod::Sleep { register, value }) => target(register).zip(Some(value)),
             _ => None,
         },
     });
@@ -47,7 +47,7 @@ pub(crate) fn init(acpi: &Acpi) {
 fn target(register: Register) -> Option<Target> {
     match register.space {
         AddressSpace::Port => u16::try_from(register.address).ok().map(Target::Port),
-        AddressSpace::Memory => match DeviceByte::map(register.address, "power registers") {
+        AddressSpace::Memory => match ByteRegister::map(register.address, "power registers") {
             Ok(byte) => Some(Target::Memory(IrqLock::new(byte))),
             Err(error) => {
                 log(
@@ -89,7 +89,7 @@ pub fn reboot() -> ! {
 
 /// Powers the machine off; if that fails, prints a message and halts.
 pub(crate) fn power_off() -> ! {
-    if let Some(PowerOff::Control {
+    if let Some(PowerOffMethod::Control {
         a,
         value_a,
         b,
@@ -119,7 +119,7 @@ fn io_delay() {
 static BUTTON: Once<PowerButton> = Once::new();
 static IS_PRESSED: AtomicBool = AtomicBool::new(false);
 
-pub(crate) fn start_power_button(acpi: &Acpi, missing: &mut MissingDevices) {
+pub(crate) fn enable_power_button(acpi: &Acpi, missing: &mut MissingDevices) {
     let Some(button) = acpi.power_button else {
         return;
     };

@@ -92,7 +92,7 @@ impl Ps2Ports for I8042 {
 
 fn on_interrupt(_: usize) {
     SCANCODES.with(|codes| {
-        while codes.space() > 0 && port::read_u8(STATUS) & OUTPUT_FULL != 0 {
+        while codes.free_space() > 0 && port::read_u8(STATUS) & OUTPUT_FULL != 0 {
             codes.push_partial(&[port::read_u8(DATA)]);
         }
     });
@@ -116,7 +116,7 @@ pub(crate) fn poll() -> bool {
 }
 
 /// Runs `body` with the console's panic writer, if there is a screen.
-pub fn write_in_emergency(body: &mut dyn FnMut(&mut dyn Write)) {
+pub fn with_panic_writer(body: &mut dyn FnMut(&mut dyn Write)) {
     if let Some(mut console) = CONSOLE.try_lock()
         && let Some(console) = console.as_mut()
     {

@@ -117,7 +117,7 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         panic!("the boot state is missing");
     };
     step("own page tables and stack");
-    memory::reclaim_loader();
+    memory::reclaim_loader_memory();
     cores::load_exception_stacks(0);
     if let Some(LastPanic { core, reason, .. }) = &state.last_panic {
         let text = format_args!("the previous boot panicked on core {core}: {reason}");
@@ -141,7 +141,7 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     memory::set_topology(&acpi.topology, apic_ids);
     step("cores");
     power::init(&acpi);
-    super::power::start_power_button(&acpi, &mut state.missing);
+    super::power::enable_power_button(&acpi, &mut state.missing);
     connect_serial(&acpi, &mut state.missing);
     let screen = screen::start(
         state.description.screen,
@@ -150,9 +150,9 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         &mut state.missing,
     );
     step("screen and keyboard");
-    let devices = devices::start(&acpi, &state.config, &mut state.missing);
+    let devices = devices::prepare_discovery(&acpi, &state.config, &mut state.missing);
     step("devices");
-    let tpm = tpm::start(&acpi, &state.config, &mut state.missing);
+    let tpm = tpm::probe_tpm(&acpi, &state.config, &mut state.missing);
     let boot = BootView {
         path: state.description.path,
         command_line: token::redacted(&state.description.settings),
@@ -163,7 +163,7 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         missing: state.missing,
     };
     let inputs = BootInputs {
-        code: image::code(),
+        code: image::read_only_segments(),
         data: Some(state.data),
         command_line: state.description.command_line,
         token: boot.config.token.as_ref().map(Token::fingerprint),
@@ -303,10 +303,10 @@ fn start_interrupts(acpi: &Acpi, missing: &mut MissingDevices) {
     local.is_online.store(true, Release);
     interrupts::set_handler(vectors::TIMER, "timer", |_| apic::on_timer());
     interrupts::set_handler(vectors::RESCHEDULE, "reschedule", |_| {});
-    interrupts::set_handler(vectors::FLUSH, "tlb flush", shootdown::on_interrupt);
+    interrupts::set_handler(vectors::TLB_FLUSH, "tlb flush", shootdown::on_interrupt);
     memory::cores::set_tlb_shootdown(shootdown::flush_all_cores);
     sched::sampling::enable_heap_backtraces();
-    sched::set_trace(&TRACE);
+    sched::set_trace_ring(&TRACE);
     traps::set_hooks(traps::TrapHooks {
         is_paged: memory::paging::is_paged_out,
         page_in: memory::paging::page_in,

@@ -7,7 +7,11 @@ use rayos_platform::memory::DeviceRegisters;
 use rayos_tpm::{REGISTERS_ADDRESS, REGISTERS_BYTES, TpmDevice};
 
 /// Maps and probes the TPM; sends no commands yet.
-pub(crate) fn start(acpi: &Acpi, config: &Config, missing: &mut MissingDevices) -> Option<TpmDevice> {
+pub(crate) fn probe_tpm(
+    acpi: &Acpi,
+    config: &Config,
+    missing: &mut MissingDevices,
+) -> Option<TpmDevice> {
     let table = acpi.tpm?;
     if !config.is_tpm_used {
         note_missing(missing, "tpm", "disabled by tpm=off");

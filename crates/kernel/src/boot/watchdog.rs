@@ -40,11 +40,11 @@ pub(crate) fn start() {
 fn run(_: usize) {
     let (mut watched, mut intervals) = (None, 0);
     loop {
-        let start = control::tick_start();
+        let start = control::tick_started_at();
         let is_same_tick = start.is_some() && start == watched;
         intervals = if is_same_tick { intervals + 1 } else { 0 };
         if intervals >= INTERVALS_MAX
-            && let (Some(start), Some(thread)) = (start, control::thread())
+            && let (Some(start), Some(thread)) = (start, control::thread_id())
         {
             failure::on_hang(thread, clock::now().since(start));
         }

@@ -31,7 +31,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "status" [] "show ports, connections and handshakes", READ_ONLY, read_only(status);
         "certificates" [] "list the certificates that this node presents", READ_ONLY, read_only_async(certificates);
         "authority" [] "print the root certificate of the cluster's authority", READ_ONLY, read_only_async(authority);
-        "reload" [] "read the files again and renew the node's key; connections stay open", ADMINISTER, change(reload);
+        "reload" [] "read the files again and renew the node's key; connections stay open", ADMINISTER, mutating(reload);
     },
 )];
 
@@ -114,6 +114,6 @@ fn with_bundle(
             },
         );
         let bundle = receiver.await??;
-        cx.show(|report| show(&bundle, report))
+        cx.with_report(|report| show(&bundle, report))
     })
 }

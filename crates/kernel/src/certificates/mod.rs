@@ -29,9 +29,11 @@ use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, FileError, FileTask, Files, listing};
-use rayos_tls::{Authority, Certificate, Config, Provider, TlsError, TrustedRoots, is_server_name};
+use rayos_tls::{
+    Authority, Certificate, Config, Provider, TlsError, TrustedRoots, is_valid_server_name,
+};
 
-pub const DIRECTORY: &str = "tls";
+pub const TLS_DIRECTORY: &str = "tls";
 pub const SECRET_FILE: &str = "authority.secret";
 const EXTENSIONS: [&str; 3] = [".pem", ".crt", ".key"];
 /// Retry interval while the disk or its files are busy.
@@ -59,7 +61,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     routes: &[commands::AUTHORITY_ROUTE],
-    ..SubsystemEntry::of(|_| Box::<Certificates>::default())
+    ..SubsystemEntry::with_constructor(|_| Box::<Certificates>::default())
 };
 
 const RENEW_AFTER_SECS: u64 = 86_400;
@@ -96,7 +98,7 @@ struct IssueInputs {
 
 impl IssueInputs {
     fn of(cx: &KernelContext) -> Self {
-        let config = &cx.boot().config;
+        let config = &cx.boot_view().config;
         let own = config
             .cluster
             .node
@@ -109,11 +111,11 @@ impl IssueInputs {
         names.extend(responder.and_then(|it| it.claimed_name()).map(String::from));
         names.extend(
             cx.get::<Network>()
-                .view()
+                .stack()
                 .addresses()
                 .map(|it| it.to_string()),
         );
-        names.retain(|name| is_server_name(name));
+        names.retain(|name| is_valid_server_name(name));
         Self {
             names,
             cluster_secret: cx.get::<Cluster>().authority_secret(),
@@ -184,13 +186,13 @@ impl Certificates {
     }
 
     fn maybe_open_node_port(&mut self, cx: &mut KernelContext) {
-        if self.is_node_port_open || cx.get::<Cluster>().node().is_none() {
+        if self.is_node_port_open || cx.get::<Cluster>().node_id().is_none() {
             return;
         }
         self.is_node_port_open = true;
         if let Err(why) = cx
             .get_mut::<Network>()
-            .open_tls(NODE_TLS_PORT, TlsPort::Nodes)
+            .open_tls_port(NODE_TLS_PORT, TlsPort::Nodes)
         {
             cx.write_log(
                 Level::Error,
@@ -261,8 +263,9 @@ async fn load(cx: &mut TaskContext, mut sources: BundleSources) -> LoadResult {
 async fn read_directory(cx: &mut TaskContext, mut secret: Option<[u8; 32]>) -> TlsDirectory {
     let deadline = cx.with(|kernel, _| kernel.now() + TIMEOUT);
     let (mut names, mut found, mut bytes_left) = (Vec::new(), BTreeMap::new(), TLS_FILES_BYTES_MAX);
-    let list = |it: &mut _| FileTask::read(it, DIRECTORY, FileAction::List, bytes_left);
-    let create = |it: &mut _| FileTask::write(it, DIRECTORY, FileAction::MakeDirectory, Vec::new());
+    let list = |it: &mut _| FileTask::read(it, TLS_DIRECTORY, FileAction::List, bytes_left);
+    let create =
+        |it: &mut _| FileTask::write(it, TLS_DIRECTORY, FileAction::MakeDirectory, Vec::new());
     let rows = match run_file(cx, deadline, &list).await? {
         Err(FileError::Fat(FatError::NotFound)) if secret.is_none() => Vec::new(),
         Err(FileError::Fat(FatError::NotFound)) => run_file(cx, deadline, &create).await??,
@@ -280,14 +283,14 @@ async fn read_directory(cx: &mut TaskContext, mut secret: Option<[u8; 32]>) -> T
         }
     }
     for name in names {
-        let path = format!("{DIRECTORY}/{name}");
+        let path = format!("{TLS_DIRECTORY}/{name}");
         let read = |it: &mut _| FileTask::read(it, &path, FileAction::Send, bytes_left);
         let result = run_file(cx, deadline, &read).await?;
         bytes_left -= result.as_ref().map_or(0, Vec::len);
         found.insert(name, result.map_err(String::from));
     }
     if let Some(bytes) = secret.map(|it| format!("{}\n", Hex(&it)).into_bytes()) {
-        let path = format!("{DIRECTORY}/{SECRET_FILE}");
+        let path = format!("{TLS_DIRECTORY}/{SECRET_FILE}");
         let save = |it: &mut _| FileTask::write(it, &path, FileAction::Receive, bytes.clone());
         let result = run_file(cx, deadline, &save).await?.map_err(String::from);
         found.insert(SECRET_FILE.into(), result.map(|_| bytes));
@@ -408,7 +411,7 @@ impl Contents {
                     sources
                         .inputs
                         .has_disk
-                        .then(|| format!("{DIRECTORY}: {why}")),
+                        .then(|| format!("{TLS_DIRECTORY}: {why}")),
                 );
                 return own;
             }
@@ -424,8 +427,11 @@ impl Contents {
                 Ok(bytes) => own.add_file(name, bytes, key.unwrap_or_default(), &sources.provider),
                 Err(why) => Err(why.as_str()),
             };
-            own.problems
-                .extend(added.err().map(|why| format!("{DIRECTORY}/{name}: {why}")));
+            own.problems.extend(
+                added
+                    .err()
+                    .map(|why| format!("{TLS_DIRECTORY}/{name}: {why}")),
+            );
         }
         own
     }

@@ -29,9 +29,9 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "net",
     actions! {
         "ping" [required("TARGET", ArgumentKind::Text), optional("COUNT", PING_COUNT)]
-            "ping a host and measure the round trips", NET, change(ping);
+            "ping a host and measure the round trips", NET, mutating(ping);
         "dns" [required("NAME", ArgumentKind::Text), optional("KIND", ArgumentKind::Keyword(RECORD_TYPES))]
-            "look up a name", NET, change(dns);
+            "look up a name", NET, mutating(dns);
         "names" [] "show the name servers, lookups and cached answers", READ_ONLY, read_only(names);
         "fetch" [
             required("URL", ArgumentKind::Text),
@@ -39,7 +39,7 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
             optional("FILE", ArgumentKind::Text),
         ]
             "fetch a URL by HTTP or HTTPS and measure the transfer; -o FILE saves it on the exchange partition",
-            NET, change(fetch);
+            NET, mutating(fetch);
     },
 )];
 
@@ -59,7 +59,7 @@ fn dns(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         _ => DnsRecordType::A,
     };
     Ok(CommandOutcome::wait(LOOKUP_TIMEOUT, async move |mut cx| {
-        cx.wait_until(|kernel| kernel.get::<Network>().view().is_ready_for(None))
+        cx.wait_until(|kernel| kernel.get::<Network>().stack().is_ready_for(None))
             .await;
         let answer = cx.request(|kernel, reply| {
             let now = kernel.now();
@@ -67,7 +67,7 @@ fn dns(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
             clients.look_up(now, &name, kind, reply)
         });
         let answer = answer.await?;
-        cx.show(|out| report::lookup(&name, &answer, out));
+        cx.with_report(|out| report::lookup(&name, &answer, out));
         Ok(())
     }))
 }
@@ -110,7 +110,7 @@ fn fetch(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
     };
     Ok(CommandOutcome::wait(FETCH_TIMEOUT, async move |mut cx| {
         let fetched = fetch_url(&mut cx, url, file, "").await?;
-        cx.show(|out| report::fetch(&fetched, out));
+        cx.with_report(|out| report::fetch(&fetched, out));
         Ok(())
     }))
 }
@@ -124,7 +124,7 @@ pub(crate) async fn fetch_url(
 ) -> Result<Box<Fetch>, Failure> {
     let (address, is_saved) = (url.address(), file.is_some());
     cx.wait_until(|kernel| {
-        kernel.get::<Network>().view().is_ready_for(address)
+        kernel.get::<Network>().stack().is_ready_for(address)
             && (!is_saved || files::is_storage_ready(kernel))
     })
     .await;
@@ -152,7 +152,7 @@ pub(crate) async fn fetch_url(
 
 /// Starts a span for the request within the command's trace. The remote server may add its own spans to that trace.
 fn begin_span(cx: &mut KernelContext, url: &Url) -> Option<OpenSpan> {
-    let (now, cause) = (cx.now(), cx.spans.current()?);
+    let (now, cause) = (cx.now(), cx.spans.current_context()?);
     let open = cx.spans.begin(now, "fetch", span::SpanKind::Client, cause);
     let url = alloc::format!("{url}");
     cx.spans.set_attribute(&open, "url", &*redacted::<64>(&url));
@@ -195,8 +195,8 @@ fn names(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     let now = cx.now();
     let servers = cx
         .get::<Network>()
-        .view()
-        .name_servers(&cx.boot().config.dns);
+        .stack()
+        .name_servers(&cx.boot_view().config.dns);
     let mut table = report.table("name servers", columns![address]);
     for server in &servers {
         table.row(cells! { format_args!("{server}") });
@@ -204,7 +204,7 @@ fn names(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     let resolver = cx.get::<NetClients>().resolver();
     report
         .fields("lookups")
-        .value("running", resolver.lookup_count())
+        .value("running", resolver.active_lookup_count())
         .value("remembered", resolver.cached_count(now))
         .counters(&resolver.counters);
     let mut table = report.table("remembered", columns![name kind address ttl_ns]);
@@ -234,7 +234,7 @@ fn ping(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     };
     let limit = LOOKUP_TIMEOUT.saturating_add(request.max_duration());
     Ok(CommandOutcome::wait(limit, async move |mut cx| {
-        cx.wait_until(|kernel| kernel.get::<Network>().view().is_ready_for(address))
+        cx.wait_until(|kernel| kernel.get::<Network>().stack().is_ready_for(address))
             .await;
         if let Some(name) = name {
             request.target = resolve(&mut cx, name).await?;
@@ -244,7 +244,7 @@ fn ping(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
             kernel.get_mut::<Network>().start_ping(now, request, reply)
         });
         let view = view.await?;
-        cx.show(|report| report_ping(&view, report));
+        cx.with_report(|report| report_ping(&view, report));
         Ok(())
     }))
 }

@@ -61,7 +61,7 @@ pub struct NetClients {
 }
 
 impl NetClients {
-    pub const BUSY: &str = "too many fetches are running; try again";
+    pub const BUSY_MESSAGE: &str = "too many fetches are running; try again";
 
     /// Creates the clients. `seed` must be unpredictable, because it protects DNS and SNTP against spoofing.
     pub fn new(seed: u64, boot: &BootView) -> Self {
@@ -116,7 +116,7 @@ impl NetClients {
     pub fn fetch(&mut self, fetch: Fetch, reply: Sender<Box<Fetch>>) -> Result<(), &'static str> {
         let fetch = Box::new(fetch);
         let pushed = self.fetches.push(PendingFetch { reply, fetch });
-        pushed.map_err(|_| Self::BUSY)
+        pushed.map_err(|_| Self::BUSY_MESSAGE)
     }
 
     fn poll(

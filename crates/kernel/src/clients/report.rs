@@ -36,7 +36,7 @@ pub(crate) fn lookup(name: &DomainName, result: &Result<DnsAnswer, DnsError>, re
 }
 
 pub(crate) fn fetch(fetch: &Fetch, report: &mut Report) {
-    let shown = fetch.preview();
+    let shown = fetch.body_preview();
     let fetched = match fetch.result() {
         Some(Ok(fetched)) => fetched,
         Some(Err(error)) => return report.fail(format_args!("{}", failure(error, fetch))),

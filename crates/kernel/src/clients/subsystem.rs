@@ -21,20 +21,20 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network"],
     commands: &[super::commands::COMMANDS],
     limits: &[crate::clients::limits::LIMITS, rayos_dns::limits::LIMITS],
-    ..SubsystemEntry::of(new)
+    ..SubsystemEntry::with_constructor(new)
 };
 
 fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
     let seed = u64::from_le_bytes(cx.random_bytes());
-    Box::new(NetClients::new(seed, cx.boot()))
+    Box::new(NetClients::new(seed, cx.boot_view()))
 }
 
 impl Subsystem for NetClients {
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         cx.with(|network: &mut Network, cx| {
-            let leased = network.view().time_servers();
-            let names = network.view().name_servers(&cx.boot().config.dns);
+            let leased = network.stack().time_servers();
+            let names = network.stack().name_servers(&cx.boot_view().config.dns);
             cx.with(|storage: &mut Storage, cx| {
                 storage.files.clock = self.time.clock;
                 let files = &mut *storage.files;
@@ -103,5 +103,5 @@ fn on_clock_set(cx: &mut KernelContext, setting: &ClockAdjustment) {
     };
     cx.write_log(level, "clock", text);
     let trail = &mut cx.get_mut::<Security>().audit;
-    trail.append(now, TrailEvent::boot("clock", text));
+    trail.append(now, TrailEvent::boot_phase("clock", text));
 }

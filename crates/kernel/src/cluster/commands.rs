@@ -23,7 +23,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "status" [] "show this node and what it ignored", READ_ONLY, read_only(status);
         "peers" [] "show the other nodes with their round trips and messages", READ_ONLY, read_only(peers);
         "ping" [required("NODE", NODE), optional("BYTES", BYTES)] "send a message to a node and measure the round trip",
-            NET, change(ping);
+            NET, mutating(ping);
     },
 )];
 
@@ -86,7 +86,7 @@ fn ping(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         let Some(round_trip) = answer.await? else {
             return Err(format_args!("node {node} did not answer").into());
         };
-        cx.show(|report| {
+        cx.with_report(|report| {
             let mut fields = report.fields("ping");
             fields.value("node", node).value("sent_bytes", bytes);
             fields.value("round_trip_ns", round_trip);

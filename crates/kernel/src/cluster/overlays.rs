@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network", "Cluster"],
-    ..SubsystemEntry::of(|_| Box::<Overlays>::default())
+    ..SubsystemEntry::with_constructor(|_| Box::<Overlays>::default())
 };
 
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 const LANE_SHIFT: u32 = 56;
 
 #[derive(Serialize, Deserialize)]
-pub struct Announcement {
+pub struct OverlayAnnouncement {
     vni: u32,
     is_sealed: bool,
     /// The sender's key share, or `None` until the sender has received an announcement from the receiver.
@@ -94,7 +94,7 @@ impl Overlays {
         &mut self,
         cx: &mut KernelContext,
         node: u8,
-        announcement: Announcement,
+        announcement: OverlayAnnouncement,
     ) -> Option<()> {
         let IpAddr::V4(address) = cx
             .get::<Cluster>()
@@ -134,7 +134,7 @@ impl Overlays {
             );
             keys.received = Default::default();
         }
-        let peer = cx.get_mut::<Network>().fabric_mut()?.on_announced(
+        let peer = cx.get_mut::<Network>().fabric_mut()?.on_hosts_announced(
             now,
             network,
             (node, address),
@@ -165,8 +165,10 @@ impl Overlays {
                     .pairings
                     .get(&(tunnel.vni, node))
                     .map(|it| it.own_share);
-                let hosts = share.map(|_| fabric.hosts_of(network)).unwrap_or_default();
-                let announcement = Announcement {
+                let hosts = share
+                    .map(|_| fabric.local_overlay_hosts(network))
+                    .unwrap_or_default();
+                let announcement = OverlayAnnouncement {
                     vni: tunnel.vni,
                     is_sealed: tunnel.is_encrypted,
                     share,

@@ -29,7 +29,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network"],
     commands: &[super::commands::COMMANDS],
     limits: &[rayos_peer::LIMITS, traces::LIMITS, bulk::LIMITS],
-    ..SubsystemEntry::of(|cx| Box::new(Cluster::new(cx)))
+    ..SubsystemEntry::with_constructor(|cx| Box::new(Cluster::new(cx)))
 };
 
 /// How often the transport's random generator is reseeded. Reseeding is needed because the first seed lacks input from
@@ -61,7 +61,7 @@ struct Member {
 
 impl Cluster {
     fn new(cx: &mut KernelContext) -> Self {
-        let config = &cx.boot().config.cluster;
+        let config = &cx.boot_view().config.cluster;
         let node = config.node;
         let key = config.key.as_ref();
         let key = key.map(|key| sha256(&[b"rayos cluster", key.expose()]));
@@ -78,7 +78,7 @@ impl Cluster {
     }
 
     /// Returns the node ID with which this machine would join a cluster, or the reason why it cannot join.
-    pub fn join_node_id(&self) -> Result<u8, &'static str> {
+    pub fn node_id_for_join(&self) -> Result<u8, &'static str> {
         if self.member.is_some() {
             return Err("this machine belongs to a cluster already; see cluster peers");
         }
@@ -98,7 +98,7 @@ impl Cluster {
         token: &JoinToken,
         reply: Sender<JoinOutcome>,
     ) -> Result<(), &'static str> {
-        let node = self.join_node_id()?;
+        let node = self.node_id_for_join()?;
         let joiner = JoinHandshake::new(cx.now(), node, token, cx.random_bytes());
         self.join_client = Some(JoinClient::new(joiner, address, reply));
         Ok(())
@@ -129,7 +129,7 @@ impl Cluster {
     }
 
     /// This node's ID.
-    pub fn node(&self) -> Option<u8> {
+    pub fn node_id(&self) -> Option<u8> {
         self.transport().map(ClusterTransport::node)
     }
 
@@ -208,7 +208,7 @@ impl Cluster {
 
     /// This node's spans of a trace.
     pub fn local_spans(&self, spans: &SpanRecorder, trace: TraceId) -> Vec<NodeSpan> {
-        traces::local_spans(spans, self.node().unwrap_or_default(), trace)
+        traces::local_spans(spans, self.node_id().unwrap_or_default(), trace)
     }
 }
 
@@ -221,7 +221,7 @@ impl Member {
     }
 
     fn new(cx: &mut KernelContext, node: u8, key: Key, contact: Option<IpAddr>) -> Option<Self> {
-        let mut peers = cx.boot().config.cluster.peers.clone();
+        let mut peers = cx.boot_view().config.cluster.peers.clone();
         if let Some(contact) = contact {
             // If the list is full, there are enough contacts.
             let _ = peers.push(contact);
@@ -307,7 +307,7 @@ impl Subsystem for Cluster {
             member.reseed_at = now + RESEED_INTERVAL;
             member.transport.reseed(&cx.random_bytes());
         }
-        let subnet = cx.get::<Network>().view().peer_network();
+        let subnet = cx.get::<Network>().stack().peer_network();
         let broadcast = subnet.and_then(|own| own.broadcast());
         member.transport.step(now, broadcast.map(IpAddr::V4));
         member.echoes.step(now);

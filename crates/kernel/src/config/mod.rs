@@ -211,13 +211,14 @@ impl Config {
         let mut config = Self::default();
         for line in text.lines() {
             let line = line.split('#').next().unwrap_or_default();
-            line.split_whitespace().for_each(|word| config.apply(word));
+            line.split_whitespace()
+                .for_each(|word| config.apply_setting(word));
         }
         config
     }
 
     /// Applies one `key=value` setting.
-    pub fn apply(&mut self, word: &str) {
+    pub fn apply_setting(&mut self, word: &str) {
         let result = match word.split_once('=') {
             Some((key, value)) => self.set(key, value),
             None => Err("not a key=value setting"),

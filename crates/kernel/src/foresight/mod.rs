@@ -19,7 +19,7 @@ use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
 use health::commands::FaultInjection;
-use predict::{CONNECTIONS, CONTAINER_CPU, MEMORY, Totals};
+use predict::{CONNECTIONS_INDEX, CONTAINER_CPU_INDEX, MEMORY_INDEX, ResourceTotals};
 use rayos_base::failure::Failure;
 use rayos_base::log::Level;
 use rayos_base::measurement::MeasurementVisitor;
@@ -38,7 +38,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         recover::commands::COMMANDS,
     ],
     limits: &[predict::LIMITS, health::LIMITS, recover::LIMITS],
-    ..SubsystemEntry::of(|cx| Box::new(Foresight::new(cx)))
+    ..SubsystemEntry::with_constructor(|cx| Box::new(Foresight::new(cx)))
 };
 
 type RunningTask = Receiver<Result<(), Failure>>;
@@ -61,7 +61,7 @@ pub struct Foresight {
 
 impl Foresight {
     fn new(cx: &KernelContext) -> Self {
-        let settings = cx.boot().config.foresight;
+        let settings = cx.boot_view().config.foresight;
         Self {
             predictor: Predictor::default(),
             health: Health::default(),
@@ -80,7 +80,7 @@ impl Foresight {
 
     /// Returns the subsystem, or an error if it is disabled.
     fn of(cx: &KernelContext) -> Result<&Self, &'static str> {
-        match cx.boot().config.foresight.is_on {
+        match cx.boot_view().config.foresight.is_on {
             true => Ok(cx.get()),
             false => Err("foresight is off; boot without foresight=off"),
         }
@@ -94,7 +94,7 @@ impl Foresight {
         self.due =
             (now + Duration::from_nanos(SAMPLE_PERIOD.as_nanos() / 2)).next_multiple(SAMPLE_PERIOD);
         self.injection.step(cx);
-        let mut totals = Totals::of_machine(cx);
+        let mut totals = ResourceTotals::of_machine(cx);
         let mut gauges = health::signals::SignalGauges::default();
         cx.visit_without_limits(&mut |measurement| {
             totals.add(measurement);
@@ -117,7 +117,7 @@ impl Foresight {
 
     /// Returns the reserves that are kept free: memory in bytes, TCP connections, and CPU in percent of a core.
     fn reserves(&self) -> [u64; 3] {
-        [MEMORY, CONNECTIONS, CONTAINER_CPU]
+        [MEMORY_INDEX, CONNECTIONS_INDEX, CONTAINER_CPU_INDEX]
             .map(|it| self.predictor.forecast_growth(it) * self.reserve.percent() / 100)
     }
 

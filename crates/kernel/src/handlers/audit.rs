@@ -1,4 +1,4 @@
-//! The device audit log, which records denials, console lines and quotas.
+//! The device audit log of denials, console lines and quota changes.
 //!
 //! Repeated denials with the same tenant and cause are merged into one record per second. One tenant therefore cannot
 //! push the records of others out of the log.

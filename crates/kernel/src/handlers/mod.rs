@@ -131,11 +131,11 @@ impl DeviceHandlers {
     ) -> Result<Option<ConcurrencyTicket>, AdmitError> {
         let result = self.try_admit(now, tenant, operation, port);
         let state = &mut self.tenants[tenant.index()];
-        let counts = &mut state.counts[operation.device().index()];
+        let counts = &mut state.counts[operation.device_class().index()];
         match &result {
             Ok(_) => {
                 counts.allowed += 1;
-                counts.bytes += operation.bytes();
+                counts.bytes += operation.byte_count();
                 if state.audited.contains(operation.capability()) {
                     self.audit.on_used(now, tenant, operation.capability());
                 }
@@ -170,7 +170,7 @@ impl DeviceHandlers {
         }
         let request = CapabilityRequest {
             port: port(),
-            bytes: operation.bytes(),
+            bytes: operation.byte_count(),
             ..CapabilityRequest::of(subject, capability)
         };
         let passed = self.grants.check(now, &request).map_err(|reason| {
@@ -293,15 +293,15 @@ impl DeviceHandlers {
     }
 
     /// The audit records, oldest first.
-    pub fn audit(&self) -> impl ExactSizeIterator<Item = &AuditRecord> {
+    pub fn audit_records(&self) -> impl ExactSizeIterator<Item = &AuditRecord> {
         self.audit.records.iter()
     }
 
-    pub const fn audit_overwritten(&self) -> u64 {
+    pub const fn lost_record_count(&self) -> u64 {
         self.audit.overwritten
     }
 
-    /// For each quota, passes the usage of the heaviest tenant to `visit`.
+    /// Passes each tenant's quota usage to `visit`, followed by the usage of the audit log and the grants.
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         use Resource::{BlockRequests, GpuMemory, GpuQueue, InputQueue};
         for (resource, usage) in [
@@ -311,7 +311,7 @@ impl DeviceHandlers {
             (InputQueue, usage!(INPUT_TENANT_EVENTS_MAX, used: 0u64)),
         ] {
             visit(&usage.high_water(0).evicting());
-            for state in self.tenants.entries().iter().skip(1) {
+            for state in self.tenants.modified_entries().iter().skip(1) {
                 let quota = &state.quotas[resource.index()];
                 // Report the quota as a ring buffer, for which being full does not count as overload. Tenants are
                 // expected to reach their quotas.

@@ -172,7 +172,7 @@ named_enum! {
 }
 
 impl Operation {
-    pub const fn device(self) -> DeviceClass {
+    pub const fn device_class(self) -> DeviceClass {
         match self {
             Self::GpuAllocate { .. } | Self::GpuRender => DeviceClass::Gpu,
             Self::NetworkReceive { .. } | Self::NetworkSend { .. } => DeviceClass::Network,
@@ -197,7 +197,7 @@ impl Operation {
     }
 
     /// The number of bytes transferred.
-    pub const fn bytes(self) -> u64 {
+    pub const fn byte_count(self) -> u64 {
         match self {
             Self::GpuAllocate { bytes } => bytes,
             Self::NetworkReceive { bytes }

@@ -79,7 +79,7 @@ pub(super) fn metrics<G: BackendGroups>(
             name,
             address.as_str(),
             counters.requests,
-            it.rate.per_s(cx.now()),
+            it.rate.per_second(cx.now()),
             counters.latency.quantile_per_mille(500),
             counters.latency.quantile_per_mille(990),
             counters.refused + counters.broken + counters.server_errors

@@ -27,7 +27,7 @@ impl Tx<'_> {
         unicast: Option<EthernetAddress>,
     ) {
         let iface = &self.stack.interfaces[interface];
-        let Some(IpAddr::V4(source)) = iface.source_for(IpAddr::V4(address)) else {
+        let Some(IpAddr::V4(source)) = iface.source_address_for(IpAddr::V4(address)) else {
             return;
         };
         let to = unicast.unwrap_or(EthernetAddress::BROADCAST);
@@ -180,7 +180,7 @@ impl AddressDefence {
     }
 
     /// Takes the conflict that has not been logged yet.
-    pub const fn take_unlogged(&mut self) -> Option<AddressConflict> {
+    pub const fn take_unlogged_conflict(&mut self) -> Option<AddressConflict> {
         self.unlogged.take()
     }
 }

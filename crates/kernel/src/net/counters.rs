@@ -56,7 +56,7 @@ impl DropCounters {
     }
 
     /// Returns the number of drops caused by a table, queue or pool that was temporarily full.
-    pub fn overflows(&self) -> u64 {
+    pub fn overflow_count(&self) -> u64 {
         let full = [
             DropReason::FragmentFull,
             DropReason::QueueFull,
@@ -126,7 +126,7 @@ pub struct ProtocolStats {
 }
 
 impl ProtocolStats {
-    pub const fn rows(&self) -> [(&'static str, ProtocolCounters); 7] {
+    pub const fn by_protocol(&self) -> [(&'static str, ProtocolCounters); 7] {
         [
             ("arp", self.arp),
             ("ipv4", self.ipv4),

@@ -6,7 +6,9 @@ use super::routers::{RouterAdvertisement, link_layer_address, visit_options};
 use super::rx::{Ingress, Rx};
 use super::tx::{Hop, IpParameters, Tx, TxPath};
 use core::net::{IpAddr, Ipv6Addr};
-use rayos_socket::address::{ALL_NODES, ALL_ROUTERS, is_link_local, multicast_mac, solicited_node};
+use rayos_socket::address::{
+    ALL_NODES, ALL_ROUTERS, is_link_local, multicast_mac, solicited_node_group,
+};
 use rayos_socket::packet::protocol;
 use rayos_tcp::segment::SendError;
 use smoltcp::phy::ChecksumCapabilities;
@@ -30,7 +32,7 @@ impl Tx<'_> {
             IpAddr::V4(address) => self.send_arp_request(interface, address, unicast),
             IpAddr::V6(address) => {
                 let iface = &self.stack.interfaces[interface];
-                if let Some(IpAddr::V6(source)) = iface.source_for(IpAddr::V6(address)) {
+                if let Some(IpAddr::V6(source)) = iface.source_address_for(IpAddr::V6(address)) {
                     // A lost solicitation is retransmitted.
                     let _ = self.solicit(interface, source, address, unicast);
                 }
@@ -61,14 +63,14 @@ impl Tx<'_> {
         };
         let destination = match unicast {
             Some(_) => target,
-            None => solicited_node(target),
+            None => solicited_node_group(target),
         };
         self.send_discovery(interface, source, destination, unicast, repr)
     }
 
     pub(super) fn solicit_routers(&mut self, interface: usize) -> Result<(), SendError> {
         let iface = &self.stack.interfaces[interface];
-        let source = match iface.source_for(IpAddr::V6(ALL_ROUTERS)) {
+        let source = match iface.source_address_for(IpAddr::V6(ALL_ROUTERS)) {
             Some(IpAddr::V6(source)) => source,
             _ => Ipv6Addr::UNSPECIFIED,
         };
@@ -179,11 +181,11 @@ impl Rx<'_> {
         if iface.slaac.is_tentative(target) {
             if source.is_unspecified() {
                 // Two hosts probe for the same address: neither may use it (RFC 4862 5.4.3).
-                iface.slaac.on_duplicate(target);
+                iface.slaac.on_duplicate_address(target);
             }
             return true;
         }
-        if !iface.slaac.has_usable(target) {
+        if !iface.slaac.has_usable_address(target) {
             return true;
         }
         if source.is_unspecified() {
@@ -223,8 +225,8 @@ impl Rx<'_> {
             iface.slaac.on_neighbour_advertisement(target);
         }
         if iface.slaac.is_tentative(target) {
-            iface.slaac.on_duplicate(target);
-        } else if !iface.slaac.has_usable(target) {
+            iface.slaac.on_duplicate_address(target);
+        } else if !iface.slaac.has_usable_address(target) {
             self.on_claim(NeighbourClaim {
                 interface: ingress.interface,
                 address: IpAddr::V6(target),

@@ -220,7 +220,7 @@ impl Rx<'_> {
     fn reply_to_echo(&mut self, ingress: &Ingress, header: &IpHeader, bytes: &[u8], kind: u8) {
         let own = match header.destination.is_multicast() {
             false => Some(header.destination),
-            true => self.tx.stack.interfaces[ingress.interface].source_for(header.source),
+            true => self.tx.stack.interfaces[ingress.interface].source_address_for(header.source),
         };
         let path = own.and_then(|own| self.tx.reply_path(ingress, own, header.source));
         let Some(path) = path else {
@@ -284,7 +284,7 @@ impl Rx<'_> {
         };
         let now = self.tx.now;
         let paths = &mut self.tx.stack.path_mtus;
-        let mtu = paths.on_too_big(now, quoted.destination, mtu);
+        let mtu = paths.on_packet_too_big(now, quoted.destination, mtu);
         if quoted.protocol == protocol::TCP {
             let flow = flow_of(ingress.tenant, &quoted);
             self.tcp.on_path_mtu(now, flow, sequence, mtu);

@@ -19,7 +19,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_dhcp::DhcpIdentity;
 use rayos_drivers::limits::NETWORK_PORTS_MAX;
 use rayos_socket::address::{
-    ALL_NODES, ALL_SYSTEMS, MDNS_GROUP, Prefix, is_link_local, multicast_mac, solicited_node,
+    ALL_NODES, ALL_SYSTEMS, MDNS_GROUP, Prefix, is_link_local, multicast_mac, solicited_node_group,
 };
 use rayos_socket::packet::Direction;
 use smoltcp::wire::EthernetAddress;
@@ -101,7 +101,7 @@ impl Interface {
                 self.ipv4.iter().any(|own| own.address == address)
                     || self.floating.contains(&address)
             }
-            (_, IpAddr::V6(address)) => self.slaac.has_usable(address),
+            (_, IpAddr::V6(address)) => self.slaac.has_usable_address(address),
         }
     }
 
@@ -113,7 +113,8 @@ impl Interface {
             }
             IpAddr::V6(group) => {
                 let mut addresses = self.slaac.addresses();
-                group == ALL_NODES || addresses.any(|own| solicited_node(own.address) == group)
+                group == ALL_NODES
+                    || addresses.any(|own| solicited_node_group(own.address) == group)
             }
         }
     }
@@ -125,7 +126,7 @@ impl Interface {
     }
 
     /// Whether the interface accepts frames sent to this MAC address.
-    pub fn accepts(&self, mac: EthernetAddress) -> bool {
+    pub fn accepts_mac(&self, mac: EthernetAddress) -> bool {
         if mac == self.mac || mac.is_broadcast() {
             return true;
         }
@@ -139,7 +140,7 @@ impl Interface {
             || self
                 .slaac
                 .addresses()
-                .any(|own| is_group(IpAddr::V6(solicited_node(own.address))))
+                .any(|own| is_group(IpAddr::V6(solicited_node_group(own.address))))
     }
 
     /// The port's MTU, or a lower one set by the DHCP server or a router.
@@ -164,12 +165,16 @@ impl Interface {
     }
 
     /// Selects the source address for an on-link destination.
-    pub fn source_for(&self, destination: IpAddr) -> Option<IpAddr> {
-        self.source_via(destination, None)
+    pub fn source_address_for(&self, destination: IpAddr) -> Option<IpAddr> {
+        self.source_address_via(destination, None)
     }
 
     /// Selects the source address for `destination`, optionally via a gateway (a subset of RFC 6724).
-    pub fn source_via(&self, destination: IpAddr, gateway: Option<IpAddr>) -> Option<IpAddr> {
+    pub fn source_address_via(
+        &self,
+        destination: IpAddr,
+        gateway: Option<IpAddr>,
+    ) -> Option<IpAddr> {
         match (self.medium, destination) {
             (Medium::Loopback, address) => Some(address),
             (_, IpAddr::V4(_)) => {
@@ -194,7 +199,7 @@ impl Interface {
             let common = (own.to_bits() ^ destination.to_bits()).leading_zeros();
             // Prefer an address whose prefix the router advertises, because the router may have no route back to other
             // prefixes (rule 5.5).
-            let is_of_router = router.is_some_and(|router| router.advertises(own));
+            let is_of_router = router.is_some_and(|router| router.advertises_prefix_of(own));
             (is_link_local(own) == wants_link_local, is_of_router, common)
         };
         let preferred = usable().filter(|own| own.is_preferred());
@@ -271,7 +276,7 @@ impl Interfaces {
     }
 
     /// Like `get_mut`, but only for an interface on `port`.
-    pub fn on_port(&mut self, index: usize, port: usize) -> Option<&mut Interface> {
+    pub fn get_mut_on_port(&mut self, index: usize, port: usize) -> Option<&mut Interface> {
         self.get_mut(index)
             .filter(|it| !it.is_removed && it.medium == Medium::Port(port))
     }
@@ -286,7 +291,7 @@ impl Interfaces {
         self.entries.iter().position(owns)
     }
 
-    pub const fn refused(&self) -> u64 {
+    pub const fn refused_count(&self) -> u64 {
         self.refused
     }
 }
@@ -349,7 +354,7 @@ impl Links {
     fn attach_nic(&self, stack: &mut Stack, port: usize, facts: &NicInfo) {
         let mac = EthernetAddress(facts.hardware_address);
         let primary = (0..stack.interfaces.len()).find(|index| {
-            let iface = stack.interfaces.on_port(*index, port);
+            let iface = stack.interfaces.get_mut_on_port(*index, port);
             iface.is_some_and(|iface| iface.is_primary)
         });
         if let Some(index) = primary {
@@ -445,7 +450,7 @@ impl Rx<'_> {
     fn bring_up(&mut self, port: usize, facts: &NicInfo) {
         let now = self.tx.now;
         for index in 0..self.tx.stack.interfaces.len() {
-            let Some(iface) = self.tx.stack.interfaces.on_port(index, port) else {
+            let Some(iface) = self.tx.stack.interfaces.get_mut_on_port(index, port) else {
                 continue;
             };
             let jitter = Duration::from_micros(self.tx.stack.prng.below(DAD_JITTER_MICROS));
@@ -469,7 +474,7 @@ impl Rx<'_> {
     fn take_down(&mut self, port: usize) {
         let now = self.tx.now;
         for index in 0..self.tx.stack.interfaces.len() {
-            let Some(iface) = self.tx.stack.interfaces.on_port(index, port) else {
+            let Some(iface) = self.tx.stack.interfaces.get_mut_on_port(index, port) else {
                 continue;
             };
             if !iface.is_up {

@@ -201,7 +201,7 @@ impl NeighbourCache {
     }
 
     /// The MAC address of a resolved neighbour; never starts a resolution.
-    pub fn cached(
+    pub fn cached_mac(
         &mut self,
         now: Instant,
         interface: usize,

@@ -11,7 +11,7 @@ use super::interface::{Interface, LOOPBACK, Links};
 use super::mdns::Mdns;
 use super::quic_sockets::QuicSockets;
 use super::routes::RouteEntry;
-use super::services::ServiceHost;
+use super::services::TestServiceHost;
 use super::slaac::Slaac;
 use super::stack::Stack;
 use super::tls::Tls;
@@ -57,7 +57,7 @@ impl Stack {
         self.interfaces.iter()
     }
 
-    pub fn name_of(&self, interface: usize) -> &str {
+    pub fn interface_name(&self, interface: usize) -> &str {
         let interface = self.interfaces.get(interface);
         interface.map_or("", |interface| interface.name.as_str())
     }
@@ -129,7 +129,7 @@ pub struct Network {
     pub tls: Box<Tls>,
     pub quic: Box<QuicSockets>,
     pub mdns: Mdns,
-    pub(super) test_host: Box<ServiceHost>,
+    pub(super) test_host: Box<TestServiceHost>,
     pub links: Links,
     /// Whether the last `receive` left frames in a device.
     has_more: bool,
@@ -151,7 +151,7 @@ impl Network {
             tls: Box::new(Tls::new(config.tcp_buffer_bytes)),
             quic: Box::new(QuicSockets::new(config.secret, config.memory_bytes)),
             mdns: Mdns::new(&config.secret),
-            test_host: Box::new(ServiceHost::new(config.services)),
+            test_host: Box::new(TestServiceHost::new(config.services)),
             links: Links::new(config),
             has_more: false,
         }
@@ -161,7 +161,10 @@ impl Network {
     pub fn receive(&mut self, now: Instant, nics: &mut dyn Nics, handlers: &mut DeviceHandlers) {
         let mut rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
         let has_link_changed = self.links.poll(&mut rx);
-        rx.tx.stack.scatter_gather.sync_pins(rx.tx.nics, rx.tcp);
+        rx.tx
+            .stack
+            .scatter_gather
+            .update_pinned_chunks(rx.tx.nics, rx.tcp);
         let fabric = self.fabric.as_mut();
         let is_received = fabric.is_some_and(|it| it.receive(rx, has_link_changed));
         let mut is_empty = [is_received; NETWORK_PORTS_MAX];
@@ -216,7 +219,9 @@ impl Network {
     pub fn transmit(&mut self, now: Instant, nics: &mut dyn Nics, handlers: &mut DeviceHandlers) {
         let mut tx = self.stack.tx(now, nics, handlers);
         self.tcp.transmit(now, &mut tx);
-        self.stack.scatter_gather.sync_pins(nics, &mut self.tcp);
+        self.stack
+            .scatter_gather
+            .update_pinned_chunks(nics, &mut self.tcp);
         if let Some(fabric) = &mut self.fabric {
             fabric.transmit(self.stack.rx(&mut self.tcp, now, nics, handlers));
         }
@@ -230,7 +235,7 @@ impl Network {
     /// Returns the time of the next tick, assuming that no frame arrives. A time in the past means that a tick is
     /// needed immediately.
     pub fn next_deadline(&self) -> Option<Instant> {
-        if self.has_more || self.test_host.has_more() || !self.stack.loopback.is_empty() {
+        if self.has_more || self.test_host.has_pending_work() || !self.stack.loopback.is_empty() {
             return Some(Instant::ZERO);
         }
         let stack = &self.stack;
@@ -281,7 +286,7 @@ impl Network {
         &mut self.stack.firewall
     }
 
-    pub const fn view(&self) -> &Stack {
+    pub const fn stack(&self) -> &Stack {
         &self.stack
     }
 
@@ -290,7 +295,8 @@ impl Network {
             let (labels, counters) = (&[("interface", &*interface.name)], &interface.counters);
             counters.visit(labels, visit);
             let dropped = counters.received_drops.total() + counters.sent_drops.total();
-            let overflows = counters.received_drops.overflows() + counters.sent_drops.overflows();
+            let overflows =
+                counters.received_drops.overflow_count() + counters.sent_drops.overflow_count();
             let measured = [
                 (
                     "interface_dropped",
@@ -305,7 +311,7 @@ impl Network {
             ];
             emit(labels, visit, &measured);
         }
-        for (name, counters) in self.stack.protocols.rows() {
+        for (name, counters) in self.stack.protocols.by_protocol() {
             counters.visit(&[("protocol", name)], visit);
         }
         self.tcp.view().counters.visit(&[], visit);
@@ -319,10 +325,10 @@ impl Network {
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         let stack = &self.stack;
         let interfaces = &stack.interfaces;
-        visit(&usage!(INTERFACES_MAX, used: interfaces.len(), refused: interfaces.refused()));
+        visit(&usage!(INTERFACES_MAX, used: interfaces.len(), refused: interfaces.refused_count()));
         let slaac = || interfaces.iter().map(|(_, iface)| &iface.slaac);
         let routers = slaac().map(|slaac| slaac.routers().count()).max();
-        let refused = slaac().map(Slaac::refused).sum::<u64>();
+        let refused = slaac().map(Slaac::refused_count).sum::<u64>();
         visit(&usage!(ROUTERS_MAX, used: routers.unwrap_or(0), refused: refused));
         visit(&stack.routes.usage());
         stack.neighbours.visit_usages(visit);

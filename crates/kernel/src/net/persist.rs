@@ -18,7 +18,7 @@ impl Stack {
 
     pub(super) fn save_rules(&self, saved: &mut SavedSettings) {
         let rules = self.firewall.rules().iter().map(|it| it.rule);
-        saved.put(
+        saved.put_list(
             LIST,
             rules.map(|rule| {
                 (

@@ -42,7 +42,7 @@ pub fn report(view: &PingView, report: &mut Report) {
         match view.error {
             Some(reason) => report.fail(format_args!(
                 "no reply from {target}: {} ({sent} sent, 0 received)",
-                reason.text()
+                reason.ping_message()
             )),
             None => report.fail(format_args!(
                 "no reply from {target} ({sent} sent, 0 received)"
@@ -184,7 +184,7 @@ impl Pings {
     }
 
     /// Records a request that could not be sent. `reason` is `None` for transient failures.
-    pub fn on_unsent(&mut self, echo: &EchoRequest, reason: Option<Unreachable>) {
+    pub fn on_send_failed(&mut self, echo: &EchoRequest, reason: Option<Unreachable>) {
         if let Some(ping) = self.find(echo.target, echo.identifier) {
             ping.view.unsent += 1;
             if let Some(reason) = reason {

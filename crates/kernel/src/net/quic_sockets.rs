@@ -52,10 +52,10 @@ impl QuicSockets {
         quic.shared.now = now;
         quic.shared
             .memory
-            .set_spare_bytes(tls.spare_bytes + BYTES_MIN);
+            .set_spare_heap_bytes(tls.spare_bytes + BYTES_MIN);
         for (serial, receiver) in self.jobs.extract_if(.., |(_, it)| it.is_ready()) {
             let result = receiver.try_recv().and_then(Result::ok);
-            quic.on_job_done(serial, result.ok_or("internal TLS error"));
+            quic.on_handshake_job_done(serial, result.ok_or("internal TLS error"));
         }
         let mut tx = stack.tx(now, &mut cx.machine, &mut cx.handlers);
         let mut bytes = Vec::new();
@@ -65,7 +65,7 @@ impl QuicSockets {
                 datagram.payload().clone_into(&mut bytes);
                 tx.release_udp(datagram);
                 let guard = &mut tx.stack.firewall.guard;
-                if Some(socket) != self.client && guard.blocks(remote.address) {
+                if Some(socket) != self.client && guard.is_blocked(remote.address) {
                     guard.dropped += 1;
                 } else if tx
                     .stack
@@ -123,7 +123,7 @@ impl QuicSockets {
             && jobs.len() < TLS_JOBS_MAX
             && cx.jobs.has_capacity()
             && let Some(config) = tls.config.clone()
-            && let Some((serial, job)) = http3.quic.next_job()
+            && let Some((serial, job)) = http3.quic.take_handshake_job()
         {
             match config.and_then(|config| {
                 cx.start_job(JobOptions::normal(HANDSHAKE_CPU_TIME), move || {
@@ -131,7 +131,7 @@ impl QuicSockets {
                 })
             }) {
                 Ok(receiver) => jobs.push((serial, receiver)),
-                Err(reason) => http3.quic.on_job_done(serial, Err(reason)),
+                Err(reason) => http3.quic.on_handshake_job_done(serial, Err(reason)),
             }
         }
     }

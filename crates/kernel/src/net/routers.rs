@@ -66,7 +66,7 @@ pub struct Router {
 
 impl Router {
     /// Whether the router advertises the prefix from which `address` was formed.
-    pub fn advertises(&self, address: Ipv6Addr) -> bool {
+    pub fn advertises_prefix_of(&self, address: Ipv6Addr) -> bool {
         self.prefixes.iter().any(|known| {
             known.prefix.length == SLAAC_PREFIX_LENGTH && known.prefix.contains(IpAddr::V6(address))
         })
@@ -256,8 +256,10 @@ impl RouterList {
     }
 
     /// Whether any router advertises the prefix from which `address` was formed.
-    pub fn any_advertises(&self, address: Ipv6Addr) -> bool {
-        self.known.iter().any(|router| router.advertises(address))
+    pub fn is_prefix_advertised(&self, address: Ipv6Addr) -> bool {
+        self.known
+            .iter()
+            .any(|router| router.advertises_prefix_of(address))
     }
 
     pub fn get(&self, address: Ipv6Addr) -> Option<&Router> {

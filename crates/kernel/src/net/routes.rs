@@ -113,7 +113,7 @@ pub struct PathMtuCache {
 
 impl PathMtuCache {
     /// Records the MTU from an ICMP error; returns the resulting path MTU.
-    pub fn on_too_big(&mut self, now: Instant, to: IpAddr, reported: usize) -> usize {
+    pub fn on_packet_too_big(&mut self, now: Instant, to: IpAddr, reported: usize) -> usize {
         let min = match to {
             IpAddr::V4(_) => IPV4_MTU_MIN,
             IpAddr::V6(_) => IPV6_MTU_MIN,
@@ -187,14 +187,14 @@ mod tests {
     fn a_path_mtu_only_decreases_and_expires() {
         let mut paths = PathMtuCache::default();
         let (now, to) = (Instant::ZERO, "192.0.2.1".parse().unwrap());
-        assert_eq!(paths.on_too_big(now, to, 1400), 1400);
-        assert_eq!(paths.on_too_big(now, to, 1450), 1400);
-        assert_eq!(paths.on_too_big(now, to, 0), IPV4_MTU_MIN);
+        assert_eq!(paths.on_packet_too_big(now, to, 1400), 1400);
+        assert_eq!(paths.on_packet_too_big(now, to, 1450), 1400);
+        assert_eq!(paths.on_packet_too_big(now, to, 0), IPV4_MTU_MIN);
         assert_eq!(paths.get(now, to), Some(IPV4_MTU_MIN));
         assert_eq!(paths.get(now + LIFETIME, to), None);
-        assert_eq!(paths.on_too_big(now + LIFETIME, to, 1400), 1400);
+        assert_eq!(paths.on_packet_too_big(now + LIFETIME, to, 1400), 1400);
         for host in 0..200 {
-            paths.on_too_big(now, [192, 0, 3, host].into(), 1000);
+            paths.on_packet_too_big(now, [192, 0, 3, host].into(), 1000);
         }
         assert_eq!(paths.get(now, [192, 0, 3, 199].into()), Some(1000));
         assert_eq!(paths.get(now, to), None);

@@ -105,7 +105,7 @@ impl Rx<'_> {
         let frame = EthernetFrame::new_checked(buffer.bytes()).ok()?;
         let (to, from) = (frame.dst_addr(), frame.src_addr());
         let accepts = |iface: &Interface| {
-            iface.medium == Medium::Port(port) && iface.is_up && iface.accepts(to)
+            iface.medium == Medium::Port(port) && iface.is_up && iface.accepts_mac(to)
         };
         let mut interfaces = self.tx.stack.interfaces.iter();
         let (index, iface) = interfaces.find(|(index, iface)| *index >= next && accepts(iface))?;
@@ -114,7 +114,7 @@ impl Rx<'_> {
             tenant: iface.tenant,
             from,
             is_multicast: to.is_multicast(),
-            is_checksum_valid: buffer.checksums() == ChecksumStatus::Trusted,
+            is_checksum_valid: buffer.checksum_status() == ChecksumStatus::Trusted,
         })
     }
 
@@ -346,7 +346,7 @@ impl Rx<'_> {
         }
         self.count_transport(header.protocol, false);
         let addresses = (header.source, header.destination);
-        let facts = parsed.facts(
+        let facts = parsed.packet_info(
             Direction::In,
             ingress.interface,
             ingress.tenant,
@@ -356,7 +356,7 @@ impl Rx<'_> {
         );
         let (local, remote) = parsed.endpoints(header.destination, header.source);
         let flow = Flow::new(ingress.tenant, local, remote);
-        let is_connected = || self.tcp.is_connected(flow);
+        let is_connected = || self.tcp.has_flow(flow);
         let firewall = &mut self.tx.stack.firewall;
         match firewall.check(self.tx.now, &facts, is_connected) {
             Verdict::Allow => {}

@@ -104,7 +104,7 @@ pub struct ScatterGather {
 impl ScatterGather {
     /// Pins the TCP buffer chunks that were just given to a NIC, so that TCP cannot reuse them. Unpins the chunks that
     /// have been sent.
-    pub fn sync_pins(&mut self, nics: &mut dyn Nics, tcp: &mut Tcp) {
+    pub fn update_pinned_chunks(&mut self, nics: &mut dyn Nics, tcp: &mut Tcp) {
         while let Some(address) = self.submitted.pop() {
             tcp.pin_chunk(address);
         }
@@ -169,7 +169,8 @@ impl Tx<'_> {
             protocol::TCP,
             content.bytes,
         );
-        header[usize::from(CHECKSUM_OFFSET)..][..2].copy_from_slice(&sum.partial().to_be_bytes());
+        header[usize::from(CHECKSUM_OFFSET)..][..2]
+            .copy_from_slice(&sum.partial_sum().to_be_bytes());
         if let Err(error) = self.check_firewall(path, &content, packet) {
             self.recycle(buffer);
             return Err(error);
@@ -213,7 +214,9 @@ impl Tx<'_> {
         if is_shared || !self.nics.port(port)?.can_gather(payload) {
             return None;
         }
-        self.stack.neighbours.cached(self.now, path.interface, next)
+        self.stack
+            .neighbours
+            .cached_mac(self.now, path.interface, next)
     }
 
     /// Like `submit`, for a frame that holds only the headers.

@@ -51,7 +51,7 @@ impl Network {
     }
 
     /// Listens for TLS connections. The port closes when the service that handles these connections closes.
-    pub fn open_tls(&mut self, port: u16, kind: TlsPort) -> Result<(), &'static str> {
+    pub fn open_tls_port(&mut self, port: u16, kind: TlsPort) -> Result<(), &'static str> {
         self.stack
             .open_tcp_port(port, || self.tls.listen(&mut self.tcp, port, kind))
     }
@@ -86,7 +86,7 @@ impl Network {
         socket: UdpSocket,
     ) {
         let stack = &mut self.stack;
-        if let Some((_, _, port)) = stack.udp.local(socket) {
+        if let Some((_, _, port)) = stack.udp.local_binding(socket) {
             stack
                 .firewall
                 .close_port(Tenant::KERNEL, protocol::UDP, port);

@@ -131,11 +131,11 @@ impl Slaac {
         &self.routers
     }
 
-    pub const fn refused(&self) -> u64 {
+    pub const fn refused_count(&self) -> u64 {
         self.refused
     }
 
-    pub fn has_usable(&self, address: Ipv6Addr) -> bool {
+    pub fn has_usable_address(&self, address: Ipv6Addr) -> bool {
         let own = self.find(address);
         own.is_some_and(SlaacAddress::is_usable)
     }
@@ -147,7 +147,7 @@ impl Slaac {
     }
 
     /// Marks an address as a duplicate (RFC 4862 5.4.5).
-    pub fn on_duplicate(&mut self, address: Ipv6Addr) {
+    pub fn on_duplicate_address(&mut self, address: Ipv6Addr) {
         let mut own = self.addresses.iter_mut();
         if let Some(own) = own.find(|own| own.address == address) {
             own.state = AddressState::Duplicate;
@@ -305,7 +305,7 @@ impl Slaac {
     fn evict_orphan(&mut self) {
         let mut own = self.addresses.iter();
         let orphan = own.position(|own| {
-            !is_link_local(own.address) && !self.routers.any_advertises(own.address)
+            !is_link_local(own.address) && !self.routers.is_prefix_advertised(own.address)
         });
         orphan.and_then(|index| self.addresses.remove(index));
     }
@@ -313,7 +313,7 @@ impl Slaac {
     fn remove_addresses_of(&mut self, router: &Router) {
         let routers = &self.routers;
         remove(&mut self.addresses, |own| {
-            router.advertises(own.address) && !routers.any_advertises(own.address)
+            router.advertises_prefix_of(own.address) && !routers.is_prefix_advertised(own.address)
         });
     }
 

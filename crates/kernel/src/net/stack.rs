@@ -259,7 +259,7 @@ impl Rx<'_> {
         while let Some(due) = self.tx.stack.pings.next_due(now) {
             if let Err(error) = self.tx.send_echo(&due) {
                 let reason = Unreachable::from_send_error(error);
-                self.tx.stack.pings.on_unsent(&due, reason);
+                self.tx.stack.pings.on_send_failed(&due, reason);
             }
         }
     }

@@ -5,7 +5,7 @@ use crate::subsystem::{KernelContext, Machine, SavedSettings, Subsystem, Subsyst
 use alloc::boxed::Box;
 use rayos_base::log::Level;
 use rayos_base::measurement::MeasurementVisitor;
-use rayos_base::membership::CLUSTER_PREFIX;
+use rayos_base::membership::CLUSTER_PREFIX_LEN;
 use rayos_base::metric::Usage;
 use rayos_base::network_port::NetworkPort;
 use rayos_base::time::Instant;
@@ -31,9 +31,9 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         rayos_http::quic::LIMITS,
         rayos_http::http3::LIMITS,
     ],
-    ..SubsystemEntry::of(|cx| {
+    ..SubsystemEntry::with_constructor(|cx| {
         let mut network = Box::new(Network::new(network_config(cx)));
-        if let Some(name) = &cx.boot().config.name {
+        if let Some(name) = &cx.boot_view().config.name {
             network.links.host_name = name.clone();
         }
         network
@@ -45,7 +45,7 @@ fn network_config(cx: &mut KernelContext) -> NetworkConfig {
     let memory_bytes = cx.memory().total_bytes;
     let share = memory_bytes.saturating_sub(RESERVED_BYTES) / BUFFER_MEMORY_DIVISOR;
     let secret = cx.random_bytes();
-    let config = &cx.boot().config;
+    let config = &cx.boot_view().config;
     NetworkConfig {
         secret,
         memory_bytes,
@@ -55,7 +55,7 @@ fn network_config(cx: &mut KernelContext) -> NetworkConfig {
         lan: config
             .cluster
             .address()
-            .map(|own| Prefix::new(own.into(), CLUSTER_PREFIX)),
+            .map(|own| Prefix::new(own.into(), CLUSTER_PREFIX_LEN)),
         services: config.services,
     }
 }
@@ -73,7 +73,7 @@ impl Subsystem for Network {
 
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
-        self.tls.spare_bytes = cx.spare_bytes();
+        self.tls.spare_bytes = cx.spare_heap_bytes();
         // With TLS and QUIC, any handshake step may make a connection ready to be accepted.
         if self.tcp.take_accept_ready()
             || self.tls.next_deadline().is_some()
@@ -89,14 +89,14 @@ impl Subsystem for Network {
         }
         let guard = &mut self.stack.firewall.guard;
         cx.evidence.take_from(&mut guard.evidence);
-        if let Some(conflict) = self.stack.conflicts.take_unlogged() {
+        if let Some(conflict) = self.stack.conflicts.take_unlogged_conflict() {
             cx.write_log(Level::Warn, "net", format_args!("{conflict}"));
         }
     }
 
     fn send(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
-        self.tls.start_jobs(&mut self.tcp, cx);
+        self.tls.start_handshake_jobs(&mut self.tcp, cx);
         self.quic.send(&mut self.stack, &self.tls, cx);
         self.transmit(now, &mut cx.machine, &mut cx.handlers);
     }

@@ -20,7 +20,7 @@ pub struct TransportHeader {
     pub tcp_flags: u8,
     pub icmp_type: u8,
     pub quoted: Option<QuotedPacket>,
-    /// The size of the header in bytes.
+    /// The size of the header. `bytes` is the size of the header and the data together.
     pub header_bytes: usize,
     pub bytes: usize,
 }
@@ -99,7 +99,7 @@ impl TransportHeader {
         (destination, source)
     }
 
-    pub fn facts(
+    pub fn packet_info(
         &self,
         direction: Direction,
         interface: usize,
@@ -207,7 +207,7 @@ pub fn fill_checksum(
     };
     if can_offload {
         let (start, offset) = (start as u16, at as u16);
-        bytes[at..at + 2].copy_from_slice(&sum.partial().to_be_bytes());
+        bytes[at..at + 2].copy_from_slice(&sum.partial_sum().to_be_bytes());
         return Offload::Checksum { start, offset };
     }
     sum.add(bytes);

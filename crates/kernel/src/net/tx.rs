@@ -121,7 +121,7 @@ impl Tx<'_> {
         Some(TxPath {
             interface: index,
             tenant,
-            source: source.or_else(|| interface.source_via(destination, gateway))?,
+            source: source.or_else(|| interface.source_address_via(destination, gateway))?,
             destination,
             hop,
             mtu: path_mtu.map_or(mtu, |path_mtu| path_mtu.min(mtu)),
@@ -285,7 +285,7 @@ impl Tx<'_> {
             return Err(self.count_drop(path.interface, DropReason::Malformed));
         };
         let addresses = (path.source, path.destination);
-        let facts = parsed.facts(
+        let facts = parsed.packet_info(
             Direction::Out,
             path.interface,
             path.tenant,
@@ -562,7 +562,7 @@ impl Unreachable {
     }
 
     /// The message that `ping` prints.
-    pub const fn text(self) -> &'static str {
+    pub const fn ping_message(self) -> &'static str {
         match self {
             Self::NoRoute => "network is unreachable",
             Self::Blocked => "blocked by the firewall; see firewall list",

@@ -160,7 +160,7 @@ impl Udp {
     }
 
     /// Returns the tenant, address and port that the socket sends from.
-    pub fn local(&self, socket: UdpSocket) -> Option<(Tenant, Option<IpAddr>, u16)> {
+    pub fn local_binding(&self, socket: UdpSocket) -> Option<(Tenant, Option<IpAddr>, u16)> {
         let socket = self.sockets.get(socket)?;
         Some((socket.tenant, socket.address, socket.port))
     }
@@ -279,7 +279,7 @@ impl Tx<'_> {
         to: Endpoint,
         payload: &[u8],
     ) -> Result<(), SendError> {
-        let local = self.stack.udp.local(socket);
+        let local = self.stack.udp.local_binding(socket);
         let (tenant, address, port) = local.ok_or(SendError::Unreachable)?;
         let path = self.path(tenant, source.or(address), to.address, interface);
         let path = path.ok_or(SendError::Unreachable)?;

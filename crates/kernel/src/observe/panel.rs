@@ -66,7 +66,7 @@ impl PanelWriter {
         let plural = if cores == 1 { "" } else { "s" };
         let used = memory.total_bytes.saturating_sub(memory.free_bytes) / MEBIBYTE;
         let total = memory.total_bytes / MEBIBYTE;
-        let address = cx.get::<Network>().view().first_address();
+        let address = cx.get::<Network>().stack().first_address();
         let address = address.map(|(ip, length)| Text::format(format_args!("{ip}/{length}")));
         let port = cx.machine.port(0).map(|port| port.info());
         let seconds = now.as_nanos() / 1_000_000_000;

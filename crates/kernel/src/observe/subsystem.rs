@@ -27,8 +27,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     routes: &[LOG, metrics::OPENMETRICS_ROUTE, metrics::PROMETHEUS_ROUTE],
     commands: super::commands::COMMANDS,
     limits: &[span::LIMITS],
-    ..SubsystemEntry::of(|cx| {
-        if cx.boot().config.is_observed_fully {
+    ..SubsystemEntry::with_constructor(|cx| {
+        if cx.boot_view().config.is_observed_fully {
             cx.spans.sampler.set_percent(100);
         }
         Box::<Observer>::default()

@@ -17,7 +17,7 @@ use rayos_wal::LogArea;
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage"],
     logs: &[LOG],
-    ..SubsystemEntry::of(|_| Box::<SettingsStore>::default())
+    ..SubsystemEntry::with_constructor(|_| Box::<SettingsStore>::default())
 };
 
 const LOG: LogArea = LogArea::small("settings", 24, 1);
@@ -139,7 +139,7 @@ impl Subsystem for SettingsStore {
         }
         // Wait for devices, because network settings refer to NICs.
         if !self.is_restored && cx.machine.are_devices_started() {
-            cx.for_each(|it, cx| it.restore(cx, &self.saved));
+            cx.for_each_subsystem(|it, cx| it.restore(cx, &self.saved));
             (self.is_restored, cx.is_unsaved) = (true, true);
         }
         if self.next_deadline(cx).is_some_and(|due| due <= cx.now()) {

@@ -41,13 +41,16 @@ impl CorePolicy {
 
     /// Removes an ordinary thread from an isolated core, even if the thread is pinned to it.
     pub(crate) fn evict(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
-        self.ordinary.take(|it| self.is_isolated && may_move(it))
+        self.ordinary
+            .take_matching(|it| self.is_isolated && may_move(it))
     }
 
     /// Returns whether the last scheduling decision chose a task that outranks the control loop.
     #[inline]
-    pub(crate) fn is_urgent(&self) -> bool {
-        self.schedule.as_ref().is_some_and(|it| it.is_urgent())
+    pub(crate) fn has_urgent_task(&self) -> bool {
+        self.schedule
+            .as_ref()
+            .is_some_and(|it| it.is_using_reserved_time())
     }
 
     /// Decides what runs next. If there is a schedule, call this before `preempts`, `pick` and `slice`. `last` is the

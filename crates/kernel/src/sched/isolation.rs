@@ -31,7 +31,7 @@ pub(crate) fn last_shared_core() -> usize {
 
 /// Moves the current core's ready ordinary threads to another core. Must be called with interrupts disabled.
 #[cold]
-pub(crate) fn evict(core: usize) {
+pub(crate) fn evict_threads(core: usize) {
     let next = || {
         CORES[core].queue.with(|queue| {
             let slot = queue

@@ -6,7 +6,7 @@
 //! A tenant with real-time tasks uses only their threads as workers.
 
 use super::table::{SpawnError, SpawnOptions, ThreadId, current, end, prepare};
-use super::threads::{PRIORITY_LOW, enable_programs, park, unpark};
+use super::threads::{PRIORITY_LOW, park, preserve_program_state, unpark};
 use rayos_base::fixed::{Full, Vec};
 use rayos_base::job::{FinishedJob, Job, JobOptions, JobQueue};
 use rayos_base::limits::{JOBS_MAX, TENANTS_MAX, THREADS_MAX};
@@ -158,7 +158,7 @@ pub fn take_finished() -> Option<FinishedJob> {
 
 pub(super) fn run(_: usize) {
     let thread = current();
-    enable_programs();
+    preserve_program_state();
     let take = |jobs: &mut Jobs| {
         let index = jobs
             .workers

@@ -63,7 +63,7 @@ impl FixedPriority {
     }
 
     /// Removes the most urgent thread that matches `is_wanted`.
-    pub fn take(&mut self, is_wanted: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
+    pub fn take_matching(&mut self, is_wanted: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
         let index = self.threads.iter().rposition(is_wanted)?;
         self.threads.remove(index)
     }
@@ -88,7 +88,7 @@ impl SchedulingPolicy for FixedPriority {
     }
 
     fn steal(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
-        self.take(|thread| !thread.is_pinned && may_move(thread))
+        self.take_matching(|thread| !thread.is_pinned && may_move(thread))
     }
 
     #[inline]

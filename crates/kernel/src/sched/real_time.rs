@@ -82,7 +82,7 @@ impl RealTimeCores for Cores {
         let _task = CORES[id.core].queue.with(|queue| {
             let task = queue.policy.schedule.as_mut()?.remove(id.index, now())?;
             if let Some(slot) = task.slot.filter(|slot| is_thread_of(id, *slot)) {
-                THREADS[slot].set_task(None);
+                THREADS[slot].set_task_index(None);
                 if THREADS[slot].state() == ThreadState::Ready {
                     enqueue(id.core, queue, slot, clock::now());
                 }
@@ -108,7 +108,7 @@ impl RealTimeCores for Cores {
     fn take_miss(&self, core: usize) -> Option<DeadlineMiss> {
         CORES[core]
             .queue
-            .with(|queue| queue.policy.schedule.as_mut()?.take_miss())
+            .with(|queue| queue.policy.schedule.as_mut()?.take_deadline_miss())
     }
 
     fn isolate(&self, core: usize, is_isolated: bool) {
@@ -154,7 +154,7 @@ fn is_thread_of(id: TaskId, slot: usize) -> bool {
         thread.state(),
         ThreadState::Ended | ThreadState::Free | ThreadState::Claimed
     );
-    is_alive && thread.task() == Some(id.index as u8) && thread.core.load(Relaxed) == id.core
+    is_alive && thread.task_index() == Some(id.index as u8) && thread.core.load(Relaxed) == id.core
 }
 
 /// Changes a core's policy. If the core has no schedule, one is created first. An unused schedule is dropped
@@ -176,7 +176,7 @@ fn with_schedule<R>(call: impl FnOnce(&mut Schedule, usize, Nanos) -> R) -> Opti
     without_interrupts(|| {
         let core = core_local::index();
         CORES[core].queue.with(|queue| {
-            let index = THREADS[CURRENT[core].load(Relaxed)].task()?;
+            let index = THREADS[CURRENT[core].load(Relaxed)].task_index()?;
             Some(call(queue.policy.schedule.as_mut()?, index.into(), now()))
         })
     })
@@ -194,11 +194,11 @@ fn run_periodic(_: usize) {
     while let Some(job) = with_schedule(Schedule::begin_job) {
         if let Some(spec) = job {
             if spec.resource.is_some() {
-                wait(|schedule, index, now| schedule.request(index, spec.hold, now));
+                wait(|schedule, index, now| schedule.request_resource(index, spec.hold, now));
             }
             if let Some(Resource::Lock(_)) = spec.resource {
                 compute(spec.hold);
-                wait(|schedule, index, _| schedule.release(index));
+                wait(|schedule, index, _| schedule.release_resource(index));
             }
             compute(spec.run);
         }
@@ -208,9 +208,9 @@ fn run_periodic(_: usize) {
 
 /// Runs a service task. Each message specifies the CPU time to consume.
 fn run_service(_: usize) {
-    while let Some(message) = with_schedule(|schedule, index, _| schedule.receive(index)) {
+    while let Some(message) = with_schedule(|schedule, index, _| schedule.receive_message(index)) {
         message.into_iter().for_each(compute);
-        wait(|schedule, index, _| schedule.release(index));
+        wait(|schedule, index, _| schedule.release_resource(index));
     }
 }
 

@@ -103,7 +103,7 @@ fn walk(frames: &mut [u32], at: Option<u64>, frame_pointer: u64, stack_pointer: 
         }
     };
     at.into_iter().for_each(&mut add);
-    // Assembly code may not use `rbp` as a frame pointer, so check that each frame lies above the previous one.
+    // Assembly code may use `rbp` for something else, so check that each frame lies above the previous one.
     let above = Cell::new(stack_pointer);
     let is_readable = |frame: u64, bytes: u64| {
         let is_above = above.replace(frame + 1) <= frame;
@@ -171,7 +171,7 @@ impl Profiler for Sampler {
         let longest = CORES.iter().map(|core| core.longest_nanos.load(Relaxed));
         SamplingStats {
             samples: sum(|core| core.samples.load(Relaxed)),
-            lost: sum(|core| core.ring.get().map_or(0, SampleRing::lost)),
+            lost: sum(|core| core.ring.get().map_or(0, SampleRing::lost_count)),
             cost: Duration::from_nanos(sum(|core| core.cost_nanos.load(Relaxed))),
             longest: Duration::from_nanos(longest.max().unwrap_or(0)),
         }

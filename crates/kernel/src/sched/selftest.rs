@@ -261,7 +261,7 @@ fn disturb(core: usize) {
 
 fn hold(worker: usize) {
     const STACK_WORDS: usize = 512;
-    super::enable_programs();
+    super::preserve_program_state();
     let mut prng = Prng::new(clock::ticks() ^ (worker as u64) << 32);
     while !is_over() {
         let seed = prng.next_u64();

@@ -137,11 +137,11 @@ impl Thread {
     }
 
     #[inline]
-    pub(crate) fn task(&self) -> Option<u8> {
+    pub(crate) fn task_index(&self) -> Option<u8> {
         self.task.load(Relaxed).checked_sub(1)
     }
 
-    pub(crate) fn set_task(&self, index: Option<usize>) {
+    pub(crate) fn set_task_index(&self, index: Option<usize>) {
         self.task
             .store(index.map_or(0, |index| index as u8 + 1), Relaxed);
     }
@@ -227,7 +227,7 @@ pub fn view(view: &mut ThreadsView, now: Instant) {
         let row = ThreadView {
             id: slot as u64,
             name,
-            state: match (state, thread.task()) {
+            state: match (state, thread.task_index()) {
                 // Only the schedule knows whether the task waits for its period or for the core.
                 (ThreadState::Ready, Some(_)) => "waiting",
                 _ => state.name(),
@@ -239,7 +239,7 @@ pub fn view(view: &mut ThreadsView, now: Instant) {
             switches: thread.switches.load(Relaxed),
             waited: Duration::from_nanos(thread.waited_nanos.load(Relaxed)),
             longest_wait: Duration::from_nanos(thread.longest_wait_nanos.load(Relaxed)),
-            stack_bytes: stack.map_or(0, |stack| stack.bytes()),
+            stack_bytes: stack.map_or(0, |stack| stack.size_bytes()),
             stack_high_water_bytes: stack.map_or(0, |it| thread.stack_high_water(slot, it, now)),
         };
         // Cannot fail: the view has a row for each slot.
@@ -310,7 +310,7 @@ pub(super) fn prepare(
     let stack = match old_stack {
         // Reuse the slot's stack if it is large enough, and leak it otherwise. There are only two stack sizes, so each
         // slot leaks at most one stack.
-        Some(stack) if stack.bytes() >= options.stack_bytes as u64 => {
+        Some(stack) if stack.size_bytes() >= options.stack_bytes as u64 => {
             memory::rename_stack(stack, options.name);
             stack
         }
@@ -328,7 +328,7 @@ pub(super) fn prepare(
     thread.priority.store(options.priority, Relaxed);
     thread.is_pinned.store(options.pinned_to.is_some(), Relaxed);
     thread.evicted_from.store(0, Relaxed);
-    thread.set_task(task);
+    thread.set_task_index(task);
     thread.is_notified.store(false, Relaxed);
     thread.run_nanos.store(0, Relaxed);
     thread.waited_nanos.store(0, Relaxed);

@@ -37,8 +37,8 @@ const fn test(priorities: &'static [u8], body: fn(usize)) -> Test {
     }
 }
 
-/// The tests, in the order of `THREAD_METRIC`.
-static TESTS: [Test; rayos_realtime::THREAD_METRIC.len()] = [
+/// The tests, in the order of `THREAD_METRIC_TESTS`.
+static TESTS: [Test; rayos_realtime::THREAD_METRIC_TESTS.len()] = [
     test(&[0], basic),
     test(&[0; 5], |index| repeat(index, yield_now)),
     test(&[0, 1, 2, 3, 4], preemptive),
@@ -70,7 +70,7 @@ static RESULT: Mailbox<Result<u64, &str>, 1> = Mailbox::new();
 /// Runs one test. Only the worker for long jobs calls this, so tests never overlap.
 pub(crate) fn run(test: usize, span: Duration) -> Result<u64, &'static str> {
     let core = isolation::last_shared_core();
-    let vector = interrupts::allocate("thread-metric", None, core, TESTS[test].handler, 0);
+    let vector = interrupts::allocate_vector("thread-metric", None, core, TESTS[test].handler, 0);
     let vector = vector.ok_or("no interrupt vector is free")?;
     VECTOR.store(vector, Relaxed);
     SPAN.store(span.as_nanos(), Relaxed);
@@ -81,7 +81,7 @@ pub(crate) fn run(test: usize, span: Duration) -> Result<u64, &'static str> {
         test,
     );
     let result = reporter.ok_or(NO_THREAD).and_then(|_| RESULT.receive());
-    interrupts::release(vector);
+    interrupts::release_vector(vector);
     result
 }
 

@@ -79,7 +79,7 @@ pub(super) static CORES: [Core; CORES_MAX] = [const {
 static TRACE: spin::Once<&'static TraceRing> = spin::Once::new();
 
 /// Enables tracing of switches and wake-ups.
-pub fn set_trace(trace: &'static TraceRing) {
+pub fn set_trace_ring(trace: &'static TraceRing) {
     TRACE.call_once(|| trace);
 }
 
@@ -101,7 +101,7 @@ fn runnable(slot: usize) -> Runnable {
         slot,
         priority: thread.priority.load(Relaxed),
         is_pinned: thread.is_pinned.load(Relaxed),
-        task: thread.task(),
+        task: thread.task_index(),
     }
 }
 
@@ -186,7 +186,7 @@ pub fn sleep_until(deadline: Instant) {
 }
 
 /// Makes this thread's context switches also save the state that compiled programs use. This costs about 100 ns.
-pub fn enable_programs() {
+pub fn preserve_program_state() {
     THREADS[current_slot()].context.enable_programs();
 }
 
@@ -355,7 +355,7 @@ pub fn reschedule() {
     };
     sampling::before_switch(core);
     if isolation::is_isolated(core) {
-        isolation::evict(core);
+        isolation::evict_threads(core);
     }
     let now = clock::now();
     let from = CURRENT[core].load(Relaxed);
@@ -398,7 +398,7 @@ fn choose(queue: &mut RunQueue, core: usize, from: usize, idle: usize, now: Inst
         queue.policy.update_schedule(runnable(from), is_awake, now);
         // Defer device interrupts while a task outranks the control loop. Their handlers only wake that loop, so they
         // would delay the task for no benefit.
-        if queue.defers_devices != queue.policy.is_urgent() {
+        if queue.defers_devices != queue.policy.has_urgent_task() {
             queue.defers_devices = !queue.defers_devices;
             apic::defer_device_interrupts(queue.defers_devices);
         }

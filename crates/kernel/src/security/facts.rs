@@ -13,14 +13,17 @@ use rayos_policy::Policy;
 
 impl Security {
     pub(super) fn facts(&self, handlers: &DeviceHandlers) -> ComplianceFacts {
-        let unmeasured = self.measured.phases().filter(|(_, ended)| ended.is_none());
+        let unmeasured = self
+            .measured
+            .phase_end_times()
+            .filter(|(_, ended)| ended.is_none());
         let mut facts = ComplianceFacts {
             denials: Some(DenialFacts {
                 counted: self.gate.denied + device_denials(handlers),
                 recorded: self.audit.operations_denied(handlers),
             }),
             boot: Some(BootFacts {
-                has_tpm: *self.measured.root() == RootOfTrust::Tpm,
+                has_tpm: *self.measured.root_of_trust() == RootOfTrust::Tpm,
                 is_lost: self.measured.has_tpm_failed(),
                 is_incomplete: self.measured.unattested_reason().is_some(),
                 phases_unmeasured: unmeasured.count() as u32,

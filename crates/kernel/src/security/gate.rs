@@ -123,7 +123,7 @@ impl Security {
 
     /// Recomputes the capability masks for device operations. Does nothing unless the policy has changed or a tenant
     /// has received its first right.
-    pub fn sync_masks(&mut self, handlers: &mut DeviceHandlers) {
+    pub fn sync_capability_masks(&mut self, handlers: &mut DeviceHandlers) {
         let state = (self.policy.epoch(), handlers.grants().subjects().len());
         let done = match self.enforced.replace(state) {
             Some((epoch, count)) if epoch == state.0 => count,

@@ -5,7 +5,7 @@ limits! {
     AUDIT_ENTRIES_MAX = 8192;
     /// The maximum length in bytes of an audit entry's text. Longer texts are truncated.
     AUDIT_TEXT_MAX = 96;
-    /// The maximum length in bytes of an audit entry's object name. It keeps each entry at 192 bytes.
+    /// The maximum length in bytes of an audit entry's object name. An entry and its hash take 192 bytes.
     AUDIT_OBJECT_MAX = 36;
     /// The maximum number of distinct denials whose repeats are being merged at the same time.
     AUDIT_REPEATS_MAX = 16;

@@ -11,7 +11,7 @@ mod workloads;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
-use audit::compliance::{Compliance, SecretFacts};
+use audit::compliance::{ComplianceMonitor, SecretFacts};
 use audit::{Anchor, AuditTrail};
 use gate::GateCounts;
 use measured::MeasuredBoot;
@@ -29,7 +29,7 @@ pub use subsystem::{ENTRY, request_tpm};
 pub struct Security {
     pub policy: Policy,
     pub audit: Box<AuditTrail>,
-    pub compliance: Compliance,
+    pub compliance: ComplianceMonitor,
     pub measured: Box<MeasuredBoot>,
     gate: GateCounts,
     /// The policy epoch and subject count for which the device capability masks were last computed.
@@ -71,7 +71,7 @@ impl Security {
         Box::new(Self {
             policy: Policy::builtin(),
             audit,
-            compliance: Compliance::new(),
+            compliance: ComplianceMonitor::new(),
             measured: MeasuredBoot::new(setup.inputs, setup.path, seed, setup.heap_bytes),
             gate: GateCounts::default(),
             enforced: None,

@@ -9,7 +9,8 @@ use super::measured::{MeasureError, Measurement};
 use super::{Security, SecuritySetup};
 use crate::handlers::DeviceHandlers;
 use crate::subsystem::{
-    CommandRequest, FullName, KernelContext, Permit, SavedSettings, Subsystem, SubsystemEntry,
+    CommandRequest, FullCommandName, KernelContext, Permit, SavedSettings, Subsystem,
+    SubsystemEntry,
 };
 use alloc::boxed::Box;
 use rayos_base::boot_inputs::SizedDigest;
@@ -45,7 +46,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         rayos_policy::limits::LIMITS,
         rayos_tpm::limits::LIMITS,
     ],
-    ..SubsystemEntry::of(new)
+    ..SubsystemEntry::with_constructor(new)
 };
 
 /// Starts a TPM request, with the owner secret from the settings.
@@ -56,7 +57,7 @@ pub fn request_tpm(
 ) -> Result<(), &'static str> {
     cx.with(|security: &mut Security, cx| {
         let current = security.policy_record();
-        let owner = cx.boot().config.tpm_owner.as_ref();
+        let owner = cx.boot_view().config.tpm_owner.as_ref();
         security
             .measured
             .start_request(reply, request, &current, owner)
@@ -67,7 +68,7 @@ fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
     let setup = setup(cx);
     let mut security = Security::new(setup);
     // The firmware describes a TPM that the driver could not open.
-    let boot = cx.boot();
+    let boot = cx.boot_view();
     if boot.config.is_tpm_used && boot.missing.iter().any(|(device, _)| *device == "tpm") {
         security.measured.on_tpm_lost(cx.now(), &TpmError::Absent);
     }
@@ -77,7 +78,7 @@ fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
 /// Collects the boot inputs and the facts about configured secrets.
 fn setup(cx: &mut KernelContext) -> SecuritySetup {
     let seed = cx.random_bytes();
-    let config = &cx.boot().config;
+    let config = &cx.boot_view().config;
     let store_password = config.store_password().unwrap_or_default();
     let secrets = [
         config.token.as_ref(),
@@ -90,7 +91,7 @@ fn setup(cx: &mut KernelContext) -> SecuritySetup {
             shortest_bytes: lengths.min(),
         },
         heap_bytes: cx.memory().heap_bytes as usize,
-        path: cx.boot().path,
+        path: cx.boot_view().path,
         inputs: cx.machine.boot_inputs().clone(),
         seed,
     }
@@ -133,23 +134,24 @@ impl Security {
     /// Adds audit entries for completed boot phases and for changes of the root of trust.
     fn audit_boot(&mut self, now: Instant) {
         while let Some(phase) = MeasuredPhase::ALL.get(self.audited.phases)
-            && let Some((_, Some(_))) = self.measured.phases().nth(self.audited.phases)
+            && let Some((_, Some(_))) = self.measured.phase_end_times().nth(self.audited.phases)
         {
             self.audited.phases += 1;
-            let root = self.measured.root_name();
-            let event = TrailEvent::boot(phase.name(), format_args!("measured; registers: {root}"));
+            let root = self.measured.root_of_trust_name();
+            let event =
+                TrailEvent::boot_phase(phase.name(), format_args!("measured; registers: {root}"));
             self.audit.append(now, event);
         }
         if !self.measured.is_complete() {
             return;
         }
-        let is_software = matches!(self.measured.root(), RootOfTrust::Software(_));
+        let is_software = matches!(self.measured.root_of_trust(), RootOfTrust::Software(_));
         let has_changed = !self.audited.is_complete || is_software != self.audited.is_lost;
         if has_changed {
             self.audited.is_complete = true;
             self.audited.is_lost = is_software;
             let is_attested = self.measured.is_attested();
-            let reason = match self.measured.root() {
+            let reason = match self.measured.root_of_trust() {
                 RootOfTrust::Software(reason) => reason.as_str(),
                 RootOfTrust::Unknown | RootOfTrust::Tpm => "",
             };
@@ -165,7 +167,7 @@ impl Security {
             && self.measured.logged_count() >= sequence
         {
             self.anchoring = None;
-            let bank = match self.measured.root() {
+            let bank = match self.measured.root_of_trust() {
                 RootOfTrust::Tpm => AnchoredIn::Tpm,
                 RootOfTrust::Unknown | RootOfTrust::Software(_) => AnchoredIn::Software,
             };
@@ -178,7 +180,7 @@ impl Security {
         let Some(anchor) = self.audit.take_due_anchor(now) else {
             return;
         };
-        let measurement = Measurement::audit(&anchor.head, anchor.entries);
+        let measurement = Measurement::for_audit_anchor(&anchor.head, anchor.entries);
         match self.measured.measure(now, measurement) {
             Ok(sequence) => self.anchoring = Some((anchor, sequence)),
             Err(error) => {
@@ -226,7 +228,7 @@ impl Subsystem for Security {
     fn receive(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         cx.handlers.grants_mut().expire_rights(now);
-        self.sync_masks(&mut cx.handlers);
+        self.sync_capability_masks(&mut cx.handlers);
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
@@ -249,7 +251,7 @@ impl Subsystem for Security {
     }
 
     fn save(&self, saved: &mut SavedSettings) {
-        saved.put(SAVED_SEED, self.next_boot_seed.iter());
+        saved.put_list(SAVED_SEED, self.next_boot_seed.iter());
     }
 
     /// Restores the saved seed and replaces it at once, so that the next boot gets a new one even after a crash.
@@ -317,16 +319,16 @@ impl Subsystem for Security {
         request: &CommandRequest<'_>,
     ) -> Result<(), Failure> {
         let (command, action) = (request.command, request.action);
-        let full = FullName { command, action };
+        let full = FullCommandName { command, action };
         let full_name: Text<POLICY_NAME_MAX> = Text::format(format_args!("{full}"));
         let name = command_name(&full_name);
         // Permissions may have changed since the last command.
-        self.sync_masks(&mut cx.handlers);
+        self.sync_capability_masks(&mut cx.handlers);
         let gate_request = GateRequest {
             subject: request.subject,
             name: &name,
-            needs: action.access.needs(),
-            is_change: action.access.is_change(),
+            needs: action.access.required_capabilities(),
+            is_change: action.access.is_mutating(),
             line: request.line,
         };
         let result = self.authorize_command(cx.now(), cx.handlers.grants_mut(), &gate_request);
@@ -342,14 +344,15 @@ impl Subsystem for Security {
 
     fn on_line(&mut self, cx: &mut KernelContext, by: Subject, line: &str) {
         let now = cx.now();
-        self.audit.append(now, TrailEvent::line(by, line));
+        self.audit.append(now, TrailEvent::line_entered(by, line));
         if AUDITED.contains(&Some(by)) {
             cx.handlers.on_console_line(now, Tenant::KERNEL, line);
         }
     }
 
     fn on_refused(&mut self, cx: &mut KernelContext, permit: &Permit, reason: &str) {
-        let full_name: Text<POLICY_NAME_MAX> = Text::format(format_args!("{}", permit.name()));
+        let full_name: Text<POLICY_NAME_MAX> =
+            Text::format(format_args!("{}", permit.command_name()));
         let event = TrailEvent::failure(permit.subject(), &command_name(&full_name), reason);
         self.audit.append(cx.now(), event);
     }

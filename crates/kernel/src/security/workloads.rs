@@ -33,7 +33,9 @@ impl Security {
         self.policy.record_decision(&decision);
         let event = || {
             let event = TrailEvent::new(Kind::Security, AuditVerb::Use, &object.to_string());
-            event.by(subject).text(format_args!("{verb} by {workload}"))
+            event
+                .with_subject(subject)
+                .with_text(format_args!("{verb} by {workload}"))
         };
         if !decision.is_allowed() {
             self.record_denial(now, event());
@@ -42,7 +44,8 @@ impl Security {
             ));
         }
         if decision.effect == Effect::Audit {
-            self.audit.append(now, event().outcome(Outcome::Allowed));
+            self.audit
+                .append(now, event().with_outcome(Outcome::Allowed));
         }
         Ok(())
     }
@@ -55,7 +58,7 @@ impl Security {
         request: &CapabilityRequest,
         workload: &str,
     ) -> Result<(), String> {
-        self.sync_masks(handlers);
+        self.sync_capability_masks(handlers);
         let (subject, name) = (request.subject, request.capability.name());
         let why = match handlers.grants().access_basis(now, request) {
             // Concurrency and bandwidth denials are temporary, so the subject does hold the capability.
@@ -67,15 +70,19 @@ impl Security {
             ),
             Err(denial) => format!("{subject} cannot use {name}: {denial}"),
         };
-        let event = TrailEvent::new(Kind::Security, AuditVerb::Use, name).by(subject);
-        self.record_denial(now, event.text(format_args!("needed by {workload}")));
+        let event = TrailEvent::new(Kind::Security, AuditVerb::Use, name).with_subject(subject);
+        self.record_denial(now, event.with_text(format_args!("needed by {workload}")));
         Err(why)
     }
 
     pub(super) fn record_denial(&mut self, now: Instant, event: TrailEvent) {
         self.gate.denied += 1;
-        self.audit
-            .append(now, event.level(Level::Warning).outcome(Outcome::Denied));
+        self.audit.append(
+            now,
+            event
+                .with_level(Level::Warning)
+                .with_outcome(Outcome::Denied),
+        );
     }
 
     /// Checks that the subject may execute the program, measures the program, and applies the policy's domain
@@ -88,8 +95,8 @@ impl Security {
         what: fmt::Arguments<'_>,
     ) -> Result<(), &'static str> {
         let event = TrailEvent::new(Kind::Security, AuditVerb::Run, program.name)
-            .by(subject)
-            .text(what);
+            .with_subject(subject)
+            .with_text(what);
         let decision = self.policy.check(subject, Verb::Execute, program);
         self.policy.record_decision(&decision);
         if !decision.is_allowed() {
@@ -109,15 +116,15 @@ impl Security {
         program: &str,
         what: fmt::Arguments<'_>,
     ) -> Result<(), &'static str> {
-        let event = TrailEvent::new(Kind::Security, AuditVerb::Run, program).by(subject);
-        let measurement = Measurement::launch(subject, what);
+        let event = TrailEvent::new(Kind::Security, AuditVerb::Run, program).with_subject(subject);
+        let measurement = Measurement::for_launch(subject, what);
         if let Err(error) = self.measured.measure(now, measurement) {
-            let failed = event.level(Level::Error).outcome(Outcome::Failed);
-            let failed = failed.text(format_args!("{}", error.reason()));
+            let failed = event.with_level(Level::Error).with_outcome(Outcome::Failed);
+            let failed = failed.with_text(format_args!("{}", error.reason()));
             self.audit.append(now, failed);
             return Err(error.reason());
         }
-        let allowed = event.text(what).outcome(Outcome::Allowed);
+        let allowed = event.with_text(what).with_outcome(Outcome::Allowed);
         self.audit.append(now, allowed);
         Ok(())
     }
@@ -132,9 +139,9 @@ impl Security {
     ) -> Result<(), &'static str> {
         let what = format_args!("vm={name} sha256={}", Hex(digest));
         if self.programs.contains(digest) {
-            let event = TrailEvent::new(Kind::Security, AuditVerb::Run, "vm").by(subject);
+            let event = TrailEvent::new(Kind::Security, AuditVerb::Run, "vm").with_subject(subject);
             self.audit
-                .append(now, event.text(what).outcome(Outcome::Allowed));
+                .append(now, event.with_text(what).with_outcome(Outcome::Allowed));
             return Ok(());
         }
         self.measure_launch(now, subject, "vm", what)?;
@@ -148,7 +155,7 @@ impl Security {
             return Ok(());
         }
         let what = format_args!("code sha256={}", Hex(code));
-        let measurement = Measurement::launch(Subject::KERNEL, what);
+        let measurement = Measurement::for_launch(Subject::KERNEL, what);
         let measured = self.measured.measure(now, measurement);
         measured.map_err(|error| error.reason())?;
         self.programs.insert(*code);
@@ -187,8 +194,8 @@ fn reset(cx: &mut KernelContext, tenant: Tenant, capabilities: CapabilitySet) {
         // Revocation fails only if the right has just expired.
         let _ = grants.revoke(now, subject, number);
     }
-    let set = grants.set_standing(now, Subject::KERNEL, subject, capabilities);
+    let set = grants.set_standing_capabilities(now, Subject::KERNEL, subject, capabilities);
     invariant!(set.is_ok(), "a tenant counts as the last administrator");
     cx.handlers.reset_quotas(tenant, tenant);
-    cx.with(|security: &mut Security, cx| security.sync_masks(&mut cx.handlers));
+    cx.with(|security: &mut Security, cx| security.sync_capability_masks(&mut cx.handlers));
 }

@@ -76,7 +76,7 @@ pub(crate) fn argument_at(action: &'static Action, index: usize) -> Option<&'sta
 type Found<'a> = (&'static Action, &'a [&'a str]);
 
 fn find_action<'a>(command: &'static Command, words: &'a [&'a str]) -> Result<Found<'a>, Failure> {
-    if !command.has_actions() {
+    if !command.has_subcommands() {
         return Ok((&command.actions[0], words));
     }
     let Some(word) = words.first() else {
@@ -149,7 +149,7 @@ fn expected(words: &[&str]) -> String {
 }
 
 fn expected_actions(command: &Command) -> String {
-    match command.has_actions() {
+    match command.has_subcommands() {
         true => expected(&Vec::from_iter(command.actions.iter().map(|it| it.name))),
         false => "it has none".into(),
     }

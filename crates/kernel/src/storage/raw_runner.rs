@@ -52,8 +52,8 @@ struct Slot {
 }
 
 impl RawDiskRunner {
-    pub const BUSY: &str = "too many disk commands are running; try again later";
-    pub const NO_MEMORY: &str = "no memory for disk commands; give the machine more";
+    pub const BUSY_MESSAGE: &str = "too many disk commands are running; try again later";
+    pub const NO_MEMORY_MESSAGE: &str = "no memory for disk commands; give the machine more";
 
     pub fn new(memory: &mut dyn IoMemory) -> Self {
         let buffers = (0..DISK_ERRANDS_MAX).filter_map(|_| memory.take_buffer(DISK_ERRAND_BYTES));
@@ -75,13 +75,15 @@ impl RawDiskRunner {
         bytes: &[u8],
         io: &mut dyn SubmitIo,
     ) -> Result<(), &'static str> {
-        let facts = io.facts(request.disk).ok_or(rayos_block::UNPLUGGED)?;
+        let facts = io
+            .facts(request.disk)
+            .ok_or(rayos_block::UNPLUGGED_MESSAGE)?;
         let is_free = |slot: &Slot| slot.running.is_none();
         let Some(index) = self.slots.iter().position(is_free) else {
             self.refused += 1;
             return Err(match self.slots.is_empty() {
-                true => Self::NO_MEMORY,
-                false => Self::BUSY,
+                true => Self::NO_MEMORY_MESSAGE,
+                false => Self::BUSY_MESSAGE,
             });
         };
         let slot = &mut self.slots[index];

@@ -1,7 +1,7 @@
 //! All storage state machines, and the disk queues that they share.
 //!
 //! In a tick, `receive` collects the disks' completions, `step` dispatches them to their owners and runs each owner,
-//! and `send` passes new requests to the disks.
+//! and `send_requests` passes new requests to the disks.
 
 use super::benchmark::DiskBenchmark;
 use super::buffer_pool::DmaBufferPool;
@@ -74,7 +74,7 @@ impl Storage {
                 IoOwner::File => self.files.on_done(now, done),
                 IoOwner::Layout => self.layouts.on_done(now, done, &mut self.queues),
                 IoOwner::Bench(_) => self.benchmark.on_done(now, done),
-                IoOwner::Log if LogId::of_tag(done.request.tag.number).disk().is_some() => {
+                IoOwner::Log if LogId::from_tag(done.request.tag.number).disk().is_some() => {
                     self.pool.on_done(now, done);
                 }
                 IoOwner::Log => {
@@ -114,7 +114,7 @@ impl Storage {
     }
 
     /// Passes new requests to the disks.
-    pub fn send(&mut self, now: Instant, disks: &mut dyn Disks) {
+    pub fn send_requests(&mut self, now: Instant, disks: &mut dyn Disks) {
         if let Some(logs) = self.system_disk.logs_mut() {
             logs.submit_appended(now, &mut self.queues);
         }
@@ -155,11 +155,11 @@ impl Storage {
     }
 
     /// Reports damaged and repaired logs to the kernel log.
-    pub fn log_events(&mut self, log: &mut LogFn<'_>) {
-        self.pool.log_events(log);
+    pub fn write_events_to_log(&mut self, log: &mut LogFn<'_>) {
+        self.pool.write_events_to_log(log);
         self.volumes.log_events(log);
         if let Some(logs) = self.system_disk.logs_mut() {
-            logs.log_events(log);
+            logs.write_events_to_log(log);
         }
     }
 
@@ -176,7 +176,7 @@ impl Storage {
             SystemDisk::Closing(_) => true,
             SystemDisk::Failed { .. } => false,
             SystemDisk::InUse { logs, .. } => {
-                let is_read = logs.all().all(|(_, log)| !log.is_recovering());
+                let is_read = logs.iter().all(|(_, log)| !log.is_recovering());
                 let has_pool = self.volumes.is_mounted() || !self.pool.is_preparing();
                 let is_ready = has_pool && !self.volumes.is_mounting() && !self.files.is_mounting();
                 !(is_read && is_ready)

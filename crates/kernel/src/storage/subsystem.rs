@@ -20,7 +20,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         rayos_wal::limits::LIMITS,
         rayos_volumes::limits::LIMITS,
     ],
-    ..SubsystemEntry::of(new)
+    ..SubsystemEntry::with_constructor(new)
 };
 
 fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
@@ -46,11 +46,11 @@ impl Subsystem for Storage {
         if !(were_idle && self.are_logs_idle()) {
             cx.wake_log_owners();
         }
-        self.log_events(&mut |level, text| cx.write_log(level, "storage", text));
+        self.write_events_to_log(&mut |level, text| cx.write_log(level, "storage", text));
     }
 
     fn send(&mut self, cx: &mut KernelContext) {
-        Storage::send(self, cx.now(), &mut cx.machine);
+        Storage::send_requests(self, cx.now(), &mut cx.machine);
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
@@ -80,12 +80,12 @@ impl Subsystem for Storage {
     }
 
     fn quiesce(&mut self) {
-        self.volumes.flush();
+        self.volumes.request_commit();
     }
 
     /// Returns whether storage is ready for power-off. It is not ready while a disk is being prepared, because commands
     /// typed in the meantime still have to be saved.
     fn is_quiesced(&self, _: &KernelContext) -> bool {
-        !self.is_preparing() && self.volumes.is_durable() && self.files.is_quiesced()
+        !self.is_preparing() && self.volumes.is_durable() && self.files.are_writes_finished()
     }
 }

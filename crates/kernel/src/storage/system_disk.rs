@@ -171,7 +171,7 @@ impl SystemDisk {
 
     /// Discards the lost records of a damaged log.
     pub fn accept_loss(&mut self, name: &str) -> Result<(), &'static str> {
-        let logs = self.logs_mut().ok_or(SubsystemLogs::NO_DISK)?;
+        let logs = self.logs_mut().ok_or(SubsystemLogs::NO_DISK_MESSAGE)?;
         let found = logs.entries.iter_mut().find(|it| it.area.name == name);
         let result = found.map_or(Err(LogError::NotDamaged), |it| it.log.accept_loss());
         result.map_err(accept_loss_message)
@@ -243,7 +243,7 @@ pub(super) const fn accept_loss_message(error: LogError) -> &'static str {
 }
 
 impl SubsystemLogs {
-    pub const NO_DISK: &str = "nothing is stored: no disk is in use; see storage format";
+    pub const NO_DISK_MESSAGE: &str = "nothing is stored: no disk is in use; see storage format";
 
     /// Opens the logs. `identity` is a random number that is assigned to logs that do not exist yet.
     #[inline(never)]
@@ -323,16 +323,16 @@ impl SubsystemLogs {
             .for_each(|it| it.log.close(release));
     }
 
-    pub fn log_events(&mut self, emit: &mut LogFn<'_>) {
+    pub fn write_events_to_log(&mut self, emit: &mut LogFn<'_>) {
         for entry in &mut self.entries {
             log_events(&mut entry.log, entry.area.name, emit);
         }
     }
 
     pub fn on_done(&mut self, now: Instant, done: IoCompletion) {
-        let id = LogId::of_tag(done.request.tag.number);
+        let id = LogId::from_tag(done.request.tag.number);
         let mut entries = self.entries.iter_mut();
-        if let Some(entry) = entries.find(|it| LogId::of(it.area) == id) {
+        if let Some(entry) = entries.find(|it| LogId::for_area(it.area) == id) {
             entry.log.on_done(now, done);
         }
     }
@@ -355,12 +355,12 @@ impl SubsystemLogs {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        for (_, log) in self.all() {
+        for (_, log) in self.iter() {
             log.visit_usages(visit);
         }
     }
 
-    pub fn all(&self) -> impl Iterator<Item = (&'static LogArea, &Log)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&'static LogArea, &Log)> {
         self.entries.iter().map(|it| (it.area, &*it.log))
     }
 }
@@ -447,7 +447,7 @@ mod tests {
         let (layout, mut logs) = in_use(&mut rig);
         let lsn = audit(&mut logs).append(b"to be read").expect("it is open");
         (0..10).for_each(|_| step(&mut logs, &mut rig));
-        audit(&mut logs).read(lsn, lsn).expect("it is safe");
+        audit(&mut logs).start_read(lsn, lsn).expect("it is safe");
         rig.bad_sectors = (0..SECTORS).collect();
         audit(&mut logs).append(b"lost").expect("it is open");
         (0..10).for_each(|_| step(&mut logs, &mut rig));

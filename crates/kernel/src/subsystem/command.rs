@@ -52,12 +52,12 @@ pub const fn read_only_async(run: HandlerFn) -> ActionHandler {
     ActionHandler::ReadOnlyAsync(run)
 }
 
-pub const fn change(run: HandlerFn) -> ActionHandler {
+pub const fn mutating(run: HandlerFn) -> ActionHandler {
     ActionHandler::Change(GuardedHandler(run))
 }
 
 impl ActionHandler {
-    pub const fn is_change(&self) -> bool {
+    pub const fn is_mutating(&self) -> bool {
         matches!(self, Self::Change(_))
     }
 }
@@ -123,11 +123,11 @@ impl Access {
     }
 
     /// The required capabilities; never empty if the access has side effects.
-    pub const fn needs(self) -> CapabilitySet {
+    pub const fn required_capabilities(self) -> CapabilitySet {
         self.needs
     }
 
-    pub const fn is_change(self) -> bool {
+    pub const fn is_mutating(self) -> bool {
         self.is_change
     }
 }
@@ -219,7 +219,7 @@ impl Argument {
 
 impl Command {
     /// Whether the command has subcommands.
-    pub fn has_actions(&self) -> bool {
+    pub fn has_subcommands(&self) -> bool {
         !self.actions[0].name.is_empty()
     }
 
@@ -231,7 +231,7 @@ impl Command {
     ) -> Option<(&'static Action, &'w [&'t str])> {
         let fits = |it: &&Action| {
             let name = words.get(..it.words().count());
-            name.is_some_and(|name| it.begins_with(name))
+            name.is_some_and(|name| it.name_starts_with(name))
         };
         let fitting = self.actions.iter().filter(fits);
         match fitting.max_by_key(|action| action.name.len()) {
@@ -257,7 +257,7 @@ impl Action {
     }
 
     /// Whether `words` are a prefix of the action's name, or all of it.
-    pub fn begins_with(&self, words: &[&str]) -> bool {
+    pub fn name_starts_with(&self, words: &[&str]) -> bool {
         let mut own = self.words();
         words.iter().all(|word| own.next() == Some(*word))
     }
@@ -265,20 +265,20 @@ impl Action {
     /// The next word of the action's name, if `words` are a prefix of it.
     pub fn next_word(&self, words: &[&str]) -> Option<&'static str> {
         let next = self.words().nth(words.len());
-        next.filter(|_| self.begins_with(words))
+        next.filter(|_| self.name_starts_with(words))
     }
 }
 
 /// Displays a command's name with its subcommand, such as `net ping`.
-pub struct FullName<'a> {
+pub struct FullCommandName<'a> {
     pub command: &'a Command,
     pub action: &'a Action,
 }
 
-impl fmt::Display for FullName<'_> {
+impl fmt::Display for FullCommandName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.command.name)?;
-        match self.command.has_actions() {
+        match self.command.has_subcommands() {
             true => write!(f, " {}", self.action.name),
             false => Ok(()),
         }
@@ -294,7 +294,7 @@ pub struct UsageLine<'a> {
 impl fmt::Display for UsageLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (command, action) = (self.command, self.action);
-        FullName { command, action }.fmt(f)?;
+        FullCommandName { command, action }.fmt(f)?;
         for argument in action.arguments {
             let dots = if argument.is_repeated { "..." } else { "" };
             match argument.is_required {
@@ -357,7 +357,7 @@ pub const fn action(
     run: ActionHandler,
 ) -> Action {
     assert!(
-        !run.is_change() || !access.needs().is_empty(),
+        !run.is_mutating() || !access.required_capabilities().is_empty(),
         "who changes something needs a capability"
     );
     Action {
@@ -459,8 +459,8 @@ impl Permit {
     }
 
     /// Returns the name of the authorised command.
-    pub const fn name(&self) -> FullName<'static> {
-        FullName {
+    pub const fn command_name(&self) -> FullCommandName<'static> {
+        FullCommandName {
             command: self.command,
             action: self.action,
         }
@@ -470,7 +470,7 @@ impl Permit {
 impl KernelContext {
     pub fn authorize(&mut self, request: &CommandRequest<'_>) -> Result<Permit, Failure> {
         let mut decision = Ok(());
-        self.for_each(|subsystem, cx| {
+        self.for_each_subsystem(|subsystem, cx| {
             if decision.is_ok() {
                 decision = subsystem.authorize(cx, request);
             }

@@ -132,7 +132,7 @@ impl KernelContext {
         self.machine.now()
     }
 
-    pub fn boot(&self) -> &BootView {
+    pub fn boot_view(&self) -> &BootView {
         self.machine.boot()
     }
 
@@ -140,7 +140,7 @@ impl KernelContext {
         self.machine.log()
     }
 
-    pub fn trace(&self) -> &TraceRing {
+    pub fn trace_ring(&self) -> &TraceRing {
         self.machine.trace()
     }
 
@@ -165,7 +165,7 @@ impl KernelContext {
     }
 
     /// Returns the free heap bytes above the kernel's reserve. Optional work must not allocate more than this.
-    pub fn spare_bytes(&self) -> usize {
+    pub fn spare_heap_bytes(&self) -> usize {
         self.machine
             .heap_free_bytes()
             .saturating_sub(heap::RESERVE_BYTES) as usize
@@ -231,7 +231,7 @@ impl KernelContext {
     }
 
     /// Wakes all subsystems and runs `work` on each, in registry order.
-    pub fn for_each(&mut self, work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
+    pub fn for_each_subsystem(&mut self, work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
         self.wake_all();
         self.for_each_awake(work);
     }
@@ -266,7 +266,7 @@ impl KernelContext {
         self.wake_set.is_awake(index)
     }
 
-    pub const fn ends_round(&self) -> bool {
+    pub const fn is_end_of_round(&self) -> bool {
         self.wake_set.ends_round()
     }
 
@@ -336,7 +336,7 @@ impl KernelContext {
         self.at(index, &mut |it, cx| it.retire(cx));
     }
 
-    pub fn is_idle(&self, index: usize) -> bool {
+    pub fn is_subsystem_idle(&self, index: usize) -> bool {
         let subsystem = self.slots[index].subsystem.as_ref();
         subsystem.is_some_and(|it| it.is_idle(self))
     }
@@ -384,13 +384,13 @@ impl KernelContext {
     }
 
     /// Requests a power-off or reboot once all subsystems are quiesced.
-    pub fn request_power(&mut self, action: PowerAction) {
+    pub fn request_power_action(&mut self, action: PowerAction) {
         // A repeated or different request keeps the original deadline.
         let now = self.now();
-        self.skip_pauses(now);
+        self.extend_timeouts_after_pause(now);
         let at = self.power_deadline().unwrap_or(now + POWER_TIMEOUT);
         self.pending_power = Some((action, at));
-        self.for_each(|subsystem, _| subsystem.quiesce());
+        self.for_each_subsystem(|subsystem, _| subsystem.quiesce());
     }
 
     /// Handles the power button like `poweroff force`, because there is no way to ask for confirmation.
@@ -401,11 +401,11 @@ impl KernelContext {
             "power",
             format_args!("the power button was pressed; powering off"),
         );
-        self.request_power(PowerAction::PowerOff);
+        self.request_power_action(PowerAction::PowerOff);
     }
 
     /// Extends the driver and power-off timeouts by any time for which the machine was paused.
-    pub fn skip_pauses(&mut self, now: Instant) {
+    pub fn extend_timeouts_after_pause(&mut self, now: Instant) {
         if let Some(pause) = self.pauses.pause_since(now, &mut self.pause_cursor) {
             self.machine.on_pause(pause);
             if let Some((_, at)) = &mut self.pending_power {
@@ -425,7 +425,7 @@ impl KernelContext {
             return false;
         };
         let now = self.now();
-        self.skip_pauses(now);
+        self.extend_timeouts_after_pause(now);
         let is_quiesced = self
             .subsystems()
             .all(|subsystem| subsystem.is_quiesced(self));

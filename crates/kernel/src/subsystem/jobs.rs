@@ -20,7 +20,7 @@ pub struct Jobs {
     high_water: usize,
     refused: u64,
     /// One entry per call site that starts jobs.
-    pub sites: Vec<JobSite>,
+    pub sites: Vec<JobSiteStats>,
 }
 
 struct PendingJob {
@@ -32,7 +32,7 @@ struct PendingJob {
 }
 
 /// Statistics of the jobs started from one call site.
-pub struct JobSite {
+pub struct JobSiteStats {
     pub location: &'static Location<'static>,
     /// Queueing delays, from submission to start.
     pub waits: Histogram,
@@ -59,14 +59,14 @@ impl Jobs {
         let known = self.sites.iter().position(|site| site.location == location);
         known.unwrap_or_else(|| {
             let waits = Histogram::default();
-            self.sites.push(JobSite { location, waits });
+            self.sites.push(JobSiteStats { location, waits });
             self.sites.len() - 1
         })
     }
 }
 
 impl KernelContext {
-    /// Starts a job on another core. The job owns its inputs, so if it fails, the only effect is that the receiver is
+    /// Starts a job on a worker. The job owns its inputs, so if it fails, the only effect is that the receiver is
     /// cancelled.
     #[track_caller]
     pub fn start_job<T: Send + 'static>(
@@ -104,7 +104,7 @@ impl KernelContext {
     }
 
     /// Delivers the results of finished jobs to their receivers.
-    pub fn deliver_jobs(&mut self) {
+    pub fn deliver_job_results(&mut self) {
         while let Some(finished) = self.machine.take_finished_job() {
             let mut pending = self.jobs.pending.iter();
             let index = pending.position(|job| job.number == finished.number);

@@ -73,7 +73,7 @@ fn visit_machine(cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         (
             "ticks_slow",
             "Phases of a tick that took longer than planned.",
-            Counter(tick.overruns()),
+            Counter(tick.overrun_count()),
         ),
         (
             "memory_total_bytes",

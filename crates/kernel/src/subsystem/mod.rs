@@ -19,7 +19,7 @@ pub use command::Call;
 pub use command::*;
 pub use command::{CommandRequest, Permit};
 pub use context::KernelContext;
-pub use jobs::{JobSite, Jobs};
+pub use jobs::{JobSiteStats, Jobs};
 pub use login::{Login, Pipe, SharedPipe};
 pub use machine::Machine;
 pub use machine::{DiskSummary, MachineSnapshot};
@@ -79,7 +79,7 @@ pub struct SubsystemEntry {
 impl SubsystemEntry {
     /// Creates an entry with the given constructor and default values for the other fields.
     #[track_caller]
-    pub const fn of(new: fn(&mut KernelContext) -> Box<dyn Subsystem>) -> Self {
+    pub const fn with_constructor(new: fn(&mut KernelContext) -> Box<dyn Subsystem>) -> Self {
         Self {
             new,
             uses: &[],

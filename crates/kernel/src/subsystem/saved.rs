@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub struct SavedSettings(pub BTreeMap<String, Vec<u8>>);
 
 impl SavedSettings {
-    pub fn put<T: Serialize>(&mut self, name: &str, items: impl Iterator<Item = T>) {
+    pub fn put_list<T: Serialize>(&mut self, name: &str, items: impl Iterator<Item = T>) {
         let items: Vec<_> = items.collect();
         match postcard::to_allocvec(&items) {
             Ok(bytes) if !items.is_empty() => self.0.insert(name.into(), bytes),

@@ -190,13 +190,13 @@ impl TaskContext {
     }
 
     /// Runs the closure with the command's report.
-    pub fn show<R>(&mut self, show: impl FnOnce(&mut Report) -> R) -> R {
+    pub fn with_report<R>(&mut self, show: impl FnOnce(&mut Report) -> R) -> R {
         self.with(|_, report| show(report))
     }
 
     /// Adds a line to the report.
     pub fn print_line(&mut self, line: fmt::Arguments<'_>) {
-        self.show(|report| {
+        self.with_report(|report| {
             report.continue_text("").line(line);
         });
     }
@@ -224,7 +224,7 @@ impl TaskContext {
     pub async fn wait_until(&mut self, is_ready: impl Fn(&KernelContext) -> bool) {
         let until = self.with(|cx, _| cx.now() + READY_TIMEOUT);
         self.0.polls_until.set(Some(until));
-        task::until(|| self.with(|cx, _| cx.now() >= until || is_ready(cx))).await;
+        task::wait_until(|| self.with(|cx, _| cx.now() >= until || is_ready(cx))).await;
         self.0.polls_until.set(None);
     }
 
@@ -259,7 +259,7 @@ impl TaskContext {
     pub async fn sleep(&mut self, duration: Duration) {
         let until = self.with(|cx, _| cx.now() + duration);
         self.0.polls_until.set(Some(until));
-        task::until(|| self.with(|cx, _| cx.now() >= until)).await;
+        task::wait_until(|| self.with(|cx, _| cx.now() >= until)).await;
         self.0.polls_until.set(None);
     }
 }
@@ -292,7 +292,7 @@ impl ContextOwner {
         Self(Some(cx))
     }
 
-    pub fn step_background(&mut self) {
+    pub fn poll_background_tasks(&mut self) {
         for (mut task, sender) in core::mem::take(&mut self.background) {
             if sender.is_closed() {
                 continue;

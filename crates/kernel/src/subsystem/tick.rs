@@ -15,7 +15,7 @@ pub struct TickView {
 }
 
 impl TickView {
-    pub fn overruns(&self) -> u64 {
+    pub fn overrun_count(&self) -> u64 {
         self.phases.iter().map(|phase| phase.overruns).sum()
     }
 }

@@ -80,13 +80,13 @@ fn visit_threads(cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
 fn visit_records(cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
     let retained = cx.log().view().retained;
     visit(&usage!(LOG_RECORDS_MAX, used: retained).evicting());
-    let events = cx.trace().total_count().min(TRACE_EVENTS_MAX as u64);
+    let events = cx.trace_ring().total_count().min(TRACE_EVENTS_MAX as u64);
     visit(&usage!(TRACE_EVENTS_MAX, used: events).evicting());
     cx.spans.visit_usages(visit);
 }
 
 fn visit_boot(cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
-    let boot = cx.boot();
+    let boot = cx.boot_view();
     visit(&usage!(
         COMMAND_LINE_MAX, used: boot.command_line.len(),
         refused: u64::from(boot.command_line.is_truncated())

@@ -1,6 +1,6 @@
 //! `cpu`: the processor, its cores and security features.
 
-use crate::observe::history::History;
+use crate::observe::history::MetricHistory;
 use crate::subsystem::*;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
@@ -31,7 +31,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
         "cores",
         columns![core apic_id online busy_ns idle_ns load_ratio interrupts switches ready],
     );
-    let history = cx.get::<History>();
+    let history = cx.get::<MetricHistory>();
     for core in &cpu.cores {
         let label = Text::<8>::format(format_args!("{}", core.index));
         let load = history.newest_value("cpu_busy", &label);

@@ -22,7 +22,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
     fields
         .value("time", text.as_deref())
         .value("seconds_since_1970", time.map(WallTime::as_secs));
-    match keeper.clock.adjustment() {
+    match keeper.clock.last_adjustment() {
         Some(setting) => fields
             .value("source", format_args!("{}", setting.source))
             .value("offset_ns", setting.offset_ns.map(Value::Signed)),

@@ -16,16 +16,16 @@ pub(crate) const COMMANDS: CommandTable = &[Command {
         "This needs debug=1 on the command line.",
         actions! {
             "panic" [] "panic", ADMINISTER,
-                change(|_, cx, report| inject_failure(DebugAction::Panic, cx, report));
+                mutating(|_, cx, report| inject_failure(DebugAction::Panic, cx, report));
             "fault" [] "read unmapped memory", ADMINISTER,
-                change(|_, cx, report| inject_failure(DebugAction::Fault, cx, report));
+                mutating(|_, cx, report| inject_failure(DebugAction::Fault, cx, report));
             "overflow" [] "overflow a stack", ADMINISTER,
-                change(|_, cx, report| inject_failure(DebugAction::Overflow, cx, report));
+                mutating(|_, cx, report| inject_failure(DebugAction::Overflow, cx, report));
             "hang" [] "stop the control loop, which triggers the watchdog",
                 ADMINISTER,
-                change(|_, cx, report| inject_failure(DebugAction::Hang, cx, report));
+                mutating(|_, cx, report| inject_failure(DebugAction::Hang, cx, report));
             "job" [] "panic in a job on another core, which ends only that job",
-                ADMINISTER, change(job);
+                ADMINISTER, mutating(job);
         },
     )
 }];
@@ -38,7 +38,7 @@ fn inject_failure(
     cx: &mut KernelContext,
     report: &mut Report,
 ) -> CommandResult {
-    if !cx.boot().config.is_debug {
+    if !cx.boot_view().config.is_debug {
         return Err(OFF.into());
     }
     report.text("").line("failing on purpose");
@@ -48,7 +48,7 @@ fn inject_failure(
 }
 
 fn job(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    if !kernel.boot().config.is_debug {
+    if !kernel.boot_view().config.is_debug {
         return Err(OFF.into());
     }
     let job =

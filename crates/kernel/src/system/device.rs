@@ -16,7 +16,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "stats" [] "show interrupts, resets, protocol errors and queues of devices",
             READ_ONLY, read_only(stats);
         "reset" [required("ADDRESS", ArgumentKind::Text)] "reset a device and start it again",
-            ADMINISTER, change(reset);
+            ADMINISTER, mutating(reset);
     },
 )];
 

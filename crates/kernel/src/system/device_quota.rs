@@ -24,7 +24,7 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
             required("QUOTA", QUOTA),
             required("LIMIT", ArgumentKind::Text),
         ]
-            "set a quota of a tenant", ADMINISTER, change(set);
+            "set a quota of a tenant", ADMINISTER, mutating(set);
         "audit" [] "show denied operations, console input and quota changes", AUDIT, read_only(audit);
     },
 )];
@@ -122,11 +122,11 @@ fn audit(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     let handlers = &cx.handlers;
     report
         .fields("audit")
-        .count("kept", handlers.audit().len() as u64)
-        .count("forgotten", handlers.audit_overwritten());
+        .count("kept", handlers.audit_records().len() as u64)
+        .count("forgotten", handlers.lost_record_count());
     let columns = columns![at_ns tenant event what times];
     let mut table = report.table("operations", columns);
-    for record in handlers.audit() {
+    for record in handlers.audit_records() {
         let (event, what, times) = describe(&record.event);
         table.row(cells! { record.at, record.tenant.index(), event, what.as_str(), times });
     }

@@ -15,7 +15,7 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
     actions! {
         "report" [] "show which hardware works and which lacks a driver", READ_ONLY, read_only(show);
         "report save" [required("FILE", ArgumentKind::File)] "write that report to a file, to attach it to an issue",
-            DISK_WRITE, change(save);
+            DISK_WRITE, mutating(save);
     },
 )];
 
@@ -30,15 +30,18 @@ fn show(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
 fn save(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path = String::from(call.text(0).unwrap_or_default());
     let text = lines(kernel).join("\n") + "\n";
-    Ok(CommandOutcome::wait(files::TIMEOUT, async move |mut cx| {
-        write_file(&mut cx, &path, text.as_bytes()).await?;
-        cx.print_line(format_args!("wrote the hardware report to {path}"));
-        Ok(())
-    }))
+    Ok(CommandOutcome::wait(
+        files::FILE_COMMAND_TIMEOUT,
+        async move |mut cx| {
+            write_file(&mut cx, &path, text.as_bytes()).await?;
+            cx.print_line(format_args!("wrote the hardware report to {path}"));
+            Ok(())
+        },
+    ))
 }
 
 fn lines(cx: &KernelContext) -> Vec<String> {
-    let (boot, cpu, view) = (cx.boot(), cx.cpu(), cx.devices());
+    let (boot, cpu, view) = (cx.boot_view(), cx.cpu(), cx.devices());
     let (mut working, mut missing, mut unused) = (Vec::new(), Vec::new(), Vec::new());
     for it in &view.devices {
         let [class, subclass, interface] = it.class;

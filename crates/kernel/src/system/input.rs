@@ -24,7 +24,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("keys_without_console", queue.keys)
         .count("pointer", queue.pointer)
         .count("touch", queue.touch)
-        .count("dropped", queue.events.dropped())
+        .count("dropped", queue.events.dropped_count())
         .count("waiting", queue.events.len() as u64);
     Ok(())
 }

@@ -35,7 +35,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "pools" [] "show the slabs by the size of their objects", READ_ONLY, read_only(pools);
         "numa" [] "show the NUMA nodes, and where pages of workloads came from", READ_ONLY, read_only(numa);
         "strategies" [] "list the allocation strategies", READ_ONLY, read_only(strategies);
-        "bench" [REGION_MIB] "compare the strategies in a region of that size", ADMINISTER, change(bench);
+        "bench" [REGION_MIB] "compare the strategies in a region of that size", ADMINISTER, mutating(bench);
     },
 )];
 
@@ -159,20 +159,25 @@ fn bench(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
     );
     let mut memory = Vec::new();
     // The allocation trace and its timings need less than 1 MiB of extra memory.
-    if bytes + (1 << 20) > kernel.spare_bytes() || memory.try_reserve_exact(bytes / 8).is_err() {
+    if bytes + (1 << 20) > kernel.spare_heap_bytes() || memory.try_reserve_exact(bytes / 8).is_err()
+    {
         return Err(NO_MEMORY.into());
     }
-    let job = kernel.start_job(JobOptions::long(Duration::from_secs(1)), move || {
-        memory.resize(bytes / 8, 0);
-        let mut prng = Prng::new(1);
-        let trace = AllocationTrace::random(BENCH_ALLOCATIONS, |bound| prng.below(bound));
-        let costs = STRATEGIES
-            .map(|it| trace.measure_cost(&mut *(it.manage)(&mut memory), || clock().as_nanos()));
-        (trace.peak_bytes, costs)
-    })?;
+    let job = kernel.start_job(
+        JobOptions::long_running(Duration::from_secs(1)),
+        move || {
+            memory.resize(bytes / 8, 0);
+            let mut prng = Prng::new(1);
+            let trace = AllocationTrace::random(BENCH_ALLOCATIONS, |bound| prng.below(bound));
+            let costs = STRATEGIES.map(|it| {
+                trace.measure_cost(&mut *(it.manage)(&mut memory), || clock().as_nanos())
+            });
+            (trace.peak_bytes, costs)
+        },
+    )?;
     Ok(CommandOutcome::wait(BENCH_TIMEOUT, async |mut cx| {
         let (peak_bytes, costs) = job.await?;
-        cx.show(|report| {
+        cx.with_report(|report| {
             let mut table =
                 report.table("calls", columns![strategy median_ns worst_ns waste_bytes]);
             for (strategy, cost) in STRATEGIES.iter().zip(costs.iter().map(Option::as_ref)) {

@@ -38,7 +38,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         debug::COMMANDS,
         power::COMMANDS,
     ],
-    ..SubsystemEntry::of(|_| Box::new(System))
+    ..SubsystemEntry::with_constructor(|_| Box::new(System))
 };
 
 struct System;

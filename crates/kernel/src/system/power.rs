@@ -20,14 +20,14 @@ pub(crate) const COMMANDS: CommandTable = &[
         "reboot",
         "reboot the machine",
         NOTE,
-        &[sole_action(&[HOW], ADMINISTER, change(reboot))],
+        &[sole_action(&[HOW], ADMINISTER, mutating(reboot))],
     ),
     command(
         Group::Machine,
         "poweroff",
         "power off the machine",
         NOTE,
-        &[sole_action(&[HOW], ADMINISTER, change(power_off))],
+        &[sole_action(&[HOW], ADMINISTER, mutating(power_off))],
     ),
 ];
 
@@ -68,7 +68,7 @@ fn switch(
         _ => {
             report.text("").line(message);
             Ok(CommandOutcome::AfterOutput(Box::new(move |kernel| {
-                kernel.request_power(action)
+                kernel.request_power_action(action)
             })))
         }
     }

@@ -30,14 +30,14 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "Tests run in the background, one at a time, except jobs. COUNT defaults to 1000, SECONDS to 10.",
     actions! {
         "status" [] "show the progress of the last test", READ_ONLY, read_only(status);
-        "exceptions" [] "raise every exception and recover from it", ADMINISTER, change(exceptions);
+        "exceptions" [] "raise every exception and recover from it", ADMINISTER, mutating(exceptions);
         "wakeups" [optional("COUNT", WAKE_UP_COUNT)]
-            "send wake-ups between cores and count lost ones", ADMINISTER, change(wake_ups);
+            "send wake-ups between cores and count lost ones", ADMINISTER, mutating(wake_ups);
         "preemption" [optional("SECONDS", PREEMPTION_SECONDS)]
             "preempt threads at random and check their registers and stacks",
-            ADMINISTER, change(preemption);
+            ADMINISTER, mutating(preemption);
         "jobs" [optional("SECONDS", JOB_SECONDS)]
-            "keep all other cores busy with jobs and check their results", ADMINISTER, change(jobs);
+            "keep all other cores busy with jobs and check their results", ADMINISTER, mutating(jobs);
     },
 )];
 
@@ -115,7 +115,7 @@ fn jobs(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
                 _ => failed += 1,
             }
         }
-        cx.show(|report| {
+        cx.with_report(|report| {
             let mut fields = report.fields("jobs");
             fields.count("passed", passed).count("failed", failed);
         });

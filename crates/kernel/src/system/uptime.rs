@@ -22,7 +22,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
         .value("started", started.as_deref())
         .value("uptime_ns", cx.now().as_nanos())
         .value("ready_at_ns", tick.ready_at)
-        .text("boot", cx.boot().path)
+        .text("boot", cx.boot_view().path)
         .count("ticks", tick.ticks);
     Ok(())
 }

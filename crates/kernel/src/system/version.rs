@@ -20,7 +20,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
         .value("rustc", known(env!("RAYOS_BUILD_RUSTC")))
         .value("profile", known(env!("RAYOS_BUILD_PROFILE")))
         .value("target", known(env!("RAYOS_BUILD_TARGET")));
-    if let Some(name) = &cx.boot().config.name {
+    if let Some(name) = &cx.boot_view().config.name {
         fields.text("name", name);
     }
     Ok(())

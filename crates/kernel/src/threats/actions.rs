@@ -1,7 +1,7 @@
 //! Applies and undoes threat responses, with limits that prevent abuse.
 
 use super::signs::{Sign, ThreatResponse};
-use super::{THREAT_ACTIONS_MAX, Threats};
+use super::{THREAT_ACTIONS_MAX, ThreatMonitor};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::security::Security;
@@ -76,7 +76,13 @@ fn audit(
     text: fmt::Arguments<'_>,
 ) {
     let event = TrailEvent::new(Kind::Security, verb, &suspect.to_string());
-    let (now, event) = (cx.now(), event.level(Level::Warning).by(by).text(text));
+    let (now, event) = (
+        cx.now(),
+        event
+            .with_level(Level::Warning)
+            .with_subject(by)
+            .with_text(text),
+    );
     cx.get_mut::<Security>().audit.append(now, event);
 }
 
@@ -92,7 +98,7 @@ pub(super) struct ThreatAction {
     pub rate: u64,
 }
 
-impl Threats {
+impl ThreatMonitor {
     pub(super) fn find_action(&self, response: ThreatResponse, suspect: &Suspect) -> Option<usize> {
         let mut all = self.actions.iter();
         all.position(|it| it.response == response && it.suspect == *suspect)
@@ -106,7 +112,7 @@ impl Threats {
             .iter()
             .filter(|it| now < it.at + OPERATOR_TTL);
         let operators = operators.map(|it| (it.address, OPERATOR_ADDRESS));
-        let routes = cx.get::<Network>().view().routes();
+        let routes = cx.get::<Network>().stack().routes();
         let gateways = routes.filter_map(|it| Some((it.gateway?, "the address is a gateway")));
         let peers = cx.get::<Cluster>().peers();
         let peers = peers.filter(|it| matches!(it.state, PeerState::Joined | PeerState::Gone));
@@ -117,7 +123,7 @@ impl Threats {
     }
 
     fn check_address(&self, cx: &KernelContext, address: IpAddr) -> Result<(), &'static str> {
-        let mut interfaces = cx.get::<Network>().view().interfaces();
+        let mut interfaces = cx.get::<Network>().stack().interfaces();
         // Truncating the IPv6 loopback address to its network prefix yields the unspecified address.
         if address.is_loopback()
             || address.is_unspecified()
@@ -155,7 +161,7 @@ impl Threats {
         }
         match (response, suspect) {
             (ThreatResponse::Quarantine | ThreatResponse::Kill, Suspect::Container(name))
-                if cx.get::<Containers>().table.has_clients(name) =>
+                if cx.get::<Containers>().table.is_reachable(name) =>
             {
                 Err("its clients may have caused it")
             }
@@ -233,7 +239,7 @@ impl Threats {
             response, suspect, ..
         } = self.actions.remove(index);
         let is_workload = matches!(suspect, Suspect::Container(_) | Suspect::Machine(_));
-        let error = match is_workload && response.is_action() {
+        let error = match is_workload && response.affects_suspect() {
             true => apply_to_workload(cx, by, response, &suspect, None).err(),
             false => None,
         };
@@ -261,7 +267,7 @@ impl Threats {
         let is_over = |it: &mut ThreatAction| it.until.is_some_and(|until| until <= now);
         for action in self.actions.extract_if(.., is_over) {
             if action.response == ThreatResponse::Shutdown {
-                cx.request_power(PowerAction::PowerOff);
+                cx.request_power_action(PowerAction::PowerOff);
                 continue;
             }
             let text = format_args!(

@@ -1,6 +1,6 @@
 //! `threat`: shows suspected attacks and manages responses.
 
-use super::Threats;
+use super::ThreatMonitor;
 use super::actions::ThreatRequest;
 use super::signs::{DetectionMethod, THREAT_CATEGORIES, ThreatResponse};
 use crate::net::network::Network;
@@ -34,16 +34,16 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "status" [] "show what is watched, and the responses in force", AUDIT, read_only(status);
         "events" [] "list the latest threats and responses", AUDIT, read_only(events);
         "baselines" [] "show what is usual for the node and each workload", AUDIT, read_only(baselines);
-        "respond" [RESPONSE, TARGET] "apply a response", ADMINISTER, change(respond);
-        "undo" [NUMBER] "undo a response", ADMINISTER, change(undo);
-        "accept" [TARGET] "reset a target's counts and baselines", ADMINISTER, change(accept);
+        "respond" [RESPONSE, TARGET] "apply a response", ADMINISTER, mutating(respond);
+        "undo" [NUMBER] "undo a response", ADMINISTER, mutating(undo);
+        "accept" [TARGET] "reset a target's counts and baselines", ADMINISTER, mutating(accept);
         "mode" [required("MODE", ArgumentKind::Keyword(&ThreatMode::NAMES))]
-            "choose what is done about threats, until the next boot", ADMINISTER, change(mode);
+            "choose what is done about threats, until the next boot", ADMINISTER, mutating(mode);
     },
 )];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let threats = cx.get::<Threats>();
+    let threats = cx.get::<ThreatMonitor>();
     report
         .fields("threats")
         .text("mode", ThreatMode::NAMES[threats.mode as usize])
@@ -85,7 +85,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 fn events(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![number at_ns sign target evidence response took_ns withheld];
     let mut table = report.table("events", columns);
-    for event in cx.get::<Threats>().events() {
+    for event in cx.get::<ThreatMonitor>().events() {
         let evidence = event
             .sign
             .map(|it| format!("{} {}", event.amount, it.unit()));
@@ -111,7 +111,7 @@ fn baselines(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
         "baselines",
         columns![target sign now usual limit unit state],
     );
-    for watch in &cx.get::<Threats>().watches {
+    for watch in &cx.get::<ThreatMonitor>().watches {
         if let DetectionMethod::Baseline(allowance) = watch.sign.detection_method() {
             let [level, usual, limit] = watch.baseline.levels(allowance);
             let state = match watch.baseline.is_learning(allowance) {
@@ -159,7 +159,7 @@ fn respond(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandR
             .and_then(ThreatResponse::parse)
             .ok_or_else(|| call.missing_argument(0))?,
     };
-    cx.with(|threats: &mut Threats, cx| {
+    cx.with(|threats: &mut ThreatMonitor, cx| {
         threats.apply(cx, &request)?;
         let number = threats.next_number();
         let (response, suspect) = (request.response, &request.suspect);
@@ -175,7 +175,8 @@ fn respond(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandR
 
 fn undo(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let number = call.number(0).unwrap_or_default();
-    let error = cx.with(|threats: &mut Threats, cx| threats.undo(cx, call.subject, number))?;
+    let error =
+        cx.with(|threats: &mut ThreatMonitor, cx| threats.undo(cx, call.subject, number))?;
     let mut text = report.text("");
     match error {
         None => text.line("undone"),
@@ -188,14 +189,14 @@ fn undo(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
 
 fn accept(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let suspect = target(call, 0)?;
-    cx.get_mut::<Threats>().accept_as_normal(&suspect);
+    cx.get_mut::<ThreatMonitor>().accept_as_normal(&suspect);
     report.text("").line(format_args!("accepted {suspect}"));
     Ok(CommandOutcome::Done)
 }
 
 fn mode(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
-    cx.get_mut::<Threats>().mode = ThreatMode::parse(word)?;
+    cx.get_mut::<ThreatMonitor>().mode = ThreatMode::parse(word)?;
     report.text("").line(format_args!("mode {word}"));
     Ok(CommandOutcome::Done)
 }

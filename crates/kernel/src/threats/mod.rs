@@ -34,7 +34,7 @@ limits! {
     THREAT_EVENTS_MAX = 128;
     /// The maximum number of active threat responses. At most three quarters may be automatic.
     THREAT_ACTIONS_MAX = 64;
-    /// The maximum number of addresses that are never blocked because an operator logged in from them.
+    /// The maximum number of addresses exempt from blocking because an operator logged in from them.
     THREAT_OPERATORS_MAX = 64;
 }
 
@@ -42,12 +42,12 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Network", "Cluster", "Containers", "Guests"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS, signs::LIMITS, evidence::LIMITS],
-    ..SubsystemEntry::of(|cx| Box::new(Threats::new(cx)))
+    ..SubsystemEntry::with_constructor(|cx| Box::new(ThreatMonitor::new(cx)))
 };
 
 /// Repeated detections of the same sign and suspect within this time are merged into one event.
 const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(60);
-/// The minimum number of seconds between port scan reports, after the first `SCANS_BURST`. It keeps spoofed scans from
+/// The minimum number of seconds between port scan reports, after a burst of `SCANS_BURST`. It keeps spoofed scans from
 /// filling the audit trail.
 const SCAN_SECONDS: u64 = 30;
 const SCANS_BURST: u64 = 8;
@@ -91,7 +91,7 @@ struct Operator {
     key: Option<u32>,
 }
 
-pub struct Threats {
+pub struct ThreatMonitor {
     mode: ThreatMode,
     /// The violation counts of each suspect. Table 0 holds evidence from connections and programs. Table 1 holds
     /// evidence that could be forged.
@@ -113,10 +113,10 @@ pub struct Threats {
     counters: Counters,
 }
 
-impl Threats {
+impl ThreatMonitor {
     fn new(cx: &KernelContext) -> Self {
         Self {
-            mode: cx.boot().config.threat,
+            mode: cx.boot_view().config.threat,
             tallies: Default::default(),
             watches: Vec::new(),
             sampled_at: cx.now(),
@@ -234,7 +234,7 @@ impl Threats {
         // If a suspect continues after its response was undone, report a new event at once.
         let is_same = |it: &ThreatEvent| {
             let is_over =
-                it.response.is_action() && self.find_action(it.response, &suspect).is_none();
+                it.response.affects_suspect() && self.find_action(it.response, &suspect).is_none();
             it.sign == Some(sign) && it.suspect == suspect && !is_over
         };
         // A single scanner also raises the node-wide scan count, so do not report it again as a distributed scan.
@@ -280,7 +280,7 @@ impl Threats {
         request.audit(cx, number);
         let latency = cx.now().since(request.at);
         self.counters.alerts += u64::from(response != ThreatResponse::Log);
-        self.counters.actions += u64::from(response.is_action());
+        self.counters.actions += u64::from(response.affects_suspect());
         self.slowest = self.slowest.max(request.finding.map(|_| latency));
         let level = match response {
             ThreatResponse::Log => Level::Info,
@@ -304,9 +304,13 @@ impl Threats {
     }
 }
 
-impl Subsystem for Threats {
+impl Subsystem for ThreatMonitor {
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
-        for action in self.actions.iter().filter(|it| it.response.is_action()) {
+        for action in self
+            .actions
+            .iter()
+            .filter(|it| it.response.affects_suspect())
+        {
             let (response, suspect) = (action.response.name(), &action.suspect);
             visit(
                 "threat status",

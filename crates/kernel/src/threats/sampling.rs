@@ -6,7 +6,7 @@
 //! Invariant: after the learning period, the baseline rises slowly and only while there is no excess, so an attacker
 //! cannot raise it quickly.
 
-use super::Threats;
+use super::ThreatMonitor;
 use super::signs::{DetectionMethod, HOARDING_CONNECTIONS_MIN, Sign, ThreatAttempt};
 use crate::net::network::Network;
 use crate::security::Security;
@@ -123,14 +123,17 @@ impl Round<'_> {
         );
         self.evaluate(denied, node);
         self.next(Sign::Hoarding, node, program);
-        match network.tcp().top_client(HOARDING_CONNECTIONS_MIN as usize) {
+        match network
+            .tcp()
+            .busiest_client(HOARDING_CONNECTIONS_MIN as usize)
+        {
             Some((client, held)) => self.evaluate(held as u64, &Suspect::Address(client)),
             None => self.evaluate(0, node),
         }
     }
 }
 
-impl Threats {
+impl ThreatMonitor {
     #[cold]
     pub(super) fn sample(&mut self, cx: &mut KernelContext, now: Instant) {
         let mut round = Round {
@@ -140,7 +143,7 @@ impl Threats {
             found: Vec::new(),
         };
         round.network(cx.get(), &mut self.handshakes);
-        for it in cx.get::<Containers>().table.behaviour() {
+        for it in cx.get::<Containers>().table.behaviours() {
             let totals = [
                 (Sign::Computing, it.cpu_time.as_millis() / 10),
                 (Sign::Upload, it.uploaded_bytes >> 10),

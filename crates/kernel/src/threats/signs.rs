@@ -28,7 +28,7 @@ named_enum! {
 
 impl ThreatResponse {
     /// Whether the response affects the suspect.
-    pub const fn is_action(self) -> bool {
+    pub const fn affects_suspect(self) -> bool {
         !matches!(self, Self::Log | Self::Alert | Self::Monitor)
     }
 }
@@ -270,7 +270,7 @@ mod tests {
                 let row = page.lines().find(|line| line.starts_with(&start));
                 let end = std::format!("| {} |", sign.response().name());
                 assert!(row.is_some_and(|row| row.ends_with(&end)), "{start}");
-                assert!(!(sign.is_forgeable() && sign.response().is_action()));
+                assert!(!(sign.is_forgeable() && sign.response().affects_suspect()));
             }
         }
         assert_eq!(seen, [1; Sign::COUNT]);

@@ -56,7 +56,7 @@ impl UpdateArea {
         state: &BootState,
     ) -> Result<(), Failure> {
         self.flush(cx).await?;
-        self.write(cx, BOOT_STATE_SECTOR, &state.emit()).await?;
+        self.write(cx, BOOT_STATE_SECTOR, &state.to_bytes()).await?;
         self.flush(cx).await
     }
 
@@ -108,7 +108,7 @@ impl UpdateArea {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum UpdateTrial {
+pub enum TrialState {
     #[default]
     None,
     /// The new kernel will be tried at the next boot.
@@ -130,7 +130,7 @@ pub struct KernelSlot {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BootState {
     guid: [u8; 16],
-    pub trial: UpdateTrial,
+    pub trial: TrialState,
     /// Whether the new kernel is confirmed only after it gets an IP address. This is set if the node had an address
     /// when the update was installed.
     pub needs_address: bool,
@@ -165,24 +165,24 @@ impl BootState {
             })
         };
         let trials = [
-            UpdateTrial::None,
-            UpdateTrial::Pending,
-            UpdateTrial::Started,
-            UpdateTrial::Failed,
+            TrialState::None,
+            TrialState::Pending,
+            TrialState::Started,
+            TrialState::Failed,
         ];
         Some(Self {
             guid,
             trial: trials
                 .get(usize::from(*sector.get(32)?))
                 .copied()
-                .unwrap_or(UpdateTrial::Failed),
+                .unwrap_or(TrialState::Failed),
             needs_address: *sector.get(33)? != 0,
             good: slot(0)?,
             new: slot(1)?,
         })
     }
 
-    pub fn emit(&self) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         let mut sector = [
             &MAGIC[..],
             &self.guid,
@@ -210,20 +210,20 @@ mod tests {
     #[test]
     fn a_state_belongs_to_one_installation() {
         let mut state = BootState::parse(&[7; 512], &[0; 512]).unwrap();
-        state.trial = UpdateTrial::Pending;
+        state.trial = TrialState::Pending;
         state.new = KernelSlot {
             sector: 9,
             bytes: 5,
             code: [3; 32],
             name: "x".repeat(UpdatePackage::NAME_BYTES),
         };
-        let sector = state.emit();
+        let sector = state.to_bytes();
         // The offsets that the loader reads.
         assert_eq!((sector[32], sector[120], sector[128]), (1, 9, 5));
         assert_eq!(BootState::parse(&[7; 512], &sector), Some(state));
         assert_eq!(
             BootState::parse(&[8; 512], &sector).unwrap().trial,
-            UpdateTrial::None
+            TrialState::None
         );
     }
 }

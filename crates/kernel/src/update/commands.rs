@@ -1,7 +1,7 @@
 //! `update`: installs a signed kernel beside the running one.
 
-use super::area::{BootState, KernelSlot, UpdateArea, UpdateTrial};
-use super::{NOT_AN_UPDATE, UpdatePackage, Updates};
+use super::area::{BootState, KernelSlot, TrialState, UpdateArea};
+use super::{NOT_AN_UPDATE_MESSAGE, UpdatePackage, Updates};
 use crate::storage::commands::files::{is_storage_ready, stream_chunks};
 use crate::storage::limits::DISK_ERRAND_BYTES;
 use crate::subsystem::*;
@@ -26,7 +26,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
     actions! {
         "status" [] "show which kernel boots, and what became of the last update", READ_ONLY, read_only_async(status);
         "install" [required("FILE", ArgumentKind::Text)] "check an update, and write it to the free slot",
-            ADMINISTER_FROM_FILE, change(install);
+            ADMINISTER_FROM_FILE, mutating(install);
     },
 )];
 
@@ -44,7 +44,7 @@ fn status(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         let BootState {
             trial, good, new, ..
         } = area.read_boot_state(&mut cx).await?;
-        cx.show(|report| {
+        cx.with_report(|report| {
             let mut table = report.table("kernels", columns![name state digest]);
             let code = |slot: &KernelSlot| alloc::format!("{}", Hex(&slot.code[..8]));
             match good.bytes {
@@ -52,10 +52,10 @@ fn status(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
                 _ => table.row(cells![&*good.name, "confirmed", &*code(&good)]),
             };
             let state = match trial {
-                UpdateTrial::None => return,
-                UpdateTrial::Pending => "boots next",
-                UpdateTrial::Started => "on trial",
-                UpdateTrial::Failed => "rolled back",
+                TrialState::None => return,
+                TrialState::Pending => "boots next",
+                TrialState::Started => "on trial",
+                TrialState::Failed => "rolled back",
             };
             table.row(cells![&*new.name, state, &*code(&new)]);
         });
@@ -64,7 +64,7 @@ fn status(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn install(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let key = kernel.boot().config.update_key;
+    let key = kernel.boot_view().config.update_key;
     let key = key.ok_or("no key is trusted to sign updates; set update-key in rayos.cfg")?;
     let path = String::from(call.text(0).unwrap_or_default());
     let updates = kernel.get_mut::<Updates>();
@@ -102,7 +102,7 @@ fn install(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
 async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<KernelSlot, Failure> {
     let area = area(cx).await.ok_or(NO_AREA)?;
     let mut state = area.read_boot_state(cx).await?;
-    if state.trial == UpdateTrial::Started {
+    if state.trial == TrialState::Started {
         return Err("the last update is still on trial; see update status".into());
     }
     let (first, mut buffer, mut written, mut package) =
@@ -113,7 +113,7 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Kerne
             package = Some(UpdatePackage::verify_header(header, key)?);
             buffer.drain(..UpdatePackage::HEADER_BYTES);
             // Cancel any pending update, since its slot is about to be overwritten.
-            state.trial = UpdateTrial::None;
+            state.trial = TrialState::None;
             area.write_boot_state(cx, &state).await?;
         }
         let Some(package) = &package else {
@@ -138,7 +138,7 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Kerne
         digest,
         code,
         name,
-    } = package.ok_or(NOT_AN_UPDATE)?;
+    } = package.ok_or(NOT_AN_UPDATE_MESSAGE)?;
     if written != bytes || area.digest(cx, first, bytes).await? != digest {
         return Err(
             "the kernel is not the one that was signed; the file or the disk is damaged".into(),
@@ -150,7 +150,7 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Kerne
         code,
         name,
     };
-    state.trial = UpdateTrial::Pending;
+    state.trial = TrialState::Pending;
     state.needs_address = cx.with(|kernel, _| super::has_address(kernel));
     area.write_boot_state(cx, &state).await?;
     Ok(state.new)

@@ -12,7 +12,7 @@ use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, TaskContext};
 use alloc::boxed::Box;
 use alloc::rc::Weak;
 use alloc::string::String;
-use area::UpdateTrial;
+use area::TrialState;
 use ed25519_dalek::{Signature, VerifyingKey};
 use rayos_base::boot_inputs::SizedDigest;
 use rayos_base::digest::Digest;
@@ -28,7 +28,7 @@ use rayos_drivers::controller::sanitize_string;
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network"],
     commands: &[commands::COMMANDS],
-    ..SubsystemEntry::of(|_| Box::<Updates>::default())
+    ..SubsystemEntry::with_constructor(|_| Box::<Updates>::default())
 };
 
 /// The minimum time that a new kernel must run before it is confirmed, and the time by which it must be ready.
@@ -37,7 +37,8 @@ const TRIAL_TASK_TIMEOUT: Duration = Duration::from_secs(600);
 
 const MAGIC: &[u8; 16] = b"RAYOS PACKAGE 1\0";
 const SIGNED_BYTES: usize = MAGIC.len() + 8 + 32 + 32 + UpdatePackage::NAME_BYTES;
-pub const NOT_AN_UPDATE: &str = "the file is not an update; make one with cargo xtask update";
+pub const NOT_AN_UPDATE_MESSAGE: &str =
+    "the file is not an update; make one with cargo xtask update";
 
 counters! {
     /// Update statistics since boot.
@@ -61,7 +62,7 @@ pub struct Updates {
 }
 
 fn has_address(cx: &KernelContext) -> bool {
-    cx.get::<Network>().view().addresses().next().is_some()
+    cx.get::<Network>().stack().addresses().next().is_some()
 }
 
 /// Supervises the trial of a new kernel. Confirms the kernel when it becomes ready, or reboots if the deadline passes
@@ -71,7 +72,7 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
     let note = |cx: &mut TaskContext, level, name: &str, message: &str| {
         cx.with(|kernel, _| kernel.write_log(level, "update", format_args!("{name} {message}")));
     };
-    if state.trial == UpdateTrial::Failed {
+    if state.trial == TrialState::Failed {
         cx.with(|kernel, _| kernel.get_mut::<Updates>().counters.rolled_back = 1);
         note(
             &mut cx,
@@ -81,7 +82,7 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
         );
     }
     // Confirm the new kernel only if it is the one running; a different kernel may have booted from a USB stick.
-    if state.trial != UpdateTrial::Started
+    if state.trial != TrialState::Started
         || measure_own_code(&mut cx).await?.digest != state.new.code
     {
         return Ok(());
@@ -100,12 +101,12 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
                 &state.new.name,
                 "has no address; rebooting into the old kernel",
             );
-            cx.with(|kernel, _| kernel.request_power(PowerAction::Reboot));
+            cx.with(|kernel, _| kernel.request_power_action(PowerAction::Reboot));
             return Ok(());
         }
         cx.wait_until(&is_ready).await;
     }
-    (state.good, state.trial) = (core::mem::take(&mut state.new), UpdateTrial::None);
+    (state.good, state.trial) = (core::mem::take(&mut state.new), TrialState::None);
     area.write_boot_state(&mut cx, &state).await?;
     note(
         &mut cx,
@@ -119,9 +120,10 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
 async fn measure_own_code(cx: &mut TaskContext) -> Result<SizedDigest, Failure> {
     let job = cx.with(|kernel, _| {
         let parts = kernel.machine.boot_inputs().code;
-        kernel.start_job(JobOptions::long(Duration::from_millis(100)), move || {
-            SizedDigest::of_parts(&parts)
-        })
+        kernel.start_job(
+            JobOptions::long_running(Duration::from_millis(100)),
+            move || SizedDigest::of_parts(&parts),
+        )
     });
     Ok(job?.await?)
 }
@@ -180,7 +182,7 @@ impl UpdatePackage {
         key: &[u8; 32],
     ) -> Result<Self, &'static str> {
         let (signed, signature) = header.split_at(SIGNED_BYTES);
-        let package = Self::parse(signed).ok_or(NOT_AN_UPDATE)?;
+        let package = Self::parse(signed).ok_or(NOT_AN_UPDATE_MESSAGE)?;
         let key =
             VerifyingKey::from_bytes(key).map_err(|_| "update-key is not a valid Ed25519 key")?;
         let verified =

@@ -4,7 +4,7 @@ use super::exchange::{S3Call, S3Request, decode as unescape, encode};
 use super::xml::{XmlWriter, element_text, elements};
 use crate::catalog::{Catalog, CatalogEdit, decode};
 use crate::error::ObjectStoreResult;
-use crate::objects::ListingPage;
+use crate::objects::ListingQuery;
 
 pub(crate) fn list_buckets(_: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     let mut xml = XmlWriter::new("ListAllMyBucketsResult");
@@ -12,9 +12,9 @@ pub(crate) fn list_buckets(_: &S3Request, catalog: &Catalog) -> ObjectStoreResul
         .add("ID", &"rayos")
         .close()
         .open("Buckets");
-    for (name, record) in (ListingPage {
+    for (name, record) in (ListingQuery {
         limit: 1000,
-        ..ListingPage::default()
+        ..ListingQuery::default()
     })
     .list(catalog, "b/")
     .0
@@ -77,7 +77,7 @@ pub(crate) fn delete_objects(
 pub(crate) fn list_objects(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(catalog)?;
     let token = unescape(request.parameter("continuation-token")).unwrap_or_default();
-    let page = ListingPage {
+    let page = ListingQuery {
         prefix: request.parameter("prefix"),
         delimiter: request.parameter("delimiter"),
         after: request
@@ -106,7 +106,7 @@ pub(crate) fn list_objects(request: &S3Request, catalog: &Catalog) -> ObjectStor
     }
     let ((mut names, has_more), mut last, mut count) =
         (page.list(catalog, &request.name.catalog_field()), "", 0);
-    while !xml.is_long()
+    while !xml.is_full()
         && let Some((name, record)) = names.pop_first()
     {
         match record {

@@ -393,7 +393,7 @@ impl S3Request {
                 .and_modify(|it| it.extend([",", value]))
                 .or_insert_with(|| value.into());
         }
-        request.length = match head.request_body() {
+        request.length = match head.request_framing() {
             Ok(BodyFraming::Length(length)) => length,
             // `parse` answers any transfer coding with 411.
             _ if request.header("transfer-encoding").is_some() => 0,

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::wall_time::WallTime;
 use rayos_http::HttpDate;
-use rayos_http::websocket::base64;
+use rayos_http::websocket::encode_base64;
 
 pub(crate) const COPY_SOURCE: &str = "x-amz-copy-source";
 const PUT_BYTES_MAX: u64 = 5 << 30;
@@ -196,7 +196,7 @@ impl S3Exchange {
         }
         self.check_body()?;
         match self.request.header("content-md5") {
-            Some(given) if given != base64(&writer.md5()) => Err(S3Error(
+            Some(given) if given != encode_base64(&writer.md5()) => Err(S3Error(
                 400,
                 "BadDigest",
                 "the body does not match Content-MD5",

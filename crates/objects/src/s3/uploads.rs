@@ -6,7 +6,7 @@ use super::xml::{XmlWriter, element_text, elements};
 use crate::catalog::{self, Catalog, CatalogEdit, decode};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::node::ObjectNode;
-use crate::objects::{ListingPage, ObjectRecord};
+use crate::objects::{ListingQuery, ObjectRecord};
 use alloc::format;
 use alloc::string::String;
 use md5::{Digest, Md5};
@@ -146,10 +146,10 @@ pub(crate) fn list_uploads(request: &S3Request, catalog: &Catalog) -> ObjectStor
         request.parameter("upload-id-marker"),
         request.parameter("key-marker")
     );
-    let page = ListingPage {
+    let page = ListingQuery {
         after: &after,
         limit: request.page_limit("max-uploads").min(100),
-        ..ListingPage::default()
+        ..ListingQuery::default()
     };
     let (uploads, has_more) = page.list(catalog, &format!("u/{}/", request.name.bucket));
     let (mut xml, mut id, mut key) = (XmlWriter::new("ListMultipartUploadsResult"), "", "");

@@ -1,6 +1,6 @@
 //! Reads and writes the subset of XML that S3 uses.
 //!
-//! Only elements and their text matter. Attributes are ignored.
+//! Only elements and their text matter. The reader does not find an element that has attributes.
 
 use crate::objects::ObjectRecord;
 use alloc::format;
@@ -77,7 +77,7 @@ impl XmlWriter {
     }
 
     /// Returns whether the document is so long that a listing should end here, to limit memory use.
-    pub(crate) fn is_long(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.text.len() > 192 * 1024
     }
 

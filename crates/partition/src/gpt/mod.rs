@@ -75,7 +75,7 @@ pub enum GptError {
 impl PartitionTable {
     /// Parses and validates the entry array that `header` describes.
     pub fn parse(header: &GptHeader, entries: &[u8]) -> Result<Self, GptError> {
-        let bytes = header.entries_bytes();
+        let bytes = header.entry_array_len();
         let entries = entries.get(..bytes).ok_or(GptError::Field {
             name: "length of the entries",
             value: bytes as u64,
@@ -108,7 +108,7 @@ impl PartitionTable {
         })
     }
 
-    pub fn find(&self, kind: Guid) -> Option<&GptPartition> {
+    pub fn find_by_kind(&self, kind: Guid) -> Option<&GptPartition> {
         self.partitions.iter().find(|each| each.kind == kind)
     }
 }
@@ -263,12 +263,12 @@ impl GptHeader {
         Ok(())
     }
 
-    pub const fn entries_bytes(&self) -> usize {
+    pub const fn entry_array_len(&self) -> usize {
         self.entries * self.entry_bytes
     }
 
     pub(crate) const fn entry_sectors(&self) -> u64 {
-        self.entries_bytes().div_ceil(SECTOR_BYTES) as u64
+        self.entry_array_len().div_ceil(SECTOR_BYTES) as u64
     }
 }
 

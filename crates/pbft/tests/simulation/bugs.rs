@@ -44,7 +44,7 @@ impl Bug {
     ];
 
     /// Whether members verify signatures of this kind.
-    pub fn checks(self, kind: StatementKind) -> bool {
+    pub fn verifies_signatures(self, kind: StatementKind) -> bool {
         !matches!(
             (self, kind),
             (Self::NothingIsChecked, _)
@@ -55,7 +55,7 @@ impl Bug {
         )
     }
 
-    pub fn stores(self, record: &[u8]) -> bool {
+    pub fn stores_record(self, record: &[u8]) -> bool {
         !matches!(
             (self, BftRecord::parse(record)),
             (Self::VotesAreNotStored, Ok(BftRecord::Accepted(..)))
@@ -91,7 +91,7 @@ fn find(seed: u64, bug: Bug, is_planted: bool) -> Option<String> {
         lies: exploit(bug),
         // The first leaders are Byzantine.
         byzantine: (1 << sizes.faulty) - 1,
-        ..runs::plan(&mut prng, members, sizes.faulty)
+        ..runs::random_plan(&mut prng, members, sizes.faulty)
     };
     if is_large {
         (plan.crashes, plan.lost) = (0, 0);

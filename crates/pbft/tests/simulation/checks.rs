@@ -76,7 +76,7 @@ impl Checks {
             entry = Some((request.author, request.number));
             let node = epoch
                 .members
-                .node(request.author)
+                .node_of(request.author)
                 .ok_or("a stranger's entry")?;
             if !plan.is_honest(node.into()) || request.text.starts_with(b"members") {
                 continue;

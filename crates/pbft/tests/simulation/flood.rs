@@ -12,7 +12,7 @@ const SECONDS: u64 = 3;
 /// floods it with forged messages.
 fn cost(floods: usize) -> (u64, u64) {
     let mut prng = Prng::new(3);
-    let mut plan = runs::plan(&mut prng, 4, 0);
+    let mut plan = runs::random_plan(&mut prng, 4, 0);
     plan.byzantine = 1 << 3;
     plan.lies = vec![
         ByzantineFault::ForgeViews,

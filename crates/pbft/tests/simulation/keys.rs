@@ -36,7 +36,7 @@ impl Keyring for FakeKeyring {
         Arc::new(Keys {
             ring: self.clone(),
             epoch: epoch.clone(),
-            me: epoch.signer(&member(self.node)),
+            me: epoch.signer_of(&member(self.node)),
         })
     }
 }
@@ -57,7 +57,10 @@ impl StatementVerifier for Keys {
     fn is_valid(&self, signer: Signer, statement: &Statement, signature: &Signature) -> bool {
         self.ring.checked.fetch_add(1, Ordering::Relaxed);
         let members = self.epoch.members.list().len() as u8;
-        let is_checked = self.ring.bug.is_none_or(|bug| bug.checks(statement.kind));
+        let is_checked = self
+            .ring
+            .bug
+            .is_none_or(|bug| bug.verifies_signatures(statement.kind));
         let is_of = |signer| *signature == self.of(signer, statement);
         let is_right = match self.ring.bug {
             Some(Bug::VotesCountTwice) => (0..members).any(|it| is_of(Signer(it))),

@@ -18,7 +18,7 @@ fn mutated_messages_break_no_invariant_for_any_seed() {
 /// order.
 fn mutate(seed: u64, messages: u64) {
     let mut prng = Prng::new(seed);
-    let mut plan = runs::plan(&mut prng, 4, 0);
+    let mut plan = runs::random_plan(&mut prng, 4, 0);
     (plan.bug, plan.spares, plan.crashes) = (Some(Bug::NothingIsChecked), 2, 0);
     let mut world = World::new(prng, plan);
     world.recorded = Some(Vec::new());
@@ -30,7 +30,7 @@ fn mutate(seed: u64, messages: u64) {
         if count % 1_000 == 0 {
             // Restart, because a halted member ignores all messages.
             world.power_off(0);
-            world.start(0);
+            world.start_node(0);
         }
         let Some(party) = &mut world.nodes[0].party else {
             panic!("the member was just started");

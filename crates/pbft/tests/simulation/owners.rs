@@ -12,7 +12,7 @@ pub fn planned_change(plan: &Plan, epoch: &LedgerEpoch) -> Option<LedgerMemberCh
     let mut prng = Prng::new(epoch.domain[0].into());
     let changes = (0..8).map(|_| {
         let node = prng.below((plan.initial_members + plan.spares) as u64) as u8;
-        match epoch.members.signer(node) {
+        match epoch.members.signer_of(node) {
             Some(_) => LedgerMemberChange::Remove(node),
             None => LedgerMemberChange::Admit(member(node.into())),
         }
@@ -36,7 +36,7 @@ impl World {
         let now = Instant::from_nanos(self.now);
         if self
             .bft(index)
-            .is_none_or(|bft| bft.append(now, &text).is_err())
+            .is_none_or(|bft| bft.append_entry(now, &text).is_err())
         {
             return Ok(None);
         }

@@ -17,7 +17,7 @@ fn random_subset(prng: &mut Prng, members: usize, count: usize) -> u32 {
     chosen
 }
 
-pub fn plan(prng: &mut Prng, members: usize, byzantine: usize) -> Plan {
+pub fn random_plan(prng: &mut Prng, members: usize, byzantine: usize) -> Plan {
     let lies = (0..1 + prng.below(2)).map(|_| ByzantineFault::ALL[prng.below(11) as usize]);
     let lies = lies.map(|lie| match lie {
         // Simulating several floods takes minutes; `flood.rs` measures one.
@@ -54,7 +54,7 @@ fn run(seed: u64) -> Result<[u64; 2], String> {
         chance => [4, 4, 4, 7, 10][chance as usize % 5],
     };
     let byzantine = prng.below(QuorumSizes::of(members).faulty as u64 + 1) as usize;
-    let mut plan = plan(&mut prng, members, byzantine);
+    let mut plan = random_plan(&mut prng, members, byzantine);
     if members < 32 && prng.one_in(2) {
         plan.spares = 2;
     }
@@ -94,7 +94,7 @@ fn too_many_byzantine_members_fail_the_checks() {
                 lies: vec![ByzantineFault::Equivocate],
                 crashes: 0,
                 lost: 0,
-                ..plan(&mut prng, members, byzantine)
+                ..random_plan(&mut prng, members, byzantine)
             };
             Some((seed, World::new(prng, plan).run_until(20 * SECOND).err()?))
         });
@@ -116,7 +116,7 @@ fn members_decide_within_300_ms() -> Result<(), String> {
             crashes: 0,
             flush: MILLISECOND,
             verify_delay: MILLISECOND,
-            ..plan(&mut prng, members, 0)
+            ..random_plan(&mut prng, members, 0)
         };
         let mut world = World::new(prng, plan);
         let mut slowest = 0;

@@ -107,7 +107,7 @@ impl World {
             plan,
         };
         for node in 0..world.nodes.len() {
-            world.start(node);
+            world.start_node(node);
         }
         world.after(MILLISECOND, Event::Write);
         if world.plan.spares > 0 {
@@ -130,7 +130,7 @@ impl World {
         Some(&mut self.nodes[node].party.as_mut()?.bft)
     }
 
-    pub fn start(&mut self, index: usize) {
+    pub fn start_node(&mut self, index: usize) {
         let node = &mut self.nodes[index];
         (node.ring.node, node.ring.bug) = (index, self.plan.bug);
         let mut recovery = BftRecovery::default();
@@ -200,7 +200,7 @@ impl World {
             }
             Event::Start(index) => {
                 if self.nodes[index].party.is_none() {
-                    self.start(index);
+                    self.start_node(index);
                 }
                 Ok(())
             }
@@ -237,7 +237,7 @@ impl World {
         } else if let Ok(BftEnvelope::Authenticated(epoch, _, message)) = BftEnvelope::parse(bytes)
             && self.plan.lies.contains(&ByzantineFault::Impersonate)
             && let Ok(BftMessage::Vote(vote)) = BftMessage::parse(message)
-            && let Some(other) = party.bft.epochs().epoch(epoch).members.node(vote.signer)
+            && let Some(other) = party.bft.epochs().epoch(epoch).members.node_of(vote.signer)
         {
             // The sender knows the cluster key, so it can deceive the transport too.
             party
@@ -278,7 +278,7 @@ impl World {
         let bft = &mut party.bft;
         let disk = &mut node.disk;
         bft.persist(
-            &mut |record| match bug.is_none_or(|bug| bug.stores(record)) {
+            &mut |record| match bug.is_none_or(|bug| bug.stores_record(record)) {
                 true => Some(disk.append(record)),
                 false => Some(disk.last_lsn()),
             },

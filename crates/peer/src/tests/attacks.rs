@@ -56,7 +56,7 @@ fn forged_datagrams_change_nothing_and_leak_nothing_about_the_key() {
                     from,
                     ..ClusterDatagram::parse(bytes).unwrap()
                 };
-                assert!(!node.receive(now, endpoint(ATTACKER), &forged.sign(&[8; 32])));
+                assert!(!node.receive(now, endpoint(ATTACKER), &forged.to_signed_bytes(&[8; 32])));
             }
         }
         assert_eq!((Vec::from_iter(node.peers()), node.next_deadline()), before);

@@ -155,7 +155,7 @@ fn a_sharp_rise_in_latency_is_measured() {
         let _ = sim.send(0, 1, 100);
         sim.run_for(Duration::from_millis(50));
     }
-    let round_trip = sim.nodes[0].round_trip(2).unwrap();
+    let round_trip = sim.nodes[0].round_trip_time(2).unwrap();
     assert!(round_trip > Duration::from_millis(200), "{round_trip:?}");
 }
 

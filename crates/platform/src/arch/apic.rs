@@ -243,7 +243,7 @@ pub fn send_to_self(vector: u8) {
 
 /// Makes a core flush its TLB.
 pub fn send_tlb_flush(apic_id: u32) {
-    send(apic_id, ASSERT | u32::from(super::vectors::FLUSH));
+    send(apic_id, ASSERT | u32::from(super::vectors::TLB_FLUSH));
 }
 
 /// Sends a non-maskable interrupt.

@@ -63,7 +63,7 @@ pub fn hz() -> u64 {
 }
 
 /// The calibration source: `cpuid`, `hpet` or `pit`, or `assumed` if the machine has none of these.
-pub fn source() -> &'static str {
+pub fn calibration_source() -> &'static str {
     RATE.get().map_or("none", |rate| rate.source)
 }
 

@@ -4,7 +4,7 @@
 //! left it has switched to another stack. Every switch checks both.
 
 use super::core_local;
-use super::vector_registers::SavedVectors;
+use super::vector_registers::SavedVectorRegisters;
 use core::arch::naked_asm;
 use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::*};
 
@@ -91,7 +91,7 @@ pub fn switch(from: &'static ThreadContext, to: &'static ThreadContext) {
     // Save and clear the thread-local word, so that a new thread starts with zero.
     let word = core_local::swap_thread_word(0);
     let runs_programs = from.runs_programs.load(Relaxed);
-    let mut vectors = SavedVectors::empty();
+    let mut vectors = SavedVectorRegisters::empty();
     if runs_programs {
         vectors.save();
         super::fiber::clear_breakpoint();

@@ -9,7 +9,7 @@
 
 use super::context::{self, ThreadContext};
 use super::traps::TrapFrame;
-use super::vector_registers::SavedVectors;
+use super::vector_registers::SavedVectorRegisters;
 use super::{apic, backtrace, core_local, wasmtime_hooks};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -161,7 +161,7 @@ pub(super) fn maybe_preempt(frame: &mut TrapFrame) {
         if !control.text.functions.contains(&frame.rip) {
             return control.break_at_return(frame);
         }
-        let mut vectors = SavedVectors::empty();
+        let mut vectors = SavedVectorRegisters::empty();
         vectors.save();
         match suspend() {
             // SAFETY: `vectors.save()` was called above.

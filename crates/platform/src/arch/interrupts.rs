@@ -44,7 +44,7 @@ pub fn set_handler(vector: u8, source: &'static str, run: fn(usize)) {
 }
 
 /// Allocates a vector for a device on `core`; `None` if all are in use.
-pub fn allocate(
+pub fn allocate_vector(
     source: &'static str,
     line: Option<u32>,
     core: usize,
@@ -72,7 +72,7 @@ pub fn allocate(
 }
 
 /// Releases a vector for reuse. A late interrupt is counted and ignored.
-pub fn release(vector: u8) {
+pub fn release_vector(vector: u8) {
     if (DEVICE_FIRST..=DEVICE_LAST).contains(&vector) {
         let entry = &ENTRIES[usize::from(vector)];
         entry.handler.with(LateInit::take);
@@ -108,7 +108,7 @@ pub(super) fn dispatch(vector: u8) {
 }
 
 /// Fills `view` with every interrupt source that has a handler, and every vector that has fired without a handler.
-pub fn view(view: &mut InterruptsView) {
+pub fn fill_view(view: &mut InterruptsView) {
     view.sources.clear();
     view.undelivered = apic::undelivered_ipi_count();
     for (vector, entry) in ENTRIES.iter().enumerate() {

@@ -130,7 +130,7 @@ pub extern "C" fn hold_registers(seed: u64, rounds: u64) -> u64 {
         ".endr",
         "2: dec qword ptr [rsp]",
         "jnz 2b",
-        // The loop counter is now zero, so its register is reused to accumulate the differences.
+        // The loop counter is now zero, so its stack slot is reused to accumulate the differences.
         ".irp name, r15, r14, r13, r12, r11, r10, r9, r8, rbp, rsi, rdx, rcx, rbx, rax",
         "dec rdi",
         "xor \\name, rdi",

@@ -1,7 +1,7 @@
 //! Reads the machine-check banks and the thermal sensor of the running core.
 
 use raw_cpuid::CpuId;
-use rayos_base::sensors::{Sensors, corrected_errors, thermal_margin};
+use rayos_base::sensors::{Sensors, decode_corrected_errors, decode_thermal_margin};
 use x86_64::registers::model_specific::Msr;
 
 const MACHINE_CHECK_CAPABILITIES: u32 = 0x179;
@@ -23,7 +23,7 @@ pub fn read() -> Sensors {
     let capabilities = has_banks.then(|| unsafe { Msr::new(MACHINE_CHECK_CAPABILITIES).read() });
     Sensors {
         corrected_errors: capabilities.and_then(take_errors),
-        thermal_margin: thermal.and_then(thermal_margin),
+        thermal_margin: thermal.and_then(decode_thermal_margin),
     }
 }
 
@@ -33,7 +33,7 @@ fn take_errors(capabilities: u64) -> Option<u64> {
     let errors = (0..banks).map(|bank| {
         let mut status = Msr::new(FIRST_BANK_STATUS + 4 * bank);
         // SAFETY: the capabilities say that the bank exists.
-        let errors = corrected_errors(unsafe { status.read() }, has_counters);
+        let errors = decode_corrected_errors(unsafe { status.read() }, has_counters);
         if errors > 0 {
             // SAFETY: software may write 0 to this register. Doing so frees the bank for the next error.
             unsafe { status.write(0) };

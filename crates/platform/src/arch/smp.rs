@@ -141,7 +141,7 @@ impl TrampolineParameters {
     }
 
     /// Builds the trampoline's page, which holds the code and these parameters.
-    pub fn page(&self) -> [u8; 4096] {
+    pub fn to_page(&self) -> [u8; 4096] {
         let code = trampoline();
         invariant!(
             code.len() <= PARAMETERS_OFFSET,

@@ -232,7 +232,7 @@ impl SvmVcpu {
         .concat()
     }
 
-    /// Restores the guest's registers, and no other state. Invalid values are rejected later, by VMRUN.
+    /// Restores only the guest's registers and interrupt state. Invalid values are rejected later, by VMRUN.
     pub fn restore(&mut self, saved: &[u8]) -> Option<()> {
         let (vectors, rest) = saved.split_first_chunk()?;
         let (area, words) = rest.split_at_checked(SAVE_AREA_END - SEGMENTS)?;

@@ -32,9 +32,9 @@ pub fn reset_control() {
 
 /// The vector registers of a suspended thread.
 #[repr(C, align(16))]
-pub struct SavedVectors(MaybeUninit<[u8; SAVED_BYTES]>);
+pub struct SavedVectorRegisters(MaybeUninit<[u8; SAVED_BYTES]>);
 
-impl SavedVectors {
+impl SavedVectorRegisters {
     pub const fn empty() -> Self {
         Self(MaybeUninit::uninit())
     }

@@ -7,7 +7,7 @@ pub const DEVICE_LAST: u8 = 0xef;
 pub const TIMER: u8 = 0xf0;
 pub const RESCHEDULE: u8 = 0xf1;
 pub const SPURIOUS: u8 = 0xff;
-pub const FLUSH: u8 = 0xf8;
+pub const TLB_FLUSH: u8 = 0xf8;
 
 pub const EXCEPTION_NAMES: [&str; 32] = [
     "divide error",

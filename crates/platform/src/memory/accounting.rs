@@ -6,14 +6,14 @@ use super::layout::{
     DEVICES_BASE, DIRECT_BASE, HEAP_BASE, HUGE_PAGE_BYTES, PAGE_BYTES, STACKS_BASE,
 };
 use super::owner::{Memory, with};
-use super::view::{MappingView, MemoryView, RangeView};
+use super::view::{MappingView, MemoryRangeView, MemoryView};
 use super::{MemoryRange, heap, heap_samples, image, programs};
 use crate::limits::{MMIO_RANGES_MAX, STACK_SLOTS_MAX};
 use rayos_base::fixed::Vec;
 use rayos_base::metric::Usage;
 
 /// Fills in the memory usage.
-pub fn view(view: &mut MemoryView) {
+pub fn fill_view(view: &mut MemoryView) {
     let (heap_used_bytes, heap_high_water_bytes, heap_refused) = heap::usage();
     with(|memory| {
         let frames = &memory.frames;
@@ -21,7 +21,7 @@ pub fn view(view: &mut MemoryView) {
         *view = MemoryView {
             total_bytes: frames.total_bytes(),
             reserved_bytes: reserved
-                .map(MemoryRange::bytes)
+                .map(MemoryRange::size_bytes)
                 .fold(0, u64::saturating_add),
             free_bytes: frames.free_bytes(),
             kernel_image_bytes: frames.allocated_bytes(FramePurpose::Image),
@@ -37,14 +37,14 @@ pub fn view(view: &mut MemoryView) {
             programs_bytes: frames.allocated_bytes(FramePurpose::Programs),
             compressed_bytes: frames.allocated_bytes(FramePurpose::Compressed),
             other_bytes: frames.allocated_bytes(FramePurpose::Other),
-            mmio_mapped_bytes: memory.devices.bytes(),
+            mmio_mapped_bytes: memory.devices.mapped_bytes(),
             ranges: Vec::new(),
             mappings: Vec::new(),
         };
         for range in &memory.ranges {
-            let row = RangeView {
+            let row = MemoryRangeView {
                 start: range.start,
-                bytes: range.bytes(),
+                bytes: range.size_bytes(),
                 kind: range.kind.name(),
             };
             // Cannot fail: both lists have the same capacity.
@@ -81,7 +81,12 @@ fn add_mappings(memory: &Memory, view: &mut MemoryView) {
         area("direct", DIRECT_BASE, memory.direct_bytes, HUGE_PAGE_BYTES),
         area("heap", HEAP_BASE, heap::mapped_bytes(), heap_page_bytes),
         area("stacks", STACKS_BASE, stacks_bytes, PAGE_BYTES),
-        area("devices", DEVICES_BASE, memory.devices.bytes(), PAGE_BYTES),
+        area(
+            "devices",
+            DEVICES_BASE,
+            memory.devices.mapped_bytes(),
+            PAGE_BYTES,
+        ),
     ];
     for row in areas.into_iter().chain(segments) {
         // Cannot fail: the list has room for every row.
@@ -93,7 +98,7 @@ fn add_mappings(memory: &Memory, view: &mut MemoryView) {
 pub fn visit_usages(visit: &mut dyn FnMut(&Usage)) {
     let (used, high_water, refused) = heap::usage();
     let usages = with(|memory| {
-        let slots = memory.slots.used() as u64;
+        let slots = memory.slots.used_count() as u64;
         let mapped = memory.devices.ranges().len() as u64;
         [
             Usage::of("HEAP_BYTES_MAX", (used + heap::free_bytes()) as usize)

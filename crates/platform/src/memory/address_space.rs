@@ -58,7 +58,7 @@ impl AddressSpace {
         })
     }
 
-    pub const fn root(&self) -> u64 {
+    pub const fn root_address(&self) -> u64 {
         self.root
     }
 

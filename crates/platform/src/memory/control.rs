@@ -45,7 +45,7 @@ pub const fn control() -> Result<&'static MemoryControl, &'static str> {
         numa: || owner::with(|it| it.frames.numa_view()),
         visit_pools: |visit| heap::pools().chain(compression::pools()).for_each(visit),
         visit_sites: |visit| heap::check::visit_sites(visit),
-        mark: heap::check::mark,
+        mark: heap::check::start_generation,
         inject_errors: heap::check::inject_errors,
         recording: heap::recording::location,
     })

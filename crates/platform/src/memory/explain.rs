@@ -46,7 +46,7 @@ impl core::fmt::Display for AddressKind {
 }
 
 /// Describes an address; does not wait for a lock that the faulting code may hold.
-pub fn explain(address: u64) -> AddressKind {
+pub fn classify_address(address: u64) -> AddressKind {
     MEMORY
         .try_with(|memory| {
             memory

@@ -6,7 +6,7 @@
 //! Invariant: the buddy allocator holds the free and the reserved frames, and none outside usable memory.
 
 use super::MemoryError;
-use super::allocators::buddy::Buddy;
+use super::allocators::buddy::BuddyAllocator;
 use super::control::{Fragmentation, NumaView};
 use rayos_base::limits::CORES_MAX;
 use rayos_base::numa::NumaTopology;
@@ -32,7 +32,7 @@ const HUGE_PAGE_FRAMES: usize = 512;
 /// The frame allocator. It keeps its tables in memory provided by the caller.
 #[derive(Debug)]
 pub struct FrameAllocator {
-    buddy: Buddy<'static>,
+    buddy: BuddyAllocator<'static>,
     free: u64,
     reserved: u64,
     allocated: [u64; PURPOSES],
@@ -51,13 +51,13 @@ pub struct FrameAllocator {
 impl FrameAllocator {
     /// Returns the number of words that the allocator's tables need to cover memory up to address `end`.
     pub const fn words_for(end: u64) -> usize {
-        Buddy::words_for(end.div_ceil(FRAME_BYTES) as usize)
+        BuddyAllocator::words_for(end.div_ceil(FRAME_BYTES) as usize)
     }
 
     /// Creates an allocator that has no free frames. The caller then adds the usable ranges.
     pub fn new(words: &'static mut [u64]) -> Self {
         Self {
-            buddy: Buddy::new(words),
+            buddy: BuddyAllocator::new(words),
             free: 0,
             reserved: 0,
             allocated: [0; PURPOSES],
@@ -85,7 +85,7 @@ impl FrameAllocator {
     }
 
     /// Marks the whole frames in `start..end` as free. Returns the number that were not free before.
-    pub fn add(&mut self, start: u64, end: u64) -> u64 {
+    pub fn add_range(&mut self, start: u64, end: u64) -> u64 {
         let frames = start.div_ceil(FRAME_BYTES) as usize..(end / FRAME_BYTES) as usize;
         let count = self.buddy.mark(frames, true) as u64;
         self.free += count;
@@ -93,7 +93,7 @@ impl FrameAllocator {
     }
 
     /// Removes the free frames that overlap `start..end`; returns their number.
-    pub fn remove(&mut self, start: u64, end: u64) -> u64 {
+    pub fn remove_range(&mut self, start: u64, end: u64) -> u64 {
         let frames = (start / FRAME_BYTES) as usize..end.div_ceil(FRAME_BYTES) as usize;
         let count = self.buddy.mark(frames, false) as u64;
         self.free -= count;
@@ -102,7 +102,7 @@ impl FrameAllocator {
 
     /// Allocates all free frames that overlap `start..end`.
     pub fn take_range(&mut self, start: u64, end: u64, purpose: FramePurpose) {
-        self.allocated[purpose as usize] += self.remove(start, end);
+        self.allocated[purpose as usize] += self.remove_range(start, end);
     }
 
     fn available(&self, purpose: FramePurpose) -> u64 {
@@ -230,7 +230,7 @@ impl FrameAllocator {
 
     /// Frees frames that were allocated for `purpose`.
     pub fn free(&mut self, address: u64, count: u64, purpose: FramePurpose) {
-        let freed = self.add(address, address + count * FRAME_BYTES);
+        let freed = self.add_range(address, address + count * FRAME_BYTES);
         invariant!(freed == count, "a frame at {address:#x} is freed twice");
         self.allocated[purpose as usize] -= count;
     }
@@ -251,7 +251,7 @@ impl FrameAllocator {
         Fragmentation {
             unused_bytes: unused * FRAME_BYTES,
             scattered_bytes: (unused - joined as u64) * FRAME_BYTES,
-            largest_block_bytes: self.buddy.largest_free() as u64 * FRAME_BYTES,
+            largest_block_bytes: self.buddy.largest_free_units() as u64 * FRAME_BYTES,
         }
     }
 
@@ -292,14 +292,14 @@ mod tests {
     fn frames(count: u64) -> FrameAllocator {
         let words = vec![0; FrameAllocator::words_for(count * FRAME_BYTES)];
         let mut frames = FrameAllocator::new(words.leak());
-        frames.add(0, count * FRAME_BYTES);
+        frames.add_range(0, count * FRAME_BYTES);
         frames
     }
 
     #[test]
     fn parts_of_a_frame_are_not_usable() {
         let mut frames = FrameAllocator::new(vec![0; FrameAllocator::words_for(1 << 20)].leak());
-        frames.add(100, 3 * FRAME_BYTES + 100);
+        frames.add_range(100, 3 * FRAME_BYTES + 100);
         assert_eq!(frames.free_bytes(), 2 * FRAME_BYTES);
     }
 

@@ -65,7 +65,7 @@ impl GuestMemory {
         let count = bytes.min(BYTES_MAX) / PAGE_BYTES;
         let tables = SharedMemory::allocate(ENTRIES + 8 * count).map_err(|_| NO_MEMORY)?;
         let mut pages = Vec::new();
-        if pages.try_reserve_exact(count).is_err() || !page::maybe_reserve(count + SPARE) {
+        if pages.try_reserve_exact(count).is_err() || !page::try_reserve(count + SPARE) {
             return Err(NO_MEMORY);
         }
         pages.resize(count, None);
@@ -98,7 +98,7 @@ impl GuestMemory {
         self.tables.clone()
     }
 
-    pub const fn bytes(&self) -> usize {
+    pub const fn size_bytes(&self) -> usize {
         self.pages.len() * PAGE_BYTES
     }
 
@@ -113,7 +113,7 @@ impl GuestMemory {
     pub fn contains(&self, address: u64, length: usize) -> bool {
         address
             .checked_add(length as u64)
-            .is_some_and(|end| end <= self.bytes() as u64)
+            .is_some_and(|end| end <= self.size_bytes() as u64)
     }
 
     /// Splits a range at page boundaries into (page index, offset in the page, part of the range).
@@ -251,7 +251,7 @@ impl GuestMemory {
     }
 
     /// The numbers of the pages in use; all others read as zeros.
-    pub fn used_pages(&self) -> Vec<u32> {
+    pub fn used_page_numbers(&self) -> Vec<u32> {
         (0..self.pages.len() as u32)
             .filter(|index| self.is_used(*index as usize))
             .collect()
@@ -271,7 +271,7 @@ impl GuestMemory {
 
     /// Creates a copy-on-write clone of the memory.
     pub fn fork(&mut self) -> Result<Self, &'static str> {
-        let mut copy = Self::new(self.bytes())?;
+        let mut copy = Self::new(self.size_bytes())?;
         self.write_protect();
         copy.pages.clone_from(&self.pages);
         copy.stored.clone_from(&self.stored);
@@ -298,7 +298,7 @@ impl GuestMemory {
 
     /// Gives up the reservation of `count` unused pages, so that the host can use that memory. A later call with a
     /// lower `count` tries to reserve the pages again. If that fails, each page is reserved when it is first used.
-    pub fn set_ballooned(&mut self, count: usize) {
+    pub fn set_ballooned_pages(&mut self, count: usize) {
         self.reserve(
             self.pages
                 .len()
@@ -310,7 +310,7 @@ impl GuestMemory {
     fn reserve(&mut self, count: usize) -> Option<()> {
         if count < self.reserved {
             page::unreserve(self.reserved - count);
-        } else if count > self.reserved && !page::maybe_reserve(count - self.reserved) {
+        } else if count > self.reserved && !page::try_reserve(count - self.reserved) {
             return None;
         }
         self.reserved = count;
@@ -399,7 +399,7 @@ impl GuestMemory {
         let mut laps = 0;
         // A clone starts with a reservation for every page.
         while self.reserved + self.compressed <= self.pages.len() {
-            if page::source::maybe_reserve_for_restore() {
+            if page::source::try_reserve_for_restore() {
                 self.reserved += 1;
                 break;
             }
@@ -482,7 +482,7 @@ mod tests {
         assert_eq!(memory.store_u16(4095, 1), None);
         memory.write(4095, b"ab").unwrap();
         memory.discard([1, 1, 99].into_iter());
-        memory.set_ballooned(3);
+        memory.set_ballooned_pages(3);
         assert_eq!(
             (memory.read_array(4095), memory.reserved_bytes()),
             (Some(*b"a\0"), 4096)
@@ -526,7 +526,7 @@ mod tests {
         assert_eq!(compress(&mut first, 0), 2);
         assert_eq!(
             (
-                first.used_pages(),
+                first.used_page_numbers(),
                 first.write_protect(),
                 first.write_protect()
             ),

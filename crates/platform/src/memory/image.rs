@@ -34,7 +34,7 @@ pub fn symbols() -> &'static [u8] {
 }
 
 /// Returns the loaded part of each read-only segment, in address order.
-pub fn code() -> [&'static [u8]; 2] {
+pub fn read_only_segments() -> [&'static [u8]; 2] {
     // SAFETY: each pair delimits the loaded part of a segment that is never written.
     unsafe {
         [

@@ -120,7 +120,7 @@ impl Drop for Lease {
 }
 
 /// Allocates a stack in its own area, with a guard below.
-pub fn stack(bytes: usize) -> Result<Box<dyn AsMut<[u8]> + Send>, MemoryError> {
+pub fn allocate_stack(bytes: usize) -> Result<Box<dyn AsMut<[u8]> + Send>, MemoryError> {
     let bytes = bytes as u64;
     let lease = Lease::new(&STACKS, bytes, bytes, STACK_GUARD_BYTES, false)?;
     Ok(Box::new(lease))

@@ -51,18 +51,18 @@ pub mod stacks;
 #[cfg(target_os = "none")]
 mod take_over;
 #[cfg(target_os = "none")]
-pub use accounting::{view, visit_usages};
+pub use accounting::{fill_view, visit_usages};
 #[cfg(target_os = "none")]
-pub use explain::{AddressKind, explain};
+pub use explain::{AddressKind, classify_address};
 #[cfg(target_os = "none")]
 pub use owner::{
-    DeviceByte, TrampolinePage, allocate_stack, free_bytes, map_device, map_framebuffer,
+    ByteRegister, TrampolinePage, allocate_stack, free_bytes, map_device, map_framebuffer,
     rename_stack, root_page_table, set_topology,
 };
 #[cfg(target_os = "none")]
 pub use registers::DeviceRegisters;
 #[cfg(target_os = "none")]
-pub use take_over::{init, reclaim_loader};
+pub use take_over::{init, reclaim_loader_memory};
 
 #[cfg(not(target_os = "none"))]
 pub use backing::host::{free_bytes, read_as_device, write_as_device};
@@ -91,7 +91,7 @@ pub struct MemoryRange {
 }
 
 impl MemoryRange {
-    pub const fn bytes(&self) -> u64 {
+    pub const fn size_bytes(&self) -> u64 {
         self.end.saturating_sub(self.start)
     }
 

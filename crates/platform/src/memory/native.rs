@@ -16,7 +16,7 @@ use wasmtime::{Config, Engine, Error, Module};
 const WASM_STACK_DIVISOR: usize = 2;
 
 /// Creates an engine for programs whose stack size is `stack_bytes`. The settings match those of `crates/compiler`.
-pub fn engine(stack_bytes: usize) -> Result<Engine, Error> {
+pub fn new_engine(stack_bytes: usize) -> Result<Engine, Error> {
     let mut config = Config::new();
     config
         .memory_init_cow(false)

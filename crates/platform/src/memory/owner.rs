@@ -67,7 +67,7 @@ pub fn allocate_stack(owner: &str, bytes: u64) -> Result<Stack, MemoryError> {
     );
     try_with(|memory| {
         let Memory { frames, space, .. } = memory;
-        let stack = memory.slots.take(owner, bytes);
+        let stack = memory.slots.allocate(owner, bytes);
         let stack = stack.ok_or(MemoryError::TableFull("stacks"))?;
         for page in (stack.bottom()..stack.top()).step_by(PAGE_BYTES as usize) {
             let frame = frames.allocate(FramePurpose::Stacks)?;
@@ -80,7 +80,7 @@ pub fn allocate_stack(owner: &str, bytes: u64) -> Result<Stack, MemoryError> {
 
 /// Sets the owner of a reused stack.
 pub fn rename_stack(stack: Stack, owner: &str) {
-    with(|memory| memory.slots.rename(stack, owner));
+    with(|memory| memory.slots.set_owner(stack, owner));
 }
 
 /// Maps device registers.
@@ -100,11 +100,11 @@ fn map_range(
 }
 
 /// A single one-byte device register.
-pub struct DeviceByte {
+pub struct ByteRegister {
     address: u64,
 }
 
-impl DeviceByte {
+impl ByteRegister {
     pub fn map(physical: u64, name: &'static str) -> Result<Self, MemoryError> {
         map_device(physical, 1, name).map(|address| Self { address })
     }
@@ -148,7 +148,7 @@ pub fn free_bytes() -> u64 {
 
 /// Returns the address of the root page table, which is needed to start the secondary cores.
 pub fn root_page_table() -> u64 {
-    with(|memory| memory.space.root()).unwrap_or(0)
+    with(|memory| memory.space.root_address()).unwrap_or(0)
 }
 
 /// A page below 1 MiB from which secondary cores boot. They start with paging off, so the page is identity-mapped until
@@ -185,7 +185,7 @@ impl TrampolinePage {
         })
     }
 
-    pub const fn physical(&self) -> u64 {
+    pub const fn physical_address(&self) -> u64 {
         self.physical
     }
 }

@@ -54,7 +54,7 @@ pub(super) fn set_compressing(is_on: bool) {
     IS_COMPRESSING.store(is_on, SeqCst);
 }
 
-pub fn is_compressing() -> bool {
+pub fn is_compression_enabled() -> bool {
     IS_COMPRESSING.load(SeqCst)
 }
 

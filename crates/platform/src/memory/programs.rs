@@ -108,7 +108,8 @@ fn map(
         return Err(MemoryError::NotMapped(start));
     }
     for page in (start..start + bytes).step_by(PAGE_BYTES as usize) {
-        if paging::is_compressing() && !paging::try_reclaim(paging::GROWTH_WATERMARK_BYTES) {
+        if paging::is_compression_enabled() && !paging::try_reclaim(paging::GROWTH_WATERMARK_BYTES)
+        {
             return Err(MemoryError::NoFrames {
                 wanted_bytes: bytes,
             });

@@ -173,7 +173,7 @@ impl MmioMappings {
         &self.ranges
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub fn mapped_bytes(&self) -> u64 {
         self.ranges.iter().map(|range| range.bytes).sum()
     }
 }

@@ -57,7 +57,7 @@ impl SharedMemory {
         })
     }
 
-    pub const fn bytes(&self) -> usize {
+    pub const fn size_bytes(&self) -> usize {
         self.bytes
     }
 
@@ -75,13 +75,13 @@ impl SharedMemory {
 
     /// Reads a ring index. Later reads see everything that the device wrote before it wrote the index.
     #[inline]
-    pub fn acquire_u16(&self, offset: usize) -> u16 {
+    pub fn read_u16_acquire(&self, offset: usize) -> u16 {
         u16::from_le(self.u16(offset).load(Acquire))
     }
 
     /// Writes a ring index. A device that sees the new index also sees all earlier writes.
     #[inline]
-    pub fn release_u16(&self, offset: usize, value: u16) {
+    pub fn write_u16_release(&self, offset: usize, value: u16) {
         self.u16(offset).store(value.to_le(), Release);
     }
 
@@ -114,8 +114,8 @@ mod tests {
         let clone = memory.clone();
         memory.write_u32(4, 0x1122_3344);
         assert_eq!((clone.read_u8(4), clone.read_u16(6)), (0x44, 0x1122));
-        clone.release_u16(8, 7);
-        assert_eq!(memory.acquire_u16(8), 7);
+        clone.write_u16_release(8, 7);
+        assert_eq!(memory.read_u16_acquire(8), 7);
         clone.fill_with_zeroes();
         assert_eq!(memory.read_u64(0), 0);
     }
@@ -124,7 +124,7 @@ mod tests {
     #[should_panic(expected = "no word at")]
     fn an_out_of_bounds_word_panics() {
         let memory = SharedMemory::allocate(64).unwrap();
-        memory.read_u32(memory.bytes() - 2);
+        memory.read_u32(memory.size_bytes() - 2);
     }
 
     #[test]

@@ -32,7 +32,7 @@ impl Stack {
         self.top() - self.bytes
     }
 
-    pub const fn bytes(&self) -> u64 {
+    pub const fn size_bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -79,17 +79,17 @@ impl StackSlots {
         Self { owners: Vec::new() }
     }
 
-    pub fn take(&mut self, owner: &str, bytes: u64) -> Option<Stack> {
+    pub fn allocate(&mut self, owner: &str, bytes: u64) -> Option<Stack> {
         let owner = StackOwner::truncated(owner);
         self.owners.push((owner, bytes)).ok()?;
-        Some(Stack::new(self.used() - 1, bytes))
+        Some(Stack::new(self.used_count() - 1, bytes))
     }
 
-    pub fn rename(&mut self, stack: Stack, owner: &str) {
+    pub fn set_owner(&mut self, stack: Stack, owner: &str) {
         self.owners[stack.slot].0 = StackOwner::truncated(owner);
     }
 
-    pub fn used(&self) -> usize {
+    pub fn used_count(&self) -> usize {
         self.owners.len()
     }
 

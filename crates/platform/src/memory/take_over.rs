@@ -16,7 +16,7 @@ const LOW_MEMORY_END: u64 = 1 << 20;
 /// Sets up page tables and heap.
 ///
 /// Starts on the boot loader's tables and stack; that stack stays usable until
-/// `reclaim_loader`.
+/// `reclaim_loader_memory`.
 pub fn init(ranges: &[MemoryRange], settings: &MemorySettings) -> Result<(), MemoryError> {
     let mut frames = start_frames(ranges)?;
     let mut space = AddressSpace::new(&mut frames)?;
@@ -52,7 +52,7 @@ pub fn init(ranges: &[MemoryRange], settings: &MemorySettings) -> Result<(), Mem
     let total_bytes = ranges
         .iter()
         .filter(|it| it.is_usable_ram())
-        .map(MemoryRange::bytes)
+        .map(MemoryRange::size_bytes)
         .sum();
     heap::start(total_bytes, settings)
 }
@@ -90,7 +90,7 @@ fn start_frames(ranges: &[MemoryRange]) -> Result<FrameAllocator, MemoryError> {
     let words = unsafe { core::slice::from_raw_parts_mut(to_direct(bitmap.0) as *mut u64, count) };
     let mut frames = FrameAllocator::new(words);
     for range in usable() {
-        frames.add(range.start, range.end);
+        frames.add_range(range.start, range.end);
     }
     // A memory map may contradict itself; ranges that are also listed as reserved are not used.
     let overlaps_usable = |reserved: &&MemoryRange| {
@@ -98,7 +98,7 @@ fn start_frames(ranges: &[MemoryRange]) -> Result<FrameAllocator, MemoryError> {
             && usable().any(|range| range.start < reserved.end && reserved.start < range.end)
     };
     for range in ranges.iter().filter(overlaps_usable) {
-        frames.remove(range.start, range.end);
+        frames.remove_range(range.start, range.end);
     }
     frames.take_range(0, LOW_MEMORY_END, FramePurpose::Other);
     frames.take_range(bitmap.0, bitmap.0 + bytes, FramePurpose::Other);
@@ -154,7 +154,7 @@ fn map_running_stack(
 }
 
 /// Frees the boot loader's memory, which must not be accessed afterwards.
-pub fn reclaim_loader() {
+pub fn reclaim_loader_memory() {
     with(|memory| {
         for range in memory
             .ranges
@@ -163,7 +163,7 @@ pub fn reclaim_loader() {
         {
             memory
                 .frames
-                .add(range.start.max(LOW_MEMORY_END), range.end);
+                .add_range(range.start.max(LOW_MEMORY_END), range.end);
         }
         // The kernel image may lie in boot loader memory, so mark its frames as allocated.
         for segment in image::segments() {

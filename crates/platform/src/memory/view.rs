@@ -31,12 +31,12 @@ pub struct MemoryView {
     pub other_bytes: u64,
     /// The size of the mapped device registers. They are not RAM, so `total_bytes` excludes them.
     pub mmio_mapped_bytes: u64,
-    pub ranges: Vec<RangeView, MEMORY_RANGES_MAX>,
+    pub ranges: Vec<MemoryRangeView, MEMORY_RANGES_MAX>,
     pub mappings: Vec<MappingView, 32>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RangeView {
+pub struct MemoryRangeView {
     pub start: u64,
     pub bytes: u64,
     /// The kind of range, such as `usable`, `reserved`, `acpi` or `kernel`.

@@ -100,7 +100,7 @@ fn every_table_is_full_at_its_limit_counts_it_and_takes_more_after_a_removal() {
         )),
         PolicyTable::Labels => PolicyChange::SetLabel {
             object: object(&format!("file:f{number}")),
-            label: Label::of_class(ObjectClass::File),
+            label: Label::default_for(ObjectClass::File),
         },
         PolicyTable::Transitions => PolicyChange::AddTransition {
             from: Name::truncated("tenant-1"),

@@ -111,7 +111,7 @@ fn decisions_are_counted_by_effect_stage_and_rule() {
         policy.record_decision(&decision);
     }
     let counts = *policy.counts();
-    assert_eq!(counts.checks(), 4);
+    assert_eq!(counts.check_count(), 4);
     assert_eq!(counts.by_effect, [2, 2, 0]);
     assert_eq!(counts.denied_by_stage, [1, 1, 0]);
     let hits = policy.rules().iter().map(|entry| entry.hits);

@@ -16,13 +16,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) type PoolKey = (u32, BackendId);
 
 #[derive(Default)]
-pub struct IdlePool {
+pub struct IdleConnectionPool {
     connections: Vec<(PoolKey, StreamId, Instant)>,
     /// An optional tighter limit on the pool's size. It leaves connections available when traffic is expected to grow.
     pub limit: Option<usize>,
 }
 
-impl IdlePool {
+impl IdleConnectionPool {
     pub(crate) fn put(
         &mut self,
         now: Instant,
@@ -102,14 +102,14 @@ mod tests {
 
     #[test]
     fn connections_beyond_what_the_reserve_leaves_are_closed() {
-        let (mut idle, mut streams) = (IdlePool::default(), MemoryStreams::default());
+        let (mut idle, mut streams) = (IdleConnectionPool::default(), MemoryStreams::default());
         for _ in 0..5 {
             let stream = streams.dial(80);
             idle.put(Instant::ZERO, (0, BackendId(0)), stream, &mut streams);
         }
-        let before = streams.in_use();
+        let before = streams.open_end_count();
         idle.limit = Some(2);
         idle.sweep(Instant::ZERO, &mut streams);
-        assert_eq!((idle.len(), before - streams.in_use()), (2, 3));
+        assert_eq!((idle.len(), before - streams.open_end_count()), (2, 3));
     }
 }

@@ -60,7 +60,7 @@ impl<'a> MeshRequest<'a> {
             Ok(None) | Err(ParseError::TooManyHeaders) => return Err(TOO_LONG),
             Err(_) => return Err(MALFORMED),
         };
-        let body = head.request_body().map_err(|_| BAD_LENGTH)?;
+        let body = head.request_framing().map_err(|_| BAD_LENGTH)?;
         let mut headers = Headers::new();
         headers
             .extend_from_slice(head.headers)
@@ -148,7 +148,7 @@ impl<'a> MeshRequest<'a> {
     }
 
     /// Writes the request head to send to the back end, adding the client's address.
-    pub fn write(&self, client: IpAddr, out: &mut Vec<u8>) {
+    pub fn write_head(&self, client: IpAddr, out: &mut Vec<u8>) {
         let version = if self.is_version_1_1 { "1.1" } else { "1.0" };
         for part in [self.method, " ", self.target, " HTTP/", version, "\r\n"] {
             out.extend_from_slice(part.as_bytes());
@@ -209,7 +209,9 @@ impl<'a> MeshResponse<'a> {
             Ok(None) | Err(ParseError::TooManyHeaders) => return Err(ResponseError::TooLong),
             Err(_) => return Err(MALFORMED),
         };
-        let body = head.response_body(status, is_head).map_err(|_| MALFORMED)?;
+        let body = head
+            .response_framing(status, is_head)
+            .map_err(|_| MALFORMED)?;
         let mut headers = Headers::new();
         headers
             .extend_from_slice(head.headers)
@@ -226,7 +228,7 @@ impl<'a> MeshResponse<'a> {
     }
 
     /// Writes the response head to send to the client.
-    pub fn write(&self, connection: &str, out: &mut Vec<u8>) {
+    pub fn write_head(&self, connection: &str, out: &mut Vec<u8>) {
         let (status, reason) = (self.status, self.reason);
         out.extend_from_slice(alloc::format!("HTTP/1.1 {status} {reason}\r\n").as_bytes());
         write_headers(&self.headers, status == 101, out);
@@ -300,7 +302,7 @@ mod tests {
         let request = MeshRequest::parse(head.as_bytes()).expect("it is valid");
         let mut out = Vec::new();
         let client = "10.0.0.9".parse().expect("an address");
-        request.expect("it is whole").write(client, &mut out);
+        request.expect("it is whole").write_head(client, &mut out);
         String::from_utf8(out).expect("it is text")
     }
 

@@ -130,14 +130,14 @@ impl Delivery {
             .get(copy.service)
             .filter(|_| copy.bytes.is_some())?;
         let backend = service.group.choose(cx.now, copy.key, &[])?;
-        let address = service.group.get(backend)?.address;
+        let address = service.group.backend_mut(backend)?.address;
         let rules = &service.group.policy;
         let idle = cx
             .idle
             .take((copy.service, backend), &rules.tls_mode, streams);
         let connect = || rules.connect(address, None, streams);
         let Ok(server) = idle.map_or_else(connect, Ok) else {
-            service.group.get(backend)?.on_connection_closed();
+            service.group.backend_mut(backend)?.on_connection_closed();
             return None;
         };
         Some(Self {
@@ -205,7 +205,7 @@ impl Delivery {
         let Some(service) = cx.registry.get(self.copy.service) else {
             return;
         };
-        let Some(backend) = service.group.get(self.backend) else {
+        let Some(backend) = service.group.backend_mut(self.backend) else {
             return;
         };
         backend.on_connection_closed();

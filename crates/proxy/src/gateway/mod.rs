@@ -14,7 +14,7 @@ mod session;
 mod tests;
 pub mod workload;
 
-use self::idle::IdlePool;
+use self::idle::IdleConnectionPool;
 use self::mirror::Mirrors;
 use self::registry::MeshRegistry;
 use self::session::{GatewayContext, Session};
@@ -55,7 +55,7 @@ pub struct Gateway {
     heads: HeadBudget,
     mirrors: Mirrors,
     sessions: ProxySessions<Session>,
-    pub idle: IdlePool,
+    pub idle: IdleConnectionPool,
     pub http2: Http2,
 }
 
@@ -66,15 +66,15 @@ impl Gateway {
             heads: HeadBudget::new(heap_bytes),
             mirrors: Mirrors::default(),
             sessions: ProxySessions::default(),
-            idle: IdlePool::default(),
+            idle: IdleConnectionPool::default(),
             http2: Http2::new(heap_bytes),
         }
     }
 
     pub fn step(&mut self, now: Instant, streams: &mut dyn Streams) {
-        let streams = &mut self.http2.over(now, streams);
+        let streams = &mut self.http2.layer_over(now, streams);
         for service in &mut self.registry.services {
-            service.group.poll_checks(now, streams);
+            service.group.poll_health_checks(now, streams);
         }
         self.registry.remove_drained();
         for _ in 0..ACCEPTS_PER_STEP {
@@ -140,6 +140,6 @@ impl Gateway {
         ] {
             visit(&Usage::of(name, limit).used(used as u64));
         }
-        visit(&self.http2.usage());
+        visit(&self.http2.memory_usage());
     }
 }

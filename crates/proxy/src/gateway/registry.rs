@@ -55,7 +55,7 @@ pub const ROUTE_OPTIONS: &[OptionSpec<MeshRoute>] = choices! { route, word;
             .parse()
             .ok()
             .filter(|weight| (1..=100).contains(weight));
-        settings::name(name)?;
+        settings::parse_name(name)?;
         route.to.push((name.into(), weight?));
     };
 };
@@ -207,8 +207,12 @@ impl MeshRegistry {
         if let Err(index) = index {
             self.last_id += 1;
             let seed = self.prng.next_u64();
-            let service =
-                MeshService::new(self.last_id, settings::name(name)?, settings.clone(), seed);
+            let service = MeshService::new(
+                self.last_id,
+                settings::parse_name(name)?,
+                settings.clone(),
+                seed,
+            );
             self.services.insert(index, service);
         }
         let service = self.services.get_mut(index.unwrap_or_else(|index| index))?;
@@ -231,7 +235,7 @@ impl MeshRegistry {
     }
 
     pub(crate) fn backend(&mut self, service: u32, id: BackendId) -> Option<&mut Backend> {
-        self.get(service)?.group.get(id)
+        self.get(service)?.group.backend_mut(id)
     }
 
     /// Returns the index of the service that a request is routed to.
@@ -275,7 +279,7 @@ impl MeshRegistry {
             return Err(LIMITED);
         }
         let mut head = Vec::with_capacity(request.length + 64);
-        request.write(client, &mut head);
+        request.write_head(client, &mut head);
         let hashed = &service.settings.hash_header;
         let hashed = match hashed.strip_prefix("cookie:") {
             Some(name) => request.cookie(name),
@@ -341,7 +345,7 @@ pub struct TrafficSplit {
 impl TrafficSplit {
     pub fn parse(arguments: &[&str]) -> Option<Self> {
         Some(Self {
-            to: settings::name(arguments.first()?)?,
+            to: settings::parse_name(arguments.first()?)?,
             percent: settings::parse_count(arguments.get(1)?)?,
         })
     }

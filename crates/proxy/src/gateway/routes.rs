@@ -18,7 +18,7 @@ use rayos_base::time::Instant;
 use rayos_http::{Host, Url, percent_decode};
 
 /// The DNS suffix of service names.
-pub const DOMAIN: &str = ".mesh";
+pub const MESH_DOMAIN_SUFFIX: &str = ".mesh";
 
 /// The parts of a request that routes match on.
 pub struct RouteQuery<'a> {
@@ -45,8 +45,8 @@ impl<'a> RouteQuery<'a> {
     /// The host without the mesh's DNS suffix.
     pub(crate) fn service_name(&self) -> &'a str {
         let name = self.host.strip_suffix('.').unwrap_or(self.host);
-        let end = name.len().saturating_sub(DOMAIN.len());
-        let is_ours = |domain: &str| domain.eq_ignore_ascii_case(DOMAIN);
+        let end = name.len().saturating_sub(MESH_DOMAIN_SUFFIX.len());
+        let is_ours = |domain: &str| domain.eq_ignore_ascii_case(MESH_DOMAIN_SUFFIX);
         let service = name
             .get(..end)
             .filter(|_| name.get(end..).is_some_and(is_ours));

@@ -4,7 +4,7 @@
 //! reached the client.
 
 use super::MESH_PORT;
-use super::idle::IdlePool;
+use super::idle::IdleConnectionPool;
 use super::message::{
     LONG_RESPONSE, MeshRejection, MeshRequest, MeshResponse, ResponseError, read_head,
 };
@@ -69,7 +69,7 @@ pub(crate) struct Session {
 pub(crate) struct GatewayContext<'a> {
     pub now: Instant,
     pub registry: &'a mut MeshRegistry,
-    pub idle: &'a mut IdlePool,
+    pub idle: &'a mut IdleConnectionPool,
 }
 
 impl sessions::Session for Session {
@@ -194,7 +194,7 @@ impl Session {
                 let host = request
                     .header("host")
                     .and_then(|it| str::from_utf8(it).ok());
-                pending.alt_svc = host.map(AltSvc::of);
+                pending.alt_svc = host.map(AltSvc::from_host);
             }
             Ok(Some((request.length, pending)))
         });
@@ -238,7 +238,7 @@ impl Session {
             self.reject(NO_INSTANCE);
             return None;
         };
-        let address = service.group.get(backend)?.address;
+        let address = service.group.backend_mut(backend)?.address;
         let rules = &service.group.policy;
         let idle = cx
             .idle
@@ -262,7 +262,7 @@ impl Session {
             }
             Err(ConnectError::Full) => {
                 service.counters.errors += 1;
-                service.group.get(backend)?.on_connection_closed();
+                service.group.backend_mut(backend)?.on_connection_closed();
                 self.reject(MeshRejection(
                     StatusCode::UNAVAILABLE,
                     "this node has no connection left",
@@ -290,7 +290,11 @@ impl Session {
                 .unwrap_or("connection closed"),
             StreamState::Open | StreamState::Ended => {
                 let service = self.service(cx.registry)?;
-                service.group.get(upstream.backend)?.counters.connections += 1;
+                service
+                    .group
+                    .backend_mut(upstream.backend)?
+                    .counters
+                    .connections += 1;
                 self.stage = GatewayStage::Requesting(upstream);
                 return None;
             }
@@ -347,8 +351,8 @@ impl Session {
                 _ => pending.connection_header(&response.body),
             };
             match pending.alt_svc {
-                Some(it) => response.write(&[connection, &it.header_line()].concat(), out),
-                None => response.write(connection, out),
+                Some(it) => response.write_head(&[connection, &it.header_line()].concat(), out),
+                None => response.write_head(connection, out),
             }
             let found = UpstreamResponse {
                 status: response.status,
@@ -362,7 +366,11 @@ impl Session {
         let service = self.service(cx.registry)?;
         let deadline = since + service.settings.timeout;
         // Consult only the health checks, not the breaker: other requests' failures do not mean that this one fails.
-        let is_dead = !service.group.get(upstream.backend)?.health.is_healthy;
+        let is_dead = !service
+            .group
+            .backend_mut(upstream.backend)?
+            .health
+            .is_healthy;
         let is_over = has_peer_finished(server, streams);
         let problem = match read {
             Ok(Some(response)) => {
@@ -396,7 +404,7 @@ impl Session {
                 drop_server(upstream, streams);
                 service.counters.errors += 1;
                 let group = &mut service.group;
-                group.get(upstream.backend)?.on_connection_closed();
+                group.backend_mut(upstream.backend)?.on_connection_closed();
                 group.on_failure(now, upstream.backend, "no answer in time");
                 self.reject(MeshRejection(
                     StatusCode::GATEWAY_TIMEOUT,
@@ -465,7 +473,7 @@ impl Session {
 
     fn on_upstream_closed(&self, upstream: Upstream, cx: &mut GatewayContext<'_>) {
         let service = self.service(cx.registry);
-        if let Some(backend) = service.and_then(|it| it.group.get(upstream.backend)) {
+        if let Some(backend) = service.and_then(|it| it.group.backend_mut(upstream.backend)) {
             backend.on_connection_closed();
         }
     }
@@ -518,7 +526,7 @@ impl Session {
             return self.retry(upstream.backend, "it answers with 502, 503 or 504", cx);
         }
         if let Some(service) = self.service(cx.registry) {
-            if let Some(backend) = service.group.get(upstream.backend) {
+            if let Some(backend) = service.group.backend_mut(upstream.backend) {
                 backend.counters.server_errors += u64::from(response.status >= 500);
                 service.counters.errors += u64::from(response.status >= 500);
                 backend.on_response(now, latency);
@@ -590,7 +598,7 @@ impl Session {
         let deadline = self.active_at + timeout.map_or(STALL_TIMEOUT, |it| it.max(STALL_TIMEOUT));
         if is_over
             && let Some(service) = cx.registry.get(pending.service)
-            && let Some(backend) = service.group.get(upstream.backend)
+            && let Some(backend) = service.group.backend_mut(upstream.backend)
         {
             backend.counters.broken += 1;
             service.counters.errors += 1;

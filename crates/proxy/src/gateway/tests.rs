@@ -54,7 +54,7 @@ impl Rig {
     }
 
     fn read(&mut self, stream: StreamId) -> String {
-        String::from_utf8(self.streams.take(stream)).expect("it is text")
+        String::from_utf8(self.streams.take_received(stream)).expect("it is text")
     }
 
     /// Returns the instance's end of a connection that has a pending request.
@@ -182,7 +182,7 @@ fn application_errors_reach_the_client_and_do_not_disable_the_service() {
                 let known = &mut servers[usize::from(port)];
                 *known = rig.streams.accept(port).or(*known);
                 if let Some(server) = *known
-                    && !rig.streams.take(server).is_empty()
+                    && !rig.streams.take_received(server).is_empty()
                 {
                     rig.write(server, BUSY);
                 }

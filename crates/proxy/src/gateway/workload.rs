@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
 
-pub fn registry() -> MeshRegistry {
+pub fn full_registry() -> MeshRegistry {
     let mut fields: Vec<(String, String)> = Vec::new();
     for number in 0..INSTANCES_MAX {
         let service = number % SERVICES_MAX;
@@ -27,7 +27,7 @@ pub fn registry() -> MeshRegistry {
 }
 
 /// Resolves route, service and instance for one request. Returns whether all were found.
-pub fn look_up(registry: &mut MeshRegistry, now: Instant, client: u64) -> bool {
+pub fn resolve_request(registry: &mut MeshRegistry, now: Instant, client: u64) -> bool {
     let query = RouteQuery::new("shop.example", "/api/service-x/orders?page=2", &|_| None);
     let index = registry.route_request(&query);
     let service = index.and_then(|index| registry.services.get_mut(index));
@@ -35,7 +35,7 @@ pub fn look_up(registry: &mut MeshRegistry, now: Instant, client: u64) -> bool {
         return false;
     };
     let chosen = group.choose(now, client, &[]);
-    let backend = chosen.and_then(|id| group.get(id));
+    let backend = chosen.and_then(|id| group.backend_mut(id));
     backend
         .map(|backend| backend.on_connection_closed())
         .is_some()
@@ -47,13 +47,13 @@ mod tests {
 
     #[test]
     fn a_full_mesh_finds_an_instance_by_its_last_route() {
-        let mut registry = registry();
+        let mut registry = full_registry();
         assert_eq!(registry.services.len(), SERVICES_MAX);
         assert_eq!(registry.routes.len(), ROUTES_MAX);
         assert_eq!(
             registry.routes.last().map(|route| &*route.name),
             Some("last")
         );
-        assert!(look_up(&mut registry, Instant::ZERO, 1));
+        assert!(resolve_request(&mut registry, Instant::ZERO, 1));
     }
 }

@@ -78,7 +78,12 @@ fn a_node_that_lost_its_disk_rejoins_as_a_learner() {
     assert!(during.is_voter(member(2)));
     let after = during.leave_joint();
     assert!(!after.is_voter(member(2)) && !after.is_voter(empty));
-    assert!(after.configs().iter().any(|config| config.member == empty));
+    assert!(
+        after
+            .member_configs()
+            .iter()
+            .any(|config| config.member == empty)
+    );
 }
 
 #[test]
@@ -165,7 +170,7 @@ fn recovers_after_truncation_at_any_unneeded_record() {
         let mut log = log.clone();
         log.checkpoint(Lsn(first));
         let mut raft = start(&log).unwrap();
-        assert_eq!(raft.me(), member(1));
+        assert_eq!(raft.local_member(), member(1));
         run(&mut raft, &mut log);
         let mut state = std::vec::Vec::new();
         apply(&mut raft, &mut state);

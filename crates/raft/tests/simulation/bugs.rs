@@ -98,8 +98,9 @@ impl Bug {
         };
         match (self, &mut message.body) {
             (Self::VotesCountTwice, RaftMessageBody::VoteGranted(_)) => {
-                let mut others = raft.members().voters();
-                if let Some(other) = others.find(|it| it.node != from && *it != raft.me()) {
+                let mut others = raft.membership().voters();
+                if let Some(other) = others.find(|it| it.node != from && *it != raft.local_member())
+                {
                     message.from = other.identity;
                     received.push((other.node, message.to_bytes()));
                 }
@@ -119,12 +120,12 @@ impl Bug {
 /// The highest index stored on a majority, regardless of term.
 fn majority_index(raft: &Raft) -> u64 {
     let view = raft.status();
-    if view.role != RaftRole::Leader || raft.members().is_joint() {
+    if view.role != RaftRole::Leader || raft.membership().is_joint() {
         return 0;
     }
     let peers = raft.peers().map(|peer| (peer.member, peer.matched));
     let all = peers.chain([(view.me, view.stored)]);
-    let voters = all.filter(|it| raft.members().is_voter(it.0));
+    let voters = all.filter(|it| raft.membership().is_voter(it.0));
     let mut matched: Vec<_> = voters.map(|it| it.1).collect();
     matched.sort_unstable();
     matched

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 #[derive(Default)]
-pub struct Checks {
+pub struct SafetyChecker {
     leaders: BTreeMap<Term, Member>,
     /// For each entry ever stored, a hash of the log up to and including it.
     chains: HashMap<Position, u64>,
@@ -27,7 +27,7 @@ pub fn extend_chain(before: u64, term: Term, content: &EntryPayload) -> u64 {
     hasher.finish()
 }
 
-impl Checks {
+impl SafetyChecker {
     /// Election safety: at most one leader per term.
     pub fn on_leader(&mut self, term: Term, member: Member) -> Result<bool, String> {
         match self.leaders.insert(term, member) {
@@ -47,7 +47,7 @@ impl Checks {
         }
     }
 
-    pub fn chain(&self, position: Position) -> Option<u64> {
+    pub fn chain_hash_at(&self, position: Position) -> Option<u64> {
         self.chains.get(&position).copied()
     }
 

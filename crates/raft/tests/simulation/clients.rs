@@ -1,14 +1,16 @@
 //! Clients that read and write registers and record the history.
 
 use rayos_base::prng::Prng;
-use rayos_testkit::history::{Action, Answer, OPERATIONS_MAX, Operation, is_linearizable};
+use rayos_testkit::history::{
+    OPERATIONS_MAX, Operation, RegisterAction, RegisterResult, is_linearizable,
+};
 
 /// A request's index in the history.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Request(pub u32);
+pub struct RequestId(pub u32);
 
 /// The answer to a request, or `None` if the request has not taken effect and never will.
-pub type RequestOutcome = Option<Answer>;
+pub type RequestOutcome = Option<RegisterResult>;
 
 #[derive(Default)]
 pub struct Clients {
@@ -25,8 +27,8 @@ pub struct Clients {
 const LIVE_REGISTERS: usize = 3;
 
 impl Clients {
-    pub fn call(&mut self, at: u64, prng: &mut Prng) -> Request {
-        let request = Request(self.requests.len() as u32);
+    pub fn start_request(&mut self, at: u64, prng: &mut Prng) -> RequestId {
+        let request = RequestId(self.requests.len() as u32);
         if self.live.len() < LIVE_REGISTERS {
             self.live.push(self.registers.len());
             self.registers.push(Vec::new());
@@ -35,9 +37,9 @@ impl Clients {
         let register = self.live[index];
         let value = u64::from(request.0) + 1;
         let action = match prng.below(8) {
-            0..4 => Action::Read,
-            4..7 => Action::Write(value),
-            _ => Action::Swap {
+            0..4 => RegisterAction::Read,
+            4..7 => RegisterAction::Write(value),
+            _ => RegisterAction::Swap {
                 old: self.recent_value(register),
                 new: value,
             },
@@ -60,7 +62,7 @@ impl Clients {
         let requests = self.registers[register].iter().rev();
         let mut written = requests.filter_map(|request| match self.requests[*request as usize].1 {
             Some(Operation {
-                action: Action::Write(value),
+                action: RegisterAction::Write(value),
                 returned: Some(_),
                 ..
             }) => Some(value),
@@ -69,12 +71,12 @@ impl Clients {
         written.next().unwrap_or(0)
     }
 
-    pub fn action(&self, request: Request) -> Option<(usize, Action)> {
+    pub fn action(&self, request: RequestId) -> Option<(usize, RegisterAction)> {
         let (register, operation) = &self.requests[request.0 as usize];
         Some((*register, operation.as_ref()?.action))
     }
 
-    pub fn on_end(&mut self, at: u64, request: Request, outcome: RequestOutcome) {
+    pub fn on_request_end(&mut self, at: u64, request: RequestId, outcome: RequestOutcome) {
         let (_, operation) = &mut self.requests[request.0 as usize];
         match outcome {
             None => *operation = None,
@@ -83,7 +85,7 @@ impl Clients {
                     operation.returned = Some((at, answer));
                 }
                 match answer {
-                    Answer::Value(_) => self.read += 1,
+                    RegisterResult::Value(_) => self.read += 1,
                     _ => self.written += 1,
                 }
             }
@@ -97,7 +99,8 @@ impl Clients {
                 .iter()
                 .filter_map(|at| self.requests[*at as usize].1);
             // An unanswered read constrains nothing.
-            let is_relevant = |it: &Operation| it.returned.is_some() || it.action != Action::Read;
+            let is_relevant =
+                |it: &Operation| it.returned.is_some() || it.action != RegisterAction::Read;
             let operations: Vec<_> = operations.filter(is_relevant).collect();
             if !is_linearizable(&operations) {
                 return Err(format!(

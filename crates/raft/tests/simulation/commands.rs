@@ -1,6 +1,6 @@
 //! Scenario steps: commands with output (`>`), actions (`!`) and time (`@`).
 
-use crate::lab::{Lab, StepResult};
+use crate::lab::{ScenarioCluster, StepResult};
 use crate::words::describe_members;
 use rayos_base::time::Duration;
 use rayos_raft::{MembershipChange, NodeId, RaftRole, ReplicationState};
@@ -9,7 +9,7 @@ use rayos_testkit::scenario::Target;
 use rayos_wal::LogModel;
 use std::fmt::Write;
 
-impl Target for Lab {
+impl Target for ScenarioCluster {
     fn run(&mut self, line: &str) -> Result<Answer, String> {
         self.output.clear();
         let args: Vec<&str> = line.split_whitespace().collect();
@@ -77,7 +77,7 @@ impl Target for Lab {
     }
 }
 
-impl Lab {
+impl ScenarioCluster {
     fn execute(&mut self, args: &[&str]) -> StepResult {
         let number = |at: usize| args.get(at).and_then(|arg| arg.parse::<u64>().ok());
         let first = number(1).unwrap_or(0) as u8;
@@ -256,7 +256,7 @@ impl Lab {
                 Some(raft) => {
                     let view = raft.status();
                     let role = view.role;
-                    let (term, members) = (view.term, describe_members(raft.members()));
+                    let (term, members) = (view.term, describe_members(raft.membership()));
                     writeln!(
                         self.output,
                         "{number}  {role:9}  term {term}  last {}  committed {}  {members}  \"{}\"",

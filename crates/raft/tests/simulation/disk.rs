@@ -1,6 +1,6 @@
 //! A node's simulated disk log, and the entries observed in it.
 
-use crate::checks::{Checks, extend_chain};
+use crate::checks::{SafetyChecker, extend_chain};
 use rayos_base::prng::Prng;
 use rayos_raft::{Index, RaftRecord, Term};
 use rayos_wal::{LogModel, Lsn};
@@ -19,12 +19,12 @@ pub struct Disk {
 }
 
 impl Disk {
-    pub fn append(&mut self, record: &[u8], checks: &mut Checks) -> Result<Lsn, String> {
+    pub fn append(&mut self, record: &[u8], checks: &mut SafetyChecker) -> Result<Lsn, String> {
         self.observe(record, checks)?;
         Ok(self.log.append(record))
     }
 
-    fn observe(&mut self, record: &[u8], checks: &mut Checks) -> Result<(), String> {
+    fn observe(&mut self, record: &[u8], checks: &mut SafetyChecker) -> Result<(), String> {
         match RaftRecord::parse(record).map_err(|why| why.to_string())? {
             RaftRecord::Entries { first, entries } => {
                 self.entries.split_off(&first);
@@ -37,7 +37,7 @@ impl Disk {
                     let linked =
                         before.map(|before| extend_chain(before, entry.term, &entry.payload));
                     // After a snapshot or at the start of a compacted log, use the hash recorded earlier.
-                    let chain = linked.or_else(|| checks.chain(position));
+                    let chain = linked.or_else(|| checks.chain_hash_at(position));
                     let chain = chain.ok_or(format!("entry {position:?} comes from nowhere"))?;
                     checks.on_entry(position, chain)?;
                     self.entries.insert(index, (entry.term, chain));
@@ -48,7 +48,9 @@ impl Disk {
                     self.entries.clear();
                 }
                 let position = (end.at.term, end.at.index);
-                let chain = checks.chain(position).ok_or("a snapshot of nothing")?;
+                let chain = checks
+                    .chain_hash_at(position)
+                    .ok_or("a snapshot of nothing")?;
                 self.entries.insert(end.at.index, (end.at.term, chain));
             }
             _ => {}
@@ -73,7 +75,7 @@ impl Disk {
     }
 
     /// Simulates a power cut: truncates the unflushed tail at a random point.
-    pub fn crash(&mut self, prng: &mut Prng, checks: &mut Checks) -> Result<(), String> {
+    pub fn crash(&mut self, prng: &mut Prng, checks: &mut SafetyChecker) -> Result<(), String> {
         let (durable, last) = (self.log.durable().last_lsn().0, self.log.last_lsn().0);
         self.flushing = None;
         self.log

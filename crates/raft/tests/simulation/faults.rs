@@ -71,7 +71,7 @@ impl Faults {
     }
 
     /// A random clock for a machine that has just booted.
-    pub fn clock(&self, prng: &mut Prng) -> Clock {
+    pub fn random_clock(&self, prng: &mut Prng) -> Clock {
         let max_drift = match (self.has_wild_clocks, self.has_leases) {
             (true, _) => 900,
             (_, true) => 45,
@@ -137,7 +137,7 @@ impl Faults {
         let prng = &mut world.cx.prng;
         world.nodes[node].fuse = 1 + prng.below(60);
         if world.nodes[node].raft.is_none() {
-            world.nodes[node].clock = self.clock(prng);
+            world.nodes[node].clock = self.random_clock(prng);
         }
     }
 }
@@ -211,11 +211,11 @@ fn change_members(world: &mut World) {
         });
     }
     let voters = |members: &Membership| {
-        let members = members.configs().iter();
+        let members = members.member_configs().iter();
         members.filter(|it| it.role == MemberRole::Voter).count()
     };
-    if let Ok(after) = raft.members().with_changes(&changes)
-        && voters(&after) >= voters(raft.members()).min(3)
+    if let Ok(after) = raft.membership().with_changes(&changes)
+        && voters(&after) >= voters(raft.membership()).min(3)
     {
         // Refused while another membership change is in progress or a learner is lagging.
         let _ = raft.change_membership(&changes);
@@ -234,7 +234,7 @@ fn lose_disk(world: &mut World, any: usize) -> Result<(), String> {
     let Some(raft) = &world.nodes[leader].raft else {
         return Ok(());
     };
-    let (view, members) = (raft.status(), raft.members());
+    let (view, members) = (raft.status(), raft.membership());
     let is_calm = view.role == RaftRole::Leader
         && view.commit == view.last.index
         && !members.is_joint()

@@ -29,7 +29,7 @@ pub struct Node {
 }
 
 #[derive(Default)]
-pub struct Lab {
+pub struct ScenarioCluster {
     pub nodes: Vec<Node>,
     /// In-flight messages, in order.
     pub sent: Vec<(NodeId, NodeId, Vec<u8>)>,
@@ -42,7 +42,7 @@ pub struct Lab {
 
 pub type StepResult = Result<(), String>;
 
-impl Lab {
+impl ScenarioCluster {
     pub fn node(&mut self, node: u8) -> Result<&mut Node, String> {
         let at = usize::from(node).wrapping_sub(1);
         self.nodes

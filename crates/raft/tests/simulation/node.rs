@@ -1,8 +1,8 @@
 //! A simulated Raft node, whose state machine is a set of registers.
 
 use crate::bugs::Bug;
-use crate::checks::{Checks, extend_chain};
-use crate::clients::{Request, RequestOutcome};
+use crate::checks::{SafetyChecker, extend_chain};
+use crate::clients::{RequestId, RequestOutcome};
 use crate::disk::Disk;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use rayos_raft::{
     Committed, EntryPayload, Index, LogPosition, Member, NodeId, Raft, RaftConfig, RaftMessageBody,
     RaftRecovery, RaftRole, RaftStartup, ReadState, ReadTicket, SnapshotBuilder, Term,
 };
-use rayos_testkit::history::{Action, Answer, apply};
+use rayos_testkit::history::{RegisterAction, RegisterResult, apply};
 use rayos_wal::Lsn;
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ const NEAR: Duration = Duration::from_millis(25);
 /// Simulation state shared by all nodes.
 pub struct SimContext {
     pub prng: Prng,
-    pub checks: Checks,
+    pub checks: SafetyChecker,
     pub bug: Option<Bug>,
     pub settings: RaftConfig,
     /// Measured round-trip time between any two nodes.
@@ -30,7 +30,7 @@ pub struct SimContext {
     /// Whether the next leader loses power soon after its election.
     pub crashes_next_leader: bool,
     pub sent: Vec<(NodeId, NodeId, Vec<u8>)>,
-    pub answers: Vec<(Request, RequestOutcome)>,
+    pub answers: Vec<(RequestId, RequestOutcome)>,
 }
 
 #[derive(Default)]
@@ -72,8 +72,8 @@ pub struct Node {
     state: State,
     /// The state before the last applied entry, used by `Bug::SnapshotLacksAnEntry`.
     stale: State,
-    writes: BTreeMap<Index, (Term, Request)>,
-    reads: Vec<(ReadTicket, Request, u32)>,
+    writes: BTreeMap<Index, (Term, RequestId)>,
+    reads: Vec<(ReadTicket, RequestId, u32)>,
     /// The snapshot being written, and the ticks until it is complete.
     builder: Option<(SnapshotBuilder, u64)>,
     /// The term in which this node was elected. It is kept until the node's log has been checked.
@@ -167,7 +167,7 @@ impl Node {
 
     fn observe(&mut self, raft: &Raft, cx: &mut SimContext) -> Result<(), String> {
         let is_leader = raft.leader_node() == Some(self.node);
-        if is_leader && cx.checks.on_leader(raft.term(), raft.me())? {
+        if is_leader && cx.checks.on_leader(raft.term(), raft.local_member())? {
             self.elected = Some(raft.term());
             if std::mem::take(&mut cx.crashes_next_leader) {
                 self.fuse = 1 + cx.prng.below(9);
@@ -243,7 +243,7 @@ impl Node {
             let value = state.registers.get(&register).copied().unwrap_or(0);
             answers.push(match raft.read_state(ticket) {
                 ReadState::Waiting => return true,
-                ReadState::Ready => (request, Some(Answer::Value(value))),
+                ReadState::Ready => (request, Some(RegisterResult::Value(value))),
                 ReadState::Aborted => (request, None),
             });
             false
@@ -314,9 +314,9 @@ impl Node {
     pub fn request(
         &mut self,
         at: u64,
-        request: Request,
+        request: RequestId,
         register: u32,
-        action: Action,
+        action: RegisterAction,
         cx: &mut SimContext,
     ) {
         let now = self.clock.local(at);
@@ -325,18 +325,20 @@ impl Node {
         };
         let is_leader = raft.status().role == RaftRole::Leader;
         let result = match action {
-            Action::Read if is_leader && cx.bug == Some(Bug::ReadsSkipQuorum) => {
+            RegisterAction::Read if is_leader && cx.bug == Some(Bug::ReadsSkipQuorum) => {
                 let value = self.state.registers.get(&register).copied().unwrap_or(0);
-                return cx.answers.push((request, Some(Answer::Value(value))));
+                return cx
+                    .answers
+                    .push((request, Some(RegisterResult::Value(value))));
             }
-            Action::Read => raft
+            RegisterAction::Read => raft
                 .begin_read(now)
                 .map(|ticket| self.reads.push((ticket, request, register))),
             _ => {
                 let data = emit_write(register, action, &mut cx.prng);
                 raft.propose(data.into()).map(|position| {
                     if cx.bug == Some(Bug::WritesAreAcknowledgedAtOnce) {
-                        cx.answers.push((request, Some(Answer::Written)));
+                        cx.answers.push((request, Some(RegisterResult::Written)));
                     }
                     self.writes.insert(position.index, (position.term, request));
                 })
@@ -348,7 +350,7 @@ impl Node {
     }
 
     /// Time until the node's next deadline.
-    pub fn idle_time(&self, at: u64) -> Option<u64> {
+    pub fn time_to_deadline(&self, at: u64) -> Option<u64> {
         let raft = self.raft.as_ref()?;
         Some(self.clock.wait(at, raft.next_deadline()))
     }
@@ -357,16 +359,16 @@ impl Node {
         self.clock.local(at)
     }
 
-    pub const fn applied(&self) -> Index {
+    pub const fn applied_index(&self) -> Index {
         self.state.index
     }
 }
 
-fn emit_write(register: u32, action: Action, prng: &mut Prng) -> Vec<u8> {
+fn emit_write(register: u32, action: RegisterAction, prng: &mut Prng) -> Vec<u8> {
     let (kind, old, new) = match action {
-        Action::Swap { old, new } => (1, old, new),
-        Action::Write(new) => (0, 0, new),
-        Action::Read => (2, 0, 0),
+        RegisterAction::Swap { old, new } => (1, old, new),
+        RegisterAction::Write(new) => (0, 0, new),
+        RegisterAction::Read => (2, 0, 0),
     };
     let mut data = vec![kind];
     data.extend(register.to_le_bytes());
@@ -387,7 +389,7 @@ fn number(bytes: &[u8]) -> u64 {
 }
 
 impl State {
-    fn apply(&mut self, at: LogPosition, content: &EntryPayload) -> Option<Answer> {
+    fn apply(&mut self, at: LogPosition, content: &EntryPayload) -> Option<RegisterResult> {
         self.chain = extend_chain(self.chain, at.term, content);
         self.index = at.index;
         let EntryPayload::Data(data) = content else {
@@ -396,8 +398,8 @@ impl State {
         let register = number(&data[1..5]) as u32;
         let (old, new) = (number(&data[5..13]), number(&data[13..21]));
         let action = match data[0] {
-            0 => Action::Write(new),
-            _ => Action::Swap { old, new },
+            0 => RegisterAction::Write(new),
+            _ => RegisterAction::Swap { old, new },
         };
         let value = self.registers.entry(register).or_insert(0);
         let (after, answer) = apply(*value, action);

@@ -1,6 +1,6 @@
 //! Runs every scenario in `scenarios`; `RAYOS_REWRITE=1` rewrites them.
 
-use crate::lab::Lab;
+use crate::lab::ScenarioCluster;
 use rayos_testkit::scenario::Scenario;
 
 #[test]
@@ -21,7 +21,7 @@ fn every_scenario_gets_its_answers() {
             .into_owned();
         let text = std::fs::read_to_string(&path).expect("it is text");
         let outcome = match Scenario::parse(&name, &text) {
-            Ok(scenario) => scenario.run(&mut Lab::default()),
+            Ok(scenario) => scenario.run(&mut ScenarioCluster::default()),
             Err(why) => {
                 failures.push(why);
                 continue;

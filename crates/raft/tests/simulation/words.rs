@@ -70,7 +70,7 @@ pub fn describe_entry(entry: &RaftEntry) -> String {
 /// Formats a membership as `1 2 3 +4`, where 4 is a learner, or as `1 2 3 => 1 2 4` during a change.
 pub fn describe_members(members: &Membership) -> String {
     let side = |part: fn(&MemberConfig) -> MemberRole| {
-        let members = members.configs().iter();
+        let members = members.member_configs().iter();
         let names = members.filter_map(|it| match part(it) {
             MemberRole::Absent => None,
             MemberRole::Learner => Some(format!("+{}", it.member.node)),

@@ -1,8 +1,8 @@
 //! The simulated world, which contains the nodes, network and clients.
 
 use crate::bugs::Bug;
-use crate::checks::Checks;
-use crate::clients::{Clients, Request, RequestOutcome};
+use crate::checks::SafetyChecker;
+use crate::clients::{Clients, RequestId, RequestOutcome};
 use crate::faults::Faults;
 use crate::node::{Node, SimContext};
 use rayos_base::prng::Prng;
@@ -40,17 +40,17 @@ enum Event {
     },
     /// The request has reached a node.
     Request {
-        request: Request,
+        request: RequestId,
         node: usize,
     },
     Answer {
-        request: Request,
+        request: RequestId,
         outcome: RequestOutcome,
     },
     /// The client times out.
     Timeout {
         client: usize,
-        request: Request,
+        request: RequestId,
     },
     Fault,
 }
@@ -91,7 +91,7 @@ pub struct World {
     wakes: Vec<u64>,
     faults: Option<Faults>,
     /// Each client's pending request.
-    pending: [Option<Request>; CLIENTS],
+    pending: [Option<RequestId>; CLIENTS],
     /// The node that each client believes to be the leader.
     targets: [usize; CLIENTS],
     /// The scheduled events, keyed by time and serial number.
@@ -116,14 +116,14 @@ impl World {
             nodes: (1..=size as u8)
                 .map(|node| {
                     let identity = prng.next_u64();
-                    Node::new(NodeId(node), identity, faults.clock(&mut prng))
+                    Node::new(NodeId(node), identity, faults.random_clock(&mut prng))
                 })
                 .collect(),
             cx: SimContext {
                 round_trip: Duration::ZERO,
                 short_messages: [2, 10, u64::MAX][prng.below(3) as usize],
                 prng,
-                checks: Checks::default(),
+                checks: SafetyChecker::default(),
                 bug,
                 settings,
                 crashes_next_leader: false,
@@ -242,7 +242,7 @@ impl World {
                 }
             }
             Event::Call { client } => {
-                let request = self.clients.call(self.now, &mut self.cx.prng);
+                let request = self.clients.start_request(self.now, &mut self.cx.prng);
                 self.pending[client] = Some(request);
                 let (node, delay) = (self.targets[client], self.delay());
                 self.schedule(delay, Event::Request { request, node });
@@ -256,7 +256,7 @@ impl World {
                 self.tick_soon(node)?;
             }
             Event::Answer { request, outcome } => {
-                self.clients.on_end(self.now, request, outcome);
+                self.clients.on_request_end(self.now, request, outcome);
                 if let Some(client) = self.pending.iter().position(|it| *it == Some(request)) {
                     if outcome.is_none() {
                         self.find_leader(client);
@@ -340,7 +340,7 @@ impl World {
             let time = 50 * MICROSECOND + self.cx.prng.below(self.flush_time[node]);
             self.schedule(time, Event::Flushed { node, incarnation });
         }
-        if let Some(idle) = self.nodes[node].idle_time(self.now) {
+        if let Some(idle) = self.nodes[node].time_to_deadline(self.now) {
             self.wake(node, idle);
         }
         Ok(())
@@ -400,9 +400,9 @@ impl World {
             .and_then(|node| self.nodes[node].raft.as_ref());
         let leader = leader.ok_or("no leader after healing")?;
         let last = leader.status().last.index;
-        for entry in leader.members().configs() {
+        for entry in leader.membership().member_configs() {
             let node = &self.nodes[usize::from(entry.member.node.0) - 1];
-            if node.member() == entry.member && node.applied() != last {
+            if node.member() == entry.member && node.applied_index() != last {
                 return Err(format!(
                     "node {} has not caught up after healing: {}",
                     node.node,
@@ -420,7 +420,11 @@ impl World {
                 text += &format!("\nnode {} is off", node.node);
                 continue;
             };
-            text += &format!("\n{:?}\n  {:?}", raft.status(), raft.members().configs());
+            text += &format!(
+                "\n{:?}\n  {:?}",
+                raft.status(),
+                raft.membership().member_configs()
+            );
             for peer in raft.peers() {
                 text += &format!("\n    {peer:?}");
             }

@@ -110,7 +110,7 @@ impl Core {
                 }
             }
             self.misses
-                .extend(core::iter::from_fn(|| self.schedule.take_miss()));
+                .extend(core::iter::from_fn(|| self.schedule.take_deadline_miss()));
         }
         self
     }
@@ -130,7 +130,7 @@ impl Core {
         }
         self.steps[index] = match step {
             Step::Begin if spec.work == RealTimeWork::Service => {
-                Step::Release(schedule.receive(index).unwrap())
+                Step::Release(schedule.receive_message(index).unwrap())
             }
             Step::Begin => match schedule.begin_job(index, self.now).unwrap().resource {
                 Some(_) => {
@@ -139,14 +139,14 @@ impl Core {
                 None => Step::Finish(spec.run),
             },
             Step::Request(at) => {
-                schedule.request(index, at + spec.hold, self.now);
+                schedule.request_resource(index, at + spec.hold, self.now);
                 match spec.resource {
                     Some(Resource::Lock(_)) => Step::Release(at + spec.hold),
                     _ => Step::Finish(spec.run),
                 }
             }
             Step::Release(_) => {
-                schedule.release(index);
+                schedule.release_resource(index);
                 if spec.work == RealTimeWork::Service {
                     Step::Begin
                 } else {

@@ -17,7 +17,7 @@ fn restore(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Re
     match args.len() {
         3 => {
             let keys = to.restore(name, at).map_err(RedisError::Backup)?;
-            reply.count(keys);
+            reply.unsigned_integer(keys);
         }
         4 => {
             to.receive(name, at, args.at(3))

@@ -16,7 +16,7 @@ use alloc::boxed::Box;
 pub(crate) const COMMANDS: &[RedisCommand] = &[
     grow("hset", -4, KEY, |to, args, reply| {
         let added = set(to, args, "hset")?;
-        reply.count(added);
+        reply.unsigned_integer(added);
         Ok(())
     }),
     grow("hmset", -4, KEY, |to, args, reply| {
@@ -127,13 +127,13 @@ fn exists(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisR
 }
 
 fn value_length(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    reply.count(value(from, args)?.map_or(0, <[u8]>::len));
+    reply.unsigned_integer(value(from, args)?.map_or(0, <[u8]>::len));
     Ok(())
 }
 
 fn get_many(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let hash = from.get::<Hash>(args.at(1))?;
-    reply.array(args.len() - 2);
+    reply.begin_array(args.len() - 2);
     for field in args.after(2) {
         let value = hash.and_then(|hash| hash.get(field));
         reply.bulk_or_null(value.map(|value| &**value));
@@ -143,7 +143,7 @@ fn get_many(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> Redi
 
 fn get_all(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let hash = from.get::<Hash>(args.at(1))?;
-    reply.map(hash.map_or(0, Hash::len));
+    reply.begin_map(hash.map_or(0, Hash::len));
     for (field, value) in hash.into_iter().flat_map(Hash::iter) {
         reply.bulk(field);
         reply.bulk(value);
@@ -153,7 +153,7 @@ fn get_all(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> Redis
 
 fn list(from: &ReadContext, args: Arguments, reply: &mut RespWriter, values: bool) -> RedisResult {
     let hash = from.get::<Hash>(args.at(1))?;
-    reply.array(hash.map_or(0, Hash::len));
+    reply.begin_array(hash.map_or(0, Hash::len));
     for (field, value) in hash.into_iter().flat_map(Hash::iter) {
         reply.bulk(if values { value } else { field });
     }

@@ -35,7 +35,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     read("scan", -2, NO_KEY, scan),
     read("randomkey", 1, NO_KEY, random),
     read("dbsize", 1, NO_KEY, |from, _, reply| {
-        reply.count(from.keys.len());
+        reply.unsigned_integer(from.keys.len());
         Ok(())
     }),
     write("flushdb", -1, NO_KEY, with!(flush, false)),
@@ -46,12 +46,12 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
 ];
 
 fn delete(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    reply.count(args.after(1).filter(|key| to.remove(key).is_some()).count());
+    reply.unsigned_integer(args.after(1).filter(|key| to.remove(key).is_some()).count());
     Ok(())
 }
 
 fn exists(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    reply.count(args.after(1).filter(|key| from.item(key).is_some()).count());
+    reply.unsigned_integer(args.after(1).filter(|key| from.item(key).is_some()).count());
     Ok(())
 }
 
@@ -76,7 +76,7 @@ fn keys(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisRes
     let items = from.keys.items().iter();
     let live = items.filter(|(_, item)| from.is_listed(item));
     let names = glob::filter(args.at(1), live.map(|(name, _)| name), from.budget)?;
-    reply.array(names.len());
+    reply.begin_array(names.len());
     names.iter().for_each(|name| reply.bulk(name));
     Ok(())
 }
@@ -157,7 +157,7 @@ fn memory(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         ));
     }
     match from.item(args.at(2)) {
-        Some(item) => reply.count(Item::ENTRY + args.at(2).len() + item.weight()),
+        Some(item) => reply.unsigned_integer(Item::ENTRY + args.at(2).len() + item.weight()),
         None => reply.null(),
     }
     Ok(())

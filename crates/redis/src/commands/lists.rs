@@ -80,7 +80,7 @@ fn charge_search(from: &ReadContext, key: &[u8], element: &[u8], count: usize) -
         return Ok(());
     };
     let count = count.min(list.len());
-    let bytes = list.bytes().min(count * element.len());
+    let bytes = list.size_bytes().min(count * element.len());
     from.budget
         .charge(VISIT_WORK * count + bytes / COMPARED_BYTES)
 }
@@ -100,7 +100,7 @@ fn push(
         args.after(2).for_each(|element| list.push(end, element));
         Ok(list.len())
     });
-    reply.count(length?);
+    reply.unsigned_integer(length?);
     Ok(())
 }
 
@@ -117,7 +117,7 @@ fn take(
             Left => count_fitting(list.iter().take(count)),
             Right => count_fitting(list.iter().rev().take(count)),
         };
-        reply.array(count);
+        reply.begin_array(count);
         for _ in 0..count {
             reply.bulk_or_null(list.pop(end).as_deref());
         }
@@ -158,7 +158,7 @@ fn pop_many(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> R
     let count = super::pop_count(options)?;
     for key in keys {
         if to.get::<List>(key)?.is_some() {
-            reply.array(2);
+            reply.begin_array(2);
             reply.bulk(key);
             return take(to, key, end, count, reply);
         }
@@ -177,7 +177,7 @@ fn pop_first(
     for key in args.first(args.len() - 1).after(1) {
         if to.get::<List>(key)?.is_some() {
             let element = to.change(key, |list: &mut List| Ok(list.pop(end)))?;
-            reply.array(2);
+            reply.begin_array(2);
             reply.bulk(key);
             reply.bulk_or_null(element.as_deref());
             return Ok(());
@@ -230,11 +230,11 @@ fn index(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisRe
 fn range(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (first, last) = (integer(args.at(2))?, integer(args.at(3))?);
     let Some(list) = from.get::<List>(args.at(1))? else {
-        reply.array(0);
+        reply.begin_array(0);
         return Ok(());
     };
     let indexes = span(first, last, list.len());
-    reply.array(indexes.len());
+    reply.begin_array(indexes.len());
     list.range(indexes).for_each(|element| reply.bulk(element));
     Ok(())
 }
@@ -268,7 +268,7 @@ fn insert(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Red
                 list.insert(at + offset, args.at(4));
                 Ok(list.len())
             });
-            reply.count(length?);
+            reply.unsigned_integer(length?);
         }
     }
     Ok(())
@@ -294,7 +294,7 @@ fn remove(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Red
         });
         Ok(wanted as usize)
     });
-    reply.count(removed?);
+    reply.unsigned_integer(removed?);
     Ok(())
 }
 
@@ -348,10 +348,10 @@ fn position(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> Redi
         .skip(skipped)
         .take(wanted);
     if count.is_some() {
-        reply.array_of(|reply| found.map(|at| reply.count(at)).count());
+        reply.array_of(|reply| found.map(|at| reply.unsigned_integer(at)).count());
     } else {
         match found.next() {
-            Some(at) => reply.count(at),
+            Some(at) => reply.unsigned_integer(at),
             None => reply.null(),
         }
     }

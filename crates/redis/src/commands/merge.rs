@@ -27,7 +27,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
         let merge = Merge::of(from, keys)?;
         let limit = super::length_limit(options)?;
         let merged = merge.run(Intersection);
-        reply.count(merged.len().min(limit));
+        reply.unsigned_integer(merged.len().min(limit));
         Ok(())
     })
     .visits(),
@@ -58,8 +58,8 @@ impl<'a> Merge<'a> {
         for key in keys {
             let source = from.item(key).map(|item| &item.value);
             bytes += match source {
-                Some(Value::Sorted(sorted)) => sorted.scores().bytes(),
-                Some(Value::Set(set)) => set.bytes(),
+                Some(Value::Sorted(sorted)) => sorted.scores().size_bytes(),
+                Some(Value::Set(set)) => set.size_bytes(),
                 Some(_) => return Err(RedisError::WrongType),
                 None => 0,
             };
@@ -178,7 +178,7 @@ fn store(
         editor.set(member, Some(score));
     }
     drop(editor);
-    reply.count(result.len());
+    reply.unsigned_integer(result.len());
     to.put(args.at(1), result.into_value(), Item::NEVER);
     Ok(())
 }

@@ -6,7 +6,7 @@ use crate::glob;
 pub(crate) const COMMANDS: &[RedisCommand] = &[write("publish", 3, NO_KEY, |to, args, reply| {
     glob::check_length(args.at(1))?;
     let receivers = to.clients.publish(args.at(1), args.at(2));
-    reply.count(receivers);
+    reply.unsigned_integer(receivers);
     Ok(())
 })
 .note("returns the number of clients of this node")];

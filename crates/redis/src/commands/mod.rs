@@ -280,7 +280,7 @@ const fn slot(name: &[u8]) -> usize {
 }
 
 /// Looks a command up by name, ignoring case.
-pub fn find(name: &[u8]) -> Option<&'static RedisCommand> {
+pub fn find_command(name: &[u8]) -> Option<&'static RedisCommand> {
     if name.len() > NAME_BYTES_MAX {
         return None;
     }
@@ -309,7 +309,7 @@ fn positive(arg: &[u8]) -> RedisResult<usize> {
 fn len<T: Stored>(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let value = from.item(args.at(1)).map(|item| &item.value);
     let length = value.map_or(Some(0), |it| T::of(it).map(|_| it.len()));
-    reply.count(length.ok_or(RedisError::WrongType)?);
+    reply.unsigned_integer(length.ok_or(RedisError::WrongType)?);
     Ok(())
 }
 
@@ -321,7 +321,7 @@ fn change_each<T: Stored>(
     change: fn(&mut T, &[u8]) -> bool,
 ) -> RedisResult {
     let count = |value: &mut T| Ok(args.after(2).filter(|it| change(value, it)).count());
-    reply.count(to.change(args.at(1), count)?);
+    reply.unsigned_integer(to.change(args.at(1), count)?);
     Ok(())
 }
 

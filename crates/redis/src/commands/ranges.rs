@@ -199,7 +199,7 @@ fn range(
     let is_general = is(args.at(0), "zrange");
     let selection = Selection::parse(args.after(2), by, is_reversed, is_general)?;
     let Some(sorted) = from.get::<SortedSet>(args.at(1))? else {
-        reply.array(0);
+        reply.begin_array(0);
         return Ok(());
     };
     let ranks = selection.ranks(sorted);
@@ -214,7 +214,7 @@ fn range(
 fn count(from: &ReadContext, args: Arguments, reply: &mut RespWriter, by: By) -> RedisResult {
     let selection = Selection::new(args.at(2), args.at(3), by)?;
     let sorted = from.get::<SortedSet>(args.at(1))?;
-    reply.count(sorted.map_or(0, |sorted| selection.ranks(sorted).len()));
+    reply.unsigned_integer(sorted.map_or(0, |sorted| selection.ranks(sorted).len()));
     Ok(())
 }
 
@@ -225,7 +225,7 @@ fn remove(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, by: By
         sorted.remove_range(ranks.clone());
         Ok(ranks.len())
     });
-    reply.count(removed?);
+    reply.unsigned_integer(removed?);
     Ok(())
 }
 
@@ -247,7 +247,7 @@ fn store(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Redi
             result.insert(member, score);
         }
     }
-    reply.count(result.len());
+    reply.unsigned_integer(result.len());
     to.put(args.at(1), result.into_value(), Item::NEVER);
     Ok(())
 }

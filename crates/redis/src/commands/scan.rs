@@ -78,7 +78,7 @@ impl<'a> Scan<'a> {
                 found.push((name, value));
             }
         }
-        reply.array(2);
+        reply.begin_array(2);
         reply.bulk_text(&next);
         reply.array_of(|reply| {
             found
@@ -114,7 +114,7 @@ pub(crate) fn reply_random<V: Weight>(
         _ => return Err(RedisError::Syntax),
     };
     let Some(table) = table else {
-        reply.array(0);
+        reply.begin_array(0);
         return Ok(());
     };
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);

@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     }),
     read("smismember", -3, KEY, |from, args, reply| {
         let set = from.get::<Set>(args.at(1))?;
-        reply.array(args.len() - 2);
+        reply.begin_array(args.len() - 2);
         args.after(2)
             .for_each(|member| reply.boolean(set.is_some_and(|set| set.contains(member))));
         Ok(())
@@ -81,7 +81,7 @@ fn members<'a>(
             .flat_map(Set::iter)
             .map(|(member, ())| member)
     };
-    let bytes = |set: &Option<&Set>| set.map_or(0, Set::bytes);
+    let bytes = |set: &Option<&Set>| set.map_or(0, Set::size_bytes);
     let smallest = sets.iter().min_by_key(|set| set.map_or(0, Set::len));
     let visited_bytes = match operation {
         Intersection => smallest.map_or(0, bytes) * sets.len(),
@@ -120,7 +120,7 @@ fn combine(
     operation: SetOperation,
 ) -> RedisResult {
     let members = members(from, args.after(1), operation)?;
-    reply.set(members.len());
+    reply.begin_set(members.len());
     members.iter().for_each(|member| reply.bulk(member));
     Ok(())
 }
@@ -142,7 +142,7 @@ fn store(
     for member in members {
         set.insert(member, ());
     }
-    reply.count(set.len());
+    reply.unsigned_integer(set.len());
     to.put(args.at(1), set.into_value(), Item::NEVER);
     Ok(())
 }
@@ -156,7 +156,7 @@ fn intersection_length(from: &ReadContext, args: Arguments, reply: &mut RespWrit
     let (keys, options) = super::counted_keys(args.after(1))?;
     let limit = super::length_limit(options)?;
     let length = members(from, keys, Intersection)?.len();
-    reply.count(length.min(limit));
+    reply.unsigned_integer(length.min(limit));
     Ok(())
 }
 
@@ -181,7 +181,7 @@ fn pop(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
             .map(|(member, ())| member.into())
             .collect();
         let count = count_fitting(chosen.iter().map(|member| &**member));
-        reply.set(count);
+        reply.begin_set(count);
         for member in &chosen[..count] {
             reply.bulk(member);
             set.remove(member);

@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
                 .filter(|member| editor.set(member, None).is_some())
                 .count())
         });
-        reply.count(removed?);
+        reply.unsigned_integer(removed?);
         Ok(())
     })
     .moves(),
@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
         scores(from.get(args.at(1))?, args.after(2), reply)
     }),
     read("zmscore", -3, KEY, |from, args, reply| {
-        reply.array(args.len() - 2);
+        reply.begin_array(args.len() - 2);
         scores(from.get(args.at(1))?, args.after(2), reply)
     }),
     read("zrank", 3, KEY, with!(rank, false)),
@@ -182,7 +182,7 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         }
         Ok(changed)
     });
-    reply.count(changed?);
+    reply.unsigned_integer(changed?);
     Ok(())
 }
 
@@ -204,7 +204,9 @@ fn rank(
 ) -> RedisResult {
     let sorted = from.get::<SortedSet>(args.at(1))?;
     match sorted.and_then(|sorted| Some((sorted.rank(args.at(2))?, sorted.len()))) {
-        Some((rank, length)) => reply.count(if is_reversed { length - 1 - rank } else { rank }),
+        Some((rank, length)) => {
+            reply.unsigned_integer(if is_reversed { length - 1 - rank } else { rank })
+        }
         None => reply.null(),
     }
     Ok(())
@@ -244,7 +246,7 @@ fn pop(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, side: Sid
     if has_count {
         reply.entries(taken.len(), members, Some(RespWriter::double));
     } else {
-        reply.array(2 * taken.len());
+        reply.begin_array(2 * taken.len());
         for (member, score) in members {
             reply.bulk(member);
             reply.double(score);
@@ -267,11 +269,11 @@ fn pop_many(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> R
             continue;
         }
         let taken = take(to, key, side, count)?;
-        reply.array(2);
+        reply.begin_array(2);
         reply.bulk(key);
-        reply.array(taken.len());
+        reply.begin_array(taken.len());
         for (member, score) in &taken {
-            reply.array(2);
+            reply.begin_array(2);
             reply.bulk(member);
             reply.double(*score);
         }
@@ -291,7 +293,7 @@ fn pop_first(
     for key in args.first(args.len() - 1).after(1) {
         if to.get::<SortedSet>(key)?.is_some() {
             for (member, score) in take(to, key, side, 1)? {
-                reply.array(3);
+                reply.begin_array(3);
                 reply.bulk(key);
                 reply.bulk(&member);
                 reply.double(score);

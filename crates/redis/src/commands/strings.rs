@@ -7,7 +7,7 @@ use crate::entry::{BYTE_WORK, WorkBudget};
 use crate::error::{RedisError, RedisResult};
 use crate::number::{ShortestFloat, float, integer, span};
 use crate::resp::RespWriter;
-use crate::state::value::{Bytes, Item, Stored};
+use crate::state::value::{Item, Stored, StringValue};
 use crate::state::{ReadContext, WriteContext};
 use crate::{STORE_STRING_BYTES_MAX, decimal};
 use alloc::vec::Vec;
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
 ];
 
 fn get(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    reply.bulk_or_null(from.get::<Bytes>(args.at(1))?.map(Bytes::get));
+    reply.bulk_or_null(from.get::<StringValue>(args.at(1))?.map(StringValue::get));
     Ok(())
 }
 
@@ -98,7 +98,7 @@ fn set(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
     let (key, value) = (args.at(1), args.at(2));
     let options = SetOptions::parse(args.after(3), to.now)?;
     if options.returns_old {
-        reply.bulk_or_null(to.get::<Bytes>(key)?.map(Bytes::get));
+        reply.bulk_or_null(to.get::<StringValue>(key)?.map(StringValue::get));
     }
     let old = to.as_read().item(key).map(|item| item.expires);
     let is_set = options
@@ -106,7 +106,7 @@ fn set(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         .is_none_or(|must_exist| must_exist == old.is_some());
     if is_set {
         let expires = options.expires.or(old).unwrap_or(Item::NEVER);
-        to.put(key, Bytes::new(value).into_value(), expires);
+        to.put(key, StringValue::new(value).into_value(), expires);
     }
     match (options.returns_old, is_set) {
         (true, _) => {}
@@ -124,19 +124,27 @@ fn set_expiring(
     unit: ExpiryUnit,
 ) -> RedisResult {
     let expires = unit.parse_expiry(args.at(2), to.now, name)?;
-    to.put(args.at(1), Bytes::new(args.at(3)).into_value(), expires);
+    to.put(
+        args.at(1),
+        StringValue::new(args.at(3)).into_value(),
+        expires,
+    );
     reply.ok();
     Ok(())
 }
 
 fn get_set(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    reply.bulk_or_null(to.get::<Bytes>(args.at(1))?.map(Bytes::get));
-    to.put(args.at(1), Bytes::new(args.at(2)).into_value(), Item::NEVER);
+    reply.bulk_or_null(to.get::<StringValue>(args.at(1))?.map(StringValue::get));
+    to.put(
+        args.at(1),
+        StringValue::new(args.at(2)).into_value(),
+        Item::NEVER,
+    );
     Ok(())
 }
 
 fn get_delete(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    reply.bulk_or_null(to.get::<Bytes>(args.at(1))?.map(Bytes::get));
+    reply.bulk_or_null(to.get::<StringValue>(args.at(1))?.map(StringValue::get));
     to.remove(args.at(1));
     Ok(())
 }
@@ -152,7 +160,7 @@ fn get_expiring(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) 
         }
         _ => return Err(RedisError::Syntax),
     };
-    let Some(value) = to.get::<Bytes>(args.at(1))? else {
+    let Some(value) = to.get::<StringValue>(args.at(1))? else {
         reply.null();
         return Ok(());
     };
@@ -167,16 +175,21 @@ fn get_expiring(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) 
 }
 
 fn get_many(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    reply.array(args.len() - 1);
+    reply.begin_array(args.len() - 1);
     for key in args.after(1) {
-        reply.bulk_or_null(from.get::<Bytes>(key).ok().flatten().map(Bytes::get));
+        reply.bulk_or_null(
+            from.get::<StringValue>(key)
+                .ok()
+                .flatten()
+                .map(StringValue::get),
+        );
     }
     Ok(())
 }
 
 fn put_all(to: &mut WriteContext, mut pairs: Arguments) {
     while let (Some(key), Some(value)) = (pairs.next(), pairs.next()) {
-        to.put(key, Bytes::new(value).into_value(), Item::NEVER);
+        to.put(key, StringValue::new(value).into_value(), Item::NEVER);
     }
 }
 
@@ -202,14 +215,14 @@ fn set_many_new(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) 
 }
 
 fn append(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let length = to.change(args.at(1), |value: &mut Bytes| {
+    let length = to.change(args.at(1), |value: &mut StringValue| {
         write_at(value, value.get().len(), args.at(2))
     })?;
-    reply.count(length);
+    reply.unsigned_integer(length);
     Ok(())
 }
 
-fn write_at(value: &mut Bytes, at: usize, bytes: &[u8]) -> RedisResult<usize> {
+fn write_at(value: &mut StringValue, at: usize, bytes: &[u8]) -> RedisResult<usize> {
     if at.saturating_add(bytes.len()) > STORE_STRING_BYTES_MAX {
         return Err(RedisError::LongString);
     }
@@ -218,14 +231,16 @@ fn write_at(value: &mut Bytes, at: usize, bytes: &[u8]) -> RedisResult<usize> {
 }
 
 fn length(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let value = from.get::<Bytes>(args.at(1))?;
-    reply.count(value.map_or(0, |value| value.get().len()));
+    let value = from.get::<StringValue>(args.at(1))?;
+    reply.unsigned_integer(value.map_or(0, |value| value.get().len()));
     Ok(())
 }
 
 fn range(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (first, last) = (integer(args.at(2))?, integer(args.at(3))?);
-    let value = from.get::<Bytes>(args.at(1))?.map_or(&[][..], Bytes::get);
+    let value = from
+        .get::<StringValue>(args.at(1))?
+        .map_or(&[][..], StringValue::get);
     // If `last` points before the start of the string, Redis clamps it to the first byte. The exception is when both
     // indexes are negative and in reverse order.
     let is_swapped = first < 0 && last < 0 && first > last;
@@ -247,21 +262,21 @@ fn set_range(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> 
         return length(&to.as_read(), args, reply);
     }
     to.check_quota(at.min(STORE_STRING_BYTES_MAX))?;
-    let length = to.change(key, |value: &mut Bytes| write_at(value, at, bytes))?;
-    reply.count(length);
+    let length = to.change(key, |value: &mut StringValue| write_at(value, at, bytes))?;
+    reply.unsigned_integer(length);
     Ok(())
 }
 
 /// Sets a string and keeps its expiry.
 fn replace(to: &mut WriteContext, key: &[u8], text: &[u8]) -> RedisResult {
-    to.change(key, |value: &mut Bytes| {
-        *value = Bytes::new(text);
+    to.change(key, |value: &mut StringValue| {
+        *value = StringValue::new(text);
         Ok(())
     })
 }
 
 fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, amount: i64) -> RedisResult {
-    let old = to.get::<Bytes>(args.at(1))?;
+    let old = to.get::<StringValue>(args.at(1))?;
     let old = old.map_or(Ok(0), |old| integer(old.get()))?;
     let sum = old.checked_add(amount).ok_or(OVERFLOW)?;
     replace(to, args.at(1), alloc::format!("{sum}").as_bytes())?;
@@ -270,7 +285,9 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, amount: i
 }
 
 fn add_float(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let old = to.get::<Bytes>(args.at(1))?.map_or(&b"0"[..], Bytes::get);
+    let old = to
+        .get::<StringValue>(args.at(1))?
+        .map_or(&b"0"[..], StringValue::get);
     let sum = add_floats(to.budget, old, args.at(2), RedisError::NotFloat)?;
     replace(to, args.at(1), &sum)?;
     reply.bulk(&sum);

@@ -49,7 +49,7 @@ impl<'a> RespWriter<'a> {
         Self { bytes_max, ..self }
     }
 
-    /// Replaces each further reply with an error once `bytes` bytes have been written. The commands are still executed.
+    /// Replaces all but short replies with an error once the output exceeds `bytes`. The commands are still executed.
     pub(crate) fn with_buffer_limit(mut self, bytes: usize) -> Self {
         self.buffer_max = self.out.as_ref().map_or(0, |out| out.len()) + bytes;
         self
@@ -77,7 +77,7 @@ impl<'a> RespWriter<'a> {
     }
 
     /// Ends the reply. It is replaced by an error if the command failed or the reply is too long.
-    pub fn end(&mut self, result: Result<(), RedisError>) -> Result<(), RedisError> {
+    pub fn end_reply(&mut self, result: Result<(), RedisError>) -> Result<(), RedisError> {
         let result = match self.reply_weight() > self.bytes_max {
             true if self.bytes_max < STORE_REPLY_BYTES_MAX => {
                 result.and(Err(RedisError::NoReplyMemory))
@@ -104,7 +104,7 @@ impl<'a> RespWriter<'a> {
         self.begin();
         self.append(&[reply]);
         // Cannot fail: forwarded bytes have no weight.
-        let _ = self.end(Ok(()));
+        let _ = self.end_reply(Ok(()));
     }
 
     pub fn ok(&mut self) {
@@ -124,7 +124,7 @@ impl<'a> RespWriter<'a> {
         self.header(b':', number);
     }
 
-    pub fn count(&mut self, number: usize) {
+    pub fn unsigned_integer(&mut self, number: usize) {
         self.header(b':', number as i64);
     }
 
@@ -165,18 +165,18 @@ impl<'a> RespWriter<'a> {
         }
     }
 
-    pub fn array(&mut self, elements: usize) {
+    pub fn begin_array(&mut self, elements: usize) {
         self.header(b'*', elements as i64);
     }
 
-    pub fn set(&mut self, elements: usize) {
+    pub fn begin_set(&mut self, elements: usize) {
         self.header(self.by_protocol(b'*', b'~'), elements as i64);
     }
 
     /// Begins a map; `2 * pairs` elements follow.
-    pub fn map(&mut self, pairs: usize) {
+    pub fn begin_map(&mut self, pairs: usize) {
         match self.protocol {
-            RespVersion::Resp2 => self.array(2 * pairs),
+            RespVersion::Resp2 => self.begin_array(2 * pairs),
             RespVersion::Resp3 => self.header(b'%', pairs as i64),
         }
     }
@@ -188,13 +188,13 @@ impl<'a> RespWriter<'a> {
 
     /// Begins an array of pairs, which is nested in RESP3 and flat in RESP2.
     pub(crate) fn pairs(&mut self, pairs: usize) {
-        self.array(self.by_protocol(2 * pairs, pairs));
+        self.begin_array(self.by_protocol(2 * pairs, pairs));
     }
 
     /// Begins one pair in an array that `pairs` has begun.
     pub(crate) fn pair(&mut self) {
         if self.protocol == RespVersion::Resp3 {
-            self.array(2);
+            self.begin_array(2);
         }
     }
 
@@ -206,7 +206,7 @@ impl<'a> RespWriter<'a> {
         write_value: Option<impl Fn(&mut Self, V)>,
     ) {
         let Some(write_value) = write_value else {
-            self.array(count);
+            self.begin_array(count);
             return entries.for_each(|(name, _)| self.bulk(name));
         };
         self.pairs(count);
@@ -222,7 +222,7 @@ impl<'a> RespWriter<'a> {
         let start = self.out.as_ref().map_or(0, |out| out.len());
         let elements = write(self);
         let end = self.out.as_ref().map_or(0, |out| out.len());
-        self.array(elements);
+        self.begin_array(elements);
         if let Some(out) = &mut self.out {
             // The header was written after its elements; move it to the front.
             let header = out.len() - end;

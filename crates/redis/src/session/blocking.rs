@@ -138,7 +138,7 @@ impl RedisSession {
     /// The keys that the command blocks on.
     fn awaited(&self) -> BTreeSet<Box<[u8]>> {
         let args = Self::first_command(self.batch.as_ref()).unwrap_or_default();
-        let command = commands::find(args.at(0));
+        let command = commands::find_command(args.at(0));
         let spec = command.and_then(|command| Some((command, command.blocking?)));
         let keys = spec
             .into_iter()

@@ -39,10 +39,10 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     .note("returns at once: what was answered is on the disks of a majority of the nodes"),
     local("role", 1, |session, _| {
         let mut reply = session.reply();
-        reply.array(3);
+        reply.begin_array(3);
         reply.bulk(b"master");
         reply.integer(0);
-        reply.array(0);
+        reply.begin_array(0);
         Ok(())
     })
     .note("every node is a master, because every node accepts writes"),
@@ -169,7 +169,7 @@ fn hello(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     session.protocol = protocol;
     let id = session.id as i64;
     let mut reply = session.reply();
-    reply.map(7);
+    reply.begin_map(7);
     for (field, value) in [("server", "redis"), ("version", describe::VERSION)] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
@@ -183,7 +183,7 @@ fn hello(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
         reply.bulk(value.as_bytes());
     }
     reply.bulk(b"modules");
-    reply.array(0);
+    reply.begin_array(0);
     Ok(())
 }
 
@@ -194,7 +194,7 @@ fn ping(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     let is_subscribed = session.protocol == RespVersion::Resp2 && !session.subscriptions.is_empty();
     let mut reply = session.reply();
     if is_subscribed {
-        reply.array(2);
+        reply.begin_array(2);
         reply.bulk(b"pong");
         reply.bulk(call.args.at(1));
     } else if call.args.len() == 2 {
@@ -229,7 +229,7 @@ fn reset(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
 
 fn time(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     let mut reply = session.reply();
-    reply.array(2);
+    reply.begin_array(2);
     reply.bulk_text(&(call.node.now_ms / 1000));
     reply.bulk_text(&(call.node.now_ms % 1000 * 1000));
     Ok(())

@@ -16,7 +16,7 @@ pub(crate) const VERSION: &str = "7.0.15";
 
 pub(crate) fn info(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     let (args, node, clients) = (call.args, call.node, call.clients);
-    let used = node.state.bytes();
+    let used = node.state.data_bytes();
     let mut keyspace = String::new();
     for number in 0..STORE_DATABASES as u8 {
         if let Some(keys) = node.state.database(number).filter(|keys| !keys.is_empty()) {
@@ -105,7 +105,7 @@ pub(crate) fn config(session: &mut RedisSession, call: SessionCall<'_>) -> Redis
             let names = settings.iter().map(|(name, _)| name.as_bytes());
             wanted.extend(glob::filter(&pattern.to_ascii_lowercase(), names, budget)?);
         }
-        reply.map(wanted.len());
+        reply.begin_map(wanted.len());
         for (name, value) in settings
             .iter()
             .filter(|(name, _)| wanted.contains(name.as_bytes()))
@@ -129,25 +129,25 @@ fn describe_commands(args: Arguments<'_>, reply: &mut RespWriter<'_>) -> RedisRe
     let all = || COMMAND_GROUPS.iter().flat_map(|group| group.commands);
     let (action, names) = (args.at(1), args.after(2));
     if args.len() == 1 || (is(action, "info") && names.len() == 0) {
-        reply.array(all().count());
+        reply.begin_array(all().count());
         all().for_each(|command| describe(command, reply));
     } else if is(action, "count") {
-        reply.count(all().count());
+        reply.unsigned_integer(all().count());
     } else if is(action, "list") {
-        reply.array(all().count());
+        reply.begin_array(all().count());
         all().for_each(|command| reply.bulk(command.name.as_bytes()));
     } else if is(action, "docs") {
-        reply.map(0);
+        reply.begin_map(0);
     } else if is(action, "info") {
-        reply.array(names.len());
+        reply.begin_array(names.len());
         for name in names {
-            match commands::find(name) {
+            match commands::find_command(name) {
                 Some(command) => describe(command, reply),
                 None => reply.null_array(),
             }
         }
     } else if is(action, "getkeys") && names.len() > 0 {
-        let command = commands::find(names.at(0));
+        let command = commands::find_command(names.at(0));
         let command = command.ok_or(RedisError::Other("ERR Invalid command specified"))?;
         if command.check_arity(names.len()).is_err() {
             return Err(RedisError::Other(
@@ -182,15 +182,15 @@ fn describe(command: &RedisCommand, reply: &mut RespWriter<'_>) {
         command.blocking.map(|_| "blocking"),
         matches!(command.keys, KeySpec::Counted(_)).then_some("movablekeys"),
     ];
-    reply.array(10);
+    reply.begin_array(10);
     reply.bulk(command.name.as_bytes());
     reply.integer(command.arity.into());
-    reply.set(flags.iter().flatten().count());
+    reply.begin_set(flags.iter().flatten().count());
     flags.iter().flatten().for_each(|flag| reply.status(flag));
     for index in [first, last, step] {
         reply.integer(index.into());
     }
     // Write empty arrays for the ACL categories, tips, key specifications and subcommands. Redis 7 clients expect these
     // fields.
-    (0..4).for_each(|_| reply.array(0));
+    (0..4).for_each(|_| reply.begin_array(0));
 }

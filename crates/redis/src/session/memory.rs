@@ -15,7 +15,7 @@ use crate::{STORE_COMMAND_BYTES_MAX, STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_M
 use rayos_base::time::{Duration, Instant};
 
 /// Upper bound on the memory of an unauthenticated connection: one inline command and short replies.
-pub const UNAUTHENTICATED_BYTES: usize = 32 * 1024;
+pub const UNAUTHENTICATED_BYTES_MAX: usize = 32 * 1024;
 const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const NO_MEMORY: RedisError =
     RedisError::Other("OOM clients hold too much memory; try again, or ask for less at once");
@@ -63,7 +63,7 @@ impl RedisSession {
         reply.begin();
         let result = write(&mut reply, clients, &budget);
         clients.work += budget.spent() + BYTE_WORK * reply.reply_weight();
-        clients.counters.refused += u64::from(reply.end(result).is_err());
+        clients.counters.refused += u64::from(reply.end_reply(result).is_err());
     }
 
     /// Checks that there is memory for more subscriptions, watched keys or awaited keys. These are long-lived, so they
@@ -100,7 +100,7 @@ impl RedisSession {
             self.output.bytes(),
             self.retained_bytes(),
         ];
-        let allowance = self.auth_deadline.map_or(0, |_| UNAUTHENTICATED_BYTES);
+        let allowance = self.auth_deadline.map_or(0, |_| UNAUTHENTICATED_BYTES_MAX);
         let held = parts.iter().sum::<usize>().saturating_sub(allowance);
         clients.memory = (clients.memory + held).saturating_sub(self.accounted);
         self.accounted = held;

@@ -12,7 +12,7 @@ mod subscriptions;
 mod transaction;
 
 pub(crate) use connection::COMMANDS as CONNECTION;
-pub use memory::UNAUTHENTICATED_BYTES;
+pub use memory::UNAUTHENTICATED_BYTES_MAX;
 pub(crate) use routing::COMMANDS as SHARDS;
 pub use routing::{RoutedBatch, RoutedReply};
 pub(crate) use subscriptions::COMMANDS as SUBSCRIPTIONS;
@@ -71,7 +71,7 @@ pub enum SessionAction<'a> {
 
 /// Why a write or a read failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Failure {
+pub enum BatchFailure {
     /// Not executed: no leader was reachable.
     NoLeader,
     /// The outcome is unknown. The command may have been executed, or may be executed later.
@@ -86,7 +86,7 @@ pub enum Failure {
     Stopped,
 }
 
-impl Failure {
+impl BatchFailure {
     pub const fn text(self) -> &'static str {
         match self {
             Self::NoLeader => "CLUSTERDOWN The cluster is down: too few nodes can reach each other",
@@ -253,11 +253,16 @@ impl RedisSession {
     }
 
     /// Serves the reads that `take_action` has requested.
-    pub fn read(&mut self, node: &SessionContext<'_>, seed: u64, clients: &mut RedisClients) {
+    pub fn serve_reads(
+        &mut self,
+        node: &SessionContext<'_>,
+        seed: u64,
+        clients: &mut RedisClients,
+    ) {
         let Some(batch) = &self.batch else { return };
         let is_refused = |entry| !node.state.can_run(&entry);
         if node.state.directory().is_some()
-            && StoreEntry::parse(batch.builder.bytes()).is_ok_and(is_refused)
+            && StoreEntry::parse(batch.builder.as_bytes()).is_ok_and(is_refused)
         {
             return self.retry();
         }
@@ -274,20 +279,20 @@ impl RedisSession {
         };
         let bytes_max = Self::reply_bytes_max(clients);
         let replies = self.output.buffer();
-        let executed = node
-            .state
-            .read(batch.builder.bytes(), stamp, bytes_max, replies);
+        let executed =
+            node.state
+                .execute_reads(batch.builder.as_bytes(), stamp, bytes_max, replies);
         match executed {
             Ok(executed) => {
                 clients.work += executed.work;
                 self.on_executed(executed, node, clients);
             }
-            Err(_) => self.fail(Failure::Unknown),
+            Err(_) => self.fail_batch(BatchFailure::Unknown),
         }
     }
 
     /// The buffer to which `StoreState::apply` writes the replies to this session's entry.
-    pub fn replies(&mut self) -> &mut Vec<u8> {
+    pub fn reply_buffer(&mut self) -> &mut Vec<u8> {
         self.output.buffer()
     }
 
@@ -335,7 +340,7 @@ impl RedisSession {
     }
 
     /// Fails the current batch.
-    pub fn fail(&mut self, failure: Failure) {
+    pub fn fail_batch(&mut self, failure: BatchFailure) {
         let Some(batch) = &self.batch else { return };
         let is_one = batch.kind == BatchKind::Transaction;
         let replies = if is_one { 1 } else { batch.builder.len() };
@@ -521,7 +526,7 @@ impl RedisSession {
             ));
         }
         let args = request.args();
-        let command = commands::find(args.at(0)).ok_or_else(|| unknown(args))?;
+        let command = commands::find_command(args.at(0)).ok_or_else(|| unknown(args))?;
         if node.password.is_some()
             && !self.is_authenticated
             && !connection::is_allowed_before_auth(command)

@@ -57,20 +57,20 @@ impl RedisSession {
     ) -> Option<RoutedBatch> {
         let batch = self.batch.as_ref().filter(|_| self.has_action())?;
         let is_elsewhere =
-            || StoreEntry::parse(batch.builder.bytes()).is_ok_and(|it| !is_for_first_shard(&it));
+            || StoreEntry::parse(batch.builder.as_bytes()).is_ok_and(|it| !is_for_first_shard(&it));
         if batch.kind != BatchKind::Router && !(node.state.is_split() && is_elsewhere()) {
             return None;
         }
         self.phase = Phase::Submitted;
         Some(RoutedBatch {
             kind: batch.kind,
-            entry: batch.builder.bytes().into(),
+            entry: batch.builder.as_bytes().into(),
             is_remote: self.peer.is_some(),
             reply_bytes_max: Self::reply_bytes_max(clients),
         })
     }
 
-    pub fn on_served(
+    pub fn on_routed_reply(
         &mut self,
         served: RoutedReply,
         node: &SessionContext<'_>,

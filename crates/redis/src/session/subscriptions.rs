@@ -83,7 +83,7 @@ impl RedisSession {
     /// Handles an event from `RedisClients::deliver_events`; call `step` afterwards.
     pub fn on_event(&mut self, event: RedisClientEvent<'_>) {
         // `deliver` has already added these bytes to the clients' total.
-        self.accounted += event.bytes();
+        self.accounted += event.size_bytes();
         match event {
             _ if self.is_closing() => {}
             RedisClientEvent::Ready => {
@@ -126,7 +126,7 @@ impl RedisSession {
         reply.push(3);
         reply.bulk(kind.as_bytes());
         reply.bulk_or_null(name);
-        reply.count(count);
+        reply.unsigned_integer(count);
     }
 }
 
@@ -186,18 +186,18 @@ fn pubsub(
     match args.at(1).to_ascii_lowercase().as_slice() {
         b"channels" => {
             let pattern = args.after(2).next().unwrap_or(b"*");
-            let names = glob::filter(pattern, clients.channels.names(), budget)?;
-            reply.array(names.len());
+            let names = glob::filter(pattern, clients.channels.topic_names(), budget)?;
+            reply.begin_array(names.len());
             names.iter().for_each(|name| reply.bulk(name));
         }
         b"numsub" => {
-            reply.array(2 * (args.len() - 2));
+            reply.begin_array(2 * (args.len() - 2));
             for name in args.after(2) {
                 reply.bulk(name);
-                reply.count(clients.channels.count(name));
+                reply.unsigned_integer(clients.channels.count(name));
             }
         }
-        b"numpat" => reply.count(clients.patterns.names().len()),
+        b"numpat" => reply.unsigned_integer(clients.patterns.topic_names().len()),
         _ => {
             return Err(RedisError::Other(
                 "ERR unknown subcommand. Try PUBSUB CHANNELS.",

@@ -55,7 +55,7 @@ impl RedisSession {
         if matches!(command.run, RedisHandler::Session(_)) {
             return Err(RedisError::NotInTransaction);
         }
-        if transaction.builder.bytes().len() + args.size()
+        if transaction.builder.as_bytes().len() + args.size()
             > clients.free_bytes().max(GUARANTEED_BYTES)
         {
             return Err(NO_MEMORY);
@@ -116,7 +116,7 @@ fn exec(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
         ));
     }
     if transaction.builder.is_empty() && !has_watched {
-        session.reply().array(0);
+        session.reply().begin_array(0);
         return Ok(());
     }
     session.batch = Some(Batch {

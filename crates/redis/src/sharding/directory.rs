@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 const SLOTS: usize = 16_384;
 pub const BLOCK_COUNT: usize = 256;
-pub const BLOCK_SLOTS: usize = SLOTS / BLOCK_COUNT;
+pub const SLOTS_PER_BLOCK: usize = SLOTS / BLOCK_COUNT;
 
 pub type ShardId = u32;
 
@@ -83,7 +83,7 @@ impl ShardDirectory {
         self.shards.len() > 1
     }
 
-    pub fn owner(&self, key: &[u8]) -> ShardId {
+    pub fn owner_of(&self, key: &[u8]) -> ShardId {
         block_of(key).map_or(FIRST_SHARD, |block| self.owners[block])
     }
 
@@ -112,10 +112,10 @@ impl ShardDirectory {
     }
 
     /// Returns the slot ranges as `(owner, first slot, last slot)`.
-    pub fn ranges(&self) -> impl Iterator<Item = (ShardId, usize, usize)> {
+    pub fn slot_ranges(&self) -> impl Iterator<Item = (ShardId, usize, usize)> {
         self.owners.chunk_by(|a, b| a == b).scan(0, |next, run| {
             let first = *next;
-            *next += run.len() * BLOCK_SLOTS;
+            *next += run.len() * SLOTS_PER_BLOCK;
             Some((run[0], first, *next - 1))
         })
     }
@@ -151,7 +151,7 @@ pub fn slot_of(key: &[u8]) -> usize {
 /// Returns the key's block, or `None` for a `rayos:` key. The kernel once used that prefix, so such keys stay in the
 /// first shard, where existing stores hold them.
 pub(crate) fn block_of(key: &[u8]) -> Option<usize> {
-    (!key.starts_with(b"rayos:")).then(|| slot_of(key) / BLOCK_SLOTS)
+    (!key.starts_with(b"rayos:")).then(|| slot_of(key) / SLOTS_PER_BLOCK)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ mod operation;
 mod plan;
 
 pub(crate) use directory::block_of;
-pub use directory::{BLOCK_COUNT, BLOCK_SLOTS, SlotBlockSet, slot_of};
+pub use directory::{BLOCK_COUNT, SLOTS_PER_BLOCK, SlotBlockSet, slot_of};
 pub use directory::{
     FIRST_SHARD, ShardDirectory, ShardId, ShardPlacement, ShardReplica, SlotTransfer,
 };

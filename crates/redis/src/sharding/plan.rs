@@ -22,7 +22,7 @@ const COORDINATOR: ShardId = ShardId::MAX;
 
 /// All keys that a command reads or writes.
 pub fn keys_of(args: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
-    commands::find(args.at(0))
+    commands::find_command(args.at(0))
         .into_iter()
         .flat_map(move |command| {
             // In commands such as `ZUNIONSTORE`, the destination key comes before the `numkeys` argument.
@@ -36,7 +36,8 @@ pub fn keys_of(args: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
 
 /// Whether a command reads or writes all keys.
 pub fn uses_all_keys(args: Arguments<'_>) -> bool {
-    commands::find(args.at(0)).is_some_and(|it| it.keys == KeySpec::None && it.name != "publish")
+    commands::find_command(args.at(0))
+        .is_some_and(|it| it.keys == KeySpec::None && it.name != "publish")
 }
 
 /// Whether the entry uses only keys that never leave the first shard.
@@ -46,7 +47,7 @@ pub(crate) fn is_for_first_shard(entry: &StoreEntry<'_>) -> bool {
 
 /// Returns the shard that can run the command without involving other shards, if there is one.
 pub fn shard_of(args: Arguments<'_>, directory: &ShardDirectory) -> Option<ShardId> {
-    let mut owners = keys_of(args).map(|key| directory.owner(key));
+    let mut owners = keys_of(args).map(|key| directory.owner_of(key));
     match owners.next() {
         Some(first) => owners.all(|other| other == first).then_some(first),
         None => (!uses_all_keys(args)).then_some(FIRST_SHARD),
@@ -54,7 +55,7 @@ pub fn shard_of(args: Arguments<'_>, directory: &ShardDirectory) -> Option<Shard
 }
 
 fn name_of(args: Arguments<'_>) -> &'static str {
-    commands::find(args.at(0)).map_or("", |command| command.name)
+    commands::find_command(args.at(0)).map_or("", |command| command.name)
 }
 
 /// Returns the number of arguments per key and how to merge the replies, or `None` if the command cannot be split by
@@ -110,7 +111,8 @@ impl<'a> TransactionPlan<'a> {
         }
         for key in plan.gathered.clone() {
             // Add an `EXISTS` just to make the shard lock the key. Its reply is ignored.
-            plan.part(directory.owner(key)).push_args(&[b"exists", key]);
+            plan.part(directory.owner_of(key))
+                .push_args(&[b"exists", key]);
         }
         Ok(plan)
     }
@@ -120,7 +122,7 @@ impl<'a> TransactionPlan<'a> {
         while let (Some(key), Some((database, version))) =
             (args.next(), args.next().and_then(watched_version))
         {
-            let (shard, key) = (self.directory.owner(key), key.into());
+            let (shard, key) = (self.directory.owner_of(key), key.into());
             watched.entry(shard).or_default().push(WatchedKey {
                 key,
                 database,
@@ -151,7 +153,7 @@ impl<'a> TransactionPlan<'a> {
         } else if let Some((step, join)) = split_rule(args) {
             let operands: Vec<_> = args.after(1).collect();
             let shards = operands.chunks(step).map(|chunk| {
-                let shard = directory.owner(chunk[0]);
+                let shard = directory.owner_of(chunk[0]);
                 self.part(shard).push_args(&[&[args.at(0)], chunk].concat());
                 shard
             });
@@ -204,7 +206,7 @@ impl<'a> TransactionPlan<'a> {
         self.parts
             .get(&shard)
             .map_or_else(ShardWork::default, |builder| ShardWork {
-                entry: Blob(builder.bytes().into()),
+                entry: Blob(builder.as_bytes().into()),
                 items: self.items.get(&shard).cloned().unwrap_or_default(),
                 epoch: self.directory.epoch(shard),
             })
@@ -229,7 +231,7 @@ impl<'a> TransactionPlan<'a> {
         self.on_replies(COORDINATOR, replies);
         for (key, before) in keys.iter().zip(before) {
             if version(&state, key) != before {
-                let shard = self.directory.owner(key);
+                let shard = self.directory.owner_of(key);
                 self.part(shard).push_args(&[b"del", key]);
                 state.dump_item(database, key, &mut self.items.entry(shard).or_default().0);
             }
@@ -281,9 +283,9 @@ impl ReplyMerge {
         let mut reply = RespWriter::new(RespVersion::Resp2, Some(out));
         match self {
             Self::Same => out.extend_from_slice(first),
-            Self::Sum => reply.count(sum()),
+            Self::Sum => reply.unsigned_integer(sum()),
             Self::Concatenate => {
-                reply.array(sum());
+                reply.begin_array(sum());
                 heads().for_each(|(.., rest)| out.extend_from_slice(rest));
             }
             Self::Scan => scan(replies, out),
@@ -309,8 +311,8 @@ fn scan(replies: &[&[u8]], out: &mut Vec<u8>) {
     let keys = lists.flat_map(RespReplies::elements);
     let keys = keys.filter(|key| RespReplies::text(key).is_some_and(is_before));
     let mut reply = RespWriter::new(RespVersion::Resp2, Some(out));
-    reply.array(2);
+    reply.begin_array(2);
     reply.bulk_text(&next.unwrap_or(0));
-    reply.array(keys.clone().count());
+    reply.begin_array(keys.clone().count());
     keys.for_each(|key| out.extend_from_slice(key));
 }

@@ -27,8 +27,8 @@ pub struct Keyspace {
 const EXPIRY_ENTRY_BYTES: usize = 32;
 
 impl Keyspace {
-    pub fn bytes(&self) -> usize {
-        self.items.bytes() + EXPIRY_ENTRY_BYTES * self.expiring.len()
+    pub fn size_bytes(&self) -> usize {
+        self.items.size_bytes() + EXPIRY_ENTRY_BYTES * self.expiring.len()
     }
 
     /// Number of keys, including expired ones that are not deleted yet, as `DBSIZE` counts them.

@@ -154,7 +154,7 @@ impl StoreState {
             });
         }
         let mut executed = EntryOutcome::default();
-        let budget = WorkBudget::for_entry(entry.version, self.bytes());
+        let budget = WorkBudget::for_entry(entry.version, self.data_bytes());
         let mut reply =
             RespWriter::new(entry.protocol, out).with_buffer_limit(clients.write_reply_bytes_max());
         if entry.is_transaction {
@@ -163,7 +163,7 @@ impl StoreState {
                 executed.commands = entry.commands.count();
                 return Ok(executed);
             }
-            reply.array(entry.commands.count());
+            reply.begin_array(entry.commands.count());
         }
         for args in entry.commands {
             let is_full = reply.weight() > STORE_OUTPUT_BYTES_MAX;
@@ -188,7 +188,7 @@ impl StoreState {
                 )
             };
             budget.record_command(elements, reply.reply_weight());
-            executed.refused += usize::from(reply.end(result).is_err());
+            executed.refused += usize::from(reply.end_reply(result).is_err());
             executed.commands += 1;
         }
         executed.work = budget.spent();
@@ -197,7 +197,7 @@ impl StoreState {
     }
 
     /// Serves read-only commands, each with a reply of at most `bytes_max`. The stamp's quota is ignored.
-    pub fn read(
+    pub fn execute_reads(
         &self,
         commands: &[u8],
         stamp: EntryStamp,
@@ -207,7 +207,7 @@ impl StoreState {
         let entry = StoreEntry::parse(commands)?;
         let mut executed = EntryOutcome::default();
         let mut reply = RespWriter::new(entry.protocol, Some(out)).with_reply_limit(bytes_max);
-        let budget = WorkBudget::for_entry(entry.version, self.bytes());
+        let budget = WorkBudget::for_entry(entry.version, self.data_bytes());
         for args in entry.commands {
             if reply.weight() > STORE_OUTPUT_BYTES_MAX.min(bytes_max)
                 || budget.ends_pipeline(entry.version)
@@ -231,7 +231,7 @@ impl StoreState {
                 }
             });
             budget.record_command(elements, reply.reply_weight());
-            executed.refused += usize::from(reply.end(result).is_err());
+            executed.refused += usize::from(reply.end_reply(result).is_err());
             executed.commands += 1;
         }
         executed.work = budget.spent();
@@ -239,8 +239,8 @@ impl StoreState {
     }
 
     /// Size of the data in bytes, computed identically on all nodes.
-    pub fn bytes(&self) -> u64 {
-        let data: usize = self.databases.iter().map(Keyspace::bytes).sum();
+    pub fn data_bytes(&self) -> u64 {
+        let data: usize = self.databases.iter().map(Keyspace::size_bytes).sum();
         let pending_restore = self.pending_restore.as_ref().map_or(0, |it| it.bytes);
         (data + self.parts.bytes() + pending_restore) as u64
     }
@@ -307,7 +307,7 @@ impl StoreState {
     ) -> Result<(), RedisError> {
         let command = command_of(args)?;
         budget.charge(entry::request_work(args))?;
-        let before = self.bytes();
+        let before = self.data_bytes();
         let needed = before + args.size() as u64;
         if command.may_grow && needed > entry.stamp.quota {
             return Err(RedisError::Full);
@@ -333,7 +333,7 @@ impl StoreState {
                     write_context.check_hard_quota(entry::stored_bytes(args))?;
                 }
                 let result = run(&mut write_context, args, reply);
-                let after = self.bytes();
+                let after = self.data_bytes();
                 if after > before {
                     budget.record((after - before) as usize);
                     self.limit_cleared(entry.stamp.quota.saturating_sub(after));
@@ -347,7 +347,7 @@ impl StoreState {
     /// Frees cleared tables at once if new data needs their memory.
     fn limit_cleared(&mut self, bytes_max: u64) {
         let cleared = self.databases.iter().flat_map(|keys| &keys.cleared);
-        if cleared.map(|table| table.bytes() as u64).sum::<u64>() > bytes_max {
+        if cleared.map(|table| table.size_bytes() as u64).sum::<u64>() > bytes_max {
             self.databases
                 .iter_mut()
                 .for_each(|keys| keys.cleared = None);
@@ -396,7 +396,8 @@ impl StoreState {
 }
 
 fn command_of(args: Arguments<'_>) -> Result<&'static RedisCommand, RedisError> {
-    let command = commands::find(args.at(0)).ok_or(RedisError::Other("ERR unknown command"))?;
+    let command =
+        commands::find_command(args.at(0)).ok_or(RedisError::Other("ERR unknown command"))?;
     command.check_arity(args.len())?;
     Ok(command)
 }
@@ -461,13 +462,13 @@ impl WriteContext<'_> {
 
     /// Fails if adding `bytes` would exceed the quota.
     pub(crate) fn check_quota(&self, bytes: usize) -> Result<(), RedisError> {
-        let is_enough = self.state.bytes().saturating_add(bytes as u64) <= self.quota;
+        let is_enough = self.state.data_bytes().saturating_add(bytes as u64) <= self.quota;
         is_enough.then_some(()).ok_or(RedisError::Full)
     }
 
     /// Like `check_quota`, but checks the hard quota, which is slightly higher.
     pub(crate) fn check_hard_quota(&self, bytes: u64) -> Result<(), RedisError> {
-        let fits = self.state.bytes() + bytes <= hard_quota(self.version, self.quota);
+        let fits = self.state.data_bytes() + bytes <= hard_quota(self.version, self.quota);
         fits.then_some(()).ok_or(RedisError::Full)
     }
 

@@ -9,7 +9,7 @@ use super::snapshot::{
 use super::sorted::SortedSet;
 use super::system::SYSTEM;
 use super::table::{Table, Weight};
-use super::value::{Bytes, Hash, Item, List, ListEnd, Set, Stored, Value};
+use super::value::{Hash, Item, List, ListEnd, Set, Stored, StringValue, Value};
 use super::{Keyspace, StoreState, WriteContext, legacy};
 use crate::clients::RedisClients;
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_STRING_BYTES_MAX};
@@ -75,7 +75,7 @@ impl SnapshotLoader {
     /// `quota` bytes.
     pub(super) fn replacing(present: &StoreState, quota: u64) -> Self {
         let mut loader = Self {
-            bytes_max: Some(quota.saturating_sub(present.bytes())),
+            bytes_max: Some(quota.saturating_sub(present.data_bytes())),
             ..Self::default()
         };
         loader.state.clock = present.clock;
@@ -157,7 +157,7 @@ impl SnapshotLoader {
             (ELEMENT, Some(current)) => {
                 read_element(&mut current.item.value, rest).ok_or(RestoreError::Damaged)?;
                 current.missing -= 1;
-                let bytes = self.state.bytes() + current.item.weight() as u64;
+                let bytes = self.state.data_bytes() + current.item.weight() as u64;
                 if self.bytes_max.is_some_and(|bytes_max| bytes > bytes_max) {
                     return Err(RestoreError::TooLarge);
                 }
@@ -203,7 +203,7 @@ impl SnapshotLoader {
 
     fn read_key(&mut self, mut rest: Reader<'_>) -> Result<(), RestoreError> {
         let value = match rest.array()? {
-            [0] => Bytes::default().into_value(),
+            [0] => StringValue::default().into_value(),
             [1] => Hash::default().into_value(),
             [2] => List::default().into_value(),
             [3] => Set::default().into_value(),
@@ -245,7 +245,7 @@ impl SnapshotLoader {
 
 fn read_element(value: &mut Value, mut rest: Reader<'_>) -> Option<()> {
     match value {
-        Value::Bytes(bytes) => *bytes = Bytes::new(rest.0),
+        Value::Bytes(bytes) => *bytes = StringValue::new(rest.0),
         Value::Hash(hash) => {
             let length = rest.u32().ok()?;
             let (field, value) = rest.0.split_at_checked(length as usize)?;
@@ -322,7 +322,7 @@ impl WriteContext<'_> {
                 ..PendingRestore::default()
             });
         }
-        let size = state.bytes() + chunk.len() as u64;
+        let size = state.data_bytes() + chunk.len() as u64;
         let pending = state.pending_restore_at(name, at)?;
         if size > self.quota {
             state.pending_restore = None;

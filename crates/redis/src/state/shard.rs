@@ -212,7 +212,7 @@ impl StoreState {
     ///
     /// Otherwise the transaction's keys would stay locked, and recovery would propose the entry again.
     pub fn skip_entry(&mut self, entry: &[u8]) {
-        if entry::is_operation(entry)
+        if entry::is_shard_operation(entry)
             && let Ok(ShardOperation::Finish { id, .. }) = ShardOperation::parse(entry)
         {
             self.shard().transactions.unlock(id);
@@ -278,7 +278,7 @@ impl StoreState {
                 }
             }
             ShardOperation::Publish(directory) => self.publish(directory),
-            read => self.query(&read, stamp, clients)?,
+            read => self.query_shard(&read, stamp, clients)?,
         }))
     }
 
@@ -335,7 +335,7 @@ impl StoreState {
             // Raise the quota: this space was reserved earlier, even if other writes have used it since.
             stamp.quota = stamp
                 .quota
-                .max(self.bytes() + GROWTH * work.entry.0.len() as u64);
+                .max(self.data_bytes() + GROWTH * work.entry.0.len() as u64);
         }
         let entry = StoreEntry {
             stamp,
@@ -350,7 +350,7 @@ impl StoreState {
     }
 
     /// Serves a read-only operation.
-    pub fn query(
+    pub fn query_shard(
         &self,
         operation: &ShardOperation,
         stamp: EntryStamp,
@@ -358,7 +358,7 @@ impl StoreState {
     ) -> Result<ShardResponse, EntryError> {
         let mut read = |work: &ShardWork, bytes_max| {
             let mut replies = Vec::new();
-            let executed = self.read(&work.entry.0, stamp, bytes_max, &mut replies)?;
+            let executed = self.execute_reads(&work.entry.0, stamp, bytes_max, &mut replies)?;
             clients.work += executed.work;
             Ok::<_, EntryError>(Blob(replies))
         };
@@ -430,8 +430,8 @@ impl StoreState {
             .chain([work])
             .map(|it| it.entry.0.len() + it.items.0.len())
             .sum();
-        let is_full = self.bytes() + bytes as u64 > quota
-            || self.bytes() + growth > hard_quota(entry.version, quota);
+        let is_full = self.data_bytes() + bytes as u64 > quota
+            || self.data_bytes() + growth > hard_quota(entry.version, quota);
         Ok((growth > 0 && is_full).then_some(ShardResponse::Full))
     }
 
@@ -594,5 +594,5 @@ impl StoreState {
 }
 
 fn may_grow(args: Arguments<'_>) -> bool {
-    commands::find(args.at(0)).is_some_and(|it| it.may_grow)
+    commands::find_command(args.at(0)).is_some_and(|it| it.may_grow)
 }

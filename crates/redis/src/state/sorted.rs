@@ -29,8 +29,8 @@ impl SortedSet {
         2 * (member.len() + f64::ENTRY)
     }
 
-    pub const fn bytes(&self) -> usize {
-        2 * self.scores.bytes()
+    pub const fn size_bytes(&self) -> usize {
+        2 * self.scores.size_bytes()
     }
 
     /// The members in hash order, for scans and random picks.
@@ -78,7 +78,7 @@ impl SortedSet {
         count: usize,
         budget: &'a WorkBudget,
     ) -> Result<SortedSetEditor<'a>, RedisError> {
-        budget.check((count * self.len()).min(2 * self.sort_work()))?;
+        budget.check_remaining((count * self.len()).min(2 * self.sort_work()))?;
         Ok(SortedSetEditor {
             sorted: self,
             budget,
@@ -88,7 +88,7 @@ impl SortedSet {
     }
 
     const fn sort_work(&self) -> usize {
-        TREE_WORK * self.scores.bytes()
+        TREE_WORK * self.scores.size_bytes()
     }
 
     /// Updates `order` after a change of `scores`. Returns the number of members that had to move.

@@ -9,7 +9,7 @@ use super::{Keyspace, RestoreError, StoreState};
 use crate::STORE_DATABASES;
 use crate::clients::RedisClients;
 use crate::entry::{EntryError, StoreEntry};
-use crate::session::Failure;
+use crate::session::BatchFailure;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -103,7 +103,7 @@ pub enum SystemError {
     #[error("the change is too large for the store")]
     TooLong,
     #[error("{}", .0.text())]
-    Unavailable(Failure),
+    Unavailable(BatchFailure),
     #[error("{0}")]
     Backup(RestoreError),
 }
@@ -178,9 +178,12 @@ impl StoreState {
             (false, _) => reserve,
         };
         // Clients can overshoot their quota, but the excess does not count against the reserve.
-        let clients: usize = self.databases[..SYSTEM].iter().map(Keyspace::bytes).sum();
+        let clients: usize = self.databases[..SYSTEM]
+            .iter()
+            .map(Keyspace::size_bytes)
+            .sum();
         let tables = &mut self.databases[SYSTEM];
-        let used = quota.min(clients as u64) + tables.bytes() as u64;
+        let used = quota.min(clients as u64) + tables.size_bytes() as u64;
         if added_bytes > 0 && used + added_bytes as u64 > quota.saturating_add(share) {
             return Err(SystemError::Full);
         }

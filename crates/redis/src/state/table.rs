@@ -117,7 +117,7 @@ impl<V: Weight> Table<V> {
     }
 
     /// Bytes that the table counts against the quota.
-    pub const fn bytes(&self) -> usize {
+    pub const fn size_bytes(&self) -> usize {
         self.bytes
     }
 

@@ -13,7 +13,7 @@ pub type Hash = Table<Box<[u8]>>;
 pub type Set = Table<()>;
 
 pub enum Value {
-    Bytes(Bytes),
+    Bytes(StringValue),
     Hash(Hash),
     List(List),
     Set(Set),
@@ -50,12 +50,12 @@ impl Value {
 
     fn bytes(&self) -> usize {
         match self {
-            Self::Bytes(bytes) => bytes.0.len() + bytes.0.len() / Bytes::RESERVE,
+            Self::Bytes(bytes) => bytes.0.len() + bytes.0.len() / StringValue::RESERVE,
             // Each collection has a base cost for its initial capacity.
-            Self::Hash(hash) => 450 + hash.bytes(),
-            Self::List(list) => 80 + list.bytes(),
-            Self::Set(set) => 300 + set.bytes(),
-            Self::Sorted(sorted) => 600 + sorted.bytes(),
+            Self::Hash(hash) => 450 + hash.size_bytes(),
+            Self::List(list) => 80 + list.size_bytes(),
+            Self::Set(set) => 300 + set.size_bytes(),
+            Self::Sorted(sorted) => 600 + sorted.size_bytes(),
         }
     }
 }
@@ -87,13 +87,13 @@ macro_rules! stored {
     };
 }
 
-stored!(Bytes => Bytes, Hash => Hash, List => List, Set => Set, SortedSet => Sorted);
+stored!(StringValue => Bytes, Hash => Hash, List => List, Set => Set, SortedSet => Sorted);
 
 /// A Redis string, which may hold any bytes.
 #[derive(Default)]
-pub struct Bytes(Vec<u8>);
+pub struct StringValue(Vec<u8>);
 
-impl Bytes {
+impl StringValue {
     /// A growing string reserves an extra eighth, so that it is not copied on every write.
     const RESERVE: usize = 8;
 
@@ -167,7 +167,7 @@ impl List {
         self.elements.len()
     }
 
-    pub const fn bytes(&self) -> usize {
+    pub const fn size_bytes(&self) -> usize {
         self.bytes
     }
 

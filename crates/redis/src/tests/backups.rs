@@ -81,7 +81,7 @@ fn a_backup_that_cannot_be_read_changes_nothing() {
     ] {
         assert_eq!(load(&mut rig, client, bytes), expected);
     }
-    rig.quota = rig.state.bytes() + backup.len() as u64 + 100;
+    rig.quota = rig.state.data_bytes() + backup.len() as u64 + 100;
     let reply = load(&mut rig, client, &backup);
     assert!(
         reply.starts_with("-ERR the backup and the present data do not fit"),
@@ -97,7 +97,7 @@ fn the_backup_of_a_full_store_fits_into_it_again() {
     for key in [b"a", b"b", b"c", b"d"] {
         rig.call(client, &[b"SET", key, &[0; 10_000]]);
     }
-    assert!(rig.state.bytes() > rig.quota);
+    assert!(rig.state.data_bytes() > rig.quota);
     let backup = snapshot(&mut rig.state, CHUNK);
     rig.ask(client, "FLUSHALL");
     assert_eq!(load(&mut rig, client, &backup), ":4");
@@ -108,10 +108,10 @@ fn an_abandoned_restore_releases_its_memory() {
     let backup = snapshot(&mut filled().state, CHUNK);
     let (mut rig, client) = Rig::connected();
     rig.call(client, &[b"RAYOS.RESTORE", b"7", b"0", &backup[..CHUNK]]);
-    assert_eq!(rig.state.bytes(), CHUNK as u64);
+    assert_eq!(rig.state.data_bytes(), CHUNK as u64);
     rig.now_ms = rig.state.next_expiry().expect("the leader is to look then");
     rig.ask(client, "DEL a");
-    assert_eq!((rig.state.bytes(), rig.state.next_expiry()), (0, None));
+    assert_eq!((rig.state.data_bytes(), rig.state.next_expiry()), (0, None));
     let late = [&b"RAYOS.RESTORE"[..], b"7", b"1000", b"x"];
     assert!(
         rig.call(client, &late)

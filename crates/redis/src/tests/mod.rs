@@ -1,7 +1,7 @@
 //! Tests of the store as a whole.
 
 use crate::clients::{ClientId, RedisClients};
-use crate::entry::{EntryStamp, stamp};
+use crate::entry::{EntryStamp, write_stamp};
 use crate::session::{RedisSession, SessionAction};
 use crate::state::StoreState;
 use rayos_base::token::Token;
@@ -109,7 +109,7 @@ impl Rig {
         let session = self.sessions.get_mut(&client).unwrap();
         match session.take_action() {
             None => return false,
-            Some(SessionAction::Read) => session.read(node!(self), seed, &mut self.clients),
+            Some(SessionAction::Read) => session.serve_reads(node!(self), seed, &mut self.clients),
             Some(SessionAction::Write(entry)) => {
                 let mut entry = entry.to_vec();
                 let now = EntryStamp {
@@ -117,10 +117,10 @@ impl Rig {
                     seed,
                     quota: self.quota,
                 };
-                stamp(&mut entry, now).unwrap();
-                let executed = self
-                    .state
-                    .apply(&entry, &mut self.clients, Some(session.replies()));
+                write_stamp(&mut entry, now).unwrap();
+                let executed =
+                    self.state
+                        .apply(&entry, &mut self.clients, Some(session.reply_buffer()));
                 session.on_executed(executed.unwrap(), node!(self), &mut self.clients);
                 self.log.push(entry);
                 self.deliver();

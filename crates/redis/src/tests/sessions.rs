@@ -1,7 +1,7 @@
 //! Tests of sessions, alone and with concurrent clients.
 
 use super::Rig;
-use crate::session::{Failure, SessionAction};
+use crate::session::{BatchFailure, SessionAction};
 use core::net::{Ipv4Addr, SocketAddr};
 use rayos_base::token::Token;
 
@@ -128,7 +128,7 @@ fn every_command_of_a_lost_entry_gets_an_error() {
     ));
     assert_eq!(session.take_action(), None);
     assert_eq!(session.step(b"PING\r\n", node, &mut rig.clients), 0);
-    session.fail(Failure::NoLeader);
+    session.fail_batch(BatchFailure::NoLeader);
     assert_eq!(session.step(b"PING\r\n", node, &mut rig.clients), 6);
     let reply = super::readable(&rig.fetch(client));
     assert_eq!(reply.matches("-CLUSTERDOWN").count(), 2);

@@ -2,7 +2,7 @@
 
 use super::Rig;
 use crate::clients::RedisClients;
-use crate::entry::{EntryStamp, stamp};
+use crate::entry::{EntryStamp, write_stamp};
 use crate::resp::encode_request;
 use crate::session::SessionAction;
 use crate::state::{RestoreError, SnapshotLoader, StoreState};
@@ -88,7 +88,7 @@ fn a_node_that_applies_the_log_or_a_snapshot_has_the_same_data() {
         rig.ask(client, &random_command(&mut prng));
     }
     replay(&mut halfway, &rig.log);
-    assert_eq!(halfway.bytes(), rig.state.bytes());
+    assert_eq!(halfway.data_bytes(), rig.state.data_bytes());
     assert!(snapshot(&mut halfway, 100) == snapshot(&mut rig.state, 100));
 }
 
@@ -125,11 +125,11 @@ fn expired_keys_are_gone_at_once_and_deleted_soon() {
             now_ms: rig.now_ms,
             ..EntryStamp::default()
         };
-        stamp(&mut entry, now).unwrap();
+        write_stamp(&mut entry, now).unwrap();
         let _ = rig.state.apply(&entry, &mut rig.clients, None).unwrap();
     }
     assert_eq!(rig.ask(client, "DBSIZE"), ":0");
-    assert_eq!((rig.state.next_expiry(), rig.state.bytes()), (None, 0));
+    assert_eq!((rig.state.next_expiry(), rig.state.data_bytes()), (None, 0));
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn a_full_store_rejects_growth_and_stays_usable() {
         .filter(|reply| reply.starts_with("-OOM command not allowed"))
         .count();
     assert!((100..130).contains(&refused), "{refused}");
-    assert!(rig.state.bytes() < rig.quota + 2000);
+    assert!(rig.state.data_bytes() < rig.quota + 2000);
     assert_eq!(
         rig.ask(client, "DEL 0 1 2 3\r\nSET a 1\r\nSTRLEN 9"),
         ":4 +OK :1000"
@@ -203,13 +203,13 @@ fn abandoned_parts_are_evicted_and_a_late_last_part_is_rejected() {
                 break;
             }
             let mut part = part.to_vec();
-            stamp(&mut part, large_quota).unwrap();
+            write_stamp(&mut part, large_quota).unwrap();
             let executed = rig.state.apply(&part, &mut rig.clients, None).unwrap();
             session.on_executed(executed, node!(rig), &mut rig.clients);
         }
-        assert!(rig.state.bytes() <= STORE_PARTS_BYTES_MAX as u64);
+        assert!(rig.state.data_bytes() <= STORE_PARTS_BYTES_MAX as u64);
     }
-    stamp(&mut ends[0], large_quota).unwrap();
+    write_stamp(&mut ends[0], large_quota).unwrap();
     for (index, error) in [
         (0, "-ERR too many long commands"),
         // This part's stamp has no quota.
@@ -241,7 +241,7 @@ fn long_replies_split_a_pipeline_identically_on_all_nodes() {
     let mut other = StoreState::default();
     replay(&mut other, &rig.log);
     assert!(snapshot(&mut other, 1000) == snapshot(&mut rig.state, 1000));
-    assert_eq!(other.bytes(), 0);
+    assert_eq!(other.data_bytes(), 0);
 }
 
 #[test]
@@ -250,7 +250,10 @@ fn a_cleared_database_is_empty_at_once_and_freed_soon() {
     let sets: String = (0..5000).map(|key| format!("SET {key} 1\r\n")).collect();
     rig.send(client, sets.as_bytes());
     assert_eq!(rig.ask(client, "FLUSHALL\r\nDBSIZE"), "+OK :0");
-    assert_eq!((rig.state.bytes(), rig.state.next_expiry()), (0, Some(0)));
+    assert_eq!(
+        (rig.state.data_bytes(), rig.state.next_expiry()),
+        (0, Some(0))
+    );
     for _ in 0..5 {
         rig.ask(client, "SET a 1");
     }

@@ -1,13 +1,13 @@
 //! Attacks and similar benign workloads, with seeded rates, pauses and sizes.
 
-use super::{AttackRig, SYN, TCP, TOKEN, UDP, call, host, times};
+use super::{AttackRig, SYN, TCP, TOKEN, UDP, host_address, script_call, script_repeat};
 use crate::segment::Faults;
 use rayos_base::time::Duration;
 use rayos_kernel::threats::Sign;
 use std::net::Ipv4Addr;
 use std::ops::Range;
 
-pub struct Case {
+pub struct ThreatCase {
     pub name: &'static str,
     /// The signs that count as a detection; empty for benign cases.
     pub signs: &'static [Sign],
@@ -16,7 +16,7 @@ pub struct Case {
     pub play: fn(&mut AttackRig),
 }
 
-const fn case(name: &'static str, signs: &'static [Sign], play: fn(&mut AttackRig)) -> Case {
+const fn case(name: &'static str, signs: &'static [Sign], play: fn(&mut AttackRig)) -> ThreatCase {
     hard_case(name, signs, "", play)
 }
 
@@ -25,8 +25,8 @@ const fn hard_case(
     signs: &'static [Sign],
     weakness: &'static str,
     play: fn(&mut AttackRig),
-) -> Case {
-    Case {
+) -> ThreatCase {
+    ThreatCase {
         name,
         signs,
         weakness,
@@ -38,7 +38,7 @@ const ATTACKER: u8 = 66;
 /// Time until a container's baseline has been learned.
 const QUIET_SECONDS: u64 = 320;
 
-pub const ATTACKS: &[Case] = &[
+pub const ATTACKS: &[ThreatCase] = &[
     case("SYN flood, forged sources", &[Sign::SynFlood], |s| {
         flood(s, (TCP, 80), 100..3000)
     }),
@@ -59,8 +59,8 @@ pub const ATTACKS: &[Case] = &[
     }),
     case("scan from 20 to 200 addresses", &[Sign::SpreadScan], |s| {
         let sources = s.random_in(20..200);
-        s.repeat(1000, |s, port| {
-            s.spoof(
+        s.repeat_until_threat(1000, |s, port| {
+            s.send_spoofed(
                 Ipv4Addr::new(198, 18, 0, (port % sources) as u8),
                 (TCP, 1000 + port as u16),
                 SYN,
@@ -73,7 +73,7 @@ pub const ATTACKS: &[Case] = &[
     }),
     case("guessing the store's password", &[Sign::Guessing], |s| {
         s.format_disk();
-        s.repeat(100, |s, round| {
+        s.repeat_until_threat(100, |s, round| {
             s.request(ATTACKER, 6379, &format!("AUTH password{round}\r\n"));
             s.wait_random(1..200);
         });
@@ -107,17 +107,20 @@ pub const ATTACKS: &[Case] = &[
     ),
     case("miner that talks to a pool", &[Sign::MiningProtocol], |s| {
         let script = [
-            call("compute", s.random_in(1..500)),
-            call("dial", 9),
-            call("say", 512),
-            call("compute", 5000),
+            script_call("compute", s.random_in(1..500)),
+            script_call("dial", 9),
+            script_call("say", 512),
+            script_call("compute", 5000),
         ];
         s.run_script(&script.concat(), "");
         s.wait_for_threat(10);
     }),
     case("quiet container begins to mine", &[Sign::Computing], |s| {
-        let work = [call("compute", 250), call("sleep", s.random_in(1..500))];
-        turn_bad(s, &times(10_000, &work), 200);
+        let work = [
+            script_call("compute", 250),
+            script_call("sleep", s.random_in(1..500)),
+        ];
+        turn_bad(s, &script_repeat(10_000, &work), 200);
     }),
     hard_case(
         "miner from the start, own protocol",
@@ -129,8 +132,11 @@ pub const ATTACKS: &[Case] = &[
         "quiet container begins to time loads",
         &[Sign::ClockReads],
         |s| {
-            let probe = [call("time", s.random_in(2000..10_000)), call("sleep", 100)];
-            turn_bad(s, &times(600, &probe), 60);
+            let probe = [
+                script_call("time", s.random_in(2000..10_000)),
+                script_call("sleep", 100),
+            ];
+            turn_bad(s, &script_repeat(600, &probe), 60);
         },
     ),
     case(
@@ -151,8 +157,8 @@ pub const ATTACKS: &[Case] = &[
         &[Sign::MemoryTraps],
         |s| {
             let script = [
-                call("sleep", s.random_in(100..60_000)),
-                call("crash", s.random_in(65_536..1 << 30)),
+                script_call("sleep", s.random_in(100..60_000)),
+                script_call("crash", s.random_in(65_536..1 << 30)),
             ];
             s.run_script(&script.concat(), "--restart on-failure");
             s.wait_for_threat(300);
@@ -160,7 +166,7 @@ pub const ATTACKS: &[Case] = &[
     ),
 ];
 
-pub const BENIGN_CASES: &[Case] = &[
+pub const BENIGN_CASES: &[ThreatCase] = &[
     case("burst of requests", &[], |s| browse(s, 1, 1000, 0..2)),
     case("crowd of 30 clients", &[], |s| browse(s, 30, 300, 0..10)),
     case("crowd on a link that loses 10 %", &[], |s| {
@@ -195,34 +201,34 @@ pub const BENIGN_CASES: &[Case] = &[
         }
     }),
     case("scraper with an old token", &[], |s| {
-        s.repeat(100, |s, _| {
-            s.get(100, "last-years-token");
+        s.repeat_until_threat(100, |s, _| {
+            s.http_get(100, "last-years-token");
             s.wait_random(1000..15_000);
         });
     }),
     case("monitor checks closed ports", &[], |s| {
         let ports = s.random_in(2..10);
-        s.repeat(300, |s, round| {
-            s.spoof(host(100), (TCP, 20 + (round % ports) as u16), SYN);
+        s.repeat_until_threat(300, |s, round| {
+            s.send_spoofed(host_address(100), (TCP, 20 + (round % ports) as u16), SYN);
             s.wait_random(100..5000);
         });
     }),
     case("traceroute and late answers", &[], |s| {
-        s.repeat(100, |s, round| {
+        s.repeat_until_threat(100, |s, round| {
             let port = s.random_in(32_768..61_000) as u16;
-            s.spoof(host(100), (UDP, 33_434 + round as u16), 0);
-            s.spoof(host(101), (UDP, port), 0);
-            s.spoof(host(102), (TCP, port), 0x11);
+            s.send_spoofed(host_address(100), (UDP, 33_434 + round as u16), 0);
+            s.send_spoofed(host_address(101), (UDP, port), 0);
+            s.send_spoofed(host_address(102), (TCP, port), 0x11);
             s.wait_random(1..500);
         });
     }),
     case("background noise of the internet", &[], |s| {
-        s.repeat(2000, |s, _| {
+        s.repeat_until_threat(2000, |s, _| {
             let (source, port) = (
                 random_source(s),
                 [22, 23, 80, 445, 3389, 8080][s.random_in(0..6) as usize],
             );
-            s.spoof(source, (TCP, port), SYN);
+            s.send_spoofed(source, (TCP, port), SYN);
             s.wait_random(1..400);
         });
     }),
@@ -234,9 +240,9 @@ pub const BENIGN_CASES: &[Case] = &[
         let (size, pause) = (s.random_in(2000..6000), s.random_in(100..280));
         let mut backup = || {
             [
-                call("dial", 9),
-                call("send", s.random_in(size..size * 3 / 2)),
-                call("sleep", pause * 1000),
+                script_call("dial", 9),
+                script_call("send", s.random_in(size..size * 3 / 2)),
+                script_call("sleep", pause * 1000),
             ]
         };
         let script = [backup(), backup(), backup(), backup()].concat().concat();
@@ -248,17 +254,23 @@ pub const BENIGN_CASES: &[Case] = &[
         &[],
         "looks like theft; see threat accept",
         |s| {
-            let script = [call("dial", 9), call("send", s.random_in(1000..10_000))];
+            let script = [
+                script_call("dial", 9),
+                script_call("send", s.random_in(1000..10_000)),
+            ];
             turn_bad(s, &script.concat(), 60);
         },
     ),
     case("container reports in JSON", &[], |s| {
         let report = [
-            call("say", 640),
-            call("send", s.random_in(1..20)),
-            call("sleep", 1000),
+            script_call("say", 640),
+            script_call("send", s.random_in(1..20)),
+            script_call("sleep", 1000),
         ];
-        s.run_script(&[call("dial", 9), times(500, &report)].concat(), "");
+        s.run_script(
+            &[script_call("dial", 9), script_repeat(500, &report)].concat(),
+            "",
+        );
         s.wait_for_threat(500);
     }),
     hard_case(
@@ -272,36 +284,45 @@ pub const BENIGN_CASES: &[Case] = &[
         &[],
         "looks like a miner; see threat accept",
         |s| {
-            let script = call("compute", s.random_in(500..15_000));
+            let script = script_call("compute", s.random_in(500..15_000));
             turn_bad(s, &script, 60);
         },
     ),
     case("container begins to time requests", &[], |s| {
-        let requests = [call("time", s.random_in(10..800)), call("sleep", 100)];
-        turn_bad(s, &times(600, &requests), 60);
+        let requests = [
+            script_call("time", s.random_in(10..800)),
+            script_call("sleep", 100),
+        ];
+        turn_bad(s, &script_repeat(600, &requests), 60);
     }),
     case("noise at all ports, one every 5 s", &[], |s| {
-        s.repeat(300, |s, _| {
+        s.repeat_until_threat(300, |s, _| {
             let (source, port) = (random_source(s), s.random_in(1024..32_768) as u16);
-            s.spoof(source, (TCP, port), SYN);
+            s.send_spoofed(source, (TCP, port), SYN);
             s.wait_random(1..10_000);
         });
     }),
     case("container looks for missing files", &[], |s| {
         let script = [
-            call("look", 0),
-            times(200, &[call("look", 6), call("sleep", s.random_in(1..100))]),
+            script_call("look", 0),
+            script_repeat(
+                200,
+                &[
+                    script_call("look", 6),
+                    script_call("sleep", s.random_in(1..100)),
+                ],
+            ),
         ];
         s.run_script(&script.concat(), "");
         s.wait_for_threat(30);
     }),
     case("container lacks a --connect", &[], |s| {
-        let script = times(
+        let script = script_repeat(
             50,
             &[
-                call("dial", 5432),
-                call("dial", 6379),
-                call("sleep", s.random_in(1..2000)),
+                script_call("dial", 5432),
+                script_call("dial", 6379),
+                script_call("sleep", s.random_in(1..2000)),
             ],
         );
         s.run_script(&script, "");
@@ -309,8 +330,8 @@ pub const BENIGN_CASES: &[Case] = &[
     }),
     case("container crashes once", &[], |s| {
         let script = [
-            call("sleep", s.random_in(100..10_000)),
-            call("crash", 1 << 20),
+            script_call("sleep", s.random_in(100..10_000)),
+            script_call("crash", 1 << 20),
         ];
         s.run_script(&script.concat(), "");
         s.wait_for_threat(20);
@@ -323,10 +344,10 @@ fn random_source(stage: &mut AttackRig) -> Ipv4Addr {
 
 fn flood(stage: &mut AttackRig, to: (u8, u16), per_second: Range<u64>) {
     let each = stage.random_in(per_second) / 100;
-    stage.repeat(2000, |stage, _| {
+    stage.repeat_until_threat(2000, |stage, _| {
         for _ in 0..each {
             let source = random_source(stage);
-            stage.spoof(source, to, SYN);
+            stage.send_spoofed(source, to, SYN);
         }
         stage.wait(10);
     });
@@ -343,25 +364,25 @@ fn hold(stage: &mut AttackRig, connections: Range<u64>, seconds: u64) {
 /// Probes 40 of the first 1024 ports, about `gap_ms` apart.
 fn scan(stage: &mut AttackRig, protocol: u8, flags: u8, gap_ms: Range<u64>) {
     let gap_ms = stage.random_in(gap_ms);
-    stage.repeat(40, |stage, _| {
+    stage.repeat_until_threat(40, |stage, _| {
         let port = stage.random_in(1..1024) as u16;
-        stage.spoof(host(ATTACKER), (protocol, port), flags);
+        stage.send_spoofed(host_address(ATTACKER), (protocol, port), flags);
         stage.wait_random(gap_ms.div_ceil(2)..gap_ms * 3 / 2 + 1);
     });
 }
 
 fn guess(stage: &mut AttackRig, addresses: u64, gap_ms: Range<u64>) {
     let gap_ms = stage.random_in(gap_ms);
-    stage.repeat(100, |stage, round| {
+    stage.repeat_until_threat(100, |stage, round| {
         stage.guess_token(ATTACKER + (round % addresses) as u8);
         stage.wait(gap_ms);
     });
 }
 
 fn browse(stage: &mut AttackRig, clients: u64, requests: u64, gap_ms: Range<u64>) {
-    stage.repeat(requests, |stage, _| {
+    stage.repeat_until_threat(requests, |stage, _| {
         let client = stage.random_in(100..100 + clients);
-        stage.get(client as u8, TOKEN);
+        stage.http_get(client as u8, TOKEN);
         stage.wait_random(gap_ms.clone());
     });
     stage.wait_for_threat(5);
@@ -372,7 +393,7 @@ fn mistype(stage: &mut AttackRig, user: u8, tries: u64) {
         stage.guess_token(user);
         stage.wait_random(2000..10_000);
     }
-    stage.get(user, TOKEN);
+    stage.http_get(user, TOKEN);
 }
 
 /// Tries forbidden commands at a console that has no rights. Each of the `rounds` rounds tries `commands` different
@@ -393,7 +414,7 @@ fn probe_rights(stage: &mut AttackRig, commands: usize, rounds: usize) {
         "compress run",
     ];
     stage.command("cap standing serial none");
-    stage.repeat((commands * rounds) as u64, |stage, round| {
+    stage.repeat_until_threat((commands * rounds) as u64, |stage, round| {
         stage.command(LINES[round as usize % commands]);
         stage.wait_random(100..20_000);
     });
@@ -402,11 +423,15 @@ fn probe_rights(stage: &mut AttackRig, commands: usize, rounds: usize) {
 /// Runs a container that is quiet while its baseline is learned, then follows `script` for `seconds`.
 fn turn_bad(stage: &mut AttackRig, script: &str, seconds: u64) {
     let quiet = [
-        call("compute", stage.random_in(1..10)),
-        call("say", 640),
-        call("sleep", 10_000),
+        script_call("compute", stage.random_in(1..10)),
+        script_call("say", 640),
+        script_call("sleep", 10_000),
     ];
-    let quiet = [call("dial", 9), times(QUIET_SECONDS / 10, &quiet)].concat();
+    let quiet = [
+        script_call("dial", 9),
+        script_repeat(QUIET_SECONDS / 10, &quiet),
+    ]
+    .concat();
     stage.run_script(&(quiet + script), "");
     stage.began = stage.began + Duration::from_secs(QUIET_SECONDS);
     stage.wait_for_threat(QUIET_SECONDS + seconds);
@@ -414,27 +439,32 @@ fn turn_bad(stage: &mut AttackRig, script: &str, seconds: u64) {
 
 fn exfiltrate(stage: &mut AttackRig, kibibytes_a_second: Range<u64>) {
     let steps = [
-        call("send", stage.random_in(kibibytes_a_second)),
-        call("sleep", 1000),
+        script_call("send", stage.random_in(kibibytes_a_second)),
+        script_call("sleep", 1000),
     ];
-    turn_bad(stage, &[call("dial", 9), times(600, &steps)].concat(), 600);
+    turn_bad(
+        stage,
+        &[script_call("dial", 9), script_repeat(600, &steps)].concat(),
+        600,
+    );
 }
 
 /// Runs a container that computes from its start until well after the learning period. It uses a quarter of a core, to
 /// keep the drill short.
 fn batch(stage: &mut AttackRig) {
     let work = [
-        call("compute", stage.random_in(80..110)),
-        call("sleep", 500),
+        script_call("compute", stage.random_in(80..110)),
+        script_call("sleep", 500),
     ];
-    stage.run_script(&times(10_000, &work), "");
+    stage.run_script(&script_repeat(10_000, &work), "");
     stage.wait_for_threat(QUIET_SECONDS + 40);
 }
 
 /// Calls `verb` 30 times, 10 ms to 5 s apart.
 fn misbehave(stage: &mut AttackRig, verb: &str, arguments: Range<u64>) {
     let gap_ms = stage.random_in(10..5000);
-    let step = |_| call(verb, stage.random_in(arguments.clone())) + &call("sleep", gap_ms);
+    let step =
+        |_| script_call(verb, stage.random_in(arguments.clone())) + &script_call("sleep", gap_ms);
     let script: String = (0..30).map(step).collect();
     stage.run_script(&script, "");
     stage.wait_for_threat(200);

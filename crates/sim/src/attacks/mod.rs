@@ -5,7 +5,7 @@
 
 mod cases;
 
-pub use cases::{ATTACKS, BENIGN_CASES, Case};
+pub use cases::{ATTACKS, BENIGN_CASES, ThreatCase};
 
 use crate::peer::Peer;
 use crate::segment::{Segment, SegmentPort};
@@ -13,7 +13,7 @@ use crate::{DiskSettings, Host, Settings, World};
 use rayos_base::invariant;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_kernel::threats::{ThreatEvent, ThreatResponse, Threats};
+use rayos_kernel::threats::{ThreatEvent, ThreatMonitor, ThreatResponse};
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{Socket, SocketBuffer};
 use std::collections::BTreeMap;
@@ -45,13 +45,13 @@ pub struct Detection {
     pub response: ThreatResponse,
 }
 
-impl Case {
+impl ThreatCase {
     pub fn run(&self, seed: u64) -> Option<Detection> {
         let mut stage = AttackRig::new(seed, "threat=respond debug=1");
         (self.play)(&mut stage);
         stage.wait(2000);
         let began = stage.began;
-        let event = stage.events().next()?;
+        let event = stage.threat_events().next()?;
         Some(Detection {
             is_right: event.at >= began && event.sign.is_some_and(|it| self.signs.contains(&it)),
             after: event.at.since(began),
@@ -151,7 +151,7 @@ fn row([name, training, scored, after, response, note]: [&str; 6]) -> String {
 
 /// Returns the address of host `number`. Host 1 is the gateway, host 2 is the node, and host 3 is the peer of the
 /// node's containers.
-pub const fn host(number: u8) -> Ipv4Addr {
+pub const fn host_address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, number)
 }
 
@@ -189,7 +189,7 @@ impl AttackRig {
             world,
             prng: Prng::new(seed),
             hosts: BTreeMap::new(),
-            forger: segment.join("forger"),
+            forger: segment.add_port("forger"),
             segment,
         }
     }
@@ -200,7 +200,8 @@ impl AttackRig {
 
     pub fn wait(&mut self, milliseconds: u64) {
         let span = Duration::from_millis(milliseconds);
-        self.world.run_with(&mut self.hosts, span, |_, _| false);
+        self.world
+            .run_with_host(&mut self.hosts, span, |_, _| false);
     }
 
     pub fn wait_random(&mut self, milliseconds: Range<u64>) {
@@ -208,14 +209,14 @@ impl AttackRig {
         self.wait(milliseconds);
     }
 
-    pub fn events(&mut self) -> impl Iterator<Item = &ThreatEvent> {
-        self.world.kernel(0).cx().get::<Threats>().events()
+    pub fn threat_events(&mut self) -> impl Iterator<Item = &ThreatEvent> {
+        self.world.kernel(0).cx().get::<ThreatMonitor>().events()
     }
 
     /// Runs `step` up to `times` times, stopping early if the node reports a threat.
-    pub fn repeat(&mut self, times: u64, mut step: impl FnMut(&mut Self, u64)) {
+    pub fn repeat_until_threat(&mut self, times: u64, mut step: impl FnMut(&mut Self, u64)) {
         for round in 0..times {
-            if self.events().next().is_none() {
+            if self.threat_events().next().is_none() {
                 step(self, round);
             }
         }
@@ -223,7 +224,7 @@ impl AttackRig {
 
     /// Waits until the node reports a threat, or for at most `seconds`.
     pub fn wait_for_threat(&mut self, seconds: u64) {
-        self.repeat(seconds, |stage, _| stage.wait(1000));
+        self.repeat_until_threat(seconds, |stage, _| stage.wait(1000));
     }
 
     pub fn command(&mut self, line: &str) -> String {
@@ -231,7 +232,7 @@ impl AttackRig {
     }
 
     /// Sends an empty packet with a forged source address. `flags` holds the TCP flags.
-    pub fn spoof(&mut self, source: Ipv4Addr, (protocol, port): (u8, u16), flags: u8) {
+    pub fn send_spoofed(&mut self, source: Ipv4Addr, (protocol, port): (u8, u16), flags: u8) {
         let from = self.random_in(1024..65_536) as u16;
         let mut segment = [from.to_be_bytes(), port.to_be_bytes()].concat();
         if protocol == TCP {
@@ -240,7 +241,7 @@ impl AttackRig {
         } else {
             segment.extend([0, 8, 0, 0]);
         }
-        let packet = crate::dhcp::ipv4_packet(source, host(2), protocol, &segment);
+        let packet = crate::dhcp::ipv4_packet(source, host_address(2), protocol, &segment);
         let own = self.forger.hardware_address();
         self.forger.advance(self.world.now());
         self.forger
@@ -255,7 +256,7 @@ impl AttackRig {
         peer.poll(self.world.now());
         let buffer = |bytes| SocketBuffer::new(vec![0; bytes]);
         let socket = Socket::new(buffer(1024), buffer(256));
-        peer.connect(socket, SocketAddr::new(host(2).into(), port))
+        peer.connect(socket, SocketAddr::new(host_address(2).into(), port))
     }
 
     /// Sends a request on a new connection; returns the first line of the response, if any.
@@ -263,7 +264,7 @@ impl AttackRig {
         let handle = self.connect(from, port);
         let (mut is_sent, mut answer) = (false, None);
         self.world
-            .run_with(&mut self.hosts, RESPONSE_TIMEOUT, |_, hosts| {
+            .run_with_host(&mut self.hosts, RESPONSE_TIMEOUT, |_, hosts| {
                 let Some(socket) = hosts.get_mut(&from).map(|it| it.socket(handle)) else {
                     return true;
                 };
@@ -284,7 +285,7 @@ impl AttackRig {
     }
 
     /// Sends a GET request, with `token` unless it is empty.
-    pub fn get(&mut self, from: u8, token: &str) -> Option<String> {
+    pub fn http_get(&mut self, from: u8, token: &str) -> Option<String> {
         let text = match token {
             "" => "GET /api/v1/version HTTP/1.1\r\nHost: 10.77.0.2\r\n\r\n".to_string(),
             _ => format!(
@@ -296,7 +297,7 @@ impl AttackRig {
 
     pub fn guess_token(&mut self, from: u8) -> Option<String> {
         let token = format!("{:x}", self.prng.next_u64());
-        self.get(from, &token)
+        self.http_get(from, &token)
     }
 
     /// Formats the node's disk, which the store and containers need.
@@ -322,12 +323,12 @@ impl AttackRig {
 }
 
 /// Returns the WebAssembly text of one script step, which calls `verb` with `number`.
-pub fn call(verb: &str, number: u64) -> String {
+pub fn script_call(verb: &str, number: u64) -> String {
     format!("(call ${verb} (i32.const {number}))")
 }
 
 /// Repeats `steps` in a script `count` times. Repetitions cannot be nested.
-pub fn times(count: u64, steps: &[String]) -> String {
+pub fn script_repeat(count: u64, steps: &[String]) -> String {
     let again = "(br_if 0 (local.tee $round (i32.sub (local.get $round) (i32.const 1))))";
     format!(
         "(local.set $round (i32.const {count})) (loop {} {again})",

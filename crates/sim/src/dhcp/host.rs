@@ -37,7 +37,7 @@ pub struct DhcpHost {
 
 impl DhcpHost {
     pub fn new(segment: &Segment, mut server: DhcpServer) -> Self {
-        let port = segment.join("server");
+        let port = segment.add_port("server");
         server.hardware_address = port.hardware_address();
         Self {
             server,
@@ -62,7 +62,7 @@ impl DhcpHost {
         span: Duration,
         mut is_reached: impl FnMut(&mut World, &Self) -> bool,
     ) -> bool {
-        world.run_with(self, span, |world, host| is_reached(world, host))
+        world.run_with_host(self, span, |world, host| is_reached(world, host))
     }
 
     fn on_frame(&mut self, now: Instant, bytes: &[u8]) {

@@ -81,13 +81,13 @@ impl Link {
             events: 0,
         };
         for index in 0..clients {
-            link.input(
+            link.step_client(
                 index,
                 DhcpInput::Start {
                     previous_address: None,
                 },
             );
-            link.input(index, DhcpInput::LinkUp);
+            link.step_client(index, DhcpInput::LinkUp);
         }
         link
     }
@@ -97,7 +97,7 @@ impl Link {
     }
 
     /// Steps a client and handles its outputs.
-    pub fn input(&mut self, index: usize, input: DhcpInput<'_>) {
+    pub fn step_client(&mut self, index: usize, input: DhcpInput<'_>) {
         let mut out = DhcpOutputs::new();
         self.clients[index].step(self.now, input, &mut out);
         assert_eq!(out.refused_count(), 0, "a step had more to say than fits");
@@ -160,7 +160,7 @@ impl Link {
         for index in 0..self.clients.len() {
             let deadline = self.clients[index].next_deadline();
             if deadline.is_some_and(|at| at <= self.now) {
-                self.input(index, DhcpInput::Timer);
+                self.step_client(index, DhcpInput::Timer);
             }
         }
         let now = self.now;
@@ -259,7 +259,7 @@ impl Link {
         for index in 0..self.clients.len() {
             let own = self.clients[index].view().identity.hardware_address;
             if to.is_none_or(|to| to == own) {
-                self.input(index, DhcpInput::Datagram { bytes, sender });
+                self.step_client(index, DhcpInput::Datagram { bytes, sender });
             }
         }
     }
@@ -270,7 +270,7 @@ impl Link {
             if self.clients[index].view().identity.hardware_address != sender_mac {
                 self.checkers[index].on_conflict(sender_ip);
             }
-            self.input(
+            self.step_client(
                 index,
                 DhcpInput::ArpSeen {
                     sender_mac,

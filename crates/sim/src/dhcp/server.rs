@@ -3,7 +3,7 @@
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_dhcp::{
-    COOKIE, DhcpErrorCounts, DhcpMessage, DhcpMessageType, HEADER_BYTES, LEASE_INFINITE, code,
+    DhcpErrorCounts, DhcpMessage, DhcpMessageType, HEADER_BYTES, LEASE_INFINITE, MAGIC_COOKIE, code,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -109,7 +109,7 @@ impl DhcpServer {
         let mut message = vec![0; 1024];
         let mut after = ANSWER_TIME;
         if let Some(fault) = self.fault {
-            fault.alter(reply);
+            fault.alter_reply(reply);
             if let Fault::Slow(late) = fault {
                 after = late;
             }
@@ -117,7 +117,7 @@ impl DhcpServer {
         let length = reply.emit(&mut message).ok()?;
         message.truncate(length);
         if let Some(fault) = self.fault {
-            fault.corrupt(&mut message, &mut self.prng);
+            fault.corrupt_reply(&mut message, &mut self.prng);
         }
         let is_to_all = request.is_broadcast || reply.kind == DhcpMessageType::Nak;
         let to = (!is_to_all).then_some(request.hardware_address);
@@ -347,7 +347,7 @@ impl Fault {
     }
 
     /// Alters a reply before it is encoded.
-    pub fn alter(self, repr: &mut DhcpMessage) {
+    pub fn alter_reply(self, repr: &mut DhcpMessage) {
         let is_lease = repr.kind != DhcpMessageType::Nak;
         match self {
             Self::WrongTransaction => repr.transaction ^= 0x0101_0101,
@@ -375,7 +375,7 @@ impl Fault {
     }
 
     /// Corrupts an encoded reply.
-    pub fn corrupt(self, message: &mut Vec<u8>, prng: &mut Prng) {
+    pub fn corrupt_reply(self, message: &mut Vec<u8>, prng: &mut Prng) {
         match self {
             Self::NoMessageType => hide(message, code::MESSAGE_TYPE),
             Self::TruncatedOptions => {
@@ -390,7 +390,7 @@ impl Fault {
             }
             Self::Noise => {
                 prng.fill(&mut message[44..]);
-                message[236..240].copy_from_slice(&COOKIE);
+                message[236..240].copy_from_slice(&MAGIC_COOKIE);
             }
             Self::Shortened => message.truncate(prng.below(message.len() as u64) as usize),
             _ => {}

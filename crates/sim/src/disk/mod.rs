@@ -27,7 +27,7 @@ pub enum DiskMode {
 pub struct SimDisk {
     name: &'static str,
     settings: DiskSettings,
-    store: Store,
+    store: SectorStore,
     faults: DiskFaults,
     prng: Prng,
     /// The number of requests executed since `faults` was set.
@@ -58,7 +58,7 @@ impl SimDisk {
         ];
         Self {
             name: names[index],
-            store: Store::new(settings.sectors),
+            store: SectorStore::new(settings.sectors),
             faults: settings.faults.clone(),
             prng: Prng::new(seed),
             requests: 0,
@@ -88,7 +88,7 @@ impl SimDisk {
     }
 
     /// The contents that are certain to survive a power cut.
-    pub fn durable(&self) -> &[u8] {
+    pub fn durable_contents(&self) -> &[u8] {
         &self.store.durable
     }
 
@@ -108,7 +108,7 @@ impl SimDisk {
         self.cut_at = Some(boundaries);
     }
 
-    pub fn is_off(&self) -> bool {
+    pub fn is_powered_off(&self) -> bool {
         self.cut_at.is_some_and(|at| self.boundaries >= at)
     }
 
@@ -151,7 +151,7 @@ impl SimDisk {
 
     /// The time of the next completion.
     pub fn next_event(&self) -> Option<Instant> {
-        if self.mode == DiskMode::Silent || self.is_off() {
+        if self.mode == DiskMode::Silent || self.is_powered_off() {
             return None;
         }
         self.in_flight.iter().map(|(at, _)| *at).min()
@@ -266,7 +266,7 @@ impl Disk for SimDisk {
             DiskError::OutOfRange { sector }
         } else {
             let jitter = Duration::from_nanos(self.prng.below(self.settings.jitter.as_nanos()));
-            let mut at = self.model.service(self.now, &request) + jitter;
+            let mut at = self.model.submit(self.now, &request) + jitter;
             let touches =
                 |slow: &Range<u64>| slow.start < sector + request.sectors && sector < slow.end;
             if self.faults.slow_sectors.iter().any(touches) {
@@ -323,7 +323,7 @@ pub struct DiskFaults {
 }
 
 #[derive(Clone)]
-pub struct Store {
+pub struct SectorStore {
     /// The contents that reads return.
     visible: Vec<u8>,
     /// The contents that survive a power cut.
@@ -332,7 +332,7 @@ pub struct Store {
     cached: Vec<(usize, Vec<u8>)>,
 }
 
-impl Store {
+impl SectorStore {
     pub fn new(sectors: u64) -> Self {
         let bytes = sectors as usize * SECTOR_BYTES;
         Self {
@@ -461,8 +461,8 @@ impl DiskSettings {
     fn of(kind: ModelKind, mebibytes: u64) -> Self {
         Self {
             sectors: mebibytes << 11,
-            model: kind.model(),
-            requests_max: kind.model().requests_max(),
+            model: kind.new_model(),
+            requests_max: kind.new_model().requests_max(),
             segments_max: 126,
             transfer_bytes_max: 1 << 20,
             ..Self::default()

@@ -1,6 +1,6 @@
 //! Scores failure prediction, and trains the models on separate seeds.
 
-use super::rig::{self, CurveShape, DrillFault, Plan, Record};
+use super::rig::{self, CurveShape, DrillFault, DrillPlan, DrillRecord};
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_base::{cells, columns};
@@ -36,13 +36,13 @@ const ROUNDS: usize = 25;
 const RIDGE: f64 = 0.05;
 
 /// Plans one run. Runs alternate between failing and benign.
-pub fn plan(fault: DrillFault, run: u64) -> Plan {
+pub fn plan_run(fault: DrillFault, run: u64) -> DrillPlan {
     let forms: &[CurveShape] = if run.is_multiple_of(2) {
         &CurveShape::FAILING
     } else {
         &CurveShape::BENIGN
     };
-    Plan {
+    DrillPlan {
         fault,
         form: forms[run as usize / 2 % forms.len()],
         seed: run << 8 | fault as u64,
@@ -64,7 +64,7 @@ pub struct DetectionStats {
 }
 
 impl DetectionStats {
-    pub fn add(&mut self, fault: DrillFault, record: &Record) {
+    pub fn add_run(&mut self, fault: DrillFault, record: &DrillRecord) {
         let lead = |at: u64| record.seconds.saturating_sub(at);
         let is_true = |at: u64| record.has_failed && lead(at) < LEAD_SECONDS.end;
         let alarms = record.warnings.iter().filter(|it| !is_true(it.0)).count() as u64;
@@ -83,7 +83,7 @@ impl DetectionStats {
         }
     }
 
-    pub fn timely_warnings(&self) -> u64 {
+    pub fn timely_warning_count(&self) -> u64 {
         self.leads
             .iter()
             .filter(|lead| LEAD_SECONDS.contains(lead))
@@ -95,19 +95,19 @@ impl DetectionStats {
     }
 }
 
-pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
+pub fn measure_detection(report: &mut Report, runs: u64) -> Result<(), String> {
     let mut faults = GRADUAL_FAULTS.map(|it| (it.signal().name(), DetectionStats::default()));
     let mut forms = CurveShape::BENIGN.map(|it| (it, DetectionStats::default()));
     let mut all = DetectionStats::default();
     for (fault, (_, own)) in GRADUAL_FAULTS.into_iter().zip(&mut faults) {
-        for plan in (0..runs).map(|run| plan(fault, run)) {
+        for plan in (0..runs).map(|run| plan_run(fault, run)) {
             let record = rig::run(plan)?;
             let form = forms
                 .iter_mut()
                 .filter(|it| it.0 == plan.form)
                 .map(|it| &mut it.1);
             form.chain([&mut *own, &mut all])
-                .for_each(|it| it.add(fault, &record));
+                .for_each(|it| it.add_run(fault, &record));
         }
     }
     let columns =
@@ -119,10 +119,11 @@ pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
     for (name, mut it) in faults.into_iter().chain([("all", all)]) {
         it.leads.sort_unstable();
         let (warned, lead) = (it.leads.len() as u64, it.leads.get(it.leads.len() / 2));
-        let is_met = 5 * it.timely_warnings() >= 4 * it.failures && warned >= 4 * it.false_alarms;
+        let is_met =
+            5 * it.timely_warning_count() >= 4 * it.failures && warned >= 4 * it.false_alarms;
         let ratio = |of, to| Value::Ratio { of, to };
         table.row(cells! {
-            name, it.failures, ratio(it.timely_warnings(), it.failures), ratio(warned, warned + it.false_alarms),
+            name, it.failures, ratio(it.timely_warning_count(), it.failures), ratio(warned, warned + it.false_alarms),
             lead.map(|it| Duration::from_secs(*it)), it.false_alarms, super::verdict(is_met)
         });
     }
@@ -154,7 +155,7 @@ pub fn train() -> Result<String, String> {
             .filter(|it| it.signal().family() == Some(family))
         {
             for run in TRAINING_RUNS {
-                let record = rig::run(plan(fault, run))?;
+                let record = rig::run(plan_run(fault, run))?;
                 let fails_soon = |at| record.has_failed && record.seconds - at <= HORIZON_SECONDS;
                 examples.extend(
                     record

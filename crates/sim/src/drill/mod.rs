@@ -9,16 +9,16 @@ pub mod series;
 use rayos_base::report::{Report, Value};
 
 /// Runs the failure drill. If `is_long` is set, performs three times as many runs.
-pub fn failures(is_long: bool) -> Result<Report, String> {
+pub fn run_failure_drill(is_long: bool) -> Result<Report, String> {
     let runs = detection::RUNS_PER_ROUND * if is_long { 3 } else { 1 };
     let mut report = Report::new();
-    detection::measure(&mut report, runs)?;
-    recovery::measure(&mut report, runs)?;
+    detection::measure_detection(&mut report, runs)?;
+    recovery::measure_recovery(&mut report, runs)?;
     Ok(report)
 }
 
 /// Runs the crash drill. If `is_long` is set, simulates a week instead of a day.
-pub fn crashes(is_long: bool) -> Result<Report, String> {
+pub fn run_crash_drill(is_long: bool) -> Result<Report, String> {
     let mut report = Report::new();
     recovery::measure_long_run(&mut report, if is_long { 7 } else { 1 })?;
     Ok(report)

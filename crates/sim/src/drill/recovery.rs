@@ -1,8 +1,8 @@
 //! Compares the effects of the same faults with and without recovery.
 
-use super::detection::{GRADUAL_FAULTS, plan};
+use super::detection::{GRADUAL_FAULTS, plan_run};
 use super::programs::{self, PAGES_MAX};
-use super::rig::{self, DrillFault, Plan};
+use super::rig::{self, DrillFault, DrillPlan};
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
@@ -26,7 +26,7 @@ pub const CASES: [(&str, DrillFault, bool); 7] = [
 /// The numbers of runs, failures without recovery, failures with recovery, and recovery attempts.
 type Sums = [u64; 4];
 
-pub fn compare(plans: impl Iterator<Item = Plan>) -> Result<Sums, String> {
+pub fn compare_recovery(plans: impl Iterator<Item = DrillPlan>) -> Result<Sums, String> {
     let mut sums = [0; 4];
     for mut plan in plans {
         let failed_without = rig::run(plan)?.has_failed.into();
@@ -44,12 +44,12 @@ fn add(sums: &mut Sums, more: Sums) {
         .for_each(|(sum, more)| *sum += more);
 }
 
-pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
+pub fn measure_recovery(report: &mut Report, runs: u64) -> Result<(), String> {
     let (mut rows, mut curable, mut all) = (Vec::new(), [0; 4], [0; 4]);
     for (name, fault, is_curable) in CASES {
-        let sums = compare((0..runs).step_by(2).map(|run| Plan {
+        let sums = compare_recovery((0..runs).step_by(2).map(|run| DrillPlan {
             is_curable,
-            ..plan(fault, run)
+            ..plan_run(fault, run)
         }))?;
         add(&mut all, sums);
         add(&mut curable, if is_curable { sums } else { [0; 4] });
@@ -57,11 +57,11 @@ pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
     }
     let benign = GRADUAL_FAULTS
         .into_iter()
-        .flat_map(|it| (1..runs / 3).step_by(2).map(move |run| plan(it, run)));
+        .flat_map(|it| (1..runs / 3).step_by(2).map(move |run| plan_run(it, run)));
     rows.extend([
         ("all with a remedy", curable),
         ("all", all),
-        ("benign runs", compare(benign)?),
+        ("benign runs", compare_recovery(benign)?),
     ]);
     let columns = columns![trouble runs failed_without failed_with attempts averted_ratio goal];
     let mut table = report.table(
@@ -79,7 +79,7 @@ pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
 ///
 /// Four containers leak memory, and reach their limits after between 10 minutes and 8 hours. The fifth is healthy for 6
 /// to 24 hours, and then allocates too much at once.
-pub fn long_run(span: Duration, recover: &str) -> Result<(u64, u64), String> {
+pub fn run_leaking_containers(span: Duration, recover: &str) -> Result<(u64, u64), String> {
     let mut world = rig::boot_node(1, &format!("recover={recover}"), None, true);
     let mut prng = Prng::new(1);
     for (index, minutes) in [10..30, 30..90, 90..240, 240..480, 360..1440]
@@ -106,7 +106,10 @@ pub fn long_run(span: Duration, recover: &str) -> Result<(u64, u64), String> {
 
 pub fn measure_long_run(report: &mut Report, days: u64) -> Result<(), String> {
     let span = Duration::from_secs(days * 86_400);
-    let ((without, _), (with, restarts)) = (long_run(span, "off")?, long_run(span, "all")?);
+    let ((without, _), (with, restarts)) = (
+        run_leaking_containers(span, "off")?,
+        run_leaking_containers(span, "all")?,
+    );
     report
         .fields("five containers that leak or crash; the goal is 85% fewer crashes")
         .value("time_ns", span)

@@ -72,7 +72,7 @@ impl DrillFault {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
+pub struct DrillPlan {
     pub fault: DrillFault,
     pub form: CurveShape,
     pub seed: u64,
@@ -84,7 +84,7 @@ pub struct Plan {
 
 /// The record of one run. All times are in seconds since the curve began.
 #[derive(Default)]
-pub struct Record {
+pub struct DrillRecord {
     pub seconds: u64,
     pub has_failed: bool,
     pub warnings: Vec<(u64, Signal)>,
@@ -95,11 +95,11 @@ pub struct Record {
 
 struct Rig {
     world: World,
-    plan: Plan,
-    curve: Curve,
+    plan: DrillPlan,
+    curve: SeverityCurve,
     prng: Prng,
     segment: Segment,
-    readers: Readers,
+    readers: DiskReaders,
     echo_clients: Option<EchoClients>,
     /// The number of files or images that the drill has written and not removed.
     file_count: u64,
@@ -162,15 +162,15 @@ pub fn foresight(world: &mut World) -> &Foresight {
     world.kernel(0).cx().get()
 }
 
-pub fn run(plan: Plan) -> Result<Record, String> {
+pub fn run(plan: DrillPlan) -> Result<DrillRecord, String> {
     let mut rig = Rig::new(plan)?;
-    let (began, mut record) = (rig.world.now(), Record::default());
+    let (began, mut record) = (rig.world.now(), DrillRecord::default());
     let overtime = match plan.fault {
         DrillFault::HungDisk => HANG_SECONDS,
         fault => OVERTIME_SECONDS * u64::from(fault.runs_out()),
     };
     let mut samples = 0;
-    while record.seconds < rig.curve.seconds() + overtime && !record.has_failed {
+    while record.seconds < rig.curve.duration_seconds() + overtime && !record.has_failed {
         record.has_failed = !rig.inject(record.seconds)?;
         record.seconds += 1;
         rig.run_until(began + Duration::from_secs(record.seconds));
@@ -198,12 +198,12 @@ pub fn run(plan: Plan) -> Result<Record, String> {
 }
 
 impl Rig {
-    fn new(plan: Plan) -> Result<Self, String> {
-        let Plan { fault, seed, .. } = plan;
+    fn new(plan: DrillPlan) -> Result<Self, String> {
+        let DrillPlan { fault, seed, .. } = plan;
         let mut prng = Prng::new(seed);
         let is_hard = fault.signal().family() == Some(ModelFamily::Filling);
         let (curve, segment) = (
-            Curve::random(plan.form, is_hard, &mut prng),
+            SeverityCurve::random(plan.form, is_hard, &mut prng),
             Segment::new(seed),
         );
         let cable = (fault == DrillFault::PacketLoss).then_some(&segment);
@@ -216,13 +216,14 @@ impl Rig {
         // Let the node observe its memory while it is all free, as it does after a real boot.
         world.run_for(Duration::from_secs(5));
         if fault == DrillFault::ContainerLeak {
-            let pages = |second| (curve.level(second) * (PAGES_MAX + 1) as f64 + 1e-6) as u64;
-            let program = programs::leaking_program((0..=curve.seconds()).map(pages), 1000)?;
+            let pages = |second| (curve.level_at(second) * (PAGES_MAX + 1) as f64 + 1e-6) as u64;
+            let program =
+                programs::leaking_program((0..=curve.duration_seconds()).map(pages), 1000)?;
             start_container(&mut world, "grow", &program)?;
         }
         Ok(Self {
             echo_clients: cable.map(|segment| EchoClients::new(segment, seed, 8 + prng.below(8))),
-            readers: Readers::new(5 + prng.below(25)),
+            readers: DiskReaders::new(5 + prng.below(25)),
             file_bytes: (40 + prng.below(60)) << 10,
             file_count: 0,
             world,
@@ -247,7 +248,7 @@ impl Rig {
         let level = if self.is_cured() {
             0.0
         } else {
-            self.curve.level(second)
+            self.curve.level_at(second)
         };
         let noise = self.noise();
         let mut faults = DiskFaults::default();
@@ -290,7 +291,7 @@ impl Rig {
                 faults.failing_per_mille = (level * FAILED_PER_MILLE_LIMIT as f64) as u64
             }
             DrillFault::HungDisk => {
-                let is_hung = second >= self.curve.seconds() && !self.is_cured();
+                let is_hung = second >= self.curve.duration_seconds() && !self.is_cured();
                 self.world.machine(0).disks[0].set_mode(if is_hung {
                     DiskMode::Silent
                 } else {
@@ -380,7 +381,7 @@ impl CurveShape {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Curve {
+pub struct SeverityCurve {
     pub form: CurveShape,
     base: f64,
     /// The level at which a failing curve causes the failure.
@@ -391,7 +392,7 @@ pub struct Curve {
     period: f64,
 }
 
-impl Curve {
+impl SeverityCurve {
     /// Creates a random curve.
     ///
     /// If `is_hard` is set, the failure occurs when the resource is full. Otherwise the level starts near 0, and the
@@ -414,7 +415,7 @@ impl Curve {
     }
 
     /// Time until the failure, or the length of a benign run.
-    pub fn seconds(&self) -> u64 {
+    pub fn duration_seconds(&self) -> u64 {
         let after = if self.form.is_failing() {
             0
         } else {
@@ -423,7 +424,7 @@ impl Curve {
         QUIET_SECONDS + self.span.ceil() as u64 + after
     }
 
-    pub fn level(&self, second: u64) -> f64 {
+    pub fn level_at(&self, second: u64) -> f64 {
         let time = second.saturating_sub(QUIET_SECONDS) as f64;
         let (done, cycles) = ((time / self.span).min(1.0), time / self.period);
         let share = match self.form {
@@ -444,12 +445,12 @@ impl Curve {
 }
 
 /// Clients that read sectors through the kernel's disk queue.
-pub struct Readers {
+pub struct DiskReaders {
     count: u64,
     buffers: Vec<Buffer>,
 }
 
-impl Readers {
+impl DiskReaders {
     pub const fn new(count: u64) -> Self {
         Self {
             count,
@@ -515,6 +516,6 @@ impl EchoClients {
             let _ = socket.recv_slice(&mut [0; 4096]);
             let _ = socket.send_slice(&[0; 64]);
         }
-        world.run_with(&mut self.peer, span, |_, _| false);
+        world.run_with_host(&mut self.peer, span, |_, _| false);
     }
 }

@@ -1,7 +1,7 @@
 //! Runs the kernel's forecasting and anomaly detection on a recorded series.
 
 use rayos_base::report::{Report, Value};
-use rayos_kernel::foresight::predict::SCALES;
+use rayos_kernel::foresight::predict::TIME_SCALES;
 use rayos_kernel::foresight::predict::forecaster::{Forecaster, SeriesLengths};
 use std::ops::RangeInclusive;
 
@@ -25,7 +25,7 @@ pub fn replay(text: &str, per_day: usize, windows: &str) -> Result<Report, Strin
     let lengths = SeriesLengths {
         horizon: per_day / 12,
         season: per_day,
-        ..SCALES[1].lengths
+        ..TIME_SCALES[1].lengths
     };
     if lengths.horizon == 0 || per_day >= lengths.retained || values.len() < 3 * per_day {
         return Err(format!(

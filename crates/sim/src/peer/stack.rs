@@ -33,7 +33,7 @@ pub struct Peer {
 impl Peer {
     /// Creates a host. The same seed always gives the same TCP sequence numbers.
     pub fn new(segment: &Segment, seed: u64, addresses: &[(IpAddr, u8)], mtu: usize) -> Self {
-        let port = segment.join("peer");
+        let port = segment.add_port("peer");
         let hardware_address = EthernetAddress(port.hardware_address());
         let mut device = PortDevice { port, mtu };
         let mut config = Config::new(hardware_address.into());
@@ -64,7 +64,7 @@ impl Peer {
     }
 
     /// The host's port index on its segment.
-    pub const fn index(&self) -> usize {
+    pub const fn port_index(&self) -> usize {
         self.device.port.index()
     }
 

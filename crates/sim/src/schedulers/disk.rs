@@ -19,7 +19,7 @@ pub struct ModelDisk {
 impl ModelDisk {
     pub fn new(kind: ModelKind) -> Self {
         Self {
-            model: kind.model(),
+            model: kind.new_model(),
             now: Instant::ZERO,
             in_flight: Vec::new(),
         }
@@ -55,7 +55,7 @@ impl Disk for ModelDisk {
         if self.in_flight.len() >= self.model.requests_max() {
             return Err((DiskError::Busy, request));
         }
-        let end = self.model.service(self.now, &request);
+        let end = self.model.submit(self.now, &request);
         self.in_flight.push((end, request));
         Ok(())
     }

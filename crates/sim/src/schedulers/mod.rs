@@ -7,8 +7,8 @@ mod disk;
 mod round;
 mod workload;
 
-pub use round::{Outcome, RoundConfig};
-pub use workload::{SHARES, Workload};
+pub use round::{RoundConfig, RoundOutcome};
+pub use workload::{TENANT_WEIGHTS, Workload};
 
 use crate::disk::ModelKind;
 use rayos_base::report::{Report, Value};
@@ -25,8 +25,8 @@ macro_rules! columns_with {
 }
 
 /// Runs one round with the workload, scheduler and disk model that `setting` specifies.
-pub fn run(setting: RoundConfig) -> Outcome {
-    let mut round = Round::boxed(setting);
+pub fn run(setting: RoundConfig) -> RoundOutcome {
+    let mut round = Round::new_boxed(setting);
     let began = std::time::Instant::now();
     while !round.is_over() {
         round.step();

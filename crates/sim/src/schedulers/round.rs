@@ -1,7 +1,7 @@
 //! Runs one workload with one scheduler on one simulated disk.
 
 use super::disk::{ModelDisk, SECTORS};
-use super::workload::{AccessPattern, Pace, SHARES, Stream, Workload};
+use super::workload::{AccessPattern, RequestPacing, RequestStream, TENANT_WEIGHTS, Workload};
 use crate::disk::ModelKind;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
@@ -36,7 +36,7 @@ pub struct Round {
     /// The latencies of the streams that have `is_timed` set. All other latencies are in `others`.
     latencies: Histogram,
     others: Histogram,
-    outcome: Outcome,
+    outcome: RoundOutcome,
 }
 
 /// The progress of a stream.
@@ -50,7 +50,7 @@ struct State {
 
 /// The results of a round, in model time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Outcome {
+pub struct RoundOutcome {
     pub requests: u64,
     pub bytes: u64,
     pub took: Duration,
@@ -63,14 +63,14 @@ pub struct Outcome {
     pub deadlines: u64,
     pub missed: u64,
     /// The number of bytes transferred by each of the first `TENANT_WEIGHTS.len()` streams.
-    pub shares: [u64; SHARES.len()],
+    pub shares: [u64; TENANT_WEIGHTS.len()],
     /// Measured host time for the whole round.
     pub cpu_time: std::time::Duration,
 }
 
 impl Round {
     #[inline(never)]
-    pub fn boxed(setting: RoundConfig) -> Box<Self> {
+    pub fn new_boxed(setting: RoundConfig) -> Box<Self> {
         let streams = setting.workload.streams();
         let states = (0..streams.len().min(STREAMS_MAX)).map(|index| State {
             in_flight: 0,
@@ -87,7 +87,7 @@ impl Round {
             states: states.collect(),
             latencies: Histogram::default(),
             others: Histogram::default(),
-            outcome: Outcome::default(),
+            outcome: RoundOutcome::default(),
         })
     }
 
@@ -119,7 +119,7 @@ impl Round {
         self.now = next.unwrap_or(self.now);
         self.disk.advance(self.now);
         while let Some(done) = rayos_base::disk::Disk::completed(&mut self.disk) {
-            self.queue.on_done(self.now, done);
+            self.queue.on_completion(self.now, done);
         }
         while let Some(done) = self.queue.take_completion() {
             rayos_base::invariant!(done.result.is_ok(), "a model has failed a request");
@@ -133,8 +133,12 @@ impl Round {
         while self.queue.free_slots() > 0 {
             let state = &mut self.states[index];
             let arrived = match stream.pace {
-                Pace::AtOnce(max) if state.in_flight < max && state.next_at <= self.now => self.now,
-                Pace::Every { hdd, ssd } if state.next_at <= self.now => {
+                RequestPacing::AtOnce(max)
+                    if state.in_flight < max && state.next_at <= self.now =>
+                {
+                    self.now
+                }
+                RequestPacing::Every { hdd, ssd } if state.next_at <= self.now => {
                     let due = state.next_at;
                     let gap = match self.setting.kind {
                         ModelKind::Hdd => hdd,
@@ -152,7 +156,7 @@ impl Round {
         }
     }
 
-    fn request(&mut self, index: usize, stream: &Stream, arrived: Instant) -> IoRequest {
+    fn request(&mut self, index: usize, stream: &RequestStream, arrived: Instant) -> IoRequest {
         let state = &mut self.states[index];
         let sector = match stream.pattern {
             AccessPattern::Random => self.prng.below(SECTORS / stream.sectors) * stream.sectors,
@@ -217,8 +221,8 @@ impl Round {
         }
     }
 
-    pub fn outcome(&self, cpu_time: std::time::Duration) -> Outcome {
-        Outcome {
+    pub fn outcome(&self, cpu_time: std::time::Duration) -> RoundOutcome {
+        RoundOutcome {
             cpu_time,
             p50: self.latencies.quantile_per_mille(500),
             p99: self.latencies.quantile_per_mille(990),

@@ -20,14 +20,14 @@ rayos_base::named_enum! {
 }
 
 /// A source of similar requests.
-pub struct Stream {
+pub struct RequestStream {
     pub tenant: usize,
     pub priority: IoPriority,
     pub pattern: AccessPattern,
     /// How many of every eight requests are writes.
     pub writes: u64,
     pub sectors: u64,
-    pub pace: Pace,
+    pub pace: RequestPacing,
     /// Delay from a completion to the next request.
     pub think_time: Duration,
     /// Deadline of each request, relative to its arrival.
@@ -43,7 +43,7 @@ pub enum AccessPattern {
     Sequential,
 }
 
-pub enum Pace {
+pub enum RequestPacing {
     /// Closed loop: keeps this many requests in flight.
     AtOnce(usize),
     /// Open loop: one request per interval, regardless of completions.
@@ -51,88 +51,88 @@ pub enum Pace {
 }
 
 /// The weights of the three tenants that share the disk.
-pub const SHARES: [u64; 3] = [4, 2, 1];
+pub const TENANT_WEIGHTS: [u64; 3] = [4, 2, 1];
 
-const USUAL: Stream = Stream {
+const USUAL: RequestStream = RequestStream {
     tenant: 0,
     priority: IoPriority::DEFAULT,
     pattern: AccessPattern::Random,
     writes: 0,
     // 4 KiB.
     sectors: 8,
-    pace: Pace::AtOnce(128),
+    pace: RequestPacing::AtOnce(128),
     think_time: Duration::ZERO,
     deadline: None,
     is_timed: true,
 };
 
 /// A stream of small sequential requests.
-const fn small_steps(tenant: usize, writes: u64) -> Stream {
-    Stream {
+const fn small_steps(tenant: usize, writes: u64) -> RequestStream {
+    RequestStream {
         tenant,
         pattern: AccessPattern::Sequential,
         writes,
-        pace: Pace::AtOnce(32),
+        pace: RequestPacing::AtOnce(32),
         think_time: Duration::from_micros(100),
         ..USUAL
     }
 }
 
-const SMALL_STEPS: &[Stream] = &[
+const SMALL_STEPS: &[RequestStream] = &[
     small_steps(1, 0),
     small_steps(2, 0),
     small_steps(3, 0),
     small_steps(4, 8),
 ];
 
-const fn sharer(tenant: usize, priority: IoPriority) -> Stream {
-    Stream {
+const fn sharer(tenant: usize, priority: IoPriority) -> RequestStream {
+    RequestStream {
         tenant,
         priority,
         // More than the disk's queue depth, so that each tenant always has a backlog.
-        pace: Pace::AtOnce(40),
+        pace: RequestPacing::AtOnce(40),
         ..USUAL
     }
 }
 
 /// Open-loop reads.
-const READS: Stream = Stream {
-    pace: Pace::Every {
+const READS: RequestStream = RequestStream {
+    pace: RequestPacing::Every {
         hdd: Duration::from_millis(50),
         ssd: Duration::from_millis(1),
     },
     ..USUAL
 };
 
-const fn writes_at_once(count: usize) -> Stream {
-    Stream {
+const fn writes_at_once(count: usize) -> RequestStream {
+    RequestStream {
         writes: 8,
-        pace: Pace::AtOnce(count),
+        pace: RequestPacing::AtOnce(count),
         is_timed: false,
         ..USUAL
     }
 }
 
-const FLOOD: &[Stream] = &[
+const FLOOD: &[RequestStream] = &[
     writes_at_once(200),
-    Stream {
+    RequestStream {
         deadline: Some(Duration::from_millis(500)),
         ..READS
     },
 ];
 
-const REAL_TIME: &[Stream] = &[
+const REAL_TIME: &[RequestStream] = &[
     writes_at_once(200),
-    Stream {
+    RequestStream {
         priority: IoPriority::REAL_TIME,
         deadline: Some(Duration::from_millis(50)),
         ..READS
     },
 ];
 
-const BACKGROUND: &[Stream] = &[writes_at_once(64), READS];
+const BACKGROUND: &[RequestStream] = &[writes_at_once(64), READS];
 
-const SHARERS: &[Stream] = &[
+const SHARERS: &[RequestStream] = &[
     sharer(1, IoPriority::best_effort(4)),
     sharer(2, IoPriority::best_effort(6)),
     sharer(3, IoPriority::best_effort(7)),
@@ -162,19 +162,19 @@ impl Workload {
         }
     }
 
-    pub const fn streams(self) -> &'static [Stream] {
+    pub const fn streams(self) -> &'static [RequestStream] {
         match self {
             Self::Random => &[USUAL],
-            Self::Sequential => &[Stream {
+            Self::Sequential => &[RequestStream {
                 pattern: AccessPattern::Sequential,
                 sectors: 128,
-                pace: Pace::AtOnce(4),
+                pace: RequestPacing::AtOnce(4),
                 ..USUAL
             }],
             Self::SequentialMixed => SMALL_STEPS,
-            Self::Mixed => &[Stream {
+            Self::Mixed => &[RequestStream {
                 writes: 3,
-                pace: Pace::AtOnce(64),
+                pace: RequestPacing::AtOnce(64),
                 ..USUAL
             }],
             Self::Flood => FLOOD,
@@ -215,7 +215,7 @@ mod tests {
     fn tenants_have_the_documented_weights() {
         let streams = Workload::Shares.streams();
         let weights = streams.iter().map(|it| u64::from(it.priority.weight()));
-        assert!(weights.eq(SHARES));
+        assert!(weights.eq(TENANT_WEIGHTS));
         for workload in Workload::ALL {
             assert_eq!(Workload::parse(workload.name()), Some(workload));
             assert!(workload.title().starts_with(workload.name()));

@@ -66,7 +66,7 @@ pub struct SimTpm {
     is_shut_down: bool,
     pcrs: [Digest; PCRS],
     update_counter: u32,
-    memory: Memory,
+    memory: NvMemory,
     owner: Owner,
     commands: u64,
     faults: u64,
@@ -87,7 +87,7 @@ impl SimTpm {
             is_shut_down: false,
             pcrs: [[0; 32]; PCRS],
             update_counter: 0,
-            memory: Memory::default(),
+            memory: NvMemory::default(),
             commands: 0,
             faults: 0,
             pending: None,
@@ -166,7 +166,7 @@ impl SimTpm {
             CommandCode::PcrExtend => self.pcr_extend(command),
             CommandCode::NvReadPublic => {
                 let (NvReadPublic { index }, _) = parse(command)?;
-                self.memory.public(index).map(|body| plain(&body))
+                self.memory.read_public(index).map(|body| plain(&body))
             }
             CommandCode::NvRead => {
                 let (read, area) = parse::<NvRead>(command)?;
@@ -179,13 +179,13 @@ impl SimTpm {
             }
             CommandCode::FlushContext => {
                 let (FlushContext { handle }, _) = parse(command)?;
-                self.owner.flush(handle).map(|()| plain(&[]))
+                self.owner.flush_session(handle).map(|()| plain(&[]))
             }
             CommandCode::NvDefineSpace => self
                 .as_owner::<NvDefineSpace>(command, |memory, request| {
                     memory.define(request.public)
                 }),
-            CommandCode::NvWrite => self.as_owner::<NvWrite<'_>>(command, Memory::write),
+            CommandCode::NvWrite => self.as_owner::<NvWrite<'_>>(command, NvMemory::write),
             CommandCode::CreatePrimary | CommandCode::Quote => Err(ResponseCode::COMMAND_CODE),
         }
     }
@@ -252,7 +252,7 @@ impl SimTpm {
     fn as_owner<'a, R: TpmCommand<'a>>(
         &mut self,
         command: &CommandPacket<'a>,
-        act: impl FnOnce(&mut Memory, R) -> Result<(), ResponseCode>,
+        act: impl FnOnce(&mut NvMemory, R) -> Result<(), ResponseCode>,
     ) -> Body {
         let (request, _) = parse::<R>(command)?;
         let parts = command.parts(R::HANDLES).map_err(on_malformed)?;
@@ -264,9 +264,11 @@ impl SimTpm {
         let name = self.memory.name(handles.get(1).copied());
         let proof = self
             .owner
-            .check(R::CODE, handles, &name, parts.parameters, &area)?;
+            .check_auth(R::CODE, handles, &name, parts.parameters, &area)?;
         act(&mut self.memory, request)?;
-        Ok(self.owner.sign(R::CODE, &proof, self.prng.next_u64()))
+        Ok(self
+            .owner
+            .signed_response(R::CODE, &proof, self.prng.next_u64()))
     }
 }
 
@@ -408,11 +410,11 @@ impl TpmPort for SimTpm {
 }
 
 #[derive(Default)]
-pub struct Memory(BTreeMap<u32, (NvPublic, Vec<u8>)>);
+pub struct NvMemory(BTreeMap<u32, (NvPublic, Vec<u8>)>);
 
 const MISSING: ResponseCode = ResponseCode(ResponseCode::HANDLE.0 | 1 << 8);
 
-impl Memory {
+impl NvMemory {
     pub fn data_mut(&mut self, index: u32) -> Option<&mut Vec<u8>> {
         self.0.get_mut(&index).map(|(_, data)| data)
     }
@@ -423,7 +425,7 @@ impl Memory {
         entry.map_or_else(Vec::new, |(public, _)| public.name().to_vec())
     }
 
-    pub fn public(&self, index: u32) -> Body {
+    pub fn read_public(&self, index: u32) -> Body {
         let (public, _) = self.0.get(&index).ok_or(MISSING)?;
         let mut body = written(|out| public.emit_sized(out));
         body.extend(sized(&public.name()));
@@ -474,7 +476,7 @@ pub struct Owner {
 }
 
 /// How the owner was authenticated.
-pub enum Proof {
+pub enum AuthProof {
     Password,
     Session { handle: u32, attributes: u8 },
 }
@@ -508,32 +510,32 @@ impl Owner {
         Ok(plain(&body))
     }
 
-    pub fn flush(&mut self, handle: u32) -> Result<(), ResponseCode> {
+    pub fn flush_session(&mut self, handle: u32) -> Result<(), ResponseCode> {
         let index = self.sessions.iter().position(|own| own.handle == handle);
         let index = index.ok_or(ResponseCode::HANDLE.for_parameter(1))?;
         self.sessions.remove(index);
         Ok(())
     }
 
-    pub fn check(
+    pub fn check_auth(
         &mut self,
         code: CommandCode,
         handles: &[u32],
         index_name: &[u8],
         parameters: &[u8],
         area: &AuthArea<'_>,
-    ) -> Result<Proof, ResponseCode> {
+    ) -> Result<AuthProof, ResponseCode> {
         let wrong = ResponseCode::BAD_AUTH.for_session(1);
         if area.handle == handle::PASSWORD {
             let is_right = area.hmac == self.secret;
-            return is_right.then_some(Proof::Password).ok_or(wrong);
+            return is_right.then_some(AuthProof::Password).ok_or(wrong);
         }
         let sessions = &mut self.sessions;
         let session = sessions.iter_mut().find(|own| own.handle == area.handle);
         let session = session.ok_or(ResponseCode::HANDLE.for_session(1))?;
         let hash = command_hash(code, handles, index_name, parameters);
         match session.verify_command(&self.secret, &hash, area) {
-            true => Ok(Proof::Session {
+            true => Ok(AuthProof::Session {
                 handle: area.handle,
                 attributes: area.attributes,
             }),
@@ -542,8 +544,13 @@ impl Owner {
     }
 
     /// Builds an authenticated success response that has no parameters.
-    pub fn sign(&mut self, code: CommandCode, proof: &Proof, random: u64) -> Vec<u8> {
-        let Proof::Session { handle, attributes } = *proof else {
+    pub fn signed_response(
+        &mut self,
+        code: CommandCode,
+        proof: &AuthProof,
+        random: u64,
+    ) -> Vec<u8> {
+        let AuthProof::Session { handle, attributes } = *proof else {
             return with_password(&[]);
         };
         let nonce = fresh_nonce(random);

@@ -13,7 +13,7 @@ pub enum Step {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum End {
+pub enum TransactionOutcome {
     Committed(u64),
     Aborted,
     Unknown,
@@ -23,7 +23,7 @@ pub enum End {
 pub struct Transaction {
     pub called: u64,
     pub steps: Vec<Step>,
-    pub end: End,
+    pub end: TransactionOutcome,
 }
 
 /// Isolation anomalies, in Adya's terminology.
@@ -55,13 +55,13 @@ fn require(holds: bool, anomaly: Anomaly) -> Result<(), Anomaly> {
     holds.then_some(()).ok_or(anomaly)
 }
 
-pub fn check(history: &[Transaction]) -> Result<(), Anomaly> {
+pub fn check_history(history: &[Transaction]) -> Result<(), Anomaly> {
     let mut edges = dependencies(history)?;
     // Adding a graph node per start or commit time keeps the number of real-time edges linear.
     let mut moments = Vec::new();
     for (index, transaction) in history.iter().enumerate() {
         moments.push((transaction.called, false, index));
-        if let End::Committed(at) = transaction.end {
+        if let TransactionOutcome::Committed(at) = transaction.end {
             moments.push((at, true, index));
         }
     }
@@ -82,7 +82,8 @@ pub fn check(history: &[Transaction]) -> Result<(), Anomaly> {
 }
 
 fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
-    let is_committed = |index: usize| matches!(history[index].end, End::Committed(_));
+    let is_committed =
+        |index: usize| matches!(history[index].end, TransactionOutcome::Committed(_));
     let (mut writers, mut reads) = (BTreeMap::new(), Vec::new());
     for (index, transaction) in history.iter().enumerate() {
         for (at, step) in transaction.steps.iter().enumerate() {
@@ -107,7 +108,10 @@ fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
         for value in *list {
             let writer = *writers.get(&(*key, *value)).ok_or(Anomaly::Invented)?;
             require(seen.insert(writer), Anomaly::Duplicate)?;
-            require(history[writer.0].end != End::Aborted, Anomaly::AbortedRead)?;
+            require(
+                history[writer.0].end != TransactionOutcome::Aborted,
+                Anomaly::AbortedRead,
+            )?;
             if let Some(before) = before.replace(writer) {
                 order(before, writer, Anomaly::WriteCycle)?;
             }
@@ -172,9 +176,9 @@ mod tests {
             called,
             steps: text.split(' ').filter_map(step).collect(),
             end: match text.trim().chars().last() {
-                Some('!') => End::Aborted,
-                Some('?') => End::Unknown,
-                _ => End::Committed(called + 1),
+                Some('!') => TransactionOutcome::Aborted,
+                Some('?') => TransactionOutcome::Unknown,
+                _ => TransactionOutcome::Committed(called + 1),
             },
         })
         .collect()
@@ -202,7 +206,7 @@ mod tests {
             ),
             ("x+1 ; x= ; x=1", Some(Anomaly::Stale)),
         ] {
-            assert_eq!(check(&history(text)).err(), expected, "{text}");
+            assert_eq!(check_history(&history(text)).err(), expected, "{text}");
         }
     }
 }

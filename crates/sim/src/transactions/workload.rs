@@ -1,7 +1,7 @@
 //! Random requests on lists, registers, bank accounts and sets of coins.
 
-use super::cycles::{self, End, Step, Transaction};
-use crate::history::{Action, Answer, Operation, is_linearizable};
+use super::cycles::{self, Step, Transaction, TransactionOutcome};
+use crate::history::{Operation, RegisterAction, RegisterResult, is_linearizable};
 use rayos_base::prng::Prng;
 use std::collections::BTreeMap;
 use std::io::BufRead;
@@ -122,14 +122,14 @@ impl Workload {
 
     fn record(&self, called: u64, steps: Vec<Step>, reply: Option<Reply>) -> Option<()> {
         let end = match reply {
-            Some(Reply::Error(text)) if !text.starts_with("UNKNOWN") => End::Aborted,
-            None | Some(Reply::Error(_)) => End::Unknown,
-            Some(_) => End::Committed(self.tick()),
+            Some(Reply::Error(text)) if !text.starts_with("UNKNOWN") => TransactionOutcome::Aborted,
+            None | Some(Reply::Error(_)) => TransactionOutcome::Unknown,
+            Some(_) => TransactionOutcome::Committed(self.tick()),
         };
         self.seen()
             .transactions
             .push(Transaction { called, steps, end });
-        matches!(end, End::Committed(_)).then_some(())
+        matches!(end, TransactionOutcome::Committed(_)).then_some(())
     }
 
     async fn run(&self, connection: &mut impl Connection, mut steps: Vec<Step>) -> Option<()> {
@@ -187,16 +187,16 @@ impl Workload {
         let value = |reply: Reply| reply.text().parse().unwrap_or(0);
         let (action, answer) = match kind {
             0 => (
-                Action::Read,
-                Some(Answer::Value(value(
+                RegisterAction::Read,
+                Some(RegisterResult::Value(value(
                     ask_ok(connection, &format!("GET {key}")).await?,
                 ))),
             ),
             1 => (
-                Action::Write(called),
+                RegisterAction::Write(called),
                 ask_ok(connection, &format!("SET {key} {called}"))
                     .await
-                    .map(|_| Answer::Written),
+                    .map(|_| RegisterResult::Written),
             ),
             _ => {
                 ask_ok(connection, &format!("WATCH {key}")).await?;
@@ -210,8 +210,8 @@ impl Workload {
                     return Some(());
                 }
                 (
-                    Action::Swap { old, new: called },
-                    reply.map(|_| Answer::Swapped(true)),
+                    RegisterAction::Swap { old, new: called },
+                    reply.map(|_| RegisterResult::Swapped(true)),
                 )
             }
         };
@@ -267,13 +267,13 @@ impl Workload {
         self.seen()
             .transactions
             .iter()
-            .filter(|it| matches!(it.end, End::Committed(_)))
+            .filter(|it| matches!(it.end, TransactionOutcome::Committed(_)))
             .count()
     }
 
     pub fn check(&self) -> Result<(), String> {
         let seen = self.seen();
-        cycles::check(&seen.transactions).map_err(|anomaly| format!("{anomaly:?}"))?;
+        cycles::check_history(&seen.transactions).map_err(|anomaly| format!("{anomaly:?}"))?;
         if let Some((register, _)) = seen.registers.iter().find(|it| !is_linearizable(it.1)) {
             return Err(format!("register {register} is not linearizable"));
         }

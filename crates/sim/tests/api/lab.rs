@@ -28,7 +28,7 @@ impl Lab {
             memory_bytes: 64 << 20,
             ..lan_node(&lan, node, DiskSettings::ssd(64), settings)
         });
-        let world = World::formatted(machines.collect(), Duration::from_secs(3));
+        let world = World::with_formatted_disks(machines.collect(), Duration::from_secs(3));
         let host = |last: u8| Peer::on_lan(&lan, last.into(), last);
         let hosts = [100, 101, 102].map(host);
         Self { world, hosts }

@@ -29,7 +29,7 @@ fn peer(lan: &Segment, number: u8) -> Peer {
 
 fn dial(world: &mut World, peer: &mut Peer) -> SocketHandle {
     let socket = peer.dial(([10, 77, 0, 1], 22), 4096);
-    world.run_with(peer, Duration::from_millis(50), |_, _| false);
+    world.run_with_host(peer, Duration::from_millis(50), |_, _| false);
     socket
 }
 
@@ -128,7 +128,7 @@ fn a_flood_evicts_only_its_own_connections_and_silent_clients_time_out() {
         dial(&mut world, &mut flood);
     }
     assert_eq!(field(&mut world, "displaced"), "19");
-    world.run_with(&mut honest, SECOND, |_, _| false);
+    world.run_with_host(&mut honest, SECOND, |_, _| false);
     assert_eq!(
         honest.socket(oldest).state(),
         smoltcp::socket::tcp::State::Established

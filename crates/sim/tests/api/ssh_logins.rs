@@ -138,9 +138,9 @@ fn each_key_gets_a_session_without_spare_memory_and_during_a_flood() {
     let mut lab = boot();
     let heap = lab.world.machine(0).heap;
     heap.set_free_bytes(16 << 20);
-    let spare = lab.world.kernel(0).cx().spare_bytes();
+    let spare = lab.world.kernel(0).cx().spare_heap_bytes();
     heap.set_free_bytes((16 << 20) - spare - (200 << 10));
-    assert_eq!(lab.world.kernel(0).cx().spare_bytes(), 0);
+    assert_eq!(lab.world.kernel(0).cx().spare_heap_bytes(), 0);
     for _ in 0..40 {
         lab.request(0, 22, "SSH-2.0-flood\r\n\0\0\x1f\x04");
     }

@@ -17,12 +17,12 @@ const DAY: i64 = 24 * HOUR;
 const STARTUP: u64 = 61;
 
 fn cluster_with(nodes: usize, change: impl Fn(usize, &mut Settings)) -> World {
-    let mut machines = Settings::founders(&Segment::new(0), nodes, "");
+    let mut machines = Settings::founding_nodes(&Segment::new(0), nodes, "");
     for (index, settings) in machines.iter_mut().enumerate() {
         settings.rtc = Some(wall(0));
         change(index, settings);
     }
-    World::formatted(machines, Duration::from_secs(3))
+    World::with_formatted_disks(machines, Duration::from_secs(3))
 }
 
 fn cluster(nodes: usize) -> World {

@@ -9,9 +9,9 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Boots a two-node cluster, and two more machines that have node numbers but no cluster key.
 fn world() -> World {
     let lan = Segment::new(0);
-    let mut machines = Settings::founders(&lan, 2, "");
+    let mut machines = Settings::founding_nodes(&lan, 2, "");
     machines.extend([3, 4].map(|node| Settings::cluster_node(&lan, node, "")));
-    World::formatted(machines, SECOND)
+    World::with_formatted_disks(machines, SECOND)
 }
 
 fn error_of(world: &mut World, machine: usize, line: &str) -> String {

@@ -9,7 +9,7 @@ mod shards;
 mod store;
 mod system;
 
-use rayos_redis::entry::{EntryStamp, stamp};
+use rayos_redis::entry::{EntryStamp, write_stamp};
 
 /// Stamps an entry as a leader with this quota does.
 fn stamp_quota(entry: &mut [u8], quota: u64) {
@@ -17,5 +17,5 @@ fn stamp_quota(entry: &mut [u8], quota: u64) {
         quota,
         ..EntryStamp::default()
     };
-    stamp(entry, fields).unwrap();
+    write_stamp(entry, fields).unwrap();
 }

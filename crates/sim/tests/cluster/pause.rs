@@ -11,8 +11,8 @@ const PAUSE: Duration = Duration::from_secs(40);
 const SECOND: Duration = Duration::from_secs(1);
 
 fn cluster() -> World {
-    let machines = Settings::founders(&Segment::new(0), NODES, "");
-    World::formatted(machines, Duration::from_secs(3))
+    let machines = Settings::founding_nodes(&Segment::new(0), NODES, "");
+    World::with_formatted_disks(machines, Duration::from_secs(3))
 }
 
 fn field(world: &mut World, node: usize, command: &str, key: &str) -> u64 {

@@ -6,8 +6,8 @@ use rayos_sim::{Settings, World};
 
 /// Creates a cluster of two nodes that have the same data.
 fn cluster() -> World {
-    let machines = Settings::founders(&Segment::new(0), 2, "");
-    World::formatted(machines, Duration::from_secs(2))
+    let machines = Settings::founding_nodes(&Segment::new(0), 2, "");
+    World::with_formatted_disks(machines, Duration::from_secs(2))
 }
 
 #[test]

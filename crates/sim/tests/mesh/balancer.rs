@@ -88,7 +88,7 @@ impl Load {
                 self.clients.push(client);
             }
             let (peer, clients) = (&mut self.peer, &mut self.clients);
-            self.world.run_with(peer, ROUND, |world, peer| {
+            self.world.run_with_host(peer, ROUND, |world, peer| {
                 let now = world.now();
                 clients.iter_mut().for_each(|client| {
                     client.is_done(now, peer);

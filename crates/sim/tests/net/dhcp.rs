@@ -42,7 +42,7 @@ fn address(link: &Link, index: usize) -> Option<Ipv4Addr> {
 }
 
 fn sent(link: &Link, kind: DhcpMessageType) -> u64 {
-    link.clients[0].view().messages.of(kind)
+    link.clients[0].view().messages.count_of(kind)
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn its_own_packets_are_no_conflict() {
     for _ in 0..50 {
         let sender_mac = link.clients[0].view().identity.hardware_address;
         let (sender_ip, target_ip) = (own, own);
-        link.input(
+        link.step_client(
             0,
             DhcpInput::ArpSeen {
                 sender_mac,
@@ -163,11 +163,11 @@ fn a_released_address_is_known_to_the_server_and_asked_for_again() {
     let mut link = one(8, None);
     let own = bind(&mut link);
     let client_id = link.clients[0].view().identity.client_id.clone();
-    link.input(0, DhcpInput::Release);
+    link.step_client(0, DhcpInput::Release);
     link.run_for(HOUR);
     assert_eq!(link.clients[0].view().state, "released");
     assert!(link.servers[0].binding(&client_id).is_none());
-    link.input(0, DhcpInput::Renew);
+    link.step_client(0, DhcpInput::Renew);
     assert_eq!(bind(&mut link), own);
 }
 
@@ -175,7 +175,7 @@ fn a_released_address_is_known_to_the_server_and_asked_for_again() {
 fn inform_asks_for_parameters_beside_the_lease() {
     let mut link = one(9, None);
     bind(&mut link);
-    link.input(0, DhcpInput::Inform { address: None });
+    link.step_client(0, DhcpInput::Inform { address: None });
     link.run_for(MINUTE);
     assert_eq!(
         link.servers[0].received.last(),
@@ -184,7 +184,7 @@ fn inform_asks_for_parameters_beside_the_lease() {
     assert_eq!(sent(&link, DhcpMessageType::Ack), 2);
     assert!(link.is_bound(0));
     link.servers[0].fault = Some(Fault::Silent);
-    link.input(0, DhcpInput::Inform { address: None });
+    link.step_client(0, DhcpInput::Inform { address: None });
     link.run_for(minutes(5));
     assert_eq!(sent(&link, DhcpMessageType::Inform), 1 + 4);
     assert!(link.is_bound(0));
@@ -194,11 +194,11 @@ fn inform_asks_for_parameters_beside_the_lease() {
 fn a_renewal_on_demand_that_nobody_answers_leaves_the_lease() {
     let mut link = one(10, None);
     let own = bind(&mut link);
-    link.input(0, DhcpInput::Renew);
+    link.step_client(0, DhcpInput::Renew);
     link.run_for(SECOND);
     assert!(link.is_bound(0));
     link.servers[0].fault = Some(Fault::Silent);
-    link.input(0, DhcpInput::Renew);
+    link.step_client(0, DhcpInput::Renew);
     assert_eq!(link.clients[0].view().state, "renewing");
     assert!(link.run_until(minutes(2), |link| link.is_bound(0)));
     assert_eq!(address(&link, 0), Some(own));
@@ -208,10 +208,10 @@ fn a_renewal_on_demand_that_nobody_answers_leaves_the_lease() {
 fn the_address_is_verified_after_link_loss() {
     let mut link = one(11, None);
     let own = bind(&mut link);
-    link.input(0, DhcpInput::LinkDown);
+    link.step_client(0, DhcpInput::LinkDown);
     assert_eq!(address(&link, 0), None);
     link.run_for(MINUTE);
-    link.input(0, DhcpInput::LinkUp);
+    link.step_client(0, DhcpInput::LinkUp);
     assert_eq!(link.clients[0].view().state, "init-reboot");
     assert_eq!(bind(&mut link), own);
     assert_eq!(sent(&link, DhcpMessageType::Discover), 1);
@@ -222,8 +222,8 @@ fn after_link_loss_without_a_server_the_rest_of_the_lease_is_used() {
     let mut link = one(12, None);
     let own = bind(&mut link);
     link.servers[0].fault = Some(Fault::Silent);
-    link.input(0, DhcpInput::LinkDown);
-    link.input(0, DhcpInput::LinkUp);
+    link.step_client(0, DhcpInput::LinkDown);
+    link.step_client(0, DhcpInput::LinkUp);
     assert!(link.run_until(minutes(2), |link| link.is_bound(0)));
     assert_eq!(address(&link, 0), Some(own));
     link.run_for(HOUR);
@@ -305,7 +305,7 @@ fn absurd_leases_and_addresses_are_refused_and_counted_by_kind() {
         link.run_for(MINUTE);
         assert_eq!(crate::net::dhcp::address(&link, 0), None, "{fault:?}");
         let view = link.clients[0].view();
-        let met = view.errors.of(flaw) + view.errors.of(DhcpError::Transaction);
+        let met = view.errors.count_of(flaw) + view.errors.count_of(DhcpError::Transaction);
         assert!(
             met > 0,
             "{fault:?}: {:?}",

@@ -13,7 +13,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Two nodes of a cluster, a node of another cluster, and a client without TLS.
 fn cluster() -> (World, Peer) {
     let lan = Segment::new(0);
-    let mut machines = Settings::founders(&lan, 2, "");
+    let mut machines = Settings::founding_nodes(&lan, 2, "");
     let stranger = "cluster-key=another-key-0123456789abcdef0123 founders=2";
     machines.push(Settings::cluster_node(&lan, 3, stranger));
     let mut world = World::new(machines);
@@ -48,14 +48,14 @@ fn expect_fetch(world: &mut World, url: &str, part: &str) {
 /// Opens a connection to the first node.
 fn dial(world: &mut World, peer: &mut Peer, port: u16) -> SocketHandle {
     let socket = peer.dial(([10, 77, 0, 1], port), 4096);
-    world.run_with(peer, SECOND, |_, _| false);
+    world.run_with_host(peer, SECOND, |_, _| false);
     socket
 }
 
 /// Sends `bytes` and returns the data received within a second.
 fn exchange(world: &mut World, peer: &mut Peer, socket: SocketHandle, bytes: &[u8]) -> String {
     peer.socket(socket).send_slice(bytes).expect("it is open");
-    world.run_with(peer, SECOND, |_, _| false);
+    world.run_with_host(peer, SECOND, |_, _| false);
     let mut answer = [0; 4096];
     let count = peer.socket(socket).recv_slice(&mut answer).unwrap_or(0);
     String::from_utf8_lossy(&answer[..count]).into()
@@ -165,10 +165,10 @@ fn half_a_handshake_and_an_idle_connection_are_closed_in_time() {
     world.exec_ok(0, "lb add web 10.77.0.2:443");
     let [half, idle] = [443, 8080].map(|port| dial(&mut world, &mut peer, port));
     exchange(&mut world, &mut peer, half, &[22, 3, 1]);
-    world.run_with(&mut peer, Duration::from_secs(11), |_, _| false);
+    world.run_with_host(&mut peer, Duration::from_secs(11), |_, _| false);
     assert!(!peer.socket(half).may_recv() && peer.socket(idle).may_recv());
     assert_eq!(tls(&mut world, 0).counters.timed_out, 1);
-    world.run_with(&mut peer, rayos_http::IDLE_TIME, |_, _| false);
+    world.run_with_host(&mut peer, rayos_http::IDLE_TIMEOUT, |_, _| false);
     assert!(!peer.socket(idle).may_recv());
     assert_eq!(tls(&mut world, 1).connection_count(), 0);
 }

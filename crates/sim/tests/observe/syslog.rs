@@ -19,7 +19,7 @@ fn no_record_of_a_burst_is_lost_during_address_resolution() {
     world.exec_ok(0, "log syslog 10.77.0.2");
     let address = Ipv4Addr::new(10, 77, 0, 2).into();
     let mut server = Peer::new(&segment, 1, &[(address, 24)], 1500);
-    let mut capture = segment.join("capture");
+    let mut capture = segment.add_port("capture");
     let now = world.now();
     for number in 0..5 {
         let log = world.machine(0).log();
@@ -27,7 +27,7 @@ fn no_record_of_a_burst_is_lost_during_address_resolution() {
     }
     // Wakes the kernel.
     world.feed(0, b"\n");
-    world.run_with(&mut server, Duration::from_secs(2), |_, _| false);
+    world.run_with_host(&mut server, Duration::from_secs(2), |_, _| false);
 
     let mut frames: Vec<_> = std::iter::from_fn(|| capture.receive_bytes()).collect();
     // Keep only the kernel's frames, because the server's ICMP errors contain copies of the datagrams.

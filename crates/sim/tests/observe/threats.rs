@@ -2,7 +2,9 @@
 
 use rayos_base::machine::PowerAction;
 use rayos_base::time::Duration;
-use rayos_sim::attacks::{ATTACKS, AttackRig, BENIGN_CASES, SYN, TCP, TOKEN, call, host, times};
+use rayos_sim::attacks::{
+    ATTACKS, AttackRig, BENIGN_CASES, SYN, TCP, TOKEN, host_address, script_call, script_repeat,
+};
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World};
 
@@ -14,7 +16,7 @@ fn expect(stage: &mut AttackRig, line: &str, part: &str) {
 }
 
 fn is_served(stage: &mut AttackRig, from: u8) -> bool {
-    stage.get(from, "").is_some()
+    stage.http_get(from, "").is_some()
 }
 
 fn guess(stage: &mut AttackRig, from: u8, count: usize) {
@@ -48,7 +50,7 @@ fn by_default_a_guesser_raises_an_alert_and_is_still_served() {
     expect(&mut stage, "monitor alerts", "threat firing");
     let mut stage = AttackRig::new(1, "threat=off");
     guess(&mut stage, 66, 12);
-    assert_eq!(stage.events().count(), 0);
+    assert_eq!(stage.threat_events().count(), 0);
 }
 
 #[test]
@@ -78,7 +80,7 @@ fn a_guesser_is_blocked_until_that_is_undone_or_expires() {
 #[test]
 fn nobody_can_have_an_operator_a_gateway_or_a_forged_address_blocked() {
     let mut stage = AttackRig::new(1, "threat=respond");
-    assert_eq!(stage.get(50, TOKEN).unwrap(), "HTTP/1.1 200 OK");
+    assert_eq!(stage.http_get(50, TOKEN).unwrap(), "HTTP/1.1 200 OK");
     for (from, why) in [
         (50, "an operator has logged in"),
         (1, "the address is a gateway"),
@@ -89,12 +91,17 @@ fn nobody_can_have_an_operator_a_gateway_or_a_forged_address_blocked() {
     }
     for packet in 0..6000 {
         let port = if packet % 2 == 0 { 80 } else { packet };
-        stage.spoof(host(60 + (packet / 40) as u8), (TCP, port), SYN);
+        stage.send_spoofed(host_address(60 + (packet / 40) as u8), (TCP, port), SYN);
         stage.wait(1);
     }
     expect(&mut stage, "threat events", "port-scan 10.77.0.60");
     expect(&mut stage, "threat events", "syn-flood node");
-    assert!(stage.events().count() < 16 && stage.events().all(|it| !it.response.is_action()));
+    assert!(
+        stage.threat_events().count() < 16
+            && stage
+                .threat_events()
+                .all(|it| !it.response.affects_suspect())
+    );
     assert!(is_served(&mut stage, 60));
     // The client is now monitored, so it is blocked after half the usual number of guesses.
     guess(&mut stage, 60, 5);
@@ -103,7 +110,7 @@ fn nobody_can_have_an_operator_a_gateway_or_a_forged_address_blocked() {
 
 #[test]
 fn a_node_of_the_cluster_is_never_blocked() {
-    let mut world = World::new(Settings::founders(&Segment::new(0), 2, ""));
+    let mut world = World::new(Settings::founding_nodes(&Segment::new(0), 2, ""));
     world.run_for(Duration::from_secs(3));
     let answer = world.exec(0, "threat respond block 10.77.0.2").text;
     assert!(answer.contains("a node of the cluster"), "{answer}");
@@ -144,7 +151,7 @@ fn a_repeated_block_is_undone_by_its_first_number() {
 #[test]
 fn a_lock_down_serves_only_operators_and_a_shutdown_can_be_undone() {
     let mut stage = AttackRig::new(1, "");
-    stage.get(50, TOKEN);
+    stage.http_get(50, TOKEN);
     expect(&mut stage, "threat respond lock-down node", "threat undo 1");
     assert!(is_served(&mut stage, 50) && !is_served(&mut stage, 66));
     expect(
@@ -164,8 +171,13 @@ fn a_lock_down_serves_only_operators_and_a_shutdown_can_be_undone() {
 
 #[test]
 fn a_container_is_paused_or_killed_unless_its_clients_may_be_the_cause() {
-    let escape = times(10, &[call("look", 0)]);
-    let mine = [call("sleep", 500), call("dial", 9), call("say", 512)].concat();
+    let escape = script_repeat(10, &[script_call("look", 0)]);
+    let mine = [
+        script_call("sleep", 500),
+        script_call("dial", 9),
+        script_call("say", 512),
+    ]
+    .concat();
     for (script, state) in [(&escape, "paused"), (&mine, "stopped")] {
         let mut stage = AttackRig::new(1, "threat=respond");
         stage.run_script(script, "");
@@ -189,7 +201,7 @@ fn a_container_is_paused_or_killed_unless_its_clients_may_be_the_cause() {
 #[test]
 fn a_throttled_container_computes_a_fifth_of_the_time() {
     let mut stage = AttackRig::new(1, "");
-    stage.run_script(&call("compute", 1 << 30), "");
+    stage.run_script(&script_call("compute", 1 << 30), "");
     stage.command("threat respond throttle container:actor");
     stage.wait(60_000);
     let text = stage.command("threat baselines | match computing");

@@ -25,7 +25,7 @@ impl Rig {
         self.0.feed(0, format!("{line}\n").as_bytes());
         self.0.run_for(Duration::from_secs(5));
         let bytes = self.0.serial(0).take_output();
-        let answer = Decoder::default().answers(&bytes).into_iter().next();
+        let answer = Decoder::default().decode_answers(&bytes).into_iter().next();
         answer.unwrap_or_else(|| panic!("{line}: no answer"))
     }
 
@@ -104,7 +104,7 @@ fn without_a_capability_only_read_only_commands_run() {
     for (command, action) in actions() {
         let line = sample(command, action);
         let answer = rig.ask(&line);
-        let needs = action.access.needs();
+        let needs = action.access.required_capabilities();
         if needs.is_empty() {
             // The output of a successful command may quote an earlier "permission denied".
             let is_refused = !answer.has_succeeded && answer.text.contains("permission denied");
@@ -135,9 +135,9 @@ fn without_a_capability_only_read_only_commands_run() {
 fn every_mutating_action_needs_a_capability() {
     for (command, action) in actions() {
         let access = action.access;
-        let is_named = !access.needs().is_empty();
+        let is_named = !access.required_capabilities().is_empty();
         assert!(
-            is_named || !access.is_change(),
+            is_named || !access.is_mutating(),
             "{} {}",
             command.name,
             action.name
@@ -170,7 +170,9 @@ fn every_read_only_command_succeeds_without_capabilities() {
         "diststore",
         "vm stats",
     ];
-    for (command, action) in actions().filter(|(_, action)| action.access.needs().is_empty()) {
+    for (command, action) in
+        actions().filter(|(_, action)| action.access.required_capabilities().is_empty())
+    {
         let line = sample(command, action);
         if absent.iter().any(|known| line.starts_with(known)) {
             continue;

@@ -36,7 +36,7 @@ impl Rig {
         self.0.feed(0, format!("{line}\n").as_bytes());
         self.0.run_for(within);
         let bytes = self.0.serial(0).take_output();
-        Decoder::default().answers(&bytes).into_iter().next()
+        Decoder::default().decode_answers(&bytes).into_iter().next()
     }
 
     fn register(&mut self, pcr: usize) -> Digest {
@@ -293,7 +293,7 @@ fn a_forged_record_with_the_maximum_counter_is_harmless() {
         stored: u64::MAX,
         ..PolicyRecord::default()
     };
-    *rig.tpm().nv_mut(NV_INDEX).unwrap() = record.emit().to_vec();
+    *rig.tpm().nv_mut(NV_INDEX).unwrap() = record.to_bytes().to_vec();
     assert!(rig.ask("tpm nv load").has_succeeded);
     assert!(rig.ask("tpm nv store").has_succeeded);
     assert!(rig.ask("version").has_succeeded);

@@ -172,7 +172,12 @@ impl World {
 
     fn allow(&mut self, tenant: Tenant) {
         let (grants, subject) = (self.handlers.grants_mut(), Subject::Tenant(tenant));
-        let given = grants.set_standing(self.now, Subject::KERNEL, subject, CapabilitySet::ALL);
+        let given = grants.set_standing_capabilities(
+            self.now,
+            Subject::KERNEL,
+            subject,
+            CapabilitySet::ALL,
+        );
         given.unwrap();
     }
 
@@ -198,7 +203,7 @@ impl World {
             per_s,
             duration: Duration::from_secs(SECONDS),
         };
-        self.loads.start(self.now, request).unwrap();
+        self.loads.start_load(self.now, request).unwrap();
     }
 
     fn load_of(&self, tenant: Tenant) -> LoadView {
@@ -208,7 +213,7 @@ impl World {
 
     /// Returns the IPv6 and hardware addresses of the tenant's own interface.
     fn address_of(&self, tenant: Tenant) -> (Ipv6Addr, [u8; 6]) {
-        let mut interfaces = self.network.view().interfaces();
+        let mut interfaces = self.network.stack().interfaces();
         let (_, own) = interfaces.find(|(_, own)| own.tenant == tenant).unwrap();
         let address = own.slaac.addresses().next().unwrap().address;
         (address, own.mac.0)
@@ -246,7 +251,7 @@ fn an_address_is_not_used_until_it_can_be_probed() {
     let added = network.add_tenant_interface(now, 0, tenant, port, handlers);
     let interface = added.unwrap();
     let is_usable = |world: &World| {
-        let mut interfaces = world.network.view().interfaces();
+        let mut interfaces = world.network.stack().interfaces();
         let (_, own) = interfaces.find(|(index, _)| *index == interface).unwrap();
         let mut addresses = own.slaac.addresses();
         addresses.any(|own| own.is_usable())
@@ -452,7 +457,7 @@ fn reading_at_ten_times_the_quota_is_refused_and_does_not_slow_the_next_tenant()
             let (now, handlers) = (world.now, &mut world.handlers);
             queues.poll_completions(now, &mut disk);
             while let Some(done) = queues.take_completion() {
-                world.loads.on_done(done, handlers);
+                world.loads.on_read_done(done, handlers);
             }
             world.loads.step_disks(now, handlers, &mut queues);
             queues.dispatch(now, &mut disk);

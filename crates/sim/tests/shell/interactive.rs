@@ -59,7 +59,7 @@ impl Rig {
     }
 
     pub fn is_at_prompt(&self, console: usize) -> bool {
-        self.screens[console].cursor_row().trim_end() == "rayos>"
+        self.screens[console].cursor_row_text().trim_end() == "rayos>"
     }
 }
 
@@ -103,7 +103,7 @@ fn two_sessions_know_nothing_of_each_other() {
 #[test]
 fn a_stuck_console_does_not_block_the_other() {
     let mut rig = Rig::new("");
-    rig.wire(SERIAL).set_stuck(true);
+    rig.wire(SERIAL).set_stalled(true);
     for _ in 0..40 {
         rig.type_at(SERIAL, "limits\r");
     }
@@ -115,11 +115,11 @@ fn a_stuck_console_does_not_block_the_other() {
 fn a_slow_console_gets_all_output_in_order() {
     let mut rig = Rig::new("");
     let lines: Vec<String> = (0..100).map(|number| format!("line {number}")).collect();
-    rig.wire(SERIAL).set_stuck(true);
+    rig.wire(SERIAL).set_stalled(true);
     for line in &lines {
         rig.type_at(SERIAL, &format!("echo {line}; limits | limit 3\r"));
     }
-    rig.wire(SERIAL).set_stuck(false);
+    rig.wire(SERIAL).set_stalled(false);
     rig.wire(SERIAL).set_speed(11_520);
     rig.world.wake(0);
     rig.run(Duration::from_secs(60));

@@ -38,13 +38,13 @@ fn a_write_is_durable_only_after_a_flush() {
     let mut rig = Rig::new("");
     rig.type_at(SERIAL, "disk write disk0 3 kept force\r");
     assert_eq!(
-        rig.world.machine(0).disks[0].durable()[3 * SECTOR_BYTES..][..4],
+        rig.world.machine(0).disks[0].durable_contents()[3 * SECTOR_BYTES..][..4],
         [0; 4]
     );
     rig.type_at(SERIAL, "disk flush disk0\r");
     assert_eq!(rig.answer(SERIAL), "flushed the write cache of disk0");
     assert_eq!(
-        rig.world.machine(0).disks[0].durable()[3 * SECTOR_BYTES..][..4],
+        rig.world.machine(0).disks[0].durable_contents()[3 * SECTOR_BYTES..][..4],
         *b"kept"
     );
 }

@@ -70,7 +70,7 @@ impl Rig {
     }
 
     fn is_at_prompt(&self) -> bool {
-        self.screen.cursor_row().trim_end() == "rayos>"
+        self.screen.cursor_row_text().trim_end() == "rayos>"
     }
 }
 
@@ -127,9 +127,9 @@ fn ctrl_c_ends_pasted_lines_that_run() {
 fn a_line_that_lost_a_byte_is_refused() {
     let mut rig = Rig::new(vec![]);
     assert_contains(&rig.type_in("echo o\r"), "\no\n");
-    rig.world.serial(0).set_loss(1);
+    rig.world.serial(0).set_loss_one_in(1);
     rig.type_in("x");
-    rig.world.serial(0).set_loss(0);
+    rig.world.serial(0).set_loss_one_in(0);
     let text = rig.type_in("echo two\r");
     assert!(
         text.contains("error: the line was damaged") && !text.contains("\ntwo"),

@@ -72,7 +72,7 @@ fn a_key_ends_a_watched_line_of_a_script_and_ctrl_c_ends_all_scripts() {
         seen.contains("of the inner") && seen.contains("of the outer"),
         "{seen}"
     );
-    assert_eq!(rig.screen.cursor_row().trim_end(), "rayos>");
+    assert_eq!(rig.screen.cursor_row_text().trim_end(), "rayos>");
     rig.type_in("clear\rrun outer.txt\r");
     let seen = rig.type_in("\x03");
     assert!(!seen.contains("of the"), "{seen}");

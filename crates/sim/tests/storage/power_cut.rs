@@ -8,7 +8,7 @@ use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use rayos_base::time::Duration;
 use rayos_sim::framed::{Answer, Decoder};
-use rayos_sim::life::{State, StorageOperation, Texts, VOLUME};
+use rayos_sim::life::{ContentsByName, StorageOperation, StorageState, VOLUME};
 use rayos_sim::programs;
 use rayos_sim::{DiskSettings, Settings, SimDisk, World};
 use serde_json::Value;
@@ -66,7 +66,7 @@ impl Rig {
 
     fn answer(&mut self) -> Option<Answer> {
         let bytes = self.world.serial(0).take_output();
-        self.decoder.answers(&bytes).into_iter().next()
+        self.decoder.decode_answers(&bytes).into_iter().next()
     }
 
     /// Runs a command that must succeed, and parses its JSON output.
@@ -79,8 +79,8 @@ impl Rig {
         self.world.machine(0).disks[0].mutation_count()
     }
 
-    fn read(&mut self) -> State {
-        let mut state = State::default();
+    fn read(&mut self) -> StorageState {
+        let mut state = StorageState::default();
         for file in column(&self.ask("ls"), "name") {
             let report = self.ask(&format!("cat {file}"));
             let text = lines(&report).map(|line| format!("{line}\n")).collect();
@@ -91,7 +91,7 @@ impl Rig {
             state.objects.insert(key, lines(&report).collect());
         }
         for name in column(&self.ask("storage snapshots"), "name") {
-            state.snapshots.insert(name, Texts::new());
+            state.snapshots.insert(name, ContentsByName::new());
         }
         state
     }
@@ -126,7 +126,7 @@ fn lines(document: &Value) -> impl Iterator<Item = String> {
 }
 
 /// Boots a second kernel on the disk state that a power cut now would leave.
-fn check_cut(rig: &mut Rig, seed: u64, state: &State, running: &StorageOperation) {
+fn check_cut(rig: &mut Rig, seed: u64, state: &StorageState, running: &StorageOperation) {
     let disk = rig.world.machine(0).disks[0].clone_after_power_cut(seed);
     let mut later = Rig::new(Some(disk));
     later.wait_for_pool();
@@ -193,7 +193,7 @@ fn nothing_acknowledged_is_lost_by_a_cut_at_any_write_for_any_seed() {
     let mut cuts = 0;
     for seed in seeds(0..1) {
         let mut prng = Prng::new(seed);
-        let (mut rig, mut state) = (Rig::fresh(), State::default());
+        let (mut rig, mut state) = (Rig::fresh(), StorageState::default());
         for _ in 0..OPERATIONS {
             let operation = state.random_operation(&mut prng);
             rig.type_in(&operation.command());

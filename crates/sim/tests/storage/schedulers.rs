@@ -3,9 +3,9 @@
 use rayos_base::time::Duration;
 use rayos_block::schedulers::IoPolicy;
 use rayos_sim::ModelKind;
-use rayos_sim::schedulers::{self, Outcome, RoundConfig, SHARES, Workload};
+use rayos_sim::schedulers::{self, RoundConfig, RoundOutcome, TENANT_WEIGHTS, Workload};
 
-fn outcome(policy: IoPolicy, workload: Workload, kind: ModelKind) -> Outcome {
+fn outcome(policy: IoPolicy, workload: Workload, kind: ModelKind) -> RoundOutcome {
     schedulers::run(RoundConfig {
         policy,
         workload,
@@ -13,11 +13,11 @@ fn outcome(policy: IoPolicy, workload: Workload, kind: ModelKind) -> Outcome {
     })
 }
 
-fn hdd(policy: IoPolicy, workload: Workload) -> Outcome {
+fn hdd(policy: IoPolicy, workload: Workload) -> RoundOutcome {
     outcome(policy, workload, ModelKind::Hdd)
 }
 
-fn per_s(outcome: &Outcome) -> f64 {
+fn per_s(outcome: &RoundOutcome) -> f64 {
     outcome.requests as f64 / (outcome.took.as_nanos() as f64 / 1e9)
 }
 
@@ -51,10 +51,10 @@ fn deadline_holds_its_expiry_under_a_flood_of_writes() {
 
 #[test]
 fn bfq_shares_by_weight_within_five_percent() {
-    let weights: u64 = SHARES.iter().sum();
+    let weights: u64 = TENANT_WEIGHTS.iter().sum();
     for kind in ModelKind::ALL {
         let outcome = outcome(IoPolicy::Bfq, Workload::Shares, kind);
-        for (bytes, weight) in outcome.shares.into_iter().zip(SHARES) {
+        for (bytes, weight) in outcome.shares.into_iter().zip(TENANT_WEIGHTS) {
             let share = bytes as f64 / outcome.bytes as f64;
             let error = share / (weight as f64 / weights as f64) - 1.0;
             assert!(error.abs() <= 0.05, "{}: {weight}: {share}", kind.name());
@@ -97,7 +97,7 @@ fn results_are_deterministic_except_for_cpu_time() {
     let [first, second] = [0, 1].map(|_| {
         let cpu_time = std::time::Duration::ZERO;
         let outcome = outcome(IoPolicy::Bfq, Workload::Mixed, ModelKind::Ssd);
-        Outcome {
+        RoundOutcome {
             cpu_time,
             ..outcome
         }

@@ -63,9 +63,9 @@ fn the_interpreter_stays_within_the_footprint() {
     for (open, close, count) in SHAPES {
         let (bytes, heap) = (module(open, close, *count), Heap::default());
         let wasi = wasi_context(Vec::new(), Vec::new(), 0, 0);
-        let footprint = heap.charge(|| {
+        let footprint = heap.track_allocations(|| {
             let program = Program::new(&bytes).unwrap();
-            program.start(wasi, 0).unwrap().run();
+            program.instantiate(wasi, 0).unwrap().run_slice();
             program.footprint()
         });
         let peak = heap.take_peak_bytes();
@@ -88,7 +88,7 @@ fn a_refused_module_stays_within_the_budget_and_leaks_nothing() {
     ] {
         let heap = Heap::default();
         heap.set_free_bytes(BUDGET);
-        assert!(heap.charge(|| Program::check(&bytes, BUDGET).is_err()));
+        assert!(heap.track_allocations(|| Program::validate(&bytes, BUDGET).is_err()));
         assert_eq!(heap.used_bytes(), 0);
     }
 }

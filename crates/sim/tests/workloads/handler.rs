@@ -25,7 +25,7 @@ impl Server {
             1,
             1 << 16,
         );
-        let mut server = Self(program.serve(wasi, bytes).unwrap());
+        let mut server = Self(program.instantiate_http_handler(wasi, bytes).unwrap());
         server.set_seconds(0);
         server
     }
@@ -35,7 +35,7 @@ impl Server {
     }
 
     fn connect(&mut self) -> usize {
-        self.0.wasi_mut().connections.open(0).unwrap()
+        self.0.wasi_mut().connections.open_incoming(0).unwrap()
     }
 
     fn connection(&mut self, slot: usize) -> &mut WasiConnection {
@@ -48,7 +48,7 @@ impl Server {
         loop {
             let before = (rest.len(), received.len());
             rest = &rest[self.connection(slot).received.push_partial(rest)..];
-            self.0.run();
+            self.0.run_slice();
             received.extend(std::iter::from_fn(|| self.connection(slot).sent.pop()));
             if before == (rest.len(), received.len()) {
                 return String::from_utf8_lossy(&received).replace('\0', "|");
@@ -176,7 +176,7 @@ fn slow_and_greedy_clients_are_bounded() {
     assert_contains(&server.ask(unfinished), "HTTP/1.1 503");
     assert_contains(&server.ask(GET), "HTTP/1.1 200");
     server.set_seconds(10);
-    server.0.run();
+    server.0.run_slice();
     assert!(server.connection(slow).is_closed);
 }
 
@@ -207,7 +207,7 @@ fn requests_and_unread_responses_count_as_memory() {
         let slot = server.connect();
         for chunk in post(&"a".repeat(50_000)).as_bytes().chunks(4096) {
             server.connection(slot).received.push_partial(chunk);
-            server.0.run();
+            server.0.run_slice();
         }
     }
     let held = server.0.memory_bytes();

@@ -30,7 +30,7 @@ impl Node {
     fn run(&mut self, name: &str, module: &[u8], time: Duration) -> Result<String, String> {
         let world = &mut self.0;
         world.put_file(0, "bad.wasm", module).unwrap();
-        let options = hostile::OPTIONS;
+        let options = hostile::CONTAINER_OPTIONS;
         let started = world.exec(
             0,
             &format!("containers run bad.wasm --name {name} {options}"),
@@ -130,7 +130,7 @@ fn no_arguments_make_a_function_of_wasi_panic() {
     let (mut faults, mut successes) = (0, 0);
     for _ in 0..100 {
         let mut wasi = wasi_context(vec!["bad".into()], vec!["A=1".into()], 1, 1 << 16);
-        wasi.connections.open(0);
+        wasi.connections.open_incoming(0);
         let words = (0..BYTES / 4).flat_map(|_| (value() as u32).to_le_bytes());
         let mut memory: Vec<u8> = words.collect();
         for import in IMPORTS.iter().cycle().take(5_000) {
@@ -152,16 +152,22 @@ fn no_arguments_make_a_function_of_wasi_panic() {
 
 #[test]
 fn one_call_for_many_random_bytes_does_not_keep_a_core() {
-    let module = hostile::module(
+    let module = hostile::build_module(
         "(drop (memory.grow (i32.const 3))) (drop (call $random (i32.const 0) (i32.const 0x40000)))
          (call $exit (i64.eqz (i64.load (i32.const 0x3fff8))))",
     );
     let wasi = wasi_context(Vec::new(), Vec::new(), 0, 0);
-    let mut instance = Program::new(&module).unwrap().start(wasi, 1 << 20).unwrap();
+    let mut instance = Program::new(&module)
+        .unwrap()
+        .instantiate(wasi, 1 << 20)
+        .unwrap();
     for _ in 0..3 {
-        assert!(matches!(instance.run(), SliceOutcome::Blocked(Some(_))));
+        assert!(matches!(
+            instance.run_slice(),
+            SliceOutcome::Blocked(Some(_))
+        ));
     }
-    assert!(matches!(instance.run(), SliceOutcome::Exited(0)));
+    assert!(matches!(instance.run_slice(), SliceOutcome::Exited(0)));
 }
 
 #[test]
@@ -180,7 +186,7 @@ fn a_link_cannot_blow_a_path_up() {
 fn translation_is_charged_to_the_limit_of_the_container() {
     let mut node = Node::with_neighbour();
     let mut run = |depth| {
-        let module = hostile::module(&format!(
+        let module = hostile::build_module(&format!(
             "{} {} (loop (br_if 0 (i32.gt_s (memory.grow (i32.const 1)) (i32.const 0)))) (call $exit (memory.size))",
             "block ".repeat(depth),
             "end ".repeat(depth)

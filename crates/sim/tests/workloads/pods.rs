@@ -139,8 +139,8 @@ fn with_a_key_a_secret_is_not_on_the_disk_in_the_clear() {
         node.expect("containers logs secret", VALUE);
         // The log stores the value in hex; only the source file has the raw bytes.
         let digits = Hex(VALUE.as_bytes()).to_string();
-        let is_clear =
-            String::from_utf8_lossy(node.0.machine(0).disks[0].durable()).contains(&digits);
+        let is_clear = String::from_utf8_lossy(node.0.machine(0).disks[0].durable_contents())
+            .contains(&digits);
         assert_eq!(is_clear, setting.is_empty() && !has_tpm);
         if has_tpm {
             node.0.machine(0).tpm = Some(rayos_sim::SimTpm::new(TpmSettings::default(), 9));

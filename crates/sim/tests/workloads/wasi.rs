@@ -30,9 +30,9 @@ fn damaged_programs_harm_nobody() {
             continue;
         };
         let wasi = wasi_context(vec!["damaged".to_owned()], Vec::new(), 1, 1 << 16);
-        if let Ok(mut instance) = program.start(wasi, 1 << 20) {
+        if let Ok(mut instance) = program.instantiate(wasi, 1 << 20) {
             started += 1;
-            (0..2).for_each(|_| drop(instance.run()));
+            (0..2).for_each(|_| drop(instance.run_slice()));
             assert!(instance.memory_bytes() <= 1 << 20);
         }
     }
@@ -44,9 +44,9 @@ fn damaged_programs_harm_nobody() {
 fn a_program_that_only_makes_host_calls_yields_its_core() {
     let program = Program::new(&programs::compile("random").unwrap()).unwrap();
     let wasi = wasi_context(vec!["random".to_owned()], Vec::new(), 0, 0);
-    let mut instance = program.start(wasi, 1 << 20).unwrap();
+    let mut instance = program.instantiate(wasi, 1 << 20).unwrap();
     for _ in 0..3 {
-        assert!(matches!(instance.run(), SliceOutcome::Preempted));
+        assert!(matches!(instance.run_slice(), SliceOutcome::Preempted));
     }
 }
 
@@ -149,11 +149,11 @@ mod interop {
         }
         let program = Program::new(&fs::read(test).expect("the test can be read"));
         let mut instance = program
-            .and_then(|program| program.start(wasi, MEMORY_BYTES))
+            .and_then(|program| program.instantiate(wasi, MEMORY_BYTES))
             .map_err(|error| error.to_string())?;
         let mut output = Vec::new();
         for _ in 0..SLICES_MAX {
-            let outcome = instance.run();
+            let outcome = instance.run_slice();
             let stdout = &mut instance.wasi_mut().output;
             while !stdout.is_empty() {
                 output.extend_from_slice(stdout.front_slice());

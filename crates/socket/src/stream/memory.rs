@@ -79,14 +79,14 @@ impl MemoryStreams {
     }
 
     /// Removes and returns all bytes that the stream `id` has received.
-    pub fn take(&mut self, id: StreamId) -> Vec<u8> {
+    pub fn take_received(&mut self, id: StreamId) -> Vec<u8> {
         self.ends
             .get_mut(id)
             .map_or_else(Vec::new, |end| core::mem::take(&mut end.received))
     }
 
     /// Returns the number of stream ends that have not been released.
-    pub fn in_use(&self) -> usize {
+    pub fn open_end_count(&self) -> usize {
         self.ends.used()
     }
 

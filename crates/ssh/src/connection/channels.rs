@@ -24,13 +24,13 @@ pub enum Program {
 
 /// Terminal size as reported by the client; 0 if unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Size {
+pub struct PtySize {
     pub columns: u32,
     pub rows: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Stream {
+pub enum ChannelStream {
     Output,
     Errors,
 }
@@ -48,7 +48,7 @@ pub struct Channel {
     /// The client's channel number.
     peer: u32,
     stage: Stage,
-    terminal: Option<Size>,
+    terminal: Option<PtySize>,
     /// The number of bytes that we may still send. Each packet may carry at most `packet_bytes_max` of them.
     remote_window: u32,
     packet_bytes_max: u32,
@@ -59,7 +59,7 @@ pub struct Channel {
 
 impl Connection {
     /// Sends as many bytes as currently allowed and returns the count.
-    pub fn write(&mut self, id: u32, stream: Stream, bytes: &[u8]) -> usize {
+    pub fn write(&mut self, id: u32, stream: ChannelStream, bytes: &[u8]) -> usize {
         let mut rest = bytes;
         while let KexState::Idle = self.exchange {
             let space = OUTPUT_BYTES.saturating_sub(self.output.len());
@@ -73,8 +73,8 @@ impl Connection {
             }
             channel.remote_window -= count as u32;
             let head = match stream {
-                Stream::Output => Writer::new(number::CHANNEL_DATA).u32(channel.peer),
-                Stream::Errors => Writer::new(number::CHANNEL_EXTENDED_DATA)
+                ChannelStream::Output => Writer::new(number::CHANNEL_DATA).u32(channel.peer),
+                ChannelStream::Errors => Writer::new(number::CHANNEL_EXTENDED_DATA)
                     .u32(channel.peer)
                     .u32(1),
             };
@@ -100,7 +100,7 @@ impl Connection {
     }
 
     /// Sends the exit status and closes the channel, which yields no further events.
-    pub fn exit(&mut self, id: u32, status: u32) {
+    pub fn exit_channel(&mut self, id: u32, status: u32) {
         let Some(channel) = self.running(id) else {
             return;
         };
@@ -240,8 +240,8 @@ impl Channel {
     }
 }
 
-fn size(mut reader: Reader<'_>) -> Result<Size, SshError> {
-    Ok(Size {
+fn size(mut reader: Reader<'_>) -> Result<PtySize, SshError> {
+    Ok(PtySize {
         columns: reader.u32()?,
         rows: reader.u32()?,
     })

@@ -8,12 +8,12 @@
 
 mod channels;
 
-pub use channels::{CHANNELS_MAX, Program, Size, Stream, WINDOW_BYTES};
+pub use channels::{CHANNELS_MAX, ChannelStream, Program, PtySize, WINDOW_BYTES};
 
 use crate::SshError;
-use crate::cipher::{Cipher, Direction, LENGTH_BYTES};
-use crate::exchange::{self, Hash, KexInput, KexOutput, Negotiated};
-use crate::keys::{Fingerprint, HostKey, SIGNATURES, UserKey};
+use crate::cipher::{Cipher, CipherState, LENGTH_BYTES};
+use crate::exchange::{self, Hash, KexInput, KexOutput, NegotiatedAlgorithms};
+use crate::keys::{Fingerprint, HostKey, SIGNATURE_ALGORITHMS, UserKey};
 use crate::wire::{Reader, ReaderExt, Writer, number};
 use crate::work::{CryptoJob, CryptoResult, OperationResult};
 use alloc::boxed::Box;
@@ -57,8 +57,8 @@ pub enum Event {
     /// A key re-exchange has completed.
     Rekeyed,
     /// A channel's program has started. The fields are the channel, the program and the terminal size, if any.
-    Started(u32, Program, Option<Size>),
-    Resized(u32, Size),
+    Started(u32, Program, Option<PtySize>),
+    Resized(u32, PtySize),
     /// Data arrived on a channel. Call `on_consumed` after processing it, so that the client may send more.
     Data(u32, Vec<u8>),
     InputEnded(u32),
@@ -69,8 +69,8 @@ enum KexState {
     Idle,
     /// Holds the KEXINIT that we sent.
     KexInitSent(Vec<u8>),
-    Negotiated(Negotiated, Sha256),
-    Computing(Negotiated),
+    Negotiated(NegotiatedAlgorithms, Sha256),
+    Computing(NegotiatedAlgorithms),
     /// Holds the inbound cipher to use after the client's NEWKEYS.
     Switching(Cipher),
 }
@@ -91,8 +91,8 @@ pub struct Connection {
     version: Vec<u8>,
     input: Vec<u8>,
     output: Vec<u8>,
-    inbound: Direction,
-    outbound: Direction,
+    inbound: CipherState,
+    outbound: CipherState,
     exchange: KexState,
     /// The hash of the first key exchange.
     session_id: Option<Hash>,
@@ -117,8 +117,8 @@ impl Connection {
             version: Vec::new(),
             input: Vec::new(),
             output: [VERSION, "\r\n"].concat().into_bytes(),
-            inbound: Direction::default(),
-            outbound: Direction::default(),
+            inbound: CipherState::default(),
+            outbound: CipherState::default(),
             exchange: KexState::Idle,
             session_id: None,
             is_encrypted: false,
@@ -200,11 +200,11 @@ impl Connection {
     }
 
     /// Takes the computation that the connection is waiting for.
-    pub fn take_work(&mut self) -> Option<CryptoJob> {
+    pub fn take_crypto_job(&mut self) -> Option<CryptoJob> {
         self.work.take()
     }
 
-    pub const fn has_work(&self) -> bool {
+    pub const fn has_crypto_job(&self) -> bool {
         self.work.is_some()
     }
 
@@ -358,7 +358,7 @@ impl Connection {
         let KexState::KexInitSent(own) = &self.exchange else {
             return Err(SshError::Unexpected);
         };
-        let negotiated = Negotiated::parse(reader)?;
+        let negotiated = NegotiatedAlgorithms::parse(reader)?;
         if !self.is_encrypted {
             self.is_strict = negotiated.is_strict;
             if self.is_strict && self.inbound.sequence != 1 {
@@ -399,7 +399,7 @@ impl Connection {
         (self.work, self.is_waiting) = (Some(CryptoJob(Box::new(operation))), true);
     }
 
-    fn on_kex_output(&mut self, output: KexOutput, negotiated: Negotiated) {
+    fn on_kex_output(&mut self, output: KexOutput, negotiated: NegotiatedAlgorithms) {
         let [inbound, outbound] = output.ciphers;
         self.send_now(&output.reply);
         self.send_now(&Writer::new(number::NEWKEYS));
@@ -410,7 +410,7 @@ impl Connection {
             let message = Writer::new(number::EXT_INFO)
                 .u32(1)
                 .string("server-sig-algs");
-            self.send_now(&message.string(SIGNATURES.join(",")));
+            self.send_now(&message.string(SIGNATURE_ALGORITHMS.join(",")));
         }
         for message in mem::take(&mut self.held) {
             self.send_now(&message);
@@ -471,7 +471,7 @@ impl Connection {
         }
         let (is_signed, algorithm, blob) = (reader.flag()?, reader.text()?, reader.string()?);
         let fingerprint = Fingerprint::of(blob);
-        let is_usable = UserKey::parse(blob)?.is_some_and(|key| key.signs_with(algorithm));
+        let is_usable = UserKey::parse(blob)?.is_some_and(|key| key.supports_algorithm(algorithm));
         if !is_usable || !is_authorized(&fingerprint) {
             self.send_auth_failure();
             return Ok(Some(Event::Refused(fingerprint)));

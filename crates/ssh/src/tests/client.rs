@@ -2,7 +2,7 @@
 //!
 //! Tests with real clients are in `tests/qemu/api/interop/ssh.rs` of the source tree.
 
-use crate::cipher::{Algorithm, Direction};
+use crate::cipher::{Algorithm, CipherState};
 use crate::exchange::{self, CIPHERS, Hash};
 use crate::wire::{Reader, ReaderExt, Writer, number};
 use crate::{Connection, Event, Fingerprint, HostKey, SshError};
@@ -18,8 +18,8 @@ pub const USER_SEED: [u8; 32] = [2; 32];
 pub struct Client {
     pub server: Connection,
     pub events: Vec<Event>,
-    pub outbound: Direction,
-    inbound: Direction,
+    pub outbound: CipherState,
+    inbound: CipherState,
     cipher: (&'static str, Algorithm),
     authorized: Fingerprint,
     pub session: Option<Hash>,
@@ -34,8 +34,8 @@ impl Client {
         Self {
             server,
             events: Vec::new(),
-            outbound: Direction::default(),
-            inbound: Direction::default(),
+            outbound: CipherState::default(),
+            inbound: CipherState::default(),
             cipher: CIPHERS[cipher % 2],
             authorized: HostKey::new(&USER_SEED).fingerprint(),
             session: None,
@@ -43,15 +43,15 @@ impl Client {
         }
     }
 
-    pub fn greeted(cipher: usize) -> Self {
+    pub fn after_greeting(cipher: usize) -> Self {
         let mut client = Self::silent(cipher);
         client.feed(format!("{VERSION}\r\n").as_bytes()).unwrap();
         client
     }
 
-    pub fn secure(cipher: usize) -> Self {
-        let mut client = Self::greeted(cipher);
-        client.exchange().unwrap();
+    pub fn after_key_exchange(cipher: usize) -> Self {
+        let mut client = Self::after_greeting(cipher);
+        client.exchange_keys().unwrap();
         client
             .send(Writer::new(number::SERVICE_REQUEST).string("ssh-userauth"))
             .unwrap();
@@ -60,8 +60,10 @@ impl Client {
     }
 
     pub fn logged_in(cipher: usize) -> Self {
-        let mut client = Self::secure(cipher);
-        client.send(client.login(&USER_SEED, &USER_SEED)).unwrap();
+        let mut client = Self::after_key_exchange(cipher);
+        client
+            .send(client.login_request(&USER_SEED, &USER_SEED))
+            .unwrap();
         client.expect(number::USERAUTH_SUCCESS);
         client
     }
@@ -82,7 +84,7 @@ impl Client {
         while !bytes.is_empty() {
             let (taken, event) = self.server.receive(bytes, &|key| *key == self.authorized)?;
             self.events.extend(event);
-            if let Some(work) = self.server.take_work() {
+            if let Some(work) = self.server.take_crypto_job() {
                 self.events.extend(self.server.on_outcome(work.run())?);
             }
             if taken == 0 {
@@ -120,12 +122,12 @@ impl Client {
         message
     }
 
-    pub fn offer(&self, methods: &str) -> Writer {
+    pub fn kexinit_message(&self, methods: &str) -> Writer {
         exchange::kexinit_with(&[0; 16], methods, self.cipher.0)
     }
 
-    pub fn exchange(&mut self) -> Result<(), SshError> {
-        self.send(self.offer(STRICT_KEX))?;
+    pub fn exchange_keys(&mut self) -> Result<(), SshError> {
+        self.send(self.kexinit_message(STRICT_KEX))?;
         let theirs = self.expect(number::KEXINIT);
         self.send(key_share())?;
         let reply = self.expect(number::KEX_REPLY);
@@ -137,7 +139,7 @@ impl Client {
         let transcript = Writer::default()
             .string(VERSION)
             .string("SSH-2.0-RayOS")
-            .string(self.offer(STRICT_KEX).0);
+            .string(self.kexinit_message(STRICT_KEX).0);
         let transcript = transcript
             .string(theirs)
             .string(host)
@@ -156,7 +158,7 @@ impl Client {
 
     /// Builds a login request. `presented` is the seed of the key that the request names, and `signer` is the seed of
     /// the key that signs the request.
-    pub fn login(&self, presented: &[u8; 32], signer: &[u8; 32]) -> Writer {
+    pub fn login_request(&self, presented: &[u8; 32], signer: &[u8; 32]) -> Writer {
         let message = Writer::new(number::USERAUTH_REQUEST)
             .string("me")
             .string("ssh-connection");

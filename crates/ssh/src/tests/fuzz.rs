@@ -1,10 +1,10 @@
 //! Malformed and misplaced messages at every stage, correctly encrypted.
 
-use crate::keys::{SIGNATURES, UserKey};
+use crate::keys::{SIGNATURE_ALGORITHMS, UserKey};
 use crate::sftp::Request;
 use crate::test_client::{Client, STRICT_KEX, USER_SEED, data, key_share, open, request};
 use crate::wire::{Writer, number};
-use crate::{Event, Stream};
+use crate::{ChannelStream, Event};
 use fastrand::Rng;
 
 fn rounds(short: u64) -> u64 {
@@ -36,10 +36,10 @@ fn damage(rng: &mut Rng, bytes: &mut Vec<u8>) {
 
 fn message(rng: &mut Rng, client: &Client) -> Writer {
     match rng.u8(..14) {
-        0 => client.offer(STRICT_KEX),
+        0 => client.kexinit_message(STRICT_KEX),
         1 => key_share(),
         2 => Writer::new(number::SERVICE_REQUEST).string("ssh-userauth"),
-        3 => client.login(&USER_SEED, &[9; 32]),
+        3 => client.login_request(&USER_SEED, &[9; 32]),
         4 => open("session", rng.u32(..)),
         5 => request("pty-req").string("xterm").u32(rng.u32(..)).u32(24),
         6 => request("window-change").u32(80).u32(rng.u32(..)),
@@ -63,8 +63,8 @@ fn no_message_panics_or_bypasses_authentication() {
         let (rng, cipher, stage) = (&mut Rng::with_seed(seed), (seed / 5) as usize, seed % 5);
         let mut client = match stage {
             0 => Client::silent(cipher),
-            1 => Client::greeted(cipher),
-            2 => Client::secure(cipher),
+            1 => Client::after_greeting(cipher),
+            2 => Client::after_key_exchange(cipher),
             3 => Client::logged_in(cipher),
             _ => Client::with_shell(cipher, rng.u32(..)),
         };
@@ -81,9 +81,9 @@ fn no_message_panics_or_bypasses_authentication() {
             let _ = packet
                 .chunks(rng.usize(1..3000))
                 .try_for_each(|part| client.feed(part));
-            client.server.write(0, Stream::Output, b"answer");
+            client.server.write(0, ChannelStream::Output, b"answer");
             if rng.u8(..100) == 0 {
-                client.server.exit(0, 1);
+                client.server.exit_channel(0, 1);
             }
         }
         let is_harmless = |event: &Event| matches!(event, Event::Refused(_));
@@ -105,7 +105,9 @@ fn no_key_or_signature_panics_or_is_accepted() {
     let samples = [
         (named("ssh-ed25519").string([9; 32]), vec![1; 64]),
         (
-            named(SIGNATURES[1]).string("nistp256").string(point),
+            named(SIGNATURE_ALGORITHMS[1])
+                .string("nistp256")
+                .string(point),
             Writer::default().string([1; 32]).string([2; 32]).0,
         ),
         (
@@ -119,7 +121,7 @@ fn no_key_or_signature_panics_or_is_accepted() {
         damage(rng, &mut parts[round % 2]);
         if let Ok(Some(key)) = UserKey::parse(&parts[0]) {
             assert_eq!(
-                key.verify(SIGNATURES[round % 3], b"message", &parts[1]),
+                key.verify(SIGNATURE_ALGORITHMS[round % 3], b"message", &parts[1]),
                 None
             );
         }

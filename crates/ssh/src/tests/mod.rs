@@ -4,22 +4,24 @@ mod fuzz;
 
 use crate::test_client::{Client, STRICT_KEX, USER_SEED, data, key_share, open, request};
 use crate::wire::{Writer, number};
-use crate::{CHANNELS_MAX, Event, Fingerprint, HostKey, SshError, Stream, WINDOW_BYTES};
+use crate::{CHANNELS_MAX, ChannelStream, Event, Fingerprint, HostKey, SshError, WINDOW_BYTES};
 
 #[test]
 fn only_a_signature_of_an_authorised_key_for_this_session_logs_in() {
-    let mut client = Client::secure(0);
-    let replayed = Client::secure(1).login(&USER_SEED, &USER_SEED);
+    let mut client = Client::after_key_exchange(0);
+    let replayed = Client::after_key_exchange(1).login_request(&USER_SEED, &USER_SEED);
     for message in [
-        client.login(&[9; 32], &[9; 32]),
-        client.login(&USER_SEED, &[9; 32]),
+        client.login_request(&[9; 32], &[9; 32]),
+        client.login_request(&USER_SEED, &[9; 32]),
         replayed,
     ] {
         client.send(message).unwrap();
         client.expect(number::USERAUTH_FAILURE);
         assert!(matches!(client.events.pop(), Some(Event::Refused(_))));
     }
-    client.send(client.login(&USER_SEED, &USER_SEED)).unwrap();
+    client
+        .send(client.login_request(&USER_SEED, &USER_SEED))
+        .unwrap();
     assert_eq!(
         client.events,
         [Event::LoggedIn(HostKey::new(&USER_SEED).fingerprint())]
@@ -28,16 +30,23 @@ fn only_a_signature_of_an_authorised_key_for_this_session_logs_in() {
 
 #[test]
 fn an_unauthenticated_client_gets_no_channel_no_rekey_and_few_attempts() {
-    for stage in [Client::greeted, Client::secure] {
+    for stage in [Client::after_greeting, Client::after_key_exchange] {
         assert_eq!(stage(0).send(open("session", 1)), Err(SshError::Unexpected));
         assert_eq!(stage(0).send(data(9000)), Err(SshError::TooLong));
         let mut client = stage(0);
         let ended = (0..100).try_for_each(|_| client.send(Writer::new(number::IGNORE)));
         assert_eq!(ended, Err(SshError::TooManyAttempts));
     }
-    assert_eq!(Client::secure(0).exchange(), Err(SshError::Unexpected));
-    let mut client = Client::secure(0);
-    let attempts = (0..).take_while(|_| client.send(client.login(&[9; 32], &[9; 32])).is_ok());
+    assert_eq!(
+        Client::after_key_exchange(0).exchange_keys(),
+        Err(SshError::Unexpected)
+    );
+    let mut client = Client::after_key_exchange(0);
+    let attempts = (0..).take_while(|_| {
+        client
+            .send(client.login_request(&[9; 32], &[9; 32]))
+            .is_ok()
+    });
     assert_eq!(attempts.count(), 20);
 }
 
@@ -48,9 +57,9 @@ fn a_strict_exchange_tolerates_no_other_packet() {
         ("curve25519-sha256", Ok(())),
     ] {
         for at in 0..3 {
-            let mut client = Client::greeted(0);
+            let mut client = Client::after_greeting(0);
             let mut messages = vec![
-                client.offer(methods),
+                client.kexinit_message(methods),
                 key_share(),
                 Writer::new(number::NEWKEYS),
             ];
@@ -71,13 +80,13 @@ fn weak_shares_and_unknown_methods_are_refused() {
         (STRICT_KEX, 33),
         ("mlkem768x25519-sha256", 1216),
     ] {
-        let mut client = Client::greeted(0);
-        client.send(client.offer(methods)).unwrap();
+        let mut client = Client::after_greeting(0);
+        client.send(client.kexinit_message(methods)).unwrap();
         let sent = client.send(Writer::new(number::KEX_SHARE).string(vec![0; bytes]));
         assert_eq!(sent, Err(SshError::BadShare));
     }
-    let mut client = Client::greeted(0);
-    let sent = client.send(client.offer("diffie-hellman-group1-sha1"));
+    let mut client = Client::after_greeting(0);
+    let sent = client.send(client.kexinit_message("diffie-hellman-group1-sha1"));
     assert_eq!(sent, Err(SshError::NoAlgorithm("key exchange method")));
 }
 
@@ -105,8 +114,11 @@ fn a_modified_or_replayed_packet_is_rejected() {
 #[test]
 fn windows_bound_both_directions() {
     let mut client = Client::with_shell(0, 5);
-    assert_eq!(client.server.write(0, Stream::Output, b"too much"), 5);
-    assert_eq!(client.server.write(0, Stream::Errors, b"more"), 0);
+    assert_eq!(
+        client.server.write(0, ChannelStream::Output, b"too much"),
+        5
+    );
+    assert_eq!(client.server.write(0, ChannelStream::Errors, b"more"), 0);
     (0..4).for_each(|_| client.send(data(WINDOW_BYTES / 4)).unwrap());
     client.server.on_consumed(0, WINDOW_BYTES / 4);
     client.send(data(WINDOW_BYTES / 4)).unwrap();
@@ -116,7 +128,12 @@ fn windows_bound_both_directions() {
 #[test]
 fn a_client_that_does_not_read_is_not_read() {
     let mut client = Client::with_shell(0, u32::MAX);
-    assert!(client.server.write(0, Stream::Output, &vec![0; 1 << 20]) <= 32 * 1024);
+    assert!(
+        client
+            .server
+            .write(0, ChannelStream::Output, &vec![0; 1 << 20])
+            <= 32 * 1024
+    );
     (0..2000).for_each(|_| client.send(request("env")).unwrap());
     assert!(client.server.output().len() < 65 * 1024);
 }
@@ -142,11 +159,11 @@ fn the_server_initiates_a_rekey_and_holds_replies_meanwhile() {
         client.server.rekey_bytes = 2000;
         client.send(data(2000)).unwrap();
         client.send(request("env")).unwrap();
-        assert_eq!(client.server.write(0, Stream::Output, b"wait"), 0);
-        client.exchange().unwrap();
+        assert_eq!(client.server.write(0, ChannelStream::Output, b"wait"), 0);
+        client.exchange_keys().unwrap();
         assert_eq!(client.events.pop(), Some(Event::Rekeyed));
         client.expect(number::CHANNEL_FAILURE);
-        assert_eq!(client.server.write(0, Stream::Output, b"now"), 3);
+        assert_eq!(client.server.write(0, ChannelStream::Output, b"now"), 3);
         assert!(client.expect(number::CHANNEL_DATA).ends_with(b"now"));
         let ended = (0..1000).try_for_each(|_| client.send(request("env")));
         assert_eq!(ended, Err(SshError::StaleKeys));

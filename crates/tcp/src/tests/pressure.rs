@@ -149,7 +149,7 @@ fn timestamped_ack(theirs: &Header, ticks: u32) -> Header {
     }
 }
 
-/// Returns the endpoint for `port` on test host number `host`.
+/// Returns the endpoint for port `1000 + port` on test host number `host`.
 pub(super) fn peer(host: u32, port: u16) -> Endpoint {
     Endpoint::new(Ipv4Addr::from_bits(0x0b00_0000 + host).into(), 1000 + port)
 }
@@ -351,7 +351,7 @@ fn a_deferred_listener_accepts_only_clients_that_send_data() {
     server.send_ack(brief, &[]);
     assert!(server.accept().is_none() && !server.is_open(brief));
     server.wait(TIMEOUT);
-    assert_eq!(server.tcp.idle_closed(PORT), 1);
+    assert_eq!(server.tcp.idle_close_count(PORT), 1);
     assert!(server.peers.0[&silent].has(flags::FIN) && server.accept().is_none());
     server.wait(Duration::from_secs(16));
     assert_eq!(server.used()[0], 1);

@@ -259,9 +259,9 @@ fn a_connection_survives_save_and_restore_at_any_point() {
         let mut sim = Simulation::new(seed, lossy(seed));
         transfer_with(&mut sim, [seed as usize * 2_000, 60_000], |sim, id| {
             if sim.wire.prng.one_in(20)
-                && let Some(saved) = sim.sides[1].save(sim.now, *id)
+                && let Some(saved) = sim.sides[1].save_connection(sim.now, *id)
             {
-                *id = sim.sides[1].restore(sim.now, &saved).unwrap();
+                *id = sim.sides[1].restore_connection(sim.now, &saved).unwrap();
             }
         });
     }

@@ -37,7 +37,7 @@ pub struct Command {
 
 impl Item {
     /// The item's original text; `None` for a command, whose answer may change.
-    pub fn verbatim(&self) -> Option<String> {
+    pub fn original_text(&self) -> Option<String> {
         match self {
             Self::Other(text) | Self::Advance { text, .. } | Self::Act { text, .. } => {
                 Some(text.clone())

@@ -65,7 +65,7 @@ impl Scenario {
             if let Err(failure) = result {
                 failures.push(failure);
             }
-            if let Some(text) = item.verbatim() {
+            if let Some(text) = item.original_text() {
                 rewritten.push_str(&text);
                 rewritten.push('\n');
             }

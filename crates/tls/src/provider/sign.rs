@@ -56,7 +56,7 @@ impl PrivateKey {
 
     /// Creates a P-256 key, calling `candidate` until it returns a valid private key. Only one in four billion random
     /// values is invalid.
-    pub fn p256(mut candidate: impl FnMut() -> [u8; 32]) -> Self {
+    pub fn generate_p256(mut candidate: impl FnMut() -> [u8; 32]) -> Self {
         loop {
             if let Ok(key) = p256::ecdsa::SigningKey::from_slice(&candidate()) {
                 return Self::P256(Arc::new(key));

@@ -117,7 +117,7 @@ impl State {
                 )
             }
             Self::Verify(mut schedule, wants_certificate, certificate) => {
-                check_signature(config, &certificate, &schedule.signed_text(), received)?;
+                check_signature(config, &certificate, &schedule.content_to_sign(), received)?;
                 schedule.add_to_transcript(received);
                 Self::Finished(schedule, wants_certificate)
             }

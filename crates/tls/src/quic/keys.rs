@@ -22,12 +22,12 @@ const RETRY_KEY: u128 = 0xbe0c_690b_9f66_575a_1d76_6b54_e368_c84e;
 const RETRY_NONCE: &[u8; 12] = b"\x46\x15\x99\xd3\x5d\x63\x2b\xf2\x23\x98\x25\xbb";
 
 pub struct KeyPair {
-    pub local: Keys,
-    pub remote: Keys,
+    pub local: DirectionalKeys,
+    pub remote: DirectionalKeys,
 }
 
 /// The keys of one direction.
-pub struct Keys {
+pub struct DirectionalKeys {
     pub header: HeaderKey,
     pub packet: PacketKey,
 }
@@ -61,12 +61,13 @@ impl KeyPair {
             .hkdf_provider
             .extract_from_secret(Some(INITIAL_SALT), id);
         let labels = local_and_remote(is_client, [b"client in", b"server in"]);
-        let [local, remote] = labels.map(|label| Keys::new(suite, derive(&*secret, label, &[])));
+        let [local, remote] =
+            labels.map(|label| DirectionalKeys::new(suite, derive(&*secret, label, &[])));
         Self { local, remote }
     }
 }
 
-impl Keys {
+impl DirectionalKeys {
     pub(super) fn new(suite: Suite, secret: OkmBlock) -> Self {
         let from = &*suite.hkdf_provider.expander_for_okm(&secret);
         let label = b"quic hp";
@@ -197,7 +198,7 @@ pub struct Secret(pub [u8; 32]);
 
 impl Secret {
     /// Computes a tag over `parts`. For a given `purpose`, only the last part may vary in length.
-    pub fn tag(&self, purpose: u8, parts: &[&[u8]]) -> [u8; TAG_BYTES] {
+    pub fn compute_tag(&self, purpose: u8, parts: &[&[u8]]) -> [u8; TAG_BYTES] {
         let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(&self.0) else {
             unreachable!("HMAC takes keys of any length");
         };

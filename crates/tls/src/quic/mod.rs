@@ -12,7 +12,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 
-pub use keys::{HeaderKey, KeyPair, Keys, PacketKey, Secret, TAG_BYTES, retry_tag};
+pub use keys::{DirectionalKeys, HeaderKey, KeyPair, PacketKey, Secret, TAG_BYTES, retry_tag};
 
 use crate::{Config, TlsError};
 use alloc::boxed::Box;
@@ -25,7 +25,7 @@ const MESSAGE_BYTES_MAX: usize = 32 * 1024;
 
 /// The encryption level of a message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Level {
+pub enum EncryptionLevel {
     Initial,
     Handshake,
     Application,
@@ -64,7 +64,7 @@ pub struct Handshake {
     /// Our transport parameters.
     parameters: Vec<u8>,
     /// The encryption level at which the peer's next message is expected.
-    level: Level,
+    level: EncryptionLevel,
     incoming: Vec<u8>,
 }
 
@@ -83,12 +83,12 @@ impl Handshake {
                 None => Side::Server(server::State::Start),
             },
             parameters,
-            level: Level::Initial,
+            level: EncryptionLevel::Initial,
             incoming: Vec::new(),
         }
     }
 
-    pub const fn level(&self) -> Level {
+    pub const fn level(&self) -> EncryptionLevel {
         self.level
     }
 
@@ -126,8 +126,8 @@ impl Handshake {
             }
             self.incoming.drain(..length);
             let level = match progress.is_complete {
-                true => Level::Application,
-                false if progress.handshake_keys.is_some() => Level::Handshake,
+                true => EncryptionLevel::Application,
+                false if progress.handshake_keys.is_some() => EncryptionLevel::Handshake,
                 false => self.level,
             };
             // Data after a key change must arrive under the new keys (RFC 9001, 4.1.3).

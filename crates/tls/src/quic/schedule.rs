@@ -1,7 +1,7 @@
 //! The transcript and the secrets of a handshake (RFC 8446, 7.1).
 
 use super::Alert;
-use super::keys::{KeyPair, Keys, Secret, hkdf_expand_label};
+use super::keys::{DirectionalKeys, KeyPair, Secret, hkdf_expand_label};
 use super::message::{FINISHED, Reader, ReaderExt, message};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -57,12 +57,12 @@ impl KeySchedule {
     }
 
     fn keys(&self, secrets: [OkmBlock; 2]) -> KeyPair {
-        let [local, remote] = secrets.map(|secret| Keys::new(self.suite, secret));
+        let [local, remote] = secrets.map(|secret| DirectionalKeys::new(self.suite, secret));
         KeyPair { local, remote }
     }
 
     /// The content signed in the server's CertificateVerify (RFC 8446, 4.4.3).
-    pub fn signed_text(&self) -> Vec<u8> {
+    pub fn content_to_sign(&self) -> Vec<u8> {
         let transcript_hash = self.transcript.fork_finish();
         let purpose = b"TLS 1.3, server CertificateVerify\0";
         [&[b' '; 64][..], purpose, transcript_hash.as_ref()].concat()

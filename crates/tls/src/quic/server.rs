@@ -157,7 +157,7 @@ impl<'a> ClientHello<'a> {
         let mut names = Reader::over(self.extensions.get(SERVER_NAME).ok()?.last_vector(2).ok()?);
         names.bytes(1).ok()?;
         let name = core::str::from_utf8(names.vector(2).ok()?).ok();
-        name.filter(|it| crate::is_server_name(it))
+        name.filter(|it| crate::is_valid_server_name(it))
     }
 
     /// Builds the messages that the server sends at the Handshake encryption level.
@@ -196,7 +196,7 @@ impl<'a> ClientHello<'a> {
             &[&[0], &length_prefixed(3, &[&entries])],
         ));
         schedule.add_to_transcript(&flight);
-        let signature = signer.sign(&schedule.signed_text());
+        let signature = signer.sign(&schedule.content_to_sign());
         let signature = extension(
             signer.scheme().into(),
             &signature.map_err(|_| Alert::INTERNAL)?,

@@ -1,7 +1,7 @@
 //! The examples of RFC 9001, and handshakes with both sides in memory.
 
 use super::*;
-use crate::tests::{DAY, NOW, OURS, node};
+use crate::tests::{DAY, NOW, OURS, node_config};
 use crate::{Authority, provider::suites};
 use rustls::crypto::tls13::OkmBlock;
 
@@ -12,7 +12,7 @@ fn hex(text: &str) -> Vec<u8> {
         .collect()
 }
 
-fn mask(keys: &Keys, sample: &str) -> Vec<u8> {
+fn mask(keys: &DirectionalKeys, sample: &str) -> Vec<u8> {
     keys.header.mask(&hex(sample).try_into().unwrap()).to_vec()
 }
 
@@ -34,7 +34,7 @@ fn initial_keys_and_retry_tags_are_those_of_the_standard() {
 
 #[test]
 fn chacha20_and_its_update_are_those_of_the_standard() {
-    let keys = |secret| Keys::new(&suites::CHACHA20, OkmBlock::new(&hex(secret)));
+    let keys = |secret| DirectionalKeys::new(&suites::CHACHA20, OkmBlock::new(&hex(secret)));
     let first = keys("9ac312a7f877468ebe69422748ad00a15443f18203a07d6060f688f30f21632b");
     let mut text = [1];
     let tag = first.packet.seal(654_360_564, &hex("4200bff4"), &mut text);
@@ -73,7 +73,9 @@ fn run_handshake(
             keys.extend(progress.application_keys);
         }
     }
-    let is_complete = sides.iter().all(|it| it.level() == Level::Application);
+    let is_complete = sides
+        .iter()
+        .all(|it| it.level() == EncryptionLevel::Application);
     if is_complete {
         let mut tag = keys[0].local.packet.seal(7, b"header", &mut []);
         assert!(keys[1].remote.packet.open(7, b"header", &mut tag).is_some());
@@ -91,7 +93,10 @@ fn a_server_needs_the_right_name_time_and_authority() {
         ("node1", &OURS, NOW - 8 * DAY, Err(TlsError::Expired)),
         ("node1", &untrusted, NOW, Err(TlsError::UnknownAuthority)),
     ] {
-        let sides = [&node(&OURS, 1, NOW), &node(authority, 2, issued)];
+        let sides = [
+            &node_config(&OURS, 1, NOW),
+            &node_config(authority, 2, issued),
+        ];
         assert_eq!(
             run_handshake(sides, name, |_| {}).map_err(|it| it.1),
             expected,
@@ -102,10 +107,10 @@ fn a_server_needs_the_right_name_time_and_authority() {
 
 #[test]
 fn a_certificate_without_its_key_proves_nothing() {
-    let (own, mut thief) = (node(&OURS, 1, NOW), node(&OURS, 2, NOW));
+    let (own, mut thief) = (node_config(&OURS, 1, NOW), node_config(&OURS, 2, NOW));
     let mut stolen = (*own.identity.chain).clone();
     stolen.key = thief.identity.chain.key.clone();
-    thief.resolver = crate::config::Resolver {
+    thief.resolver = crate::config::CertificateResolver {
         certificates: Vec::new(),
         fallback: stolen.into(),
         authority: OURS.clone(),
@@ -126,7 +131,7 @@ fn no_handshake_with_a_changed_byte_is_completed() {
     } else {
         7
     };
-    let own = node(&OURS, 1, NOW);
+    let own = node_config(&OURS, 1, NOW);
     for offset in (0_usize..).step_by(step) {
         let (mut passed, mut is_changed) = (0, false);
         let result = run_handshake([&own, &own], "node1", |flight| {

@@ -208,7 +208,7 @@ impl TpmClient {
     }
 
     /// The active banks that this kernel supports.
-    pub const fn banks(&self) -> BankSet {
+    pub const fn active_banks(&self) -> BankSet {
         self.banks.active
     }
 

@@ -122,7 +122,7 @@ pub(crate) async fn load(tpm: &Tpm, index: u32) -> Result<TpmOutput, TpmError> {
 /// Reads the public area of an index; `None` if the index does not exist.
 pub(crate) async fn read_public(tpm: &Tpm, index: u32) -> Result<Option<NvPublic>, TpmError> {
     let public = match tpm.send(&NvReadPublic { index }).await {
-        Err(TpmError::Refused { code, .. }) if code.kind() == ResponseCode::HANDLE => {
+        Err(TpmError::Refused { code, .. }) if code.without_location() == ResponseCode::HANDLE => {
             return Ok(None);
         }
         response => parse_nv_public(response?.parts().parameters)?,

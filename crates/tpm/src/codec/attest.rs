@@ -184,7 +184,7 @@ const QUOTE_KEY_ATTRIBUTES: u32 = attribute::SIGN
     | attribute::USER_WITH_AUTH
     | attribute::NO_DICTIONARY_ATTACK;
 
-/// The maximum size of a `TPM2B_PUBLIC`. The attestation key needs 90 bytes.
+/// The maximum accepted size of a `TPM2B_PUBLIC`. The attestation key needs 90 bytes.
 pub(crate) const PUBLIC_BYTES_MAX: usize = 256;
 /// The maximum size of a coordinate on the curve P-256.
 const COORDINATE_BYTES_MAX: usize = 32;

@@ -125,7 +125,7 @@ impl ResponseCode {
     }
 
     /// Returns the code without the bits that identify a parameter, handle or session.
-    pub const fn kind(self) -> Self {
+    pub const fn without_location(self) -> Self {
         match self.0 & FORMAT_ONE != 0 {
             true => Self(self.0 & FORMAT_ONE_MASK),
             false => self,
@@ -165,12 +165,12 @@ impl ResponseCode {
     }
 
     pub(crate) fn is_wrong_secret(self) -> bool {
-        [Self::AUTH_FAIL, Self::BAD_AUTH].contains(&self.kind())
+        [Self::AUTH_FAIL, Self::BAD_AUTH].contains(&self.without_location())
     }
 
     /// An explanation for the user, with advice.
     fn message(self) -> Option<&'static str> {
-        Some(match self.kind() {
+        Some(match self.without_location() {
             Self::BAD_TAG => "the TPM is version 1.2; switch it to 2.0 in the firmware setup",
             Self::INITIALIZE => "the TPM was reset and lost its PCRs; reboot",
             Self::FAILURE => "the TPM is in failure mode; power-cycle the machine",

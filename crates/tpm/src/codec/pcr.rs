@@ -185,7 +185,7 @@ pub struct BankDigests {
 
 impl BankDigests {
     /// Hashes `data` for each bank.
-    pub fn of_data(banks: BankSet, data: &[u8]) -> Self {
+    pub fn from_data(banks: BankSet, data: &[u8]) -> Self {
         fn digest<const N: usize>(bank: Bank, data: &[u8]) -> Option<[u8; N]> {
             bank.hash(&[data]).as_bytes().try_into().ok()
         }
@@ -198,7 +198,7 @@ impl BankDigests {
         .restricted_to(banks)
     }
 
-    pub fn of(&self, bank: Bank) -> Option<&[u8]> {
+    pub fn for_bank(&self, bank: Bank) -> Option<&[u8]> {
         match bank {
             Bank::Sha1 => self.sha1.as_ref().map(|digest| &digest[..]),
             Bank::Sha256 => self.sha256.as_ref().map(|digest| &digest[..]),
@@ -219,7 +219,7 @@ impl BankDigests {
 
     /// The first of `banks` without a digest.
     pub(crate) fn first_missing_bank(&self, banks: BankSet) -> Option<Bank> {
-        banks.iter().find(|bank| self.of(*bank).is_none())
+        banks.iter().find(|bank| self.for_bank(*bank).is_none())
     }
 
     /// Encodes a `TPML_DIGEST_VALUES`.
@@ -227,7 +227,7 @@ impl BankDigests {
         let given = || {
             BANKS
                 .into_iter()
-                .filter_map(|bank| Some((bank, self.of(bank)?)))
+                .filter_map(|bank| Some((bank, self.for_bank(bank)?)))
         };
         out.u32(given().count() as u32);
         for (bank, digest) in given() {

@@ -161,7 +161,7 @@ fn flush_makes_all_writes_durable_immediately() {
     assert_eq!(rig.write("db", 0, &[7], false), Ok(()));
     assert!(!rig.volumes.is_durable());
     let written_at = rig.now;
-    rig.volumes.flush();
+    rig.volumes.request_commit();
     rig.step();
     while !rig.volumes.is_durable() {
         assert!(rig.run_event(), "nothing happens and it is not safe");

@@ -174,7 +174,7 @@ fn a_forged_map_gives_errors_and_no_panic_and_no_endless_walk() {
         rows.iter()
             .for_each(|row| assert_eq!(record.push(row), Ok(())));
         let journal = MemoryJournal {
-            records: [(1, record.bytes().to_vec())].into(),
+            records: [(1, record.as_bytes().to_vec())].into(),
             durable: 1,
             next: 1,
             checkpoint_every: 0,

@@ -225,9 +225,9 @@ fn a_put_during_a_restore_does_not_resurrect_other_keys() {
     for events in 0..40 {
         let mut rig = rig(400);
         assert_eq!(rig.snapshot("bag", "empty"), Ok(()));
-        let bucket = crate::directory::bucket_of("a");
+        let bucket = crate::directory::first_bucket("a");
         let near = (0..).map(|number| format!("b{number}"));
-        let mut near = near.filter(|key| crate::directory::bucket_of(key) == bucket);
+        let mut near = near.filter(|key| crate::directory::first_bucket(key) == bucket);
         let other = near.next().expect("there are many keys");
         assert_eq!(rig.put(&other, b"old"), Ok(()));
         let operation = KeyOperation::put(3);

@@ -3,14 +3,14 @@
 use crate::limits::VOLUMES_MAX;
 use crate::page::BlockPointer;
 use crate::row::{
-    JournalRecord, JournalRow, MapTree, PoolRow, RowError, SnapshotRow, VolumeKind, VolumeLimits,
-    VolumeName, VolumeRow,
+    BlockMapTree, JournalRecord, JournalRow, PoolRow, RowError, SnapshotRow, VolumeKind,
+    VolumeLimits, VolumeName, VolumeRow,
 };
 use rayos_base::tenant::Tenant;
 use std::vec;
 
-fn tree() -> MapTree {
-    MapTree {
+fn tree() -> BlockMapTree {
+    BlockMapTree {
         root: BlockPointer {
             block: 5,
             crc: 6,
@@ -56,7 +56,7 @@ fn rows() -> vec::Vec<JournalRow> {
     vec![
         JournalRow::Pool(pool),
         JournalRow::Volume(31, volume),
-        JournalRow::Tree(31, 10, MapTree::default()),
+        JournalRow::Tree(31, 10, BlockMapTree::default()),
         JournalRow::Snapshot(127, snapshot),
         JournalRow::SnapshotDeleted(127),
         JournalRow::VolumeDeleted(31),
@@ -81,11 +81,11 @@ fn rows_round_trip_unless_truncated_or_followed_by_bytes() {
     for row in rows() {
         assert_eq!(record.push(&row), Ok(()));
     }
-    assert_eq!(parse(record.bytes()), Ok((77, rows())));
-    for end in 0..record.bytes().len() {
-        assert!(parse(&record.bytes()[..end]).is_err(), "{end}");
+    assert_eq!(parse(record.as_bytes()), Ok((77, rows())));
+    for end in 0..record.as_bytes().len() {
+        assert!(parse(&record.as_bytes()[..end]).is_err(), "{end}");
     }
-    let mut longer = record.bytes().to_vec();
+    let mut longer = record.as_bytes().to_vec();
     longer.push(0);
     assert_eq!(parse(&longer), Err(RowError::Length));
 }
@@ -95,8 +95,8 @@ fn a_full_record_takes_no_part_of_a_row() {
     let mut record = JournalRecord::new(1);
     let row = &rows()[1];
     while record.push(row).is_ok() {}
-    let (_, rows) = parse(record.bytes()).expect("it is whole");
-    assert_eq!(rows.len(), usize::from(record.count()));
+    let (_, rows) = parse(record.as_bytes()).expect("it is whole");
+    assert_eq!(rows.len(), usize::from(record.row_count()));
     assert!(rows.iter().all(|other| other == row));
 }
 

@@ -151,7 +151,9 @@ impl Bench {
         through: u64,
     ) -> (Vec<(u64, Vec<u8>)>, LogReadOutcome) {
         let mut read = Vec::new();
-        self.log.read(Lsn(from), Lsn(through)).expect("a read");
+        self.log
+            .start_read(Lsn(from), Lsn(through))
+            .expect("a read");
         for _ in 0..10_000 {
             let visit = &mut |lsn: Lsn, bytes: &[u8]| read.push((lsn.0, bytes.to_vec()));
             if let Some(end) = self.log.poll_read(visit) {

@@ -201,7 +201,10 @@ fn old_records_are_read_back() {
         (read, end),
         (records(149..=152), LogReadOutcome::Through(Lsn(153)))
     );
-    assert_eq!(bench.log.read(Lsn(29), Lsn(40)), Err(LogError::OutOfRange));
+    assert_eq!(
+        bench.log.start_read(Lsn(29), Lsn(40)),
+        Err(LogError::OutOfRange)
+    );
     let (read, _) = bench.read_all(201, 300);
     assert!(read.is_empty());
 }
@@ -209,8 +212,11 @@ fn old_records_are_read_back() {
 #[test]
 fn a_read_ends_when_the_log_is_truncated() {
     let mut bench = Bench::with_batches(600, 30);
-    bench.log.read(Lsn(1), Lsn(30)).expect("a read");
-    assert_eq!(bench.log.read(Lsn(1), Lsn(30)), Err(LogError::Reading));
+    bench.log.start_read(Lsn(1), Lsn(30)).expect("a read");
+    assert_eq!(
+        bench.log.start_read(Lsn(1), Lsn(30)),
+        Err(LogError::Reading)
+    );
     bench.log.truncate(Lsn(7)).expect("it is in the log");
     bench.run_until_idle();
     assert_eq!(
@@ -223,7 +229,7 @@ fn a_read_ends_when_the_log_is_truncated() {
 #[test]
 fn a_read_overtaken_by_a_checkpoint_reports_no_damage() {
     let mut bench = Bench::with_batches(16 + 5 * BATCH, 10);
-    bench.log.read(Lsn(1), Lsn(10)).expect("a read");
+    bench.log.start_read(Lsn(1), Lsn(10)).expect("a read");
     let mut got = 0;
     bench.run_until_idle();
     assert_eq!(bench.log.poll_read(&mut |_, _| got += 1), None);
@@ -275,7 +281,7 @@ fn no_batch_is_written_beyond_the_recovery_scan() {
 #[test]
 fn an_unsubmitted_read_reports_its_end_immediately() {
     let mut bench = Bench::with_batches(600, 30);
-    bench.log.read(Lsn(1), Lsn(30)).expect("a read");
+    bench.log.start_read(Lsn(1), Lsn(30)).expect("a read");
     assert!(!bench.log.is_read_ready());
     bench.log.truncate(Lsn(7)).expect("it is in the log");
     assert!(bench.log.is_read_ready());
@@ -284,7 +290,7 @@ fn an_unsubmitted_read_reports_its_end_immediately() {
         Some(LogReadOutcome::Truncated)
     );
     bench.run_until_idle();
-    bench.log.read(Lsn(1), Lsn(7)).expect("a read");
+    bench.log.start_read(Lsn(1), Lsn(7)).expect("a read");
     bench.rig.disks.clear();
     bench.step();
     assert!(bench.log.has_failed() && bench.log.is_read_ready());
@@ -363,7 +369,7 @@ fn close_releases_all_buffers_in_any_state() {
             }
         };
         let mut reading = full.reopened();
-        reading.log.read(Lsn(2), Lsn(29)).expect("a read");
+        reading.log.start_read(Lsn(2), Lsn(29)).expect("a read");
         go(&mut reading);
         assert_eq!(closed(reading), all, "reading, {steps}");
         let mut truncating = Bench::with_batches(200, 30);

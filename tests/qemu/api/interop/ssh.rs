@@ -29,7 +29,7 @@ const PARTS: [&str; 8] = [
 #[test]
 fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Result<()> {
     let lab = Lab::new()?;
-    let files = lab.scratch().path();
+    let files = lab.scratch_dir().path();
     shell(
         &lab,
         "for kind in ed25519 ecdsa rsa; do ssh-keygen -qN '' -t $kind -f $kind; done",
@@ -58,7 +58,7 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
     };
     let failures: Vec<_> = PARTS.into_iter().filter_map(|it| run(it).err()).collect();
     ensure!(failures.is_empty(), "{failures:#?}");
-    if form::is_long() {
+    if form::is_long_run() {
         let mut pip = Command::new("python3");
         pip.args(
             "-m pip install --quiet --no-compile ansible-core ssh-audit==3.9.0 --target".split(' '),

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rayos_tests::poll;
 use rayos_tests::report::Report;
-use xtask::kernel::{self, Build};
+use xtask::kernel::{self, BuildProfile};
 use xtask::namespace::Namespace;
 use xtask::process;
 use xtask::session::{SerialLine, Session};
@@ -55,7 +55,7 @@ impl Bochs {
     fn start(model: &str) -> Result<Bochs> {
         let scratch = TempDir::new()?;
         let directory = scratch.path();
-        let kernel = fs::read(kernel::ensure(Build::Release)?)?;
+        let kernel = fs::read(kernel::ensure_built(BuildProfile::Release)?)?;
         let disk = pvh_disk::build(&kernel, "shell=framed-json")?;
         fs::write(directory.join("disk"), disk)?;
 
@@ -93,7 +93,7 @@ impl Bochs {
         // `SerialLine` takes a `UnixStream`, but Bochs offers only TCP. The conversion works because `SerialLine` uses
         // only calls that both socket types support.
         let stream = UnixStream::from(OwnedFd::from(stream));
-        let mut session = Session::over(SerialLine::over(stream)?);
+        let mut session = Session::from_line(SerialLine::from_stream(stream)?);
         session.wait_until_ready(WITHIN)?;
         Ok(session)
     }

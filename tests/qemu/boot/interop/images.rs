@@ -11,8 +11,8 @@ use rayos_tests::boot_partition::{self, Firmware};
 use rayos_tests::{form, screen};
 use xtask::deadline::Deadline;
 use xtask::image;
-use xtask::kernel::{self, Build};
-use xtask::qemu::{Boot, BootSource, Exit, Machine, Medium, QemuConfig, UEFI_MIN_MIB};
+use xtask::kernel::{self, BuildProfile};
+use xtask::qemu::{Boot, BootMedium, BootSource, ExitKind, Machine, QemuConfig, UEFI_MIN_MIB};
 use xtask::session::{PROMPT, SerialLine, Session, Terminal};
 use xtask::workspace::TempDir;
 
@@ -27,7 +27,7 @@ const PROCESSORS: [&str; 3] = ["Nehalem", "EPYC", "max"];
 
 fn stick(boot: Boot, memory_mib: u32, cores: u32, processor: &str) -> QemuConfig {
     QemuConfig::new(boot)
-        .medium(Medium::UsbStorage)
+        .medium(BootMedium::UsbStorage)
         .memory_mib(memory_mib)
         .cores(cores)
         .processor(processor)
@@ -86,7 +86,7 @@ fn serves_both_shells(shape: &QemuConfig) -> anyhow::Result<()> {
     ensure!(session.run("poweroff")?.ok, "poweroff failed");
     let ending = session.wait_for_exit(END_WITHIN)?;
     ensure!(
-        ending.exit == Exit::Success,
+        ending.exit == ExitKind::Success,
         "the machine ended with {ending:?}"
     );
     Ok(())
@@ -97,7 +97,7 @@ fn all_serve_both_shells(shapes: &[QemuConfig]) {
     form::check_each(shapes, serves_both_shells);
 }
 
-fn every_combination(boot: Boot, medium: Medium) {
+fn every_combination(boot: Boot, medium: BootMedium) {
     if form::skip_unless_long(
         "every combination takes minutes; `cargo xtask test --interop --long` runs them",
     ) {
@@ -136,22 +136,22 @@ fn the_uefi_image_boots_from_a_stick_in_little_and_in_much_memory() {
 
 #[test]
 fn the_bios_image_boots_from_a_stick_in_every_combination() {
-    every_combination(Boot::Bios, Medium::UsbStorage);
+    every_combination(Boot::Bios, BootMedium::UsbStorage);
 }
 
 #[test]
 fn the_uefi_image_boots_from_a_stick_in_every_combination() {
-    every_combination(Boot::Uefi, Medium::UsbStorage);
+    every_combination(Boot::Uefi, BootMedium::UsbStorage);
 }
 
 #[test]
 fn the_bios_image_boots_from_a_disk_in_every_combination() {
-    every_combination(Boot::Bios, Medium::Ide);
+    every_combination(Boot::Bios, BootMedium::Ide);
 }
 
 #[test]
 fn the_uefi_image_boots_from_a_disk_in_every_combination() {
-    every_combination(Boot::Uefi, Medium::Ide);
+    every_combination(Boot::Uefi, BootMedium::Ide);
 }
 
 /// A private, modified copy of a boot image.
@@ -169,7 +169,8 @@ impl EditedImage {
         change: impl FnOnce(&Path, Firmware) -> anyhow::Result<()>,
     ) -> anyhow::Result<EditedImage> {
         let scratch = TempDir::new()?;
-        let images = image::for_boot(&kernel::ensure(Build::Release)?, settings)?;
+        let images =
+            image::build_with_settings(&kernel::ensure_built(BuildProfile::Release)?, settings)?;
         let image = scratch.path().join("stick.img");
         fs::copy(firmware.image(&images), &image)?;
         change(&image, firmware)?;
@@ -192,12 +193,12 @@ impl EditedImage {
             &payload,
             Deadline::after(BOOT_WITHIN),
         )?;
-        SerialLine::to_machine(machine)
+        SerialLine::from_machine(machine)
     }
 
     /// Checks that `shell=framed` took effect.
     fn has_framed_shell(&self) -> anyhow::Result<()> {
-        let mut session = Session::over(self.boot()?);
+        let mut session = Session::from_line(self.boot()?);
         session.wait_until_ready(BOOT_WITHIN)?;
         ensure!(session.run("version")?.ok, "version failed");
         Ok(())
@@ -205,7 +206,7 @@ impl EditedImage {
 
     /// Checks that the kernel reports the missing configuration and uses its defaults.
     fn reports_missing_config(&self) -> anyhow::Result<()> {
-        let mut terminal = Terminal::over(self.boot()?);
+        let mut terminal = Terminal::from_line(self.boot()?);
         terminal.expect(PROMPT, BOOT_WITHIN)?;
         terminal.send(b"status | match rayos.cfg\r", END_WITHIN)?;
         terminal.expect("not found; using the defaults", END_WITHIN)?;

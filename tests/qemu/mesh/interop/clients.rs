@@ -73,7 +73,7 @@ fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
 }
 
 fn start_servers(lab: &Lab) -> anyhow::Result<[Server; 3]> {
-    let files = lab.scratch().path().display().to_string();
+    let files = lab.scratch_dir().path().display().to_string();
     fs::write(format!("{files}/large"), large_text())?;
     let configuration = format!("{files}/nginx.conf");
     fs::copy(format!("{PROGRAMS}/nginx.conf"), &configuration)?;
@@ -143,8 +143,8 @@ fn check_responses(lab: &Lab, version: &str) -> anyhow::Result<()> {
             "{head}"
         );
     }
-    let upload = format!("@{}/large", lab.scratch().path().display());
-    let heads = format!("{}/heads", lab.scratch().path().display());
+    let upload = format!("@{}/large", lab.scratch_dir().path().display());
+    let heads = format!("{}/heads", lab.scratch_dir().path().display());
     for service in ["node", "node2"] {
         for header in ["Expect: 100-continue", "Transfer-Encoding: chunked"] {
             let options = ["--data-binary", &upload, "-H", header, "-D", &heads];
@@ -166,7 +166,7 @@ fn check_responses(lab: &Lab, version: &str) -> anyhow::Result<()> {
 }
 
 fn check_load(lab: &Lab, service: &str) -> anyhow::Result<()> {
-    let scale = if form::is_long() { 20 } else { 1 };
+    let scale = if form::is_long_run() { 20 } else { 1 };
     let url = format!("http://{GUEST}:8000/");
     let wrk = format!("wrk -t1 -c16 -d{scale} --timeout 120 -H 'Host: {service}' {url}");
     let output = shell(lab, &wrk)?;

@@ -60,7 +60,7 @@ fn curl(lab: &Lab, service: &str, rest: &str) -> anyhow::Result<String> {
 
 /// Checks that the node can reach a service instance with HTTP/2 over TLS.
 fn check_instance(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
-    let files = lab.scratch().path().display().to_string();
+    let files = lab.scratch_dir().path().display().to_string();
     let mut server = Server::start(
         lab,
         "secure",

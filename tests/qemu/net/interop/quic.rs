@@ -61,7 +61,7 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
          openssl req -x509 -noenc -subj /CN=host -newkey rsa:2048 -keyout host.key -out roots.pem \
          -addext subjectAltName=IP:10.77.0.1 -addext basicConstraints=CA:FALSE",
     )?;
-    let files = lab.scratch().path().display().to_string();
+    let files = lab.scratch_dir().path().display().to_string();
     let mut instance = Server::start(
         &lab,
         "instance",
@@ -102,8 +102,8 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
 fn check_block(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     const ATTACKER: &str = "10.77.0.66";
     let namespace = lab.namespace();
-    namespace.ip(&format!("addr add {ATTACKER}/{PREFIX_LEN} dev {BRIDGE}"))?;
-    namespace.ip(&format!("route add {GUEST} dev {BRIDGE} src {ATTACKER}"))?;
+    namespace.run_ip(&format!("addr add {ATTACKER}/{PREFIX_LEN} dev {BRIDGE}"))?;
+    namespace.run_ip(&format!("route add {GUEST} dev {BRIDGE} src {ATTACKER}"))?;
     download(lab, guest, "", "handshakes")?;
     guest.run(&format!("threat respond block {ATTACKER}"))?;
     let blocked = download(lab, guest, "--handshake-timeout=2s", "handshakes");
@@ -163,7 +163,7 @@ fn check_browser(lab: &Lab) -> anyhow::Result<()> {
 
 /// Checks that the node can fetch from an ngtcp2 server that sends a Retry and drops packets.
 fn check_fetches(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
-    let files = lab.scratch().path().display();
+    let files = lab.scratch_dir().path().display();
     let line = format!(
         "cd {files}; exec gtlsserver --handshake-timeout=60s -q -V -t 0.02 -r 0.02 -d . {HOST} 4433 host.key roots.pem"
     );
@@ -174,7 +174,7 @@ fn check_fetches(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     let fetch = format!("net fetch h3://{HOST}:4433/large -o large");
     guest.expect_error(&fetch, "unknown authority")?;
     guest.trust_roots(9000)?;
-    let length = fs::metadata(lab.scratch().path().join("large"))?.len();
+    let length = fs::metadata(lab.scratch_dir().path().join("large"))?.len();
     guest.expect_output(&fetch, &length.to_string())?;
     Ok(())
 }

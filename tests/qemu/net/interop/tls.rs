@@ -28,7 +28,7 @@ const KEYS: [(&str, &str, u16); 4] = [
 fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::Result<()> {
     let lab = Lab::new()?;
     make_files(&lab)?;
-    let files = lab.scratch().path().display().to_string();
+    let files = lab.scratch_dir().path().display().to_string();
     let mut server = Server::start(
         &lab,
         "python",

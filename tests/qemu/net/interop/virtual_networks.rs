@@ -36,7 +36,7 @@ fn run(lab: &Lab, line: &str) -> anyhow::Result<String> {
 }
 
 fn serve(lab: &Lab) -> anyhow::Result<[Server; 2]> {
-    let root = lab.scratch().path();
+    let root = lab.scratch_dir().path();
     std::fs::write(root.join("page"), page())?;
     let web = Server::start(
         lab,
@@ -60,11 +60,13 @@ impl Side {
             );
             // Without offloads, the node has to segment and compute checksums itself, and the host verifies them.
             if (name, card) == ('b', 3) {
-                device = device.feature("csum", false).feature("guest_csum", false);
+                device = device
+                    .with_feature("csum", false)
+                    .with_feature("guest_csum", false);
             }
             shape = shape.with_device(device);
         }
-        let shape = shape.in_namespace(lab.namespace().file());
+        let shape = shape.in_namespace(lab.namespace().proc_path());
         let node =
             Guest::boot_plain(&shape.setting(&format!("ip=10.77.0.{number}/24 gateway={HOST}")))?;
         let (host, tap) = (Lab::new()?, format!("{name}3"));
@@ -174,7 +176,7 @@ fn nat(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
         side.node.run("network nat add tcp 8080 10.88.0.2:8080")?;
         side.node.run("network nat add tcp 5201 10.88.0.2:5201")?;
     }
-    let directory = lab.scratch().path();
+    let directory = lab.scratch_dir().path();
     std::fs::write(
         directory.join("digits"),
         a.node.run("network capture n")?.lines("")?.join("\n"),
@@ -262,7 +264,7 @@ fn spanning_tree(lab: &Lab, sides: &mut [Side; 2]) -> anyhow::Result<()> {
 
 /// Checks that tshark finds these protocols in a capture, and no malformed packets.
 fn dissect(lab: &Lab, file: &str, protocols: &[&str]) -> anyhow::Result<()> {
-    let path = lab.scratch().path().join(file);
+    let path = lab.scratch_dir().path().join(file);
     let options = "-n -d tcp.port==5201,echo -d tcp.port==8080,echo -o ip.check_checksum:TRUE";
     let fields = "-T fields -e frame.protocols -e _ws.malformed -e ip.checksum_bad.expert";
     // The last frame of a running capture may be cut off.
@@ -298,7 +300,7 @@ fn hosts_behind_two_nodes_reach_each_other_and_linux_in_every_kind_of_network() 
     let lab = Lab::new()?;
     let _servers = serve(&lab)?;
     let mut sides = [Side::boot(&lab, 'a', 2)?, Side::boot(&lab, 'b', 3)?];
-    let file = lab.scratch().path().join("wires");
+    let file = lab.scratch_dir().path().join("wires");
     let mut capture = Server::start(
         &lab,
         "dumpcap",

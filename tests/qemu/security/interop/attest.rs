@@ -13,7 +13,7 @@ use rayos_tests::spoiled_kernel::{self, KernelSection};
 use rayos_tests::tpm::{diary, tampering};
 use rayos_tests::xtask_binary;
 use serde_json::Value;
-use xtask::kernel::{self, Build};
+use xtask::kernel::{self, BuildProfile};
 use xtask::workspace::TempDir;
 use xtask_attest::bank::Bank;
 use xtask_attest::event_log::EventLog;
@@ -37,7 +37,7 @@ fn cases() -> Vec<String> {
         "--boot pvh --tpm crb",
         "--boot uefi --tpm crb",
     ];
-    form::cases(short.map(String::from).to_vec(), || {
+    form::select_cases(short.map(String::from).to_vec(), || {
         let mut cases = Vec::new();
         for boot in ["pvh", "bios", "uefi"] {
             for tpm in ["tis", "crb"] {
@@ -74,7 +74,7 @@ fn attest_and_cross_check(arguments: &str) -> anyhow::Result<Attestation> {
         let registers = &computed[&bank];
         for number in 0..16 {
             let extended = &logged.of_bank(bank)[number];
-            let zeros = vec![0; bank.digest_bytes()];
+            let zeros = vec![0; bank.digest_len()];
             let read = registers.get(&number).unwrap_or(&zeros);
             ensure!(
                 read == extended,
@@ -95,7 +95,7 @@ fn third_party_tools_accept_quote_and_log_and_all_is_as_built() {
 fn no_changed_byte_of_a_machines_quote_is_accepted() {
     let scratch = TempDir::new().unwrap();
     let attestation = xtask_attest::attest(&options("", &scratch)).unwrap();
-    let changes = tampering::every_changed_byte_is_refused(&attestation.evidence).unwrap();
+    let changes = tampering::check_tampering_detected(&attestation.evidence).unwrap();
     assert!(changes > 700, "{changes}");
 }
 
@@ -130,7 +130,7 @@ fn difference(options: &Options) -> anyhow::Result<(String, String)> {
 
 #[test]
 fn a_changed_byte_of_the_kernel_is_found_and_named() {
-    let built = kernel::ensure(Build::Release).unwrap();
+    let built = kernel::ensure_built(BuildProfile::Release).unwrap();
     for (section, name) in [
         (KernelSection::Text, "kernel-code"),
         (KernelSection::ReadOnlyData, "kernel-code"),
@@ -150,7 +150,7 @@ fn a_changed_byte_of_the_kernel_is_found_and_named() {
 
 #[test]
 fn a_changed_byte_of_the_kernel_in_an_image_is_found_by_the_firmware_too() {
-    let built = kernel::ensure(Build::Release).unwrap();
+    let built = kernel::ensure_built(BuildProfile::Release).unwrap();
     let scratch = TempDir::new().unwrap();
     let mut options = options("--boot uefi", &scratch);
     let corrupted = spoiled_kernel::write(&built, KernelSection::ReadOnlyData, scratch.path());

@@ -15,7 +15,7 @@ const NONCE: [u8; 32] = [0x5a; 32];
 fn verify(evidence: &Evidence) -> Appraisal {
     let scratch = TempDir::new().unwrap();
     let files = evidence.write(scratch.path()).unwrap();
-    Appraisal::of(evidence, &files, &stand_in::golden()).unwrap()
+    Appraisal::from_evidence(evidence, &files, &stand_in::golden_values()).unwrap()
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn evidence_from_independent_tools_is_accepted() {
 fn every_changed_byte_of_a_quote_is_refused() {
     let state = TempDir::new().unwrap();
     let (evidence, _tools) = stand_in::evidence(state.path(), None, &NONCE).unwrap();
-    let changes = tampering::every_changed_byte_is_refused(&evidence).unwrap();
+    let changes = tampering::check_tampering_detected(&evidence).unwrap();
     assert!(changes > 700, "{changes}");
 }
 
@@ -45,7 +45,7 @@ fn four_readers_agree_on_the_registers_of_every_bank() {
     let log = EventLog::parse(&evidence.log).unwrap();
     let logged = diary::read(&diary).unwrap();
     for bank in Bank::ALL {
-        let registers = stand_in::registers(&tools, bank).unwrap();
+        let registers = stand_in::read_pcrs(&tools, bank).unwrap();
         assert_eq!(log.replay(bank), registers, "{bank:?}");
         assert_eq!(logged.of_bank(bank), registers, "{bank:?}");
         for (number, value) in &computed[&bank] {
@@ -73,7 +73,7 @@ fn a_log_with_a_changed_bit_is_rejected() {
     let state = TempDir::new().unwrap();
     let (evidence, _tools) = stand_in::evidence(state.path(), None, &NONCE).unwrap();
     let bytes: Vec<usize> = (0..evidence.log.len()).filter(|at| matters(*at)).collect();
-    let step = if form::is_long() { 1 } else { 11 };
+    let step = if form::is_long_run() { 1 } else { 11 };
     for at in bytes.into_iter().step_by(step) {
         let mut changed = evidence.clone();
         changed.log[at] ^= 1 << (at % 8);
@@ -88,9 +88,9 @@ fn a_mismatch_with_the_build_is_named_and_the_evidence_stays_valid() {
     let (evidence, _tools) = stand_in::evidence(state.path(), None, &NONCE).unwrap();
     let scratch = TempDir::new().unwrap();
     let files = evidence.write(scratch.path()).unwrap();
-    let mut golden = stand_in::golden();
+    let mut golden = stand_in::golden_values();
     golden.0[2].measured = MeasuredValue::Text("sha256=bb bytes=7".to_string());
-    let judgement = Appraisal::of(&evidence, &files, &golden).unwrap();
+    let judgement = Appraisal::from_evidence(&evidence, &files, &golden).unwrap();
     assert!(judgement.checks.iter().all(|check| check.problem.is_none()));
     let different: Vec<_> = judgement
         .items

@@ -114,7 +114,7 @@ fn a_panic_shows_on_both(boot: Boot) -> anyhow::Result<()> {
     let mut rig = Rig::new(boot, "debug=1 panic=halt")?;
     rig.type_on_keyboard("debug panic")?;
     rig.terminal.expect("\x18", ANSWER_WITHIN)?;
-    let report = PanicReport::of(&rig.terminal.expect("\x04", ANSWER_WITHIN)?);
+    let report = PanicReport::from_text(&rig.terminal.expect("\x04", ANSWER_WITHIN)?);
     ensure!(
         report.reason()?.contains("debug panic requested"),
         "{}",
@@ -138,7 +138,7 @@ fn a_panic_shows_on_both(boot: Boot) -> anyhow::Result<()> {
 }
 
 fn firmwares() -> Vec<Boot> {
-    form::cases(vec![Boot::Bios], || vec![Boot::Bios, Boot::Uefi])
+    form::select_cases(vec![Boot::Bios], || vec![Boot::Bios, Boot::Uefi])
 }
 
 #[test]

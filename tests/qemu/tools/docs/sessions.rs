@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use clap::{Args, FromArgMatches};
 use rayos_sim::scenario::is_match;
-use rayos_tests::book::Block;
+use rayos_tests::book::CodeBlock;
 use rayos_tests::{shown, xtask_binary};
 use xtask::session::{Session, SessionError};
 use xtask::shape_options::MachineOptions;
@@ -33,7 +33,7 @@ fn sessions_of_the_book_can_be_repeated() {
     assert_no_problems(problems);
 }
 
-fn repeat(block: &Block) -> anyhow::Result<()> {
+fn repeat(block: &CodeBlock) -> anyhow::Result<()> {
     let mut greeting = Vec::new();
     let mut exchanges: Vec<Exchange> = Vec::new();
     let mut options = None;

@@ -36,7 +36,7 @@ impl Client {
     }
 
     /// Sends requests continuously while the VM migrates; none may be lost or counted twice.
-    pub fn request_during(&mut self, from: &mut Node, command: &str) -> Result<()> {
+    pub fn request_during_migration(&mut self, from: &mut Node, command: &str) -> Result<()> {
         let (mut count, mut longest) = (self.get()?, Duration::ZERO);
         std::thread::scope(|scope| {
             let moving = scope.spawn(|| from.try_run(command));
@@ -55,24 +55,24 @@ impl Client {
 }
 
 /// Boots `N` nodes, each with its first NIC on the lab's bridge and its second on a private bridge.
-pub fn cluster<const N: usize>(system: GuestOs, settings: &str) -> Result<(Lab, [Node; N])> {
+pub fn boot_cluster<const N: usize>(system: GuestOs, settings: &str) -> Result<(Lab, [Node; N])> {
     let lab = Lab::new()?;
     lab.add_address("10.78.0.1")?;
     // The host's default address clashes with that of the first node.
     lab.namespace()
-        .ip(&format!("addr del {HOST}/24 dev {BRIDGE}"))?;
+        .run_ip(&format!("addr del {HOST}/24 dev {BRIDGE}"))?;
     lab.namespace()
-        .ip("link add lan up type bridge mcast_snooping 0")?;
+        .run_ip("link add lan up type bridge mcast_snooping 0")?;
     let boot = |node: u8| {
         let mut shape = QemuConfig::new(Boot::Pvh)
             .cores(1)
             .memory_mib(384)
-            .in_namespace(lab.namespace().file());
+            .in_namespace(lab.namespace().proc_path());
         for (port, bridge) in [BRIDGE, "lan"].into_iter().enumerate() {
             let tap = format!("tap{node}{port}");
             lab.namespace().add_tap(&tap)?;
             lab.namespace()
-                .ip(&format!("link set {tap} master {bridge}"))?;
+                .run_ip(&format!("link set {tap} master {bridge}"))?;
             shape = shape.with_device(Device::network(
                 &format!("net{port}"),
                 NetBackend::Tap(tap),
@@ -93,7 +93,7 @@ pub fn cluster<const N: usize>(system: GuestOs, settings: &str) -> Result<(Lab, 
 
 #[test]
 fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Result<()> {
-    let (lab, [mut first, mut second]) = cluster(GuestOs::Small, "")?;
+    let (lab, [mut first, mut second]) = boot_cluster(GuestOs::Small, "")?;
     first.run_all(&[
         "storage create web block 8M",
         "scalability zone create shop",
@@ -141,10 +141,10 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     first.expect_error("vm migrate web 2", "already")?;
     second.run("storage delete web")?;
     first.run("compress run")?;
-    client.request_during(&mut first, "vm migrate web 2")?;
+    client.request_during_migration(&mut first, "vm migrate web 2")?;
     first.expect_nothing_left()?;
     second.expect("scalability policies web", "deny GPU")?;
-    client.request_during(&mut second, "vm migrate web 1")?;
+    client.request_during_migration(&mut second, "vm migrate web 1")?;
     assert_eq!(first.run_in_guest("web", "read")?, "1");
 
     // The VM fills its disk while it migrates.

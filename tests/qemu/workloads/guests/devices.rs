@@ -123,7 +123,7 @@ fn deny_devices(node: &mut Node) -> Result<()> {
 }
 
 fn attack(node: &mut Node) -> Result<()> {
-    let count = if form::is_long() { 100_000 } else { 1000 };
+    let count = if form::is_long_run() { 100_000 } else { 1000 };
     let address = node.expect_log("good", "address ")?;
     let address = address.split('/').next().unwrap_or_default();
     node.run(&format!("vm type evil hostile {count}"))?;

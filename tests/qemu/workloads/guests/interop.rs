@@ -7,7 +7,7 @@ use rayos_tests::{form, screen};
 use xtask::linux::INIT_MARKER;
 use xtask::serve_once::serve_once;
 
-use super::copies::{Client, cluster};
+use super::copies::{Client, boot_cluster};
 use super::*;
 
 const LINUX: &str = "kernel=vmlinuz initrd=initrd net=eth0";
@@ -16,7 +16,7 @@ const QUIET: &str = "'cmdline=console=ttyS0 quiet cryptomgr.notests'";
 #[test]
 fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
     let mut node = Node::boot(
-        shape().cores(if form::is_long() { 3 } else { 2 }),
+        shape().cores(if form::is_long_run() { 3 } else { 2 }),
         GuestOs::Debian,
     )?;
     node.run("storage create files block 16M")?;
@@ -35,7 +35,7 @@ fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
     node.run_all(&["vm kill two", "vm balloon one 112M"])?;
     node.expect("vm stats one", &format!("\"reserved_bytes\":{}", 112 << 20))?;
     compress(&mut node)?;
-    if form::is_long() {
+    if form::is_long_run() {
         node.run_all(&[
             "vm snapshot one saved",
             "vm kill one",
@@ -58,7 +58,7 @@ fn a_person_reaches_the_shell_of_linux_by_telnet() -> Result<()> {
     ) {
         return Ok(());
     }
-    let (lab, [mut node, _]) = cluster(GuestOs::Debian, "")?;
+    let (lab, [mut node, _]) = boot_cluster(GuestOs::Debian, "")?;
     node.start(
         "one",
         &format!("{LINUX} 'cmdline=console=ttyS0 quiet telnet=1 address=10.78.0.9/24'"),
@@ -120,7 +120,7 @@ fn the_display_shows_the_console_of_linux_and_a_drawing() -> Result<()> {
     node.press("f12")?;
     screen::type_line(node.session.machine().context("no machine")?, "paint")?;
     let drawn = node.expect_pixels([255, 64, 1], |count| count >= 128);
-    let pictures = xtask::workspace::target().join("pictures");
+    let pictures = xtask::workspace::target_dir().join("pictures");
     std::fs::create_dir_all(&pictures)?;
     node.qmp()
         .screendump(&pictures.join("guest.png"))
@@ -133,7 +133,7 @@ fn linux_moves_while_it_serves() -> Result<()> {
     if form::skip_unless_long("it takes a minute; `cargo xtask test --interop --long` runs it") {
         return Ok(());
     }
-    let (lab, [mut first, mut second]) = cluster(GuestOs::Debian, "")?;
+    let (lab, [mut first, mut second]) = boot_cluster(GuestOs::Debian, "")?;
     first.start(
         "web",
         &format!(
@@ -146,7 +146,7 @@ fn linux_moves_while_it_serves() -> Result<()> {
         &format!("vm type web '{SERVER}'"),
     ])?;
     let mut client = poll::until("the server", WITHIN, || Ok(Client::connect(&lab, 9).ok()))?;
-    client.request_during(&mut first, "vm migrate web 2")?;
+    client.request_during_migration(&mut first, "vm migrate web 2")?;
     second.run("vm stop web")?;
     first.expect_nothing_left()
 }

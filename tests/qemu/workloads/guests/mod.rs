@@ -114,7 +114,7 @@ impl Node {
     }
 
     fn numbers(&mut self, command: &str, table: &str, column: &str) -> Result<Vec<u64>> {
-        self.run(command)?.numbers(table, column)
+        self.run(command)?.number_column(table, column)
     }
 
     fn ping(&mut self, address: &str) -> Result<()> {

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use rayos_tests::lab::BRIDGE;
 
-use super::copies::{Client, cluster};
+use super::copies::{Client, boot_cluster};
 use super::*;
 
 const READY: &str = "\"ready\"";
@@ -18,7 +18,7 @@ fn hosting_node(node: &mut Node) -> Result<usize> {
 
 #[test]
 fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() -> Result<()> {
-    let (lab, mut nodes) = cluster::<3>(GuestOs::Small, "founders=3")?;
+    let (lab, mut nodes) = boot_cluster::<3>(GuestOs::Small, "founders=3")?;
     let web = format!("schedule vm web {SMALL} mac=020000000009 cmdline=subnet=10.78.0.0");
     nodes[0].expect(&web, "\"ok\":true")?;
     nodes[0].run_all(&[
@@ -33,7 +33,7 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     nodes[0].run_all(&["schedule remove big", "schedule remove odd"])?;
     let second = (hosting_node(&mut nodes[0])? + 1) % 3;
     let mut client = Client::connect(&lab, 9)?;
-    client.request_during(
+    client.request_during_migration(
         &mut nodes[0],
         &format!("schedule migrate web {}", second + 1),
     )?;
@@ -54,7 +54,7 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     nodes[second].expect_nothing_left()?;
 
     // The client sends no more ARP requests, so the bridge finds a replacement VM only if the VM announces itself.
-    lab.namespace().ip(&format!(
+    lab.namespace().run_ip(&format!(
         "neigh replace 10.78.0.9 lladdr 02:00:00:00:00:09 nud permanent dev {BRIDGE}"
     ))?;
     // The cluster declares a paused node dead, so that node must not run the VM when it resumes.

@@ -24,7 +24,7 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
         )?;
     }
     // The short form pings only a few machines, because each ping's ARP request wakes all of them.
-    let step = if form::is_long() { 1 } else { 21 };
+    let step = if form::is_long_run() { 1 } else { 21 };
     let ping_all = |node: &mut Node| {
         (100..164)
             .step_by(step)
@@ -36,7 +36,7 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
     node.expect_error("scalability zone create more", "too many")?;
 
     node.run("vm pause m100")?;
-    let filters = if form::is_long() { 2047 } else { 513 };
+    let filters = if form::is_long_run() { 2047 } else { 513 };
     for port in 1..=filters {
         node.run(&format!(
             "scalability rule add z{} filter deny tcp port {port}",

@@ -49,7 +49,7 @@ fn a_compiled_program_that_fails_harms_nobody() -> anyhow::Result<()> {
         .with_device(Device::disk(image))
         .with_device(Device::user_network());
     let mut guest = Guest::boot_plain(&shape)?;
-    guest.format_disk()?;
+    guest.format_first_disk()?;
     for (name, code) in &codes {
         fetch(&mut guest, &format!("{name}.native"), code)?;
     }
@@ -100,16 +100,16 @@ fn preempted_programs_keep_their_registers_and_can_be_stopped() -> anyhow::Resul
     let scratch = TempDir::new()?;
     let codes = ENDLESS
         .iter()
-        .map(|(name, body)| compile_module(&scratch, name, &hostile::module(body)));
+        .map(|(name, body)| compile_module(&scratch, name, &hostile::build_module(body)));
     let mut node = ContainerNode::boot_compiled(&codes.collect::<Result<Vec<_>, _>>()?)?;
-    node.run("tree", "often", "")?;
-    for _ in form::cases(vec![(); 20], || vec![(); 300]) {
+    node.run_container("tree", "often", "")?;
+    for _ in form::select_cases(vec![(); 20], || vec![(); 300]) {
         node.guest.run("containers restart often")?;
     }
     let mut areas = Vec::new();
     for _ in 0..2 {
         for (name, _) in ENDLESS {
-            node.run(name, name, "")?;
+            node.run_container(name, name, "")?;
         }
         for (name, _) in ENDLESS {
             poll::until(&format!("many slices of {name}"), WITHIN, || {
@@ -155,7 +155,7 @@ fn stand_in_compiler(code: &[u8]) -> anyhow::Result<Vec<u8>> {
 
 #[test]
 fn cached_code_is_measured_and_used_only_if_this_node_made_it() -> anyhow::Result<()> {
-    let (scratch, module) = (TempDir::new()?, hostile::module(""));
+    let (scratch, module) = (TempDir::new()?, hostile::build_module(""));
     let own = compile_module(&scratch, "hello", &module)?.path;
     let compiler = compile_module(&scratch, "compiler", &stand_in_compiler(&fs::read(&own)?)?)?;
     let settings = compiler
@@ -164,12 +164,12 @@ fn cached_code_is_measured_and_used_only_if_this_node_made_it() -> anyhow::Resul
     let mut node = ContainerNode::boot_with("native", &settings, &[own.with_extension("wasm")])?;
     node.put_file("compiler.bin", &fs::read(compiler.path)?)?;
     let foreign =
-        fs::read(compile_module(&scratch, "evil", &hostile::module("unreachable"))?.path)?;
+        fs::read(compile_module(&scratch, "evil", &hostile::build_module("unreachable"))?.path)?;
     let path = format!("images/{}.code", Hex(&sha256(&[&module])));
     node.put_file(&path, &[foreign, vec![0; 16]].concat())?;
     for (name, is_cached) in [("first", false), ("second", true)] {
         node.cut_power()?;
-        node.run("hello", name, "")?;
+        node.run_container("hello", name, "")?;
         ensure!(node.wait_for_exit(name)? == "exited");
         let (_, log) = node.guest.try_run("log | match compiler")?;
         let is_logged = ["not from this node", " bytes"].map(|it| log.contains(it));

@@ -342,7 +342,7 @@ fn run_all(tests: Vec<TestFile<'_>>, short: &str) -> anyhow::Result<()> {
     let short = tests.iter().filter(|it| it.name() == short).collect();
     let (scratch, mut tally) = (TempDir::new()?, Tally::new());
     let (mut all, mut failures) = (Vec::new(), Vec::new());
-    for test in form::cases(short, || tests.iter().collect()) {
+    for test in form::select_cases(short, || tests.iter().collect()) {
         match programs(test, &scratch, &mut tally) {
             Ok(programs) => all.extend(programs),
             Err(error) => failures.push(format!("{}: {error:#}", test.name())),

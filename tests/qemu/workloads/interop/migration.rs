@@ -23,7 +23,7 @@ fn boot_with(program: &Path) -> anyhow::Result<Demo> {
     let compiled = compile::program(&module, &module.with_extension("native"))?;
     let mut demo = Demo::boot(&compiled.setting)?;
     for (image, file) in ENGINES.iter().zip([module, compiled.path]) {
-        demo.pull(image, fs::read(file)?)?;
+        demo.pull_image(image, fs::read(file)?)?;
     }
     Ok(demo)
 }
@@ -32,7 +32,7 @@ fn boot_with(program: &Path) -> anyhow::Result<Demo> {
 fn wait_until_ready(demo: &mut Demo, count: usize, excluded: u8) -> anyhow::Result<u8> {
     let mut node = None;
     demo.wait_until("the containers are ready", |demo| {
-        let rows = demo.rows("schedule containers")?;
+        let rows = demo.query_rows("schedule containers")?;
         node = rows.first().and_then(|it| it["node"].as_u64());
         Ok(rows.len() == count
             && rows
@@ -122,7 +122,7 @@ fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() 
         wait_until_ready(demo, 0, 0)?;
     }
     demo.run(&format!("{} --exclusive", run("compiled")))?;
-    for is_crash in form::cases(vec![false, true], || [false, true].repeat(3)) {
+    for is_crash in form::select_cases(vec![false, true], || [false, true].repeat(3)) {
         fail_its_node(demo, is_crash)?;
         history.wait_for_heartbeats(demo)?;
     }
@@ -158,7 +158,7 @@ fn fail_its_node(demo: &mut Demo, is_crash: bool) -> anyhow::Result<()> {
     }
     demo.wait_until("the node is back", |demo| {
         Ok(demo
-            .rows("schedule nodes")?
+            .query_rows("schedule nodes")?
             .iter()
             .all(|it| it["state"] == "ready"))
     })?;
@@ -222,7 +222,7 @@ fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::
                 answer.and(client.join().unwrap())
             })?);
             let pause = demo
-                .rows("schedule migration")?
+                .query_rows("schedule migration")?
                 .pop()
                 .and_then(|it| it["pause_ns"].as_u64());
             pauses.push(Duration::from_nanos(
@@ -249,7 +249,7 @@ fn hundreds_of_containers_are_placed_at_once() -> anyhow::Result<()> {
         return Ok(());
     }
     let demo = &mut Demo::boot("")?;
-    demo.pull(
+    demo.pull_image(
         "one",
         rayos_sim::programs::compile("web").map_err(|why| anyhow!(why))?,
     )?;
@@ -269,7 +269,7 @@ fn hundreds_of_containers_are_placed_at_once() -> anyhow::Result<()> {
     ] {
         demo.wait_until(what, |demo| {
             Ok(demo
-                .rows(command)?
+                .query_rows(command)?
                 .iter()
                 .filter_map(|it| it[column].as_u64())
                 .sum::<u64>()

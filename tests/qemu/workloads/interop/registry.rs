@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use rayos_base::digest::{Hex, sha256};
-use rayos_http::websocket::base64;
+use rayos_http::websocket::encode_base64;
 use rayos_sim::programs;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
@@ -24,7 +24,7 @@ fn digest(bytes: &[u8]) -> String {
 }
 
 fn path(lab: &Lab, name: &str) -> String {
-    lab.scratch().path().join(name).display().to_string()
+    lab.scratch_dir().path().join(name).display().to_string()
 }
 
 fn curl(lab: &Lab, arguments: &[&str]) -> anyhow::Result<String> {
@@ -174,7 +174,7 @@ fn sign_token(lab: &Lab) -> anyhow::Result<(String, String)> {
         .filter(|it| !it.starts_with('-'))
         .collect();
     let encode = |bytes: &[u8]| {
-        base64(bytes)
+        encode_base64(bytes)
             .replace('+', "-")
             .replace('/', "_")
             .replace('=', "")

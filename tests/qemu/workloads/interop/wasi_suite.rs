@@ -79,7 +79,7 @@ fn run_test(node: &mut ContainerNode, test: &Path, name: &str) -> anyhow::Result
     for argument in wanted["args"].as_array().into_iter().flatten() {
         options += &format!(" '{}'", argument.as_str().context("no text")?);
     }
-    node.run(name, name, &options)?;
+    node.run_container(name, name, &options)?;
     let (ending, stdout) = (node.wait_for_exit(name)?, node.logs(name)?);
     node.guest.run(&format!("containers remove {name}"))?;
     let expected = match wanted["exit_code"].as_u64() {

@@ -101,7 +101,7 @@ fn relative_throughput(node: &mut ContainerNode, name: &str) -> anyhow::Result<(
 /// Checks that a program that hogs `resource` is held to its limit; returns the servers' relative throughput.
 fn run_offender(node: &mut ContainerNode, resource: &str) -> anyhow::Result<f64> {
     let begun = Instant::now();
-    node.run(
+    node.run_container(
         "greedy-c",
         resource,
         &format!("{LIMITS} --port {GREEDY_PORT} -- {resource}"),
@@ -137,7 +137,10 @@ fn run_offender(node: &mut ContainerNode, resource: &str) -> anyhow::Result<f64>
 
 fn expect_in_browser(lab: &Lab, server: &Server) -> anyhow::Result<()> {
     let url = format!("http://{GUEST}:{}/", server.port);
-    let profile = format!("--user-data-dir={}/browser", lab.scratch().path().display());
+    let profile = format!(
+        "--user-data-dir={}/browser",
+        lab.scratch_dir().path().display()
+    );
     let arguments = [
         "--headless",
         "--no-sandbox",
@@ -208,7 +211,7 @@ fn twelve_servers_outlast_offenders_and_a_power_cut() -> anyhow::Result<()> {
         } else {
             ""
         };
-        node.run(
+        node.run_container(
             &image,
             &name,
             &format!("--port {port} --restart {policy} {handler}"),

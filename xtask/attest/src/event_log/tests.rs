@@ -22,7 +22,7 @@ fn header_of(algorithms: &[(u16, u16)]) -> Vec<u8> {
 fn add(log: &mut Vec<u8>, pcr: u32, kind: u32, data: &[u8]) {
     log.extend([pcr, kind, 2].map(u32::to_le_bytes).concat());
     for bank in [Bank::Sha1, Bank::Sha256] {
-        log.extend(bank.number().to_le_bytes());
+        log.extend(bank.algorithm_id().to_le_bytes());
         log.extend(bank.hash(&[data]));
     }
     log.extend(u32::try_from(data.len()).unwrap().to_le_bytes());

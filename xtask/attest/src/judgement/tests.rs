@@ -16,7 +16,7 @@ impl Log {
         ])
     }
 
-    fn items(&self) -> Vec<Item> {
+    fn items(&self) -> Vec<MeasurementResult> {
         let digests: Vec<_> = self
             .0
             .iter()
@@ -37,7 +37,7 @@ impl Log {
             events: events.collect(),
         };
         assert_eq!(text_problem(&log), None);
-        items(&log, &golden())
+        compare_measurements(&log, &golden())
     }
 
     /// Compares the log with the expected measurements, and returns the only mismatch.
@@ -153,7 +153,7 @@ fn a_file_that_firmware_measured_must_be_the_built_one_in_every_bank() {
             banks: Bank::ALL.to_vec(),
             events: vec![event],
         };
-        let items = items(&log, &golden);
+        let items = compare_measurements(&log, &golden);
         assert_eq!(items.len(), 1);
         assert_eq!(
             items[0].verdict == Verdict::AsBuilt,

@@ -18,7 +18,7 @@ fn bytes(text: &str) -> Vec<u8> {
     parse_hex(text).unwrap()
 }
 
-fn registers() -> Registers {
+fn registers() -> PcrValues {
     (0..16).map(|number| (number, [0; 32])).collect()
 }
 
@@ -58,7 +58,7 @@ fn a_cut_or_lengthened_quote_is_refused() {
 
 #[test]
 fn a_key_becomes_the_same_text_as_by_the_tools() {
-    let key = Key::parse(&bytes(PUBLIC)).unwrap();
+    let key = AttestationKey::parse(&bytes(PUBLIC)).unwrap();
     assert_eq!(key.pem(), PEM);
     assert!(key.missing_attributes().is_empty());
 }
@@ -69,11 +69,14 @@ fn a_key_that_would_sign_anything_is_named() {
     // Clear the key's "restricted" attribute.
     public[7] &= !1;
     assert_eq!(
-        Key::parse(&public).unwrap().missing_attributes(),
+        AttestationKey::parse(&public).unwrap().missing_attributes(),
         ["restricted"]
     );
     for length in 0..public.len() {
-        assert!(Key::parse(&public[..length]).is_err(), "{length}");
+        assert!(
+            AttestationKey::parse(&public[..length]).is_err(),
+            "{length}"
+        );
     }
 }
 
@@ -81,7 +84,7 @@ fn a_key_that_would_sign_anything_is_named() {
 fn the_registers_are_written_as_by_the_tools() {
     // Hash of the file written by `tpm2_quote -o`.
     let known = "bc7ceebab5e3d2ae5d4333323330009b13426e8ff18b74a91eff77ad923bb7";
-    let file = registers_file(&registers());
+    let file = encode_pcr_file(&registers());
     assert_eq!(file.len(), 1200);
     assert!(
         hex(&sha256(&file)).ends_with(known),

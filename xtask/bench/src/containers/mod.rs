@@ -41,7 +41,7 @@ type Measure = fn(&System, &mut Node, &Namespace) -> anyhow::Result<f64>;
 
 pub fn bench() -> anyhow::Result<Bench> {
     let scratch = TempDir::new().context("cannot create a temporary directory")?;
-    let modules = programs::modules(scratch.path())?;
+    let modules = programs::build_modules(scratch.path())?;
     let rayos = Rc::new(RefCell::new(Node::boot_rayos(
         &modules,
         node::MEMORY_MIB,
@@ -97,9 +97,9 @@ pub fn bench() -> anyhow::Result<Bench> {
     );
     let mut notes = vec![format!(
         "Modules are compiled beforehand. RayOS and Wasmtime (the library of {}, in a minimal server) start an instance for each request; the native server calls a function. `wrk` asks over {HTTP_CONNECTIONS} connections that stay. A start lasts from the typed command to the first answer.",
-        programs::WASMTIME
+        programs::WASMTIME_PACKAGE
     )];
-    if programs::coremark().is_some() {
+    if programs::coremark_dir().is_some() {
         let measure: Measure = |system, node, _| node.coremark(system.runtime);
         add(
             "CoreMark",

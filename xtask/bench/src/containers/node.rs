@@ -13,8 +13,8 @@ use xtask::qemu::devices::Device;
 use super::programs;
 use crate::disk::image::Image;
 use crate::guest::{Guest, table};
-use crate::net::guest::{GUEST, PREFIX_LEN, network, shape};
-use crate::net::linux_guest::{self, MARKER};
+use crate::net::guest::{GUEST, PREFIX_LEN, create_network, machine_config};
+use crate::net::linux_guest::{self, READY_MARKER};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 pub const MEMORY_MIB: u32 = 1024;
@@ -60,8 +60,8 @@ impl Node {
         disk_mib: usize,
         settings: &str,
     ) -> anyhow::Result<(Node, Namespace)> {
-        let namespace = network()?;
-        let image = Image::in_cache("containers.img", disk_mib)?;
+        let namespace = create_network()?;
+        let image = Image::create_in_cache("containers.img", disk_mib)?;
         let mut codes = Vec::new();
         for (_, module) in modules {
             codes.push(compile::program(module, &module.with_extension("native"))?);
@@ -70,10 +70,10 @@ impl Node {
         let token = modules
             .first()
             .map_or(String::new(), |_| format!("token={TOKEN}"));
-        let shape = shape(&namespace)
+        let shape = machine_config(&namespace)
             .memory_mib(memory_mib)
             .setting(&format!("ip={GUEST}/{PREFIX_LEN} {token} {settings}"))
-            .setting(&compile::trust_all(&codes))
+            .setting(&compile::trust_setting_for_all(&codes))
             .with_device(Device::disk(image.path()));
         let mut guest = Guest::boot_rayos(shape)?;
         guest.format_disk()?;
@@ -90,25 +90,25 @@ impl Node {
             curl.args(["--oauth2-bearer", TOKEN, "-T"]).arg(&code.path);
             run_checked(curl.arg(format!("http://{GUEST}/images/{name}")))?;
         }
-        Ok((Node::paused(guest, Some(image))?, namespace))
+        Ok((Node::new_paused(guest, Some(image))?, namespace))
     }
 
     pub fn boot_linux(modules: &[(&str, PathBuf)]) -> anyhow::Result<(Node, Namespace)> {
-        let namespace = network()?;
+        let namespace = create_network()?;
         let linux = linux_guest::linux_with_servers("containers", &[], SHELL, |root| {
             for (name, module) in modules {
                 fs::copy(module, root.join(format!("{name}.wasm")))?;
             }
             programs::install_linux_programs(root)
         })?;
-        let shape = shape(&namespace)
+        let shape = machine_config(&namespace)
             .memory_mib(MEMORY_MIB)
             .setting(&format!("net.ifnames=0 address={GUEST}/{PREFIX_LEN}"));
-        let guest = Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, MARKER)?;
-        Ok((Node::paused(guest, None)?, namespace))
+        let guest = Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, READY_MARKER)?;
+        Ok((Node::new_paused(guest, None)?, namespace))
     }
 
-    pub fn paused(mut guest: Guest, image: Option<Image>) -> anyhow::Result<Node> {
+    pub fn new_paused(mut guest: Guest, image: Option<Image>) -> anyhow::Result<Node> {
         guest.pause()?;
         Ok(Node {
             guest,

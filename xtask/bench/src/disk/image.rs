@@ -13,7 +13,7 @@ pub struct Image(PathBuf);
 
 impl Image {
     /// Creates the image. The first and last mebibyte stay zero, so that RayOS treats the disk as blank.
-    pub fn make(directory: &Path, name: &str, mebibytes: usize) -> anyhow::Result<Image> {
+    pub fn create(directory: &Path, name: &str, mebibytes: usize) -> anyhow::Result<Image> {
         let path = directory.join(name);
         write(directory, &path, mebibytes)
             .with_context(|| format!("cannot create {}", path.display()))?;
@@ -21,8 +21,12 @@ impl Image {
     }
 
     /// Creates the image in xtask's cache directory.
-    pub fn in_cache(name: &str, mebibytes: usize) -> anyhow::Result<Image> {
-        Image::make(&workspace::cache().join("bench-disks"), name, mebibytes)
+    pub fn create_in_cache(name: &str, mebibytes: usize) -> anyhow::Result<Image> {
+        Image::create(
+            &workspace::cache_root().join("bench-disks"),
+            name,
+            mebibytes,
+        )
     }
 
     pub fn path(&self) -> &Path {

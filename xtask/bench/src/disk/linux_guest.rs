@@ -5,7 +5,7 @@ use xtask::linux;
 pub const FIO: &str = "/usr/bin/fio";
 
 /// The text that the guest prints when it is ready.
-pub const MARKER: &str = "disk is there";
+pub const READY_MARKER: &str = "disk is there";
 pub const END_MARKER: &str = "load is over";
 
 /// Init script: loads the drivers, then runs fio with each input line as arguments.

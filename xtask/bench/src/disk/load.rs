@@ -9,34 +9,34 @@ use super::linux_guest;
 use crate::guest::{Guest, table};
 
 /// The duration of one run of a load, in seconds.
-pub const SECONDS: u64 = 2;
+pub const RUN_SECONDS: u64 = 2;
 /// Timeout for a command in the guest. It is generous, because the host may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const DEPTHS: [u64; 2] = [1, 32];
 
 #[derive(Clone, Copy)]
-pub struct Load {
+pub struct DiskLoad {
     /// The load's name in RayOS.
     name: &'static str,
     depth: u64,
 }
 
 /// Returns all loads. A name consists of fio's access pattern and block size.
-pub fn loads() -> impl Iterator<Item = Load> {
+pub fn loads() -> impl Iterator<Item = DiskLoad> {
     let small = ["read-4k", "randread-4k", "write-4k", "randwrite-4k"];
     let large = ["read-128k", "randread-128k", "write-128k", "randwrite-128k"];
     let names = small.into_iter().chain(large);
     let all = names.flat_map(|name| DEPTHS.map(|depth| (name, depth)));
     all.chain([("sync-write-4k", 1)])
-        .map(|(name, depth)| Load { name, depth })
+        .map(|(name, depth)| DiskLoad { name, depth })
 }
 
-impl Load {
-    pub fn conditions(&self) -> String {
+impl DiskLoad {
+    pub fn describe(&self) -> String {
         format!("{}, depth {}", self.name, self.depth)
     }
 
-    pub fn requests_per_s(&self, guest: &mut Guest) -> anyhow::Result<f64> {
+    pub fn measure_request_rate(&self, guest: &mut Guest) -> anyhow::Result<f64> {
         match guest.is_rayos() {
             true => measure_rayos(guest, self.name, self.depth),
             false => self.measure_linux(guest),
@@ -50,7 +50,8 @@ impl Load {
         };
         let (kind, block) = name.split_once('-').context("no block size")?;
         let depth = self.depth;
-        let line = format!("--rw={kind} --bs={block} --iodepth={depth} --runtime={SECONDS}{sync}");
+        let line =
+            format!("--rw={kind} --bs={block} --iodepth={depth} --runtime={RUN_SECONDS}{sync}");
         let output = guest.run_linux(&line, linux_guest::END_MARKER, TIMEOUT)?;
         rate_in_terse(&output).with_context(|| format!("fio says no rate: {}", output.trim()))
     }
@@ -58,7 +59,7 @@ impl Load {
 
 /// Runs a load and returns its requests per second, as measured by RayOS itself.
 pub fn measure_rayos(guest: &mut Guest, name: &str, depth: u64) -> anyhow::Result<f64> {
-    let line = format!("disk bench write disk0 force {SECONDS} {name} {depth}");
+    let line = format!("disk bench write disk0 force {RUN_SECONDS} {name} {depth}");
     let document = guest.run_rayos(&line, TIMEOUT)?;
     rate_of(&document, name, depth).with_context(|| format!("no figure of {name} in {document}"))
 }

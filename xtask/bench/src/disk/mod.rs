@@ -15,7 +15,7 @@ use super::comparison::{Bench, Comparison, Contender};
 use super::guest::Guest;
 use super::quantity::{RatioTarget, Unit};
 use image::Image;
-use load::SECONDS;
+use load::RUN_SECONDS;
 
 /// The guest's memory size. It allows for the 80 MB of libraries that fio needs.
 const MEMORY_MIB: u32 = 512;
@@ -24,28 +24,30 @@ const DISK_MIB: usize = 258;
 const FASTER: RatioTarget = RatioTarget::AtLeast(1.0);
 
 pub fn bench() -> anyhow::Result<Bench> {
-    let ours = Image::in_cache("rayos.img", DISK_MIB)?;
+    let ours = Image::create_in_cache("rayos.img", DISK_MIB)?;
     let mut rayos = Guest::boot_rayos(shape(ours.path()))?;
     load::check_disk_is_blank(&mut rayos)?;
     rayos.pause()?;
     let guest = linux_guest::prepare()?;
-    let theirs = Image::in_cache("linux.img", DISK_MIB)?;
+    let theirs = Image::create_in_cache("linux.img", DISK_MIB)?;
     let mut linux = Guest::boot_linux(
         shape(theirs.path()),
         &guest.kernel,
         &guest.initramfs,
-        linux_guest::MARKER,
+        linux_guest::READY_MARKER,
     )?;
     linux.pause()?;
     let share = |guest, _image| Rc::new(RefCell::new(DiskGuest { guest, _image }));
     let (rayos, linux) = (share(rayos, ours), share(linux, theirs));
     let name = format!("Linux {}, fio", guest.version);
     let comparisons = load::loads().map(|load| Comparison {
-        conditions: load.conditions(),
-        ours: Contender::of_guest("RayOS", &rayos, move |it| {
-            load.requests_per_s(&mut it.guest)
+        conditions: load.describe(),
+        ours: Contender::from_guest("RayOS", &rayos, move |it| {
+            load.measure_request_rate(&mut it.guest)
         }),
-        peer: Contender::of_guest(&name, &linux, move |it| load.requests_per_s(&mut it.guest)),
+        peer: Contender::from_guest(&name, &linux, move |it| {
+            load.measure_request_rate(&mut it.guest)
+        }),
         unit: Unit::PerSecond("requests"),
         promise: FASTER,
     });
@@ -53,7 +55,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     Ok(Bench {
         name: "disk",
         notes: vec![
-            format!("Each guest has a raw image of its own on this host, written once before, on QEMU's {device} with the same drive; 256 MiB of it from the first mebibyte on are used, for {SECONDS} s a load. The guest that is not measured stands still."),
+            format!("Each guest has a raw image of its own on this host, written once before, on QEMU's {device} with the same drive; 256 MiB of it from the first mebibyte on are used, for {RUN_SECONDS} s a load. The guest that is not measured stands still."),
             "RayOS measures itself (`disk bench write`), through the queue that every request to a disk takes; Linux runs fio with direct I/O and libaio on the raw disk, and with fdatasync after each write where they are synced.".to_string(),
         ],
         comparisons: comparisons.collect(),

@@ -13,7 +13,7 @@ use xtask::qemu::{Boot, QemuConfig};
 use xtask::{linux, process};
 
 use crate::guest::Guest;
-use crate::net::linux_guest::{MARKER, linux_with_servers};
+use crate::net::linux_guest::{READY_MARKER, linux_with_servers};
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 const RULES: u32 = 2048;
@@ -102,7 +102,7 @@ fn rules() -> impl Iterator<Item = (String, u32)> {
 pub fn prepare_linux() -> anyhow::Result<linux::Guest> {
     let modules = [linux::SWITCH_MODULES, linux::FLOWTABLE_MODULES].concat();
     let commands = format!(
-        "{}\n{LINUX_SETUP}\necho {MARKER}\nexec sleep 1000000",
+        "{}\n{LINUX_SETUP}\necho {READY_MARKER}\nexec sleep 1000000",
         linux::insmod_script(&modules)
     );
     linux_with_servers(
@@ -156,7 +156,7 @@ impl Forwarder {
         let sides = [Namespace::new()?, Namespace::new()?];
         let mut shape = QemuConfig::new(Boot::Pvh)
             .cores(if way == ForwardingMode::OwnCore { 2 } else { 1 })
-            .in_namespace(sides[0].file());
+            .in_namespace(sides[0].proc_path());
         for card in 0..2 {
             let tap = format!("tap{card}");
             let (name, address) = (format!("net{card}"), format!("52:54:00:00:00:0{card}"));
@@ -172,12 +172,12 @@ impl Forwarder {
             shape = shape.with_device(
                 DISABLED_OFFLOADS
                     .iter()
-                    .fold(device, |it, name| it.feature(name, false)),
+                    .fold(device, |it, name| it.with_feature(name, false)),
             );
         }
         let mut guest = if ForwardingMode::LINUX.contains(&way) {
             let shape = shape.setting(&format!("net.ifnames=0 address=10.0.0.1/24 way={way:?}"));
-            Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, MARKER)?
+            Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, READY_MARKER)?
         } else {
             let mut guest = Guest::boot_rayos(shape.setting("ip=off"))?;
             let direct = if way == ForwardingMode::Limit {
@@ -202,18 +202,18 @@ impl Forwarder {
         };
         guest.pause()?;
         sides[0].move_link("tap1", &sides[1])?;
-        sides[1].ip("route add local 10.9.0.0/16 dev lo")?;
+        sides[1].run_ip("route add local 10.9.0.0/16 dev lo")?;
         for (own, side) in sides.iter().enumerate() {
             let next = match way {
                 ForwardingMode::Flowtable => format!("52:54:00:00:00:0{own}"),
                 _ => format!("02:00:00:00:00:0{}", 1 - own),
             };
-            side.ip(&format!("link set tap{own} address 02:00:00:00:00:0{own}"))?;
-            side.ip(&format!("addr add 10.{own}.0.2/24 dev tap{own}"))?;
-            side.ip(&format!(
+            side.run_ip(&format!("link set tap{own} address 02:00:00:00:00:0{own}"))?;
+            side.run_ip(&format!("addr add 10.{own}.0.2/24 dev tap{own}"))?;
+            side.run_ip(&format!(
                 "neigh add 10.{own}.0.1 lladdr {next} dev tap{own}"
             ))?;
-            side.ip(&format!("route add default via 10.{own}.0.1"))?;
+            side.run_ip(&format!("route add default via 10.{own}.0.1"))?;
         }
         Ok(Forwarder { guest, sides })
     }

@@ -79,7 +79,7 @@ impl<'a> Traffic<'a> {
 
     /// Reads a tap's frame counter. Reading the frames themselves would cost as much as forwarding them.
     fn counted(&self, (side, column): (usize, usize)) -> anyhow::Result<u64> {
-        let process = self.forwarder.sides[side].file().ancestors().nth(2);
+        let process = self.forwarder.sides[side].proc_path().ancestors().nth(2);
         let counters = fs::read_to_string(
             process
                 .context("no process holds the namespace")?

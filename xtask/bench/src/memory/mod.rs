@@ -42,7 +42,7 @@ type Measure = fn(&mut Guest) -> anyhow::Result<f64>;
 pub fn bench() -> anyhow::Result<Bench> {
     let scratch = TempDir::new()?;
     let modules = [("pages", examples::build(PAGES_SOURCE, scratch.path())?)];
-    let linux = Node::paused(boot_linux()?, None)?;
+    let linux = Node::new_paused(boot_linux()?, None)?;
     let (rayos, _network) = Node::boot_rayos(
         &modules,
         MEMORY_MIB,
@@ -55,9 +55,9 @@ pub fn bench() -> anyhow::Result<Bench> {
         start(&mut node.borrow_mut().guest)?;
     }
     let compare = |conditions: &str, measure: Measure, unit| {
-        let [ours, peer] = nodes
-            .each_ref()
-            .map(|(name, node)| Contender::of_guest(name, node, move |it| measure(&mut it.guest)));
+        let [ours, peer] = nodes.each_ref().map(|(name, node)| {
+            Contender::from_guest(name, node, move |it| measure(&mut it.guest))
+        });
         Comparison {
             conditions: conditions.into(),
             ours,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use xtask::namespace::Namespace;
-use xtask::qemu::devices::{Device, HARDWARE_ADDRESS, NetBackend};
+use xtask::qemu::devices::{DEFAULT_MAC_ADDRESS, Device, NetBackend};
 use xtask::qemu::{Boot, QemuConfig};
 
 use super::load;
@@ -39,10 +39,10 @@ impl TapGuest {
         image: Option<Image>,
         boot: impl FnOnce(QemuConfig, &Namespace) -> anyhow::Result<Guest>,
     ) -> anyhow::Result<TapGuest> {
-        let namespace = network()?;
+        let namespace = create_network()?;
         let disk = image.iter().map(|it| Device::disk(it.path()));
         let mut guest = boot(
-            disk.fold(shape(&namespace), QemuConfig::with_device),
+            disk.fold(machine_config(&namespace), QemuConfig::with_device),
             &namespace,
         )?;
         guest.pause()?;
@@ -61,15 +61,15 @@ impl TapGuest {
                 "network create ring --direct --uplink eth0",
                 COMMAND_TIMEOUT,
             )?;
-            namespace.ip(&format!(
-                "neigh add {GUEST} lladdr {HARDWARE_ADDRESS} dev {TAP}"
+            namespace.run_ip(&format!(
+                "neigh add {GUEST} lladdr {DEFAULT_MAC_ADDRESS} dev {TAP}"
             ))?;
             Ok(guest)
         })
     }
 
     /// Runs `work` in the guest's network namespace.
-    pub fn within<T: Send>(
+    pub fn in_namespace<T: Send>(
         &self,
         work: impl FnOnce() -> anyhow::Result<T> + Send,
     ) -> anyhow::Result<T> {
@@ -98,21 +98,21 @@ impl TapGuest {
 }
 
 /// Creates a network namespace with a tap that has the host's address.
-pub fn network() -> anyhow::Result<Namespace> {
+pub fn create_network() -> anyhow::Result<Namespace> {
     let namespace = Namespace::new()?;
     namespace.add_tap(TAP)?;
-    namespace.ip(&format!("addr add {HOST}/{PREFIX_LEN} dev {TAP}"))?;
+    namespace.run_ip(&format!("addr add {HOST}/{PREFIX_LEN} dev {TAP}"))?;
     Ok(namespace)
 }
 
 /// The configuration of a machine on the network of `namespace`.
-pub fn shape(namespace: &Namespace) -> QemuConfig {
+pub fn machine_config(namespace: &Namespace) -> QemuConfig {
     QemuConfig::new(Boot::Pvh)
         .cores(1)
-        .in_namespace(Path::new(namespace.file()))
+        .in_namespace(Path::new(namespace.proc_path()))
         .with_device(Device::network(
             "net0",
             NetBackend::Tap(TAP.to_string()),
-            HARDWARE_ADDRESS,
+            DEFAULT_MAC_ADDRESS,
         ))
 }

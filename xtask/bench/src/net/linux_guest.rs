@@ -13,7 +13,7 @@ pub const NGINX: &str = "/usr/sbin/nginx";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Printed by the guest once all services run.
-pub const MARKER: &str = "services run";
+pub const READY_MARKER: &str = "services run";
 
 /// Init script: loads the drivers in dependency order, sets the address from the kernel command line, and starts the
 /// servers.

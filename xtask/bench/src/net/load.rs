@@ -44,8 +44,8 @@ fn connect(address: Ipv4Addr, port: u16) -> anyhow::Result<TcpStream> {
 }
 
 /// Throughput to the guest in bytes per second, timed until the guest has read all data.
-pub fn send_stream(address: Ipv4Addr) -> anyhow::Result<f64> {
-    let mut stream = connect(address, services::DISCARD)?;
+pub fn measure_upload(address: Ipv4Addr) -> anyhow::Result<f64> {
+    let mut stream = connect(address, services::DISCARD_PORT)?;
     let buffer = vec![b'h'; BUFFER_BYTES];
     let started = Instant::now();
     for _ in 0..TRANSFER_BYTES / BUFFER_BYTES {
@@ -61,8 +61,8 @@ pub fn send_stream(address: Ipv4Addr) -> anyhow::Result<f64> {
 }
 
 /// Measures the throughput from the guest, in bytes per second.
-pub fn receive_stream(address: Ipv4Addr) -> anyhow::Result<f64> {
-    let mut stream = connect(address, services::CHARGEN)?;
+pub fn measure_download(address: Ipv4Addr) -> anyhow::Result<f64> {
+    let mut stream = connect(address, services::CHARGEN_PORT)?;
     let mut buffer = vec![0; BUFFER_BYTES];
     let started = Instant::now();
     let mut received = 0;
@@ -75,8 +75,8 @@ pub fn receive_stream(address: Ipv4Addr) -> anyhow::Result<f64> {
 }
 
 /// Measures the round-trip times of single bytes over one connection.
-pub fn round_trips(address: Ipv4Addr) -> anyhow::Result<Vec<f64>> {
-    let mut stream = connect(address, services::ECHO)?;
+pub fn round_trip_times(address: Ipv4Addr) -> anyhow::Result<Vec<f64>> {
+    let mut stream = connect(address, services::ECHO_PORT)?;
     let mut times = Vec::with_capacity(ROUND_TRIPS);
     for index in 0..WARM_UP_TRIPS + ROUND_TRIPS {
         let started = Instant::now();
@@ -91,7 +91,7 @@ pub fn round_trips(address: Ipv4Addr) -> anyhow::Result<Vec<f64>> {
 
 /// The given percentile of the round-trip time.
 pub fn latency(address: Ipv4Addr, percent: u32) -> anyhow::Result<f64> {
-    let times = Samples::new(round_trips(address)?).context("no round trip was made")?;
+    let times = Samples::new(round_trip_times(address)?).context("no round trip was made")?;
     Ok(times.quantile(percent, 100))
 }
 
@@ -101,7 +101,7 @@ pub fn udp_flood_rate(
     count: fn(&mut TapGuest) -> anyhow::Result<u64>,
 ) -> anyhow::Result<f64> {
     let before = count(guest)?;
-    let (sent, elapsed) = guest.within(|| send_flood(GUEST))?;
+    let (sent, elapsed) = guest.in_namespace(|| send_flood(GUEST))?;
     let arrived = count(guest)?.saturating_sub(before);
     // Allow a 1 % excess: the baseline guest counts all frames, including the host's background traffic.
     ensure!(
@@ -114,7 +114,7 @@ pub fn udp_flood_rate(
 /// Sends as many datagrams as this host can. Returns their number and the time taken.
 fn send_flood(address: Ipv4Addr) -> anyhow::Result<(u64, Duration)> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    socket.connect((address, services::DISCARD))?;
+    socket.connect((address, services::DISCARD_PORT))?;
     let started = Instant::now();
     let mut sent = 0_u64;
     while started.elapsed() < FLOOD_FOR {
@@ -127,7 +127,7 @@ fn send_flood(address: Ipv4Addr) -> anyhow::Result<(u64, Duration)> {
 /// Queries the number of datagrams that the Linux guest has discarded.
 pub fn query_discard_count(address: Ipv4Addr) -> anyhow::Result<u64> {
     let mut text = String::new();
-    connect(address, services::COUNT)?.read_to_string(&mut text)?;
+    connect(address, services::DISCARD_COUNT_PORT)?.read_to_string(&mut text)?;
     Ok(text.parse()?)
 }
 
@@ -246,7 +246,7 @@ fn value_after<'a>(text: &'a str, key: &str) -> Option<&'a str> {
 }
 
 /// Returns the size of the guest's web page, in bytes.
-pub fn page_bytes(address: Ipv4Addr) -> anyhow::Result<usize> {
+pub fn web_page_size(address: Ipv4Addr) -> anyhow::Result<usize> {
     let mut stream = connect(address, 80)?;
     stream.write_all(
         format!("GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes(),

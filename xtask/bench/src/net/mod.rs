@@ -39,38 +39,40 @@ const TASKS: &[Task] = &[
         conditions: "TCP into the guest",
         unit: Unit::BytesPerSecond,
         promise: FASTER,
-        measure: |guest| guest.within(|| load::send_stream(GUEST)),
+        measure: |guest| guest.in_namespace(|| load::measure_upload(GUEST)),
     },
     Task {
         conditions: "TCP out of the guest",
         unit: Unit::BytesPerSecond,
         promise: FASTER,
-        measure: |guest| guest.within(|| load::receive_stream(GUEST)),
+        measure: |guest| guest.in_namespace(|| load::measure_download(GUEST)),
     },
     FLOOD,
     Task {
         conditions: "UDP echo, 64 on their way",
         unit: Unit::PerSecond("packets"),
         promise: FASTER,
-        measure: |guest| guest.within(|| load::udp_request_rate(GUEST, services::ECHO)),
+        measure: |guest| guest.in_namespace(|| load::udp_request_rate(GUEST, services::ECHO_PORT)),
     },
     Task {
         conditions: "UDP out of the guest, 512 bytes for 64",
         unit: Unit::PerSecond("packets"),
         promise: FASTER,
-        measure: |guest| guest.within(|| load::udp_request_rate(GUEST, services::CHARGEN)),
+        measure: |guest| {
+            guest.in_namespace(|| load::udp_request_rate(GUEST, services::CHARGEN_PORT))
+        },
     },
     Task {
         conditions: "TCP round trip of a byte, P50",
         unit: Unit::Time,
         promise: SOONER,
-        measure: |guest| guest.within(|| load::latency(GUEST, 50)),
+        measure: |guest| guest.in_namespace(|| load::latency(GUEST, 50)),
     },
     Task {
         conditions: "TCP round trip of a byte, P99",
         unit: Unit::Time,
         promise: RatioTarget::AtMost(0.8),
-        measure: |guest| guest.within(|| load::latency(GUEST, 99)),
+        measure: |guest| guest.in_namespace(|| load::latency(GUEST, 99)),
     },
     Task {
         conditions: "HTTP, 16 connections",
@@ -85,7 +87,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     let ours = TapGuest::boot(None, |shape, namespace| {
         let settings = format!("ip={GUEST}/{PREFIX_LEN} services=discard,echo,chargen");
         let guest = Guest::boot_rayos(shape.setting(&settings))?;
-        page_bytes = namespace.run_inside(|| load::page_bytes(GUEST))??;
+        page_bytes = namespace.run_inside(|| load::web_page_size(GUEST))??;
         Ok(guest)
     })?;
     let linux = linux_guest::prepare()?;
@@ -93,15 +95,20 @@ pub fn bench() -> anyhow::Result<Bench> {
         let settings =
             format!("net.ifnames=0 address={GUEST}/{PREFIX_LEN} page_bytes={page_bytes}");
         let shape = shape.setting(&settings);
-        Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, linux_guest::MARKER)
+        Guest::boot_linux(
+            shape,
+            &linux.kernel,
+            &linux.initramfs,
+            linux_guest::READY_MARKER,
+        )
     })?;
     let guests = [ours, peer, TapGuest::boot_baseline()?];
     let [ours, peer, limit] = guests.map(|it| Rc::new(RefCell::new(it)));
     let card = HardwareModel::nic_from_env();
     let comparisons = TASKS.iter().map(|task| Comparison {
         conditions: task.conditions.to_string(),
-        ours: Contender::of_guest("RayOS", &ours, task.measure),
-        peer: Contender::of_guest(&format!("Linux {}", linux.version), &peer, task.measure),
+        ours: Contender::from_guest("RayOS", &ours, task.measure),
+        peer: Contender::from_guest(&format!("Linux {}", linux.version), &peer, task.measure),
         unit: task.unit,
         // With an emulated hardware card, emulation dominates the cost for both systems, so aim only for parity.
         promise: match (card, task.promise) {
@@ -112,8 +119,8 @@ pub fn bench() -> anyhow::Result<Bench> {
     });
     let with_limit = Comparison {
         conditions: FLOOD.conditions.to_string(),
-        ours: Contender::of_guest("RayOS", &ours, FLOOD.measure),
-        peer: Contender::of_guest("the limit", &limit, |it| {
+        ours: Contender::from_guest("RayOS", &ours, FLOOD.measure),
+        peer: Contender::from_guest("the limit", &limit, |it| {
             load::udp_flood_rate(it, TapGuest::received_frames)
         }),
         unit: FLOOD.unit,

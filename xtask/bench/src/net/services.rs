@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 /// The port of the echo service (RFC 862). Discard is defined in RFC 863, and chargen in RFC 864.
-pub const ECHO: u16 = 7;
-pub const DISCARD: u16 = 9;
-pub const CHARGEN: u16 = 19;
+pub const ECHO_PORT: u16 = 7;
+pub const DISCARD_PORT: u16 = 9;
+pub const CHARGEN_PORT: u16 = 19;
 /// The port of a service that replies with the number of discarded datagrams, in decimal.
-pub const COUNT: u16 = 1009;
+pub const DISCARD_COUNT_PORT: u16 = 1009;
 
 /// The payload size of a UDP chargen reply.
 pub const CHARGEN_DATAGRAM_BYTES: usize = 512;
@@ -28,10 +28,10 @@ static DISCARDED_DATAGRAMS: AtomicU64 = AtomicU64::new(0);
 #[allow(dead_code, reason = "only the guest's program serves")]
 pub fn serve() -> io::Result<()> {
     let tcp: [(u16, StreamService); 4] = [
-        (ECHO, echo),
-        (DISCARD, discard),
-        (CHARGEN, generate),
-        (COUNT, send_count),
+        (ECHO_PORT, echo),
+        (DISCARD_PORT, discard),
+        (CHARGEN_PORT, generate),
+        (DISCARD_COUNT_PORT, send_count),
     ];
     for (port, service) in tcp {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
@@ -43,9 +43,9 @@ pub fn serve() -> io::Result<()> {
         });
     }
     let udp: [(u16, DatagramService); 3] = [
-        (ECHO, echo_datagram),
-        (DISCARD, discard_datagram),
-        (CHARGEN, generate_datagram),
+        (ECHO_PORT, echo_datagram),
+        (DISCARD_PORT, discard_datagram),
+        (CHARGEN_PORT, generate_datagram),
     ];
     for (port, service) in udp {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?;

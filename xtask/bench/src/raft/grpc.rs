@@ -28,7 +28,7 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn over(mut stream: TcpStream) -> anyhow::Result<Client> {
+    pub fn from_stream(mut stream: TcpStream) -> anyhow::Result<Client> {
         stream.write_all(PREFACE)?;
         stream.write_all(&frame(SETTINGS, 0, 0, &[]))?;
         // Make the flow control window large enough for all responses of a run.

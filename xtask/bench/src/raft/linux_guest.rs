@@ -12,7 +12,7 @@ use xtask::process;
 const FORMAT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Printed by the guest just before its server starts.
-pub const MARKER: &str = "server starts";
+pub const START_MARKER: &str = "server starts";
 
 /// The guest's init script. It reads addresses and other settings from variables set on the kernel command line.
 const INIT: &str = r#"#!/bin/busybox sh
@@ -56,7 +56,7 @@ pub fn prepare(
 }
 
 /// Makes the file system that the guest mounts.
-pub fn format(image: &Path) -> anyhow::Result<()> {
+pub fn format_ext4(image: &Path) -> anyhow::Result<()> {
     let program = process::find_program("mkfs.ext4").context("mkfs.ext4 is not installed")?;
     let mut command = Command::new(program);
     // Discarding would leave holes in the image, which the guest would have to fill.

@@ -20,7 +20,7 @@ use crate::disk::image::Image;
 use crate::guest::Guest;
 use crate::quantity::RatioTarget;
 
-pub const NOTE: &str = "Three nodes: each system has three guests on a switch in this program, and their clients reach them through QEMU's user network. Clients are spread over the nodes; each has a connection and writes values of 256 bytes, one after the other. etcd is asked by gRPC, as its own clients do it. The guests that are not measured stand still.";
+pub const METHOD_NOTE: &str = "Three nodes: each system has three guests on a switch in this program, and their clients reach them through QEMU's user network. Clients are spread over the nodes; each has a connection and writes values of 256 bytes, one after the other. etcd is asked by gRPC, as its own clients do it. The guests that are not measured stand still.";
 
 const MEMBERS: u8 = 3;
 const SERVER: &str = "/usr/bin/etcd";
@@ -55,7 +55,7 @@ pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
 }
 
 /// The guests of a cluster, and the host ports forwarded to them.
-pub struct Members {
+pub struct ClusterMembers {
     // The guests, which must be dropped before the switch and the disks.
     guests: Guests,
     dialect: WriteProtocol,
@@ -74,7 +74,7 @@ enum Guests {
 
 type Planner = fn(u8, &str, PrepareFn<'_>) -> anyhow::Result<(ClusterConfig, Disks)>;
 
-pub fn boot_rayos(nodes: u8, plan: Planner) -> anyhow::Result<Members> {
+pub fn boot_rayos(nodes: u8, plan: Planner) -> anyhow::Result<ClusterMembers> {
     let (plan, disks) = plan(nodes, &format!("founders={nodes} store=open"), &|_| Ok(()))?;
     let cluster = Cluster::boot(&plan)?;
     let ports = cluster
@@ -82,7 +82,7 @@ pub fn boot_rayos(nodes: u8, plan: Planner) -> anyhow::Result<Members> {
         .map(|node| cluster.host_port(node, REDIS_PORT));
     let ports = ports.collect::<Option<Vec<u16>>>();
     let ports = ports.context("a node has no port")?;
-    Members::start(
+    ClusterMembers::start(
         Guests::RayOs(cluster),
         WriteProtocol::Redis,
         ports,
@@ -94,7 +94,7 @@ pub fn boot_rayos(nodes: u8, plan: Planner) -> anyhow::Result<Members> {
 pub fn boot_etcd(
     dialect: WriteProtocol,
     plan: Planner,
-) -> anyhow::Result<(xtask::linux::Guest, Members)> {
+) -> anyhow::Result<(xtask::linux::Guest, ClusterMembers)> {
     let linux = linux_guest::prepare("etcd", SERVER, SERVE, &|_| Ok(()))?;
     let members = boot_linux(&linux, MEMBERS, dialect, ETCD_PORT, plan)?;
     Ok((linux, members))
@@ -106,9 +106,9 @@ pub fn boot_linux(
     dialect: WriteProtocol,
     port: u16,
     plan: Planner,
-) -> anyhow::Result<Members> {
+) -> anyhow::Result<ClusterMembers> {
     let settings = "net.ifnames=0 eth0=10.0.2.15/24";
-    let (plan, disks) = plan(nodes, settings, &linux_guest::format)?;
+    let (plan, disks) = plan(nodes, settings, &linux_guest::format_ext4)?;
     let count = usize::from(nodes);
     let switch = Switch::new(
         disks.directory.path(),
@@ -118,15 +118,17 @@ pub fn boot_linux(
     )?;
     let (mut guests, mut ports) = (Vec::new(), Vec::new());
     for node in 1..=nodes {
-        let shape = plan.node(node, &switch, disks.directory.path())?.shape;
+        let shape = plan
+            .create_node(node, &switch, disks.directory.path())?
+            .shape;
         let shape = shape.setting(&format!("eth1=10.77.0.{node}/24"));
-        let marker = linux_guest::MARKER;
+        let marker = linux_guest::START_MARKER;
         let mut guest = Guest::boot_linux(shape.clone(), &linux.kernel, &linux.initramfs, marker)?;
         let forward = forward::open_free(guest.machine()?, &shape, port)?;
         ports.push(forward.host_port);
         guests.push(guest);
     }
-    Members::start(Guests::Linux(guests), dialect, ports, Some(switch), disks)
+    ClusterMembers::start(Guests::Linux(guests), dialect, ports, Some(switch), disks)
 }
 
 /// The members' disk images and the directory that contains them.
@@ -145,7 +147,7 @@ pub fn plan(
     let mut images = Vec::new();
     for node in 1..=nodes {
         let node_directory = directory.path().join(format!("node{node}"));
-        let image = Image::make(&node_directory, "disk0.img", DISK_MIB)?;
+        let image = Image::create(&node_directory, "disk0.img", DISK_MIB)?;
         prepare(image.path())?;
         images.push(image);
     }
@@ -185,7 +187,7 @@ fn plan_with(
     (plan, disks)
 }
 
-impl Members {
+impl ClusterMembers {
     /// Waits until every member accepts writes, then pauses them.
     fn start(
         guests: Guests,
@@ -193,9 +195,9 @@ impl Members {
         ports: Vec<u16>,
         switch: Option<Switch>,
         disks: Disks,
-    ) -> anyhow::Result<Members> {
+    ) -> anyhow::Result<ClusterMembers> {
         let address = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let mut members = Members {
+        let mut members = ClusterMembers {
             guests,
             dialect,
             ports: ports.into_iter().map(address).collect(),
@@ -222,7 +224,7 @@ impl Members {
 
     fn wait(&self) -> anyhow::Result<()> {
         let mut ports = self.ports.iter();
-        ports.try_for_each(|port| writers::wait_until_served(self.dialect, *port))
+        ports.try_for_each(|port| writers::wait_until_writable(self.dialect, *port))
     }
 
     fn each(
@@ -267,7 +269,7 @@ impl Members {
     }
 }
 
-impl SystemUnderTest<Clients> for Members {
+impl SystemUnderTest<Clients> for ClusterMembers {
     fn measure(&mut self, clients: &Clients) -> anyhow::Result<Report> {
         self.run_load(self.dialect, *clients, WRITES_FOR, 1)
     }

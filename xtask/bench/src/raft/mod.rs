@@ -24,7 +24,10 @@ pub fn bench() -> anyhow::Result<Bench> {
     comparisons.extend(members::comparisons()?);
     Ok(Bench {
         name: "raft",
-        notes: vec![single::NOTE.to_string(), members::NOTE.to_string()],
+        notes: vec![
+            single::METHOD_NOTE.to_string(),
+            members::METHOD_NOTE.to_string(),
+        ],
         comparisons,
     })
 }

@@ -65,7 +65,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         let dialect = WriteProtocol::Command(command);
         let nodes = nodes.clone();
         for port in &nodes.borrow().ports {
-            writers::wait_until_served(dialect, *port)?;
+            writers::wait_until_writable(dialect, *port)?;
         }
         let service = ReplicatedService { nodes, dialect };
         Ok((name.to_string(), Rc::new(RefCell::new(service))))

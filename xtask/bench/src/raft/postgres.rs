@@ -53,7 +53,7 @@ pub fn guest() -> anyhow::Result<linux::Guest> {
 pub struct Client(BufReader<TcpStream>);
 
 impl Client {
-    pub fn over(stream: TcpStream) -> anyhow::Result<Client> {
+    pub fn from_stream(stream: TcpStream) -> anyhow::Result<Client> {
         let mut client = Client(BufReader::new(stream));
         client.request(b"", "\0\x03\0\0user\0postgres\0")?;
         client.request(b"Q", SETUP)?;

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::members::{Members, boot_etcd, boot_linux, boot_rayos, sparse_plan};
+use super::members::{ClusterMembers, boot_etcd, boot_linux, boot_rayos, sparse_plan};
 use super::writers::WriteProtocol;
 use super::{Metric, NamedSystem, Report, SystemUnderTest, compare, postgres};
 use crate::comparison::Bench;
@@ -20,9 +20,13 @@ const SHOWN: &[Metric] = &[Metric::rate("commits", RatioTarget::Nothing)];
 const AHEAD: &[Metric] = &[Metric::rate("commits", RatioTarget::AtLeast(1.0))];
 
 /// A cluster and its clients' protocol. The load parameter is the number of shards.
-struct Workload(Rc<RefCell<Members>>, WriteProtocol);
+struct Workload(Rc<RefCell<ClusterMembers>>, WriteProtocol);
 
-fn party(name: &str, members: &Rc<RefCell<Members>>, dialect: WriteProtocol) -> NamedSystem<usize> {
+fn party(
+    name: &str,
+    members: &Rc<RefCell<ClusterMembers>>,
+    dialect: WriteProtocol,
+) -> NamedSystem<usize> {
     (
         name.into(),
         Rc::new(RefCell::new(Workload(members.clone(), dialect))),

@@ -19,7 +19,7 @@ use crate::guest::Guest;
 use crate::net::guest::{GUEST, PREFIX_LEN, TapGuest};
 use crate::runs::PARITY_METRICS;
 
-pub const NOTE: &str = "One node: each guest has a network namespace of its own on this host with a tap, in which `redis-benchmark` runs with 50 connections, 5,000 keys and values of 3 bytes, and a raw image of its own, written once before. Redis has `appendonly yes` and `appendfsync always` on ext4. The guest that is not measured stands still.";
+pub const METHOD_NOTE: &str = "One node: each guest has a network namespace of its own on this host with a tap, in which `redis-benchmark` runs with 50 connections, 5,000 keys and values of 3 bytes, and a raw image of its own, written once before. Redis has `appendonly yes` and `appendfsync always` on ext4. The guest that is not measured stands still.";
 
 pub const PORT: u16 = 6379;
 const SERVER: &str = "/usr/bin/redis-server";
@@ -60,9 +60,14 @@ pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
     })?;
     let linux = linux_guest::prepare("redis", SERVER, SERVE, &|_| Ok(()))?;
     let redis = boot("raft-redis.img", |shape, image| {
-        linux_guest::format(image)?;
+        linux_guest::format_ext4(image)?;
         let shape = shape.setting(&format!("net.ifnames=0 eth0={GUEST}/{PREFIX_LEN}"));
-        Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, linux_guest::MARKER)
+        Guest::boot_linux(
+            shape,
+            &linux.kernel,
+            &linux.initramfs,
+            linux_guest::START_MARKER,
+        )
     })?;
     let ours: NamedSystem<Load> = ("RayOS".to_string(), Rc::new(RefCell::new(rayos)));
     let name = format!("Redis on Linux {}", linux.version);
@@ -79,12 +84,12 @@ fn boot(
     name: &str,
     start: impl FnOnce(QemuConfig, &Path) -> anyhow::Result<Guest>,
 ) -> anyhow::Result<TapGuest> {
-    let image = Image::in_cache(name, DISK_MIB)?;
+    let image = Image::create_in_cache(name, DISK_MIB)?;
     let path = image.path().to_path_buf();
     TapGuest::boot(Some(image), |shape, namespace| {
         let guest = start(shape.memory_mib(MEMORY_MIB), &path)?;
         namespace.run_inside(|| {
-            writers::wait_until_served(WriteProtocol::Redis, (GUEST, PORT).into())
+            writers::wait_until_writable(WriteProtocol::Redis, (GUEST, PORT).into())
         })??;
         Ok(guest)
     })

@@ -50,10 +50,12 @@ impl Client {
         let mut client = match dialect {
             WriteProtocol::Redis => Client::Redis(BufReader::new(stream)),
             WriteProtocol::RedisPairs => Client::RedisPairs(BufReader::new(stream)),
-            WriteProtocol::EtcdPairs => Client::EtcdPairs(grpc::Client::over(stream)?),
-            WriteProtocol::PostgresPairs => Client::PostgresPairs(postgres::Client::over(stream)?),
+            WriteProtocol::EtcdPairs => Client::EtcdPairs(grpc::Client::from_stream(stream)?),
+            WriteProtocol::PostgresPairs => {
+                Client::PostgresPairs(postgres::Client::from_stream(stream)?)
+            }
             WriteProtocol::Command(command) => Client::Command(BufReader::new(stream), command),
-            WriteProtocol::Etcd => Client::Etcd(grpc::Client::over(stream)?),
+            WriteProtocol::Etcd => Client::Etcd(grpc::Client::from_stream(stream)?),
         };
         // QEMU's user network accepts few connections at once, so wait for a reply to confirm this connection.
         client.put("first")?;
@@ -101,7 +103,7 @@ fn run(stream: &mut BufReader<TcpStream>, command: &str, key: &str) -> anyhow::R
 }
 
 /// Waits until `address` acknowledges a write.
-pub fn wait_until_served(dialect: WriteProtocol, address: SocketAddr) -> anyhow::Result<()> {
+pub fn wait_until_writable(dialect: WriteProtocol, address: SocketAddr) -> anyhow::Result<()> {
     let deadline = Deadline::after(READY_TIMEOUT);
     loop {
         match Client::connect(dialect, address) {

@@ -88,7 +88,7 @@ pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
         Guest::boot_linux(shape, &kernel, &initramfs, READY)
     })?;
     let contender = |name: &str, guest, measure: Measure| {
-        Contender::of_guest(name, guest, move |it| measure(it))
+        Contender::from_guest(name, guest, move |it| measure(it))
     };
     let compare = |conditions: &str, unit, promise, measure: Measure| Comparison {
         conditions: conditions.to_string(),
@@ -150,7 +150,9 @@ impl RealTimeGuest {
         disk: &str,
         boot: impl FnOnce(QemuConfig) -> Result<Guest>,
     ) -> Result<Rc<RefCell<Self>>> {
-        let tap = TapGuest::boot(Some(Image::in_cache(disk, 18)?), |shape, _| boot(shape))?;
+        let tap = TapGuest::boot(Some(Image::create_in_cache(disk, 18)?), |shape, _| {
+            boot(shape)
+        })?;
         Ok(Rc::new(RefCell::new(Self { tap, average: None })))
     }
 

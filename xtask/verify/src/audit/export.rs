@@ -4,8 +4,8 @@ use rayos_base::digest::{DIGEST_BYTES, Digest, parse_hex};
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 use rayos_kernel::security::audit::{
-    AuditEntry, AuditObject, AuditText, BaseLine, ChainFinding, ChainLink, ChainSource, EntryLine,
-    HeadLine, Kind, Level, LinkedEntry, Outcome, SealedEntry, Verb,
+    AuditEntry, AuditObject, AuditText, ChainBaseLine, ChainFinding, ChainHeadLine, ChainLink,
+    ChainSource, EntryLine, Kind, Level, LinkedEntry, Outcome, SealedEntry, Verb,
 };
 use serde_json::Value;
 
@@ -65,7 +65,7 @@ impl Export {
     }
 
     /// Returns the number of entries that the chain had when its head was `hash`.
-    pub fn entries_at(&self, hash: &Digest) -> Option<u64> {
+    pub fn entry_count_at(&self, hash: &Digest) -> Option<u64> {
         let points = (0..=self.entries.len()).map(|index| self.point(index));
         let mut fitting = points.filter(|point| point.hash == *hash);
         fitting.next().map(|point| point.entries)
@@ -176,11 +176,11 @@ fn parse_value(text: &str, value: &Value) -> Result<Line, &'static str> {
     const ODD: &str = "not written the way the kernel writes it";
     let line = decode(value).ok_or("neither a base, an entry, nor a head")?;
     let written = match &line {
-        Line::Base(link) => BaseLine(*link).to_string(),
+        Line::Base(link) => ChainBaseLine(*link).to_string(),
         Line::Entry(sealed, previous) => EntryLine { sealed, previous }.to_string(),
         Line::Head(head, next) => {
             let (head, next) = (*head, *next);
-            HeadLine { head, next }.to_string()
+            ChainHeadLine { head, next }.to_string()
         }
     };
     if written == text { Ok(line) } else { Err(ODD) }
@@ -213,19 +213,19 @@ fn decode(value: &Value) -> Option<Line> {
         object: AuditObject::new(text("object")?),
         text: AuditText::new(text("text")?),
     };
-    let hash = digest(text("hash")?)?;
+    let hash = parse_digest(text("hash")?)?;
     let sealed = Box::new(SealedEntry { entry, hash });
-    Some(Line::Entry(sealed, digest(text("prev")?)?))
+    Some(Line::Entry(sealed, parse_digest(text("prev")?)?))
 }
 
 fn link(value: &Value) -> Option<ChainLink> {
     Some(ChainLink {
         entries: value.get("entries")?.as_u64()?,
-        hash: digest(value.get("hash")?.as_str()?)?,
+        hash: parse_digest(value.get("hash")?.as_str()?)?,
     })
 }
 
-pub fn digest(digits: &str) -> Option<Digest> {
+pub fn parse_digest(digits: &str) -> Option<Digest> {
     let mut digest = [0; DIGEST_BYTES];
     let length = parse_hex(digits, &mut digest)?.len();
     (length == DIGEST_BYTES).then_some(digest)

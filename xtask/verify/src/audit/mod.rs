@@ -57,7 +57,7 @@ pub fn verify_export(export: &Export, head: Option<&Digest>) -> Result<String, S
         format!("the chain is intact: {count} entries, from {first} up to {next}; head {hash}");
     if let Some(head) = head {
         let entries = export
-            .entries_at(head)
+            .entry_count_at(head)
             .ok_or("--head is not part of this chain")?;
         summary += &format!("\n--head belongs to the first {entries} entries");
     }
@@ -68,7 +68,7 @@ pub fn verify_export(export: &Export, head: Option<&Digest>) -> Result<String, S
 }
 
 fn parse_head(digits: &str) -> anyhow::Result<Digest> {
-    export::digest(digits)
+    export::parse_digest(digits)
         .ok_or_else(|| UserError("--head must be 64 hexadecimal digits".to_owned()).into())
 }
 

@@ -43,10 +43,10 @@ fn trail(random: &mut Prng, entries: u64) -> AuditTrail {
     for number in 0..entries {
         let (kind, verb) = (pick(random, Kind::ALL), pick(random, Verb::ALL));
         let event = TrailEvent::new(kind, verb, &odd_text(random))
-            .level(pick(random, Level::ALL))
-            .by(pick(random, &subjects))
-            .outcome(pick(random, Outcome::ALL))
-            .text(format_args!("{}", odd_text(random)));
+            .with_level(pick(random, Level::ALL))
+            .with_subject(pick(random, &subjects))
+            .with_outcome(pick(random, Outcome::ALL))
+            .with_text(format_args!("{}", odd_text(random)));
         trail.append(Instant::ZERO + Duration::from_secs(number * 2), event);
     }
     trail

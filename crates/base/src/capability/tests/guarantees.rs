@@ -237,11 +237,11 @@ fn the_last_administrator_cannot_be_removed() {
         .collect();
     let (last, others) = interfaces.split_last().unwrap();
     for subject in others {
-        let set = grants.set_standing(at(0), *last, *subject, CapabilitySet::NONE);
+        let set = grants.set_standing_capabilities(at(0), *last, *subject, CapabilitySet::NONE);
         assert_eq!(set, Ok(()));
     }
     let without = CapabilitySet::ALL.without(Capability::Administer.into());
-    let set = grants.set_standing(at(0), *last, *last, without);
+    let set = grants.set_standing_capabilities(at(0), *last, *last, without);
     assert_eq!(set, Err(GrantError::LastAdministrator));
     assert_eq!(grants.standing_capabilities(*last), CapabilitySet::ALL);
     // A temporary ADMIN grant does not count as another administrator.
@@ -251,7 +251,7 @@ fn the_last_administrator_cannot_be_removed() {
         ..grant_to(0, 60)
     };
     grants.grant(at(0), *last, &admin).unwrap();
-    let set = grants.set_standing(at(0), others[0], *last, without);
+    let set = grants.set_standing_capabilities(at(0), others[0], *last, without);
     assert_eq!(set, Err(GrantError::LastAdministrator));
 }
 

@@ -120,7 +120,7 @@ impl Rig {
         }
     }
 
-    /// Picks the number of a random right, or occasionally a number that no right has.
+    /// Picks the number of a random right, or occasionally an arbitrary number that may be invalid.
     fn number(&mut self) -> u64 {
         match self.model.rights.len() as u64 {
             count if count > 0 && !self.prng.one_in(20) => {
@@ -314,7 +314,7 @@ impl Rig {
         };
         let actual = self
             .grants
-            .set_standing(self.now, by, subject, capabilities);
+            .set_standing_capabilities(self.now, by, subject, capabilities);
         self.model.on_time(self.now);
         let model = self.model.set_standing(subject, capabilities);
         self.assert_same("set standing", &actual, &model);

@@ -28,7 +28,7 @@ fn a_flush_fails_if_a_reset_may_have_lost_its_writes() {
     disk.complete(0);
     disk.is_reset = false;
     let done = disk.completed().unwrap();
-    queue.on_done(at(1), done);
+    queue.on_completion(at(1), done);
     let read = complete_all(&mut queue, &mut disk, at(2));
     assert_eq!(read[0].result, Ok(()), "it is asked for again");
     for (owner, expected) in [
@@ -70,7 +70,7 @@ fn result_of(
 fn complete(queue: &mut BlockQueue, disk: &mut FakeDisk, result: Result<(), DiskError>) {
     disk.complete(0);
     let done = disk.completed().unwrap();
-    queue.on_done(at(9), DiskCompletion { result, ..done });
+    queue.on_completion(at(9), DiskCompletion { result, ..done });
 }
 
 #[test]

@@ -60,7 +60,7 @@ impl FakeDisk {
     /// Hands the completed requests to the queue.
     fn reap(&mut self, queue: &mut BlockQueue, now: Instant) {
         while let Some(done) = self.completed() {
-            queue.on_done(now, done);
+            queue.on_completion(now, done);
         }
     }
 

@@ -106,10 +106,10 @@ fn throttling_does_not_make_a_request_overdue() {
     assert_eq!(queue.view().throttled, 1);
     queue.step(at(0), Some(&mut disk));
     disk.complete(0);
-    queue.on_done(at(1), disk.done.pop_front().unwrap());
+    queue.on_completion(at(1), disk.done.pop_front().unwrap());
     queue.step(at(1), Some(&mut disk));
     disk.complete(0);
-    queue.on_done(at(2), disk.done.pop_front().unwrap());
+    queue.on_completion(at(2), disk.done.pop_front().unwrap());
     let late = at(6_000);
     let mut urgent = request(Read, 9, 8, 8);
     urgent.priority = IoPriority::URGENT;
@@ -235,7 +235,7 @@ fn a_failed_request_is_not_merged() {
     queue.submit(at(0), read(2, 0)).unwrap();
     disk.complete(0);
     let failed = disk.completed().unwrap();
-    queue.on_done(at(0), failed);
+    queue.on_completion(at(0), failed);
     assert_eq!(complete_all(&mut queue, &mut disk, at(1)).len(), 2);
     assert!(disk.seen.iter().all(|(_, _, sectors)| *sectors == 8));
 }

@@ -1,6 +1,6 @@
 //! Tests scan code translation with every layout and with malformed input.
 
-use crate::ps2::{Key, Keyboard, ScancodeSet};
+use crate::ps2::{KeyAction, Keyboard, ScancodeSet};
 use rayos_base::input::Keymap;
 use rayos_base::prng::Prng;
 use std::string::String;
@@ -12,9 +12,9 @@ fn typed(set: ScancodeSet, keymap: Keymap, codes: &[u8]) -> String {
     let mut bytes = Vec::new();
     for &code in codes {
         match keyboard.feed(code) {
-            Some(Key::Bytes(key)) => bytes.extend_from_slice(key.as_bytes()),
-            Some(Key::ScrollBack) => bytes.extend_from_slice(b"<back>"),
-            Some(Key::ScrollForward) => bytes.extend_from_slice(b"<forward>"),
+            Some(KeyAction::Bytes(key)) => bytes.extend_from_slice(key.as_bytes()),
+            Some(KeyAction::ScrollBack) => bytes.extend_from_slice(b"<back>"),
+            Some(KeyAction::ScrollForward) => bytes.extend_from_slice(b"<forward>"),
             None => {}
         }
     }
@@ -252,7 +252,7 @@ fn no_stream_of_bytes_breaks_the_keyboard() {
             let mut keys = 0;
             for _ in 0..300_000 {
                 let key = keyboard.feed(prng.next_u64() as u8);
-                keys += usize::from(matches!(key, Some(Key::Bytes(_))));
+                keys += usize::from(matches!(key, Some(KeyAction::Bytes(_))));
                 keyboard.take_command();
             }
             assert!(keys > 10_000);
@@ -261,7 +261,7 @@ fn no_stream_of_bytes_breaks_the_keyboard() {
             let backspace = if set == ScancodeSet::One { 0x0e } else { 0x66 };
             keyboard.feed(backspace);
             let space = if set == ScancodeSet::One { 0x39 } else { 0x29 };
-            assert!(matches!(keyboard.feed(space), Some(Key::Bytes(text)) if text == *" "));
+            assert!(matches!(keyboard.feed(space), Some(KeyAction::Bytes(text)) if text == *" "));
         }
     }
 }

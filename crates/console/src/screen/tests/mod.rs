@@ -4,7 +4,7 @@ mod console;
 mod terminal;
 
 use super::framebuffer::PixelFormat;
-use super::{Framebuffer, Geometry, ScreenConsole};
+use super::{Framebuffer, FramebufferGeometry, ScreenConsole};
 use rayos_base::console::Console;
 use rayos_base::input::Keymap;
 use std::string::String;
@@ -19,8 +19,8 @@ const fn geometry(
     stride: usize,
     bytes_per_pixel: usize,
     format: PixelFormat,
-) -> Geometry {
-    Geometry {
+) -> FramebufferGeometry {
+    FramebufferGeometry {
         width,
         height,
         stride,
@@ -30,7 +30,7 @@ const fn geometry(
 }
 
 /// A console on a display whose memory holds garbage left by the firmware.
-fn console_on(display: Geometry) -> TestConsole {
+fn console_on(display: FramebufferGeometry) -> TestConsole {
     let memory = vec![0xa5; display.stride * display.height * display.bytes_per_pixel];
     ScreenConsole::new(Framebuffer::new(display, memory).unwrap(), Keymap::Us)
 }

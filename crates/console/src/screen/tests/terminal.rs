@@ -3,7 +3,7 @@
 use super::super::terminal::Terminal;
 use super::{TestConsole, console_on, geometry, pixel, write_all};
 use crate::screen::grid::Style;
-use crate::screen::{Geometry, PixelFormat};
+use crate::screen::{FramebufferGeometry, PixelFormat};
 use rayos_base::prng::Prng;
 use std::io::Write;
 use std::path::Path;
@@ -28,7 +28,7 @@ const SESSION: &str = "\x1b[1mRayOS 0.1.0\x1b[0m  x86_64, 4 cores, 256 MiB\n\
     \x1b[7m inverse \x1b[0m \x1b[4munderlined\x1b[0m \x1b[41m red \x1b[44m blue \x1b[30;42m green \x1b[0m\n\
     rayos> status";
 
-const DISPLAYS: [(&str, Geometry); 3] = [
+const DISPLAYS: [(&str, FramebufferGeometry); 3] = [
     ("320x200-grey", geometry(320, 200, 320, 1, PixelFormat::U8)),
     ("640x480-bgr", geometry(640, 480, 647, 3, PixelFormat::Bgr)),
     (
@@ -177,7 +177,7 @@ fn no_bytes_move_the_cursor_out_of_the_grid() {
     }
 }
 
-fn session_on(display: Geometry) -> TestConsole {
+fn session_on(display: FramebufferGeometry) -> TestConsole {
     let mut console = console_on(display);
     write_all(&mut console, SESSION.as_bytes());
     while console.draw(1_000) > 0 {}

@@ -1,6 +1,6 @@
 //! Connects a register model to its driver, and injects faults.
 
-use crate::devices::platform::{PendingInterrupts, Platform, Signal};
+use crate::devices::platform::{InterruptSignal, PendingInterrupts, Platform};
 use crate::pci::config::SharedRegisters;
 use crate::pci::msi::MsiMessage;
 use rayos_base::log::Level;
@@ -204,7 +204,7 @@ impl Platform for Board {
         let start = (physical - BASE) as usize;
         Ok(Arc::new(Self(self.0.clone(), start..start + bytes)))
     }
-    fn allocate_message(&mut self, _: &'static str, _: Signal) -> Option<MsiMessage> {
+    fn allocate_message(&mut self, _: &'static str, _: InterruptSignal) -> Option<MsiMessage> {
         Some(MsiMessage {
             address: 0,
             data: 0,

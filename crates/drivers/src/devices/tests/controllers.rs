@@ -88,7 +88,7 @@ impl Pc {
 
     fn view(&self) -> Box<DevicesView> {
         let mut view = Box::default();
-        self.devices.view(&mut view);
+        self.devices.fill_view(&mut view);
         view
     }
 
@@ -110,8 +110,9 @@ impl Pc {
                 .iter()
                 .flat_map(|it| it.host.memory.borrow().clone())
             {
-                bus.writable
-                    .push(memory.device_address()..memory.device_address() + memory.bytes() as u64);
+                bus.writable.push(
+                    memory.device_address()..memory.device_address() + memory.size_bytes() as u64,
+                );
             }
             model.step(bus);
         }
@@ -128,7 +129,7 @@ impl Pc {
                 self.reclaim(done.request.data);
             }
         }
-        while let Some(port) = self.devices.port(0)
+        while let Some(port) = self.devices.network_port(0)
             && let Some(frame) = port.receive()
         {
             self.frames.push(frame.len());
@@ -198,7 +199,7 @@ impl Pc {
     fn load(&mut self) {
         self.submit(Write, 3, &[1]);
         self.submit(Read, 8, &[1, 1]);
-        if let Some(port) = self.devices.port(0)
+        if let Some(port) = self.devices.network_port(0)
             && let Some(frame) = port.take_frame(99)
         {
             port.transmit(frame, Offload::None);

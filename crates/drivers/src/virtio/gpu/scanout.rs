@@ -8,7 +8,7 @@ use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
 use rayos_console::screen::framebuffer::Rectangle;
 use rayos_console::screen::{
-    Framebuffer, Geometry, PANEL_ROWS, Painter, Panel, PixelFormat, TextConsole,
+    Framebuffer, FramebufferGeometry, PANEL_ROWS, Painter, Panel, PixelFormat, TextConsole,
 };
 use rayos_platform::memory::{SharedMemory, allocate_buffer, release_buffer};
 
@@ -200,7 +200,7 @@ impl Picture {
         }
         let memory = allocate_buffer(size.bytes() as usize).ok()?;
         let address = memory.device_address();
-        let geometry = Geometry {
+        let geometry = FramebufferGeometry {
             width: size.width as usize,
             height: size.height as usize,
             stride: size.width as usize,

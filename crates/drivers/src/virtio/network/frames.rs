@@ -138,7 +138,7 @@ impl FramePools {
     }
 
     /// The total size of all buffers.
-    pub(crate) const fn bytes(&self) -> u64 {
+    pub(crate) const fn total_bytes(&self) -> u64 {
         let small = self.small.total * self.small.bytes;
         (small + self.large.total * self.large.bytes) as u64
     }

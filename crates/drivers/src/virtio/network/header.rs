@@ -39,7 +39,7 @@ pub(crate) fn emit(header: &mut [u8; BYTES], offload: Offload) {
 }
 
 /// The checksum state of a received frame.
-pub(crate) const fn checksums(header: &[u8; BYTES]) -> ChecksumStatus {
+pub(crate) const fn checksum_status(header: &[u8; BYTES]) -> ChecksumStatus {
     match header[0] & (NEEDS_CHECKSUM | DATA_VALID) {
         0 => ChecksumStatus::Unchecked,
         _ => ChecksumStatus::Trusted,
@@ -99,12 +99,12 @@ mod tests {
     #[test]
     fn only_a_flag_makes_a_checksum_trusted() {
         let mut header = [0; BYTES];
-        assert_eq!(checksums(&header), ChecksumStatus::Unchecked);
+        assert_eq!(checksum_status(&header), ChecksumStatus::Unchecked);
         header[0] = 4;
-        assert_eq!(checksums(&header), ChecksumStatus::Unchecked);
+        assert_eq!(checksum_status(&header), ChecksumStatus::Unchecked);
         for flags in [1, 2, 3] {
             header[0] = flags;
-            assert_eq!(checksums(&header), ChecksumStatus::Trusted);
+            assert_eq!(checksum_status(&header), ChecksumStatus::Trusted);
         }
     }
 }

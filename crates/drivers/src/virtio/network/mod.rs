@@ -214,7 +214,7 @@ impl NetworkCard {
 
     fn start(&mut self, mut transport: Box<dyn Transport>) -> Result<Session, StartError> {
         let device = transport.as_mut();
-        let free_bytes = memory::free_bytes().saturating_add(self.frames.bytes());
+        let free_bytes = memory::free_bytes().saturating_add(self.frames.total_bytes());
         let offered = device.offered_features();
         let mut plan = Self::plan(offered).shrink_to_fit(free_bytes);
         let settings = VirtioNetConfig::negotiate(device, offered, plan.receives_large)?;
@@ -288,7 +288,8 @@ impl NetworkCard {
             send_small: 0,
             send_large: 0,
         };
-        let fitted = plan.shrink_to_fit(memory::free_bytes().saturating_add(self.frames.bytes()));
+        let fitted =
+            plan.shrink_to_fit(memory::free_bytes().saturating_add(self.frames.total_bytes()));
         let plan = BufferPlan {
             receive: fitted.receive,
             ..plan

@@ -133,7 +133,7 @@ impl VirtioRxQueue {
             let raw_header = raw_header.filter(|_| self.reports_checksums);
             let state = raw_header.map(|raw_header| {
                 (
-                    header::checksums(raw_header),
+                    header::checksum_status(raw_header),
                     header::pending_offload(raw_header),
                 )
             });
@@ -163,7 +163,7 @@ impl VirtioRxQueue {
 
     /// Reclaims all buffers. The device must no longer be able to access them.
     pub(crate) fn drain(&mut self, frames: &mut FramePools) {
-        while let Some(token) = self.queue.drain() {
+        while let Some(token) = self.queue.pop_unfinished() {
             if let Some(buffer) = self.buffers.remove(token) {
                 frames.put(buffer);
             }
@@ -199,12 +199,15 @@ impl VirtioTxQueue {
     }
 
     pub(crate) const fn is_full(&self) -> bool {
-        self.queue.space() == 0
+        self.queue.free_descriptors() == 0
     }
 
     /// Whether `tail` can be sent by scatter-gather while leaving half of the queue free.
     pub(crate) fn can_gather(&self, tail: &[&[u8]]) -> bool {
-        let spare = self.queue.space().saturating_sub(self.queue.size() / 2);
+        let spare = self
+            .queue
+            .free_descriptors()
+            .saturating_sub(self.queue.size() / 2);
         tail.len() < FRAGMENTS_MAX.min(spare.into())
             && tail
                 .iter()
@@ -245,7 +248,8 @@ impl VirtioTxQueue {
     ) -> Result<u32, Frame> {
         let (window, offload) = (frame.window(), frame.pending);
         let front = frame.buffer_mut().bytes_mut()[..window.start].last_chunk_mut();
-        let Some(front) = front.filter(|_| usize::from(self.queue.space()) >= fragments.len())
+        let Some(front) =
+            front.filter(|_| usize::from(self.queue.free_descriptors()) >= fragments.len())
         else {
             return Err(frame);
         };
@@ -310,7 +314,7 @@ impl VirtioTxQueue {
 
     /// Reclaims all buffers, once the device can no longer access them.
     pub(crate) fn drain(&mut self, frames: &mut FramePools) {
-        while let Some(token) = self.queue.drain() {
+        while let Some(token) = self.queue.pop_unfinished() {
             self.release(token, frames);
         }
     }

@@ -28,7 +28,7 @@ fn a_megabyte_without_a_line_end_is_one_line_refused_with_one_bell() {
         rig.type_byte(b'\r'),
         Some(EditorEvent::Rejected(LineError::TooLong))
     );
-    assert_eq!(rig.editor.refused_characters(), 1_000_000 - LINE_MAX as u64);
+    assert_eq!(rig.editor.dropped_char_count(), 1_000_000 - LINE_MAX as u64);
     rig.type_bytes(b"help\r");
     assert_eq!((rig.lines_run, rig.last_line.as_str()), (1, "help"));
     assert!(rig.editor.history().oldest_first().eq(["help"]));
@@ -74,7 +74,7 @@ fn a_terminal_is_asked_for_its_size_and_a_long_line_scrolls_in_it() {
         columns: 60,
         rows: 24,
     };
-    assert_eq!(rig.editor.size(), Some(size));
+    assert_eq!(rig.editor.terminal_size(), Some(size));
     assert!(rig.terminal.has_bracketed_paste);
     rig.type_bytes(&[b'x'; 200]);
     rig.check();
@@ -97,7 +97,7 @@ fn size_queries_skip_programs_and_stop_for_silent_terminals() {
         rig.type_bytes(b"one\r");
     }
     assert_eq!(rig.terminal.responses.len(), 2 * response_len);
-    assert_eq!(rig.editor.size(), None);
+    assert_eq!(rig.editor.terminal_size(), None);
     rig.type_bytes(b"\x0c");
     assert_eq!(rig.terminal.responses.len(), 3 * response_len);
 }
@@ -109,7 +109,10 @@ fn a_window_that_becomes_narrower_shows_the_line_that_is_typed() {
     rig.answer_queries();
     rig.type_bytes(&[b'x'; 70]);
     rig.type_bytes(b"\x1b[24;40R");
-    assert_eq!(rig.editor.size().map(|size| size.columns), Some(40));
+    assert_eq!(
+        rig.editor.terminal_size().map(|size| size.columns),
+        Some(40)
+    );
     let (before, _) = rig.terminal.around_cursor();
     assert!(
         before.starts_with("rayos> <") && before.len() < 40,

@@ -55,7 +55,8 @@ impl Rig {
             ..Self::default()
         };
         if let Some(columns) = columns {
-            rig.editor.set_size(TerminalSize { columns, rows: 24 });
+            rig.editor
+                .set_terminal_size(TerminalSize { columns, rows: 24 });
         }
         rig.start();
         rig
@@ -88,7 +89,7 @@ impl Rig {
             .step(self.now, byte, &TestCompleter, &mut self.out);
         self.drain();
         self.on_event(event);
-        while self.editor.has_pasted() {
+        while self.editor.has_pasted_line() {
             let event = self.editor.take_pasted(&mut self.out);
             self.drain();
             self.on_event(event);
@@ -133,7 +134,7 @@ impl Rig {
 
     /// Types a key with less output space than the editor requires.
     pub(crate) fn type_with_output_space(&mut self, byte: u8, space: usize) {
-        while self.out.space() > space {
+        while self.out.free_space() > space {
             let _ = self.out.push(b' ');
         }
         let event = self
@@ -175,7 +176,7 @@ impl Rig {
 
     fn drain(&mut self) {
         self.max_output = self.max_output.max(self.out.len());
-        assert!(self.out.len() <= STEP_OUTPUT_MAX && self.out.space() > 0);
+        assert!(self.out.len() <= STEP_OUTPUT_MAX && self.out.free_space() > 0);
         while !self.out.is_empty() {
             let bytes = self.out.front_slice();
             self.terminal.write(bytes);

@@ -11,9 +11,10 @@ use super::client::{FileAction, FileError, FileRequest};
 use super::locate::{PathWalk, ResolvedPath};
 use crate::files::listing;
 use crate::{
-    ChainToFree, ClusterChain, ClusterReclaimer, ClusterSearch, CommitStage, DirectoryWalk,
-    EntryTarget, FatAbort, FatEntry, FatError, FatGeometry, FatLookupResult, FatReader, FatVolume,
-    FreeClusterCounter, LongName, NewChain, ReclaimedClusters, SlotLocation, is_directory_path,
+    ChainBuilder, ChainToFree, ClusterChain, ClusterReclaimer, ClusterSearch, CommitStage,
+    DirectoryWalk, EntryTarget, FatAbort, FatEntry, FatError, FatGeometry, FatLookupResult,
+    FatReader, FatVolume, FreeClusterCounter, LongName, ReclaimedClusters, SlotLocation,
+    is_directory_path,
 };
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
@@ -117,9 +118,9 @@ pub(crate) struct FileOperation {
     is_input_complete: bool,
     /// The state of a copy or move.
     transfer: Option<Box<CopyOrMove>>,
-    new_chain: NewChain,
+    new_chain: ChainBuilder,
     /// `new_chain` as of the last successful commit.
-    committed_chain: NewChain,
+    committed_chain: ChainBuilder,
     /// The position of a suspended read. A read is suspended while its file is looked up again, or while a copy writes
     /// its buffer.
     paused: Option<FatReader>,
@@ -171,8 +172,8 @@ impl FileOperation {
             ),
             transfer: request.destination().map(CopyOrMove::new),
             request,
-            new_chain: NewChain::default(),
-            committed_chain: NewChain::default(),
+            new_chain: ChainBuilder::default(),
+            committed_chain: ChainBuilder::default(),
             paused: None,
             counted: None,
             changes_before: None,
@@ -199,7 +200,7 @@ impl FileOperation {
     /// Whether the caller has output to consume or input to supply.
     pub(crate) fn needs_caller(&self) -> bool {
         let is_streaming = self.streams_output() || self.notifier.is_some();
-        self.id.is_some() && (self.is_ended() || is_streaming && self.is_idle())
+        self.id.is_some() && (self.is_ended() || is_streaming && self.is_waiting_for_caller())
     }
 
     /// Like `needs_caller`, but returns false while a notification is pending, so that a slow caller does not keep the
@@ -244,7 +245,7 @@ impl FileOperation {
             }
             _ => Phase::Ended,
         };
-        self.new_chain = NewChain::default();
+        self.new_chain = ChainBuilder::default();
     }
 
     /// Records that the transaction was committed.
@@ -279,13 +280,13 @@ impl FileOperation {
     }
 
     /// Whether the operation waits for the caller to supply or consume data.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(crate) fn is_waiting_for_caller(&self) -> bool {
         match self.phase {
             Phase::Writing => {
                 let has_space = self.filled < self.buffer.capacity();
                 has_space && !self.is_input_complete && self.transfer.is_none()
             }
-            Phase::Listing(_) | Phase::Reading(_) => self.streams_output() && self.is_full(),
+            Phase::Listing(_) | Phase::Reading(_) => self.streams_output() && self.is_output_full(),
             _ => false,
         }
     }
@@ -372,7 +373,7 @@ impl FileOperation {
     /// Restarts an append because another operation has created the file meanwhile.
     fn restart_append(&mut self) -> Phase {
         let freeing = ChainToFree::unpublished(&self.new_chain);
-        (self.new_chain, self.committed_chain) = (NewChain::default(), NewChain::default());
+        (self.new_chain, self.committed_chain) = (ChainBuilder::default(), ChainBuilder::default());
         (self.is_prepared, self.restarts) = (false, true);
         self.fill();
         Phase::Freeing(freeing)
@@ -502,7 +503,7 @@ impl FileOperation {
     }
 
     /// Whether the caller must consume output before another chunk fits.
-    pub(crate) const fn is_full(&self) -> bool {
+    pub(crate) const fn is_output_full(&self) -> bool {
         self.buffer.capacity() - self.filled < CHUNK_BYTES_MAX
     }
 
@@ -552,7 +553,7 @@ impl FileOperation {
 
     fn list(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
         for _ in 0..CHUNKS_PER_STEP {
-            let is_full = self.is_full();
+            let is_full = self.is_output_full();
             let Phase::Listing(walk) = &mut self.phase else {
                 return Ok(());
             };
@@ -635,7 +636,7 @@ impl FileOperation {
         })?;
         if published.is_some() {
             self.has_replaced = matches!(found, FatLookupResult::Present(_));
-            self.new_chain = NewChain::default();
+            self.new_chain = ChainBuilder::default();
             self.phase = freeing(found.first_cluster());
         }
         Ok(())
@@ -703,7 +704,7 @@ impl FileOperation {
             crate::make_directory(fat, search, parent)
         })?;
         if let Some(first) = made {
-            self.new_chain = NewChain::of_directory(first);
+            self.new_chain = ChainBuilder::of_directory(first);
             self.begin_publishing(cx.generation);
         }
         Ok(())

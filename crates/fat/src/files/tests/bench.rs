@@ -48,11 +48,11 @@ pub(crate) fn format(kind: FatType) -> FatFormat {
 impl Bench {
     pub(crate) fn new(kind: FatType) -> Self {
         let format = format(kind);
-        let sectors = format.sectors();
+        let sectors = format.sector_count();
         let mut rig = RamDisks::new(&[FIRST + sectors + 3]);
-        for sector in 0..format.metadata_sectors() {
+        for sector in 0..format.metadata_sector_count() {
             let mut bytes = [0; 512];
-            format.fill(sector, &mut bytes);
+            format.fill_sector(sector, &mut bytes);
             let at = (FIRST + sector) as usize * 512;
             rig.disks[0][at..at + 512].copy_from_slice(&bytes);
         }

@@ -13,9 +13,9 @@ use std::sync::{Arc, Mutex};
 
 /// Fake registers that ignore writes. Each register returns its scripted values in turn, then keeps returning the last
 /// value.
-pub struct Script(usize, Mutex<BTreeMap<usize, Vec<u32>>>);
+pub struct ScriptedRegisters(usize, Mutex<BTreeMap<usize, Vec<u32>>>);
 
-impl Script {
+impl ScriptedRegisters {
     pub fn registers(bytes: usize, values: &[(usize, u32)]) -> SharedRegisters {
         let mut stacks = BTreeMap::<_, Vec<_>>::new();
         for (offset, value) in values.iter().rev() {
@@ -25,7 +25,7 @@ impl Script {
     }
 }
 
-impl Registers for Script {
+impl Registers for ScriptedRegisters {
     fn bytes(&self) -> usize {
         self.0
     }
@@ -102,20 +102,20 @@ fn disk(kind: &ControllerKind, register_bytes: usize, input: &[u8]) -> Option<()
         .take(256)
         .map(parse)
         .collect();
-    let registers = Script::registers(register_bytes, &values);
+    let registers = ScriptedRegisters::registers(register_bytes, &values);
     drive(kind, registers, input, |message, allocations| {
         let (&[index, high, low], data) = message.split_first_chunk()?;
         let memory = allocations.get(usize::from(index))?;
         let at = usize::from(u16::from_be_bytes([high, low]));
-        (at + data.len() <= memory.bytes()).then(|| memory.write_bytes(at, data))
+        (at + data.len() <= memory.size_bytes()).then(|| memory.write_bytes(at, data))
     })
 }
 
-pub fn ahci(input: &[u8]) -> Option<()> {
+pub fn fuzz_ahci(input: &[u8]) -> Option<()> {
     disk(&ahci::KIND, 0x200, input)
 }
 
-pub fn nvme(input: &[u8]) -> Option<()> {
+pub fn fuzz_nvme(input: &[u8]) -> Option<()> {
     disk(&nvme::KIND, 0x2000, input)
 }
 
@@ -123,7 +123,7 @@ pub fn nvme(input: &[u8]) -> Option<()> {
 ///
 /// The first message is the port's speed. Each later message holds a completion code, a slot or residue, and data. It
 /// completes the pending command or, failing that, a pending transfer. The newest device is tried first.
-pub fn usb_device(input: &[u8]) -> Option<()> {
+pub fn fuzz_usb_device(input: &[u8]) -> Option<()> {
     let port = u32::from(*input.first()?) << 10 | 3;
     // Script the capability, status, page size and port registers. The status changes when the controller starts.
     let values = [
@@ -136,7 +136,7 @@ pub fn usb_device(input: &[u8]) -> Option<()> {
         (0x28, 1),
         (0x420, port),
     ];
-    let (registers, mut event) = (Script::registers(PAGE_BYTES, &values), 0);
+    let (registers, mut event) = (ScriptedRegisters::registers(PAGE_BYTES, &values), 0);
     drive(&usb::KIND, registers, input, |message, allocations| {
         let (&[code, number], data) = message.split_first_chunk()?;
         let ([page, events], devices) = allocations.split_first_chunk()?;

@@ -1,6 +1,6 @@
 //! PCI configuration space.
 
-use super::controllers::Script;
+use super::controllers::ScriptedRegisters;
 use crate::{accepted, messages, padded};
 use rayos_base::time::Instant;
 use rayos_drivers::pci::config::{ConfigSpace, PciAddress};
@@ -39,7 +39,7 @@ impl ConfigSpace for Bus {
 }
 
 /// Each message is a function's two-byte address followed by its words. Returns `Some` if registers were mapped.
-pub fn bus(input: &[u8]) -> Option<()> {
+pub fn fuzz_bus(input: &[u8]) -> Option<()> {
     let functions = messages(input).filter_map(<[u8]>::split_first_chunk);
     let functions = functions.take(64).map(|(address, bytes)| {
         let bytes = padded::<{ 4 * bars::BAR_COUNT + 256 }>(bytes);
@@ -56,13 +56,13 @@ pub fn bus(input: &[u8]) -> Option<()> {
         vector: 0,
     };
     let (mut windows, mut mapped) = (assign::BridgeWindows::new(), None);
-    let map = &mut |_, bytes| Ok(Script::registers(bytes, &[]));
+    let map = &mut |_, bytes| Ok(ScriptedRegisters::registers(bytes, &[]));
     enumerate::visit_functions(bus, &mut |function| {
         let capabilities = Capabilities::read(bus, &function);
         enable_msi(bus, &function, &capabilities, &message);
         let (placed, mut sized) = (
             bars::read_assigned(bus, &function),
-            bars::read_and_size(bus, &function),
+            bars::probe_all(bus, &function),
         );
         assign::assign_bars(bus, &function, &mut sized, &windows, &|_, _| None);
         for bars in [placed, sized] {

@@ -3,7 +3,7 @@
 mod null_cipher;
 
 use crate::{Harness, accepted, messages, padded};
-use rayos_http::websocket::base64;
+use rayos_http::websocket::encode_base64;
 use rayos_tls::quic::Handshake;
 use rayos_tls::{Alpn, Authority, Certificate, Config, Provider, Role, TlsBuffers, TrustedRoots};
 use std::sync::{LazyLock, OnceLock};
@@ -149,7 +149,7 @@ fn der(input: &[u8]) -> Option<()> {
     let sections = sections.map(|(label, der)| {
         format!(
             "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
-            base64(der)
+            encode_base64(der)
         )
     });
     pem(sections.collect::<String>().as_bytes())

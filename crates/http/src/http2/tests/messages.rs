@@ -74,7 +74,7 @@ fn streams_share_a_slow_connection_evenly() {
     let mut sent = ids.map(|id| rig.above().write(id, ENDLESS));
     rig.below.window = 8000;
     for _ in 0..1000 {
-        rig.below.take(rig.peer);
+        rig.below.take_received(rig.peer);
         let mut above = rig.above();
         for (id, sent) in ids.iter().zip(&mut sent) {
             *sent += above.write(*id, &[0; 20_000]);

@@ -106,12 +106,12 @@ impl Rig {
     fn handshake(&mut self) {
         self.send(SETTINGS, 0, 0, &[]);
         self.send(SETTINGS, frame::ACK, 0, &[]);
-        self.below.take(self.peer);
+        self.below.take_received(self.peer);
     }
 
     fn above(&mut self) -> impl Streams {
         self.http2.wake_all();
-        self.http2.over(self.now, &mut self.below)
+        self.http2.layer_over(self.now, &mut self.below)
     }
 
     fn send(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
@@ -138,7 +138,7 @@ impl Rig {
 
     /// The frames that the peer has received, one line each.
     fn frames(&mut self) -> Vec<String> {
-        let (bytes, mut used, mut lines) = (self.below.take(self.peer), 0, Vec::new());
+        let (bytes, mut used, mut lines) = (self.below.take_received(self.peer), 0, Vec::new());
         while let Some(it) = Http2Frame::parse(&bytes[used..]).expect("it is valid") {
             used += frame::HEADER_BYTES + it.payload.len();
             let content = match it.kind {
@@ -164,6 +164,6 @@ impl Rig {
     }
 
     fn memory(&self) -> usize {
-        self.http2.usage().used.expect("it is counted") as usize
+        self.http2.memory_usage().used.expect("it is counted") as usize
     }
 }

@@ -11,8 +11,8 @@ fn hellos(count: usize) -> Vec<Vec<u8>> {
     rig.sides[CLIENT] = Http3::new(Quic::new([9; 32], 1 << 30));
     (0..count).for_each(|_| _ = rig.connect("node0.example"));
     let (quic, mut all) = (&mut rig.sides[CLIENT].quic, Vec::new());
-    while let Some((serial, job)) = quic.next_job() {
-        quic.on_job_done(serial, Ok(job.run(&rig.config)));
+    while let Some((serial, job)) = quic.take_handshake_job() {
+        quic.on_handshake_job_done(serial, Ok(job.run(&rig.config)));
     }
     quic.transmit(&mut |_, bytes| all.push(bytes.to_vec()));
     all
@@ -48,7 +48,7 @@ impl Rig {
         let mut packet = self.sides[CLIENT].quic.forge_packet(payload).unwrap();
         self.deliver(SERVER, self.client_address, &mut packet);
         self.sides[SERVER].step();
-        self.sides[SERVER].quic.connections().next()?.failure()
+        self.sides[SERVER].quic.connections().next()?.close_reason()
     }
 }
 
@@ -184,14 +184,14 @@ fn a_bad_request_or_a_lack_of_memory_costs_only_that_request() {
         None
     );
     assert_eq!(rig.sides[SERVER].counters.malformed_messages, 1);
-    rig.sides[SERVER].quic.shared.memory.set_spare_bytes(0);
+    rig.sides[SERVER].quic.shared.memory.set_spare_heap_bytes(0);
     assert_eq!(rig.inject(&stream_frame(4, &headers(&[]), true)), None);
     assert_eq!(rig.counters(SERVER).out_of_memory, 1);
     rig.sides[SERVER]
         .quic
         .shared
         .memory
-        .set_spare_bytes(usize::MAX);
+        .set_spare_heap_bytes(usize::MAX);
     let request = headers(&[("x-new", "1")]);
     assert_eq!(rig.inject(&stream_frame(8, &request, false)), None);
     let (id, mut text) = (rig.streams(SERVER).accept(SERVICE).unwrap(), Vec::new());
@@ -217,7 +217,7 @@ fn random_frames_break_nothing_and_leak_nothing() {
         while rig.sides[SERVER]
             .quic
             .connections()
-            .all(|it| it.failure().is_none())
+            .all(|it| it.close_reason().is_none())
         {
             let (prng, mut frame) = (&mut rig.prng, Vec::new());
             let stream = [0, 4, 8, 12, 6, 10][prng.below(6) as usize];

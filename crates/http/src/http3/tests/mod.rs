@@ -150,8 +150,8 @@ impl Rig {
     fn tick(&mut self) -> bool {
         for side in [CLIENT, SERVER] {
             let (quic, mut sent) = (&mut self.sides[side].quic, Vec::new());
-            while let Some((serial, job)) = quic.next_job() {
-                quic.on_job_done(serial, Ok(job.run(&self.config)));
+            while let Some((serial, job)) = quic.take_handshake_job() {
+                quic.on_handshake_job_done(serial, Ok(job.run(&self.config)));
             }
             quic.transmit(&mut |path, bytes| sent.push((path.remote, bytes.to_vec())));
             for (remote, bytes) in sent {

@@ -21,9 +21,9 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "status" [] "show the host key and counters", READ_ONLY, read_only(status);
         "sessions" [] "list the clients that are logged in", AUDIT, read_only(sessions);
         "keys" [] "list the authorised keys", AUDIT, read_only(keys);
-        "add" [KEY, any_number_of("COMMENT", ArgumentKind::Text)] "authorise a public key", ADMINISTER, change(add);
+        "add" [KEY, any_number_of("COMMENT", ArgumentKind::Text)] "authorise a public key", ADMINISTER, mutating(add);
         "remove" [KEY, any_number_of("COMMENT", ArgumentKind::Text)] "remove a key and disconnect its clients",
-            ADMINISTER, change(remove);
+            ADMINISTER, mutating(remove);
     },
 )];
 

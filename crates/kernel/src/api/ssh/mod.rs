@@ -55,7 +55,7 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     service: Some(("ssh", PORT)),
-    ..SubsystemEntry::of(|cx| Box::new(Ssh::new(cx)))
+    ..SubsystemEntry::with_constructor(|cx| Box::new(Ssh::new(cx)))
 };
 
 const PORT: u16 = 22;
@@ -125,11 +125,16 @@ pub(crate) struct Ssh {
 
 impl Ssh {
     fn new(cx: &KernelContext) -> Self {
-        let keys = cx.boot().config.ssh_keys.iter().map(|key| AuthorizedKey {
-            fingerprint: *key,
-            comment: String::new(),
-            is_setting: true,
-        });
+        let keys = cx
+            .boot_view()
+            .config
+            .ssh_keys
+            .iter()
+            .map(|key| AuthorizedKey {
+                fingerprint: *key,
+                comment: String::new(),
+                is_setting: true,
+            });
         Self {
             keys: keys.collect(),
             ..Self::default()
@@ -212,7 +217,7 @@ impl Ssh {
             now: cx.now(),
             is_authorized: &|key| keys.iter().any(|it| it.fingerprint == *key),
             has_keys: !keys.is_empty(),
-            has_spare_memory: cx.spare_bytes() > SESSION_BYTES,
+            has_spare_memory: cx.spare_heap_bytes() > SESSION_BYTES,
             is_powering_off: self.is_powering_off,
             counters: &mut self.counters,
             notices: &mut notices,
@@ -249,10 +254,10 @@ impl Ssh {
             SshNotice::LoggedIn(from, key) => {
                 report(cx, from, SuspectAction::ValidKey(tag(key)));
                 TrailEvent::new(Kind::Security, Verb::LogIn, &from.to_string())
-                    .by(Subject::Ssh)
-                    .level(audit::Level::Notice)
-                    .outcome(Outcome::Allowed)
-                    .text(format_args!("key {key}"))
+                    .with_subject(Subject::Ssh)
+                    .with_level(audit::Level::Notice)
+                    .with_outcome(Outcome::Allowed)
+                    .with_text(format_args!("key {key}"))
             }
             // Report at most one failed login per connection, because an SSH agent routinely tries all of its keys.
             SshNotice::LoginAbandoned(from, key) => {
@@ -265,7 +270,7 @@ impl Ssh {
             }
             SshNotice::Line(key, line) => {
                 let key = Text::<20>::format(format_args!("{key}"));
-                TrailEvent::session_line(Subject::Ssh, &key, &line)
+                TrailEvent::session_line_entered(Subject::Ssh, &key, &line)
             }
             SshNotice::Failed(from, error) => {
                 return cx.write_log(Level::Debug, "ssh", format_args!("{from}: {error}"));
@@ -295,7 +300,7 @@ impl Ssh {
         if !has_capacity
             || !fits_heap(cx, bytes)
             || server
-                .admit_session(&pipe, cx.spare_bytes() >= bytes)
+                .admit_session(&pipe, cx.spare_heap_bytes() >= bytes)
                 .is_none()
         {
             self.counters.refused += 1;
@@ -349,7 +354,7 @@ fn cluster_seed(cx: &KernelContext) -> Option<Digest> {
     Some(sha256(&[
         b"rayos ssh host key",
         &cluster.authority_secret()?,
-        &[cluster.node()?],
+        &[cluster.node_id()?],
     ]))
 }
 
@@ -393,8 +398,8 @@ impl Subsystem for Ssh {
 
     fn save(&self, saved: &mut SavedSettings) {
         let added = self.keys.iter().filter(|it| !it.is_setting);
-        saved.put("ssh keys", added.map(|it| (it.fingerprint.0, &it.comment)));
-        saved.put("ssh host key", self.seed.iter());
+        saved.put_list("ssh keys", added.map(|it| (it.fingerprint.0, &it.comment)));
+        saved.put_list("ssh host key", self.seed.iter());
     }
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {

@@ -19,8 +19,8 @@ use rayos_base::verdict::Verdict;
 use rayos_socket::fairness;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use rayos_ssh::{
-    Connection, CryptoJob, CryptoResult, Event, Fingerprint, HostKey, Program, Size, SshError,
-    Stream,
+    ChannelStream, Connection, CryptoJob, CryptoResult, Event, Fingerprint, HostKey, Program,
+    PtySize, SshError,
 };
 
 /// The maximum number of connections accepted per step. It is small so that a flood cannot evict a client that has not
@@ -160,11 +160,11 @@ impl SshServer {
             .clients
             .iter()
             .enumerate()
-            .filter(|(_, it)| it.connection.has_work());
+            .filter(|(_, it)| it.connection.has_crypto_job());
         let (index, _) =
             waiting.min_by_key(|(_, it)| (self.unauthenticated_from(it), it.number))?;
         let client = &mut self.clients[index];
-        Some((client.number, client.connection.take_work()?))
+        Some((client.number, client.connection.take_crypto_job()?))
     }
 
     /// Passes a job's outcome to its client. `outcome` is `None` if the work could not be run.
@@ -605,8 +605,8 @@ impl SessionChannel {
         connection.on_consumed(self.channel, consumed);
         let mut sent = 0;
         for (stream, queue) in [
-            (Stream::Errors, &mut pipe.errors),
-            (Stream::Output, &mut pipe.output),
+            (ChannelStream::Errors, &mut pipe.errors),
+            (ChannelStream::Output, &mut pipe.output),
         ] {
             let count = connection.write(self.channel, stream, queue.as_slices().0);
             queue.drain(..count);
@@ -629,7 +629,7 @@ impl SessionChannel {
             }
             _ => return Some(has_progressed),
         };
-        connection.exit(self.channel, exit_status(verdict));
+        connection.exit_channel(self.channel, exit_status(verdict));
         None
     }
 }
@@ -662,7 +662,7 @@ const fn exit_status(verdict: Verdict) -> u32 {
 }
 
 /// Restricts the size to the range that the line editor accepts.
-fn usable_terminal_size(size: Size) -> Option<(u16, u16)> {
+fn usable_terminal_size(size: PtySize) -> Option<(u16, u16)> {
     let [columns, rows] = [size.columns, size.rows].map(|it| it.min(1000) as u16);
     (columns >= 10 && rows >= 2).then_some((columns, rows))
 }

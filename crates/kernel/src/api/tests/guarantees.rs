@@ -293,7 +293,7 @@ fn a_hanging_command_times_out_and_frees_its_worker() {
         assert_eq!(status(&rig.read(*client)), 504);
     }
     assert_eq!(rig.api.counters().timed_out, API_WORKERS_MAX as u64 - 1);
-    assert_eq!(rig.api.workers_busy(), 0);
+    assert_eq!(rig.api.busy_worker_count(), 0);
     assert_eq!(status(&rig.send("GET /api/v1/mem")), 200);
 }
 

@@ -18,7 +18,7 @@ fn rig() -> Rig {
 /// Opens and authorises a live view.
 fn watch(rig: &mut Rig) -> StreamId {
     let client = rig.dial(HOST, WATCH);
-    while let Some((slot, _)) = rig.api.live.next_pending() {
+    while let Some((slot, _)) = rig.api.live.next_to_authorize() {
         rig.api.live.set_authorized(slot, true);
     }
     rig.step();
@@ -28,7 +28,7 @@ fn watch(rig: &mut Rig) -> StreamId {
 fn advance_secs(rig: &mut Rig, seconds: u64) {
     for _ in 0..seconds {
         rig.wait(1);
-        rig.history.sample(rig.now, |visit| {
+        rig.history.record_row(rig.now, |visit| {
             visit(&Measurement {
                 name: "raft_leader",
                 help: "",
@@ -101,7 +101,7 @@ fn a_stalled_watcher_is_dropped_without_affecting_others() {
     }
     assert_eq!(rig.api.counters().slow_watchers, 1);
     assert_eq!(rig.api.live.usage().used, Some(1));
-    assert!(rig.streams.take(slow).is_empty());
+    assert!(rig.streams.take_received(slow).is_empty());
     assert!(rows > 20 + 300, "{rows}");
 }
 
@@ -111,7 +111,7 @@ fn watching_requires_read_permission() {
     assert_eq!(status(&rig.send("POST /live")), 405);
     assert_eq!(status(&rig.send("HEAD /live")), 200);
     let client = rig.dial(HOST, WATCH);
-    let (slot, subject) = rig.api.live.next_pending().unwrap();
+    let (slot, subject) = rig.api.live.next_to_authorize().unwrap();
     assert_eq!(subject, Subject::Anonymous);
     rig.api.live.set_authorized(slot, false);
     rig.step();

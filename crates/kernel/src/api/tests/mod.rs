@@ -8,7 +8,7 @@ use crate::api::Api;
 use crate::api::limits::API_WORKERS_MAX;
 use crate::api::web::{HTTP_PORT, PORTS};
 use crate::config::HostNames;
-use crate::observe::history::History;
+use crate::observe::history::MetricHistory;
 use crate::subsystem::CommandRoute;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::caller::Caller;
@@ -53,7 +53,7 @@ pub(super) struct Rig {
     pub api: Api,
     pub streams: MemoryStreams,
     /// The data for live views.
-    pub history: History,
+    pub history: MetricHistory,
     pub spans: SpanRecorder,
     pub respond: Responder,
     /// Lines that the shell received, with their callers.
@@ -83,7 +83,7 @@ impl Rig {
             server: HttpServer::new(&PORTS),
             api,
             streams: MemoryStreams::default(),
-            history: History::default(),
+            history: MetricHistory::default(),
             spans: SpanRecorder::new(1),
             respond,
             lines: Vec::new(),
@@ -159,7 +159,7 @@ impl Rig {
 
     pub(super) fn read(&mut self, client: StreamId) -> String {
         self.step();
-        String::from_utf8(self.streams.take(client)).unwrap()
+        String::from_utf8(self.streams.take_received(client)).unwrap()
     }
 
     /// Sends a request and returns the whole response.

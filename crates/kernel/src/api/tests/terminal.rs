@@ -35,7 +35,7 @@ fn frame(first: u8, text: &str) -> Vec<u8> {
 fn exchange(rig: &mut Rig, client: StreamId, bytes: &[u8]) -> Vec<u8> {
     rig.streams.write(client, bytes);
     rig.step();
-    rig.streams.take(client)
+    rig.streams.take_received(client)
 }
 
 #[test]
@@ -73,12 +73,12 @@ fn commands_are_answered_in_order_and_closing_interrupts_one() {
         exchange(&mut rig, client, &bytes),
         b"\x8a\x02hi\x81\x08mem map \x81\x06'a;b' "
     );
-    assert_eq!(rig.api.workers_busy(), 1);
+    assert_eq!(rig.api.busy_worker_count(), 1);
     assert_eq!(
         exchange(&mut rig, client, &frame(0x88, "")),
         b"\x88\x02\x03\xe8"
     );
-    assert_eq!(rig.api.workers_busy(), 0);
+    assert_eq!(rig.api.busy_worker_count(), 0);
 }
 
 #[test]

@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Reads the `key=value` settings from the first disk labelled `cidata`.
-pub(crate) fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
+pub(crate) fn read_cloud_settings(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
     // This loop ends, because device start-up has its own timeout.
     while !machine.are_devices_started() {
         poll(machine);

@@ -8,4 +8,4 @@ mod tests;
 pub mod volume;
 
 #[cfg(target_os = "none")]
-pub(super) use fetch::fetch;
+pub(super) use fetch::read_cloud_settings;

@@ -33,16 +33,16 @@ pub(super) const COMMANDS: CommandTable = &[
     extend_command(
         "kv",
         actions! {
-            "backup" [FILE, FORCE] "write all data to a file", ADMINISTER_TO_FILE, change(back_up);
+            "backup" [FILE, FORCE] "write all data to a file", ADMINISTER_TO_FILE, mutating(back_up);
             "restore" [FILE, FORCE] "replace the data of the whole cluster by a backup",
-                ADMINISTER_FROM_FILE, change(restore_keys);
+                ADMINISTER_FROM_FILE, mutating(restore_keys);
         },
     ),
     extend_command(
         "raft",
         actions! {
             "restore" [FILE, FORCE] "replace the data, the schedule and the mesh by a backup",
-                ADMINISTER_FROM_FILE, change(restore_all);
+                ADMINISTER_FROM_FILE, mutating(restore_all);
         },
     ),
 ];
@@ -58,14 +58,14 @@ pub struct Backup {
 
 impl Backup {
     /// Whether the backup is still waiting for its snapshot.
-    pub const fn is_waiting(&self) -> bool {
+    pub const fn awaits_snapshot(&self) -> bool {
         self.reader.is_none()
     }
 
     /// Whether a new snapshot of `bytes` bytes fits in memory alongside the snapshot that this backup is reading.
     pub fn allows_snapshot(&self, raft: &Raft, bytes: u64) -> bool {
         let reader = self.reader.as_ref();
-        reader.is_none_or(|reader| raft.snapshot_fits_beside(reader.snapshot(), bytes))
+        reader.is_none_or(|reader| raft.has_room_for_snapshot(reader.snapshot(), bytes))
     }
 }
 
@@ -76,8 +76,8 @@ impl Replica {
         // Cancel a waiting backup if the store has been split, because its snapshot would lack the keys moved to other
         // shards.
         self.backup
-            .take_if(|it| it.notify.is_closed() || it.is_waiting() && self.state.is_split());
-        let Some(backup) = self.backup.as_mut().filter(|it| it.is_waiting()) else {
+            .take_if(|it| it.notify.is_closed() || it.awaits_snapshot() && self.state.is_split());
+        let Some(backup) = self.backup.as_mut().filter(|it| it.awaits_snapshot()) else {
             return false;
         };
         let newest = self.raft.latest_snapshot();

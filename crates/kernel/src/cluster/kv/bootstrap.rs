@@ -100,7 +100,7 @@ impl ClusterBootstrap {
             .retain(|known| now.since(known.last_seen) < PEER_TIMEOUT);
         if self.should_bootstrap(raft) {
             let others = self.known.iter().map(KnownPeer::member);
-            let mut members = others.chain([raft.me()]).collect::<Vec<_>>();
+            let mut members = others.chain([raft.local_member()]).collect::<Vec<_>>();
             members.sort_unstable_by_key(|member| member.node);
             // Cannot fail: the log was just seen to be empty.
             let _ = raft.bootstrap(&members);
@@ -116,7 +116,7 @@ impl ClusterBootstrap {
 
     pub(super) fn announcement(&self, raft: &Raft) -> NodeAnnouncement {
         NodeAnnouncement {
-            identity: raft.me().identity,
+            identity: raft.local_member().identity,
             is_empty: raft.is_log_empty(),
             quota: self.quota,
         }
@@ -128,7 +128,7 @@ impl ClusterBootstrap {
 
     fn should_bootstrap(&self, raft: &Raft) -> bool {
         let is_complete = self.bootstrap_nodes == u8::try_from(self.known.len() + 1).ok();
-        let me = raft.me().node;
+        let me = raft.local_member().node;
         let is_first = |known: &KnownPeer| known.announcement.is_empty && known.node > me;
         raft.is_log_empty() && is_complete && self.known.iter().all(is_first)
     }
@@ -136,7 +136,7 @@ impl ClusterBootstrap {
     /// Adds nodes with empty disks as learners, and promotes learners to voters. This has an effect only on the leader.
     /// Rejected changes are retried in the next step.
     fn add_members(&self, raft: &mut Raft) {
-        let current = raft.members().configs();
+        let current = raft.membership().member_configs();
         let empty = self.known.iter().filter(|it| it.announcement.is_empty);
         let members = empty.map(KnownPeer::member);
         let unknown = members.filter(|member| current.iter().all(|it| it.member != *member));
@@ -147,7 +147,7 @@ impl ClusterBootstrap {
         }
         let learners = current.iter().filter(|it| it.role == MemberRole::Learner);
         let mut learners = learners.map(|it| it.member.node).collect::<Vec<_>>();
-        learners.truncate(RAFT_VOTERS_MAX.saturating_sub(raft.members().voters().count()));
+        learners.truncate(RAFT_VOTERS_MAX.saturating_sub(raft.membership().voters().count()));
         // If a learner lags behind, retry without that learner, so that the others are promoted without delay.
         while !learners.is_empty() {
             let changes = learners.iter().copied().map(MembershipChange::Promote);

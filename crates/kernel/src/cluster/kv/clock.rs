@@ -151,7 +151,7 @@ impl StoreClock {
     fn adjust(&mut self, now: Instant, local: &ClockInputs<'_>) {
         let elapsed_ms = millis(now) - millis(self.adjusted.replace(now).unwrap_or(now));
         self.own.store_ms = self.own.store_ms.map(|_| millis(now) + self.offset_ms);
-        if local.members.configs().is_empty() {
+        if local.members.member_configs().is_empty() {
             return;
         }
         self.on_reply(now, local.node, now, self.own);

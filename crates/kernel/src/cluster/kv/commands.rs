@@ -32,12 +32,12 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "snapshots" [] "show the latest snapshot of the data, and the nodes that are being sent one",
             READ_ONLY, read_only(snapshots);
         "clocks" [] "show how far each voter's wall clock is from the store's clock", READ_ONLY, read_only(clocks);
-        "found" [] "start a new cluster on this node, whose disk must be empty", ADMINISTER, change(bootstrap);
-        "transfer" [optional("NODE", NODE)] "hand leadership to another node", ADMINISTER, change(transfer);
+        "found" [] "start a new cluster on this node, whose disk must be empty", ADMINISTER, mutating(bootstrap);
+        "transfer" [optional("NODE", NODE)] "hand leadership to another node", ADMINISTER, mutating(transfer);
         "remove" [required("NODE", NODE)] "remove a node from the cluster; it comes back with an empty disk",
-            ADMINISTER, change(remove);
+            ADMINISTER, mutating(remove);
         "skip" [required("ENTRY", ENTRY), optional("SHARD", SHARD)]
-            "discard, on all nodes, an entry that has crashed this leader twice", ADMINISTER, change(skip);
+            "discard, on all nodes, an entry that has crashed this leader twice", ADMINISTER, mutating(skip);
     },
 )];
 
@@ -84,7 +84,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     if let Some((done, all)) = view.snapshot_progress {
         fields.value("parts_done", done).value("parts", all);
     }
-    fields.value("data_bytes", replica.state.bytes());
+    fields.value("data_bytes", replica.state.data_bytes());
     fields.value("data_limit_bytes", running.bootstrap.quota());
     let counters = view.counters;
     report
@@ -106,7 +106,7 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     };
     let raft = &running.replica.raft;
     let (leader, (at, peers)) = (raft.leader_node(), running.peer_progress(cx.now()));
-    for entry in raft.members().configs() {
+    for entry in raft.membership().member_configs() {
         let node = entry.member.node;
         let peer = peers.iter().find(|peer| peer.member == entry.member);
         let mut row = |state: Value<'_>| {
@@ -132,7 +132,7 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
             }
         }
     }
-    if peers.is_empty() && raft.members().configs().len() > 1 {
+    if peers.is_empty() && raft.membership().member_configs().len() > 1 {
         let reason = "no leader has told yet what the members have";
         report.text("").line(reason);
     }
@@ -188,7 +188,7 @@ fn clocks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let Ok(running) = cx.get::<Database>().running() else {
         return Ok(());
     };
-    for voter in running.replica.raft.members().voters() {
+    for voter in running.replica.raft.membership().voters() {
         let skew_ms = running.clock.skew_ms(voter.node);
         let direction = skew_ms.map(|skew| match skew {
             ..0 => "behind",
@@ -203,7 +203,7 @@ fn clocks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 
 fn bootstrap(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let raft = &mut cx.get_mut::<Database>().running_mut()?.replica.raft;
-    raft.bootstrap(&[raft.me()])?;
+    raft.bootstrap(&[raft.local_member()])?;
     report
         .text("")
         .line("started a cluster; nodes with empty disks join automatically");

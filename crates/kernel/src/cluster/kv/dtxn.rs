@@ -30,19 +30,19 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "log" [] "list this node's ended transactions", READ_ONLY, read_only(|_, cx, report| list(cx, report, false));
         "begin" [optional("LEVEL", ArgumentKind::Keyword(&Isolation::NAMES))]
             "begin a transaction, serializable by default, and show its ID",
-            ADMINISTER, change(|call, _, _| execute(&["begin", call.text(0).unwrap_or("serializable")], ""));
-        "get" [ID, KEY] "read a value", ADMINISTER, change(|call, _, _| step(call, "get", ""));
+            ADMINISTER, mutating(|call, _, _| execute(&["begin", call.text(0).unwrap_or("serializable")], ""));
+        "get" [ID, KEY] "read a value", ADMINISTER, mutating(|call, _, _| step(call, "get", ""));
         "put" [ID, KEY, required("VALUE", ArgumentKind::Text)] "set a value at the commit",
-            ADMINISTER, change(|call, _, _| step(call, "put", "OK"));
-        "del" [ID, KEY] "delete a key at the commit", ADMINISTER, change(|call, _, _| step(call, "del", "OK"));
+            ADMINISTER, mutating(|call, _, _| step(call, "put", "OK"));
+        "del" [ID, KEY] "delete a key at the commit", ADMINISTER, mutating(|call, _, _| step(call, "del", "OK"));
         "commit" [ID] "apply all changes of a transaction",
-            ADMINISTER, change(|call, _, _| step(call, "commit", "committed"));
-        "abort" [ID] "discard a transaction", ADMINISTER, change(|call, _, _| step(call, "abort", "aborted"));
+            ADMINISTER, mutating(|call, _, _| step(call, "commit", "committed"));
+        "abort" [ID] "discard a transaction", ADMINISTER, mutating(|call, _, _| step(call, "abort", "aborted"));
     },
 )];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let hub = shards(cx).map(Shards::view);
+    let hub = shards(cx).map(Shards::hub);
     let counters = hub
         .as_ref()
         .map(|it| it.counters.clone())
@@ -56,7 +56,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .fields("transactions")
         .count(
             "open",
-            hub.map_or(0, |it| it.open_transactions().count() as u64),
+            hub.map_or(0, |it| it.active_transactions().count() as u64),
         )
         .count("committed", counters.committed)
         .count("aborted", counters.aborted)
@@ -76,8 +76,8 @@ fn list(cx: &KernelContext, report: &mut Report, are_open: bool) -> Result<(), F
             cx.now().since(it.began), it.reason
         });
     };
-    match shards(cx).map(Shards::view) {
-        Some(hub) if are_open => hub.open_transactions().for_each(row),
+    match shards(cx).map(Shards::hub) {
+        Some(hub) if are_open => hub.active_transactions().for_each(row),
         Some(hub) => hub.ended_transactions().for_each(row),
         None => {}
     }

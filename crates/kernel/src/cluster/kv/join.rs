@@ -37,11 +37,11 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     "raft",
     actions! {
         "token" [] "show the command with which a new machine joins this cluster, once and within an hour",
-            ADMINISTER, change(token);
-        "tokens" [] "list the join tokens that are still valid", ADMINISTER, change(tokens);
-        "revoke" [required("TOKEN", ArgumentKind::Text)] "revoke a join token", ADMINISTER, change(revoke);
+            ADMINISTER, mutating(token);
+        "tokens" [] "list the join tokens that are still valid", ADMINISTER, mutating(tokens);
+        "revoke" [required("TOKEN", ArgumentKind::Text)] "revoke a join token", ADMINISTER, mutating(revoke);
         "join" [required("ADDRESS", ArgumentKind::Text), required("TOKEN", ArgumentKind::Text)]
-            "join the cluster of the node at that address, with a token from there", ADMINISTER, change(join);
+            "join the cluster of the node at that address, with a token from there", ADMINISTER, mutating(join);
     },
 )];
 
@@ -83,7 +83,7 @@ impl Database {
         while !self.token_checks.is_full()
             && let Some((guest, token)) = transport.next_presented_token()
         {
-            let result = self.update(consume_token(Hex(&token)));
+            let result = self.update_table(consume_token(Hex(&token)));
             let _ = self.token_checks.push(JoinTokenCheck { guest, result });
         }
     }
@@ -112,7 +112,7 @@ fn token(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult 
     let id = kernel.random_bytes();
     let transport = kernel.get::<Cluster>().transport();
     let token = transport.ok_or(ClusterSendError::NoCluster)?.join_token(id);
-    let own = kernel.get::<Network>().view().peer_network();
+    let own = kernel.get::<Network>().stack().peer_network();
     let own = own
         .ok_or("this machine has no address yet; see net")?
         .address;
@@ -172,7 +172,7 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
             .await;
         let outcome = cx.request(|kernel, reply| {
-            kernel.get::<Cluster>().join_node_id()?;
+            kernel.get::<Cluster>().node_id_for_join()?;
             kernel.get::<Database>().check_empty()?;
             kernel.with(|cluster: &mut Cluster, kernel| {
                 Ok::<_, Failure>(cluster.request_key(kernel, address, &token, reply)?)

@@ -19,11 +19,11 @@ pub(super) const COMMANDS: CommandTable = &[command(
     "read and change the replicated data",
     "",
     actions! {
-        "get" [KEY] "show a value", ADMINISTER, change(|call, _, _| run(&[b"GET", arg(call, 0)]));
+        "get" [KEY] "show a value", ADMINISTER, mutating(|call, _, _| run(&[b"GET", arg(call, 0)]));
         "set" [KEY, required("VALUE", ArgumentKind::Text)] "set a value",
-            ADMINISTER, change(|call, _, _| run(&[b"SET", arg(call, 0), arg(call, 1)]));
-        "del" [KEY] "delete a key", ADMINISTER, change(|call, _, _| run(&[b"DEL", arg(call, 0)]));
-        "scan" [optional("PATTERN", ArgumentKind::Text)] "show keys, at most 1000 of them", ADMINISTER, change(scan);
+            ADMINISTER, mutating(|call, _, _| run(&[b"SET", arg(call, 0), arg(call, 1)]));
+        "del" [KEY] "delete a key", ADMINISTER, mutating(|call, _, _| run(&[b"DEL", arg(call, 0)]));
+        "scan" [optional("PATTERN", ArgumentKind::Text)] "show keys, at most 1000 of them", ADMINISTER, mutating(scan);
     },
 )];
 
@@ -50,7 +50,7 @@ pub(super) async fn execute(cx: &mut TaskContext, request: Vec<u8>) -> Result<Re
     cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
         .await;
     let answer = cx.request(|kernel, reply| {
-        let cause = kernel.spans.current();
+        let cause = kernel.spans.current_context();
         kernel.get_mut::<Database>().execute(request, cause, reply)
     });
     Ok(RespValue::decode(&answer.await?).ok_or("malformed reply")?)

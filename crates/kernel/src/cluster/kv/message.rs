@@ -128,7 +128,7 @@ impl ProposalId {
     }
 
     /// Splits `bytes` into the ID and the entry after it.
-    pub fn split(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
+    pub fn parse_prefix(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
         let mut reader = WireReader::new(bytes, VERSION)?;
         let id = Self {
             origin: reader.get()?,
@@ -196,6 +196,6 @@ mod tests {
         id.emit(&mut bytes);
         assert_eq!(bytes.len(), PROPOSAL_ID_BYTES);
         bytes.push(b'x');
-        assert_eq!(ProposalId::split(&bytes), Ok((id, &b"x"[..])));
+        assert_eq!(ProposalId::parse_prefix(&bytes), Ok((id, &b"x"[..])));
     }
 }

@@ -66,7 +66,7 @@ use server::RedisServer;
 use shards::RecoveredReplicas;
 
 limits! {
-    /// Senders tracked to detect duplicate writes. Each boot of a node counts as a new sender.
+    /// Senders (node boots) tracked to detect duplicate writes. The least recently used one is evicted.
     DATABASE_ORIGINS_MAX = 128;
     /// Bytes of pending writes that are buffered, for example while there is no leader.
     DATABASE_WRITE_BYTES_MAX = 8 << 20;
@@ -181,7 +181,7 @@ impl Database {
         };
         let raft = &running.replica.raft;
         let (at, peers) = running.peer_progress(now);
-        let (me, leader) = (raft.me(), raft.leader_node());
+        let (me, leader) = (raft.local_member(), raft.leader_node());
         // Without a leader the store is already unavailable.
         if leader.is_none() || peers.is_empty() {
             return Ok(());
@@ -201,13 +201,13 @@ impl Database {
             member != me
                 && (leader == Some(member.node) || others.any(|peer| is_responsive(peer, at)))
         };
-        let voters = raft.members().voters();
+        let voters = raft.membership().voters();
         let all = voters.count();
         // A sole voter must be allowed to shut down.
-        if all == 1 || raft.members().has_majority(is_live) {
+        if all == 1 || raft.membership().has_majority(is_live) {
             return Ok(());
         }
-        let left = raft.members().voters().filter(|it| is_live(*it)).count();
+        let left = raft.membership().voters().filter(|it| is_live(*it)).count();
         Err(Failure::new(format_args!(
             "the store would stop on all nodes: {left} of {all} voters would be left; add force to do it anyway"
         )))

@@ -94,11 +94,11 @@ impl Replica {
     }
 
     pub fn is_leader(&self) -> bool {
-        self.raft.leader_node() == Some(self.raft.me().node)
+        self.raft.leader_node() == Some(self.raft.local_member().node)
     }
 
     /// Applies the next committed entry or snapshot. `replies` returns the output buffer of the waiting client, if any.
-    pub fn apply<'a>(
+    pub fn apply_next<'a>(
         &mut self,
         clients: &mut RedisClients,
         replies: impl FnOnce(&ProposalId) -> Option<&'a mut Vec<u8>>,
@@ -110,7 +110,7 @@ impl Replica {
         let committed = self.raft.next_committed()?;
         let (guard, index) = (self.crash_guard, self.raft.applied_index());
         // Mix in the member identity, because log indexes are not unique across shards or disk replacements.
-        let id = self.raft.me().identity.reverse_bits() ^ index;
+        let id = self.raft.local_member().identity.reverse_bits() ^ index;
         let outcome = match committed {
             Committed::Entry(_, EntryPayload::Data(data)) => match skip_target(&data) {
                 Some(target) if self.skips.remove(&target) => Ok(ApplyOutcome::Nothing),
@@ -153,7 +153,7 @@ impl Replica {
 
     /// Skips an entry and records its ID, so that retransmitted copies are not applied either.
     fn discard(&mut self, data: &[u8]) -> Result<ApplyOutcome, ApplyError> {
-        let (proposal, entry) = ProposalId::split(data)?;
+        let (proposal, entry) = ProposalId::parse_prefix(data)?;
         if self.dedup.insert(&proposal) {
             self.state.skip_entry(entry);
         }
@@ -183,8 +183,8 @@ impl Replica {
             return;
         }
         let raft = &mut self.raft;
-        let mut voters: Vec<_> = raft.members().voters().map(|it| it.node).collect();
-        voters.sort_unstable_by_key(|node| node.0.wrapping_sub(raft.me().node.0));
+        let mut voters: Vec<_> = raft.membership().voters().map(|it| it.node).collect();
+        voters.sort_unstable_by_key(|node| node.0.wrapping_sub(raft.local_member().node.0));
         if voters
             .iter()
             .any(|to| raft.transfer_leadership(now, Some(*to)).is_ok())
@@ -199,9 +199,9 @@ impl Replica {
         clients: &mut RedisClients,
         replies: impl FnOnce(&ProposalId) -> Option<&'a mut Vec<u8>>,
     ) -> Result<ApplyOutcome, ApplyError> {
-        let (proposal, entry) = ProposalId::split(data)?;
+        let (proposal, entry) = ProposalId::parse_prefix(data)?;
         let is_new = self.dedup.insert(&proposal);
-        if entry::is_operation(entry) {
+        if entry::is_shard_operation(entry) {
             let is_leader = self.is_leader();
             let response = match is_new {
                 true => self.state.apply_operation(entry, clients, is_leader)?,
@@ -253,7 +253,7 @@ impl Replica {
             return;
         }
         // Cancel the backup if its snapshot leaves no memory for a new snapshot, because log compaction cannot wait.
-        let bytes = self.state.bytes();
+        let bytes = self.state.data_bytes();
         self.backup
             .take_if(|backup| !backup.allows_snapshot(&self.raft, bytes));
         let mut dedup = Vec::new();
@@ -286,7 +286,7 @@ impl Replica {
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let is_alone = self.is_leader() && self.raft.peers().next().is_none();
-        let is_wanted = self.backup.as_ref().is_some_and(Backup::is_waiting);
+        let is_wanted = self.backup.as_ref().is_some_and(Backup::awaits_snapshot);
         let has_backlog = self.error.is_none() && self.raft.has_unapplied();
         match self.is_writing_snapshot() || is_wanted || has_backlog {
             true => Some(now),
@@ -328,7 +328,8 @@ mod tests {
         };
         let raft = Raft::new(RaftRecovery::default(), start, Instant::ZERO, log.durable());
         let mut raft = raft.expect("the log is empty");
-        raft.bootstrap(&[raft.me()]).expect("the log is empty");
+        raft.bootstrap(&[raft.local_member()])
+            .expect("the log is empty");
         for millis in 0..20 {
             raft.step(Instant::ZERO + Duration::from_millis(millis), log.durable());
             if millis == 10 {
@@ -346,14 +347,15 @@ mod tests {
         let mut replica = with_entry(&[9]);
         let mut delete = entry::EntryBuilder::new(RespVersion::Resp2, 0);
         delete.push_args(&[b"DEL", b"k"]);
-        let is_locked =
-            |state: &StoreState| !state.can_run(&entry::StoreEntry::parse(delete.bytes()).unwrap());
+        let is_locked = |state: &StoreState| {
+            !state.can_run(&entry::StoreEntry::parse(delete.as_bytes()).unwrap())
+        };
         let id = TransactionId {
             node: 1,
             boot: 1,
             number: 1,
         };
-        let work = ShardWork::from_entry(delete.bytes());
+        let work = ShardWork::from_entry(delete.as_bytes());
         let prepare = ShardOperation::Prepare {
             id,
             primary: 1,
@@ -367,7 +369,7 @@ mod tests {
         assert!(is_locked(&replica.state));
 
         let proposal = ProposalId {
-            origin: replica.raft.me(),
+            origin: replica.raft.local_member(),
             number: 1,
             low_water: 0,
         };
@@ -386,7 +388,7 @@ mod tests {
     fn an_entry_of_a_newer_version_prevents_snapshots() {
         let mut replica = with_entry(&[9]);
         while replica
-            .apply(&mut RedisClients::default(), |_| None)
+            .apply_next(&mut RedisClients::default(), |_| None)
             .is_some()
         {}
         let newer = ApplyError::Decode(DecodeError::NewerVersion(9));

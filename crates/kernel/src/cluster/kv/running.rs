@@ -40,7 +40,7 @@ use rayos_raft::{
 };
 use rayos_redis::clients::RedisClients;
 use rayos_redis::entry::{self, EntryStamp};
-use rayos_redis::session::Failure;
+use rayos_redis::session::BatchFailure;
 use rayos_redis::sharding::{FIRST_SHARD, ShardId};
 use rayos_socket::stream::Streams;
 use rayos_wal::Log;
@@ -113,7 +113,7 @@ impl RunningStore {
         };
         let raft = Raft::new(recovered.take_first_shard(), start, info.now, log.durable())?;
         let setup = ShardsConfig {
-            me: raft.me(),
+            me: raft.local_member(),
             seed: boot.identity,
             settings,
             quota,
@@ -236,8 +236,8 @@ impl RunningStore {
         let raft = &self.replica.raft;
         let committed = self.replicas().map(|(_, it)| it.state.clock_ms());
         let local = ClockInputs {
-            node: raft.me().node,
-            members: raft.members(),
+            node: raft.local_member().node,
+            members: raft.membership(),
             has_leader: raft.leader_node().is_some(),
             wall_ms: info.wall_ms,
             committed_ms: committed.max().unwrap_or(0),
@@ -248,7 +248,7 @@ impl RunningStore {
 
     /// Returns when to poll the voters' clocks next, or `None` if there are no other members.
     fn next_clock_poll(&self) -> Option<Instant> {
-        (self.replica.raft.members().configs().len() > 1).then(|| self.clock.next_poll())
+        (self.replica.raft.membership().member_configs().len() > 1).then(|| self.clock.next_poll())
     }
 
     fn poll_clocks(&mut self, now: Instant, cluster: &mut Cluster) {
@@ -257,7 +257,11 @@ impl RunningStore {
         }
         self.clock.on_polled(now);
         let raft = &self.replica.raft;
-        for voter in raft.members().voters().filter(|it| *it != raft.me()) {
+        for voter in raft
+            .membership()
+            .voters()
+            .filter(|it| *it != raft.local_member())
+        {
             send(cluster, voter.node.0, KvMessage::ClockRequest(now));
         }
     }
@@ -321,8 +325,8 @@ impl RunningStore {
     pub(super) fn visit_measurements(&self, visit: &mut MeasurementVisitor<'_>) {
         let Replica { raft, state, .. } = &self.replica;
         let leader = raft.leader_node().map_or(0, |node| node.0.into());
-        let members = raft.members().configs().len() as u64;
-        let elections = raft.elections().len() as u64 + raft.elections().dropped();
+        let members = raft.membership().member_configs().len() as u64;
+        let elections = raft.elections().len() as u64 + raft.elections().dropped_count();
         let measured = [
             ("raft_term", "The term of this node.", Gauge(raft.term())),
             (
@@ -349,7 +353,7 @@ impl RunningStore {
             (
                 "store_used_bytes",
                 "Bytes that the data takes.",
-                Gauge(state.bytes()),
+                Gauge(state.data_bytes()),
             ),
             (
                 "store_limit_bytes",
@@ -374,7 +378,7 @@ impl RunningStore {
         }
         raft.status().counters.visit(&[], visit);
         if let Some(shards) = &self.sharding.shards {
-            shards.view().counters.visit(&[], visit);
+            shards.hub().counters.visit(&[], visit);
         }
     }
 
@@ -430,7 +434,7 @@ impl RunningStore {
         while let Some((number, request)) = admin.next_unsent() {
             let other = raft
                 .leader_node()
-                .filter(|leader| *leader != raft.me().node);
+                .filter(|leader| *leader != raft.local_member().node);
             if let Some(leader) = other {
                 send(cluster, leader.0, KvMessage::Admin { number, request });
             } else {
@@ -454,7 +458,7 @@ impl RunningStore {
             return;
         }
         let (raft, prng) = (&mut self.replica.raft, &mut self.prng);
-        let is_local = raft.leader_node() == Some(raft.me().node);
+        let is_local = raft.leader_node() == Some(raft.local_member().node);
         self.system
             .forwarded
             .retain(|it| is_local && propose(raft, &mut it[..].into(), info, prng).is_none());
@@ -511,10 +515,10 @@ impl RunningStore {
         while cx.clients.work < slice_end {
             let (replica, writes) = (&mut self.replica, &mut self.writes);
             let (mut client, mut request) = (None, None);
-            let step = replica.apply(cx.clients, |proposal| {
+            let step = replica.apply_next(cx.clients, |proposal| {
                 request = self.system.writes.complete(proposal);
                 client = writes.complete(proposal);
-                Some(cx.server.session(client?)?.replies())
+                Some(cx.server.session(client?)?.reply_buffer())
             });
             let Some(step) = step else { return };
             self.watches.on_executed(&mut replica.state);
@@ -548,7 +552,7 @@ impl RunningStore {
             }
             let seed = self.prng.next_u64();
             cx.server.complete(info.now, client, cx.spans, |session| {
-                session.read(&node, seed, cx.clients)
+                session.serve_reads(&node, seed, cx.clients)
             });
             self.system.complete(client, Ok(true));
         }
@@ -574,16 +578,16 @@ impl RunningStore {
         server: &mut RedisServer,
         spans: &mut SpanRecorder,
     ) {
-        let stopped = self.replica.error.map(|_| Failure::Stopped);
+        let stopped = self.replica.error.map(|_| BatchFailure::Stopped);
         for client in self.reads.expire(now) {
-            let failure = stopped.unwrap_or(Failure::NoLeader);
+            let failure = stopped.unwrap_or(BatchFailure::NoLeader);
             server.fail(now, client, spans, failure);
             self.system.fail(client, failure);
         }
         while let Some((client, mut failure)) = self.writes.expire(now) {
-            if failure == Failure::NoLeader {
+            if failure == BatchFailure::NoLeader {
                 let leader = self.replica.raft.leader_node();
-                let overloaded = leader.map(|_| Failure::Overloaded);
+                let overloaded = leader.map(|_| BatchFailure::Overloaded);
                 failure = stopped.or(overloaded).unwrap_or(failure);
             }
             server.fail(now, client, spans, failure);
@@ -600,9 +604,9 @@ impl RunningStore {
         self.update_clock(info);
         let (now, raft) = (info.now, &mut self.replica.raft);
         if let Some(transport) = cluster.transport() {
-            raft.update_timeout(|node| transport.round_trip(node.0));
+            raft.update_timeout(|node| transport.round_trip_time(node.0));
             if let Some(shards) = &mut self.sharding.shards {
-                shards.update_round_trips(now, &|node| transport.round_trip(node.0));
+                shards.update_round_trips(now, &|node| transport.round_trip_time(node.0));
             }
         }
         while let Some((from, message)) = cluster.next_message(ClusterChannel::Raft) {
@@ -671,9 +675,10 @@ impl RunningStore {
                     let outcome = is_done.then_some(()).ok_or(error);
                     self.admin.complete(number, outcome);
                 }
-                Ok(KvMessage::Shards(bundle)) => {
-                    self.sharding.get_or_start().receive(now, from, bundle)
-                }
+                Ok(KvMessage::Shards(bundle)) => self
+                    .sharding
+                    .get_or_start()
+                    .receive_bundle(now, from, bundle),
                 Ok(KvMessage::Progress(peers)) => {
                     let term = raft.term();
                     match progress::parse(now, peers) {
@@ -725,7 +730,7 @@ fn propose(
         quota: info.quota,
     };
     let payload = Arc::make_mut(entry).get_mut(PROPOSAL_ID_BYTES..);
-    entry::stamp(payload?, stamp).ok()?;
+    entry::write_stamp(payload?, stamp).ok()?;
     raft.propose(entry.clone()).ok()
 }
 
@@ -734,6 +739,6 @@ fn cause_of(from: u8, entry: &[u8], cluster: &mut Cluster) -> Option<TraceContex
     let traces = cluster
         .traces()
         .filter(|traces| traces.has_write_contexts())?;
-    let (proposal, _) = ProposalId::split(entry).ok()?;
-    traces.context_of(from, proposal.number)
+    let (proposal, _) = ProposalId::parse_prefix(entry).ok()?;
+    traces.context_for_write(from, proposal.number)
 }

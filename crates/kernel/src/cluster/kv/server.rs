@@ -18,7 +18,7 @@ use rayos_base::span::{OpenSpan, SpanRecorder, TraceContext};
 use rayos_base::time::Instant;
 use rayos_redis::clients::{ClientId, RedisClients};
 use rayos_redis::session::{
-    Failure, RedisSession, SessionAction, SessionContext, UNAUTHENTICATED_BYTES,
+    BatchFailure, RedisSession, SessionAction, SessionContext, UNAUTHENTICATED_BYTES_MAX,
 };
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
@@ -211,7 +211,7 @@ impl RedisServer {
     /// Picks a connection to evict if too many are unauthenticated. It is the oldest one from the address that has the
     /// most unauthenticated connections.
     fn evict(&self, clients: &mut RedisClients) -> Option<ClientId> {
-        let slots = clients.memory_max / 4 / UNAUTHENTICATED_BYTES;
+        let slots = clients.memory_max / 4 / UNAUTHENTICATED_BYTES_MAX;
         if self.unauthenticated.len() <= slots.clamp(16, UNAUTHENTICATED_MAX) {
             return None;
         }
@@ -286,7 +286,7 @@ impl RedisServer {
     ) {
         if let Some(connection) = self.connections.get_mut(&id) {
             if let Some(open) = connection.pending.take() {
-                self.latency.add(now.since(open.start()));
+                self.latency.add(now.since(open.started_at()));
                 spans.end(now, open);
             }
             respond(&mut connection.session);
@@ -300,14 +300,14 @@ impl RedisServer {
         now: Instant,
         id: ClientId,
         spans: &mut SpanRecorder,
-        failure: Failure,
+        failure: BatchFailure,
     ) {
         if let Some(connection) = self.connections.get_mut(&id) {
             if let Some(open) = connection.pending.take() {
-                self.latency.add(now.since(open.start()));
+                self.latency.add(now.since(open.started_at()));
                 spans.fail(now, open, format_args!("{}", failure.text()));
             }
-            connection.session.fail(failure);
+            connection.session.fail_batch(failure);
             self.wake(id);
         }
     }
@@ -350,7 +350,7 @@ impl Connection {
                     Some(failure) => {
                         let reason = format_args!("{}", failure.text());
                         serving.spans.fail(now, open, reason);
-                        self.session.fail(failure);
+                        self.session.fail_batch(failure);
                         is_refused = true;
                     }
                 }

@@ -8,7 +8,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
-use rayos_redis::sharding::{BLOCK_SLOTS, FIRST_SHARD, ShardId, slot_of};
+use rayos_redis::sharding::{FIRST_SHARD, SLOTS_PER_BLOCK, ShardId, slot_of};
 
 const fn number(name: &'static str, min: u64, max: u64) -> Argument {
     required(name, ArgumentKind::Number { min, max })
@@ -29,26 +29,26 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "status" [] "show settings, the running transfer and counters", READ_ONLY, read_only(status);
         "find" [required("KEY", ArgumentKind::Text)] "show the slot and the shard of a key", READ_ONLY, read_only(find);
         "resize" [number("COUNT", 1, SHARDS_MAX as u64)] "spread the keys evenly over this many shards",
-            ADMINISTER, change(|call, _, _| submit_admin(ShardAdminRequest::Resize(at(call, 0) as usize)));
+            ADMINISTER, mutating(|call, _, _| submit_admin(ShardAdminRequest::Resize(at(call, 0) as usize)));
         "split" [SHARD] "move half of a shard's slots to a new shard",
-            ADMINISTER, change(|call, _, _| submit_admin(ShardAdminRequest::Split(at(call, 0))));
+            ADMINISTER, mutating(|call, _, _| submit_admin(ShardAdminRequest::Split(at(call, 0))));
         "merge" [SHARD, number("INTO", 0, ShardId::MAX as u64)] "move all slots of a shard to another one",
-            ADMINISTER, change(|call, _, _| {
+            ADMINISTER, mutating(|call, _, _| {
                 submit_admin(ShardAdminRequest::Merge { shard: at(call, 0), into: at(call, 1) })
             });
         "move" [SHARD, number("FROM", 1, 254), number("TO", 1, 254)] "move a replica from one node to another",
-            ADMINISTER, change(|call, _, _| {
+            ADMINISTER, mutating(|call, _, _| {
                 let (shard, from, to) = (at(call, 0), at(call, 1) as u8, at(call, 2) as u8);
                 submit_admin(ShardAdminRequest::Move { shard, from, to })
             });
         "balance" [number("RATE", 0, 100_000_000)]
             "split, merge and move by load, for RATE requests/s per shard; 0 turns it off",
-            ADMINISTER, change(|call, _, _| {
+            ADMINISTER, mutating(|call, _, _| {
                 submit_admin(ShardAdminRequest::Balance(call.number(0).filter(|rate| *rate > 0)))
             });
         "redirect" [required("STATE", ArgumentKind::Keyword(&["on", "off"]))]
             "answer clients with MOVED instead of forwarding their commands",
-            ADMINISTER, change(|call, _, _| {
+            ADMINISTER, mutating(|call, _, _| {
                 submit_admin(ShardAdminRequest::Redirect(call.text(0) == Some("on")))
             });
     },
@@ -75,7 +75,7 @@ fn report_unsplit(report: &mut Report) -> Result<(), Failure> {
 }
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let Some(hub) = shards(cx).map(Shards::view) else {
+    let Some(hub) = shards(cx).map(Shards::hub) else {
         return report_unsplit(report);
     };
     let mut table = report.table(
@@ -101,7 +101,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             hub.shard_report(shard),
         );
         table.row(cells! {
-            shard, (blocks * BLOCK_SLOTS) as u64, if shard == FIRST_SHARD { "all" } else { &nodes },
+            shard, (blocks * SLOTS_PER_BLOCK) as u64, if shard == FIRST_SHARD { "all" } else { &nodes },
             hub.leader(shard).map(u64::from), status.map(|it| it.keys), status.map(|it| it.bytes),
             status.map(|it| it.rate)
         });
@@ -110,7 +110,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
 }
 
 fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let Some(hub) = shards(cx).map(Shards::view) else {
+    let Some(hub) = shards(cx).map(Shards::hub) else {
         return report_unsplit(report);
     };
     let mut table = report.table("nodes", columns![node replicas limit leads free_bytes]);
@@ -130,7 +130,7 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
 }
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let Some(hub) = shards(cx).map(Shards::view) else {
+    let Some(hub) = shards(cx).map(Shards::hub) else {
         return report_unsplit(report);
     };
     let directory = &hub.directory;
@@ -146,7 +146,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             directory.split_rate.map_or("off".into(), Value::from),
         )
         .text("redirect", if directory.redirects { "on" } else { "off" })
-        .count("slots_to_move", (moving.count() * BLOCK_SLOTS) as u64);
+        .count("slots_to_move", (moving.count() * SLOTS_PER_BLOCK) as u64);
     if let Some(transfer) = directory.transfer {
         fields
             .value("moving_from", transfer.from)
@@ -158,7 +158,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 
 fn find(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let key = call.text(0).unwrap_or_default().as_bytes();
-    let shard = shards(cx).map_or(FIRST_SHARD, |it| it.view().directory.owner(key));
+    let shard = shards(cx).map_or(FIRST_SHARD, |it| it.hub().directory.owner_of(key));
     report
         .fields("key")
         .value("slot", slot_of(key) as u64)
@@ -185,7 +185,7 @@ fn submit_admin(request: ShardAdminRequest) -> CommandResult {
                 ShardAdminRequest::Balance(_) | ShardAdminRequest::Redirect(_)
             );
             let is_done = |kernel: &KernelContext| {
-                is_setting || shards(kernel).is_some_and(|it| it.view().directory.is_converged())
+                is_setting || shards(kernel).is_some_and(|it| it.hub().directory.is_converged())
             };
             // Loop, because each `wait_until` gives up after a few seconds.
             while cx.with(|kernel, _| !is_done(kernel) && kernel.now() < until) {

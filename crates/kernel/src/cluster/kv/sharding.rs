@@ -63,7 +63,7 @@ impl Sharding {
             match outcome {
                 ShardOutcome::Request(client, Ok(served)) => {
                     cx.server.complete(now, client, cx.spans, |session| {
-                        session.on_served(served, &node, cx.clients)
+                        session.on_routed_reply(served, &node, cx.clients)
                     })
                 }
                 ShardOutcome::Request(client, Err(failure)) => {
@@ -84,7 +84,7 @@ impl Sharding {
             return;
         };
         let mut bytes = Vec::new();
-        shards.send(&mut |node, bundle| {
+        shards.send_bundles(&mut |node, bundle| {
             // The transport has few buffers for long messages, and a dead node must not hold all of them.
             let has_buffer =
                 bundle.len() + 2 <= FRAGMENT_BYTES || transport.fragmented_backlog(node) < 3;

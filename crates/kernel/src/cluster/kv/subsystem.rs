@@ -43,7 +43,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         shards::LIMITS,
     ],
     logs: &[LOG],
-    ..SubsystemEntry::of(|cx| Box::new(Database::new(cx)))
+    ..SubsystemEntry::with_constructor(|cx| Box::new(Database::new(cx)))
 };
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -56,7 +56,7 @@ const NO_DISK: &str = "-LOADING this node has no data: see storage logs there\r\
 impl Database {
     fn new(cx: &mut KernelContext) -> Self {
         let seed = u64::from_le_bytes(cx.random_bytes());
-        let config = &cx.boot().config;
+        let config = &cx.boot_view().config;
         let node = config.cluster.node;
         Self {
             info: NodeInfo {
@@ -111,7 +111,7 @@ impl Database {
             return 0;
         };
         let (replica, quota) = (&running.replica, running.bootstrap.quota());
-        quota.saturating_sub(replica.state.bytes())
+        quota.saturating_sub(replica.state.data_bytes())
             + replica.raft.headroom_bytes(quota)
             + self.clients.free_bytes() as u64
     }
@@ -198,7 +198,7 @@ impl Database {
             if now >= self.address_due {
                 self.address_due = now + Duration::from_secs(1);
                 self.info.address = network
-                    .view()
+                    .stack()
                     .peer_network()
                     .map(|own| (own.address, REDIS_PORT).into());
             }
@@ -211,7 +211,7 @@ impl Database {
                         .poll_events(now, Some(NO_DISK), streams, &mut self.clients);
                     return;
                 };
-                let voters = running.replica.raft.members().voters().count() as u32;
+                let voters = running.replica.raft.membership().voters().count() as u32;
                 self.info.replicas = voters / 2;
                 let left = running
                     .sharding

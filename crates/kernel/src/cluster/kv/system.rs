@@ -37,7 +37,7 @@ impl Database {
     /// Changes a table on all nodes; the result arrives once this node has applied the change. An empty update writes
     /// nothing, but waits until this node's tables are up to date. If the store is not running, the channel is
     /// cancelled.
-    pub fn update(&mut self, update: TableUpdate) -> Receiver<SystemResult> {
+    pub fn update_table(&mut self, update: TableUpdate) -> Receiver<SystemResult> {
         let (reply, receiver) = channel();
         if let Ok(running) = self.running_mut() {
             let reserve = running.bootstrap.quota() / RESERVE_DIVISOR;
@@ -49,12 +49,12 @@ impl Database {
     }
 }
 
-/// Runs [`Database::update`] on behalf of a shell command. Returns whether the update's conditions were met.
+/// Runs [`Database::update_table`] on behalf of a shell command. Returns whether the update's conditions were met.
 pub async fn update(cx: &mut TaskContext, update: TableUpdate) -> Result<bool, Failure> {
     cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
         .await;
     cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
-    let receiver = cx.with(|kernel, _| kernel.get_mut::<Database>().update(update));
+    let receiver = cx.with(|kernel, _| kernel.get_mut::<Database>().update_table(update));
     Ok(receiver.await??)
 }
 
@@ -91,7 +91,7 @@ impl SystemQueue {
         let builder = request.map(EntryBuilder::system);
         if builder
             .as_ref()
-            .is_some_and(|it| it.bytes().len() > STORE_COMMAND_BYTES_MAX)
+            .is_some_and(|it| it.as_bytes().len() > STORE_COMMAND_BYTES_MAX)
         {
             return reply.send(Err(SystemError::TooLong));
         }
@@ -125,7 +125,7 @@ impl SystemQueue {
         let is_taken = !is_clock_usable
             || proposal
                 .get(PROPOSAL_ID_BYTES..)
-                .is_some_and(entry::is_system);
+                .is_some_and(entry::is_system_entry);
         // The follower resends an entry that is dropped.
         if is_taken
             && self.forwarded.iter().map(Vec::len).sum::<usize>() + proposal.len()
@@ -146,11 +146,11 @@ impl SystemQueue {
             self.ready.push(id);
             self.is_due = true;
         } else {
-            self.fail(id, session::Failure::Busy);
+            self.fail(id, session::BatchFailure::Busy);
         }
     }
 
-    pub(super) fn fail(&mut self, id: ClientId, failure: session::Failure) {
+    pub(super) fn fail(&mut self, id: ClientId, failure: session::BatchFailure) {
         self.complete(id, Err(SystemError::Unavailable(failure)));
     }
 

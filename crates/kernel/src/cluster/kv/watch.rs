@@ -21,7 +21,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     "kv",
     actions! {
         "watch" [required("PATTERN", ArgumentKind::Text), optional("COUNT", ArgumentKind::Number { min: 1, max: 1000 })]
-            "wait until keys change, and show which", ADMINISTER, change(watch);
+            "wait until keys change, and show which", ADMINISTER, mutating(watch);
     },
 )];
 
@@ -102,7 +102,7 @@ fn watch(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
             Ok::<_, Failure>(())
         });
         let changes = changes.await?;
-        cx.show(|report| {
+        cx.with_report(|report| {
             let mut table = report.table("changes", columns![key holds]);
             for (key, kind) in &changes {
                 table.row(cells! { key.as_str(), *kind });

@@ -47,7 +47,7 @@ struct EntrySpans {
     persist: Option<OpenSpan>,
     /// The span that ends when this node has applied the entry for its client.
     apply: Option<OpenSpan>,
-    /// The leader's span, which ends when the entry is committed.
+    /// The leader's span, which ends at the commit. Each `replicate` span ends when its member has the entry.
     propose: Option<OpenSpan>,
     replicate: Vec<(NodeId, OpenSpan)>,
 }

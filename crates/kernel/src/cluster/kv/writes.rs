@@ -14,7 +14,7 @@ use rayos_base::span::TraceContext;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{Member, NodeId, Term};
 use rayos_redis::clients::ClientId;
-use rayos_redis::session::Failure;
+use rayos_redis::session::BatchFailure;
 
 /// How long a request waits for a leader. It covers several elections, but is below clients' usual timeouts.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
@@ -59,7 +59,7 @@ pub(super) struct WriteQueue {
     bytes: usize,
     high_water: usize,
     refused: u64,
-    /// The proposal number that was assigned most recently.
+    /// The last proposal number assigned. `sent_through` is the last one sent to the current leader.
     last_number: u64,
     sent_through: u64,
     leader: Option<LeaderTerm>,
@@ -81,13 +81,13 @@ impl WriteQueue {
         client: ClientId,
         entry: &[u8],
         cause: Option<TraceContext>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), BatchFailure> {
         if entry.len() > self.entry_bytes_max {
-            return Err(Failure::TooLarge);
+            return Err(BatchFailure::TooLarge);
         }
         if self.bytes + entry.len() > DATABASE_WRITE_BYTES_MAX {
             self.refused += 1;
-            return Err(Failure::Overloaded);
+            return Err(BatchFailure::Overloaded);
         }
         self.last_number += 1;
         self.bytes += entry.len();
@@ -173,7 +173,7 @@ impl WriteQueue {
     }
 
     /// Removes the oldest write if it has timed out, and returns its client and the error. Also schedules due resends.
-    pub(super) fn expire(&mut self, now: Instant) -> Option<(ClientId, Failure)> {
+    pub(super) fn expire(&mut self, now: Instant) -> Option<(ClientId, BatchFailure)> {
         let (number, oldest) = self.waiting.first_key_value()?;
         if now < oldest.since + TIMEOUT {
             if oldest.sent.is_some_and(|(_, at)| now >= at + RESEND_PERIOD) {
@@ -183,8 +183,8 @@ impl WriteQueue {
         }
         let write = self.remove(*number)?;
         let failure = match write.times_sent {
-            0 => Failure::NoLeader,
-            _ => Failure::Unknown,
+            0 => BatchFailure::NoLeader,
+            _ => BatchFailure::Unknown,
         };
         Some((write.client, failure))
     }
@@ -225,7 +225,7 @@ mod tests {
         let mut writes = WriteQueue::new(ORIGIN, usize::MAX);
         let entry = alloc::vec![0; DATABASE_WRITE_BYTES_MAX / 8];
         let error = (0..9).find_map(|it| writes.add(Instant::ZERO, it, &entry, None).err());
-        assert_eq!(error, Some(Failure::Overloaded));
+        assert_eq!(error, Some(BatchFailure::Overloaded));
     }
 
     #[test]
@@ -252,16 +252,16 @@ mod tests {
         assert_eq!(writes.complete(&proposal), None);
         assert_eq!(writes.expire(at(1100)), None);
         assert_eq!(sent(&mut writes, at(1100), leader(3, 2)), [2]);
-        assert_eq!(writes.expire(at(3000)), Some((2, Failure::Unknown)));
+        assert_eq!(writes.expire(at(3000)), Some((2, BatchFailure::Unknown)));
         assert!(writes.is_empty());
         // An earlier leader may have appended the write, even if sending it to the next leader fails.
         writes.add(at(3000), 4, b"d", None).unwrap();
         assert_eq!(sent(&mut writes, at(3001), leader(3, 2)), [3]);
         assert_eq!(sent(&mut writes, at(3002), leader(1, 3)), [3]);
         writes.requeue(3);
-        assert_eq!(writes.expire(at(6000)), Some((4, Failure::Unknown)));
+        assert_eq!(writes.expire(at(6000)), Some((4, BatchFailure::Unknown)));
         writes.add(at(6000), 3, b"c", None).unwrap();
-        assert_eq!(writes.expire(at(9000)), Some((3, Failure::NoLeader)));
+        assert_eq!(writes.expire(at(9000)), Some((3, BatchFailure::NoLeader)));
     }
 
     #[test]
@@ -272,10 +272,10 @@ mod tests {
         let [first, second] =
             [(); 2].map(|()| writes.next(now, leader(1, 1)).unwrap().proposal.clone());
         assert_eq!(Arc::strong_count(&second), 2, "shared with the queue");
-        writes.complete(&ProposalId::split(&first).unwrap().0);
+        writes.complete(&ProposalId::parse_prefix(&first).unwrap().0);
         let resent = writes.next(now, leader(1, 2)).unwrap().proposal;
         for (proposal, low_water) in [(&second, 1), (resent, 2)] {
-            let (id, entry) = ProposalId::split(proposal).unwrap();
+            let (id, entry) = ProposalId::parse_prefix(proposal).unwrap();
             assert_eq!((id.number, id.low_water, entry), (2, low_water, &b"b"[..]));
         }
     }

@@ -56,7 +56,7 @@ impl AuditHeads {
         self.submit_quote(cx.now(), running);
         let anchors = cx.get::<Security>().audit.anchors();
         let newest = anchors
-            .newest()
+            .newest_successful()
             .filter(|it| self.submitted < Some(it.number));
         let Some(record) = newest.filter(|_| running.members().list().len() > 1) else {
             return;
@@ -65,7 +65,10 @@ impl AuditHeads {
         let (entries, head) = (record.anchor.entries, Hex(&record.anchor.head));
         let text = format!("{}{entries} entries: {head}", self.prefix(running.node()));
         // Ignore a rejection; `bft status` shows its cause.
-        let _ = running.consensus.bft.append(cx.now(), text.as_bytes());
+        let _ = running
+            .consensus
+            .bft
+            .append_entry(cx.now(), text.as_bytes());
         // The ledger's head is unpredictable, so as a nonce it proves that the quote is fresh.
         let mut nonce = Nonce::new();
         if nonce
@@ -88,7 +91,7 @@ impl AuditHeads {
             let [key, message, signature] = parts;
             let boot = self.boot(running.node());
             let text = format!("TPM quote of {boot}: {key} {message} {signature}");
-            let _ = running.consensus.bft.append(now, text.as_bytes());
+            let _ = running.consensus.bft.append_entry(now, text.as_bytes());
         }
     }
 

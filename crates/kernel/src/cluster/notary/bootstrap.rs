@@ -36,7 +36,7 @@ impl KeyAnnouncement {
         message.first() == Some(&VERSION)
     }
 
-    pub fn bytes(&self) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut out = WireWriter::new(&mut bytes, VERSION);
         out.bytes(&self.key).u8(self.ledger.is_some().into());
@@ -97,12 +97,12 @@ impl LedgerBootstrap {
     }
 
     /// The founders of a ledger that was bootstrapped without this node.
-    pub fn foreign_ledger(&self) -> Option<&LedgerMembers> {
+    pub fn foreign_founders(&self) -> Option<&LedgerMembers> {
         self.existing_ledgers()
             .find(|it| !it.list().contains(&self.own))
     }
 
-    pub fn known_count(&self) -> usize {
+    pub fn known_node_count(&self) -> usize {
         self.known.len() + 1
     }
 
@@ -143,7 +143,7 @@ impl LedgerBootstrap {
         }
         self.due = now
             + self
-                .foreign_ledger()
+                .foreign_founders()
                 .map_or(ANNOUNCE_INTERVAL, |_| SLOW_ANNOUNCE_INTERVAL);
         Some(KeyAnnouncement {
             key: self.own.key,

@@ -45,9 +45,9 @@ pub(super) const COMMANDS: CommandTable = &[command(
     actions! {
         "status" [] "show the ledger, and this node's part in it", READ_ONLY, shown!(status);
         "append" [required("TEXT", ArgumentKind::Text)]
-            "add an entry, and show a certificate that proves it", ADMINISTER, change(append);
+            "add an entry, and show a certificate that proves it", ADMINISTER, mutating(append);
         "file" [required("FILE", ArgumentKind::File)]
-            "add the name and the SHA-256 of a file", ADMINISTER_TO_FILE, change(file);
+            "add the name and the SHA-256 of a file", ADMINISTER_TO_FILE, mutating(file);
         "entries" [optional("COUNT", COUNT)] "show the newest entries that this node has", READ_ONLY, shown!(entries);
         "read" [optional("COUNT", COUNT)]
             "show the newest entries, once a quorum confirms that none is missing", READ_ONLY, read_only_async(read);
@@ -58,7 +58,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "checkpoints" [] "show the newest batches, and who has signed them", READ_ONLY, shown!(checkpoints);
         "verify" [] "check all entries and signatures that this node has", READ_ONLY, read_only_async(verify);
         "inject" [required("LIE", ArgumentKind::Keyword(&FAULTS)), any_number_of("NODE", NODE)]
-            "have this node lie, together with others (debug=1)", ADMINISTER, change(inject);
+            "have this node lie, together with others (debug=1)", ADMINISTER, mutating(inject);
     },
 )];
 
@@ -88,7 +88,7 @@ pub(super) fn show(call: &Call, render: Render) -> CommandResult {
 }
 
 pub(super) fn is_loaded(cx: &KernelContext) -> bool {
-    let is_tpm_known = *cx.get::<Security>().measured.root() != RootOfTrust::Unknown;
+    let is_tpm_known = *cx.get::<Security>().measured.root_of_trust() != RootOfTrust::Unknown;
     is_tpm_known && !cx.get::<Storage>().is_preparing() && !cx.get::<Notary>().is_starting()
 }
 
@@ -126,7 +126,7 @@ fn status(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(),
         true => fields.text("leader", "is being replaced"),
         false => fields.value(
             "leader",
-            running.members().node(view.leader).unwrap_or_default(),
+            running.members().node_of(view.leader).unwrap_or_default(),
         ),
     };
     fields
@@ -164,8 +164,8 @@ fn file(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 async fn certify(cx: &mut TaskContext, text: &[u8]) -> Result<(), Failure> {
-    let document = submit(cx, |bft, now| bft.append(now, text)).await?;
-    cx.show(|report| document.report(report));
+    let document = submit(cx, |bft, now| bft.append_entry(now, text)).await?;
+    cx.with_report(|report| document.report(report));
     Ok(())
 }
 
@@ -275,7 +275,7 @@ fn checkpoints(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Resul
         let mut signers = String::new();
         for (signer, _) in &checkpoint.proof.0 {
             let comma = if signers.is_empty() { "" } else { "," };
-            signers += &alloc::format!("{comma}{}", members.node(*signer).unwrap_or_default());
+            signers += &alloc::format!("{comma}{}", members.node_of(*signer).unwrap_or_default());
         }
         table.row(cells! {
             checkpoint.state.sequence, checkpoint.state.entries, signers.as_str(),
@@ -301,7 +301,7 @@ fn verify(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn inject(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    if !cx.boot().config.is_debug {
+    if !cx.boot_view().config.is_debug {
         return Err("lies are disabled; boot with debug=1 to enable them".into());
     }
     let seed = u64::from_le_bytes(cx.random_bytes());

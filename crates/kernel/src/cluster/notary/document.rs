@@ -43,10 +43,10 @@ impl NotaryDocument {
 
     pub fn author(&self) -> u8 {
         let members = &self.epochs.current().members;
-        members.node(self.certificate.author).unwrap_or_default()
+        members.node_of(self.certificate.author).unwrap_or_default()
     }
 
-    pub fn bytes(&self) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut out = WireWriter::new(&mut bytes, VERSION);
         self.epochs.founders().emit(&mut out);
@@ -73,7 +73,7 @@ impl NotaryDocument {
     }
 
     /// Parses a document from the hexadecimal lines in a node's text or JSON output.
-    pub fn from_output(text: &str) -> Result<Self, DecodeError> {
+    pub fn from_shell_output(text: &str) -> Result<Self, DecodeError> {
         let words = text.split(|it: char| !it.is_ascii_alphanumeric());
         let is_full_line = |word: &&str| {
             word.len() == 2 * LINE_BYTES && word.bytes().all(|it| it.is_ascii_hexdigit())
@@ -98,7 +98,7 @@ impl NotaryDocument {
 
     pub fn signers(&self) -> impl Iterator<Item = u8> {
         let signatures = self.certificate.checkpoint.proof.0.iter();
-        signatures.filter_map(|(signer, _)| self.epochs.current().members.node(*signer))
+        signatures.filter_map(|(signer, _)| self.epochs.current().members.node_of(*signer))
     }
 
     pub fn report(&self, report: &mut Report) {
@@ -108,7 +108,7 @@ impl NotaryDocument {
             .value("node", self.author())
             .value("ledger", format_args!("{}", self.ledger_name()));
         let mut lines = report.text("certificate");
-        for line in self.bytes().chunks(LINE_BYTES) {
+        for line in self.to_bytes().chunks(LINE_BYTES) {
             lines.line(format_args!("{}", Hex(line)));
         }
     }
@@ -152,7 +152,9 @@ mod tests {
         let admitted = founder.consent_to(now, Some(LedgerMemberChange::Admit(member(1))));
         admitted.expect("it is new");
         for text in ["two", "three"] {
-            founder.append(now, text.as_bytes()).expect("there is room");
+            founder
+                .append_entry(now, text.as_bytes())
+                .expect("there is room");
         }
         for tick in 0..1000 {
             let (now, from) = (Instant::from_nanos(tick * 10_000_000), tick as usize % 2);
@@ -177,10 +179,13 @@ mod tests {
     fn a_certificate_can_be_verified_from_its_text_alone() {
         let document = document();
         let mut text = String::new();
-        for line in document.bytes().chunks(LINE_BYTES) {
+        for line in document.to_bytes().chunks(LINE_BYTES) {
             text += &alloc::format!("  \"{}\",\n", Hex(line));
         }
-        assert_eq!(NotaryDocument::from_output(&text), Ok(document.clone()));
+        assert_eq!(
+            NotaryDocument::from_shell_output(&text),
+            Ok(document.clone())
+        );
         assert_eq!(document.verify(), Ok(()));
         assert_eq!(document.certificate.entry_index(), 2);
         assert_eq!(&*document.certificate.text, b"two");
@@ -189,13 +194,13 @@ mod tests {
 
     #[test]
     fn a_certificate_that_predates_epochs_is_still_valid() {
-        let document = NotaryDocument::from_output(include_str!("before_eras.txt"));
+        let document = NotaryDocument::from_shell_output(include_str!("before_eras.txt"));
         assert_eq!(document.map(|it| it.verify()), Ok(Ok(())));
     }
 
     #[test]
     fn every_changed_bit_of_a_certificate_is_noticed() {
-        let bytes = document().bytes();
+        let bytes = document().to_bytes();
         for index in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[index] ^= 1 << (index % 8);

@@ -50,7 +50,7 @@ impl StatementVerifier for Keys {
     fn is_valid(&self, signer: Signer, statement: &Statement, signature: &Signature) -> bool {
         let key = self.members.get(signer.index()).and_then(Option::as_ref);
         let signature = ed25519_dalek::Signature::from_bytes(signature);
-        let bytes = statement.bytes(&self.domain);
+        let bytes = statement.bytes_to_sign(&self.domain);
         key.is_some_and(|key| key.verify_strict(&bytes, &signature).is_ok())
     }
 }
@@ -58,7 +58,7 @@ impl StatementVerifier for Keys {
 impl MemberKeys for Keys {
     /// Signs a statement. Without a secret key, this returns zeros, which never verify.
     fn sign(&self, statement: &Statement) -> Signature {
-        let bytes = statement.bytes(&self.domain);
+        let bytes = statement.bytes_to_sign(&self.domain);
         let own = self.own.as_ref();
         own.map_or([0; 64], |own| own.sign(&bytes).to_bytes())
     }

@@ -14,11 +14,11 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
         "members" [] "show the members' keys, and changes that they have agreed to", READ_ONLY,
             read_only_async(|call, _, _| show(call, members));
         "join" [required("LEDGER", ArgumentKind::Text)]
-            "find the ledger with that name, and show how its members admit this node", ADMINISTER, change(join);
+            "find the ledger with that name, and show how its members admit this node", ADMINISTER, mutating(join);
         "admit" [required("NODE", NODE), required("KEY", ArgumentKind::Text)]
-            "agree to a new member, or to a new key of one", ADMINISTER, change(admit);
-        "remove" [required("NODE", NODE)] "agree to remove a member", ADMINISTER, change(remove);
-        "withdraw" [] "take back this node's admit or remove", ADMINISTER, change(|_, _, _| consent(None));
+            "agree to a new member, or to a new key of one", ADMINISTER, mutating(admit);
+        "remove" [required("NODE", NODE)] "agree to remove a member", ADMINISTER, mutating(remove);
+        "withdraw" [] "take back this node's admit or remove", ADMINISTER, mutating(|_, _, _| consent(None));
     },
 )];
 

@@ -105,7 +105,7 @@ impl Notary {
     /// Whether the node is waiting for other founders.
     fn is_bootstrapping(&self) -> bool {
         self.founders.is_some()
-            && matches!(&self.stage, Stage::Bootstrapping(_, it) if it.foreign_ledger().is_none())
+            && matches!(&self.stage, Stage::Bootstrapping(_, it) if it.foreign_founders().is_none())
     }
 
     fn running(&self) -> Result<&RunningLedger, Failure> {
@@ -138,7 +138,7 @@ impl Stage {
                 Failure::new(format_args!("this node cannot sign: {}", reason.text))
             }
             (Self::Bootstrapping(_, bootstrap), _)
-                if let Some(founders) = bootstrap.foreign_ledger() =>
+                if let Some(founders) = bootstrap.foreign_founders() =>
             {
                 let name = founders.ledger_name();
                 Failure::new(format_args!(
@@ -151,7 +151,7 @@ impl Stage {
             }
             (Self::Bootstrapping(_, bootstrap), Some(founders)) => Failure::new(format_args!(
                 "no ledger yet: {} of {founders} founders have joined",
-                bootstrap.known_count()
+                bootstrap.known_node_count()
             )),
             _ => "there is no ledger: no disk is in use, or its log is damaged; see storage logs"
                 .into(),
@@ -173,7 +173,7 @@ impl NotaryRecord {
         record.first() == Some(&VERSION)
     }
 
-    pub fn bytes(&self) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut out = WireWriter::new(&mut bytes, VERSION);
         match self {
@@ -225,7 +225,7 @@ impl RunningLedger {
         log: &Log,
     ) -> Result<Self, DecodeError> {
         let area = (log.view().area_sectors * SECTOR_BYTES as u64 / AREA_DIVISOR) as usize;
-        let (settings, key) = (BftConfig::default(), secret.public());
+        let (settings, key) = (BftConfig::default(), secret.public_key());
         let own = LedgerMember { node, key };
         let start = BftStartup {
             own,
@@ -286,7 +286,7 @@ impl RunningLedger {
     ) {
         let decided: Vec<_> = self.consensus.bft.decided_batches().cloned().collect();
         let epochs = self.consensus.bft.epochs().clone();
-        let order = JobOptions::long(cost(decided.len() * self.members().sizes().quorum));
+        let order = JobOptions::long_running(cost(decided.len() * self.members().sizes().quorum));
         let work = move || {
             for batches in decided.chunk_by(|a, b| a.before.epoch == b.before.epoch) {
                 let epoch = epochs.epoch(batches[0].before.epoch);
@@ -319,7 +319,7 @@ impl RunningLedger {
                     founders: Some(self.founders().clone()),
                 };
                 // If the response is lost, the peer retries.
-                let _ = cluster.send(from, ClusterChannel::Notary, &response.bytes());
+                let _ = cluster.send(from, ClusterChannel::Notary, &response.to_bytes());
             }
         }
     }
@@ -368,7 +368,10 @@ impl RunningLedger {
     fn complete_writes(&mut self) {
         let bft = &mut self.consensus.bft;
         while let Some(decided) = bft.next_decided() {
-            let me = bft.epochs().epoch(decided.before.epoch).signer(&self.own);
+            let me = bft
+                .epochs()
+                .epoch(decided.before.epoch)
+                .signer_of(&self.own);
             self.writers.retain(|(number, reply)| {
                 let certificate = EntryCertificate::for_entry(&decided, me, *number);
                 let document = certificate.map(|it| NotaryDocument::new(bft.epochs(), it));
@@ -408,9 +411,9 @@ impl RunningLedger {
             // The log reports errors in its own status.
             let _ = log.checkpoint(needed);
         } else if log
-            .append(&NotaryRecord::Bootstrapped(self.founders().clone()).bytes())
+            .append(&NotaryRecord::Bootstrapped(self.founders().clone()).to_bytes())
             .is_ok()
-            && let Ok(record) = log.append(&self.secret.to_record().bytes())
+            && let Ok(record) = log.append(&self.secret.to_record().to_bytes())
         {
             self.secret.record = record;
         }

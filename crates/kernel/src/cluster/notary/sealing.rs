@@ -27,14 +27,14 @@ impl NotaryKey {
         }
     }
 
-    pub fn public(&self) -> PublicKey {
+    pub fn public_key(&self) -> PublicKey {
         self.key.verifying_key().to_bytes()
     }
 
     /// The log record for this key.
     pub fn to_record(&self) -> NotaryRecord {
         match self.is_in_tpm {
-            true => NotaryRecord::KeyInTpm(self.public()),
+            true => NotaryRecord::KeyInTpm(self.public_key()),
             false => NotaryRecord::Key(self.key.to_bytes()),
         }
     }

@@ -41,7 +41,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ],
     limits: &[rayos_pbft::LIMITS],
     logs: &[LOG],
-    ..SubsystemEntry::of(|cx| Box::new(Notary::new(cx)))
+    ..SubsystemEntry::with_constructor(|cx| Box::new(Notary::new(cx)))
 };
 
 /// State replayed from the log so far.
@@ -69,7 +69,7 @@ impl NotaryReplay {
 impl Notary {
     fn new(cx: &mut KernelContext) -> Self {
         let boot = cx.random_bytes();
-        let config = &cx.boot().config.cluster;
+        let config = &cx.boot_view().config.cluster;
         Self {
             node: config.node.unwrap_or(1),
             founders: config.node.map_or(Some(1), |_| config.bootstrap_nodes),
@@ -108,7 +108,7 @@ impl Notary {
             Stage::AwaitingTpm(replayed) if !is_recovering => replayed,
             _ => return,
         };
-        if *cx.get::<Security>().measured.root() == RootOfTrust::Unknown {
+        if *cx.get::<Security>().measured.root_of_trust() == RootOfTrust::Unknown {
             // Wait until it is known whether there is a TPM, because the key may be stored there.
             return;
         }
@@ -156,7 +156,7 @@ impl Notary {
         let Some(members) = replayed.members else {
             let own = LedgerMember {
                 node: self.node,
-                key: secret.public(),
+                key: secret.public_key(),
             };
             return Stage::Bootstrapping(secret, LedgerBootstrap::new(own, self.founders));
         };
@@ -234,7 +234,7 @@ impl Notary {
                     return;
                 };
                 let record = NotaryRecord::Bootstrapped(members.clone());
-                if log.append(&record.bytes()).is_ok() {
+                if log.append(&record.to_bytes()).is_ok() {
                     let secret = secret.clone();
                     let founded = NotaryReplay {
                         members: Some(members),
@@ -259,7 +259,7 @@ impl Notary {
 /// Writes the new key to the log; if that fails, the next tick retries.
 fn write_key(key: SigningKey, is_in_tpm: bool, log: &mut Log) -> Stage {
     let mut secret = NotaryKey::new(key, is_in_tpm, Lsn(0));
-    let Ok(record) = log.append(&secret.to_record().bytes()) else {
+    let Ok(record) = log.append(&secret.to_record().to_bytes()) else {
         return Stage::Replaying(Box::default());
     };
     secret.record = record;
@@ -276,7 +276,7 @@ fn exchange_announcements(now: Instant, bootstrap: &mut LedgerBootstrap, cluster
     if let Some(introduction) = bootstrap.step(now) {
         for node in cluster.joined_nodes() {
             // A lost announcement is harmless, because announcements are repeated.
-            let _ = cluster.send(node, ClusterChannel::Notary, &introduction.bytes());
+            let _ = cluster.send(node, ClusterChannel::Notary, &introduction.to_bytes());
         }
     }
 }

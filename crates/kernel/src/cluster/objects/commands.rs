@@ -15,7 +15,7 @@ use rayos_objects::chunk::CHUNK_COUNT;
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::map::{Consistency, PlacementMap};
 use rayos_objects::node::{ObjectNode, ReplicaState};
-use rayos_objects::objects::{ListingPage, ObjectName, ObjectRecord, check_name};
+use rayos_objects::objects::{ListingQuery, ObjectName, ObjectRecord, check_name};
 use rayos_objects::peer::ChunkOperation;
 use rayos_objects::{DISTSTORE_SHARDS, s3};
 
@@ -36,24 +36,24 @@ pub(super) const COMMANDS: CommandTable = &[command(
     actions! {
         "status" [] "show the health of the replicas, and this node's counters", READ_ONLY, read_only(status);
         "start" [optional("REPLICAS", ArgumentKind::Number { min: 1, max: 3 })]
-            "start distributed storage on all nodes, usually with 3 replicas", ADMINISTER, change(start);
+            "start distributed storage on all nodes, usually with 3 replicas", ADMINISTER, mutating(start);
         "nodes" [] "list the nodes and what they hold", READ_ONLY, read_only(nodes);
         "shards" [] "list the replicas of all shards", READ_ONLY, read_only(shards);
         "volumes" [] "list distributed volumes", READ_ONLY, read_only(volumes);
-        "attach" [VOLUME] "make this node the only one that can write to a volume", ADMINISTER, change(attach);
+        "attach" [VOLUME] "make this node the only one that can write to a volume", ADMINISTER, mutating(attach);
         "consistency" [VOLUME, required("LEVEL", LEVEL)] "set the consistency of a volume",
-            ADMINISTER, change(consistency);
-        "put" [OBJECT, required("TEXT", ArgumentKind::Text)] "store an object", ADMINISTER, change(put);
-        "get" [OBJECT, optional("LEVEL", LEVEL)] "show the start of an object", ADMINISTER, change(get);
-        "list" [optional("PREFIX", ArgumentKind::Text)] "list objects, at most 500 of them", ADMINISTER, change(list);
-        "delete" [OBJECT] "delete an object", ADMINISTER, change(delete);
-        "keys" [] "list the access keys of S3 clients", ADMINISTER, change(keys);
-        "grant" [NAME] "create an access key and show its secret", ADMINISTER, change(grant);
-        "revoke" [NAME] "delete an access key", ADMINISTER, change(revoke);
-        "rebalance" [] "rebuild the replicas of failed nodes now", ADMINISTER, change(rebalance);
-        "drain" [NODE] "move all replicas away from a node", ADMINISTER, change(drain);
-        "undrain" [NODE] "let a drained node hold replicas again", ADMINISTER, change(drain);
-        "scrub" [] "check and compare all replicas, and repair them", ADMINISTER, change(scrub);
+            ADMINISTER, mutating(consistency);
+        "put" [OBJECT, required("TEXT", ArgumentKind::Text)] "store an object", ADMINISTER, mutating(put);
+        "get" [OBJECT, optional("LEVEL", LEVEL)] "show the start of an object", ADMINISTER, mutating(get);
+        "list" [optional("PREFIX", ArgumentKind::Text)] "list objects, at most 500 of them", ADMINISTER, mutating(list);
+        "delete" [OBJECT] "delete an object", ADMINISTER, mutating(delete);
+        "keys" [] "list the access keys of S3 clients", ADMINISTER, mutating(keys);
+        "grant" [NAME] "create an access key and show its secret", ADMINISTER, mutating(grant);
+        "revoke" [NAME] "delete an access key", ADMINISTER, mutating(revoke);
+        "rebalance" [] "rebuild the replicas of failed nodes now", ADMINISTER, mutating(rebalance);
+        "drain" [NODE] "move all replicas away from a node", ADMINISTER, mutating(drain);
+        "undrain" [NODE] "let a drained node hold replicas again", ADMINISTER, mutating(drain);
+        "scrub" [] "check and compare all replicas, and repair them", ADMINISTER, mutating(scrub);
     },
 )];
 
@@ -251,10 +251,10 @@ fn catalog_of(cx: &KernelContext) -> Result<&catalog::Catalog, &'static str> {
 }
 
 fn list(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let page = ListingPage {
+    let page = ListingQuery {
         prefix: call.text(0).unwrap_or_default(),
         limit: 500,
-        ..ListingPage::default()
+        ..ListingQuery::default()
     };
     let objects = page.list(catalog_of(cx)?, "o/").0;
     let mut table = report.table("objects", columns![name size_bytes etag]);
@@ -266,9 +266,9 @@ fn list(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
 }
 
 fn keys(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let page = ListingPage {
+    let page = ListingQuery {
         limit: 500,
-        ..ListingPage::default()
+        ..ListingQuery::default()
     };
     let keys = page.list(catalog_of(cx)?, "k/").0;
     let mut table = report.table("keys", columns![access_key]);

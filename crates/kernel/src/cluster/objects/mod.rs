@@ -32,7 +32,7 @@ use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::map::PlacementMap;
 use rayos_objects::node::{ObjectNode, ObjectStoreEngine, ReplicaIoKind, ReplicaIoSender};
 use rayos_objects::peer::{ChunkError, ReplicaDiskStatus};
-use rayos_objects::replica::LOCKS_MAX;
+use rayos_objects::replica::CHUNK_LOCKS_MAX;
 use rayos_objects::*;
 use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, CLUSTER_SHORT_MESSAGES, ClusterChannel};
 use rayos_tcp::ServicePorts;
@@ -46,7 +46,7 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network", "Cluster", "Database"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
-    ..SubsystemEntry::of(|_| Box::<ObjectStore>::default())
+    ..SubsystemEntry::with_constructor(|_| Box::<ObjectStore>::default())
 };
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
@@ -140,7 +140,7 @@ impl Running {
     fn new(cx: &mut KernelContext) -> Option<Box<Self>> {
         cx.get::<Database>().table(CATALOG_TABLE)?.1?;
         let boot = u64::from_le_bytes(cx.random_bytes());
-        let number = cx.boot().config.cluster.node.unwrap_or(1);
+        let number = cx.boot_view().config.cluster.node.unwrap_or(1);
         let engine = ObjectStoreEngine::new(
             cx.now(),
             number,
@@ -220,7 +220,7 @@ impl Running {
     fn step(&mut self, cx: &mut KernelContext, local: &mut ReplicaVolume) {
         let (now, node) = (cx.now(), self.engine.node.clone());
         node.state().wall_secs = cx.clock.at(now).map_or(0, |it| it.as_secs());
-        node.state().has_memory = cx.spare_bytes() > 2 * CHUNK_BYTES;
+        node.state().has_memory = cx.spare_heap_bytes() > 2 * CHUNK_BYTES;
         let cluster = cx.get_mut::<Cluster>();
         while let Some((from, fragment)) = cluster.next_message(ClusterChannel::Diststore) {
             node.receive_fragment(now, from, fragment);
@@ -244,7 +244,7 @@ impl Running {
             self.serve_s3(cx);
         }
         for (swap, reply) in node.catalog.swaps.borrow_mut().drain(..) {
-            let receiver = cx.get_mut::<Database>().update(update_for(swap));
+            let receiver = cx.get_mut::<Database>().update_table(update_for(swap));
             self.swaps.push((receiver, reply));
         }
         self.wants_tick = cx.with(|storage: &mut Storage, cx| {
@@ -255,7 +255,7 @@ impl Running {
     }
 
     fn serve_s3(&mut self, cx: &mut KernelContext) {
-        let (now, spare_bytes) = (cx.now(), cx.spare_bytes());
+        let (now, spare_bytes) = (cx.now(), cx.spare_heap_bytes());
         cx.get_mut::<Network>()
             .with_open_streams(now, &self.ports, |streams| {
                 self.server
@@ -424,7 +424,7 @@ impl Subsystem for ObjectStore {
         visit(&usage!(DISTSTORE_NODES_MAX, used: map.nodes.len()));
         visit(&usage!(DISTSTORE_VOLUMES_MAX, used: map.volumes.len()));
         visit(
-            &usage!(DISTSTORE_SERVED_MAX, used: state.replica.served.used(), refused: state.counters.refused),
+            &usage!(DISTSTORE_SERVED_MAX, used: state.replica.served.used_permits(), refused: state.counters.refused),
         );
         visit(&usage!(DISTSTORE_DAMAGED_MAX, used: state.replica.damaged.len()));
         visit(&usage!(S3_REQUESTS_MAX, used: running.server.active_request_count()));
@@ -459,7 +459,7 @@ pub(crate) struct ReplicaVolume {
     broken: Option<u32>,
     /// The I/O buffers, which are allocated on first use and then reused.
     buffers: Vec<Buffer>,
-    replies: [Option<ReplicaIoSender>; LOCKS_MAX],
+    replies: [Option<ReplicaIoSender>; CHUNK_LOCKS_MAX],
 }
 
 pub(crate) fn volume_name(map: &PlacementMap) -> VolumeName {
@@ -509,7 +509,7 @@ impl ReplicaVolume {
         machine: &mut dyn Machine,
     ) -> bool {
         let (mut state, mut has_progress) = (node.state(), false);
-        while volumes.free_request_slots() > 0
+        while volumes.available_request_slots() > 0
             && let Some(number) = self.replies.iter().position(Option::is_none)
             && let Some((io, reply)) = state.replica.disk_requests.pop_front()
         {

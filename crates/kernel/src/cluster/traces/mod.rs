@@ -59,7 +59,7 @@ pub struct ClusterTraces {
 
 impl ClusterTraces {
     /// Returns the trace context that node `from` sent for the write with the given `number`.
-    pub fn context_of(&self, from: u8, number: u64) -> Option<TraceContext> {
+    pub fn context_for_write(&self, from: u8, number: u64) -> Option<TraceContext> {
         let mut writes = self.writes.iter();
         let found = writes.find(|write| (write.0, write.1) == (from, number));
         found.map(|(.., context)| *context)

@@ -1,6 +1,6 @@
 //! `health`: signals, predicted failures, and fault injection.
 
-use super::signals::{CATEGORIES, Signal};
+use super::signals::{SIGNAL_CATEGORIES, Signal};
 use super::watch::{FIXED_ONE, Severity, SignalTracker};
 use crate::foresight::{Foresight, RunningTask, SAMPLE_PERIOD};
 use crate::storage::Storage;
@@ -38,8 +38,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "predict" [] "list the failures that are expected, and why", READ_ONLY, read_only(predict);
         "history" [] "list the latest warnings", READ_ONLY, read_only(history);
         "inject" [FAULT, SECONDS] "use up the free memory or file space in that time",
-            ADMINISTER_TO_FILE, change(inject);
-        "inject stop" [] "release the injected memory and files", ADMINISTER_TO_FILE, change(stop);
+            ADMINISTER_TO_FILE, mutating(inject);
+        "inject stop" [] "release the injected memory and files", ADMINISTER_TO_FILE, mutating(stop);
     },
 )];
 
@@ -52,7 +52,7 @@ pub(crate) const FILE_TIMEOUT: Duration = Duration::from_secs(60);
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let health = &Foresight::of(cx)?.health;
     let mut table = report.table("categories", columns![category state signals]);
-    for category in CATEGORIES {
+    for category in SIGNAL_CATEGORIES {
         let watches = health
             .watches
             .iter()
@@ -82,7 +82,7 @@ fn signals(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
         for it in watches.clone() {
             let state = it.severity().map_or("ok", Severity::name);
             table.row(
-                cells! { signal.name(), it.key.subject.as_str(), state, share(it.trend.newest()) },
+                cells! { signal.name(), it.key.subject.as_str(), state, share(it.trend.latest_level()) },
             );
         }
         if watches.count() == 0 {
@@ -105,7 +105,7 @@ fn predict(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
         let signal = it.key.signal;
         table.row(cells! {
             signal.name(), it.key.subject.as_str(), signal.kind(), severity.name(), share(it.confidence),
-            it.time_left(), format_args!("{}", it.explanation())
+            it.time_to_limit(), format_args!("{}", it.explanation())
         });
     }
     Ok(())
@@ -128,7 +128,7 @@ fn history(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 
 fn inject(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     Foresight::of(cx)?;
-    if !cx.boot().config.is_debug {
+    if !cx.boot_view().config.is_debug {
         return Err("injecting is disabled; boot with debug=1 to enable it".into());
     }
     let seconds = call.number(1).unwrap_or_default();
@@ -168,7 +168,7 @@ impl FaultInjection {
         seconds: u64,
     ) -> Result<u64, &'static str> {
         control()?;
-        self.memory_step = step(cx.spare_bytes() as u64, seconds).min(MEMORY_STEP_MAX);
+        self.memory_step = step(cx.spare_heap_bytes() as u64, seconds).min(MEMORY_STEP_MAX);
         Ok(self.memory_step * 1000 / SAMPLE_PERIOD.as_millis())
     }
 
@@ -186,7 +186,7 @@ impl FaultInjection {
     pub(crate) fn step(&mut self, kernel: &mut KernelContext) {
         for _ in 0..self.memory_step.div_ceil(BLOCK_BYTES as u64) {
             let mut block = Vec::new();
-            let has_memory = kernel.spare_bytes() > 0 && self.blocks.try_reserve(1).is_ok();
+            let has_memory = kernel.spare_heap_bytes() > 0 && self.blocks.try_reserve(1).is_ok();
             if !has_memory || block.try_reserve_exact(BLOCK_BYTES).is_err() {
                 break;
             }
@@ -196,7 +196,7 @@ impl FaultInjection {
             return;
         }
         let free = free_file_bytes(kernel).unwrap_or(0);
-        let bytes = (self.file_step.min(free) as usize).min(kernel.spare_bytes() / 2);
+        let bytes = (self.file_step.min(free) as usize).min(kernel.spare_heap_bytes() / 2);
         if bytes > 0 {
             let path = path(self.files);
             self.files += 1;

@@ -34,7 +34,7 @@ counters! {
     }
 }
 
-pub struct Warning {
+pub struct HealthWarning {
     pub key: SignalKey,
     pub began: Instant,
     pub ended: Option<Instant>,
@@ -44,7 +44,7 @@ pub struct Warning {
 #[derive(Default)]
 pub struct Health {
     pub watches: Vec<SignalTracker>,
-    pub history: VecDeque<Warning>,
+    pub history: VecDeque<HealthWarning>,
     pub counters: Counters,
     refused: u64,
 }
@@ -75,7 +75,7 @@ impl Health {
             }
             if watch.is_warning() && !was_warning {
                 self.counters.warnings += 1;
-                let warning = Warning {
+                let warning = HealthWarning {
                     key: watch.key.clone(),
                     began: now,
                     ended: None,

@@ -13,7 +13,7 @@ use rayos_base::measurement::{Measurement, Value};
 use rayos_base::time::Duration;
 use rayos_block::limits::IO_REQUESTS_MAX;
 
-pub const CATEGORIES: [&str; 10] = [
+pub const SIGNAL_CATEGORIES: [&str; 10] = [
     "stability",
     "memory",
     "cpu",
@@ -153,7 +153,7 @@ impl SignalSampler {
         late: Duration,
     ) -> Vec<(SignalKey, SignalReading)> {
         let mut readings = Readings::default();
-        let spare = cx.spare_bytes() as u64;
+        let spare = cx.spare_heap_bytes() as u64;
         self.spare_peak = self.spare_peak.max(spare);
         readings.add(
             Signal::Memory,
@@ -187,7 +187,7 @@ impl SignalSampler {
         readings.add(
             Signal::SlowTicks,
             "",
-            events(cx.tick.overruns(), 3000, MINUTE_SAMPLES),
+            events(cx.tick.overrun_count(), 3000, MINUTE_SAMPLES),
         );
         readings.add(
             Signal::LateSamples,
@@ -278,7 +278,7 @@ fn read_network(cx: &KernelContext, readings: &mut Readings) {
         "",
         table.used.map(|used| level(used, table.capacity)),
     );
-    let cards = network.view().interfaces().map(|(_, it)| it);
+    let cards = network.stack().interfaces().map(|(_, it)| it);
     for card in cards.filter(|it| it.is_primary && it.name.starts_with("eth")) {
         let (is_up, changed) = (card.is_up, card.changed_at.unwrap_or_default());
         readings.add(

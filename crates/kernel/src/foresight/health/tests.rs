@@ -1,6 +1,6 @@
 //! Tests failure prediction on readings with a known outcome.
 
-use super::signals::{CATEGORIES, Signal};
+use super::signals::{SIGNAL_CATEGORIES, Signal};
 use super::watch::{Severity, SignalKey, SignalReading, SignalTracker};
 use super::{Health, WATCHES_MAX};
 use crate::foresight::SAMPLE_PERIOD;
@@ -112,6 +112,6 @@ fn every_signal_is_in_a_category() {
     assert!(
         Signal::ALL
             .iter()
-            .all(|it| CATEGORIES.contains(&it.category()))
+            .all(|it| SIGNAL_CATEGORIES.contains(&it.category()))
     );
 }

@@ -20,7 +20,7 @@ const EVENT: u64 = 1_000_000;
 /// The number of link state changes that counts as flapping, and the number of samples in which they must occur. 60
 /// samples take five minutes.
 const LINK_CHANGES: (u64, u64) = (4, 60);
-/// The number of consecutive samples without a completed request after which a stall is reported.
+/// The number of consecutive samples that count as a stall if requests are waiting and none completes.
 const STALL_SAMPLES: u64 = 3;
 
 /// The value 1.0 in fixed point. It represents a signal that has reached its limit, or a probability of 100%.
@@ -123,7 +123,9 @@ impl SignalTracker {
             _ if self.has_failed() => FIXED_ONE,
             (Some(weights), Some(features)) => confidence(weights, &features),
             // Without a model, a warning ends only well below the limit.
-            (None, _) if self.is_warning() && self.trend.newest() > FIXED_ONE / 2 => FIXED_ONE,
+            (None, _) if self.is_warning() && self.trend.latest_level() > FIXED_ONE / 2 => {
+                FIXED_ONE
+            }
             _ => 0,
         };
         let threshold = if self.is_warning() {
@@ -213,7 +215,7 @@ impl SignalTracker {
     /// Whether the limit is reached. A container may use all of its memory; it fails only when it requests more.
     fn has_failed(&self) -> bool {
         match self.key.signal.family() {
-            None => self.trend.newest() >= FIXED_ONE,
+            None => self.trend.latest_level() >= FIXED_ONE,
             Some(_) => {
                 self.key.signal != Signal::ContainerMemory && self.trend.median_level() >= FIXED_ONE
             }
@@ -225,7 +227,7 @@ impl SignalTracker {
     }
 
     /// Estimated time until the limit is reached, extrapolated from the last two minutes.
-    pub fn time_left(&self) -> Option<Duration> {
+    pub fn time_to_limit(&self) -> Option<Duration> {
         let samples = match self.has_failed() {
             true => 0,
             false => self.weights().and(self.trend.samples_to_limit())?,
@@ -234,7 +236,9 @@ impl SignalTracker {
     }
 
     pub fn severity(&self) -> Option<Severity> {
-        let is_near = self.time_left().is_some_and(|left| left <= CRITICAL_WITHIN);
+        let is_near = self
+            .time_to_limit()
+            .is_some_and(|left| left <= CRITICAL_WITHIN);
         match self.confidence {
             _ if self.has_failed() => Some(Severity::Emergency),
             _ if self.is_warning() && is_near => Some(Severity::Critical),
@@ -249,7 +253,7 @@ impl SignalTracker {
         fmt::from_fn(|f| match (self.weights(), self.trend.features()) {
             _ if self.has_failed() => f.write_str("at its limit"),
             (Some(weights), Some(features)) => {
-                let shares = contributions(weights, &features);
+                let shares = feature_contributions(weights, &features);
                 let mut order: [usize; FEATURE_COUNT] = core::array::from_fn(|index| index);
                 order.sort_unstable_by_key(|index| -shares[*index]);
                 let [first, second] = [0, 1].map(|rank| FEATURE_LABELS[order[rank]].1);
@@ -272,7 +276,7 @@ impl fmt::Display for SignalKey {
 impl fmt::Display for SignalTracker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: risk of {}", self.key, self.key.signal.kind())?;
-        if let Some(left) = self.time_left().filter(|_| !self.has_failed()) {
+        if let Some(left) = self.time_to_limit().filter(|_| !self.has_failed()) {
             write!(f, " in about {left} ({}%)", self.confidence / 100)?;
         }
         write!(f, ": {}", self.explanation())
@@ -322,19 +326,19 @@ impl Trend {
         last[1].into()
     }
 
-    pub fn newest(&self) -> i64 {
+    pub fn latest_level(&self) -> i64 {
         self.levels.back().copied().unwrap_or(0).into()
     }
 
     /// Returns how much the level has risen over the window of recent samples.
     pub fn rise(&self) -> i64 {
-        self.newest() - i64::from(self.levels.front().copied().unwrap_or(0))
+        self.latest_level() - i64::from(self.levels.front().copied().unwrap_or(0))
     }
 
     /// Estimated number of samples until the limit is reached; `None` if the level is not rising.
     pub fn samples_to_limit(&self) -> Option<u64> {
         let slope = self.slope(WINDOW);
-        (slope > 0).then(|| ((FIXED_ONE - self.newest()) * WINDOW as i64 / slope) as u64)
+        (slope > 0).then(|| ((FIXED_ONE - self.latest_level()) * WINDOW as i64 / slope) as u64)
     }
 
     /// Returns the model's input features, or `None` if there are too few samples or the level is not rising.
@@ -377,7 +381,7 @@ impl Trend {
 }
 
 /// Returns how much each feature adds to the log-odds of a failure, in hundredths.
-pub fn contributions(weights: &Weights, features: &Features) -> Features {
+pub fn feature_contributions(weights: &Weights, features: &Features) -> Features {
     core::array::from_fn(|index| weights[index + 1] * features[index] / FIXED_ONE)
 }
 
@@ -387,7 +391,7 @@ pub fn confidence(weights: &Weights, features: &Features) -> i64 {
     const CURVE: [i64; 13] = [
         5000, 6225, 7311, 8176, 8808, 9241, 9526, 9707, 9820, 9890, 9933, 9959, 9975,
     ];
-    let logit = weights[0] + contributions(weights, features).iter().sum::<i64>();
+    let logit = weights[0] + feature_contributions(weights, features).iter().sum::<i64>();
     let distance = logit.abs().min(599);
     let (low, high) = (
         CURVE[distance as usize / 50],

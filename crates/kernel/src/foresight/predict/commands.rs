@@ -1,13 +1,13 @@
 //! The `predict` command, which shows forecasts and their accuracy.
 
 use super::forecaster::{Forecaster, Model};
-use super::{NAMES, Predictor, RESOURCES, SCALES};
+use super::{Predictor, RESOURCE_NAMES, RESOURCES, TIME_SCALES};
 use crate::config::foresight::ReservePolicy;
 use crate::foresight::Foresight;
 use crate::subsystem::*;
 use rayos_base::report::{Report, Value};
 
-const RESOURCE: Argument = optional("RESOURCE", ArgumentKind::Keyword(&NAMES));
+const RESOURCE: Argument = optional("RESOURCE", ArgumentKind::Keyword(&RESOURCE_NAMES));
 const POLICY: Argument = required("POLICY", ArgumentKind::Keyword(&ReservePolicy::NAMES));
 
 pub(crate) const COMMANDS: CommandTable = &[command(
@@ -22,7 +22,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "forecast" [RESOURCE] "show forecasts for one minute and two hours ahead", READ_ONLY, read_only(forecast);
         "accuracy" [RESOURCE] "show the error of every model", READ_ONLY, read_only(accuracy);
         "anomalies" [] "list samples that were far from their forecast", READ_ONLY, read_only(anomalies);
-        "reserve" [POLICY] "keep memory, connections and CPU free for forecast growth", ADMINISTER, change(reserve);
+        "reserve" [POLICY] "keep memory, connections and CPU free for forecast growth", ADMINISTER, mutating(reserve);
     },
 )];
 
@@ -48,10 +48,10 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 fn resources(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let predictor = &Foresight::of(cx)?.predictor;
     let mut table = report.table("resources", columns![resource samples now trend volatility]);
-    for (index, name) in NAMES.into_iter().enumerate() {
+    for (index, name) in RESOURCE_NAMES.into_iter().enumerate() {
         let forecaster = predictor.forecaster(index, 0);
         table.row(cells! {
-            name, forecaster.map_or(0, Forecaster::sample_count), forecaster.and_then(Forecaster::newest),
+            name, forecaster.map_or(0, Forecaster::sample_count), forecaster.and_then(Forecaster::latest_sample),
             forecaster.and_then(Forecaster::trend).map(Value::Signed), forecaster.and_then(Forecaster::volatility)
         });
     }
@@ -63,11 +63,16 @@ fn selected_series<'a>(
     call: &'a Call<'_>,
     predictor: &'a Predictor,
 ) -> impl Iterator<Item = (&'static str, &'static str, &'a Forecaster)> {
-    let all = (0..NAMES.len()).filter(|index| call.text(0).is_none_or(|it| it == NAMES[*index]));
-    let all = all.flat_map(|index| (0..SCALES.len()).map(move |scale| (index, scale)));
+    let all = (0..RESOURCE_NAMES.len())
+        .filter(|index| call.text(0).is_none_or(|it| it == RESOURCE_NAMES[*index]));
+    let all = all.flat_map(|index| (0..TIME_SCALES.len()).map(move |scale| (index, scale)));
     all.filter_map(|(index, scale)| {
         let forecaster = predictor.forecaster(index, scale)?;
-        (forecaster.sample_count() > 0).then_some((NAMES[index], SCALES[scale].name, forecaster))
+        (forecaster.sample_count() > 0).then_some((
+            RESOURCE_NAMES[index],
+            TIME_SCALES[scale].name,
+            forecaster,
+        ))
     })
 }
 
@@ -82,7 +87,7 @@ fn forecast(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), 
         };
         let (low, high) = forecast.interval.unzip();
         table.row(cells! {
-            name, scale, forecaster.newest(), forecast.value, low, high, forecast.model.name(),
+            name, scale, forecaster.latest_sample(), forecast.value, low, high, forecast.model.name(),
             forecaster.mean_error(None), forecaster.mean_error(Some(Model::Now)), Value::Ratio { of, to }
         });
     }
@@ -112,7 +117,7 @@ fn anomalies(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     );
     for it in &predictor.anomalies {
         table.row(cells! {
-            it.at, RESOURCES[it.resource].name, SCALES[it.scale].name, it.value,
+            it.at, RESOURCES[it.resource].name, TIME_SCALES[it.scale].name, it.value,
             it.anomaly.expected, it.anomaly.score
         });
     }

@@ -141,7 +141,7 @@ impl Forecaster {
         })
     }
 
-    pub fn newest(&self) -> Option<u64> {
+    pub fn latest_sample(&self) -> Option<u64> {
         self.back(0).map(from_fixed)
     }
 

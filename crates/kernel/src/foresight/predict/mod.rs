@@ -34,7 +34,7 @@ pub struct TimeScale {
 
 /// The two time scales. The short one detects patterns that repeat every 1 or 5 minutes, and the long one detects daily
 /// patterns.
-pub const SCALES: [TimeScale; 2] = [
+pub const TIME_SCALES: [TimeScale; 2] = [
     TimeScale::new("1m", 1, 12, 60),
     TimeScale::new("2h", 360, 4, 48),
 ];
@@ -53,7 +53,7 @@ impl TimeScale {
         }
     }
 
-    pub const fn step(&self) -> Duration {
+    pub const fn sample_interval(&self) -> Duration {
         Duration::from_nanos(self.periods * SAMPLE_PERIOD.as_nanos())
     }
 }
@@ -87,20 +87,24 @@ pub struct AnomalyRecord {
 #[derive(Default)]
 pub struct Predictor {
     /// The series of each resource, allocated when its first sample arrives.
-    series: [Option<Box<[Series; SCALES.len()]>>; RESOURCES_MAX],
-    before: Option<(Instant, Totals)>,
+    series: [Option<Box<[Series; TIME_SCALES.len()]>>; RESOURCES_MAX],
+    before: Option<(Instant, ResourceTotals)>,
     pub anomalies: VecDeque<AnomalyRecord>,
     pub counters: Counters,
 }
 
 impl Predictor {
-    pub fn sample(&mut self, now: Instant, totals: Totals) {
+    pub fn sample(&mut self, now: Instant, totals: ResourceTotals) {
         if let Some((then, before)) = self.before.take() {
             self.counters.samples += 1;
             for index in 0..RESOURCES_MAX {
-                let last = self.forecaster(index, 0).and_then(Forecaster::newest);
+                let last = self
+                    .forecaster(index, 0)
+                    .and_then(Forecaster::latest_sample);
                 let value = totals.sample_since(&before, index, now.since(then));
-                if let Some(value) = value.or(last.map(|last| Totals::gap_value(index, last))) {
+                if let Some(value) =
+                    value.or(last.map(|last| ResourceTotals::gap_value(index, last)))
+                {
                     self.push(now, index, value);
                 }
             }
@@ -110,7 +114,7 @@ impl Predictor {
 
     fn push(&mut self, at: Instant, resource: usize, value: u64) {
         let all = self.series[resource].get_or_insert_with(|| {
-            Box::new(SCALES.map(|scale| Series {
+            Box::new(TIME_SCALES.map(|scale| Series {
                 forecaster: Forecaster::new(scale.lengths),
                 sum: 0,
                 periods: 0,
@@ -118,7 +122,7 @@ impl Predictor {
         });
         for (scale, series) in all.iter_mut().enumerate() {
             (series.sum, series.periods) = (series.sum.saturating_add(value), series.periods + 1);
-            if series.periods < SCALES[scale].periods {
+            if series.periods < TIME_SCALES[scale].periods {
                 continue;
             }
             let value = core::mem::take(&mut series.sum) / core::mem::take(&mut series.periods);
@@ -144,8 +148,10 @@ impl Predictor {
     /// 0 if there is no prediction interval yet.
     pub fn forecast_growth(&self, resource: usize) -> u64 {
         let top = |scale| Some(self.forecaster(resource, scale)?.forecast()?.interval?.1);
-        let highest = (0..SCALES.len()).filter_map(top).max();
-        let newest = self.forecaster(resource, 0).and_then(Forecaster::newest);
+        let highest = (0..TIME_SCALES.len()).filter_map(top).max();
+        let newest = self
+            .forecaster(resource, 0)
+            .and_then(Forecaster::latest_sample);
         highest.unwrap_or(0).saturating_sub(newest.unwrap_or(0))
     }
 
@@ -178,10 +184,10 @@ pub struct Resource {
     pub noise: u64,
 }
 
-pub const MEMORY: usize = 0;
-pub const CONNECTIONS: usize = 1;
+pub const MEMORY_INDEX: usize = 0;
+pub const CONNECTIONS_INDEX: usize = 1;
 const JOBS: usize = 2;
-pub const CONTAINER_CPU: usize = 9;
+pub const CONTAINER_CPU_INDEX: usize = 9;
 const KIB: u64 = 1 << 10;
 
 macro_rules! resources {
@@ -225,7 +231,7 @@ pub const RESOURCES: [Resource; RESOURCES_MAX] = resources! {
     log_records_per_s "log_records" PerSecond 1;
 };
 
-pub const NAMES: [&str; RESOURCES_MAX] = names!(RESOURCES);
+pub const RESOURCE_NAMES: [&str; RESOURCES_MAX] = names!(RESOURCES);
 
 impl Resource {
     const fn name(&self) -> &'static str {
@@ -236,15 +242,15 @@ impl Resource {
 /// A snapshot of the node's resources. Each entry holds a current level or a total since boot, and the number of
 /// operations that were timed.
 #[derive(Default)]
-pub struct Totals([Option<(u64, u64)>; RESOURCES_MAX]);
+pub struct ResourceTotals([Option<(u64, u64)>; RESOURCES_MAX]);
 
-impl Totals {
+impl ResourceTotals {
     pub fn of_machine(cx: &KernelContext) -> Self {
         let mut totals = Self::default();
         let free = cx.machine.heap_free_bytes();
-        totals.0[MEMORY] = Some((cx.memory().total_bytes.saturating_sub(free), 0));
+        totals.0[MEMORY_INDEX] = Some((cx.memory().total_bytes.saturating_sub(free), 0));
         let connections = cx.get::<Network>().tcp().view().connections;
-        totals.0[CONNECTIONS] = connections.used.map(|used| (used, 0));
+        totals.0[CONNECTIONS_INDEX] = connections.used.map(|used| (used, 0));
         totals.0[JOBS] = Some((cx.jobs.pending_count() as u64, 0));
         totals
     }

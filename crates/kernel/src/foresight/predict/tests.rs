@@ -1,12 +1,12 @@
 //! Tests forecasts on synthetic series.
 
-use super::SCALES;
+use super::TIME_SCALES;
 use super::forecaster::{Forecaster, Model};
 use rayos_base::prng::Prng;
 
 /// Feeds 2000 samples; returns the forecaster and the indices of anomalies.
 fn fed(mut value: impl FnMut(u64, &mut Prng) -> u64) -> (Forecaster, Vec<u64>) {
-    let (mut forecaster, mut prng) = (Forecaster::new(SCALES[1].lengths), Prng::new(1));
+    let (mut forecaster, mut prng) = (Forecaster::new(TIME_SCALES[1].lengths), Prng::new(1));
     let anomalies = (0..2000).filter(|at| forecaster.push(value(*at, &mut prng), 1).is_some());
     let anomalies = anomalies.collect();
     (forecaster, anomalies)

@@ -138,7 +138,7 @@ pub(super) async fn run(
             } else {
                 PowerAction::PowerOff
             };
-            cx.with(|kernel, _| kernel.request_power(action));
+            cx.with(|kernel, _| kernel.request_power_action(action));
             Ok(())
         }
     }
@@ -266,7 +266,8 @@ fn is_listening(cx: &KernelContext, port: u16) -> bool {
 /// Restarts a service, even if it does not close its connections in time.
 async fn restart_service(cx: &mut TaskContext, index: usize, port: u16) -> Result<(), Failure> {
     cx.with(|kernel, _| kernel.retire_subsystem(index));
-    cx.wait_until(|kernel| kernel.is_idle(index)).await;
+    cx.wait_until(|kernel| kernel.is_subsystem_idle(index))
+        .await;
     cx.with(|kernel, _| kernel.restart_subsystem(index));
     let is_back = |kernel: &KernelContext| is_listening(kernel, port);
     verify(cx, is_back, "it does not listen again; see the log").await

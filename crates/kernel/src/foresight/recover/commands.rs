@@ -24,10 +24,10 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "strategies" [] "list the strategies, and whether this machine can run them", READ_ONLY, read_only(strategies);
         "history" [] "list the latest attempts and their outcomes", READ_ONLY, read_only(history);
         "run" [STRATEGY, optional("TARGET", ArgumentKind::Text)] "run a strategy now, and verify its effect",
-            ADMINISTER_TO_FILE, change(run);
+            ADMINISTER_TO_FILE, mutating(run);
         "auto" [required("STRATEGIES", ArgumentKind::Text)] "choose the strategies that run by themselves",
-            ADMINISTER_TO_FILE, change(auto);
-        "undo" [] "lift the limits that recovery has put on containers", ADMINISTER, change(undo);
+            ADMINISTER_TO_FILE, mutating(auto);
+        "undo" [] "lift the limits that recovery has put on containers", ADMINISTER, mutating(undo);
     },
 )];
 
@@ -154,7 +154,7 @@ fn run(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
                     None => {}
                     Some((_, AttemptOutcome::Failed(reason))) => return Err(reason.into()),
                     Some((took, _)) => {
-                        cx.show(|report| {
+                        cx.with_report(|report| {
                             let mut fields = report.fields("action");
                             if !subjects.is_empty() {
                                 fields.text("target", &subjects);

@@ -161,7 +161,7 @@ impl Recovery {
         }
         for incident in &mut self.incidents {
             let watch = health.tracker(&incident.key);
-            let level = watch.map_or(0, |it| it.trend.newest());
+            let level = watch.map_or(0, |it| it.trend.latest_level());
             let is_warning = watch.is_some_and(SignalTracker::is_warning);
             // Keep the incident open while the level is high. Closing it would lift its restrictions, and the level
             // might then rise again.
@@ -222,7 +222,7 @@ impl Recovery {
         };
         let strategy = all[position];
         (incident.attempts, incident.next) = (incident.attempts + 1, position + 1);
-        incident.evaluation = Some((now, watch.trend.newest()));
+        incident.evaluation = Some((now, watch.trend.latest_level()));
         if matches!(
             strategy,
             RecoveryStrategy::Throttle | RecoveryStrategy::ShedLoad | RecoveryStrategy::Degrade

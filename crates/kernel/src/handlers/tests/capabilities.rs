@@ -85,7 +85,7 @@ fn operations_are_allowed_only_while_granted() {
             admit(&mut handlers, 61_000),
             Some(CapabilityDenial::NotHeld)
         );
-        let counts = handlers.counts(FIRST, operation.device());
+        let counts = handlers.counts(FIRST, operation.device_class());
         assert_eq!((counts.allowed, counts.denied), (2, 4));
         assert_eq!(
             handlers.admit(at_ms(0), Tenant::KERNEL, operation),
@@ -105,7 +105,7 @@ fn a_denial_suggests_a_remedy_and_is_audited() {
     for millis in 6..2_500 {
         assert!(handlers.admit(at_ms(millis), FIRST, READ).is_err());
     }
-    let times = handlers.audit().map(|record| match record.event {
+    let times = handlers.audit_records().map(|record| match record.event {
         AuditEvent::Forbidden {
             capability: DiskRead,
             reason: CapabilityDenial::NotHeld,

@@ -21,7 +21,12 @@ fn handlers() -> DeviceHandlers {
     for tenant in Tenant::all() {
         let subject = Subject::Tenant(tenant);
         let grants = handlers.grants_mut();
-        let set = grants.set_standing(at_ms(0), Subject::KERNEL, subject, CapabilitySet::ALL);
+        let set = grants.set_standing_capabilities(
+            at_ms(0),
+            Subject::KERNEL,
+            subject,
+            CapabilitySet::ALL,
+        );
         assert_eq!(set, Ok(()));
     }
     handlers
@@ -68,7 +73,7 @@ fn held_resources_are_limited_and_released() {
         assert_eq!(handlers.admit(now, Tenant::KERNEL, operation), Ok(None));
         handlers.release(FIRST, operation, None);
         assert_eq!(handlers.admit(now, FIRST, operation), Ok(None));
-        let counts = handlers.counts(FIRST, operation.device());
+        let counts = handlers.counts(FIRST, operation.device_class());
         assert_eq!((counts.allowed, counts.denied), (limit + 1, 1));
         assert_eq!(quota(&handlers, FIRST, resource).denied, 1);
         for _ in 0..limit {
@@ -186,7 +191,7 @@ fn a_flood_of_denials_does_not_evict_other_audit_records() {
         let now = Instant::ZERO + Duration::from_micros(micro);
         let _ = handlers.admit(now, FIRST, frame);
     }
-    let records: std::vec::Vec<_> = handlers.audit().collect();
+    let records: std::vec::Vec<_> = handlers.audit_records().collect();
     assert!(matches!(&records[0].event, AuditEvent::ConsoleLine { text } if &**text == "status"));
     let denials = records[1..].iter().map(|record| match record.event {
         AuditEvent::Denied { times, .. } => times,
@@ -204,7 +209,7 @@ fn secrets_in_console_lines_are_redacted() {
     let mut handlers = handlers();
     let line = "echo token=correct-horse-battery tpm-owner=somebody and more";
     handlers.on_console_line(at_ms(0), FIRST, line);
-    let shown = std::format!("{:?}", handlers.audit().last());
+    let shown = std::format!("{:?}", handlers.audit_records().last());
     assert!(shown.contains("and more"), "{shown}");
     assert!(
         !shown.contains("correct") && !shown.contains("somebody"),
@@ -219,10 +224,10 @@ fn the_audit_keeps_the_newest_records_and_counts_overwritten_ones() {
     for _ in 0..DEVICE_AUDIT_MAX + 3 {
         handlers.on_console_line(at_ms(0), FIRST, &long);
     }
-    let numbers = handlers.audit().map(|record| record.number);
+    let numbers = handlers.audit_records().map(|record| record.number);
     assert!(numbers.eq(3..DEVICE_AUDIT_MAX as u64 + 3));
-    assert_eq!(handlers.audit_overwritten(), 3);
-    let newest = handlers.audit().last().unwrap();
+    assert_eq!(handlers.lost_record_count(), 3);
+    let newest = handlers.audit_records().last().unwrap();
     assert!(matches!(&newest.event, AuditEvent::ConsoleLine { text } if text.is_truncated()));
 }
 
@@ -236,9 +241,9 @@ fn random_operations_stay_within_limits_and_leak_nothing() {
             let tenant = Tenant::new(1 + prng.below(7) as usize).unwrap();
             let operation = any_operation(&mut prng);
             let now = at_ms(step);
-            let before = handlers.counts(tenant, operation.device());
+            let before = handlers.counts(tenant, operation.device_class());
             let is_allowed = handlers.admit(now, tenant, operation).is_ok();
-            let after = handlers.counts(tenant, operation.device());
+            let after = handlers.counts(tenant, operation.device_class());
             assert_eq!(after.allowed - before.allowed, u64::from(is_allowed));
             assert_eq!(after.denied - before.denied, u64::from(!is_allowed));
             if is_allowed {

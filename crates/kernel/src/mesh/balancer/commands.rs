@@ -9,8 +9,8 @@ use rayos_base::report::Report;
 use rayos_proxy::backend::AdminState;
 use rayos_proxy::gateway::registry::parse_endpoint;
 use rayos_proxy::settings::{
-    BACKEND_OPTIONS, BALANCER_OPTIONS, ProxySettings, SHARED_OPTIONS, invalid_address,
-    invalid_name, name,
+    BACKEND_OPTIONS, BALANCER_OPTIONS, ProxySettings, SHARED_OPTIONS, invalid_address_error,
+    invalid_name_error, parse_name,
 };
 use rayos_socket::packet::Endpoint;
 
@@ -28,27 +28,27 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "backends" [] "list the servers of all load balancers", READ_ONLY, read_only(overview::backends::<Balancers>);
         "health" [] "show the results of health checks", READ_ONLY, read_only(overview::health::<Balancers>);
         "metrics" [] "show requests, latency and errors per server", READ_ONLY, read_only(overview::metrics::<Balancers>);
-        "policy" [NAME, required("ALGORITHM", ArgumentKind::Text)] "change a load balancer's algorithm", ADMINISTER, change(policy);
+        "policy" [NAME, required("ALGORITHM", ArgumentKind::Text)] "change a load balancer's algorithm", ADMINISTER, mutating(policy);
         "create" [
             NAME,
             required("PORT", ArgumentKind::Text),
             any_number_of("OPTION", ArgumentKind::Phrase(|words, say| complete_options(words, &[SHARED_OPTIONS, BALANCER_OPTIONS], say))),
-        ] "open a port whose connections are balanced", ADMINISTER, change(create);
-        "delete" [NAME] "close a load balancer's port and connections", ADMINISTER, change(delete);
+        ] "open a port whose connections are balanced", ADMINISTER, mutating(create);
+        "delete" [NAME] "close a load balancer's port and connections", ADMINISTER, mutating(delete);
         "add" [
             NAME,
             BACKEND,
             any_number_of("OPTION", ArgumentKind::Phrase(|words, say| complete_options(words, &[BACKEND_OPTIONS], say))),
-        ] "add a server", ADMINISTER, change(add);
-        "remove" [NAME, BACKEND] "remove a server without connections", ADMINISTER, change(remove);
+        ] "add a server", ADMINISTER, mutating(add);
+        "remove" [NAME, BACKEND] "remove a server without connections", ADMINISTER, mutating(remove);
         "drain" [NAME, BACKEND]
             "give a server no new connections, and let the open ones end", ADMINISTER,
-            change(|call, cx, report| set_admin_state(call, cx, report, AdminState::Draining));
+            mutating(|call, cx, report| set_admin_state(call, cx, report, AdminState::Draining));
         "disable" [NAME, BACKEND]
             "give a server no new connections, and close the open ones", ADMINISTER,
-            change(|call, cx, report| set_admin_state(call, cx, report, AdminState::Offline));
+            mutating(|call, cx, report| set_admin_state(call, cx, report, AdminState::Offline));
         "enable" [NAME, BACKEND] "give a server connections again", ADMINISTER,
-            change(|call, cx, report| set_admin_state(call, cx, report, AdminState::Active));
+            mutating(|call, cx, report| set_admin_state(call, cx, report, AdminState::Active));
     },
 )];
 
@@ -94,7 +94,7 @@ fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 
 fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let word = call.text(0).unwrap_or_default();
-    let name = name(word).ok_or_else(|| invalid_name(word))?;
+    let name = parse_name(word).ok_or_else(|| invalid_name_error(word))?;
     let (port, mut settings) = port(call.text(1).unwrap_or_default())?;
     let options = call.arguments.get(2..).unwrap_or_default();
     let tcp_options = if settings.is_udp {
@@ -157,7 +157,10 @@ fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
     let mut weight = 1;
     let options = call.arguments.get(2..).unwrap_or_default();
     parse_options(options, &[BACKEND_OPTIONS], &mut weight)?;
-    let is_own = cx.get::<Network>().view().is_local_address(address.address);
+    let is_own = cx
+        .get::<Network>()
+        .stack()
+        .is_local_address(address.address);
     let balancer = cx.get_mut::<Balancers>().find(name)?;
     if is_own && address.port == balancer.port {
         return Err("that is the port of the load balancer itself".into());
@@ -194,6 +197,6 @@ fn set_admin_state(
 /// Parses the `NAME ADDRESS:PORT` arguments.
 fn server<'a>(call: &Call<'a>) -> Result<(&'a str, Endpoint), Failure> {
     let word = call.text(1).unwrap_or_default();
-    let end = parse_endpoint(word).ok_or_else(|| invalid_address(word))?;
+    let end = parse_endpoint(word).ok_or_else(|| invalid_address_error(word))?;
     Ok((call.text(0).unwrap_or_default(), end))
 }

@@ -119,7 +119,7 @@ impl Flow {
             datagrams.close(socket);
             return None;
         };
-        group.get(backend)?.counters.connections += 1;
+        group.backend_mut(backend)?.counters.connections += 1;
         // Silence is not a failure if no server ever responds, as with syslog.
         let expects_response = group
             .backends()
@@ -145,7 +145,7 @@ impl Flow {
         datagrams: &mut dyn DatagramSockets,
     ) {
         (self.active_at, self.expires_at) = (now, now + balancer.settings.timeout);
-        let Some(backend) = balancer.group.get(self.backend) else {
+        let Some(backend) = balancer.group.backend_mut(self.backend) else {
             return;
         };
         if !datagrams.send(self.socket, backend.address, payload) {
@@ -155,7 +155,7 @@ impl Flow {
         self.requested_at.get_or_insert(now);
         backend.counters.requests += 1;
         backend.counters.sent_bytes += payload.len() as u64;
-        backend.rate.add(now);
+        backend.rate.record_event(now);
     }
 
     /// Forwards responses to the client. Returns whether the flow stays open.
@@ -167,7 +167,8 @@ impl Flow {
         datagrams: &mut dyn DatagramSockets,
     ) -> bool {
         let group = &mut balancer.group;
-        let (Some(socket), Some(backend)) = (balancer.socket, group.get(self.backend)) else {
+        let (Some(socket), Some(backend)) = (balancer.socket, group.backend_mut(self.backend))
+        else {
             return false;
         };
         let mut has_answered = false;
@@ -202,7 +203,7 @@ impl Flow {
         datagrams.close(self.socket);
         if let Some(backend) = self
             .balancer(balancers)
-            .and_then(|it| it.group.get(self.backend))
+            .and_then(|it| it.group.backend_mut(self.backend))
         {
             backend.on_connection_closed();
         }

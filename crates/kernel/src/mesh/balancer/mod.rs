@@ -118,7 +118,7 @@ impl Balancers {
             .transpose()?;
         if socket.is_none() {
             let opened = match settings.terminates_tls {
-                true => network.open_tls(port, TlsPort::Standalone(settings.alpn)),
+                true => network.open_tls_port(port, TlsPort::Standalone(settings.alpn)),
                 false => network.open_port(&mut self.ports, port, BACKLOG),
             };
             opened.map_err(|why| Failure::new(format_args!("port {port}: {why}")))?;
@@ -179,10 +179,10 @@ impl Balancers {
     fn step(&mut self, now: Instant, streams: &mut dyn Streams) {
         for balancer in &mut self.all {
             if balancer.is_deleted {
-                balancer.group.end_checks(streams);
+                balancer.group.cancel_health_checks(streams);
                 continue;
             }
-            balancer.group.poll_checks(now, streams);
+            balancer.group.poll_health_checks(now, streams);
             if balancer.settings.is_udp {
                 continue;
             }
@@ -299,7 +299,7 @@ impl Session {
             balancer.counters.refused += 1;
             return Some(self.abort(streams));
         };
-        let address = group.get(backend)?.address;
+        let address = group.backend_mut(backend)?.address;
         match streams.connect_with(address, &group.policy.tls_mode, balancer.settings.alpn) {
             Ok(server) => {
                 if let Some(client) = streams.remote(self.client) {
@@ -312,7 +312,7 @@ impl Session {
             }
             // This node has run out of connections, so trying another back end would not help.
             Err(ConnectError::Full) => {
-                group.get(backend)?.on_connection_closed();
+                group.backend_mut(backend)?.on_connection_closed();
                 balancer.counters.refused += 1;
                 return Some(self.abort(streams));
             }
@@ -330,7 +330,7 @@ impl Session {
     ) -> Option<SessionPoll> {
         let Upstream { server, backend } = upstream;
         if streams.state(self.client) == StreamState::Closed {
-            balancer.group.get(backend)?.on_connection_closed();
+            balancer.group.backend_mut(backend)?.on_connection_closed();
             return Some(self.abort(streams));
         }
         let deadline = since + CONNECT_TIMEOUT;
@@ -340,7 +340,7 @@ impl Session {
             StreamState::Closed => streams.failure(server).unwrap_or("connection closed"),
             StreamState::Open | StreamState::Ended => {
                 balancer.group.on_success(now, backend);
-                balancer.group.get(backend)?.counters.connections += 1;
+                balancer.group.backend_mut(backend)?.counters.connections += 1;
                 balancer.counters.redispatched += u64::from(!self.tried.is_empty());
                 self.stage = Stage::Proxying(upstream, self.exchange(balancer, streams));
                 self.tried = Vec::new();
@@ -359,7 +359,7 @@ impl Session {
         Exchange {
             pipe: Pipe::default(),
             header: ends.map_or(ProxyHeader::new(), |(client, here)| {
-                proxy_protocol::header(client, here)
+                proxy_protocol::encode_header(client, here)
             }),
             header_sent: 0,
             requested_at: None,
@@ -382,7 +382,7 @@ impl Session {
             return SessionPoll::Again;
         };
         let Upstream { server, backend } = *upstream;
-        let Some(backend) = balancer.group.get(backend) else {
+        let Some(backend) = balancer.group.backend_mut(backend) else {
             return self.abort(streams);
         };
         let header = exchange
@@ -402,7 +402,7 @@ impl Session {
         if progress.up > 0 && exchange.requested_at.is_none() {
             exchange.requested_at = Some(now);
             backend.counters.requests += 1;
-            backend.rate.add(now);
+            backend.rate.record_event(now);
         }
         if progress.down > 0
             && let Some(requested_at) = exchange.requested_at.take()

@@ -17,7 +17,7 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network"],
     commands: &[super::commands::COMMANDS],
     limits: &[rayos_proxy::LIMITS, super::LIMITS],
-    ..SubsystemEntry::of(|_| Box::new(Balancers::new()))
+    ..SubsystemEntry::with_constructor(|_| Box::new(Balancers::new()))
 };
 
 impl Balancers {
@@ -79,7 +79,7 @@ impl Subsystem for Balancers {
         let groups = self.all.iter().map(|it| &it.group);
         let usages = groups.map(|it| {
             usage!(
-                BACKENDS_MAX, used: it.backends().len(), high_water: it.high_water(),
+                BACKENDS_MAX, used: it.backends().len(), high_water: it.peak_backend_count(),
                 refused: it.refused
             )
         });

@@ -48,24 +48,24 @@ pub(super) const COMMANDS: CommandTable = &[command(
             SERVICE,
             INSTANCE,
             any_number_of("OPTION", ArgumentKind::Phrase(|words, say| complete_options(words, &[INSTANCE_OPTIONS], say))),
-        ] "add an instance to a service", ADMINISTER, change(register);
-        "deregister" [SERVICE, INSTANCE] "remove an instance; requests in progress may finish", ADMINISTER, change(deregister);
+        ] "add an instance to a service", ADMINISTER, mutating(register);
+        "deregister" [SERVICE, INSTANCE] "remove an instance; requests in progress may finish", ADMINISTER, mutating(deregister);
         "set" [
             SERVICE,
             any_number_of(
                 "OPTION",
                 ArgumentKind::Phrase(|words, say| complete_options(words, &[SHARED_OPTIONS, SERVICE_OPTIONS], say)),
             ),
-        ] "replace the options of a service", ADMINISTER, change(set);
+        ] "replace the options of a service", ADMINISTER, mutating(set);
         "route" [
             ROUTE,
             any_number_of("OPTION", ArgumentKind::Phrase(|words, say| complete_options(words, &[ROUTE_OPTIONS], say))),
-        ] "add a route, or replace it", ADMINISTER, change(route);
-        "unroute" [ROUTE] "remove a route", ADMINISTER, change(unroute);
+        ] "add a route, or replace it", ADMINISTER, mutating(route);
+        "unroute" [ROUTE] "remove a route", ADMINISTER, mutating(unroute);
         "canary" [SERVICE, TARGET, PERCENT] "send a part of a service's requests to another one", ADMINISTER,
-            change(|call, cx, _| divert(call, cx, "canary", "go to"));
+            mutating(|call, cx, _| divert(call, cx, "canary", "go to"));
         "mirror" [SERVICE, TARGET, PERCENT] "copy requests to another service and discard its answers", ADMINISTER,
-            change(|call, cx, _| divert(call, cx, "mirror", "are copied to"));
+            mutating(|call, cx, _| divert(call, cx, "mirror", "are copied to"));
     },
 )];
 
@@ -252,13 +252,13 @@ fn options<'a, 'c>(call: &'c Call<'a>, from: usize) -> &'c [&'a str] {
 
 fn name(call: &Call) -> Result<settings::Name, Failure> {
     let word = call.text(0).unwrap_or_default();
-    settings::name(word).ok_or_else(|| settings::invalid_name(word))
+    settings::parse_name(word).ok_or_else(|| settings::invalid_name_error(word))
 }
 
 /// Returns the name of the store field for the instance that the arguments identify.
 fn instance(call: &Call) -> Result<String, Failure> {
     let (name, word) = (name(call)?, call.text(1).unwrap_or_default());
-    let address = parse_endpoint(word).ok_or_else(|| settings::invalid_address(word))?;
+    let address = parse_endpoint(word).ok_or_else(|| settings::invalid_address_error(word))?;
     Ok(format!("instance {name} {address}"))
 }
 

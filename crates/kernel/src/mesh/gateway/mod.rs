@@ -22,7 +22,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_dns::{DnsQuestion, DnsVerdict};
 use rayos_http::http2::HTTP2_STREAMS_MAX;
 use rayos_proxy::gateway::registry::MeshRegistry;
-use rayos_proxy::gateway::routes::DOMAIN;
+use rayos_proxy::gateway::routes::MESH_DOMAIN_SUFFIX;
 use rayos_proxy::gateway::{Gateway, MESH_PORT, MESH_TLS_PORT};
 use rayos_proxy::group::BackendGroup;
 use rayos_socket::stream::{Alpn, SocketOwner};
@@ -32,7 +32,7 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network", "Database"],
     commands: &[commands::COMMANDS],
     limits: &[rayos_proxy::gateway::LIMITS, rayos_http::http2::LIMITS],
-    ..SubsystemEntry::of(|cx| Box::new(Mesh::new(cx.memory().heap_bytes as usize)))
+    ..SubsystemEntry::with_constructor(|cx| Box::new(Mesh::new(cx.memory().heap_bytes as usize)))
 };
 
 /// Idle client connections are closed after this time.
@@ -88,7 +88,7 @@ impl Mesh {
             let name = core::str::from_utf8(name).ok()?;
             Some((name, core::str::from_utf8(value).ok()?))
         });
-        self.gateway.registry.region = cx.boot().config.cluster.region.clone();
+        self.gateway.registry.region = cx.boot_view().config.cluster.region.clone();
         self.gateway.registry.listings = directory.listings().clone();
         self.gateway.registry.reload(texts);
     }
@@ -110,7 +110,8 @@ impl Mesh {
         }
         let plain = network.open_service(&mut self.ports, MESH_PORT, IDLE_TIME);
         let opened = plain.map_err(|why| (MESH_PORT, why)).and_then(|()| {
-            let tls = network.open_tls(MESH_TLS_PORT, TlsPort::SharedWith(MESH_PORT, Alpn::Http));
+            let tls =
+                network.open_tls_port(MESH_TLS_PORT, TlsPort::SharedWith(MESH_PORT, Alpn::Http));
             let tls =
                 tls.and_then(|()| network.open_http3(MESH_TLS_PORT, MESH_PORT, HTTP2_STREAMS_MAX));
             tls.map_err(|why| (MESH_TLS_PORT, why))
@@ -139,7 +140,9 @@ impl Subsystem for Mesh {
             return;
         }
         let now = cx.now();
-        self.gateway.http2.set_spare_bytes(cx.spare_bytes());
+        self.gateway
+            .http2
+            .set_spare_heap_bytes(cx.spare_heap_bytes());
         cx.with(|network: &mut Network, cx| {
             self.names.step(&self.gateway.registry, network, cx);
             let outside = (&mut cx.machine as _, &mut *cx.handlers);
@@ -237,7 +240,7 @@ impl NameServer {
             return None;
         };
         let name = question.name.as_str();
-        let Some(service) = name.strip_suffix(DOMAIN) else {
+        let Some(service) = name.strip_suffix(MESH_DOMAIN_SUFFIX) else {
             self.counters.refused += 1;
             return Some(question.reply(DnsVerdict::Refused));
         };

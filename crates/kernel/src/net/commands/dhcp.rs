@@ -20,9 +20,9 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     actions! {
         "status" INTERFACE "show the state, lease and counters of each client", READ_ONLY, read_only(status);
         "leases" INTERFACE "list leases and when they expire", READ_ONLY, read_only(leases);
-        "renew" INTERFACE "renew the lease, or request one", NET, change(renew);
-        "release" INTERFACE "release the lease", NET, change(release);
-        "inform" INTERFACE "request options without a new lease", NET, change(inform);
+        "renew" INTERFACE "renew the lease, or request one", NET, mutating(renew);
+        "release" INTERFACE "release the lease", NET, mutating(release);
+        "inform" INTERFACE "request options without a new lease", NET, mutating(inform);
         "history" INTERFACE "show the last transactions", READ_ONLY, read_only(history);
     },
 )];
@@ -41,7 +41,7 @@ fn status(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     let mut table = report.table("messages", columns);
     for view in &clients {
         let client = &view.client;
-        let of = |kind| Value::Count(client.messages.of(kind));
+        let of = |kind| Value::Count(client.messages.count_of(kind));
         let [a, b, c, d, e, f, g, h] = DhcpMessageType::ALL.map(of);
         table.row(cells! { view.name, a, b, c, d, e, f, g, h, client.ignored });
     }
@@ -104,7 +104,7 @@ fn inform(call: &Call, kernel: &mut KernelContext, report: &mut Report) -> Comma
     let interface = selected_interface(call, kernel)?;
     report.text("").line(SENT);
     Ok(CommandOutcome::wait(SEND_TIMEOUT, async move |mut cx| {
-        cx.wait_until(|kernel| kernel.get::<Network>().view().is_ready_for(None))
+        cx.wait_until(|kernel| kernel.get::<Network>().stack().is_ready_for(None))
             .await;
         cx.with(|kernel, _| send_command(kernel, interface, DhcpCommand::Inform))?;
         Ok(())

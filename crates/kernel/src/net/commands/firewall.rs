@@ -29,8 +29,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
             READ_ONLY, read_only(status);
         "list" [] "list the rules in order", READ_ONLY, read_only(list);
         "add" [any_number_of("RULE", RULE)] "add a rule, such as: deny in tcp port 23",
-            ADMINISTER, change(add);
-        "remove" [required("NUMBER", NUMBER)] "remove a rule", ADMINISTER, change(remove);
+            ADMINISTER, mutating(add);
+        "remove" [required("NUMBER", NUMBER)] "remove a rule", ADMINISTER, mutating(remove);
         "hits" [] "show how many packets each rule and each default decided", READ_ONLY, read_only(hits);
         "test" [any_number_of("PACKET", PACKET)]
             "show what would happen to a packet, such as: in tcp from 1.2.3.4 to 10.0.2.15 port 23",
@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
             READ_ONLY, read_only(flows);
         "forget" [required("ADDRESS", ArgumentKind::Text)]
             "end the flows with ADDRESS, a network or ADDRESS:PORT; net close ends TCP connections",
-            ADMINISTER, change(forget);
+            ADMINISTER, mutating(forget);
     },
 )];
 
@@ -53,7 +53,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .fields("firewall")
         .count("rules", firewall.rules().len() as u64)
         .text("by_default", "allow out, deny in except open ports")
-        .count("checks", counts.checks())
+        .count("checks", counts.total())
         .count("allowed", counts.allowed)
         .count("denied", counts.denied)
         .count("rejected", counts.rejected)
@@ -68,7 +68,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("deny_list_hosts", denied_hosts as u64);
     report_flows(firewall, report);
     let mut offers = report.table("open ports", columns![tenant protocol port]);
-    for offer in firewall.open_ports() {
+    for offer in firewall.listening_ports() {
         let protocol = protocol_value(offer.protocol);
         offers.row(cells! { offer.tenant.index(), protocol, u64::from(offer.port) });
     }
@@ -79,7 +79,7 @@ fn report_flows(firewall: &Firewall, report: &mut Report) {
     let (flows, counts) = (firewall.flows(), firewall.flows().counts());
     report
         .fields("flows")
-        .value("followed", flows.used())
+        .value("followed", flows.flow_count())
         .value("capacity", flows.capacity())
         .counters(&counts)
         // These counts are always zero, because a full table evicts old flows. They are kept for programs that expect
@@ -88,7 +88,7 @@ fn report_flows(firewall: &Firewall, report: &mut Report) {
         .count("refused_for_tenant", 0);
     let mut stages = report.table("flows by stage", columns![stage flows time_out_ns]);
     for stage in FlowState::ALL {
-        stages.row(cells! { stage.name(), flows.count_in_state(stage), stage.timeout() });
+        stages.row(cells! { stage.name(), flows.count_in_state(stage), stage.idle_timeout() });
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
 )];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let network = cx.get::<Network>().view();
+    let network = cx.get::<Network>().stack();
     let outside = network.external_totals();
     let is_up = |interface: &Interface| interface.is_up && interface.port().is_some();
     let up = network.interfaces().filter(|(_, iface)| is_up(iface));
@@ -37,7 +37,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("sent_bytes", outside.sent_bytes)
         .count("errors_withheld", network.icmp_errors_withheld);
     let mut table = report.table("protocols", columns![protocol received sent errors]);
-    for (name, counters) in network.protocols.rows() {
+    for (name, counters) in network.protocols.by_protocol() {
         table.row(cells! { name, counters.received, counters.sent, counters.errors });
     }
     let mut table = report.table("drops", columns![interface reason received sent]);
@@ -54,7 +54,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 fn interfaces(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let network = cx.get::<Network>().view();
+    let network = cx.get::<Network>().stack();
     let columns = columns![
         name state tenant hardware mtu_bytes received_frames received_bytes sent_frames
         sent_bytes received_drops sent_drops
@@ -96,11 +96,11 @@ fn addresses(network: &Stack, report: &mut Report) {
 }
 
 fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let network = cx.get::<Network>().view();
+    let network = cx.get::<Network>().stack();
     let mut table = report.table("routes", columns![prefix gateway interface source]);
     for route in network.routes() {
         let prefix = format_args!("{}", route.prefix);
-        let interface = network.name_of(route.interface);
+        let interface = network.interface_name(route.interface);
         let source = route.source.name();
         let gateway = format_args!("{}", display_or(route.gateway, "on the link"));
         table.row(cells! { prefix, gateway, interface, source });
@@ -110,12 +110,12 @@ fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 
 fn neighbours(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let now = cx.now();
-    let network = cx.get::<Network>().view();
+    let network = cx.get::<Network>().stack();
     let columns = columns![address hardware interface state heard_ns];
     let mut table = report.table("neighbours", columns);
     for neighbour in network.neighbours.iter() {
         let address = format_args!("{}", neighbour.address);
-        let interface = network.name_of(neighbour.interface);
+        let interface = network.interface_name(neighbour.interface);
         let is_known = !neighbour.is_incomplete();
         let known = |value| if is_known { value } else { Value::Unknown };
         let hardware = Value::Format(format_args!("{}", neighbour.mac));

@@ -10,7 +10,7 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
     actions! {
         "services" [] "show the test services and their counters", READ_ONLY, read_only(show);
         "serve" [required("SERVICE", ArgumentKind::Keyword(SERVICE_KEYWORDS))] "start a test service, or stop all",
-            ADMINISTER, change(serve);
+            ADMINISTER, mutating(serve);
     },
 )];
 
@@ -26,7 +26,7 @@ fn serve(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
     let name = call.arguments.first().copied().unwrap_or_default();
     let wanted = match TestService::parse(name) {
         Some(service) => {
-            let offered = cx.get::<Network>().test_host.services.enabled();
+            let offered = cx.get::<Network>().test_host.services.enabled_services();
             offered.with(service, true)
         }
         None => TestServiceSet::NONE,

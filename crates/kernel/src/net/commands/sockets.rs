@@ -15,7 +15,7 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
         "sockets" [optional("ADDRESS[:PORT]", ArgumentKind::Text)] "show listening ports and connections",
             READ_ONLY, read_only(show);
         "close" [required("ADDRESS[:PORT]", ArgumentKind::Text)]
-            "close TCP connections from or to an address", ADMINISTER, change(close);
+            "close TCP connections from or to an address", ADMINISTER, mutating(close);
     },
 )];
 

@@ -21,7 +21,7 @@ use rayos_socket::packet::protocol::TCP;
 /// The maximum number of frames handed to a device at a time. Further frames wait in the scheduler's queues.
 const IN_FLIGHT_MAX: usize = 128;
 /// The minimum and maximum delay before a busy device is polled again. Within these bounds, the delay equals the time
-/// for which the device has been busy.
+/// for which the device has made no progress.
 const BUSY_BACKOFF: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(10));
 /// The longest time that one TSO frame may occupy a shaped port. A frame that would take longer is segmented, so that
 /// other frames can be sent in between.
@@ -47,7 +47,7 @@ impl DataPath<'_> {
     /// a copy.
     pub(super) fn flood(&mut self, from: usize, vlan: u16, packet: FabricPacket) {
         self.fabric.counters.flooded += 1;
-        let to = Mac::of(array_at(packet.frame.bytes(), 0).unwrap_or_default());
+        let to = Mac::from_bytes(array_at(packet.frame.bytes(), 0).unwrap_or_default());
         let mut last = None;
         for index in 0..self.fabric.ports.len() {
             // Flood unknown unicast only to uplinks, because the switch knows the addresses of all its workloads.

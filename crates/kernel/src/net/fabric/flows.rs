@@ -9,7 +9,7 @@ use super::packet::FabricPacket;
 use super::path::{DataPath, FabricDrop};
 use super::queues::{TrafficClass, UNKNOWN_UNICAST_QUEUE};
 use super::router::NextHop;
-use super::spanning_tree::{BRIDGE_GROUP, PortState};
+use super::spanning_tree::{BRIDGE_GROUP_MAC, PortState};
 use super::switch::{NODE_PEER, PortKind, PortPeer};
 use super::{CACHED_FLOWS_MAX, NIC_COUNT, leases, names};
 use alloc::vec::Vec;
@@ -224,7 +224,7 @@ pub(super) struct FlowVerdict {
     /// The traffic class to write into the packet's DSCP field, if any.
     pub mark: Option<TrafficClass>,
     pub hop: Option<NextHop>,
-    /// Whether the frame is a multicast that must be both sent on the NIC and delivered to this node.
+    /// Whether this multicast frame is also copied from the node to the wire, or from the wire to the node.
     pub is_shared: bool,
     /// The verdict applies to this packet only.
     pub is_uncacheable: bool,
@@ -271,7 +271,7 @@ impl DataPath<'_> {
         let (key, origin) = (&headers.key, headers.key.origin);
         let is_member = self.fabric.ports[origin.index()].network.is_some();
         verdict.is_shared =
-            is_member && key.to.is_multicast() && key.vlan == 0 && key.to != BRIDGE_GROUP;
+            is_member && key.to.is_multicast() && key.vlan == 0 && key.to != BRIDGE_GROUP_MAC;
         if origin.peer == NODE_PEER {
             let mut switched = *verdict;
             let action = self.decide_in_switch(headers, packet, &mut switched);
@@ -311,11 +311,11 @@ impl DataPath<'_> {
         let network = port.network.ok_or(FabricDrop::Blocked)?;
         // A switch without STP forwards BPDUs, so that other bridges detect loops.
         match (
-            key.to == BRIDGE_GROUP && port.is_uplink(),
+            key.to == BRIDGE_GROUP_MAC && port.is_uplink(),
             &self.fabric.switches[network].tree,
         ) {
             (true, Some(_)) => return Ok(FlowAction::Service),
-            (false, _) if key.to.0 & !0xf == BRIDGE_GROUP.0 => return Err(FabricDrop::Local),
+            (false, _) if key.to.0 & !0xf == BRIDGE_GROUP_MAC.0 => return Err(FabricDrop::Local),
             _ => {}
         }
         verdict.vlan = port.settings.vlan_of(key.vlan).ok_or(FabricDrop::Vlan)?;
@@ -444,7 +444,7 @@ impl DataPath<'_> {
     fn interface_with_mac(&self, nic: usize, mac: Mac) -> Option<usize> {
         let mut all = self.rx.tx.stack.interfaces.iter();
         Some(
-            all.find(|(_, it)| it.port() == Some(nic) && Mac::of(it.mac.0) == mac)?
+            all.find(|(_, it)| it.port() == Some(nic) && Mac::from_bytes(it.mac.0) == mac)?
                 .0,
         )
     }

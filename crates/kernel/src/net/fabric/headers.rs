@@ -29,9 +29,9 @@ pub(super) const ECHO_REQUEST: u8 = 8;
 pub struct Mac(pub u64);
 
 impl Mac {
-    pub const BROADCAST: Self = Self::of([0xff; 6]);
+    pub const BROADCAST: Self = Self::from_bytes([0xff; 6]);
 
-    pub const fn of([a, b, c, d, e, f]: [u8; 6]) -> Self {
+    pub const fn from_bytes([a, b, c, d, e, f]: [u8; 6]) -> Self {
         Self(u64::from_be_bytes([0, 0, a, b, c, d, e, f]))
     }
 
@@ -157,7 +157,7 @@ impl FrameHeaders {
             |(start, at)| start >= self.transport && at >= self.transport + 4 && at + 2 <= self.end;
         frame
             .pending
-            .partial_checksum()
+            .checksum_offsets()
             .is_none_or(is_harmless)
             .then_some(())
             .ok_or(FabricDrop::Malformed)

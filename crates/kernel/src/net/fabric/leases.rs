@@ -4,7 +4,7 @@
 
 use super::SWITCH_PORTS_MAX;
 use super::headers::{Mac, array_at};
-use super::names::{DOMAIN, is_label};
+use super::names::{DOMAIN, is_valid_label};
 use super::path::FabricDrop;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -185,7 +185,7 @@ impl LeasePool {
         // Derive a MAC address from the name, so that it is stable across restarts. Use a multicast address, which no
         // real client can have.
         let [a, b, c, d, e, ..] = sha256(&[name.as_bytes()]);
-        let mac = Mac::of([3, a, b, c, d, e]);
+        let mac = Mac::from_bytes([3, a, b, c, d, e]);
         let address = self
             .lease_of(mac)
             .map(|it| it.0)
@@ -223,7 +223,7 @@ impl LeasePool {
         {
             other.name.clear();
         }
-        let claimed = claimed.filter(|it| is_label(it) && self.find_by_name(it).is_none());
+        let claimed = claimed.filter(|it| is_valid_label(it) && self.find_by_name(it).is_none());
         let lease = ServerLease {
             mac,
             name: workload.or(claimed).unwrap_or_default().into(),

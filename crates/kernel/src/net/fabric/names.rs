@@ -16,7 +16,7 @@ const TTL_SECONDS: u8 = 10;
 const NO_SUCH_NAME: u8 = 3;
 const REFUSED: u8 = 5;
 
-pub fn is_label(word: &str) -> bool {
+pub fn is_valid_label(word: &str) -> bool {
     (1..64).contains(&word.len())
         && !word.starts_with('-')
         && word
@@ -58,7 +58,7 @@ impl<'a> NameQuery<'a> {
                 .is_some_and(|it| it.eq_ignore_ascii_case(DOMAIN))
     }
 
-    pub fn answer(&self, found: Option<Ipv4Addr>) -> Vec<u8> {
+    pub fn build_answer(&self, found: Option<Ipv4Addr>) -> Vec<u8> {
         let code = match found {
             Some(_) => 0,
             None if self.is_local() => NO_SUCH_NAME,

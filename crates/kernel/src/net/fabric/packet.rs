@@ -205,7 +205,7 @@ impl FabricPool {
         self.free[class].push(frame.into_buffer());
     }
 
-    pub fn used(&self) -> usize {
+    pub fn used_count(&self) -> usize {
         self.used.iter().sum()
     }
 

@@ -339,7 +339,7 @@ impl DataPath<'_> {
             .addresses
             .remove_if(|at, _| !links[uplink_of(at.index())]);
         if let Some(tree) = &mut switch.tree {
-            (0..UPLINK_COUNT).for_each(|it| tree.set_link(self.now, it, links[it]));
+            (0..UPLINK_COUNT).for_each(|it| tree.set_link_state(self.now, it, links[it]));
         }
     }
 

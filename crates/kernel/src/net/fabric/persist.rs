@@ -76,7 +76,7 @@ impl Fabric {
         });
         let cores = self.cores.len() as u8;
         let cores = (cores > 0).then(|| ("netio dedicate".into(), Setting::Cores(cores)));
-        saved.put(
+        saved.put_list(
             LIST,
             networks
                 .chain(queues)
@@ -96,7 +96,7 @@ impl Network {
                 return Ok(());
             }
             if let Setting::Network { plan, .. } = &mut setting {
-                plan.node = cx.boot().config.cluster.node;
+                plan.node = cx.boot_view().config.cluster.node;
             }
             let restored = match setting {
                 Setting::Cores(count) => self.dedicate_cores(cx, count.into()),
@@ -175,7 +175,7 @@ impl DataPath<'_> {
                     .ok_or("it has no DHCP server")?;
                 leases
                     .into_iter()
-                    .for_each(|(address, of)| pool.restore(self.now, address, Mac::of(of)));
+                    .for_each(|(address, of)| pool.restore(self.now, address, Mac::from_bytes(of)));
             }
             Setting::Forward(forward) => {
                 network?;

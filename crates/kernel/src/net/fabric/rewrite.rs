@@ -89,7 +89,7 @@ pub(super) fn translate(ip: &mut [u8], tuple: &NatTuple, is_partial: bool) {
 
 /// Completes an offloaded checksum in software.
 pub(super) fn complete_checksum(frame: &mut Frame) {
-    if let Some((start, at)) = frame.pending.partial_checksum() {
+    if let Some((start, at)) = frame.pending.checksum_offsets() {
         let sum = checksum(frame.bytes().get(start..).unwrap_or_default());
         let is_udp_zero = sum == 0 && at - start == 6;
         put_be16(
@@ -105,7 +105,7 @@ pub(super) fn complete_checksum(frame: &mut Frame) {
 pub(super) fn remove_tag(frame: &mut Frame, headers: &FrameHeaders) {
     if headers.ip > ETHERNET_BYTES {
         frame.bytes_mut().copy_within(..12, TAG_BYTES.into());
-        frame.skip(TAG_BYTES);
+        frame.trim_front(TAG_BYTES);
     }
 }
 

@@ -75,7 +75,7 @@ impl NextHop {
 
     #[inline]
     pub(super) fn rewrite(&self, headers: &FrameHeaders, packet: &mut FabricPacket) {
-        let open = packet.frame.pending.partial_checksum();
+        let open = packet.frame.pending.checksum_offsets();
         let is_partial = open.is_some_and(|(start, _)| start == headers.transport);
         let bytes = packet.frame.bytes_mut();
         rewrite::set_macs(bytes, self.from, self.to);
@@ -233,14 +233,14 @@ impl DataPath<'_> {
         };
         let to = stack
             .neighbours
-            .cached(self.now, path.interface, next)
-            .map(|it| Mac::of(it.0));
+            .cached_mac(self.now, path.interface, next)
+            .map(|it| Mac::from_bytes(it.0));
         let gateway = self
             .fabric
             .gateway_at(path.interface)
             .filter(|_| to.is_some());
         verdict.hop = Some(NextHop {
-            from: Mac::of(interface.mac.0),
+            from: Mac::from_bytes(interface.mac.0),
             to: to.unwrap_or_default(),
             egress,
             is_translated: egress.1 != tuple,

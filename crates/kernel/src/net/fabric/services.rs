@@ -6,7 +6,7 @@ use super::packet::FabricPacket;
 use super::path::{DataPath, FabricDrop};
 use super::queues::BPDU_QUEUE;
 use super::rewrite::{DATAGRAM_HEADERS_BYTES, set_macs, write_datagram_headers};
-use super::spanning_tree::{BRIDGE_GROUP, Bpdu};
+use super::spanning_tree::{BRIDGE_GROUP_MAC, Bpdu};
 use super::switch::uplink_of;
 use super::tunnel::ALL_PEERS;
 use super::{Fabric, NIC_COUNT, leases};
@@ -23,7 +23,7 @@ impl DataPath<'_> {
         let port = &self.fabric.ports[key.origin.index()];
         let network = port.network.ok_or(FabricDrop::Blocked)?;
         let switch = &mut self.fabric.switches[network];
-        if let Some(tree) = switch.tree.as_mut().filter(|_| key.to == BRIDGE_GROUP) {
+        if let Some(tree) = switch.tree.as_mut().filter(|_| key.to == BRIDGE_GROUP_MAC) {
             let message = Bpdu::parse(packet.frame.bytes()).ok_or(FabricDrop::Malformed)?;
             tree.on_message(self.now, uplink_of(key.origin.index()), message);
             self.step_tree(network);
@@ -45,7 +45,7 @@ impl DataPath<'_> {
                 let query = NameQuery::parse(request).ok_or(FabricDrop::Malformed)?;
                 Some((
                     *key.tuple().from.ip(),
-                    query.answer(self.fabric.look_up(network, &query)),
+                    query.build_answer(self.fabric.look_up(network, &query)),
                 ))
             }
         };

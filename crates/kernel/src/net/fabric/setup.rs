@@ -5,7 +5,7 @@
 
 use super::headers::Mac;
 use super::leases::LeasePool;
-use super::names::{DOMAIN, is_label};
+use super::names::{DOMAIN, is_valid_label};
 use super::path::DataPath;
 use super::queues::RateShaper;
 use super::router::ipv4;
@@ -120,7 +120,7 @@ impl DataPath<'_> {
         let fabric = &mut *self.fabric;
         let has_switch =
             spec.has_nat || spec.subnet.is_some() || spec.vni.is_some() || spec.priority.is_some();
-        if !is_label(name) || name.len() > NAME_BYTES_MAX {
+        if !is_valid_label(name) || name.len() > NAME_BYTES_MAX {
             return Err("invalid name; use at most 15 letters, digits and -");
         }
         if name == "lo" || is_nic_name(name) {
@@ -291,7 +291,7 @@ impl DataPath<'_> {
             (Some(index), _) => index,
             (None, Some(nic)) => self.check_nic(network, nic).map(|()| nic)?,
             _ if is_nic_name(name) => return Err(NO_NIC),
-            _ if !is_label(&name.replace(['_', '.'], "-")) => {
+            _ if !is_valid_label(&name.replace(['_', '.'], "-")) => {
                 return Err("invalid name of a port; use that of a card or a virtual machine");
             }
             _ => self.fabric.add_port(network, PortKind::Workload, name)?,

@@ -23,17 +23,17 @@ const OWN_TIMES: StpTimes = StpTimes {
 const EDGE_DELAY: Duration = Duration::from_secs(3);
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-pub const BRIDGE_GROUP: Mac = Mac(0x0180_c200_0000);
+pub const BRIDGE_GROUP_MAC: Mac = Mac(0x0180_c200_0000);
 /// The first bytes of every BPDU: the LLC header, followed by the protocol identifier 0.
 const PREAMBLE: [u8; 5] = [0x42, 0x42, 3, 0, 0];
 
-pub const TOPOLOGY_CHANGE: u8 = 1;
-pub const PROPOSAL: u8 = 2;
+pub const FLAG_TOPOLOGY_CHANGE: u8 = 1;
+pub const FLAG_PROPOSAL: u8 = 2;
 pub const ROLE_SHIFT: u8 = 2;
-pub const LEARNING: u8 = 0x10;
-pub const FORWARDING: u8 = 0x20;
-pub const AGREEMENT: u8 = 0x40;
-pub const TOPOLOGY_CHANGE_ACK: u8 = 0x80;
+pub const FLAG_LEARNING: u8 = 0x10;
+pub const FLAG_FORWARDING: u8 = 0x20;
+pub const FLAG_AGREEMENT: u8 = 0x40;
+pub const FLAG_TOPOLOGY_CHANGE_ACK: u8 = 0x80;
 
 named_enum! {
     /// The role of a port in the spanning tree. Each discriminant is the role's value in a BPDU.
@@ -118,7 +118,7 @@ impl SpanningTree {
         }
     }
 
-    pub fn set_link(&mut self, now: Instant, index: usize, is_up: bool) {
+    pub fn set_link_state(&mut self, now: Instant, index: usize, is_up: bool) {
         if is_up == (self.ports[index].role == PortRole::Disabled) {
             let role = if is_up {
                 PortRole::Designated
@@ -144,7 +144,7 @@ impl SpanningTree {
         let role = message.flags >> ROLE_SHIFT & 3;
         match message.kind {
             BpduKind::Tcn if port.role == PortRole::Designated => {
-                (port.pending_flags, port.has_new_info) = (TOPOLOGY_CHANGE_ACK, true);
+                (port.pending_flags, port.has_new_info) = (FLAG_TOPOLOGY_CHANGE_ACK, true);
                 self.signal_change(now, index);
                 self.propagate_change(now, index);
             }
@@ -154,10 +154,11 @@ impl SpanningTree {
             }
             BpduKind::Rapid | BpduKind::Classic => self.on_designated_bpdu(now, index, message),
         }
-        if message.flags & TOPOLOGY_CHANGE_ACK != 0 {
+        if message.flags & FLAG_TOPOLOGY_CHANGE_ACK != 0 {
             self.ports[index].change_until = now;
         }
-        if message.flags & TOPOLOGY_CHANGE != 0 && self.ports[index].state == PortState::Forwarding
+        if message.flags & FLAG_TOPOLOGY_CHANGE != 0
+            && self.ports[index].state == PortState::Forwarding
         {
             self.propagate_change(now, index);
         }
@@ -180,8 +181,8 @@ impl SpanningTree {
         let port = &mut self.ports[index];
         if port.role == PortRole::Designated {
             port.has_new_info = true;
-        } else if message.flags & PROPOSAL != 0 {
-            (port.pending_flags, port.has_new_info) = (AGREEMENT, true);
+        } else if message.flags & FLAG_PROPOSAL != 0 {
+            (port.pending_flags, port.has_new_info) = (FLAG_AGREEMENT, true);
             if port.role == PortRole::Root {
                 self.sync_ports(now);
             }
@@ -198,7 +199,7 @@ impl SpanningTree {
             self.choose_roles(now);
         }
         // A tunnel has several peers, so an agreement from one of them is not sufficient.
-        let agrees = message.flags & AGREEMENT != 0 && index < NIC_COUNT;
+        let agrees = message.flags & FLAG_AGREEMENT != 0 && index < NIC_COUNT;
         let is_current =
             message.path.root == self.path.root && message.path > self.designated_vector(index);
         if agrees && is_current && self.ports[index].role == PortRole::Designated {
@@ -354,10 +355,14 @@ impl SpanningTree {
         (port.sent_at, port.has_new_info) = (now, false);
         let is_changing = now < port.change_until && port.role != PortRole::Alternate;
         let flags = core::mem::take(&mut port.pending_flags)
-            | if is_changing { TOPOLOGY_CHANGE } else { 0 };
+            | if is_changing { FLAG_TOPOLOGY_CHANGE } else { 0 };
         let is_designated = port.role == PortRole::Designated;
-        let proposal = if is_designated { PROPOSAL } else { 0 };
-        let state = [proposal, proposal | LEARNING, LEARNING | FORWARDING][port.state as usize];
+        let proposal = if is_designated { FLAG_PROPOSAL } else { 0 };
+        let state = [
+            proposal,
+            proposal | FLAG_LEARNING,
+            FLAG_LEARNING | FLAG_FORWARDING,
+        ][port.state as usize];
         let (kind, flags) = match port.is_rapid {
             Some(false) if is_designated => (BpduKind::Classic, flags),
             Some(false) => is_changing.then_some((BpduKind::Tcn, 0))?,
@@ -435,7 +440,10 @@ impl Bpdu {
             .strip_prefix(&PREAMBLE)?;
         let (kind, mask) = match array_at(body, 0)? {
             [_, 0x80] => return Some(Self::default()),
-            [_, 0] => (BpduKind::Classic, TOPOLOGY_CHANGE | TOPOLOGY_CHANGE_ACK),
+            [_, 0] => (
+                BpduKind::Classic,
+                FLAG_TOPOLOGY_CHANGE | FLAG_TOPOLOGY_CHANGE_ACK,
+            ),
             [2..=u8::MAX, 2] => (BpduKind::Rapid, u8::MAX),
             _ => return None,
         };
@@ -480,7 +488,7 @@ impl Bpdu {
             seconds.as_flattened(),
         ];
         let mut frame = [0; 60];
-        set_macs(&mut frame, from, BRIDGE_GROUP);
+        set_macs(&mut frame, from, BRIDGE_GROUP_MAC);
         put_be16(&mut frame, 12, length as u16);
         for (slot, byte) in frame[14..14 + length]
             .iter_mut()

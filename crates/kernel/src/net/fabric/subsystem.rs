@@ -53,7 +53,7 @@ impl Fabric {
     ) {
         cx.is_unsaved |= core::mem::take(&mut self.leases_changed);
         if self.is_active(stack) && self.sweep_at <= cx.now() {
-            let servers = stack.name_servers(&cx.boot().config.dns);
+            let servers = stack.name_servers(&cx.boot_view().config.dns);
             let rx = stack.rx(tcp, cx.now(), &mut cx.machine, &mut cx.handlers);
             self.with_data_path(rx, |path| {
                 path.fabric.name_server = servers.iter().copied().find_map(ipv4);
@@ -89,7 +89,7 @@ impl Fabric {
         if let Some(port) = self
             .ports
             .iter_mut()
-            .find(|it| it.kind == PortKind::Workload && it.mac == Some(Mac::of(mac)))
+            .find(|it| it.kind == PortKind::Workload && it.mac == Some(Mac::from_bytes(mac)))
         {
             (port.mac, port.is_up) = (None, false);
             self.is_changed = true;
@@ -108,7 +108,7 @@ impl Fabric {
         let taken = self.with_data_path(rx, |path| {
             let port = path
                 .fabric
-                .owner_of(gateway - NIC_COUNT, Mac::of(array_at(bytes, 6)?))?;
+                .owner_of(gateway - NIC_COUNT, Mac::from_bytes(array_at(bytes, 6)?))?;
             let mut packet = path.packet_from_parts(bytes, &[])?;
             packet.frame.pending = offload;
             path.on_packet(PortPeer::at(port), packet);
@@ -129,7 +129,7 @@ impl Fabric {
             tables().flat_map(|it| it.counts).max(),
             tables().map(|it| it.refused).sum::<u64>(),
         );
-        let buffers = self.store.used().max(stack.handoff.pool.used());
+        let buffers = self.store.used().max(stack.handoff.pool.used_count());
         let peers = self.tunnels().map(|(_, it)| it.peers.len()).max();
         let connections = Usage::of("ROUTED_CONNECTIONS_MAX", self.connections.capacity);
         visit(&usage!(VIRTUAL_NETWORKS_MAX, used: self.networks().count()));
@@ -190,7 +190,7 @@ impl Network {
             None => fabric.add_port(network, PortKind::Workload, name)?,
         };
         let port = &mut fabric.ports[index];
-        (port.mac, port.is_up) = (Some(Mac::of(mac)), true);
+        (port.mac, port.is_up) = (Some(Mac::from_bytes(mac)), true);
         fabric.is_changed = true;
         self.stack
             .vm_nics

@@ -123,7 +123,7 @@ impl Fabric {
     }
 
     /// The overlay's hosts that are attached to this node.
-    pub fn hosts_of(&self, network: usize) -> Vec<OverlayHost> {
+    pub fn local_overlay_hosts(&self, network: usize) -> Vec<OverlayHost> {
         let switch = &self.switches[network];
         let workloads = self
             .members(network)
@@ -150,7 +150,7 @@ impl Fabric {
     }
 
     /// Handles another node's announcement of its hosts in an overlay.
-    pub fn on_announced(
+    pub fn on_hosts_announced(
         &mut self,
         now: Instant,
         network: usize,
@@ -164,7 +164,7 @@ impl Fabric {
         let (number, peer) = tunnel.as_mut()?.add_peer(address, Some(node))?;
         hosts.truncate(ANNOUNCED_HOSTS_MAX);
         for host in &hosts {
-            let key = (host.vlan, Mac::of(host.mac));
+            let key = (host.vlan, Mac::from_bytes(host.mac));
             // Only a host's first announcement may override a learned MAC table entry. Later ones may be stale, because
             // a node keeps announcing a host that has moved away unnoticed.
             let is_new = !peer.hosts.iter().any(|it| it.mac == host.mac);
@@ -216,7 +216,7 @@ impl Fabric {
             .find(|(_, it)| it.address == *tuple.from.ip())
             .ok_or(FabricDrop::UnknownPeer)?;
         frame.truncate(headers.end);
-        frame.skip((headers.transport + UDP_BYTES + VXLAN_BYTES) as u8);
+        frame.trim_front((headers.transport + UDP_BYTES + VXLAN_BYTES) as u8);
         frame.checksums = ChecksumStatus::Unchecked;
         if tunnel.is_encrypted {
             peer.cipher

@@ -37,7 +37,7 @@ pub struct MdnsMessage {
     pub wants_unicast: bool,
     /// Whether a question asks for this node's preferred name, with or without a conflict suffix.
     pub queries_own_label: bool,
-    /// The answer records, each with its TTL. In a query, these are the answers that the sender already knows.
+    /// The answer and additional records, each with its TTL. In a query, these are the sender's known answers.
     pub records: Vec<(Record, u32)>,
     /// The authority records of a probe, which the sender wants to claim.
     pub proposed: Vec<Record>,

@@ -40,7 +40,7 @@ impl Mdns {
     }
 
     fn open(seed: u64, stack: &mut Stack, cx: &KernelContext) -> Mdns {
-        let config = &cx.boot().config;
+        let config = &cx.boot_view().config;
         let label = match (&config.name, config.cluster.node) {
             _ if !config.has_mdns => return Mdns::Off,
             (Some(name), _) => name
@@ -120,7 +120,8 @@ fn addresses(stack: &Stack) -> impl Iterator<Item = (usize, IpAddr)> + Clone {
     });
     own.flat_map(|(index, it)| {
         let ipv6 = it.slaac.addresses().map(|own| own.address);
-        let ipv6 = ipv6.filter(|own| !own.is_unicast_link_local() && it.slaac.has_usable(*own));
+        let ipv6 =
+            ipv6.filter(|own| !own.is_unicast_link_local() && it.slaac.has_usable_address(*own));
         let all = it
             .ipv4
             .iter()

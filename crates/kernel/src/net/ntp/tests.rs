@@ -87,7 +87,7 @@ fn the_sample_adds_half_the_round_trip() {
     let server = FIRST.into();
     assert_eq!(sample, Some(NtpSample { server, time }));
     assert_eq!(rig.client.status(), NtpStatus::Synchronized);
-    assert_eq!(rig.wire.open_sockets(), 0);
+    assert_eq!(rig.wire.socket_count(), 0);
     assert_eq!(rig.next_request().1, Duration::from_secs(1_024));
 }
 
@@ -115,7 +115,7 @@ fn silent_servers_are_queried_round_robin_with_back_off() {
     // Each gap includes the two-second reply timeout.
     assert_eq!(gaps, [0, 18, 34, 66, 130, 258, 514, 1_026, 1_026]);
     assert_eq!(rig.client.status(), NtpStatus::Querying);
-    assert_eq!(rig.wire.open_sockets(), 1);
+    assert_eq!(rig.wire.socket_count(), 1);
 }
 
 #[test]
@@ -141,7 +141,11 @@ fn a_configured_name_is_resolved_and_overrides_the_lease() {
     let (socket, to, request) = wire.sent.pop_front().unwrap();
     assert_eq!(to.port, 53);
     let records = [rig::a_record("time.test", 60, 7)];
-    wire.reply_from(socket, to, &rig::reply(&request, rig::OK, &records, &[]));
+    wire.reply_from(
+        socket,
+        to,
+        &rig::build_reply(&request, rig::OK, &records, &[]),
+    );
     rig.resolver.step(now, &servers, wire, streams);
     let (request, _) = rig.next_request();
     assert_eq!(request.1, IpAddr::from([192, 0, 2, 7]));

@@ -6,8 +6,8 @@
 
 mod pattern;
 
-pub use pattern::Pattern;
-pub use pattern::StreamSum;
+pub use pattern::ChargenPattern;
+pub use pattern::StreamChecksum;
 
 use crate::config::values::{TestService, TestServiceSet};
 use crate::net::limits::SERVICE_CONNECTIONS_MAX;
@@ -64,7 +64,7 @@ pub enum DatagramReply {
 struct Connection {
     id: StreamId,
     service: TestService,
-    received: StreamSum,
+    received: StreamChecksum,
     sent_bytes: u64,
 }
 
@@ -74,7 +74,7 @@ pub struct TestServices {
     connections: Table<Connection, SERVICE_CONNECTIONS_MAX>,
     counters: [ServiceCounters; TestService::ALL.len()],
     last: [Option<(u64, u64)>; TestService::ALL.len()],
-    pattern: Pattern,
+    pattern: ChargenPattern,
 }
 
 impl TestServices {
@@ -108,7 +108,7 @@ impl TestServices {
         self.offered == TestServiceSet::NONE && self.connections.is_empty()
     }
 
-    pub const fn enabled(&self) -> TestServiceSet {
+    pub const fn enabled_services(&self) -> TestServiceSet {
         self.offered
     }
 
@@ -149,7 +149,7 @@ impl TestServices {
             let connection = Connection {
                 id,
                 service,
-                received: StreamSum::new(),
+                received: StreamChecksum::new(),
                 sent_bytes: 0,
             };
             match self.connections.push(connection) {
@@ -196,8 +196,10 @@ impl TestServices {
         };
         streams.finish(connection.id);
         streams.release(connection.id);
-        self.last[connection.service as usize] =
-            Some((connection.received.bytes(), connection.received.value()));
+        self.last[connection.service as usize] = Some((
+            connection.received.byte_count(),
+            connection.received.value(),
+        ));
     }
 
     fn answer_datagrams(
@@ -247,10 +249,10 @@ impl Connection {
     fn move_bytes(
         &mut self,
         streams: &mut dyn Streams,
-        pattern: &Pattern,
+        pattern: &ChargenPattern,
         counters: &mut ServiceCounters,
     ) -> usize {
-        let (sent_before, received_before) = (self.sent_bytes, self.received.bytes());
+        let (sent_before, received_before) = (self.sent_bytes, self.received.byte_count());
         let mut moved = 0;
         while moved < STEP_BYTES {
             let count = match self.service {
@@ -264,7 +266,7 @@ impl Connection {
             moved += count;
         }
         counters.sent_bytes += self.sent_bytes - sent_before;
-        counters.received_bytes += self.received.bytes() - received_before;
+        counters.received_bytes += self.received.byte_count() - received_before;
         moved
     }
 
@@ -295,7 +297,7 @@ impl Connection {
         written
     }
 
-    fn generate(&mut self, streams: &mut dyn Streams, pattern: &Pattern) -> usize {
+    fn generate(&mut self, streams: &mut dyn Streams, pattern: &ChargenPattern) -> usize {
         let written = streams.write(self.id, pattern.chunk(self.sent_bytes));
         self.sent_bytes += written as u64;
         written
@@ -343,7 +345,7 @@ pub struct ServiceView {
 type Sockets = Map<u16, UdpSocket, { TestService::ALL.len() }>;
 
 #[derive(Default)]
-pub struct ServiceHost {
+pub struct TestServiceHost {
     pub services: TestServices,
     listeners: ServicePorts,
     sockets: Sockets,
@@ -352,7 +354,7 @@ pub struct ServiceHost {
     has_more: bool,
 }
 
-impl ServiceHost {
+impl TestServiceHost {
     pub fn new(wanted: TestServiceSet) -> Self {
         Self {
             wanted: (wanted != TestServiceSet::NONE).then_some(wanted),
@@ -399,7 +401,7 @@ impl ServiceHost {
     }
 
     /// Whether more work is ready now.
-    pub const fn has_more(&self) -> bool {
+    pub const fn has_pending_work(&self) -> bool {
         self.has_more || self.wanted.is_some()
     }
 }

@@ -18,9 +18,9 @@ const SEED: u64 = 864;
 const WORD_BYTES: usize = 8;
 
 #[derive(Debug)]
-pub struct Pattern(Box<[u8]>);
+pub struct ChargenPattern(Box<[u8]>);
 
-impl Pattern {
+impl ChargenPattern {
     pub fn new() -> Self {
         let mut prng = Prng::new(SEED);
         let mut bytes = Vec::with_capacity(PERIOD_BYTES + CHUNK_BYTES);
@@ -40,14 +40,14 @@ impl Pattern {
     }
 }
 
-impl Default for Pattern {
+impl Default for ChargenPattern {
     fn default() -> Self {
         Self::new()
     }
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct StreamSum {
+pub struct StreamChecksum {
     plain: u64,
     ordered: u64,
     /// The bytes after the last whole word.
@@ -55,7 +55,7 @@ pub struct StreamSum {
     bytes: u64,
 }
 
-impl StreamSum {
+impl StreamChecksum {
     pub fn new() -> Self {
         Self::default()
     }
@@ -79,7 +79,7 @@ impl StreamSum {
         self.rest[..rest.len()].copy_from_slice(rest);
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub fn byte_count(&self) -> u64 {
         self.bytes
     }
 
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn overlapping_chunks_agree() {
-        let pattern = Pattern::new();
+        let pattern = ChargenPattern::new();
         for position in [0, 1, 7_000, 32_748, 32_749, u64::from(u32::MAX)] {
             let (here, later) = (pattern.chunk(position), pattern.chunk(position + 100));
             assert_eq!(here[100..], later[..CHUNK_BYTES - 100], "{position}");
@@ -118,7 +118,7 @@ mod tests {
     }
 
     fn sum(bytes: &[u8]) -> u64 {
-        let mut sum = StreamSum::new();
+        let mut sum = StreamChecksum::new();
         sum.add(bytes);
         sum.value()
     }
@@ -128,12 +128,12 @@ mod tests {
         let bytes: Vec<u8> = (0..100).collect();
         for first in 0..30 {
             for second in 0..30 {
-                let mut cut = StreamSum::new();
+                let mut cut = StreamChecksum::new();
                 cut.add(&bytes[..first]);
                 cut.add(&bytes[first..first + second]);
                 cut.add(&bytes[first + second..]);
                 assert_eq!(cut.value(), sum(&bytes), "{first}, {second}");
-                assert_eq!(cut.bytes(), 100);
+                assert_eq!(cut.byte_count(), 100);
             }
         }
     }

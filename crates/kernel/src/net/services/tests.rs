@@ -100,15 +100,19 @@ fn a_port_that_cannot_be_opened_is_not_offered_and_the_others_are() {
     let wanted = TestServiceSet::parse("echo,discard,chargen").unwrap();
     assert!(rig.services.set_enabled(wanted, &mut rig.ports).is_err());
     assert_eq!(rig.ports.open, [7, 19]);
-    assert!(!rig.services.enabled().contains(TestService::Discard));
+    assert!(
+        !rig.services
+            .enabled_services()
+            .contains(TestService::Discard)
+    );
 }
 
 #[test]
 fn discard_consumes_everything_and_reports_the_sum() {
     let mut rig = Rig::offering(&[TestService::Discard]);
     let client = rig.streams.dial(9);
-    let pattern = Pattern::new();
-    let mut sum = StreamSum::new();
+    let pattern = ChargenPattern::new();
+    let mut sum = StreamChecksum::new();
     for position in 0..100 {
         let chunk = &pattern.chunk(position * 1000)[..1000];
         assert_eq!(rig.streams.write(client, chunk), chunk.len());
@@ -121,7 +125,7 @@ fn discard_consumes_everything_and_reports_the_sum() {
     assert_eq!(row.last, Some((100_000, sum.value())));
     assert_eq!((row.open, row.counters.received_bytes), (0, 100_000));
     rig.streams.release(client);
-    assert_eq!(rig.streams.in_use(), 0);
+    assert_eq!(rig.streams.open_end_count(), 0);
 }
 
 #[test]
@@ -130,12 +134,12 @@ fn echo_returns_every_byte_with_any_window() {
         let mut rig = Rig::offering(&[TestService::Echo]);
         (rig.streams.window, rig.streams.read_max) = (window, run);
         let client = rig.streams.dial(7);
-        let bytes = Pattern::new().chunk(5)[..2000].to_vec();
+        let bytes = ChargenPattern::new().chunk(5)[..2000].to_vec();
         let (mut sent, mut received) = (0, Vec::new());
         while received.len() < bytes.len() {
             sent += rig.streams.write(client, &bytes[sent..]);
             rig.step();
-            received.extend(rig.streams.take(client));
+            received.extend(rig.streams.take_received(client));
         }
         assert_eq!(received, bytes, "window {window}");
     }
@@ -145,11 +149,11 @@ fn echo_returns_every_byte_with_any_window() {
 fn the_generator_sends_its_pattern_until_the_client_goes() {
     let mut rig = Rig::offering(&[TestService::Chargen]);
     let client = rig.streams.dial(19);
-    let pattern = Pattern::new();
+    let pattern = ChargenPattern::new();
     let mut position = 0;
     while position < 300_000 {
         rig.step();
-        let received = rig.streams.take(client);
+        let received = rig.streams.take_received(client);
         for chunk in received.chunks(1000) {
             assert_eq!(*chunk, pattern.chunk(position)[..chunk.len()]);
             position += chunk.len() as u64;
@@ -166,7 +170,7 @@ fn one_connection_does_not_monopolise_a_step() {
     rig.streams.window = usize::MAX;
     let client = rig.streams.dial(19);
     assert!(rig.step(), "there is more to do");
-    let sent = rig.streams.take(client).len();
+    let sent = rig.streams.take_received(client).len();
     assert!(sent < STEP_BYTES + 2 * 16 * 1024, "{sent}");
 }
 
@@ -192,7 +196,7 @@ fn connections_beyond_the_limit_are_refused_and_counted() {
         rig.streams.release(client);
     }
     rig.step();
-    assert_eq!(rig.streams.in_use(), 0);
+    assert_eq!(rig.streams.open_end_count(), 0);
 }
 
 #[test]

@@ -48,7 +48,7 @@ fn a_fixed_address_that_others_claim_is_defended_at_most_every_ten_seconds() {
         let sent = rig.inject(&claim);
         assert_eq!(sent.iter().filter(is_announcement).count(), expected);
     }
-    let conflict = rig.tx().stack.conflicts.take_unlogged().unwrap();
+    let conflict = rig.tx().stack.conflicts.take_unlogged_conflict().unwrap();
     assert_eq!(
         (conflict.address.octets(), conflict.mac.0),
         (OWN_IP, ATTACKER)

@@ -67,17 +67,17 @@ fn a_connection_survives_flow_removal_and_a_deny_all_rule() {
     rig.inject(&segment(local, (1_000, ours), SYN | ACK, b""));
 
     let firewall = rig.network.firewall_mut();
-    assert_eq!(firewall.flows().used(), 1);
+    assert_eq!(firewall.flows().flow_count(), 1);
     firewall.remove_rule(1).unwrap();
     let rule = parse_rule(&["deny", "in", "any"]).unwrap().rule;
     firewall.add_rule(rule, None).unwrap();
     firewall.remove_flows(&RemoteFilter::parse("10.0.0.2").unwrap());
-    assert_eq!(firewall.flows().used(), 0);
+    assert_eq!(firewall.flows().flow_count(), 0);
 
     assert!(rig.ignores(&segment(local ^ 1, (1_001, ours), ACK, b"lost")));
     rig.inject(&segment(local, (1_001, ours), ACK, b"data"));
     assert_eq!(rig.network.tcp().readable(id), b"data");
-    assert_eq!(rig.network.firewall().flows().used(), 1);
+    assert_eq!(rig.network.firewall().flows().flow_count(), 1);
 }
 
 #[test]

@@ -237,7 +237,7 @@ fn with_tso_the_device_gets_one_large_frame() {
     };
     assert_eq!(sent[0].1, expected);
     let pseudo = InternetChecksum::pseudo_header(OWN_IP.into(), PEER_IP.into(), 6, 270);
-    assert_eq!(sent[0].0[50..52], pseudo.partial().to_be_bytes());
+    assert_eq!(sent[0].0[50..52], pseudo.partial_sum().to_be_bytes());
 }
 
 #[test]

@@ -191,7 +191,9 @@ impl Rig {
         change(&mut rig.port.facts);
         // Allow everything, so that tests exercise the stack rather than the firewall.
         let firewall = rig.network.firewall_mut();
-        firewall.add_rule(Rule::any(Verdict::Allow), None).unwrap();
+        firewall
+            .add_rule(Rule::catch_all(Verdict::Allow), None)
+            .unwrap();
         rig.run_for(Duration::from_secs(20));
         rig.port.sent.clear();
         rig

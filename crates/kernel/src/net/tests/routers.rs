@@ -83,18 +83,18 @@ fn answer(rig: &mut Rig, router: Ipv6Addr, sent: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
 
 /// Non-link-local addresses, in order of creation.
 fn addresses(rig: &Rig) -> Vec<String> {
-    let (_, known) = rig.network.view().interfaces().nth(1).unwrap();
+    let (_, known) = rig.network.stack().interfaces().nth(1).unwrap();
     let all = known.slaac.addresses().map(|own| own.address.to_string());
     all.filter(|text| !text.starts_with("fe80")).collect()
 }
 
 fn name_servers(rig: &Rig) -> Vec<String> {
-    let servers = rig.network.view().name_servers(&[]);
+    let servers = rig.network.stack().name_servers(&[]);
     servers.iter().map(ToString::to_string).collect()
 }
 
 fn default_router(rig: &mut Rig) -> Option<String> {
-    let mut routes = rig.network.view().routes();
+    let mut routes = rig.network.stack().routes();
     let route =
         routes.find(|route| route.source == RouteSource::Router && route.prefix.length == 0)?;
     route.gateway.map(|gateway| gateway.to_string())
@@ -141,7 +141,7 @@ fn only_routable_autonomous_prefixes_create_addresses() {
         let mut rig = Rig::new();
         announce(&mut rig, REAL, std::slice::from_ref(&bad));
         assert!(addresses(&rig).is_empty(), "{bad:x?}");
-        let mut routes = rig.network.view().routes();
+        let mut routes = rig.network.stack().routes();
         // Only a prefix of plausible length becomes an on-link route.
         assert!(
             routes.all(|route| route.gateway.is_some()
@@ -226,7 +226,7 @@ fn an_unreachable_router_is_replaced_by_another() {
 
 #[test]
 fn the_lowest_valid_mtu_is_used() {
-    let mtu = |rig: &Rig| rig.network.view().interfaces().nth(1).unwrap().1.mtu();
+    let mtu = |rig: &Rig| rig.network.stack().interfaces().nth(1).unwrap().1.mtu();
     let option = |mtu: u32| {
         let mut option = std::vec![5, 1, 0, 0];
         option.extend_from_slice(&mtu.to_be_bytes());

@@ -39,7 +39,7 @@ const ACCEPTS_PER_STEP: usize = 64;
 const REFUSED: Reason = "connection refused";
 
 limits! {
-    /// Bytes of memory for all TLS connections. They never use more than twice TCP's buffer budget.
+    /// Bytes of memory for all TLS connections. The limit is also capped at twice TCP's buffer budget.
     TLS_BYTES_MAX = 64 << 20;
     /// Concurrent handshake jobs, limited to leave worker capacity for other jobs.
     TLS_JOBS_MAX = 8;

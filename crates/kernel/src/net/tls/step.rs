@@ -340,7 +340,7 @@ impl Tls {
         Ok(())
     }
 
-    pub fn start_jobs(&mut self, tcp: &mut Tcp, cx: &mut KernelContext) {
+    pub fn start_handshake_jobs(&mut self, tcp: &mut Tcp, cx: &mut KernelContext) {
         while self.has_waiting_handshakes()
             && self.handshakes.running_count() < TLS_JOBS_MAX
             && cx.jobs.has_capacity()

@@ -101,7 +101,7 @@ impl Streams for TlsStreams<'_> {
         let Some(link) = self.tls.links.get_mut(id) else {
             return self.plain.park(id, port);
         };
-        let is_usable = !link.is_finished && self.plain.ports.is_open(port);
+        let is_usable = !link.is_finished && self.plain.ports.is_listening(port);
         let Some(timeout) = link.service.timeout.filter(|_| is_usable) else {
             return self.release(id);
         };

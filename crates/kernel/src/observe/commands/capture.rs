@@ -15,7 +15,7 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "network",
     actions! {
         "capture" [required("NAME", ArgumentKind::Text), optional("-o", ArgumentKind::Keyword(&["-o"])), optional("FILE", ArgumentKind::File)]
-            "write the mirrored frames as pcap, to a file or in hexadecimal digits", ADMINISTER_TO_FILE, change(capture);
+            "write the mirrored frames as pcap, to a file or in hexadecimal digits", ADMINISTER_TO_FILE, mutating(capture);
     },
 )];
 

@@ -33,7 +33,7 @@ const NEAR_PERCENT: u64 = 80;
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     add_system(cx, report);
-    if let Some(panic) = &cx.boot().last_panic {
+    if let Some(panic) = &cx.boot_view().last_panic {
         panic.show(report);
     }
     add_firing_alerts(cx, report);
@@ -50,8 +50,8 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
 fn add_system(cx: &KernelContext, report: &mut Report) {
     let uptime = cx.now().since(Instant::ZERO);
     let tick = &cx.tick;
-    let (ready_at, ticks, overruns) = (tick.ready_at, tick.ticks, tick.overruns());
-    let path = cx.boot().path;
+    let (ready_at, ticks, overruns) = (tick.ready_at, tick.ticks, tick.overrun_count());
+    let path = cx.boot_view().path;
     let cpu = cx.cpu();
     let online = cpu.cores.iter().filter(|core| core.is_online).count();
     let present = cpu.cores_present;
@@ -60,7 +60,7 @@ fn add_system(cx: &KernelContext, report: &mut Report) {
     let threads = cx.threads().threads.len();
     let entropy = Vec::from_iter(cx.rng.sources().iter().map(|source| source.name()));
     let measured = cx.get::<Security>().measured.state_name();
-    let address = address(cx.get::<Network>().view());
+    let address = address(cx.get::<Network>().stack());
     let disk = match cx.get::<Storage>().system_disk.layout() {
         Some(layout) => Text::<16>::format(format_args!("disk{}", layout.exchange.disk)),
         None => Text::format(format_args!("none in use")),
@@ -151,7 +151,7 @@ fn add_missing(cx: &KernelContext, report: &mut Report) {
     let mut table = report.table("missing", columns![what reason]);
     let devices = cx.devices();
     for (what, reason) in cx
-        .boot()
+        .boot_view()
         .missing
         .iter()
         .filter(|it| !devices.provides_feature(it.0))
@@ -190,7 +190,7 @@ fn add_missing(cx: &KernelContext, report: &mut Report) {
 }
 
 fn add_problems(cx: &KernelContext, report: &mut Report) {
-    let config = &cx.boot().config;
+    let config = &cx.boot_view().config;
     let mut table = report.table("configuration problems", columns![word reason]);
     for problem in &config.problems {
         table.row(cells! { problem.word.as_str(), problem.reason });

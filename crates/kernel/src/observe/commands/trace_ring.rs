@@ -26,7 +26,7 @@ const COUNT_DEFAULT: u64 = 32;
 fn run(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let count = call.number(0).unwrap_or(COUNT_DEFAULT);
     let mut table = report.table("events", columns![number at_ns core kind first second]);
-    for event in cx.trace().tail(count as usize) {
+    for event in cx.trace_ring().tail(count as usize) {
         table.row(cells! {
             event.number, event.at, event.core, event.kind.name(), event.first, event.second
         });

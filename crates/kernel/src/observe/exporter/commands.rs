@@ -13,7 +13,7 @@ pub(super) const COMMANDS: CommandTable = &[
         actions! {
             "syslog" [required("SERVER", ArgumentKind::Text)]
                 "send records to a syslog server, as in syslog 10.0.0.3,warn,audit=info; off stops it",
-                ADMINISTER, change(syslog);
+                ADMINISTER, mutating(syslog);
         },
     ),
     extend_command(
@@ -21,7 +21,7 @@ pub(super) const COMMANDS: CommandTable = &[
         actions! {
             "export" [optional("URL", ArgumentKind::Text)]
                 "send spans to an OpenTelemetry collector, as in export http://10.0.0.3:4318; off stops it",
-                ADMINISTER, change(export);
+                ADMINISTER, mutating(export);
         },
     ),
 ];

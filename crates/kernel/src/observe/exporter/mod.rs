@@ -21,7 +21,7 @@ use syslog::{Syslog, SyslogTarget};
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Network", "NetClients", "Cluster"],
     commands: &[commands::COMMANDS],
-    ..SubsystemEntry::of(new)
+    ..SubsystemEntry::with_constructor(new)
 };
 
 #[derive(Default)]
@@ -32,7 +32,7 @@ pub(crate) struct Exporter {
 
 fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
     let mut exporter = Box::<Exporter>::default();
-    let config = &cx.boot().config;
+    let config = &cx.boot_view().config;
     let warn = |key, reason| cx.write_log(Level::Warn, "export", format_args!("{key}: {reason}"));
     match config.syslog.as_deref().map(SyslogTarget::parse) {
         // Also send the records logged before the network was up.

@@ -122,7 +122,7 @@ impl SpanExport {
         self.counters.dropped += first.saturating_sub(self.next);
         self.next = first.max(self.next);
         let mut out = Writer::new(body);
-        let waiting = spans.ended_from(self.next).map(|(_, span)| span);
+        let waiting = spans.ended_spans_from(self.next).map(|(_, span)| span);
         let batch = waiting.take(BATCH_SPANS as usize);
         let written = otlp::write_request(&mut out, instance, clock, batch).unwrap_or(0);
         invariant!(written > 0, "not even one span fits a batch");
@@ -169,10 +169,10 @@ impl SpanExport {
 
 /// This node's `service.instance.id`.
 fn instance(cx: &KernelContext) -> Text<40> {
-    if let Some(node) = cx.get::<Cluster>().node() {
+    if let Some(node) = cx.get::<Cluster>().node_id() {
         return Text::format(format_args!("node-{node}"));
     }
-    let address = cx.get::<Network>().view().first_address();
+    let address = cx.get::<Network>().stack().first_address();
     address.map_or_else(Text::new, |(address, _)| {
         Text::format(format_args!("{address}"))
     })

@@ -1,6 +1,6 @@
 //! `observe history`: shows the key metrics over time.
 
-use super::{HISTORY_SECONDS, History, HistoryRow, HistorySeries, RECORDED, SeriesKind};
+use super::{HISTORY_SECONDS, HistoryRow, HistorySeries, MetricHistory, RECORDED, SeriesKind};
 use crate::subsystem::*;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
@@ -65,7 +65,7 @@ fn is_bytes(series: &HistorySeries) -> bool {
 }
 
 fn history(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let history = cx.get::<History>();
+    let history = cx.get::<MetricHistory>();
     let wanted = call.text(0);
     for form in &FORMS {
         let series = history.series.iter().filter(|it| (form.fits)(it));
@@ -80,15 +80,19 @@ fn history(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
 }
 
 fn add_sparkline(
-    history: &History,
+    history: &MetricHistory,
     form: &TableLayout,
     series: &HistorySeries,
     report: &mut Report,
 ) {
     let mut table = report.continue_table(form.title, form.columns);
-    let values = || history.second_rows().filter_map(|row| amount(series, &row));
+    let values = || {
+        history
+            .one_second_rows()
+            .filter_map(|row| amount(series, &row))
+    };
     let highest = values().max();
-    let newest = history.second_rows().next_back();
+    let newest = history.one_second_rows().next_back();
     let now = newest.and_then(|row| amount(series, &row));
     table.row(cells! {
         series.name, series.label.as_str(), shown(series, now), shown(series, values().min()),
@@ -97,7 +101,12 @@ fn add_sparkline(
     });
 }
 
-fn add_points(history: &History, form: &TableLayout, series: &HistorySeries, report: &mut Report) {
+fn add_points(
+    history: &MetricHistory,
+    form: &TableLayout,
+    series: &HistorySeries,
+    report: &mut Report,
+) {
     let mut table = report.continue_table(form.title, form.points);
     for row in history.rows() {
         let value = shown(series, amount(series, &row));
@@ -128,12 +137,12 @@ fn shown(series: &HistorySeries, amount: Option<u64>) -> Value<'static> {
 
 /// A sparkline of the last minutes; each bar shows the maximum of its interval.
 fn sparkline(
-    history: &History,
+    history: &MetricHistory,
     series: &HistorySeries,
     highest: u64,
 ) -> Text<{ 3 * SPARKLINE_BARS }> {
     let mut sparkline = Text::new();
-    let mut rows = history.second_rows();
+    let mut rows = history.one_second_rows();
     while rows.len() > 0 {
         let values = rows
             .by_ref()

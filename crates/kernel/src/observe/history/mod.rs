@@ -67,7 +67,7 @@ const _: () = assert!(HISTORY_SECONDS.is_multiple_of(DOWNSAMPLE_FACTOR));
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
-    ..SubsystemEntry::of(|_| Box::<History>::default())
+    ..SubsystemEntry::with_constructor(|_| Box::<MetricHistory>::default())
 };
 
 /// A time interval for which every series has a value.
@@ -78,7 +78,7 @@ pub struct HistoryRow {
     slot: usize,
 }
 
-pub struct History {
+pub struct MetricHistory {
     /// The series in order of first appearance. A series is never removed.
     pub series: Vec<HistorySeries>,
     refused: u64,
@@ -91,7 +91,7 @@ pub struct History {
     due: Instant,
 }
 
-impl Default for History {
+impl Default for MetricHistory {
     fn default() -> Self {
         Self {
             series: Vec::new(),
@@ -105,9 +105,9 @@ impl Default for History {
     }
 }
 
-impl History {
+impl MetricHistory {
     /// Appends a row to the history. `measure` must pass each current measurement to the visitor.
-    pub fn sample(&mut self, now: Instant, measure: impl FnOnce(&mut MeasurementVisitor<'_>)) {
+    pub fn record_row(&mut self, now: Instant, measure: impl FnOnce(&mut MeasurementVisitor<'_>)) {
         measure(&mut |measurement| self.record(measurement));
         // The first sample only sets the counters' baselines.
         let Some(from) = self.seen.replace(now) else {
@@ -153,13 +153,13 @@ impl History {
             self.refused += 1;
             return;
         }
-        let mut series = HistorySeries::of(measurement);
+        let mut series = HistorySeries::for_measurement(measurement);
         series.record(&measurement.value);
         self.series.push(series);
     }
 
     /// The 1 s rows, oldest first.
-    pub fn second_rows(
+    pub fn one_second_rows(
         &self,
     ) -> impl DoubleEndedIterator<Item = HistoryRow> + ExactSizeIterator + Clone {
         let seconds = self.seconds.saturating_sub(HISTORY_SECONDS)..self.seconds;
@@ -168,7 +168,7 @@ impl History {
 
     /// Returns the whole history, oldest row first. It uses 10 s rows for the older part and 1 s rows for the rest.
     pub fn rows(&self) -> impl Iterator<Item = HistoryRow> {
-        let seconds = self.second_rows();
+        let seconds = self.one_second_rows();
         let first = seconds.clone().next().map(|row| row.from);
         let tens = self.tens.saturating_sub(HISTORY_TENS)..self.tens;
         let tens = tens.map(|number| self.rows[HISTORY_SECONDS + number % HISTORY_TENS]);
@@ -180,7 +180,7 @@ impl History {
 
     /// The newest value of a series, and the duration of its row.
     pub fn newest_value(&self, name: &str, label: &str) -> Option<(u64, Duration)> {
-        let row = self.second_rows().next_back()?;
+        let row = self.one_second_rows().next_back()?;
         let mut series = self.series.iter();
         let series = series.find(|it| it.name == name && &*it.label == label)?;
         Some((row.value(series)?, row.to.since(row.from)))
@@ -201,18 +201,18 @@ impl HistoryRow {
     }
 }
 
-impl Subsystem for History {
+impl Subsystem for MetricHistory {
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
-        if now < self.due || !cx.boot().config.is_observed {
+        if now < self.due || !cx.boot_view().config.is_observed {
             return;
         }
         self.due = (self.due + PERIOD).max(now + PERIOD_MIN);
-        self.sample(now, |visit| cx.visit_without_limits(visit));
+        self.record_row(now, |visit| cx.visit_without_limits(visit));
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        cx.boot().config.is_observed.then_some(self.due)
+        cx.boot_view().config.is_observed.then_some(self.due)
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
@@ -271,7 +271,7 @@ pub struct HistorySeries {
 }
 
 impl HistorySeries {
-    pub fn of(measurement: &Measurement<'_>) -> Self {
+    pub fn for_measurement(measurement: &Measurement<'_>) -> Self {
         Self {
             name: measurement.name,
             label: label(measurement),

@@ -10,17 +10,17 @@ fn at(seconds: usize) -> Instant {
     Instant::ZERO + Duration::from_secs(seconds as u64)
 }
 
-fn values(history: &History) -> Vec<Option<u64>> {
+fn values(history: &MetricHistory) -> Vec<Option<u64>> {
     let series = &history.series[0];
     history.rows().map(|row| row.value(series)).collect()
 }
 
 /// A history in which a counter grows by 7 per second.
-fn counting(seconds: usize) -> History {
-    let mut history = History::default();
+fn counting(seconds: usize) -> MetricHistory {
+    let mut history = MetricHistory::default();
     for second in 0..=seconds {
         let count = Value::Counter(7 * second as u64);
-        history.sample(at(second), |visit| {
+        history.record_row(at(second), |visit| {
             emit(&[], visit, &[("store_commands", "", count)])
         });
     }
@@ -69,12 +69,12 @@ fn a_follower_sees_every_row_once() {
 
 #[test]
 fn a_missing_or_reset_counter_is_unknown() {
-    let mut history = History::default();
+    let mut history = MetricHistory::default();
     for (second, count) in [Some(5), Some(9), None, Some(2), Some(3)]
         .into_iter()
         .enumerate()
     {
-        history.sample(at(second), |visit| {
+        history.record_row(at(second), |visit| {
             if let Some(count) = count {
                 emit(&[], visit, &[("http_requests", "", Value::Counter(count))]);
             }
@@ -86,14 +86,14 @@ fn a_missing_or_reset_counter_is_unknown() {
 
 #[test]
 fn latencies_cover_only_their_own_row() {
-    let mut history = History::default();
+    let mut history = MetricHistory::default();
     let mut times = Histogram::default();
     for (second, millis) in [Some(1_000), None, Some(2)].into_iter().enumerate() {
         if let Some(millis) = millis {
             times.add(Duration::from_millis(millis));
         }
         let times = Value::Distribution(&times);
-        history.sample(at(second), |visit| {
+        history.record_row(at(second), |visit| {
             emit(&[], visit, &[("store_latency", "", times)])
         });
     }
@@ -104,9 +104,9 @@ fn latencies_cover_only_their_own_row() {
 
 #[test]
 fn series_over_the_limit_are_refused_and_counted() {
-    let mut history = History::default();
+    let mut history = MetricHistory::default();
     for second in 0..3 {
-        history.sample(at(second), |visit| {
+        history.record_row(at(second), |visit| {
             for disk in 0..HISTORY_SERIES_MAX + 1 {
                 let disk = disk.to_string();
                 emit(

@@ -32,12 +32,12 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "history" [optional("COUNT", COUNT)] "list what has happened to alerts, newest first",
             READ_ONLY, read_only(history);
         "add" [NAME, any_number_of("RULE", ArgumentKind::Phrase(offer))]
-            "add a rule, or change one, such as: disk-slow disk_latency > 20ms for 1m", ADMINISTER, change(add);
-        "remove" [NAME] "remove a rule", ADMINISTER, change(remove);
-        "ack" [NAME] "acknowledge the alerts of a rule: they do not become critical", ADMINISTER, change(acknowledge);
+            "add a rule, or change one, such as: disk-slow disk_latency > 20ms for 1m", ADMINISTER, mutating(add);
+        "remove" [NAME] "remove a rule", ADMINISTER, mutating(remove);
+        "ack" [NAME] "acknowledge the alerts of a rule: they do not become critical", ADMINISTER, mutating(acknowledge);
         "silence" [NAME, required("TIME", ArgumentKind::Text)]
-            "tell nobody about a rule for TIME, such as 1h; 0s ends the silence", ADMINISTER, change(silence);
-        "webhook" [required("URL", ArgumentKind::Text)] "post alerts to URL; off stops it", ADMINISTER, change(webhook);
+            "tell nobody about a rule for TIME, such as 1h; 0s ends the silence", ADMINISTER, mutating(silence);
+        "webhook" [required("URL", ArgumentKind::Text)] "post alerts to URL; off stops it", ADMINISTER, mutating(webhook);
     },
 )];
 

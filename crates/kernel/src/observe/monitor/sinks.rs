@@ -110,7 +110,7 @@ impl AlertSinks {
         let Some(notice) = self.webhook.begin_delivery(now) else {
             return;
         };
-        let address = cx.get::<Network>().view().first_address();
+        let address = cx.get::<Network>().stack().first_address();
         let instance = address.map_or_else(Text::new, |(address, _)| {
             Text::<40>::format(format_args!("{address}"))
         });
@@ -118,7 +118,7 @@ impl AlertSinks {
             notice,
             clock: &cx.clock,
             instance: &instance,
-            node: cx.get::<Cluster>().node(),
+            node: cx.get::<Cluster>().node_id(),
         };
         let request = PostBody {
             content_type: "application/json",

@@ -16,12 +16,12 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     logs: &[LOG],
-    ..SubsystemEntry::of(new)
+    ..SubsystemEntry::with_constructor(new)
 };
 
 fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
     let mut monitor = Box::<Monitor>::default();
-    let config = &cx.boot().config;
+    let config = &cx.boot_view().config;
     let configured = config
         .alerts
         .iter()
@@ -68,7 +68,7 @@ impl Subsystem for Monitor {
     fn step(&mut self, cx: &mut KernelContext) {
         self.persist(cx);
         let now = cx.now();
-        if cx.boot().config.is_observed && self.watcher.maybe_begin_evaluation(now) {
+        if cx.boot_view().config.is_observed && self.watcher.maybe_begin_evaluation(now) {
             cx.refresh_snapshot();
             let (watcher, sinks) = (&mut self.watcher, &mut self.sinks);
             cx.visit_measurements(&mut |measurement| watcher.record(measurement));
@@ -79,7 +79,7 @@ impl Subsystem for Monitor {
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        let is_observed = cx.boot().config.is_observed;
+        let is_observed = cx.boot_view().config.is_observed;
         let evaluation = is_observed.then(|| self.watcher.next_evaluation());
         evaluation
             .into_iter()

@@ -145,7 +145,7 @@ impl Bench {
         } = &mut run;
         if let Some(series) = Series::ALL.get(results.percentiles.len()) {
             let is_fast = level >= OptimizeLevel::Cache;
-            tables.firewall.set_fast_paths(is_fast);
+            tables.firewall.set_fast_paths_enabled(is_fast);
             results.measure(tables, *series, clock, grants);
         }
         match results.percentiles.is_full() {
@@ -185,7 +185,7 @@ impl BenchResults {
         let _ = self.percentiles.push(percentiles);
     }
 
-    pub fn report(&self, report: &mut Report) {
+    pub fn write_report(&self, report: &mut Report) {
         let columns = columns![operation samples at_once p50_ns p90_ns p99_ns longest_ns];
         let mut table = report.table("operations", columns);
         for Percentiles { series, picos } in &self.percentiles {
@@ -215,10 +215,10 @@ impl Tables {
         Box::new(Self {
             firewall: workload::firewall(0),
             packets: core::array::from_fn(|_| workload::packet(0)),
-            history: History::of(&metric),
+            history: History::for_measurement(&metric),
             spans: SpanRecorder::new(0),
             policy: Policy::with_full_table(),
-            mesh: mesh::registry(),
+            mesh: mesh::full_registry(),
             trail: AuditTrail::with_capacity(TRAIL_ENTRIES),
             signature: key.sign(SAMPLED),
             key,
@@ -245,7 +245,7 @@ impl Tables {
         Percentiles { series, picos }
     }
 
-    /// Prepares the tables for a sample. This work is not timed.
+    /// Prepares the packets for a firewall sample. This work is not timed.
     fn prepare(&mut self, series: Series, sample: usize) {
         let packet = match series {
             Series::FirewallCheck => workload::packet,
@@ -295,7 +295,7 @@ impl Tables {
             }
             Series::MeshLookup => {
                 for number in 0..count {
-                    let is_found = mesh::look_up(&mut self.mesh, now, number.into());
+                    let is_found = mesh::resolve_request(&mut self.mesh, now, number.into());
                     invariant!(is_found, "a full mesh has no instance for a request");
                 }
             }
@@ -311,7 +311,7 @@ impl Tables {
                     // Use a distinct text for each event, so that the events are not merged.
                     let event =
                         TrailEvent::new(Kind::Performance, AuditVerb::Run, "optimize.bench")
-                            .text(format_args!("sample {sample}, entry {number}"));
+                            .with_text(format_args!("sample {sample}, entry {number}"));
                     black_box(self.trail.append(now, event));
                 }
             }

@@ -21,9 +21,9 @@ pub(super) const COMMANDS: CommandTable = &[command(
     "Higher levels answer sooner and use more processor time. The setting optimize=LEVEL sets the level at boot.",
     actions! {
         "status" [] "show the levels and which one is in force", READ_ONLY, read_only(status);
-        "level" [required("LEVEL", LEVEL)] "set the level", ADMINISTER, change(level);
+        "level" [required("LEVEL", LEVEL)] "set the level", ADMINISTER, mutating(level);
         "bench" [] "benchmark firewall lookups, capability checks, metrics and audit entries",
-            ADMINISTER, change(bench);
+            ADMINISTER, mutating(bench);
         "profile" [] "show how long phases of the control loop and answers to typed keys took lately",
             READ_ONLY, read_only(profile);
         "stats" [] "show how often fast paths were taken", READ_ONLY, read_only(stats);
@@ -34,13 +34,13 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let current = cx.get::<Optimizer>().level;
     let mut levels = report.table("levels", columns![level in_force effect]);
     for level in OptimizeLevel::ALL {
-        levels.row(cells! { level.number(), level == current, level.effect() });
+        levels.row(cells! { level.number(), level == current, level.description() });
     }
     Ok(())
 }
 
 fn level(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let level = OptimizeLevel::of(call.number(0).unwrap_or_default());
+    let level = OptimizeLevel::from_number(call.number(0).unwrap_or_default());
     cx.with(|optimizer: &mut Optimizer, cx| optimizer.set_level(cx, level));
     Ok(CommandOutcome::Done)
 }
@@ -49,7 +49,7 @@ fn bench(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(CommandOutcome::wait(bench::TIMEOUT, async |mut cx| {
         let results = cx.request(|kernel, reply| kernel.get_mut::<Optimizer>().bench.start(reply));
         let results = results.await?;
-        cx.show(|report| results.report(report));
+        cx.with_report(|report| results.write_report(report));
         Ok(())
     }))
 }

@@ -14,7 +14,7 @@ use rayos_base::time::{Duration, Instant};
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network"],
     commands: &[commands::COMMANDS],
-    ..SubsystemEntry::of(|cx| {
+    ..SubsystemEntry::with_constructor(|cx| {
         let mut optimizer = Box::new(Optimizer {
             level: OptimizeLevel::Cache,
             bench: Bench::default(),
@@ -22,8 +22,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
             awake_until: Instant::ZERO,
             ticks_awake: 0,
         });
-        let level = cx.boot().config.optimize;
-        optimizer.set_level(cx, OptimizeLevel::of(level.into()));
+        let level = cx.boot_view().config.optimize;
+        optimizer.set_level(cx, OptimizeLevel::from_number(level.into()));
         optimizer
     })
 };
@@ -42,7 +42,7 @@ impl Optimizer {
     fn set_level(&mut self, cx: &mut KernelContext, level: OptimizeLevel) {
         self.level = level;
         let firewall = cx.get_mut::<Network>().firewall_mut();
-        firewall.set_fast_paths(level >= OptimizeLevel::Cache);
+        firewall.set_fast_paths_enabled(level >= OptimizeLevel::Cache);
     }
 
     fn stays_awake(&self, now: Instant) -> bool {
@@ -62,10 +62,10 @@ impl Subsystem for Optimizer {
         if self.level < OptimizeLevel::Linger {
             return;
         }
-        let packets = cx.get::<Network>().firewall().counts().checks();
+        let packets = cx.get::<Network>().firewall().counts().total();
         if packets != self.packets {
             self.packets = packets;
-            self.awake_until = now + OptimizeLevel::LINGER;
+            self.awake_until = now + OptimizeLevel::LINGER_DURATION;
         }
         self.ticks_awake += u64::from(self.stays_awake(now));
     }
@@ -97,10 +97,10 @@ impl OptimizeLevel {
     pub const ALL: [Self; 4] = [Self::Search, Self::Cache, Self::Linger, Self::Poll];
     pub const MAX: u64 = Self::ALL.len() as u64 - 1;
     /// How long `Linger` waits for the next packet. This is about one round trip in a data centre.
-    pub const LINGER: Duration = Duration::from_micros(100);
+    pub const LINGER_DURATION: Duration = Duration::from_micros(100);
 
     /// The level with the given number, or the highest level if the number is out of range.
-    pub fn of(number: u64) -> Self {
+    pub fn from_number(number: u64) -> Self {
         let index = number.min(Self::MAX) as usize;
         Self::ALL[index]
     }
@@ -109,7 +109,7 @@ impl OptimizeLevel {
         self as u64
     }
 
-    pub const fn effect(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::Search => "the firewall searches its rules for each packet outside a flow",
             Self::Cache => "the firewall remembers verdicts and denied hosts",

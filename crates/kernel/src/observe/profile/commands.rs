@@ -33,11 +33,11 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "status" [] "show whether samples are taken, what they cost, and the profiles",
             READ_ONLY, read_only(status);
         "start" [any_number_of("OPTION", ArgumentKind::Phrase(offer_options))]
-            "start a profile; options are --rate HZ and --for TIME", ADMINISTER, change(start);
-        "stop" [] "end the profile", ADMINISTER, change(stop);
+            "start a profile; options are --rate HZ and --for TIME", ADMINISTER, mutating(start);
+        "stop" [] "end the profile", ADMINISTER, mutating(stop);
         "auto" [any_number_of("RULE", ArgumentKind::Phrase(offer_rules))]
             "sample all the time and keep profiles: always, busy PERCENT, slow-tick or off",
-            ADMINISTER, change(auto);
+            ADMINISTER, mutating(auto);
         "report" [PROFILE] "show the call tree, hiding entries below 1 %",
             READ_ONLY, read_only(tree);
         "hotspots" [PROFILE] "list the functions that took the most time", READ_ONLY, read_only(hotspots);
@@ -151,7 +151,7 @@ const OPTIONS: &[OptionSpec<(u64, Option<Duration>)>] = choices! { it, word;
 };
 
 fn offer_options(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    options::complete_unused(arguments, &[OPTIONS], offer);
+    options::complete_unused_options(arguments, &[OPTIONS], offer);
 }
 
 fn start(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
@@ -407,7 +407,7 @@ pub(super) fn threads_and_jobs(
     sites.sort_by_key(|site| Reverse(site.waits.sum()));
     let columns = columns![ordered_at jobs waited_ns p99_ns longest_ns];
     let mut table = report.table("jobs between their order and their beginning", columns);
-    for JobSite { location, waits } in sites {
+    for JobSiteStats { location, waits } in sites {
         let (file, line) = file_and_line(location);
         table.row(cells! {
             format_args!("{file}:{line}"), waits.count(), waits.sum(), waits.quantile_per_mille(990),

@@ -18,14 +18,14 @@ pub(super) const COMMANDS: CommandTable = &[
         actions! {
             "check" [] "show overruns, double frees and writes after free", AUDIT, read_only(check);
             "leaks" [] "show blocks in use, by the call that allocated them", AUDIT, read_only(leaks);
-            "forget" [] "hide all present blocks from mem leaks", ADMINISTER, change(forget);
+            "forget" [] "hide all present blocks from mem leaks", ADMINISTER, mutating(forget);
             "trace" [] "show where the recorded calls of the heap are", AUDIT, read_only(trace);
         },
     ),
     extend_command(
         "debug",
         actions! {
-            "heap" [] "misuse the heap in the ways that heap-debug=check finds", ADMINISTER, change(inject_errors);
+            "heap" [] "misuse the heap in the ways that heap-debug=check finds", ADMINISTER, mutating(inject_errors);
         },
     ),
 ];

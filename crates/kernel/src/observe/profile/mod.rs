@@ -32,7 +32,7 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS, heap::COMMANDS],
     limits: &[LIMITS],
     routes: &[commands::PPROF_ROUTE],
-    ..SubsystemEntry::of(|cx| Box::new(Profiles::new(cx)))
+    ..SubsystemEntry::with_constructor(|cx| Box::new(Profiles::new(cx)))
 };
 
 /// The default number of samples per second on each core.
@@ -105,7 +105,7 @@ impl Profiles {
             count: 0,
             bytes_max: cx.memory().heap_bytes / HEAP_SHARE,
             rule: cx
-                .boot()
+                .boot_view()
                 .config
                 .is_observed_fully
                 .then_some(ProfileTrigger::Always),
@@ -145,7 +145,7 @@ impl Profiles {
             before: Baseline {
                 busy: cores(cx).1,
                 lost: profiler.stats().lost,
-                slow_ticks: cx.tick.overruns(),
+                slow_ticks: cx.tick.overrun_count(),
             },
         });
         profiler.start(rate);
@@ -162,7 +162,7 @@ impl Profiles {
         running.drain(cx, profiler);
         profiler.stop();
         if let Some(rule) = running.rule {
-            let slow_ticks = cx.tick.overruns() - running.before.slow_ticks;
+            let slow_ticks = cx.tick.overrun_count() - running.before.slow_ticks;
             match rule.retention_reason(&running.profile, slow_ticks) {
                 Some(reason) => running.profile.reason = reason,
                 None => return self.count -= 1,

@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "show" [optional("ID", ArgumentKind::Text)] "show what all nodes did for a request", READ_ONLY, read_only_async(show);
         "latency" [] "show how long requests and their parts take", READ_ONLY, read_only(latency);
         "sampling" [PERCENT] "set how many of a hundred requests are traced",
-            ADMINISTER, change(sampling);
+            ADMINISTER, mutating(sampling);
     },
 )];
 

@@ -25,7 +25,7 @@ pub(super) const COMMANDS: CommandTable = &[
         "log-previous",
         "show the kernel log of the previous boot, and why it ended",
         "The log is read from disk. A panic is known unless the machine was switched off since then; log panic shows its whole report.",
-        &[sole_action(&[], AUDIT, change(previous))],
+        &[sole_action(&[], AUDIT, mutating(previous))],
     ),
     command(
         Group::Security,
@@ -36,8 +36,8 @@ pub(super) const COMMANDS: CommandTable = &[
             "status" [] "show the size and head of the trail, its last verification and anchor",
                 READ_ONLY, read_only(status);
             "earlier" [optional("COUNT", COUNT)]
-                "show the newest entries of earlier boots, from disk", AUDIT, change(earlier);
-            "verify" [] "verify the hash chain in memory and on disk", AUDIT, change(verify);
+                "show the newest entries of earlier boots, from disk", AUDIT, mutating(earlier);
+            "verify" [] "verify the hash chain in memory and on disk", AUDIT, mutating(verify);
         },
     ),
 ];
@@ -92,7 +92,7 @@ fn report_persisted(cx: &KernelContext, report: &mut Report) {
         LogState::Recovering | LogState::Open => &mut fields,
     };
     fields
-        .value("boot", writer.boot())
+        .value("boot", writer.boot_number())
         .count("entries_of_earlier_boots", writer.past.entries)
         .count("earlier_boots", writer.past.boots)
         .count("entries_of_this_boot", writer.persisted)
@@ -113,7 +113,7 @@ pub(super) fn run_query(request: LogQueryRequest) -> CommandOutcome {
         let query = cx
             .request(|kernel, reply| begin(kernel, request, reply))
             .await?;
-        cx.show(|report| query.report(report));
+        cx.with_report(|report| query.write_report(report));
         Ok(())
     })
 }
@@ -124,7 +124,7 @@ fn begin(
     reply: Sender<LogQuery>,
 ) -> Result<(), &'static str> {
     cx.with(|persistent_log: &mut PersistentLog, cx| {
-        persistent_log.start(reply, request, cx.get::<Storage>().system_disk.logs())
+        persistent_log.start_query(reply, request, cx.get::<Storage>().system_disk.logs())
     })
 }
 
@@ -147,7 +147,7 @@ fn report_verification(trail: &AuditTrail, report: &mut Report) {
 
 fn report_anchors(trail: &AuditTrail, report: &mut Report) {
     let anchors = trail.anchors();
-    let newest = anchors.newest();
+    let newest = anchors.newest_successful();
     let location = newest.and_then(|record| record.result.ok());
     report
         .fields("anchors in PCR 12")
@@ -156,7 +156,7 @@ fn report_anchors(trail: &AuditTrail, report: &mut Report) {
         .count("entries_anchored", anchors.entries_anchored())
         .count("entries_behind", anchors.entries_unanchored(&trail.head()))
         .value("on_its_way", anchors.is_pending())
-        .count("refused", anchors.failures())
+        .count("refused", anchors.failure_count())
         .count("left_without_one", trail.evicted_unanchored());
 }
 
@@ -183,17 +183,20 @@ fn verify(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
             false => None,
         };
         let verified = cx.request(|kernel, reply| {
-            kernel.get_mut::<Security>().audit.verify(reply);
+            kernel
+                .get_mut::<Security>()
+                .audit
+                .request_verification(reply);
             Ok::<_, Failure>(())
         });
         let verified = verified.await?;
-        let is_intact = cx.show(|report| {
-            verified.report(report);
+        let is_intact = cx.with_report(|report| {
+            verified.write_report(report);
             report.error().is_none()
         });
         if let Some(on_disk) = on_disk.filter(|_| is_intact) {
             let query = on_disk.await?;
-            cx.show(|report| query.report(report));
+            cx.with_report(|report| query.write_report(report));
         }
         Ok(())
     }))
@@ -201,7 +204,7 @@ fn verify(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 /// Shows the previous boot's log from the system disk, and its panic if there was one.
 fn previous(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let Some(panic) = kernel.boot().last_panic.clone() else {
+    let Some(panic) = kernel.boot_view().last_panic.clone() else {
         return Ok(run_query(LogQueryRequest::Messages));
     };
     Ok(CommandOutcome::wait(log::TIMEOUT, async move |mut cx| {
@@ -210,9 +213,9 @@ fn previous(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
             cx.start_request(|kernel, reply| begin(kernel, LogQueryRequest::Messages, reply))
         {
             let query = receiver.await?;
-            cx.show(|report| query.report(report));
+            cx.with_report(|report| query.write_report(report));
         }
-        cx.show(|report| {
+        cx.with_report(|report| {
             if report.error().is_some() {
                 // Discard the disk error: the panic report does not depend on the disk.
                 report.clear();

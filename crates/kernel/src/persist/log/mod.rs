@@ -45,8 +45,8 @@ pub struct PersistentLog {
 }
 
 impl PersistentLog {
-    pub const BUSY: &str = "another command is reading the log; try again";
-    pub const NO_RECORDS: &str = "no records of an earlier boot";
+    pub const BUSY_MESSAGE: &str = "another command is reading the log; try again";
+    pub const NO_RECORDS_MESSAGE: &str = "no records of an earlier boot";
 
     /// Writes new records to the disk, and advances the current query.
     pub fn step(
@@ -77,7 +77,7 @@ impl PersistentLog {
             .step(logs.get_mut(&LogArea::MESSAGES), messages);
         if let Some(query) = &mut self.query {
             query.cancel_if_abandoned();
-            let boot = self.trail.boot().unwrap_or(0);
+            let boot = self.trail.boot_number().unwrap_or(0);
             let range = range(query.request, &self.trail, &self.messages, logs);
             query.step(logs, range, boot, trail);
         }
@@ -114,7 +114,7 @@ impl PersistentLog {
         is_durable(logs.get(&LogArea::AUDIT))
             && is_durable(logs.get(&LogArea::MESSAGES))
             && !(logs.get(&LogArea::AUDIT).is_open()
-                && self.trail.next_number() < trail.head().entries)
+                && self.trail.next_entry_number() < trail.head().entries)
             && !(logs.get(&LogArea::MESSAGES).is_open()
                 && self.messages.next < messages.view().written)
     }
@@ -128,18 +128,18 @@ impl PersistentLog {
     }
 
     /// Starts a query.
-    pub fn start(
+    pub fn start_query(
         &mut self,
         reply: Sender<LogQuery>,
         request: LogQueryRequest,
         logs: Option<&SubsystemLogs>,
     ) -> Result<(), &'static str> {
-        let logs = logs.ok_or(SubsystemLogs::NO_DISK)?;
+        let logs = logs.ok_or(SubsystemLogs::NO_DISK_MESSAGE)?;
         if self.query.is_some() {
-            return Err(Self::BUSY);
+            return Err(Self::BUSY_MESSAGE);
         }
         if range(request, &self.trail, &self.messages, logs) == LogQueryRange::NoRecords {
-            return Err(Self::NO_RECORDS);
+            return Err(Self::NO_RECORDS_MESSAGE);
         }
         self.query = Some(LogQuery::new(reply, request));
         Ok(())
@@ -155,8 +155,8 @@ fn range(
 ) -> LogQueryRange {
     let (is_known, records) = match request {
         LogQueryRequest::Trail { count } => (
-            trail.boot().is_some(),
-            trail.earlier_range(logs.get(&LogArea::AUDIT), count),
+            trail.boot_number().is_some(),
+            trail.earlier_boots_range(logs.get(&LogArea::AUDIT), count),
         ),
         LogQueryRequest::Messages => (
             messages.boot.is_some(),
@@ -439,7 +439,7 @@ impl AuditTrailWriter {
             });
             // Also record the previous boot's last hash in an audit entry, so that the hash chain covers the link
             // between the boots.
-            trail.append(now, TrailEvent::joined(before.as_ref()));
+            trail.append(now, TrailEvent::trail_linked(before.as_ref()));
         }
     }
 
@@ -490,23 +490,23 @@ impl AuditTrailWriter {
 
     /// Whether `step` can make progress.
     pub fn is_due(&self, log: &Log, trail: &AuditTrail) -> bool {
-        let has_more = self.current.is_none() || self.next_number() < trail.head().entries;
+        let has_more = self.current.is_none() || self.next_entry_number() < trail.head().entries;
         log.is_open() && has_more && !self.is_blocked
     }
 
     /// The number of the next entry to write.
-    pub fn next_number(&self) -> u64 {
+    pub fn next_entry_number(&self) -> u64 {
         self.current.map_or(0, |current| current.at.entries)
     }
 
     /// Returns the first and last LSN of the newest `count` records of earlier boots.
-    pub fn earlier_range(&self, log: &Log, count: u64) -> Option<(Lsn, Lsn)> {
+    pub fn earlier_boots_range(&self, log: &Log, count: u64) -> Option<(Lsn, Lsn)> {
         let end = self.current?.lsn.0;
         let first = log.first_lsn().0.max(end.saturating_sub(count));
         (first < end).then(|| (Lsn(first), Lsn(end - 1)))
     }
 
-    pub fn boot(&self) -> Option<u64> {
+    pub fn boot_number(&self) -> Option<u64> {
         Some(self.current?.boot)
     }
 }

@@ -34,7 +34,7 @@ pub enum LogQueryRange {
 
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 enum QueryError {
-    #[error("{}", PersistentLog::NO_RECORDS)]
+    #[error("{}", PersistentLog::NO_RECORDS_MESSAGE)]
     NoRecords,
     #[error("the stored log cannot be read: {0}")]
     Log(LogError),
@@ -146,7 +146,7 @@ impl LogQuery {
         // Allocate before starting the read, because a read that is never consumed would block all other reads.
         let reserved = self.records.try_grow_exact(capacity);
         reserved.map_err(|_| QueryError::Log(LogError::NoMemory))?;
-        log.read(from, through).map_err(QueryError::Log)
+        log.start_read(from, through).map_err(QueryError::Log)
     }
 
     fn on_record(&mut self, lsn: Lsn, record: &[u8]) {
@@ -174,7 +174,7 @@ impl LogQuery {
         self.end.is_none() && may_advance
     }
 
-    pub fn report(&self, report: &mut Report) {
+    pub fn write_report(&self, report: &mut Report) {
         match (self.end, &self.finding) {
             (Some(Err(error)), _) => report.fail(format_args!("{error}")),
             (_, Some(finding)) => {

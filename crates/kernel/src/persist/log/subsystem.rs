@@ -13,7 +13,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[super::commands::COMMANDS],
     logs: &[LogArea::AUDIT, LogArea::MESSAGES],
     limits: &[crate::persist::limits::LIMITS],
-    ..SubsystemEntry::of(|_| Box::<PersistentLog>::default())
+    ..SubsystemEntry::with_constructor(|_| Box::<PersistentLog>::default())
 };
 
 impl Subsystem for PersistentLog {

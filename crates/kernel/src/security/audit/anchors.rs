@@ -1,7 +1,7 @@
 //! Anchors the audit trail by periodically extending a PCR with its hash.
 //!
-//! Limits: the last `AUDIT_ANCHORS_MAX` anchors are kept. Invariants: at most one anchor is pending. An anchor fails if
-//! the TPM does not answer.
+//! Limits: the last `AUDIT_ANCHORS_MAX` anchors are kept.
+//! Invariants: at most one anchor is pending. An anchor fails if the TPM does not answer.
 
 use super::entry::ChainLink;
 use crate::security::limits::{AUDIT_ANCHORS_MAX, AUDIT_ENTRIES_MAX};
@@ -123,7 +123,7 @@ impl Anchors {
     }
 
     /// Fails the pending anchor if it has timed out.
-    pub fn expire(&mut self, now: Instant) -> Option<AnchorRecord> {
+    pub fn expire_pending(&mut self, now: Instant) -> Option<AnchorRecord> {
         match self.pending {
             Some((anchor, until)) if now >= until => {
                 self.on_anchored(now, anchor, Err(AnchorError::TimedOut))
@@ -169,11 +169,11 @@ impl Anchors {
         self.records.iter()
     }
 
-    pub const fn newest(&self) -> Option<&AnchorRecord> {
+    pub const fn newest_successful(&self) -> Option<&AnchorRecord> {
         self.newest.as_ref()
     }
 
-    pub const fn failures(&self) -> u64 {
+    pub const fn failure_count(&self) -> u64 {
         self.failures
     }
 

@@ -35,10 +35,14 @@ pub fn from_device_record(record: &AuditRecord) -> Option<TrailEvent> {
     let subject = Subject::Tenant(record.tenant);
     let used = |name| {
         TrailEvent::new(Kind::Security, Verb::Use, name)
-            .by(subject)
-            .times(u32::try_from(times(record)).unwrap_or(u32::MAX))
+            .with_subject(subject)
+            .with_count(u32::try_from(times(record)).unwrap_or(u32::MAX))
     };
-    let denied = |name| used(name).level(Level::Warning).outcome(Outcome::Denied);
+    let denied = |name| {
+        used(name)
+            .with_level(Level::Warning)
+            .with_outcome(Outcome::Denied)
+    };
     match &record.event {
         AuditEvent::Denied {
             resource,
@@ -48,20 +52,20 @@ pub fn from_device_record(record: &AuditRecord) -> Option<TrailEvent> {
         } => {
             let (event, unit) = (denied(resource.name()), resource.unit());
             Some(match resource.kind() {
-                QuotaKind::Rate => event.text(format_args!("exceeded {limit} {unit}")),
+                QuotaKind::Rate => event.with_text(format_args!("exceeded {limit} {unit}")),
                 QuotaKind::Held | QuotaKind::Bound => {
-                    event.text(format_args!("requested {requested}, limit {limit} {unit}"))
+                    event.with_text(format_args!("requested {requested}, limit {limit} {unit}"))
                 }
             })
         }
         AuditEvent::Forbidden {
             capability, reason, ..
-        } => Some(denied(capability.name()).text(format_args!("{reason}"))),
+        } => Some(denied(capability.name()).with_text(format_args!("{reason}"))),
         AuditEvent::Used { capability, .. } => {
             let event = used(capability.name())
-                .level(Level::Notice)
-                .outcome(Outcome::Allowed);
-            Some(event.text(format_args!("audited by a rule of the policy")))
+                .with_level(Level::Notice)
+                .with_outcome(Outcome::Allowed);
+            Some(event.with_text(format_args!("audited by a rule of the policy")))
         }
         AuditEvent::QuotaSet {
             resource,
@@ -72,8 +76,8 @@ pub fn from_device_record(record: &AuditRecord) -> Option<TrailEvent> {
             let limit = |limit| Limit(limit, resource.unit());
             let (before, after) = (limit(*before), limit(*after));
             let event = TrailEvent::new(Kind::System, Verb::SetQuota, resource.name())
-                .level(Level::Notice)
-                .text(format_args!("{subject}: changed from {before} to {after}"));
+                .with_level(Level::Notice)
+                .with_text(format_args!("{subject}: changed from {before} to {after}"));
             Some(event)
         }
         AuditEvent::ConsoleLine { .. } => None,
@@ -104,16 +108,16 @@ impl AuditTrail {
     /// Copies the records that are new since the last call.
     pub fn copy_device_records(&mut self, now: Instant, handlers: &DeviceHandlers) {
         self.close_expired(now, handlers);
-        let end = handlers.audit_overwritten() + handlers.audit().len() as u64;
+        let end = handlers.lost_record_count() + handlers.audit_records().len() as u64;
         if self.devices.next == end {
             return;
         }
         self.devices.missed += handlers
-            .audit_overwritten()
+            .lost_record_count()
             .saturating_sub(self.devices.next);
-        let retained = handlers.audit().len() as u64;
+        let retained = handlers.audit_records().len() as u64;
         let fresh = (end - self.devices.next).min(retained);
-        for record in handlers.audit().skip((retained - fresh) as usize) {
+        for record in handlers.audit_records().skip((retained - fresh) as usize) {
             let Some(event) = from_device_record(record) else {
                 continue;
             };
@@ -135,7 +139,7 @@ impl AuditTrail {
                 && open.uncopied(handlers) > 0
             {
                 let uncopied = u32::try_from(open.uncopied(handlers)).unwrap_or(u32::MAX);
-                self.seal(now, &event.times(uncopied));
+                self.seal(now, &event.with_count(uncopied));
             }
         }
     }
@@ -174,8 +178,8 @@ impl DeviceCursor {
 
 impl OpenRecord {
     fn record<'h>(&self, handlers: &'h DeviceHandlers) -> Option<&'h AuditRecord> {
-        let index = self.number.checked_sub(handlers.audit_overwritten())?;
-        handlers.audit().nth(index as usize)
+        let index = self.number.checked_sub(handlers.lost_record_count())?;
+        handlers.audit_records().nth(index as usize)
     }
 
     fn uncopied(&self, handlers: &DeviceHandlers) -> u64 {

@@ -271,24 +271,24 @@ impl TrailEvent {
         }
     }
 
-    pub const fn level(self, level: Level) -> Self {
+    pub const fn with_level(self, level: Level) -> Self {
         Self { level, ..self }
     }
 
-    pub const fn by(self, subject: Subject) -> Self {
+    pub const fn with_subject(self, subject: Subject) -> Self {
         Self { subject, ..self }
     }
 
-    pub const fn outcome(self, outcome: Outcome) -> Self {
+    pub const fn with_outcome(self, outcome: Outcome) -> Self {
         Self { outcome, ..self }
     }
 
     /// Sets the number of occurrences.
-    pub const fn times(self, times: u32) -> Self {
+    pub const fn with_count(self, times: u32) -> Self {
         Self { times, ..self }
     }
 
-    pub fn text(self, text: fmt::Arguments<'_>) -> Self {
+    pub fn with_text(self, text: fmt::Arguments<'_>) -> Self {
         Self {
             text: format_text(text),
             ..self
@@ -297,28 +297,28 @@ impl TrailEvent {
 
     /// Creates the event for a line typed at a console or sent by a client. Each command in the line gets a separate
     /// event.
-    pub fn line(subject: Subject, line: &str) -> Self {
-        Self::session_line(subject, "shell", line)
+    pub fn line_entered(subject: Subject, line: &str) -> Self {
+        Self::session_line_entered(subject, "shell", line)
     }
 
     /// Creates the event for a line typed in one of several sessions that share a subject. `session` identifies the
     /// session.
-    pub fn session_line(subject: Subject, session: &str, line: &str) -> Self {
+    pub fn session_line_entered(subject: Subject, session: &str, line: &str) -> Self {
         Self::new(Kind::User, Verb::Type, session)
-            .by(subject)
-            .text(format_args!("{}", redacted::<LINE_MAX>(line)))
+            .with_subject(subject)
+            .with_text(format_args!("{}", redacted::<LINE_MAX>(line)))
     }
 
     /// Creates the event for a command that was allowed, was denied or failed. `name` is the command's name in the
     /// policy, and `line` is the text that was typed.
     pub fn command(subject: Subject, name: &str, line: &str, outcome: Outcome) -> Self {
         let event = Self::new(Kind::User, Verb::Run, name)
-            .by(subject)
-            .outcome(outcome)
-            .text(format_args!("{}", redacted::<LINE_MAX>(line)));
+            .with_subject(subject)
+            .with_outcome(outcome)
+            .with_text(format_args!("{}", redacted::<LINE_MAX>(line)));
         match outcome {
-            Outcome::Denied => event.level(Level::Warning).kind(Kind::Security),
-            Outcome::Failed => event.level(Level::Notice),
+            Outcome::Denied => event.with_level(Level::Warning).kind(Kind::Security),
+            Outcome::Failed => event.with_level(Level::Notice),
             _ => event,
         }
     }
@@ -326,53 +326,56 @@ impl TrailEvent {
     /// Creates the event for a command that was authorised but could not be carried out.
     pub fn failure(subject: Subject, name: &str, reason: &str) -> Self {
         Self::new(Kind::System, Verb::Perform, name)
-            .by(subject)
-            .level(Level::Error)
-            .outcome(Outcome::Failed)
-            .text(format_args!("{reason}"))
+            .with_subject(subject)
+            .with_level(Level::Error)
+            .with_outcome(Outcome::Failed)
+            .with_text(format_args!("{reason}"))
     }
 
     /// Creates the event for a client at address `from` whose credentials were wrong or missing.
     pub fn login_denied(from: fmt::Arguments<'_>, reason: &str) -> Self {
         Self::remote(Verb::LogIn, from)
-            .by(Subject::Anonymous)
-            .outcome(Outcome::Denied)
-            .text(format_args!("{reason}"))
+            .with_subject(Subject::Anonymous)
+            .with_outcome(Outcome::Denied)
+            .with_text(format_args!("{reason}"))
     }
 
     /// Creates the event for an address that is temporarily blocked after too many wrong tokens.
     pub fn address_blocked(from: fmt::Arguments<'_>) -> Self {
         Self::remote(Verb::ShutOut, from)
-            .level(Level::Error)
-            .outcome(Outcome::Denied)
-            .text(format_args!("too many wrong tokens"))
+            .with_level(Level::Error)
+            .with_outcome(Outcome::Denied)
+            .with_text(format_args!("too many wrong tokens"))
     }
 
     fn remote(verb: Verb, from: fmt::Arguments<'_>) -> Self {
         let from: Text<AUDIT_TEXT_MAX> = Text::format(from);
-        Self::new(Kind::Security, verb, &from).level(Level::Warning)
+        Self::new(Kind::Security, verb, &from).with_level(Level::Warning)
     }
 
     /// Creates the event for a change of the TPM's state.
     pub fn tpm_state(state: &str, is_healthy: bool, why: fmt::Arguments<'_>) -> Self {
-        let event = Self::new(Kind::Security, Verb::Tpm, state).text(why);
+        let event = Self::new(Kind::Security, Verb::Tpm, state).with_text(why);
         match is_healthy {
-            true => event.level(Level::Notice),
-            false => event.level(Level::Error).outcome(Outcome::Failed),
+            true => event.with_level(Level::Notice),
+            false => event.with_level(Level::Error).with_outcome(Outcome::Failed),
         }
     }
 
     /// Creates the event for the end of a boot phase.
-    pub fn boot(phase: &str, text: fmt::Arguments<'_>) -> Self {
-        Self::new(Kind::System, Verb::Boot, phase).text(text)
+    pub fn boot_phase(phase: &str, text: fmt::Arguments<'_>) -> Self {
+        Self::new(Kind::System, Verb::Boot, phase).with_text(text)
     }
 
     /// An event that links this boot's trail to the trail that earlier boots left on disk.
-    pub fn joined(before: Option<&TrailPosition>) -> Self {
-        let event = Self::new(Kind::Security, Verb::Join, "stored trail").level(Level::Notice);
+    pub fn trail_linked(before: Option<&TrailPosition>) -> Self {
+        let event = Self::new(Kind::Security, Verb::Join, "stored trail").with_level(Level::Notice);
         match before {
-            Some(point) => event.text(format_args!("{}", StoredTrailSummary::join_text(point))),
-            None => event.text(format_args!("no entries of earlier boots")),
+            Some(point) => event.with_text(format_args!(
+                "{}",
+                StoredTrailSummary::join_entry_text(point)
+            )),
+            None => event.with_text(format_args!("no entries of earlier boots")),
         }
     }
 
@@ -381,14 +384,14 @@ impl TrailEvent {
         let event = Self::new(Kind::Security, Verb::Anchor, "pcr 12");
         let entries = record.anchor.entries;
         match record.result {
-            Ok(bank) => event.level(Level::Notice).text(format_args!(
+            Ok(bank) => event.with_level(Level::Notice).with_text(format_args!(
                 "{entries} entries anchored in {}",
                 bank.name()
             )),
             Err(error) => event
-                .level(Level::Error)
-                .outcome(Outcome::Failed)
-                .text(format_args!(
+                .with_level(Level::Error)
+                .with_outcome(Outcome::Failed)
+                .with_text(format_args!(
                     "{entries} entries not anchored: {}",
                     error.reason()
                 )),
@@ -398,9 +401,9 @@ impl TrailEvent {
     /// Creates the event for a problem that verification has just found.
     pub(super) fn finding(finding: &ChainFinding) -> Self {
         Self::new(Kind::Security, Verb::Verify, "audit trail")
-            .level(Level::Critical)
-            .outcome(Outcome::Failed)
-            .text(format_args!("{finding}"))
+            .with_level(Level::Critical)
+            .with_outcome(Outcome::Failed)
+            .with_text(format_args!("{finding}"))
     }
 
     /// Whether the gate or the device handlers count this event as a denied operation.

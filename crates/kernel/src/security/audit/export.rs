@@ -8,14 +8,14 @@ use super::{AuditChain, SealedEntry};
 use core::fmt::{self, Write};
 use rayos_base::digest::{Digest, Hex};
 
-pub struct BaseLine(pub ChainLink);
+pub struct ChainBaseLine(pub ChainLink);
 
 pub struct EntryLine<'a> {
     pub sealed: &'a SealedEntry,
     pub previous: &'a Digest,
 }
 
-pub struct HeadLine {
+pub struct ChainHeadLine {
     pub head: ChainLink,
     /// Where the next page begins, if there is one.
     pub next: Option<u64>,
@@ -31,8 +31,8 @@ impl AuditChain {
             entries: from,
             hash,
         };
-        let mut bytes = ByteCounter::of(format_args!("{}", BaseLine(head)));
-        line(format_args!("{}", BaseLine(head)));
+        let mut bytes = ByteCounter::of(format_args!("{}", ChainBaseLine(head)));
+        line(format_args!("{}", ChainBaseLine(head)));
         let mut has_more = false;
         for (index, sealed) in self.iter_from(from).enumerate() {
             let entry = EntryLine {
@@ -51,7 +51,7 @@ impl AuditChain {
         // The last page carries the trail's stored head rather than one derived from its entries, so that a verifier
         // can detect a mismatch.
         let head = if has_more { head } else { self.head() };
-        line(format_args!("{}", HeadLine { head, next }));
+        line(format_args!("{}", ChainHeadLine { head, next }));
     }
 }
 
@@ -76,13 +76,13 @@ impl Write for ByteCounter {
     }
 }
 
-impl fmt::Display for BaseLine {
+impl fmt::Display for ChainBaseLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{{\"base\":{}}}", LinkJson(&self.0))
     }
 }
 
-impl fmt::Display for HeadLine {
+impl fmt::Display for ChainHeadLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{{\"head\":{},\"next\":", LinkJson(&self.head))?;
         match self.next {

@@ -26,11 +26,11 @@ pub use bridge::from_device_record;
 pub use entry::{
     AuditEntry, AuditObject, AuditText, ChainLink, Kind, Level, Outcome, TrailEvent, Verb,
 };
-pub use export::{BaseLine, EntryLine, HeadLine};
+pub use export::{ChainBaseLine, ChainHeadLine, EntryLine};
 pub use filter::{AuditFilter, COMPLETIONS as FILTER_COMPLETIONS};
 pub use verify::{
-    ChainCheck, ChainFinding, ChainSource, IntactChain, LinkedEntry, TamperKind, VERIFY_PERIOD,
-    VERIFY_TIMEOUT, Verification, VerificationResult, verify,
+    ChainCheck, ChainFinding, ChainSource, IntactChain, LinkedEntry, TamperKind, TrailVerifier,
+    VERIFY_PERIOD, VERIFY_TIMEOUT, VerificationResult, verify,
 };
 
 use crate::handlers::DeviceHandlers;
@@ -51,7 +51,7 @@ pub struct AuditTrail {
     repeats: RepeatMerger,
     anchors: Anchors,
     devices: DeviceCursor,
-    verification: Verification,
+    verification: TrailVerifier,
     /// Number of entries evicted before an anchor covered them.
     evicted_unanchored: u64,
 }
@@ -84,7 +84,7 @@ impl AuditTrail {
             repeats: RepeatMerger::default(),
             anchors: Anchors::default(),
             devices: DeviceCursor::default(),
-            verification: Verification::default(),
+            verification: TrailVerifier::default(),
             evicted_unanchored: 0,
         }
     }
@@ -135,7 +135,7 @@ impl AuditTrail {
     /// Flushes merged repeats, expires overdue anchors and advances verification.
     pub fn step(&mut self, now: Instant) {
         self.flush_repeats(now);
-        if let Some(lost) = self.anchors.expire(now) {
+        if let Some(lost) = self.anchors.expire_pending(now) {
             self.append(now, TrailEvent::anchored(&lost));
         }
         self.step_verification(now);
@@ -189,7 +189,7 @@ impl AuditTrail {
         &self.anchors
     }
 
-    pub const fn verification(&self) -> &Verification {
+    pub const fn verification(&self) -> &TrailVerifier {
         &self.verification
     }
 
@@ -399,7 +399,7 @@ impl RepeatMerger {
         while let Some(index) = self.open.iter().position(|repeat| now >= repeat.until) {
             let repeat = self.open.remove(index)?;
             if repeat.times > 0 {
-                return Some(repeat.event.times(repeat.times));
+                return Some(repeat.event.with_count(repeat.times));
             }
         }
         None

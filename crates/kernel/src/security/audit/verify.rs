@@ -316,7 +316,7 @@ pub struct IntactChain {
 }
 
 #[derive(Default)]
-pub struct Verification {
+pub struct TrailVerifier {
     running: Option<Run>,
     /// The waiting callers. Each is paired with the sequence number of the verification that it waits for.
     waiting: Vec<(Sender<VerificationResult>, u64)>,
@@ -331,7 +331,7 @@ struct Run {
     next_slice_at: Instant,
 }
 
-impl Verification {
+impl TrailVerifier {
     pub const fn last_result(&self) -> Option<&VerificationResult> {
         self.last.as_ref()
     }
@@ -400,7 +400,7 @@ pub enum TamperKind {
 }
 
 impl AuditTrail {
-    pub fn verify(&mut self, reply: Sender<VerificationResult>) {
+    pub fn request_verification(&mut self, reply: Sender<VerificationResult>) {
         let verification = &mut self.verification;
         verification.waiting.push((reply, verification.started + 1));
     }
@@ -538,7 +538,7 @@ impl AuditTrail {
 }
 
 impl VerificationResult {
-    pub fn report(&self, report: &mut Report) {
+    pub fn write_report(&self, report: &mut Report) {
         match self.result {
             Ok(intact) => {
                 report

@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
             AUDIT, read_only(filter);
         "export" [optional("FROM", NUMBER)]
             "export a page of entries as JSON lines, to verify them elsewhere", AUDIT, read_only(export);
-        "anchor" [] "extend PCR 12 with the head of the trail now", ADMINISTER, change(anchor);
+        "anchor" [] "extend PCR 12 with the head of the trail now", ADMINISTER, mutating(anchor);
         "anchors" [] "list the latest anchors in PCR 12", AUDIT, read_only(anchors);
     },
 )];

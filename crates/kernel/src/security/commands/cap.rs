@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
             required("TTL", ArgumentKind::Text),
             any_number_of("CONSTRAINT", CONSTRAINT),
         ]
-            "grant capabilities with a time to live", ADMINISTER, change(grant);
+            "grant capabilities with a time to live", ADMINISTER, mutating(grant);
         "delegate" [
             required("NUMBER", NUMBER),
             required("SUBJECT", ArgumentKind::Text),
@@ -54,13 +54,13 @@ pub(crate) const COMMANDS: CommandTable = &[command(
             any_number_of("CONSTRAINT", CONSTRAINT),
         ]
             "delegate a part of a grant or delegation on behalf of its holder",
-            ADMINISTER, change(delegate);
+            ADMINISTER, mutating(delegate);
         "revoke" [required("NUMBER", NUMBER)]
             "revoke a grant or delegation, and everything delegated from it",
-            ADMINISTER, change(revoke);
+            ADMINISTER, mutating(revoke);
         "standing" [required("SUBJECT", ArgumentKind::Text), required("CAPABILITIES", ArgumentKind::Text)]
             "set the capabilities that a subject holds permanently",
-            ADMINISTER, change(set_standing);
+            ADMINISTER, mutating(set_standing);
         "check" [
             required("SUBJECT", ArgumentKind::Text),
             required("CAPABILITY", CAPABILITY),
@@ -149,7 +149,7 @@ fn delegate(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Command
 fn report_request(request: &GrantRequest, cx: &KernelContext, report: &mut Report) {
     report
         .fields("")
-        .value("number", cx.handlers.grants().next_number())
+        .value("number", cx.handlers.grants().next_right_number())
         .value("to", format_args!("{}", request.to))
         .value("capabilities", format_args!("{}", request.capabilities))
         .value("ends_in_ns", request.time_to_live)
@@ -185,7 +185,7 @@ fn apply(call: &Call, cx: &mut KernelContext, change: &GrantChange) -> CommandRe
     let changed = cx.handlers.grants_mut().apply(now, call.subject, change);
     changed.map_err(GrantError::reason)?;
     // The policy must apply to a tenant as soon as it gets its first right.
-    cx.with(|security: &mut Security, cx| security.sync_masks(&mut cx.handlers));
+    cx.with(|security: &mut Security, cx| security.sync_capability_masks(&mut cx.handlers));
     Ok(CommandOutcome::Done)
 }
 
@@ -318,8 +318,9 @@ const CONSTRAINTS: &[OptionSpec<Constraints>] = choices! { it, word;
     "concurrency=" "a number above 0" => it.concurrency = Some(word.parse().ok()?);
 };
 
-pub(crate) const CONSTRAINT: ArgumentKind =
-    ArgumentKind::Phrase(|words, offer| options::complete_unused(words, &[CONSTRAINTS], offer));
+pub(crate) const CONSTRAINT: ArgumentKind = ArgumentKind::Phrase(|words, offer| {
+    options::complete_unused_options(words, &[CONSTRAINTS], offer)
+});
 
 fn parse_constraints(arguments: &[&str]) -> ParseResult<Constraints> {
     let mut constraints = Constraints::NONE;

@@ -10,7 +10,7 @@ use rayos_policy::parser::complete_rule;
 use rayos_policy::parser::parse_rule;
 use rayos_policy::{
     CapabilityBits, Label, Name, NewContext, ObjectName, Owner, PermissionMode, PolicyChange,
-    PolicySyntaxError, SensitivityLevel, excerpt, is_context_name,
+    PolicySyntaxError, SensitivityLevel, excerpt, is_valid_context_name,
 };
 
 const CAPABILITY: ArgumentKind = ArgumentKind::Keyword(&Capability::NAMES);
@@ -35,16 +35,16 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
             optional("MODE", ArgumentKind::Text),
         ]
             "set the label of an object; OWNER and MODE stay unless given",
-            ADMINISTER, change(set_label);
+            ADMINISTER, mutating(set_label);
         "label remove" [required("OBJECT", ArgumentKind::Text)]
             "reset the label of an object to the default of its class",
-            ADMINISTER, change(remove_label);
+            ADMINISTER, mutating(remove_label);
         "rule add" [any_number_of("RULE", RULE)]
             "add a rule, as in rule add at 1 deny tenant-2 read device:disk",
-            ADMINISTER, change(add_rule);
-        "rule remove" [required("NUMBER", NUMBER)] "remove a rule", ADMINISTER, change(remove_rule);
+            ADMINISTER, mutating(add_rule);
+        "rule remove" [required("NUMBER", NUMBER)] "remove a rule", ADMINISTER, mutating(remove_rule);
         "rule move" [required("NUMBER", NUMBER), required("TO", NUMBER)]
-            "move a rule to another position", ADMINISTER, change(move_rule);
+            "move a rule to another position", ADMINISTER, mutating(move_rule);
         "context create" [
             required("NAME", ArgumentKind::Text),
             required("LEVEL", LEVEL),
@@ -53,17 +53,17 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
             any_number_of("CAPABILITY", CAPABILITY),
         ]
             "create a context that may hold the given capabilities",
-            ADMINISTER, change(create_context);
+            ADMINISTER, mutating(create_context);
         "context remove" [required("NAME", ArgumentKind::Text)] "remove a context",
-            ADMINISTER, change(remove_context);
+            ADMINISTER, mutating(remove_context);
         "transition add" [
             required("FROM", ArgumentKind::Text),
             required("OBJECT", ArgumentKind::Text),
             required("TO", ArgumentKind::Text),
         ]
-            "add a domain transition on exec of an object", ADMINISTER, change(add_transition);
+            "add a domain transition on exec of an object", ADMINISTER, mutating(add_transition);
         "transition remove" [required("FROM", ArgumentKind::Text), required("OBJECT", ArgumentKind::Text)]
-            "remove a domain transition", ADMINISTER, change(remove_transition);
+            "remove a domain transition", ADMINISTER, mutating(remove_transition);
     },
 )];
 
@@ -101,7 +101,7 @@ fn apply(cx: &mut KernelContext, change: PolicyChange) -> CommandResult {
     let policy = &mut cx.get_mut::<Security>().policy;
     policy.apply(change)?;
     // Apply the changed policy to device operations at once.
-    cx.with(|security: &mut Security, cx| security.sync_masks(&mut cx.handlers));
+    cx.with(|security: &mut Security, cx| security.sync_capability_masks(&mut cx.handlers));
     Ok(CommandOutcome::Done)
 }
 
@@ -153,7 +153,7 @@ fn set_label(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comman
 
 fn remove_label(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let object = read_object(call.text(0).unwrap_or_default())?;
-    let label = Label::of_class(object.as_object().class);
+    let label = Label::default_for(object.as_object().class);
     report_label(&object, &label, report);
     apply(cx, PolicyChange::RemoveLabel { object })
 }
@@ -180,7 +180,7 @@ fn create_context(call: &Call, cx: &mut KernelContext, report: &mut Report) -> C
             uid: id(2),
             gid: id(3),
         },
-        capabilities: CapabilityBits::of(capabilities),
+        capabilities: CapabilityBits::from_set(capabilities),
     };
     report
         .fields("")
@@ -226,7 +226,7 @@ fn read_level(call: &Call, index: usize) -> SensitivityLevel {
 
 fn read_context(call: &Call, index: usize) -> Result<Name, Failure> {
     let word = call.text(index).unwrap_or_default();
-    match is_context_name(word) {
+    match is_valid_context_name(word) {
         true => Ok(Name::truncated(word)),
         false => Err(malformed(PolicySyntaxError::NotAContextName(excerpt(word)))),
     }

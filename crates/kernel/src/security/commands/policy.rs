@@ -34,7 +34,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("version", policy.version())
         .value("sha256", format_args!("{}", Hex(policy.digest())))
         .text("by_default", Effect::Deny.name())
-        .count("checks", counts.checks())
+        .count("checks", counts.check_count())
         .count("allowed", decided(Effect::Allow))
         .count("audited", decided(Effect::Audit))
         .count("denied", decided(Effect::Deny))
@@ -100,7 +100,7 @@ fn labels(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let columns = columns![class level owner mode];
     let mut table = report.table("class defaults", columns);
     for class in ObjectClass::ALL {
-        let cells = label_cells(&Label::of_class(class));
+        let cells = label_cells(&Label::default_for(class));
         let [level, owner, mode] = cells.each_ref().map(|cell| Value::Text(cell));
         table.row(cells! { class.name(), level, owner, mode });
     }

@@ -14,16 +14,16 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "debug",
     actions! {
         "audit change" [required("NUMBER", NUMBER)] "change the text of an audit entry",
-            ADMINISTER, change(|call, cx, report| tamper_with_trail(TamperKind::Change, call, cx, report));
+            ADMINISTER, mutating(|call, cx, report| tamper_with_trail(TamperKind::Change, call, cx, report));
         "audit drop" [required("NUMBER", NUMBER)] "delete an audit entry",
-            ADMINISTER, change(|call, cx, report| tamper_with_trail(TamperKind::Drop, call, cx, report));
+            ADMINISTER, mutating(|call, cx, report| tamper_with_trail(TamperKind::Drop, call, cx, report));
         "audit reorder" [required("NUMBER", NUMBER)] "swap an audit entry with the next one",
-            ADMINISTER, change(|call, cx, report| tamper_with_trail(TamperKind::Reorder, call, cx, report));
+            ADMINISTER, mutating(|call, cx, report| tamper_with_trail(TamperKind::Reorder, call, cx, report));
         "audit insert" [required("NUMBER", NUMBER)] "insert a forged entry before an audit entry",
-            ADMINISTER, change(|call, cx, report| tamper_with_trail(TamperKind::Insert, call, cx, report));
+            ADMINISTER, mutating(|call, cx, report| tamper_with_trail(TamperKind::Insert, call, cx, report));
         "audit rewrite" [required("NUMBER", NUMBER)]
             "change an audit entry, and compute all hashes from there on again",
-            ADMINISTER, change(|call, cx, report| tamper_with_trail(TamperKind::Rewrite, call, cx, report));
+            ADMINISTER, mutating(|call, cx, report| tamper_with_trail(TamperKind::Rewrite, call, cx, report));
     },
 )];
 
@@ -36,7 +36,7 @@ fn tamper_with_trail(
     cx: &mut KernelContext,
     report: &mut Report,
 ) -> CommandResult {
-    if !cx.boot().config.is_debug {
+    if !cx.boot_view().config.is_debug {
         return Err(OFF.into());
     }
     let number = call.number(0).unwrap_or_default();

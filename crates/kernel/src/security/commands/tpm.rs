@@ -26,20 +26,20 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     actions! {
         "status" [] "show the state of the TPM, the event log and the measured boot",
             READ_ONLY, read_only(status);
-        "pcrs" [] "read the PCRs", AUDIT, change(|_, _, _| request(TpmRequest::Pcrs));
+        "pcrs" [] "read the PCRs", AUDIT, mutating(|_, _, _| request(TpmRequest::Pcrs));
         "log" [optional("FIRST", OFFSET)] "list 256 events of the event log: the newest, or from FIRST on",
             READ_ONLY, read_only(log);
         "log export" [optional("OFFSET", OFFSET)]
             "export the event log in hexadecimal, from OFFSET on", READ_ONLY, read_only(export);
         "quote" [required("NONCE", ArgumentKind::Text)]
-            "get a quote: the PCRs and NONCE, signed by the TPM", AUDIT, change(quote);
+            "get a quote: the PCRs and NONCE, signed by the TPM", AUDIT, mutating(quote);
         "nv" [] "show the policy record in the TPM's NV memory", READ_ONLY, read_only(nv_record);
         "nv store" [] "store the digest of the policy in force in NV memory",
-            ADMINISTER, change(|_, _, _| request(TpmRequest::Store));
+            ADMINISTER, mutating(|_, _, _| request(TpmRequest::Store));
         "nv load" [] "read the policy record from NV memory again",
-            AUDIT, change(|_, _, _| request(TpmRequest::Load));
+            AUDIT, mutating(|_, _, _| request(TpmRequest::Load));
         "verify" [] "replay the event log and compare it with the PCRs",
-            AUDIT, change(|_, _, _| request(TpmRequest::Verify));
+            AUDIT, mutating(|_, _, _| request(TpmRequest::Verify));
     },
 )];
 
@@ -51,15 +51,15 @@ const EVENTS_SHOWN: usize = 256;
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let measured = &cx.get::<Security>().measured;
     let tpm = measured.tpm();
-    let log = measured.log();
-    let reason = match measured.root() {
+    let log = measured.event_log();
+    let reason = match measured.root_of_trust() {
         RootOfTrust::Software(reason) => reason.as_str(),
         RootOfTrust::Unknown | RootOfTrust::Tpm => "none",
     };
     report
         .fields("tpm")
         .text("state", measured.state_name())
-        .text("registers", measured.root_name())
+        .text("registers", measured.root_of_trust_name())
         .text("reason", reason)
         .value("interface", known(tpm.facts.map(|facts| facts.interface)))
         .value("manufacturer", known(Some(&tpm.identity.manufacturer)))
@@ -72,10 +72,10 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("events", log.len() as u64)
         .count("firmware_events", log.firmware_event_count() as u64)
         .text("firmware_log", measured.firmware_log_status())
-        .count("bytes", log.bytes().len() as u64)
-        .count("refused", log.refused());
+        .count("bytes", log.as_bytes().len() as u64)
+        .count("refused", log.refused_count());
     let mut table = report.table("phases", columns![phase state at_ns]);
-    for (phase, ended) in measured.phases() {
+    for (phase, ended) in measured.phase_end_times() {
         let state = match ended {
             Some(_) => "measured",
             None => "pending",
@@ -94,7 +94,7 @@ fn known(text: Option<&str>) -> Value<'_> {
 }
 
 fn log(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let log = cx.get::<Security>().measured.log();
+    let log = cx.get::<Security>().measured.event_log();
     let mut table = report.table("events", columns![event pcr type sha256 what]);
     let newest = log.len().saturating_sub(EVENTS_SHOWN);
     let first = call.number(0).map_or(newest, |first| first as usize);
@@ -113,7 +113,7 @@ fn log(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 fn export(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let bytes = cx.get::<Security>().measured.log().bytes();
+    let bytes = cx.get::<Security>().measured.event_log().as_bytes();
     let offset = call.number(0).unwrap_or_default() as usize;
     let offset = offset.min(bytes.len());
     let end = bytes.len().min(offset + EXPORT_BYTES);
@@ -151,7 +151,7 @@ fn request(wanted: TpmRequest) -> CommandResult {
             let response = response.await?;
             cx.with(|kernel, report| {
                 let measured = &kernel.get::<Security>().measured;
-                measured.report(&response, report);
+                measured.report_exchange(&response, report);
             });
             Ok(())
         },
@@ -165,7 +165,7 @@ fn nv_record(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     fields.value("state", format_args!("{}", measured.nv_record()));
     if let Some(record) = measured.nv_record().record() {
         let is_in_force = record.policy_digest == *security.policy.digest();
-        record.report(is_in_force, &mut fields);
+        record.write_fields(is_in_force, &mut fields);
     }
     Ok(())
 }

@@ -237,7 +237,9 @@ impl MeasuredBoot {
     fn begin(&mut self, now: Instant, root: RootOfTrust) {
         let is_tpm = root == RootOfTrust::Tpm;
         match is_tpm {
-            true => self.log.reset(&Vec::from_iter(self.client.banks().iter())),
+            true => self
+                .log
+                .reset(&Vec::from_iter(self.client.active_banks().iter())),
             false => self.log.reset(&[HashAlgorithm::Sha256]),
         }
         let firmware_log = core::mem::take(&mut self.inputs.firmware_log);
@@ -256,7 +258,7 @@ impl MeasuredBoot {
         }
         self.root = root;
         if !is_adopted {
-            self.measure_required(now, Measurement::loader(self.path));
+            self.measure_required(now, Measurement::for_loader(self.path));
             for pcr in 0..8 {
                 self.measure_required(now, Measurement::separator(pcr));
             }
@@ -268,7 +270,10 @@ impl MeasuredBoot {
 
     fn measure_settings(&mut self, now: Instant) {
         let line = self.inputs.command_line;
-        self.measure_required(now, Measurement::of(pcr::PCR_CONFIG, "command-line", &line));
+        self.measure_required(
+            now,
+            Measurement::from_digest(pcr::PCR_CONFIG, "command-line", &line),
+        );
         let token = match &self.inputs.token {
             Some(fingerprint) => Measurement::new(
                 pcr::PCR_CONFIG,
@@ -286,15 +291,24 @@ impl MeasuredBoot {
 
     /// Records the measurement of the kernel's code, and then takes the measurements that were waiting for it.
     pub fn on_code_hashed(&mut self, now: Instant, code: &SizedDigest, policy: &Policy) {
-        self.measure_required(now, Measurement::of(pcr::PCR_KERNEL, "kernel-code", code));
-        let data =
-            Measurement::of_optional(pcr::PCR_KERNEL, "kernel-data", self.inputs.data.as_ref());
+        self.measure_required(
+            now,
+            Measurement::from_digest(pcr::PCR_KERNEL, "kernel-code", code),
+        );
+        let data = Measurement::from_optional_digest(
+            pcr::PCR_KERNEL,
+            "kernel-data",
+            self.inputs.data.as_ref(),
+        );
         self.measure_required(now, data.ending_phase(MeasuredPhase::Kernel));
-        let ramdisk =
-            Measurement::of_optional(pcr::PCR_RAMDISK, "ramdisk", self.inputs.ramdisk.as_ref());
+        let ramdisk = Measurement::from_optional_digest(
+            pcr::PCR_RAMDISK,
+            "ramdisk",
+            self.inputs.ramdisk.as_ref(),
+        );
         self.measure_required(now, ramdisk.ending_phase(MeasuredPhase::Ramdisk));
         self.policy = self.active_policy;
-        let measurement = Measurement::policy(policy.version(), policy.digest());
+        let measurement = Measurement::for_policy(policy.version(), policy.digest());
         self.measure_required(now, measurement.ending_phase(MeasuredPhase::Policy));
         self.stage = Stage::Measuring;
     }
@@ -321,7 +335,7 @@ impl MeasuredBoot {
         let Some((version, digest)) = self.active_policy else {
             return;
         };
-        match self.measure(now, Measurement::policy(version, &digest)) {
+        match self.measure(now, Measurement::for_policy(version, &digest)) {
             Ok(_) => self.policy = self.active_policy,
             // The log stays full, so there is no point in trying again.
             Err(MeasureError::LogFull) => {
@@ -340,7 +354,7 @@ impl MeasuredBoot {
     ) -> Result<MeasurementNumber, MeasureError> {
         self.log
             .reserve(measurement.pcr, DATA_BYTES_MAX, self.waiting.len() + 1)?;
-        if self.waiting.space() == 0 {
+        if self.waiting.free_space() == 0 {
             self.refused += 1;
             return Err(MeasureError::TooMany);
         }
@@ -355,7 +369,7 @@ impl MeasuredBoot {
     }
 
     fn extend(&mut self, pcr: u32, data: &[u8]) -> Result<TpmJobId, MeasureError> {
-        let digests = BankDigests::of_data(self.client.banks(), data);
+        let digests = BankDigests::from_data(self.client.active_banks(), data);
         let job = self.client.submit(TpmJob::Extend { pcr, digests });
         job.map_err(|_| MeasureError::TooMany)
     }
@@ -402,7 +416,7 @@ impl MeasuredBoot {
                 self.random_bytes = bytes[..].try_into().ok();
             }
         } else if self.nv_job == id {
-            self.nv_record = NvRecordState::of(&result);
+            self.nv_record = NvRecordState::from_result(&result);
         } else if let Some(id) = id {
             self.on_request_done(id, result);
         }
@@ -463,7 +477,7 @@ impl MeasuredBoot {
                 self.recovery = error.is_transient().then(|| self.back_off(now));
                 return;
             }
-            (Ok(TpmOutput::Pcrs(pcrs)), _) => self.log.matching_prefix(&pcrs.values),
+            (Ok(TpmOutput::Pcrs(pcrs)), _) => self.log.matching_prefix_len(&pcrs.values),
             (Ok(_), Some(Recovery::Extending(_, index))) => Some(index + 1),
             (Ok(_), _) => None,
         };
@@ -540,11 +554,11 @@ impl MeasuredBoot {
         self.warning.take()
     }
 
-    pub const fn log(&self) -> &EventLog {
+    pub const fn event_log(&self) -> &EventLog {
         &self.log
     }
 
-    pub const fn root(&self) -> &RootOfTrust {
+    pub const fn root_of_trust(&self) -> &RootOfTrust {
         &self.root
     }
 
@@ -557,7 +571,7 @@ impl MeasuredBoot {
         &self.client
     }
 
-    pub fn phases(&self) -> impl Iterator<Item = (MeasuredPhase, Option<Instant>)> {
+    pub fn phase_end_times(&self) -> impl Iterator<Item = (MeasuredPhase, Option<Instant>)> {
         MeasuredPhase::ALL.into_iter().zip(self.phases)
     }
 

@@ -108,10 +108,10 @@ pub(crate) struct TcgEvents<'a> {
 }
 
 impl LogBanks {
-    pub fn of(algorithms: &[HashAlgorithm]) -> Self {
+    pub fn from_algorithms(algorithms: &[HashAlgorithm]) -> Self {
         let mut banks = Self::default();
         for algorithm in algorithms {
-            let bank = (algorithm.id(), algorithm.digest_bytes() as u16);
+            let bank = (algorithm.id(), algorithm.digest_len() as u16);
             // Cannot fail: there are fewer algorithms than `BANKS_MAX`.
             let _ = banks.0.push(bank);
         }
@@ -127,15 +127,15 @@ impl LogBanks {
     }
 
     /// Returns the algorithms of these banks, skipping any that this kernel does not support.
-    pub fn known_algorithms(&self) -> impl Iterator<Item = HashAlgorithm> {
+    pub fn supported_algorithms(&self) -> impl Iterator<Item = HashAlgorithm> {
         self.0
             .iter()
             .filter_map(|(id, _)| HashAlgorithm::from_id(*id))
     }
 
     /// Whether this kernel supports the algorithms of all banks.
-    pub fn are_all_known(&self) -> bool {
-        self.known_algorithms().count() == self.0.len()
+    pub fn are_all_supported(&self) -> bool {
+        self.supported_algorithms().count() == self.0.len()
     }
 
     fn size_of(&self, id: u16) -> Option<usize> {
@@ -189,7 +189,7 @@ fn read_banks(header: &mut Reader<'_>) -> Result<LogBanks, EventLogError> {
     for _ in 0..header.u32()?.min(BANKS_MAX as u32 + 1) {
         let (id, size) = (header.u16()?, header.u16()?);
         let algorithm = HashAlgorithm::from_id(id);
-        let is_right = algorithm.is_none_or(|known| known.digest_bytes() == usize::from(size));
+        let is_right = algorithm.is_none_or(|known| known.digest_len() == usize::from(size));
         if !is_right || usize::from(size) > DIGEST_BYTES_MAX {
             return Err(EventLogError::WrongBanks);
         }
@@ -273,7 +273,7 @@ pub(crate) fn emit_header(banks: &[HashAlgorithm], put: &mut dyn FnMut(&[u8])) {
     put(&(banks.len() as u32).to_le_bytes());
     for bank in banks {
         put(&bank.id().to_le_bytes());
-        put(&(bank.digest_bytes() as u16).to_le_bytes());
+        put(&(bank.digest_len() as u16).to_le_bytes());
     }
     // No vendor information.
     put(&[0]);
@@ -290,7 +290,7 @@ pub(crate) fn emit_event(
     put(&u32::from(pcr).to_le_bytes());
     put(&kind.to_le_bytes());
     put(&(banks.len() as u32).to_le_bytes());
-    for bank in banks.known_algorithms() {
+    for bank in banks.supported_algorithms() {
         put(&bank.id().to_le_bytes());
         put(bank.hash(&[data]).as_bytes());
     }

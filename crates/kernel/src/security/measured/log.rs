@@ -86,7 +86,7 @@ impl EventLog {
         self.event_hashes.clear();
         self.firmware_events = 0;
         self.expected = PcrBank::new();
-        self.banks = LogBanks::of(banks);
+        self.banks = LogBanks::from_algorithms(banks);
         let bytes = &mut self.bytes;
         format::emit_header(banks, &mut |part| bytes.extend_from_slice(part));
     }
@@ -95,11 +95,11 @@ impl EventLog {
     pub fn adopt_firmware_log(&mut self, firmware: &[u8]) -> Result<usize, FirmwareLogError> {
         let events = format::read(firmware).map_err(FirmwareLogError::Damaged)?;
         let banks = events.banks().clone();
-        if !banks.are_all_known() {
+        if !banks.are_all_supported() {
             return Err(FirmwareLogError::UnknownBank);
         }
         if banks
-            .known_algorithms()
+            .supported_algorithms()
             .all(|bank| bank != HashAlgorithm::Sha256)
         {
             return Err(FirmwareLogError::NoSha256);
@@ -133,8 +133,8 @@ impl EventLog {
     ) -> Result<(), MeasureError> {
         let digests: usize = self
             .banks
-            .known_algorithms()
-            .map(|bank| 2 + bank.digest_bytes())
+            .supported_algorithms()
+            .map(|bank| 2 + bank.digest_len())
             .sum();
         let needed = self.bytes.len() + (16 + digests + data_bytes) * count;
         // Anyone who generates audit entries also triggers anchors, so anchors must not use up the log space needed for
@@ -168,7 +168,7 @@ impl EventLog {
     }
 
     /// Returns how many events must be replayed to produce `pcrs`. The firmware's events are always included.
-    pub fn matching_prefix(&self, pcrs: &[Digest; PCRS_SHOWN]) -> Option<usize> {
+    pub fn matching_prefix_len(&self, pcrs: &[Digest; PCRS_SHOWN]) -> Option<usize> {
         let (mut bank, mut events, mut count) = (PcrBank::new(), self.events(), 0);
         while count < self.firmware_events || bank.first_pcrs::<PCRS_SHOWN>() != *pcrs {
             bank.replay(&events.next()?, &self.banks);
@@ -177,7 +177,7 @@ impl EventLog {
         Some(count)
     }
 
-    pub fn bytes(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
@@ -218,7 +218,7 @@ impl EventLog {
     }
 
     /// Returns the number of measurements refused because the log was full.
-    pub const fn refused(&self) -> u64 {
+    pub const fn refused_count(&self) -> u64 {
         self.refused
     }
 
@@ -315,7 +315,7 @@ impl Measurement {
 
     /// Creates a measurement with the text `rayos NAME sha256=DIGEST bytes=BYTES`. A verifier can rebuild this text
     /// from the measured file.
-    pub fn of(pcr: u8, name: &str, measured: &SizedDigest) -> Self {
+    pub fn from_digest(pcr: u8, name: &str, measured: &SizedDigest) -> Self {
         let (digest, bytes) = (Hex(&measured.digest), measured.bytes);
         Self::new(
             pcr,
@@ -324,14 +324,14 @@ impl Measurement {
     }
 
     /// Creates the measurement of an input that may be absent.
-    pub fn of_optional(pcr: u8, name: &str, measured: Option<&SizedDigest>) -> Self {
+    pub fn from_optional_digest(pcr: u8, name: &str, measured: Option<&SizedDigest>) -> Self {
         match measured {
-            Some(measured) => Self::of(pcr, name, measured),
+            Some(measured) => Self::from_digest(pcr, name, measured),
             None => Self::new(pcr, format_args!("rayos {name} none")),
         }
     }
 
-    pub fn policy(version: u64, digest: &Digest) -> Self {
+    pub fn for_policy(version: u64, digest: &Digest) -> Self {
         let digest = Hex(digest);
         Self::new(
             pcr::PCR_POLICY,
@@ -340,7 +340,7 @@ impl Measurement {
     }
 
     /// Creates the measurement of a workload launch.
-    pub fn launch(subject: Subject, what: fmt::Arguments<'_>) -> Self {
+    pub fn for_launch(subject: Subject, what: fmt::Arguments<'_>) -> Self {
         Self::new(
             pcr::PCR_LAUNCHES,
             format_args!("rayos launch for={subject} {what}"),
@@ -348,7 +348,7 @@ impl Measurement {
     }
 
     /// Creates the measurement that anchors the audit trail.
-    pub fn audit(head: &Digest, entries: u64) -> Self {
+    pub fn for_audit_anchor(head: &Digest, entries: u64) -> Self {
         let head = Hex(head);
         Self::new(
             pcr::PCR_AUDIT,
@@ -357,7 +357,7 @@ impl Measurement {
     }
 
     /// Creates the measurement of the boot path, for use when there is no firmware log.
-    pub fn loader(path: &str) -> Self {
+    pub fn for_loader(path: &str) -> Self {
         Self {
             kind: EV_ACTION,
             ..Self::new(pcr::PCR_FIRMWARE, format_args!("rayos loader {path}"))
@@ -455,7 +455,7 @@ impl EventLogMismatch {
 /// Compares the log with the current PCRs.
 pub(crate) fn verify(log: &EventLog, live: &[Digest; PCRS_SHOWN]) -> Result<(), EventLogMismatch> {
     let damaged = |event, error| EventLogMismatch::Damaged { event, error };
-    let events = format::read(log.bytes()).map_err(|error| damaged(0, error))?;
+    let events = format::read(log.as_bytes()).map_err(|error| damaged(0, error))?;
     let banks = events.banks().clone();
     let mut bank = PcrBank::new();
     let mut last = [None; PCRS_SHOWN];

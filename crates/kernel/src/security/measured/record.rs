@@ -47,7 +47,7 @@ pub enum NvRecordState {
 }
 
 impl NvRecordState {
-    pub fn of(result: &Result<TpmOutput, TpmError>) -> Self {
+    pub fn from_result(result: &Result<TpmOutput, TpmError>) -> Self {
         match result {
             Ok(TpmOutput::NvLoaded(bytes)) => match bytes[..].try_into().map(PolicyRecord::parse) {
                 Ok(Ok(record)) => Self::PolicyRecord(record),
@@ -80,7 +80,7 @@ impl fmt::Display for NvRecordState {
 }
 
 impl PolicyRecord {
-    pub fn emit(&self) -> [u8; TPM_NV_BYTES] {
+    pub fn to_bytes(&self) -> [u8; TPM_NV_BYTES] {
         let mut bytes = [0; TPM_NV_BYTES];
         let mut at = 0;
         let mut put = |part: &[u8]| {
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_record_round_trips_and_a_flipped_bit_is_detected() {
-        let bytes = RECORD.emit();
+        let bytes = RECORD.to_bytes();
         assert_eq!(PolicyRecord::parse(&bytes), Ok(RECORD));
         for at in 0..bytes.len() {
             let mut changed = bytes;

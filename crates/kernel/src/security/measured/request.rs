@@ -137,7 +137,7 @@ impl MeasuredBoot {
             self.requests.refused += 1;
             return Err(Self::FULL);
         }
-        let job = match (self.root(), &kind) {
+        let job = match (self.root_of_trust(), &kind) {
             (RootOfTrust::Tpm, _) => {
                 let job = self.job_of(&kind, current, owner);
                 Some(self.client.submit(job).map_err(|_| Self::FULL)?)
@@ -165,7 +165,7 @@ impl MeasuredBoot {
             kind: request.kind,
             outcome,
             log_events: self.log.len(),
-            log_bytes: self.log.bytes().len(),
+            log_bytes: self.log.as_bytes().len(),
         });
     }
 
@@ -185,7 +185,7 @@ impl MeasuredBoot {
                 TpmJob::NvStore {
                     index: NV_INDEX,
                     owner: owner.cloned(),
-                    data: record.emit(),
+                    data: record.to_bytes(),
                 }
             }
             TpmRequest::Load => TpmJob::NvLoad { index: NV_INDEX },
@@ -212,7 +212,7 @@ impl MeasuredBoot {
             return;
         };
         match request.kind {
-            TpmRequest::Load => self.nv_record = NvRecordState::of(&result),
+            TpmRequest::Load => self.nv_record = NvRecordState::from_result(&result),
             // Reads the record back to show what is really stored.
             TpmRequest::Store if result.is_ok() => self.load_nv_record(),
             _ => {}
@@ -220,10 +220,10 @@ impl MeasuredBoot {
         self.reply(request, Some(result));
     }
 
-    pub fn report(&self, request: &TpmExchange, report: &mut Report) {
+    pub fn report_exchange(&self, request: &TpmExchange, report: &mut Report) {
         match &request.outcome {
             None => {
-                let pcrs = self.log().expected_pcrs().first_pcrs();
+                let pcrs = self.event_log().expected_pcrs().first_pcrs();
                 self.report_pcrs(request, &pcrs, report);
             }
             Some(Ok(answer)) => self.report_response(request, answer, report),
@@ -232,8 +232,8 @@ impl MeasuredBoot {
     }
 
     /// The name of the root of trust, as used in all reports.
-    pub const fn root_name(&self) -> &'static str {
-        match self.root() {
+    pub const fn root_of_trust_name(&self) -> &'static str {
+        match self.root_of_trust() {
             RootOfTrust::Unknown => "unknown",
             RootOfTrust::Tpm => "tpm",
             RootOfTrust::Software(_) => "software (not attested)",
@@ -242,7 +242,7 @@ impl MeasuredBoot {
 
     /// The attestation state of the machine.
     pub fn state_name(&self) -> &'static str {
-        match self.root() {
+        match self.root_of_trust() {
             RootOfTrust::Software(_) => "software (not attested)",
             RootOfTrust::Unknown => "measuring",
             RootOfTrust::Tpm if !self.is_complete() => "measuring",
@@ -269,7 +269,7 @@ impl MeasuredBoot {
             TpmOutput::NvLoaded(_) => match self.nv_record() {
                 NvRecordState::PolicyRecord(record) => {
                     let is_in_force = self.is_active_policy(&record.policy_digest);
-                    record.report(is_in_force, &mut report.fields("stored"));
+                    record.write_fields(is_in_force, &mut report.fields("stored"));
                 }
                 state => report.fail(format_args!("{state}")),
             },
@@ -288,21 +288,24 @@ impl MeasuredBoot {
         }
         report
             .fields("registers")
-            .text("kept_by", self.root_name())
+            .text("kept_by", self.root_of_trust_name())
             .text("bank", "sha256");
         add_pcrs(pcrs, report);
     }
 
     fn report_verified(&self, pcrs: &[Digest; PCRS_SHOWN], report: &mut Report) {
-        match verify(self.log(), pcrs) {
+        match verify(self.event_log(), pcrs) {
             Ok(()) => {
                 report
                     .fields("verified")
                     .value("fits", true)
-                    .text("registers", self.root_name())
-                    .count("events", self.log().len() as u64)
-                    .count("firmware_events", self.log().firmware_event_count() as u64)
-                    .count("refused", self.log().refused());
+                    .text("registers", self.root_of_trust_name())
+                    .count("events", self.event_log().len() as u64)
+                    .count(
+                        "firmware_events",
+                        self.event_log().firmware_event_count() as u64,
+                    )
+                    .count("refused", self.event_log().refused_count());
             }
             Err(mismatch) => self.report_mismatch(&mismatch, report),
         }
@@ -312,7 +315,7 @@ impl MeasuredBoot {
         let reason = mismatch.reason();
         match (mismatch.event(), mismatch.pcr()) {
             (Some(index), pcr) => {
-                let event = self.log().events().nth(index);
+                let event = self.event_log().events().nth(index);
                 let text = event.and_then(|event| event.text()).unwrap_or("no text");
                 let pcr = pcr.or(event.map(|event| event.pcr)).unwrap_or_default();
                 report.fail(format_args!(
@@ -348,7 +351,7 @@ impl MeasuredBoot {
 }
 
 impl PolicyRecord {
-    pub fn report(&self, is_in_force: bool, fields: &mut Fields<'_>) {
+    pub fn write_fields(&self, is_in_force: bool, fields: &mut Fields<'_>) {
         fields
             .count("times", self.stored)
             .count("policy_version", self.policy_version)

@@ -15,7 +15,7 @@ use std::vec::Vec;
 /// A firmware log with SHA-1 and SHA-256 banks.
 fn firmware_log() -> Vec<u8> {
     let algorithms = [HashAlgorithm::Sha1, HashAlgorithm::Sha256];
-    let banks = LogBanks::of(&algorithms);
+    let banks = LogBanks::from_algorithms(&algorithms);
     let mut bytes = Vec::new();
     let put = &mut |part: &[u8]| bytes.extend_from_slice(part);
     format::emit_header(&algorithms, put);
@@ -57,13 +57,13 @@ fn the_header_matches_the_profile() {
         &[1, 0, 0, 0, 0x0b, 0, 32, 0, 0],
     ]
     .concat();
-    assert_eq!(log.bytes(), head);
+    assert_eq!(log.as_bytes(), head);
 }
 
 #[test]
 fn an_event_is_written_and_read_as_the_profile_says() {
     let mut log = EventLog::new(0);
-    let begin = log.bytes().len();
+    let begin = log.as_bytes().len();
     log.push(8, EV_IPL, b"abc");
     let event = [
         &[8u8, 0, 0, 0, 0x0d, 0, 0, 0, 1, 0, 0, 0, 0x0b, 0][..],
@@ -71,7 +71,7 @@ fn an_event_is_written_and_read_as_the_profile_says() {
         &[3, 0, 0, 0, b'a', b'b', b'c'],
     ]
     .concat();
-    assert_eq!(&log.bytes()[begin..], event);
+    assert_eq!(&log.as_bytes()[begin..], event);
     let read = log.events().next().unwrap();
     assert_eq!((read.pcr, read.kind, read.text()), (8, EV_IPL, Some("abc")));
     let digest = read.digest(log.banks(), HashAlgorithm::Sha256);
@@ -98,7 +98,7 @@ fn registers_depend_on_order_and_number_of_extensions() {
 fn a_firmware_log_is_continued_in_all_its_banks() {
     let log = filled();
     assert_eq!((log.firmware_event_count(), log.len()), (10, 13));
-    assert!(log.bytes().starts_with(&firmware_log()));
+    assert!(log.as_bytes().starts_with(&firmware_log()));
     let last = log.events().last().unwrap();
     for bank in [HashAlgorithm::Sha1, HashAlgorithm::Sha256] {
         let digest = bank.hash(&[b"rayos ramdisk none"]);
@@ -115,7 +115,7 @@ fn a_firmware_log_is_continued_in_all_its_banks() {
 #[test]
 fn an_invalid_log_is_rejected_and_the_old_one_remains() {
     let mut log = filled();
-    let before = log.bytes().to_vec();
+    let before = log.as_bytes().to_vec();
     let whole = firmware_log();
     let mut legacy = whole.clone();
     legacy[4] = 8;
@@ -137,7 +137,7 @@ fn an_invalid_log_is_rejected_and_the_old_one_remains() {
         assert_eq!(log.adopt_firmware_log(bytes), Err(error));
     }
     // The header claims 20-byte SHA-256 digests, which would make all later events unparsable.
-    let mut short_digests = EventLog::new(0).bytes().to_vec();
+    let mut short_digests = EventLog::new(0).as_bytes().to_vec();
     short_digests[32 + 30] = 20;
     let wrong = FirmwareLogError::Damaged(EventLogError::WrongBanks);
     assert_eq!(log.adopt_firmware_log(&short_digests), Err(wrong));
@@ -147,9 +147,9 @@ fn an_invalid_log_is_rejected_and_the_old_one_remains() {
     ] {
         let mut header = EventLog::new(0);
         header.reset(banks);
-        assert_eq!(log.adopt_firmware_log(header.bytes()), Err(error));
+        assert_eq!(log.adopt_firmware_log(header.as_bytes()), Err(error));
     }
-    assert_eq!(log.bytes(), before);
+    assert_eq!(log.as_bytes(), before);
 }
 
 #[test]
@@ -159,18 +159,18 @@ fn anchors_leave_half_of_the_log_to_launches() {
         while log.reserve(pcr, 100, 1).is_ok() {
             log.push(pcr, EV_IPL, &[b'a'; 100]);
         }
-        assert_eq!(log.bytes().len() >> 10, kib);
+        assert_eq!(log.as_bytes().len() >> 10, kib);
     }
-    assert_eq!(log.refused(), 2);
+    assert_eq!(log.refused_count(), 2);
 }
 
 #[test]
 fn every_changed_byte_of_an_event_is_found_at_that_event() {
     let whole = filled();
-    let offset = |raw: &[u8]| raw.as_ptr().addr() - whole.bytes().as_ptr().addr();
+    let offset = |raw: &[u8]| raw.as_ptr().addr() - whole.as_bytes().as_ptr().addr();
     let begin: Vec<_> = whole.events().map(|it| offset(it.raw)).collect();
     let registers = live(&whole);
-    for at in begin[0]..whole.bytes().len() {
+    for at in begin[0]..whole.as_bytes().len() {
         let changed = begin.iter().rposition(|start| *start <= at).unwrap();
         let mut log = filled();
         log.bytes_mut()[at] ^= 1;
@@ -197,7 +197,7 @@ fn a_lost_or_doubled_end_is_found() {
     let registers = live(&whole);
     let last = whole.events().last().unwrap().raw;
     let mut lost = filled();
-    let length = lost.bytes().len() - last.len();
+    let length = lost.as_bytes().len() - last.len();
     lost.bytes_mut().truncate(length);
     let lengths = |read| Err(EventLogMismatch::WrongLength { logged: 13, read });
     assert_eq!(verify(&lost, &registers), lengths(12));
@@ -213,7 +213,7 @@ fn ten_thousand_damaged_logs_are_read_to_their_end() {
     let mut prng = Prng::new(11);
     let (mut refused, mut adopted, mut found) = (0, 0, 0);
     for _ in 0..10_000 {
-        let mut bytes = whole.bytes().to_vec();
+        let mut bytes = whole.as_bytes().to_vec();
         damage(&mut bytes, &mut prng);
         let mut log = EventLog::new(0);
         match log.adopt_firmware_log(&bytes) {

@@ -87,7 +87,7 @@ fn search(words: &[&str], report: &mut Report) -> Result<(), Failure> {
     for command in commands() {
         let mut is_found = false;
         for action in command.actions {
-            let name = FullName { command, action };
+            let name = FullCommandName { command, action };
             let description = description(command, action);
             if is_match(alloc::format!("{name} {description}")) {
                 is_found = true;
@@ -111,7 +111,7 @@ fn description(command: &'static Command, action: &'static Action) -> &'static s
 
 /// Explains a command, listing only the subcommands that begin with `words`.
 fn explain(command: &'static Command, words: &[&str], report: &mut Report) -> Result<(), Failure> {
-    let is_selected = |action: &&Action| action.begins_with(words);
+    let is_selected = |action: &&Action| action.name_starts_with(words);
     if let Some(word) = words.first()
         && !command.actions.iter().any(|action| is_selected(&action))
     {
@@ -124,8 +124,9 @@ fn explain(command: &'static Command, words: &[&str], report: &mut Report) -> Re
     }
     let mut table = report.table("usage", columns![usage what]);
     for action in command.actions.iter().filter(is_selected) {
-        let is_default =
-            command.has_default && command.has_actions() && action.name == command.actions[0].name;
+        let is_default = command.has_default
+            && command.has_subcommands()
+            && action.name == command.actions[0].name;
         let note = if is_default { " (default)" } else { "" };
         table.row(cells! {
             format_args!("{}", UsageLine { command, action }),

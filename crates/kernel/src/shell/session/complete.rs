@@ -76,7 +76,7 @@ impl Complete for SessionCompleter<'_> {
             // There is nothing to offer for SECONDS.
             return;
         }
-        if !command.has_actions() {
+        if !command.has_subcommands() {
             return self.offer_argument(&command.actions[0], words, out);
         }
         for action in command.actions {

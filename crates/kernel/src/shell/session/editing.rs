@@ -103,9 +103,9 @@ impl ShellSession {
             return;
         };
         if let Some(size) = size {
-            edit.is_drawn &= !edit.editor.set_size(size);
+            edit.is_drawn &= !edit.editor.set_terminal_size(size);
         }
-        while !edit.is_drawn && self.output.space() >= edit.editor.space_per_row() {
+        while !edit.is_drawn && self.output.space() >= edit.editor.draw_bytes_max() {
             edit.is_drawn = !edit
                 .editor
                 .draw(&mut TerminalWriter::new(self.output.queue()));

@@ -62,14 +62,14 @@ impl ShellFrontend {
     /// Sets the terminal size, for a console that already knows it.
     pub(super) fn set_size(&mut self, size: TerminalSize) {
         if let Self::Editor(editor) = self {
-            editor.set_size(size);
+            editor.set_terminal_size(size);
         }
     }
 
     /// The terminal size, if known.
     pub(super) fn size(&self) -> Option<TerminalSize> {
         match self {
-            Self::Editor(editor) => editor.size(),
+            Self::Editor(editor) => editor.terminal_size(),
             Self::Framed(_) => None,
         }
     }
@@ -135,7 +135,7 @@ impl ShellFrontend {
 
     /// Whether a pasted line must run before more input is read.
     pub(super) fn has_pasted(&self) -> bool {
-        matches!(self, Self::Editor(editor) if editor.has_pasted())
+        matches!(self, Self::Editor(editor) if editor.has_pasted_line())
     }
 
     pub(super) fn take_pasted(&mut self, output: &mut SessionOutput) -> Option<InputOutcome> {
@@ -147,7 +147,7 @@ impl ShellFrontend {
 
     pub(super) fn drop_pasted(&mut self) {
         if let Self::Editor(editor) = self {
-            editor.drop_pasted();
+            editor.discard_paste();
         }
     }
 
@@ -200,7 +200,7 @@ impl ShellFrontend {
     pub(super) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         match self {
             Self::Editor(editor) => {
-                let refused = editor.refused_characters();
+                let refused = editor.dropped_char_count();
                 visit(&usage!(LINE_MAX, used: editor.line().len(), refused: refused));
                 visit(&usage!(HISTORY_MAX, used: editor.history().len()).evicting());
             }

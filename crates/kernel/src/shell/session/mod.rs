@@ -211,7 +211,7 @@ impl ShellSession {
 
     pub(crate) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.output.usage());
-        let waiting = SESSION_INPUT_BYTES - self.input.space();
+        let waiting = SESSION_INPUT_BYTES - self.input.free_space();
         visit(&usage!(SESSION_INPUT_BYTES, used: waiting).evicting());
         self.report.usages().iter().for_each(&mut *visit);
         self.frontend.visit_usages(visit);
@@ -224,11 +224,11 @@ impl ShellSession {
         }
         let mut bytes = [0; 64];
         loop {
-            self.has_more_input = self.input.space() == 0;
+            self.has_more_input = self.input.free_space() == 0;
             if self.has_more_input {
                 return;
             }
-            let space = self.input.space().min(bytes.len());
+            let space = self.input.free_space().min(bytes.len());
             let count = console.read(&mut bytes[..space]);
             self.input.push_partial(&bytes[..count]);
             self.watch_for_interrupt(&bytes[..count]);
@@ -293,7 +293,7 @@ impl ShellSession {
 
     /// Returns when the session must run again even if no input arrives. A result of `now` means immediately.
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        if self.has_more_input && self.input.space() > 0 {
+        if self.has_more_input && self.input.free_space() > 0 {
             return Some(now);
         }
         match &self.state {
@@ -338,7 +338,7 @@ impl ShellSession {
             State::Editing => {}
             State::Disconnected => {
                 if self.frontend.is_terminal() && self.is_interactive() {
-                    output::print_banner(cx.boot(), &mut self.output);
+                    output::print_banner(cx.boot_view(), &mut self.output);
                 }
                 self.start_editing();
                 // The prompt goes out before anything else is done.
@@ -533,9 +533,9 @@ impl ShellSession {
         cx: &mut ContextOwner,
     ) -> bool {
         let context = execution.span.map(|open| open.context());
-        cx.spans.set_current(context);
+        cx.spans.set_current_context(context);
         let result = task.advance(cx, &mut self.report);
-        cx.spans.set_current(None);
+        cx.spans.set_current_context(None);
         let permit = execution.permit.take();
         let Some(result) = result else {
             self.state = State::Awaiting { execution, task };
@@ -552,7 +552,7 @@ impl ShellSession {
         execution.end_span(cx, self.report.error());
         let has_succeeded = self.report.error().is_none() && self.internal_request.is_none();
         if let (&TaskPurpose::Power(action), true) = (&task.purpose, has_succeeded) {
-            execution.deferred = Some(Box::new(move |cx| cx.request_power(action)));
+            execution.deferred = Some(Box::new(move |cx| cx.request_power_action(action)));
         }
         match task.purpose {
             TaskPurpose::Run if has_succeeded => self.begin_script(execution),

@@ -62,7 +62,7 @@ impl SessionOutput {
     }
 
     pub(super) fn space(&self) -> usize {
-        self.queue.space()
+        self.queue.free_space()
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -7,7 +7,7 @@ use super::{Progress, ShellSession, State};
 use crate::shell::commands::session;
 use crate::shell::invocation;
 use crate::subsystem::{
-    ActionHandler, CommandOutcome, CommandRequest, CommandResult, DeferredAction, FullName,
+    ActionHandler, CommandOutcome, CommandRequest, CommandResult, DeferredAction, FullCommandName,
     KernelContext, Permit, SessionAction, Task, TaskPurpose, Terminal,
 };
 use alloc::boxed::Box;
@@ -112,7 +112,7 @@ impl CommandInvocation<'_> {
         if execution.task.is_none() && report.error().is_none() {
             filter::apply(command.filters, report);
         }
-        cx.spans.set_current(None);
+        cx.spans.set_current_context(None);
         execution.span = span;
         if execution.task.is_none() {
             execution.end_span(cx, report.error());
@@ -135,13 +135,13 @@ impl CommandInvocation<'_> {
         let open = cx
             .spans
             .begin_child_or_root(now, named.name, self.caller.cause);
-        if named.has_actions() {
+        if named.has_subcommands() {
             cx.spans.set_attribute(&open, "action", action.name);
         }
-        cx.spans.set_current(Some(open.context()));
+        cx.spans.set_current_context(Some(open.context()));
         *span = Some(open);
-        if action.access.is_change() && !self.caller.may_change {
-            let name = FullName {
+        if action.access.is_mutating() && !self.caller.may_change {
+            let name = FullCommandName {
                 command: named,
                 action,
             };
@@ -151,7 +151,7 @@ impl CommandInvocation<'_> {
         if command.watch.is_some() && !self.is_terminal {
             return Err(unsupported("watch needs an interactive console"));
         }
-        if command.watch.is_some() && action.run.is_change() {
+        if command.watch.is_some() && action.run.is_mutating() {
             return Err(unsupported(
                 "watch repeats only commands that show something",
             ));
@@ -184,7 +184,7 @@ impl CommandInvocation<'_> {
                 .and_then(|outcome| self.check(outcome))
                 .inspect_err(|failure| notify_failure(cx, &permit, failure))?,
         };
-        let is_change = action.run.is_change();
+        let is_change = action.run.is_mutating();
         match outcome {
             CommandOutcome::Done => {}
             CommandOutcome::Wait(task) => {
@@ -251,7 +251,7 @@ impl CommandExecution {
 /// Notifies subsystems that an authorised command failed. Malformed commands are not reported.
 pub(super) fn notify_failure(cx: &mut KernelContext, permit: &Permit, failure: &Failure) {
     if failure.verdict == Verdict::Failed {
-        cx.for_each(|subsystem, cx| subsystem.on_refused(cx, permit, &failure.text));
+        cx.for_each_subsystem(|subsystem, cx| subsystem.on_refused(cx, permit, &failure.text));
     }
 }
 

@@ -119,12 +119,12 @@ struct TaskResult {
 }
 
 impl DiskBenchmark {
-    pub const BUSY: &str = "a benchmark is already running; try again later";
-    pub const NO_MEMORY: &str = "no memory for the benchmark; give the machine more";
-    pub const TOO_SMALL: &str = "the disk is too small; a benchmark needs 4 MiB";
-    pub const BAD_DEPTH: &str = "unsupported depth; omit DEPTH to run all supported depths";
-    pub const IN_USE: &str = "the disk is in use by RayOS; disk bench DISK measures reads";
-    pub const READ_ONLY: &str = "the disk is read-only; disk bench DISK measures reads";
+    pub const BUSY_MESSAGE: &str = "a benchmark is already running; try again later";
+    pub const NO_MEMORY_MESSAGE: &str = "no memory for the benchmark; give the machine more";
+    pub const TOO_SMALL_MESSAGE: &str = "the disk is too small; a benchmark needs 4 MiB";
+    pub const BAD_DEPTH_MESSAGE: &str = "unsupported depth; omit DEPTH to run all supported depths";
+    pub const IN_USE_MESSAGE: &str = "the disk is in use by RayOS; disk bench DISK measures reads";
+    pub const READ_ONLY_MESSAGE: &str = "the disk is read-only; disk bench DISK measures reads";
 
     /// Starts a benchmark. `state` is the disk's current state.
     pub fn start(
@@ -135,29 +135,31 @@ impl DiskBenchmark {
         io: &dyn SubmitIo,
         memory: &mut dyn IoMemory,
     ) -> Result<(), &'static str> {
-        let facts = io.facts(config.disk).ok_or(rayos_block::UNPLUGGED)?;
+        let facts = io
+            .facts(config.disk)
+            .ok_or(rayos_block::UNPLUGGED_MESSAGE)?;
         if self.run.is_some() {
             self.refused += 1;
-            return Err(Self::BUSY);
+            return Err(Self::BUSY_MESSAGE);
         }
         if config.permission.is_some() && state.layout().is_some() {
-            return Err(Self::IN_USE);
+            return Err(Self::IN_USE_MESSAGE);
         }
         if config.permission.is_some() && facts.is_read_only {
-            return Err(Self::READ_ONLY);
+            return Err(Self::READ_ONLY_MESSAGE);
         }
         if !TASKS.iter().any(|task| config.selects(task)) {
-            return Err(Self::BAD_DEPTH);
+            return Err(Self::BAD_DEPTH_MESSAGE);
         }
         let inside = facts.sectors.saturating_sub(2 * EDGE_SECTORS);
         let span_sectors = inside.min(SPAN_SECTORS_MAX);
         if span_sectors < EDGE_SECTORS || facts.transfer_bytes_max < LARGE_REQUEST_BYTES {
-            return Err(Self::TOO_SMALL);
+            return Err(Self::TOO_SMALL_MESSAGE);
         }
         while !self.buffers.is_full() {
             let buffer = memory
                 .take_buffer(LARGE_REQUEST_BYTES)
-                .ok_or(Self::NO_MEMORY)?;
+                .ok_or(Self::NO_MEMORY_MESSAGE)?;
             // Cannot fail: the list is not full.
             let _ = self.buffers.push(buffer);
         }
@@ -438,7 +440,7 @@ impl DiskBenchRun {
         load.latency.add(now.since(since.unwrap_or(now)));
     }
 
-    pub fn report(&self, report: &mut Report) {
+    pub fn write_report(&self, report: &mut Report) {
         if let Some(error) = self.failure {
             report.fail(format_args!("{}: {error}", self.name));
             return;

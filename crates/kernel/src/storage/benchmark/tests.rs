@@ -117,7 +117,7 @@ impl Fixture {
             .try_recv()?
             .expect("it was not cancelled");
         let mut report = Report::new();
-        run.report(&mut report);
+        run.write_report(&mut report);
         Some(report.error().map_or(Ok(()), |error| Err(error.into())))
     }
 
@@ -185,7 +185,7 @@ fn a_rayos_disk_is_not_written_to_even_with_force() {
     let rig = RamDisks::new(&[65_536]);
     let started =
         DiskBenchmark::default().start(reply, config, state, &rig, &mut RamDisks::default());
-    assert_eq!(started, Err(DiskBenchmark::IN_USE));
+    assert_eq!(started, Err(DiskBenchmark::IN_USE_MESSAGE));
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn compare(cancelled_after: usize) -> std::vec::Vec<IoPolicy> {
             fixture.answer = None;
         }
         if let Some(Ok(run)) = fixture.answer.as_ref().and_then(Receiver::try_recv) {
-            run.report(&mut report);
+            run.write_report(&mut report);
             let rows = report.block(1).unwrap().row_count();
             assert_eq!(rows, IoPolicy::ALL.len());
         }
@@ -296,5 +296,5 @@ fn a_depth_at_which_no_load_runs_is_rejected() {
     };
     let (rig, memory) = (RamDisks::new(&[SECTORS]), &mut RamDisks::default());
     let result = DiskBenchmark::default().start(channel().0, config, STATE, &rig, memory);
-    assert_eq!(result, Err(DiskBenchmark::BAD_DEPTH));
+    assert_eq!(result, Err(DiskBenchmark::BAD_DEPTH_MESSAGE));
 }

@@ -64,20 +64,20 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "list" [] "show the disks and their features", READ_ONLY, read_only(list);
         "stats" [] "show how many requests each disk has served", READ_ONLY, read_only(stats);
         "read" [DISK, SECTOR, COUNT_READ] "show the contents of sectors",
-            DISK_READ, change(|call, cx, _| submit(call, cx, Read));
+            DISK_READ, mutating(|call, cx, _| submit(call, cx, Read));
         "write" [DISK, SECTOR, required("TEXT", ArgumentKind::Text), FORCE]
             "write a text to a sector, padded with zeroes",
-            DISK_WRITE, change(|call, cx, _| submit(call, cx, Write));
+            DISK_WRITE, mutating(|call, cx, _| submit(call, cx, Write));
         "zero" [DISK, SECTOR, COUNT, FORCE] "fill sectors with zeroes",
-            DISK_WRITE, change(|call, cx, _| submit(call, cx, WriteZeroes));
+            DISK_WRITE, mutating(|call, cx, _| submit(call, cx, WriteZeroes));
         "discard" [DISK, SECTOR, COUNT, FORCE] "discard sectors (TRIM)",
-            DISK_WRITE, change(|call, cx, _| submit(call, cx, Discard));
+            DISK_WRITE, mutating(|call, cx, _| submit(call, cx, Discard));
         "flush" [DISK] "flush the disk's write cache",
-            DISK_WRITE, change(|call, cx, _| submit(call, cx, Flush));
+            DISK_WRITE, mutating(|call, cx, _| submit(call, cx, Flush));
         "bench" [DISK, SECONDS, optional("LOAD", ArgumentKind::Keyword(benchmark::READ_LOAD_NAMES)), DEPTH]
-            "measure the read performance of a disk", DISK_READ, change(bench);
+            "measure the read performance of a disk", DISK_READ, mutating(bench);
         "bench write" [DISK, FORCE, SECONDS, optional("LOAD", ArgumentKind::Keyword(benchmark::LOAD_NAMES)), DEPTH]
-            "measure reads and writes; overwrites the disk", DISK_WRITE, change(bench_writes);
+            "measure reads and writes; overwrites the disk", DISK_WRITE, mutating(bench_writes);
     },
 )];
 
@@ -173,7 +173,7 @@ pub(crate) fn run_benchmark(request: benchmark::DiskBenchConfig) -> CommandOutco
             })
         });
         let run = run.await?;
-        cx.show(|report| run.report(report));
+        cx.with_report(|report| run.write_report(report));
         Ok(())
     })
 }
@@ -214,7 +214,7 @@ fn submit(call: &Call, kernel: &KernelContext, operation: DiskOperation) -> Comm
         let bytes = match raw_runner::run_raw_request(&mut cx, request, text.as_bytes()).await? {
             Ok(bytes) => bytes,
             Err(failure) => {
-                cx.show(|report| report.fail(format_args!("{}", failure.text)));
+                cx.with_report(|report| report.fail(format_args!("{}", failure.text)));
                 return Ok(());
             }
         };
@@ -223,7 +223,7 @@ fn submit(call: &Call, kernel: &KernelContext, operation: DiskOperation) -> Comm
             _ => format!("sectors {first} to {}", first + count - 1),
         };
         match operation {
-            Read => cx.show(|report| {
+            Read => cx.with_report(|report| {
                 report
                     .fields("")
                     .text("disk", name)

@@ -18,7 +18,7 @@ pub(crate) const COMMANDS: CommandTable = &[
         actions! {
             "status" [] "show the disks and the pool", READ_ONLY, read_only(status);
             "format" [required("DISK", ArgumentKind::Text), optional("CODE", ArgumentKind::Text)]
-                "format a disk; show what would be lost without CODE", DISK_WRITE, change(format);
+                "format a disk; show what would be lost without CODE", DISK_WRITE, mutating(format);
         },
     ),
     command(
@@ -32,7 +32,7 @@ pub(crate) const COMMANDS: CommandTable = &[
                 optional("CODE", ArgumentKind::Text),
             ],
             DISK_WRITE,
-            change(install),
+            mutating(install),
         )],
     ),
 ];
@@ -104,7 +104,7 @@ fn run_layout(request: FormatRequest) -> CommandResult {
                     .start_format(reply, request, &storage.queues)
             });
             let outcome = outcome.await?;
-            cx.show(|report| outcome.report(report));
+            cx.with_report(|report| outcome.report(report));
             Ok(())
         },
     ))

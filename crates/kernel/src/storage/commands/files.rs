@@ -25,7 +25,7 @@ pub(crate) const COMMANDS: CommandTable = &[
         &[sole_action(
             &[optional("PATH", ArgumentKind::File)],
             DISK_READ,
-            change(list),
+            mutating(list),
         )],
     ),
     command(
@@ -33,28 +33,28 @@ pub(crate) const COMMANDS: CommandTable = &[
         "cat",
         "show the contents of a file",
         "Of a binary file it shows the first bytes.",
-        &[sole_action(&[FILE], DISK_READ, change(show))],
+        &[sole_action(&[FILE], DISK_READ, mutating(show))],
     ),
     command(
         Group::Storage,
         "sum",
         "compute the SHA-256 of a file, like sha256sum",
         "",
-        &[sole_action(&[FILE], DISK_READ, change(sum))],
+        &[sole_action(&[FILE], DISK_READ, mutating(sum))],
     ),
     command(
         Group::Storage,
         "put",
         "write a line of text to a file, replacing its contents",
         "The old contents are kept until the new ones are safe on the disk. Without TEXT the file is empty.",
-        &[sole_action(&[FILE, TEXT], DISK_WRITE, change(put))],
+        &[sole_action(&[FILE, TEXT], DISK_WRITE, mutating(put))],
     ),
     command(
         Group::Storage,
         "append",
         "append a line of text to a file",
         "The file is created if it does not exist.",
-        &[sole_action(&[FILE, TEXT], DISK_WRITE, change(append))],
+        &[sole_action(&[FILE, TEXT], DISK_WRITE, mutating(append))],
     ),
     command(
         Group::Storage,
@@ -64,7 +64,7 @@ pub(crate) const COMMANDS: CommandTable = &[
         &[sole_action(
             &[SOURCE, DESTINATION],
             DISK_WRITE,
-            change(copy),
+            mutating(copy),
         )],
     ),
     command(
@@ -75,7 +75,7 @@ pub(crate) const COMMANDS: CommandTable = &[
         &[sole_action(
             &[SOURCE, DESTINATION],
             DISK_WRITE,
-            change(rename),
+            mutating(rename),
         )],
     ),
     command(
@@ -83,14 +83,14 @@ pub(crate) const COMMANDS: CommandTable = &[
         "edit",
         "edit a text file",
         "Ctrl-S saves, Ctrl-Q quits. The file is replaced once the new text is safe on the disk. At most 32 KiB.",
-        &[sole_action(&[FILE], DISK_READ_WRITE, change(edit))],
+        &[sole_action(&[FILE], DISK_READ_WRITE, mutating(edit))],
     ),
     command(
         Group::Storage,
         "rm",
         "remove a file or an empty directory",
         "",
-        &[sole_action(&[FILE], DISK_WRITE, change(remove))],
+        &[sole_action(&[FILE], DISK_WRITE, mutating(remove))],
     ),
     command(
         Group::Storage,
@@ -100,7 +100,7 @@ pub(crate) const COMMANDS: CommandTable = &[
         &[sole_action(
             &[required("DIRECTORY", ArgumentKind::File)],
             DISK_WRITE,
-            change(make_directory),
+            mutating(make_directory),
         )],
     ),
     command(
@@ -108,14 +108,14 @@ pub(crate) const COMMANDS: CommandTable = &[
         "df",
         "show the free space of the exchange partition",
         "Reclaimed is what belonged to no file, as power cuts leave it, and was freed since the boot.",
-        &[sole_action(&[], DISK_READ, change(free_space))],
+        &[sole_action(&[], DISK_READ, mutating(free_space))],
     ),
     command(
         Group::Storage,
         "run",
         "run the commands in a file",
         "Empty lines and lines that begin with # are skipped. The script stops at the first line that fails. Scripts can run other scripts, up to four deep.",
-        &[sole_action(&[FILE], DISK_READ, change(run))],
+        &[sole_action(&[FILE], DISK_READ, mutating(run))],
     ),
 ];
 
@@ -190,7 +190,7 @@ fn submit(call: &Call, action: FileAction) -> CommandResult {
 
 /// Returns a task that runs the request and streams its output.
 pub(crate) fn file_task(request: FileRequest, purpose: TaskPurpose) -> Task {
-    Task::new(files::TIMEOUT, purpose, async move |mut cx| {
+    Task::new(files::FILE_COMMAND_TIMEOUT, purpose, async move |mut cx| {
         cx.wait_until(is_storage_ready).await;
         let (notifier, mut notifications) = channel();
         let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;

@@ -13,7 +13,7 @@ use rayos_base::report::Value;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_base::unit::Unit;
-use rayos_block::UNPLUGGED;
+use rayos_block::UNPLUGGED_MESSAGE;
 use rayos_block::limits::IO_REQUESTS_MAX;
 use rayos_block::queue::BlockQueueView;
 use rayos_block::schedulers::IoPolicy;
@@ -34,17 +34,17 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "status" [] "show the queues and the tenants' limits", READ_ONLY, read_only(status);
         "policy" [] "show the scheduler of each disk, and the available ones", READ_ONLY, read_only(policy);
         "policy set" [DISK, required("SCHEDULER", ArgumentKind::Keyword(&IoPolicy::NAMES))]
-            "set the scheduler of a disk", ADMINISTER, change(set_policy);
+            "set the scheduler of a disk", ADMINISTER, mutating(set_policy);
         "queues" [] "show how full the queues are", READ_ONLY, read_only(queues);
         "stats" [] "show request counters and latencies", READ_ONLY, read_only(stats);
         "depth" [DISK, required("COUNT", DEPTH)] "set how many requests a disk gets at a time",
-            ADMINISTER, change(set_depth);
+            ADMINISTER, mutating(set_depth);
         "limit" [required("TENANT", ArgumentKind::Tenant { min: 1 }), required("LIMIT", ArgumentKind::Text)]
             "limit a tenant's bytes per second on each disk; none removes the limit",
-            ADMINISTER, change(set_limit);
+            ADMINISTER, mutating(set_limit);
         "bench" [DISK, optional("LOAD", ArgumentKind::Keyword(benchmark::READ_LOAD_NAMES))]
             "compare all schedulers on a disk; it is only read, for a second each",
-            ADMINISTER, change(bench);
+            ADMINISTER, mutating(bench);
     },
 )];
 
@@ -186,7 +186,9 @@ fn set_policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comma
         .text("disk", call.text(0).unwrap_or_default())
         .text("scheduler", policy.name());
     let (now, queues) = (cx.now(), &mut cx.get_mut::<Storage>().queues);
-    queues.set_policy(now, disk, policy).ok_or(UNPLUGGED)?;
+    queues
+        .set_policy(now, disk, policy)
+        .ok_or(UNPLUGGED_MESSAGE)?;
     Ok(CommandOutcome::Done)
 }
 
@@ -198,7 +200,7 @@ fn set_depth(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comman
         .text("disk", call.text(0).unwrap_or_default())
         .value("depth", depth);
     let queue = cx.get_mut::<Storage>().queues.queue_mut(disk);
-    queue.ok_or(UNPLUGGED)?.set_depth(depth);
+    queue.ok_or(UNPLUGGED_MESSAGE)?.set_depth(depth);
     Ok(CommandOutcome::Done)
 }
 
@@ -210,7 +212,7 @@ fn set_limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comman
         .value("tenant", tenant.index())
         .value("limit_bytes_per_s", none_or(bytes_per_s));
     let (now, queues) = (cx.now(), &mut cx.get_mut::<Storage>().queues);
-    queues.set_limit(now, tenant, bytes_per_s);
+    queues.set_bandwidth_limit(now, tenant, bytes_per_s);
     Ok(CommandOutcome::Done)
 }
 

@@ -18,7 +18,7 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
         "logs" [] "show the write-ahead logs", READ_ONLY, read_only(run);
         "accept-loss" [required("LOG", ArgumentKind::Text), optional("CODE", ArgumentKind::Text)]
             "delete the lost records of a damaged log and use it again; show them without CODE",
-            ADMINISTER, change(accept_loss);
+            ADMINISTER, mutating(accept_loss);
     },
 )];
 
@@ -35,7 +35,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
             Some(error) => report
                 .text("")
                 .line(format_args!("the disk cannot be used: {error}")),
-            None => report.text("").line(SubsystemLogs::NO_DISK),
+            None => report.text("").line(SubsystemLogs::NO_DISK_MESSAGE),
         };
         return Ok(());
     }
@@ -73,7 +73,7 @@ pub(crate) fn all_logs(storage: &Storage) -> impl Iterator<Item = (&Log, &'stati
         .system_disk
         .logs()
         .into_iter()
-        .flat_map(SubsystemLogs::all);
+        .flat_map(SubsystemLogs::iter);
     of_volumes.chain(others.map(|(area, log)| (log, area.name)))
 }
 
@@ -108,7 +108,7 @@ fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
     let storage = cx.get::<Storage>();
     let wanted = call.text(0).unwrap_or_default();
     if all_logs(storage).next().is_none() {
-        return Err(SubsystemLogs::NO_DISK.into());
+        return Err(SubsystemLogs::NO_DISK_MESSAGE.into());
     }
     let Some((_, name)) = all_logs(storage).find(|(_, name)| *name == wanted) else {
         return Err(format_args!("no log \"{wanted}\"; see storage logs").into());
@@ -146,7 +146,9 @@ fn show_loss(storage: &Storage, name: &str, code: u32, report: &mut Report) {
     let columns = columns![disk first_record last_record records changed];
     let mut table = report.table("lost records", columns);
     for (log, damage) in damaged(storage, name) {
-        let changed = storage.pool.affected_by_loss(log.view().region.disk);
+        let changed = storage
+            .pool
+            .volumes_affected_by_loss(log.view().region.disk);
         let names: Vec<_> = changed.iter().map(|it| it.as_str()).collect();
         let (first, last) = (damage.lsn.0, damage.through.0);
         table.row(cells! {

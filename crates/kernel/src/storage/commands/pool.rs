@@ -10,9 +10,9 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "storage",
     actions! {
         "join" [required("DISK", ArgumentKind::Text)] "mirror the pool to another disk",
-            DISK_WRITE, change(join);
+            DISK_WRITE, mutating(join);
         "degraded" [] "start the pool without its missing disks; what only they have is lost",
-            ADMINISTER, change(degraded);
+            ADMINISTER, mutating(degraded);
     },
 )];
 

@@ -24,23 +24,23 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "storage",
     actions! {
         "volumes" [] "list volumes", READ_ONLY, read_only(volumes);
-        "create" [VOLUME, TYPE, SIZE] "create a volume", DISK_WRITE, change(create);
-        "attach" [VOLUME, TENANT] "attach a volume to a tenant", DISK_WRITE, change(attach);
-        "detach" [VOLUME] "detach a volume from its tenant", DISK_WRITE, change(detach);
+        "create" [VOLUME, TYPE, SIZE] "create a volume", DISK_WRITE, mutating(create);
+        "attach" [VOLUME, TENANT] "attach a volume to a tenant", DISK_WRITE, mutating(attach);
+        "detach" [VOLUME] "detach a volume from its tenant", DISK_WRITE, mutating(detach);
         "snapshot" [VOLUME, required("NAME", ArgumentKind::Text)] "create a snapshot of a volume",
-            DISK_WRITE, change(snapshot);
+            DISK_WRITE, mutating(snapshot);
         "snapshots" [] "list snapshots", READ_ONLY, read_only(snapshots);
         "restore" [VOLUME, SNAPSHOT] "roll a volume back to a snapshot",
-            DISK_WRITE, change(restore);
+            DISK_WRITE, mutating(restore);
         "clone" [SNAPSHOT, required("NAME", ArgumentKind::Text)] "create a volume from a snapshot",
-            DISK_WRITE, change(clone);
+            DISK_WRITE, mutating(clone);
         "delete" [required("NAME", ArgumentKind::Text)] "delete a volume or a snapshot",
-            DISK_WRITE, change(delete);
+            DISK_WRITE, mutating(delete);
         "qos" [VOLUME, required("REQUESTS", ArgumentKind::Text), required("BYTES", ArgumentKind::Text)]
             "limit requests and bytes per second of a volume; none removes a limit",
-            DISK_WRITE, change(qos);
+            DISK_WRITE, mutating(qos);
         "scrub" [] "check all used blocks and repair them from other disks",
-            DISK_READ, change(scrub);
+            DISK_READ, mutating(scrub);
     },
 )];
 

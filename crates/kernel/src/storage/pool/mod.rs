@@ -146,7 +146,7 @@ impl DiskPool {
     }
 
     pub fn on_done(&mut self, now: Instant, done: IoCompletion) {
-        let disk = LogId::of_tag(done.request.tag.number).disk();
+        let disk = LogId::from_tag(done.request.tag.number).disk();
         let copy = disk.and_then(|disk| self.copies.get_mut(disk)?.as_mut());
         if let Some(log) = copy.and_then(|copy| copy.log.as_mut()) {
             log.on_done(now, done);
@@ -354,14 +354,14 @@ impl DiskPool {
     }
 
     /// Returns the volumes and snapshots known to have lost changes because the log on `disk` is damaged.
-    pub fn affected_by_loss(&self, disk: usize) -> &[VolumeName] {
+    pub fn volumes_affected_by_loss(&self, disk: usize) -> &[VolumeName] {
         match self.copies[disk].as_ref().map(|copy| &copy.state) {
             Some(JournalCopyState::Open(replay)) => &replay.lost,
             _ => &[],
         }
     }
 
-    pub fn log_events(&mut self, emit: &mut LogFn<'_>) {
+    pub fn write_events_to_log(&mut self, emit: &mut LogFn<'_>) {
         let logs = self.copies.iter_mut().flatten().flat_map(|it| &mut it.log);
         logs.for_each(|log| log_events(log, LogArea::VOLUMES.name, emit));
     }

@@ -4,7 +4,7 @@
 
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, TaskContext};
-use crate::workloads::containers::program::{ProgramError, install_compiler, trust};
+use crate::workloads::containers::program::{ProgramError, install_compiler, trust_digests};
 use crate::workloads::containers::{LOAD_TIMEOUT, run_file_task};
 use alloc::boxed::Box;
 use alloc::format;
@@ -18,7 +18,7 @@ use rayos_fat::files::{FileAction, FileTask};
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage"],
-    ..SubsystemEntry::of(|cx| Box::new(Compiler::new(cx)))
+    ..SubsystemEntry::with_constructor(|cx| Box::new(Compiler::new(cx)))
 };
 
 /// The compiler's file on the exchange partition.
@@ -38,9 +38,9 @@ pub(crate) struct Compiler {
 
 impl Compiler {
     fn new(cx: &KernelContext) -> Self {
-        trust(&cx.boot().config.native);
+        trust_digests(&cx.boot_view().config.native);
         Self {
-            trusted: cx.boot().config.compiler,
+            trusted: cx.boot_view().config.compiler,
             task: None,
         }
     }
@@ -61,7 +61,7 @@ async fn load(cx: &mut TaskContext, trusted: Digest) -> Result<(), ProgramError>
     let bytes = run_file_task(cx, file).await?;
     let install = move || install_compiler(&bytes, &trusted);
     let installed =
-        cx.with(|kernel, _| kernel.start_job(JobOptions::long(LOAD_ESTIMATE), install))?;
+        cx.with(|kernel, _| kernel.start_job(JobOptions::long_running(LOAD_ESTIMATE), install))?;
     installed.await.map_err(|_| "it could not be loaded")?
 }
 

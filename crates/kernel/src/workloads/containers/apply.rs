@@ -28,10 +28,10 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "apply" [required("FILE", ArgumentKind::File)]
-            "run the services that a Compose file describes, and remove those that it no longer has", ADMINISTER_FROM_FILE, change(apply);
+            "run the services that a Compose file describes, and remove those that it no longer has", ADMINISTER_FROM_FILE, mutating(apply);
         "health" [] "show how containers answer their probes", READ_ONLY, read_only(health);
         "exec" [required("NAME", ArgumentKind::Text), any_number_of("ARGUMENT", ArgumentKind::Text)]
-            "run a container's program once more beside it, with other arguments", ADMINISTER, change(exec);
+            "run a container's program once more beside it, with other arguments", ADMINISTER, mutating(exec);
     },
 )];
 
@@ -262,7 +262,7 @@ fn health(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     for container in containers.table.listed() {
         for probe in &container.probes.0 {
             let health = match container.state {
-                State::Running => probe.state(),
+                State::Running => probe.state_name(),
                 state => state.name(),
             };
             let last_passed = probe.last_passed.map(|at| now.since(at).into());

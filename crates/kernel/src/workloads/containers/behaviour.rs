@@ -99,7 +99,7 @@ impl Container {
 }
 
 impl ContainerTable {
-    pub fn behaviour(&self) -> impl Iterator<Item = ContainerBehaviour<'_>> {
+    pub fn behaviours(&self) -> impl Iterator<Item = ContainerBehaviour<'_>> {
         self.listed().map(|it| ContainerBehaviour {
             name: &it.settings.name,
             program: &it.settings.digest,
@@ -111,11 +111,11 @@ impl ContainerTable {
     }
 
     /// Whether clients can reach the container, directly or through its pod.
-    pub fn has_clients(&self, name: &str) -> bool {
+    pub fn is_reachable(&self, name: &str) -> bool {
         self.get(name).is_some_and(|own| {
             let is_in_pod = |it: &&Container| own.settings.shares_with(&it.settings);
             let mut pod = self.listed().filter(is_in_pod).chain([own]);
-            pod.any(|it| it.settings.listeners().next().is_some())
+            pod.any(|it| it.settings.listening_ports().next().is_some())
         })
     }
 

@@ -27,18 +27,18 @@ pub(super) const COMMANDS: CommandTable = &[command(
     actions! {
         "list" [] "list containers", READ_ONLY, read_only(list);
         "run" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
-            "run a program in a new container", ADMINISTER_FROM_FILE, change(|call, _, _| new_container(call, true));
+            "run a program in a new container", ADMINISTER_FROM_FILE, mutating(|call, _, _| new_container(call, true));
         "create" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
-            "create a container without starting it", ADMINISTER_FROM_FILE, change(|call, _, _| new_container(call, false));
+            "create a container without starting it", ADMINISTER_FROM_FILE, mutating(|call, _, _| new_container(call, false));
         "inspect" [NAME] "show the settings of a container", AUDIT, read_only(inspect);
-        "start" [NAME] "run the program of a container that does not run", ADMINISTER, change(|call, _, _| Operation::Start.run(call));
-        "stop" [NAME] "end a container's program", ADMINISTER, change(stop);
-        "restart" [NAME] "end a container's program and run it again", ADMINISTER, change(|call, _, _| Operation::Restart.run(call));
-        "pause" [NAME] "pause a container's program", ADMINISTER, change(pause);
-        "resume" [NAME] "resume a paused program", ADMINISTER, change(resume);
+        "start" [NAME] "run the program of a container that does not run", ADMINISTER, mutating(|call, _, _| Operation::Start.run(call));
+        "stop" [NAME] "end a container's program", ADMINISTER, mutating(stop);
+        "restart" [NAME] "end a container's program and run it again", ADMINISTER, mutating(|call, _, _| Operation::Restart.run(call));
+        "pause" [NAME] "pause a container's program", ADMINISTER, mutating(pause);
+        "resume" [NAME] "resume a paused program", ADMINISTER, mutating(resume);
         "limit" [NAME, any_number_of("OPTION", ArgumentKind::Phrase(offer_changeable))]
-            "change --memory, --cpu, --disk, --bandwidth or --restart of a container", ADMINISTER, change(limit);
-        "remove" [NAME] "remove a container that does not run", ADMINISTER_TO_FILE, change(|call, _, _| Operation::Remove.run(call));
+            "change --memory, --cpu, --disk, --bandwidth or --restart of a container", ADMINISTER, mutating(limit);
+        "remove" [NAME] "remove a container that does not run", ADMINISTER_TO_FILE, mutating(|call, _, _| Operation::Remove.run(call));
     },
 )];
 
@@ -74,7 +74,7 @@ pub(super) fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<
             settings.name.as_str(),
             settings.image.as_str(),
             container.state.name(),
-            container.program.as_ref().map(Program::engine),
+            container.program.as_ref().map(Program::engine_name),
             now.since(container.started),
             container.busy,
             container.memory_bytes,
@@ -300,7 +300,7 @@ fn limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
     let mut settings = container.settings.clone();
     settings.apply_options(arguments, Changeable)?;
     container.settings = settings;
-    container.apply_bandwidth();
+    container.apply_bandwidth_limit();
     cx.get_mut::<Containers>().table.is_dirty = true;
     if is_later {
         report

@@ -27,7 +27,7 @@ static COMPILER: Once<Program> = Once::new();
 
 /// Installs the compiler if it has the trusted digest.
 pub(crate) fn install(code: &[u8], trusted: &Digest) -> Result<(), ProgramError> {
-    let compiler = COMPILER.try_call_once(|| Program::of_compiler(code, trusted));
+    let compiler = COMPILER.try_call_once(|| Program::load_compiler(code, trusted));
     compiler.map(|_| ())
 }
 

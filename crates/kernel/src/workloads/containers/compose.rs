@@ -241,7 +241,7 @@ impl Service {
     fn set_option(&mut self, option: &str, value: &str) {
         if let Err(failure) = self
             .settings
-            .set(option, Some(value), ContainerOptions::All)
+            .apply_option(option, Some(value), ContainerOptions::All)
         {
             self.error.get_or_insert(failure);
         }

@@ -3,7 +3,7 @@
 //! Invariant: while a worker core runs the program, that core owns the whole instance.
 
 use super::behaviour::BehaviourCounters;
-use super::links::Links;
+use super::links::ConnectionLinks;
 use super::network::OutgoingState;
 use super::probe::{ProbeResult, Probes};
 use super::program::{Instance, Program, ProgramError, SliceOutcome};
@@ -89,7 +89,7 @@ pub struct Container {
     pub program: Option<Program>,
     pub state: State,
     pub instance: InstanceSlot,
-    pub links: Links,
+    pub links: ConnectionLinks,
     /// The address of a container that the cluster has scheduled. The container keeps it when moving to another node.
     pub address: Option<core::net::IpAddr>,
     pub stdout: StdoutBuffer,
@@ -165,7 +165,7 @@ impl Container {
     }
 
     /// Takes the instance back after a slice and schedules the next one. The CPU share is halved `halvings` times.
-    pub fn on_slice(&mut self, now: Instant, slice: SliceResult, halvings: u32) {
+    pub fn on_slice_finished(&mut self, now: Instant, slice: SliceResult, halvings: u32) {
         let SliceResult {
             mut instance,
             outcome,
@@ -191,21 +191,23 @@ impl Container {
             SliceOutcome::Preempted => Some(now),
             SliceOutcome::Blocked(_) if has_output => Some(now),
             SliceOutcome::Blocked(until) => until,
-            SliceOutcome::Exited(0) => return self.end(now, State::Exited, format_args!("exited")),
+            SliceOutcome::Exited(0) => {
+                return self.on_program_ended(now, State::Exited, format_args!("exited"));
+            }
             SliceOutcome::Exited(code) => {
-                return self.end(now, State::Failed, format_args!("exit code {code}"));
+                return self.on_program_ended(now, State::Failed, format_args!("exit code {code}"));
             }
             SliceOutcome::MemoryTrap(error) | SliceOutcome::Failed(error) => {
-                return self.end(now, State::Failed, format_args!("{error}"));
+                return self.on_program_ended(now, State::Failed, format_args!("{error}"));
             }
         };
         if self.state == State::Stopping {
-            self.end(now, State::Stopped, format_args!("stopped"));
+            self.on_program_ended(now, State::Stopped, format_args!("stopped"));
         }
     }
 
     /// Records the program's end and applies the restart policy.
-    pub fn end(&mut self, now: Instant, state: State, why: core::fmt::Arguments<'_>) {
+    pub fn on_program_ended(&mut self, now: Instant, state: State, why: core::fmt::Arguments<'_>) {
         self.exit_reason = Text::format(why);
         self.ended_as = Some(state);
         self.has_unreported_exit = true;
@@ -245,12 +247,12 @@ impl Container {
     }
 
     /// Whether the container's program is loaded, and runs on the given engine.
-    pub fn has_engine(&self, is_compiled: bool) -> bool {
+    pub fn uses_engine(&self, is_compiled: bool) -> bool {
         self.program.as_ref().map(Program::is_compiled) == Some(is_compiled)
     }
 
     /// Returns whether the container is waiting for its program to load before it can start.
-    pub const fn lacks_program(&self) -> bool {
+    pub const fn is_awaiting_program(&self) -> bool {
         matches!(self.state, State::Starting) && self.program.is_none()
     }
 
@@ -278,7 +280,7 @@ impl Container {
                 (self.has_run, self.lacks_volume) = (true, false);
                 self.probes = Probes::new(now, &self.settings.probes);
                 self.outgoing = OutgoingState::default();
-                self.apply_bandwidth();
+                self.apply_bandwidth_limit();
                 Ok(())
             }
             Err(error) => {
@@ -286,7 +288,7 @@ impl Container {
                     self.is_discarded = true;
                     self.settings.restart = RestartPolicy::Never;
                 }
-                self.end(now, State::Failed, format_args!("{error}"));
+                self.on_program_ended(now, State::Failed, format_args!("{error}"));
                 Err(error)
             }
         };
@@ -295,7 +297,7 @@ impl Container {
         }
     }
 
-    pub fn apply_bandwidth(&mut self) {
+    pub fn apply_bandwidth_limit(&mut self) {
         let settings = &self.settings;
         self.links
             .meter
@@ -309,7 +311,7 @@ impl Container {
             }
             (State::Starting | State::Running | State::Paused | State::Restarting, _) => {
                 self.state = State::Stopping;
-                self.end(now, State::Stopped, format_args!("stopped"));
+                self.on_program_ended(now, State::Stopped, format_args!("stopped"));
             }
             _ => return Err("the container is not running"),
         }
@@ -401,13 +403,13 @@ impl StdoutBuffer {
         let is_any = !from.is_empty();
         while !from.is_empty() {
             let count = from.front_slice().len();
-            self.add(from.front_slice());
+            self.append(from.front_slice());
             from.skip(count);
         }
         is_any
     }
 
-    pub fn add(&mut self, bytes: &[u8]) {
+    pub fn append(&mut self, bytes: &[u8]) {
         self.bytes.extend(bytes);
         self.total += bytes.len() as u64;
         let surplus = self.bytes.len().saturating_sub(RETAINED_BYTES);

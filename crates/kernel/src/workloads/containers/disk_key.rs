@@ -114,13 +114,13 @@ impl DiskKeyLookup {
     }
 
     fn locate(cx: &mut KernelContext) -> Self {
-        if let Some(secret) = &cx.boot().config.disk_key {
+        if let Some(secret) = &cx.boot_view().config.disk_key {
             // Derive the key from both the fingerprint and the secret. The fingerprint makes brute force slow, but is
             // public if the secret is also used as the token.
             return Self::Done(Some(DiskKey(secret.fingerprint()).derive(secret.expose())));
         }
         let measured = &cx.get::<Security>().measured;
-        match measured.root() {
+        match measured.root_of_trust() {
             RootOfTrust::Unknown => Self::Needed,
             RootOfTrust::Software(_) if measured.has_tpm_failed() => Self::Unavailable,
             RootOfTrust::Software(_) => Self::Done(None),

@@ -18,8 +18,8 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     actions! {
         "ps" [optional("ALL", ArgumentKind::Keyword(&["-a"]))] "the same as list", READ_ONLY, read_only(list);
         "rm" [required("NAME", ArgumentKind::Text), any_number_of("MORE", ArgumentKind::Text)]
-            "remove containers; -f stops them first", ADMINISTER_TO_FILE, change(remove);
-        "rmi" [required("IMAGE", ArgumentKind::Text)] "the same as images remove", ADMINISTER_TO_FILE, change(images::remove);
+            "remove containers; -f stops them first", ADMINISTER_TO_FILE, mutating(remove);
+        "rmi" [required("IMAGE", ArgumentKind::Text)] "the same as images remove", ADMINISTER_TO_FILE, mutating(images::remove);
     },
 )];
 

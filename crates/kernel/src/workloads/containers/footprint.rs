@@ -79,7 +79,7 @@ impl Footprint {
     }
 
     /// Returns the smallest container memory limit that leaves `memory_bytes` for linear memory.
-    pub fn limit_min(self, memory_bytes: usize) -> usize {
+    pub fn required_limit(self, memory_bytes: usize) -> usize {
         let with_module = memory_bytes.saturating_add(self.charged_bytes(0));
         let with_scratch = memory_bytes.saturating_add(self.charged_bytes(usize::MAX));
         with_scratch.max(with_module.div_ceil(1 + MODULE_OVER_LIMIT))

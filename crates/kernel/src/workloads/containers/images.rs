@@ -35,10 +35,10 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "images" [] "list images", READ_ONLY, read_only(list);
-        "images remove" [IMAGE] "remove an image that no container uses", ADMINISTER_TO_FILE, change(remove);
-        "images prune" [] "remove all images that no container uses", ADMINISTER_TO_FILE, change(prune);
+        "images remove" [IMAGE] "remove an image that no container uses", ADMINISTER_TO_FILE, mutating(remove);
+        "images prune" [] "remove all images that no container uses", ADMINISTER_TO_FILE, mutating(prune);
         "receive" [IMAGE, UPLOAD_ARGUMENT]
-            "store a program that a client uploads as an image", ADMINISTER_TO_FILE, change(receive);
+            "store a program that a client uploads as an image", ADMINISTER_TO_FILE, mutating(receive);
     },
 )];
 
@@ -243,13 +243,16 @@ pub(super) async fn read_program(cx: &mut TaskContext, path: &str) -> Result<Vec
 
 impl Containers {
     /// Returns whether the subject may run `containers receive`. The check is neither counted nor audited.
-    pub fn may_receive(cx: &KernelContext, subject: Subject) -> bool {
+    pub fn may_upload(cx: &KernelContext, subject: Subject) -> bool {
         let (policy, command) = (
             &cx.get::<Security>().policy,
             Object::command("containers.receive"),
         );
         let held = cx.handlers.grants().held_capabilities(subject);
-        ADMINISTER_TO_FILE.needs().without(held).is_empty()
+        ADMINISTER_TO_FILE
+            .required_capabilities()
+            .without(held)
+            .is_empty()
             && policy
                 .check(subject, Verb::Administer, &command)
                 .is_allowed()
@@ -293,13 +296,13 @@ pub(super) async fn store_image(
         let budget_bytes = kernel.get::<Containers>().table.load_budget_bytes(kernel);
         // Long jobs run one at a time, so two validations never use the same free memory at once.
         kernel.start_job(
-            JobOptions::long(CHECK_ESTIMATE),
+            JobOptions::long_running(CHECK_ESTIMATE),
             move || -> Result<_, String> {
                 let digest = sha256(&[&bytes]);
                 if expected.is_some_and(|expected| expected != digest) {
                     return Err("the program does not match its digest".into());
                 }
-                Program::check(&bytes, budget_bytes)?;
+                Program::validate(&bytes, budget_bytes)?;
                 Ok((digest, bytes))
             },
         )

@@ -14,7 +14,9 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::heap;
 use rayos_wasi::transit::{self, EngineMigration, InstanceState};
-use rayos_wasi::{HostFunction, IMPORTS, MODULE, PROC_EXIT, WasiArguments, WasiContext, WasiStop};
+use rayos_wasi::{
+    HostFunction, IMPORT_MODULE, IMPORTS, PROC_EXIT, WasiArguments, WasiContext, WasiStop,
+};
 use wasmi::errors::{ErrorKind, InstantiationError, LimiterError, TableError};
 use wasmi::{
     Caller, Config, Engine, Error, ExternType, FuncType, Linker, Memory, Module, ResourceLimiter,
@@ -219,9 +221,12 @@ fn linker(engine: &Engine) -> Result<Linker<HostState>, Error> {
         });
         let result = (import.name != PROC_EXIT).then_some(ValType::I32);
         let kind = FuncType::new(kinds.collect::<Vec<_>>(), result);
-        linker.func_new(MODULE, import.name, kind, move |caller, inputs, outputs| {
-            call(caller, function, inputs, outputs)
-        })?;
+        linker.func_new(
+            IMPORT_MODULE,
+            import.name,
+            kind,
+            move |caller, inputs, outputs| call(caller, function, inputs, outputs),
+        )?;
     }
     Ok(linker)
 }
@@ -245,7 +250,13 @@ fn call(
     };
     let (bytes, host) = memory.data_and_store_mut(&mut caller);
     // A migration needs the whole instance, so defer the call to `advance`.
-    if host.wasi.transit.as_ref().is_some_and(|it| it.wants_call()) && !outputs.is_empty() {
+    if host
+        .wasi
+        .transit
+        .as_ref()
+        .is_some_and(|it| it.intercepts_host_call())
+        && !outputs.is_empty()
+    {
         host.waiting = Some((function, arguments));
         return Err(Error::host(Pause));
     }
@@ -354,8 +365,8 @@ impl Instance {
             return Ok(false);
         };
         let result = hook(&mut transit, &mut WasmiState(instantiated, &mut self.store));
-        self.wasi_mut().transit = Some(transit).filter(|it| !it.is_over());
-        result.ok_or_else(|| Error::new(transit::FAILED))
+        self.wasi_mut().transit = Some(transit).filter(|it| !it.has_resumed());
+        result.ok_or_else(|| Error::new(transit::MIGRATION_FAILED))
     }
 
     fn advance(&mut self) -> Result<SliceOutcome, Error> {

@@ -27,7 +27,7 @@ const BURSTS_PER_S: u64 = 10;
 
 /// The node's ends of a program's connections.
 #[derive(Default)]
-pub struct Links {
+pub struct ConnectionLinks {
     pub(super) streams: Vec<Link>,
     pub(super) pipes: Vec<(usize, Pipe)>,
     /// Pipes waiting for a slot, each with the index of its listener.
@@ -53,7 +53,7 @@ pub struct LinkIo<'a> {
     pub handlers: &'a mut DeviceHandlers,
 }
 
-impl Links {
+impl ConnectionLinks {
     /// Connects to one of the program's listeners, unless the backlog is full.
     pub fn connect(&mut self, listener: usize) -> Option<Pipe> {
         if self.backlog.len() >= BACKLOG_MAX {
@@ -70,7 +70,7 @@ impl Links {
     }
 
     /// Moves data on all connections. Returns whether the program should be woken.
-    pub fn exchange(
+    pub fn transfer_all(
         &mut self,
         instance: &mut Instance,
         ports: &[u16],
@@ -96,7 +96,7 @@ impl Links {
                 Err(TrafficForbidden) => io.streams.abort(link.stream),
             }
             has_changed |= link.sync_state(connection, io.streams);
-            if connection.is_over() {
+            if connection.is_fully_closed() {
                 io.streams.finish(link.stream);
                 io.streams.release(link.stream);
                 connections.remove(link.slot);
@@ -120,7 +120,7 @@ impl Links {
                 && let Some(stream) = streams.accept(port)
             {
                 has_changed = true;
-                match connections.open(index) {
+                match connections.open_incoming(index) {
                     Some(slot) => {
                         if let Ok(connection) = connections.get(slot) {
                             connection.endpoints =
@@ -138,7 +138,7 @@ impl Links {
     fn exchange_pipes(&mut self, connections: &mut WasiConnections) -> bool {
         let mut has_changed = false;
         while let Some((listener, _)) = self.backlog.front()
-            && let Some(slot) = connections.open(*listener)
+            && let Some(slot) = connections.open_incoming(*listener)
             && let Some((_, pipe)) = self.backlog.pop_front()
         {
             self.pipes.push((slot, pipe));
@@ -152,7 +152,7 @@ impl Links {
                 return false;
             };
             has_changed |= pipe.transfer(connection);
-            let is_over = connection.is_over();
+            let is_over = connection.is_fully_closed();
             if is_over {
                 connections.remove(*slot);
                 has_changed = true;
@@ -220,7 +220,7 @@ impl Link {
         }
         loop {
             let bytes = streams.readable(id);
-            let wanted = bytes.len().min(connection.received.space());
+            let wanted = bytes.len().min(connection.received.free_space());
             let count = take(meter, wanted, |bytes| Operation::NetworkReceive { bytes })?;
             if count == 0 {
                 return Ok(has_moved);
@@ -275,7 +275,7 @@ impl Pipe {
 
     /// Writes as many bytes as fit, and returns the count. If there is no reader, the bytes are discarded.
     pub fn write(&self, bytes: &[u8]) -> usize {
-        if self.is_closed() {
+        if self.is_peer_dropped() {
             return bytes.len();
         }
         let mut written = self.own.written.borrow_mut();
@@ -293,7 +293,7 @@ impl Pipe {
     }
 
     /// Closes the write side. Returns `true` if it was still open.
-    pub fn finish(&self) -> bool {
+    pub fn close_write(&self) -> bool {
         !self.own.is_finished.replace(true)
     }
 
@@ -307,17 +307,17 @@ impl Pipe {
     }
 
     /// Whether the other end has been dropped.
-    pub fn is_closed(&self) -> bool {
+    pub fn is_peer_dropped(&self) -> bool {
         Rc::strong_count(&self.peer) == 1
     }
 
     /// Whether the other end will write no more.
     pub fn is_peer_finished(&self) -> bool {
-        self.is_closed() || self.peer.is_finished.get()
+        self.is_peer_dropped() || self.peer.is_finished.get()
     }
 
     /// Whether the end of the stream has been reached.
-    pub fn is_ended(&self) -> bool {
+    pub fn is_at_eof(&self) -> bool {
         self.is_peer_finished() && self.peer.written.borrow().is_empty()
     }
 
@@ -329,12 +329,12 @@ impl Pipe {
             has_changed = true;
         }
         if connection.is_finished && connection.sent.is_empty() {
-            has_changed |= self.finish();
+            has_changed |= self.close_write();
         }
         let before = (connection.is_ended, connection.is_broken);
-        connection.is_ended |= self.is_ended();
+        connection.is_ended |= self.is_at_eof();
         // A broken connection reads as end of stream, so mark it broken only after all pending bytes are delivered.
-        connection.is_broken |= self.is_closed() && connection.is_ended;
+        connection.is_broken |= self.is_peer_dropped() && connection.is_ended;
         has_changed || before != (connection.is_ended, connection.is_broken)
     }
 

@@ -61,7 +61,7 @@ impl ProgramLoader {
         if let Some(load) = &self.0 {
             return load.result.is_ready();
         }
-        table.all.iter().any(Container::lacks_program)
+        table.all.iter().any(Container::is_awaiting_program)
             && cx.machine.are_devices_started()
             && !key.is_pending()
             && cx.get::<Compiler>().is_done()
@@ -85,7 +85,7 @@ impl ProgramLoader {
                 result = measured.map_err(ProgramError::from).and(result);
             }
             table.on_loaded(now, load.digest, &result);
-        } else if let Some(first) = table.all.iter().find(|it| it.lacks_program()) {
+        } else if let Some(first) = table.all.iter().find(|it| it.is_awaiting_program()) {
             let digest = first.settings.digest;
             let mut users = table.all.iter().filter(|it| it.settings.digest == digest);
             if let Some(program) = users.find_map(|it| it.program.clone()) {
@@ -95,7 +95,7 @@ impl ProgramLoader {
             // leave the code behind.
             let key = key.key().unwrap_or_default();
             let key = key.filter(|_| !first.settings.is_scheduled);
-            let both = key.zip(cx.boot().config.compiler);
+            let both = key.zip(cx.boot_view().config.compiler);
             let load = Load {
                 digest,
                 disk_deadline: now + DISK_TIMEOUT,
@@ -120,7 +120,7 @@ impl ProgramLoader {
 impl ContainerTable {
     fn on_loaded(&mut self, now: Instant, digest: Digest, result: &Result<Program, ProgramError>) {
         for container in &mut self.all {
-            if container.settings.digest != digest || !container.lacks_program() {
+            if container.settings.digest != digest || !container.is_awaiting_program() {
                 continue;
             }
             match result {
@@ -183,7 +183,7 @@ impl Load {
 
     fn open(&self, cx: &mut KernelContext, is_cache: bool) -> Result<FileTask, ProgramError> {
         let (path, max_bytes) = match is_cache {
-            true => (code_path_of(&self.digest), cx.spare_bytes() / 2),
+            true => (code_path_of(&self.digest), cx.spare_heap_bytes() / 2),
             false => (path_of(&self.digest), PROGRAM_BYTES_MAX),
         };
         let storage = cx.get_mut::<Storage>();
@@ -209,20 +209,23 @@ impl Load {
         let budget_bytes = self
             .budget_bytes
             .saturating_sub(bytes.len())
-            .min(cx.spare_bytes());
-        let checked = cx.start_job(JobOptions::long(CHECK_ESTIMATE), move || -> CheckResult {
-            if let Some(key) = key {
-                let code = key
-                    .verify(&bytes)
-                    .ok_or("not from this node and compiler")?;
-                return Ok((Program::of_trusted(code)?, None));
-            }
-            let file = Hashed::new(&bytes);
-            match file.digest() == digest {
-                true => Program::of(file, budget_bytes),
-                false => Err("the image is damaged on the disk; pull it again".into()),
-            }
-        });
+            .min(cx.spare_heap_bytes());
+        let checked = cx.start_job(
+            JobOptions::long_running(CHECK_ESTIMATE),
+            move || -> CheckResult {
+                if let Some(key) = key {
+                    let code = key
+                        .verify(&bytes)
+                        .ok_or("not from this node and compiler")?;
+                    return Ok((Program::from_trusted_code(code)?, None));
+                }
+                let file = Hashed::new(&bytes);
+                match file.digest() == digest {
+                    true => Program::load(file, budget_bytes),
+                    false => Err("the image is damaged on the disk; pull it again".into()),
+                }
+            },
+        );
         checked.ok()
     }
 

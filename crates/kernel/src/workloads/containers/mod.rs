@@ -49,7 +49,7 @@ pub(super) use self::loader::{LOAD_TIMEOUT, run_file_task};
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(super) use self::settings::{ContainerSettings, RestartPolicy};
 pub use self::throttle::ProgramUsage;
-pub use pull::MANIFEST_TYPE;
+pub use pull::MANIFEST_MEDIA_TYPE;
 pub(super) use settings::ContainerOptions;
 
 use self::container::{StartSender, State};
@@ -99,7 +99,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         secrets::LIMITS,
     ],
     logs: &[LOG],
-    ..SubsystemEntry::of(|cx| Box::new(Containers::new(cx)))
+    ..SubsystemEntry::with_constructor(|cx| Box::new(Containers::new(cx)))
 };
 
 /// Programs may use at most 1/4 of the heap.
@@ -189,7 +189,7 @@ impl Containers {
     }
 
     /// Returns the maximum size of a program file. Validating a program needs several times its size in memory.
-    pub fn file_bytes_max(cx: &KernelContext) -> usize {
+    pub fn program_bytes_max(cx: &KernelContext) -> usize {
         PROGRAM_BYTES_MAX.min((cx.memory().heap_bytes / PROGRAM_HEAP_DIVISOR / 4) as usize)
     }
 
@@ -197,7 +197,7 @@ impl Containers {
 
     /// Memory still available to compiled or to interpreted programs.
     fn free_bytes(&self, is_compiled: bool) -> usize {
-        let alike = |it: &&Container| it.has_engine(is_compiled);
+        let alike = |it: &&Container| it.uses_engine(is_compiled);
         let taken = self
             .table
             .all
@@ -257,7 +257,7 @@ impl ContainerTable {
             ))
         });
         let loaded: BTreeMap<_, _> = loaded.collect();
-        cx.spare_bytes().saturating_sub(loaded.values().sum()) / 4 * 3
+        cx.spare_heap_bytes().saturating_sub(loaded.values().sum()) / 4 * 3
     }
 
     const UNKNOWN: &str = "no container has that name; see containers list";

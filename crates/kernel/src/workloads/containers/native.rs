@@ -20,12 +20,14 @@ use core::task::Poll;
 use rayos_base::digest::{Digest, Hashed, Hex};
 use rayos_platform::arch::fiber::{self, CodeRanges, Fiber};
 use rayos_platform::memory::free_bytes;
-use rayos_platform::memory::instances::stack;
-use rayos_platform::memory::native::{engine, load};
-use rayos_platform::memory::paging::is_compressing;
+use rayos_platform::memory::instances::allocate_stack;
+use rayos_platform::memory::native::{load, new_engine};
+use rayos_platform::memory::paging::is_compression_enabled;
 use rayos_platform::memory::programs::{has_lost_pages, sync_tlb};
 use rayos_wasi::transit::{self, EngineMigration, InstanceState};
-use rayos_wasi::{HostFunction, IMPORTS, MODULE, PROC_EXIT, WasiArguments, WasiContext, WasiStop};
+use rayos_wasi::{
+    HostFunction, IMPORT_MODULE, IMPORTS, PROC_EXIT, WasiArguments, WasiContext, WasiStop,
+};
 use spin::{Mutex, Once};
 use wasmtime::{
     AsContextMut, Caller, Engine, Error, FuncType, InstancePre, Linker, Memory, Module,
@@ -51,7 +53,7 @@ static LINKER: Once<Linker<HostState>> = Once::new();
 static COMPILER_LINKER: Once<Linker<HostState>> = Once::new();
 
 /// Allows precompiled programs to run if they have one of these digests.
-pub(crate) fn trust(digests: &[Digest]) {
+pub(crate) fn trust_digests(digests: &[Digest]) {
     TRUSTED.call_once(|| digests.into());
 }
 
@@ -105,21 +107,21 @@ impl Program {
     pub(crate) fn new(file: Hashed<'_>) -> Option<Result<WithCode, ProgramError>> {
         Some(match sections::check(file.bytes()) {
             _ if file.bytes().starts_with(MAGIC) => {
-                trusted(file).and_then(|it| Ok((Self::of_trusted(it)?, None)))
+                trusted(file).and_then(|it| Ok((Self::from_trusted_code(it)?, None)))
             }
             Ok(()) => compiler::compile(file.bytes())?
-                .and_then(|code| Ok((Self::of_trusted(Hashed::new(&code))?, Some(code)))),
+                .and_then(|code| Ok((Self::from_trusted_code(Hashed::new(&code))?, Some(code)))),
             Err(error) => Err(error),
         })
     }
 
-    pub(crate) fn of_trusted(code: Hashed<'_>) -> Result<Self, ProgramError> {
+    pub(crate) fn from_trusted_code(code: Hashed<'_>) -> Result<Self, ProgramError> {
         let program = Self::load(&LINKER, STACK_BYTES, code, &code.digest());
         program.map_err(|error| error.to_string())
     }
 
     /// Loads the compiler itself.
-    pub(crate) fn of_compiler(code: &[u8], digest: &Digest) -> Result<Self, ProgramError> {
+    pub(crate) fn load_compiler(code: &[u8], digest: &Digest) -> Result<Self, ProgramError> {
         let program = Self::load(
             &COMPILER_LINKER,
             COMPILER_STACK_BYTES,
@@ -135,8 +137,8 @@ impl Program {
         code: Hashed<'_>,
         digest: &Digest,
     ) -> wasmtime::Result<Self> {
-        slices::start().map_err(|error| Error::msg(error.to_string()))?;
-        let linker = shared.try_call_once(|| linker(&engine(stack_bytes)?))?;
+        slices::start_timer().map_err(|error| Error::msg(error.to_string()))?;
+        let linker = shared.try_call_once(|| linker(&new_engine(stack_bytes)?))?;
         sync_tlb();
         let (module, trap) = load(linker.engine(), code, digest)?;
         check(
@@ -203,7 +205,7 @@ impl EngineModule for Program {
         memory_bytes_max: usize,
     ) -> Result<Box<dyn EngineInstance>, ProgramError> {
         let (min_bytes, free) = ((self.memory_bytes + STACK_BYTES) as u64, free_bytes());
-        if min_bytes > free && !is_compressing() {
+        if min_bytes > free && !is_compression_enabled() {
             return Err(format!(
                 "the program needs {} MiB, and {} MiB are free; give the node more memory",
                 min_bytes.div_ceil(1 << 20),
@@ -269,9 +271,9 @@ fn with_transit(
         return Err(Error::msg(LOST));
     }
     if let Some(wasi) = &mut store.as_context().data().shared.lock().wasi {
-        wasi.transit = Some(transit).filter(|it| !it.is_over());
+        wasi.transit = Some(transit).filter(|it| !it.has_resumed());
     }
-    result.ok_or_else(|| Error::msg(transit::FAILED))
+    result.ok_or_else(|| Error::msg(transit::MIGRATION_FAILED))
 }
 
 fn linker(engine: &Engine) -> wasmtime::Result<Linker<HostState>> {
@@ -285,7 +287,7 @@ fn linker(engine: &Engine) -> wasmtime::Result<Linker<HostState>> {
         let result = (import.name != PROC_EXIT).then_some(ValType::I32);
         let kind = FuncType::new(engine, kinds, result);
         linker.func_new(
-            MODULE,
+            IMPORT_MODULE,
             import.name,
             kind,
             move |mut caller, inputs, outputs| {
@@ -401,7 +403,7 @@ impl EngineInstance for Instance {
                 let result = call(program.instance_pre, host);
                 shared.lock().result = Some(result);
             });
-            match stack(program.stack_bytes) {
+            match allocate_stack(program.stack_bytes) {
                 Ok(stack) => self.call = Some(Fiber::new(stack, program.text, body)),
                 Err(error) => return SliceOutcome::Failed(error.to_string()),
             }
@@ -410,9 +412,9 @@ impl EngineInstance for Instance {
             return SliceOutcome::Exited(0);
         };
         self.shared.lock().wasi = self.wasi.take();
-        slices::begin();
+        slices::begin_slice();
         call.resume(SLICE_TICKS);
-        slices::end();
+        slices::end_slice();
         let (wasi, stop, result, has_lost) = {
             let shared = &mut *self.shared.lock();
             (

@@ -32,12 +32,12 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A host and port that the container may connect to, as given with `--connect`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Destination {
+pub struct AllowedDestination {
     host: String,
     port: u16,
 }
 
-impl Destination {
+impl AllowedDestination {
     pub fn parse(word: &str) -> Option<Self> {
         let (host, port) = word.rsplit_once(':')?;
         let destination = Self {
@@ -53,7 +53,7 @@ impl Destination {
     }
 }
 
-impl fmt::Display for Destination {
+impl fmt::Display for AllowedDestination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.host, self.port)
     }
@@ -141,7 +141,7 @@ impl Container {
     ) -> Result<(), ProgramError> {
         let settings = &self.settings;
         if let (Some(name), None) = (&settings.network, &self.attachment) {
-            let own: Vec<_> = settings.listeners().collect();
+            let own: Vec<_> = settings.listening_ports().collect();
             let attachment =
                 network.attach_container(now, name, &settings.name, &own, FIRST_BYTE_TIMEOUT);
             self.attachment = Some(
@@ -180,7 +180,7 @@ impl Container {
     }
 
     /// Accepts connections to the container's address in its virtual network.
-    pub fn accept_neighbours(&mut self, now: Instant, network: &mut Network) {
+    pub fn accept_from_virtual_network(&mut self, now: Instant, network: &mut Network) {
         if let (Some(attachment), InstanceSlot::Idle(instance), State::Running) =
             (&self.attachment, &mut self.instance, self.state)
             && self.probes.is_ready()
@@ -244,7 +244,7 @@ impl ContainerNetwork {
     fn open_pipe(all: &mut [Container], from: usize, port: u16) -> Result<Pipe, Errno> {
         let own = &all[from].settings;
         let found = all.iter().enumerate().find_map(|(index, other)| {
-            let listener = other.settings.listeners().position(|it| it == port)?;
+            let listener = other.settings.listening_ports().position(|it| it == port)?;
             let is_up = matches!(other.state, State::Running | State::Paused);
             (is_up && own.shares_with(&other.settings)).then_some((index, listener))
         });

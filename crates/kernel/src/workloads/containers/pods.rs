@@ -31,9 +31,9 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "pods" [] "list pods", READ_ONLY, read_only(list);
-        "pods start" [POD] "start all containers of a pod", ADMINISTER, change(|call, cx, _| operate(call, cx, Operation::Start));
-        "pods stop" [POD] "stop all containers of a pod", ADMINISTER, change(|call, cx, _| operate(call, cx, Operation::Stop));
-        "pods remove" [POD] "stop and remove all containers of a pod", ADMINISTER_TO_FILE, change(|call, cx, _| operate(call, cx, Operation::StopAndRemove));
+        "pods start" [POD] "start all containers of a pod", ADMINISTER, mutating(|call, cx, _| operate(call, cx, Operation::Start));
+        "pods stop" [POD] "stop all containers of a pod", ADMINISTER, mutating(|call, cx, _| operate(call, cx, Operation::Stop));
+        "pods remove" [POD] "stop and remove all containers of a pod", ADMINISTER_TO_FILE, mutating(|call, cx, _| operate(call, cx, Operation::StopAndRemove));
     },
 )];
 
@@ -55,8 +55,8 @@ impl ContainerSettings {
             ));
         }
         if let Some(port) = self
-            .listeners()
-            .find(|port| other.listeners().any(|it| it == *port))
+            .listening_ports()
+            .find(|port| other.listening_ports().any(|it| it == *port))
         {
             return Some(format!("already listens at port {port}"));
         }

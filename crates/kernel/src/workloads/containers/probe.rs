@@ -115,7 +115,7 @@ impl Probes {
         for probe in &mut self.0 {
             probe.draining.take_if(|pipe| {
                 pipe.read(<[u8]>::len);
-                pipe.is_ended() || now >= probe.due
+                pipe.is_at_eof() || now >= probe.due
             });
             if probe.is_startup() == is_starting
                 && let Some(result) = probe.step(now, begin)
@@ -145,7 +145,7 @@ impl Probe {
         self.settings.kind == ProbeKind::Startup
     }
 
-    pub const fn state(&self) -> &'static str {
+    pub const fn state_name(&self) -> &'static str {
         match (self.last_passed, self.health.failures) {
             (None, _) => "starting",
             (Some(_), 0) => "healthy",
@@ -168,7 +168,7 @@ impl Probe {
     }
 
     /// Counts a success or a failure.
-    pub fn record(&mut self, now: Instant, has_passed: bool) {
+    pub fn record_result(&mut self, now: Instant, has_passed: bool) {
         let (rise, fall) = (1, self.settings.failure_threshold);
         self.health
             .on_check(has_passed, HealthThresholds { rise, fall });
@@ -177,11 +177,11 @@ impl Probe {
 
     fn on_result(&mut self, now: Instant, result: ProbeResult) {
         if let Some(ProbeAttempt::Connection(pipe, _)) = self.attempt.take() {
-            pipe.finish();
+            pipe.close_write();
             self.draining = Some(pipe);
         }
         if !matches!(result, ProbeResult::Skipped(_)) {
-            self.record(now, matches!(result, ProbeResult::Passed));
+            self.record_result(now, matches!(result, ProbeResult::Passed));
         }
         self.error = match result {
             ProbeResult::Passed => String::new(),
@@ -197,7 +197,7 @@ impl Probe {
 
 impl ProbeAttempt {
     /// Begins a TCP or HTTP attempt on a new connection.
-    pub fn on_pipe(mut pipe: Pipe, now: Instant, settings: &ProbeSettings) -> Self {
+    pub fn from_pipe(mut pipe: Pipe, now: Instant, settings: &ProbeSettings) -> Self {
         let deadline = now + settings.timeout;
         let ProbeAction::Http(path) = &settings.action else {
             return Self::Connection(pipe, ProbeExchange::tcp(deadline));
@@ -325,7 +325,7 @@ impl ProbeSettings {
     }
 
     /// The index of the listener that the probe connects to.
-    pub fn listener(&self, mut ports: impl Iterator<Item = u16>) -> Option<usize> {
+    pub fn listener_index(&self, mut ports: impl Iterator<Item = u16>) -> Option<usize> {
         ports.position(|port| self.port.is_none_or(|wanted| wanted == port))
     }
 }
@@ -373,8 +373,8 @@ impl Container {
             let ProbeAction::Exec(arguments) = &probe.action else {
                 let pipe = self
                     .links
-                    .connect(probe.listener(self.settings.listeners())?)?;
-                return Some(ProbeAttempt::on_pipe(pipe, now, probe));
+                    .connect(probe.listener_index(self.settings.listening_ports())?)?;
+                return Some(ProbeAttempt::from_pipe(pipe, now, probe));
             };
             // This name cannot clash with that of an ordinary container, which never contains a space.
             let settings = self
@@ -392,7 +392,7 @@ impl Container {
         if let (InstanceSlot::Idle(_), Some(probe)) = (&self.instance, self.probes.fatal_probe(now))
         {
             let why = format!("{} probe failed: {}", probe.settings.kind, probe.error);
-            self.end(now, State::Failed, format_args!("{why}"));
+            self.on_program_ended(now, State::Failed, format_args!("{why}"));
         }
     }
 }
@@ -415,7 +415,7 @@ mod tests {
             probes.step(now, &mut |settings| {
                 let (near, far) = Pipe::pair();
                 far.write(response);
-                Some(ProbeAttempt::on_pipe(near, now, settings))
+                Some(ProbeAttempt::from_pipe(near, now, settings))
             });
         }
     }

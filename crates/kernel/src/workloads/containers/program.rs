@@ -18,7 +18,9 @@ use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 use rayos_base::digest::{Digest, Hashed};
 use rayos_base::time::{Duration, Instant};
-use rayos_wasi::{HostCall, HostFunction, IMPORTS, MODULE, WasiArguments, WasiContext, WasiStop};
+use rayos_wasi::{
+    HostCall, HostFunction, IMPORT_MODULE, IMPORTS, WasiArguments, WasiContext, WasiStop,
+};
 
 /// Approximate length of a slice.
 pub(super) const SLICE: Duration = Duration::from_millis(2);
@@ -82,21 +84,21 @@ pub enum SliceOutcome {
 
 impl Program {
     /// Validates a program. The interpreter gets at most `budget_bytes` of the heap.
-    pub fn check(bytes: &[u8], budget_bytes: usize) -> Result<(), ProgramError> {
+    pub fn validate(bytes: &[u8], budget_bytes: usize) -> Result<(), ProgramError> {
         let interpreted = interpreted::Program::new(bytes, budget_bytes).map(drop);
         // If the interpreter rejects the program, try the compiler, which supports more features.
-        interpreted.or_else(|_| Self::of(Hashed::new(bytes), budget_bytes).map(drop))
+        interpreted.or_else(|_| Self::load(Hashed::new(bytes), budget_bytes).map(drop))
     }
 
     /// Loads a program in a host build, with the heap budget of a small node.
     #[cfg(not(target_os = "none"))]
     pub fn new(bytes: &[u8]) -> Result<Self, ProgramError> {
-        Self::of(Hashed::new(bytes), 32 << 20).map(|(program, _)| program)
+        Self::load(Hashed::new(bytes), 32 << 20).map(|(program, _)| program)
     }
 
     /// Loads a program. If the node has the compiler, this also compiles the program and returns the machine code.
     /// Compiling is slow.
-    pub fn of(
+    pub fn load(
         file: Hashed<'_>,
         budget_bytes: usize,
     ) -> Result<(Self, Option<Vec<u8>>), ProgramError> {
@@ -118,15 +120,15 @@ impl Program {
     }
 
     /// Loads code that is known to come from the trusted compiler.
-    pub(super) fn of_trusted(code: Hashed<'_>) -> Result<Self, ProgramError> {
+    pub(super) fn from_trusted_code(code: Hashed<'_>) -> Result<Self, ProgramError> {
         #[cfg(target_os = "none")]
-        return Ok(Self(Arc::new(native::Program::of_trusted(code)?)));
+        return Ok(Self(Arc::new(native::Program::from_trusted_code(code)?)));
         #[cfg(not(target_os = "none"))]
         Err(format!("{} cannot run here", Hex(&code.digest())))
     }
 
     /// Name of the engine that runs the program.
-    pub fn engine(&self) -> &'static str {
+    pub fn engine_name(&self) -> &'static str {
         match self.is_compiled() {
             true => "native",
             false => "interpreter",
@@ -144,7 +146,7 @@ impl Program {
     }
 
     /// Initial size of the linear memory.
-    pub fn memory_bytes(&self) -> usize {
+    pub fn initial_memory_bytes(&self) -> usize {
         self.0.memory_bytes()
     }
 
@@ -157,14 +159,22 @@ impl Program {
     }
 
     /// Creates an instance without running it. Its memory may grow to `memory_bytes`.
-    pub fn start(&self, wasi: WasiContext, memory_bytes: usize) -> Result<Instance, ProgramError> {
+    pub fn instantiate(
+        &self,
+        wasi: WasiContext,
+        memory_bytes: usize,
+    ) -> Result<Instance, ProgramError> {
         Ok(Instance(Kind::Plain(self.0.start(wasi, memory_bytes)?)))
     }
 
     /// Creates an HTTP server on the context's ports that runs the program once per request.
-    pub fn serve(&self, wasi: WasiContext, memory_bytes: usize) -> Result<Instance, ProgramError> {
-        let spare = memory_bytes.saturating_sub(self.memory_bytes());
-        let buffers = HttpHandler::buffer_bytes(spare);
+    pub fn instantiate_http_handler(
+        &self,
+        wasi: WasiContext,
+        memory_bytes: usize,
+    ) -> Result<Instance, ProgramError> {
+        let spare = memory_bytes.saturating_sub(self.initial_memory_bytes());
+        let buffers = HttpHandler::buffer_budget(spare);
         let handler = HttpHandler::new(
             self.0.start(wasi, memory_bytes - buffers.min(spare))?,
             buffers,
@@ -197,18 +207,18 @@ impl Instance {
     }
 
     /// Runs until the slice is over or the program blocks.
-    pub fn run(&mut self) -> SliceOutcome {
+    pub fn run_slice(&mut self) -> SliceOutcome {
         match &mut self.0 {
             Kind::Plain(it) => it.run(),
-            Kind::Handler(it) => it.run(),
+            Kind::Handler(it) => it.run_slice(),
         }
     }
 }
 
 /// Allows precompiled programs to run if they have one of these digests.
-pub fn trust(digests: &[Digest]) {
+pub fn trust_digests(digests: &[Digest]) {
     #[cfg(target_os = "none")]
-    native::trust(digests);
+    native::trust_digests(digests);
     #[cfg(not(target_os = "none"))]
     let _ = digests;
 }
@@ -275,7 +285,7 @@ pub(super) fn check<'a>(
     has_entry: bool,
 ) -> Result<(), ProgramError> {
     let is_known = |(module, name): &(&str, &str)| {
-        *module == MODULE && IMPORTS.iter().any(|import| import.name == *name)
+        *module == IMPORT_MODULE && IMPORTS.iter().any(|import| import.name == *name)
     };
     if let Some((module, name)) = imports.find(|import| !is_known(import)) {
         return Err(format!(

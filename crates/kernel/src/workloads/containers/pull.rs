@@ -23,7 +23,7 @@ use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
 use rayos_fat::files::FileAction;
 use rayos_http::Url;
-use rayos_http::websocket::base64;
+use rayos_http::websocket::encode_base64;
 use serde_json::Value;
 
 pub const COMMANDS: CommandTable = &[extend_command(
@@ -31,14 +31,14 @@ pub const COMMANDS: CommandTable = &[extend_command(
     actions! {
         "pull" [required("SOURCE", ArgumentKind::File), optional("IMAGE", ArgumentKind::Text), any_number_of("OPTION", ArgumentKind::Text)]
             "store a program from a registry, another node, a URL or a file as an image; --token SECRET or --login SECRET logs in",
-            ADMINISTER_FROM_FILE, change(pull);
+            ADMINISTER_FROM_FILE, mutating(pull);
         "serve" [required("PATH", ArgumentKind::Text)]
             "answer a request of another node for a manifest or a program", AUDIT, read_only_async(serve);
     },
 )];
 
-pub const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
-pub const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
+pub const MANIFEST_MEDIA_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+pub const INDEX_MEDIA_TYPE: &str = "application/vnd.oci.image.index.v1+json";
 /// Maximum size of a manifest. The manifest of a single-layer artefact is under 1 KiB.
 pub const MANIFEST_BYTES_MAX: usize = 16 << 10;
 /// The placeholder that OCI uses as the config blob of an artefact without configuration.
@@ -127,7 +127,7 @@ impl ImageDownload {
         let ManifestTarget::Module { digest, size } = target else {
             return Err("nested indexes are not supported".into());
         };
-        let max_bytes = cx.with(|kernel, _| Containers::file_bytes_max(kernel));
+        let max_bytes = cx.with(|kernel, _| Containers::program_bytes_max(kernel));
         if size > max_bytes as u64 {
             return Err(Failure::new(format_args!(
                 "the program has {size} bytes; this node takes {max_bytes} at most"
@@ -150,7 +150,7 @@ impl ImageDownload {
             .fetch(
                 cx,
                 &url,
-                &format!("Accept: {MANIFEST_TYPE}, {INDEX_TYPE}\r\n"),
+                &format!("Accept: {MANIFEST_MEDIA_TYPE}, {INDEX_MEDIA_TYPE}\r\n"),
             )
             .await?;
         if bytes.len() > MANIFEST_BYTES_MAX {
@@ -324,7 +324,7 @@ pub fn manifest_of(image: &Image) -> String {
     );
     let layer = entry(kind, &image.digest, image.size);
     format!(
-        r#"{{"schemaVersion":2,"mediaType":"{MANIFEST_TYPE}","artifactType":"{kind}","config":{config},"layers":[{layer}]}}"#
+        r#"{{"schemaVersion":2,"mediaType":"{MANIFEST_MEDIA_TYPE}","artifactType":"{kind}","config":{config},"layers":[{layer}]}}"#
     )
 }
 
@@ -338,7 +338,7 @@ pub fn bearer_header(token: &[u8]) -> Option<String> {
 /// Builds the Basic `Authorization` header line for `USER:PASSWORD`.
 pub fn basic_auth_header(login: &[u8]) -> Option<String> {
     let is_valid = login.contains(&b':');
-    is_valid.then(|| format!("Authorization: Basic {}\r\n", base64(login)))
+    is_valid.then(|| format!("Authorization: Basic {}\r\n", encode_base64(login)))
 }
 
 /// Answers a `WWW-Authenticate` challenge. Returns the header line to retry with, or `None` if unsupported.
@@ -369,7 +369,7 @@ pub async fn answer_challenge(
         }
         _ => {}
     }
-    let body: Value = serde_json::from_slice(fetched.preview()).unwrap_or_default();
+    let body: Value = serde_json::from_slice(fetched.body_preview()).unwrap_or_default();
     let token = body["token"].as_str().or(body["access_token"].as_str());
     let line = token.and_then(|it| bearer_header(it.as_bytes()));
     Ok(Some(line.ok_or("the token server sent no valid token")?))

@@ -17,7 +17,7 @@ use rayos_base::time::Instant;
 const PIN_PREFIX: &str = "scheduled:";
 
 impl Containers {
-    pub fn schedule(
+    pub fn add_scheduled(
         &mut self,
         now: Instant,
         mut settings: ContainerSettings,
@@ -43,7 +43,7 @@ impl Containers {
             .table
             .all
             .iter()
-            .filter(|it| it.has_engine(is_compiled));
+            .filter(|it| it.uses_engine(is_compiled));
         let scheduled = alike
             .filter(|it| it.settings.is_scheduled)
             .map(|it| it.reserved_bytes);
@@ -55,7 +55,7 @@ impl Containers {
 }
 
 impl ContainerTable {
-    pub fn scheduled(&self, name: &str) -> Option<&Container> {
+    pub fn find_scheduled(&self, name: &str) -> Option<&Container> {
         self.get(name).filter(|it| it.settings.is_scheduled)
     }
 

@@ -37,9 +37,9 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     actions! {
         "secrets" [] "list secrets, without their values", AUDIT, read_only(list);
         "secrets create" [NAME, required("FILE", ArgumentKind::File)]
-            "store the contents of a file as a secret", ADMINISTER_FROM_FILE, change(create);
-        "secrets receive" [NAME, UPLOAD_ARGUMENT] "store what a client uploads as a secret", ADMINISTER, change(receive);
-        "secrets remove" [NAME] "remove a secret that no container uses", ADMINISTER, change(remove);
+            "store the contents of a file as a secret", ADMINISTER_FROM_FILE, mutating(create);
+        "secrets receive" [NAME, UPLOAD_ARGUMENT] "store what a client uploads as a secret", ADMINISTER, mutating(receive);
+        "secrets remove" [NAME] "remove a secret that no container uses", ADMINISTER, mutating(remove);
     },
 )];
 

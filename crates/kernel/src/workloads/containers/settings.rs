@@ -2,7 +2,7 @@
 
 use super::docker;
 use super::images::stem;
-use super::network::Destination;
+use super::network::AllowedDestination;
 use super::probe::{ProbeAction, ProbeKind, ProbeSettings};
 use crate::workloads::name::{self, Name};
 use alloc::format;
@@ -51,7 +51,7 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         it.network = Some(name::parse(word).filter(|_| it.network.is_none())?);
     "--tenant" "the number of a tenant, from 1 to 63" => it.tenant = Tenant::parse(word).filter(|it| !it.is_leased())?;
     "--expose" "another port of the container, such as 6379" => it.exposed.push(it.new_listener(word)?);
-    "--connect" "a host and a port, such as db.example:5432" => it.destinations.push(Destination::parse(word)?);
+    "--connect" "a host and a port, such as db.example:5432" => it.destinations.push(AllowedDestination::parse(word)?);
     "--health" PROBE => it.set_probe(ProbeKind::Health, word)?;
     "--startup" PROBE => it.set_probe(ProbeKind::Startup, word)?;
     "--liveness" PROBE => it.set_probe(ProbeKind::Liveness, word)?;
@@ -111,7 +111,7 @@ pub struct ContainerSettings {
     /// Ports that are not published on the node.
     pub exposed: Vec<u16>,
     /// Allowed destinations of outgoing connections.
-    pub destinations: Vec<Destination>,
+    pub destinations: Vec<AllowedDestination>,
     /// The virtual network that the container is attached to.
     pub network: Option<Name>,
     /// Ports published on the node.
@@ -220,12 +220,12 @@ impl ContainerSettings {
                 "a volume at / would hide the secrets"
             )));
         }
-        if self.is_handler && self.listeners().next().is_none() {
+        if self.is_handler && self.listening_ports().next().is_none() {
             return Err(Failure::malformed(format_args!("--handler needs a --port")));
         }
         for probe in &self.probes {
             if !matches!(probe.action, ProbeAction::Exec(_))
-                && probe.listener(self.listeners()).is_none()
+                && probe.listener_index(self.listening_ports()).is_none()
             {
                 let option = probe.kind;
                 return Err(Failure::malformed(format_args!(
@@ -237,7 +237,7 @@ impl ContainerSettings {
     }
 
     /// Returns the ports that the program listens on, in the order of their file descriptors.
-    pub fn listeners(&self) -> impl Iterator<Item = u16> {
+    pub fn listening_ports(&self) -> impl Iterator<Item = u16> {
         self.inner_ports.iter().chain(&self.exposed).copied()
     }
 
@@ -328,15 +328,15 @@ impl ContainerSettings {
                 .split_once('=')
                 .filter(|_| argument.starts_with('-'))
             {
-                Some((option, value)) => self.set(option, Some(value), allowed)?,
-                None => self.set(argument, arguments.next(), allowed)?,
+                Some((option, value)) => self.apply_option(option, Some(value), allowed)?,
+                None => self.apply_option(argument, arguments.next(), allowed)?,
             }
         }
         Ok(())
     }
 
     /// Applies one option. Docker's name for the option is also accepted.
-    pub fn set(
+    pub fn apply_option(
         &mut self,
         option: &str,
         value: Option<&str>,
@@ -428,7 +428,7 @@ impl ContainerSettings {
     }
 
     fn new_listener(&self, text: &str) -> Option<u16> {
-        parse_port(text).filter(|port| self.listeners().all(|it| it != *port))
+        parse_port(text).filter(|port| self.listening_ports().all(|it| it != *port))
     }
 }
 

@@ -23,7 +23,7 @@ static IS_ALONE: AtomicBool = AtomicBool::new(false);
 static THREAD: Once<ThreadId> = Once::new();
 
 /// Starts the preemption timer's thread, unless it is already running.
-pub(crate) fn start() -> Result<(), SpawnError> {
+pub(crate) fn start_timer() -> Result<(), SpawnError> {
     let spawned = || {
         spawn(SpawnOptions {
             name: "slices",
@@ -38,7 +38,7 @@ pub(crate) fn start() -> Result<(), SpawnError> {
 }
 
 /// Marks the start of a slice.
-pub(crate) fn begin() {
+pub(crate) fn begin_slice() {
     RUNNING.fetch_add(1, SeqCst);
     if !IS_TICKING.swap(true, SeqCst)
         && let Some(thread) = THREAD.get()
@@ -47,7 +47,7 @@ pub(crate) fn begin() {
     }
 }
 
-pub(crate) fn end() {
+pub(crate) fn end_slice() {
     RUNNING.fetch_sub(1, SeqCst);
 }
 

@@ -67,15 +67,17 @@ impl Containers {
         let free = self.free_bytes(program.is_compiled()) + self.table.all[index].reserved_bytes;
         let container = &mut self.table.all[index];
         let settings = &container.settings;
-        let min_bytes = program.footprint().limit_min(program.memory_bytes());
+        let min_bytes = program
+            .footprint()
+            .required_limit(program.initial_memory_bytes());
         container.reserved_bytes = settings.memory_limit(min_bytes, free)?;
         self.throttle.admit(container, cx)?;
         let in_heap = if program.is_compiled() {
             0
         } else {
-            program.memory_bytes()
+            program.initial_memory_bytes()
         };
-        if cx.spare_bytes() <= in_heap {
+        if cx.spare_heap_bytes() <= in_heap {
             return Err("the node is short of memory; see mem".into());
         }
         let instance = instance(cx, container, &program, &self.secrets)?;
@@ -97,14 +99,14 @@ impl Containers {
                     self.counters.requests_answered += core::mem::take(&mut exchange.answered);
                     self.counters.requests_failed += core::mem::take(&mut exchange.failed);
                     let pause = container.inspect_slice(now, &mut slice, evidence);
-                    container.on_slice(now, slice, self.throttle.halvings);
+                    container.on_slice_finished(now, slice, self.throttle.halvings);
                     container.throttled_until = container.throttled_until.max(now + pause);
                 }
                 Some(Err(_)) => {
                     container.instance = InstanceSlot::Empty;
                     self.volumes.reload(now, &container.mounts);
                     let why = format_args!("the engine failed; this is an error of RayOS");
-                    container.end(now, State::Failed, why);
+                    container.on_program_ended(now, State::Failed, why);
                 }
             }
             self.counters.slices += 1;
@@ -123,7 +125,7 @@ impl ContainerNetwork {
         let now = cx.now();
         cx.with(|network: &mut Network, cx| {
             all.iter_mut()
-                .for_each(|it| it.accept_neighbours(now, network));
+                .for_each(|it| it.accept_from_virtual_network(now, network));
             let handlers = &mut *cx.handlers;
             network.with_open_streams(now, &self.ports, |streams| {
                 for container in all {
@@ -141,7 +143,7 @@ impl ContainerNetwork {
                                 streams,
                                 handlers,
                             };
-                            if links.exchange(instance, ports, is_accepting, &mut io) {
+                            if links.transfer_all(instance, ports, is_accepting, &mut io) {
                                 container.due = Some(now);
                             }
                         }
@@ -206,7 +208,7 @@ impl SliceScheduler {
             has_urgent |= order.priority > 0;
             let receiver = cx.start_job(order, move || {
                 let started = instance.wasi_mut().now();
-                let outcome = instance.run();
+                let outcome = instance.run_slice();
                 let elapsed = instance.wasi_mut().now().since(started);
                 SliceResult {
                     instance,
@@ -300,7 +302,7 @@ fn instance(
 ) -> Result<Box<Instance>, ProgramError> {
     let settings = &container.settings;
     let mut environment = settings.variables();
-    let ports = settings.listeners().count();
+    let ports = settings.listening_ports().count();
     if ports > 0 {
         environment.push(format!("LISTEN_FDS={ports}"));
     }
@@ -322,8 +324,8 @@ fn instance(
     });
     secrets.inject(&settings.secrets, &mut wasi)?;
     let instance = match settings.is_handler {
-        true => program.serve(wasi, container.memory_bytes_max()),
-        false => program.start(wasi, container.memory_bytes_max()),
+        true => program.instantiate_http_handler(wasi, container.memory_bytes_max()),
+        false => program.instantiate(wasi, container.memory_bytes_max()),
     };
     instance.map(Box::new)
 }
@@ -340,7 +342,7 @@ impl Subsystem for Containers {
 
     fn step(&mut self, cx: &mut KernelContext) {
         self.persist(cx);
-        if !self.secrets.all.is_empty() || cx.boot().config.compiler.is_some() {
+        if !self.secrets.all.is_empty() || cx.boot_view().config.compiler.is_some() {
             self.secrets.key.begin(cx);
         }
         self.secrets.key.step(cx);

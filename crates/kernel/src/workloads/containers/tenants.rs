@@ -38,7 +38,7 @@ impl Container {
 
     fn needs(&self) -> CapabilitySet {
         let mut needs = CapabilitySet::NONE;
-        if self.settings.listeners().next().is_some()
+        if self.settings.listening_ports().next().is_some()
             || !self.settings.destinations.is_empty()
             || self.settings.network.is_some()
         {
@@ -86,7 +86,7 @@ impl Container {
             && self.checked != Some(self.rights(cx))
             && let Err(why) = self.check_rights(cx)
         {
-            self.end(now, State::Failed, format_args!("{why}"));
+            self.on_program_ended(now, State::Failed, format_args!("{why}"));
         }
     }
 
@@ -180,7 +180,7 @@ impl TenantLeases {
             let grants = cx.handlers.grants_mut();
             let held = grants.standing_capabilities(subject) | all[index].needs();
             grants
-                .set_standing(now, Subject::KERNEL, subject, held)
+                .set_standing_capabilities(now, Subject::KERNEL, subject, held)
                 .map_err(|it| it.reason())?;
         }
         all[index].lease = Some(lease);

@@ -45,7 +45,9 @@ impl ContainerThrottle {
         cx: &KernelContext,
     ) -> Result<(), ProgramError> {
         let settings = &container.settings;
-        let left = cx.spare_bytes().saturating_sub(container.reserved_bytes);
+        let left = cx
+            .spare_heap_bytes()
+            .saturating_sub(container.reserved_bytes);
         if container.has_run || settings.is_scheduled || settings.parent.is_some() {
             Ok(())
         } else if self.is_closed {

@@ -91,14 +91,14 @@ impl ContainerVolumes {
         }
         for number in numbers {
             if let Some(tree) = self.slot_mut(number).and_then(|it| it.tree.take()) {
-                wasi.files.lend(number, tree);
+                wasi.files.lend_volume(number, tree);
             }
         }
         true
     }
 
     pub(super) fn take_back(&mut self, wasi: &mut WasiContext) {
-        for (number, tree) in wasi.files.take_back() {
+        for (number, tree) in wasi.files.take_volumes() {
             if let Some(volume) = self.slot_mut(number) {
                 volume.tree = Some(tree);
             }
@@ -107,7 +107,11 @@ impl ContainerVolumes {
 
     /// Releases the inodes that a program left open when it ended.
     pub(super) fn release(&mut self, wasi: &WasiContext) {
-        for node in wasi.descriptors.nodes().filter(|node| node.tree() > 0) {
+        for node in wasi
+            .descriptors
+            .open_inodes()
+            .filter(|node| node.tree() > 0)
+        {
             if let Some(volume) = self.slot_mut(node.tree()) {
                 volume.released.push(node);
             }
@@ -162,8 +166,11 @@ impl ContainerVolumes {
 
     /// Whether all changes are on disk.
     pub(super) fn are_saved(&self) -> bool {
-        let is_unsaved =
-            |it: &ContainerVolume| it.tree.as_ref().is_some_and(|tree| tree.is_unsaved());
+        let is_unsaved = |it: &ContainerVolume| {
+            it.tree
+                .as_ref()
+                .is_some_and(|tree| tree.has_unsaved_changes())
+        };
         !self.slots.iter().flatten().any(is_unsaved)
     }
 
@@ -258,7 +265,10 @@ impl ContainerVolume {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        let is_saved = self.tree.as_ref().is_some_and(|tree| !tree.is_unsaved());
+        let is_saved = self
+            .tree
+            .as_ref()
+            .is_some_and(|tree| !tree.has_unsaved_changes());
         self.running.is_none() && self.steps.is_empty() && is_saved
     }
 
@@ -272,7 +282,7 @@ impl ContainerVolume {
             .writeback
             .as_ref()
             .is_some_and(|writeback| writeback.is_requested);
-        match is_busy || tree.is_unsaved() {
+        match is_busy || tree.has_unsaved_changes() {
             false => None,
             true if is_wanted && !is_busy && !self.needs_resync => Some(Instant::ZERO),
             true => Some(self.next_at),

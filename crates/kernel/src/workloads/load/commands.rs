@@ -27,7 +27,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     actions! {
         "tenant" [required("TENANT", GUEST)]
             "create a network interface for a tenant on the first port",
-            ADMINISTER, change(add_interface);
+            ADMINISTER, mutating(add_interface);
         "load" [] "show the latest load of each tenant", READ_ONLY, read_only(show);
         "load start" [
             required("TENANT", TENANT),
@@ -36,9 +36,9 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
             required("SECONDS", SECONDS),
             optional("TARGET", ArgumentKind::Text),
         ]
-            "generate load on a device for a tenant, and measure it", ADMINISTER, change(start);
+            "generate load on a device for a tenant, and measure it", ADMINISTER, mutating(start);
         "load stop" [required("TENANT", TENANT)] "stop the load of a tenant",
-            ADMINISTER, change(stop);
+            ADMINISTER, mutating(stop);
     },
 )];
 
@@ -106,7 +106,7 @@ fn start(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
 
 fn stop(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let tenant = invariant!(some call.tenant(0), "the catalog has checked it");
-    cx.get_mut::<Loads>().stop(tenant)?;
+    cx.get_mut::<Loads>().stop_load(tenant)?;
     report.text("").line("stopped");
     Ok(CommandOutcome::Done)
 }
@@ -122,7 +122,7 @@ fn launch(loads: &mut Loads, spec: LoadSpec, cx: &mut KernelContext) -> Result<(
         let security = cx.get_mut::<Security>();
         security.authorize_launch(now, subject, &program, description)?;
     }
-    loads.start(now, spec)
+    loads.start_load(now, spec)
 }
 
 fn amount(word: &str) -> Result<u64, Failure> {

@@ -42,7 +42,7 @@ pub const DATAGRAM_BYTES: usize = 1_400;
 /// Bytes per read.
 pub const READ_BYTES: usize = 4_096;
 /// Bytes of display memory per allocation.
-pub const GPU_BYTES: u64 = 1 << 20;
+pub const GPU_ALLOCATION_BYTES: u64 = 1 << 20;
 /// Bytes per console line.
 pub const LINE_BYTES: usize = 80;
 
@@ -85,7 +85,7 @@ impl Loads {
     }
 
     /// Starts a load, which replaces the tenant's previous load.
-    pub fn start(&mut self, now: Instant, spec: LoadSpec) -> Result<(), &'static str> {
+    pub fn start_load(&mut self, now: Instant, spec: LoadSpec) -> Result<(), &'static str> {
         if self.is_busy(spec.tenant) {
             return Err(Self::ALREADY_RUNNING);
         }
@@ -93,7 +93,7 @@ impl Loads {
         Ok(())
     }
 
-    pub fn stop(&mut self, tenant: Tenant) -> Result<(), &'static str> {
+    pub fn stop_load(&mut self, tenant: Tenant) -> Result<(), &'static str> {
         let run = self.runs.get_mut(&tenant).filter(|it| it.is_running());
         run.ok_or(Self::NOT_RUNNING)?.is_stopped = true;
         Ok(())
@@ -120,7 +120,7 @@ impl Loads {
             let due = due.filter(|run| run.is_running());
             let mut is_any = false;
             for run in due {
-                is_any |= run.maybe_operate(now, tx);
+                is_any |= run.issue_if_due(now, tx);
             }
             if !is_any {
                 break;
@@ -153,7 +153,7 @@ impl Loads {
     }
 
     /// Handles the completion of a disk read.
-    pub fn on_done(&mut self, done: IoCompletion, handlers: &mut DeviceHandlers) {
+    pub fn on_read_done(&mut self, done: IoCompletion, handlers: &mut DeviceHandlers) {
         let tenant = Tenant::new(done.request.tag.number as usize);
         if let Some(run) = tenant.and_then(|tenant| self.runs.get_mut(&tenant)) {
             run.on_read(&done, handlers);
@@ -318,7 +318,7 @@ impl LoadRun {
     }
 
     /// Attempts an operation if one is due. Returns whether an operation was due.
-    pub fn maybe_operate(&mut self, now: Instant, tx: &mut Tx<'_>) -> bool {
+    pub fn issue_if_due(&mut self, now: Instant, tx: &mut Tx<'_>) -> bool {
         if !self.is_due(now) {
             return false;
         }
@@ -378,7 +378,9 @@ impl LoadRun {
 
     const fn operation(&self) -> Option<Operation> {
         match self.spec.work {
-            LoadKind::Gpu => Some(Operation::GpuAllocate { bytes: GPU_BYTES }),
+            LoadKind::Gpu => Some(Operation::GpuAllocate {
+                bytes: GPU_ALLOCATION_BYTES,
+            }),
             LoadKind::Input => Some(Operation::Input(InputKind::Key)),
             LoadKind::Console => Some(Operation::ConsoleWrite { bytes: LINE_BYTES }),
             LoadKind::Network { .. } | LoadKind::Block { .. } => None,

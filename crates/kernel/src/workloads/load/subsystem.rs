@@ -15,7 +15,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network"],
     commands: &[super::commands::COMMANDS],
     limits: &[crate::workloads::limits::LIMITS],
-    ..SubsystemEntry::of(new)
+    ..SubsystemEntry::with_constructor(new)
 };
 
 fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
@@ -40,7 +40,7 @@ impl Subsystem for Loads {
         });
         cx.with(|storage: &mut Storage, cx| {
             while let Some(done) = storage.load_completions.pop_front() {
-                self.on_done(done, &mut cx.handlers);
+                self.on_read_done(done, &mut cx.handlers);
             }
             self.step_disks(now, &mut cx.handlers, &mut storage.queues);
         });

@@ -11,7 +11,7 @@ use rayos_base::quantity::parse_duration;
 use rayos_base::report::Report;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
-use rayos_realtime::THREAD_METRIC;
+use rayos_realtime::THREAD_METRIC_TESTS;
 use rayos_realtime::spec::{
     NEVER, Nanos, PERIOD_MAX, PERIOD_MIN, PRIORITY_MAX, RealTimeSpec, RealTimeWork, Resource,
     SchedulingAlgorithm, Strictness,
@@ -56,18 +56,18 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "misses" [] "show the latest missed deadlines and their causes", READ_ONLY, read_only(reports::misses);
         "analyze" [TASK_OPTIONS] "show the schedulability tests; options describe one more task",
             READ_ONLY, read_only(reports::analyze);
-        "create" [NAME, TASK_OPTIONS] "start a task if it is schedulable", ADMINISTER, change(create);
-        "policy" [NAME, TIMING_OPTIONS] "change the policy or the timing of a task", ADMINISTER, change(policy);
-        "delete" [NAME] "delete a task", ADMINISTER, change(delete);
+        "create" [NAME, TASK_OPTIONS] "start a task if it is schedulable", ADMINISTER, mutating(create);
+        "policy" [NAME, TIMING_OPTIONS] "change the policy or the timing of a task", ADMINISTER, mutating(policy);
+        "delete" [NAME] "delete a task", ADMINISTER, mutating(delete);
         "isolate" [CORE, optional("STATE", ArgumentKind::Keyword(&["on", "off"]))]
-            "keep ordinary threads off a core", ADMINISTER, change(isolate);
+            "keep ordinary threads off a core", ADMINISTER, mutating(isolate);
         "reserve" [required("PERCENT", PERCENT)]
-            "set how much of a core admission leaves to ordinary threads", ADMINISTER, change(reserve);
+            "set how much of a core admission leaves to ordinary threads", ADMINISTER, mutating(reserve);
         "latency" [PROBE_OPTIONS]
             "measure wake-up latency; options are --for TIME, --interval TIME, --core N and --load",
-            ADMINISTER, change(latency);
-        "bench" [optional("MILLISECONDS", MILLISECONDS), optional("TEST", ArgumentKind::Keyword(&THREAD_METRIC))]
-            "run the Thread-Metric tests", ADMINISTER, change(bench);
+            ADMINISTER, mutating(latency);
+        "bench" [optional("MILLISECONDS", MILLISECONDS), optional("TEST", ArgumentKind::Keyword(&THREAD_METRIC_TESTS))]
+            "run the Thread-Metric tests", ADMINISTER, mutating(bench);
     },
 )];
 
@@ -203,7 +203,7 @@ fn latency(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
                     kernel.with(|real_time, kernel| start(real_time, kernel, reply))
                 })
                 .await?;
-            cx.show(|report| reports::latency(&statistics, report));
+            cx.with_report(|report| reports::latency(&statistics, report));
             Ok(())
         },
     ))
@@ -212,17 +212,21 @@ fn latency(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
 fn bench(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let cores = cores(kernel)?;
     let span = Duration::from_millis(call.number(0).unwrap_or(200));
-    let only = THREAD_METRIC.iter().position(|it| call.text(1) == Some(it));
+    let only = THREAD_METRIC_TESTS
+        .iter()
+        .position(|it| call.text(1) == Some(it));
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        for test in only.map_or(0..THREAD_METRIC.len(), |it| it..it + 1) {
+        for test in only.map_or(0..THREAD_METRIC_TESTS.len(), |it| it..it + 1) {
             let job = cx.with(|kernel, _| {
-                kernel.start_job(JobOptions::long(span), move || cores.measure(test, span))
+                kernel.start_job(JobOptions::long_running(span), move || {
+                    cores.measure(test, span)
+                })
             })?;
             let per_s = job.await??;
-            cx.show(|report| {
+            cx.with_report(|report| {
                 report
                     .continue_table("thread-metric", columns![test operations_per_s])
-                    .row(cells! { THREAD_METRIC[test], per_s });
+                    .row(cells! { THREAD_METRIC_TESTS[test], per_s });
             });
         }
         Ok(())

@@ -44,7 +44,7 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Containers", "Guests"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS, rayos_realtime::LIMITS],
-    ..SubsystemEntry::of(|_| {
+    ..SubsystemEntry::with_constructor(|_| {
         Box::new(RealTime {
             reserve_percent: 10,
             ..RealTime::default()

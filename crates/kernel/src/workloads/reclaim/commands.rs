@@ -40,18 +40,18 @@ pub(super) const COMMANDS: CommandTable = &[
         actions! {
             "status" [] "show the settings and the memory saved", READ_ONLY, read_only(status);
             "stats" [] "show counters, and the pages by encoding", READ_ONLY, read_only(stats);
-            "level" [LEVEL] "choose between speed and savings", ADMINISTER, change(level);
-            "policy" [POLICY, VALUE] "choose when pages are compressed", ADMINISTER, change(policy);
+            "level" [LEVEL] "choose between speed and savings", ADMINISTER, mutating(level);
+            "policy" [POLICY, VALUE] "choose when pages are compressed", ADMINISTER, mutating(policy);
             "overcommit" [PERCENT] "let containers ask for more memory than there is",
-                ADMINISTER, change(overcommit);
-            "run" [] "compress all pages now", ADMINISTER, change(run);
+                ADMINISTER, mutating(overcommit);
+            "run" [] "compress all pages now", ADMINISTER, mutating(run);
         },
     ),
     extend_command(
         "mem",
         actions! {
             "frag" [] "show how fragmented the free memory is", READ_ONLY, read_only(frag);
-            "defrag" [] "shrink the heap and move pages together", ADMINISTER, change(defrag);
+            "defrag" [] "shrink the heap and move pages together", ADMINISTER, mutating(defrag);
         },
     ),
 ];
@@ -190,7 +190,7 @@ fn defrag(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let before = (control.fragmentation)();
     Ok(CommandOutcome::wait(PASS_TIMEOUT, async move |mut cx| {
         defragment(&mut cx).await?;
-        cx.show(|report| {
+        cx.with_report(|report| {
             show(report, "before", before);
             show(report, "after", (control.fragmentation)());
         });

@@ -25,7 +25,7 @@ use rayos_platform::memory::view::MemoryView;
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Containers", "Guests"],
     commands: &[commands::COMMANDS],
-    ..SubsystemEntry::of(|cx| Box::new(Reclaim::new(cx)))
+    ..SubsystemEntry::with_constructor(|cx| Box::new(Reclaim::new(cx)))
 };
 
 const JOB: JobOptions = JobOptions::normal(Duration::from_millis(5));
@@ -71,7 +71,7 @@ impl Pass {
 
 impl Reclaim {
     fn new(cx: &mut KernelContext) -> Self {
-        let settings = cx.boot().config.memory;
+        let settings = cx.boot_view().config.memory;
         let mut reclaim = Self {
             level: settings.compression,
             policy: ReclaimPolicy::DEFAULT,

@@ -68,13 +68,13 @@ impl ContainerAgent {
             .collect();
         let mut statuses = BTreeMap::new();
         self.started.retain(|id, started| {
-            let Some(container) = containers.table.scheduled(&started.name) else {
+            let Some(container) = containers.table.find_scheduled(&started.name) else {
                 return false;
             };
             let replica = own
                 .iter()
                 .find(|it| (it.id, it.revision) == (*id, started.revision));
-            let action = replica.map_or(ReplicaAction::Stop, |it| leases.action(now, it));
+            let action = replica.map_or(ReplicaAction::Stop, |it| leases.action_for(now, it));
             let status = status(now, container);
             let is_removed = started.should_remove(now, action, container, tcp)
                 && containers.table.maybe_unschedule(now, &started.name);
@@ -85,7 +85,7 @@ impl ContainerAgent {
         });
         for replica in own
             .iter()
-            .filter(|it| leases.action(now, it) == ReplicaAction::Run)
+            .filter(|it| leases.action_for(now, it) == ReplicaAction::Run)
         {
             if replica.migration.is_none()
                 && !self.started.contains_key(&replica.id)
@@ -116,10 +116,10 @@ impl ContainerAgent {
                     settings.inner_ports.push(settings.exposed.remove(0));
                     settings.ports.push(port_of(replica.id));
                 }
-                containers.schedule(now, settings, address_of(replica.id))
+                containers.add_scheduled(now, settings, address_of(replica.id))
             });
         if let Err(failure) = started {
-            return failed_to_start(failure.text);
+            return start_failure_status(failure.text);
         }
         let started = Started {
             name,
@@ -134,7 +134,7 @@ impl ContainerAgent {
         let savable = self.started.iter().filter(|(_, it)| {
             containers
                 .table
-                .scheduled(&it.name)
+                .find_scheduled(&it.name)
                 .is_some_and(Container::can_migrate)
         });
         savable.map(|(id, _)| *id).collect()
@@ -157,7 +157,10 @@ pub struct ContainerMover<'a> {
 
 impl Mover for ContainerMover<'_> {
     fn has(&self, replica: &Replica) -> bool {
-        self.containers.table.scheduled(&replica.name()).is_some()
+        self.containers
+            .table
+            .find_scheduled(&replica.name())
+            .is_some()
     }
 
     fn maybe_begin(
@@ -258,7 +261,7 @@ fn status(now: Instant, container: &Container) -> ReplicaStatus {
     }
 }
 
-pub const fn failed_to_start(reason: String) -> ReplicaStatus {
+pub const fn start_failure_status(reason: String) -> ReplicaStatus {
     let output = String::new();
     ReplicaStatus::Failed(ReplicaCrash { reason, output })
 }
@@ -316,7 +319,7 @@ impl ResourceGauge {
             ..Resources::NONE
         };
         self.hardware = hardware(cx);
-        let available = cx.memory().free_bytes + cx.get::<Guests>().scheduled_bytes();
+        let available = cx.memory().free_bytes + cx.get::<Guests>().scheduled_memory_bytes();
         let steps = (available / MACHINE_STEP_BYTES).saturating_sub(1);
         self.machine_bytes = steps * MACHINE_STEP_BYTES * u64::from(cx.machine.supports_vms());
     }
@@ -324,7 +327,7 @@ impl ResourceGauge {
     /// Returns the node's capacity, less what is reserved for predicted growth. A degraded node offers no container
     /// slots.
     pub fn capacity(&self, cx: &KernelContext) -> Resources {
-        let is_compiled = cx.boot().config.compiler.is_some();
+        let is_compiled = cx.boot_view().config.compiler.is_some();
         let (containers, memory_bytes) = cx.get::<Containers>().schedulable_capacity(is_compiled);
         let throttle = &cx.get::<Containers>().throttle;
         let rounded = |reserve: u64, step: u64| (reserve + step / 2) / step * step;
@@ -351,7 +354,7 @@ fn hardware(cx: &KernelContext) -> Resources {
         .devices
         .iter()
         .filter(|it| it.description.contains("display") && it.state != "gone");
-    let link = cx.boot().config.cluster.link_mbit_per_s;
+    let link = cx.boot_view().config.cluster.link_mbit_per_s;
     let files = cx.get::<Storage>().files.stats();
     Resources {
         cpu_percent: 100 * cores as u64,

@@ -32,17 +32,17 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",
     actions! {
         "run" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
-            "create a service, or update it one replica at a time", ADMINISTER_FROM_FILE, change(run);
+            "create a service, or update it one replica at a time", ADMINISTER_FROM_FILE, mutating(run);
         "vm" [required("NAME", ArgumentKind::Text), any_number_of("OPTION", ArgumentKind::Phrase(offer_for_machine))]
-            "create or update a service of virtual machines", ADMINISTER_FROM_FILE, change(run);
+            "create or update a service of virtual machines", ADMINISTER_FROM_FILE, mutating(run);
         "apply" [required("FILE", ArgumentKind::File)]
-            "create or update the services of a Compose file", ADMINISTER_FROM_FILE, change(apply);
+            "create or update the services of a Compose file", ADMINISTER_FROM_FILE, mutating(apply);
         "scale" [SERVICE, required("REPLICAS", ArgumentKind::Number { min: 0, max: REPLICAS_MAX as u64 })]
-            "change the number of replicas", ADMINISTER, change(scale);
-        "rollback" [SERVICE] "go back to the version before the last update", ADMINISTER, change(rollback);
-        "remove" [SERVICE] "remove a service and stop its replicas", ADMINISTER, change(remove);
+            "change the number of replicas", ADMINISTER, mutating(scale);
+        "rollback" [SERVICE] "go back to the version before the last update", ADMINISTER, mutating(rollback);
+        "remove" [SERVICE] "remove a service and stop its replicas", ADMINISTER, mutating(remove);
         "policy" [required("STRATEGY", ArgumentKind::Keyword(&PlacementStrategy::NAMES)), optional("PERCENT", ArgumentKind::Number { min: 100, max: 1000 })]
-            "set how nodes are filled, and how much of their CPU may be reserved", ADMINISTER, change(policy);
+            "set how nodes are filled, and how much of their CPU may be reserved", ADMINISTER, mutating(policy);
     },
 )];
 
@@ -265,7 +265,7 @@ fn set_service(
     {
         return Err("too many replicas: a machine with disk= or mac= can have 1".into());
     }
-    Ok(DesiredEntry::Service(name.into(), service).set())
+    Ok(DesiredEntry::Service(name.into(), service).to_update())
 }
 
 fn scale(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -299,7 +299,7 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
 fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, service) = service(call, refreshed_state(cx))?;
     store_and_report(
-        DesiredEntry::Service(name.clone(), service.clone()).delete(),
+        DesiredEntry::Service(name.clone(), service.clone()).to_deletion(),
         format!("removed {name}"),
     )
 }
@@ -316,7 +316,7 @@ fn policy(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         policy.strategy.name(),
         policy.cpu_percent
     );
-    store_and_report(DesiredEntry::Policy(policy).set(), done)
+    store_and_report(DesiredEntry::Policy(policy).to_update(), done)
 }
 
 pub(super) fn option_names() -> impl Iterator<Item = &'static str> {

@@ -47,12 +47,12 @@ fn summary(state: &ScheduleState, name: &str, service: &Service) -> &'static str
     let Some(rollout) = state.plan.rollouts.get(name) else {
         return "pending";
     };
-    let own = state.plan.staying(name);
+    let own = state.plan.staying_replicas(name);
     let any = |predicate: &dyn Fn(&Replica) -> bool| own.clone().any(predicate);
     let revision = service.template.revision;
     let rejected = rollout.rejected.as_ref();
     match service.replicas {
-        _ if any(&|it| state.crash(it).is_some()) => "failing",
+        _ if any(&|it| state.crash_of(it).is_some()) => "failing",
         wanted if own.clone().count() < wanted => "pending",
         _ if rejected.is_some_and(|it| it.0 == revision) => "rolled back",
         _ if any(&|it| it.revision != revision) => "updating",
@@ -100,9 +100,9 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             .rollouts
             .get(name)
             .map_or(&service.template, |it| &it.target);
-        let ready = state.ready(name).count();
+        let ready = state.ready_replicas(name).count();
         let updated = state
-            .ready(name)
+            .ready_replicas(name)
             .filter(|it| it.revision == template.revision);
         table.row(cells! {
             name.as_str(), template.image.as_str(), service.replicas, updated.count(), ready,
@@ -323,7 +323,7 @@ fn crashes(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     let failed = state
         .plan
         .replicas_of(name)
-        .filter_map(|it| Some((it.name(), state.crash(it)?)));
+        .filter_map(|it| Some((it.name(), state.crash_of(it)?)));
     let mut text = report.text("");
     for (name, crash) in failed.chain(rejected.map(|(_, crash)| ("the last update".into(), crash)))
     {

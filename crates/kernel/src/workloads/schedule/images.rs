@@ -182,7 +182,7 @@ impl ImageReplicator {
         let (message, part) = decode(message)?;
         match message {
             Message::Request { digest, .. } if self.offer.is_none() => {
-                let max_bytes = Containers::file_bytes_max(cx);
+                let max_bytes = Containers::program_bytes_max(cx);
                 let work = FileTask::read(
                     &mut cx.get_mut::<Storage>().files,
                     &image_path(&digest),
@@ -244,7 +244,7 @@ impl Fetch {
             return Ok(false);
         }
         let size = self.size.unwrap_or(0);
-        if size > Containers::file_bytes_max(cx)
+        if size > Containers::program_bytes_max(cx)
             || self.bytes.try_grow_exact(size - self.bytes.len()).is_err()
         {
             return Err("it is too large for this node's memory".into());

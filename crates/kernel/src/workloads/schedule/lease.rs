@@ -82,7 +82,7 @@ impl NodeLeases {
         silent.map(|(node, _)| *node).collect()
     }
 
-    pub fn action(&self, now: Instant, replica: &Replica) -> ReplicaAction {
+    pub fn action_for(&self, now: Instant, replica: &Replica) -> ReplicaAction {
         match (replica.is_leaving(), self.is_held(now)) {
             (false, true) => ReplicaAction::Run,
             _ if replica.needs.is_exclusive => ReplicaAction::Stop,

@@ -1,6 +1,6 @@
 //! Starts, stops and moves this node's virtual machines as the plan says.
 
-use super::agent::{DRAIN_MAX, crash_status, failed_to_start};
+use super::agent::{DRAIN_MAX, crash_status, start_failure_status};
 use super::lease::{NodeLeases, ReplicaAction};
 use super::migrator::Mover;
 use super::state::{
@@ -56,7 +56,7 @@ impl MachineAgent {
             let action = own
                 .clone()
                 .find(|it| it.id == *id)
-                .map(|it| leases.action(now, it));
+                .map(|it| leases.action_for(now, it));
             if !matches!(action, Some(ReplicaAction::Run | ReplicaAction::Keep)) {
                 // Without a lease, kill at once: another node may soon use the machine's disk.
                 let grace_period = if action.is_some() && leases.is_held(now) {
@@ -66,7 +66,7 @@ impl MachineAgent {
                 };
                 *kill_at = kill_at.iter().copied().chain([now + grace_period]).min();
             }
-            if let Some((state, since)) = guests.scheduled(name) {
+            if let Some((state, since)) = guests.scheduled_state(name) {
                 statuses.insert(*id, status(now, state, since, self.migrated.contains(id)));
             }
             kill_at.is_none_or(|at| !guests.maybe_unschedule(name, now < at))
@@ -82,11 +82,11 @@ impl MachineAgent {
                 .get_or_insert_with(|| "it has stopped".into());
             guests.expect_migration(None);
         }
-        for replica in
-            own.filter(|it| it.migration.is_none() && leases.action(now, it) == ReplicaAction::Run)
+        for replica in own
+            .filter(|it| it.migration.is_none() && leases.action_for(now, it) == ReplicaAction::Run)
         {
             if let Err(failure) = self.maybe_start(replica, plan, cx) {
-                statuses.insert(replica.id, failed_to_start(failure.text));
+                statuses.insert(replica.id, start_failure_status(failure.text));
             }
             statuses
                 .entry(replica.id)
@@ -105,7 +105,7 @@ impl MachineAgent {
         let (now, name) = (cx.now(), replica.name());
         let is_due = cx
             .get::<Guests>()
-            .scheduled(&name)
+            .scheduled_state(&name)
             .is_none_or(|(state, since)| {
                 matches!(state, MachineState::Off(..)) && now >= since + RESTART_AFTER
             });
@@ -120,7 +120,7 @@ impl MachineAgent {
         }
         self.migrated.remove(&replica.id);
         self.started.insert(replica.id, (name, None));
-        cx.get_mut::<Guests>().schedule(now, settings)
+        cx.get_mut::<Guests>().start_scheduled(now, settings)
     }
 }
 
@@ -176,7 +176,7 @@ impl MachineMover<'_> {
 
     fn poll_destination(&mut self, active: &mut ActiveMigration) -> Option<MigrationOutcome> {
         let guests = self.cx.get_mut::<Guests>();
-        let outcome = match guests.has_arrived() {
+        let outcome = match guests.has_expected_vm_arrived() {
             true => MigrationOutcome::Arrived {
                 broken: UNKNOWN_CONNECTIONS,
             },
@@ -195,7 +195,10 @@ impl MachineMover<'_> {
 
 impl Mover for MachineMover<'_> {
     fn has(&self, replica: &Replica) -> bool {
-        self.cx.get::<Guests>().scheduled(&replica.name()).is_some()
+        self.cx
+            .get::<Guests>()
+            .scheduled_state(&replica.name())
+            .is_some()
     }
 
     fn maybe_begin(

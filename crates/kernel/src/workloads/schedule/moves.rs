@@ -22,12 +22,12 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",
     actions! {
         "migrate" [required("CONTAINER", ArgumentKind::Text), NODE]
-            "move a running container to another node, with its memory and connections", ADMINISTER, change(migrate);
+            "move a running container to another node, with its memory and connections", ADMINISTER, mutating(migrate);
         "migration" [] "list the latest migrations", READ_ONLY, read_only(migrations);
         "move" [required("CONTAINER", ArgumentKind::Text), NODE]
-            "replace a container by a new one on another node", ADMINISTER, change(move_replica);
-        "drain" [NODE] "move all scheduled containers off a node", ADMINISTER, change(drain);
-        "enable" [NODE] "place containers on a drained node again", ADMINISTER, change(enable);
+            "replace a container by a new one on another node", ADMINISTER, mutating(move_replica);
+        "drain" [NODE] "move all scheduled containers off a node", ADMINISTER, mutating(drain);
+        "enable" [NODE] "place containers on a drained node again", ADMINISTER, mutating(enable);
     },
 )];
 
@@ -68,7 +68,7 @@ fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
     );
     let (name, request) = (
         chosen.name(),
-        DesiredEntry::Migrate(chosen.id, (node, request_id)).set(),
+        DesiredEntry::Migrate(chosen.id, (node, request_id)).to_update(),
     );
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
@@ -167,7 +167,7 @@ fn move_replica(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
         Some(misfit) => misfit.to_string(),
         None => {
             return store_and_report(
-                DesiredEntry::Move(replica.id, node).set(),
+                DesiredEntry::Move(replica.id, node).to_update(),
                 format!("replacing {name} by a new container on node {node}"),
             );
         }
@@ -202,7 +202,7 @@ async fn begin_drain(cx: &mut TaskContext, node: NodeNumber) -> Result<(), Failu
             }
         }
     });
-    store(cx, DesiredEntry::Drain(node).set()).await
+    store(cx, DesiredEntry::Drain(node).to_update()).await
 }
 
 pub fn has_replicas_here(cx: &KernelContext) -> bool {
@@ -259,7 +259,7 @@ pub async fn drain_this_node(cx: &mut TaskContext) -> Result<(), Failure> {
 fn enable(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let node = node(call, 0, refreshed_state(cx))?;
     store_and_report(
-        DesiredEntry::Drain(node).delete(),
+        DesiredEntry::Drain(node).to_deletion(),
         format!("node {node} takes containers"),
     )
 }

@@ -145,9 +145,9 @@ impl Planner {
                 (before.remove(name).unwrap_or_default(), &service.template);
             let new = state
                 .plan
-                .staying(name)
+                .staying_replicas(name)
                 .filter(|it| it.revision == desired.revision);
-            let crash = new.clone().find_map(|it| state.crash(it));
+            let crash = new.clone().find_map(|it| state.crash_of(it));
             let failure = crash.map(|it| (desired.revision, it.clone()));
             let fallback = rollout
                 .stable
@@ -159,7 +159,7 @@ impl Planner {
                 .filter(|_| rollout.rejected.is_some())
                 .unwrap_or_else(|| desired.clone());
             let ready = new.filter(|it| state.is_ready(it)).count();
-            let staying = state.plan.staying(name).count();
+            let staying = state.plan.staying_replicas(name).count();
             if rollout.rejected.is_none() && ready > 0 && ready == staying {
                 let before = rollout.stable.replace(desired.clone());
                 rollout.previous = before
@@ -197,7 +197,7 @@ impl Planner {
             let state = &self.state;
             let has_too_many = self.count(service, ScheduleState::is_current) > wanted;
             let has_spare = self.count(service, ScheduleState::is_ready) > wanted;
-            let staying = || state.plan.staying(service);
+            let staying = || state.plan.staying_replicas(service);
             let spare = staying().filter(|it| match state.is_current(it) {
                 true => has_too_many,
                 false => has_spare || !state.is_ready(it),
@@ -249,7 +249,7 @@ impl Planner {
 
     fn choose(&self, request: PlacementRequest<'_>) -> Option<NodeNumber> {
         let state = &self.state;
-        let mut moved = state.plan.staying(request.service);
+        let mut moved = state.plan.staying_replicas(request.service);
         let requested = moved.find_map(|it| state.desired.moves.get(&it.id));
         let requested = requested.and_then(|requested| {
             request.choose_node(state, &|node| {
@@ -324,8 +324,8 @@ impl Planner {
                 .services
                 .get(&victim.service)
                 .map_or(0, |it| it.replicas);
-            let own = state.plan.staying(&victim.service);
-            let is_failing = own.clone().any(|it| state.crash(it).is_some());
+            let own = state.plan.staying_replicas(&victim.service);
+            let is_failing = own.clone().any(|it| state.crash_of(it).is_some());
             let needs = state
                 .plan
                 .rollouts

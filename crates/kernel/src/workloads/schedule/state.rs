@@ -307,7 +307,10 @@ impl Plan {
     }
 
     /// The replicas of a service that are not being stopped.
-    pub fn staying<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Replica> + Clone {
+    pub fn staying_replicas<'a>(
+        &'a self,
+        service: &'a str,
+    ) -> impl Iterator<Item = &'a Replica> + Clone {
         self.replicas_of(service).filter(|it| !it.is_leaving())
     }
 
@@ -409,14 +412,14 @@ impl ScheduleState {
         !replica.is_leaving() && self.status(replica) == Some(&ReplicaStatus::Ready)
     }
 
-    pub fn ready<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Replica> {
+    pub fn ready_replicas<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Replica> {
         self.plan
             .replicas_of(service)
             .filter(|it| self.is_ready(it))
     }
 
     /// Returns why the replica has failed, if it has.
-    pub fn crash(&self, replica: &Replica) -> Option<&ReplicaCrash> {
+    pub fn crash_of(&self, replica: &Replica) -> Option<&ReplicaCrash> {
         match self.status(replica)? {
             ReplicaStatus::Failed(crash) => Some(crash),
             _ => None,
@@ -454,11 +457,11 @@ impl DesiredEntry {
         }
     }
 
-    pub fn set(&self) -> TableUpdate {
+    pub fn to_update(&self) -> TableUpdate {
         TableUpdate::new(DESIRED_STATE).put(&self.field(), encode(self))
     }
 
-    pub fn delete(&self) -> TableUpdate {
+    pub fn to_deletion(&self) -> TableUpdate {
         TableUpdate::new(DESIRED_STATE).delete(&self.field())
     }
 
@@ -473,14 +476,14 @@ impl DesiredEntry {
     }
 }
 
-pub fn set_plan(plan: &Plan) -> TableUpdate {
+pub fn plan_update(plan: &Plan) -> TableUpdate {
     let field = plan.number.to_string();
     TableUpdate::new(PLANS)
         .require(&field, FieldCondition::Absent)
         .put(&field, encode(plan))
 }
 
-pub fn set_report(node: NodeNumber, heartbeat: u64, report: &NodeReport) -> TableUpdate {
+pub fn report_update(node: NodeNumber, heartbeat: u64, report: &NodeReport) -> TableUpdate {
     let value = encode(&(node, heartbeat, report, report.machine_bytes));
     TableUpdate::new(REPORTS).put(&node.to_string(), value)
 }
@@ -574,7 +577,7 @@ impl ScheduleReader {
                 .chain(migrations)
                 .find(|(id, _)| is_gone(id))?
                 .1
-                .delete(),
+                .to_deletion(),
         )
     }
 }

@@ -44,7 +44,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::moves::COMMANDS,
     ],
     limits: &[super::LIMITS],
-    ..SubsystemEntry::of(|_| Box::<Scheduler>::default())
+    ..SubsystemEntry::with_constructor(|_| Box::<Scheduler>::default())
 };
 
 /// The interval between scheduling rounds. Running one in every tick would be wasteful.
@@ -107,7 +107,7 @@ enum Planning {
 
 /// Returns this node's number. A machine that is not in a cluster counts as node 1.
 pub(super) fn node(cx: &KernelContext) -> NodeNumber {
-    cx.get::<Cluster>().node().unwrap_or(1)
+    cx.get::<Cluster>().node_id().unwrap_or(1)
 }
 
 impl Scheduler {
@@ -230,13 +230,13 @@ impl Scheduler {
                 .step(now, node, plan, &self.leases, network.tcp(), cx.get_mut())
         });
         replicas.extend(self.machines.step(node, plan, &self.leases, cx));
-        let config = &cx.boot().config;
+        let config = &cx.boot_view().config;
         NodeReport {
             plan: plan.number,
-            address: match cx.get::<Cluster>().node() {
+            address: match cx.get::<Cluster>().node_id() {
                 Some(_) => cx
                     .get::<Network>()
-                    .view()
+                    .stack()
                     .peer_network()
                     .map(|own| own.address),
                 None => Some(Ipv4Addr::LOCALHOST.into()),
@@ -265,7 +265,10 @@ impl Scheduler {
         if is_due && self.reporting.is_none() {
             let heartbeat = u64::from_le_bytes(cx.random_bytes());
             self.leases.on_heartbeat_sent(now, heartbeat);
-            self.reporting = Some(write(state::set_report(node(cx), heartbeat, &report), cx));
+            self.reporting = Some(write(
+                state::report_update(node(cx), heartbeat, &report),
+                cx,
+            ));
             self.reported = Some((now, report));
             self.counters.reports += 1;
         }
@@ -280,7 +283,7 @@ impl Scheduler {
                     self.counters.plans += 1;
                     // Should the write fail, the plan is computed again.
                     self.is_stale = true;
-                    Planning::Writing(write(state::set_plan(&plan), cx))
+                    Planning::Writing(write(state::plan_update(&plan), cx))
                 }
                 Some(_) => Planning::Idle,
             },
@@ -322,7 +325,7 @@ impl Scheduler {
 }
 
 fn write(update: TableUpdate, cx: &mut KernelContext) -> Receiver<SystemResult> {
-    cx.get_mut::<Database>().update(update)
+    cx.get_mut::<Database>().update_table(update)
 }
 
 /// Updates the routes to replicas. During a migration, a route set by the source and destination nodes overrides the
@@ -350,7 +353,7 @@ fn listings(state: &ScheduleState, network: &Network) -> ServiceListings {
         .iter()
         .filter(|(_, it)| it.target.is_served);
     let listings = served.map(|(name, _)| {
-        let servers = state.ready(name).filter_map(|replica| {
+        let servers = state.ready_replicas(name).filter_map(|replica| {
             let node = state.reports.get(&replica.node)?;
             let own = Some(address_of(replica.id)).filter(|it| network.is_floating(*it));
             Some((
@@ -427,7 +430,7 @@ impl Subsystem for Scheduler {
         self.counters.visit(&[], visit);
         let state = &self.state;
         for (name, service) in &state.desired.services {
-            let ready = state.ready(name).count();
+            let ready = state.ready_replicas(name).count();
             let missing = Value::Gauge(service.replicas.saturating_sub(ready) as u64);
             let help = "Replicas of a service that are not ready.";
             emit(

@@ -100,7 +100,7 @@ fn madt(processors: usize) -> MADT {
     for id in 0..processors as u8 {
         table.add_structure(ProcessorLocalApic::new(id, id, EnabledStatus::Enabled));
     }
-    table.add_structure(IoApic::new(0, io_apic::ADDRESS as u32, 0));
+    table.add_structure(IoApic::new(0, io_apic::MMIO_ADDRESS as u32, 0));
     table
 }
 
@@ -114,7 +114,7 @@ fn dsdt(devices: &[VmDeviceKind]) -> Vec<u8> {
     );
 
     let off = Package::new(alloc::vec![&SLEEP_TYPE_S5, &0u8, &0u8, &0u8]);
-    let mut code = device("COM1", &hardware_id, 0, &ports, serial::PIN);
+    let mut code = device("COM1", &hardware_id, 0, &ports, serial::INTERRUPT_PIN);
     code.extend(
         devices
             .iter()
@@ -152,7 +152,7 @@ fn power_button() -> Vec<u8> {
 }
 
 fn virtio_device(index: usize) -> Vec<u8> {
-    let address = devices::ADDRESS + index as u64 * devices::REGISTER_BLOCK_BYTES;
+    let address = devices::BASE_ADDRESS + index as u64 * devices::REGISTER_BLOCK_BYTES;
     let registers = Memory32Fixed::new(true, address as u32, devices::REGISTER_BLOCK_BYTES as u32);
     let (name, pin) = (alloc::format!("VIO{index}"), devices::FIRST_PIN + index);
     device(&name, &VIRTIO, index as u8, &registers, pin)
@@ -173,12 +173,12 @@ fn device(name: &str, hardware_id: &dyn Aml, uid: u8, registers: &dyn Aml, pin: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workloads::vm::mmio::little_endian;
+    use crate::workloads::vm::mmio::read_little_endian;
 
     #[test]
     fn tables_are_linked_and_have_valid_checksums() {
         let (address, tables) = (0xe_0000, tables(0xe_0000, 2, &VmDeviceKind::ALL));
-        let number = |at: usize, bytes: usize| little_endian(&tables[at..][..bytes]) as usize;
+        let number = |at: usize, bytes: usize| read_little_endian(&tables[at..][..bytes]) as usize;
         let checked = |at: usize, name: &[u8]| {
             let table = &tables[at..at + number(at + 4, 4)];
             assert_eq!(&table[..4], name);

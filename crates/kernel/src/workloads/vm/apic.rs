@@ -130,7 +130,7 @@ impl Apic {
                     self.in_service.remove(vector);
                 }
             }
-            SELF_IPI => self.request(value as u8),
+            SELF_IPI => self.request_interrupt(value as u8),
             TIMER => self.timer = value,
             MSR_FIRST..=MSR_LAST => {
                 self.others.as_flattened_mut()[(register - MSR_FIRST) as usize] = value as u32
@@ -142,7 +142,7 @@ impl Apic {
     pub fn receive(&mut self, ApicMessage(signal): ApicMessage) {
         const ASSERTS: u64 = 1 << 14;
         match signal >> 8 & 0b111 {
-            0 | 1 => self.request(signal as u8),
+            0 | 1 => self.request_interrupt(signal as u8),
             4 => self.has_pending_nmi = true,
             5 if signal & ASSERTS != 0 => *self = Self::default(),
             6 if self.activity == VcpuActivity::Unstarted => {
@@ -163,7 +163,7 @@ impl Apic {
     }
 
     /// Requests an interrupt. Ignores the first 16 vectors, which are reserved for exceptions.
-    pub fn request(&mut self, vector: u8) {
+    pub fn request_interrupt(&mut self, vector: u8) {
         if vector >= 16 {
             self.requested.insert(vector);
         }
@@ -178,7 +178,7 @@ impl Apic {
         if self.deadline().is_some_and(|deadline| deadline <= tsc) {
             self.deadline = 0;
             if self.timer & MASKED == 0 {
-                self.request(self.timer as u8);
+                self.request_interrupt(self.timer as u8);
             }
         }
     }
@@ -197,7 +197,7 @@ impl Apic {
     }
 
     /// Injects a pending interrupt. If the guest cannot accept one yet, requests a VM exit for the moment when it can.
-    pub fn deliver(&mut self, state: &mut VcpuState) {
+    pub fn deliver_interrupt(&mut self, state: &mut VcpuState) {
         state.wants_interrupt_window = false;
         if state.event.is_none() && core::mem::take(&mut self.has_pending_nmi) {
             state.event = Some(InjectedEvent::NonMaskable);
@@ -230,15 +230,15 @@ mod tests {
     fn higher_priority_interrupt_comes_first_and_others_wait_for_eoi() {
         let mut apic = Apic::default();
         for vector in [0x31, 0xec, 0x32, 3] {
-            apic.request(vector);
+            apic.request_interrupt(vector);
         }
         let mut state = interruptible();
-        apic.deliver(&mut state);
+        apic.deliver_interrupt(&mut state);
         assert_eq!(state.event, Some(InjectedEvent::Interrupt(0xec)));
         assert_eq!(apic.next_vector(), None);
         apic.write(END_OF_INTERRUPT, 0);
         let mut state = VcpuState::default();
-        apic.deliver(&mut state);
+        apic.deliver_interrupt(&mut state);
         assert!(state.event.is_none() && state.wants_interrupt_window);
         assert_eq!(apic.next_vector(), Some(0x32));
         apic.write(TASK_PRIORITY, 0x30);

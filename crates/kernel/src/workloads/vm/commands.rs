@@ -44,40 +44,40 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "list" [] "list virtual machines", READ_ONLY, read_only(list);
         "stats" [NAME] "show memory, exits and devices of a virtual machine", READ_ONLY, read_only(statistics);
         "create" [NAME, any_number_of("OPTION", ArgumentKind::Phrase(offer))]
-            "describe a new virtual machine", ADMINISTER, change(create);
+            "describe a new virtual machine", ADMINISTER, mutating(create);
         "import" [required("FILE", ArgumentKind::Text), VOLUME] "overwrite a volume with a raw disk image",
-            ADMINISTER_FROM_FILE, change(import);
-        "start" [NAME] "switch a virtual machine on", ADMINISTER_FROM_FILE, change(start);
+            ADMINISTER_FROM_FILE, mutating(import);
+        "start" [NAME] "switch a virtual machine on", ADMINISTER_FROM_FILE, mutating(start);
         "console" [NAME] "speak with a virtual machine over its serial line; Ctrl-] leaves",
-            ADMINISTER, change(console);
+            ADMINISTER, mutating(console);
         "logs" [NAME, optional("LINES", ArgumentKind::Number { min: 1, max: 10_000 })]
             "show what a virtual machine has printed", AUDIT, read_only(logs);
         "type" [NAME, any_number_of("TEXT", ArgumentKind::Text)]
-            "type a line at the console of a virtual machine", ADMINISTER, change(type_line);
-        "pause" [NAME] "pause a virtual machine", ADMINISTER, change(pause);
-        "resume" [NAME] "resume a paused virtual machine", ADMINISTER, change(resume);
+            "type a line at the console of a virtual machine", ADMINISTER, mutating(type_line);
+        "pause" [NAME] "pause a virtual machine", ADMINISTER, mutating(pause);
+        "resume" [NAME] "resume a paused virtual machine", ADMINISTER, mutating(resume);
         "display" [optional("NAME", ArgumentKind::Text)] "show the screen of a virtual machine, or the shell; F12 switches",
-            ADMINISTER, change(display);
+            ADMINISTER, mutating(display);
         "balloon" [NAME, required("SIZE", ArgumentKind::Text)] "ask a virtual machine to limit its memory to SIZE",
-            ADMINISTER, change(balloon);
+            ADMINISTER, mutating(balloon);
         "clone" [NAME, required("NEW", ArgumentKind::Text), any_number_of("OPTION", ArgumentKind::Text)]
-            "start a copy of a running virtual machine", ADMINISTER, change(snapshots::clone);
+            "start a copy of a running virtual machine", ADMINISTER, mutating(snapshots::clone);
         "snapshot" [NAME, VOLUME] "save a running virtual machine to a new volume",
-            ADMINISTER_TO_FILE, change(snapshots::snapshot);
+            ADMINISTER_TO_FILE, mutating(snapshots::snapshot);
         "restore" [NAME, VOLUME] "run a virtual machine from a snapshot, and roll its disk back",
-            ADMINISTER_FROM_FILE, change(snapshots::restore);
+            ADMINISTER_FROM_FILE, mutating(snapshots::restore);
         "migrate" [NAME, required("NODE", ArgumentKind::Number { min: 1, max: 254 })]
-            "move a running virtual machine to another node", ADMINISTER, change(migration::migrate);
-        "stop" [NAME] "press the power button of a virtual machine", ADMINISTER, change(stop);
-        "kill" [NAME] "switch a virtual machine off without asking it", ADMINISTER, change(kill);
-        "delete" [NAME] "forget a virtual machine that is off", ADMINISTER, change(delete);
+            "move a running virtual machine to another node", ADMINISTER, mutating(migration::migrate);
+        "stop" [NAME] "press the power button of a virtual machine", ADMINISTER, mutating(stop);
+        "kill" [NAME] "switch a virtual machine off without asking it", ADMINISTER, mutating(kill);
+        "delete" [NAME] "forget a virtual machine that is off", ADMINISTER, mutating(delete);
     },
 )];
 
 const QCOW_SIGNATURE: &[u8] = b"QFI\xfb";
 
 fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    options::complete_unused(arguments, &[OPTIONS], offer);
+    options::complete_unused_options(arguments, &[OPTIONS], offer);
 }
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

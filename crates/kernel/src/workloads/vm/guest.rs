@@ -174,7 +174,9 @@ impl Guest {
         self.record_stop(cx, level, reason);
         let machine = running.release(cx);
         // If no job slot is free, the closure is dropped at once, which clears the memory on this core.
-        let job = cx.start_job(JobOptions::long(CLEAR_DURATION), move || drop(machine));
+        let job = cx.start_job(JobOptions::long_running(CLEAR_DURATION), move || {
+            drop(machine)
+        });
         self.phase = GuestPhase::Clearing(job.ok(), after_stop);
     }
 
@@ -235,7 +237,7 @@ impl VmLaunch {
             return Ok(None);
         }
         let tables = acpi::tables(
-            linux::ACPI_TABLES as u64,
+            linux::ACPI_TABLES_ADDRESS as u64,
             settings.processors,
             &settings.devices(),
         );
@@ -440,7 +442,7 @@ pub(super) async fn read_chunk(
     volume: SizedVolume,
     number: u64,
 ) -> Result<VolumeChunk, Failure> {
-    let request = VolumeTransfer::chunk(volume, VolumeOperation::Read, number);
+    let request = VolumeTransfer::for_chunk(volume, VolumeOperation::Read, number);
     transfer(cx, request, &[]).await
 }
 
@@ -449,7 +451,7 @@ pub(super) async fn change_volumes(
     change: VolumeChange,
 ) -> Result<(), Failure> {
     Ok(with_guests(cx, |guests, kernel| {
-        guests.volume_client.change(kernel, change)
+        guests.volume_client.submit_change(kernel, change)
     })
     .await??)
 }

@@ -4,8 +4,8 @@ use super::apic::ApicMessage;
 use serde::{Deserialize, Serialize};
 
 /// The standard base address.
-pub const ADDRESS: u64 = 0xfec0_0000;
-pub const BYTES: u64 = 0x1000;
+pub const MMIO_ADDRESS: u64 = 0xfec0_0000;
+pub const MMIO_BYTES: u64 = 0x1000;
 /// The number of interrupt pins. Linux reads each pin several times at boot, so there are only as many as the serial
 /// port and the devices need.
 pub const PIN_COUNT: usize = 12;

@@ -3,7 +3,7 @@
 //! Files are copied to their final addresses in chunks. See Linux's Documentation/arch/x86/boot.rst.
 
 use super::acpi::{RESET, RESET_PORT};
-use super::mmio::little_endian;
+use super::mmio::read_little_endian;
 use alloc::vec::Vec;
 use rayos_base::virtual_processor::{RSI, VcpuState};
 use rayos_platform::memory::guest::GuestMemory;
@@ -14,7 +14,7 @@ const COMMAND_LINE: usize = 0x2_0000;
 pub const COMMAND_LINE_MAX: usize = 2047;
 /// End of conventional memory; the reserved area above it holds the ACPI tables.
 const LOW_END: usize = 0x9_fc00;
-pub const ACPI_TABLES: usize = 0xe_0000;
+pub const ACPI_TABLES_ADDRESS: usize = 0xe_0000;
 const HIGH_MEMORY: usize = 0x10_0000;
 /// The BIOS reset vector. With hardware-reduced ACPI, Linux reboots by jumping there.
 const RESET_VECTOR: usize = 0xf_fff0;
@@ -109,7 +109,7 @@ impl LinuxLoader {
         let (header, initrd_address, end) = (
             Header::read(&self.head)?,
             self.initrd_address()?,
-            memory.bytes(),
+            memory.size_bytes(),
         );
         if self.kernel_bytes <= header.setup_bytes + ENTRY {
             return Err(NO_KERNEL);
@@ -130,11 +130,11 @@ impl LinuxLoader {
             put(BOOT_PARAMS + field, &(value as u32).to_le_bytes());
         }
         put(COMMAND_LINE, command_line.as_bytes());
-        put(ACPI_TABLES, tables);
+        put(ACPI_TABLES_ADDRESS, tables);
         put(RESET_VECTOR, &RESET_CODE);
         put(
             BOOT_PARAMS + ACPI_RSDP_ADDR,
-            &(ACPI_TABLES as u64).to_le_bytes(),
+            &(ACPI_TABLES_ADDRESS as u64).to_le_bytes(),
         );
         let ranges = [
             (0, LOW_END, 1_u32),
@@ -186,7 +186,7 @@ impl Header {
             0 => 4,
             sectors => usize::from(sectors),
         };
-        let number = |at: usize| little_endian(&kernel[at..][..4]) as usize;
+        let number = |at: usize| read_little_endian(&kernel[at..][..4]) as usize;
         if number(PREF_ADDRESS) < 2 * HIGH_MEMORY {
             return Err(NO_KERNEL);
         }
@@ -225,7 +225,7 @@ mod tests {
             .try_for_each(|chunk| loader.add_kernel(&mut memory, chunk))?;
         loader.add_initrd(&mut memory, b"disk")?;
         loader.finish(&mut memory, &mut state, b"RSD PTR ", "console=ttyS0")?;
-        let mut bytes = vec![0; memory.bytes()];
+        let mut bytes = vec![0; memory.size_bytes()];
         memory.read(0, &mut bytes);
         Ok((bytes, state))
     }
@@ -240,7 +240,7 @@ mod tests {
             expected
         });
         let parameters = &memory[state.general[RSI] as usize..];
-        let number = |at: usize| little_endian(&parameters[at..][..4]) as usize;
+        let number = |at: usize| read_little_endian(&parameters[at..][..4]) as usize;
         assert_eq!(
             &memory[number(RAMDISK_IMAGE)..][..number(RAMDISK_IMAGE + 4)],
             b"disk"

@@ -91,7 +91,7 @@ impl VirtualMachine {
     }
 
     /// Compresses or moves some pages. Runs in a job, whose completion wakes the control loop.
-    pub fn sweep(&self, aim: SweepMode, from: u64) -> SweepProgress {
+    pub fn sweep_memory(&self, aim: SweepMode, from: u64) -> SweepProgress {
         let swept = self.board.lock().memory.sweep(aim, from);
         self.is_contended.store(false, SeqCst);
         swept
@@ -123,7 +123,7 @@ impl VmBoard {
     }
 
     /// Returns a copy of a page of guest memory.
-    pub fn page(&self, number: u32) -> [u8; PAGE_BYTES] {
+    pub fn read_page(&self, number: u32) -> [u8; PAGE_BYTES] {
         let address = u64::from(number) * PAGE_BYTES as u64;
         self.memory.read_array(address).unwrap_or([0; PAGE_BYTES])
     }
@@ -149,7 +149,7 @@ impl VmBoard {
     /// Delivers device interrupts on unmasked pins. Returns whether another vCPU may now need a core.
     pub fn deliver_interrupts(&mut self, from: Option<usize>) -> bool {
         let mut needs_core = false;
-        for pin in serial::PIN..devices::FIRST_PIN + devices::DEVICE_COUNT {
+        for pin in serial::INTERRUPT_PIN..devices::FIRST_PIN + devices::DEVICE_COUNT {
             let Some(signal) = self.chipset.io_apic.message_for(pin) else {
                 continue;
             };
@@ -168,7 +168,7 @@ impl VmBoard {
         let saved = SavedVm {
             chipset: &self.chipset,
             tsc: first.time().count,
-            features: first.features(),
+            features: first.cpuid_features(),
             processors: processors
                 .iter_mut()
                 .map(|it| (*it.inner.state(), it.inner.save()))
@@ -218,7 +218,7 @@ impl VmParts {
         let mut features = saved
             .features
             .into_iter()
-            .zip(self.processors[0].features());
+            .zip(self.processors[0].cpuid_features());
         if features.any(|(used, supported)| used & !supported != 0) {
             return Err("this node's processor lacks features that the machine uses");
         }
@@ -229,7 +229,7 @@ impl VmParts {
         self.board.chipset = saved.chipset;
         self.board
             .memory
-            .set_ballooned(self.board.chipset.devices.balloon.pages as usize);
+            .set_ballooned_pages(self.board.chipset.devices.balloon.pages as usize);
         self.set_tsc(saved.tsc);
         Ok(())
     }

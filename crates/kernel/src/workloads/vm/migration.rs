@@ -86,7 +86,7 @@ pub(super) fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
     let mut migration = OutgoingMigration::new(kernel, name_argument(call), node)?;
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         let stats = migration.run(&mut cx).await?;
-        cx.show(|report| {
+        cx.with_report(|report| {
             report
                 .fields("migration")
                 .value("node", node)
@@ -150,7 +150,7 @@ impl OutgoingMigration {
             channel(),
         );
         cx.get_mut::<Guests>().outgoing.push((stream, reply));
-        let cached_pages_max = CACHED_PAGES_MAX.min(cx.spare_bytes() / 4 / PAGE_BYTES);
+        let cached_pages_max = CACHED_PAGES_MAX.min(cx.spare_heap_bytes() / 4 / PAGE_BYTES);
         Ok(Self {
             claim,
             stream,
@@ -185,7 +185,7 @@ impl OutgoingMigration {
         self.busy_since = None;
         let saved = self.claim.suspend(cx).await?;
         self.send_round(cx).await?;
-        self.unsent.put(VmRecordKind::State, 0, &saved);
+        self.unsent.put_record(VmRecordKind::State, 0, &saved);
         self.sync(cx).await?;
         self.commit(cx).await?;
         let ended = now(cx);
@@ -230,7 +230,7 @@ impl OutgoingMigration {
                         .any(|block| block != EMPTY_PAGE)
                 {
                     self.unsent
-                        .put(VmRecordKind::Disk, number as u32, chunk.bytes());
+                        .put_record(VmRecordKind::Disk, number as u32, chunk.bytes());
                 }
                 self.send_and_yield(cx).await?;
             }
@@ -240,7 +240,7 @@ impl OutgoingMigration {
             .with_board(cx, |_, board, _| {
                 let dirty = board.memory.write_protect();
                 if is_first {
-                    board.memory.used_pages()
+                    board.memory.used_page_numbers()
                 } else {
                     dirty
                 }
@@ -250,7 +250,7 @@ impl OutgoingMigration {
             self.claim
                 .with_board(cx, |_, board, _| {
                     for number in numbers {
-                        let page = board.page(*number);
+                        let page = board.read_page(*number);
                         let copy = self.page_cache.remove(number);
                         self.unsent.put_page(
                             *number,
@@ -291,7 +291,8 @@ impl OutgoingMigration {
             running.has_migrated = true;
             Ok::<_, Failure>(running.is_paused)
         })?;
-        self.unsent.put(VmRecordKind::Commit, is_paused.into(), &[]);
+        self.unsent
+            .put_record(VmRecordKind::Commit, is_paused.into(), &[]);
         self.sync(cx).await.map_err(|Failure { text, .. }| {
             Failure::new(format_args!(
                 "{text}; the machine has left this node, and may need vm resume on node {}",
@@ -306,7 +307,7 @@ impl OutgoingMigration {
             Some(running.link.as_mut()?.take_undelivered(kernel, board))
         });
         for frame in frames.await?.into_iter().flatten() {
-            self.unsent.put(
+            self.unsent.put_record(
                 VmRecordKind::Frame,
                 (frame.offload != Offload::None).into(),
                 &frame.bytes,
@@ -317,7 +318,7 @@ impl OutgoingMigration {
 
     /// Waits until the destination has applied all records.
     async fn sync(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
-        self.unsent.put(VmRecordKind::Sync, 0, &[]);
+        self.unsent.put_record(VmRecordKind::Sync, 0, &[]);
         self.send(cx, true).await
     }
 
@@ -460,7 +461,7 @@ impl IncomingMigration {
                 .write(number.into(), bytes)
                 .ok_or(STATE_DAMAGED)?,
             (VmRecordKind::Disk, Stage::Copying(machine)) => {
-                let transfer = VolumeTransfer::chunk(
+                let transfer = VolumeTransfer::for_chunk(
                     volumes::find(cx, &machine.1.volume)?,
                     WRITE,
                     number.into(),
@@ -537,7 +538,7 @@ impl IncomingMigration {
             let bytes = manifest.disk_blocks.saturating_mul(BLOCK_BYTES as u64);
             let creation = volumes::creation(&settings.volume, bytes);
             self.volume = Some(VolumeName::truncated(&settings.volume));
-            self.creation = Some(guests.volume_client.change(cx, creation));
+            self.creation = Some(guests.volume_client.submit_change(cx, creation));
         }
         self.stage = Stage::Copying(Box::new((manifest, settings, parts)));
         Ok(())
@@ -588,7 +589,7 @@ impl IncomingMigration {
         text: &str,
     ) -> Result<usize, Failure> {
         let mut answer = VmRecordBuffer::default();
-        answer.put(kind, 0, text.as_bytes());
+        answer.put_record(kind, 0, text.as_bytes());
         Ok(bulk_streams(cx)?.write(self.stream, &answer.bytes)?)
     }
 
@@ -601,7 +602,7 @@ impl IncomingMigration {
         if let Some(name) = self.volume.take() {
             guests
                 .volume_client
-                .change(cx, VolumeChange::Delete { name });
+                .submit_change(cx, VolumeChange::Delete { name });
         }
         let node = self.stream.node;
         match &self.stage {

@@ -86,7 +86,7 @@ fn decode_bytes(code: &[u8], general: &[u64; 16]) -> Option<MmioInstruction> {
     let store = |bytes| MmioAccess::Write(target(bytes, bytes).get(general));
     let immediate = |bytes: usize| {
         let bytes = code.get(after..after + bytes)?;
-        let value = little_endian(bytes);
+        let value = read_little_endian(bytes);
         // A 32-bit immediate is sign-extended.
         Some(if bytes.len() == 4 {
             value as i32 as u64
@@ -139,7 +139,7 @@ fn operand_length(code: &[u8]) -> Option<usize> {
 }
 
 /// Reads a little-endian number from up to eight leading bytes.
-pub fn little_endian(bytes: &[u8]) -> u64 {
+pub fn read_little_endian(bytes: &[u8]) -> u64 {
     let bytes = bytes.iter().take(8).rev();
     bytes.fold(0, |all, byte| all << 8 | u64::from(*byte))
 }
@@ -158,7 +158,7 @@ impl RegisterOperand {
     }
 
     /// Stores the value that was read in the destination register.
-    pub fn set(&self, general: &mut [u64; 16], value: u64) {
+    pub fn store_value(&self, general: &mut [u64; 16], value: u64) {
         let register = &mut general[self.register];
         let value = low(value, self.bytes);
         *register = match self.register_bytes {
@@ -233,7 +233,7 @@ mod tests {
         let read = |code: &[u8]| {
             let mut general = general();
             match decode_bytes(code, &general).expect("a move").access {
-                MmioAccess::Read(target) => target.set(&mut general, 0xaabb_ccdd),
+                MmioAccess::Read(target) => target.store_value(&mut general, 0xaabb_ccdd),
                 MmioAccess::Write(_) => panic!("it reads"),
             }
             general[1]

@@ -69,7 +69,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network", "Cluster"],
     commands: &[commands::COMMANDS, zones::COMMANDS],
     limits: &[LIMITS, zones::LIMITS],
-    ..SubsystemEntry::of(|_| Box::<Guests>::default())
+    ..SubsystemEntry::with_constructor(|_| Box::<Guests>::default())
 };
 
 /// The maximum number of job slots that vCPUs may use. The remaining slots are for the node's other work.
@@ -153,7 +153,7 @@ impl Guests {
         index: usize,
     ) -> Option<impl FnOnce(SweepMode, u64) -> SweepProgress + Send + use<>> {
         let machine = self.running().nth(index)?.machine.clone();
-        Some(move |aim, from| machine.sweep(aim, from))
+        Some(move |aim, from| machine.sweep_memory(aim, from))
     }
 
     fn check_new(&mut self, settings: &VmSettings) -> Result<(), Failure> {
@@ -224,7 +224,7 @@ impl Guests {
         if on
             .map(|it| HEAP_BYTES + it.settings.memory_bytes / 100)
             .sum::<usize>()
-            > cx.spare_bytes()
+            > cx.spare_heap_bytes()
         {
             return Err(
                 "the node's heap has no room for another machine, about 2 MiB; see mem".into(),
@@ -393,7 +393,7 @@ impl Subsystem for Guests {
     }
 
     fn save(&self, saved: &mut SavedSettings) {
-        saved.put(SETTINGS_KEY, self.items());
+        saved.put_list(SETTINGS_KEY, self.items());
     }
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {

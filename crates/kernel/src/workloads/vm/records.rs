@@ -69,7 +69,7 @@ pub struct VmRecordBuffer {
 impl VmRecordBuffer {
     pub fn with_manifest(manifest: &VmManifest) -> Self {
         let mut records = Self::default();
-        records.put(
+        records.put_record(
             VmRecordKind::Manifest,
             FORMAT,
             &postcard::to_allocvec(manifest).unwrap_or_default(),
@@ -77,7 +77,7 @@ impl VmRecordBuffer {
         records
     }
 
-    pub fn put(&mut self, kind: VmRecordKind, number: u32, bytes: &[u8]) {
+    pub fn put_record(&mut self, kind: VmRecordKind, number: u32, bytes: &[u8]) {
         self.bytes.push(kind as u8);
         self.bytes
             .extend_from_slice(&((bytes.len() as u64) << 32 | u64::from(number)).to_le_bytes());
@@ -97,7 +97,7 @@ impl VmRecordBuffer {
         for at in (0..=PAGE_BYTES).step_by(LINE_BYTES) {
             if at == PAGE_BYTES || known.is_some_and(|known| line(known, at) == line(page, at)) {
                 if start < at {
-                    self.put(
+                    self.put_record(
                         VmRecordKind::Memory,
                         number * PAGE_BYTES as u32 + start as u32,
                         &page[start..at],

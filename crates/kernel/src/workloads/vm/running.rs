@@ -141,9 +141,9 @@ impl RunningVm {
         let Some(mut board) = self.machine.try_lock() else {
             return false;
         };
-        board.chipset.devices.card.filter.set(&policy.packets);
+        board.chipset.devices.card.filter.set_rules(&policy.packets);
         if policy.capabilities != self.policy.capabilities {
-            let set = cx.handlers.grants_mut().set_standing(
+            let set = cx.handlers.grants_mut().set_standing_capabilities(
                 now,
                 Subject::KERNEL,
                 Subject::Tenant(tenant),

@@ -48,7 +48,7 @@ impl Guests {
 
     /// Returns a scheduled VM's state, and when the VM was last powered on or off. Returns `None` if the VM does not
     /// exist or has migrated away.
-    pub fn scheduled(&self, name: &str) -> Option<(MachineState<'_>, Instant)> {
+    pub fn scheduled_state(&self, name: &str) -> Option<(MachineState<'_>, Instant)> {
         let guest = self
             .get(name)
             .ok()
@@ -63,7 +63,11 @@ impl Guests {
     }
 
     /// Starts the VM, creating it first if necessary. Fails if the VM exists and is not off.
-    pub fn schedule(&mut self, now: Instant, mut settings: VmSettings) -> Result<(), Failure> {
+    pub fn start_scheduled(
+        &mut self,
+        now: Instant,
+        mut settings: VmSettings,
+    ) -> Result<(), Failure> {
         let name = settings.name.clone();
         if self.find_scheduled(&name).is_none() {
             settings.is_scheduled = true;
@@ -98,7 +102,7 @@ impl Guests {
     }
 
     /// The memory that the scheduler's machines have reserved.
-    pub fn scheduled_bytes(&self) -> u64 {
+    pub fn scheduled_memory_bytes(&self) -> u64 {
         let own = self
             .all
             .iter()
@@ -111,7 +115,7 @@ impl Guests {
         self.expected = name.map(|it| (Name::truncated(it), false));
     }
 
-    pub fn has_arrived(&self) -> bool {
+    pub fn has_expected_vm_arrived(&self) -> bool {
         matches!(self.expected, Some((_, true)))
     }
 

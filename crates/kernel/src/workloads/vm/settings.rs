@@ -1,7 +1,7 @@
 //! The settings of a VM, such as `mem=128M kernel=vmlinuz`.
 
 use super::devices::VmDeviceKind;
-use super::devices::gpu::SIDE_MAX;
+use super::devices::gpu::SIDE_PIXELS_MAX;
 use super::linux::COMMAND_LINE_MAX;
 use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
 use alloc::format;
@@ -91,7 +91,7 @@ fn parse_mac(word: &str) -> Option<[u8; 6]> {
 }
 
 fn parse_display(word: &str) -> Option<(u16, u16)> {
-    let sides = 64..=SIDE_MAX as u16;
+    let sides = 64..=SIDE_PIXELS_MAX as u16;
     let side = |word: &str| word.parse().ok().filter(|it| sides.contains(it));
     let (width, height) = word.split_once('x')?;
     Some((side(width)?, side(height)?))
@@ -107,7 +107,7 @@ impl VmSettings {
             ..Self::default()
         };
         for word in options.iter().map(AsRef::as_ref) {
-            settings.set(word)?;
+            settings.apply_option(word)?;
         }
         if settings.kernel.is_empty() {
             return Err(Failure::malformed(format_args!(
@@ -145,7 +145,7 @@ impl VmSettings {
         self.record("disk=", volume);
     }
 
-    pub fn set(&mut self, word: &str) -> Result<(), Failure> {
+    pub fn apply_option(&mut self, word: &str) -> Result<(), Failure> {
         options::parse_options(&[word], &[OPTIONS], self)?;
         match options::split_option(word) {
             ("zone=", zone) => self.record("parent=", zone),

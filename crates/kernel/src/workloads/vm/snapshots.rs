@@ -56,7 +56,7 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
     for option in &call.arguments[2..] {
         let may_differ =
             ["mac=", "net=", "zone=", "parent="].contains(&options::split_option(option).0);
-        if !may_differ || settings.set(option).is_err() {
+        if !may_differ || settings.apply_option(option).is_err() {
             return Err("a clone takes only valid mac=, net=, zone= and parent=".into());
         }
     }
@@ -81,7 +81,7 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
             with_guests(&mut cx, |guests, kernel| {
                 guests
                     .volume_client
-                    .change(kernel, VolumeChange::Delete { name: snapshot })
+                    .submit_change(kernel, VolumeChange::Delete { name: snapshot })
             });
             cloned?;
             settings.set_volume(&name);
@@ -113,7 +113,8 @@ impl Guests {
             on.map(drop).inspect_err(|_| self.remove(&name))
         });
         if started.is_err() && has_disk {
-            self.volume_client.change(cx, VolumeChange::Delete { name });
+            self.volume_client
+                .submit_change(cx, VolumeChange::Delete { name });
         }
         started
     }
@@ -152,7 +153,7 @@ async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), F
         while records.bytes.len() >= CHUNK_BYTES {
             transfer(
                 cx,
-                VolumeTransfer::chunk(volume, WRITE, written),
+                VolumeTransfer::for_chunk(volume, WRITE, written),
                 &records.bytes,
             )
             .await?;
@@ -162,27 +163,27 @@ async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), F
         next_tick(cx, Duration::ZERO).await
     };
     for numbers in claim
-        .with_board(cx, |_, board, _| board.memory.used_pages())
+        .with_board(cx, |_, board, _| board.memory.used_page_numbers())
         .await?
         .chunks(PAGES_PER_TICK)
     {
         claim
             .with_board(cx, |_, board, _| {
                 for number in numbers {
-                    records.put_page(*number, &board.page(*number), Some(EMPTY_PAGE));
+                    records.put_page(*number, &board.read_page(*number), Some(EMPTY_PAGE));
                 }
             })
             .await?;
         write(cx, &mut records).await?;
     }
-    records.put(VmRecordKind::State, HAS_DIGEST, &saved);
+    records.put_record(VmRecordKind::State, HAS_DIGEST, &saved);
     records
         .bytes
         .resize(records.bytes.len().next_multiple_of(CHUNK_BYTES), 0);
     write(cx, &mut records).await?;
     let mut last = hasher.finish().to_vec();
     last.resize(CHUNK_BYTES, 0);
-    transfer(cx, VolumeTransfer::chunk(volume, WRITE, written), &last).await?;
+    transfer(cx, VolumeTransfer::for_chunk(volume, WRITE, written), &last).await?;
     transfer(cx, VolumeTransfer::flush(volume.id), &[]).await?;
     if !claim.settings.volume.is_empty() {
         snapshot_disk(cx, &claim.settings.volume, name).await?;

@@ -100,7 +100,7 @@ impl Vcpu {
     }
 
     /// The CPUID feature bits exposed to the guest.
-    pub fn features(&self) -> [u32; 4] {
+    pub fn cpuid_features(&self) -> [u32; 4] {
         [(1, 2), (1, 3), (7, 1), (0x8000_0001, 2)].map(|(leaf, word)| self.cpuid(leaf, 0)[word])
     }
 
@@ -174,7 +174,7 @@ impl Vcpu {
         if time.now >= end {
             return Err(SliceOutcome::Expired);
         }
-        apic.deliver(self.inner.state());
+        apic.deliver_interrupt(self.inner.state());
         let until = |latest| timer.map_or(latest, |timer| timer.min(latest));
         if let Some((since, count @ SPINS_MAX..)) = &mut self.spinning
             && self.inner.state().event.is_none()
@@ -330,19 +330,21 @@ impl Vcpu {
             "unsupported instruction outside of its memory",
         ))?;
         state.ip = state.ip.wrapping_add(instruction.length);
-        let offset = address.wrapping_sub(io_apic::ADDRESS);
-        let is_io_apic = offset < io_apic::BYTES;
+        let offset = address.wrapping_sub(io_apic::MMIO_ADDRESS);
+        let is_io_apic = offset < io_apic::MMIO_BYTES;
         match instruction.access {
             MmioAccess::Write(value) if is_io_apic => chips.io_apic.write(offset, value as u32),
             MmioAccess::Write(value) => chips
                 .devices
-                .write(address.wrapping_sub(devices::ADDRESS), value as u32),
+                .write(address.wrapping_sub(devices::BASE_ADDRESS), value as u32),
             MmioAccess::Read(target) => {
                 let value = match is_io_apic {
                     true => chips.io_apic.read(offset).into(),
-                    false => chips.devices.read(address.wrapping_sub(devices::ADDRESS)),
+                    false => chips
+                        .devices
+                        .read(address.wrapping_sub(devices::BASE_ADDRESS)),
                 };
-                target.set(&mut state.general, value);
+                target.store_value(&mut state.general, value);
             }
         }
         Ok(())

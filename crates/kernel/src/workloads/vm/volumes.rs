@@ -49,7 +49,7 @@ impl VolumeTransfer {
     }
 
     /// Creates the transfer for chunk `number`. The last chunk of a volume may be short.
-    pub fn chunk(volume: SizedVolume, operation: VolumeOperation, number: u64) -> Self {
+    pub fn for_chunk(volume: SizedVolume, operation: VolumeOperation, number: u64) -> Self {
         let block = number.saturating_mul(CHUNK_BLOCKS);
         Self {
             volume: volume.id,
@@ -101,7 +101,7 @@ impl VmVolumeClient {
             free.extend(cx.machine.take_buffer(CHUNK_BYTES));
             self.buffers += free.len();
         }
-        !free.is_empty() && cx.get::<Storage>().volumes.free_request_slots() > 0
+        !free.is_empty() && cx.get::<Storage>().volumes.available_request_slots() > 0
     }
 
     /// Submits a transfer. `fill` provides the data for a write. Fails if there is no capacity for the request.
@@ -149,7 +149,7 @@ impl VmVolumeClient {
     }
 
     /// Submits a change to the volumes. The request completes once the change is durable.
-    pub fn change(
+    pub fn submit_change(
         &mut self,
         cx: &mut KernelContext,
         change: VolumeChange,

@@ -17,7 +17,7 @@ const STARTS: [u64; WORD_ORDER as usize] = [
 ];
 
 #[derive(Debug)]
-pub struct Buddy<'a> {
+pub struct BuddyAllocator<'a> {
     /// The bitmap, in which a set bit marks a free unit.
     words: &'a mut [u64],
     /// The tree. Each node holds one more than the order of the largest free block below it, or 0 if there is no free
@@ -25,7 +25,7 @@ pub struct Buddy<'a> {
     tree: &'a mut [u8],
 }
 
-impl<'a> Buddy<'a> {
+impl<'a> BuddyAllocator<'a> {
     pub const fn words_for(units: usize) -> usize {
         units.div_ceil(4 * 64).next_power_of_two() * 5
     }
@@ -135,7 +135,7 @@ impl<'a> Buddy<'a> {
     }
 
     /// The size of the largest free block.
-    pub fn largest_free(&self) -> usize {
+    pub fn largest_free_units(&self) -> usize {
         1 << self.tree[1] >> 1
     }
 

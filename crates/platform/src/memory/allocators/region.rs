@@ -1,6 +1,6 @@
 //! Memory regions, each managed by a selectable allocation strategy.
 
-use super::buddy::Buddy;
+use super::buddy::BuddyAllocator;
 use super::fit::{FitAllocator, FitPolicy};
 use super::slab::{BlockAllocator, SlabCache, Slabs};
 use alloc::boxed::Box;
@@ -52,8 +52,9 @@ pub const STRATEGIES: [AllocatorStrategy; 6] = [
         time: "logarithmic",
         used_for: "frames",
         manage: |memory| {
-            let (tables, start, bytes) = split(memory, |bytes| Buddy::words_for(bytes / UNIT));
-            let mut buddy = Buddy::new(tables);
+            let (tables, start, bytes) =
+                split(memory, |bytes| BuddyAllocator::words_for(bytes / UNIT));
+            let mut buddy = BuddyAllocator::new(tables);
             buddy.mark(0..bytes / UNIT, true);
             Box::new((buddy, start))
         },
@@ -105,7 +106,7 @@ impl Region for (FitAllocator<'_, UNIT>, FitPolicy) {
     }
 }
 
-impl Region for (Buddy<'_>, usize) {
+impl Region for (BuddyAllocator<'_>, usize) {
     fn allocate(&mut self, layout: Layout) -> Option<usize> {
         let units = layout.size().div_ceil(UNIT);
         let first = self.0.first_free_block(units.max(layout.align() / UNIT));

@@ -24,7 +24,7 @@ pub struct SizeClass {
 }
 
 /// Returns a size class. Sizes grow in steps of 8 bytes up to 128, then in four steps per power of two.
-pub const fn class(index: usize) -> SizeClass {
+pub const fn size_class(index: usize) -> SizeClass {
     let object_bytes = match index {
         0..16 => 8 * (index + 1),
         _ => (5 + index % 4) << (index / 4 + 1),
@@ -45,7 +45,7 @@ pub fn size_class_of(layout: Layout) -> Option<usize> {
     static BY_WORDS: [u8; OBJECT_BYTES_MAX / 8] = {
         let (mut table, mut words, mut index) = ([0; OBJECT_BYTES_MAX / 8], 0, 0);
         while words < table.len() {
-            index += (class(index).object_bytes == 8 * words) as usize;
+            index += (size_class(index).object_bytes == 8 * words) as usize;
             table[words] = index as u8;
             words += 1;
         }
@@ -111,7 +111,10 @@ impl SlabPool {
     /// # Safety
     ///
     /// `new_slab` must hand over unused memory with the size and alignment of a slab.
-    pub unsafe fn take(&mut self, new_slab: impl FnOnce() -> Option<usize>) -> Option<usize> {
+    pub unsafe fn take_object(
+        &mut self,
+        new_slab: impl FnOnce() -> Option<usize>,
+    ) -> Option<usize> {
         if self.first == 0 {
             self.first = new_slab()?;
             *self.slab(self.first)? = Slab {
@@ -143,7 +146,7 @@ impl SlabPool {
     /// # Safety
     ///
     /// The object must come from this pool, and must not be used again.
-    pub unsafe fn put(&mut self, object: usize) -> Option<usize> {
+    pub unsafe fn put_object(&mut self, object: usize) -> Option<usize> {
         let (start, first, capacity) = (
             object & !(self.class.slab_bytes - 1),
             self.first,
@@ -194,7 +197,7 @@ pub struct Slabs<'a> {
 
 impl<'a> Slabs<'a> {
     pub fn new(blocks: BlockAllocator<'a>) -> Self {
-        let pools = core::array::from_fn(|index| SlabPool::new(class(index)));
+        let pools = core::array::from_fn(|index| SlabPool::new(size_class(index)));
         Self { blocks, pools }
     }
 
@@ -212,7 +215,7 @@ impl<'a> Slabs<'a> {
                 .allocate(Layout::from_size_align(bytes, bytes).ok()?, FitPolicy::Tlsf)
         };
         // SAFETY: the block is new, and has the size and alignment of a slab.
-        unsafe { self.pools[index].take(slab) }
+        unsafe { self.pools[index].take_object(slab) }
     }
 
     /// # Safety
@@ -235,7 +238,7 @@ impl<'a> Slabs<'a> {
         let pool = &mut self.pools[index];
         // SAFETY: guaranteed by the caller; the pool has released the slab.
         unsafe {
-            if let Some(slab) = pool.put(object) {
+            if let Some(slab) = pool.put_object(object) {
                 self.blocks.free(slab, pool.class.slab_bytes);
             }
         }
@@ -248,7 +251,7 @@ pub struct SlabCache([(FreeList, usize); CLASS_COUNT]);
 static CACHED_MAX: [u8; CLASS_COUNT] = {
     let (mut table, mut index) = ([CACHED_OBJECTS as u8; CLASS_COUNT], 0);
     while index < CLASS_COUNT {
-        let count = CACHED_BYTES / class(index).object_bytes;
+        let count = CACHED_BYTES / size_class(index).object_bytes;
         if count < CACHED_OBJECTS {
             table[index] = count as u8;
         }

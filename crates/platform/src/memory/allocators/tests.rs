@@ -1,8 +1,8 @@
 //! Tests each allocation strategy against a simple model.
 
-use super::buddy::Buddy;
+use super::buddy::BuddyAllocator;
 use super::region::STRATEGIES;
-use super::slab::{OBJECT_BYTES_MAX, class, size_class_of};
+use super::slab::{OBJECT_BYTES_MAX, size_class, size_class_of};
 use core::alloc::Layout;
 use rayos_base::prng::Prng;
 
@@ -55,7 +55,7 @@ fn every_small_layout_has_the_smallest_class_that_suits_it() {
         (1..=OBJECT_BYTES_MAX).flat_map(|size| [1, 16, 32, 64].map(|it| (size, it)))
     {
         let suits = |bytes: usize| bytes >= size && bytes.is_multiple_of(align);
-        let smallest = (0..).find(|index| suits(class(*index).object_bytes));
+        let smallest = (0..).find(|index| suits(size_class(*index).object_bytes));
         assert_eq!(
             size_class_of(Layout::from_size_align(size, align).unwrap()),
             smallest
@@ -66,8 +66,8 @@ fn every_small_layout_has_the_smallest_class_that_suits_it() {
 #[test]
 fn the_buddy_tree_finds_what_a_linear_search_finds() {
     const UNITS: usize = 1500;
-    let (mut storage, mut model) = ([7; Buddy::words_for(UNITS)], [false; UNITS]);
-    let (mut buddy, mut prng) = (Buddy::new(&mut storage), Prng::new(1));
+    let (mut storage, mut model) = ([7; BuddyAllocator::words_for(UNITS)], [false; UNITS]);
+    let (mut buddy, mut prng) = (BuddyAllocator::new(&mut storage), Prng::new(1));
     for _ in 0..1000 {
         let max = 1 << prng.below(11);
         let [start, length, wanted] = [UNITS as u64, max, max].map(|it| prng.below(it) as usize);

@@ -48,7 +48,8 @@ pub fn write(bytes: &[u8]) -> Option<usize> {
         let (pool, offset, _) = chunk_for(length + part.len());
         // SAFETY: a slab is a new frame, and the chunk is large enough for the link and the part.
         unsafe {
-            let Some(chunk) = with_pool(pool, |pool| pool.take(source::allocate_slab)) else {
+            let Some(chunk) = with_pool(pool, |pool| pool.take_object(source::allocate_slab))
+            else {
                 free(first, length);
                 return None;
             };
@@ -85,7 +86,7 @@ pub unsafe fn free(mut chunk: usize, mut length: usize) {
         let (next, empty) = unsafe {
             (
                 *(chunk as *const usize),
-                with_pool(pool, |pool| pool.put(chunk)),
+                with_pool(pool, |pool| pool.put_object(chunk)),
             )
         };
         empty.into_iter().for_each(source::free_slab);

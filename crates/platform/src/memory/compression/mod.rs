@@ -59,11 +59,11 @@ pub fn statistics() -> Option<CompressionStatistics> {
 pub(super) struct CompressedPage(u64);
 
 /// A page encoder whose tables are reused across a batch of pages.
-pub(super) struct Compressor(Encoder);
+pub(super) struct Compressor(PageEncoder);
 
 impl Compressor {
     pub fn new(level: CompressionLevel) -> Self {
-        Self(Encoder::new(level))
+        Self(PageEncoder::new(level))
     }
 
     /// Compresses and stores a page. Returns `None` if the page does not shrink enough or memory runs out.
@@ -148,7 +148,7 @@ impl PageEncoding {
     pub const ALL: [Self; 4] = [Self::Zero, Self::SameFilled, Self::Lz4, Self::Deflate];
 }
 
-pub struct Encoder {
+pub struct PageEncoder {
     /// Deflate is tried if the output of LZ4 is longer than this.
     deflate_threshold: usize,
     lz4: [u8; lz4::get_maximum_output_size(PAGE_BYTES)],
@@ -156,7 +156,7 @@ pub struct Encoder {
     deflater: Option<Box<deflate::CompressorOxide>>,
 }
 
-impl Encoder {
+impl PageEncoder {
     pub fn new(level: CompressionLevel) -> Self {
         let deflate_threshold = match level {
             CompressionLevel::None | CompressionLevel::Fast => usize::MAX,

@@ -52,7 +52,7 @@ impl Drop for Page {
     }
 }
 
-pub use source::{maybe_reserve, unreserve};
+pub use source::{try_reserve, unreserve};
 
 #[cfg(target_os = "none")]
 pub mod source {
@@ -64,12 +64,12 @@ pub mod source {
     /// Memory left free for the host's own devices and stacks.
     const SPARED_BYTES: u64 = 8 << 20;
 
-    pub fn maybe_reserve(count: usize) -> bool {
+    pub fn try_reserve(count: usize) -> bool {
         with(|memory| memory.frames.try_reserve(count as u64, SPARED_BYTES)) == Some(true)
     }
 
     /// Reserves a frame into which a compressed page can be restored.
-    pub fn maybe_reserve_for_restore() -> bool {
+    pub fn try_reserve_for_restore() -> bool {
         try_reclaim(FAULT_WATERMARK_BYTES + FRAME_BYTES)
             && with(|memory| memory.frames.try_reserve(1, 0)) == Some(true)
     }
@@ -119,11 +119,11 @@ pub mod source {
         physical
     }
 
-    pub const fn maybe_reserve(_: usize) -> bool {
+    pub const fn try_reserve(_: usize) -> bool {
         true
     }
 
-    pub const fn maybe_reserve_for_restore() -> bool {
+    pub const fn try_reserve_for_restore() -> bool {
         true
     }
 

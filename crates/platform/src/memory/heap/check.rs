@@ -62,7 +62,7 @@ pub fn start() -> Result<(), MemoryError> {
 }
 
 #[cold]
-pub fn is_on() -> bool {
+pub fn is_enabled() -> bool {
     with(|_| ()).is_some()
 }
 
@@ -182,7 +182,7 @@ fn release((address, layout): (usize, Layout)) {
 }
 
 /// Excludes the currently live blocks from the counts.
-pub fn mark() -> Option<()> {
+pub fn start_generation() -> Option<()> {
     with(|checker| {
         checker.mark += 1;
         checker
@@ -204,7 +204,7 @@ pub fn visit_sites(visit: &mut dyn FnMut(&AllocationSite)) -> Option<()> {
 #[inline(never)]
 pub fn inject_errors() -> Option<()> {
     const LAYOUT: Layout = Layout::new::<[u8; 1000]>();
-    let heap = is_on().then_some(&super::HEAP)?;
+    let heap = is_enabled().then_some(&super::HEAP)?;
     // SAFETY: all writes stay in the padding or the quarantine, and the second free is ignored.
     unsafe {
         let mut blocks = [core::ptr::null_mut(); 5];

@@ -5,7 +5,7 @@
 //! Invariant: an extent's addresses are reused only after all cores have flushed their TLBs.
 
 use crate::memory::address_space::{FRAME_MASK, PageProtection, next_entry};
-use crate::memory::allocators::buddy::Buddy;
+use crate::memory::allocators::buddy::BuddyAllocator;
 use crate::memory::frames::FramePurpose;
 use crate::memory::layout::{HEAP_BASE, HUGE_PAGE_BYTES, PAGE_BYTES};
 use crate::memory::owner::{Memory, allocate_table, unused_bytes, with};
@@ -21,9 +21,9 @@ const SMALL_EXTENT_BYTES: u64 = 256 << 10;
 const HUGE_PAGE_FRAMES: u64 = HUGE_PAGE_BYTES / PAGE_BYTES;
 
 struct Addresses {
-    unused: Buddy<'static>,
+    unused: BuddyAllocator<'static>,
     /// Extents that are unmapped, but may still be cached in a TLB.
-    stale: Buddy<'static>,
+    stale: BuddyAllocator<'static>,
 }
 
 static ADDRESSES: IrqLock<LateInit<Addresses>> = IrqLock::new(LateInit::new());
@@ -38,7 +38,7 @@ pub fn start(span_bytes: usize, total_bytes: u64) -> Result<(), MemoryError> {
     };
     EXTENT_BYTES.store(extent as usize, Relaxed);
     let count = span_bytes / extent_bytes();
-    let table = || allocate_table(Buddy::words_for(count)).map(Buddy::new);
+    let table = || allocate_table(BuddyAllocator::words_for(count)).map(BuddyAllocator::new);
     let (mut unused, stale) = (table()?, table()?);
     unused.mark(0..count, true);
     ADDRESSES.with(|it| it.set(Addresses { unused, stale }));
@@ -66,7 +66,7 @@ fn with_addresses<R>(body: impl FnOnce(&mut Addresses) -> R) -> Option<R> {
     ADDRESSES.with(|it| it.as_mut().map(body))
 }
 
-fn take(from: &mut Buddy<'_>, count: usize) -> Option<usize> {
+fn take(from: &mut BuddyAllocator<'_>, count: usize) -> Option<usize> {
     let first = from.first_free_run(count)?;
     from.mark(first..first + count, false);
     Some(first)

@@ -289,7 +289,7 @@ unsafe impl GlobalAlloc for KernelHeap {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let address = match IS_DEBUGGED.load(Relaxed) {
             false => allocate(layout),
-            true if check::is_on() => check::allocate(layout),
+            true if check::is_enabled() => check::allocate(layout),
             true => recording::record(allocate(layout), Some(layout)),
         };
         if address != 0 {
@@ -305,7 +305,7 @@ unsafe impl GlobalAlloc for KernelHeap {
         unsafe {
             match IS_DEBUGGED.load(Relaxed) {
                 false => free(pointer as usize, layout),
-                true if check::is_on() => check::free(pointer as usize, layout),
+                true if check::is_enabled() => check::free(pointer as usize, layout),
                 true => free(recording::record(pointer as usize, None), layout),
             }
         }

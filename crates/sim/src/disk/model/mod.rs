@@ -48,7 +48,7 @@ const PAGES_MAX: u64 = 1 << 16;
 
 /// The parts of a request that affect its latency.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Access {
+pub struct DiskAccess {
     pub operation: DiskOperation,
     pub sector: u64,
     /// Number of sectors accessed; 0 for a flush.
@@ -69,31 +69,31 @@ pub enum DiskModel {
     /// Every request takes this long.
     Fixed(Duration),
     Hdd(HardDisk),
-    Ssd(SolidState),
+    Ssd(SolidStateDisk),
 }
 
 impl ModelKind {
     /// Creates an idle model of this kind.
-    pub fn model(self) -> DiskModel {
+    pub fn new_model(self) -> DiskModel {
         match self {
             Self::Hdd => DiskModel::Hdd(HardDisk::default()),
-            Self::Ssd => DiskModel::Ssd(SolidState::default()),
+            Self::Ssd => DiskModel::Ssd(SolidStateDisk::default()),
         }
     }
 }
 
 impl DiskModel {
     /// Returns the completion time of a request submitted at `now`. `now` must not decrease between calls.
-    pub fn service(&mut self, now: Instant, request: &DiskRequest) -> Instant {
-        let access = &Access {
+    pub fn submit(&mut self, now: Instant, request: &DiskRequest) -> Instant {
+        let access = &DiskAccess {
             operation: request.operation,
             sector: request.sector,
             sectors: request.sectors,
         };
         match self {
             Self::Fixed(latency) => now + *latency,
-            Self::Hdd(disk) => disk.service(now, access),
-            Self::Ssd(disk) => disk.service(now, access),
+            Self::Hdd(disk) => disk.submit(now, access),
+            Self::Ssd(disk) => disk.submit(now, access),
         }
     }
 
@@ -102,7 +102,7 @@ impl DiskModel {
         match self {
             Self::Fixed(_) => usize::MAX,
             Self::Hdd(_) => HardDisk::REQUESTS_MAX,
-            Self::Ssd(_) => SolidState::REQUESTS_MAX,
+            Self::Ssd(_) => SolidStateDisk::REQUESTS_MAX,
         }
     }
 }
@@ -121,7 +121,7 @@ impl HardDisk {
     /// The queue depth: a hard disk serves one request at a time, in order.
     pub const REQUESTS_MAX: usize = 1;
 
-    pub fn service(&mut self, now: Instant, access: &Access) -> Instant {
+    pub fn submit(&mut self, now: Instant, access: &DiskAccess) -> Instant {
         let begin = now.max(self.free_at);
         self.free_at = match access.operation {
             DiskOperation::Read => self.read(begin, access),
@@ -135,7 +135,7 @@ impl HardDisk {
         self.free_at
     }
 
-    fn read(&mut self, begin: Instant, access: &Access) -> Instant {
+    fn read(&mut self, begin: Instant, access: &DiskAccess) -> Instant {
         let end = match self.read_to {
             Some((sector, at)) if sector == access.sector => {
                 // Read-ahead covers at most one track.
@@ -149,7 +149,7 @@ impl HardDisk {
         end.max(begin + FROM_BUFFER)
     }
 
-    fn transfer(&mut self, begin: Instant, access: &Access) -> Instant {
+    fn transfer(&mut self, begin: Instant, access: &DiskAccess) -> Instant {
         let track = access.sector / TRACK_SECTORS;
         let there = begin + self.seek(track);
         let under_head = there + until_under_head(there, access.sector);
@@ -157,7 +157,7 @@ impl HardDisk {
     }
 
     /// Moves the head to the end of the access; returns the number of sectors passed.
-    fn pass(&mut self, access: &Access) -> u64 {
+    fn pass(&mut self, access: &DiskAccess) -> u64 {
         let last = access.sector.saturating_add(access.sectors.max(1)) - 1;
         self.track = last / TRACK_SECTORS;
         let crossed = self.track - access.sector / TRACK_SECTORS;
@@ -192,15 +192,15 @@ const fn rotation_time(sectors: u64) -> Duration {
 }
 
 #[derive(Clone, Default, Debug)]
-pub struct SolidState {
+pub struct SolidStateDisk {
     channels: [Instant; CHANNELS],
     link: Instant,
 }
 
-impl SolidState {
+impl SolidStateDisk {
     pub const REQUESTS_MAX: usize = 32;
 
-    pub fn service(&mut self, now: Instant, access: &Access) -> Instant {
+    pub fn submit(&mut self, now: Instant, access: &DiskAccess) -> Instant {
         match access.operation {
             DiskOperation::Read => self.transfer(now, access, READ),
             DiskOperation::Write => self.transfer(now, access, WRITE),
@@ -213,7 +213,7 @@ impl SolidState {
         }
     }
 
-    fn transfer(&mut self, now: Instant, access: &Access, page_takes: Duration) -> Instant {
+    fn transfer(&mut self, now: Instant, access: &DiskAccess, page_takes: Duration) -> Instant {
         let first = access.sector / PAGE_SECTORS;
         let last = access.sector.saturating_add(access.sectors.max(1)) - 1;
         let pages = (last / PAGE_SECTORS - first + 1).min(PAGES_MAX);
@@ -236,7 +236,7 @@ mod tests {
 
     const SECTORS: u64 = 1 << 28;
 
-    fn read(sector: u64, sectors: u64) -> Access {
+    fn read(sector: u64, sectors: u64) -> DiskAccess {
         access(DiskOperation::Read, sector, sectors)
     }
 
@@ -253,7 +253,7 @@ mod tests {
     fn a_random_read_takes_an_average_seek_and_half_a_rotation() {
         let mut prng = Prng::new(1);
         let took = average(5_000, |disk, now| {
-            disk.service(now, &read(prng.below(SECTORS - 8), 8))
+            disk.submit(now, &read(prng.below(SECTORS - 8), 8))
         });
         assert!((12_800..13_800).contains(&took.as_micros()), "{took}");
     }
@@ -263,7 +263,7 @@ mod tests {
         let mut sector = 0;
         let took = average(20_000, |disk, now| {
             sector += 128;
-            disk.service(now, &read(sector - 128, 128))
+            disk.submit(now, &read(sector - 128, 128))
         });
         // 64 KiB at 147 MB/s, plus a track change on every 19th request.
         assert!((440..480).contains(&took.as_micros()), "{took}");
@@ -272,17 +272,17 @@ mod tests {
     #[test]
     fn a_slightly_late_sequential_read_does_not_wait_for_a_rotation() {
         let mut disk = HardDisk::default();
-        let mut now = disk.service(Instant::ZERO, &read(0, 64));
+        let mut now = disk.submit(Instant::ZERO, &read(0, 64));
         let begin = now;
         for chunk in 1..200 {
             let submitted = now + Duration::from_micros(100);
-            now = disk.service(submitted, &read(chunk * 64, 64));
+            now = disk.submit(submitted, &read(chunk * 64, 64));
         }
         let took = now.since(begin).as_micros() / 199;
         assert!((220..260).contains(&took), "{took}");
         // After a pause, the read-ahead buffer holds exactly one track.
         let late = now + Duration::from_secs(1);
-        let all = disk.service(late, &read(200 * 64, 4_800));
+        let all = disk.submit(late, &read(200 * 64, 4_800));
         let took = all.since(late).as_nanos();
         assert!(
             (ROTATION_NANOS..2 * ROTATION_NANOS).contains(&took),
@@ -290,16 +290,16 @@ mod tests {
         );
         // A slightly late write must wait for the next rotation.
         let write = |sector| access(DiskOperation::Write, sector, 64);
-        let first = disk.service(all, &write(0));
-        let second = disk.service(first + Duration::from_micros(100), &write(64));
+        let first = disk.submit(all, &write(0));
+        let second = disk.submit(first + Duration::from_micros(100), &write(64));
         assert!(second.since(first).as_nanos() > ROTATION_NANOS / 2);
     }
 
     #[test]
     fn rereading_a_sector_takes_one_rotation() {
         let mut disk = HardDisk::default();
-        let first = disk.service(Instant::ZERO, &read(100, 8));
-        let again = disk.service(first, &read(100, 8));
+        let first = disk.submit(Instant::ZERO, &read(100, 8));
+        let again = disk.submit(first, &read(100, 8));
         assert_eq!(again.since(first).as_micros(), ROTATION_NANOS / 1_000);
     }
 
@@ -310,25 +310,25 @@ mod tests {
         assert!(seeks.is_sorted() && seeks[0] > SETTLE.as_nanos());
         assert!(disk.seek(u64::MAX).as_nanos() <= SEEK_NANOS_MAX + SETTLE.as_nanos());
         let mut disk = disk;
-        let first = disk.service(Instant::ZERO, &read(5_000, 8));
-        let second = disk.service(Instant::ZERO, &read(9_000_000, 8));
+        let first = disk.submit(Instant::ZERO, &read(5_000, 8));
+        let second = disk.submit(Instant::ZERO, &read(9_000_000, 8));
         assert!(second.since(first) > SETTLE);
-        assert!(disk.service(Instant::ZERO, &read(u64::MAX, u64::MAX)) > second);
+        assert!(disk.submit(Instant::ZERO, &read(u64::MAX, u64::MAX)) > second);
     }
 
-    fn access(operation: DiskOperation, sector: u64, sectors: u64) -> Access {
-        Access {
+    fn access(operation: DiskOperation, sector: u64, sectors: u64) -> DiskAccess {
+        DiskAccess {
             operation,
             sector,
             sectors,
         }
     }
 
-    fn took(requests: &[Access]) -> u64 {
-        let mut disk = SolidState::default();
+    fn took(requests: &[DiskAccess]) -> u64 {
+        let mut disk = SolidStateDisk::default();
         let ends = requests
             .iter()
-            .map(|request| disk.service(Instant::ZERO, request));
+            .map(|request| disk.submit(Instant::ZERO, request));
         ends.max().unwrap_or_default().as_nanos() / 1_000
     }
 

@@ -122,12 +122,12 @@ fn an_old_log_is_replayed_in_full() {
         for line in lines.lines() {
             builder.push_args(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         }
-        let mut entry = builder.bytes().to_vec();
+        let mut entry = builder.as_bytes().to_vec();
         entry[0] = 1;
         stamp_quota(&mut entry, QUOTA as u64);
         let executed = store
             .heap
-            .charge(|| store.state.apply(&entry, &mut store.clients, None))
+            .track_allocations(|| store.state.apply(&entry, &mut store.clients, None))
             .unwrap();
         (executed.commands, executed.refused)
     };
@@ -202,7 +202,7 @@ fn a_snapshot_of_one_large_value_takes_no_more_memory_than_its_size() {
     assert!(
         store
             .heap
-            .charge(|| chunks.collect::<Vec<_>>())
+            .track_allocations(|| chunks.collect::<Vec<_>>())
             .concat()
             .len()
             > 5_000_000

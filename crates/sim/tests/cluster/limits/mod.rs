@@ -96,19 +96,23 @@ impl Store {
         let mut sent = 0;
         loop {
             let session = &mut sessions[client];
-            let taken = heap.charge(|| session.step(&input[sent..], &node(state), clients));
+            let taken =
+                heap.track_allocations(|| session.step(&input[sent..], &node(state), clients));
             sent += taken;
             match session.take_action() {
                 None if taken == 0 => return sent,
                 None => {}
-                Some(SessionAction::Read) => heap.charge(|| session.read(&node(state), 0, clients)),
+                Some(SessionAction::Read) => {
+                    heap.track_allocations(|| session.serve_reads(&node(state), 0, clients))
+                }
                 Some(SessionAction::Write(entry)) => {
                     let mut entry = entry.to_vec();
                     stamp_quota(&mut entry, QUOTA as u64);
-                    let executed =
-                        heap.charge(|| state.apply(&entry, clients, Some(session.replies())));
+                    let executed = heap.track_allocations(|| {
+                        state.apply(&entry, clients, Some(session.reply_buffer()))
+                    });
                     session.on_executed(executed.unwrap(), &node(state), clients);
-                    heap.charge(|| {
+                    heap.track_allocations(|| {
                         clients
                             .deliver_events(&mut |id, event| sessions[id as usize].on_event(event))
                     });

@@ -40,7 +40,7 @@ impl Lab {
     }
 
     fn wait(&mut self, milliseconds: u64) {
-        self.world.run_with(
+        self.world.run_with_host(
             &mut self.hosts,
             Duration::from_millis(milliseconds),
             |_, _| false,

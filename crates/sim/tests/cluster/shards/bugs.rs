@@ -29,15 +29,15 @@ fn unwatch(work: &mut ShardWork) {
     for args in entry.commands {
         builder.push(args, usize::MAX);
     }
-    work.entry = Blob(builder.bytes().into());
+    work.entry = Blob(builder.as_bytes().into());
 }
 
 impl Bug {
-    pub fn plant(self, mut bundle: &[u8]) -> Vec<u8> {
+    pub fn rewrite_calls(self, mut bundle: &[u8]) -> Vec<u8> {
         let mut changed = Vec::new();
         while let Some(mut message) = ShardMessage::decode_next(&mut bundle) {
             if let ShardMessage::Call { shard, entry, .. } = &mut message {
-                let (label, operation) = ProposalId::split(&entry.0).unwrap();
+                let (label, operation) = ProposalId::parse_prefix(&entry.0).unwrap();
                 let mut operation = ShardOperation::parse(operation).unwrap();
                 self.change(*shard, &mut operation);
                 label.emit(&mut entry.0);

@@ -1,6 +1,6 @@
 //! What clients and operators can rely on in a split store.
 
-use super::node::{Disk, QUOTA, node_info};
+use super::node::{Disk, QUOTA, session_context};
 use super::world::{Client, World, encode, finish};
 use crate::cluster::stamp_quota;
 use rayos_base::prng::Prng;
@@ -25,19 +25,19 @@ fn replies_of_one_store(state: &mut StoreState, lines: &str) -> Vec<Reply> {
     let (clients, mut input) = (&mut RedisClients::default(), &encode(lines)[..]);
     let mut session = RedisSession::new(1, clients);
     loop {
-        input = &input[session.step(input, &node_info(state, Instant::ZERO, 0), clients)..];
+        input = &input[session.step(input, &session_context(state, Instant::ZERO, 0), clients)..];
         match session.take_action() {
             None => break,
             Some(SessionAction::Read) => {
-                session.read(&node_info(state, Instant::ZERO, 0), 0, clients)
+                session.serve_reads(&session_context(state, Instant::ZERO, 0), 0, clients)
             }
             Some(SessionAction::Write(entry)) => {
                 let mut entry = entry.to_vec();
                 stamp_quota(&mut entry, QUOTA);
                 let executed = state
-                    .apply(&entry, clients, Some(session.replies()))
+                    .apply(&entry, clients, Some(session.reply_buffer()))
                     .unwrap();
-                session.on_executed(executed, &node_info(state, Instant::ZERO, 0), clients);
+                session.on_executed(executed, &session_context(state, Instant::ZERO, 0), clients);
             }
         }
     }
@@ -97,8 +97,8 @@ fn a_sharded_store_replies_like_an_unsharded_one() {
 fn each_level_allows_exactly_the_anomalies_that_the_manual_shows() {
     let world = &cluster(3, 16);
     assert_ne!(
-        world.borrow().directory().owner(b"x"),
-        world.borrow().directory().owner(b"y")
+        world.borrow().directory().owner_of(b"x"),
+        world.borrow().directory().owner_of(b"y")
     );
     let mut client = Client::new(world, 0);
     let rows = include_str!("../../../../../docs/guide/transactions.md")
@@ -137,7 +137,7 @@ fn open_transactions_are_limited_and_end_by_rule() {
             .borrow_mut()
             .node(0)
             .shards
-            .view()
+            .hub()
             .ended_transactions()
             .last()
             .unwrap()
@@ -292,7 +292,7 @@ fn replicas_leave_dead_nodes_and_lost_disks_and_return_by_load() {
         world.start(1);
         world.run_for_ms(1000);
         let (new, leader) = (
-            world.node(1).first.raft.me(),
+            world.node(1).first.raft.local_member(),
             world.nodes().position(|it| it.first.is_leader()),
         );
         world

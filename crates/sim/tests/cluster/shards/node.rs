@@ -8,7 +8,7 @@ use rayos_kernel::cluster::kv::shards::{
 };
 use rayos_raft::{NodeId, Raft, RaftConfig, RaftStartup};
 use rayos_redis::clients::RedisClients;
-use rayos_redis::session::{self, Failure, RedisSession};
+use rayos_redis::session::{self, BatchFailure, RedisSession};
 use rayos_redis::state::StoreState;
 use rayos_wal::{LogModel, Lsn};
 use std::cell::RefCell;
@@ -45,7 +45,11 @@ pub struct Node {
     sessions: BTreeMap<u64, (RedisSession, Rc<RefCell<Pipe>>, bool)>,
 }
 
-pub fn node_info(state: &StoreState, now: Instant, now_ms: u64) -> session::SessionContext<'_> {
+pub fn session_context(
+    state: &StoreState,
+    now: Instant,
+    now_ms: u64,
+) -> session::SessionContext<'_> {
     session::SessionContext {
         state,
         now,
@@ -91,7 +95,7 @@ impl Node {
         static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
         let setup = ShardsConfig {
             crash_guard: &CRASH_GUARD,
-            me: raft.me(),
+            me: raft.local_member(),
             seed,
             settings,
             quota: QUOTA,
@@ -132,9 +136,12 @@ impl Node {
             ..
         } = self;
         first.raft.step(moment.now, moment.durable);
-        while first.apply(clients, |_| None).is_some() {}
+        while first.apply_next(clients, |_| None).is_some() {}
         shards.step(moment, first, clients);
-        let (node, mut has_output) = (node_info(&first.state, moment.now, moment.now_ms), false);
+        let (node, mut has_output) = (
+            session_context(&first.state, moment.now, moment.now_ms),
+            false,
+        );
         while let Some(outcome) = shards.next_outcome() {
             match outcome {
                 ShardOutcome::Admin(_, result) => self.outcome = Some(result),
@@ -142,8 +149,8 @@ impl Node {
                     let (session, _, is_busy) = sessions.get_mut(&id).unwrap();
                     *is_busy = false;
                     match result {
-                        Ok(served) => session.on_served(served, &node, clients),
-                        Err(failure) => session.fail(failure),
+                        Ok(served) => session.on_routed_reply(served, &node, clients),
+                        Err(failure) => session.fail_batch(failure),
                     }
                 }
             }
@@ -157,7 +164,7 @@ impl Node {
                 shards.submit(*id, request);
             } else if session.take_action().is_some() {
                 // Fail requests that bypass the router. That path is tested with whole kernels.
-                session.fail(Failure::NoLeader);
+                session.fail_batch(BatchFailure::NoLeader);
             }
             has_output |= !session.output().is_empty();
             pipe.output.extend_from_slice(session.output());

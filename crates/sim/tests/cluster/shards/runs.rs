@@ -4,7 +4,7 @@ use super::bugs::Bug;
 use super::world::{Client, World, finish};
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
-use rayos_base::task::{poll_once, until};
+use rayos_base::task::{poll_once, wait_until};
 use rayos_base::time::Duration;
 use rayos_kernel::cluster::kv::shards::ShardAdminRequest;
 use rayos_sim::transactions::Workload;
@@ -97,7 +97,7 @@ async fn run_client(world: &RefCell<World>, workload: &Workload, is_over: &Cell<
                 .is_some()
         {}
         let again = world.borrow().now + Duration::from_millis(20);
-        until(|| world.borrow().now >= again).await;
+        wait_until(|| world.borrow().now >= again).await;
     }
 }
 
@@ -154,7 +154,7 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
     tally.replicas += with().directory().last_replica_id;
     for node in with().nodes() {
         assert_eq!(node.shards.unavailable_reason(), None);
-        let counters = &node.shards.view().counters;
+        let counters = &node.shards.hub().counters;
         tally.transfers += counters.transfers;
         tally.recovered += counters.recovered;
         tally.images += counters.images;

@@ -3,7 +3,7 @@
 use super::bugs::Bug;
 use super::node::{Disk, Node, Pipe};
 use rayos_base::prng::Prng;
-use rayos_base::task::{poll_once, until};
+use rayos_base::task::{poll_once, wait_until};
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::cluster::kv::shards::{ShardAdminRequest, ShardError, ShardTick};
 use rayos_raft::NodeId;
@@ -57,7 +57,10 @@ impl World {
             bug: None,
         };
         (0..nodes).for_each(|index| world.start(index));
-        let members: Vec<_> = world.nodes().map(|it| it.first.raft.me()).collect();
+        let members: Vec<_> = world
+            .nodes()
+            .map(|it| it.first.raft.local_member())
+            .collect();
         (0..nodes).for_each(|index| world.node(index).first.raft.bootstrap(&members).unwrap());
         assert!(world.run_until(|world| world.nodes().any(|it| it.first.is_leader())));
         world
@@ -76,7 +79,7 @@ impl World {
 
     pub fn directory(&self) -> Rc<ShardDirectory> {
         self.nodes()
-            .map(|it| it.shards.view().directory.clone())
+            .map(|it| it.shards.hub().directory.clone())
             .max_by_key(|it| it.version)
             .unwrap_or_default()
     }
@@ -117,7 +120,7 @@ impl World {
     pub fn is_stable(&self) -> bool {
         let directory = self.directory();
         self.nodes()
-            .all(|it| it.shards.view().directory.version == directory.version)
+            .all(|it| it.shards.hub().directory.version == directory.version)
             && directory.is_converged()
     }
 
@@ -188,7 +191,7 @@ impl World {
         {
             match next.remove() {
                 (from, true, bytes) => node.first.raft.receive(now, NodeId(from), &bytes).unwrap(),
-                (from, false, bytes) => node.shards.receive(now, from, &bytes),
+                (from, false, bytes) => node.shards.receive_bundle(now, from, &bytes),
             }
         }
         let now_ms = now.as_nanos() / 1_000_000 + machine.wall_ms;
@@ -209,12 +212,12 @@ impl World {
             message.emit(&mut bytes);
             sent.push((to.0, true, bytes));
         }
-        node.shards.send(&mut |to, bundle| {
+        node.shards.send_bundles(&mut |to, bundle| {
             sent.push((
                 to,
                 false,
                 self.bug
-                    .map_or_else(|| bundle.into(), |bug| bug.plant(bundle)),
+                    .map_or_else(|| bundle.into(), |bug| bug.rewrite_calls(bundle)),
             ));
             true
         });
@@ -272,7 +275,7 @@ impl<'a> Client<'a> {
 
     pub async fn replies(&self, count: usize) -> Option<Vec<Reply>> {
         let mut replies = Vec::new();
-        until(|| {
+        wait_until(|| {
             let mut output = &std::mem::take(&mut self.pipe.borrow_mut().output)[..];
             while !output.is_empty() {
                 replies.push(Reply::read(&mut output).expect("replies are whole"));

@@ -14,8 +14,8 @@ struct Lab {
 impl Lab {
     fn new(nodes: u8, settings: &str) -> Self {
         let lan = Segment::new(0);
-        let machines = Settings::founders(&lan, nodes.into(), settings);
-        let world = World::formatted(machines, Duration::from_secs(3));
+        let machines = Settings::founding_nodes(&lan, nodes.into(), settings);
+        let world = World::with_formatted_disks(machines, Duration::from_secs(3));
         let mut client = Peer::on_lan(&lan, 99, 99);
         client.poll(world.now());
         Self { world, client }
@@ -23,7 +23,7 @@ impl Lab {
 
     fn wait(&mut self, millis: u64) {
         self.world
-            .run_with(&mut self.client, Duration::from_millis(millis), |_, _| {
+            .run_with_host(&mut self.client, Duration::from_millis(millis), |_, _| {
                 false
             });
     }
@@ -32,7 +32,7 @@ impl Lab {
         let handle = self.client.dial(([10, 77, 0, node], port), 256 << 10);
         let is_open = |_: &mut World, client: &mut Peer| client.socket(handle).may_send();
         self.world
-            .run_with(&mut self.client, Duration::from_secs(5), is_open);
+            .run_with_host(&mut self.client, Duration::from_secs(5), is_open);
         self.client
             .socket(handle)
             .send_slice(text.as_bytes())

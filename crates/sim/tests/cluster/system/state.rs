@@ -32,7 +32,9 @@ fn update_entry(update: TableUpdate) -> EntryBuilder {
 }
 
 fn update(state: &mut StoreState, update: TableUpdate) -> SystemResult {
-    apply(state, update_entry(update).bytes()).system.unwrap()
+    apply(state, update_entry(update).as_bytes())
+        .system
+        .unwrap()
 }
 
 fn snapshot(state: &mut StoreState) -> Vec<u8> {
@@ -64,7 +66,7 @@ fn replay_version_4() -> StoreState {
         "SET rayos:join:01 good EX 3600",
         "SET rayos:other 1",
     ] {
-        let mut entry = command(line).bytes().to_vec();
+        let mut entry = command(line).as_bytes().to_vec();
         entry[0] = 4;
         assert_eq!(apply(&mut state, &entry).refused, 0, "{line}");
     }
@@ -77,10 +79,15 @@ fn old_logs_and_snapshots_are_migrated_once_before_a_client_reaches_them() {
         assert!(state.table("mesh").is_some());
         assert_eq!(state.next_expiry(), Some(0), "the leader migrates at once");
         let read = command("HGETALL rayos:diststore");
-        let read = state.read(read.bytes(), EntryStamp::default(), 1000, &mut Vec::new());
+        let read = state.execute_reads(
+            read.as_bytes(),
+            EntryStamp::default(),
+            1000,
+            &mut Vec::new(),
+        );
         assert_eq!(read.unwrap().refused, 1);
         for _ in 0..2 {
-            let _ = apply(&mut state, command("HSET rayos:mesh a forged").bytes());
+            let _ = apply(&mut state, command("HSET rayos:mesh a forged").as_bytes());
             state = reload(&mut state);
         }
         assert_eq!(tables(&state), "diststore join:01 mesh schedule:plans");
@@ -113,8 +120,8 @@ fn an_old_backup_reaches_the_tables_only_through_a_system_entry() {
     ] {
         let mut state = StoreState::default();
         update(&mut state, TableUpdate::new("newer").put("a", "b")).unwrap();
-        let _ = apply(&mut state, upload.bytes());
-        let _ = apply(&mut state, last.bytes());
+        let _ = apply(&mut state, upload.as_bytes());
+        let _ = apply(&mut state, last.as_bytes());
         assert_eq!((state.key_count(), tables(&state).as_str()), (1, expected));
     }
 }
@@ -123,7 +130,7 @@ fn an_old_backup_reaches_the_tables_only_through_a_system_entry() {
 fn objects_get_half_of_the_reserve_and_the_control_plane_the_rest() {
     let mut state = StoreState::default();
     let push = command(&format!("RPUSH list{}", " x".repeat(500)));
-    while apply(&mut state, push.bytes()).refused == 0 {}
+    while apply(&mut state, push.as_bytes()).refused == 0 {}
     for table in [
         TableUpdate::new("objects").for_client(),
         TableUpdate::new("plans"),

@@ -46,7 +46,7 @@ fn seeds(own: Mac, card: Mac) -> Vec<Vec<u8>> {
 fn mutate(prng: &mut Prng, seeds: &[Vec<u8>]) -> Vec<u8> {
     let mut frame = seeds[prng.below(seeds.len() as u64) as usize].clone();
     while prng.one_in(4) {
-        frame = tagged(&frame, 10 * prng.below(3) as u8);
+        frame = with_vlan_tag(&frame, 10 * prng.below(3) as u8);
     }
     for _ in 0..prng.below(4) {
         let at = prng.below(frame.len() as u64) as usize;
@@ -85,7 +85,7 @@ fn fuzz(site: &mut Site, host: Host, seeds: &[Vec<u8>], wrap: &dyn Fn(Vec<u8>) -
 
 #[test]
 fn a_hundred_thousand_mutated_frames_at_each_kind_of_port_do_no_harm() {
-    let mut site = Site::single(&[
+    let mut site = Site::single_node(&[
         "network create lan --nat --subnet 10.88.0.0/24 --overlay 42 --stp --uplink eth1",
         "network connect lan eth2 --trunk 10,20 --native 1 --class video",
         "network connect lan vxlan --trunk 10 --native 1",
@@ -109,8 +109,8 @@ fn a_hundred_thousand_mutated_frames_at_each_kind_of_port_do_no_harm() {
         .into_iter()
         .find(|it| it[..3] == [1, 0x80, 0xc2])
         .unwrap();
-    let card = site.introduce(Wire(0), mac(99), [192, 0, 2, 99]);
-    site.introduce(machine, mac(1), [10, 88, 0, 2]);
+    let card = site.exchange_arp(Wire(0), mac(99), [192, 0, 2, 99]);
+    site.exchange_arp(machine, mac(1), [10, 88, 0, 2]);
     for host in [machine, direct, Wire(0), Wire(1), Wire(2), Wire(3)] {
         fuzz(
             &mut site,
@@ -146,7 +146,7 @@ fn a_hundred_thousand_mutated_frames_at_each_kind_of_port_do_no_harm() {
 
 #[test]
 fn a_million_addresses_take_nothing_from_other_hosts() {
-    let mut site = Site::single(&[
+    let mut site = Site::single_node(&[
         "network create lan --uplink eth1 --uplink eth2 --uplink eth3 --subnet 10.1.0.0/24",
     ]);
     site.exchange(Wire(2), &sample_frame(mac(2), BROADCAST_MAC), Wire(3));

@@ -58,8 +58,8 @@ fn nodes_share_hosts_and_names_and_nobody_reads_or_replays_their_frames() {
 
 #[test]
 fn only_peers_are_unwrapped_once_and_nothing_is_copied() {
-    let mut site = Site::single(&["network create all --overlay 42 --uplink eth2"]);
-    let card = site.introduce(Wire(0), mac(99), [192, 0, 2, 99]);
+    let mut site = Site::single_node(&["network create all --overlay 42 --uplink eth2"]);
+    let card = site.exchange_arp(Wire(0), mac(99), [192, 0, 2, 99]);
     let frame = sample_frame(mac(1), mac(2));
     assert!(
         site.exchange(Wire(0), &vxlan(card, &frame), Wire(2))

@@ -13,7 +13,7 @@ const CONTROL: Stream = (48, 100, 37);
 
 /// Returns each stream's share of the port's rate and its P99 latency in microseconds, once the queues are full.
 fn offer<const N: usize>(commands: &[&str], streams: [Stream; N]) -> [(f64, u64); N] {
-    let mut site = Site::single(
+    let mut site = Site::single_node(
         &[
             &[
                 "network create lan --uplink eth1 --uplink eth2",

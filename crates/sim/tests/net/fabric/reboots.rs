@@ -5,7 +5,7 @@ use rayos_base::time::Duration;
 use super::site::{Host::Wire, *};
 
 fn with_disk(commands: &[&str]) -> Site {
-    let mut site = Site::single(&[]);
+    let mut site = Site::single_node(&[]);
     site.world.format_disk(0, "disk0");
     commands.iter().for_each(|it| _ = site.ask(0, it));
     site
@@ -63,7 +63,7 @@ fn a_machine_keeps_its_address_and_its_forward_and_a_rule_its_interface() {
         "network create first --nat; network create web --nat; network delete first",
         "network nat add udp 7 10.88.1.2:7",
     ]);
-    let interface = site.network(0).view().interfaces.find("web").unwrap();
+    let interface = site.network(0).stack().interfaces.find("web").unwrap();
     site.ask(0, &format!("firewall add deny tcp interface {interface}"));
     site.world.run_for(Duration::from_secs(1));
     let machine = site.attach(0, 1, "web");
@@ -73,15 +73,15 @@ fn a_machine_keeps_its_address_and_its_forward_and_a_rule_its_interface() {
     let (other, machine) = (site.attach(0, 2, "web"), site.attach(0, 1, "web"));
     assert_eq!(site.lease(other, mac(2)), [10, 88, 1, 3]);
     assert_eq!(site.lease(machine, mac(1)), [10, 88, 1, 2]);
-    site.introduce(machine, mac(1), [10, 88, 1, 2]);
-    let card = site.introduce(Wire(0), mac(99), [192, 0, 2, 99]);
+    site.exchange_arp(machine, mac(1), [10, 88, 1, 2]);
+    let card = site.exchange_arp(Wire(0), mac(99), [192, 0, 2, 99]);
     let request = udp((mac(99), card), "192.0.2.99:5", "192.0.2.1:7", b"?");
     assert_eq!(site.exchange(Wire(0), &request, machine).len(), 1);
     let network = site.network(0);
-    assert_ne!(network.view().interfaces.find("web"), Some(interface));
+    assert_ne!(network.stack().interfaces.find("web"), Some(interface));
     assert_eq!(
         network.firewall().rules()[0].rule.interface,
-        network.view().interfaces.find("web")
+        network.stack().interfaces.find("web")
     );
 }
 

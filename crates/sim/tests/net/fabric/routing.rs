@@ -7,11 +7,11 @@ use super::site::{Host::Wire, *};
 /// Also returns two pairs of source and destination MACs. The first is for frames from the VM to its gateway. The
 /// second is for frames from 192.0.2.99 to the node.
 fn web() -> (Site, Host, (Mac, Mac), (Mac, Mac)) {
-    let mut site = Site::single(&["network create web --nat"]);
+    let mut site = Site::single_node(&["network create web --nat"]);
     let machine = site.attach(0, 1, "web");
     assert_eq!(site.lease(machine, mac(1)), [10, 88, 0, 2]);
-    let gateway = site.introduce(machine, mac(1), [10, 88, 0, 2]);
-    let card = site.introduce(Wire(0), mac(99), [192, 0, 2, 99]);
+    let gateway = site.exchange_arp(machine, mac(1), [10, 88, 0, 2]);
+    let card = site.exchange_arp(Wire(0), mac(99), [192, 0, 2, 99]);
     (site, machine, (mac(1), gateway), (mac(99), card))
 }
 
@@ -113,7 +113,7 @@ fn networks_share_packets_and_names_only_with_a_route() {
     site.ask(0, "network create db --subnet 10.9.0.0/24");
     let other = site.attach(0, 2, "db");
     let address = site.lease(other, mac(2));
-    site.introduce(other, mac(2), address);
+    site.exchange_arp(other, mac(2), address);
     let dns_query = |name| udp(inside, "10.88.0.2:999", "10.88.0.1:53", &query(name));
     for (command, is_open) in [
         ("network", false),

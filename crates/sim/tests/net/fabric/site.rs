@@ -38,7 +38,7 @@ impl Site {
         let segments: Vec<_> = (0..count as u64).map(Segment::new).collect();
         // MAC addresses derive from the port index, so pad each segment to keep them distinct.
         for (index, segment) in segments.iter().enumerate() {
-            (0..4 * index).for_each(|_| segment.set_plugged(segment.join("").index(), false));
+            (0..4 * index).for_each(|_| segment.set_plugged(segment.add_port("").index(), false));
         }
         let machines = nodes.iter().zip(1..).map(|(cards, node)| {
             let cluster = format!("node={node} cluster-key=key-of-the-site-0123456789abcdef0123");
@@ -53,7 +53,7 @@ impl Site {
         });
         let mut world = World::new(machines.collect());
         world.run_for(Duration::from_secs(20));
-        let wires = segments.iter().map(|it| it.join("host")).collect();
+        let wires = segments.iter().map(|it| it.add_port("host")).collect();
         Self {
             world,
             segments,
@@ -61,7 +61,7 @@ impl Site {
         }
     }
 
-    pub fn single(commands: &[&str]) -> Self {
+    pub fn single_node(commands: &[&str]) -> Self {
         let mut site = Self::new(&[[0, 1, 2, 3]], false);
         commands.iter().for_each(|it| _ = site.ask(0, it));
         site
@@ -156,7 +156,7 @@ impl Site {
 
     /// Sends an ARP request from `host` to the node, so that each learns the other's MAC. The request asks for the
     /// node's address in the host's /24.
-    pub fn introduce(&mut self, host: Host, own: Mac, [a, b, c, d]: [u8; 4]) -> Mac {
+    pub fn exchange_arp(&mut self, host: Host, own: Mac, [a, b, c, d]: [u8; 4]) -> Mac {
         let request = [
             &BROADCAST_MAC[..],
             &own,
@@ -270,7 +270,7 @@ pub fn sample_frame(from: Mac, to: Mac) -> Vec<u8> {
     )
 }
 
-pub fn tagged(frame: &[u8], vlan: u8) -> Vec<u8> {
+pub fn with_vlan_tag(frame: &[u8], vlan: u8) -> Vec<u8> {
     [&frame[..12], &[0x81, 0, 0, vlan], &frame[12..]].concat()
 }
 

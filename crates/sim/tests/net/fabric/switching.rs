@@ -4,7 +4,7 @@ use super::site::{Host::Wire, *};
 
 #[test]
 fn a_flow_is_decided_once_and_not_copied_until_its_address_ages() {
-    let mut site = Site::single(&[
+    let mut site = Site::single_node(&[
         "network create lan --uplink eth1 --uplink eth2 --uplink eth3 --ageing 10s",
     ]);
     let frame = sample_frame(mac(1), mac(2));
@@ -48,7 +48,7 @@ fn a_flow_is_decided_once_and_not_copied_until_its_address_ages() {
 
 #[test]
 fn vlans_keep_their_frames_and_a_port_can_set_the_class() {
-    let mut site = Site::single(&[
+    let mut site = Site::single_node(&[
         "network create lan",
         "network connect lan eth1 --trunk 10,20",
         "network connect lan eth2 --access 10",
@@ -60,18 +60,18 @@ fn vlans_keep_their_frames_and_a_port_can_set_the_class() {
     );
     assert_eq!(
         site.exchange(Wire(2), &frame, Wire(1)),
-        [tagged(&frame, 10)]
+        [with_vlan_tag(&frame, 10)]
     );
     assert!(site.receive(machine).is_empty());
     assert_eq!(
-        site.exchange(Wire(1), &tagged(&frame, 20), machine),
+        site.exchange(Wire(1), &with_vlan_tag(&frame, 20), machine),
         [&frame[..]]
     );
     for (wire, hopping) in [
-        (2, tagged(&frame, 20)),
-        (2, tagged(&tagged(&frame, 20), 0)),
+        (2, with_vlan_tag(&frame, 20)),
+        (2, with_vlan_tag(&with_vlan_tag(&frame, 20), 0)),
         (1, frame),
-        (1, tagged(&sample_frame(mac(3), BROADCAST_MAC), 20)),
+        (1, with_vlan_tag(&sample_frame(mac(3), BROADCAST_MAC), 20)),
     ] {
         assert!(site.exchange(Wire(wire), &hopping, machine).is_empty());
     }
@@ -79,7 +79,7 @@ fn vlans_keep_their_frames_and_a_port_can_set_the_class() {
         ["VLAN not allowed", "stacked VLAN tags", "false source"].map(|it| site.count(0, it)),
         [2, 1, 1]
     );
-    let mut marked = tagged(
+    let mut marked = with_vlan_tag(
         &with_byte(sample_frame(mac(3), BROADCAST_MAC), TOS_OFFSET, 46 << 2),
         20,
     );
@@ -92,9 +92,9 @@ fn vlans_keep_their_frames_and_a_port_can_set_the_class() {
 
 #[test]
 fn the_node_keeps_its_address_on_a_bridged_card() {
-    let mut site = Site::single(&["network create lan --uplink eth0"]);
+    let mut site = Site::single_node(&["network create lan --uplink eth0"]);
     for (host, number) in [(Wire(0), 8), (site.attach(0, 9, "lan"), 9)] {
-        let card = site.introduce(host, mac(number.into()), [192, 0, 2, number]);
+        let card = site.exchange_arp(host, mac(number.into()), [192, 0, 2, number]);
         let ends = [[192, 0, 2, number].into(), [192, 0, 2, 1].into()];
         let ping = packet(
             (mac(number.into()), card),
@@ -112,10 +112,14 @@ fn the_node_keeps_its_address_on_a_bridged_card() {
 
 #[test]
 fn a_direct_network_is_a_cable_and_ends_with_its_machine() {
-    let mut site = Site::single(&["network create cable --direct --uplink eth2"]);
+    let mut site = Site::single_node(&["network create cable --direct --uplink eth2"]);
     let machine = site.attach(0, 1, "cable");
     assert_eq!(
-        site.count_copies(Wire(2), &tagged(&sample_frame(mac(7), mac(8)), 5), machine),
+        site.count_copies(
+            Wire(2),
+            &with_vlan_tag(&sample_frame(mac(7), mac(8)), 5),
+            machine
+        ),
         1
     );
     assert_eq!(

@@ -45,7 +45,7 @@ fn a_peer_that_vanishes_times_out_and_can_reconnect() {
         if !is_window_open {
             lab.run_for(Duration::from_secs(1));
         }
-        let index = lab.peer.index();
+        let index = lab.peer.port_index();
         lab.segment.set_link(index, false);
         lab.run_until(|peer| {
             stream.receive(peer, u64::MAX);

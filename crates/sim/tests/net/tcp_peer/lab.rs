@@ -95,14 +95,14 @@ impl Lab {
     }
 
     pub fn run_for(&mut self, span: Duration) {
-        self.world.run_with(&mut self.peer, span, |_, _| false);
+        self.world.run_with_host(&mut self.peer, span, |_, _| false);
     }
 
     /// Runs until `is_reached` returns `true`. Panics on timeout.
     pub fn run_until(&mut self, mut is_reached: impl FnMut(&mut Peer) -> bool) {
         let is_reached = self
             .world
-            .run_with(&mut self.peer, TIMEOUT, |_, peer| is_reached(peer));
+            .run_with_host(&mut self.peer, TIMEOUT, |_, peer| is_reached(peer));
         assert!(is_reached, "it hangs: {}", self.ask("net sockets"));
     }
 
@@ -120,11 +120,12 @@ impl Lab {
     /// Returns the output of the command entered with `type_line`.
     pub fn answer(&mut self) -> Value {
         let (mut decoder, mut answer) = (Decoder::default(), None);
-        self.world.run_with(&mut self.peer, TIMEOUT, |world, _| {
-            let bytes = world.serial(0).take_output();
-            answer = decoder.answers(&bytes).pop().or(answer.take());
-            answer.is_some()
-        });
+        self.world
+            .run_with_host(&mut self.peer, TIMEOUT, |world, _| {
+                let bytes = world.serial(0).take_output();
+                answer = decoder.decode_answers(&bytes).pop().or(answer.take());
+                answer.is_some()
+            });
         serde_json::from_str(&answer.expect("an answer").text).unwrap()
     }
 

@@ -1,14 +1,14 @@
 //! The peer's application: sends a known pattern and verifies the bytes it receives.
 
-use rayos_kernel::net::services::{Pattern, StreamSum};
+use rayos_kernel::net::services::{ChargenPattern, StreamChecksum};
 use rayos_sim::peer::Peer;
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::RecvError;
 
 pub struct PatternStream {
     pub socket: SocketHandle,
-    pattern: Pattern,
-    pub sent: StreamSum,
+    pattern: ChargenPattern,
+    pub sent: StreamChecksum,
     pub received: u64,
 }
 
@@ -16,8 +16,8 @@ impl PatternStream {
     pub fn new(socket: SocketHandle) -> Self {
         Self {
             socket,
-            pattern: Pattern::new(),
-            sent: StreamSum::new(),
+            pattern: ChargenPattern::new(),
+            sent: StreamChecksum::new(),
             received: 0,
         }
     }
@@ -25,13 +25,13 @@ impl PatternStream {
     /// Sends as much as fits, and closes the sending half after `total` bytes.
     pub fn send(&mut self, peer: &mut Peer, total: u64) {
         let socket = peer.socket(self.socket);
-        while socket.can_send() && self.sent.bytes() < total {
-            let chunk = self.pattern.chunk(self.sent.bytes());
-            let left = usize::try_from(total - self.sent.bytes()).unwrap_or(usize::MAX);
+        while socket.can_send() && self.sent.byte_count() < total {
+            let chunk = self.pattern.chunk(self.sent.byte_count());
+            let left = usize::try_from(total - self.sent.byte_count()).unwrap_or(usize::MAX);
             let count = socket.send_slice(&chunk[..chunk.len().min(left)]).unwrap();
             self.sent.add(&chunk[..count]);
         }
-        if socket.may_send() && self.sent.bytes() == total {
+        if socket.may_send() && self.sent.byte_count() == total {
             socket.close();
         }
     }

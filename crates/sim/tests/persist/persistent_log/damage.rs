@@ -36,7 +36,7 @@ fn values(rig: &mut Rig) -> [bool; 3] {
 
 /// Returns the sector numbers of each batch's two copies. The batches are in write order.
 fn batches(rig: &mut Rig) -> Vec<[usize; 2]> {
-    let durable = rig.0.machine(0).disks[0].durable();
+    let durable = rig.0.machine(0).disks[0].durable_contents();
     let is_batch = |sector: &usize| durable[sector * SECTOR_BYTES..].starts_with(b"rayosbat");
     let all: Vec<usize> = (FIRST..FIRST + SECTORS).filter(is_batch).collect();
     let (first, second) = all.split_at(all.len() / 2);

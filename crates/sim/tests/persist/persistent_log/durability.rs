@@ -141,7 +141,7 @@ fn log_sectors(disk: &rayos_sim::SimDisk) -> (u64, Vec<u8>) {
     // The first sector of the log partition on a disk of this size.
     let first: usize = 2048 + (4 << 11);
     let bytes = first * SECTOR_BYTES..(first + (4 << 11)) * SECTOR_BYTES;
-    (first as u64, disk.durable()[bytes].to_vec())
+    (first as u64, disk.durable_contents()[bytes].to_vec())
 }
 
 #[test]

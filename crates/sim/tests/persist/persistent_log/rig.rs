@@ -72,7 +72,7 @@ impl Rig {
     /// Changes every copy of `text` directly on the disk; returns the number of copies.
     pub fn tamper(&mut self, text: &[u8], change: impl Fn(&mut [u8])) -> usize {
         let disk = &mut self.0.machine(0).disks[0];
-        let windows = disk.durable().windows(text.len()).enumerate();
+        let windows = disk.durable_contents().windows(text.len()).enumerate();
         let offsets = windows.filter(|(_, window)| *window == text);
         let offsets: Vec<usize> = offsets.map(|(at, _)| at).collect();
         for at in &offsets {

@@ -90,13 +90,13 @@ impl Bench {
             disk.tamper(sector, |old| old.copy_from_slice(bytes));
         })
         .expect("the region is large enough");
-        let mut bench = Self::on(disk, Model::new());
+        let mut bench = Self::open_existing(disk, Model::new());
         bench.recover().expect("a fresh log is a log");
         bench
     }
 
     /// Opens the existing log on `disk` without running recovery yet.
-    pub fn on(disk: SimDisk, model: Model) -> Self {
+    pub fn open_existing(disk: SimDisk, model: Model) -> Self {
         let mut disk = OneDisk(disk);
         let mut queues = BlockQueues::default();
         let now = Instant::from_nanos(1);
@@ -140,7 +140,7 @@ impl Bench {
             return Err(format!("it is {:?}", view.state));
         }
         let first = self.recovered.first().map_or(view.next.0, |(lsn, _)| *lsn);
-        self.model = Model::of_recovered(first, &self.recovered, view.first.0);
+        self.model = Model::from_recovered(first, &self.recovered, view.first.0);
         self.is_checked = true;
         Ok(())
     }
@@ -171,7 +171,7 @@ impl Bench {
             return false;
         };
         self.now = next.max(now + Duration::from_micros(1));
-        !self.disk.0.is_off()
+        !self.disk.0.is_powered_off()
     }
 
     fn update_model(&mut self) {
@@ -189,7 +189,7 @@ impl Bench {
         }
         match prng.below(40) {
             0 => {
-                let keep = self.model.durable() + prng.below(2);
+                let keep = self.model.durable_lsn() + prng.below(2);
                 let first = self.log.first_lsn().0;
                 self.checkpoint(keep.max(first));
             }
@@ -214,7 +214,7 @@ impl Bench {
         let (first, next) = (self.log.first_lsn().0, self.log.next_lsn().0);
         let from = first + prng.below(next - first + 1);
         let through = from + prng.below(20);
-        if self.reading.is_none() && self.log.read(Lsn(from), Lsn(through)).is_ok() {
+        if self.reading.is_none() && self.log.start_read(Lsn(from), Lsn(through)).is_ok() {
             self.reading = Some(Reading {
                 from,
                 through,

@@ -26,7 +26,7 @@ fn cut_at_every_boundary(seed: u64, tears_writes: bool) {
         for chance in 0..2 {
             let context = format!("seed {seed}, boundary {boundary}, chance {chance}");
             let disk = bench.disk.0.clone_after_power_cut(prng.next_u64());
-            let mut cut = Bench::on(disk, bench.model.clone());
+            let mut cut = Bench::open_existing(disk, bench.model.clone());
             cut.recover()
                 .unwrap_or_else(|why| panic!("{context}: {why}"));
             cuts += 1;
@@ -45,13 +45,13 @@ fn run_and_cut_again(mut bench: Bench, prng: &mut Prng) -> Result<(), String> {
         bench.step();
     }
     let disk = bench.disk.0.clone_after_power_cut(prng.next_u64());
-    let mut again = Bench::on(disk, bench.model.clone());
+    let mut again = Bench::open_existing(disk, bench.model.clone());
     for _ in 0..prng.below(12) {
         // The output of an interrupted recovery is ignored.
         again.step();
     }
     let disk = again.disk.0.clone_after_power_cut(prng.next_u64());
-    Bench::on(disk, bench.model).recover()
+    Bench::open_existing(disk, bench.model).recover()
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn a_disk_whose_power_goes_hundreds_of_times_keeps_its_log() {
     for cut in 0..400 {
         let boundaries = bench.disk.0.mutation_count();
         bench.disk.0.cut_power_after(boundaries + prng.below(60));
-        while !bench.disk.0.is_off() {
+        while !bench.disk.0.is_powered_off() {
             // The log may still be recovering.
             if bench.log.is_open() {
                 bench
@@ -84,7 +84,7 @@ fn a_disk_whose_power_goes_hundreds_of_times_keeps_its_log() {
         let model = bench.model.clone();
         let mut disk = std::mem::take(&mut bench.disk.0);
         disk.cut_power();
-        bench = Bench::on(disk, model);
+        bench = Bench::open_existing(disk, model);
     }
     bench
         .recover()

@@ -21,7 +21,7 @@ fn reopened(seed: u64, faults: DiskFaults) -> Bench {
     let end = bench.now + Duration::from_secs(1);
     while bench.now < end && bench.step() {}
     let disk = bench.disk.0.clone_after_power_cut(seed);
-    Bench::on(disk, bench.model)
+    Bench::open_existing(disk, bench.model)
 }
 
 /// Counts the runs that recover intact, and those that detect a loss.
@@ -98,7 +98,7 @@ fn a_dying_disk_fails_its_log_and_what_was_acknowledged_is_still_there_for_any_s
         assert_eq!(bench.log.view().state.name(), "failed", "seed {seed}");
         bench.disk.0.set_faults(DiskFaults::default());
         let disk = bench.disk.0.clone_after_power_cut(seed);
-        let mut bench = Bench::on(disk, bench.model);
+        let mut bench = Bench::open_existing(disk, bench.model);
         bench
             .recover()
             .unwrap_or_else(|why| panic!("seed {seed}: {why}"));

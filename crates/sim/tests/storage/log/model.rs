@@ -24,7 +24,7 @@ impl Model {
     }
 
     /// Creates a model that contains only the recovered records.
-    pub fn of_recovered(first: u64, recovered: &[(u64, Vec<u8>)], keep_from: u64) -> Self {
+    pub fn from_recovered(first: u64, recovered: &[(u64, Vec<u8>)], keep_from: u64) -> Self {
         let mut records = vec![Vec::new(); first as usize - 1];
         records.extend(recovered.iter().map(|(_, bytes)| bytes.clone()));
         Self {
@@ -77,7 +77,7 @@ impl Model {
         }
     }
 
-    pub fn durable(&self) -> u64 {
+    pub fn durable_lsn(&self) -> u64 {
         self.durable as u64
     }
 

@@ -11,7 +11,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const FILE: &str = "services:\n  one:\n    image: web.wasm\n    expose: [80]\n    deploy:\n      exclusive: true\n";
 
 pub fn empty_cluster(lan: &Segment) -> World {
-    World::formatted(Settings::founders(lan, 3, ""), SECOND)
+    World::with_formatted_disks(Settings::founding_nodes(lan, 3, ""), SECOND)
 }
 
 pub fn containers(world: &mut World, node: usize) -> &Containers {
@@ -46,7 +46,7 @@ fn watch(world: &mut World, off: Option<usize>) -> usize {
             let containers = containers(world, *node);
             names
                 .iter()
-                .any(|name| containers.table.scheduled(name).is_some())
+                .any(|name| containers.table.find_scheduled(name).is_some())
         };
         hosts = (0..3)
             .filter(|node| Some(*node) != off)

@@ -28,7 +28,7 @@ impl History {
         for instance @ (node, name) in
             (0..3).flat_map(|node| [(node, "one-1"), (node, "one-2"), (node, "one-3")])
         {
-            let container = containers(world, node).table.scheduled(name);
+            let container = containers(world, node).table.find_scheduled(name);
             let output_bytes = container.map_or(0, |it| it.stdout.total);
             if output_bytes
                 > self
@@ -172,7 +172,7 @@ fn an_outgoing_connection_migrates_with_its_container() {
     for node in [1, 2, 0] {
         world.exec_ok(2, &format!("schedule migrate one {}", node + 1));
         world.run_for(Duration::from_secs(2));
-        let container = containers(&mut world, node).table.scheduled("one-1");
+        let container = containers(&mut world, node).table.find_scheduled("one-1");
         let bytes = container.unwrap().links.meter.bytes;
         assert!(bytes > 60, "{bytes} bytes went there and back");
     }

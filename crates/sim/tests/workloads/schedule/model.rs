@@ -272,7 +272,7 @@ impl Node {
             .iter()
             .filter(|it| it.is_on(number))
         {
-            let action = match self.leases.action(now, replica) {
+            let action = match self.leases.action_for(now, replica) {
                 ReplicaAction::Stop
                     if bug == Some(Bug::RunsWithoutLease) && !replica.is_leaving() =>
                 {

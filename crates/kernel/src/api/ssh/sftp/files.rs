@@ -10,7 +10,7 @@ use rayos_base::file_sink::{FileId, FileSink};
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, FileError, Files, listing};
-use rayos_ssh::sftp::{Attributes, Name};
+use rayos_ssh::sftp::{Attributes, DirEntry};
 
 /// The number of attempts to list a directory. A listing restarts if any directory changes while it runs.
 const LISTING_TRIES: usize = 8;
@@ -102,7 +102,7 @@ pub(super) async fn list(
     cx: &mut TaskContext,
     path: &str,
     limit: usize,
-) -> Result<Vec<Name>, SftpError> {
+) -> Result<Vec<DirEntry>, SftpError> {
     for _ in 1..LISTING_TRIES {
         match list_once(cx, path, limit).await {
             Err(SftpError::File(FileError::Changed)) => {}
@@ -112,7 +112,11 @@ pub(super) async fn list(
     list_once(cx, path, limit).await
 }
 
-async fn list_once(cx: &mut TaskContext, path: &str, limit: usize) -> Result<Vec<Name>, SftpError> {
+async fn list_once(
+    cx: &mut TaskContext,
+    path: &str,
+    limit: usize,
+) -> Result<Vec<DirEntry>, SftpError> {
     let (mut operation, mut names) = (
         SftpFileOperation::start(cx, path, FileAction::List).await?,
         Vec::new(),
@@ -121,17 +125,17 @@ async fn list_once(cx: &mut TaskContext, path: &str, limit: usize) -> Result<Vec
         && let Some(chunk) = operation.read(cx).await?
     {
         let needed = CHUNK_NAMES_BYTES + 2 * size_of_val(&names[..]);
-        if cx.with(|kernel, _| kernel.spare_bytes()) < needed {
+        if cx.with(|kernel, _| kernel.spare_heap_bytes()) < needed {
             return Err("not enough memory to list the directory".into());
         }
         names.extend(listing::parse_rows(&chunk).take(limit).map(|row| {
-            Name {
+            DirEntry {
                 name: row.name.into(),
                 attributes: Attributes {
                     size_bytes: (!row.is_directory).then_some(row.size.into()),
                     modified_unix_secs: row
                         .timestamp
-                        .time()
+                        .to_wall_time()
                         .and_then(|it| it.as_secs().try_into().ok()),
                 },
             }

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use rayos_base::subject::Subject;
 use rayos_fat::FatError;
 use rayos_fat::files::FileAction;
-use rayos_ssh::sftp::{Attributes, Name};
+use rayos_ssh::sftp::{Attributes, DirEntry};
 use rayos_volumes::{self as pool, KeyOperation, VolumeKey};
 
 const FILES: &str = "files";
@@ -50,8 +50,8 @@ pub(super) fn absolute_path(path: &str) -> String {
     format!("/{}", names.join("/"))
 }
 
-pub(super) fn directory_entry(name: &str) -> Name {
-    Name {
+pub(super) fn directory_entry(name: &str) -> DirEntry {
+    DirEntry {
         name: name.into(),
         attributes: Attributes::default(),
     }
@@ -131,7 +131,7 @@ impl SftpLocation {
         })
     }
 
-    pub(super) async fn list(&self, cx: &mut TaskContext) -> Result<Vec<Name>, SftpError> {
+    pub(super) async fn list(&self, cx: &mut TaskContext) -> Result<Vec<DirEntry>, SftpError> {
         match self {
             Self::Root => Ok([FILES, VOLUMES].map(directory_entry).into()),
             Self::Volumes => Ok(volumes::list_volumes(cx).await),

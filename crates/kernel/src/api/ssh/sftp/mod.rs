@@ -28,7 +28,9 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;
 use rayos_base::wall_time::WallTime;
 use rayos_fat::files::FileAction;
-use rayos_ssh::sftp::{Attributes, Mode, Name, REQUEST_BYTES_MAX, Request, Response, Status};
+use rayos_ssh::sftp::{
+    Attributes, DirEntry, OpenFlags, REQUEST_BYTES_MAX, Request, Response, Status,
+};
 use transfer::{SftpDownload, SftpUpload};
 
 /// The session timeout, which is in effect unlimited. A session lasts until its client leaves.
@@ -143,7 +145,7 @@ pub(super) struct SftpSession {
     open: OpenPaths,
     /// The open file, with its SFTP handle and its lock.
     file: Option<(u32, OpenFile, FileLock)>,
-    directory: Option<(u32, IntoIter<Name>)>,
+    directory: Option<(u32, IntoIter<DirEntry>)>,
     last_handle: u32,
     /// The last failure that went to the client's standard error.
     last_error: String,
@@ -312,7 +314,7 @@ impl SftpSession {
         &mut self,
         cx: &mut TaskContext,
         path: &str,
-        mode: Mode,
+        mode: OpenFlags,
     ) -> Result<Response, SftpError> {
         if self.file.is_some() {
             return Err("a session can have only one file open".into());
@@ -409,7 +411,7 @@ const fn end() -> Response {
     Response::Status(Status::End, String::new())
 }
 
-fn names(entries: impl IntoIterator<Item = Name>) -> Response {
+fn names(entries: impl IntoIterator<Item = DirEntry>) -> Response {
     let dated = entries.into_iter().map(|entry| {
         let time = entry
             .attributes

@@ -11,7 +11,7 @@ use crate::subsystem::TaskContext;
 use alloc::vec::Vec;
 use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, FileError};
-use rayos_ssh::sftp::{Attributes, Mode, Status};
+use rayos_ssh::sftp::{Attributes, OpenFlags, Status};
 use rayos_volumes::{BLOCK_BYTES, KeyOperation, VolumeCommand};
 
 /// The maximum number of bytes in a read response. Clients typically request 32 KiB.
@@ -136,7 +136,7 @@ impl SftpUpload {
     pub(super) async fn open(
         cx: &mut TaskContext,
         location: SftpLocation,
-        mode: Mode,
+        mode: OpenFlags,
     ) -> Result<Self, SftpError> {
         let old = match location.stat(cx).await {
             Ok(_) if mode.is_exclusive => return Err(FatError::Exists.into()),

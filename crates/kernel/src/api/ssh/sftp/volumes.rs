@@ -9,18 +9,18 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use rayos_fat::FatError;
-use rayos_ssh::sftp::Name;
+use rayos_ssh::sftp::DirEntry;
 use rayos_volumes::commands::{VolumeCommand, VolumeOutput};
 use rayos_volumes::limits::VOLUME_KEY_MAX;
 use rayos_volumes::{self as pool, KeyOperation, VolumeError, VolumeKey, VolumeKind};
 
-fn file(name: &str, size_bytes: u64) -> Name {
+fn file(name: &str, size_bytes: u64) -> DirEntry {
     let mut file = directory_entry(name);
     file.attributes.size_bytes = Some(size_bytes);
     file
 }
 
-pub(super) async fn list_volumes(cx: &mut TaskContext) -> Vec<Name> {
+pub(super) async fn list_volumes(cx: &mut TaskContext) -> Vec<DirEntry> {
     cx.wait_until(is_storage_ready).await;
     let mut names = Vec::new();
     cx.with(|kernel, _| {
@@ -124,7 +124,7 @@ pub(super) async fn list(
     cx: &mut TaskContext,
     volume: &pool::VolumeName,
     key: &VolumeKey,
-) -> Result<Vec<Name>, SftpError> {
+) -> Result<Vec<DirEntry>, SftpError> {
     let listing = list_prefix(cx, volume, key).await?;
     if listing.count > listing.keys.len() as u64 {
         return Err("too many keys to list; name a subdirectory".into());
@@ -136,7 +136,7 @@ pub(super) async fn list(
             .map_or(file(rest, *size), |(name, _)| directory_entry(name))
     });
     // Omit the names that no path can refer to.
-    let mut names: Vec<Name> = names
+    let mut names: Vec<DirEntry> = names
         .filter(|it| !["", ".", ".."].contains(&&*it.name))
         .collect();
     names.dedup();

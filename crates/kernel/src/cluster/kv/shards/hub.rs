@@ -16,10 +16,10 @@ use alloc::vec::Vec;
 use core::cell::{Ref, RefCell, RefMut};
 use rayos_base::oneshot::{Sender, channel};
 use rayos_base::prng::Prng;
-use rayos_base::task::{ExecutorHandle, poll_once, until};
+use rayos_base::task::{ExecutorHandle, poll_once, wait_until};
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::Member;
-use rayos_redis::session::Failure;
+use rayos_redis::session::BatchFailure;
 use rayos_redis::sharding::{Blob, ShardDirectory, ShardId, ShardOperation, ShardResponse};
 
 /// The timeout of a single call, and also of a client request including all its attempts.
@@ -65,7 +65,7 @@ struct PendingCall {
     deadline: Instant,
     /// Term and time of the last transmission.
     sent: Option<(u64, Instant)>,
-    reply: Sender<Result<Received, Failure>>,
+    reply: Sender<Result<Received, BatchFailure>>,
 }
 
 enum CallKind {
@@ -119,7 +119,7 @@ impl ShardHub {
         }
     }
 
-    fn complete_call(&mut self, id: CallId, result: Result<Received, Failure>) {
+    fn complete_call(&mut self, id: CallId, result: Result<Received, BatchFailure>) {
         if let Some(call) = self.calls.remove(&id) {
             call.reply.send(result);
             self.tasks.wake(call.task);
@@ -157,10 +157,10 @@ impl ShardHub {
             if is_gone || self.now >= call.deadline {
                 let failure = match call.kind {
                     CallKind::Operation { is_read: false, .. } if call.sent.is_some() => {
-                        Failure::Unknown
+                        BatchFailure::Unknown
                     }
-                    _ if is_gone => Failure::Busy,
-                    _ => Failure::NoLeader,
+                    _ if is_gone => BatchFailure::Busy,
+                    _ => BatchFailure::NoLeader,
                 };
                 self.complete_call((shard, number), Err(failure));
             } else if let Some((leader, term)) = leader_and_term
@@ -267,10 +267,10 @@ impl SharedShardHub {
     }
 
     /// Sleeps before a retry. Fails if the operation has timed out; `since` is its start time.
-    pub(super) async fn back_off(&self, since: Instant) -> Result<(), Failure> {
+    pub(super) async fn back_off(&self, since: Instant) -> Result<(), BatchFailure> {
         let waited = self.now().since(since);
         if waited >= TIMEOUT {
-            return Err(Failure::Busy);
+            return Err(BatchFailure::Busy);
         }
         let micros = 200 + self.random() % waited.as_micros().clamp(1000, 30_000);
         self.hub_mut().counters.retries += 1;
@@ -284,7 +284,7 @@ impl SharedShardHub {
         &self,
         shard: ShardId,
         operation: &ShardOperation,
-    ) -> impl Future<Output = Result<ShardResponse, Failure>> + use<'_> {
+    ) -> impl Future<Output = Result<ShardResponse, BatchFailure>> + use<'_> {
         let (is_read, entry) = (operation.is_read(), operation.to_entry());
         Box::pin(async move {
             if entry.len() <= PART_BYTES {
@@ -304,7 +304,9 @@ impl SharedShardHub {
                 match self.call_once(shard, false, part).await {
                     // Continuing after an unknown outcome is safe: if this part was lost, the shard rejects the next
                     // part.
-                    Ok(ShardResponse::Done) | Err(Failure::Unknown) if !is_last => offset = end,
+                    Ok(ShardResponse::Done) | Err(BatchFailure::Unknown) if !is_last => {
+                        offset = end
+                    }
                     result => return result,
                 }
             }
@@ -317,7 +319,7 @@ impl SharedShardHub {
         shard: ShardId,
         operation: &ShardOperation,
         since: Instant,
-    ) -> Result<ShardResponse, Failure> {
+    ) -> Result<ShardResponse, BatchFailure> {
         loop {
             match self.call(shard, operation).await? {
                 ShardResponse::Busy => self.back_off(since).await?,
@@ -331,12 +333,12 @@ impl SharedShardHub {
         &self,
         shards: &[ShardId],
         operation: &dyn Fn(ShardId) -> ShardOperation,
-    ) -> Vec<Result<ShardResponse, Failure>> {
+    ) -> Vec<Result<ShardResponse, BatchFailure>> {
         let mut calls: Vec<_> = shards
             .iter()
             .map(|it| (Box::pin(self.call(*it, &operation(*it))), None))
             .collect();
-        until(|| {
+        wait_until(|| {
             for (call, result) in calls.iter_mut().filter(|it| it.1.is_none()) {
                 *result = poll_once(call);
             }
@@ -351,13 +353,13 @@ impl SharedShardHub {
         shard: ShardId,
         is_read: bool,
         entry: Vec<u8>,
-    ) -> Result<ShardResponse, Failure> {
+    ) -> Result<ShardResponse, BatchFailure> {
         let (since, of) = (self.now(), self.view().last_call + 1);
         let (node, total, mut bytes) = match self
             .exchange(shard, CallKind::Operation { is_read, entry })
             .await
         {
-            Err(Failure::Busy) => return Ok(ShardResponse::Moved),
+            Err(BatchFailure::Busy) => return Ok(ShardResponse::Moved),
             result => result?,
         };
         // The leader may have answered a repeated read twice, with different data.
@@ -375,7 +377,7 @@ impl SharedShardHub {
         }
         match postcard::from_bytes(&bytes) {
             Err(_) if is_read => Ok(ShardResponse::Busy),
-            Ok(ShardResponse::Duplicate) | Err(_) => Err(Failure::Unknown),
+            Ok(ShardResponse::Duplicate) | Err(_) => Err(BatchFailure::Unknown),
             Ok(response) => Ok(response),
         }
     }
@@ -384,7 +386,7 @@ impl SharedShardHub {
         &self,
         shard: ShardId,
         kind: CallKind,
-    ) -> impl Future<Output = Result<Received, Failure>> {
+    ) -> impl Future<Output = Result<Received, BatchFailure>> {
         let hub = &mut *self.hub_mut();
         hub.last_call += 1;
         let id = (shard, hub.last_call);

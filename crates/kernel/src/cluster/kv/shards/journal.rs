@@ -10,7 +10,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::time::Instant;
-use rayos_raft::{AppendRecord, Raft, RaftRecord, RaftRecovery};
+use rayos_raft::{AppendRecordFn, Raft, RaftRecord, RaftRecovery};
 use rayos_wal::{Durable, Lsn};
 
 const VERSION: u8 = 3;
@@ -24,7 +24,7 @@ const ENDS: u8 = 4;
 const HIGH_WATER_PERCENT: u64 = 65;
 
 pub struct SharedLog<'a> {
-    pub append: &'a mut AppendRecord<'a>,
+    pub append: &'a mut AppendRecordFn<'a>,
     pub durable: Durable,
     pub used_percent: u64,
 }
@@ -95,7 +95,7 @@ impl RecoveredReplicas {
 #[derive(Default)]
 pub struct LogRetention {
     needed_from: Lsn,
-    /// The records of the replica's image that have not been written yet.
+    /// The unwritten records of the replica's image. `written` holds the first and last LSN written so far.
     image: VecDeque<RaftRecord>,
     written: Option<(Lsn, Lsn)>,
 }

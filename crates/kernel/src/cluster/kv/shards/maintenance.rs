@@ -40,12 +40,12 @@ impl Shards {
         else {
             return;
         };
-        if directory.version != self.view().directory.version {
+        if directory.version != self.hub().directory.version {
             let mut hub = self.handle.hub_mut();
             (hub.directory, hub.changed) = (Rc::new(directory.clone()), tick.now);
         }
         if self
-            .view()
+            .hub()
             .registration
             .is_none_or(|(_, version)| directory.version < version)
         {
@@ -111,7 +111,7 @@ impl Shards {
         let mut raft =
             Raft::new(recovery.unwrap_or_default(), start, tick.now, tick.durable).ok()?;
         let initial_members: Vec<_> = placement.initial_replicas.iter().map(member_of).collect();
-        if initial_members.contains(&raft.me()) {
+        if initial_members.contains(&raft.local_member()) {
             // Fails harmlessly if the group is already bootstrapped.
             let _ = raft.bootstrap(&initial_members);
         }
@@ -128,7 +128,7 @@ impl Shards {
         hub.counters.dropped = self.outbox.dropped;
         hub.recheck_calls();
         hub.abort_abandoned(None);
-        let members = first.raft.members().configs().iter();
+        let members = first.raft.membership().member_configs().iter();
         hub.members = members
             .filter(|it| it.role != MemberRole::Absent)
             .map(|it| it.member)
@@ -138,7 +138,7 @@ impl Shards {
             .or(Some(now))
             .filter(|_| first.is_leader());
         for (shard, group) in &mut self.groups {
-            group.bytes = group.replica.as_deref().unwrap_or(first).state.bytes();
+            group.bytes = group.replica.as_deref().unwrap_or(first).state.data_bytes();
             if let Some(replica) = group.replica.as_mut().filter(|it| it.is_leader()) {
                 let others = replica
                     .raft
@@ -190,8 +190,9 @@ impl Shards {
             group.last_count = replica.is_leader().then_some(count);
             stopped.extend(replica.error.map(|_| shard));
             if replica.is_leader() {
-                let is_stable = raft.has_stable_membership() && raft.members().contains(raft.me());
-                let voters = raft.members().voters().filter(|_| is_stable);
+                let is_stable =
+                    raft.has_stable_membership() && raft.membership().contains(raft.local_member());
+                let voters = raft.membership().voters().filter(|_| is_stable);
                 led.push(ShardReport {
                     shard,
                     term: raft.term(),
@@ -277,7 +278,7 @@ impl ShardHub {
     /// Moves a shard that this node leads one step towards the members and leader listed in the directory. If Raft
     /// rejects the step, it is retried later.
     fn reconcile(&self, shard: ShardId, raft: &mut Raft, is_isolated: bool) {
-        let (directory, members) = (&self.directory, raft.members().configs());
+        let (directory, members) = (&self.directory, raft.membership().member_configs());
         if self
             .reports
             .values()
@@ -296,10 +297,10 @@ impl ShardHub {
         };
         let wanted = || placement.staying_replicas().map(member_of);
         let added = wanted()
-            .find(|it| !raft.members().contains(*it))
+            .find(|it| !raft.membership().contains(*it))
             .map(MembershipChange::Add);
         let promoted = wanted()
-            .find(|it| !raft.members().is_voter(*it))
+            .find(|it| !raft.membership().is_voter(*it))
             .map(|it| MembershipChange::Promote(it.node));
         let removed = members
             .iter()

@@ -43,7 +43,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_raft::{Member, NodeId, RaftConfig, RaftError, ReadState, ReadTicket};
 use rayos_redis::clients::{ClientId, RedisClients};
 use rayos_redis::entry::{self, EntryStamp};
-use rayos_redis::session::{Failure, RoutedBatch, RoutedReply};
+use rayos_redis::session::{BatchFailure, RoutedBatch, RoutedReply};
 use rayos_redis::sharding::ShardResponse;
 use rayos_redis::sharding::{Blob, FIRST_SHARD, ShardId, ShardOperation, TransactionId};
 use rayos_wal::{Durable, Lsn};
@@ -122,7 +122,7 @@ pub struct ShardTick {
 }
 
 pub enum ShardOutcome {
-    Request(ClientId, Result<RoutedReply, Failure>),
+    Request(ClientId, Result<RoutedReply, BatchFailure>),
     Admin(u64, Result<(), ShardError>),
 }
 
@@ -185,7 +185,7 @@ impl Shards {
         }
     }
 
-    pub fn view(&self) -> Ref<'_, ShardHub> {
+    pub fn hub(&self) -> Ref<'_, ShardHub> {
         self.handle.view()
     }
 
@@ -204,7 +204,7 @@ impl Shards {
         if !self.corrupt.is_empty() || self.replicas().any(|it| it.1.error.is_some()) {
             return Some("this node cannot read its replica of a shard; see shard move");
         }
-        let hub = self.view();
+        let hub = self.hub();
         let is_stuck =
             |shard: &ShardId| hub.leader(*shard).is_none() && hub.directory.owners.contains(shard);
         hub.directory
@@ -217,12 +217,12 @@ impl Shards {
 
     /// Returns a shard that would lose its majority without this node, if there is one.
     pub fn shard_at_risk(&self) -> Option<ShardId> {
-        let hub = self.view();
+        let hub = self.hub();
         let is_other =
             |it: Member| it.node != self.config.me.node && hub.node_report(it.node.0).is_some();
         let mut members = self
             .replicas()
-            .map(|(shard, it)| (shard, it.raft.members()));
+            .map(|(shard, it)| (shard, it.raft.membership()));
         members
             .find(|(_, it)| it.voters().count() > 1 && !it.has_majority(is_other))
             .map(|it| it.0)
@@ -233,7 +233,7 @@ impl Shards {
         let (handle, bytes) = (self.handle.clone(), request.entry.len());
         if self.tasks.count() >= SHARD_REQUESTS_MAX || !handle.hub_mut().try_reserve(bytes) {
             handle.hub_mut().counters.refused += 1;
-            return handle.finish(ShardOutcome::Request(client, Err(Failure::Busy)));
+            return handle.finish(ShardOutcome::Request(client, Err(BatchFailure::Busy)));
         }
         handle.hub_mut().counters.requests += 1;
         self.spawn(async move {
@@ -265,7 +265,7 @@ impl Shards {
     }
 
     /// Processes a bundle from another node's `send`.
-    pub fn receive(&mut self, now: Instant, from: u8, mut bundle: &[u8]) {
+    pub fn receive_bundle(&mut self, now: Instant, from: u8, mut bundle: &[u8]) {
         self.handle.hub_mut().now = now;
         while !bundle.is_empty() {
             match ShardMessage::decode_next(&mut bundle) {
@@ -300,7 +300,7 @@ impl Shards {
                 of,
                 offset,
             } => {
-                if let Ok((proposal, _)) = ProposalId::split(&proposal.0) {
+                if let Ok((proposal, _)) = ProposalId::parse_prefix(&proposal.0) {
                     self.outbox
                         .send_next_part(now, (shard, proposal), of, offset);
                 }
@@ -324,7 +324,7 @@ impl Shards {
                 replica.raft.step(now, tick.durable);
                 while *shard >= apply_from
                     && clients.work < slice_end
-                    && replica.apply(clients, |_| None).is_some()
+                    && replica.apply_next(clients, |_| None).is_some()
                 {
                     if clients.work >= slice_end {
                         self.apply_from = shard.wrapping_add(1);
@@ -384,7 +384,7 @@ impl Shards {
             if group.calls.is_idle() && replica.responses.is_empty() {
                 continue;
             }
-            used -= core::mem::replace(&mut group.bytes, replica.state.bytes());
+            used -= core::mem::replace(&mut group.bytes, replica.state.data_bytes());
             let quota = self.config.quota.saturating_sub(used).min(group.quota);
             used += group.bytes;
             let mut stamp = || EntryStamp {
@@ -415,7 +415,7 @@ impl Shards {
     }
 
     /// Passes message bundles to `send`. A rejected bundle is retried later.
-    pub fn send(&mut self, send: &mut dyn FnMut(u8, &[u8]) -> bool) {
+    pub fn send_bundles(&mut self, send: &mut dyn FnMut(u8, &[u8]) -> bool) {
         for (shard, group) in &mut self.groups {
             while let Some(replica) = &mut group.replica
                 && let Some((to, message)) = replica.raft.next_message()
@@ -454,12 +454,12 @@ impl Shards {
         }
         let groups = self.groups.values().filter_map(|it| it.next_deadline(now));
         groups
-            .chain(self.view().next_deadline())
+            .chain(self.hub().next_deadline())
             .fold(self.maintenance_at, Instant::min)
     }
 
     pub fn usages(&self) -> Vec<Usage> {
-        let hub = self.view();
+        let hub = self.hub();
         let open = hub
             .transactions
             .open
@@ -486,10 +486,10 @@ pub struct ShardGroup {
     pub replica: Option<Box<Replica>>,
     pub calls: ShardCallQueue,
     pub retention: LogRetention,
-    /// The last known size of the shard, in bytes.
+    /// The shard's last known size in bytes. `quota` is the largest size for which all other members have space.
     pub bytes: u64,
     pub quota: u64,
-    /// The total number of entries and reads at the time of the last report.
+    /// The total number of entries and reads at the last report. `rate` is their number per second.
     pub last_count: Option<u64>,
     pub rate: u64,
 }
@@ -536,7 +536,8 @@ impl ShardCallQueue {
 
     /// Queues a call, and returns whether it was accepted. The caller resends rejected calls.
     pub fn try_push(&mut self, is_read: bool, entry: Vec<u8>, bytes_max: usize) -> bool {
-        let is_operation = ProposalId::split(&entry).is_ok_and(|(_, it)| entry::is_operation(it));
+        let is_operation =
+            ProposalId::parse_prefix(&entry).is_ok_and(|(_, it)| entry::is_shard_operation(it));
         if !is_operation || self.bytes > bytes_max.max(LOG_BYTES_MIN) {
             return false;
         }
@@ -568,7 +569,7 @@ impl ShardCallQueue {
         while raft.uncommitted_bytes() < LOG_BYTES_MIN as u64 / 4
             && let Some(entry) = self.writes.front_mut()
         {
-            if entry::stamp(&mut entry[PROPOSAL_ID_BYTES..], stamp()).is_ok()
+            if entry::write_stamp(&mut entry[PROPOSAL_ID_BYTES..], stamp()).is_ok()
                 && let Err(RaftError::Full | RaftError::TransferInProgress) =
                     raft.propose(entry[..].into())
             {
@@ -587,9 +588,9 @@ impl ShardCallQueue {
                 return true;
             }
             if state == ReadState::Ready
-                && let Ok((proposal, entry)) = ProposalId::split(entry)
+                && let Ok((proposal, entry)) = ProposalId::parse_prefix(entry)
                 && let Ok(response) = ShardOperation::parse(entry)
-                    .and_then(|it| replica.state.query(&it, stamp(), clients))
+                    .and_then(|it| replica.state.query_shard(&it, stamp(), clients))
             {
                 self.reads_served += 1;
                 respond(proposal, &response, true);

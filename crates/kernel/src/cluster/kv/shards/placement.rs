@@ -7,7 +7,7 @@ use super::hub::SharedShardHub;
 use super::{SHARD_REPLICAS, SHARDS_MAX, ShardHub};
 use alloc::vec::Vec;
 use rayos_raft::Member;
-use rayos_redis::session::Failure;
+use rayos_redis::session::BatchFailure;
 use rayos_redis::sharding::{
     BLOCK_COUNT, FIRST_SHARD, ShardDirectory, ShardId, ShardOperation, ShardPlacement,
     ShardReplica, ShardResponse, SlotTransfer, TransferChunk,
@@ -49,11 +49,11 @@ pub enum ShardError {
     #[error("node {0} has that shard already, has no room, or does not answer")]
     Ineligible(u8),
     #[error("{}", .0.text())]
-    Failed(Failure),
+    Failed(BatchFailure),
 }
 
-impl From<Failure> for ShardError {
-    fn from(failure: Failure) -> Self {
+impl From<BatchFailure> for ShardError {
+    fn from(failure: BatchFailure) -> Self {
         Self::Failed(failure)
     }
 }
@@ -396,7 +396,7 @@ impl SharedShardHub {
     }
 
     /// Publishes the next directory. Returns `false` if the directory was changed concurrently.
-    async fn try_publish(&self, mut next: ShardDirectory) -> Result<bool, Failure> {
+    async fn try_publish(&self, mut next: ShardDirectory) -> Result<bool, BatchFailure> {
         next.version += 1;
         Ok(self
             .call(FIRST_SHARD, &ShardOperation::Publish(next))

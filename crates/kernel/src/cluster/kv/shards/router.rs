@@ -16,7 +16,7 @@ use rayos_redis::clients::ClientId;
 use rayos_redis::entry::{EntryBuilder, StoreEntry};
 use rayos_redis::error::RedisError;
 use rayos_redis::resp::{RespVersion, RespWriter};
-use rayos_redis::session::{BatchKind, Failure, RoutedBatch, RoutedReply};
+use rayos_redis::session::{BatchFailure, BatchKind, RoutedBatch, RoutedReply};
 use rayos_redis::sharding::{
     ShardDirectory, ShardId, ShardOperation, ShardResponse, ShardWork, TransactionPlan, keys_of,
     shard_of, slot_of, uses_all_keys,
@@ -41,8 +41,8 @@ impl SharedShardHub {
         &self,
         client: ClientId,
         request: &RoutedBatch,
-    ) -> Result<RoutedReply, Failure> {
-        let entry = &StoreEntry::parse(&request.entry).map_err(|_| Failure::Unknown)?;
+    ) -> Result<RoutedReply, BatchFailure> {
+        let entry = &StoreEntry::parse(&request.entry).map_err(|_| BatchFailure::Unknown)?;
         let args = entry.commands.into_iter().next().unwrap_or_default();
         let null = || reply(entry.protocol, |reply| reply.null_array());
         // Rare paths are boxed, so that the task of a plain request stays small.
@@ -62,8 +62,8 @@ impl SharedShardHub {
                 let count = entry.commands.count();
                 match self.transact(entry, count).await? {
                     CommitOutcome::Committed(replies) => [
-                        reply(entry.protocol, |reply| reply.array(count)),
-                        replies.ok_or(Failure::Unknown)?,
+                        reply(entry.protocol, |reply| reply.begin_array(count)),
+                        replies.ok_or(BatchFailure::Unknown)?,
                     ]
                     .concat(),
                     CommitOutcome::Conflict => null(),
@@ -95,7 +95,7 @@ impl SharedShardHub {
         request: &RoutedBatch,
         entry: &StoreEntry<'_>,
         first: Arguments<'_>,
-    ) -> Result<Option<Vec<u8>>, Failure> {
+    ) -> Result<Option<Vec<u8>>, BatchFailure> {
         let (directory, is_read) = (self.directory(), request.kind == BatchKind::Reads);
         let shards = || entry.commands.map_while(|args| shard_of(args, &directory));
         let Some(shard) = shards().next() else {
@@ -106,7 +106,7 @@ impl SharedShardHub {
                 CommitOutcome::Committed(Some(replies)) => Ok(Some(replies)),
                 CommitOutcome::Refused(reason) => Ok(Some(error_reply(&reason))),
                 _ if is_read => Ok(None),
-                _ => Err(Failure::Unknown),
+                _ => Err(BatchFailure::Unknown),
             };
         };
         if directory.redirects
@@ -125,7 +125,7 @@ impl SharedShardHub {
             && let CommitOutcome::Committed(replies) =
                 self.transact(entry, shards().count()).await?
         {
-            return replies.map(Some).ok_or(Failure::Unknown);
+            return replies.map(Some).ok_or(BatchFailure::Unknown);
         }
         let mut builder = EntryBuilder::new(entry.protocol, entry.database);
         let same = entry
@@ -135,7 +135,7 @@ impl SharedShardHub {
         for args in [first].into_iter().chain(same) {
             builder.push(args, usize::MAX);
         }
-        let work = ShardWork::from_entry(builder.bytes());
+        let work = ShardWork::from_entry(builder.as_bytes());
         let bytes_max = request.reply_bytes_max;
         let call = match is_read {
             true => self.call(shard, &ShardOperation::Read { work, bytes_max }),
@@ -155,7 +155,7 @@ impl SharedShardHub {
         entry: &StoreEntry<'_>,
         directory: &ShardDirectory,
         bytes_max: usize,
-    ) -> Result<Option<Vec<u8>>, Failure> {
+    ) -> Result<Option<Vec<u8>>, BatchFailure> {
         let mut plan = match TransactionPlan::new(entry, 1, directory) {
             Ok(plan) => plan,
             Err(reason) => return Ok(Some(error_reply(&reason))),
@@ -185,7 +185,7 @@ impl SharedShardHub {
         &self,
         entry: &StoreEntry<'_>,
         args: Arguments<'_>,
-    ) -> Result<Vec<u64>, Failure> {
+    ) -> Result<Vec<u64>, BatchFailure> {
         let mut versions = Vec::new();
         for key in keys_of(args) {
             versions.push(
@@ -204,13 +204,13 @@ impl SharedShardHub {
         database: u8,
         args: [&[u8]; 2],
         is_dirty: bool,
-    ) -> Result<(Vec<u8>, u64), Failure> {
+    ) -> Result<(Vec<u8>, u64), BatchFailure> {
         let (since, mut builder) = (self.now(), EntryBuilder::new(protocol, database));
         builder.push_args(&args);
-        let work = ShardWork::from_entry(builder.bytes());
+        let work = ShardWork::from_entry(builder.as_bytes());
         let operation = ShardOperation::Inspect { work, is_dirty };
         loop {
-            let shard = self.directory().owner(args[1]);
+            let shard = self.directory().owner_of(args[1]);
             match self.call(shard, &operation).await? {
                 ShardResponse::Inspected { reply, version } => return Ok((reply.0, version)),
                 _ => self.back_off(since).await?,
@@ -252,14 +252,14 @@ impl ShardHub {
             .keys()
             .filter_map(|node| Some((*node, (self.node_report(*node)?.address?, Vec::new()))));
         let mut masters: Masters = known.collect();
-        for (shard, first, last) in self.directory.ranges() {
+        for (shard, first, last) in self.directory.slot_ranges() {
             if let Some((_, ranges)) = self.master(shard).and_then(|it| masters.get_mut(&it.0)) {
                 ranges.push([first, last]);
             }
         }
         reply(protocol, |reply| {
             match (&*args.at(1).to_ascii_lowercase(), args.len()) {
-                (b"keyslot", 3) => reply.count(slot_of(args.at(2))),
+                (b"keyslot", 3) => reply.unsigned_integer(slot_of(args.at(2))),
                 (b"myid", 2) => reply.bulk_text(&id_of(self.config.me.node.0)),
                 (b"slots", 2) => slots(&masters, reply),
                 (b"shards", 2) => shards(&masters, reply),
@@ -295,7 +295,7 @@ impl ShardHub {
     fn info_text(&self, masters: &Masters) -> String {
         let led = self
             .directory
-            .ranges()
+            .slot_ranges()
             .filter(|it| self.leader(it.0).is_some());
         let served: usize = led.map(|(_, first, last)| last + 1 - first).sum();
         format!(
@@ -309,12 +309,12 @@ impl ShardHub {
 }
 
 fn slots(masters: &Masters, reply: &mut RespWriter<'_>) {
-    reply.array(masters.values().map(|it| it.1.len()).sum());
+    reply.begin_array(masters.values().map(|it| it.1.len()).sum());
     for (node, (address, ranges)) in masters {
         for range in ranges {
-            reply.array(3);
-            range.iter().for_each(|slot| reply.count(*slot));
-            reply.array(3);
+            reply.begin_array(3);
+            range.iter().for_each(|slot| reply.unsigned_integer(*slot));
+            reply.begin_array(3);
             reply.bulk_text(&address.ip());
             reply.integer(address.port().into());
             reply.bulk_text(&id_of(*node));
@@ -323,15 +323,18 @@ fn slots(masters: &Masters, reply: &mut RespWriter<'_>) {
 }
 
 fn shards(masters: &Masters, reply: &mut RespWriter<'_>) {
-    reply.array(masters.len());
+    reply.begin_array(masters.len());
     for (node, (address, ranges)) in masters {
-        reply.map(2);
+        reply.begin_map(2);
         reply.bulk(b"slots");
-        reply.array(2 * ranges.len());
-        ranges.iter().flatten().for_each(|slot| reply.count(*slot));
+        reply.begin_array(2 * ranges.len());
+        ranges
+            .iter()
+            .flatten()
+            .for_each(|slot| reply.unsigned_integer(*slot));
         reply.bulk(b"nodes");
-        reply.array(1);
-        reply.map(6);
+        reply.begin_array(1);
+        reply.begin_map(6);
         reply.bulk(b"port");
         reply.integer(address.port().into());
         let (id, ip) = (id_of(*node), format!("{}", address.ip()));

@@ -23,7 +23,7 @@ use rayos_redis::clients::ClientId;
 use rayos_redis::entry::{EntryBuilder, EntryStamp, StoreEntry, WatchedKey};
 use rayos_redis::error::RedisError;
 use rayos_redis::resp::RespVersion;
-use rayos_redis::session::Failure;
+use rayos_redis::session::BatchFailure;
 use rayos_redis::sharding::{
     ShardId, ShardOperation, ShardResponse, TransactionId, TransactionPlan,
 };
@@ -119,7 +119,7 @@ impl TransactionTable {
     }
 }
 
-const fn to_redis_error(failure: Failure) -> RedisError {
+const fn to_redis_error(failure: BatchFailure) -> RedisError {
     RedisError::Other(failure.text())
 }
 
@@ -127,7 +127,7 @@ const fn to_redis_error(failure: Failure) -> RedisError {
 type Handle = (u64, Option<ClientId>);
 
 impl ShardHub {
-    pub fn open_transactions(&self) -> impl Iterator<Item = &TransactionSummary> {
+    pub fn active_transactions(&self) -> impl Iterator<Item = &TransactionSummary> {
         self.transactions.open.values().map(|it| &it.summary)
     }
 
@@ -286,7 +286,7 @@ impl SharedShardHub {
         &self,
         entry: &StoreEntry<'_>,
         count: usize,
-    ) -> impl Future<Output = Result<CommitOutcome, Failure>> {
+    ) -> impl Future<Output = Result<CommitOutcome, BatchFailure>> {
         Box::pin(async move {
             let since = self.now();
             loop {
@@ -307,7 +307,7 @@ impl SharedShardHub {
         number: u64,
         entry: &StoreEntry<'_>,
         count: usize,
-    ) -> Result<CommitOutcome, Failure> {
+    ) -> Result<CommitOutcome, BatchFailure> {
         let result = self.try_until_decided(number, entry, count).await;
         let (stage, reason) = match result {
             Ok(CommitOutcome::Committed(_)) => (TransactionStage::Committed, ""),
@@ -315,9 +315,9 @@ impl SharedShardHub {
                 (TransactionStage::Aborted, "a key that it read has changed")
             }
             Ok(CommitOutcome::Refused(_)) => (TransactionStage::Aborted, "refused"),
-            Err(Failure::Busy) => (TransactionStage::Aborted, "its keys stayed busy"),
-            Err(Failure::NoLeader) => (TransactionStage::Aborted, "a shard has no leader"),
-            Err(Failure::Unknown) => (
+            Err(BatchFailure::Busy) => (TransactionStage::Aborted, "its keys stayed busy"),
+            Err(BatchFailure::NoLeader) => (TransactionStage::Aborted, "a shard has no leader"),
+            Err(BatchFailure::Unknown) => (
                 TransactionStage::Unknown,
                 "the deciding shard did not answer",
             ),
@@ -332,7 +332,7 @@ impl SharedShardHub {
         number: u64,
         entry: &StoreEntry<'_>,
         count: usize,
-    ) -> Result<CommitOutcome, Failure> {
+    ) -> Result<CommitOutcome, BatchFailure> {
         let (since, mut is_first) = (self.now(), true);
         loop {
             let directory = self.directory();
@@ -514,7 +514,7 @@ impl SharedShardHub {
 
     async fn close(&self, handle: Handle) -> Result<(), RedisError> {
         let builder = self.hub_mut().pending(handle, 0)?.1.to_entry();
-        let entry = StoreEntry::parse(builder.bytes()).map_err(|_| RedisError::Syntax)?;
+        let entry = StoreEntry::parse(builder.as_bytes()).map_err(|_| RedisError::Syntax)?;
         match self
             .commit(handle.0, &entry, builder.len())
             .await
@@ -529,7 +529,7 @@ impl SharedShardHub {
 
 impl Attempt<'_> {
     /// Returns `Committed`, or the reason for not committing.
-    async fn run(&mut self) -> Result<ShardResponse, Failure> {
+    async fn run(&mut self) -> Result<ShardResponse, BatchFailure> {
         let (handle, shards) = (self.handle, self.plan.participants());
         let Some((&primary, others)) = shards.split_last() else {
             return Ok(ShardResponse::Committed);
@@ -551,7 +551,7 @@ impl Attempt<'_> {
             return Ok(ShardResponse::Busy);
         };
         let decision = self.decide(id, &shards, primary, others).await;
-        if decision == Err(Failure::Unknown) {
+        if decision == Err(BatchFailure::Unknown) {
             return decision;
         }
         let is_committed = decision == Ok(ShardResponse::Committed);
@@ -587,7 +587,7 @@ impl Attempt<'_> {
         all: &[ShardId],
         primary: ShardId,
         others: &[ShardId],
-    ) -> Result<ShardResponse, Failure> {
+    ) -> Result<ShardResponse, BatchFailure> {
         let handle = self.handle;
         if self.plan.needs_gather()
             && let Some(rejection) = self.prepare(id, primary, all).await?
@@ -614,7 +614,7 @@ impl Attempt<'_> {
         id: TransactionId,
         primary: ShardId,
         shards: &[ShardId],
-    ) -> Result<Option<ShardResponse>, Failure> {
+    ) -> Result<Option<ShardResponse>, BatchFailure> {
         let (handle, wants_items) = (self.handle, self.plan.needs_gather());
         let operation = |shard| ShardOperation::Prepare {
             id,
@@ -644,7 +644,7 @@ impl Attempt<'_> {
                     self.locked.push(*shard);
                 }
                 // Nothing was decided. If the shard has prepared, it asks the primary later.
-                Err(Failure::Unknown) => result = Ok(Some(ShardResponse::Aborted)),
+                Err(BatchFailure::Unknown) => result = Ok(Some(ShardResponse::Aborted)),
                 rejection => result = rejection.map(Some),
             }
         }
@@ -659,7 +659,7 @@ impl Attempt<'_> {
                         quota,
                     },
                 )
-                .ok_or(Failure::Busy)?;
+                .ok_or(BatchFailure::Busy)?;
         }
         result
     }

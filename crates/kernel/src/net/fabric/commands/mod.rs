@@ -28,7 +28,7 @@ const NO_MEMORY: &str = "not enough free memory; see mem";
 const RATE: &str = "a rate such as 100mbit or 10MB/s, at least 8kbit; or none";
 
 fn check_memory(cx: &KernelContext) -> Result<(), &'static str> {
-    (cx.spare_bytes() >= NEEDED_BYTES)
+    (cx.spare_heap_bytes() >= NEEDED_BYTES)
         .then_some(())
         .ok_or(NO_MEMORY)
 }
@@ -43,7 +43,7 @@ impl Network {
         if self.fabric.is_none() {
             check_memory(cx)?;
             let connections =
-                ROUTED_CONNECTIONS_MAX.min(cx.spare_bytes() / SPARE_BYTES_PER_CONNECTION);
+                ROUTED_CONNECTIONS_MAX.min(cx.spare_heap_bytes() / SPARE_BYTES_PER_CONNECTION);
             let seed = u64::from_le_bytes(cx.random_bytes());
             self.fabric = Some(Box::new(Fabric::new(
                 seed,

@@ -47,14 +47,14 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "flows" [] "list the cached flows with verdict, packets, bytes and latency", READ_ONLY, read_only(flows);
         "queues" [] "show the schedulers of ports and what each class has sent", READ_ONLY, read_only(queues);
         "offloads" [] "show what the cards offer, what is used, and why not", READ_ONLY, read_only_async(offloads);
-        "shape" [PORT, SHAPE] "set the rate and the scheduler of what a port sends", ADMINISTER, change(shape);
-        "class" [PORT, CLASS, SHARE] "set the rate and the weight of a class at a port", ADMINISTER, change(class);
+        "shape" [PORT, SHAPE] "set the rate and the scheduler of what a port sends", ADMINISTER, mutating(shape);
+        "class" [PORT, CLASS, SHARE] "set the rate and the weight of a class at a port", ADMINISTER, mutating(class);
         "poll" [required("CARD", ArgumentKind::Text), ON_OR_OFF] "poll a card without interrupts; this keeps core 0 busy",
-            ADMINISTER, change(poll);
+            ADMINISTER, mutating(poll);
         "dedicate" [required("CORES", ArgumentKind::Number { min: 0, max: FORWARDING_CORES_MAX as u64 })]
-            "forward on cores of their own, each with a pair of queues of every card", ADMINISTER, change(dedicate);
+            "forward on cores of their own, each with a pair of queues of every card", ADMINISTER, mutating(dedicate);
         "cores" [] "show what the forwarding cores have done", READ_ONLY, read_only(cores);
-        "bench" [] "measure the time and the copies that a packet takes", ADMINISTER, change(measure);
+        "bench" [] "measure the time and the copies that a packet takes", ADMINISTER, mutating(measure);
     },
 )];
 
@@ -102,7 +102,7 @@ fn packets(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
         }
         table.row(cells![
             "pool",
-            cx.get::<Network>().stack.handoff.pool.used(),
+            cx.get::<Network>().stack.handoff.pool.used_count(),
             it.lendable[POOL_OWNER],
             false
         ]);

@@ -61,21 +61,21 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "nat" [] "list port forwards and translated connections", READ_ONLY, read_only(tables::translations);
         "leases" [] "list the addresses and names that the networks have given out", READ_ONLY, read_only(tables::leases);
         "peers" [] "list the other machines of overlays", READ_ONLY, read_only(tables::peers);
-        "create" [NAME, PLAN] "create a network", ADMINISTER, change(create);
-        "delete" [NAME] "delete a network once its last virtual machine is off", ADMINISTER, change(set_state);
-        "suspend" [NAME] "stop all traffic of a network", ADMINISTER, change(set_state);
-        "resume" [NAME] "let it flow again", ADMINISTER, change(set_state);
+        "create" [NAME, PLAN] "create a network", ADMINISTER, mutating(create);
+        "delete" [NAME] "delete a network once its last virtual machine is off", ADMINISTER, mutating(set_state);
+        "suspend" [NAME] "stop all traffic of a network", ADMINISTER, mutating(set_state);
+        "resume" [NAME] "let it flow again", ADMINISTER, mutating(set_state);
         "connect" [NAME, PORT, SETTINGS] "connect a card, or set up the port of a virtual machine",
-            ADMINISTER, change(connect);
-        "disconnect" [NAME, PORT] "remove a port", ADMINISTER, change(disconnect);
-        "routes add" [NAME, OTHER] "route between a network and another one or a card", ADMINISTER, change(route);
-        "routes remove" [NAME, OTHER] "stop routing between them", ADMINISTER, change(route);
+            ADMINISTER, mutating(connect);
+        "disconnect" [NAME, PORT] "remove a port", ADMINISTER, mutating(disconnect);
+        "routes add" [NAME, OTHER] "route between a network and another one or a card", ADMINISTER, mutating(route);
+        "routes remove" [NAME, OTHER] "stop routing between them", ADMINISTER, mutating(route);
         "nat add" [PROTOCOL, NUMBER, required("ADDRESS:PORT", ArgumentKind::Text)]
-            "forward a port of eth0 to a host in a network", ADMINISTER, change(add_forward);
-        "nat remove" [PROTOCOL, NUMBER] "remove a port forward", ADMINISTER, change(remove_forward);
-        "peers add" [NAME, ADDRESS] "add a VXLAN peer that is no node of the cluster", ADMINISTER, change(peer);
-        "peers remove" [NAME, ADDRESS] "remove such a peer", ADMINISTER, change(peer);
-        "mirror" [NAME, ON_OR_OFF] "keep the newest frames for network capture", ADMINISTER, change(mirror);
+            "forward a port of eth0 to a host in a network", ADMINISTER, mutating(add_forward);
+        "nat remove" [PROTOCOL, NUMBER] "remove a port forward", ADMINISTER, mutating(remove_forward);
+        "peers add" [NAME, ADDRESS] "add a VXLAN peer that is no node of the cluster", ADMINISTER, mutating(peer);
+        "peers remove" [NAME, ADDRESS] "remove such a peer", ADMINISTER, mutating(peer);
+        "mirror" [NAME, ON_OR_OFF] "keep the newest frames for network capture", ADMINISTER, mutating(mirror);
     },
 )];
 
@@ -123,7 +123,7 @@ fn parse_subnet(word: &str) -> Option<Prefix> {
 fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name] = required_arguments(call);
     let mut plan = NetworkSpec {
-        node: cx.boot().config.cluster.node,
+        node: cx.boot_view().config.cluster.node,
         ..NetworkSpec::default()
     };
     options::parse_options(&call.arguments[1..], &[PLAN_OPTIONS], &mut plan)?;
@@ -285,7 +285,7 @@ fn add_forward(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
             return Err("that address is no host of a network; see network list".into());
         }
         if firewall
-            .open_ports()
+            .listening_ports()
             .any(|it| (it.protocol, it.port) == (protocol, port))
         {
             return Err("the node listens on that port; see net sockets".into());

@@ -166,7 +166,7 @@ pub(super) fn trees(_: &Call, cx: &KernelContext, report: &mut Report) -> Result
 }
 
 pub(super) fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let name = |index| cx.get::<Network>().stack.name_of(index);
+    let name = |index| cx.get::<Network>().stack.interface_name(index);
     let mut table = report.table("routes", columns![from to how]);
     for (one, other) in fabric(cx).into_iter().flat_map(|it| &it.routes) {
         table.row(cells![name(*one), name(*other), "both ways"]);

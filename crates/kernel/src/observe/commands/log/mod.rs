@@ -42,7 +42,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "status" [] "show what is logged and what is left out", READ_ONLY, read_only(status);
         "panic" [] "show the report of the panic that ended the previous boot", AUDIT, read_only(panic);
         "level" [required("LEVELS", ArgumentKind::Text)]
-            "set what is logged, as in level net=debug", ADMINISTER, change(level);
+            "set what is logged, as in level net=debug", ADMINISTER, mutating(level);
     },
 )];
 
@@ -143,7 +143,7 @@ fn status(_: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure>
 }
 
 fn panic(_: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
-    let last = cx.boot().last_panic.as_ref();
+    let last = cx.boot_view().last_panic.as_ref();
     let last = last
         .ok_or("no panic of the previous boot is known; it is if the machine restarted at once")?;
     last.show(out);

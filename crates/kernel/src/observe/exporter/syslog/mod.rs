@@ -208,7 +208,7 @@ impl Syslog {
         let Some(target) = &self.target else {
             return;
         };
-        let address = cx.get::<Network>().view().first_address();
+        let address = cx.get::<Network>().stack().first_address();
         let host = match address {
             Some((address, _)) => Text::<40>::format(format_args!("{address}")),
             None => Text::truncated("-"),

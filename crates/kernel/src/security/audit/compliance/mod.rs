@@ -48,14 +48,14 @@ pub struct Violation {
     pub ended: Option<Instant>,
 }
 
-pub struct Compliance {
+pub struct ComplianceMonitor {
     rows: [RequirementState; Requirement::ALL.len()],
     /// The recent violations, oldest first. The queue never grows beyond its initial capacity.
     violations: VecDeque<Violation>,
     stepped_at: Option<Instant>,
 }
 
-impl Compliance {
+impl ComplianceMonitor {
     pub fn new() -> Self {
         Self {
             rows: Requirement::ALL.map(|requirement| RequirementState {
@@ -127,9 +127,9 @@ impl Compliance {
             ended: None,
         });
         let event = TrailEvent::new(Kind::Security, Verb::Comply, requirement.name())
-            .level(Level::Error)
-            .outcome(Outcome::Failed)
-            .text(format_args!("violated: {reason}"));
+            .with_level(Level::Error)
+            .with_outcome(Outcome::Failed)
+            .with_text(format_args!("violated: {reason}"));
         trail.append(now, event);
     }
 
@@ -148,8 +148,8 @@ impl Compliance {
             violation.ended = Some(now);
         }
         let event = TrailEvent::new(Kind::Security, Verb::Comply, requirement.name())
-            .level(Level::Notice)
-            .text(format_args!("violation ended; now {}", status.name()));
+            .with_level(Level::Notice)
+            .with_text(format_args!("violation ended; now {}", status.name()));
         trail.append(now, event);
     }
 
@@ -167,7 +167,7 @@ impl Compliance {
     }
 }
 
-impl Default for Compliance {
+impl Default for ComplianceMonitor {
     fn default() -> Self {
         Self::new()
     }
@@ -182,7 +182,7 @@ impl AuditTrail {
             has_finding: last.result.is_err(),
         });
         facts.anchors = Some(AnchorFacts {
-            is_anchored: self.anchors().newest().is_some(),
+            is_anchored: self.anchors().newest_successful().is_some(),
             entries_unanchored: self.anchors().entries_unanchored(&self.head()),
             at: self.anchors().anchored_at(),
         });

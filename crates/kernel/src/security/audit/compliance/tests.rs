@@ -135,8 +135,8 @@ fn unknown_facts_never_meet_a_requirement() {
 
 #[test]
 fn a_violation_has_one_beginning_and_one_end_and_an_entry_for_each() {
-    let (mut compliance, mut trail) = (Compliance::new(), AuditTrail::default());
-    let step = |compliance: &mut Compliance, trail: &mut AuditTrail, second, admins| {
+    let (mut compliance, mut trail) = (ComplianceMonitor::new(), AuditTrail::default());
+    let step = |compliance: &mut ComplianceMonitor, trail: &mut AuditTrail, second, admins| {
         let mut facts = good(at(second));
         facts.tenants_with_admin = admins;
         compliance.step(at(second), &facts, trail);
@@ -167,7 +167,7 @@ fn a_violation_has_one_beginning_and_one_end_and_an_entry_for_each() {
 
 #[test]
 fn evaluates_once_a_second_and_retains_the_newest_violations() {
-    let (mut compliance, mut trail) = (Compliance::new(), AuditTrail::default());
+    let (mut compliance, mut trail) = (ComplianceMonitor::new(), AuditTrail::default());
     let mut facts = good(at(5));
     compliance.step(at(5), &facts, &mut trail);
     facts.tenants_with_admin = Some(1);

@@ -95,7 +95,7 @@ impl StoredTrailSummary {
 
     /// Returns the text of the `join` entry that links to `point`. The wording must never change, because it is
     /// compared with entries on disk.
-    pub fn join_text(point: &TrailPosition) -> Text<AUDIT_TEXT_MAX> {
+    pub fn join_entry_text(point: &TrailPosition) -> Text<AUDIT_TEXT_MAX> {
         let (hash, entries) = (Hex(&point.link.hash), point.link.entries);
         Text::format(format_args!("{hash} behind {entries} entries"))
     }
@@ -156,7 +156,7 @@ impl StoredTrailCheck {
         if bytes.texts[3] == Verb::Join.name() && boot > 0 {
             let named = self
                 .before
-                .map(|before| StoredTrailSummary::join_text(&before));
+                .map(|before| StoredTrailSummary::join_entry_text(&before));
             if named.is_some_and(|named| named.as_str() != bytes.texts[6]) {
                 return Err(StoredTrailFinding::JoinMismatch { boot });
             }

@@ -144,7 +144,7 @@ mod tests {
         let mut trail = AuditTrail::with_capacity(4);
         trail.append(
             Instant::from_nanos(7),
-            TrailEvent::boot("kept", format_args!("what was done")),
+            TrailEvent::boot_phase("kept", format_args!("what was done")),
         );
         let sealed = trail.chain().iter().next().expect("an entry");
         let bytes = encode_entry(sealed);

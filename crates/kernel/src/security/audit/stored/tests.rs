@@ -21,10 +21,13 @@ fn boot(records: &mut Records, entries: u64) -> AuditTrail {
     let number = summary.last.map_or(0, |last| last.boot) + 1;
     let mut trail = AuditTrail::new(&number.to_le_bytes());
     for index in 0..entries {
-        let event = TrailEvent::boot("test", format_args!("{index} of {number}"));
+        let event = TrailEvent::boot_phase("test", format_args!("{index} of {number}"));
         trail.append(Instant::from_nanos(index), event);
     }
-    trail.append(Instant::ZERO, TrailEvent::joined(summary.last.as_ref()));
+    trail.append(
+        Instant::ZERO,
+        TrailEvent::trail_linked(summary.last.as_ref()),
+    );
     let from = TrailPosition {
         boot: number,
         link: trail.chain().base(),

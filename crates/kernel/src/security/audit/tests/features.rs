@@ -162,11 +162,14 @@ fn an_anchor_is_due_after_half_the_ring_after_an_hour_or_on_demand() {
         None,
         "nothing was done since"
     );
-    trail.append(at(9 * hour), TrailEvent::boot("more", format_args!("")));
+    trail.append(
+        at(9 * hour),
+        TrailEvent::boot_phase("more", format_args!("")),
+    );
     assert!(trail.take_due_anchor(at(9 * hour)).is_some());
     let mut trail = random_trail(&mut random, ANCHOR_ENTRIES - 1);
     assert_eq!(trail.take_due_anchor(at(5)), None);
-    trail.append(at(6), TrailEvent::boot("the last", format_args!("")));
+    trail.append(at(6), TrailEvent::boot_phase("the last", format_args!("")));
     assert_eq!(
         trail.take_due_anchor(at(6)).map(|anchor| anchor.entries),
         Some(ANCHOR_ENTRIES)
@@ -184,14 +187,14 @@ fn failed_anchors_are_counted_and_retried_and_evict_no_others() {
     trail.on_anchored(at(1), first, Ok(AnchoredIn::Software));
     let mut now = at(2);
     for _ in 0..40 {
-        trail.append(now, TrailEvent::boot("more", format_args!("")));
+        trail.append(now, TrailEvent::boot_phase("more", format_args!("")));
         trail.request_anchor();
         let anchor = trail.take_due_anchor(now).expect("it was asked for");
         trail.on_anchored(now, anchor, Err(AnchorError::LogFull));
         now = now + Duration::from_secs(5);
     }
     let anchors = trail.anchors();
-    assert_eq!((anchors.failures(), anchors.records().len()), (40, 2));
+    assert_eq!((anchors.failure_count(), anchors.records().len()), (40, 2));
     assert_eq!(anchors.entries_anchored(), first.entries);
     let failures = trail.chain().iter_from(3);
     let failures = failures.filter(|sealed| sealed.entry.verb == Verb::Anchor);
@@ -201,7 +204,7 @@ fn failed_anchors_are_counted_and_retried_and_evict_no_others() {
     assert!(trail.take_due_anchor(now).is_some());
     now = now + Duration::from_secs(60);
     trail.step(now);
-    assert_eq!(trail.anchors().failures(), 41);
+    assert_eq!(trail.anchors().failure_count(), 41);
     trail.request_anchor();
     assert!(trail.take_due_anchor(now).is_some());
 }
@@ -209,7 +212,7 @@ fn failed_anchors_are_counted_and_retried_and_evict_no_others() {
 /// Runs a verification to completion; returns the number of steps and the error.
 fn run_verification(trail: &mut AuditTrail, from: Instant) -> (u32, Option<String>) {
     let (reply, answer) = channel();
-    trail.verify(reply);
+    trail.request_verification(reply);
     for ticks in 1.. {
         let now = from + Duration::from_millis(u64::from(ticks));
         let next = trail.next_deadline(from);
@@ -217,7 +220,7 @@ fn run_verification(trail: &mut AuditTrail, from: Instant) -> (u32, Option<Strin
         trail.step(now);
         if let Some(Ok(verified)) = answer.try_recv() {
             let mut report = Report::new();
-            verified.report(&mut report);
+            verified.write_report(&mut report);
             return (ticks, report.error().map(String::from));
         }
     }
@@ -264,7 +267,7 @@ fn appends_and_evictions_do_not_disturb_a_verification() {
     let mut random = Prng::new(6);
     let mut trail = random_trail(&mut random, 9000);
     let (reply, answer) = channel();
-    trail.verify(reply);
+    trail.request_verification(reply);
     let mut now = at(10_000_000);
     while answer.try_recv().is_none() {
         now = now + Duration::from_secs(2);
@@ -301,7 +304,10 @@ fn a_rebuilt_chain_does_not_match_an_anchor() {
         let number = forged.head().entries;
         forged.chain.push(AuditEntry { number, ..*entry });
     }
-    forged.append(at(80_000), TrailEvent::boot("one more", format_args!("")));
+    forged.append(
+        at(80_000),
+        TrailEvent::boot_phase("one more", format_args!("")),
+    );
     trail.chain = forged.chain;
     assert_eq!(verify(trail.chain()), Ok(50));
     let (_, error) = run_verification(&mut trail, at(90_000));

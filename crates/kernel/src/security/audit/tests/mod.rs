@@ -45,11 +45,11 @@ pub(super) fn random_event(random: &mut Prng) -> TrailEvent {
         pick(random, Verb::ALL),
         &odd_text(random),
     )
-    .level(pick(random, Level::ALL))
-    .by(pick(random, &subjects))
-    .outcome(pick(random, Outcome::ALL))
-    .times(1 + random.below(3) as u32)
-    .text(format_args!("{}", odd_text(random)))
+    .with_level(pick(random, Level::ALL))
+    .with_subject(pick(random, &subjects))
+    .with_outcome(pick(random, Outcome::ALL))
+    .with_count(1 + random.below(3) as u32)
+    .with_text(format_args!("{}", odd_text(random)))
 }
 
 /// A trail with `entries` entries, a second apart, so that none are merged.

@@ -26,7 +26,7 @@ fn numbers_have_no_gaps_and_the_ring_verifies_when_it_has_wrapped() {
 #[test]
 fn trails_of_two_boots_differ_from_the_first_hash_on() {
     let (mut one, mut other) = (AuditTrail::new(&[1; 32]), AuditTrail::new(&[2; 32]));
-    let event = TrailEvent::boot("start", format_args!("the same"));
+    let event = TrailEvent::boot_phase("start", format_args!("the same"));
     one.append(at(0), event);
     other.append(at(0), event);
     assert_ne!(one.head().hash, other.head().hash);
@@ -98,16 +98,19 @@ fn secrets_are_redacted_in_every_kind_of_event() {
     let mut trail = AuditTrail::default();
     let secret = "correct-horse-battery";
     let line = alloc::format!("echo token={secret} and more");
-    trail.append(at(0), TrailEvent::line(Subject::Api, &line));
+    trail.append(at(0), TrailEvent::line_entered(Subject::Api, &line));
     trail.append(
         at(0),
         TrailEvent::command(Subject::Api, "echo", &line, Outcome::Done),
     );
     trail.append(at(0), TrailEvent::failure(Subject::Api, &line, &line));
-    trail.append(at(0), TrailEvent::boot(&line, format_args!("{line}")));
+    trail.append(at(0), TrailEvent::boot_phase(&line, format_args!("{line}")));
     let long = alloc::format!("{} token={secret}", "x".repeat(80));
-    trail.append(at(0), TrailEvent::boot("start", format_args!("{long}")));
-    let mut event = TrailEvent::boot("start", format_args!(""));
+    trail.append(
+        at(0),
+        TrailEvent::boot_phase("start", format_args!("{long}")),
+    );
+    let mut event = TrailEvent::boot_phase("start", format_args!(""));
     event.text = AuditText::new(&line);
     event.object = AuditObject::new(&line[5..]);
     trail.append(at(0), event);

@@ -36,7 +36,7 @@ fn is_framing(name: &str) -> bool {
 }
 
 /// Builds the CGI variables. `head` was parsed from `bytes`; `endpoints` are the client's address and the node's port.
-pub fn variables(
+pub fn request_variables(
     head: &RequestHead<'_>,
     bytes: &[u8],
     endpoints: Option<(IpAddr, u16)>,
@@ -93,7 +93,7 @@ fn decode(path: &str) -> Option<String> {
 }
 
 /// Builds a response from a program's output. `date` is a header line, or empty.
-pub fn response(
+pub fn build_response(
     output: &[u8],
     options: ResponseOptions,
     date: &str,

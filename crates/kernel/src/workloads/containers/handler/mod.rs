@@ -20,7 +20,7 @@ use cgi::ResponseOptions;
 use rayos_base::heap::TryGrow;
 use rayos_base::time::{Duration, Instant};
 use rayos_http::{
-    BAD_CHUNK, ChunkedDecoder, DateLine, Framing, HttpError, Method, StatusCode, find_head_end,
+    BAD_CHUNK, ChunkedDecoder, DateHeader, Framing, HttpError, Method, StatusCode, find_head_end,
     parse_head,
 };
 use rayos_wasi::{DescriptorTable, WasiConnection, WasiContext};
@@ -72,7 +72,7 @@ pub struct HttpHandler {
     pub is_held: bool,
     /// The client whose request is running, and its deadline.
     current: Option<(HandlerConnection, Instant)>,
-    date: DateLine,
+    date: DateHeader,
     buffer_bytes: usize,
 }
 
@@ -86,7 +86,7 @@ fn waiting_bytes(clients: &VecDeque<HandlerConnection>) -> usize {
 
 impl HttpHandler {
     /// Returns the buffer budget. `spare_bytes` is the memory that the program does not need at start-up.
-    pub fn buffer_bytes(spare_bytes: usize) -> usize {
+    pub fn buffer_budget(spare_bytes: usize) -> usize {
         (spare_bytes / 2).clamp(BUFFERED_BYTES_MIN, BUFFERED_BYTES_MAX)
     }
 
@@ -95,7 +95,7 @@ impl HttpHandler {
         let wasi = instance.wasi_mut();
         let variables = &mut wasi.environment;
         variables.retain(|it| !it.starts_with("LISTEN_FDS="));
-        wasi.descriptors = wasi.descriptors.for_requests();
+        wasi.descriptors = wasi.descriptors.clone_for_handler();
         Self {
             descriptors: wasi.descriptors.clone(),
             variables: wasi.environment.len(),
@@ -103,7 +103,7 @@ impl HttpHandler {
             clients: VecDeque::new(),
             is_held: false,
             current: None,
-            date: DateLine::default(),
+            date: DateHeader::default(),
             buffer_bytes,
         }
     }
@@ -133,7 +133,7 @@ impl HttpHandler {
             let has_capacity = buffered < self.buffer_bytes;
             if let Err(problem) = client.step(now, connection, has_capacity) {
                 wasi.exchange.failed += 1;
-                client.refuse(now, problem, self.date.as_str());
+                client.respond_with_error(now, problem, self.date.as_str());
                 client.send(now, connection);
             }
             if connection.is_closed {
@@ -193,7 +193,8 @@ impl HttpHandler {
                 FAILED,
                 "the response is larger than 1 MiB, or than --memory allows",
             ))?;
-            cgi::response(&output, client.options, self.date.as_str()).map_err(|why| (FAILED, why))
+            cgi::build_response(&output, client.options, self.date.as_str())
+                .map_err(|why| (FAILED, why))
         });
         match response {
             Ok(response) => {
@@ -204,7 +205,7 @@ impl HttpHandler {
                 wasi.exchange.failed += 1;
                 let line = format!("request failed: {why}\n");
                 wasi.output.push_partial(line.as_bytes());
-                client.refuse(now, problem, self.date.as_str());
+                client.respond_with_error(now, problem, self.date.as_str());
             }
         }
         if let Ok(connection) = wasi.connections.get(client.slot) {
@@ -245,7 +246,7 @@ impl HttpHandler {
         self.instance.as_ref().map_or(0, |it| it.memory_bytes()) + waiting_bytes(&self.clients)
     }
 
-    pub fn run(&mut self) -> SliceOutcome {
+    pub fn run_slice(&mut self) -> SliceOutcome {
         let started = self.wasi_mut().now();
         self.accept(started);
         let mut now = started;
@@ -388,7 +389,7 @@ impl HandlerConnection {
             keeps_alive: head.keeps_alive && head.is_version_1_1,
             omits_body: head.method == Method::Head,
         };
-        self.variables = cgi::variables(&head, &bytes[..end], connection.endpoints)?;
+        self.variables = cgi::request_variables(&head, &bytes[..end], connection.endpoints)?;
         self.stage = match head.framing {
             Framing::None => Stage::Complete,
             Framing::Length(length) if length > self.body_bytes_max => return Err(TOO_LARGE),
@@ -396,7 +397,7 @@ impl HandlerConnection {
             Framing::Chunked => Stage::Chunks(ChunkedDecoder::new()),
         };
         // Best effort: without 100 Continue, the client sends its body a moment later anyway.
-        if head.expects_continue && connection.sent.space() >= CONTINUE.len() {
+        if head.expects_continue && connection.sent.free_space() >= CONTINUE.len() {
             connection.sent.push_partial(CONTINUE);
         }
         Ok(end - before)
@@ -413,7 +414,7 @@ impl HandlerConnection {
         (self.bytes, self.stage, self.deadline) = (response, Stage::Response(0), now + TIMEOUT);
     }
 
-    pub fn refuse(&mut self, now: Instant, problem: HttpError, date: &str) {
+    pub fn respond_with_error(&mut self, now: Instant, problem: HttpError, date: &str) {
         self.options.keeps_alive = false;
         self.respond(now, cgi::error_response(problem, self.options, date));
     }

@@ -159,7 +159,7 @@ impl MigrationSlot {
         }
         let name = &migration.transfer.ticket.container;
         if migration.transfer.must_remove
-            && (table.scheduled(name).is_none() || table.maybe_unschedule(cx.now(), name))
+            && (table.find_scheduled(name).is_none() || table.maybe_unschedule(cx.now(), name))
         {
             migration.transfer.must_remove = false;
         }
@@ -180,14 +180,14 @@ impl Container {
     /// address survive a migration.
     pub(super) fn floating_source(&self, to: IpAddr, cx: &KernelContext) -> Option<IpAddr> {
         let network = cx.get::<Network>();
-        let is_node = network.view().is_local_address(to)
+        let is_node = network.stack().is_local_address(to)
             || cx
                 .get::<Cluster>()
                 .peers()
                 .any(|it| it.address.address == to);
         let has_route = network.is_floating(to) || (is_node && is_on_cluster_network(to));
         self.address
-            .filter(|own| has_route && network.view().is_local_address(*own))
+            .filter(|own| has_route && network.stack().is_local_address(*own))
     }
 }
 
@@ -328,7 +328,9 @@ impl MigrationSource {
                 }),
                 Some(container),
             ) if migration == transfer.ticket.number => {
-                if cx.spare_bytes() <= 2 * DirtyPageScanner::bytes_for(container.reserved_bytes) {
+                if cx.spare_heap_bytes()
+                    <= 2 * DirtyPageScanner::heap_bytes_needed(container.reserved_bytes)
+                {
                     return Err(SHORT_OF_MEMORY.into());
                 }
                 self.send_output(transfer, container);
@@ -384,7 +386,7 @@ impl MigrationSource {
                 *transit = Some(Box::new(EngineMigration::for_source(scanner)));
                 Stage::Copying
             }
-            Stage::Copied if is_probed || !transfer.wire.is_delivered(cx) => return Ok(false),
+            Stage::Copied if is_probed || !transfer.wire.is_acknowledged(cx) => return Ok(false),
             Stage::Copied if self.pages > CONVERGED_PAGES && self.passes < PASSES_MAX => {
                 self.pages = 0;
                 Stage::Copying
@@ -575,7 +577,7 @@ impl MigrationDestination {
                 transit.batch = Some(batch);
                 container.run_now(now);
             }
-            (Self::Receiving, MigrationMessage::Output, _) => transfer.stdout.add(&payload),
+            (Self::Receiving, MigrationMessage::Output, _) => transfer.stdout.append(&payload),
             (Self::Receiving, MigrationMessage::State, _) => {
                 *self = Self::Complete(decode(&payload)?.0);
                 // Start holding segments now, because packets forwarded by the source may arrive before `Commit`.

@@ -5,7 +5,7 @@ use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::{Container, InstanceSlot};
 use crate::workloads::containers::handler::HandlerClients;
-use crate::workloads::containers::links::{Link, Links, Pipe};
+use crate::workloads::containers::links::{ConnectionLinks, Link, Pipe};
 use crate::workloads::containers::program::{Instance, ProgramError};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -44,7 +44,7 @@ pub struct SavedLinks {
     ports: Vec<SavedPort>,
 }
 
-impl Links {
+impl ConnectionLinks {
     /// Removes the connections with the local address `address` from TCP, and returns their saved state.
     fn save(&mut self, now: Instant, address: IpAddr, ports: &[u16], tcp: &mut Tcp) -> SavedLinks {
         let mut used = Vec::new();
@@ -52,7 +52,9 @@ impl Links {
             let is_floating = tcp
                 .endpoints(link.stream)
                 .is_some_and(|(own, _)| own.address == address);
-            let saved = is_floating.then(|| tcp.save(now, link.stream)).flatten();
+            let saved = is_floating
+                .then(|| tcp.save_connection(now, link.stream))
+                .flatten();
             saved
                 .map(|it| used.push((link.slot, link.port, it)))
                 .is_none()
@@ -70,7 +72,7 @@ impl Links {
     pub(super) fn restore(&mut self, now: Instant, saved: &SavedLinks, tcp: &mut Tcp) -> usize {
         let before = self.streams.len();
         for &(slot, port, ref connection) in &saved.used {
-            match tcp.restore(now, connection) {
+            match tcp.restore_connection(now, connection) {
                 Some(stream) => self.streams.push(Link { slot, stream, port }),
                 None => self.add_broken(slot),
             }
@@ -128,7 +130,7 @@ impl Container {
         is_ready: bool,
         cx: &mut KernelContext,
     ) -> Result<(Vec<u8>, SavedLinks), ProgramError> {
-        let (now, spare_bytes) = (cx.now(), cx.spare_bytes());
+        let (now, spare_bytes) = (cx.now(), cx.spare_heap_bytes());
         let (InstanceSlot::Idle(instance), Some(address)) = (&mut self.instance, self.address)
         else {
             return Err(super::ENDED.into());
@@ -142,7 +144,8 @@ impl Container {
             size_of::<SavedConnection>() + it.send_queue_bytes + it.receive_queue_bytes
         });
         let buffered = instance.handler().map_or(0, |it| it.buffered_bytes());
-        if STATE_COPIES * (queued.sum::<usize>() + buffered + instance.wasi_mut().saved_bytes())
+        if STATE_COPIES
+            * (queued.sum::<usize>() + buffered + instance.wasi_mut().saved_state_size())
             > spare_bytes
         {
             return Err(super::SHORT_OF_MEMORY.into());
@@ -192,7 +195,7 @@ impl Container {
             }
         }
         for probe in self.probes.0.iter_mut().filter(|_| metadata.is_ready) {
-            probe.record(now, true);
+            probe.record_result(now, true);
         }
         self.restarts = metadata.restarts;
         self.outgoing.resolved = metadata.resolved;

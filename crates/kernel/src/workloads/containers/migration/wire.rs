@@ -44,7 +44,7 @@ pub enum MigrationMessage {
 pub struct MigrationStream {
     pub stream: Option<BulkStreamId>,
     pub sent_bytes: u64,
-    /// The outgoing buffer, and the number of its bytes that have been written.
+    /// The outgoing and incoming buffers, each with the number of bytes written or read so far.
     outgoing: (Vec<u8>, usize),
     incoming: (Vec<u8>, usize),
 }
@@ -111,7 +111,7 @@ impl MigrationStream {
     }
 
     /// Whether the peer has acknowledged everything sent.
-    pub fn is_delivered(&self, cx: &mut KernelContext) -> bool {
+    pub fn is_acknowledged(&self, cx: &mut KernelContext) -> bool {
         let stream = self.stream.zip(bulk_streams(cx).ok());
         self.is_flushed() && stream.is_some_and(|(id, bulk)| bulk.unacked_bytes(id) == 0)
     }
@@ -145,7 +145,7 @@ impl MigrationStream {
         if bytes.len() < wanted {
             // Short messages skip the memory check: they decide which node runs the container, so they must not be
             // refused.
-            if wanted > 1024 && STATE_COPIES * wanted > cx.spare_bytes() {
+            if wanted > 1024 && STATE_COPIES * wanted > cx.spare_heap_bytes() {
                 return Err("the destination is short of memory".into());
             }
             bytes.resize(wanted, 0);

@@ -22,7 +22,11 @@ pub struct Balloon {
 
 impl Balloon {
     /// Handles one request; returns whether there may be more.
-    pub fn process(&mut self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> bool {
+    pub fn process_request(
+        &mut self,
+        transport: &mut GuestTransport,
+        memory: &mut GuestMemory,
+    ) -> bool {
         let mut queues = [INFLATE, DEFLATE].into_iter();
         let Some((queue, chain)) =
             queues.find_map(|queue| Some((queue, transport.pop_available(queue, memory)?)))
@@ -37,7 +41,7 @@ impl Balloon {
         } else {
             self.pages = self.pages.saturating_sub(count);
         }
-        memory.set_ballooned(self.pages as usize);
+        memory.set_ballooned_pages(self.pages as usize);
         transport.complete(queue, memory, chain, &[]);
         true
     }

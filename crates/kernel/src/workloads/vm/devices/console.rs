@@ -92,7 +92,7 @@ impl GuestConsole {
                 )
                 .is_ok()
         {
-            console_log.add(&output);
+            console_log.append(&output);
         }
         if !*uses_console {
             let free = INPUT_BYTES.saturating_sub(chipset.serial.input.len());

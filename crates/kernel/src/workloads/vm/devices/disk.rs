@@ -27,7 +27,7 @@ const STATUS_OK: u8 = 0;
 const STATUS_IOERR: u8 = 1;
 const STATUS_UNSUPP: u8 = 2;
 
-pub const fn configuration(blocks: u64) -> [u32; 6] {
+pub const fn config_space(blocks: u64) -> [u32; 6] {
     let (sectors, block) = (blocks * BLOCK_SECTORS, BLOCK_BYTES as u32);
     [
         sectors as u32,
@@ -159,7 +159,7 @@ impl GuestDisk {
             }
             match account.admit(cx, operation) {
                 Ok(admitted) => {
-                    let priority = cx.get::<Storage>().queues.priority_of(account.tenant);
+                    let priority = cx.get::<Storage>().queues.default_priority(account.tenant);
                     let completion = volume_client.submit_with(priority, cx, transfer, |data| {
                         chain.read_into(&board.memory, HEADER_BYTES, data)
                     });
@@ -186,13 +186,10 @@ impl GuestDisk {
         chain: &DescriptorChain,
     ) -> Option<(VolumeTransfer, Operation)> {
         let header = u128::from_le_bytes(chain.read(memory, 0, HEADER_BYTES).try_into().ok()?);
-        let (writable, sector) = (
-            chain.writable_bytes().checked_sub(1)?,
-            (header >> 64) as u64,
-        );
+        let (writable, sector) = (chain.writable_len().checked_sub(1)?, (header >> 64) as u64);
         let (operation, length) = match header as u32 {
             0 => (VolumeOperation::Read, writable),
-            1 => (WRITE, chain.readable_bytes() - HEADER_BYTES),
+            1 => (WRITE, chain.readable_len() - HEADER_BYTES),
             4 => return Some((VolumeTransfer::flush(self.volume), Operation::BlockFlush)),
             _ => return None,
         };
@@ -225,7 +222,7 @@ impl GuestDisk {
 
 /// Completes a request; the status goes in the chain's last byte.
 fn complete(board: &mut VmBoard, chain: DescriptorChain, status: u8) {
-    let writable = chain.writable_bytes();
+    let writable = chain.writable_len();
     chain.write(&mut board.memory, writable.saturating_sub(1), &[status]);
     board
         .chipset

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 /// The configuration space, which reports no events and one screen.
 pub const CONFIGURATION: [u32; 3] = [0, 0, 1];
 pub const PIXEL_BYTES: usize = 4;
-pub const SIDE_MAX: u32 = 2048;
+pub const SIDE_PIXELS_MAX: u32 = 2048;
 const RESOURCES_MAX: usize = 8;
 /// The maximum number of contiguous memory ranges that back one resource. It is enough for the largest resource even if
 /// each range is a single page.
@@ -86,8 +86,8 @@ impl GuestGpu {
                 &[
                     id @ 1..=u32::MAX,
                     1 | 2,
-                    width @ 1..=SIDE_MAX,
-                    height @ 1..=SIDE_MAX,
+                    width @ 1..=SIDE_PIXELS_MAX,
+                    height @ 1..=SIDE_PIXELS_MAX,
                     ..,
                 ],
             ) if !self.resources.contains_key(&id) => {
@@ -102,7 +102,18 @@ impl GuestGpu {
             (RESOURCE_UNREF, [id, ..]) => {
                 drop(self.resources.remove(id).ok_or(ERR_INVALID_RESOURCE_ID)?)
             }
-            (SET_SCANOUT, &[x @ 0..SIDE_MAX, y @ 0..SIDE_MAX, _, _, 0, id, ..]) => {
+            (
+                SET_SCANOUT,
+                &[
+                    x @ 0..SIDE_PIXELS_MAX,
+                    y @ 0..SIDE_PIXELS_MAX,
+                    _,
+                    _,
+                    0,
+                    id,
+                    ..,
+                ],
+            ) => {
                 (self.scanout, self.dirty_lines) = ((id, x as u16, y as u16), 0..self.size.1);
             }
             (FLUSH, &[_, y, _, height, id, ..]) if id == self.scanout.0 => {

@@ -17,7 +17,7 @@ use self::balloon::Balloon;
 use self::gpu::GuestGpu;
 use self::network_card::NetworkCard;
 use self::virtio::GuestTransport;
-use super::mmio::little_endian;
+use super::mmio::read_little_endian;
 use super::settings::VmSettings;
 use crate::handlers::Operation;
 use crate::subsystem::KernelContext;
@@ -28,7 +28,7 @@ use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
 /// Base address of the devices' consecutive register blocks.
-pub const ADDRESS: u64 = 0xfeb0_0000;
+pub const BASE_ADDRESS: u64 = 0xfeb0_0000;
 pub const REGISTER_BLOCK_BYTES: u64 = 0x200;
 pub const DEVICE_COUNT: usize = VmDeviceKind::ALL.len();
 pub const FIRST_PIN: usize = 5;
@@ -57,7 +57,7 @@ named_enum! {
 
 impl VmDeviceKind {
     /// The virtio device ID and feature bits.
-    pub const fn info(self) -> (u32, u64) {
+    pub const fn id_and_features(self) -> (u32, u64) {
         match self {
             Self::Network => (1, network_card::FEATURES),
             Self::Disk => (2, disk::FEATURES),
@@ -92,7 +92,7 @@ impl VmDevices {
         let present = settings.devices();
         Self {
             transports: VmDeviceKind::ALL.map(|kind| {
-                let (number, features) = kind.info();
+                let (number, features) = kind.id_and_features();
                 GuestTransport::new(if present.contains(&kind) { number } else { 0 }, features)
             }),
             gpu: GuestGpu::new(settings.display.unwrap_or_default()),
@@ -120,10 +120,10 @@ impl VmDevices {
                 .read(offset % REGISTER_BLOCK_BYTES)
                 .into();
         };
-        let of = |bytes: &[u8]| little_endian(bytes.get(at as usize..).unwrap_or_default());
+        let of = |bytes: &[u8]| read_little_endian(bytes.get(at as usize..).unwrap_or_default());
         match kind {
             VmDeviceKind::Network => of(&self.card.mac),
-            VmDeviceKind::Disk => of(&bytes_of(&disk::configuration(self.disk_blocks))),
+            VmDeviceKind::Disk => of(&bytes_of(&disk::config_space(self.disk_blocks))),
             VmDeviceKind::Balloon => {
                 of(&bytes_of(&[self.balloon.target_pages, self.balloon.pages]))
             }
@@ -167,7 +167,7 @@ impl VmDevices {
                 .process(&mut self.transports[VmDeviceKind::Network as usize], memory)
                 | self
                     .balloon
-                    .process(&mut self.transports[VmDeviceKind::Balloon as usize], memory);
+                    .process_request(&mut self.transports[VmDeviceKind::Balloon as usize], memory);
             self.needs_service |= before != (self.card.sent.len(), self.card.can_receive());
         }
     }

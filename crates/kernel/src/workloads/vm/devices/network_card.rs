@@ -171,7 +171,7 @@ impl NetworkCard {
                 self.received.push_front(VmFrame { bytes, offload });
                 return None;
             };
-            capacity += chain.writable_bytes();
+            capacity += chain.writable_len();
             used.push((chain, 0));
         }
         // An oversized frame is truncated, and the guest drops it.
@@ -379,7 +379,7 @@ pub struct GuestFilter {
 }
 
 impl GuestFilter {
-    pub fn set(&mut self, rules: &[Rule]) {
+    pub fn set_rules(&mut self, rules: &[Rule]) {
         self.rules = rules.iter().map(|rule| (*rule, 0)).collect();
     }
 

@@ -140,7 +140,7 @@ fn the_hottest_of_2048_rules_moves_up_but_not_past_another_verdict() {
     rules.extend((1..2047).map(|port| rule("deny", &format!("{port}"))));
     rules.push(rule("deny", "3000-3001"));
     let mut filter = GuestFilter::default();
-    filter.set(&rules);
+    filter.set_rules(&rules);
     assert!((0..300).all(|_| !filter.allows(&segment(3000, 0), Direction::In)));
     assert_eq!(filter.load.comparisons, 256 * 2048 + 44 * 2);
     let mut frame = segment(3001, 0);
@@ -165,7 +165,7 @@ fn random_rings_frames_and_gpu_commands_never_panic() {
         let mut word = || [0, 0, 1, 2, 64, 4096, u32::MAX][prng.below(7) as usize];
         let words: [u32; 10] = core::array::from_fn(|_| word());
         transport.write(4 * prng.below(48), words[0]);
-        Balloon::default().process(
+        Balloon::default().process_request(
             &mut queue_with(0, &[(words[1] % 999, 0)]).0,
             &mut memory.fork().unwrap(),
         );

@@ -289,11 +289,11 @@ impl DescriptorChain {
     }
 
     /// Total length of the device-readable buffers.
-    pub fn readable_bytes(&self) -> usize {
+    pub fn readable_len(&self) -> usize {
         self.buffers(false, 0).map(|(_, length)| length).sum()
     }
 
-    pub fn writable_bytes(&self) -> usize {
+    pub fn writable_len(&self) -> usize {
         self.buffers(true, 0).map(|(_, length)| length).sum()
     }
 
@@ -307,7 +307,7 @@ impl DescriptorChain {
 
     /// Reads at most `max` bytes, starting at offset `skip`.
     pub fn read(&self, memory: &GuestMemory, skip: usize, max: usize) -> Vec<u8> {
-        let mut bytes = alloc::vec![0; self.readable_bytes().saturating_sub(skip).min(max)];
+        let mut bytes = alloc::vec![0; self.readable_len().saturating_sub(skip).min(max)];
         self.read_into(memory, skip, &mut bytes);
         bytes
     }

@@ -19,11 +19,11 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "zones" [] "list zones", READ_ONLY, read_only(zones);
         "policies" [optional("NAME", ArgumentKind::Text)] "list all rules, or those that hold for a zone or machine", READ_ONLY, read_only(policies);
         "load" [] "show processor time and packet filtering of each machine", READ_ONLY, read_only(load);
-        "zone create" [NAME, optional("PARENT", ArgumentKind::Text)] "create a zone", ADMINISTER, change(create);
-        "zone delete" [NAME] "delete an empty zone", ADMINISTER, change(delete);
-        "rule add" [NAME, any_number_of("RULE", ArgumentKind::Text)] "add a rule to a zone or machine", ADMINISTER, change(add);
+        "zone create" [NAME, optional("PARENT", ArgumentKind::Text)] "create a zone", ADMINISTER, mutating(create);
+        "zone delete" [NAME] "delete an empty zone", ADMINISTER, mutating(delete);
+        "rule add" [NAME, any_number_of("RULE", ArgumentKind::Text)] "add a rule to a zone or machine", ADMINISTER, mutating(add);
         "rule remove" [NAME, required("NUMBER", ArgumentKind::Number { min: 1, max: 9999 })]
-            "remove a rule of a zone or machine", ADMINISTER, change(remove);
+            "remove a rule of a zone or machine", ADMINISTER, mutating(remove);
     },
 )];
 
