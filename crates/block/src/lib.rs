@@ -10,9 +10,9 @@
 //!
 //! ```
 //! use rayos_base::{disk::DiskOperation, tenant::Tenant, time::Instant};
-//! use rayos_block::{IoMemory, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo, rig::Rig};
+//! use rayos_block::{IoMemory, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo, rig::RamDisks};
 //!
-//! let mut io = Rig::new(&[64]);
+//! let mut io = RamDisks::new(&[64]);
 //! let request = IoRequest {
 //!     disk: 0,
 //!     tag: IoTag { owner: IoOwner::File, number: 1 },

@@ -17,10 +17,10 @@
 //!
 //! ```
 //! use rayos_base::{report::Report, time::Instant};
-//! use rayos_block::{image::FormatImage, region::DiskRegion, rig::Rig};
+//! use rayos_block::{image::FormatImage, region::DiskRegion, rig::RamDisks};
 //! use rayos_fat::files::{EmptyFatImage, FileAction, FileRequest, Files};
 //!
-//! let mut io = Rig::new(&[16_384]);
+//! let mut io = RamDisks::new(&[16_384]);
 //! let region = DiskRegion { disk: 0, first: 0, sectors: 16_384 };
 //! EmptyFatImage::new(&region, 1).next(&mut io.disks[0]).unwrap();
 //! let mut files = Files::boxed();
@@ -29,7 +29,7 @@
 //! let put = FileRequest::new("notes.txt", FileAction::Put { text: "hello".into() }).unwrap();
 //! let id = files.start(put, None).unwrap();
 //! let mut report = Report::new();
-//! while !files.show(id, &mut report) {
+//! while !files.poll_output(id, &mut report) {
 //!     files.step(Instant::ZERO, &mut io);
 //!     if let Some(done) = io.complete_next() { files.on_done(Instant::ZERO, done) }
 //! }

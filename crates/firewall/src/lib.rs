@@ -23,7 +23,7 @@
 //! assert_eq!(firewall.check(Instant::ZERO, &syn, || false), Verdict::Allow);
 //!
 //! let new = parse_rule(&["deny", "out", "tcp", "port", "23"]).unwrap();
-//! firewall.add(new.rule, new.number).unwrap();
+//! firewall.add_rule(new.rule, new.number).unwrap();
 //! assert_eq!(firewall.check(Instant::ZERO, &syn, || false), Verdict::Deny);
 //! ```
 #![cfg_attr(target_os = "none", no_std)]

@@ -13,9 +13,9 @@
 //! // Start it with `node.spawn(round_trip)`.
 //! async fn round_trip(node: ObjectNode) -> ObjectStoreResult<()> {
 //!     let name = ObjectName::parse("notes/hello.txt");
-//!     node.put(name.clone(), b"hello").await?;
-//!     let object = node.find(name).await?;
-//!     assert_eq!(node.get(&object, 1024).await?, b"hello");
+//!     node.put_object(name.clone(), b"hello").await?;
+//!     let object = node.find_object(name).await?;
+//!     assert_eq!(node.read_object(&object, 1024).await?, b"hello");
 //!     Ok(())
 //! }
 //! ```

@@ -20,7 +20,7 @@
 //!         two.receive(now, from, datagram);
 //!         true
 //!     });
-//!     assert_eq!(two.take(ClusterChannel::Store), Some((1, &b"hello"[..])));
+//!     assert_eq!(two.next_message(ClusterChannel::Store), Some((1, &b"hello"[..])));
 //! }
 //! ```
 #![cfg_attr(target_os = "none", no_std)]

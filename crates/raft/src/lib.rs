@@ -26,7 +26,7 @@
 //!     raft.persist(&mut |parts| Some(wal.append(&parts.concat())));
 //!     wal.flush(wal.last_lsn());
 //! };
-//! raft.bootstrap(&[raft.me()]).unwrap();
+//! raft.bootstrap(&[raft.local_member()]).unwrap();
 //! (0..3).for_each(|_| tick(&mut raft)); // The only voter elects itself.
 //!
 //! let position = raft.propose(b"x = 1"[..].into()).unwrap();

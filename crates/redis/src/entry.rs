@@ -13,7 +13,7 @@
 //! Work is counted, not timed, so all replicas refuse the same commands.
 //!
 //! The dispatcher charges every command for its arguments, its reply and the data that it adds. A handler that does
-//! more than that calls `Budget::charge` before it changes anything.
+//! more than that calls `WorkBudget::charge` before it changes anything.
 //!
 //! The work limits affect the result of applying an entry, so changing one requires a new entry version.
 

@@ -6,15 +6,15 @@
 //! Raft groups. None of them does I/O.
 //!
 //! ```
-//! use rayos_redis::entry::{EntryBuilder, EntryStamp, stamp};
+//! use rayos_redis::entry::{EntryBuilder, EntryStamp, write_stamp};
 //! use rayos_redis::{clients::RedisClients, resp::RespVersion, state::StoreState};
 //!
 //! let mut builder = EntryBuilder::new(RespVersion::Resp2, 0);
 //! builder.push_args(&[b"SET", b"visits", b"41"]);
 //! builder.push_args(&[b"INCR", b"visits"]);
 //! // The leader stamps the entry, so that every node computes the same result.
-//! let mut entry = builder.bytes().to_vec();
-//! stamp(&mut entry, EntryStamp { now_ms: 1, seed: 1, quota: 1 << 20 }).unwrap();
+//! let mut entry = builder.as_bytes().to_vec();
+//! write_stamp(&mut entry, EntryStamp { now_ms: 1, seed: 1, quota: 1 << 20 }).unwrap();
 //!
 //! let (mut state, mut replies) = (StoreState::default(), Vec::new());
 //! state.apply(&entry, &mut RedisClients::default(), Some(&mut replies)).unwrap();

@@ -14,10 +14,10 @@
 //!
 //! let seed = [7; 32]; // Must be random outside of tests.
 //! let mut client = TpmClient::new(seed);
-//! let job = client.request(TpmJob::Random { bytes: 16 }).unwrap();
+//! let job = client.submit(TpmJob::Random { bytes: 16 }).unwrap();
 //! client.step(Instant::ZERO, None); // With a TPM: `Some(port)`, until the job is done.
 //!
-//! let (done, result) = client.take_done().unwrap();
+//! let (done, result) = client.take_result().unwrap();
 //! assert_eq!((done, result.err()), (job, Some(TpmError::Absent)));
 //! ```
 #![cfg_attr(target_os = "none", no_std)]
