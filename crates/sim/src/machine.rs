@@ -25,7 +25,7 @@ use rayos_base::tpm::TpmPort;
 use rayos_base::trace::TraceRing;
 use rayos_base::wall_time::WallTime;
 use rayos_drivers::devices::ResetError;
-use rayos_drivers::devices::entry::{DeviceView, DevicesView};
+use rayos_drivers::devices::entry::{DeviceStatus, DeviceView, DevicesView};
 use rayos_drivers::pci::config::PciAddress;
 use rayos_kernel::config::{BootView, Config};
 use rayos_kernel::sched::view::{ThreadView, ThreadsView};
@@ -500,7 +500,7 @@ impl Hardware {
                 description: "simulated",
                 driver: "simulated",
                 label,
-                state: "driven",
+                state: DeviceStatus::Driven,
                 reason: Default::default(),
                 needs_driver: false,
                 since: Instant::ZERO,

@@ -525,18 +525,17 @@ impl Volumes {
 
     fn report_scrub(&self, report: &mut Report) {
         let view = self.view();
-        let (progress, state) = match (view.running, view.scrubbed) {
-            (Some(running), _) if running.mode != ScrubMode::Count => (Some(running), "runs"),
-            (_, ended) => (ended, "ended"),
-        };
+        let running = view.running.filter(|it| it.mode != ScrubMode::Count);
+        let is_running = running.is_some();
+        let progress = running.or(view.scrubbed);
         let count = |of: fn(&ScrubProgress) -> u64| progress.as_ref().map(of);
         report
             .fields("scrub")
-            .text("state", state)
+            .text("state", if is_running { "runs" } else { "ended" })
             .value("checked", count(|progress| progress.checked))
             .value("repaired", count(|progress| progress.repaired))
             .value("lost", count(|progress| progress.lost));
-        if state == "runs" {
+        if is_running {
             report
                 .text("")
                 .line("the scrub continues in the background; see storage status");

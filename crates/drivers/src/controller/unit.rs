@@ -4,7 +4,7 @@
 
 use super::disk::{DiskGeometry, DiskRequests};
 use super::{Error, Host, Result};
-use crate::devices::entry::UnitView;
+use crate::devices::entry::{DeviceStatus, UnitView};
 use crate::limits::DEVICE_ERRORS_MAX;
 use alloc::format;
 use alloc::rc::Rc;
@@ -53,10 +53,10 @@ impl Unit {
         UnitView {
             label: self.disk.borrow().as_ref().map_or("", |it| it.name.get()),
             state: match self.state.get() {
-                UnitState::Stale | UnitState::Starting => "starting",
-                UnitState::Driven => "driven",
-                UnitState::Idle => "idle",
-                UnitState::Failed => "failed",
+                UnitState::Stale | UnitState::Starting => DeviceStatus::Starting,
+                UnitState::Driven => DeviceStatus::Driven,
+                UnitState::Idle => DeviceStatus::Idle,
+                UnitState::Failed => DeviceStatus::Failed,
             },
             ..self.info.borrow().clone()
         }

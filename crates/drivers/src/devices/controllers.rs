@@ -1,6 +1,6 @@
 //! The life cycle of controllers, and the names of their disks and cards.
 
-use super::entry::{DeviceState, DeviceView, UnitView, connect_line};
+use super::entry::{DeviceState, DeviceStatus, DeviceView, UnitView, connect_line};
 use super::platform::{InterruptSignal, PendingInterrupts};
 use super::{Devices, POLL_INTERVAL};
 use crate::controller::card::Card;
@@ -396,7 +396,7 @@ impl Devices {
             Interrupt::Polled => ("polled", None),
         };
         if !host.is_probed() {
-            view.state = "starting";
+            view.state = DeviceStatus::Starting;
         }
         view.wear_percent = host.wear_percent.get();
         view.errors += host.unit_errors.get();

@@ -3,6 +3,7 @@
 use super::platform::{InterruptSignal, Platform};
 use crate::limits::{DEVICE_QUEUES_SHOWN_MAX, DEVICE_REASON_BYTES, PCI_FUNCTIONS_MAX};
 use crate::pci::bars::{self, Bars};
+use crate::pci::class;
 use crate::pci::config::{ConfigSpace, PciAddress};
 use crate::pci::function::{
     COMMAND_INTX_DISABLE, COMMAND_MASTER, COMMAND_MEMORY, Capabilities, PciFunction,
@@ -32,14 +33,27 @@ pub(crate) enum DeviceState {
     Gone,
 }
 
+named_enum! {
+    /// The state of a device or unit, as reported to the rest of the kernel.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum DeviceStatus {
+        #[default]
+        Idle => "idle",
+        Starting => "starting",
+        Driven => "driven",
+        Failed => "failed",
+        Gone => "gone",
+    }
+}
+
 impl DeviceState {
-    pub(crate) const fn name(self) -> &'static str {
+    pub(crate) const fn status(self) -> DeviceStatus {
         match self {
-            Self::Idle => "idle",
-            Self::Driven => "driven",
-            Self::Resetting { .. } => "starting",
-            Self::Failed => "failed",
-            Self::Gone => "gone",
+            Self::Idle => DeviceStatus::Idle,
+            Self::Driven => DeviceStatus::Driven,
+            Self::Resetting { .. } => DeviceStatus::Starting,
+            Self::Failed => DeviceStatus::Failed,
+            Self::Gone => DeviceStatus::Gone,
         }
     }
 }
@@ -251,7 +265,7 @@ impl DevicesView {
             && self
                 .units
                 .iter()
-                .any(|it| (it.description, it.state) == ("USB keyboard", "driven"))
+                .any(|it| (it.description, it.state) == ("USB keyboard", DeviceStatus::Driven))
     }
 }
 
@@ -270,8 +284,7 @@ pub struct DeviceView {
     pub driver: &'static str,
     /// The device's name, such as `eth0` or `disk0`, or empty if it has none.
     pub label: &'static str,
-    /// The device's state: `driven`, `idle`, `starting`, `failed` or `gone`.
-    pub state: &'static str,
+    pub state: DeviceStatus,
     /// The reason for the state; may be empty.
     pub reason: StateReason,
     /// Whether functionality is lost because no driver runs the device.
@@ -293,8 +306,12 @@ pub struct DeviceView {
 }
 
 impl DeviceView {
+    pub fn is_display(&self) -> bool {
+        self.class[0] == class::DISPLAY || self.is_virtual_display()
+    }
+
     pub fn is_virtual_display(&self) -> bool {
-        self.description == "virtio display"
+        self.description == class::VIRTIO_DISPLAY
     }
 }
 
@@ -310,7 +327,7 @@ pub struct UnitView {
     pub model: String,
     /// The device's name, such as `disk0`, or empty if it has none.
     pub label: &'static str,
-    pub state: &'static str,
+    pub state: DeviceStatus,
     pub errors: u64,
     pub reason: String,
 }

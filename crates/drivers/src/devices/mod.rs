@@ -353,7 +353,7 @@ impl Devices {
             description: description(function),
             driver: slot.map_or(self.bridge_driver(entry), |slot| slot.driver.name()),
             label: slot.map_or("", |slot| slot.driver.label()),
-            state: entry.state.name(),
+            state: entry.state.status(),
             reason: entry.reason.clone(),
             needs_driver: match entry.state {
                 DeviceState::Idle => entry.needs_driver,

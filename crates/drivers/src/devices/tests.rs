@@ -6,7 +6,7 @@ mod models;
 mod usb_model;
 
 use super::driver::VIRTIO_KINDS;
-use super::entry::{DeviceView, DevicesView};
+use super::entry::{DeviceStatus, DeviceView, DevicesView};
 use super::platform::{InterruptSignal, PendingInterrupts, Platform};
 use super::{Devices, DevicesSetup, ResetError};
 use crate::pci::assign::BridgeWindows;
@@ -272,7 +272,7 @@ fn every_function_ends_driven_or_idle_with_a_reason() {
     let card = rig.row(1, 0, 0);
     assert_eq!(
         (card.state, card.label, card.interrupts),
-        ("driven", "eth0", "msi-x")
+        (DeviceStatus::Driven, "eth0", "msi-x")
     );
     assert_eq!((card.driver, card.reason.as_str()), ("virtio-net", ""));
     assert!(rig.is_up());
@@ -296,7 +296,7 @@ fn a_card_is_reset_after_a_protocol_error_and_disabled_after_too_many() {
         let row = rig.row(1, 0, 0);
         assert_eq!(
             (row.state, row.errors, row.resets),
-            ("driven", error, error)
+            (DeviceStatus::Driven, error, error)
         );
         assert_eq!(row.last_error, "used id");
         assert!(row.reason.as_str().contains("used id 9999 is out of range"));
@@ -305,10 +305,10 @@ fn a_card_is_reset_after_a_protocol_error_and_disabled_after_too_many() {
     rig.card.push_used(0, 9_999, 60);
     assert!(rig.devices.network_port(0).unwrap().receive().is_none());
     rig.devices.poll(NOW);
-    assert_eq!(rig.row(1, 0, 0).state, "failed");
+    assert_eq!(rig.row(1, 0, 0).state, DeviceStatus::Failed);
     assert!(!rig.is_up());
     assert_eq!(rig.devices.reset(at(1, 0, 0), NOW), Ok(()));
-    assert_eq!(rig.row(1, 0, 0).state, "driven");
+    assert_eq!(rig.row(1, 0, 0).state, DeviceStatus::Driven);
     assert!(rig.is_up());
 }
 
@@ -332,7 +332,10 @@ fn repeated_hot_plug_of_a_card_leaks_nothing() {
         rig.raise_slot_interrupt();
         let row = rig.row(1, 0, 0);
         let expected = ["eth0 was unplugged", "eth0 was removed without warning"][round % 2];
-        assert_eq!((row.state, row.reason.as_str()), ("gone", expected));
+        assert_eq!(
+            (row.state, row.reason.as_str()),
+            (DeviceStatus::Gone, expected)
+        );
         assert!(!rig.is_up());
         assert_eq!(rig.vectors(), vectors - 2);
         let error = rig.devices.reset(at(1, 0, 0), NOW);
@@ -357,10 +360,10 @@ fn a_card_that_vanishes_or_asks_for_a_reset_is_seen_within_a_second() {
     rig.card.state().status |= 64;
     rig.devices.poll(later(1));
     let row = rig.row(1, 0, 0);
-    assert_eq!((row.state, row.resets), ("driven", 1));
+    assert_eq!((row.state, row.resets), (DeviceStatus::Driven, 1));
     rig.card.state().is_gone = true;
     rig.devices.poll(later(2));
-    assert_eq!(rig.row(1, 0, 0).state, "gone");
+    assert_eq!(rig.row(1, 0, 0).state, DeviceStatus::Gone);
     assert_eq!(rig.devices.next_deadline(later(2)), Some(later(3)));
 }
 
@@ -376,7 +379,7 @@ fn rejects_registers_outside_their_bar_and_names_the_field() {
     let row = rig.row(1, 0, 0);
     assert_eq!(
         (row.state, row.last_error),
-        ("failed", "capability's offset")
+        (DeviceStatus::Failed, "capability's offset")
     );
     assert!(!rig.is_up());
     let error = rig.devices.reset(at(0, 31, 0), NOW);
@@ -390,5 +393,5 @@ fn a_bridge_is_not_reset() {
     let mut rig = rig();
     let result = rig.devices.reset(at(0, 2, 0), NOW);
     assert_eq!(result, Err(ResetError::NoDriver));
-    assert_eq!(rig.row(0, 2, 0).state, "driven");
+    assert_eq!(rig.row(0, 2, 0).state, DeviceStatus::Driven);
 }

@@ -1,5 +1,8 @@
 //! Names of PCI classes (PCI Code and ID Assignment, 1.11).
 
+pub(crate) const DISPLAY: u8 = 0x03;
+pub(crate) const VIRTIO_DISPLAY: &str = "virtio display";
+
 pub(crate) const fn name(class: u8, subclass: u8) -> &'static str {
     match (class, subclass) {
         (0x00, 0x01) => "VGA-compatible device",
@@ -10,8 +13,8 @@ pub(crate) const fn name(class: u8, subclass: u8) -> &'static str {
         (0x01, _) => "storage controller",
         (0x02, 0x00) => "Ethernet controller",
         (0x02, _) => "network controller",
-        (0x03, 0x00) => "VGA display",
-        (0x03, _) => "display controller",
+        (DISPLAY, 0x00) => "VGA display",
+        (DISPLAY, _) => "display controller",
         (0x04, _) => "multimedia device",
         (0x05, _) => "memory controller",
         (0x06, 0x00) => "host bridge",
@@ -45,7 +48,7 @@ pub(crate) const fn virtio_name(kind: u16) -> &'static str {
         5 => "virtio memory balloon",
         8 => "virtio SCSI controller",
         9 => "virtio shared folder (9P)",
-        16 => "virtio display",
+        16 => VIRTIO_DISPLAY,
         18 => "virtio input device",
         19 => "virtio socket",
         20 => "virtio crypto device",

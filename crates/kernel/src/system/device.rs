@@ -31,7 +31,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         table.row(cells! {
             format_args!("{}", device.address),
             format_args!("{:04x}:{:04x}", device.vendor, device.device), device.description,
-            or_none(device.driver), or_none(device.label), device.state, or_none(device.interrupts),
+            or_none(device.driver), or_none(device.label), device.state.name(), or_none(device.interrupts),
             device.since, device.reason.as_str()
         });
     }
@@ -43,7 +43,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         for unit in &view.units {
             table.row(cells! {
                 unit.controller.as_str(), unit.port.as_str(), unit.description, unit.model.as_str(),
-                or_none(unit.label), unit.state, unit.errors, unit.reason.as_str()
+                or_none(unit.label), unit.state.name(), unit.errors, unit.reason.as_str()
             });
         }
     }

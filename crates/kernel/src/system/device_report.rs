@@ -8,6 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 use rayos_base::report::Report;
+use rayos_drivers::devices::entry::DeviceStatus;
 use rayos_fat::files;
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
@@ -50,8 +51,8 @@ fn lines(cx: &KernelContext) -> Vec<String> {
             it.address, it.vendor, it.device, it.description
         );
         let list = match it.state {
-            "driven" => &mut working,
-            "idle" | "gone" if !it.needs_driver => &mut unused,
+            DeviceStatus::Driven => &mut working,
+            DeviceStatus::Idle | DeviceStatus::Gone if !it.needs_driver => &mut unused,
             _ => &mut missing,
         };
         list.push(row(
@@ -71,7 +72,7 @@ fn lines(cx: &KernelContext) -> Vec<String> {
             id.unwrap_or_default(),
             it.description
         );
-        let list = if it.state == "driven" {
+        let list = if it.state == DeviceStatus::Driven {
             &mut working
         } else {
             &mut missing

@@ -442,7 +442,8 @@ fn malformed_descriptors_do_not_affect_other_devices_on_the_hub() {
     let view = pc.view();
     for (unit, (_, reason)) in view.units[1..].iter().zip(cases) {
         assert!(
-            unit.reason.contains(reason) && (unit.state == "driven") == reason.is_empty(),
+            unit.reason.contains(reason)
+                && (unit.state == DeviceStatus::Driven) == reason.is_empty(),
             "{unit:?}"
         );
         assert!(!unit.model.contains('\x1b'));

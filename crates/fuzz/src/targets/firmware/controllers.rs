@@ -5,6 +5,7 @@ use rayos_base::registers::Registers;
 use rayos_base::task::poll_once;
 use rayos_base::time::Duration;
 use rayos_drivers::controller::{ControllerKind, Host, PAGE_BYTES};
+use rayos_drivers::devices::entry::DeviceStatus;
 use rayos_drivers::pci::config::SharedRegisters;
 use rayos_drivers::{ahci, nvme, usb};
 use rayos_platform::memory::SharedMemory;
@@ -81,7 +82,7 @@ fn drive(
     let units = host.units.borrow();
     units
         .iter()
-        .any(|it| it.view().state == "driven")
+        .any(|it| it.view().state == DeviceStatus::Driven)
         .then_some(())
 }
 

@@ -12,6 +12,7 @@ use rayos_base::limits::DISKS_MAX;
 use rayos_base::measurement::{Measurement, Value};
 use rayos_base::time::Duration;
 use rayos_block::limits::IO_REQUESTS_MAX;
+use rayos_drivers::devices::entry::DeviceStatus;
 
 pub const SIGNAL_CATEGORIES: [&str; 10] = [
     "stability",
@@ -290,7 +291,12 @@ fn read_network(cx: &KernelContext, readings: &mut Readings) {
 }
 
 fn read_devices(cx: &KernelContext, readings: &mut Readings) {
-    for device in cx.devices().devices.iter().filter(|it| it.state != "gone") {
+    for device in cx
+        .devices()
+        .devices
+        .iter()
+        .filter(|it| it.state != DeviceStatus::Gone)
+    {
         let address = || Name::format(format_args!("{}", device.address));
         if let Some(percent) = device.wear_percent {
             readings.add(Signal::DiskWear, &address(), level(percent.into(), 100));
@@ -299,7 +305,7 @@ fn read_devices(cx: &KernelContext, readings: &mut Readings) {
             readings.add(
                 Signal::Display,
                 &address(),
-                level((device.state == "failed").into(), 1),
+                level((device.state == DeviceStatus::Failed).into(), 1),
             );
         }
     }

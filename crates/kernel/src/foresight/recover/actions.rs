@@ -15,7 +15,7 @@ use rayos_base::failure::Failure;
 use rayos_base::machine::PowerAction;
 use rayos_base::time::{Duration, Instant};
 use rayos_drivers::devices::ResetError;
-use rayos_drivers::devices::entry::DeviceView;
+use rayos_drivers::devices::entry::{DeviceStatus, DeviceView};
 use rayos_drivers::pci::config::PciAddress;
 use rayos_platform::memory::control::control;
 
@@ -236,7 +236,7 @@ fn devices(strategy: RecoveryStrategy, target: &str, cx: &KernelContext) -> Vec<
             .filter(|unit| PciAddress::parse(&unit.controller) == Some(it.address));
         let mut labels = units.map(|unit| unit.label).chain([it.label]);
         match strategy {
-            _ if it.state == "gone" => false,
+            _ if it.state == DeviceStatus::Gone => false,
             ResetDisplay => it.is_virtual_display() && is_addressed,
             _ => labels.any(|label| label.starts_with(prefix) && (is_addressed || label == target)),
         }
@@ -285,7 +285,7 @@ async fn reset(
             let view = kernel.devices();
             view.devices
                 .iter()
-                .any(|it| it.address == address && it.state == "driven")
+                .any(|it| it.address == address && it.state == DeviceStatus::Driven)
         };
         verify(cx, is_back, "the device has not come back; see device list").await?;
     }

@@ -19,6 +19,7 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
+use rayos_drivers::devices::entry::DeviceStatus;
 
 pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Observe,
@@ -180,7 +181,11 @@ fn add_missing(cx: &KernelContext, report: &mut Report) {
         let what = format_args!("{} {}", device.description, device.address);
         table.row(cells! { what, device.reason.as_str() });
     }
-    for unit in devices.units.iter().filter(|unit| unit.state == "failed") {
+    for unit in devices
+        .units
+        .iter()
+        .filter(|unit| unit.state == DeviceStatus::Failed)
+    {
         let what = format_args!(
             "{} {} port {}",
             unit.description, unit.controller, unit.port

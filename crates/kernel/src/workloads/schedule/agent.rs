@@ -18,6 +18,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::time::{Duration, Instant};
+use rayos_drivers::devices::entry::DeviceStatus;
 use rayos_tcp::Tcp;
 
 /// How long a program must run before it counts as ready. This keeps a program that fails at once from counting as
@@ -353,7 +354,7 @@ fn hardware(cx: &KernelContext) -> Resources {
     let gpus = devices
         .devices
         .iter()
-        .filter(|it| it.description.contains("display") && it.state != "gone");
+        .filter(|it| it.is_display() && it.state != DeviceStatus::Gone);
     let link = cx.boot_view().config.cluster.link_mbit_per_s;
     let files = cx.get::<Storage>().files.stats();
     Resources {
