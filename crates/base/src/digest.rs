@@ -17,9 +17,9 @@ pub fn sha256(parts: &[&[u8]]) -> Digest {
 
 /// Bytes together with their digest, so that they are hashed only once for several checks.
 #[derive(Clone, Copy)]
-pub struct Hashed<'a>(&'a [u8], Digest);
+pub struct HashedBytes<'a>(&'a [u8], Digest);
 
-impl<'a> Hashed<'a> {
+impl<'a> HashedBytes<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
         Self(bytes, sha256(&[bytes]))
     }

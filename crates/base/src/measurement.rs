@@ -81,30 +81,30 @@ pub trait Counters {
 }
 
 /// A type that can be used as a field in `counters!`.
-pub trait Counted {
+pub trait CounterField {
     fn value(&self) -> Value<'_>;
 }
 
-impl Counted for u64 {
+impl CounterField for u64 {
     fn value(&self) -> Value<'_> {
         Value::Counter(*self)
     }
 }
 
 /// A `usize` field is a gauge: a current level or a high-water mark.
-impl Counted for usize {
+impl CounterField for usize {
     fn value(&self) -> Value<'_> {
         Value::Gauge(*self as u64)
     }
 }
 
-impl Counted for Duration {
+impl CounterField for Duration {
     fn value(&self) -> Value<'_> {
         Value::TimeCounter(*self)
     }
 }
 
-impl Counted for Histogram {
+impl CounterField for Histogram {
     fn value(&self) -> Value<'_> {
         Value::Distribution(self)
     }
@@ -134,7 +134,7 @@ macro_rules! counters {
                 $crate::measurement::emit(labels, visit, &[$( (
                     concat!($group, "_", stringify!($field)),
                     concat!($($help),+),
-                    $crate::measurement::Counted::value(&self.$field),
+                    $crate::measurement::CounterField::value(&self.$field),
                 ), )+]);
             }
         }
@@ -146,7 +146,7 @@ macro_rules! counters {
             ) {
                 $( visit(
                     stringify!($field),
-                    $crate::measurement::Counted::value(&self.$field),
+                    $crate::measurement::CounterField::value(&self.$field),
                 ); )+
             }
         }

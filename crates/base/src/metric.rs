@@ -41,22 +41,22 @@ pub struct Usage {
 macro_rules! usage {
     ($name:ident $(, $fact:ident: $count:expr)+) => {
         $crate::metric::Usage::of(stringify!($name), $name)
-            $(.$fact($crate::metric::Amount::amount($count)))+
+            $(.$fact($crate::metric::UsageCount::amount($count)))+
     };
 }
 
 /// Converts a count to `u64` for `usage!`.
-pub trait Amount {
+pub trait UsageCount {
     fn amount(self) -> u64;
 }
 
-impl Amount for u64 {
+impl UsageCount for u64 {
     fn amount(self) -> u64 {
         self
     }
 }
 
-impl Amount for usize {
+impl UsageCount for usize {
     fn amount(self) -> u64 {
         self as u64
     }

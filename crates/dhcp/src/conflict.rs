@@ -83,7 +83,7 @@ impl Probe {
     }
 }
 
-/// The defence of an address that this host has taken. It announces the address twice and then watches for conflicts.
+/// Defends an address that this host has taken: announces it twice, and then watches for conflicts.
 #[derive(Clone, Debug)]
 pub(crate) struct Defence {
     announcements: u32,

@@ -30,7 +30,7 @@ pub const FILTER_USAGE: [(&str, &str); 6] = [
 pub enum Filter<'a> {
     Where {
         column: &'a str,
-        relation: Relation,
+        relation: ComparisonOperator,
         value: &'a str,
     },
     Sort {
@@ -42,7 +42,7 @@ pub enum Filter<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Relation {
+pub enum ComparisonOperator {
     Equal,
     NotEqual,
     Less,
@@ -51,7 +51,7 @@ pub enum Relation {
     GreaterOrEqual,
 }
 
-impl Relation {
+impl ComparisonOperator {
     /// The operators by symbol. Two-character ones come first, so that `<=` is not parsed as `<`.
     const OPERATORS: [(&'static str, Self); 6] = [
         ("!=", Self::NotEqual),
@@ -139,10 +139,10 @@ fn usage(name: &str) -> &'static str {
 }
 
 /// Splits `text` into a column name, the first comparison operator and a value. Only the value may be empty.
-fn split_relation(text: &str) -> Option<(&str, Relation, &str)> {
+fn split_relation(text: &str) -> Option<(&str, ComparisonOperator, &str)> {
     let at = text.find(['=', '!', '<', '>'])?;
     let (column, rest) = text.split_at(at);
-    let (operator, relation) = Relation::OPERATORS
+    let (operator, relation) = ComparisonOperator::OPERATORS
         .iter()
         .find(|(operator, _)| rest.starts_with(operator))?;
     let column = column.trim();
@@ -208,7 +208,9 @@ fn filter_rows(filter: Filter<'_>, report: &mut Report) {
                 Some(position) => report.retain_rows(index, |block, row| {
                     let unit = Unit::of_key(block.key(row, position));
                     let order = compare(block.value(row, position), unit, value);
-                    order.map_or(relation == Relation::NotEqual, |it| relation.matches(it))
+                    order.map_or(relation == ComparisonOperator::NotEqual, |it| {
+                        relation.matches(it)
+                    })
                 }),
             },
             Filter::Sort {
@@ -335,13 +337,19 @@ mod tests {
     #[test]
     fn a_relation_is_found_with_and_without_blanks() {
         let cases = [
-            ("state=ready", ("state", Relation::Equal, "ready")),
-            ("core != 0", ("core", Relation::NotEqual, "0")),
-            ("used>= 10", ("used", Relation::GreaterOrEqual, "10")),
-            ("used <=10", ("used", Relation::LessOrEqual, "10")),
-            ("a<b=c", ("a", Relation::Less, "b=c")),
-            ("name=", ("name", Relation::Equal, "")),
-            ("name > two words", ("name", Relation::Greater, "two words")),
+            ("state=ready", ("state", ComparisonOperator::Equal, "ready")),
+            ("core != 0", ("core", ComparisonOperator::NotEqual, "0")),
+            (
+                "used>= 10",
+                ("used", ComparisonOperator::GreaterOrEqual, "10"),
+            ),
+            ("used <=10", ("used", ComparisonOperator::LessOrEqual, "10")),
+            ("a<b=c", ("a", ComparisonOperator::Less, "b=c")),
+            ("name=", ("name", ComparisonOperator::Equal, "")),
+            (
+                "name > two words",
+                ("name", ComparisonOperator::Greater, "two words"),
+            ),
         ];
         for (text, expected) in cases {
             assert_eq!(split_relation(text), Some(expected), "{text}");
@@ -355,12 +363,12 @@ mod tests {
     fn each_relation_matches_the_orderings_of_its_operator() {
         use Ordering::{Equal, Greater, Less};
         for (relation, admitted) in [
-            (Relation::Equal, [false, true, false]),
-            (Relation::NotEqual, [true, false, true]),
-            (Relation::Less, [true, false, false]),
-            (Relation::Greater, [false, false, true]),
-            (Relation::LessOrEqual, [true, true, false]),
-            (Relation::GreaterOrEqual, [false, true, true]),
+            (ComparisonOperator::Equal, [false, true, false]),
+            (ComparisonOperator::NotEqual, [true, false, true]),
+            (ComparisonOperator::Less, [true, false, false]),
+            (ComparisonOperator::Greater, [false, false, true]),
+            (ComparisonOperator::LessOrEqual, [true, true, false]),
+            (ComparisonOperator::GreaterOrEqual, [false, true, true]),
         ] {
             let seen = [Less, Equal, Greater].map(|ordering| relation.matches(ordering));
             assert_eq!(seen, admitted, "{relation:?}");

@@ -318,7 +318,7 @@ pub(crate) fn excerpt(typed: &str) -> InputExcerpt {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::filter::Relation;
+    use crate::filter::ComparisonOperator;
     use std::string::{String, ToString};
 
     fn check(line: &str, inspect: impl FnOnce(&[ParsedCommand<'_>])) {
@@ -352,7 +352,7 @@ mod tests {
             assert_eq!(mem.words, ["mem", "status"]);
             let used = Filter::Where {
                 column: "used",
-                relation: Relation::Greater,
+                relation: ComparisonOperator::Greater,
                 value: "10",
             };
             let sorted = Filter::Sort {

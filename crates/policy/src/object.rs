@@ -273,7 +273,7 @@ impl PermissionMode {
     }
 
     /// The permission that a verb needs: `r`, `w` or `x`.
-    pub const fn required_letter(verb: Verb) -> char {
+    pub const fn required_permission(verb: Verb) -> char {
         match verb {
             Verb::Look | Verb::Read => 'r',
             Verb::Write | Verb::Create | Verb::Delete | Verb::Administer => 'w',
@@ -283,7 +283,7 @@ impl PermissionMode {
 
     /// Whether the mode allows the verb for this party.
     pub(crate) const fn allows(self, party: Party, verb: Verb) -> bool {
-        let bit = match Self::required_letter(verb) {
+        let bit = match Self::required_permission(verb) {
             'r' => 0o4,
             'w' => 0o2,
             _ => 0o1,

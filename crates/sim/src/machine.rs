@@ -117,7 +117,7 @@ pub struct SimMachine {
     pub hardware: Hardware,
     /// Counts what the kernel allocates in its ticks.
     pub heap: Heap,
-    workers: Workers,
+    workers: SimWorkers,
     log: Box<Log>,
     trace: Box<TraceRing>,
     crash_guard: &'static CrashGuard,
@@ -153,7 +153,7 @@ impl SimMachine {
             tpm: tpm(&settings),
             hardware: Hardware::default(),
             heap: Heap::default(),
-            workers: Workers::new(settings.cores),
+            workers: SimWorkers::new(settings.cores),
             log: Box::new(Log::new()),
             trace: Box::new(TraceRing::new()),
             crash_guard: Box::leak(Box::new(CrashGuard::new(settings.failpoint))),
@@ -523,14 +523,14 @@ impl Hardware {
     }
 }
 
-pub struct Workers {
+pub struct SimWorkers {
     count: usize,
     queue: JobQueue,
     /// The job of each busy core, with its completion time.
     busy: Vec<(Instant, Tenant, FinishedJob)>,
 }
 
-impl Workers {
+impl SimWorkers {
     /// Creates one worker per core. With more than one core, the first is reserved for the control loop.
     pub fn new(cores: usize) -> Self {
         Self {

@@ -1,6 +1,6 @@
-//! Request slots, grouped and sorted by key within each group.
+//! Groups of request slots. Each group is sorted by key.
 //!
-//! Limits: `IO_REQUESTS_MAX` slots over all groups, each at most once.
+//! Limits: `IO_REQUESTS_MAX` slots in total. A slot belongs to at most one group.
 
 use super::SlotIndex;
 use crate::limits::IO_REQUESTS_MAX;

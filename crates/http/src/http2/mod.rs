@@ -43,7 +43,7 @@ limits! {
 }
 
 /// The failure message for a request that the server skipped because the connection was closing.
-pub const REQUEST_UNPROCESSED: &str = "the server is closing the connection";
+pub const UNPROCESSED_REQUEST_ERROR: &str = "the server is closing the connection";
 
 counters! {
     /// HTTP/2 traffic and error counters.

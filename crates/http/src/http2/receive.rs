@@ -9,7 +9,7 @@ use super::frame::{
 use super::hpack::{HeaderFields, HpackDecoder};
 use super::memory::ReservePurpose;
 use super::message::IncomingMessage;
-use super::{HTTP2_HEADER_BYTES_MAX, HTTP2_STREAMS_MAX, REQUEST_UNPROCESSED, Shared, head};
+use super::{HTTP2_HEADER_BYTES_MAX, HTTP2_STREAMS_MAX, Shared, UNPROCESSED_REQUEST_ERROR, head};
 use alloc::vec::Vec;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::stream::{StreamState, Streams};
@@ -514,7 +514,7 @@ impl Connection {
         let message = if last == 0 {
             "it refuses requests"
         } else {
-            REQUEST_UNPROCESSED
+            UNPROCESSED_REQUEST_ERROR
         };
         let late = self
             .streams

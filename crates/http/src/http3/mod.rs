@@ -231,10 +231,10 @@ fn close(
     }
 }
 
-/// A `Streams` implementation that adds HTTP/3 requests to the streams of `Below`. It borrows `Http3` for one step.
-pub struct Http3Streams<'a, Below> {
+/// A `Streams` implementation that adds HTTP/3 requests to the streams of `Inner`. It borrows `Http3` for one step.
+pub struct Http3Streams<'a, Inner> {
     http3: &'a mut Http3,
-    below: Below,
+    below: Inner,
     owner: SocketOwner,
     /// Whether the next `accept` tries HTTP/3 requests before other connections. The order alternates.
     prefers_request: bool,
@@ -244,8 +244,8 @@ fn is_plain(id: StreamId) -> bool {
     !SERIALS.contains(&(id.slot() as u32))
 }
 
-impl<'a, Below: Streams> Http3Streams<'a, Below> {
-    pub const fn new(http3: &'a mut Http3, below: Below, owner: SocketOwner) -> Self {
+impl<'a, Inner: Streams> Http3Streams<'a, Inner> {
+    pub const fn new(http3: &'a mut Http3, below: Inner, owner: SocketOwner) -> Self {
         Self {
             http3,
             below,
@@ -277,7 +277,7 @@ impl<'a, Below: Streams> Http3Streams<'a, Below> {
     }
 }
 
-impl<Below: Streams> Streams for Http3Streams<'_, Below> {
+impl<Inner: Streams> Streams for Http3Streams<'_, Inner> {
     fn accept(&mut self, port: u16) -> Option<StreamId> {
         if self.http3.sessions.is_empty() {
             return self.below.accept(port);

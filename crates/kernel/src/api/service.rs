@@ -486,7 +486,7 @@ impl HttpService for Api {
                 is_complete: true,
             };
         };
-        // Use status 200 if streaming starts before the command ends. An error response would be too short to need
+        // Assume success if streaming starts before the command ends. An error response would be too short to need
         // streaming.
         let assumed = WorkerOutcome::Verdict(Verdict::Succeeded);
         let end = worker

@@ -339,7 +339,7 @@ impl Machine for Metal {
     }
 
     fn real_time(&self) -> Option<&'static dyn RealTimeCores> {
-        Some(&sched::real_time::Cores)
+        Some(&sched::real_time::MachineCores)
     }
 
     fn take_sensors(&mut self) -> Sensors {

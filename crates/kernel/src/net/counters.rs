@@ -1,7 +1,7 @@
 //! Interface and protocol counters, and drop reasons.
 
 use core::ops::Index;
-use rayos_base::measurement::{Counted, Value};
+use rayos_base::measurement::{CounterField, Value};
 
 named_enum! {
     /// Why a frame or packet was dropped.
@@ -75,7 +75,7 @@ impl Index<DropReason> for DropCounters {
     }
 }
 
-impl Counted for DropCounters {
+impl CounterField for DropCounters {
     fn value(&self) -> Value<'_> {
         Value::Counter(self.total())
     }

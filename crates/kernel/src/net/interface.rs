@@ -311,14 +311,14 @@ impl DerefMut for Interfaces {
 }
 
 /// The NICs' link states, and the settings that their interfaces get.
-pub struct Links {
+pub struct NicLinks {
     pub host_name: HostName,
     pub(super) config: NetworkConfig,
     /// The last observed state of each NIC.
     pub(super) nic_states: [Option<NicInfo>; NETWORK_PORTS_MAX],
 }
 
-impl Links {
+impl NicLinks {
     pub(super) fn new(config: NetworkConfig) -> Self {
         Self {
             host_name: HostName::truncated("rayos"),

@@ -1,6 +1,6 @@
 //! The network stack, from NIC frames to connection byte streams.
 //!
-//! `Network` owns the components: `Links` (NIC state), `Stack` (everything below TCP), TCP, TLS, QUIC, mDNS and the
+//! `Network` owns the components: `NicLinks` (NIC state), `Stack` (everything below TCP), TCP, TLS, QUIC, mDNS and the
 //! `Fabric` of virtual networks. Each borrows only the components that it uses. In each tick the kernel calls
 //! `receive`, `step` and `transmit`, passing the NICs and the device handlers.
 //!

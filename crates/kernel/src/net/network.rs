@@ -7,7 +7,7 @@
 use super::counters::InterfaceCounters;
 use super::directory::ServiceDirectory;
 use super::fabric::Fabric;
-use super::interface::{Interface, LOOPBACK, Links};
+use super::interface::{Interface, LOOPBACK, NicLinks};
 use super::mdns::Mdns;
 use super::quic_sockets::QuicSockets;
 use super::routes::RouteEntry;
@@ -130,7 +130,7 @@ pub struct Network {
     pub quic: Box<QuicSockets>,
     pub mdns: Mdns,
     pub(super) test_host: Box<TestServiceHost>,
-    pub links: Links,
+    pub links: NicLinks,
     /// Whether the last `receive` left frames in a device.
     has_more: bool,
 }
@@ -152,7 +152,7 @@ impl Network {
             quic: Box::new(QuicSockets::new(config.secret, config.memory_bytes)),
             mdns: Mdns::new(&config.secret),
             test_host: Box::new(TestServiceHost::new(config.services)),
-            links: Links::new(config),
+            links: NicLinks::new(config),
             has_more: false,
         }
     }

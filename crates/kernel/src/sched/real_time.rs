@@ -31,9 +31,9 @@ const START_AFTER: Nanos = 1_000_000;
 static LOAD: AtomicUsize = AtomicUsize::new(0);
 
 /// The cores of this machine.
-pub struct Cores;
+pub struct MachineCores;
 
-impl RealTimeCores for Cores {
+impl RealTimeCores for MachineCores {
     fn create(&self, id: TaskId, name: &str, spec: RealTimeSpec) -> Result<(), &'static str> {
         let start = |entry: fn(usize), stack_bytes| {
             let options = SpawnOptions {

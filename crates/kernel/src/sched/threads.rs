@@ -185,7 +185,7 @@ pub fn sleep_until(deadline: Instant) {
     }
 }
 
-/// Makes this thread's context switches also save the state that compiled programs use. This costs about 100 ns.
+/// Makes this thread's context switches also save the processor state of compiled programs. This costs about 100 ns.
 pub fn preserve_program_state() {
     THREADS[current_slot()].context.enable_programs();
 }

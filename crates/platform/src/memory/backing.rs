@@ -3,10 +3,10 @@
 //! It consists of physical frames on bare metal, and comes from the heap in host builds.
 
 #[cfg(target_os = "none")]
-pub use metal::Backing;
+pub use metal::DmaPages;
 
 #[cfg(not(target_os = "none"))]
-pub use host::Backing;
+pub use host::DmaPages;
 
 #[cfg(not(target_os = "none"))]
 pub mod host;
@@ -20,12 +20,12 @@ mod metal {
     use crate::memory::physical;
 
     /// Whole frames, freed on drop.
-    pub struct Backing {
+    pub struct DmaPages {
         physical: u64,
         bytes: u64,
     }
 
-    impl Backing {
+    impl DmaPages {
         /// Allocates at least `bytes`. The memory keeps its old contents unless `is_zeroed` is set.
         pub fn allocate(bytes: usize, is_zeroed: bool) -> Result<Self, MemoryError> {
             let count = (bytes as u64).div_ceil(FRAME_BYTES).max(1);
@@ -56,7 +56,7 @@ mod metal {
         }
     }
 
-    impl Drop for Backing {
+    impl Drop for DmaPages {
         fn drop(&mut self) {
             with(|memory| {
                 let count = self.bytes / FRAME_BYTES;

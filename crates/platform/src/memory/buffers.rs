@@ -3,12 +3,12 @@
 //! Devices access these buffers directly.
 
 use super::MemoryError;
-use super::backing::Backing;
+use super::backing::DmaPages;
 use rayos_base::buffer::Buffer;
 
 /// Allocates at least `bytes` in whole pages, which are not cleared.
 pub fn allocate_buffer(bytes: usize) -> Result<Buffer, MemoryError> {
-    let backing = Backing::allocate(bytes, false)?;
+    let backing = DmaPages::allocate(bytes, false)?;
     let (address, length) = (backing.address(), backing.bytes());
     let device_address = backing.device_address();
     core::mem::forget(backing);
@@ -24,7 +24,7 @@ pub fn allocate_buffer(bytes: usize) -> Result<Buffer, MemoryError> {
 #[cfg(not(target_os = "none"))]
 pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
     let is_own = buffer.bytes().as_ptr() as u64 == buffer.device_address();
-    match Backing::from_raw(buffer.device_address(), buffer.capacity() as u64) {
+    match DmaPages::from_raw(buffer.device_address(), buffer.capacity() as u64) {
         Some(backing) if is_own => {
             drop(backing);
             Ok(())
@@ -53,7 +53,7 @@ pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
     if !is_own {
         return Err(buffer);
     }
-    drop(Backing::from_raw(physical, bytes));
+    drop(DmaPages::from_raw(physical, bytes));
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use super::programs::{populate, release, reserve};
 use alloc::sync::Arc;
 use core::ptr::null_mut;
 use raw_cpuid::CpuId;
-use rayos_base::digest::{Digest, Hashed};
+use rayos_base::digest::{Digest, HashedBytes};
 use spin::Once;
 use wasmtime::{Config, Engine, Error, Module};
 
@@ -51,7 +51,7 @@ fn has_feature(name: &str) -> Option<bool> {
 /// Returns the program and the trap module that the compiler appends to it. The trap module is loaded only once.
 pub fn load(
     engine: &Engine,
-    code: Hashed<'_>,
+    code: HashedBytes<'_>,
     trusted: &Digest,
 ) -> Result<(Module, &'static Module), Error> {
     static TRAP: Once<Module> = Once::new();

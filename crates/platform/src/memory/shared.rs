@@ -4,7 +4,7 @@
 //! access is one atomic, bounds-checked word in the device's byte order.
 
 use super::MemoryError;
-use super::backing::Backing;
+use super::backing::DmaPages;
 use alloc::sync::Arc;
 use core::sync::atomic::{AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering::*};
 
@@ -14,7 +14,7 @@ pub struct SharedMemory {
     base: usize,
     bytes: usize,
     device_address: u64,
-    _backing: Arc<Backing>,
+    _backing: Arc<DmaPages>,
 }
 
 macro_rules! words {
@@ -48,7 +48,7 @@ macro_rules! words {
 impl SharedMemory {
     /// Allocates at least `bytes` bytes. The memory is zeroed, contiguous and page-aligned.
     pub fn allocate(bytes: usize) -> Result<Self, MemoryError> {
-        let backing = Backing::allocate(bytes, true)?;
+        let backing = DmaPages::allocate(bytes, true)?;
         Ok(Self {
             base: backing.address(),
             bytes: backing.bytes(),

@@ -16,7 +16,7 @@ use crate::sessions::{self, SessionPoll};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::time::{Duration, Instant};
-use rayos_http::http2::REQUEST_UNPROCESSED;
+use rayos_http::http2::UNPROCESSED_REQUEST_ERROR;
 use rayos_http::{AltSvc, BadChunk, BodyFraming, StatusCode};
 use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams, TlsMode};
 
@@ -413,7 +413,8 @@ impl Session {
                 return None;
             }
         };
-        let was_closing = streams.failure(server) == Some(REQUEST_UNPROCESSED) && now < deadline;
+        let was_closing =
+            streams.failure(server) == Some(UNPROCESSED_REQUEST_ERROR) && now < deadline;
         drop_server(upstream, streams);
         if (upstream.is_reused || was_closing) && self.head_buffer.is_empty() && may_retry {
             // The connection was closed before the request arrived, which is not a failure.

@@ -7,7 +7,7 @@ use crate::error::{RedisError, RedisResult};
 use crate::glob;
 use crate::number::integer;
 use crate::resp::RespWriter;
-use crate::state::table::Weight;
+use crate::state::table::QuotaSize;
 use crate::state::value::{Item, Value};
 use crate::state::{ReadContext, WriteContext};
 use rayos_base::prng::Prng;

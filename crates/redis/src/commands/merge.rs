@@ -10,7 +10,7 @@ use crate::error::{RedisError, RedisResult};
 use crate::number::float;
 use crate::resp::RespWriter;
 use crate::state::sorted::SortedSet;
-use crate::state::value::{Item, Stored, Value};
+use crate::state::value::{Item, Value, ValueVariant};
 use crate::state::{ReadContext, WriteContext};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

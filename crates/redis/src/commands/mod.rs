@@ -28,7 +28,7 @@ use crate::error::{RedisError, RedisResult};
 use crate::number::integer;
 use crate::resp::RespWriter;
 use crate::session::{self, RedisSession, SessionCall};
-use crate::state::value::Stored;
+use crate::state::value::ValueVariant;
 use crate::state::{Keyspace, ReadContext, WriteContext};
 
 pub(crate) use expiry::timeout;
@@ -306,7 +306,11 @@ fn positive(arg: &[u8]) -> RedisResult<usize> {
 }
 
 /// Handles `HLEN`, `LLEN`, `SCARD` and `ZCARD`.
-fn len<T: Stored>(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
+fn len<T: ValueVariant>(
+    from: &ReadContext,
+    args: Arguments,
+    reply: &mut RespWriter,
+) -> RedisResult {
     let value = from.item(args.at(1)).map(|item| &item.value);
     let length = value.map_or(Some(0), |it| T::of(it).map(|_| it.len()));
     reply.unsigned_integer(length.ok_or(RedisError::WrongType)?);
@@ -314,7 +318,7 @@ fn len<T: Stored>(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -
 }
 
 /// Calls `change` for each argument after the key, and replies with the number of calls that returned `true`.
-fn change_each<T: Stored>(
+fn change_each<T: ValueVariant>(
     to: &mut WriteContext,
     args: Arguments,
     reply: &mut RespWriter,

@@ -9,7 +9,7 @@ use crate::error::{RedisError, RedisResult};
 use crate::number::{float, integer, span};
 use crate::resp::RespWriter;
 use crate::state::sorted::SortedSet;
-use crate::state::value::{Item, Stored};
+use crate::state::value::{Item, ValueVariant};
 use crate::state::{ReadContext, WriteContext};
 use core::ops::Range;
 

@@ -8,7 +8,7 @@ use crate::glob;
 use crate::number::integer;
 use crate::resp::RespWriter;
 use crate::state::ReadContext;
-use crate::state::table::{Table, Weight};
+use crate::state::table::{QuotaSize, Table};
 use alloc::vec::Vec;
 use rayos_base::prng::Prng;
 
@@ -59,7 +59,7 @@ impl<'a> Scan<'a> {
 
     /// Replies with the next cursor and the matching entries. `write` encodes one entry and returns how many reply
     /// elements it wrote.
-    pub(crate) fn run<V: Weight>(
+    pub(crate) fn run<V: QuotaSize>(
         &self,
         from: &ReadContext,
         table: Option<&Table<V>>,
@@ -93,7 +93,7 @@ impl<'a> Scan<'a> {
 /// Handles `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`.
 ///
 /// A negative count allows duplicates. If the client passes `option`, the reply includes the values.
-pub(crate) fn reply_random<V: Weight>(
+pub(crate) fn reply_random<V: QuotaSize>(
     table: Option<&Table<V>>,
     from: &ReadContext,
     args: Arguments,

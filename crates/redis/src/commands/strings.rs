@@ -7,7 +7,7 @@ use crate::entry::{BYTE_WORK, WorkBudget};
 use crate::error::{RedisError, RedisResult};
 use crate::number::{ShortestFloat, float, integer, span};
 use crate::resp::RespWriter;
-use crate::state::value::{Item, Stored, StringValue};
+use crate::state::value::{Item, StringValue, ValueVariant};
 use crate::state::{ReadContext, WriteContext};
 use crate::{STORE_STRING_BYTES_MAX, decimal};
 use alloc::vec::Vec;

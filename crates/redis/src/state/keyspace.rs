@@ -3,7 +3,7 @@
 use super::ChangedKeys;
 use super::snapshot::KeyspaceSnapshot;
 use super::table::{Table, key_hash};
-use super::value::{Item, Stored, Value};
+use super::value::{Item, Value, ValueVariant};
 use crate::error::RedisError;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -75,7 +75,7 @@ impl Keyspace {
 
     /// Changes a value, starting from an empty one if the key is absent. If `act` fails, it must not have changed
     /// anything. A value left without elements is deleted.
-    pub(crate) fn change<T: Stored, R>(
+    pub(crate) fn change<T: ValueVariant, R>(
         &mut self,
         key: &[u8],
         now: u64,

@@ -36,7 +36,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use restore::PendingRestore;
 use system::{SYSTEM, SystemResult};
-use value::{Item, Stored, Value};
+use value::{Item, Value, ValueVariant};
 
 /// The limit on a transaction's reply size and work combined. A transaction cannot be split across entries, so its
 /// commands fail once the limit is exceeded.
@@ -423,7 +423,7 @@ impl<'a> ReadContext<'a> {
     }
 
     /// The value of a key; fails unless it has type `T`.
-    pub(crate) fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&'a T>, RedisError> {
+    pub(crate) fn get<T: ValueVariant>(&self, key: &[u8]) -> Result<Option<&'a T>, RedisError> {
         let item = self.item(key);
         item.map(|item| T::of(&item.value).ok_or(RedisError::WrongType))
             .transpose()
@@ -452,7 +452,7 @@ impl WriteContext<'_> {
         }
     }
 
-    pub(crate) fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&T>, RedisError> {
+    pub(crate) fn get<T: ValueVariant>(&self, key: &[u8]) -> Result<Option<&T>, RedisError> {
         self.as_read().get(key)
     }
 
@@ -473,7 +473,7 @@ impl WriteContext<'_> {
     }
 
     /// Changes a value as `Keyspace::change` does, and wakes the clients that are blocked on the key.
-    pub(crate) fn change<T: Stored, R>(
+    pub(crate) fn change<T: ValueVariant, R>(
         &mut self,
         key: &[u8],
         act: impl FnOnce(&mut T) -> Result<R, RedisError>,

@@ -8,8 +8,8 @@ use super::snapshot::{
 };
 use super::sorted::SortedSet;
 use super::system::SYSTEM;
-use super::table::{Table, Weight};
-use super::value::{Hash, Item, List, ListEnd, Set, Stored, StringValue, Value};
+use super::table::{QuotaSize, Table};
+use super::value::{Hash, Item, List, ListEnd, Set, StringValue, Value, ValueVariant};
 use super::{Keyspace, StoreState, WriteContext, legacy};
 use crate::clients::RedisClients;
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_STRING_BYTES_MAX};

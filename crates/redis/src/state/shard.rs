@@ -9,7 +9,7 @@
 //! Invariant: at most one shard serves a block. Once a transfer has ended here, its steps have no effect.
 
 use super::snapshot::write_item;
-use super::table::Weight;
+use super::table::QuotaSize;
 use super::{SnapshotLoader, StoreState};
 use crate::arguments::Arguments;
 use crate::clients::RedisClients;
@@ -448,7 +448,7 @@ impl StoreState {
             let keys = || entry.commands.flat_map(keys_of);
             let values =
                 keys().filter_map(|key| self.database(entry.database)?.get(key, self.clock));
-            if values.map(Weight::weight).sum::<usize>() > STORE_GATHERED_BYTES_MAX {
+            if values.map(QuotaSize::weight).sum::<usize>() > STORE_GATHERED_BYTES_MAX {
                 return Ok(ShardResponse::TooLarge);
             }
             keys().for_each(|key| self.dump_item(entry.database, key, &mut items.0));

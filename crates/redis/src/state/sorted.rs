@@ -1,6 +1,6 @@
 //! A sorted set, whose members are ordered by score and then by name.
 
-use super::table::{Table, Weight};
+use super::table::{QuotaSize, Table};
 use super::value::shrink;
 use crate::entry::{TREE_WORK, WorkBudget};
 use crate::error::RedisError;
@@ -15,7 +15,7 @@ pub struct SortedSet {
     order: VecDeque<(f64, Box<[u8]>)>,
 }
 
-impl Weight for f64 {
+impl QuotaSize for f64 {
     const ENTRY: usize = 80;
 }
 

@@ -3,8 +3,8 @@
 //! It is one more database, after those of the clients, so snapshots and expiry cover it. Entries cannot select it: it
 //! changes only through a [`SystemRequest`], whose entry has a flag that sessions never set.
 
-use super::table::Weight;
-use super::value::{Hash, Item, Stored};
+use super::table::QuotaSize;
+use super::value::{Hash, Item, ValueVariant};
 use super::{Keyspace, RestoreError, StoreState};
 use crate::STORE_DATABASES;
 use crate::clients::RedisClients;

@@ -22,7 +22,7 @@ const COUNTED_MAX: usize = 1024;
 const SPREAD: u64 = 64;
 
 /// The size that a value counts against the quota; it must be the same on all nodes.
-pub trait Weight {
+pub trait QuotaSize {
     /// The overhead per entry in bytes. It covers the map's bookkeeping and two allocations.
     const ENTRY: usize;
     /// Returns the value's size in bytes, excluding the `ENTRY` overhead.
@@ -107,7 +107,7 @@ impl<V> Default for Table<V> {
     }
 }
 
-impl<V: Weight> Table<V> {
+impl<V: QuotaSize> Table<V> {
     pub fn len(&self) -> usize {
         self.entries.len()
     }

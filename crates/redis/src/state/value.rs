@@ -1,7 +1,7 @@
 //! The value types of the store.
 
 use super::sorted::SortedSet;
-use super::table::{Table, Weight};
+use super::table::{QuotaSize, Table};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -61,7 +61,7 @@ impl Value {
 }
 
 /// Maps a Rust type to its `Value` variant, so that a command names its type only once.
-pub trait Stored: Default {
+pub trait ValueVariant: Default {
     fn of(value: &Value) -> Option<&Self>;
     fn of_mut(value: &mut Value) -> Option<&mut Self>;
     fn into_value(self) -> Value;
@@ -69,7 +69,7 @@ pub trait Stored: Default {
 
 macro_rules! stored {
     ($($type:ty => $variant:ident),+) => {
-        $(impl Stored for $type {
+        $(impl ValueVariant for $type {
             fn of(value: &Value) -> Option<&Self> {
                 let Value::$variant(value) = value else { return None };
                 Some(value)
@@ -130,7 +130,7 @@ impl Item {
     pub(crate) const NEVER: u64 = u64::MAX;
 }
 
-impl Weight for Item {
+impl QuotaSize for Item {
     const ENTRY: usize = 192;
 
     fn weight(&self) -> usize {
@@ -138,7 +138,7 @@ impl Weight for Item {
     }
 }
 
-impl Weight for Box<[u8]> {
+impl QuotaSize for Box<[u8]> {
     const ENTRY: usize = 96;
 
     fn weight(&self) -> usize {
@@ -146,7 +146,7 @@ impl Weight for Box<[u8]> {
     }
 }
 
-impl Weight for () {
+impl QuotaSize for () {
     const ENTRY: usize = 64;
 }
 

@@ -6,7 +6,7 @@ use rayos_base::time::Duration;
 use rayos_base::{cells, columns};
 use rayos_kernel::foresight::health::signals::ModelFamily;
 use rayos_kernel::foresight::health::watch::{
-    FEATURE_COUNT, FEATURE_LABELS, FIXED_ONE, Features, Weights,
+    FEATURE_COUNT, FEATURE_LABELS, FIXED_ONE, FeatureWeights, SignalFeatures,
 };
 use std::fmt::Write;
 use std::ops::Range;
@@ -143,7 +143,7 @@ pub fn train() -> Result<String, String> {
     let mut text = String::from(
         "//! Weights of the failure prediction models, written by `cargo xtask train`.\n//!\n\
          //! A feature at its maximum adds its weight, divided by 100, to the log-odds of a failure.\n\n\
-         use super::watch::Weights;\n",
+         use super::watch::FeatureWeights;\n",
     );
     for (name, family) in [
         ("FILLING", ModelFamily::Filling),
@@ -184,7 +184,7 @@ pub fn train() -> Result<String, String> {
 }
 
 /// Fits the weights. Each example pairs its features with whether a failure followed.
-pub fn fit_weights(examples: &[(Features, bool)]) -> Weights {
+pub fn fit_weights(examples: &[(SignalFeatures, bool)]) -> FeatureWeights {
     let mut weights = [0.0; SIZE];
     for _ in 0..ROUNDS {
         // The Hessian, with the gradient as its last column.

@@ -20,7 +20,7 @@ use rayos_kernel::foresight::Foresight;
 use rayos_kernel::foresight::health::signals::{
     FAILED_PER_MILLE_LIMIT, HEAT_RANGE, LATENCY_LIMIT, ModelFamily, Signal,
 };
-use rayos_kernel::foresight::health::watch::Features;
+use rayos_kernel::foresight::health::watch::SignalFeatures;
 use rayos_kernel::storage::Storage;
 use rayos_kernel::workloads::containers::Containers;
 use smoltcp::iface::SocketHandle;
@@ -89,7 +89,7 @@ pub struct DrillRecord {
     pub has_failed: bool,
     pub warnings: Vec<(u64, Signal)>,
     /// The prediction features of the signal that the fault affects, each with its time.
-    pub features: Vec<(u64, Features)>,
+    pub features: Vec<(u64, SignalFeatures)>,
     pub attempts: u64,
 }
 

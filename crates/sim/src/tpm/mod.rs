@@ -67,7 +67,7 @@ pub struct SimTpm {
     pcrs: [Digest; PCRS],
     update_counter: u32,
     memory: NvMemory,
-    owner: Owner,
+    owner: OwnerHierarchy,
     commands: u64,
     faults: u64,
     /// The pending response and its due time.
@@ -80,7 +80,7 @@ pub(crate) type Body = Result<Vec<u8>, ResponseCode>;
 impl SimTpm {
     pub fn new(settings: TpmSettings, seed: u64) -> Self {
         Self {
-            owner: Owner::new(settings.owner.as_bytes()),
+            owner: OwnerHierarchy::new(settings.owner.as_bytes()),
             settings,
             prng: Prng::new(seed),
             is_started: false,
@@ -470,7 +470,7 @@ impl NvMemory {
     }
 }
 
-pub struct Owner {
+pub struct OwnerHierarchy {
     secret: Vec<u8>,
     sessions: Vec<Session>,
 }
@@ -481,7 +481,7 @@ pub enum AuthProof {
     Session { handle: u32, attributes: u8 },
 }
 
-impl Owner {
+impl OwnerHierarchy {
     pub fn new(secret: &[u8]) -> Self {
         Self {
             secret: secret.to_vec(),

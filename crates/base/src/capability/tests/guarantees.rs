@@ -318,7 +318,7 @@ fn a_flood_of_checks_does_not_evict_other_events() {
     }
     assert_eq!(grants.events().len(), CAPABILITY_EVENTS_MAX);
     assert_eq!(grants.events_dropped(), 11);
-    // The latest event is still found for merging after the ring has wrapped.
+    // After the ring has wrapped, a repeated check is still merged into the latest event.
     let newest = grants.events().last().copied().unwrap();
     let _ = check(&mut grants, 19 + CAPABILITY_EVENTS_MAX as u64, 3);
     assert_eq!(grants.events().last().unwrap().count, newest.count + 1);

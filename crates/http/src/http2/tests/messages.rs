@@ -1,7 +1,7 @@
 //! Peers that follow the protocol.
 
 use super::{GET, PORT, POST, Rig};
-use crate::http2::REQUEST_UNPROCESSED;
+use crate::http2::UNPROCESSED_REQUEST_ERROR;
 use crate::http2::connection::WINDOW_INITIAL;
 use crate::http2::frame::{DATA, END_STREAM, GOAWAY, RST_STREAM, SETTINGS, WINDOW_UPDATE};
 use rayos_base::time::Duration;
@@ -117,7 +117,7 @@ fn a_complete_response_survives_the_reset_of_its_request() {
 fn after_goaway_old_requests_finish_and_new_ones_get_another_connection() {
     let (mut rig, [old, late]) = Rig::client(["GET / HTTP/1.0\r\n\r\n", PLAIN_GET]);
     rig.send(GOAWAY, 0, 0, &[0, 0, 0, 1, 0, 0, 0, 0]);
-    assert_eq!(rig.above().failure(late), Some(REQUEST_UNPROCESSED));
+    assert_eq!(rig.above().failure(late), Some(UNPROCESSED_REQUEST_ERROR));
     rig.headers(1, 0, ":status 200");
     rig.send(DATA, END_STREAM, 1, b"no chunks for HTTP/1.0");
     assert!(

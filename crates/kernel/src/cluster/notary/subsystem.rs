@@ -119,7 +119,7 @@ impl Notary {
                 format_args!("records were lost; this node takes no part in the ledger any more");
             cx.write_log(Level::Error, "notary", text);
             replayed = NotaryReplay::default();
-            // The log reports errors in its own status.
+            // If the checkpoint fails, the log's status shows the error.
             let _ = log.checkpoint(log.view().next);
         }
         self.stage = match replayed.key {

@@ -205,7 +205,7 @@ impl SignalTracker {
         (self.accumulated, limit * EVENT)
     }
 
-    fn weights(&self) -> Option<&'static Weights> {
+    fn weights(&self) -> Option<&'static FeatureWeights> {
         self.key.signal.family().map(|family| match family {
             ModelFamily::Filling => &weights::FILLING,
             ModelFamily::Degrading => &weights::DEGRADING,
@@ -283,9 +283,9 @@ impl fmt::Display for SignalTracker {
     }
 }
 
-pub type Features = [i64; FEATURE_COUNT];
+pub type SignalFeatures = [i64; FEATURE_COUNT];
 /// The bias and then a weight for each feature, in hundredths.
-pub type Weights = [i64; FEATURE_COUNT + 1];
+pub type FeatureWeights = [i64; FEATURE_COUNT + 1];
 
 /// Each feature's name, and the meaning of a high value.
 pub const FEATURE_LABELS: [(&str, &str); FEATURE_COUNT] = [
@@ -342,7 +342,7 @@ impl Trend {
     }
 
     /// Returns the model's input features, or `None` if there are too few samples or the level is not rising.
-    pub fn features(&self) -> Option<Features> {
+    pub fn features(&self) -> Option<SignalFeatures> {
         let count = self.levels.len();
         if count < SAMPLES_MIN || self.rise() <= 0 {
             return None;
@@ -381,12 +381,15 @@ impl Trend {
 }
 
 /// Returns how much each feature adds to the log-odds of a failure, in hundredths.
-pub fn feature_contributions(weights: &Weights, features: &Features) -> Features {
+pub fn feature_contributions(
+    weights: &FeatureWeights,
+    features: &SignalFeatures,
+) -> SignalFeatures {
     core::array::from_fn(|index| weights[index + 1] * features[index] / FIXED_ONE)
 }
 
 /// The probability that the signal fails within three minutes.
-pub fn confidence(weights: &Weights, features: &Features) -> i64 {
+pub fn confidence(weights: &FeatureWeights, features: &SignalFeatures) -> i64 {
     /// The logistic function at 0, 0.5, 1 and so on.
     const CURVE: [i64; 13] = [
         5000, 6225, 7311, 8176, 8808, 9241, 9526, 9707, 9820, 9890, 9933, 9959, 9975,

@@ -2,11 +2,11 @@
 //!
 //! A feature at its maximum adds its weight, divided by 100, to the log-odds of a failure.
 
-use super::watch::Weights;
+use super::watch::FeatureWeights;
 
 /// Weights fitted to 14592 samples, of which 2143 preceded a failure.
 #[rustfmt::skip]
-pub(super) const FILLING: Weights = [
+pub(super) const FILLING: FeatureWeights = [
     -1526, // bias: always
      -264, // level: close to its limit
       993, // pace: little room left at this pace
@@ -19,7 +19,7 @@ pub(super) const FILLING: Weights = [
 
 /// Weights fitted to 7337 samples, of which 1316 preceded a failure.
 #[rustfmt::skip]
-pub(super) const DEGRADING: Weights = [
+pub(super) const DEGRADING: FeatureWeights = [
      -240, // bias: always
        -4, // level: close to its limit
       626, // pace: little room left at this pace

@@ -1,4 +1,4 @@
-//! The commands of `heap-debug`: `mem check`, `leaks`, `forget` and `trace`.
+//! The subcommands of `mem` that need the `heap-debug` setting.
 
 use super::commands::{HOTSPOTS_SHOWN, is_allocator_frame, profiler};
 use super::tree::Symbolizer;

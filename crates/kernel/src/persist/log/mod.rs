@@ -365,7 +365,7 @@ struct CurrentBoot {
     lsn: Lsn,
     /// The LSN of this boot's start record. If the log evicts that record, a new one is written.
     marker_lsn: Lsn,
-    /// The chain link after the newest entry in the log.
+    /// The state of the hash chain, including the newest entry in the log.
     at: ChainLink,
 }
 

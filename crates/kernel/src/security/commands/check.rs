@@ -167,7 +167,7 @@ impl CheckedAccess<'_> {
     fn explain_mode(&self) -> StageReason {
         let Explanation { label, party, .. } = self.explanation;
         let (mode, owner) = (label.mode, label.owner);
-        let (letter, party) = (PermissionMode::required_letter(self.verb), party.name());
+        let (letter, party) = (PermissionMode::required_permission(self.verb), party.name());
         Text::format(format_args!(
             "{mode} {owner}: {} needs {letter} for {party}",
             self.verb

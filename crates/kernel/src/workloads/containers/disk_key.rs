@@ -13,7 +13,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use hkdf::Hkdf;
-use rayos_base::digest::{DIGEST_BYTES, Digest, Hashed};
+use rayos_base::digest::{DIGEST_BYTES, Digest, HashedBytes};
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_peer::cipher;
@@ -54,9 +54,9 @@ impl DiskKey {
     }
 
     /// Returns the bytes before the tag, if the tag is valid.
-    pub(super) fn verify(self, file: &[u8]) -> Option<Hashed<'_>> {
+    pub(super) fn verify(self, file: &[u8]) -> Option<HashedBytes<'_>> {
         let (bytes, &(mut tag)) = file.split_last_chunk::<{ cipher::TAG_BYTES }>()?;
-        let hashed = Hashed::new(bytes);
+        let hashed = HashedBytes::new(bytes);
         cipher::open(&self.derive(&hashed.digest()).0, 0, &[], &mut tag).map(|_| hashed)
     }
 }
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn a_changed_bit_or_another_key_is_refused() {
         let [key, other] = [b"a", b"b"].map(|name| DiskKey([7; 32]).derive(name));
-        let tagged = [&b"code"[..], &key.tag(&Hashed::new(b"code").digest())].concat();
+        let tagged = [&b"code"[..], &key.tag(&HashedBytes::new(b"code").digest())].concat();
         let read = |key: DiskKey, bytes: &[u8]| {
             key.decrypt(bytes)
                 .or(key.verify(bytes).map(|it| it.bytes().into()))

@@ -13,7 +13,7 @@ use crate::storage::commands::files;
 use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::compiler::Compiler;
 use alloc::vec::Vec;
-use rayos_base::digest::{Digest, Hashed, Hex};
+use rayos_base::digest::{Digest, HashedBytes, Hex};
 use rayos_base::failure::Failure;
 use rayos_base::heap::TryGrow;
 use rayos_base::job::JobOptions;
@@ -219,7 +219,7 @@ impl Load {
                         .ok_or("not from this node and compiler")?;
                     return Ok((Program::from_trusted_code(code)?, None));
                 }
-                let file = Hashed::new(&bytes);
+                let file = HashedBytes::new(&bytes);
                 match file.digest() == digest {
                     true => Program::load(file, budget_bytes),
                     false => Err("the image is damaged on the disk; pull it again".into()),

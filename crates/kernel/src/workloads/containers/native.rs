@@ -17,7 +17,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 use core::task::Poll;
-use rayos_base::digest::{Digest, Hashed, Hex};
+use rayos_base::digest::{Digest, HashedBytes, Hex};
 use rayos_platform::arch::fiber::{self, CodeRanges, Fiber};
 use rayos_platform::memory::free_bytes;
 use rayos_platform::memory::instances::allocate_stack;
@@ -104,18 +104,22 @@ type WithCode = (Program, Option<Vec<u8>>);
 impl Program {
     /// Loads a WebAssembly module or trusted machine code. Returns `None` if compilation is needed but there is no
     /// compiler.
-    pub(crate) fn new(file: Hashed<'_>) -> Option<Result<WithCode, ProgramError>> {
+    pub(crate) fn new(file: HashedBytes<'_>) -> Option<Result<WithCode, ProgramError>> {
         Some(match sections::check(file.bytes()) {
             _ if file.bytes().starts_with(MAGIC) => {
                 trusted(file).and_then(|it| Ok((Self::from_trusted_code(it)?, None)))
             }
-            Ok(()) => compiler::compile(file.bytes())?
-                .and_then(|code| Ok((Self::from_trusted_code(Hashed::new(&code))?, Some(code)))),
+            Ok(()) => compiler::compile(file.bytes())?.and_then(|code| {
+                Ok((
+                    Self::from_trusted_code(HashedBytes::new(&code))?,
+                    Some(code),
+                ))
+            }),
             Err(error) => Err(error),
         })
     }
 
-    pub(crate) fn from_trusted_code(code: Hashed<'_>) -> Result<Self, ProgramError> {
+    pub(crate) fn from_trusted_code(code: HashedBytes<'_>) -> Result<Self, ProgramError> {
         let program = Self::load(&LINKER, STACK_BYTES, code, &code.digest());
         program.map_err(|error| error.to_string())
     }
@@ -125,7 +129,7 @@ impl Program {
         let program = Self::load(
             &COMPILER_LINKER,
             COMPILER_STACK_BYTES,
-            Hashed::new(code),
+            HashedBytes::new(code),
             digest,
         );
         program.map_err(|error| error.to_string())
@@ -134,7 +138,7 @@ impl Program {
     fn load(
         shared: &Once<Linker<HostState>>,
         stack_bytes: usize,
-        code: Hashed<'_>,
+        code: HashedBytes<'_>,
         digest: &Digest,
     ) -> wasmtime::Result<Self> {
         slices::start_timer().map_err(|error| Error::msg(error.to_string()))?;
@@ -175,7 +179,7 @@ fn functions_of(module: &Module) -> Range<u64> {
     start..start + ends.max().unwrap_or(0)
 }
 
-fn trusted(code: Hashed<'_>) -> Result<Hashed<'_>, ProgramError> {
+fn trusted(code: HashedBytes<'_>) -> Result<HashedBytes<'_>, ProgramError> {
     let digest = code.digest();
     match TRUSTED.get().is_some_and(|all| all.contains(&digest)) {
         true => Ok(code),

@@ -16,7 +16,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 #[cfg(not(target_os = "none"))]
 use rayos_base::digest::Hex;
-use rayos_base::digest::{Digest, Hashed};
+use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::time::{Duration, Instant};
 use rayos_wasi::{
     HostCall, HostFunction, IMPORT_MODULE, IMPORTS, WasiArguments, WasiContext, WasiStop,
@@ -87,19 +87,19 @@ impl Program {
     pub fn validate(bytes: &[u8], budget_bytes: usize) -> Result<(), ProgramError> {
         let interpreted = interpreted::Program::new(bytes, budget_bytes).map(drop);
         // If the interpreter rejects the program, try the compiler, which supports more features.
-        interpreted.or_else(|_| Self::load(Hashed::new(bytes), budget_bytes).map(drop))
+        interpreted.or_else(|_| Self::load(HashedBytes::new(bytes), budget_bytes).map(drop))
     }
 
     /// Loads a program in a host build, with the heap budget of a small node.
     #[cfg(not(target_os = "none"))]
     pub fn new(bytes: &[u8]) -> Result<Self, ProgramError> {
-        Self::load(Hashed::new(bytes), 32 << 20).map(|(program, _)| program)
+        Self::load(HashedBytes::new(bytes), 32 << 20).map(|(program, _)| program)
     }
 
     /// Loads a program. If the node has the compiler, this also compiles the program and returns the machine code.
     /// Compiling is slow.
     pub fn load(
-        file: Hashed<'_>,
+        file: HashedBytes<'_>,
         budget_bytes: usize,
     ) -> Result<(Self, Option<Vec<u8>>), ProgramError> {
         let bytes = file.bytes();
@@ -120,7 +120,7 @@ impl Program {
     }
 
     /// Loads code that is known to come from the trusted compiler.
-    pub(super) fn from_trusted_code(code: Hashed<'_>) -> Result<Self, ProgramError> {
+    pub(super) fn from_trusted_code(code: HashedBytes<'_>) -> Result<Self, ProgramError> {
         #[cfg(target_os = "none")]
         return Ok(Self(Arc::new(native::Program::from_trusted_code(code)?)));
         #[cfg(not(target_os = "none"))]

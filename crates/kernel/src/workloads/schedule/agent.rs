@@ -1,7 +1,7 @@
 //! Starts and stops this node's containers as the plan says.
 
 use super::lease::{NodeLeases, ReplicaAction};
-use super::migrator::Mover;
+use super::migrator::WorkloadMigration;
 use super::state::{
     MigrationOutcome, NodeNumber, Plan, PlannedMigration, Replica, ReplicaCrash, ReplicaId,
     ReplicaStatus, Resources, ScheduleState, ServiceTemplate, address_of, port_of,
@@ -120,7 +120,7 @@ impl ContainerAgent {
                 containers.add_scheduled(now, settings, address_of(replica.id))
             });
         if let Err(failure) = started {
-            return start_failure_status(failure.text);
+            return status_after_failed_start(failure.text);
         }
         let started = Started {
             name,
@@ -156,7 +156,7 @@ pub struct ContainerMover<'a> {
     pub unavailable: Option<Digest>,
 }
 
-impl Mover for ContainerMover<'_> {
+impl WorkloadMigration for ContainerMover<'_> {
     fn has(&self, replica: &Replica) -> bool {
         self.containers
             .table
@@ -262,7 +262,7 @@ fn status(now: Instant, container: &Container) -> ReplicaStatus {
     }
 }
 
-pub const fn start_failure_status(reason: String) -> ReplicaStatus {
+pub const fn status_after_failed_start(reason: String) -> ReplicaStatus {
     let output = String::new();
     ReplicaStatus::Failed(ReplicaCrash { reason, output })
 }

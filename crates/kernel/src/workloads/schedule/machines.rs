@@ -1,8 +1,8 @@
 //! Starts, stops and moves this node's virtual machines as the plan says.
 
-use super::agent::{DRAIN_MAX, crash_status, start_failure_status};
+use super::agent::{DRAIN_MAX, crash_status, status_after_failed_start};
 use super::lease::{NodeLeases, ReplicaAction};
-use super::migrator::Mover;
+use super::migrator::WorkloadMigration;
 use super::state::{
     MigrationOutcome, MigrationStats, NodeNumber, Plan, PlannedMigration, Replica, ReplicaId,
     ReplicaStatus, ScheduleState, UNKNOWN_CONNECTIONS,
@@ -86,7 +86,7 @@ impl MachineAgent {
             .filter(|it| it.migration.is_none() && leases.action_for(now, it) == ReplicaAction::Run)
         {
             if let Err(failure) = self.maybe_start(replica, plan, cx) {
-                statuses.insert(replica.id, start_failure_status(failure.text));
+                statuses.insert(replica.id, status_after_failed_start(failure.text));
             }
             statuses
                 .entry(replica.id)
@@ -193,7 +193,7 @@ impl MachineMover<'_> {
     }
 }
 
-impl Mover for MachineMover<'_> {
+impl WorkloadMigration for MachineMover<'_> {
     fn has(&self, replica: &Replica) -> bool {
         self.cx
             .get::<Guests>()

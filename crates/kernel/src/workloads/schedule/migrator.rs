@@ -10,7 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 /// Migrates one kind of workload to another node.
-pub trait Mover {
+pub trait WorkloadMigration {
     fn has(&self, replica: &Replica) -> bool;
     /// Tries to begin the migration, and returns whether it has begun. If not, this method is called again.
     fn maybe_begin(
@@ -23,7 +23,7 @@ pub trait Mover {
 }
 
 /// Dispatches to the container mover or the VM mover; at most one is active.
-impl Mover for [&mut dyn Mover; 2] {
+impl WorkloadMigration for [&mut dyn WorkloadMigration; 2] {
     fn has(&self, replica: &Replica) -> bool {
         self[usize::from(replica.needs.is_machine())].has(replica)
     }
@@ -58,7 +58,7 @@ impl Migrator {
         node: NodeNumber,
         state: &ScheduleState,
         has_lease: bool,
-        mover: &mut dyn Mover,
+        mover: &mut dyn WorkloadMigration,
     ) {
         let own = state.plan.replicas_on(node).filter(|it| !it.is_leaving());
         let mut own: Vec<_> = own.filter_map(|it| Some((it, it.migration?))).collect();

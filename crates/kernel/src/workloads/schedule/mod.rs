@@ -1,7 +1,7 @@
 //! The cluster's scheduler: keeps replicas of services running on some node.
 //!
 //! Commands store the desired state; the leader's `planner` turns it into a plan; each node's `agent` follows the plan
-//! and reports. All three are in the replicated store (`state`). Without services, nothing is written.
+//! and reports. The replicated store holds the desired state, the plan and the reports (`state`).
 
 pub mod agent;
 mod changes;

@@ -6,7 +6,7 @@ use super::agent::{ContainerAgent, ContainerMover, ResourceGauge};
 use super::images::ImageReplicator;
 use super::lease::{HEARTBEAT_INTERVAL, NodeLeases};
 use super::machines::{MachineAgent, MachineMover};
-use super::migrator::{Migrator, Mover};
+use super::migrator::{Migrator, WorkloadMigration};
 use super::state::{
     self, MigrationOutcome, NodeNumber, NodeReport, Plan, PlannedMigration, ScheduleReader,
     ScheduleState, address_of, port_of,
@@ -172,7 +172,7 @@ impl Scheduler {
         let before = self.migrator.known.clone();
         let unavailable = self.images.failure.as_ref().map(|it| it.0);
         cx.with(|containers, cx| {
-            let mut movers: [&mut dyn Mover; 2] = [
+            let mut movers: [&mut dyn WorkloadMigration; 2] = [
                 &mut ContainerMover {
                     now,
                     node,

@@ -154,8 +154,8 @@ impl VmBoard {
                 continue;
             };
             let is_raised = match pin.checked_sub(devices::FIRST_PIN) {
-                Some(index) => self.chipset.devices.transports[index].poll_interrupt(),
-                None => self.chipset.serial.poll_interrupt(),
+                Some(index) => self.chipset.devices.transports[index].take_interrupt(),
+                None => self.chipset.serial.take_interrupt(),
             };
             needs_core |= is_raised && self.send_interrupt(from, signal);
         }

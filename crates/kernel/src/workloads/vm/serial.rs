@@ -101,7 +101,7 @@ impl GuestUart {
 
     /// Returns whether to raise an interrupt. After returning `true`, it returns `false` until all causes of the
     /// interrupt have been cleared.
-    pub fn poll_interrupt(&mut self) -> bool {
+    pub fn take_interrupt(&mut self) -> bool {
         let is_asserted = self.has_pending_interrupt();
         let was_asserted = core::mem::replace(&mut self.is_asserted, is_asserted);
         is_asserted && !was_asserted
@@ -120,20 +120,20 @@ mod tests {
     #[test]
     fn it_interrupts_once_for_each_reason() {
         let mut serial = GuestUart::default();
-        assert!(!serial.poll_interrupt());
+        assert!(!serial.take_interrupt());
         serial.write(1, IER_RX_READY | IER_TX_EMPTY);
-        assert!(serial.poll_interrupt() && !serial.poll_interrupt());
+        assert!(serial.take_interrupt() && !serial.take_interrupt());
         assert_eq!((serial.read(2), serial.read(2)), (2, 1));
-        assert!(!serial.poll_interrupt());
+        assert!(!serial.take_interrupt());
         serial.input.push_back(b'a');
-        assert!(serial.poll_interrupt());
+        assert!(serial.take_interrupt());
         assert_eq!((serial.read(5), serial.read(2)), (0x61, 4));
         assert_eq!((serial.read(0), serial.read(5)), (b'a', 0x60));
         serial.input.push_back(b'c');
-        assert!(serial.poll_interrupt(), "it has asked anew meanwhile");
+        assert!(serial.take_interrupt(), "it has asked anew meanwhile");
         serial.read(0);
         serial.write(0, b'b');
-        assert!(serial.poll_interrupt());
+        assert!(serial.take_interrupt());
         assert_eq!(serial.output, b"b");
     }
 

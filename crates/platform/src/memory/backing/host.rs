@@ -17,12 +17,12 @@ fn runs() -> MutexGuard<'static, BTreeMap<usize, usize>> {
 }
 
 /// Whole pages of the host's heap, freed on drop.
-pub struct Backing {
+pub struct DmaPages {
     layout: Layout,
     address: usize,
 }
 
-impl Backing {
+impl DmaPages {
     pub fn allocate(bytes: usize, _is_zeroed: bool) -> Result<Self, MemoryError> {
         let refused = MemoryError::NoFrames {
             wanted_bytes: bytes as u64,
@@ -43,7 +43,7 @@ impl Backing {
         let (address, bytes) = (address as usize, bytes as usize);
         let layout = Layout::from_size_align(bytes, PAGE_BYTES).ok()?;
         let is_alive = runs().get(&address) == Some(&bytes);
-        // Do not use `then_some`. It would construct and drop a `Backing` even if the address is invalid.
+        // Do not use `then_some`. It would construct and drop a `DmaPages` even if the address is invalid.
         is_alive.then(|| Self { layout, address })
     }
 
@@ -60,7 +60,7 @@ impl Backing {
     }
 }
 
-impl Drop for Backing {
+impl Drop for DmaPages {
     fn drop(&mut self) {
         runs().remove(&self.address);
         // SAFETY: `allocate` used this layout, and `self` is the only owner.

@@ -5,7 +5,7 @@
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::workloads::schedule::lease::{HEARTBEAT_INTERVAL, NodeLeases, ReplicaAction};
-use rayos_kernel::workloads::schedule::migrator::{Migrator, Mover};
+use rayos_kernel::workloads::schedule::migrator::{Migrator, WorkloadMigration};
 use rayos_kernel::workloads::schedule::planner::next_plan;
 use rayos_kernel::workloads::schedule::state::*;
 use std::collections::BTreeMap;
@@ -61,7 +61,7 @@ struct Transfer {
     outcome: Option<MigrationOutcome>,
 }
 
-impl Mover for Node {
+impl WorkloadMigration for Node {
     fn has(&self, replica: &Replica) -> bool {
         self.running.contains_key(&replica.id)
     }

@@ -101,7 +101,7 @@ pub struct ShardsConfig {
     /// This node's identity in the first shard.
     pub me: Member,
     pub seed: u64,
-    /// The Raft settings. All replicas share the budgets that they specify.
+    /// The Raft settings. Their budgets are divided among all replicas.
     pub settings: RaftConfig,
     pub quota: u64,
     /// Limit on bytes in flight; applies separately to requests, replies and messages.

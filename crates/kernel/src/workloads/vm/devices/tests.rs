@@ -89,7 +89,7 @@ fn a_card_sends_only_under_its_own_address() {
         let mut card = NetworkCard::default();
         card.process(&mut transport, &mut memory);
         assert_eq!(card.sent.len(), sent);
-        assert!(transport.poll_interrupt() && !transport.poll_interrupt());
+        assert!(transport.take_interrupt() && !transport.take_interrupt());
     }
 }
 

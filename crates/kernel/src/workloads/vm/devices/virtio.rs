@@ -108,7 +108,7 @@ impl GuestTransport {
 
     /// Returns whether to raise an interrupt. After returning `true`, it returns `false` until the guest acknowledges
     /// the interrupt.
-    pub const fn poll_interrupt(&mut self) -> bool {
+    pub const fn take_interrupt(&mut self) -> bool {
         let was_asserted = core::mem::replace(&mut self.is_asserted, self.interrupt != 0);
         self.is_asserted && !was_asserted
     }
