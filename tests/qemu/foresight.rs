@@ -28,7 +28,8 @@ fn a_busy_container_is_throttled_shed_and_resumed() -> Result<()> {
         &path,
         rayos_sim::programs::compile("spin").map_err(anyhow::Error::msg)?,
     )?;
-    let mut node = ContainerNode::boot_with_config("interpreter", &[path], |shape| shape.cores(2))?;
+    let mut node =
+        ContainerNode::boot_with_config("interpreter", &[path], |config| config.cores(2))?;
     node.run_container("spin", "spin", "")?;
     poll::until("a busy container", TIMEOUT, || {
         Ok(node.guest.try_run("recover run throttle")?.0.then_some(()))

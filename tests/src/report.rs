@@ -10,8 +10,8 @@ use xtask::session::Session;
 use crate::poll;
 
 /// Boots a machine whose shell answers in JSON.
-pub fn boot(shape: &QemuConfig) -> anyhow::Result<Session> {
-    Ok(Session::boot(&shape.clone().setting("shell=framed-json"))?)
+pub fn boot(config: &QemuConfig) -> anyhow::Result<Session> {
+    Ok(Session::boot(&config.clone().setting("shell=framed-json"))?)
 }
 
 /// Waits for a DHCP lease. Without a lease, connections to a forwarded port stall until QEMU retries them.

@@ -21,8 +21,8 @@ pub struct MachineTarget {
 impl MachineTarget {
     /// Boots a machine with the scenario's command line.
     pub fn for_scenario(scenario: &Scenario) -> anyhow::Result<Self> {
-        let shape = QemuConfig::new(Boot::Pvh).setting("shell=framed");
-        let session = Session::boot(&shape.setting(&scenario.command_line))?;
+        let config = QemuConfig::new(Boot::Pvh).setting("shell=framed");
+        let session = Session::boot(&config.setting(&scenario.command_line))?;
         Ok(MachineTarget { session })
     }
 

@@ -86,19 +86,19 @@ impl MachineDrill {
         let scratch = TempDir::new()?;
         let disk = scratch.path().join("disk.img");
         File::create(&disk)?.set_len(32 << 20)?;
-        let mut shape = QemuConfig::new(Boot::Pvh)
+        let mut config = QemuConfig::new(Boot::Pvh)
             .cores(2)
             .setting("shell=framed-json debug=1");
         for device in devices::defaults(Some(NetBackend::User), DEFAULT_MAC_ADDRESS, &disk) {
             let is_disk = matches!(device.role, DeviceKind::Disk(_));
-            shape = shape.with_device(if is_disk {
+            config = config.with_device(if is_disk {
                 device.with_model(HardwareModel::NVME)
             } else {
                 device
             });
         }
         Ok(Self {
-            session: Session::boot(&shape)?,
+            session: Session::boot(&config)?,
             table: Table::new(["injected or run", "result", "time"]),
             _scratch: scratch,
         })

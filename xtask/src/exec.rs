@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use crate::outcome::Outcome;
 use crate::qemu::QemuConfig;
 use crate::qemu::forward;
+use crate::qemu_options::MachineOptions;
 use crate::run;
 use crate::session::{Session, SessionError};
-use crate::shape_options::MachineOptions;
 
 /// Time limit for QEMU to start. `--timeout` applies only to the kernel.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,7 +23,7 @@ pub struct Options {
     commands: Vec<String>,
 
     #[command(flatten)]
-    shape: MachineOptions,
+    config: MachineOptions,
 
     /// Time limit in seconds for the boot and all commands; building does not count
     #[arg(long, value_name = "S", default_value_t = 120, value_parser = clap::value_parser!(u64).range(1..))]
@@ -40,11 +40,11 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     } else {
         "shell=framed"
     };
-    let shape = options.shape.machine_with_devices()?.setting(shell);
+    let config = options.config.machine_with_devices()?.setting(shell);
     let within = Duration::from_secs(options.timeout);
-    let outcome = match Session::start(&shape, START_TIMEOUT) {
+    let outcome = match Session::start(&config, START_TIMEOUT) {
         Ok(mut session) => {
-            open_ports(&mut session, &shape, options.shape.verbose)?;
+            open_ports(&mut session, &config, options.config.verbose)?;
             run_all(&mut session, &options.commands, within)
                 .unwrap_or_else(|failure| explain(&failure, Some(session.serial_log_path())))
         }
@@ -54,13 +54,13 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 }
 
 /// Opens the port forwards, and lists them only in verbose mode.
-fn open_ports(session: &mut Session, shape: &QemuConfig, is_verbose: bool) -> anyhow::Result<()> {
+fn open_ports(session: &mut Session, config: &QemuConfig, is_verbose: bool) -> anyhow::Result<()> {
     let Some(machine) = session.machine() else {
         return Ok(());
     };
-    let forwards = forward::open(machine, shape)?;
+    let forwards = forward::open(machine, config)?;
     if is_verbose {
-        run::print_machine_details(machine, shape);
+        run::print_machine_details(machine, config);
         forwards
             .iter()
             .for_each(|forward| eprintln!("port: {forward}"));

@@ -169,14 +169,14 @@ pub fn make_disk(
     commands: &[&str],
 ) -> anyhow::Result<()> {
     File::create(image)?.set_len(bytes)?;
-    let mut shape = QemuConfig::new(Boot::Pvh)
+    let mut config = QemuConfig::new(Boot::Pvh)
         .cores(1)
         // Boot as a cluster node, because a standalone machine would bootstrap its own store on the disk.
         .setting("node=1 cluster-key=only-for-formatting-0123456789abcdef0123 ip=10.0.2.15/24")
         .with_device(Device::user_network())
         .with_device(Device::disk(image));
-    shape.build = build;
-    let mut session = Session::boot(&shape)?;
+    config.build = build;
+    let mut session = Session::boot(&config)?;
     cluster::format_disk(&mut session)?;
     let mut run = |command: &str| {
         let answer = session.run_within(command, TIMEOUT)?;

@@ -30,13 +30,13 @@ struct HttpServer {
 impl HttpServer {
     fn boot(setting: &str) -> anyhow::Result<HttpServer> {
         let device = Device::user_network();
-        let shape = QemuConfig::new(Boot::Pvh)
+        let config = QemuConfig::new(Boot::Pvh)
             .setting("api=open")
             .setting(setting)
             .with_device(device);
-        let mut guest = Guest::boot_plain(&shape)?;
+        let mut guest = Guest::boot_plain(&config)?;
         let machine = guest.session.machine().context("no machine")?;
-        let forward = forward::open_free(machine, &shape, 80)?;
+        let forward = forward::open_free(machine, &config, 80)?;
         report::wait_for_lease(&mut guest.session)?;
         let port = forward.host_port;
         Ok(HttpServer { guest, port })

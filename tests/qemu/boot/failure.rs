@@ -17,15 +17,15 @@ const END_WITHIN: Duration = Duration::from_secs(60);
 /// QEMU arguments that advance the guest's clock by 64 ns per instruction, so that the watchdog fires sooner.
 const FAST_CLOCK: [&str; 2] = ["-icount", "shift=6,sleep=on"];
 
-fn shape(cores: u32) -> QemuConfig {
+fn config(cores: u32) -> QemuConfig {
     QemuConfig::new(Boot::Pvh).cores(cores).setting("debug=1")
 }
 
 /// Crashes a kernel with `command`; returns the panic report and the session.
-fn crash_with(shape: &QemuConfig, command: &str) -> anyhow::Result<(PanicReport, Session)> {
+fn crash_with(config: &QemuConfig, command: &str) -> anyhow::Result<(PanicReport, Session)> {
     let mut session = match command {
-        "debug hang" => Session::boot(&shape.clone().qemu_args(&FAST_CLOCK))?,
-        _ => Session::boot(shape)?,
+        "debug hang" => Session::boot(&config.clone().qemu_args(&FAST_CLOCK))?,
+        _ => Session::boot(config)?,
     };
     let answer = session.run(command)?;
     ensure!(answer.ok, "{command} is refused: {}", answer.output);
@@ -80,7 +80,7 @@ fn expect_frame(report: &PanicReport, function: &str, text: &str) -> anyhow::Res
 
 #[test]
 fn a_panic_reports_its_reason_and_backtrace() {
-    let (report, _session) = crash_with(&shape(2), "debug panic").unwrap();
+    let (report, _session) = crash_with(&config(2), "debug panic").unwrap();
     let reason = report.reason().unwrap();
     assert!(
         reason.starts_with("debug panic requested (crates/kernel/src/failure.rs:"),
@@ -94,7 +94,7 @@ fn a_panic_reports_its_reason_and_backtrace() {
 
 #[test]
 fn a_fault_shows_its_address_and_the_registers() {
-    let (report, _session) = crash_with(&shape(2), "debug fault").unwrap();
+    let (report, _session) = crash_with(&config(2), "debug fault").unwrap();
     let reason = report.reason().unwrap();
     assert!(reason.starts_with("page fault: "), "{reason}");
     assert!(reason.ends_with("not mapped"), "{reason}");
@@ -115,7 +115,7 @@ fn a_fault_shows_its_address_and_the_registers() {
 
 #[test]
 fn a_stack_overflow_names_the_stack_and_the_function_that_used_it_up() {
-    let (report, _session) = crash_with(&shape(2), "debug overflow").unwrap();
+    let (report, _session) = crash_with(&config(2), "debug overflow").unwrap();
     let reason = report.reason().unwrap();
     assert!(
         reason.contains("\"control\"") && reason.contains("stack"),
@@ -144,14 +144,14 @@ pub fn names_the_hang(report: &PanicReport) -> anyhow::Result<()> {
 
 #[test]
 fn a_hang_is_caught_and_named_from_another_core() {
-    let (report, _session) = crash_with(&shape(2), "debug hang").unwrap();
+    let (report, _session) = crash_with(&config(2), "debug hang").unwrap();
     names_the_hang(&report).unwrap();
 }
 
 const CRASH_COMMANDS: [&str; 4] = ["debug panic", "debug fault", "debug overflow", "debug hang"];
 
 fn resets_after(command: &str) -> anyhow::Result<()> {
-    let (report, mut session) = crash_with(&shape(2).setting("panic=reboot"), command)?;
+    let (report, mut session) = crash_with(&config(2).setting("panic=reboot"), command)?;
     ensure!(report.last_line() == Some("rebooting"), "{}", report.text());
     let ending = machine(&mut session)?.wait(Deadline::after(END_WITHIN))?;
     let reason = ending.and_then(|ending| ending.reason);
@@ -164,7 +164,7 @@ fn resets_after(command: &str) -> anyhow::Result<()> {
 
 fn halts_after(command: &str) -> anyhow::Result<()> {
     let cores = 2;
-    let (report, mut session) = crash_with(&shape(cores).setting("panic=halt"), command)?;
+    let (report, mut session) = crash_with(&config(cores).setting("panic=halt"), command)?;
     ensure!(report.last_line() == Some("halted"), "{}", report.text());
     let machine = machine(&mut session)?;
     cores::wait_until_halted_for_ever(machine, cores, END_WITHIN)?;
@@ -186,9 +186,9 @@ fn panic_halt_stops_every_core_after_the_report() {
 #[test]
 fn a_panic_report_is_complete_while_the_other_cores_are_busy() {
     let cores = 4;
-    let shape = shape(cores).setting("panic=halt");
+    let config = config(cores).setting("panic=halt");
     for command in ["debug panic", "debug fault", "debug overflow"] {
-        let mut session = Session::boot(&shape).unwrap();
+        let mut session = Session::boot(&config).unwrap();
         // Keep threads running and being pre-empted on every core for the rest of the test.
         assert!(session.run("selftest preemption 600").unwrap().ok);
         assert!(session.run(command).unwrap().ok);
@@ -218,7 +218,7 @@ fn crash_commands_require_the_debug_setting() {
 #[test]
 fn the_interactive_shell_shows_the_panic_report() {
     use xtask::session::{PROMPT, Terminal};
-    let mut terminal = Terminal::boot(&shape(2), REPORT_WITHIN).unwrap();
+    let mut terminal = Terminal::boot(&config(2), REPORT_WITHIN).unwrap();
     terminal.expect(PROMPT, REPORT_WITHIN).unwrap();
     terminal.send(b"debug panic\r", REPORT_WITHIN).unwrap();
     terminal.expect("\x18", REPORT_WITHIN).unwrap();

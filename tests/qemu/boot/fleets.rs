@@ -18,7 +18,7 @@ fn the_agent_survives_garbage_and_a_missing_disk_is_reported() {
         socket.display()
     );
     let port = "virtserialport,chardev=agent,nr=2,name=org.qemu.guest_agent.0";
-    let shape = lab.machine().setting("cloud=nocloud agent=on name=lonely");
+    let config = lab.machine().setting("cloud=nocloud agent=on name=lonely");
     let devices = [
         "-device",
         "virtio-serial-pci",
@@ -27,7 +27,7 @@ fn the_agent_survives_garbage_and_a_missing_disk_is_reported() {
         "-device",
         port,
     ];
-    let mut guest = Guest::boot(&shape.qemu_args(&devices)).unwrap();
+    let mut guest = Guest::boot(&config.qemu_args(&devices)).unwrap();
     let (_, status) = guest.try_run("status").unwrap();
     assert!(status.contains("no disk has the label cidata"), "{status}");
 
@@ -98,8 +98,9 @@ mod interop {
         for (file_system, setting) in [("iso", "nocloud"), ("vfat", "nocloud"), ("iso", "off")] {
             let lab = Lab::new().unwrap();
             let disk = Device::new("seed", DeviceKind::Disk(seed(&lab, file_system)));
-            let shape = lab.machine().with_device(disk).memory_mib(64);
-            let mut guest = Guest::boot_plain(&shape.setting(&format!("cloud={setting}"))).unwrap();
+            let config = lab.machine().with_device(disk).memory_mib(64);
+            let mut guest =
+                Guest::boot_plain(&config.setting(&format!("cloud={setting}"))).unwrap();
             let is_member = !guest
                 .try_run("cluster status")
                 .unwrap()

@@ -22,16 +22,16 @@ const UEFI_RESERVED_BYTES: u64 = 12 << 20;
 
 /// A machine's answers to all the commands.
 struct Machine {
-    shape: QemuConfig,
+    config: QemuConfig,
     reports: Vec<Report>,
 }
 
 impl Machine {
-    fn ask(shape: &QemuConfig) -> anyhow::Result<Machine> {
-        let mut session = report::boot(shape)?;
+    fn ask(config: &QemuConfig) -> anyhow::Result<Machine> {
+        let mut session = report::boot(config)?;
         let reports = COMMANDS.map(|command| Report::query(&mut session, command));
         Ok(Machine {
-            shape: shape.clone(),
+            config: config.clone(),
             reports: reports.into_iter().collect::<anyhow::Result<_>>()?,
         })
     }
@@ -81,7 +81,7 @@ fn check_same_structure(machine: &Machine, reference: &Machine) -> anyhow::Resul
 
 /// Checks that every configured core is present and online.
 fn check_cores(machine: &Machine) -> anyhow::Result<()> {
-    let cores = u64::from(machine.shape.cores);
+    let cores = u64::from(machine.config.cores);
     let cpu = machine.report("cpu")?;
     for key in ["cores_present", "cores_online"] {
         let reported = cpu.number("processor", key)?;
@@ -101,7 +101,7 @@ fn check_cores(machine: &Machine) -> anyhow::Result<()> {
 /// Checks for the kernel's own threads and one idle thread per core.
 fn check_threads(machine: &Machine) -> anyhow::Result<()> {
     let names = HashSet::from_iter(machine.report("threads")?.text_column("threads", "name")?);
-    let idle = (0..machine.shape.cores).map(|core| format!("idle-{core}"));
+    let idle = (0..machine.config.cores).map(|core| format!("idle-{core}"));
     let own = ["control", "watchdog"].map(str::to_string);
     let expected: HashSet<String> = idle.chain(own).collect();
     let missing: Vec<&String> = expected.difference(&names).collect();
@@ -119,8 +119,8 @@ fn check_memory(machine: &Machine) -> anyhow::Result<()> {
     let memory = machine.report("mem")?;
     let number = |key| memory.number("memory", key);
     let total = number("total_bytes")?;
-    let given = u64::from(machine.shape.memory_mib) << 20;
-    let reserved_max = match machine.shape.boot {
+    let given = u64::from(machine.config.memory_mib) << 20;
+    let reserved_max = match machine.config.boot {
         Boot::Pvh | Boot::Bios => PC_RESERVED_BYTES,
         Boot::Uefi => PC_RESERVED_BYTES + UEFI_RESERVED_BYTES,
     };
@@ -138,19 +138,19 @@ fn check_memory(machine: &Machine) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn check(shape: &QemuConfig) -> anyhow::Result<()> {
-    let machine = Machine::ask(shape)?;
+fn check(config: &QemuConfig) -> anyhow::Result<()> {
+    let machine = Machine::ask(config)?;
     check_same_structure(&machine, reference_machine())?;
     check_cores(&machine)?;
     check_threads(&machine)?;
     check_memory(&machine)
 }
 
-fn check_all(shapes: &[QemuConfig]) {
-    form::check_each(shapes, check);
+fn check_all(configs: &[QemuConfig]) {
+    form::check_each(configs, check);
 }
 
-fn shape(boot: Boot, cores: u32, memory_mib: u32) -> QemuConfig {
+fn config(boot: Boot, cores: u32, memory_mib: u32) -> QemuConfig {
     let memory_mib = match boot {
         Boot::Uefi => memory_mib.max(UEFI_MIN_MIB),
         _ => memory_mib,
@@ -163,7 +163,7 @@ fn every_size(boot: Boot) -> Vec<QemuConfig> {
         .iter()
         .flat_map(|cores| MEMORY_MIB.map(|memory_mib| (*cores, memory_mib)));
     sizes
-        .map(|(cores, memory_mib)| shape(boot, cores, memory_mib))
+        .map(|(cores, memory_mib)| config(boot, cores, memory_mib))
         .collect()
 }
 
@@ -175,22 +175,22 @@ fn reports_are_consistent_for_every_machine_size() {
 #[test]
 fn reports_are_consistent_on_every_board() {
     let boards = [Platform::Q35, Platform::Pc, Platform::Microvm];
-    let mut shapes = Vec::new();
+    let mut configs = Vec::new();
     for platform in boards {
-        shapes.extend(
+        configs.extend(
             every_size(Boot::Pvh)
                 .into_iter()
-                .map(|shape| shape.platform(platform)),
+                .map(|config| config.platform(platform)),
         );
     }
-    let corners = boards.map(|platform| shape(Boot::Pvh, 2, 256).platform(platform));
-    check_all(&form::select_cases(corners.to_vec(), || shapes));
+    let corners = boards.map(|platform| config(Boot::Pvh, 2, 256).platform(platform));
+    check_all(&form::select_cases(corners.to_vec(), || configs));
 }
 
 #[test]
 fn reports_are_consistent_on_every_processor() {
     let processors = ["Nehalem", "EPYC", "max"];
-    check_all(&processors.map(|processor| shape(Boot::Pvh, 2, 256).processor(processor)));
+    check_all(&processors.map(|processor| config(Boot::Pvh, 2, 256).processor(processor)));
 }
 
 mod interop {
@@ -198,13 +198,13 @@ mod interop {
 
     #[test]
     fn reports_are_consistent_after_a_bios_boot() {
-        let corners = vec![shape(Boot::Bios, 1, 64), shape(Boot::Bios, 4, 4096)];
+        let corners = vec![config(Boot::Bios, 1, 64), config(Boot::Bios, 4, 4096)];
         check_all(&form::select_cases(corners, || every_size(Boot::Bios)));
     }
 
     #[test]
     fn reports_are_consistent_after_a_uefi_boot() {
-        let corners = vec![shape(Boot::Uefi, 4, 64), shape(Boot::Uefi, 1, 4096)];
+        let corners = vec![config(Boot::Uefi, 4, 64), config(Boot::Uefi, 1, 4096)];
         check_all(&form::select_cases(corners, || every_size(Boot::Uefi)));
     }
 }

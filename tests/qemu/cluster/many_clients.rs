@@ -34,8 +34,8 @@ fn all_clients_that_send_at_once_are_answered() -> anyhow::Result<()> {
     let skipped = "400 of 10,000 clients; `cargo xtask test --long` lets all speak";
     let (clients, mebibytes) = form::short_or_long((400, 64), (10_000, 1024), skipped);
     let lab = Lab::new()?;
-    let shape = lab.machine().memory_mib(mebibytes).setting("store=open");
-    let mut guest = Guest::boot_with_disk(&lab, shape, DISK_MEBIBYTES)?;
+    let config = lab.machine().memory_mib(mebibytes).setting("store=open");
+    let mut guest = Guest::boot_with_disk(&lab, config, DISK_MEBIBYTES)?;
     client::run(&mut guest.session, "kv set crowd nobody")?;
     lab.add_address(BURST_SOURCE)?;
     // Lengthen the tap's queue to match a real switch. By default it holds only 1,000 frames, and would drop the burst.

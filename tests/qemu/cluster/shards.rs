@@ -195,12 +195,12 @@ mod interop {
         lab.namespace()
             .run_ip(&format!("link set {tap} master {BRIDGE}"))?;
         std::fs::File::create(&disk)?.set_len(512 << 20)?;
-        let shape = lab.machine_with_nic(Device::network(
+        let config = lab.machine_with_nic(Device::network(
             "net0",
             NetBackend::Tap(tap),
             &format!("52:54:00:52:00:0{node}"),
         ));
-        let shape = shape
+        let config = config
             .cores(1)
             .memory_mib(128)
             .with_device(Device::disk(disk))
@@ -208,7 +208,7 @@ mod interop {
         let settings = format!(
             "node={node} ip=10.77.0.{node}/24 cluster-key=key-of-the-lab-0123456789abcdef0123 founders=2 store=open"
         );
-        let mut session = Session::start(&shape.setting(&settings), WITHIN)?;
+        let mut session = Session::start(&config.setting(&settings), WITHIN)?;
         session.wait_until_ready(WITHIN)?;
         format_disk(&mut session)?;
         Ok(session)

@@ -19,7 +19,7 @@ use xtask::workspace::TempDir;
 const SECTOR: u64 = 512;
 const SEEN_WITHIN: Duration = Duration::from_secs(60);
 
-fn shape() -> QemuConfig {
+fn config() -> QemuConfig {
     QemuConfig::new(Boot::Pvh)
 }
 
@@ -40,7 +40,7 @@ fn sectors_are_the_same_on_both_sides_and_a_flush_outlives_a_killed_machine() {
     file.write_all_at(&noise, 100 * SECTOR).unwrap();
 
     let device = Device::disk(path.clone());
-    let mut guest = Guest::boot_plain(&shape().with_device(device)).unwrap();
+    let mut guest = Guest::boot_plain(&config().with_device(device)).unwrap();
     let report = guest.run("disk read disk0 100 8").unwrap();
     let rows = report.column("bytes", "bytes").unwrap();
     let read: Vec<u8> = rows
@@ -69,7 +69,7 @@ fn sectors_are_the_same_on_both_sides_and_a_flush_outlives_a_killed_machine() {
 #[test]
 fn random_bytes_come_from_a_device_where_there_is_one() -> anyhow::Result<()> {
     let device = Device::new("entropy0", DeviceKind::Entropy);
-    let mut guest = Guest::boot_plain(&shape().with_device(device))?;
+    let mut guest = Guest::boot_plain(&config().with_device(device))?;
     poll::until("a seed from the device", SEEN_WITHIN, || {
         let sources = guest.run("status")?.text("system", "entropy")?;
         Ok(sources.contains("virtio-rng").then_some(()))
@@ -80,10 +80,10 @@ fn random_bytes_come_from_a_device_where_there_is_one() -> anyhow::Result<()> {
 #[test]
 fn keys_are_random_without_rdrand_and_without_an_entropy_device() -> anyhow::Result<()> {
     let host_key = || {
-        let shape = shape()
+        let config = config()
             .processor("qemu64")
             .setting("ssh-key=SHA256:nSvhA8Wslkx/qD/7+tayhERc+UmQ0YsBqnKgNSxsdNg");
-        let mut guest = Guest::boot_plain(&shape)?;
+        let mut guest = Guest::boot_plain(&config)?;
         assert_eq!(guest.run("status")?.text("system", "entropy")?, "jitter");
         poll::until("an SSH host key", SEEN_WITHIN, || {
             let report = guest.run("ssh status")?;
@@ -97,7 +97,7 @@ fn keys_are_random_without_rdrand_and_without_an_entropy_device() -> anyhow::Res
 #[test]
 fn a_virtio_console_has_a_shell_and_every_line_of_it_is_audited() {
     let device = Device::new("console0", DeviceKind::Console);
-    let mut guest = Guest::boot_plain(&shape().with_device(device)).unwrap();
+    let mut guest = Guest::boot_plain(&config().with_device(device)).unwrap();
     let machine = guest.session.machine().unwrap();
     let mut line = UnixStream::connect(machine.scratch_dir().join("console0")).unwrap();
     line.set_read_timeout(Some(Duration::from_millis(200)))
@@ -126,10 +126,10 @@ fn expect_on_screen(guest: &mut Guest, wanted: &[&str], name: &str) -> anyhow::R
 
 #[test]
 fn a_virtual_display_shows_a_panel_and_a_shell_that_its_keyboard_types_into() {
-    let shape = shape()
+    let config = config()
         .with_device(Device::new("gpu0", DeviceKind::Display))
         .with_device(Device::new("keyboard0", DeviceKind::Keyboard));
-    let mut guest = Guest::boot_plain(&shape).unwrap();
+    let mut guest = Guest::boot_plain(&config).unwrap();
     expect_on_screen(
         &mut guest,
         &["machine", "uptime", "memory", "no port", "rayos>"],

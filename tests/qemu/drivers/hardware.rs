@@ -118,7 +118,7 @@ fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> R
     let scratch = TempDir::new()?;
     let (path, _) = disk(&scratch, HardwareModel::NVME)?;
     let drive = format!("if=none,id=d,format=raw,file={}", path.display());
-    let mut shape = QemuConfig::new(Boot::Pvh)
+    let mut config = QemuConfig::new(Boot::Pvh)
         .platform(Platform::Microvm)
         .qemu_args(&["-machine", "ioapic2=off"])
         .qemu_args(&["-global", "virtio-mmio.force-legacy=false"])
@@ -131,9 +131,9 @@ fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> R
     // The third slot is empty.
     for slot in 0..3 {
         let (address, line) = (0xfeb0_0000u32 + 512 * slot, 16 + slot);
-        shape = shape.setting(&format!("virtio_mmio.device=512@{address:#x}:{line}"));
+        config = config.setting(&format!("virtio_mmio.device=512@{address:#x}:{line}"));
     }
-    let mut guest = Guest::boot_plain(&shape)?;
+    let mut guest = Guest::boot_plain(&config)?;
     guest.wait_for_output("log warn", "no virtio device at 0xfeb00400")?;
     guest.wait_for_output("status", "10.0.2.15")?;
     guest.format_first_disk()?;
@@ -166,15 +166,15 @@ fn a_bad_sector_fails_its_own_request_and_no_other() {
             "driver": "blkdebug", "inject-error": [{"event": "read_aio", "sector": 5000}],
             "image": {"driver": "file", "filename": path}
         }});
-        let mut shape = QemuConfig::new(Boot::Pvh)
+        let mut config = QemuConfig::new(Boot::Pvh)
             .platform(Platform::Pc)
             .qemu_args(&["-blockdev", &drive.to_string()]);
         let mut device = format!("{},drive=bad,serial=1", model.device);
         if let Some(controller) = model.controller {
-            shape = shape.qemu_args(&["-device", &format!("{controller},id=controller")]);
+            config = config.qemu_args(&["-device", &format!("{controller},id=controller")]);
             device += ",bus=controller.0";
         }
-        let mut guest = Guest::boot_plain(&shape.qemu_args(&["-device", &device]))?;
+        let mut guest = Guest::boot_plain(&config.qemu_args(&["-device", &device]))?;
         guest.wait_for_output("disk read disk0 5000", "failed at sector 5000")?;
         guest.run("disk read disk0 5001")?;
         has_no_errors(&mut guest)?;
@@ -209,7 +209,7 @@ fn every_card_carries_streams_and_survives_a_reset_and_unplugging_under_load() {
 
 #[test]
 fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() -> Result<()> {
-    let mut shape = QemuConfig::new(Boot::Pvh).qemu_args(&[
+    let mut config = QemuConfig::new(Boot::Pvh).qemu_args(&[
         "-blockdev",
         "null-co,node-name=null,size=3298534883328,read-zeroes=on",
     ]);
@@ -222,9 +222,9 @@ fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() ->
         "usb-storage,port=1.8.3,drive=null",
         "usb-kbd,port=1.8.4",
     ] {
-        shape = shape.qemu_args(&["-device", device]);
+        config = config.qemu_args(&["-device", device]);
     }
-    let mut guest = Guest::boot_plain(&shape)?;
+    let mut guest = Guest::boot_plain(&config)?;
     for text in [
         "no driver for class 030102",
         ".8.3 46f4:0001 USB disk",

@@ -196,8 +196,8 @@ fn reset_device(guest: &mut Guest) -> anyhow::Result<()> {
 }
 
 fn unplug_and_replug(device: &Device) -> anyhow::Result<()> {
-    let shape = QemuConfig::new(Boot::Pvh).with_device(device.clone());
-    let mut guest = Guest::boot_plain(&shape)?;
+    let config = QemuConfig::new(Boot::Pvh).with_device(device.clone());
+    let mut guest = Guest::boot_plain(&config)?;
     let before = device_count(&mut guest)?;
     reset_device(&mut guest)?;
     guest.unplug(&device.name)?;
@@ -235,8 +235,8 @@ fn files_are_there_again_when_their_disk_is_back() {
     let image = scratch.path().join("disk.img");
     std::fs::write(&image, vec![0; 24 << 20]).unwrap();
     let device = Device::disk(image);
-    let shape = QemuConfig::new(Boot::Pvh).with_device(device.clone());
-    let mut guest = Guest::boot_plain(&shape).unwrap();
+    let config = QemuConfig::new(Boot::Pvh).with_device(device.clone());
+    let mut guest = Guest::boot_plain(&config).unwrap();
     guest.format_first_disk().unwrap();
     guest.run("put kept.txt from before").unwrap();
     for round in 0..3 {
@@ -254,14 +254,14 @@ fn files_are_there_again_when_their_disk_is_back() {
 }
 
 fn boots_without(missing: &str, devices: &[Device]) -> anyhow::Result<()> {
-    let mut shape = QemuConfig::new(Boot::Pvh);
-    shape.virtio.extend(
+    let mut config = QemuConfig::new(Boot::Pvh);
+    config.virtio.extend(
         devices
             .iter()
             .filter(|device| device.name != missing)
             .cloned(),
     );
-    let mut guest = Guest::boot_plain(&shape)?;
+    let mut guest = Guest::boot_plain(&config)?;
     ensure!(
         device_count(&mut guest)? >= devices.len() - 1,
         "devices are missing"

@@ -11,15 +11,15 @@ use xtask::{compile, examples};
 use xtask_bench::{PAGES_SOURCE, pages_checked};
 
 fn boot(memory_mib: u32, cores: u32) -> Result<ContainerNode> {
-    boot_shaped(|shape| shape.memory_mib(memory_mib).cores(cores))
+    boot_with_config(|config| config.memory_mib(memory_mib).cores(cores))
 }
 
-fn boot_shaped(change: impl Fn(QemuConfig) -> QemuConfig) -> Result<ContainerNode> {
+fn boot_with_config(change: impl Fn(QemuConfig) -> QemuConfig) -> Result<ContainerNode> {
     let scratch = TempDir::new()?;
     let module = examples::build(PAGES_SOURCE, scratch.path())?;
     let code = compile::program(&module, &scratch.path().join("pages.native"))?;
-    ContainerNode::boot_with_config("native", &[code.path], |shape| {
-        change(shape).setting(&code.setting)
+    ContainerNode::boot_with_config("native", &[code.path], |config| {
+        change(config).setting(&code.setting)
     })
 }
 
@@ -127,10 +127,10 @@ fn overcommitted_containers_get_every_page_back() -> Result<()> {
 fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
     // Programs run on core 1, whose NUMA node owns the lower 96 MiB. An allocator that ignored NUMA would give them the
     // highest frames instead.
-    let mut node = boot_shaped(|shape| {
+    let mut node = boot_with_config(|config| {
         let numa = "-object memory-backend-ram,id=low,size=96M -object memory-backend-ram,id=high,size=160M \
             -numa node,nodeid=0,cpus=1,memdev=low -numa node,nodeid=1,cpus=0,memdev=high";
-        shape
+        config
             .memory_mib(256)
             .cores(2)
             .qemu_args(&numa.split(' ').collect::<Vec<_>>())

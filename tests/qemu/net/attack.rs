@@ -16,7 +16,7 @@ use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX_LEN};
 use rayos_tests::report::Report;
 use rayos_tests::{form, poll};
 use rustix::net::{AddressFamily, SendFlags, SocketType, ipproto};
-use xtask::shape_options::ICOUNT_ARGS;
+use xtask::qemu_options::ICOUNT_ARGS;
 
 const PORT: u16 = 80;
 const ATTACKER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 66);
@@ -35,8 +35,8 @@ const UNREAD: usize = 40;
 #[test]
 fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<()> {
     let lab = Lab::new()?;
-    let shape = lab.machine().cores(1).memory_mib(1024);
-    let mut guest = Guest::boot_in(&lab, &shape.qemu_args(&ICOUNT_ARGS))?;
+    let config = lab.machine().cores(1).memory_mib(1024);
+    let mut guest = Guest::boot_in(&lab, &config.qemu_args(&ICOUNT_ARGS))?;
     let address = format!("{ATTACKER}/{PREFIX_LEN} dev {BRIDGE}");
     lab.namespace().run_ip(&format!("addr add {address}"))?;
     // Enlarge the tap's queue, because dropped frames would be retransmitted during a measurement.

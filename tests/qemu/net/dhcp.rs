@@ -91,8 +91,8 @@ fn dnsmasq_with_timers(lab: &Lab, renew: u32, rebind: u32) -> DhcpServer {
 #[test]
 fn qemu_s_own_server_gives_a_lease() {
     let network = Device::user_network();
-    let shape = QemuConfig::new(Boot::Pvh).with_device(network);
-    let mut guest = Guest::boot_plain(&shape).unwrap();
+    let config = QemuConfig::new(Boot::Pvh).with_device(network);
+    let mut guest = Guest::boot_plain(&config).unwrap();
     assert_eq!(
         leased(&mut guest, LEASED_WITHIN),
         Ipv4Addr::new(10, 0, 2, 15)

@@ -26,7 +26,7 @@ struct Site {
 impl Site {
     fn boot(has_rss: bool) -> Result<Self> {
         let hosts = [Namespace::new()?, Namespace::new()?];
-        let mut shape = QemuConfig::new(Boot::Pvh).cores(3);
+        let mut config = QemuConfig::new(Boot::Pvh).cores(3);
         for card in 0..2 {
             let tap = format!("tap{card}");
             hosts[0].add_tap_with(&tap, "multi_queue")?;
@@ -36,10 +36,10 @@ impl Site {
                 NetBackend::QueuedTap(tap, 3),
                 &address,
             );
-            shape = shape.with_device(device.with_property("mq").with_feature("rss", has_rss));
+            config = config.with_device(device.with_property("mq").with_feature("rss", has_rss));
         }
-        let shape = shape.in_namespace(hosts[0].proc_path());
-        let mut node = Guest::boot_plain(&shape.setting("ip=10.0.0.9/24 services=echo"))?;
+        let config = config.in_namespace(hosts[0].proc_path());
+        let mut node = Guest::boot_plain(&config.setting("ip=10.0.0.9/24 services=echo"))?;
         hosts[0].move_link("tap1", &hosts[1])?;
         for (side, host) in hosts.iter().enumerate() {
             host.run_ip(&format!("addr add 10.0.0.{}/24 dev tap{side}", side + 1))?;

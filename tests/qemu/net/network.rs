@@ -122,8 +122,8 @@ fn a_transfer_arrives_whole_over_a_good_wire() {
 #[test]
 fn a_transfer_arrives_whole_over_a_bad_wire() {
     let lab = Lab::new().unwrap();
-    let (shape, wire) = lab.machine_behind_wire(BAD).unwrap();
-    let mut guest = Guest::boot(&shape).unwrap();
+    let (config, wire) = lab.machine_behind_wire(BAD).unwrap();
+    let mut guest = Guest::boot(&config).unwrap();
     transfers_both_ways(&lab, &mut guest, transfer_bytes(WHOLE_TRANSFER))
         .with_context(|| format!("the wire: {:?}", wire.counters))
         .unwrap();
@@ -252,8 +252,8 @@ fn hostile_frames_break_nothing() {
     let skipped = "95,000 of 100,000 frames; `cargo xtask test --long` sends all of them";
     let count = form::short_or_long(5_000, 100_000, skipped);
     let lab = Lab::new().unwrap();
-    let (shape, wire) = lab.machine_behind_wire(Impairments::default()).unwrap();
-    let mut guest = Guest::boot_in(&lab, &shape).unwrap();
+    let (config, wire) = lab.machine_behind_wire(Impairments::default()).unwrap();
+    let mut guest = Guest::boot_in(&lab, &config).unwrap();
     let mut prng = Prng::new(99);
     for number in 0..count {
         let mut frame = hostile_frame(&mut prng);

@@ -27,10 +27,10 @@ fn a_guesser_is_blocked_and_the_decoy_of_a_scan_is_not() {
 /// Runs a port scan and then guesses tokens. The `scan` closure must probe ports from both `HOST` and `DECOY`.
 fn scan_and_guess(scan: impl FnOnce(&Lab)) {
     let lab = Lab::new().unwrap();
-    let shape = lab
+    let config = lab
         .machine()
         .setting(&format!("token={TOKEN} threat=respond"));
-    let mut guest = Guest::boot_in(&lab, &shape).unwrap();
+    let mut guest = Guest::boot_in(&lab, &config).unwrap();
     for address in [ATTACKER, DECOY] {
         lab.add_address(address).unwrap();
     }

@@ -15,10 +15,10 @@ const WITHIN: Duration = Duration::from_secs(60);
 const BOOTS: u64 = 3;
 
 fn boot(image: &Path) -> anyhow::Result<Guest> {
-    let shape = QemuConfig::new(Boot::Pvh)
+    let config = QemuConfig::new(Boot::Pvh)
         .cores(1)
         .with_device(Device::disk(image));
-    Guest::boot_plain(&shape)
+    Guest::boot_plain(&config)
 }
 
 /// Waits until everything appended to the audit log is durable.

@@ -33,8 +33,8 @@ fn pause(pids: &[u32]) {
 
 #[test]
 fn the_watchdog_does_not_count_a_pause_and_finds_a_hang_on_the_only_core() {
-    let shape = QemuConfig::new(Boot::Pvh).cores(1).setting("debug=1");
-    let mut session = Session::boot(&shape).unwrap();
+    let config = QemuConfig::new(Boot::Pvh).cores(1).setting("debug=1");
+    let mut session = Session::boot(&config).unwrap();
     let qemu = session.machine().unwrap().pid();
     let start = Instant::now();
     assert!(session.run("debug hang").unwrap().ok);
@@ -50,8 +50,8 @@ fn the_watchdog_does_not_count_a_pause_and_finds_a_hang_on_the_only_core() {
 #[test]
 fn a_tpm_command_survives_a_pause() {
     let state = TempDir::new().unwrap();
-    let shape = QemuConfig::new(Boot::Pvh).tpm(TpmInterface::Crb, state.path());
-    let mut session = Session::boot(&shape.cores(1)).unwrap();
+    let config = QemuConfig::new(Boot::Pvh).tpm(TpmInterface::Crb, state.path());
+    let mut session = Session::boot(&config.cores(1)).unwrap();
     session.run("tpm verify").unwrap();
     let machine = session.machine().unwrap();
     let (qemu, tpm) = (machine.pid(), machine.tpm().unwrap().pid());

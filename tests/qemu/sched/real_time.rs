@@ -16,13 +16,13 @@ use xtask::workspace::TempDir;
 
 const WITHIN: Duration = Duration::from_secs(120);
 
-fn shape(cores: u32) -> QemuConfig {
+fn config(cores: u32) -> QemuConfig {
     QemuConfig::new(Boot::Pvh).cores(cores)
 }
 
 /// Boots a machine whose clock counts instructions, at 4 ns each.
 fn boot_counting() -> Result<Guest> {
-    let mut guest = Guest::boot_plain(&shape(1).qemu_args(&["-icount", "shift=2,sleep=off"]))?;
+    let mut guest = Guest::boot_plain(&config(1).qemu_args(&["-icount", "shift=2,sleep=off"]))?;
     guest.run("rt reserve 1")?;
     Ok(guest)
 }
@@ -143,7 +143,7 @@ fn inversion_lasts_one_critical_section_through_locks_and_messages() -> Result<(
 
 #[test]
 fn ordinary_threads_leave_an_isolated_core_and_come_back() -> Result<()> {
-    let mut guest = Guest::boot_plain(&shape(2))?;
+    let mut guest = Guest::boot_plain(&config(2))?;
     let expect_watchdog = |guest: &mut Guest, core: u64| {
         poll::until("the watchdog's move", WITHIN, || {
             let threads = guest.run("threads")?;
@@ -174,7 +174,7 @@ fn ordinary_threads_leave_an_isolated_core_and_come_back() -> Result<()> {
 
 #[test]
 fn a_task_whose_job_panics_is_deleted_and_a_full_core_refuses() -> Result<()> {
-    let mut guest = Guest::boot_plain(&shape(1).setting("debug=1"))?;
+    let mut guest = Guest::boot_plain(&config(1).setting("debug=1"))?;
     guest.run("rt create jobs --tenant 0 --budget 5ms")?;
     guest.try_run("debug job")?;
     poll::until("the end of the task", WITHIN, || {
@@ -197,7 +197,7 @@ fn a_task_whose_job_panics_is_deleted_and_a_full_core_refuses() -> Result<()> {
 fn only_the_reads_of_a_real_time_tenant_are_in_the_real_time_class() -> Result<()> {
     let scratch = TempDir::new()?;
     let image = blank_image(&scratch, 256)?;
-    let mut guest = Guest::boot_plain(&shape(1).with_device(Device::disk(image)))?;
+    let mut guest = Guest::boot_plain(&config(1).with_device(Device::disk(image)))?;
     ensure!(guest.run("io policy")?.column("disks", "scheduler")? == ["mq-deadline"]);
     guest.run("rt create reader --tenant 1 --budget 1ms")?;
     for (tenant, is_real_time) in [(2, false), (1, true)] {

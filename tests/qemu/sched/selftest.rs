@@ -173,8 +173,8 @@ fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Re
 #[test]
 fn no_tick_of_an_idle_machine_is_over_its_budget() {
     let minutes = if form::is_long_run() { 10 } else { 1 };
-    let shape = QemuConfig::new(Boot::Pvh).cores(1);
-    let mut session = report::boot(&shape.qemu_args(&["-icount", "shift=0,sleep=off"])).unwrap();
+    let config = QemuConfig::new(Boot::Pvh).cores(1);
+    let mut session = report::boot(&config.qemu_args(&["-icount", "shift=0,sleep=off"])).unwrap();
     let mut overruns = |after: Duration| {
         poll::until("time to pass in the machine", END_WITHIN, || {
             let report = Report::query(&mut session, "uptime")?;

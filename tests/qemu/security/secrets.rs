@@ -45,7 +45,7 @@ impl Transcript {
     }
 }
 
-fn shape(state: &TempDir, shell: &str) -> QemuConfig {
+fn config(state: &TempDir, shell: &str) -> QemuConfig {
     let [token, owner] = SECRETS;
     QemuConfig::new(Boot::Pvh)
         .tpm(TpmInterface::Tis, state.path())
@@ -122,11 +122,11 @@ fn get(port: u16, path: &str, headers: &str) -> anyhow::Result<Vec<u8>> {
 
 fn request_all_paths(
     session: &mut Session,
-    shape: &QemuConfig,
+    config: &QemuConfig,
     transcript: &mut Transcript,
 ) -> anyhow::Result<()> {
     let machine = session.machine().context("no machine")?;
-    let port = forward::open_free(machine, shape, 80)?.host_port;
+    let port = forward::open_free(machine, config, 80)?.host_port;
     report::wait_for_lease(session)?;
     for path in [
         "/",
@@ -161,11 +161,11 @@ fn owned_tpm() -> TempDir {
 #[test]
 fn no_command_page_log_or_panic_leaks_a_secret() {
     let state = owned_tpm();
-    let shape = shape(&state, "shell=framed-json");
-    let mut session = Session::boot(&shape).unwrap();
+    let config = config(&state, "shell=framed-json");
+    let mut session = Session::boot(&config).unwrap();
     let mut transcript = Transcript::default();
     run_all_commands(&mut session, &mut transcript);
-    request_all_paths(&mut session, &shape, &mut transcript).unwrap();
+    request_all_paths(&mut session, &config, &mut transcript).unwrap();
     let log = evidence::export_log(&mut session, Deadline::after(WITHIN)).unwrap();
     assert!(!log.is_empty());
     transcript.add("the measurement log's bytes", log);
@@ -184,7 +184,7 @@ fn no_command_page_log_or_panic_leaks_a_secret() {
 #[test]
 fn human_readable_output_leaks_no_secret() {
     let state = owned_tpm();
-    let mut session = Session::boot(&shape(&state, "shell=framed")).unwrap();
+    let mut session = Session::boot(&config(&state, "shell=framed")).unwrap();
     let mut transcript = Transcript::default();
     run_all_commands(&mut session, &mut transcript);
     transcript.add(

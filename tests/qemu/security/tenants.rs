@@ -224,8 +224,8 @@ fn display_memory_input_queue_and_disk_space_are_capped_by_quotas() {
 
 fn machine_with_a_disk(scratch: &TempDir) -> anyhow::Result<Guest> {
     let disk = Device::disk(blank_image(scratch, 4)?);
-    let shape = QemuConfig::new(Boot::Pvh).cores(1);
-    Guest::boot_plain(&shape.setting("ip=off").with_device(disk))
+    let config = QemuConfig::new(Boot::Pvh).cores(1);
+    Guest::boot_plain(&config.setting("ip=off").with_device(disk))
 }
 
 /// Number of operations denied for lack of a capability.

@@ -28,7 +28,7 @@ const WITHIN: Duration = Duration::from_secs(90);
 const UNATTESTED: &str = "software (not attested)";
 const OWNER: &str = "owner-of-this-tpm";
 
-fn shape(interface: TpmInterface, state: &TempDir) -> QemuConfig {
+fn config(interface: TpmInterface, state: &TempDir) -> QemuConfig {
     QemuConfig::new(Boot::Pvh)
         .cores(1)
         .tpm(interface, state.path())
@@ -38,7 +38,7 @@ fn shape(interface: TpmInterface, state: &TempDir) -> QemuConfig {
 fn a_machine_with_a_tpm_is_attested_and_names_it() {
     for (interface, name) in [(TpmInterface::Tis, "tis"), (TpmInterface::Crb, "crb")] {
         let state = TempDir::new().unwrap();
-        let mut guest = Guest::boot_plain(&shape(interface, &state)).unwrap();
+        let mut guest = Guest::boot_plain(&config(interface, &state)).unwrap();
         let report = guest.run("tpm status").unwrap();
         let status = report.fields("tpm").unwrap();
         assert_eq!(status["state"], "attested", "{status:?}");
@@ -53,8 +53,8 @@ fn a_machine_with_a_tpm_is_attested_and_names_it() {
 #[test]
 fn the_quote_matches_the_log_and_the_log_matches_the_build() -> anyhow::Result<()> {
     let state = TempDir::new()?;
-    let shape = shape(TpmInterface::Crb, &state).setting("shell=framed-json");
-    let mut session = Session::boot(&shape)?;
+    let config = config(TpmInterface::Crb, &state).setting("shell=framed-json");
+    let mut session = Session::boot(&config)?;
     let evidence = Evidence::fetch(&mut session, b"nonce", Deadline::after(WITHIN))?;
     let quote = Quote::parse(&evidence.message)?;
     assert_eq!(quote.find_mismatch(b"nonce", &evidence.registers), None);
@@ -64,9 +64,9 @@ fn the_quote_matches_the_log_and_the_log_matches_the_build() -> anyhow::Result<(
         assert_eq!(replayed[*number], value, "PCR {number}");
     }
     let golden = GoldenValues::from_inputs(&BootInputs {
-        boot: shape.boot,
-        kernel: kernel::ensure_built(shape.build)?,
-        settings: shape.command_line,
+        boot: config.boot,
+        kernel: kernel::ensure_built(config.build)?,
+        settings: config.command_line,
         initrd: None,
     })?;
     for item in judgement::compare_measurements(&log, &golden) {
@@ -78,7 +78,7 @@ fn the_quote_matches_the_log_and_the_log_matches_the_build() -> anyhow::Result<(
 #[test]
 fn nv_data_survives_a_reboot_and_is_in_no_other_tpm() {
     let state = TempDir::new().unwrap();
-    let shape = shape(TpmInterface::Crb, &state);
+    let config = config(TpmInterface::Crb, &state);
     let stored = |report: &Report| -> Vec<Value> {
         let fields = report.fields("stored").unwrap();
         [
@@ -91,18 +91,19 @@ fn nv_data_survives_a_reboot_and_is_in_no_other_tpm() {
         .map(|key| fields[key].clone())
         .to_vec()
     };
-    let mut guest = Guest::boot_plain(&shape).unwrap();
+    let mut guest = Guest::boot_plain(&config).unwrap();
     let (ok, output) = guest.try_run("tpm nv load").unwrap();
     assert!(!ok, "there is something before it was stored: {output}");
     guest.run("tpm nv store").unwrap();
     let before = stored(&guest.run("tpm nv load").unwrap());
     // Dropping the session kills QEMU and the TPM.
     drop(guest);
-    let mut guest = Guest::boot_plain(&shape).unwrap();
+    let mut guest = Guest::boot_plain(&config).unwrap();
     assert_eq!(stored(&guest.run("tpm nv load").unwrap()), before);
     drop(guest);
     let other = TempDir::new().unwrap();
-    let mut guest = Guest::boot_plain(&shape.clone().tpm(TpmInterface::Crb, other.path())).unwrap();
+    let mut guest =
+        Guest::boot_plain(&config.clone().tpm(TpmInterface::Crb, other.path())).unwrap();
     assert!(!guest.try_run("tpm nv load").unwrap().0);
 }
 
@@ -115,8 +116,8 @@ fn storing_requires_the_owner_password_and_the_error_says_so() {
         ("tpm-owner=somebody-else", false),
         (&format!("tpm-owner={OWNER}"), true),
     ] {
-        let shape = shape(TpmInterface::Tis, &state).setting(setting);
-        let mut guest = Guest::boot_plain(&shape).unwrap();
+        let config = config(TpmInterface::Tis, &state).setting(setting);
+        let mut guest = Guest::boot_plain(&config).unwrap();
         let (ok, output) = guest.try_run("tpm nv store").unwrap();
         assert_eq!(ok, is_owner, "{setting}: {output}");
         assert!(is_owner || output.contains("tpm-owner"), "{output}");
@@ -132,7 +133,7 @@ fn machines_that_are_switched_off_hard_do_not_lock_the_tpm() {
     let state = TempDir::new().unwrap();
     // Boot more than three times: a TPM locks after three power losses that follow the use of a lockout-protected key.
     for round in 0..6 {
-        let mut guest = Guest::boot_plain(&shape(TpmInterface::Crb, &state)).unwrap();
+        let mut guest = Guest::boot_plain(&config(TpmInterface::Crb, &state)).unwrap();
         let (ok, output) = guest.try_run("tpm quote 00").unwrap();
         assert!(ok, "boot {round}: {output}");
     }
@@ -143,9 +144,9 @@ fn the_tpm_is_shut_down_before_poweroff() {
     for interface in [TpmInterface::Tis, TpmInterface::Crb] {
         let state = TempDir::new().unwrap();
         let diary = state.path().join("diary");
-        let mut shape = shape(interface, &state);
-        shape.tpm.as_mut().unwrap().log_file = Some(diary.clone());
-        let mut guest = Guest::boot_plain(&shape).unwrap();
+        let mut config = config(interface, &state);
+        config.tpm.as_mut().unwrap().log_file = Some(diary.clone());
+        let mut guest = Guest::boot_plain(&config).unwrap();
         assert!(!diary::ends_with_a_shutdown(&diary).unwrap());
         assert!(guest.try_run("poweroff").unwrap().0);
         guest.session.wait_for_exit(WITHIN).unwrap();
@@ -156,8 +157,8 @@ fn the_tpm_is_shut_down_before_poweroff() {
 /// Boots to the shell with a dead TPM. The TPM is killed after QEMU's initialisation, before the guest starts.
 fn boot_with_dead_tpm(interface: TpmInterface) -> anyhow::Result<Guest> {
     let state = TempDir::new()?;
-    let shape = shape(interface, &state).setting("shell=framed-json");
-    let mut session = Session::start(&shape.qemu_args(&["-S"]), WITHIN)?;
+    let config = config(interface, &state).setting("shell=framed-json");
+    let mut session = Session::start(&config.qemu_args(&["-S"]), WITHIN)?;
     let machine = session.machine().context("no machine")?;
     machine.tpm().context("no TPM")?.kill();
     machine.qmp().resume()?;
@@ -183,7 +184,7 @@ fn a_tpm_failure_during_boot_is_reported() {
 fn a_later_tpm_failure_is_detected_by_the_next_command() {
     for interface in [TpmInterface::Tis, TpmInterface::Crb] {
         let state = TempDir::new().unwrap();
-        let mut guest = Guest::boot_plain(&shape(interface, &state)).unwrap();
+        let mut guest = Guest::boot_plain(&config(interface, &state)).unwrap();
         let machine = guest.session.machine().unwrap();
         machine.tpm().unwrap().kill();
         let (ok, output) = guest.try_run("tpm quote 00").unwrap();
@@ -194,10 +195,10 @@ fn a_later_tpm_failure_is_detected_by_the_next_command() {
     }
 }
 
-fn status_by_http(session: &mut Session, shape: &QemuConfig) -> anyhow::Result<String> {
+fn status_by_http(session: &mut Session, config: &QemuConfig) -> anyhow::Result<String> {
     report::wait_for_lease(session)?;
     let machine = session.machine().context("no machine")?;
-    let port = forward::open_free(machine, shape, 80)?.host_port;
+    let port = forward::open_free(machine, config, 80)?.host_port;
     let request = "GET /api/v1/tpm/status HTTP/1.0\r\nHost: localhost\r\n\r\n";
     Ok(String::from_utf8(request_once(port, request, WITHIN)?)?)
 }
@@ -205,16 +206,16 @@ fn status_by_http(session: &mut Session, shape: &QemuConfig) -> anyhow::Result<S
 #[test]
 fn without_a_tpm_every_interface_reports_not_attested() {
     let network = Device::user_network();
-    let shape = QemuConfig::new(Boot::Pvh)
+    let config = QemuConfig::new(Boot::Pvh)
         .with_device(network)
         .setting("api=open");
-    let mut session = Session::boot(&shape).unwrap();
+    let mut session = Session::boot(&config).unwrap();
     let table = session.run("tpm status").unwrap().output;
     assert!(table.contains(UNATTESTED), "{table}");
     let json = session.run("tpm status | json").unwrap().output;
     let report = Report::parse(&json).unwrap();
     assert_eq!(report.fields("tpm").unwrap()["state"], UNATTESTED);
-    let web = status_by_http(&mut session, &shape).unwrap();
+    let web = status_by_http(&mut session, &config).unwrap();
     let text = format!("\"state\":\"{UNATTESTED}\"");
     assert!(
         web.starts_with("HTTP/1.1 200 ") && web.contains(&text),
@@ -223,11 +224,11 @@ fn without_a_tpm_every_interface_reports_not_attested() {
     drop(session);
     for (setting, interface) in [("tpm=off", Some(TpmInterface::Tis)), ("log=info", None)] {
         let state = TempDir::new().unwrap();
-        let mut shape = QemuConfig::new(Boot::Pvh).setting(setting);
+        let mut config = QemuConfig::new(Boot::Pvh).setting(setting);
         if let Some(interface) = interface {
-            shape = shape.tpm(interface, state.path());
+            config = config.tpm(interface, state.path());
         }
-        let mut session = report::boot(&shape).unwrap();
+        let mut session = report::boot(&config).unwrap();
         let report = Report::query(&mut session, "tpm status").unwrap();
         assert_eq!(
             report.fields("tpm").unwrap()["state"],

@@ -28,8 +28,8 @@ impl Rig {
         Rig::at(&QemuConfig::new(Boot::Pvh))
     }
 
-    fn at(shape: &QemuConfig) -> anyhow::Result<Rig> {
-        let mut terminal = Terminal::boot(shape, BOOT_WITHIN)?;
+    fn at(config: &QemuConfig) -> anyhow::Result<Rig> {
+        let mut terminal = Terminal::boot(config, BOOT_WITHIN)?;
         terminal.expect(PROMPT, BOOT_WITHIN)?;
         Ok(Rig {
             terminal,
@@ -299,8 +299,8 @@ fn reboot_resets_every_board() {
 
 #[test]
 fn a_machine_that_may_restart_comes_back_to_its_prompt() {
-    let shape = QemuConfig::new(Boot::Pvh).allow_reboot().setting("debug=1");
-    let mut rig = Rig::at(&shape).unwrap();
+    let config = QemuConfig::new(Boot::Pvh).allow_reboot().setting("debug=1");
+    let mut rig = Rig::at(&config).unwrap();
     assert_eq!(rig.ask("echo one").unwrap(), "one");
     for (ending, is_panic) in [("debug panic\r", true), ("reboot\r", false)] {
         rig.type_keys(ending.as_bytes()).unwrap();

@@ -19,11 +19,11 @@ const LARGE_BYTES: usize = 1_300_007;
 const LONG_NAME: &str = "Ein längerer Name mit Leerzeichen, für beide Seiten.txt";
 
 fn boot(image: &Path) -> anyhow::Result<Guest> {
-    let shape = QemuConfig::new(Boot::Pvh)
+    let config = QemuConfig::new(Boot::Pvh)
         .cores(1)
         .with_device(Device::disk(image))
         .with_device(Device::user_network());
-    Guest::boot_plain(&shape)
+    Guest::boot_plain(&config)
 }
 
 fn sum(guest: &mut Guest, path: &str) -> anyhow::Result<String> {

@@ -31,11 +31,11 @@ const CUTS: u64 = 12;
 const CUTS_LONG: u64 = 2000;
 
 fn boot(disk: &Device) -> anyhow::Result<Guest> {
-    let shape = QemuConfig::new(Boot::Pvh)
+    let config = QemuConfig::new(Boot::Pvh)
         .cores(1)
         .memory_mib(128)
         .with_device(disk.clone());
-    Guest::boot_plain(&shape)
+    Guest::boot_plain(&config)
 }
 
 /// Waits until the disk is ready.

@@ -17,12 +17,15 @@ const WITHIN: Duration = Duration::from_secs(60);
 const POOL_FIRST: usize = (1 + 4 + 4) << 20;
 
 fn boot(images: &[&Path]) -> anyhow::Result<Guest> {
-    let shape = QemuConfig::new(Boot::Pvh).cores(1).memory_mib(128);
-    let shape = images.iter().enumerate().fold(shape, |shape, (at, image)| {
-        let role = DeviceKind::Disk(image.to_path_buf());
-        shape.with_device(Device::new(&format!("disk{at}"), role))
-    });
-    Guest::boot_plain(&shape)
+    let config = QemuConfig::new(Boot::Pvh).cores(1).memory_mib(128);
+    let config = images
+        .iter()
+        .enumerate()
+        .fold(config, |config, (at, image)| {
+            let role = DeviceKind::Disk(image.to_path_buf());
+            config.with_device(Device::new(&format!("disk{at}"), role))
+        });
+    Guest::boot_plain(&config)
 }
 
 fn wait_for(guest: &mut Guest, state: &str) -> anyhow::Result<()> {

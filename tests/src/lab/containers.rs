@@ -32,7 +32,7 @@ pub fn compile_module(
 pub struct ContainerNode {
     pub guest: Guest,
     pub lab: Lab,
-    shape: QemuConfig,
+    config: QemuConfig,
     engine: &'static str,
 }
 
@@ -56,7 +56,7 @@ impl ContainerNode {
         settings: &str,
         files: &[PathBuf],
     ) -> anyhow::Result<ContainerNode> {
-        ContainerNode::boot_with_config(engine, files, |shape| shape.setting(settings))
+        ContainerNode::boot_with_config(engine, files, |config| config.setting(settings))
     }
 
     pub fn boot_with_config(
@@ -66,19 +66,19 @@ impl ContainerNode {
     ) -> anyhow::Result<ContainerNode> {
         let lab = Lab::new()?;
         let disk = super::blank_image(lab.scratch_dir(), 256)?;
-        let shape = lab
+        let config = lab
             .machine()
             .memory_mib(512)
             .setting(&format!("token={TOKEN}"))
             .with_device(Device::disk(disk));
-        let shape = change(shape);
-        let mut guest = Guest::boot(&shape)?;
+        let config = change(config);
+        let mut guest = Guest::boot(&config)?;
         guest.format_first_disk()?;
         guest.wait_until_reachable(&lab, GUEST.into())?;
         let node = ContainerNode {
             guest,
             lab,
-            shape,
+            config,
             engine,
         };
         for file in files {
@@ -152,7 +152,7 @@ impl ContainerNode {
     /// Quits QEMU without notifying the kernel, and boots from the same disk.
     pub fn cut_power(&mut self) -> anyhow::Result<()> {
         self.guest.session.machine().context("no machine")?.quit();
-        self.guest = Guest::boot(&self.shape)?;
+        self.guest = Guest::boot(&self.config)?;
         self.guest.wait_for_file_system()?;
         self.guest.wait_until_reachable(&self.lab, GUEST.into())
     }

@@ -24,31 +24,31 @@ pub struct Guest {
 
 impl Guest {
     /// Boots with the lab's static address and the echo, discard and chargen services.
-    pub fn boot(shape: &QemuConfig) -> anyhow::Result<Guest> {
-        let shape = shape.clone().setting(&format!(
+    pub fn boot(config: &QemuConfig) -> anyhow::Result<Guest> {
+        let config = config.clone().setting(&format!(
             "ip={GUEST}/{PREFIX_LEN} gateway={HOST} dns={HOST} services=echo,discard,chargen"
         ));
-        Guest::boot_plain(&shape)
+        Guest::boot_plain(&config)
     }
 
     /// Like `boot`, and waits until the machine answers pings.
-    pub fn boot_in(lab: &Lab, shape: &QemuConfig) -> anyhow::Result<Guest> {
-        let guest = Guest::boot(shape)?;
+    pub fn boot_in(lab: &Lab, config: &QemuConfig) -> anyhow::Result<Guest> {
+        let guest = Guest::boot(config)?;
         guest.wait_until_reachable(lab, GUEST.into())?;
         Ok(guest)
     }
 
     /// Like `boot_in`, with a newly formatted disk.
-    pub fn boot_with_disk(lab: &Lab, shape: QemuConfig, mebibytes: u64) -> anyhow::Result<Guest> {
+    pub fn boot_with_disk(lab: &Lab, config: QemuConfig, mebibytes: u64) -> anyhow::Result<Guest> {
         let disk = Device::disk(blank_image(lab.scratch_dir(), mebibytes)?);
-        let mut guest = Guest::boot_in(lab, &shape.with_device(disk))?;
+        let mut guest = Guest::boot_in(lab, &config.with_device(disk))?;
         guest.format_first_disk()?;
         Ok(guest)
     }
 
-    /// Boots `shape` with a JSON shell, without adding the lab's address or services.
-    pub fn boot_plain(shape: &QemuConfig) -> anyhow::Result<Guest> {
-        let session = report::boot(shape)?;
+    /// Boots `config` with a JSON shell, without adding the lab's address or services.
+    pub fn boot_plain(config: &QemuConfig) -> anyhow::Result<Guest> {
+        let session = report::boot(config)?;
         Ok(Guest { session })
     }
 

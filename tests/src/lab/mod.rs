@@ -108,9 +108,9 @@ impl Lab {
         impairments: Impairments,
     ) -> anyhow::Result<(QemuConfig, Wire)> {
         let wire = Wire::new(self.scratch.path(), impairments)?;
-        let mut shape = self.machine_with_nic(wire.network_device());
-        shape.devices.extend(wire.tap_arguments(TAP));
-        Ok((shape, wire))
+        let mut config = self.machine_with_nic(wire.network_device());
+        config.devices.extend(wire.tap_arguments(TAP));
+        Ok((config, wire))
     }
 
     /// Gives the host another address on the bridge.

@@ -20,8 +20,8 @@ use xtask::deadline::Deadline;
 use xtask::kernel::{self, BuildProfile};
 use xtask::outcome::{Outcome, UserError};
 use xtask::qemu::{Boot, BootSource, Machine, Platform, QemuConfig, TpmInterface};
+use xtask::qemu_options;
 use xtask::session::{SerialLine, Session, SessionError};
-use xtask::shape_options;
 use xtask::table::Table;
 use xtask::workspace;
 
@@ -126,7 +126,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 
 /// Boots a machine, fetches the evidence and verifies it.
 pub fn attest(options: &Options) -> anyhow::Result<Attestation> {
-    attest_with(options, |shape| shape)
+    attest_with(options, |config| config)
 }
 
 /// Like `attest`, but `change` adjusts the machine first.
@@ -138,8 +138,8 @@ pub fn attest_with(
     let nonce = nonce(options)?;
     let settings = options.boot_cmdline.as_ref().unwrap_or(&options.cmdline);
     let initrd = options.boot_initrd.as_ref().or(options.initrd.as_ref());
-    let machine = shape(options, settings, initrd.map(PathBuf::as_path));
-    let machine = shape_options::with_tpm(machine, options.tpm, options.tpm_state.as_deref())?;
+    let machine = config(options, settings, initrd.map(PathBuf::as_path));
+    let machine = qemu_options::with_tpm(machine, options.tpm, options.tpm_state.as_deref())?;
     // Fail before building anything.
     if let Some(problem) = machine.validation_error() {
         bail!(UserError(problem));
@@ -149,7 +149,7 @@ pub fn attest_with(
     let golden = GoldenValues::from_inputs(&BootInputs {
         boot: options.boot,
         kernel: built.clone(),
-        settings: shape(options, &options.cmdline, None).command_line,
+        settings: config(options, &options.cmdline, None).command_line,
         initrd: options.initrd.clone(),
     })?;
     let out = match &options.out {
@@ -171,23 +171,23 @@ pub fn attest_with(
     })
 }
 
-fn shape(options: &Options, settings: &str, initrd: Option<&Path>) -> QemuConfig {
-    let mut shape = QemuConfig::new(options.boot).platform(options.machine);
+fn config(options: &Options, settings: &str, initrd: Option<&Path>) -> QemuConfig {
+    let mut config = QemuConfig::new(options.boot).platform(options.machine);
     if !settings.is_empty() {
-        shape = shape.setting(settings);
+        config = config.setting(settings);
     }
     if let Some(initrd) = initrd {
-        shape = shape.initrd(initrd);
+        config = config.initrd(initrd);
     }
-    shape.setting("shell=framed-json")
+    config.setting("shell=framed-json")
 }
 
-fn boot(shape: &QemuConfig, kernel: &Path, deadline: Deadline) -> anyhow::Result<Session> {
+fn boot(config: &QemuConfig, kernel: &Path, deadline: Deadline) -> anyhow::Result<Session> {
     if !kernel.is_file() {
         bail!(UserError(format!("{} does not exist", kernel.display())));
     }
-    let payload = BootSource::prepare(shape, kernel)?;
-    let machine = Machine::start(shape, &payload, deadline)?;
+    let payload = BootSource::prepare(config, kernel)?;
+    let machine = Machine::start(config, &payload, deadline)?;
     let mut session = Session::from_line(SerialLine::from_machine(machine)?);
     session.wait_until_ready(deadline.remaining().unwrap_or_default())?;
     Ok(session)

@@ -33,13 +33,13 @@ pub fn bench() -> anyhow::Result<Bench> {
         conditions: name.to_string(),
         ours: until(
             "RayOS, to its prompt",
-            shape(*platform),
+            config(*platform),
             rayos.clone(),
             PROMPT,
         ),
         peer: until(
             &format!("Linux {}, to its first process", guest.version),
-            linux_shape(*platform, &guest.initramfs, clock_khz),
+            linux_config(*platform, &guest.initramfs, clock_khz),
             guest.kernel.clone(),
             linux::INIT_MARKER,
         ),
@@ -56,12 +56,12 @@ pub fn bench() -> anyhow::Result<Bench> {
     })
 }
 
-fn shape(platform: Platform) -> QemuConfig {
+fn config(platform: Platform) -> QemuConfig {
     QemuConfig::new(Boot::Pvh).platform(platform).cores(1)
 }
 
-fn linux_shape(platform: Platform, initramfs: &Path, clock_khz: u64) -> QemuConfig {
-    shape(platform)
+fn linux_config(platform: Platform, initramfs: &Path, clock_khz: u64) -> QemuConfig {
+    config(platform)
         .setting(LINUX_COMMAND_LINE)
         .setting(&format!("tsc_early_khz={clock_khz}"))
         .qemu_args(&["-initrd", &initramfs.to_string_lossy()])
@@ -70,9 +70,9 @@ fn linux_shape(platform: Platform, initramfs: &Path, clock_khz: u64) -> QemuConf
 /// The guest's TSC frequency, as measured by RayOS. It is passed to Linux, whose own calibration often fails and hangs
 /// on a busy host without a PM timer (microvm).
 fn measure_clock_khz() -> anyhow::Result<u64> {
-    let shape = shape(Platform::Q35).setting("shell=framed-json");
+    let config = config(Platform::Q35).setting("shell=framed-json");
     let read = || -> Option<u64> {
-        let answer = Session::start(&shape, START_TIMEOUT)
+        let answer = Session::start(&config, START_TIMEOUT)
             .ok()?
             .run("cpu")
             .ok()?;
@@ -84,10 +84,10 @@ fn measure_clock_khz() -> anyhow::Result<u64> {
 }
 
 /// Creates a contender that boots `kernel` and waits for `text` on the serial line.
-fn until(name: &str, shape: QemuConfig, kernel: PathBuf, text: &'static str) -> Contender {
+fn until(name: &str, config: QemuConfig, kernel: PathBuf, text: &'static str) -> Contender {
     let measure = move || {
         let machine = Machine::start(
-            &shape,
+            &config,
             &BootSource::Kernel(kernel.clone()),
             Deadline::after(START_TIMEOUT),
         )?;

@@ -33,15 +33,15 @@ pub struct Guest {
 }
 
 impl Guest {
-    pub fn boot_rayos(shape: QemuConfig) -> anyhow::Result<Guest> {
-        Self::boot_kernel(shape, &kernel::ensure_built(BuildProfile::Release)?)
+    pub fn boot_rayos(config: QemuConfig) -> anyhow::Result<Guest> {
+        Self::boot_kernel(config, &kernel::ensure_built(BuildProfile::Release)?)
     }
 
     /// Like `boot_rayos`, with the given kernel.
-    pub fn boot_kernel(shape: QemuConfig, kernel: &Path) -> anyhow::Result<Guest> {
-        let shape = shape.setting("shell=framed-json");
-        let payload = BootSource::prepare(&shape, kernel)?;
-        let machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
+    pub fn boot_kernel(config: QemuConfig, kernel: &Path) -> anyhow::Result<Guest> {
+        let config = config.setting("shell=framed-json");
+        let payload = BootSource::prepare(&config, kernel)?;
+        let machine = Machine::start(&config, &payload, Deadline::after(START_TIMEOUT))?;
         let command_line = machine.command_line().to_string();
         let mut session = Session::from_line(SerialLine::from_machine(machine)?);
         session.wait_until_ready(BOOT_TIMEOUT)?;
@@ -53,16 +53,16 @@ impl Guest {
 
     /// Boots Linux and waits until init prints `marker`.
     pub fn boot_linux(
-        shape: QemuConfig,
+        config: QemuConfig,
         kernel: &Path,
         initramfs: &Path,
         marker: &str,
     ) -> anyhow::Result<Guest> {
-        let shape = shape
+        let config = config
             .setting(LINUX_SETTINGS)
             .qemu_args(&["-initrd", &initramfs.to_string_lossy()]);
         let payload = BootSource::Kernel(kernel.to_path_buf());
-        let machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
+        let machine = Machine::start(&config, &payload, Deadline::after(START_TIMEOUT))?;
         let command_line = machine.command_line().to_string();
         let mut terminal = Terminal::from_line(SerialLine::from_machine(machine)?);
         let serial_log = terminal.serial_log_path().to_path_buf();

@@ -62,10 +62,10 @@ pub fn bench() -> anyhow::Result<Bench> {
 
 impl Consoles {
     fn boot() -> anyhow::Result<Consoles> {
-        let shape = QemuConfig::new(Boot::Pvh)
+        let config = QemuConfig::new(Boot::Pvh)
             .cores(2)
             .with_device(Device::new("console0", DeviceKind::Console));
-        let mut serial = Terminal::boot(&shape, BOOT_TIMEOUT)?;
+        let mut serial = Terminal::boot(&config, BOOT_TIMEOUT)?;
         serial.expect(PROMPT, BOOT_TIMEOUT)?;
         let machine = serial.machine().context("there is no machine")?;
         let command_line = machine.command_line().to_string();

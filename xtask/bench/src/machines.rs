@@ -110,7 +110,7 @@ impl Host {
         let (namespace, scratch) = (create_network()?, TempDir::new()?);
         let (image, root) = (scratch.path().join("disk.img"), scratch.path().join("root"));
         guest::write_files(GuestOs::Debian, &root)?;
-        let shape = machine_config(&namespace)
+        let config = machine_config(&namespace)
             .memory_mib(768)
             .with_device(Device::disk(image.clone()));
         let mut machine = if is_rayos {
@@ -123,13 +123,13 @@ impl Host {
                 "scalability rule add g limit network-out none",
             ];
             guest::make_disk(&image, DISK_BYTES, &root, BuildProfile::Release, &commands)?;
-            let mut machine = Guest::boot_rayos(shape)?;
+            let mut machine = Guest::boot_rayos(config)?;
             machine.run_rayos("ls", TIMEOUT)?;
             machine
         } else {
             fs::File::create(&image)?.set_len(DISK_BYTES)?;
             let linux = kvm(&root)?;
-            Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, "monitor waits")?
+            Guest::boot_linux(config, &linux.kernel, &linux.initramfs, "monitor waits")?
         };
         machine.pause()?;
         // Only `TcpStream` has timeout setters; the timeouts also apply to `accept` and to accepted sockets.

@@ -165,8 +165,8 @@ pub fn bench() -> anyhow::Result<Bench> {
     })
 }
 
-fn boot_rayos(shape: QemuConfig) -> anyhow::Result<Guest> {
-    let mut guest = Guest::boot_rayos(shape.setting(&format!("ip={GUEST}/{PREFIX_LEN}")))?;
+fn boot_rayos(config: QemuConfig) -> anyhow::Result<Guest> {
+    let mut guest = Guest::boot_rayos(config.setting(&format!("ip={GUEST}/{PREFIX_LEN}")))?;
     guest.format_disk()?;
     for line in [
         &format!("lb create proxy {CONNECTIONS}"),
@@ -180,7 +180,7 @@ fn boot_rayos(shape: QemuConfig) -> anyhow::Result<Guest> {
     Ok(guest)
 }
 
-fn boot_linux(shape: QemuConfig) -> anyhow::Result<Guest> {
+fn boot_linux(config: QemuConfig) -> anyhow::Result<Guest> {
     let linux = linux_guest::linux_with_servers("proxies", &[HAPROXY, NGINX], SERVERS, |root| {
         let host = HOST.to_string();
         fs::write(
@@ -191,8 +191,8 @@ fn boot_linux(shape: QemuConfig) -> anyhow::Result<Guest> {
         fs::write(root.join("tls.pem"), certificate()?)?;
         Ok(())
     })?;
-    let shape = shape.setting(&format!("net.ifnames=0 address={GUEST}/{PREFIX_LEN}"));
-    Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, READY_MARKER)
+    let config = config.setting(&format!("net.ifnames=0 address={GUEST}/{PREFIX_LEN}"));
+    Guest::boot_linux(config, &linux.kernel, &linux.initramfs, READY_MARKER)
 }
 
 /// Generates a certificate and key of the same type as those that a node generates for itself.
@@ -211,9 +211,9 @@ impl Proxy {
         boot: fn(QemuConfig) -> anyhow::Result<Guest>,
     ) -> anyhow::Result<Self> {
         let mut _backend = None;
-        let tap = TapGuest::boot(image, |shape, namespace| {
+        let tap = TapGuest::boot(image, |config, namespace| {
             _backend = Some(Backend::start(namespace)?);
-            boot(shape.memory_mib(MEMORY_MIB))
+            boot(config.memory_mib(MEMORY_MIB))
         })?;
         Ok(Proxy { tap, _backend })
     }

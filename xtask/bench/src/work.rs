@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use xtask::kernel::{self, BuildProfile};
-use xtask::shape_options::ICOUNT_ARGS;
+use xtask::qemu_options::ICOUNT_ARGS;
 
 use super::comparison::{Bench, Comparison, Contender};
 use super::disk::image::Image;
@@ -158,11 +158,11 @@ fn boot(kind: Kind, kernel: &Path, settings: &str, name: &str) -> anyhow::Result
         Kind::Store => ("store=open", STORE_DISK_MIB),
     };
     let name = format!("work-{name}-{mib}.img");
-    TapGuest::boot(Some(Image::create_in_cache(&name, mib)?), |shape, _| {
-        let shape = shape
+    TapGuest::boot(Some(Image::create_in_cache(&name, mib)?), |config, _| {
+        let config = config
             .setting(&format!("ip={GUEST}/{PREFIX_LEN} {offers} {settings}"))
             .qemu_args(&ICOUNT_ARGS);
-        let mut guest = Guest::boot_kernel(shape, kernel)?;
+        let mut guest = Guest::boot_kernel(config, kernel)?;
         match kind {
             Kind::Plain => disk_load::check_disk_is_blank(&mut guest)?,
             Kind::Store => guest.format_disk()?,

@@ -86,7 +86,7 @@ impl ClusterConfig {
         let disk = persistent_disk::lock_unused_image(&disks.join(format!("node{node}")))?;
         let address = |port: u8| format!("52:54:00:52:{port:02x}:{node:02x}");
         let lan = switch.backend(usize::from(node - 1));
-        let mut shape = self
+        let mut config = self
             .machine
             .clone()
             .with_device(Device::network("net0", NetBackend::User, &address(0)))
@@ -94,19 +94,19 @@ impl ClusterConfig {
             .with_device(Device::disk(disk.image.clone()))
             .with_device(Device::new("entropy0", DeviceKind::Entropy))
             .setting(&format!("node={node}"));
-        shape.held.push(disk.lock);
+        config.held.push(disk.lock);
         if self.has_tpm {
             let state = disks.join(format!("node{node}/tpm"));
             fs::create_dir_all(&state)
                 .with_context(|| format!("cannot create {}", state.display()))?;
-            shape = shape.tpm(TpmInterface::Crb, &state);
+            config = config.tpm(TpmInterface::Crb, &state);
         }
-        if !shape.has_setting("cluster-key") && self.keyless_node != Some(node) {
-            shape = shape.setting("cluster-key=xtask-cluster-0123456789abcdef0123");
+        if !config.has_setting("cluster-key") && self.keyless_node != Some(node) {
+            config = config.setting("cluster-key=xtask-cluster-0123456789abcdef0123");
         }
         let own = self.own_settings.iter().filter(|(of, _)| *of == node);
         Ok(Node {
-            shape: own.fold(shape, |shape, (_, setting)| shape.setting(setting)),
+            config: own.fold(config, |config, (_, setting)| config.setting(setting)),
             image: disk.image,
             session: None,
             forwards: Vec::new(),
@@ -117,7 +117,7 @@ impl ClusterConfig {
 /// One machine of the cluster. It may be powered off.
 #[derive(Debug)]
 pub struct Node {
-    pub shape: QemuConfig,
+    pub config: QemuConfig,
     image: PathBuf,
     session: Option<Session>,
     forwards: Vec<PortForward>,
@@ -173,7 +173,7 @@ impl Cluster {
                 bail!("node {number} runs already");
             }
             persistent_disk::make(&node.image, DISK_BYTES)?;
-            node.session = Some(Session::start(&node.shape, BOOT_TIMEOUT)?);
+            node.session = Some(Session::start(&node.config, BOOT_TIMEOUT)?);
         }
         let deadline = Deadline::after(BOOT_TIMEOUT);
         let has_usual_ports = self.has_usual_ports;
@@ -200,7 +200,7 @@ impl Cluster {
     /// Sets the date that a node's real-time clock shows when it next starts.
     pub fn set_clock(&mut self, number: u8, date: &str) -> anyhow::Result<()> {
         self.node(number)?
-            .shape
+            .config
             .devices
             .extend(["-rtc".into(), format!("base={date}")]);
         Ok(())
@@ -230,7 +230,7 @@ impl Cluster {
         let node = self.node(number)?;
         let machine = node.session.as_mut().and_then(Session::machine);
         let machine = machine.context("the machine is off")?;
-        let forward = forward::open_free(machine, &node.shape, guest_port)?;
+        let forward = forward::open_free(machine, &node.config, guest_port)?;
         Ok(forward.host_port)
     }
 
@@ -288,10 +288,10 @@ impl Node {
         let machine = machine.context("the machine is off")?;
         let forwards = PORTS.iter().map(|(first, guest_port)| {
             if !has_usual_ports {
-                return forward::open_free(machine, &self.shape, *guest_port);
+                return forward::open_free(machine, &self.config, *guest_port);
             }
             let usual = first + u16::from(number) - 1;
-            forward::open_preferred(machine, &self.shape, usual, *guest_port)
+            forward::open_preferred(machine, &self.config, usual, *guest_port)
         });
         self.forwards = forwards.collect::<anyhow::Result<_>>()?;
         Ok(())

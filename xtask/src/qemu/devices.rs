@@ -1,6 +1,6 @@
 //! The virtio devices of a machine, and their QEMU arguments.
 
-use super::shape::{Arguments, Platform, with_file};
+use super::config::{Arguments, Platform, with_file};
 use crate::process;
 use serde_json::{Map, Value};
 use std::ffi::OsString;

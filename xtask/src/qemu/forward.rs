@@ -9,8 +9,8 @@ use std::net::{Ipv4Addr, TcpListener};
 use anyhow::{Context, bail};
 
 use super::Machine;
+use super::config::QemuConfig;
 use super::devices::{DeviceKind, NetBackend};
-use super::shape::QemuConfig;
 
 /// Default (host, guest) ports: the dashboard, without and with TLS.
 pub const DEFAULT_PORTS: &[(u16, u16)] = &[(8080, 80), (4443, 443)];
@@ -36,24 +36,24 @@ impl fmt::Display for PortForward {
 
 /// Forwards the default ports, or free ones if those are taken. Forwards nothing if the machine is not on QEMU's user
 /// network.
-pub fn open(machine: &mut Machine, shape: &QemuConfig) -> anyhow::Result<Vec<PortForward>> {
-    if user_network_backend(shape).is_none() {
+pub fn open(machine: &mut Machine, config: &QemuConfig) -> anyhow::Result<Vec<PortForward>> {
+    if user_network_backend(config).is_none() {
         return Ok(Vec::new());
     }
     DEFAULT_PORTS
         .iter()
-        .map(|&(host, guest)| open_preferred(machine, shape, host, guest))
+        .map(|&(host, guest)| open_preferred(machine, config, host, guest))
         .collect()
 }
 
 /// Forwards `host_port` to `guest_port`. If `host_port` is in use, a free host port is chosen instead.
 pub fn open_preferred(
     machine: &mut Machine,
-    shape: &QemuConfig,
+    config: &QemuConfig,
     mut host_port: u16,
     guest_port: u16,
 ) -> anyhow::Result<PortForward> {
-    let backend = user_network_backend(shape)
+    let backend = user_network_backend(config)
         .context("the machine is not connected to QEMU's user network")?;
     let mut maybe_add = |protocol: &str, host_port: u16| {
         let line = format!("hostfwd_add {backend} {protocol}:127.0.0.1:{host_port}-:{guest_port}");
@@ -79,15 +79,15 @@ pub fn open_preferred(
 /// Forwards a free host port to `guest_port`.
 pub fn open_free(
     machine: &mut Machine,
-    shape: &QemuConfig,
+    config: &QemuConfig,
     guest_port: u16,
 ) -> anyhow::Result<PortForward> {
-    open_preferred(machine, shape, free_port()?, guest_port)
+    open_preferred(machine, config, free_port()?, guest_port)
 }
 
 /// The backend name of the device on QEMU's user network.
-pub fn user_network_backend(shape: &QemuConfig) -> Option<String> {
-    let mut devices = shape.virtio.iter();
+pub fn user_network_backend(config: &QemuConfig) -> Option<String> {
+    let mut devices = config.virtio.iter();
     let network = devices.find(|device| {
         matches!(
             device.role,

@@ -12,9 +12,9 @@ use anyhow::{Context, bail};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::PROGRAM;
+use super::config::QemuConfig;
 use super::media::BootSource;
 use super::qmp::Qmp;
-use super::shape::QemuConfig;
 use super::tpm::Swtpm;
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
@@ -66,11 +66,11 @@ impl Machine {
     ///
     /// Both sockets listen before QEMU starts and QEMU connects to them, so not a byte of the serial line is lost.
     pub fn start(
-        shape: &QemuConfig,
+        config: &QemuConfig,
         payload: &BootSource,
         deadline: Deadline,
     ) -> anyhow::Result<Machine> {
-        if let Some(problem) = shape.validation_error() {
+        if let Some(problem) = config.validation_error() {
             bail!(UserError(problem));
         }
         let Some(program) = process::find_program(PROGRAM) else {
@@ -78,7 +78,7 @@ impl Machine {
             bail!(UserError(format!("{PROGRAM} is not on PATH")));
         };
         // If a later step fails, the TPM is dropped, which stops it.
-        let tpm = match &shape.tpm {
+        let tpm = match &config.tpm {
             Some(device) => Some((device, Swtpm::for_machine(device)?)),
             None => None,
         };
@@ -90,7 +90,7 @@ impl Machine {
         let control_listener =
             UnixListener::bind(&control_path).context("cannot create the control socket")?;
 
-        let mut arguments = shape.board_arguments();
+        let mut arguments = config.board_arguments();
         for (name, path, front) in [
             ("serial", &serial_path, "-serial"),
             ("control", &control_path, "-qmp"),
@@ -100,17 +100,17 @@ impl Machine {
             arguments.extend(["-chardev", &socket, front, &use_as].map(Into::into));
         }
         arguments.extend(["-device", "isa-debug-exit,iobase=0xf4,iosize=0x04"].map(Into::into));
-        arguments.extend(shape.virtio_arguments(scratch.path()));
+        arguments.extend(config.virtio_arguments(scratch.path()));
         if let Some((device, swtpm)) = &tpm {
             arguments.extend(device.arguments(swtpm.control_socket()));
         }
-        arguments.extend(payload.arguments(shape, scratch.path())?);
-        arguments.extend(shape.extra_arguments());
+        arguments.extend(payload.arguments(config, scratch.path())?);
+        arguments.extend(config.extra_arguments());
 
         let command_line = process::format_command(PROGRAM.as_ref(), &arguments);
         let stderr =
             File::create(scratch.path().join("stderr")).context("cannot store QEMU's messages")?;
-        let mut command = match &shape.namespace {
+        let mut command = match &config.namespace {
             Some(namespace) => process::bound_command_in(&program, namespace),
             None => process::bound_command(&program),
         };
@@ -138,7 +138,7 @@ impl Machine {
             started,
             ending: None,
             tpm: tpm.map(|(_, swtpm)| swtpm),
-            _held: shape.held.clone(),
+            _held: config.held.clone(),
         })
     }
 

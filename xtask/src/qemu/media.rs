@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use super::shape::{Boot, QemuConfig};
+use super::config::{Boot, QemuConfig};
 use crate::image;
 use crate::outcome::UserError;
 
@@ -41,10 +41,10 @@ pub enum BootSource {
 }
 
 impl BootSource {
-    /// Prepares the boot source for running `kernel` on the machine described by `shape`.
-    pub fn prepare(shape: &QemuConfig, kernel: &Path) -> anyhow::Result<BootSource> {
-        let images = || image::build_with_settings(kernel, &shape.command_line);
-        Ok(match shape.boot {
+    /// Prepares the boot source for running `kernel` on the machine described by `config`.
+    pub fn prepare(config: &QemuConfig, kernel: &Path) -> anyhow::Result<BootSource> {
+        let images = || image::build_with_settings(kernel, &config.command_line);
+        Ok(match config.boot {
             Boot::Pvh => BootSource::Kernel(kernel.to_path_buf()),
             Boot::Bios => BootSource::Image(images()?.bios),
             Boot::Uefi => BootSource::Image(images()?.uefi),
@@ -52,13 +52,13 @@ impl BootSource {
     }
 
     /// Returns the QEMU arguments that boot from this source. Firmware variables are stored in `scratch`.
-    pub fn arguments(&self, shape: &QemuConfig, scratch: &Path) -> anyhow::Result<Vec<OsString>> {
+    pub fn arguments(&self, config: &QemuConfig, scratch: &Path) -> anyhow::Result<Vec<OsString>> {
         let mut arguments = match self {
-            BootSource::Kernel(kernel) => return Ok(shape.direct_boot_arguments(kernel)),
-            BootSource::Image(image) => shape.image_arguments(image),
+            BootSource::Kernel(kernel) => return Ok(config.direct_boot_arguments(kernel)),
+            BootSource::Image(image) => config.image_arguments(image),
             BootSource::Installed => Vec::new(),
         };
-        if shape.boot == Boot::Uefi {
+        if config.boot == Boot::Uefi {
             let (code, template) = ovmf_paths().ok_or_else(|| {
                 UserError(
                     "no UEFI firmware is installed; `cargo xtask doctor --install` installs ovmf"

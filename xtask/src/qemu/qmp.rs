@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
 
+use super::config::Platform;
 use super::devices::Device;
-use super::shape::Platform;
 use crate::deadline::Deadline;
 
 /// Time limit for a command. It allows for a stalled host.

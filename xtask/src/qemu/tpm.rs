@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
+use super::config::{Arguments, with_file};
 use super::persistent_disk;
-use super::shape::{Arguments, with_file};
 use crate::deadline::Deadline;
 use crate::outcome::UserError;
 use crate::process;

@@ -14,9 +14,9 @@ use crate::doctor::{self, Purpose};
 use crate::kernel;
 use crate::outcome::{Outcome, UserError};
 use crate::qemu::{forward, persistent_disk};
+use crate::qemu_options::MachineOptions;
 use crate::serve_once::serve_once;
 use crate::session::Session;
-use crate::shape_options::MachineOptions;
 use crate::workspace;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,17 +46,17 @@ pub fn run(
     options.disk = options
         .disk
         .or(blank.as_ref().map(|disk| disk.image.clone()));
-    let mut shape = options.machine_with_devices()?;
+    let mut config = options.machine_with_devices()?;
     if bytes.starts_with(NATIVE) {
-        shape = shape.setting(&compile::trust_setting("native", &bytes));
+        config = config.setting(&compile::trust_setting("native", &bytes));
     }
-    if kernel::is_stale(shape.build) {
+    if kernel::is_stale(config.build) {
         doctor::ensure_installed(&[Purpose::Build])?;
     }
-    let mut session = Session::boot(&shape)?;
+    let mut session = Session::boot(&config)?;
     let machine = session.machine().context("there is no machine")?;
     for port in ports {
-        let near = forward::open_preferred(machine, &shape, *port, *port)?;
+        let near = forward::open_preferred(machine, &config, *port, *port)?;
         eprintln!("port: {near}");
     }
     prepare_disk(&mut session)?;

@@ -19,7 +19,7 @@ use crate::qemu::devices::DeviceKind;
 use crate::qemu::{
     self, BootSource, Display, Machine, Platform, QemuConfig, forward, persistent_disk,
 };
-use crate::shape_options::MachineOptions;
+use crate::qemu_options::MachineOptions;
 use crate::{guest, process, workspace};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,7 +30,7 @@ const DEBUGGER_PORT: u16 = 1234;
 #[derive(clap::Args, Debug)]
 pub struct Options {
     #[command(flatten)]
-    shape: MachineOptions,
+    config: MachineOptions,
 
     /// Wait for a debugger before the first instruction
     #[arg(long)]
@@ -65,48 +65,48 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     doctor::ensure_installed(&[Purpose::Run])?;
     if let Some(program) = &options.app {
         let (ports, arguments) = (&options.forward, &options.arguments);
-        return Ok(app::run(&options.shape, program, ports, arguments)?.into());
+        return Ok(app::run(&options.config, program, ports, arguments)?.into());
     }
-    let mut shape = match &options.guest {
-        Some(directory) => with_guest(options.shape.clone(), directory)?,
-        None => options.shape.machine_with_devices()?,
+    let mut config = match &options.guest {
+        Some(directory) => with_guest(options.config.clone(), directory)?,
+        None => options.config.machine_with_devices()?,
     }
     .allow_reboot();
-    if forward::user_network_backend(&shape).is_some() {
-        shape = shape.without_api_auth();
+    if forward::user_network_backend(&config).is_some() {
+        config = config.without_api_auth();
     }
     if let Some(file) = &options.ssh {
-        shape = shape.setting(&ssh::authorized_key_setting(file.as_deref())?);
+        config = config.setting(&ssh::authorized_key_setting(file.as_deref())?);
     }
     if options.gdb {
-        shape.build = BuildProfile::Gdb;
+        config.build = BuildProfile::Gdb;
     }
-    if kernel::is_stale(shape.build) {
+    if kernel::is_stale(config.build) {
         doctor::ensure_installed(&[Purpose::Build])?;
     }
-    let kernel = kernel::ensure_built(shape.build)?;
+    let kernel = kernel::ensure_built(config.build)?;
     if options.display {
-        check_window(&shape)?;
-        shape = shape.display(Display::Window);
+        check_window(&config)?;
+        config = config.display(Display::Window);
     }
     if options.gdb {
-        shape.debugger_port = Some(DEBUGGER_PORT);
+        config.debugger_port = Some(DEBUGGER_PORT);
         eprintln!("QEMU is waiting for a debugger; in another terminal, run");
         eprintln!(
             "  gdb {} -ex 'target remote 127.0.0.1:{DEBUGGER_PORT}'",
             kernel.display()
         );
     }
-    let payload = BootSource::prepare(&shape, &kernel)?;
-    let mut machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
-    let mut forwards = forward::open(&mut machine, &shape)?;
+    let payload = BootSource::prepare(&config, &kernel)?;
+    let mut machine = Machine::start(&config, &payload, Deadline::after(START_TIMEOUT))?;
+    let mut forwards = forward::open(&mut machine, &config)?;
     for port in &options.forward {
-        let forward = forward::open_preferred(&mut machine, &shape, *port, *port)?;
+        let forward = forward::open_preferred(&mut machine, &config, *port, *port)?;
         forwards.push(forward);
     }
     if options.ssh.is_some() {
         let (host, guest) = ssh::PORTS;
-        let forward = forward::open_preferred(&mut machine, &shape, host, guest)?;
+        let forward = forward::open_preferred(&mut machine, &config, host, guest)?;
         eprintln!("{}", ssh::login_hint(forward.host_port));
         forwards.push(forward);
     }
@@ -114,13 +114,13 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         let forwards: Vec<String> = forwards.iter().map(ToString::to_string).collect();
         eprintln!("ports: {}", forwards.join(", "));
     }
-    if options.shape.verbose {
-        print_machine_details(&machine, &shape);
+    if options.config.verbose {
+        print_machine_details(&machine, &config);
     }
     if std::io::stdin().is_terminal() {
         eprintln!("press Ctrl-A x to quit, Ctrl-A a to send Ctrl-A");
     }
-    let waits_for_prompt = !shape.has_setting("shell") && !options.gdb;
+    let waits_for_prompt = !config.has_setting("shell") && !options.gdb;
     Ok(proxy::attach_terminal(machine, waits_for_prompt)?.into())
 }
 
@@ -138,16 +138,16 @@ fn with_guest(mut options: MachineOptions, directory: &Path) -> anyhow::Result<Q
         &commands,
     )?;
     (options.disk, options.mem) = (Some(disk.image), options.mem.max(512));
-    let mut shape = options.machine_with_devices()?;
-    shape.held.push(disk.lock);
+    let mut config = options.machine_with_devices()?;
+    config.held.push(disk.lock);
     eprintln!("try: vm start guest; vm console guest");
-    Ok(shape)
+    Ok(config)
 }
 
 /// Prints QEMU's command line, and the paths of consoles and disks.
-pub fn print_machine_details(machine: &Machine, shape: &QemuConfig) {
+pub fn print_machine_details(machine: &Machine, config: &QemuConfig) {
     eprintln!("+ {}", machine.command_line());
-    for device in &shape.virtio {
+    for device in &config.virtio {
         match &device.role {
             DeviceKind::Console => {
                 let socket = machine.scratch_dir().join(&device.name);
@@ -160,8 +160,8 @@ pub fn print_machine_details(machine: &Machine, shape: &QemuConfig) {
 }
 
 /// Fails if this QEMU or this desktop cannot show a window.
-fn check_window(shape: &QemuConfig) -> anyhow::Result<()> {
-    if shape.platform == Platform::Microvm {
+fn check_window(config: &QemuConfig) -> anyhow::Result<()> {
+    if config.platform == Platform::Microvm {
         bail!(UserError(
             "microvm does not support a display; use --machine q35 or pc".to_string()
         ));

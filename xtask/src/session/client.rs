@@ -38,17 +38,17 @@ pub struct Session {
 
 impl Session {
     /// Boots a machine and waits until its shell is ready for a command.
-    pub fn boot(shape: &QemuConfig) -> Result<Session, SessionError> {
-        let timeout = if shape.boot == Boot::Pvh {
+    pub fn boot(config: &QemuConfig) -> Result<Session, SessionError> {
+        let timeout = if config.boot == Boot::Pvh {
             DIRECT_BOOT_TIMEOUT
         } else {
             IMAGE_BOOT_TIMEOUT
         };
-        Session::boot_within(shape, timeout)
+        Session::boot_within(config, timeout)
     }
 
-    pub fn boot_within(shape: &QemuConfig, timeout: Duration) -> Result<Session, SessionError> {
-        let mut session = Session::start(shape, timeout)?;
+    pub fn boot_within(config: &QemuConfig, timeout: Duration) -> Result<Session, SessionError> {
+        let mut session = Session::start(config, timeout)?;
         // Count from the machine's start, since building the kernel may have taken minutes.
         let elapsed = session
             .machine()
@@ -58,14 +58,14 @@ impl Session {
     }
 
     /// Starts a machine without waiting for its shell, so that callers can get the serial log even if the boot fails.
-    /// Uses the framed shell unless `shape` sets `shell=`.
-    pub fn start(shape: &QemuConfig, timeout: Duration) -> Result<Session, SessionError> {
-        let shape = if shape.has_setting("shell") {
-            shape.clone()
+    /// Uses the framed shell unless `config` sets `shell=`.
+    pub fn start(config: &QemuConfig, timeout: Duration) -> Result<Session, SessionError> {
+        let config = if config.has_setting("shell") {
+            config.clone()
         } else {
-            shape.clone().setting("shell=framed")
+            config.clone().setting("shell=framed")
         };
-        SerialLine::boot(&shape, timeout).map(Session::from_line)
+        SerialLine::boot(&config, timeout).map(Session::from_line)
     }
 
     /// Creates a session on `line`, without waiting for the shell to be ready.

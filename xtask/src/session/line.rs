@@ -39,15 +39,15 @@ pub struct SerialLine {
 
 impl SerialLine {
     /// Builds what is needed, starts the machine and takes its serial line. The timeout excludes the build.
-    pub fn boot(shape: &QemuConfig, timeout: Duration) -> Result<SerialLine, SessionError> {
+    pub fn boot(config: &QemuConfig, timeout: Duration) -> Result<SerialLine, SessionError> {
         // Fail before building anything.
-        if let Some(problem) = shape.validation_error() {
+        if let Some(problem) = config.validation_error() {
             return Err(SessionError::Unusable(problem));
         }
         let start = || {
-            let kernel = kernel::ensure_built(shape.build)?;
-            let payload = BootSource::prepare(shape, &kernel)?;
-            SerialLine::from_machine(Machine::start(shape, &payload, Deadline::after(timeout))?)
+            let kernel = kernel::ensure_built(config.build)?;
+            let payload = BootSource::prepare(config, &kernel)?;
+            SerialLine::from_machine(Machine::start(config, &payload, Deadline::after(timeout))?)
         };
         start().map_err(|error: anyhow::Error| SessionError::from_start_error(&error))
     }

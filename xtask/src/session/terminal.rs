@@ -24,8 +24,8 @@ pub struct Terminal {
 
 impl Terminal {
     /// Starts a machine with an interactive shell, without waiting for its prompt.
-    pub fn boot(shape: &QemuConfig, timeout: Duration) -> Result<Terminal, SessionError> {
-        SerialLine::boot(shape, timeout).map(Terminal::from_line)
+    pub fn boot(config: &QemuConfig, timeout: Duration) -> Result<Terminal, SessionError> {
+        SerialLine::boot(config, timeout).map(Terminal::from_line)
     }
 
     pub fn from_line(line: SerialLine) -> Terminal {

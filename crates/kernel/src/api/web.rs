@@ -23,7 +23,7 @@ use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Network", "Containers", "History"],
+    uses: &["Security", "Network", "Containers", "MetricHistory"],
     commands: &[super::commands::COMMANDS],
     limits: &[
         crate::api::limits::LIMITS,

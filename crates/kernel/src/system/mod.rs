@@ -20,7 +20,7 @@ use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["NetClients", "Database", "History", "Observer"],
+    uses: &["NetClients", "Database", "MetricHistory", "Observer"],
     commands: &[
         version::COMMANDS,
         uptime::COMMANDS,

@@ -35,11 +35,11 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
         "for kind in ed25519 ecdsa rsa; do ssh-keygen -qN '' -t $kind -f $kind; done",
     )?;
     let key = shell(&lab, "cut -d' ' -f2 ed25519.pub")?;
-    let shape = lab
+    let config = lab
         .machine()
         .memory_mib(64)
         .setting(&format!("ssh-key={}", key.trim()));
-    let mut guest = Guest::boot_with_disk(&lab, shape, 128)?;
+    let mut guest = Guest::boot_with_disk(&lab, config, 128)?;
     let host_key = guest.run("ssh")?.text("server", "host_key")?;
     fs::write(files.join("known_hosts"), format!("{GUEST} {host_key}\n"))?;
     let config = format!(

@@ -33,17 +33,17 @@ fn stick(boot: Boot, memory_mib: u32, cores: u32, processor: &str) -> QemuConfig
         .processor(processor)
 }
 
-fn name(shape: &QemuConfig) -> String {
+fn name(config: &QemuConfig) -> String {
     format!(
         "{:?}-{:?}-{}mib-{}cores-{}",
-        shape.boot, shape.medium, shape.memory_mib, shape.cores, shape.processor
+        config.boot, config.medium, config.memory_mib, config.cores, config.processor
     )
 }
 
 /// Boots the machine, runs the same command over the serial line and on the screen console, and powers off.
-fn serves_both_shells(shape: &QemuConfig) -> anyhow::Result<()> {
-    let name = name(shape);
-    let mut session = Session::boot_within(shape, BOOT_WITHIN)?;
+fn serves_both_shells(config: &QemuConfig) -> anyhow::Result<()> {
+    let name = name(config);
+    let mut session = Session::boot_within(config, BOOT_WITHIN)?;
     let answer = session.run("version")?;
     ensure!(answer.ok, "version failed: {}", answer.output);
     let line = answer
@@ -58,7 +58,7 @@ fn serves_both_shells(shape: &QemuConfig) -> anyhow::Result<()> {
         .output
         .lines()
         .find_map(|line| line.strip_prefix("cores online"));
-    let cores = shape.cores.to_string();
+    let cores = config.cores.to_string();
     ensure!(
         online.map(str::trim) == Some(&cores),
         "not every core is online: {}",
@@ -93,8 +93,8 @@ fn serves_both_shells(shape: &QemuConfig) -> anyhow::Result<()> {
 }
 
 /// Runs `serves_both_shells` on every machine configuration, and reports all that fail.
-fn all_serve_both_shells(shapes: &[QemuConfig]) {
-    form::check_each(shapes, serves_both_shells);
+fn all_serve_both_shells(configs: &[QemuConfig]) {
+    form::check_each(configs, serves_both_shells);
 }
 
 fn every_combination(boot: Boot, medium: BootMedium) {
@@ -103,7 +103,7 @@ fn every_combination(boot: Boot, medium: BootMedium) {
     ) {
         return;
     }
-    let mut shapes = Vec::new();
+    let mut configs = Vec::new();
     for memory_mib in MEMORY_MIB {
         for cores in CORES {
             for processor in PROCESSORS {
@@ -111,11 +111,11 @@ fn every_combination(boot: Boot, medium: BootMedium) {
                     Boot::Uefi => memory_mib.max(UEFI_MIN_MIB),
                     _ => memory_mib,
                 };
-                shapes.push(stick(boot, memory_mib, cores, processor).medium(medium));
+                configs.push(stick(boot, memory_mib, cores, processor).medium(medium));
             }
         }
     }
-    all_serve_both_shells(&shapes);
+    all_serve_both_shells(&configs);
 }
 
 #[test]

@@ -97,8 +97,8 @@ fn large_text() -> String {
 }
 
 fn start_node(lab: &Lab) -> anyhow::Result<Guest> {
-    let shape = lab.machine().setting(&format!("token={TOKEN}"));
-    let mut guest = Guest::boot_with_disk(lab, shape.memory_mib(256), 64)?;
+    let config = lab.machine().setting(&format!("token={TOKEN}"));
+    let mut guest = Guest::boot_with_disk(lab, config.memory_mib(256), 64)?;
     for (name, port, options) in SERVICES {
         poll::until(&format!("the server of {name}"), WITHIN, || {
             lab.in_namespace(|| Ok(TcpStream::connect((HOST, port)).ok()))
@@ -174,12 +174,12 @@ fn check_load(lab: &Lab, service: &str) -> anyhow::Result<()> {
     ensure!(!output.contains("Non-2xx") && !output.contains("Socket errors"));
     let authority = format!("-H:authority: {service}");
     // The large files compete for a connection window of 64 KiB.
-    for (path, count, shape) in [("", 2000, ["-c4", "-m16"]), ("large", 16, ["-W16", "-m16"])] {
+    for (path, count, config) in [("", 2000, ["-c4", "-m16"]), ("large", 16, ["-W16", "-m16"])] {
         let count = (count * scale).to_string();
         let url = format!("{url}{path}");
         let output = lab.run(
             "h2load",
-            &["-n", &count, shape[0], shape[1], &authority, &url],
+            &["-n", &count, config[0], config[1], &authority, &url],
         )?;
         println!("h2load to {service}: {output}");
         ensure!(output.contains(&format!(" {count} succeeded, 0 failed")));

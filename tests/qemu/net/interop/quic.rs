@@ -68,11 +68,11 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
         "python3",
         ["clients/quic/instance.py", &files],
     )?;
-    let shape = lab
+    let config = lab
         .machine()
         .memory_mib(256)
         .setting("token=correct-horse-battery");
-    let mut guest = Guest::boot_with_disk(&lab, shape, 64)?;
+    let mut guest = Guest::boot_with_disk(&lab, config, 64)?;
     instance.wait_for_log("listening", WITHIN)?;
     guest.run(&format!("mesh register web {HOST}:9000"))?;
     guest.save_ca_certificate(&lab)?;

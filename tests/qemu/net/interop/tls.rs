@@ -35,11 +35,11 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
         "python3",
         ["clients/tls/server.py".into(), files],
     )?;
-    let shape = lab
+    let config = lab
         .machine()
         .memory_mib(64)
         .setting(&format!("token={TOKEN}"));
-    let mut guest = Guest::boot_with_disk(&lab, shape, 64)?;
+    let mut guest = Guest::boot_with_disk(&lab, config, 64)?;
     server.wait_for_log("listening", WITHIN)?;
     guest.save_ca_certificate(&lab)?;
     check_algorithms(&lab)?;

@@ -49,7 +49,7 @@ fn serve(lab: &Lab) -> anyhow::Result<[Server; 2]> {
 
 impl Side {
     fn boot(lab: &Lab, name: char, number: u8) -> anyhow::Result<Side> {
-        let mut shape = QemuConfig::new(Boot::Pvh).cores(1);
+        let mut config = QemuConfig::new(Boot::Pvh).cores(1);
         for card in 0..4 {
             let tap = format!("{name}{card}");
             lab.namespace().add_tap(&tap)?;
@@ -64,11 +64,11 @@ impl Side {
                     .with_feature("csum", false)
                     .with_feature("guest_csum", false);
             }
-            shape = shape.with_device(device);
+            config = config.with_device(device);
         }
-        let shape = shape.in_namespace(lab.namespace().proc_path());
+        let config = config.in_namespace(lab.namespace().proc_path());
         let node =
-            Guest::boot_plain(&shape.setting(&format!("ip=10.77.0.{number}/24 gateway={HOST}")))?;
+            Guest::boot_plain(&config.setting(&format!("ip=10.77.0.{number}/24 gateway={HOST}")))?;
         let (host, tap) = (Lab::new()?, format!("{name}3"));
         lab.namespace().move_link(&tap, host.namespace())?;
         run(lab, &format!("ip link set {name}0 master {BRIDGE}"))?;
@@ -202,13 +202,13 @@ fn trunk(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
             linux::SWITCH_MODULES,
         )
     })?;
-    let shape = lab
+    let config = lab
         .machine()
         .cores(1)
         .setting("quiet net.ifnames=0 random.trust_cpu=on address=10.77.0.9/24");
-    let shape = shape.qemu_args(&["-initrd", &guest.initramfs.to_string_lossy()]);
+    let config = config.qemu_args(&["-initrd", &guest.initramfs.to_string_lossy()]);
     let _guest = Machine::start(
-        &shape,
+        &config,
         &BootSource::Kernel(guest.kernel),
         Deadline::after(WITHIN),
     )?;

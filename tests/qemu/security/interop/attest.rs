@@ -54,11 +54,11 @@ fn cases() -> Vec<String> {
 fn attest_and_cross_check(arguments: &str) -> anyhow::Result<Attestation> {
     let scratch = TempDir::new()?;
     let command_log = scratch.path().join("diary");
-    let attestation = xtask_attest::attest_with(&options(arguments, &scratch), |mut shape| {
-        if let Some(tpm) = &mut shape.tpm {
+    let attestation = xtask_attest::attest_with(&options(arguments, &scratch), |mut config| {
+        if let Some(tpm) = &mut config.tpm {
             tpm.log_file = Some(command_log.clone());
         }
-        shape
+        config
     })?;
     let judgement = &attestation.judgement;
     ensure!(judgement.is_ok(), "{:#}", judgement.to_json());

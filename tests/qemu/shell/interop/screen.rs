@@ -22,8 +22,8 @@ struct Rig {
 
 impl Rig {
     fn new(boot: Boot, settings: &str) -> anyhow::Result<Rig> {
-        let shape = QemuConfig::new(boot).setting(settings);
-        let mut terminal = Terminal::boot(&shape, BOOT_WITHIN)?;
+        let config = QemuConfig::new(boot).setting(settings);
+        let mut terminal = Terminal::boot(&config, BOOT_WITHIN)?;
         terminal.expect(PROMPT, BOOT_WITHIN)?;
         let name = format!("{boot:?}").to_lowercase();
         Ok(Rig { terminal, name })

@@ -7,8 +7,8 @@ use clap::{Args, FromArgMatches};
 use rayos_sim::scenario::is_match;
 use rayos_tests::book::CodeBlock;
 use rayos_tests::{shown, xtask_binary};
+use xtask::qemu_options::MachineOptions;
 use xtask::session::{Session, SessionError};
-use xtask::shape_options::MachineOptions;
 
 use super::{COMMAND_WITHIN, assert_no_problems, blocks};
 
@@ -52,8 +52,8 @@ fn repeat(block: &CodeBlock) -> anyhow::Result<()> {
     if !greeting.is_empty() {
         check_greeting(options.context("a greeting follows a command")?, &greeting)?;
     }
-    let shape = parse_options(options.unwrap_or(""))?.machine_with_devices()?;
-    let mut session = Session::boot(&shape)?;
+    let config = parse_options(options.unwrap_or(""))?.machine_with_devices()?;
+    let mut session = Session::boot(&config)?;
     for exchange in &exchanges {
         let real = answer(&mut session, exchange)?;
         let real: Vec<&str> = real.trim_end().lines().collect();

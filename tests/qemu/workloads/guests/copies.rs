@@ -64,7 +64,7 @@ pub fn boot_cluster<const N: usize>(system: GuestOs, settings: &str) -> Result<(
     lab.namespace()
         .run_ip("link add lan up type bridge mcast_snooping 0")?;
     let boot = |node: u8| {
-        let mut shape = QemuConfig::new(Boot::Pvh)
+        let mut config = QemuConfig::new(Boot::Pvh)
             .cores(1)
             .memory_mib(384)
             .in_namespace(lab.namespace().proc_path());
@@ -73,14 +73,14 @@ pub fn boot_cluster<const N: usize>(system: GuestOs, settings: &str) -> Result<(
             lab.namespace().add_tap(&tap)?;
             lab.namespace()
                 .run_ip(&format!("link set {tap} master {bridge}"))?;
-            shape = shape.with_device(Device::network(
+            config = config.with_device(Device::network(
                 &format!("net{port}"),
                 NetBackend::Tap(tap),
                 &format!("52:54:00:00:0{port}:0{node}"),
             ));
         }
         Node::boot(
-            shape.setting(&format!(
+            config.setting(&format!(
                 "node={node} cluster-key=for-the-guests-0123456789abcdef0123 {settings}"
             )),
             system,

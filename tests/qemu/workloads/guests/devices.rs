@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn devices_serve_honest_drivers_and_outlast_hostile_ones() -> Result<()> {
-    let mut node = Node::with_disk(with_screen(shape()), GuestOs::Small, 64 << 20)?;
+    let mut node = Node::with_disk(with_screen(config()), GuestOs::Small, 64 << 20)?;
     for name in ["good", "evil"] {
         node.run(&format!("storage create {name} block 8M"))?;
         node.start(name, &format!("{SMALL} disk={name} display=320x200"))?;

@@ -16,7 +16,7 @@ const QUIET: &str = "'cmdline=console=ttyS0 quiet cryptomgr.notests'";
 #[test]
 fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
     let mut node = Node::boot(
-        shape().cores(if form::is_long_run() { 3 } else { 2 }),
+        config().cores(if form::is_long_run() { 3 } else { 2 }),
         GuestOs::Debian,
     )?;
     node.run("storage create files block 16M")?;
@@ -114,7 +114,7 @@ fn the_display_shows_the_console_of_linux_and_a_drawing() -> Result<()> {
     ) {
         return Ok(());
     }
-    let mut node = Node::boot(with_screen(shape()), GuestOs::Graphical)?;
+    let mut node = Node::boot(with_screen(config()), GuestOs::Graphical)?;
     node.start("one", &format!("{LINUX} mem=192 display=1024x768 'cmdline=console=ttyS0 quiet cryptomgr.notests pci=off'"))?;
     node.expect_log("one", INIT_MARKER)?;
     node.press("f12")?;
@@ -158,7 +158,7 @@ fn a_network_with_nat_gives_linux_an_address_a_name_and_a_way_out() -> Result<()
     ) {
         return Ok(());
     }
-    let mut node = Node::boot(shape(), GuestOs::Debian)?;
+    let mut node = Node::boot(config(), GuestOs::Debian)?;
     node.run_all(&["network create web --nat", "network mirror web on"])?;
     node.start(
         "one",

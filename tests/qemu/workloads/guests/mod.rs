@@ -24,7 +24,7 @@ const SMALL: &str = "kernel=vmlinuz mem=16 net=eth0";
 /// A node whose disk has the files of a guest.
 struct Node {
     shell: Guest,
-    shape: QemuConfig,
+    config: QemuConfig,
     scratch: TempDir,
 }
 
@@ -42,34 +42,34 @@ impl DerefMut for Node {
     }
 }
 
-fn shape() -> QemuConfig {
+fn config() -> QemuConfig {
     QemuConfig::new(Boot::Pvh)
         .memory_mib(512)
         .with_device(Device::user_network())
 }
 
-fn with_screen(shape: QemuConfig) -> QemuConfig {
-    shape
+fn with_screen(config: QemuConfig) -> QemuConfig {
+    config
         .with_device(Device::new("gpu0", DeviceKind::Display))
         .with_device(Device::new("keyboard0", DeviceKind::Keyboard))
 }
 
 impl Node {
-    fn boot(shape: QemuConfig, system: GuestOs) -> Result<Self> {
-        Self::with_disk(shape, system, DISK_BYTES)
+    fn boot(config: QemuConfig, system: GuestOs) -> Result<Self> {
+        Self::with_disk(config, system, DISK_BYTES)
     }
 
-    fn with_disk(shape: QemuConfig, system: GuestOs, bytes: u64) -> Result<Self> {
+    fn with_disk(config: QemuConfig, system: GuestOs, bytes: u64) -> Result<Self> {
         let scratch = TempDir::new()?;
         let image = scratch.path().join("disk.img");
         guest::write_files(system, scratch.path())?;
-        guest::make_disk(&image, bytes, scratch.path(), shape.build, &[])?;
-        let shape = shape.with_device(Device::disk(image));
-        let mut shell = Guest::boot_plain(&shape)?;
+        guest::make_disk(&image, bytes, scratch.path(), config.build, &[])?;
+        let config = config.with_device(Device::disk(image));
+        let mut shell = Guest::boot_plain(&config)?;
         shell.wait_for_file_system()?;
         Ok(Self {
             shell,
-            shape,
+            config,
             scratch,
         })
     }

@@ -3,11 +3,11 @@
 use anyhow::Result;
 use xtask::guest::GuestOs;
 
-use super::{Guest, Node, WITHIN, shape};
+use super::{Guest, Node, WITHIN, config};
 
 #[test]
 fn machines_come_back_with_their_network_and_their_addresses() -> Result<()> {
-    let mut node = Node::boot(shape(), GuestOs::Small)?;
+    let mut node = Node::boot(config(), GuestOs::Small)?;
     node.run_all(&[
         "network create web --nat",
         "network create lan --uplink eth0",
@@ -21,7 +21,7 @@ fn machines_come_back_with_their_network_and_their_addresses() -> Result<()> {
     node.expect_log("svc-1", "10.88.0.4/24")?;
     node.run("poweroff")?;
     node.session.wait_for_exit(WITHIN)?;
-    node.shell = Guest::boot_plain(&node.shape)?;
+    node.shell = Guest::boot_plain(&node.config)?;
     node.expect_log("late", "10.88.0.3/24")?;
     node.expect_log("svc-1", "10.88.0.4/24")?;
     node.expect("network", "bridged")?;

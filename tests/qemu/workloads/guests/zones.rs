@@ -8,7 +8,7 @@ use super::*;
 
 #[test]
 fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Result<()> {
-    let mut node = Node::boot(shape().memory_mib(2048), GuestOs::Small)?;
+    let mut node = Node::boot(config().memory_mib(2048), GuestOs::Small)?;
     node.run("scalability zone create z1")?;
     for zone in 2..=16 {
         node.run(&format!("scalability zone create z{zone} z{}", zone / 2))?;
@@ -66,7 +66,7 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
     ])?;
 
     node.session.wait_for_exit(WITHIN)?;
-    node.shell = Guest::boot_plain(&node.shape)?;
+    node.shell = Guest::boot_plain(&node.config)?;
     node.expect(
         "scalability",
         &format!(
@@ -86,7 +86,9 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
         return Ok(());
     }
     let mut node = Node::boot(
-        shape().cores(1).qemu_args(&["-icount", "shift=1,sleep=on"]),
+        config()
+            .cores(1)
+            .qemu_args(&["-icount", "shift=1,sleep=on"]),
         GuestOs::Small,
     )?;
     for name in ["good", "greedy"] {
@@ -138,7 +140,7 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
 
 #[test]
 fn a_virtual_processor_runs_in_its_real_time_task() -> Result<()> {
-    let mut node = Node::boot(shape(), GuestOs::Small)?;
+    let mut node = Node::boot(config(), GuestOs::Small)?;
     node.run_all(&[
         "rt isolate 1",
         "rt create task --vm small --policy sporadic --budget 5ms",

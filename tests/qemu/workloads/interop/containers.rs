@@ -44,11 +44,11 @@ fn a_compiled_program_that_fails_harms_nobody() -> anyhow::Result<()> {
         digests.push(compiled.setting.replace("native=", ""));
     }
     let image = blank_image(&scratch, 64)?;
-    let shape = QemuConfig::new(Boot::Pvh)
+    let config = QemuConfig::new(Boot::Pvh)
         .setting(&format!("native={}", digests.join(",")))
         .with_device(Device::disk(image))
         .with_device(Device::user_network());
-    let mut guest = Guest::boot_plain(&shape)?;
+    let mut guest = Guest::boot_plain(&config)?;
     guest.format_first_disk()?;
     for (name, code) in &codes {
         fetch(&mut guest, &format!("{name}.native"), code)?;

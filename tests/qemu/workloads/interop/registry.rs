@@ -263,8 +263,8 @@ fn an_image_is_pulled_only_if_it_matches_its_digest() -> anyhow::Result<()> {
     // A 256 KiB custom section makes the module larger than any buffer on the path.
     module.extend([0, 0x80, 0x80, 0x10]);
     module.extend((0..1 << 18).map(|index| (index % 251) as u8));
-    let shape = lab.machine().setting("token=correct-horse");
-    let mut guest = Guest::boot_with_disk(&lab, shape, 64)?;
+    let config = lab.machine().setting("token=correct-horse");
+    let mut guest = Guest::boot_with_disk(&lab, config, 64)?;
     log_in(&lab, &mut guest, &module)?;
     pull(&lab, &mut guest, &module)?;
     serve(&lab, &mut guest, &module)?;

@@ -70,12 +70,12 @@ impl Node {
         let token = modules
             .first()
             .map_or(String::new(), |_| format!("token={TOKEN}"));
-        let shape = machine_config(&namespace)
+        let config = machine_config(&namespace)
             .memory_mib(memory_mib)
             .setting(&format!("ip={GUEST}/{PREFIX_LEN} {token} {settings}"))
             .setting(&compile::trust_setting_for_all(&codes))
             .with_device(Device::disk(image.path()));
-        let mut guest = Guest::boot_rayos(shape)?;
+        let mut guest = Guest::boot_rayos(config)?;
         guest.format_disk()?;
         for ((name, _), code) in modules.iter().zip(&codes) {
             let mut curl = namespace.command("curl")?;
@@ -101,10 +101,10 @@ impl Node {
             }
             programs::install_linux_programs(root)
         })?;
-        let shape = machine_config(&namespace)
+        let config = machine_config(&namespace)
             .memory_mib(MEMORY_MIB)
             .setting(&format!("net.ifnames=0 address={GUEST}/{PREFIX_LEN}"));
-        let guest = Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, READY_MARKER)?;
+        let guest = Guest::boot_linux(config, &linux.kernel, &linux.initramfs, READY_MARKER)?;
         Ok((Node::new_paused(guest, None)?, namespace))
     }
 

@@ -25,13 +25,13 @@ const FASTER: RatioTarget = RatioTarget::AtLeast(1.0);
 
 pub fn bench() -> anyhow::Result<Bench> {
     let ours = Image::create_in_cache("rayos.img", DISK_MIB)?;
-    let mut rayos = Guest::boot_rayos(shape(ours.path()))?;
+    let mut rayos = Guest::boot_rayos(config(ours.path()))?;
     load::check_disk_is_blank(&mut rayos)?;
     rayos.pause()?;
     let guest = linux_guest::prepare()?;
     let theirs = Image::create_in_cache("linux.img", DISK_MIB)?;
     let mut linux = Guest::boot_linux(
-        shape(theirs.path()),
+        config(theirs.path()),
         &guest.kernel,
         &guest.initramfs,
         linux_guest::READY_MARKER,
@@ -74,7 +74,7 @@ impl AsMut<Guest> for DiskGuest {
     }
 }
 
-fn shape(image: &Path) -> QemuConfig {
+fn config(image: &Path) -> QemuConfig {
     QemuConfig::new(Boot::Pvh)
         .cores(1)
         .memory_mib(MEMORY_MIB)

@@ -154,7 +154,7 @@ pub struct Forwarder {
 impl Forwarder {
     pub fn boot(way: ForwardingMode, linux: &linux::Guest) -> anyhow::Result<Forwarder> {
         let sides = [Namespace::new()?, Namespace::new()?];
-        let mut shape = QemuConfig::new(Boot::Pvh)
+        let mut config = QemuConfig::new(Boot::Pvh)
             .cores(if way == ForwardingMode::OwnCore { 2 } else { 1 })
             .in_namespace(sides[0].proc_path());
         for card in 0..2 {
@@ -169,17 +169,17 @@ impl Forwarder {
                 sides[0].add_tap(&tap)?;
                 Device::network(&name, NetBackend::Tap(tap), &address)
             };
-            shape = shape.with_device(
+            config = config.with_device(
                 DISABLED_OFFLOADS
                     .iter()
                     .fold(device, |it, name| it.with_feature(name, false)),
             );
         }
         let mut guest = if ForwardingMode::LINUX.contains(&way) {
-            let shape = shape.setting(&format!("net.ifnames=0 address=10.0.0.1/24 way={way:?}"));
-            Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, READY_MARKER)?
+            let config = config.setting(&format!("net.ifnames=0 address=10.0.0.1/24 way={way:?}"));
+            Guest::boot_linux(config, &linux.kernel, &linux.initramfs, READY_MARKER)?
         } else {
-            let mut guest = Guest::boot_rayos(shape.setting("ip=off"))?;
+            let mut guest = Guest::boot_rayos(config.setting("ip=off"))?;
             let direct = if way == ForwardingMode::Limit {
                 "--direct"
             } else {

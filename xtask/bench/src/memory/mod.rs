@@ -88,8 +88,8 @@ fn boot_linux() -> anyhow::Result<Guest> {
     };
     let initramfs =
         linux::make_initramfs("initramfs-zram", &version, &[], ZRAM_MODULES, INIT, fill)?;
-    let shape = QemuConfig::new(Boot::Pvh).cores(1).memory_mib(MEMORY_MIB);
-    Guest::boot_linux(shape, &kernel, &initramfs, INIT_MARKER)
+    let config = QemuConfig::new(Boot::Pvh).cores(1).memory_mib(MEMORY_MIB);
+    Guest::boot_linux(config, &kernel, &initramfs, INIT_MARKER)
 }
 
 /// Runs the `rayos` or `linux` command, depending on the guest, once per program. `#` is replaced by the program's

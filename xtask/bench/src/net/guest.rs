@@ -55,8 +55,8 @@ impl TapGuest {
 
     /// Boots RayOS in a mode that discards every received frame without reading it.
     pub fn boot_baseline() -> anyhow::Result<TapGuest> {
-        TapGuest::boot(None, |shape, namespace| {
-            let mut guest = Guest::boot_rayos(shape.setting("ip=off"))?;
+        TapGuest::boot(None, |config, namespace| {
+            let mut guest = Guest::boot_rayos(config.setting("ip=off"))?;
             guest.run_rayos(
                 "network create ring --direct --uplink eth0",
                 COMMAND_TIMEOUT,

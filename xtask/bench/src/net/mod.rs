@@ -84,19 +84,19 @@ const TASKS: &[Task] = &[
 
 pub fn bench() -> anyhow::Result<Bench> {
     let mut page_bytes = 0;
-    let ours = TapGuest::boot(None, |shape, namespace| {
+    let ours = TapGuest::boot(None, |config, namespace| {
         let settings = format!("ip={GUEST}/{PREFIX_LEN} services=discard,echo,chargen");
-        let guest = Guest::boot_rayos(shape.setting(&settings))?;
+        let guest = Guest::boot_rayos(config.setting(&settings))?;
         page_bytes = namespace.run_inside(|| load::web_page_size(GUEST))??;
         Ok(guest)
     })?;
     let linux = linux_guest::prepare()?;
-    let peer = TapGuest::boot(None, |shape, _| {
+    let peer = TapGuest::boot(None, |config, _| {
         let settings =
             format!("net.ifnames=0 address={GUEST}/{PREFIX_LEN} page_bytes={page_bytes}");
-        let shape = shape.setting(&settings);
+        let config = config.setting(&settings);
         Guest::boot_linux(
-            shape,
+            config,
             &linux.kernel,
             &linux.initramfs,
             linux_guest::READY_MARKER,

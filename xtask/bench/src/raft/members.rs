@@ -118,13 +118,13 @@ pub fn boot_linux(
     )?;
     let (mut guests, mut ports) = (Vec::new(), Vec::new());
     for node in 1..=nodes {
-        let shape = plan
+        let config = plan
             .create_node(node, &switch, disks.directory.path())?
-            .shape;
-        let shape = shape.setting(&format!("eth1=10.77.0.{node}/24"));
+            .config;
+        let config = config.setting(&format!("eth1=10.77.0.{node}/24"));
         let marker = linux_guest::START_MARKER;
-        let mut guest = Guest::boot_linux(shape.clone(), &linux.kernel, &linux.initramfs, marker)?;
-        let forward = forward::open_free(guest.machine()?, &shape, port)?;
+        let mut guest = Guest::boot_linux(config.clone(), &linux.kernel, &linux.initramfs, marker)?;
+        let forward = forward::open_free(guest.machine()?, &config, port)?;
         ports.push(forward.host_port);
         guests.push(guest);
     }

@@ -52,18 +52,18 @@ const fn load(command: &'static str, pipeline: u32, requests: u32) -> Load {
 }
 
 pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
-    let rayos = boot("raft-rayos.img", |shape, _| {
-        let shape = shape.setting(&format!("ip={GUEST}/{PREFIX_LEN} store=open"));
-        let mut guest = Guest::boot_rayos(shape)?;
+    let rayos = boot("raft-rayos.img", |config, _| {
+        let config = config.setting(&format!("ip={GUEST}/{PREFIX_LEN} store=open"));
+        let mut guest = Guest::boot_rayos(config)?;
         guest.format_disk()?;
         Ok(guest)
     })?;
     let linux = linux_guest::prepare("redis", SERVER, SERVE, &|_| Ok(()))?;
-    let redis = boot("raft-redis.img", |shape, image| {
+    let redis = boot("raft-redis.img", |config, image| {
         linux_guest::format_ext4(image)?;
-        let shape = shape.setting(&format!("net.ifnames=0 eth0={GUEST}/{PREFIX_LEN}"));
+        let config = config.setting(&format!("net.ifnames=0 eth0={GUEST}/{PREFIX_LEN}"));
         Guest::boot_linux(
-            shape,
+            config,
             &linux.kernel,
             &linux.initramfs,
             linux_guest::START_MARKER,
@@ -86,8 +86,8 @@ fn boot(
 ) -> anyhow::Result<TapGuest> {
     let image = Image::create_in_cache(name, DISK_MIB)?;
     let path = image.path().to_path_buf();
-    TapGuest::boot(Some(image), |shape, namespace| {
-        let guest = start(shape.memory_mib(MEMORY_MIB), &path)?;
+    TapGuest::boot(Some(image), |config, namespace| {
+        let guest = start(config.memory_mib(MEMORY_MIB), &path)?;
         namespace.run_inside(|| {
             writers::wait_until_writable(WriteProtocol::Redis, (GUEST, PORT).into())
         })??;

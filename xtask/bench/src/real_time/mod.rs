@@ -77,15 +77,15 @@ pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
     let modules = [linux::NETWORK_MODULES, &["virtio_blk"]].concat();
     let (kernel, version) = linux::real_time_kernel(&modules)?;
     let initramfs = make_initramfs(&version, &modules)?;
-    let ours = RealTimeGuest::boot("rt-rayos.img", |shape| {
+    let ours = RealTimeGuest::boot("rt-rayos.img", |config| {
         let settings = format!("ip={GUEST}/{PREFIX_LEN} services=echo");
-        Guest::boot_rayos(shape.qemu_args(&clock).setting(&settings))
+        Guest::boot_rayos(config.qemu_args(&clock).setting(&settings))
     })?;
-    let peer = RealTimeGuest::boot("rt-linux.img", |shape| {
+    let peer = RealTimeGuest::boot("rt-linux.img", |config| {
         let settings =
             format!("net.ifnames=0 mitigations=off cryptomgr.notests address={GUEST}/{PREFIX_LEN}");
-        let shape = shape.qemu_args(&clock).setting(&settings);
-        Guest::boot_linux(shape, &kernel, &initramfs, READY)
+        let config = config.qemu_args(&clock).setting(&settings);
+        Guest::boot_linux(config, &kernel, &initramfs, READY)
     })?;
     let contender = |name: &str, guest, measure: Measure| {
         Contender::from_guest(name, guest, move |it| measure(it))
@@ -150,8 +150,8 @@ impl RealTimeGuest {
         disk: &str,
         boot: impl FnOnce(QemuConfig) -> Result<Guest>,
     ) -> Result<Rc<RefCell<Self>>> {
-        let tap = TapGuest::boot(Some(Image::create_in_cache(disk, 18)?), |shape, _| {
-            boot(shape)
+        let tap = TapGuest::boot(Some(Image::create_in_cache(disk, 18)?), |config, _| {
+            boot(config)
         })?;
         Ok(Rc::new(RefCell::new(Self { tap, average: None })))
     }

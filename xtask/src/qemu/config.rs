@@ -383,12 +383,12 @@ mod tests {
 
     #[test]
     fn cores_memory_and_processor_reach_qemu() {
-        let shape = QemuConfig::new(Boot::Pvh)
+        let config = QemuConfig::new(Boot::Pvh)
             .cores(4)
             .memory_mib(64)
             .processor("Nehalem")
             .platform(Platform::Pc);
-        let line = line(&shape.board_arguments());
+        let line = line(&config.board_arguments());
         for part in [
             "-machine pc",
             "-smp 4",
@@ -412,8 +412,8 @@ mod tests {
 
     #[test]
     fn an_image_can_be_a_stick_and_is_never_written() {
-        let shape = QemuConfig::new(Boot::Uefi).medium(BootMedium::UsbStorage);
-        let line = line(&shape.image_arguments(Path::new("/a,b.img")));
+        let config = QemuConfig::new(Boot::Uefi).medium(BootMedium::UsbStorage);
+        let line = line(&config.image_arguments(Path::new("/a,b.img")));
         assert!(line.contains("snapshot=on,file=/a,,b.img"), "{line}");
         assert!(
             line.contains("qemu-xhci") && line.contains("usb-storage"),
@@ -442,27 +442,27 @@ mod tests {
             .platform(Platform::Microvm)
             .tpm(TpmInterface::Tis, Path::new("/state"));
         assert!(microvm.validation_error().unwrap().contains("q35 or pc"));
-        let shape = |boot| QemuConfig::new(boot).initrd(Path::new("/file"));
+        let config = |boot| QemuConfig::new(boot).initrd(Path::new("/file"));
         assert!(
-            shape(Boot::Uefi)
+            config(Boot::Uefi)
                 .validation_error()
                 .unwrap()
                 .contains("--boot pvh")
         );
-        assert_eq!(shape(Boot::Pvh).validation_error(), None);
+        assert_eq!(config(Boot::Pvh).validation_error(), None);
         let small = QemuConfig::new(Boot::Uefi).memory_mib(64);
         assert!(small.validation_error().unwrap().contains("80 MiB"));
-        let line = line(&shape(Boot::Pvh).direct_boot_arguments(Path::new("/kernel")));
+        let line = line(&config(Boot::Pvh).direct_boot_arguments(Path::new("/kernel")));
         assert!(line.ends_with("-initrd /file"), "{line}");
     }
 
     #[test]
     fn settings_are_found_by_their_whole_key() {
-        let shape = QemuConfig::new(Boot::Pvh)
+        let config = QemuConfig::new(Boot::Pvh)
             .setting("debug=1")
             .setting("shell=framed");
-        assert_eq!(shape.command_line, "debug=1 shell=framed");
-        assert!(shape.has_setting("shell"));
-        assert!(!shape.has_setting("hell"));
+        assert_eq!(config.command_line, "debug=1 shell=framed");
+        assert!(config.has_setting("shell"));
+        assert!(!config.has_setting("hell"));
     }
 }

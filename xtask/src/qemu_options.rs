@@ -96,36 +96,36 @@ impl FromStr for NetOption {
 impl MachineOptions {
     /// The machine without devices.
     pub fn bare_machine(&self) -> QemuConfig {
-        let mut shape = QemuConfig::new(self.boot)
+        let mut config = QemuConfig::new(self.boot)
             .cores(self.smp)
             .memory_mib(self.mem)
             .platform(self.machine);
-        shape.initrd = self.initrd.clone();
-        shape.build = match self.release {
+        config.initrd = self.initrd.clone();
+        config.build = match self.release {
             true => BuildProfile::Release,
             false => BuildProfile::Quick,
         };
         if self.count_instructions {
-            shape = shape.qemu_args(&ICOUNT_ARGS);
+            config = config.qemu_args(&ICOUNT_ARGS);
         }
-        shape.setting(&self.cmdline)
+        config.setting(&self.cmdline)
     }
 
     /// Returns the machine's configuration, including the TPM and those default devices that the options and machine
     /// type allow.
     pub fn machine_with_devices(&self) -> anyhow::Result<QemuConfig> {
-        let mut shape = self.bare_machine();
+        let mut config = self.bare_machine();
         if let Some(interface) = self.tpm {
-            shape = with_tpm(shape, interface, self.tpm_state.as_deref())?;
+            config = with_tpm(config, interface, self.tpm_state.as_deref())?;
         }
         if self.no_devices {
-            return Ok(shape);
+            return Ok(config);
         }
         if self.machine == Platform::Microvm {
             if self.verbose {
                 eprintln!("microvm has no slots for devices; starting without them");
             }
-            return Ok(shape);
+            return Ok(config);
         }
         let disk = match &self.disk {
             Some(path) if !path.exists() => anyhow::bail!(
@@ -136,20 +136,20 @@ impl MachineOptions {
             None => {
                 let disk =
                     persistent_disk::lock_unused_image(&workspace::cache_root().join("disks"))?;
-                shape.held.push(disk.lock);
+                config.held.push(disk.lock);
                 disk.image
             }
         };
-        shape
+        config
             .virtio
             .extend(devices::defaults(self.net.0.clone(), &self.mac, &disk));
-        Ok(shape)
+        Ok(config)
     }
 }
 
 /// Adds a TPM with the given state directory, or else the first free persistent one.
 pub fn with_tpm(
-    mut shape: QemuConfig,
+    mut config: QemuConfig,
     interface: TpmInterface,
     state: Option<&Path>,
 ) -> anyhow::Result<QemuConfig> {
@@ -158,11 +158,11 @@ pub fn with_tpm(
         Some(state) => std::path::absolute(state)?,
         None => {
             let (state, lock) = tpm::lock_unused_state(&workspace::cache_root().join("tpm"))?;
-            shape.held.push(lock);
+            config.held.push(lock);
             state
         }
     };
-    Ok(shape.tpm(interface, &state))
+    Ok(config.tpm(interface, &state))
 }
 
 #[cfg(test)]
