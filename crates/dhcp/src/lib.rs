@@ -89,10 +89,7 @@ impl DhcpIdentity {
         // DUID-LL (type 3) with hardware type Ethernet (1).
         let bytes = [255, a, b, c, d, 0, 3, 0, 1, m, a1, a2, a3, a4, a5];
         let pushed = client_id.extend_from_slice(&bytes);
-        invariant!(
-            pushed.is_ok(),
-            "a client identifier of 15 bytes has no room"
-        );
+        invariant!(pushed.is_ok(), "a 15-byte client identifier does not fit");
         Self {
             hardware_address,
             client_id,

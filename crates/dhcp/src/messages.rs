@@ -104,10 +104,7 @@ impl DhcpIdentity {
         message.vendor_class = Text::truncated(VENDOR_CLASS);
         message.parameters.host_name = self.host_name.clone();
         let pushed = message.parameter_list.extend_from_slice(&PARAMETERS);
-        invariant!(
-            pushed.is_ok(),
-            "more parameters are asked for than there is room"
-        );
+        invariant!(pushed.is_ok(), "the parameter request list overflowed");
         message
     }
 

@@ -221,7 +221,7 @@ impl Exchange {
             let pushed = self
                 .message
                 .extend_from_slice(&cx.streams.readable(id)[..count]);
-            invariant!(pushed.is_ok(), "a reply outgrew the room that was checked");
+            invariant!(pushed.is_ok(), "the reply exceeds the checked capacity");
             cx.streams.consume(id, count);
             taken += count;
         }

@@ -291,7 +291,7 @@ fn local_answer(name: &DomainName, kind: DnsRecordType) -> Option<DnsAnswer> {
         DnsRecordType::Aaaa => IpAddr::V6(Ipv6Addr::LOCALHOST),
     };
     let pushed = addresses.push(address);
-    invariant!(pushed.is_ok(), "an answer without room for an address");
+    invariant!(pushed.is_ok(), "an empty answer cannot hold an address");
     Some(DnsAnswer {
         name: name.clone(),
         addresses,

@@ -158,7 +158,7 @@ impl Line {
     fn enqueue(&mut self, byte: u8) {
         self.arrived.get_or_insert_with(clock::now);
         let pushed = self.received.push(byte);
-        invariant!(pushed.is_ok(), "a byte was taken without a place for it");
+        invariant!(pushed.is_ok(), "read a byte while the buffer was full");
     }
 
     fn control_flow(&mut self) {

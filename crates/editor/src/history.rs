@@ -39,10 +39,7 @@ impl History {
         }
         let stored =
             self.text.push_str(line).is_ok() && self.lengths.push(line.len() as u16).is_ok();
-        invariant!(
-            stored,
-            "a history is full after its oldest lines were forgotten"
-        );
+        invariant!(stored, "the history is still full after eviction");
     }
 
     fn evict_oldest(&mut self) {

@@ -33,7 +33,7 @@ pub fn firewall(seed: u64) -> Firewall {
     });
     for rule in [scanner].into_iter().chain(ports).take(RULE_COUNT) {
         let added = firewall.add_rule(rule, None);
-        invariant!(added.is_ok(), "a new firewall has no room for its rules");
+        invariant!(added.is_ok(), "the rules do not fit in an empty firewall");
     }
     firewall
 }

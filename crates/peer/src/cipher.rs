@@ -13,7 +13,7 @@ pub const TAG_BYTES: usize = 16;
 pub fn seal(key: &Key, number: u64, header: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
     let cipher = ChaCha20Poly1305::new(key.into());
     let tag = cipher.encrypt_inout_detached(&nonce(number).into(), header, text.into());
-    invariant!(tag.is_ok(), "a text of 256 GiB was to be sealed");
+    invariant!(tag.is_ok(), "the plaintext exceeds 256 GiB");
     tag.map(Into::into).unwrap_or_default()
 }
 

@@ -162,7 +162,7 @@ fn derive(chaining_key: &Key, secret: &[u8]) -> [Key; 3] {
     let mut derived = [[0; 32]; 3];
     let expanded =
         Hkdf::<Sha256>::new(Some(chaining_key), secret).expand(&[], derived.as_flattened_mut());
-    invariant!(expanded.is_ok(), "96 bytes are more than a hash can give");
+    invariant!(expanded.is_ok(), "HKDF cannot produce 96 bytes");
     derived
 }
 

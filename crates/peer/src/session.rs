@@ -189,7 +189,7 @@ impl<'a> SessionPayload<'a> {
     pub fn emit(&self, bytes: &mut Vec<u8, DATAGRAM_BYTES_MAX>) {
         let mut put = |field: &[u8]| {
             let appended = bytes.extend_from_slice(field);
-            invariant!(appended.is_ok(), "a piece is longer than its datagram");
+            invariant!(appended.is_ok(), "a fragment is longer than its datagram");
         };
         put(&self.received.end.to_le_bytes());
         put(&self.received.bits.to_le_bytes());

@@ -185,7 +185,7 @@ impl Policy {
             Undo::MoveRule { from, to } => self.move_rule(from, to),
             Undo::SetLabel { object, label } => {
                 let is_set = self.labels.set(&object, label).is_ok();
-                invariant!(is_set, "a label has no room where it was before");
+                invariant!(is_set, "cannot restore a label");
             }
             Undo::RemoveLabel { object } => drop(self.labels.remove(&object.as_object())),
             Undo::Nothing => {}

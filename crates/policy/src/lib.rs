@@ -161,7 +161,7 @@ impl Policy {
                 _ => Text::<POLICY_NAME_MAX>::format(format_args!("network:{number:03}-host*")),
             };
             let parsed = parser::parse_rule(&["deny", "kernel", "connect", &object]);
-            invariant!(parsed.is_ok(), "a rule for measuring is no rule");
+            invariant!(parsed.is_ok(), "a benchmark rule is invalid");
             policy
                 .rules
                 .extend(parsed.map(|new_rule| RuleEntry::new(new_rule.rule)));

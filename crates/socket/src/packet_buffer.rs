@@ -116,7 +116,7 @@ impl PacketPool {
     fn release(&mut self, bytes: Box<[u8]>) {
         invariant!(
             self.free.len() < self.count,
-            "an own frame came back that was never taken"
+            "released a frame that was not allocated"
         );
         self.free.push(bytes);
     }

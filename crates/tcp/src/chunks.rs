@@ -122,7 +122,7 @@ impl ChunkPool {
 
     pub(crate) fn release(&mut self, group: u16, chunk: Chunk) {
         if !self.small_buffers.release(chunk) {
-            invariant!(self.used > 0, "a piece of a buffer was given back twice");
+            invariant!(self.used > 0, "double free of a chunk");
             self.held[usize::from(group)] -= 1;
             self.states[usize::from(chunk)].is_in_ring = false;
             return self.free_if_unused(chunk.into());
@@ -269,7 +269,10 @@ impl SmallBuffers {
     pub(crate) fn release(&mut self, chunk: Chunk) -> bool {
         let is_small = Self::is_small(chunk);
         if is_small {
-            invariant!(self.free.len() < self.count, "a slip was given back twice");
+            invariant!(
+                self.free.len() < self.count,
+                "double free of a small buffer"
+            );
             self.free.push(chunk);
         }
         is_small

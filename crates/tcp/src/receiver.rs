@@ -502,9 +502,9 @@ impl ReassemblyQueue {
     pub(crate) fn assert_consistent(&self, next: Sequence, edge: Sequence) {
         let mut before = next;
         for (start, end) in self.ranges.iter() {
-            assert!(start.is_after(before), "runs touch");
-            assert!(end.is_after(*start), "an empty run");
-            assert!(!end.is_after(edge), "a run beyond the window");
+            assert!(start.is_after(before), "adjacent ranges were not merged");
+            assert!(end.is_after(*start), "an empty range");
+            assert!(!end.is_after(edge), "a range lies beyond the window");
             before = *end;
         }
     }

@@ -116,7 +116,7 @@ impl Scoreboard {
             was_retransmitted: false,
             is_mixed: false,
         });
-        invariant!(pushed.is_ok(), "more was sent than can be remembered");
+        invariant!(pushed.is_ok(), "the scoreboard overflowed");
     }
 
     /// Removes all data before `end`. Calls `visit` for each removed range that had not been SACKed.
@@ -317,7 +317,10 @@ impl Scoreboard {
         let (mut at, mut sums) = (start, [0; 3]);
         for range in self.ranges.iter() {
             assert_eq!(range.start, at, "a gap between flights");
-            assert!(range.end.is_after(range.start), "an empty flight");
+            assert!(
+                range.end.is_after(range.start),
+                "an empty range is in flight"
+            );
             sums[range.state as usize] += range.bytes();
             at = range.end;
         }

@@ -282,7 +282,10 @@ impl Sender {
     pub(crate) fn assert_consistent(&self) {
         self.ring.assert_consistent();
         let end = self.data_end() + usize::from(self.has_sent_fin && self.unacked != self.next);
-        assert!(!self.next.is_after(end), "more was sent than there is");
+        assert!(
+            !self.next.is_after(end),
+            "more bytes were sent than are queued"
+        );
         match self.scoreboard.is_empty() {
             true => assert_eq!(self.unacked, self.next),
             false => self.scoreboard.assert_consistent(self.unacked, self.next),

@@ -87,7 +87,7 @@ impl MapCache {
     pub(crate) fn add(&mut self, buffer: Buffer) {
         invariant!(
             buffer.capacity() >= BLOCK_BYTES,
-            "a small buffer for a page"
+            "the buffer is smaller than a page"
         );
         if self.frames.len() < VOLUME_MAP_PAGES {
             self.frames.push(Frame {
@@ -251,7 +251,7 @@ impl MapCache {
         let frame = &mut self.frames[index];
         invariant!(
             matches!(frame.state, FrameState::Dirty(_)),
-            "a page that is not ours is changed"
+            "modified a page that is not dirty"
         );
         let buffer = invariant!(some frame.buffer.as_mut(), "a dirty page is not in flight");
         &mut buffer.bytes_mut()[..BLOCK_BYTES]

@@ -247,7 +247,7 @@ impl VolumeRequests {
             true => self.internal_done.push(done).is_ok(),
             false => self.done.push(done).is_ok(),
         };
-        invariant!(is_queued, "more requests ended than were taken");
+        invariant!(is_queued, "more requests completed than were submitted");
     }
 }
 

@@ -226,7 +226,10 @@ impl VolumeTable {
     }
 
     pub(crate) fn begin(&mut self, generation: u64) {
-        invariant!(generation > self.generation, "a transaction of the past");
+        invariant!(
+            generation > self.generation,
+            "the transaction's generation is stale"
+        );
         self.generation = generation;
     }
 

@@ -358,7 +358,7 @@ impl PoolTransfers {
 
     fn end(&mut self, completed: CompletedTransfer) {
         let is_queued = self.completed.push(completed).is_ok();
-        invariant!(is_queued, "more transfers ended than there are");
+        invariant!(is_queued, "more transfers completed than were started");
     }
 
     pub(crate) fn next_completed(&mut self) -> Option<CompletedTransfer> {

@@ -45,7 +45,7 @@ impl TreeWalk {
             next: 0,
         };
         let is_pushed = self.path.push(cursor).is_ok();
-        invariant!(is_lower && is_pushed, "a walk goes down beside the tree");
+        invariant!(is_lower && is_pushed, "the walk descended outside the tree");
     }
 
     /// Skips the rest of the current page.

@@ -302,7 +302,7 @@ impl InFlightBatches {
             next_copy: None,
             has_lost_copy: false,
         });
-        invariant!(pushed.is_ok(), "a batch is sent beyond the bound");
+        invariant!(pushed.is_ok(), "too many batches are in flight");
     }
 
     fn find(&mut self, number: u64) -> Option<&mut InFlightBatch> {

@@ -34,7 +34,7 @@ impl LogRepairs {
             self.retire(self.recent[0].header.number + 1, area);
         }
         let pushed = self.recent.push(batch);
-        invariant!(pushed.is_ok(), "a batch has no place among the newest");
+        invariant!(pushed.is_ok(), "the list of recent batches overflowed");
     }
 
     /// Removes the batches with numbers less than `below` from `recent`. Queues a repair for each one that has a bad

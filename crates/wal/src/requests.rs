@@ -108,7 +108,7 @@ impl LogRequests {
         match io.submit(now, request) {
             Ok(()) => {
                 let pushed = self.pending.push((self.id.tag(self.next), job.purpose));
-                invariant!(pushed.is_ok(), "a request of a log has no place");
+                invariant!(pushed.is_ok(), "the log's request table overflowed");
                 self.next += 1;
                 Ok(true)
             }

@@ -232,7 +232,7 @@ impl ChainWalk {
                     visit(Lsn(lsn), record);
                 }
             });
-        invariant!(delivered.is_ok(), "a batch in memory is not what it was");
+        invariant!(delivered.is_ok(), "a verified batch changed in memory");
     }
 
     fn fetch_next(&mut self, rules: &ChainRules) {

@@ -216,7 +216,7 @@ impl Grants {
             for condition in &right.conditions {
                 if self.conditions.charge(now, *condition, request) {
                     let pushed = slots.push(*condition);
-                    crate::invariant!(pushed.is_ok(), "a chain is longer than it can be");
+                    crate::invariant!(pushed.is_ok(), "the delegation chain is too long");
                 }
             }
         }

@@ -226,7 +226,10 @@ impl ActiveConstraints {
     /// Releases the concurrency slot of an operation; does nothing if the constraint was removed.
     pub(crate) fn release_slot(&mut self, handle: Handle) {
         if let Some(ActiveConstraint::Concurrency { used, .. }) = self.0.get_mut(handle) {
-            crate::invariant!(*used > 0, "a place was given back that nobody took");
+            crate::invariant!(
+                *used > 0,
+                "released a concurrency slot that was not acquired"
+            );
             *used -= 1;
         }
     }

@@ -605,7 +605,7 @@ impl Rights {
         };
         crate::invariant!(
             pushed.is_ok(),
-            "nobody asked whether there is room for a right"
+            "the caller did not check for a full rights table"
         );
     }
 

@@ -480,7 +480,7 @@ impl BlockQueue {
             Err(_) => self.counts.errors += 1,
         }
         let pushed = self.completed.push(slot);
-        invariant!(pushed.is_ok(), "more requests have ended than there are");
+        invariant!(pushed.is_ok(), "the completion queue overflowed");
     }
 
     /// Fails all requests that are not in flight.

@@ -132,7 +132,10 @@ impl IoSlots {
             .by_sector
             .partition_point(|each| *each < (sector, slot));
         let inserted = self.by_sector.insert(at, (sector, slot));
-        invariant!(inserted.is_ok(), "more requests have a place than wait");
+        invariant!(
+            inserted.is_ok(),
+            "more requests are indexed than are queued"
+        );
     }
 
     pub(crate) fn remove_from_index(&mut self, sector: u64, slot: SlotIndex) {

@@ -94,7 +94,7 @@ impl BlockTransfer {
             if let Some(buffer) = queued.request.data.take() {
                 let bytes = queued.request.sectors as usize * SECTOR_BYTES;
                 let pushed = segments.push(buffer, bytes);
-                invariant!(pushed.is_ok(), "a transfer has more pieces than a list");
+                invariant!(pushed.is_ok(), "a transfer has too many segments");
             }
         });
         Some(DiskPayload::Many(segments))
@@ -115,7 +115,7 @@ impl BlockTransfer {
                     queued.request.data = segments.0.pop().map(|(buffer, _)| buffer);
                 });
                 let pushed = spare.push(segments);
-                invariant!(pushed.is_ok(), "more lists of pieces than there were");
+                invariant!(pushed.is_ok(), "the pool of segment lists overflowed");
             }
             one => {
                 slots.occupied_mut(self.first).request.data = one.into_single();

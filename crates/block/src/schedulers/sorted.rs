@@ -31,7 +31,7 @@ impl SortedSlots {
     pub(crate) fn insert(&mut self, group: u16, key: u64, slot: SlotIndex) {
         invariant!(
             self.entries.len() < IO_REQUESTS_MAX,
-            "more requests wait than the queue has places"
+            "the request queue overflowed"
         );
         let entry = Entry { group, key, slot };
         let position = self.entries.partition_point(|other| *other < entry);

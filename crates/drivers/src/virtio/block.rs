@@ -140,7 +140,7 @@ impl BlockDriver {
         let pushed = self.done.push(done);
         invariant!(
             pushed.is_ok(),
-            "more answers than requests of {}",
+            "{} has more completions than requests",
             self.name
         );
     }

@@ -136,7 +136,7 @@ impl LineBuffer {
             EditDirection::End => self.cut.len(),
         };
         let inserted = self.cut.insert_str(at, &self.text[range.clone()]);
-        invariant!(inserted.is_ok(), "more was cut out of a line than it had");
+        invariant!(inserted.is_ok(), "the cut text is longer than the line");
         self.cursor = range.start;
         self.text.remove_range(range.clone());
         !range.is_empty()

@@ -247,7 +247,7 @@ impl LineEditor {
         let mut writer = TerminalWriter::new(out);
         if let Some(key) = self.decoder.on_time(now) {
             let event = self.on_key(key, &NoCompletion, &mut writer);
-            invariant!(event.is_none(), "a silence ended a line");
+            invariant!(event.is_none(), "an input timeout submitted a line");
         }
         self.paste.take_if(|paste| now >= paste.deadline);
         self.redraw_after_overflow(&writer);

@@ -286,7 +286,7 @@ impl Fetch {
         let before = self.head.len();
         let count = arrived.len().min(self.head.capacity() - before);
         let appended = self.head.extend_from_slice(&arrived[..count]);
-        invariant!(appended.is_ok(), "a head outgrew the room that was checked");
+        invariant!(appended.is_ok(), "the head exceeds the checked capacity");
         let head = match response::parse(&self.head) {
             Ok(Some(head)) => head,
             // `count` is 0 once the buffer is full.
@@ -398,11 +398,14 @@ impl Fetch {
         if self.has_preview {
             let space = self.preview.capacity() - self.preview.len();
             let appended = self.preview.extend_from_slice(&body[..data.min(space)]);
-            invariant!(appended.is_ok(), "a body outgrew the room that was checked");
+            invariant!(appended.is_ok(), "the body exceeds the checked capacity");
         }
         if let Some(file) = self.file {
             let taken = cx.files.write(file, body);
-            invariant!(taken == data, "a file had less room than it said");
+            invariant!(
+                taken == data,
+                "the file accepted fewer bytes than it reported free"
+            );
         }
         self.summary.body_bytes += data as u64;
         self.last_progress = cx.now;

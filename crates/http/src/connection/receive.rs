@@ -91,10 +91,7 @@ impl Connection {
         let space = (HTTP_HEADER_BYTES_MAX + 1).saturating_sub(before);
         let count = arrived.len().min(space);
         let appended = self.request.extend_from_slice(&arrived[..count]);
-        invariant!(
-            appended.is_ok(),
-            "a request outgrew the room that was checked"
-        );
+        invariant!(appended.is_ok(), "the request exceeds the checked capacity");
         let read = read(
             &self.request,
             self.scanned,

@@ -206,7 +206,7 @@ impl DeviceHandlers {
             let quota = &mut self.tenants[tenant.index()].quotas[resource.index()];
             invariant!(
                 quota.used >= amount,
-                "tenant {tenant} gives back more {} than it holds",
+                "tenant {tenant} releases more {} than it holds",
                 resource.name()
             );
             quota.used -= amount;

@@ -148,7 +148,7 @@ impl Rx<'_> {
         entry.leased_mtu = None;
         entry.ipv4.clear();
         let pushed = entry.ipv4.push(prefix);
-        invariant!(pushed.is_ok(), "an empty list of addresses refuses one");
+        invariant!(pushed.is_ok(), "an empty address list is full");
         // If the routing table is full, it records the failure.
         let _ = stack
             .routes

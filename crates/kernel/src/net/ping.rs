@@ -281,7 +281,10 @@ impl Ping {
             at: now,
             is_answered: false,
         });
-        invariant!(pushed.is_ok(), "no room was made for a request");
+        invariant!(
+            pushed.is_ok(),
+            "the request table is still full after eviction"
+        );
         self.view.sent += 1;
         self.next_at = now + self.request.interval;
         Some(sequence)

@@ -132,7 +132,7 @@ impl Reassembly {
             ranges: Vec::new(),
             buffer: Some(buffer),
         });
-        invariant!(begun.is_ok(), "no room for a datagram though there was");
+        invariant!(begun.is_ok(), "the reassembly table is unexpectedly full");
         Some(self.datagrams.len() - 1)
     }
 

@@ -292,7 +292,7 @@ fn push_newest<T, const N: usize>(list: &mut Vec<T, N>, item: T) {
         list.remove(0);
     }
     let pushed = list.push(item);
-    invariant!(pushed.is_ok(), "no room was made in a list");
+    invariant!(pushed.is_ok(), "the list is still full after eviction");
 }
 
 /// Removes the items that match. Returns whether there were any.

@@ -119,6 +119,9 @@ impl VirtualProcessor for Guest {
 impl Drop for Guest {
     fn drop(&mut self) {
         let released = memory::release_buffer(self.processor.take_buffer());
-        invariant!(released.is_ok(), "a processor's pages came from elsewhere");
+        invariant!(
+            released.is_ok(),
+            "a vCPU's pages are from another allocator"
+        );
     }
 }

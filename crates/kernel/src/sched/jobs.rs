@@ -193,7 +193,7 @@ fn on_ended(thread: ThreadId, ended: FinishedJob) {
             jobs.queue.on_job_finished(tenant);
         }
         let pushed = jobs.ended.push(ended);
-        invariant!(pushed.is_ok(), "more jobs have ended than were begun");
+        invariant!(pushed.is_ok(), "more jobs finished than were started");
     });
     wake_loop();
 }

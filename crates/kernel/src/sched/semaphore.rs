@@ -94,7 +94,7 @@ impl<T, const N: usize> Mailbox<T, N> {
     pub(crate) fn send(&self, message: T) {
         self.free.acquire();
         let pushed = self.messages.with(|messages| messages.push(message));
-        invariant!(pushed.is_ok(), "a mailbox has lost a place");
+        invariant!(pushed.is_ok(), "a mailbox has lost a slot");
         self.filled.release();
     }
 

@@ -367,7 +367,7 @@ impl SubsystemLogs {
 
 #[cold]
 fn absent(area: &LogArea) -> ! {
-    panic!("no subsystem has asked for the log {}", area.name)
+    panic!("no subsystem declares the log {}", area.name)
 }
 
 #[cfg(test)]

@@ -358,7 +358,7 @@ pub const fn action(
 ) -> Action {
     assert!(
         !run.is_mutating() || !access.required_capabilities().is_empty(),
-        "who changes something needs a capability"
+        "a mutating action must require a capability"
     );
     Action {
         name,

@@ -461,5 +461,8 @@ fn boxed_view<V: Default>(fill: impl FnOnce(&mut V)) -> Box<V> {
 
 #[cold]
 fn absent<S>() -> ! {
-    panic!("{} is not in the roster, or is at work", type_name::<S>())
+    panic!(
+        "{} is not registered, or is already borrowed",
+        type_name::<S>()
+    )
 }

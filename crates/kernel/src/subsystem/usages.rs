@@ -24,7 +24,7 @@ impl KernelContext {
             #[cfg(not(target_os = "none"))]
             assert!(
                 self.limits().any(|limit| limit.name == usage.name),
-                "{} is in use and no limit",
+                "{} has a usage but is not a declared limit",
                 usage.name
             );
             usages.push(*usage);

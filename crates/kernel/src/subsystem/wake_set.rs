@@ -36,7 +36,7 @@ pub(super) struct WakeSet {
 
 impl WakeSet {
     pub(super) fn new(count: usize) -> Self {
-        invariant!(count < 64, "the roster has outgrown its sets");
+        invariant!(count < 64, "too many subsystems for a 64-bit set");
         let all = (1 << count) - 1;
         Self {
             all,

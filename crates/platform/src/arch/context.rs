@@ -111,13 +111,13 @@ pub fn switch(from: &'static ThreadContext, to: &'static ThreadContext) {
 pub(super) fn swap(from: &ThreadContext, to: &ThreadContext) {
     invariant!(
         !x86_64::instructions::interrupts::are_enabled(),
-        "a switch of threads with interrupts on"
+        "context switch with interrupts enabled"
     );
     let is_ours = to
         .state
         .compare_exchange(SAVED, RUNNING, AcqRel, Acquire)
         .is_ok();
-    invariant!(is_ours, "a thread was to be resumed that is not saved");
+    invariant!(is_ours, "resumed a context that was not saved");
     // SAFETY: `to` was saved by `swap_stacks` or laid out by `prepare`, and the exchange above made this core its only
     // user. `from` is the context that is running on this core.
     unsafe {

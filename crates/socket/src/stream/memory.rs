@@ -63,7 +63,7 @@ impl MemoryStreams {
             self.ends.insert(end(port, local)),
             self.ends.insert(end(port, client)),
         ) else {
-            panic!("a test dials more streams than there is room for");
+            panic!("a test opened too many streams");
         };
         for (end, other) in [(ours, theirs), (theirs, ours)] {
             if let Some(end) = self.ends.get_mut(end) {

@@ -174,12 +174,12 @@ fn check_load(lab: &Lab, service: &str) -> anyhow::Result<()> {
     ensure!(!output.contains("Non-2xx") && !output.contains("Socket errors"));
     let authority = format!("-H:authority: {service}");
     // The large files compete for a connection window of 64 KiB.
-    for (path, count, config) in [("", 2000, ["-c4", "-m16"]), ("large", 16, ["-W16", "-m16"])] {
+    for (path, count, options) in [("", 2000, ["-c4", "-m16"]), ("large", 16, ["-W16", "-m16"])] {
         let count = (count * scale).to_string();
         let url = format!("{url}{path}");
         let output = lab.run(
             "h2load",
-            &["-n", &count, config[0], config[1], &authority, &url],
+            &["-n", &count, options[0], options[1], &authority, &url],
         )?;
         println!("h2load to {service}: {output}");
         ensure!(output.contains(&format!(" {count} succeeded, 0 failed")));

@@ -86,7 +86,7 @@ impl Testbed {
         self.run(way, LATENCY_LOAD, |traffic| traffic.latency(half, 0.0))
     }
 
-    fn config(&mut self, rate: &str) -> anyhow::Result<()> {
+    fn shape(&mut self, rate: &str) -> anyhow::Result<()> {
         let guest = &mut self.forwarders[Switch as usize].guest;
         guest.resume()?;
         guest.run_rayos(&format!("netio shape eth1 --rate {rate}"), TIMEOUT)?;
@@ -94,7 +94,7 @@ impl Testbed {
     }
 
     fn latency_beside(&mut self, flood_per_second: f64) -> anyhow::Result<f64> {
-        self.config("20mbit")?;
+        self.shape("20mbit")?;
         let load = Load {
             flows: 1,
             ..LATENCY_LOAD
@@ -102,7 +102,7 @@ impl Testbed {
         let result = self.run(Switch, load, |traffic| {
             traffic.latency(PROBES_PER_SECOND, flood_per_second)
         });
-        self.config("none").and(result)
+        self.shape("none").and(result)
     }
 }
 

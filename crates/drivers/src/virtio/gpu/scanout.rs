@@ -260,6 +260,6 @@ fn free_memory(memory: PictureMemory) {
     let result = release_buffer(memory.0);
     invariant!(
         result.is_ok(),
-        "a picture's memory is not the one it was given"
+        "a GPU resource's backing memory has changed"
     );
 }

@@ -102,7 +102,7 @@ impl ClusterTraces {
             reply,
         };
         let pushed = self.queries.push(query);
-        invariant!(pushed.is_ok(), "there was room for a question");
+        invariant!(pushed.is_ok(), "the capacity was checked");
         Ok(())
     }
 

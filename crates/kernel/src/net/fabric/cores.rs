@@ -423,7 +423,7 @@ impl FastPath {
         if matches!(verdict.action, FlowAction::Port(_)) && exit.untagged != Some(verdict.vlan) {
             let (_, _, priority) = QUEUE_MARKS[usize::from(verdict.queue)];
             let tagged = rewrite::add_tag(&mut packet.frame, verdict.vlan, priority);
-            invariant!(tagged.is_some(), "a card's buffer has no room for a tag");
+            invariant!(tagged.is_some(), "a NIC buffer has no space for a VLAN tag");
         }
         Ok(nic)
     }

@@ -32,7 +32,7 @@ fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
         .chain(configured)
     {
         let added = monitor.add(cx, rule, origin);
-        invariant!(added.is_ok(), "no room for the first rules");
+        invariant!(added.is_ok(), "the default rules do not fit");
     }
     match config.webhook.as_deref().map(Url::parse) {
         Some(Ok(url)) => monitor.sinks.set_url(Some(url)),

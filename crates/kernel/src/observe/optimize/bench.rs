@@ -323,7 +323,7 @@ impl Tables {
                 let is_valid = key
                     .verify_strict(SAMPLED, black_box(&self.signature))
                     .is_ok();
-                invariant!(is_valid, "a signature of this key does not count");
+                invariant!(is_valid, "a valid signature failed to verify");
             }
         }
     }

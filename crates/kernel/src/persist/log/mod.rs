@@ -243,7 +243,7 @@ fn encode_message(boot: u64, record: &Record) -> Bytes {
     let mut bytes = Bytes::new();
     let mut put = |part: &[u8]| {
         let appended = bytes.extend_from_slice(part);
-        invariant!(appended.is_ok(), "a message is longer than planned");
+        invariant!(appended.is_ok(), "a message exceeds its maximum size");
     };
     put(&boot.to_le_bytes());
     put(&record.number.to_le_bytes());

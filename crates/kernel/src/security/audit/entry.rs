@@ -69,7 +69,7 @@ impl AuditEntry {
         let mut bytes = EncodedEntry::new();
         let mut put = |part: &[u8]| {
             let result = bytes.extend_from_slice(part);
-            invariant!(result.is_ok(), "an entry is longer than planned");
+            invariant!(result.is_ok(), "an entry exceeds its maximum size");
         };
         put(&self.number.to_le_bytes());
         put(&self.at.as_nanos().to_le_bytes());

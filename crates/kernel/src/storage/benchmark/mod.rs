@@ -251,7 +251,7 @@ impl DiskBenchmark {
 
     fn recycle(&mut self, buffer: Option<Buffer>) {
         let pushed = buffer.map_or(Ok(()), |buffer| self.buffers.push(buffer));
-        invariant!(pushed.is_ok(), "more buffers for measuring than there were");
+        invariant!(pushed.is_ok(), "the benchmark's buffer pool overflowed");
     }
 }
 

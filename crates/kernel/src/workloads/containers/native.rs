@@ -385,7 +385,7 @@ impl EngineInstance for Instance {
     fn wasi_mut(&mut self) -> &mut WasiContext {
         match &mut self.wasi {
             Some(wasi) => wasi,
-            None => panic!("a program's world is reached while it runs"),
+            None => panic!("accessed a program's host state while it was running"),
         }
     }
 

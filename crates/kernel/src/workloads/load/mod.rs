@@ -430,15 +430,15 @@ impl LoadRun {
         if let Err((_, request)) = io.submit(now, request) {
             handlers.release(tenant, operation, ticket);
             let pushed = request.data.map_or(Ok(()), |buffer| buffers.push(buffer));
-            invariant!(
-                pushed.is_ok(),
-                "a buffer that was taken has no place any more"
-            );
+            invariant!(pushed.is_ok(), "the buffer pool overflowed");
             return None;
         }
         if let Some(ticket) = ticket {
             let pushed = self.read_tickets.push((sector, ticket));
-            invariant!(pushed.is_ok(), "more reads than buffers are under way");
+            invariant!(
+                pushed.is_ok(),
+                "more reads are in flight than there are buffers"
+            );
         }
         self.next_sector = sector + READ_SECTORS;
         self.in_flight += 1;

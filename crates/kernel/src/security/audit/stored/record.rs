@@ -94,10 +94,7 @@ pub fn encode_entry(sealed: &SealedEntry) -> RecordBytes {
 
 fn put(bytes: &mut RecordBytes, part: &[u8]) {
     let result = bytes.extend_from_slice(part);
-    invariant!(
-        result.is_ok(),
-        "a record of the trail is longer than planned"
-    );
+    invariant!(result.is_ok(), "an audit record exceeds its maximum size");
 }
 
 fn parse_point(bytes: &[u8]) -> Option<TrailPosition> {
