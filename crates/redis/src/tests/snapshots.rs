@@ -213,7 +213,7 @@ fn abandoned_parts_are_evicted_and_a_late_last_part_is_rejected() {
     for (index, error) in [
         (0, "-ERR too many long commands"),
         // This part's stamp has no quota.
-        (9, "-OOM command not allowed"),
+        (ends.len() - 1, "-OOM command not allowed"),
     ] {
         let (end, mut reply) = (&ends[index], Vec::new());
         let executed = rig.state.apply(end, &mut rig.clients, Some(&mut reply));
