@@ -19,7 +19,7 @@
 //!     let client = streams.dial(80);
 //!     streams.write(client, b"GET / HTTP/1.1\r\nHost: example.org\r\n\r\n");
 //!     server.step(Instant::ZERO, &mut streams, service, spans);
-//!     assert!(streams.take(client).starts_with(b"HTTP/1.1 "));
+//!     assert!(streams.take_received(client).starts_with(b"HTTP/1.1 "));
 //! }
 //! ```
 #![cfg_attr(target_os = "none", no_std)]

@@ -11,10 +11,10 @@
 //!
 //! ```
 //! use rayos_base::time::Instant;
-//! use rayos_block::rig::Rig;
+//! use rayos_block::rig::RamDisks;
 //! use rayos_partition::{DiskContents, DiskLayouts, DiskState};
 //!
-//! let mut io = Rig::new(&[65_536]);
+//! let mut io = RamDisks::new(&[65_536]);
 //! let mut layouts = DiskLayouts::new(7, &mut io);
 //! loop {
 //!     layouts.step(Instant::ZERO, &mut io);

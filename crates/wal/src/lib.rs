@@ -15,10 +15,10 @@
 //!
 //! ```
 //! use rayos_base::time::Instant;
-//! use rayos_block::{region::DiskRegion, rig::Rig};
+//! use rayos_block::{region::DiskRegion, rig::RamDisks};
 //! use rayos_wal::{Log, LogId, LogSetup};
 //!
-//! let mut io = Rig::new(&[1024]);
+//! let mut io = RamDisks::new(&[1024]);
 //! let region = DiskRegion { disk: 0, first: 0, sectors: 1024 };
 //! let setup = LogSetup { id: LogId(0), region, batch_bytes: 2048, new_identity: Some(7) };
 //! let mut log = Log::open(&setup, &mut io).unwrap();

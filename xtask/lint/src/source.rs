@@ -116,7 +116,7 @@ mod tests {
     fn this_file_is_among_the_sources_with_its_tokens() {
         let tree = SourceTree::read(&xtask::workspace::root()).unwrap();
         let own = tree.source("xtask/lint/src/source.rs").unwrap();
-        assert!(own.tokens.iter().any(|token| token.text == "Tree"));
+        assert!(own.tokens.iter().any(|token| token.text == "SourceTree"));
         assert!(own.line(1).starts_with("//! Reads the source"));
         assert!(
             tree.sources
