@@ -68,7 +68,7 @@ struct InFrames<A>(A);
 impl Region for InFrames<BuddyAllocator<'_>> {
     fn allocate(&mut self, layout: Layout) -> Option<usize> {
         let count = layout.size().div_ceil(FRAME_BYTES);
-        let first = self.0.lowest(count)?;
+        let first = self.0.first_free_block(count)?;
         self.0.mark(first..first + count, false);
         Some(first * FRAME_BYTES)
     }
