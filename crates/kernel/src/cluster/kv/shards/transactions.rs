@@ -98,7 +98,7 @@ pub(super) struct TransactionTable {
     log: VecDeque<TransactionSummary>,
     last_number: u64,
     attempts: u64,
-    /// The finished transactions whose commit decision the primary shard may now delete. The shard is told so along
+    /// The finished transactions whose commit decision the primary shard may now delete. They are sent to that shard
     /// with the next decision.
     finished: Vec<(ShardId, TransactionId)>,
 }
