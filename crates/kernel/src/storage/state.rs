@@ -163,6 +163,11 @@ impl Storage {
         }
     }
 
+    /// Whether a disk is formatted for RayOS, even if it cannot be used.
+    pub fn has_system_disk(&self) -> bool {
+        (0..DISKS_MAX).any(|disk| self.layouts.state(disk).layout().is_some())
+    }
+
     /// Whether a disk is about to become usable, so that commands should wait for it.
     pub fn is_preparing(&self) -> bool {
         match &self.system_disk {

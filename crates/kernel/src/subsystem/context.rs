@@ -8,7 +8,7 @@ use super::machine::{Machine, MachineSnapshot};
 use super::measurements::CollectionStats;
 use super::tick::TickView;
 use super::wake_set::WakeSet;
-use super::{CommandRoute, Login, SavedSettings, Subsystem, SubsystemEntry, Task};
+use super::{CommandRoute, ConfigState, Login, SavedSettings, Subsystem, SubsystemEntry, Task};
 use crate::config::BootView;
 use crate::handlers::DeviceHandlers;
 use crate::sched::view::ThreadsView;
@@ -55,6 +55,7 @@ pub struct KernelContext {
     pub machine: Box<dyn Machine>,
     pub rng: SystemRng,
     pub handlers: Box<DeviceHandlers>,
+    pub config: ConfigState,
     pub tick: TickView,
     /// The wall clock, which the NTP client keeps synchronised.
     pub clock: WallClock,
@@ -95,6 +96,8 @@ impl KernelContext {
     pub fn new(mut machine: Box<dyn Machine>, registry: &'static [SubsystemEntry]) -> Box<Self> {
         let mut cx = Box::new(Self {
             rng: wait_for_entropy(&mut *machine),
+            // A standalone machine is node 1.
+            config: ConfigState::new(machine.boot().config.cluster.node.unwrap_or(1), registry),
             machine,
             handlers: Box::new(DeviceHandlers::new()),
             tick: TickView::default(),
@@ -350,6 +353,7 @@ impl KernelContext {
         let mut new = (self.registry[index].new)(self);
         new.restore(self, &saved);
         self.slots[index].subsystem = Some(new);
+        self.forget_applied(self.registry[index].controllers);
         self.wake_all();
     }
 

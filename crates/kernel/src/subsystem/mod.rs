@@ -4,6 +4,7 @@
 //! this trait. Each tick runs `receive`, then `step`, then commands, then `send`.
 
 mod command;
+mod configure;
 mod context;
 mod jobs;
 mod login;
@@ -18,6 +19,10 @@ mod wake_set;
 pub use command::Call;
 pub use command::*;
 pub use command::{CommandRequest, Permit};
+pub(crate) use configure::CommitRequest;
+pub use configure::{
+    CONFIGURE_TIMEOUT, ChangeError, ConfigChange, ConfigDisk, ConfigState, Controller, configure,
+};
 pub use context::KernelContext;
 pub use jobs::{JobSiteStats, Jobs};
 pub use login::{Login, Pipe, SharedPipe};
@@ -64,6 +69,8 @@ pub struct SubsystemEntry {
     #[cfg(test)]
     pub file: &'static str,
     pub commands: &'static [CommandTable],
+    /// The subsystem's part of the configuration. Controllers are applied in registry order.
+    pub controllers: &'static [Controller],
     /// The subsystem's capacities, defined with `limits!`.
     pub limits: &'static [&'static [Limit]],
     /// The subsystem's write-ahead logs on the system disk.
@@ -86,6 +93,7 @@ impl SubsystemEntry {
             #[cfg(test)]
             file: core::panic::Location::caller().file(),
             commands: &[],
+            controllers: &[],
             limits: &[],
             logs: &[],
             routes: &[],
@@ -133,10 +141,10 @@ pub trait Subsystem: Any {
     /// Emits measurements for monitoring.
     fn visit_measurements(&self, _cx: &KernelContext, _visit: &mut MeasurementVisitor<'_>) {}
 
-    /// Stores the settings that persist across reboots. Set `KernelContext::is_unsaved` when they change.
+    /// Stores state that is private to this node, such as its keys. Set `KernelContext::is_unsaved` when it changes.
     fn save(&self, _saved: &mut SavedSettings) {}
 
-    /// Restores the saved settings that the subsystem does not have yet. Called when a disk becomes the system disk.
+    /// Restores the saved state when a disk becomes the system disk, just after its configuration has been applied.
     fn restore(&mut self, _cx: &mut KernelContext, _saved: &SavedSettings) {}
 
     /// Prepares for a restart: closes ports and resets clients. The subsystem is replaced once it is idle.

@@ -25,6 +25,14 @@ impl SavedSettings {
         };
     }
 
+    /// Returns the items of a list, or nothing if it is absent or has another format.
+    pub fn list<T: DeserializeOwned>(&self, name: &str) -> Vec<T> {
+        self.0
+            .get(name)
+            .and_then(|it| postcard::from_bytes(it).ok())
+            .unwrap_or_default()
+    }
+
     /// Passes each item of a list to `add`, and logs any that cannot be restored.
     pub fn restore<T: DeserializeOwned, E: Display>(
         &self,

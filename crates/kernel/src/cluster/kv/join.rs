@@ -98,7 +98,7 @@ impl Database {
         }
     }
 
-    fn is_member(&self) -> bool {
+    fn has_joined(&self) -> bool {
         let is_durable = self
             .credential
             .as_ref()
@@ -185,9 +185,9 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         cx.with(|kernel, _| {
             kernel.get_mut::<Database>().credential = Some(ClusterCredential::new(key, address));
         });
-        cx.wait_until(|kernel| kernel.get::<Database>().is_member())
+        cx.wait_until(|kernel| kernel.get::<Database>().has_joined())
             .await;
-        if !cx.with(|kernel, _| kernel.get::<Database>().is_member()) {
+        if !cx.with(|kernel, _| kernel.get::<Database>().has_joined()) {
             return Err("this node has the cluster key now, but no leader has added it yet; see raft status".into());
         }
         cx.print_line(format_args!("joined the cluster; see raft nodes"));

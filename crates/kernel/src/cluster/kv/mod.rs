@@ -123,6 +123,18 @@ impl Database {
         matches!(self.stage, Stage::Running(_))
     }
 
+    /// Whether this node has founded or joined a cluster; `None` if the store is not running.
+    pub fn is_member(&self) -> Option<bool> {
+        match &self.stage {
+            Stage::Running(running) => Some(!running.replica.raft.is_log_empty()),
+            _ => None,
+        }
+    }
+
+    pub fn has_leader(&self) -> bool {
+        matches!(&self.stage, Stage::Running(it) if it.replica.raft.leader_node().is_some())
+    }
+
     pub fn is_leader(&self) -> bool {
         self.running().is_ok_and(RunningStore::is_leader)
     }

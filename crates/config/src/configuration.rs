@@ -1,0 +1,186 @@
+//! A set of resources, as one node sees it.
+
+use crate::{Kind, Resource, ResourceError, ResourceKey, Scope};
+use alloc::collections::BTreeMap;
+use alloc::rc::Rc;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use serde::{Deserialize, Serialize};
+
+/// Resources in their stored form, which is JSON with sorted keys.
+pub(crate) type Resources = BTreeMap<ResourceKey, String>;
+
+/// An upper bound on the bytes that storing a resource adds to its kind, name and value.
+const OVERHEAD_BYTES: usize = 16;
+
+/// The resources of a cluster and of all its nodes. Cloning is cheap.
+///
+/// The typed methods see the resources that apply to one node. They decode on every call, so keep them off hot paths.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Configuration {
+    node: u8,
+    pub(crate) resources: Rc<Resources>,
+}
+
+/// The creation, change or removal of a resource.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResourceChange {
+    pub key: ResourceKey,
+    pub old: Option<String>,
+    pub new: Option<String>,
+}
+
+impl Configuration {
+    pub fn new(node: u8) -> Self {
+        Self {
+            node,
+            resources: Rc::default(),
+        }
+    }
+
+    pub const fn node(&self) -> u8 {
+        self.node
+    }
+
+    /// The same resources, as another node sees them.
+    pub fn for_node(&self, node: u8) -> Self {
+        Self {
+            node,
+            ..self.clone()
+        }
+    }
+
+    pub fn contains<T: Resource>(&self, name: &str) -> bool {
+        self.resources.contains_key(&self.key(T::KIND, name))
+    }
+
+    pub fn get<T: Resource>(&self, name: &str) -> Option<T> {
+        serde_json::from_str(self.raw(&self.key(T::KIND, name))?).ok()
+    }
+
+    /// Returns the resource of a singleton kind, or its default.
+    pub fn singleton<T: Resource + Default>(&self) -> T {
+        self.get("").unwrap_or_default()
+    }
+
+    /// Returns the resources of a kind, sorted by name.
+    pub fn all<T: Resource>(&self) -> impl Iterator<Item = (&str, T)> {
+        self.of_kind(T::KIND)
+            .into_iter()
+            .filter_map(|(name, json)| Some((name, serde_json::from_str(json).ok()?)))
+    }
+
+    /// Creates or replaces a resource. If this node overrides it, the override is replaced.
+    pub fn put<T: Resource>(&mut self, name: &str, resource: &T) {
+        let json = serde_json::to_value(resource)
+            .expect("the keys of a resource's maps are strings or numbers");
+        self.set_raw(self.key(T::KIND, name), Some(json.to_string()));
+    }
+
+    /// Changes a resource. One that does not exist starts as the default, and one that ends as the default is removed.
+    pub fn update<T: Resource + Default + PartialEq, R>(
+        &mut self,
+        name: &str,
+        change: impl FnOnce(&mut T) -> R,
+    ) -> R {
+        let mut resource = self.get(name).unwrap_or_default();
+        let result = change(&mut resource);
+        self.remove_or_put(name, &resource);
+        result
+    }
+
+    fn remove_or_put<T: Resource + Default + PartialEq>(&mut self, name: &str, resource: &T) {
+        // Removing an override would put the cluster's resource in force.
+        let hides_another = self.key(T::KIND, name).node.is_some()
+            && self
+                .resources
+                .contains_key(&ResourceKey::new(None, T::KIND, name));
+        if *resource == T::default() && !hides_another {
+            self.remove::<T>(name);
+        } else {
+            self.put(name, resource);
+        }
+    }
+
+    /// Removes a resource, and returns whether it existed.
+    pub fn remove<T: Resource>(&mut self, name: &str) -> bool {
+        self.set_raw(self.key(T::KIND, name), None).is_some()
+    }
+
+    /// Creates an error about a resource.
+    pub fn error<T: Resource>(&self, name: &str, failure: impl Into<Failure>) -> ResourceError {
+        ResourceError::new(self.key(T::KIND, name), failure)
+    }
+
+    /// The key under which this node finds a resource.
+    pub fn key(&self, kind: Kind, name: &str) -> ResourceKey {
+        let own = ResourceKey::new(Some(self.node), kind, name);
+        match kind.scope {
+            Scope::Node => own,
+            Scope::Overridable if self.resources.contains_key(&own) => own,
+            _ => ResourceKey { node: None, ..own },
+        }
+    }
+
+    /// Returns the stored form of the resources of a kind that apply to this node, by name.
+    pub fn of_kind(&self, kind: Kind) -> BTreeMap<&str, &str> {
+        let mut found = BTreeMap::new();
+        for node in [None, Some(self.node)] {
+            let rest = self.resources.range(ResourceKey::new(node, kind, "")..);
+            let same = rest.take_while(|(key, _)| key.node == node && key.kind == kind.name);
+            found.extend(same.map(|(key, json)| (key.name.as_str(), json.as_str())));
+        }
+        found
+    }
+
+    /// Returns the stored form of all resources, including those of other nodes.
+    pub fn iter(&self) -> impl Iterator<Item = (&ResourceKey, &str)> {
+        self.resources
+            .iter()
+            .map(|(key, json)| (key, json.as_str()))
+    }
+
+    pub fn raw(&self, key: &ResourceKey) -> Option<&str> {
+        self.resources.get(key).map(String::as_str)
+    }
+
+    /// Sets or removes the stored form of a resource, and returns the previous one.
+    pub fn set_raw(&mut self, key: ResourceKey, json: Option<String>) -> Option<String> {
+        let resources = Rc::make_mut(&mut self.resources);
+        match json {
+            Some(json) => resources.insert(key, json),
+            None => resources.remove(&key),
+        }
+    }
+
+    pub fn retain(&mut self, mut keep: impl FnMut(&ResourceKey) -> bool) {
+        Rc::make_mut(&mut self.resources).retain(|key, _| keep(key));
+    }
+
+    /// Returns the changes that turn this configuration into `target`, sorted by key.
+    pub fn changes_to(&self, target: &Self) -> Vec<ResourceChange> {
+        let added = target
+            .resources
+            .keys()
+            .filter(|key| self.raw(key).is_none());
+        let keys = self
+            .resources
+            .keys()
+            .chain(added)
+            .filter(|key| self.raw(key) != target.raw(key));
+        let mut changes = Vec::from_iter(keys.map(|key| ResourceChange {
+            key: key.clone(),
+            old: self.resources.get(key).cloned(),
+            new: target.resources.get(key).cloned(),
+        }));
+        changes.sort_by(|a, b| a.key.cmp(&b.key));
+        changes
+    }
+
+    pub fn size_bytes(&self) -> usize {
+        self.iter()
+            .map(|(key, json)| OVERHEAD_BYTES + key.kind.len() + key.name.len() + json.len())
+            .sum()
+    }
+}

@@ -1,0 +1,321 @@
+//! One node's copy of the configuration, and its form in a replicated table.
+//!
+//! The configuration in force is the committed one plus the node's pending revisions. A revision is pending if it took
+//! effect without the cluster: it is about this node only, the node has no cluster yet, or the cluster was unreachable.
+//!
+//! Invariants: a proposal is conditional on the revision that it follows, so revisions are totally ordered; a pending
+//! revision never overwrites a cluster resource that has changed in the meantime.
+
+use crate::configuration::Resources;
+use crate::{CONFIG_REVISIONS_MAX, Configuration, ResourceChange, ResourceKey, Schema, Visibility};
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+/// Older revisions are dropped from the history beyond this size.
+const HISTORY_BYTES: usize = 96 * 1024;
+/// Pending revisions are merged beyond this size.
+const PENDING_BYTES: usize = 16 * 1024;
+/// LZ4 cannot compress by more than this factor.
+const LZ4_RATIO_MAX: usize = 255;
+
+/// Who made a revision, when and how.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct RevisionInfo {
+    /// A random number by which a node recognises its pending revision in the history.
+    pub id: u64,
+    pub node: u8,
+    pub unix_secs: Option<u64>,
+    pub author: String,
+    /// The command, without its arguments, which may be confidential.
+    pub command: String,
+}
+
+/// An entry of the history.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Revision {
+    pub info: RevisionInfo,
+    /// The changed resources with their previous values. Only values of public resources are kept.
+    pub undo: Vec<(ResourceKey, Option<String>)>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct PendingRevision {
+    pub info: RevisionInfo,
+    pub changes: Vec<ResourceChange>,
+    /// Whether one conflict with the cluster discards all changes, rather than only the conflicting one.
+    pub is_atomic: bool,
+}
+
+/// An atomic write to the replicated table.
+pub struct ConfigProposal {
+    /// The value that [`Self::REVISION_FIELD`] must have; `None` if it must be absent.
+    pub expected: Option<String>,
+    /// The fields to write, or to delete if the value is `None`.
+    pub writes: Vec<(String, Option<Vec<u8>>)>,
+}
+
+impl ConfigProposal {
+    pub const REVISION_FIELD: &str = "revision";
+}
+
+#[derive(Clone)]
+pub struct ConfigReplica {
+    schemas: Rc<[Schema]>,
+    revision: u64,
+    committed: Configuration,
+    history: Rc<BTreeMap<u64, Revision>>,
+    pending: Vec<PendingRevision>,
+    current: Configuration,
+}
+
+impl ConfigReplica {
+    pub fn new(node: u8, schemas: Rc<[Schema]>) -> Self {
+        let empty = Configuration::new(node);
+        Self {
+            schemas,
+            revision: 0,
+            committed: empty.clone(),
+            history: Rc::default(),
+            pending: Vec::new(),
+            current: empty,
+        }
+    }
+
+    pub const fn schemas(&self) -> &Rc<[Schema]> {
+        &self.schemas
+    }
+
+    /// The configuration that is in force on this node.
+    pub const fn current(&self) -> &Configuration {
+        &self.current
+    }
+
+    /// The number of the last committed revision that this node knows.
+    pub const fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    pub fn pending(&self) -> &[PendingRevision] {
+        &self.pending
+    }
+
+    /// Returns the known revisions, oldest first. Pending ones have the numbers that they would get now.
+    pub fn history(&self) -> Vec<(u64, Revision)> {
+        let committed = self
+            .history
+            .iter()
+            .map(|(number, it)| (*number, it.clone()));
+        let pending = self
+            .pending
+            .iter()
+            .map(|it| self.record(&it.info, &it.changes));
+        committed
+            .chain((self.revision + 1..).zip(pending))
+            .collect()
+    }
+
+    /// Returns the configuration with its public resources as they were after a revision, if the history reaches that far.
+    pub fn at_revision(&self, number: u64) -> Option<Configuration> {
+        let (mut config, mut history) = (self.current.clone(), self.history());
+        for _ in 0..(self.revision + self.pending.len() as u64).checked_sub(number)? {
+            for (key, old) in history.pop()?.1.undo {
+                if key.visibility(&self.schemas) == Visibility::Public {
+                    config.set_raw(key, old);
+                }
+            }
+        }
+        Some(config)
+    }
+
+    /// Puts a revision in force on this node, ahead of the cluster.
+    pub fn push_pending(&mut self, revision: PendingRevision) {
+        for change in &revision.changes {
+            self.current.set_raw(change.key.clone(), change.new.clone());
+        }
+        self.pending.push(revision);
+        // The first one may be on its way to the cluster.
+        while encoded_bytes(&self.pending) > PENDING_BYTES
+            && let Some(index) = self.pending[1..]
+                .windows(2)
+                .position(|pair| pair.iter().all(|it| !it.is_atomic))
+        {
+            let older = self.pending.remove(index + 1);
+            self.pending[index + 1].absorb(older);
+        }
+    }
+
+    /// Returns the write that commits `changes` as the next revision. To make room in a full store, it can drop the history.
+    pub fn propose(
+        &self,
+        info: &RevisionInfo,
+        changes: &[ResourceChange],
+        keeps_history: bool,
+    ) -> ConfigProposal {
+        let (number, record) = (self.revision + 1, self.record(info, changes));
+        let mut writes =
+            Vec::from_iter(changes.iter().map(|ResourceChange { key, new, .. }| {
+                let field = format!("{}/{}/{}", key.node.unwrap_or(0), key.kind, key.name);
+                (field, new.clone().map(String::into_bytes))
+            }));
+        writes.push((
+            ConfigProposal::REVISION_FIELD.into(),
+            Some(number.to_string().into()),
+        ));
+        writes.push((
+            format!("history/{number}"),
+            postcard::to_allocvec(&record).ok(),
+        ));
+        let mut bytes = encoded_bytes(&record);
+        for (age, (number, older)) in self.history.iter().rev().enumerate() {
+            bytes += encoded_bytes(older);
+            if !keeps_history || bytes > HISTORY_BYTES || age + 1 >= CONFIG_REVISIONS_MAX {
+                writes.push((format!("history/{number}"), None));
+            }
+        }
+        ConfigProposal {
+            expected: (self.revision > 0).then(|| self.revision.to_string()),
+            writes,
+        }
+    }
+
+    fn record(&self, info: &RevisionInfo, changes: &[ResourceChange]) -> Revision {
+        let is_public = |key: &ResourceKey| key.visibility(&self.schemas) == Visibility::Public;
+        let undo = changes.iter().map(|it| {
+            (
+                it.key.clone(),
+                it.old.clone().filter(|_| is_public(&it.key)),
+            )
+        });
+        Revision {
+            info: info.clone(),
+            undo: undo.collect(),
+        }
+    }
+
+    /// Returns the replica that the replicated table with these fields describes.
+    pub fn read_table<'a>(&self, fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Self {
+        let mut table = Self::new(self.current.node(), self.schemas.clone());
+        for (field, value) in fields {
+            // Fields that a newer kernel has added are skipped.
+            table.read_field(field, value);
+        }
+        table.current = table.committed.clone();
+        table
+    }
+
+    fn read_field(&mut self, field: &[u8], value: &[u8]) -> Option<()> {
+        let text = str::from_utf8(value).ok();
+        match Vec::from_iter(str::from_utf8(field).ok()?.splitn(3, '/'))[..] {
+            [ConfigProposal::REVISION_FIELD] => self.revision = text?.parse().ok()?,
+            ["history", number] => drop(
+                Rc::make_mut(&mut self.history)
+                    .insert(number.parse().ok()?, postcard::from_bytes(value).ok()?),
+            ),
+            [node, kind, name] => {
+                let node = Some(node.parse().ok()?).filter(|it| *it != 0);
+                self.committed.set_raw(
+                    ResourceKey {
+                        node,
+                        kind: kind.into(),
+                        name: name.into(),
+                    },
+                    Some(text?.into()),
+                );
+            }
+            _ => {}
+        }
+        Some(())
+    }
+
+    /// Moves the pending revisions on top of `base`. Returns the resources whose pending change lost a conflict.
+    pub fn rebase(&mut self, base: Self) -> Vec<ResourceKey> {
+        let (node, mut conflicts) = (Some(self.current.node()), Vec::new());
+        for mut revision in core::mem::replace(self, base).pending {
+            let is_stale = |it: &ResourceChange| self.current.raw(&it.key) != it.old.as_deref();
+            if self
+                .history
+                .values()
+                .any(|it| it.info.id == revision.info.id)
+                || revision.is_atomic && revision.changes.iter().any(is_stale)
+            {
+                continue;
+            }
+            revision.changes.retain_mut(|change| {
+                if is_stale(change)
+                    && change.key.node != node
+                    && self.current.raw(&change.key) != change.new.as_deref()
+                {
+                    conflicts.push(change.key.clone());
+                    return false;
+                }
+                change.old = self.current.raw(&change.key).map(String::from);
+                change.old != change.new
+            });
+            if !revision.changes.is_empty() {
+                self.push_pending(revision);
+            }
+        }
+        conflicts
+    }
+
+    /// Makes the whole configuration a pending revision on top of `table`, which has lost revisions.
+    pub fn republish(&mut self, table: Self, info: RevisionInfo) {
+        let changes = table.current.changes_to(&self.current);
+        *self = table;
+        if !changes.is_empty() {
+            self.push_pending(PendingRevision {
+                info,
+                changes,
+                is_atomic: false,
+            });
+        }
+    }
+
+    /// Encodes what a node keeps on its disk, which is everything but the history.
+    pub fn encode(&self) -> Vec<u8> {
+        let state = (self.revision, &*self.committed.resources, &self.pending);
+        lz4_flex::compress_prepend_size(&postcard::to_allocvec(&state).unwrap_or_default())
+    }
+
+    /// Returns the replica that [`Self::encode`] has saved.
+    pub fn decode(&self, bytes: &[u8]) -> Option<Self> {
+        let (size, block) = lz4_flex::block::uncompressed_size(bytes).ok()?;
+        let bytes = lz4_flex::decompress(block, size.min(block.len() * LZ4_RATIO_MAX)).ok()?;
+        let (revision, resources, pending): (_, Resources, Vec<_>) =
+            postcard::from_bytes(&bytes).ok()?;
+        let mut saved = Self {
+            revision,
+            ..Self::new(self.current.node(), self.schemas.clone())
+        };
+        saved.committed.resources = Rc::new(resources);
+        saved.current = saved.committed.clone();
+        pending.into_iter().for_each(|it| saved.push_pending(it));
+        Some(saved)
+    }
+}
+
+impl PendingRevision {
+    /// Merges the preceding revision into this one.
+    fn absorb(&mut self, older: Self) {
+        for earlier in older.changes {
+            match self.changes.iter_mut().find(|it| it.key == earlier.key) {
+                Some(later) => later.old = earlier.old,
+                None => self.changes.push(earlier),
+            }
+        }
+        self.changes.retain(|it| it.old != it.new);
+        self.info.command = "several commands".into();
+        if self.info.author != older.info.author {
+            self.info.author = "several users".into();
+        }
+    }
+}
+
+fn encoded_bytes(value: &impl Serialize) -> usize {
+    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default())
+        .unwrap_or_default()
+}

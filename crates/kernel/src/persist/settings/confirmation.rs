@@ -1,0 +1,114 @@
+//! `config apply --confirm`: a change that is undone unless it is confirmed.
+//!
+//! The undo record is a resource, so every node has it on its disk and runs its own timer. The change is therefore undone
+//! even if it has cut the nodes off from each other. A reboot restarts the node's timer.
+
+use crate::subsystem::{Controller, Failure, KernelContext};
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::log::Level;
+use rayos_base::time::{Duration, Instant};
+use rayos_config::{Configuration, Kind, Resource, ResourceKey, Schema};
+use serde::{Deserialize, Serialize};
+
+pub(super) const CONTROLLER: Controller = Controller {
+    kinds: &[Schema::of::<Unconfirmed>()],
+    check: |_| Ok(()),
+    apply: |_, _| Vec::new(),
+    import: None,
+};
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Unconfirmed {
+    /// A random number that distinguishes this change from the previous one.
+    id: u64,
+    timeout_ns: u64,
+    undo: Vec<(ResourceKey, Option<String>)>,
+}
+
+impl Resource for Unconfirmed {
+    const KIND: Kind = Kind::singleton("unconfirmed").internal();
+}
+
+/// Adds to `draft` the record that leads back to `current`.
+pub(super) fn require(
+    current: &Configuration,
+    draft: &mut Configuration,
+    id: u64,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    check_confirmed(current)?;
+    let undo = current
+        .changes_to(draft)
+        .into_iter()
+        .map(|it| (it.key, it.old))
+        .collect();
+    draft.put(
+        "",
+        &Unconfirmed {
+            id,
+            timeout_ns: timeout.as_nanos(),
+            undo,
+        },
+    );
+    Ok(())
+}
+
+pub(super) fn check_confirmed(config: &Configuration) -> Result<(), Failure> {
+    match config.contains::<Unconfirmed>("") {
+        true => {
+            Err("an earlier change is unconfirmed; run config confirm or config rollback".into())
+        }
+        false => Ok(()),
+    }
+}
+
+/// Undoes the unconfirmed change, and returns whether there was one.
+pub(super) fn undo(config: &mut Configuration) -> bool {
+    for (key, old) in config
+        .get::<Unconfirmed>("")
+        .into_iter()
+        .flat_map(|it| it.undo)
+    {
+        config.set_raw(key, old);
+    }
+    config.remove::<Unconfirmed>("")
+}
+
+/// The ID of the unconfirmed change, and when this node undoes it.
+#[derive(Default)]
+pub(super) struct ConfirmationTimer(Option<(u64, Instant)>);
+
+impl ConfirmationTimer {
+    pub(super) fn follow(&mut self, cx: &KernelContext) {
+        self.0 = cx.config.current().get::<Unconfirmed>("").map(|change| {
+            let running = self.0.filter(|it| it.0 == change.id);
+            running.unwrap_or((
+                change.id,
+                cx.now() + Duration::from_nanos(change.timeout_ns),
+            ))
+        });
+    }
+
+    pub(super) fn step(&mut self, cx: &mut KernelContext) {
+        if self.0.take_if(|it| it.1 <= cx.now()).is_none() {
+            return;
+        }
+        let mut draft = cx.config.current().clone();
+        if undo(&mut draft) {
+            cx.write_log(
+                Level::Warn,
+                "config",
+                format_args!("rolled back a change that was not confirmed"),
+            );
+            cx.undo_changes(
+                "undo of an unconfirmed change",
+                &cx.config.current().changes_to(&draft),
+            );
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.0.map(|it| it.1)
+    }
+}

@@ -1,0 +1,532 @@
+//! How subsystems declare, change and follow the configuration.
+//!
+//! A command never changes a setting directly. It edits the configuration with [`configure`]; the [`Controller`]s check
+//! the result, and put it in force on every node. Boots, files, rollbacks and restores take the same path.
+//! `persist/settings` stores and replicates the configuration.
+
+use super::{
+    Call, CommandOutcome, CommandResult, FullCommandName, KernelContext, SavedSettings,
+    SubsystemEntry, TaskContext,
+};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_base::log::Level;
+use rayos_base::oneshot::{Sender, channel};
+use rayos_base::report::ByteCount;
+use rayos_base::time::Duration;
+use rayos_config::{
+    CONFIG_BYTES_MAX, ConfigReplica, Configuration, PendingRevision, ResourceChange, ResourceError,
+    ResourceKey, RevisionInfo, Schema,
+};
+
+/// The timeout of a task that changes the configuration. It covers waiting for a leader twice.
+pub const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(40);
+/// How often an edit is repeated because another change was committed first.
+const ATTEMPTS_MAX: usize = 64;
+
+/// Keeps a subsystem in line with the resources of some kinds.
+pub struct Controller {
+    /// The kinds whose changes the controller checks and applies. It may include kinds of other controllers.
+    pub kinds: &'static [Schema],
+    /// Checks all that does not depend on a machine: syntax, ranges, references and limits.
+    pub check: fn(&Configuration) -> Result<(), ResourceError>,
+    /// Brings this node in line, without disturbing what has not changed, and returns what it could not do.
+    ///
+    /// It must not rely on `check`, because a joining node merges its resources with the cluster's. An error undoes a
+    /// change that was made on this node; otherwise `status` shows it, and the call is repeated later.
+    pub apply: fn(&Configuration, &mut KernelContext) -> Vec<ResourceError>,
+    /// Converts the lists that kernels without resources have saved. It runs once for a disk.
+    pub import: Option<fn(&SavedSettings, &mut Configuration)>,
+}
+
+impl Controller {
+    fn is_affected(&self, old: &Configuration, new: &Configuration) -> bool {
+        self.kinds
+            .iter()
+            .any(|it| old.of_kind(it.kind) != new.of_kind(it.kind))
+    }
+}
+
+named_enum! {
+    /// Whether this node has read the configuration from its disk.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum ConfigDisk {
+        Loading => "loading",
+        /// No disk is formatted, so changes are temporary.
+        Absent => "none",
+        /// The disk is locked, damaged or does not answer, so its restrictions are unknown.
+        Unreadable => "unreadable",
+        Loaded => "in use",
+    }
+}
+
+/// A request to the subsystem that replicates the configuration.
+pub(crate) struct CommitRequest {
+    /// A revision, and the number of the one that it must follow. `None` only waits until this node is up to date.
+    pub revision: Option<(u64, PendingRevision)>,
+    /// Receives `false` if another revision came first.
+    pub reply: Sender<Result<bool, Failure>>,
+}
+
+/// The configuration of this node, and how far it is in force and stored.
+pub struct ConfigState {
+    pub(crate) replica: ConfigReplica,
+    pub(crate) disk: ConfigDisk,
+    /// The largest encoded replica that the disk can hold.
+    pub(crate) capacity_bytes: usize,
+    /// Whether this node is a member of a cluster that can have other nodes.
+    pub(crate) is_shared: bool,
+    pub(crate) requests: Vec<CommitRequest>,
+    /// Counts the changes of `replica`.
+    pub(crate) generation: u64,
+    /// The last generation that is safe on this node's disk.
+    pub(crate) durable_generation: u64,
+    controllers: Vec<&'static Controller>,
+    applied: Configuration,
+    /// The errors of the last `apply`, by the index of the controller.
+    errors: BTreeMap<usize, Vec<ResourceError>>,
+}
+
+/// Why a change failed.
+pub enum ChangeError {
+    Resource(ResourceError),
+    Other(Failure),
+}
+
+impl From<ChangeError> for Failure {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::Resource(ResourceError { failure, .. }) | ChangeError::Other(failure) => {
+                failure
+            }
+        }
+    }
+}
+
+impl From<Failure> for ChangeError {
+    fn from(failure: Failure) -> Self {
+        Self::Other(failure)
+    }
+}
+
+impl ConfigState {
+    pub(super) fn new(node: u8, registry: &'static [SubsystemEntry]) -> Self {
+        let controllers = Vec::from_iter(registry.iter().flat_map(|entry| entry.controllers));
+        let schemas = BTreeMap::from_iter(
+            controllers
+                .iter()
+                .flat_map(|it| it.kinds)
+                .map(|it| (it.kind.name, *it)),
+        );
+        Self {
+            replica: ConfigReplica::new(node, schemas.into_values().collect()),
+            disk: ConfigDisk::Loading,
+            capacity_bytes: usize::MAX,
+            is_shared: false,
+            requests: Vec::new(),
+            generation: 0,
+            durable_generation: 0,
+            controllers,
+            applied: Configuration::new(node),
+            errors: BTreeMap::new(),
+        }
+    }
+
+    pub const fn current(&self) -> &Configuration {
+        self.replica.current()
+    }
+
+    pub fn schemas(&self) -> &[Schema] {
+        self.replica.schemas()
+    }
+
+    /// The resources that are not in force on this node.
+    pub fn errors(&self) -> impl Iterator<Item = &ResourceError> {
+        self.errors.values().flatten()
+    }
+
+    /// Checks `draft` as each node sees it. Errors that the current configuration has, too, do not block a change.
+    pub fn check(&self, draft: &Configuration) -> Result<(), ResourceError> {
+        // Node 0 stands for the nodes that have no resources of their own.
+        let nodes = BTreeSet::from_iter(draft.iter().filter_map(|(key, _)| key.node).chain([0]));
+        for node in nodes {
+            let (old, new) = (self.current().for_node(node), draft.for_node(node));
+            for controller in self
+                .controllers
+                .iter()
+                .filter(|it| it.is_affected(&old, &new))
+            {
+                let result = (controller.check)(&new);
+                if result.is_err() && result != (controller.check)(&old) {
+                    return result;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_size(&self, revision: &PendingRevision) -> Result<(), Failure> {
+        let mut next = self.replica.clone();
+        next.push_pending(revision.clone());
+        let bytes = next.current().size_bytes();
+        if bytes <= self.current().size_bytes() {
+            Ok(())
+        } else if bytes > CONFIG_BYTES_MAX {
+            Err(format_args!(
+                "the configuration would exceed {}; remove something first",
+                ByteCount(CONFIG_BYTES_MAX as u64)
+            )
+            .into())
+        } else if self.disk == ConfigDisk::Loaded && next.encode().len() > self.capacity_bytes {
+            Err("the disk is too small for a larger configuration; remove something first".into())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Takes the error, if any, that prevents one of these changes from being in force here.
+    fn take_error(
+        &mut self,
+        changes: &[ResourceChange],
+        known: &[String],
+    ) -> Option<ResourceError> {
+        let is_new = |error: &ResourceError| {
+            changes.iter().any(|it| it.key == error.key) && !known.contains(&describe(error))
+        };
+        self.errors
+            .values_mut()
+            .find_map(|errors| Some(errors.remove(errors.iter().position(is_new)?)))
+    }
+
+    /// Returns what the user must know about the reach of these changes.
+    fn caveat(&self, changes: &[ResourceChange]) -> Option<String> {
+        if self.disk != ConfigDisk::Loaded {
+            return Some("temporary: no disk is in use; see storage status".into());
+        }
+        let [change] = changes else { return None };
+        let is_override = |key: &&ResourceKey| {
+            key.node.is_some()
+                && (&key.kind, &key.name) == (&change.key.kind, &change.key.name)
+                && key.is_overridable(self.schemas())
+        };
+        let other = self.current().iter().map(|it| it.0).find(is_override)?;
+        Some(match change.key.node {
+            Some(_) => format!("this changes only {}; see config export", change.key),
+            None => format!("{other} overrides this on its node; see config export"),
+        })
+    }
+}
+
+fn describe(error: &ResourceError) -> String {
+    format!("{}: {}", error.key, error.failure.text)
+}
+
+impl KernelContext {
+    /// Runs the controllers whose resources have changed, and with `retries` those that have failed.
+    pub(crate) fn apply_config(&mut self, retries: bool) {
+        let config = self.config.current().clone();
+        let applied = core::mem::replace(&mut self.config.applied, config.clone());
+        for (index, controller) in self.config.controllers.clone().into_iter().enumerate() {
+            if !(controller.is_affected(&applied, &config)
+                || retries && self.config.errors.contains_key(&index))
+            {
+                continue;
+            }
+            let mut errors = (controller.apply)(&config, self);
+            for schema in controller.kinds {
+                let unreadable = config
+                    .of_kind(schema.kind)
+                    .into_iter()
+                    .filter(|it| !schema.accepts(it.1));
+                errors.extend(unreadable.map(|(name, _)| {
+                    ResourceError::new(
+                        config.key(schema.kind, name),
+                        "it needs a newer version of RayOS",
+                    )
+                }));
+            }
+            match errors.is_empty() {
+                true => self.config.errors.remove(&index),
+                false => self.config.errors.insert(index, errors),
+            };
+        }
+        self.wake_all();
+    }
+
+    /// Makes the next `apply_config` run these controllers, whose subsystem has been replaced.
+    pub(super) fn forget_applied(&mut self, controllers: &[Controller]) {
+        let kinds = || controllers.iter().flat_map(|it| it.kinds);
+        self.config
+            .applied
+            .retain(|key| kinds().all(|it| it.kind.name != key.kind));
+        self.config.generation += 1;
+    }
+
+    /// Adds what an older kernel has stored on this node. It is in force from the next tick on.
+    ///
+    /// In a cluster, resources that a node can override stay with this node, so an update changes no node's behaviour.
+    pub fn import_config(&mut self, import: impl FnOnce(&mut Configuration)) {
+        let mut imported = Configuration::new(self.config.current().node());
+        import(&mut imported);
+        let mut draft = self.config.current().clone();
+        for (key, json) in imported.iter() {
+            let node = self
+                .boot_view()
+                .config
+                .cluster
+                .node
+                .filter(|_| key.is_overridable(self.config.schemas()));
+            let key = ResourceKey {
+                node: key.node.or(node),
+                ..key.clone()
+            };
+            match draft.raw(&key) {
+                None => drop(draft.set_raw(key, Some(json.into()))),
+                Some(existing) if existing == json => {}
+                Some(_) => self.write_log(
+                    Level::Warn,
+                    "config",
+                    format_args!("{key}: not imported, because it already exists"),
+                ),
+            }
+        }
+        let revision = ConfigChange::by_kernel("import").revision(self, &draft);
+        self.push_revision(revision);
+    }
+
+    pub(crate) fn import_saved_settings(&mut self, saved: &SavedSettings) {
+        let imports = Vec::from_iter(self.config.controllers.iter().filter_map(|it| it.import));
+        self.import_config(|config| imports.iter().for_each(|import| import(saved, config)));
+    }
+
+    pub(crate) fn push_revision(&mut self, revision: PendingRevision) {
+        if !revision.changes.is_empty() {
+            self.config.replica.push_pending(revision);
+            self.config.generation += 1;
+            self.wake_all();
+        }
+    }
+}
+
+/// An edit of the configuration. It returns the command's answer, and runs again if another change comes first.
+type Edit<'a> = dyn FnMut(&mut Configuration, &KernelContext) -> Result<String, Failure> + 'a;
+
+/// Runs a command that only edits the configuration. See [`ConfigChange::commit`].
+pub fn configure(
+    call: &Call,
+    cx: &KernelContext,
+    edit: impl FnMut(&mut Configuration, &KernelContext) -> Result<String, Failure> + 'static,
+) -> CommandResult {
+    // Not generic, so that all commands share one future.
+    fn start(change: ConfigChange, mut edit: alloc::boxed::Box<Edit<'static>>) -> CommandOutcome {
+        CommandOutcome::wait(CONFIGURE_TIMEOUT, async move |mut task| {
+            Ok(change.commit(&mut task, &mut *edit).await?)
+        })
+    }
+    Ok(start(
+        ConfigChange::by_caller(call, cx),
+        alloc::boxed::Box::new(edit),
+    ))
+}
+
+/// The author of a change, for the history.
+#[derive(Clone)]
+pub struct ConfigChange {
+    author: String,
+    command: String,
+    /// Whether the change takes effect on this node without waiting for the cluster.
+    pub(crate) is_local: bool,
+}
+
+impl ConfigChange {
+    pub fn by_caller(call: &Call, _cx: &KernelContext) -> Self {
+        let command = FullCommandName {
+            command: call.command,
+            action: call.action,
+        };
+        Self {
+            author: call.subject.to_string(),
+            command: command.to_string(),
+            is_local: false,
+        }
+    }
+
+    pub fn by_kernel(reason: &str) -> Self {
+        Self {
+            author: "kernel".into(),
+            command: reason.into(),
+            is_local: false,
+        }
+    }
+
+    /// Makes all of an edit or none of it, and prints the edit's answer unless that is empty.
+    ///
+    /// On success the change is in force on this node, and survives a power cut unless the answer says otherwise. In a
+    /// cluster it needs a quorum, unless it changes only resources of this node.
+    pub async fn commit(
+        &self,
+        task: &mut TaskContext,
+        edit: &mut Edit<'_>,
+    ) -> Result<(), ChangeError> {
+        let mut is_up_to_date = !task.with(|cx, _| cx.config.is_shared) || self.is_local;
+        for _ in 0..ATTEMPTS_MAX {
+            let prepared = task.with(|cx, _| self.prepare(cx, edit));
+            let is_own = matches!(&prepared, Ok((_, it)) if !it.changes.is_empty() && it.changes.iter().all(|change| change.key.node == Some(it.info.node)));
+            if !is_own && !core::mem::replace(&mut is_up_to_date, true) {
+                // This node may not have heard of the change that the edit builds on.
+                match request(task, None).await {
+                    Ok(_) => continue,
+                    Err(failure) => return Err(prepared.err().unwrap_or(failure.into())),
+                }
+            }
+            let (answer, revision) = prepared?;
+            if is_own
+                || self.is_local
+                || revision.changes.is_empty()
+                || !task.with(|cx, _| cx.config.is_shared)
+            {
+                commit_locally(task, &revision).await?;
+            } else if !self.replicate(task, &revision).await? {
+                continue;
+            }
+            let caveat = task.with(|cx, _| cx.config.caveat(&revision.changes));
+            for line in answer
+                .lines()
+                .chain(caveat.as_deref().filter(|_| !answer.is_empty()))
+            {
+                task.print_line(format_args!("{line}"));
+            }
+            return Ok(());
+        }
+        Err(Failure::from("the configuration keeps changing; try again").into())
+    }
+
+    fn prepare(
+        &self,
+        cx: &mut KernelContext,
+        edit: &mut Edit<'_>,
+    ) -> Result<(String, PendingRevision), ChangeError> {
+        let mut draft = cx.config.current().clone();
+        let answer = edit(&mut draft, cx)?;
+        cx.config.check(&draft).map_err(ChangeError::Resource)?;
+        let revision = self.revision(cx, &draft);
+        cx.config.check_size(&revision)?;
+        Ok((answer, revision))
+    }
+
+    pub(crate) fn revision(
+        &self,
+        cx: &mut KernelContext,
+        draft: &Configuration,
+    ) -> PendingRevision {
+        let info = RevisionInfo {
+            id: u64::from_le_bytes(cx.random_bytes()),
+            node: draft.node(),
+            unix_secs: cx.clock.at(cx.now()).map(|it| it.as_secs()),
+            author: self.author.clone(),
+            command: self.command.clone(),
+        };
+        PendingRevision {
+            info,
+            changes: cx.config.current().changes_to(draft),
+            is_atomic: false,
+        }
+    }
+
+    /// Commits a revision through the cluster. Returns `false` if another revision came first.
+    async fn replicate(
+        &self,
+        task: &mut TaskContext,
+        revision: &PendingRevision,
+    ) -> Result<bool, ChangeError> {
+        let known = task.with(|cx, _| Vec::from_iter(cx.config.errors().map(describe)));
+        if !request(task, Some(revision.clone())).await? {
+            return Ok(false);
+        }
+        let error = task.with(|cx, _| {
+            let error = cx.config.take_error(&revision.changes, &known)?;
+            let undo = Vec::from_iter(revision.changes.iter().map(|it| ResourceChange {
+                key: it.key.clone(),
+                old: it.new.clone(),
+                new: it.old.clone(),
+            }));
+            cx.undo_changes(&format!("undo of a failed {}", self.command), &undo);
+            Some(error)
+        });
+        // The cluster has the revision, even if this node's own copy cannot be saved.
+        wait_until_durable(task).await;
+        error.map_or(Ok(true), |error| Err(ChangeError::Resource(error)))
+    }
+}
+
+impl KernelContext {
+    /// Puts `undo` in force at once, even without a quorum. Resources that have changed again are left alone.
+    pub(crate) fn undo_changes(&mut self, reason: &str, undo: &[ResourceChange]) {
+        let mut draft = self.config.current().clone();
+        for change in undo {
+            if draft.raw(&change.key) == change.old.as_deref() {
+                draft.set_raw(change.key.clone(), change.new.clone());
+            }
+        }
+        let revision = ConfigChange::by_kernel(reason).revision(self, &draft);
+        self.push_revision(PendingRevision {
+            is_atomic: true,
+            ..revision
+        });
+        self.apply_config(false);
+    }
+}
+
+async fn commit_locally(
+    task: &mut TaskContext,
+    revision: &PendingRevision,
+) -> Result<(), ChangeError> {
+    task.with(|cx, _| {
+        let (before, known) = (
+            cx.config.replica.clone(),
+            Vec::from_iter(cx.config.errors().map(describe)),
+        );
+        cx.push_revision(revision.clone());
+        cx.apply_config(false);
+        let Some(error) = cx.config.take_error(&revision.changes, &known) else {
+            return Ok(());
+        };
+        cx.config.replica = before;
+        cx.apply_config(false);
+        Err(ChangeError::Resource(error))
+    })?;
+    match wait_until_durable(task).await {
+        true => Ok(()),
+        false => Err(Failure::from(
+            "the change is in force, but the disk has not stored it; see storage logs",
+        )
+        .into()),
+    }
+}
+
+/// Returns `false` if there is a disk that does not store the current configuration in time.
+async fn wait_until_durable(task: &mut TaskContext) -> bool {
+    let generation = task.with(|cx, _| cx.config.generation);
+    let is_done = move |cx: &KernelContext| {
+        cx.config.durable_generation >= generation
+            || matches!(cx.config.disk, ConfigDisk::Absent | ConfigDisk::Unreadable)
+    };
+    task.wait_until(is_done).await;
+    task.with(|cx, _| is_done(cx))
+}
+
+async fn request(
+    task: &mut TaskContext,
+    revision: Option<PendingRevision>,
+) -> Result<bool, Failure> {
+    let (reply, receiver) = channel();
+    task.with(|cx, _| {
+        let revision = revision.map(|it| (cx.config.replica.revision(), it));
+        cx.config.requests.push(CommitRequest { revision, reply });
+        cx.wake_all();
+    });
+    receiver.await?
+}
