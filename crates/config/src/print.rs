@@ -41,7 +41,7 @@ fn diff_lines(old: &str, new: &str, text: &mut String) {
         positions.entry(*line).or_default().push_back(index);
     }
     let mut write =
-        |sign, lines: &[&str]| text.extend(lines.iter().flat_map(|line| [sign, line, "\n"]));
+        |sign: &str, lines: &[&str]| text.extend(lines.iter().flat_map(|line| [sign, *line, "\n"]));
     let (mut next, mut added) = (0, Vec::new());
     for line in new.lines() {
         let mut equal = core::iter::from_fn(|| positions.get_mut(line)?.pop_front());

@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 const HISTORY_BYTES: usize = 96 * 1024;
 /// Pending revisions are merged beyond this size.
 const PENDING_BYTES: usize = 16 * 1024;
-/// LZ4 cannot compress by more than this factor.
-const LZ4_RATIO_MAX: usize = 255;
+/// The committed resources, and the old and new values of a few pending revisions.
+const ENCODED_BYTES_MAX: usize = 10 * crate::CONFIG_BYTES_MAX;
 
 /// Who made a revision, when and how.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -278,13 +278,18 @@ impl ConfigReplica {
     /// Encodes what a node keeps on its disk, which is everything but the history.
     pub fn encode(&self) -> Vec<u8> {
         let state = (self.revision, &*self.committed.resources, &self.pending);
-        lz4_flex::compress_prepend_size(&postcard::to_allocvec(&state).unwrap_or_default())
+        let plain = postcard::to_allocvec(&state).unwrap_or_default();
+        let mut block = alloc::vec![0; lz4_flex::block::get_maximum_output_size(plain.len())];
+        let length =
+            lz4_flex::compress_into(&plain, &mut block).expect("the block has the maximum size");
+        [&(plain.len() as u32).to_le_bytes(), &block[..length]].concat()
     }
 
     /// Returns the replica that [`Self::encode`] has saved.
     pub fn decode(&self, bytes: &[u8]) -> Option<Self> {
-        let (size, block) = lz4_flex::block::uncompressed_size(bytes).ok()?;
-        let bytes = lz4_flex::decompress(block, size.min(block.len() * LZ4_RATIO_MAX)).ok()?;
+        let (size, block) = bytes.split_first_chunk()?;
+        let mut bytes = alloc::vec![0; ENCODED_BYTES_MAX.min(u32::from_le_bytes(*size) as usize)];
+        lz4_flex::decompress_into(block, &mut bytes).ok()?;
         let (revision, resources, pending): (_, Resources, Vec<_>) =
             postcard::from_bytes(&bytes).ok()?;
         let mut saved = Self {

@@ -239,7 +239,7 @@ impl Subsystem for SettingsStore {
         let text = format_args!(
             "permission denied: the configuration cannot be read from the disk; see storage status"
         );
-        Err(Failure::with_verdict(Verdict::Denied, text))
+        Err(Failure::with_verdict(Verdict::Forbidden, text))
     }
 
     fn quiesce(&mut self) {
