@@ -2,6 +2,7 @@
 
 mod api;
 mod cluster;
+mod config;
 mod foresight;
 mod memory;
 mod mesh;

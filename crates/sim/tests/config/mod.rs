@@ -1,0 +1,3 @@
+//! The configuration: what a command accepts, stays.
+
+mod table;
