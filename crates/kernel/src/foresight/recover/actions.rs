@@ -85,7 +85,7 @@ pub(super) fn check_preconditions(
         ResetNetwork | ResetDisplay if devices(strategy, target, cx).is_empty() => {
             "no such device can be reset; see device list"
         }
-        CleanStorage if containers.unused_image_count() == 0 => "no unused images",
+        CleanStorage if !containers.has_unused_images(cx) => "no unused images",
         _ => return Ok(()),
     })
 }
@@ -121,7 +121,7 @@ pub(super) async fn run(
         CleanStorage => {
             let free = |kernel: &KernelContext| kernel.get::<Storage>().files.stats()?.free_bytes();
             let before = cx.with(|kernel, _| free(kernel));
-            Containers::prune_images(cx).await;
+            Containers::prune_images(cx).await?;
             verify(cx, |kernel| free(kernel) > before, "no space was freed").await
         }
         RestartContainer => {

@@ -4,11 +4,12 @@
 
 use super::Containers;
 use super::commands::{
-    resolve_image, run_container, start_container, stop_container, wait_until_ended,
+    confirm, create_container, discard_container, resolve_image, run_container, start_container,
+    wait_for_program, wait_until_ended,
 };
 use super::compose::{self, Dependencies, DependencyCondition};
 use super::container::{Container, State};
-use super::images::{command_task, remove_if_unused, wait_until_persisted};
+use super::images::command_task;
 use super::settings::{ContainerSettings, RestartPolicy};
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -37,40 +38,39 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
 
 /// The services of a Compose file, and the containers that they replace.
 struct Update {
+    change: ConfigChange,
     services: Vec<(ContainerSettings, Dependencies)>,
     /// Containers that the file changes or drops, with their previous states.
     outdated: Vec<(ContainerSettings, State)>,
     added: Vec<ContainerSettings>,
 }
 
-pub(super) fn apply(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+pub(super) fn apply(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path: Box<str> = call.text(0).unwrap_or_default().into();
-    let subject = call.subject;
+    let (subject, change) = (call.subject, ConfigChange::by_caller(call, cx));
     command_task(async move |mut cx| {
         let bytes = files::read_file(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
         let with_path = |why: &str| Failure::new(format_args!("{path}: {why}"));
         let text = String::from_utf8(bytes).map_err(|_| with_path("not a text file"))?;
         if compose::is_for_cluster(&text) {
-            return crate::workloads::schedule::apply_text(&mut cx, subject, &path, &text).await;
+            return crate::workloads::schedule::apply_text(&mut cx, subject, &change, &path, &text)
+                .await;
         }
         let mut services = compose::parse(&text).map_err(|why| with_path(&why))?;
         let project = path.trim_start_matches('/').to_ascii_lowercase();
         // Check that all images and secrets exist before stopping anything.
         for (service, _) in &mut services {
             service.project = Some(project.clone());
-            cx.with(|kernel, _| check_service(kernel.get(), service))?;
-            resolve_image(&mut cx, subject, service).await?;
+            cx.with(|kernel, _| check_service(kernel, service))?;
+            resolve_image(&mut cx, subject, &change, service).await?;
+            wait_for_program(&mut cx, service).await;
         }
-        let mut update = cx.with(|kernel, _| Update::new(kernel.get(), &project, services));
+        let mut update = cx.with(|kernel, _| Update::new(kernel.get(), change, &project, services));
         let mut failures = update.perform(&mut cx).await;
         if !failures.is_empty() && !update.outdated.is_empty() {
             failures.push(update.roll_back(&mut cx).await);
         }
-        // Keep the old programs until the new settings are persisted.
-        wait_until_persisted(&mut cx).await;
-        for (old, _) in &update.outdated {
-            remove_if_unused(&mut cx, old.digest).await;
-        }
+        confirm(&mut cx, &update.change, "").await?;
         match failures.is_empty() {
             true => Ok(()),
             false => Err(with_path(&failures.join("; "))),
@@ -79,9 +79,10 @@ pub(super) fn apply(call: &Call, _: &mut KernelContext, _: &mut Report) -> Comma
 }
 
 /// Checks that the service's secrets exist, and that no other Compose file has a service of the same name.
-fn check_service(containers: &Containers, service: &ContainerSettings) -> Result<(), Failure> {
+fn check_service(cx: &KernelContext, service: &ContainerSettings) -> Result<(), Failure> {
+    let containers = cx.get::<Containers>();
     for name in &service.secrets {
-        containers.secrets.get(name)?;
+        containers.secrets.get(cx.config.current(), name)?;
     }
     let known = containers.table.get(&service.name);
     match known.and_then(|it| it.settings.project.as_ref()) {
@@ -96,6 +97,7 @@ fn check_service(containers: &Containers, service: &ContainerSettings) -> Result
 impl Update {
     fn new(
         containers: &Containers,
+        change: ConfigChange,
         project: &str,
         services: Vec<(ContainerSettings, Dependencies)>,
     ) -> Self {
@@ -110,6 +112,7 @@ impl Update {
             .filter(|it| is_outdated(&it.settings));
         let outdated = outdated.map(|it| (it.settings.clone(), it.state)).collect();
         Self {
+            change,
             services,
             outdated,
             added: Vec::new(),
@@ -121,7 +124,9 @@ impl Update {
     async fn perform(&mut self, cx: &mut TaskContext) -> Vec<String> {
         // Remove first, because new containers may reuse the ports.
         for (old, _) in &self.outdated {
-            remove(cx, &old.name).await;
+            if let Err(failure) = discard_container(cx, &self.change, &old.name).await {
+                return Vec::from([failure.text]);
+            }
             if self.services.iter().all(|it| it.0.name != old.name) {
                 cx.print_line(format_args!("removed {}", old.name));
             }
@@ -131,7 +136,10 @@ impl Update {
         for (service, _) in &self.services {
             let known = cx.with(|kernel, _| find(kernel, &service.name).map(|it| it.state));
             self.added.extend(known.is_none().then(|| service.clone()));
-            states.push(known.map_or_else(|| add(cx, service, State::Created), Ok));
+            states.push(match known {
+                Some(state) => Ok(state),
+                None => self.add(cx, service, State::Created).await,
+            });
         }
         let mut failures = Vec::new();
         for ((service, dependencies), state) in self.services.iter().zip(states) {
@@ -167,7 +175,7 @@ impl Update {
         if state.is_alive() || (state, service.restart) == (State::Exited, RestartPolicy::Never) {
             return Ok("unchanged");
         }
-        start_container(cx, &service.name).await?;
+        start_container(cx, &self.change, &service.name).await?;
         let is_replaced = self.outdated.iter().any(|it| it.0.name == service.name);
         Ok(if is_replaced { "replaced" } else { "started" })
     }
@@ -175,7 +183,8 @@ impl Update {
     /// Restores the outdated containers, and returns a description of the outcome.
     async fn roll_back(&self, cx: &mut TaskContext) -> String {
         for new in &self.added {
-            remove(cx, &new.name).await;
+            // If the disk fails, adding the old containers reports that.
+            let _ = discard_container(cx, &self.change, &new.name).await;
         }
         let ended = |state: State| {
             if state.is_alive() {
@@ -184,15 +193,14 @@ impl Update {
                 state
             }
         };
-        let added: Vec<_> = self
-            .outdated
-            .iter()
-            .map(|(old, state)| add(cx, old, ended(*state)))
-            .collect();
+        let mut added = Vec::new();
+        for (old, state) in &self.outdated {
+            added.push(self.add(cx, old, ended(*state)).await);
+        }
         let mut outcome = String::from("rolled back");
         for ((old, state), added) in self.outdated.iter().zip(added) {
             let restored = match added {
-                Ok(_) if state.is_alive() => start_container(cx, &old.name).await,
+                Ok(_) if state.is_alive() => start_container(cx, &self.change, &old.name).await,
                 other => other.map(drop),
             };
             if let Err(failure) = restored {
@@ -201,26 +209,27 @@ impl Update {
         }
         outcome
     }
+
+    async fn add(
+        &self,
+        cx: &mut TaskContext,
+        settings: &ContainerSettings,
+        state: State,
+    ) -> Result<State, Failure> {
+        create_container(cx, &self.change, settings).await?;
+        cx.with(|kernel, _| {
+            kernel
+                .get_mut::<Containers>()
+                .table
+                .find(&settings.name)?
+                .state = state;
+            Ok(state)
+        })
+    }
 }
 
 fn find<'a>(cx: &'a KernelContext, name: &str) -> Option<&'a Container> {
     cx.get::<Containers>().table.get(name)
-}
-
-fn add(cx: &mut TaskContext, settings: &ContainerSettings, state: State) -> Result<State, Failure> {
-    cx.with(|kernel, _| {
-        let (now, containers) = (kernel.now(), kernel.get_mut::<Containers>());
-        containers.add(now, settings.clone(), None)?;
-        containers.table.find(&settings.name)?.state = state;
-        Ok(state)
-    })
-}
-
-/// Stops and removes a container, but leaves its program on disk.
-async fn remove(cx: &mut TaskContext, name: &str) {
-    stop_container(cx, name).await;
-    // Ignore the error, because the container may never have been added.
-    let _ = cx.with(|kernel, _| kernel.get_mut::<Containers>().table.remove(name));
 }
 
 async fn wait_for(
@@ -239,7 +248,7 @@ impl Container {
     /// Returns whether the container has met the condition, or `None` while that is still undecided.
     fn outcome(&self, now: Instant, condition: DependencyCondition) -> Option<Result<(), String>> {
         match self.state {
-            State::Starting | State::Stopping => None,
+            State::Starting | State::Stopping if !self.is_waiting => None,
             State::Running if condition == DependencyCondition::Completed => None,
             State::Running if self.probes.is_ready() => self.is_initialised().then_some(Ok(())),
             State::Running => (now.since(self.started) >= READY_TIMEOUT)
@@ -284,7 +293,7 @@ fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let settings = settings.for_exec(name, arguments.iter().copied().map(String::from).collect());
     command_task(async move |mut cx| {
         let name = settings.name.clone();
-        run_container(&mut cx, settings).await?;
+        run_container(&mut cx, settings)?.await??;
         wait_until_ended(&mut cx, &name).await;
         let (state, exit_reason) = cx.with(|kernel, report| {
             let containers = kernel.get_mut::<Containers>();
@@ -297,7 +306,6 @@ fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
             containers.table.remove(&name)?;
             Ok::<_, Failure>(exit)
         })?;
-        wait_until_persisted(&mut cx).await;
         match state {
             State::Exited => Ok(()),
             _ => Err(exit_reason.into()),

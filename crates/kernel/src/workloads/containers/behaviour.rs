@@ -6,7 +6,6 @@ use super::program::{SLICE, SliceOutcome};
 use crate::workloads::name::Name;
 use rayos_base::digest::Digest;
 use rayos_base::evidence::{EvidenceQueue, Suspect, SuspectAction};
-use rayos_base::oneshot::channel;
 use rayos_base::time::{Duration, Instant};
 
 /// Prefix of the method names of the Stratum mining protocol.
@@ -150,7 +149,7 @@ impl ContainerTable {
                 return Err("the cluster would start it again; use schedule");
             }
             true => container.stop(now)?,
-            false => container.start(now, channel().0)?,
+            false => container.start(now, None)?,
         }
         self.is_dirty = true;
         Ok(())

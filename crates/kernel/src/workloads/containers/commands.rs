@@ -1,21 +1,23 @@
 //! `containers`: commands to run and inspect WebAssembly programs.
 
 use super::Containers;
-use super::images::{
-    self, Image, command_task, parse_name, remove_if_unused, stem, wait_until_persisted,
-};
-use super::program::Program;
+use super::images::{self, Image, command_task, parse_name, stem};
+use super::program::{Program, ProgramError};
 use super::pull::{ImageDownload, ImageReference};
+use super::resource::ContainerResource;
 use super::settings::ContainerOptions::{All, Changeable};
 use super::settings::ContainerSettings;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
+use rayos_base::oneshot::Receiver;
 use rayos_base::report::{Report, Value};
 use rayos_base::subject::Subject;
+use rayos_config::Configuration;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 
@@ -27,18 +29,18 @@ pub(super) const COMMANDS: CommandTable = &[command(
     actions! {
         "list" [] "list containers", READ_ONLY, read_only(list);
         "run" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
-            "run a program in a new container", ADMINISTER_FROM_FILE, mutating(|call, _, _| new_container(call, true));
+            "run a program in a new container", ADMINISTER_FROM_FILE, mutating(|call, cx, _| new_container(call, cx, true));
         "create" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
-            "create a container without starting it", ADMINISTER_FROM_FILE, mutating(|call, _, _| new_container(call, false));
+            "create a container without starting it", ADMINISTER_FROM_FILE, mutating(|call, cx, _| new_container(call, cx, false));
         "inspect" [NAME] "show the settings of a container", AUDIT, read_only(inspect);
-        "start" [NAME] "run the program of a container that does not run", ADMINISTER, mutating(|call, _, _| Operation::Start.run(call));
+        "start" [NAME] "run the program of a container that does not run", ADMINISTER, mutating(|call, cx, _| Operation::Start.run(call, cx));
         "stop" [NAME] "end a container's program", ADMINISTER, mutating(stop);
-        "restart" [NAME] "end a container's program and run it again", ADMINISTER, mutating(|call, _, _| Operation::Restart.run(call));
+        "restart" [NAME] "end a container's program and run it again", ADMINISTER, mutating(|call, cx, _| Operation::Restart.run(call, cx));
         "pause" [NAME] "pause a container's program", ADMINISTER, mutating(pause);
         "resume" [NAME] "resume a paused program", ADMINISTER, mutating(resume);
         "limit" [NAME, any_number_of("OPTION", ArgumentKind::Phrase(offer_changeable))]
             "change --memory, --cpu, --disk, --bandwidth or --restart of a container", ADMINISTER, mutating(limit);
-        "remove" [NAME] "remove a container that does not run", ADMINISTER_TO_FILE, mutating(|call, _, _| Operation::Remove.run(call));
+        "remove" [NAME] "remove a container that does not run", ADMINISTER_TO_FILE, mutating(|call, cx, _| Operation::Remove.run(call, cx));
     },
 )];
 
@@ -93,38 +95,107 @@ pub(super) fn is_program_file(argument: &str) -> bool {
         .any(|end| argument.ends_with(end))
 }
 
-fn new_container(call: &Call, is_started: bool) -> CommandResult {
-    let subject = call.subject;
+fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandResult {
+    let (subject, change) = (call.subject, ConfigChange::by_caller(call, cx));
     let (image, arguments) = super::docker::split_image(call.arguments)
         .ok_or("missing IMAGE; every option but -d takes a value")?;
     let mut settings = ContainerSettings::parse(image, &arguments)?;
     command_task(async move |mut cx| {
         cx.wait_until(files::is_storage_ready).await;
         cx.with(|kernel, _| kernel.get::<Containers>().table.check_name(&settings))?;
-        resolve_image(&mut cx, subject, &mut settings).await?;
-        let name = settings.name.clone();
-        if is_started {
-            run_container(&mut cx, settings).await?;
-            cx.print_line(format_args!("started {name}"));
-            return Ok(());
+        resolve_image(&mut cx, subject, &change, &mut settings).await?;
+        wait_for_program(&mut cx, &settings).await;
+        let name = &settings.name;
+        if !is_started {
+            create_container(&mut cx, &change, &settings).await?;
+            return confirm(&mut cx, &change, &format!("created {name}")).await;
         }
-        cx.with(|kernel, _| {
-            let now = kernel.now();
-            kernel.get_mut::<Containers>().add(now, settings, None)
-        })?;
-        wait_until_persisted(&mut cx).await;
-        cx.print_line(format_args!("created {name}"));
-        Ok(())
+        // The controller adopts the container in the same tick. Adding it here gives the result of its start.
+        let resource = ContainerResource::new(&settings, false)?;
+        let started = run_container(&mut cx, settings.clone())?;
+        let result = match edit(&mut cx, &change, &|config| config.put(name, &resource)).await {
+            Ok(()) => started.await?.map_err(Failure::from),
+            failed => failed,
+        };
+        if result.is_err() {
+            return result.and(discard_container(&mut cx, &change, name).await);
+        }
+        confirm(&mut cx, &change, &format!("started {name}")).await
     })
+}
+
+/// Gives a program that another node has just received the time to arrive.
+pub(super) async fn wait_for_program(cx: &mut TaskContext, settings: &ContainerSettings) {
+    cx.wait_until(|it| it.get::<Containers>().programs.contains(&settings.digest))
+        .await;
+}
+
+/// Returns a change that needs no quorum, even if it turns out to change nothing.
+fn local(change: &ConfigChange) -> ConfigChange {
+    let mut change = change.clone();
+    change.is_local = true;
+    change
+}
+
+/// Edits this node's containers.
+async fn edit(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    edit: &dyn Fn(&mut Configuration),
+) -> Result<(), Failure> {
+    let mut silent = |config: &mut Configuration, _: &KernelContext| {
+        edit(config);
+        Ok(String::new())
+    };
+    Ok(local(change).commit(cx, &mut silent).await?)
+}
+
+/// Prints an answer once the states of the containers are on the disk. They are saved with each generation.
+pub(super) async fn confirm(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    answer: &str,
+) -> Result<(), Failure> {
+    cx.with(|kernel, _| kernel.config.generation += 1);
+    Ok(local(change)
+        .commit(cx, &mut |_, _| Ok(answer.into()))
+        .await?)
+}
+
+pub(super) async fn create_container(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    settings: &ContainerSettings,
+) -> Result<(), Failure> {
+    cx.with(|kernel, _| {
+        let table = &kernel.get::<Containers>().table;
+        table.check_name(settings).and(table.check_pod(settings))
+    })?;
+    let resource = ContainerResource::new(settings, true)?;
+    edit(cx, change, &|config| config.put(&settings.name, &resource)).await
+}
+
+/// Records whether a container is to run. Replicas and `exec` containers have no resource.
+fn set_stopped(config: &mut Configuration, name: &str, stopped: bool) {
+    if let Some(resource) = config.get(name) {
+        config.put(
+            name,
+            &ContainerResource {
+                stopped,
+                ..resource
+            },
+        );
+    }
 }
 
 /// Looks up or imports the image that `settings` names, and stores its canonical name and digest in `settings`.
 pub(crate) async fn resolve_image(
     cx: &mut TaskContext,
     subject: Subject,
+    change: &ConfigChange,
     settings: &mut ContainerSettings,
 ) -> Result<(), Failure> {
-    let image = image_of(cx, subject, &settings.image, &settings.name).await?;
+    let image = image_of(cx, subject, change, &settings.image, &settings.name).await?;
     (settings.image, settings.digest) = (image.name.as_str().into(), image.digest);
     Ok(())
 }
@@ -133,10 +204,11 @@ pub(crate) async fn resolve_image(
 async fn image_of(
     cx: &mut TaskContext,
     subject: Subject,
+    change: &ConfigChange,
     argument: &str,
     container: &Name,
 ) -> Result<Image, Failure> {
-    let known = cx.with(|kernel, _| kernel.get::<Containers>().images.find(argument).cloned());
+    let known = cx.with(|kernel, _| images::find(kernel.config.current(), argument));
     if let Some(image) = known {
         return Ok(image);
     }
@@ -144,6 +216,7 @@ async fn image_of(
         let reference = ImageReference::parse(argument).ok_or(Containers::NO_IMAGE)?;
         let download = ImageDownload {
             subject,
+            change: change.clone(),
             name: images::canonical_name(&reference.name)?,
             headers: String::new(),
             login: None,
@@ -152,23 +225,27 @@ async fn image_of(
     }
     let bytes = images::read_program(cx, argument).await?;
     let name = parse_name(stem(argument)).or_else(|| parse_name(container));
-    images::store_image(cx, name.ok_or(Containers::NO_IMAGE)?, bytes, None).await
+    images::store_image(cx, change, name.ok_or(Containers::NO_IMAGE)?, bytes, None).await
 }
 
-/// Runs a program in a new container.
-pub(super) async fn run_container(
+/// Runs a program in a new container, which is discarded if it cannot start.
+pub(super) fn run_container(
     cx: &mut TaskContext,
     settings: ContainerSettings,
-) -> Result<(), Failure> {
-    let started = cx.request(|kernel, reply| {
-        let now = kernel.now();
-        kernel
-            .get_mut::<Containers>()
-            .add(now, settings, Some(reply))
-    });
-    started.await??;
-    wait_until_persisted(cx).await;
-    Ok(())
+) -> Result<Receiver<Result<(), ProgramError>>, Failure> {
+    cx.start_request(|kernel, reply| {
+        let (
+            now,
+            Containers {
+                table, counters, ..
+            },
+        ) = (kernel.now(), kernel.get_mut());
+        let container = table
+            .add(now, settings)
+            .inspect_err(|_| counters.refused += 1)?;
+        container.is_provisional = true;
+        container.start(now, Some(reply)).map_err(Failure::from)
+    })
 }
 
 fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -218,27 +295,41 @@ pub(super) enum Operation {
 }
 
 impl Operation {
-    fn run(self, call: &Call) -> CommandResult {
-        self.run_on(Vec::from([call.text(0).unwrap_or_default().into()]))
+    fn run(self, call: &Call, cx: &KernelContext) -> CommandResult {
+        self.run_on(
+            call,
+            cx,
+            Vec::from([call.text(0).unwrap_or_default().into()]),
+        )
     }
 
     /// Applies the operation to each container in turn, and stops at the first failure.
-    pub(super) fn run_on(self, names: Vec<String>) -> CommandResult {
+    pub(super) fn run_on(
+        self,
+        call: &Call,
+        cx: &KernelContext,
+        names: Vec<String>,
+    ) -> CommandResult {
+        let change = ConfigChange::by_caller(call, cx);
         command_task(async move |mut cx| {
             for name in &names {
+                if matches!(self, Self::Stop) {
+                    edit(&mut cx, &change, &|config| set_stopped(config, name, true)).await?;
+                }
                 if matches!(self, Self::Stop | Self::Restart | Self::StopAndRemove) {
                     stop_container(&mut cx, name).await;
                 }
                 let (result, verb) = match self {
-                    Self::Start => (start_container(&mut cx, name).await, "started"),
-                    Self::Restart => (start_container(&mut cx, name).await, "restarted"),
+                    Self::Start => (start_container(&mut cx, &change, name).await, "started"),
+                    Self::Restart => (start_container(&mut cx, &change, name).await, "restarted"),
                     Self::Stop => (Ok(()), "stopped"),
                     Self::Remove | Self::StopAndRemove => {
-                        (remove_container(&mut cx, name).await, "removed")
+                        cx.with(|kernel, _| kernel.get_mut::<Containers>().table.remove(name))?;
+                        (discard_container(&mut cx, &change, name).await, "removed")
                     }
                 };
                 result?;
-                cx.print_line(format_args!("{verb} {name}"));
+                confirm(&mut cx, &change, &format!("{verb} {name}")).await?;
             }
             Ok(())
         })
@@ -246,24 +337,25 @@ impl Operation {
 }
 
 /// Starts an existing container.
-pub(super) async fn start_container(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
-    let started = cx.request(|kernel, reply| {
-        let now = kernel.now();
-        let containers = kernel.get_mut::<Containers>();
-        containers.table.find(name)?.start(now, reply)?;
-        containers.table.is_dirty = true;
-        Ok::<_, &str>(())
-    });
-    started.await??;
-    wait_until_persisted(cx).await;
-    Ok(())
+pub(super) async fn start_container(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    name: &str,
+) -> Result<(), Failure> {
+    let started = cx.start_request(|kernel, reply| {
+        let (now, table) = (kernel.now(), &mut kernel.get_mut::<Containers>().table);
+        table.is_dirty = true;
+        table.find(name)?.start(now, Some(reply))
+    })?;
+    edit(cx, change, &|config| set_stopped(config, name, false)).await?;
+    Ok(started.await??)
 }
 
 fn stop(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let now = kernel.now();
     let container = container(call, kernel)?;
     container.stop(now)?;
-    Operation::Stop.run(call)
+    Operation::Stop.run(call, kernel)
 }
 
 /// Stops a container if it runs.
@@ -280,14 +372,13 @@ pub(super) async fn stop_container(cx: &mut TaskContext, name: &str) {
     wait_until_ended(cx, name).await;
 }
 
-/// Waits until the program has ended and that state is persisted.
+/// Waits until the program has ended.
 pub(super) async fn wait_until_ended(cx: &mut TaskContext, name: &str) {
     cx.poll_each_tick(|it| it.get::<Containers>().table.has_ended(name).then_some(()))
         .await;
-    wait_until_persisted(cx).await;
 }
 
-fn limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let arguments = call.arguments.get(1..).unwrap_or_default();
     if arguments.is_empty() {
         return Err(call.missing_argument(1));
@@ -299,39 +390,50 @@ fn limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
     let is_later = container.state.is_alive() && arguments.contains(&"--memory");
     let mut settings = container.settings.clone();
     settings.apply_options(arguments, Changeable)?;
-    container.settings = settings;
-    container.apply_bandwidth_limit();
-    cx.get_mut::<Containers>().table.is_dirty = true;
-    if is_later {
-        report
-            .text("")
-            .line("the new memory limit counts from the program's next start");
-        return Ok(CommandOutcome::Done);
-    }
-    done("changed", call, report)
+    let change = local(&ConfigChange::by_caller(call, cx));
+    let mut edit = move |config: &mut Configuration, _: &KernelContext| {
+        let resource = config.get::<ContainerResource>(&settings.name);
+        let mut resource = resource.ok_or("this container belongs to containers exec")?;
+        resource.run.options = ContainerResource::new(&settings, false)?.run.options;
+        config.put(&settings.name, &resource);
+        Ok(match is_later {
+            true => "the new memory limit counts from the program's next start".into(),
+            false => format!("changed {}", settings.name),
+        })
+    };
+    command_task(async move |mut cx| Ok(change.commit(&mut cx, &mut edit).await?))
 }
 
 fn pause(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     container(call, cx)?.pause()?;
-    done("paused", call, report)
+    let name = call.text(0).unwrap_or_default();
+    report
+        .text("")
+        .line(format_args!("paused {name}"))
+        .line("temporary: a reboot ends the pause");
+    Ok(CommandOutcome::Done)
 }
 
 fn resume(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let now = cx.now();
     container(call, cx)?.resume(now)?;
-    done("resumed", call, report)
+    let name = call.text(0).unwrap_or_default();
+    report.text("").line(format_args!("resumed {name}"));
+    Ok(CommandOutcome::Done)
 }
 
-/// Removes a container that is not running. Also deletes its program if nothing else uses that program.
-pub(super) async fn remove_container(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
-    let digest = cx.with(|kernel, _| {
-        let containers = kernel.get_mut::<Containers>();
-        let digest = containers.table.find(name)?.settings.digest;
-        containers.table.remove(name).map(|()| digest)
-    })?;
-    remove_if_unused(cx, digest).await;
-    wait_until_persisted(cx).await;
-    Ok(())
+/// Stops and removes a container and its resource, either of which may be gone already.
+pub(super) async fn discard_container(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    name: &str,
+) -> Result<(), Failure> {
+    stop_container(cx, name).await;
+    let _ = cx.with(|kernel, _| kernel.get_mut::<Containers>().table.remove(name));
+    edit(cx, change, &|config| {
+        _ = config.remove::<ContainerResource>(name)
+    })
+    .await
 }
 
 fn container<'a>(
@@ -340,10 +442,4 @@ fn container<'a>(
 ) -> Result<&'a mut super::container::Container, Failure> {
     let name = call.text(0).unwrap_or_default();
     Ok(cx.get_mut::<Containers>().table.find(name)?)
-}
-
-fn done(what: &str, call: &Call, report: &mut Report) -> CommandResult {
-    let name = call.text(0).unwrap_or_default();
-    report.text("").line(format_args!("{what} {name}"));
-    Ok(CommandOutcome::Done)
 }

@@ -135,6 +135,10 @@ pub struct Container {
     /// Whether the container must be removed. This is set after a failed first start has been reported to the caller.
     pub is_discarded: bool,
     pub has_run: bool,
+    /// Whether the container's resource asks for it to run.
+    pub is_enabled: bool,
+    /// Whether the start waits for an image or a secret. `exit_reason` says for which.
+    pub is_waiting: bool,
     /// Whether `containers run` is starting the container for the first time. If that start fails, the container is
     /// discarded.
     pub is_provisional: bool,
@@ -155,12 +159,16 @@ impl Container {
     }
 
     /// Requests a start as soon as the program is loaded.
-    pub fn start(&mut self, now: Instant, starter: StartSender) -> Result<(), &'static str> {
+    pub fn start(
+        &mut self,
+        now: Instant,
+        starter: Option<StartSender>,
+    ) -> Result<(), &'static str> {
         if self.state.is_alive() {
             return Err("the container is already running");
         }
         (self.state, self.due, self.tries) = (State::Starting, Some(now), 0);
-        self.starter = Some(starter);
+        self.starter = starter;
         Ok(())
     }
 
@@ -213,7 +221,7 @@ impl Container {
         self.has_unreported_exit = true;
         self.memory_bytes = 0;
         self.due = None;
-        self.starter = None;
+        (self.starter, self.is_waiting) = (None, false);
         self.probes.cancel();
         (self.checked, self.is_provisional, self.is_shed) = (None, false, false);
         let should_restart = match self.settings.restart {
@@ -253,7 +261,7 @@ impl Container {
 
     /// Returns whether the container is waiting for its program to load before it can start.
     pub const fn is_awaiting_program(&self) -> bool {
-        matches!(self.state, State::Starting) && self.program.is_none()
+        matches!(self.state, State::Starting) && self.program.is_none() && !self.is_waiting
     }
 
     /// Changes the state to `Starting` if a restart is due. Returns whether the program can start now.
@@ -267,7 +275,7 @@ impl Container {
             State::Starting => {}
             _ => return false,
         }
-        self.program.is_some()
+        self.program.is_some() && !self.is_waiting
     }
 
     /// Completes a start with the new instance or the error.
@@ -284,7 +292,8 @@ impl Container {
                 Ok(())
             }
             Err(error) => {
-                if self.is_provisional {
+                // Only a command that still waits can remove the resource.
+                if self.is_provisional && starter.as_ref().is_some_and(|it| !it.is_closed()) {
                     self.is_discarded = true;
                     self.settings.restart = RestartPolicy::Never;
                 }
@@ -374,7 +383,7 @@ impl Container {
         }
         match (self.state, &self.instance) {
             (_, InstanceSlot::OnWorker(receiver)) => receiver.is_ready().then_some(Instant::ZERO),
-            _ if self.lacks_volume => None,
+            _ if self.lacks_volume || self.is_waiting => None,
             (State::Starting, _) => self.due.filter(|_| self.program.is_some()),
             (State::Running, _) => {
                 let deadlines = [

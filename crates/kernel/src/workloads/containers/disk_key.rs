@@ -1,4 +1,4 @@
-//! The key that protects secrets and compiled code on the disk.
+//! The key that protects compiled code, and the secrets of older kernels.
 //!
 //! The key is derived from the setting `disk-key`. Without that setting it is kept in the TPM, which is asked only when
 //! the key is first needed.
@@ -34,15 +34,7 @@ impl DiskKey {
         Self(Hkdf::<Sha256>::extract(Some(&self.0), purpose).0.into())
     }
 
-    /// Encrypts a value. Each value has its own key, so no nonce is needed.
-    pub(super) fn encrypt(self, value: &[u8]) -> Vec<u8> {
-        let salt = self.derive(b"salt").derive(value).0;
-        let mut sealed = [&salt, value].concat();
-        let tag = cipher::seal(&self.derive(&salt).0, 0, &[], &mut sealed[DIGEST_BYTES..]);
-        sealed.extend(tag);
-        sealed
-    }
-
+    /// Decrypts a secret that an older kernel has stored. Each value has its own key, so there is no nonce.
     pub(super) fn decrypt(self, sealed: &[u8]) -> Option<Vec<u8>> {
         let (salt, rest) = sealed.split_at_checked(DIGEST_BYTES)?;
         cipher::open(&self.derive(salt).0, 0, &[], &mut rest.to_vec()).map(Vec::from)
@@ -177,7 +169,9 @@ mod tests {
             key.decrypt(bytes)
                 .or(key.verify(bytes).map(|it| it.bytes().into()))
         };
-        for bytes in [key.encrypt(b"code"), tagged] {
+        let (salt, mut value) = ([9; DIGEST_BYTES], *b"code");
+        let tag = cipher::seal(&key.derive(&salt).0, 0, &[], &mut value);
+        for bytes in [[&salt[..], &value, &tag].concat(), tagged] {
             assert_eq!(read(key, &bytes), Some(b"code".into()));
             assert_eq!(read(other, &bytes), None);
             for at in 0..bytes.len() {

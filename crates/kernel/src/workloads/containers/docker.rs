@@ -34,8 +34,8 @@ fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         cx.get_mut::<super::Containers>().table.find(name)?;
     }
     match is_forced {
-        true => Operation::StopAndRemove.run_on(names),
-        false => Operation::Remove.run_on(names),
+        true => Operation::StopAndRemove.run_on(call, cx, names),
+        false => Operation::Remove.run_on(call, cx, names),
     }
 }
 

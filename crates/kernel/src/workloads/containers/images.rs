@@ -1,25 +1,28 @@
-//! Images: named programs on disk, and `containers images`.
+//! Images: the cluster's names for programs, and `containers images`.
 //!
 //! Limits: `IMAGES_MAX` names.
-//! Invariant: a program's file is named after its SHA-256, so reassigning a name never affects a running container.
 
-use super::Containers;
 use super::loader::{CHECK_ESTIMATE, PROGRAM_BYTES_MAX};
 use super::program::Program;
+use super::resource::{ContainerResource, all_containers, node_views, remove_everywhere};
+use super::{Containers, programs};
 use crate::security::Security;
 use crate::storage::commands::files;
 use crate::subsystem::*;
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::digest::{Digest, Hex, sha256};
+use rayos_base::digest::{Digest, Hex, parse_hex, sha256};
 use rayos_base::fixed::Text;
 use rayos_base::job::JobOptions;
+use rayos_base::metric::Usage;
 use rayos_base::report::{Report, Value};
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
-use rayos_fat::files::FileAction;
+use rayos_config::{Configuration, Kind, Resource, ResourceError};
 use rayos_policy::{Object, Verb};
+use serde::{Deserialize, Serialize};
 
 /// The timeout of an image command. It is long enough for a large program on a slow disk.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,6 +51,7 @@ limits! {
 }
 
 const NAME_BYTES_MAX: usize = 64;
+const INVALID_DIGEST: &str = "invalid sha256 digest; expected 64 hexadecimal digits";
 const DEFAULT_TAG: &str = "latest";
 /// Image directory on the exchange partition.
 pub(crate) const FOLDER: &str = "images";
@@ -59,59 +63,84 @@ pub(super) type ImageName = Text<NAME_BYTES_MAX>;
 pub struct Image {
     pub name: ImageName,
     pub digest: Digest,
-    pub size: u64,
 }
 
-#[derive(Default)]
-pub(crate) struct Images {
-    all: Vec<Image>,
-    refused: u64,
-    /// Whether there are changes that have not been written to the log.
-    pub is_dirty: bool,
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ImageResource {
+    pub sha256: String,
 }
 
-impl Images {
-    pub(crate) const FULL: &str = "too many images; remove one";
+impl Resource for ImageResource {
+    const KIND: Kind = Kind::named("image").overridable();
+}
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Image> {
-        self.all.iter()
+pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
+    for (index, (name, image)) in config.all::<ImageResource>().enumerate() {
+        let why = if parse_name(name).is_none_or(|it| it != *name) {
+            "invalid name; expected a name and a tag, such as hello:1"
+        } else if digest_of(&image.sha256).is_none() {
+            INVALID_DIGEST
+        } else if index >= IMAGES_MAX {
+            "too many images; remove one"
+        } else {
+            continue;
+        };
+        return Err(config.error::<ImageResource>(name, why));
     }
+    Ok(())
+}
 
-    /// Finds an image by name; the tag is optional.
-    pub(crate) fn find(&self, text: &str) -> Option<&Image> {
-        let name = parse_name(text)?;
-        self.all.iter().find(|image| image.name == name)
-    }
+pub(super) fn usage(config: &Configuration) -> Usage {
+    usage!(IMAGES_MAX, used: config.of_kind(ImageResource::KIND).len())
+}
 
-    /// Adds an image. If it replaces an image of the same name, returns the old image's digest.
-    pub(crate) fn set(&mut self, image: Image) -> Result<Option<Digest>, &'static str> {
-        if let Some(old) = self.all.iter_mut().find(|old| old.name == image.name) {
-            let old = core::mem::replace(old, image);
-            self.is_dirty = true;
-            return Ok(Some(old.digest));
-        }
-        if self.all.len() >= IMAGES_MAX {
-            self.refused += 1;
-            return Err(Self::FULL);
-        }
-        self.all.push(image);
-        self.is_dirty = true;
-        Ok(None)
-    }
+/// Finds an image by name; the tag is optional.
+pub(super) fn find(config: &Configuration, text: &str) -> Option<Image> {
+    let name = parse_name(text)?;
+    let digest = digest_of(&config.get::<ImageResource>(&name)?.sha256)?;
+    Some(Image { name, digest })
+}
 
-    pub(crate) fn remove(&mut self, name: &str) -> Option<Image> {
-        let index = self.all.iter().position(|image| image.name == *name)?;
-        self.is_dirty = true;
-        Some(self.all.remove(index))
-    }
+fn all(config: &Configuration) -> impl Iterator<Item = Image> {
+    config
+        .of_kind(ImageResource::KIND)
+        .into_keys()
+        .filter_map(|name| find(config, name))
+}
 
-    pub(crate) fn contains(&self, digest: &Digest) -> bool {
-        self.all.iter().any(|image| image.digest == *digest)
-    }
+/// Returns a reference that keeps its program if the name is given to another one.
+pub(super) fn pinned_reference(name: &str, digest: &Digest) -> String {
+    format!("{name}@sha256:{}", Hex(digest))
+}
 
-    pub(crate) fn usage(&self) -> rayos_base::metric::Usage {
-        usage!(IMAGES_MAX, used: self.all.len(), refused: self.refused)
+pub(crate) fn resolve_reference(config: &Configuration, text: &str) -> Result<Image, Failure> {
+    let Some((name, digits)) = text.split_once("@sha256:") else {
+        let name = canonical_name(text)?;
+        let unknown =
+            || format!("image {name} is in use, so the configuration needs [image.\"{name}\"]");
+        return Ok(find(config, &name).ok_or_else(unknown)?);
+    };
+    let (name, digest) = (
+        canonical_name(name)?,
+        digest_of(digits).ok_or(INVALID_DIGEST)?,
+    );
+    Ok(Image { name, digest })
+}
+
+/// Returns the programs of the images and containers of all nodes.
+pub(super) fn configured_digests(config: &Configuration) -> BTreeSet<Digest> {
+    let mut digests = BTreeSet::new();
+    for view in node_views(config) {
+        let used = view
+            .all::<ContainerResource>()
+            .filter_map(|it| resolve_reference(&view, &it.1.run.image?).ok());
+        digests.extend(all(&view).chain(used).map(|it| it.digest));
     }
+    digests
+}
+
+pub(super) fn digest_of(text: &str) -> Option<Digest> {
+    parse_hex(text, &mut Digest::default())?.try_into().ok()
 }
 
 /// Parses `NAME[:TAG]`; the tag defaults to `latest`.
@@ -152,11 +181,11 @@ pub(crate) fn command_task(
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let containers = cx.get::<Containers>();
     let mut table = report.table("images", columns![image digest size_bytes used_by]);
-    for image in containers.images.iter() {
+    for image in all(cx.config.current()) {
         let digest = Hex(&image.digest[..SHORT_DIGEST_BYTES]);
         let users: Vec<&str> = containers.table.users(image.digest).collect();
         table.row(cells! {
-            image.name.as_str(), Value::Format(format_args!("{digest}")), image.size,
+            image.name.as_str(), Value::Format(format_args!("{digest}")), containers.programs.size(&image.digest),
             users.join(" ").as_str()
         });
     }
@@ -175,62 +204,52 @@ pub(super) fn canonical_name(text: &str) -> Result<ImageName, Failure> {
 
 pub(super) fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = canonical_name(call.text(0).unwrap_or_default())?;
-    let containers = cx.get_mut::<Containers>();
-    let image = containers.images.find(&name);
-    let digest = image.ok_or(Containers::NO_IMAGE)?.digest;
-    let has_other_name = |it: &Image| it.digest == digest && it.name != name;
-    if let Some(user) = containers.table.users(digest).next()
-        && !containers.images.iter().any(has_other_name)
-    {
-        return Err(Failure::new(format_args!(
-            "{name} is used by the container {user}; remove that first"
-        )));
-    }
-    removing(Vec::from([name]))
-}
-
-fn prune(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let containers = cx.get::<Containers>();
-    let is_unused = |image: &&Image| containers.table.users(image.digest).next().is_none();
-    let unused = containers.images.iter().filter(is_unused);
-    removing(unused.map(|image| image.name.clone()).collect())
-}
-
-fn removing(names: Vec<ImageName>) -> CommandResult {
-    command_task(async move |mut cx| {
-        remove_images(&mut cx, names).await;
-        Ok(())
+    configure(call, cx, move |config, _| {
+        let digest = find(config, &name).ok_or(Containers::NO_IMAGE)?.digest;
+        if let Some(user) = all_containers(config).iter().find(|it| it.digest == digest)
+            && !all(config).any(|it| it.digest == digest && it.name != name)
+        {
+            return Err(format!(
+                "{name} is used by the container {}; remove that first",
+                user.name
+            )
+            .into());
+        }
+        config.remove::<ImageResource>(&name);
+        Ok(format!("removed {name}"))
     })
 }
 
-pub(super) async fn remove_images(cx: &mut TaskContext, names: Vec<ImageName>) {
-    for name in names {
-        let removed = cx.with(|kernel, _| kernel.get_mut::<Containers>().images.remove(&name));
-        if let Some(image) = removed {
-            remove_if_unused(cx, image.digest).await;
-            cx.print_line(format_args!("removed {name}"));
-        }
-    }
-    wait_until_persisted(cx).await;
+fn prune(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let change = ConfigChange::by_caller(call, cx);
+    command_task(async move |mut cx| remove_unused(&mut cx, &change).await)
 }
 
-/// Removes a program's files if no image or container refers to it.
-pub(super) async fn remove_if_unused(cx: &mut TaskContext, digest: Digest) {
-    let is_needed = cx.with(|kernel, _| {
-        let containers = kernel.get::<Containers>();
-        containers.images.contains(&digest) || containers.table.users(digest).next().is_some()
-    });
-    if !is_needed {
-        // Ignore errors, because a leftover file only wastes space.
-        let _ = files::run_file_action(cx, &path_of(&digest), FileAction::Remove).await;
-        let _ = files::run_file_action(cx, &code_path_of(&digest), FileAction::Remove).await;
-    }
+/// Returns the images that no container of any node and no service uses.
+pub(super) fn unused(config: &Configuration, cx: &KernelContext) -> Vec<Image> {
+    let mut used = cx.get::<Containers>().programs.scheduled.clone();
+    used.extend(all_containers(config).iter().map(|it| it.digest));
+    all(config)
+        .filter(|it| !used.contains(&it.digest))
+        .collect()
 }
 
-/// Waits until all changes are on disk.
-pub(super) async fn wait_until_persisted(cx: &mut TaskContext) {
-    cx.wait_until(|kernel| kernel.get::<Containers>().is_persisted(kernel))
-        .await;
+/// Removes the unused images, and deletes their programs from this node at once.
+pub(super) async fn remove_unused(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+) -> Result<(), Failure> {
+    let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
+        let removed = unused(config, kernel)
+            .into_iter()
+            .filter(|it| config.remove::<ImageResource>(&it.name));
+        Ok(removed.map(|it| format!("removed {}\n", it.name)).collect())
+    };
+    change.commit(cx, &mut edit).await?;
+    // Ignore the error, because a node without a disk has nothing to delete.
+    let _ = programs::list(cx).await;
+    programs::remove_unused(cx, None).await;
+    Ok(())
 }
 
 /// Reads a program file. Fails if the file is too large to validate with the free memory.
@@ -263,9 +282,10 @@ fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
     let name = canonical_name(call.text(0).unwrap_or_default())?;
     let bytes = take_upload(call, kernel)
         .ok_or("no program came with the request; use curl -T FILE http://NODE/images/NAME")?;
+    let change = ConfigChange::by_caller(call, kernel);
     command_task(async move |mut cx| {
-        let image = store_image(&mut cx, name, bytes, None).await?;
-        report_stored(&mut cx, &image).await;
+        let image = store_image(&mut cx, &change, name, bytes, None).await?;
+        report_stored(&mut cx, &image);
         Ok(())
     })
 }
@@ -278,8 +298,7 @@ pub(super) fn take_upload(call: &Call, cx: &mut KernelContext) -> Option<Vec<u8>
     Some(uploads.swap_remove(index).1)
 }
 
-pub(super) async fn report_stored(cx: &mut TaskContext, image: &Image) {
-    wait_until_persisted(cx).await;
+pub(super) fn report_stored(cx: &mut TaskContext, image: &Image) {
     let digest = Hex(&image.digest);
     cx.print_line(format_args!("stored {} with sha256 {digest}", image.name));
 }
@@ -287,11 +306,11 @@ pub(super) async fn report_stored(cx: &mut TaskContext, image: &Image) {
 /// Validates a program and stores it on disk under a name.
 pub(super) async fn store_image(
     cx: &mut TaskContext,
+    change: &ConfigChange,
     name: ImageName,
     bytes: Vec<u8>,
     expected: Option<Digest>,
 ) -> Result<Image, Failure> {
-    let size = bytes.len() as u64;
     let checked = cx.with(|kernel, _| {
         let budget_bytes = kernel.get::<Containers>().table.load_budget_bytes(kernel);
         // Long jobs run one at a time, so two validations never use the same free memory at once.
@@ -309,14 +328,19 @@ pub(super) async fn store_image(
     })?;
     let checked = checked.await?;
     let (digest, bytes) = checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
-    // Ignore the error, because the directory may exist already.
-    let _ = files::run_file_action(cx, FOLDER, FileAction::MakeDirectory).await;
-    files::write_file(cx, &path_of(&digest), &bytes).await?;
-    let image = Image { name, digest, size };
-    let replaced = cx.with(|kernel, _| kernel.get_mut::<Containers>().images.set(image.clone()))?;
-    if let Some(old) = replaced {
-        remove_if_unused(cx, old).await;
-    }
+    programs::write(cx, digest, &bytes).await?;
+    let (image, sha256) = (Image { name, digest }, format!("{}", Hex(&digest)));
+    let mut edit = |config: &mut Configuration, _: &KernelContext| {
+        remove_everywhere(config, ImageResource::KIND, &image.name);
+        config.put(
+            &image.name,
+            &ImageResource {
+                sha256: sha256.clone(),
+            },
+        );
+        Ok(String::new())
+    };
+    change.commit(cx, &mut edit).await?;
     Ok(image)
 }
 
@@ -335,24 +359,5 @@ mod tests {
         }
         assert_eq!(stem("http://host:8000/apps/hello.wasm?x=1"), "hello");
         assert_eq!([stem("hello:1"), stem("hello")], ["hello"; 2]);
-    }
-
-    #[test]
-    fn reassigning_a_name_returns_the_old_digest() {
-        let mut images = Images::default();
-        let image = |name: &str, digest| Image {
-            name: parse_name(name).expect("a valid name"),
-            digest: [digest; 32],
-            size: 1,
-        };
-        assert_eq!(images.set(image("a", 1)), Ok(None));
-        assert_eq!(images.set(image("a:latest", 2)), Ok(Some([1; 32])));
-        assert!(images.contains(&[2; 32]) && !images.contains(&[1; 32]));
-        for index in 1..IMAGES_MAX {
-            assert_eq!(images.set(image(&format!("b{index}"), 3)), Ok(None));
-        }
-        assert_eq!(images.set(image("c", 4)), Err(Images::FULL));
-        assert!(images.remove("a:latest").is_some());
-        assert_eq!(images.set(image("c", 4)), Ok(None));
     }
 }

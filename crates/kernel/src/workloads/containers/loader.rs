@@ -2,11 +2,11 @@
 //!
 //! Compiled code is cached next to the module, with a tag that binds it to this node, the compiler and the module.
 
-use super::ContainerTable;
 use super::container::Container;
 use super::disk_key::{DiskKey, DiskKeyLookup};
 use super::images::{SHORT_DIGEST_BYTES, code_path_of, path_of};
 use super::program::{Program, ProgramError};
+use super::{ContainerTable, Containers};
 use crate::security::Security;
 use crate::storage::Storage;
 use crate::storage::commands::files;
@@ -20,6 +20,7 @@ use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
+use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, FileError, FileTask};
 
 /// Maximum program size; a web server in Go is about 10 MiB.
@@ -91,8 +92,7 @@ impl ProgramLoader {
             if let Some(program) = users.find_map(|it| it.program.clone()) {
                 return table.on_loaded(now, digest, &Ok(program));
             }
-            // Do not cache compiled code for scheduled containers: the scheduler removes its own images, and would
-            // leave the code behind.
+            // Compiled code is not cached for scheduled containers, which move between nodes.
             let key = key.key().unwrap_or_default();
             let key = key.filter(|_| !first.settings.is_scheduled);
             let both = key.zip(cx.boot_view().config.compiler);
@@ -171,7 +171,20 @@ impl Load {
         loop {
             let open = |kernel: &mut KernelContext| self.open(kernel, key.is_some());
             let file = cx.retry(RETRY_INTERVAL, self.disk_deadline, open).await?;
-            let bytes = run_file_task(cx, file).await?;
+            let bytes = match run_file_task(cx, file).await {
+                Err(FileError::Fat(FatError::NotFound)) if key.is_none() => {
+                    // If somebody has deleted the file, this fetches it again.
+                    cx.with(|kernel, _| {
+                        kernel
+                            .get_mut::<Containers>()
+                            .programs
+                            .stored
+                            .remove(&self.digest)
+                    });
+                    return Err("the image has not reached this node; try again, or pull it".into());
+                }
+                bytes => bytes?,
+            };
             match cx.with(|kernel, _| self.check(kernel, key, bytes)) {
                 Some(checked) => {
                     return Ok(checked.await.unwrap_or_else(|_| Err(CHECK_FAILED.into())));

@@ -19,6 +19,7 @@ mod footprint;
 pub mod handler;
 mod images;
 mod interpreted;
+mod legacy;
 mod links;
 mod loader;
 mod logs;
@@ -26,11 +27,12 @@ pub mod migration;
 #[cfg(target_os = "none")]
 mod native;
 mod network;
-mod persistence;
 mod pods;
 mod probe;
 pub mod program;
+mod programs;
 pub mod pull;
+mod resource;
 mod scheduled;
 mod secrets;
 mod sections;
@@ -44,18 +46,19 @@ mod volumes;
 
 pub(super) use self::commands::resolve_image;
 pub(super) use self::container::{Container, State as ContainerState};
-pub(super) use self::images::{FOLDER as IMAGE_FOLDER, command_task, path_of as image_path};
+pub(super) use self::images::{
+    ImageResource, command_task, path_of as image_path, resolve_reference,
+};
 pub(super) use self::loader::{LOAD_TIMEOUT, run_file_task};
+pub(super) use self::resource::{RunOptions, as_strs, option_keys};
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(super) use self::settings::{ContainerSettings, RestartPolicy};
 pub use self::throttle::ProgramUsage;
 pub use pull::MANIFEST_MEDIA_TYPE;
 pub(super) use settings::ContainerOptions;
 
-use self::container::{StartSender, State};
-use self::images::Images;
+use self::container::State;
 use self::loader::{PROGRAM_BYTES_MAX, ProgramLoader};
-use self::persistence::{ContainerPersistence, LOG, SNAPSHOT_BYTES_MAX};
 use self::secrets::Secrets;
 use self::volumes::ContainerVolumes;
 use crate::subsystem::{Call, KernelContext, SubsystemEntry};
@@ -98,7 +101,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         pods::LIMITS,
         secrets::LIMITS,
     ],
-    logs: &[LOG],
+    controllers: &[resource::CONTROLLER],
+    logs: &[legacy::LOG],
     ..SubsystemEntry::with_constructor(|cx| Box::new(Containers::new(cx)))
 };
 
@@ -134,7 +138,7 @@ counters! {
 #[derive(Default)]
 pub struct Containers {
     pub table: ContainerTable,
-    pub(super) images: Images,
+    pub(super) programs: programs::ProgramFiles,
     secrets: Secrets,
     leases: tenants::TenantLeases,
     /// The programs and secrets uploaded over HTTP, each with its request number. They stay here until a command stores
@@ -144,7 +148,7 @@ pub struct Containers {
     pub served: Vec<(String, Vec<u8>)>,
     volumes: ContainerVolumes,
     loader: ProgramLoader,
-    persistence: ContainerPersistence,
+    legacy: legacy::LegacyLog,
     pub(super) migration: migration::MigrationSlot,
     slices: subsystem::SliceScheduler,
     network: network::ContainerNetwork,
@@ -157,8 +161,10 @@ pub struct Containers {
 #[derive(Default)]
 pub struct ContainerTable {
     all: Vec<Container>,
-    /// Whether there are changes that have not been written to the log.
+    /// Whether a container's state may differ from the saved one.
     is_dirty: bool,
+    /// Whether a change of the configuration waits for containers to stop.
+    is_reconciling: bool,
     high_water: usize,
     /// Number of containers refused because of `CONTAINERS_MAX`.
     too_many: u64,
@@ -214,39 +220,27 @@ impl Containers {
         };
         bytes.saturating_sub(taken.sum::<usize>() + volumes)
     }
+}
 
-    /// Adds a container, and starts it if `starter` is given.
+impl ContainerTable {
+    /// Adds a container without starting it.
     fn add(
         &mut self,
         now: Instant,
         settings: ContainerSettings,
-        starter: Option<StartSender>,
-    ) -> Result<(), Failure> {
-        self.table.check_name(&settings)?;
-        self.table
-            .check_pod(&settings)
-            .inspect_err(|_| self.counters.refused += 1)?;
-        if self.table.listed().count() >= CONTAINERS_MAX {
-            self.table.too_many += 1;
+    ) -> Result<&mut Container, Failure> {
+        self.check_name(&settings)?;
+        self.check_pod(&settings)?;
+        if self.listed().count() >= CONTAINERS_MAX {
+            self.too_many += 1;
             return Err("too many containers; remove one".into());
         }
-        let mut container = Container::new(settings, now);
-        if starter.is_none() {
-            container.state = State::Created;
-        }
-        (container.is_provisional, container.starter) = (starter.is_some(), starter);
-        self.table.all.push(container);
-        if self.snapshot().len() > SNAPSHOT_BYTES_MAX {
-            self.table.all.pop();
-            return Err("the disk keeps 64 KiB of settings of containers, and these are too many; remove a container, or use fewer --env".into());
-        }
-        self.table.high_water = self.table.high_water.max(self.table.listed().count());
-        self.table.is_dirty = true;
-        Ok(())
+        self.high_water = self.high_water.max(self.listed().count() + 1);
+        let container = self.all.push_mut(Container::new(settings, now));
+        container.state = State::Created;
+        Ok(container)
     }
-}
 
-impl ContainerTable {
     /// Heap budget for loading another program. Leaves room for loaded programs to grow to their footprints, and for
     /// other services to allocate.
     fn load_budget_bytes(&self, cx: &KernelContext) -> usize {
@@ -310,7 +304,6 @@ impl ContainerTable {
             return Err("the container is running; stop it first");
         }
         self.all.retain(|it| it.settings.name.as_str() != name);
-        self.is_dirty = true;
         Ok(())
     }
 

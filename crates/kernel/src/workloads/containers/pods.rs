@@ -157,5 +157,9 @@ fn operate(call: &Call, cx: &KernelContext, operation: Operation) -> CommandResu
         Operation::Stop => it.state.is_alive(),
         _ => true,
     });
-    operation.run_on(wanted.map(|it| it.settings.name.as_str().into()).collect())
+    operation.run_on(
+        call,
+        cx,
+        wanted.map(|it| it.settings.name.as_str().into()).collect(),
+    )
 }

@@ -3,8 +3,8 @@
 use super::Containers;
 use super::commands::is_program_file;
 use super::images::{
-    FOLDER, Image, ImageName, canonical_name, command_task, parse_name, path_of, read_program,
-    report_stored, stem, store_image,
+    self, FOLDER, Image, ImageName, canonical_name, command_task, parse_name, path_of,
+    read_program, report_stored, stem, store_image,
 };
 use crate::clients::commands::{check_capability, fetch_url};
 use crate::clients::{FETCH_TIMEOUT, report};
@@ -55,6 +55,7 @@ const NO_MODULE: &str =
 /// Fetches the parts of one image.
 pub struct ImageDownload {
     pub subject: Subject,
+    pub change: ConfigChange,
     pub name: ImageName,
     /// Header lines of each request.
     pub headers: String,
@@ -66,13 +67,13 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let secrets = &kernel.get::<Containers>().secrets;
     let (arguments, headers, login) = match call.arguments {
         [arguments @ .., "--token", name] => {
-            let line = bearer_header(secrets.get(name)?.trim_ascii());
+            let line = bearer_header(secrets.get(kernel.config.current(), name)?.trim_ascii());
             let line =
                 line.ok_or("the secret is not a token: it has spaces or unprintable characters")?;
             (arguments, line, None)
         }
         [arguments @ .., "--login", name] => {
-            let line = basic_auth_header(secrets.get(name)?.trim_ascii());
+            let line = basic_auth_header(secrets.get(kernel.config.current(), name)?.trim_ascii());
             (
                 arguments,
                 String::new(),
@@ -94,6 +95,7 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let default_name = reference.as_ref().map_or(stem(&source), |it| &it.name);
     let mut download = ImageDownload {
         subject: call.subject,
+        change: ConfigChange::by_caller(call, kernel),
         name: canonical_name(name.unwrap_or(default_name))?,
         headers,
         login,
@@ -106,9 +108,9 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
                 true => download.fetch(&mut cx, &source, "").await?,
                 false => read_program(&mut cx, &source).await?,
             };
-            store_image(&mut cx, download.name, bytes, None).await?
+            store_image(&mut cx, &download.change, download.name, bytes, None).await?
         };
-        report_stored(&mut cx, &image).await;
+        report_stored(&mut cx, &image);
         Ok(())
     }))
 }
@@ -135,7 +137,7 @@ impl ImageDownload {
         }
         let url = format!("{}/blobs/sha256:{}", reference.base, Hex(&digest));
         let bytes = self.fetch(cx, &url, "").await?;
-        store_image(cx, self.name, bytes, Some(digest)).await
+        store_image(cx, &self.change, self.name, bytes, Some(digest)).await
     }
 
     async fn manifest(
@@ -219,12 +221,18 @@ async fn content(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
         || Failure::with_verdict(Verdict::Unknown, format_args!("{}", Containers::NO_IMAGE));
     if let Some((name, tag)) = path.rsplit_once("/manifests/") {
         let name = format!("{name}:{tag}");
-        let image = cx.with(|kernel, _| kernel.get::<Containers>().images.find(&name).cloned());
-        return Ok(manifest_of(&image.ok_or_else(unknown)?).into());
+        let manifest = cx.with(|kernel, _| {
+            let digest = images::find(kernel.config.current(), &name)?.digest;
+            Some(manifest_of(
+                &digest,
+                kernel.get::<Containers>().programs.size(&digest)?,
+            ))
+        });
+        return Ok(manifest.ok_or_else(unknown)?.into());
     }
     let (_, digest) = path.rsplit_once("/blobs/").ok_or_else(unknown)?;
     let digest = parse_digest(digest).ok_or_else(unknown)?;
-    match cx.with(|kernel, _| kernel.get::<Containers>().images.contains(&digest)) {
+    match cx.with(|kernel, _| Containers::stored_programs(kernel).contains(&digest)) {
         true => read_program(cx, &path_of(&digest)).await,
         false if digest == sha256(&[EMPTY_CONFIG]) => Ok(EMPTY_CONFIG.into()),
         false => Err(unknown()),
@@ -280,7 +288,7 @@ impl ImageReference {
 }
 
 pub fn parse_digest(text: &str) -> Option<Digest> {
-    super::persistence::digest_of(text.strip_prefix("sha256:")?)
+    images::digest_of(text.strip_prefix("sha256:")?)
 }
 
 /// Reads a manifest or an index.
@@ -309,7 +317,7 @@ pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
 }
 
 /// The manifest under which this node serves an image.
-pub fn manifest_of(image: &Image) -> String {
+pub fn manifest_of(digest: &Digest, size: u64) -> String {
     let entry = |kind: &str, digest: &Digest, size: u64| {
         format!(
             r#"{{"mediaType":"{kind}","digest":"sha256:{}","size":{size}}}"#,
@@ -322,7 +330,7 @@ pub fn manifest_of(image: &Image) -> String {
         &sha256(&[EMPTY_CONFIG]),
         EMPTY_CONFIG.len() as u64,
     );
-    let layer = entry(kind, &image.digest, image.size);
+    let layer = entry(kind, digest, size);
     format!(
         r#"{{"schemaVersion":2,"mediaType":"{MANIFEST_MEDIA_TYPE}","artifactType":"{kind}","config":{config},"layers":[{layer}]}}"#
     )
@@ -425,9 +433,8 @@ mod tests {
 
     #[test]
     fn a_broken_manifest_is_an_error() {
-        let name = parse_name("a").expect("a valid name");
         let (digest, size) = ([7; 32], 9);
-        let text = manifest_of(&Image { name, digest, size });
+        let text = manifest_of(&digest, size);
         assert_eq!(
             parse_manifest(text.as_bytes()),
             Ok(ManifestTarget::Module { digest, size })

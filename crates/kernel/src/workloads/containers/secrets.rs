@@ -4,15 +4,16 @@
 //!
 //! Limits: `CONTAINER_SECRETS_MAX`, each of `SECRET_BYTES_MAX`.
 
-use super::disk_key::{DiskKey, DiskKeyLookup};
-use super::images::{UPLOAD_ARGUMENT, command_task, take_upload, wait_until_persisted};
-use super::persistence::SNAPSHOT_BYTES_MAX;
+use super::Containers;
+use super::disk_key::DiskKeyLookup;
+use super::images::{UPLOAD_ARGUMENT, command_task, take_upload};
 use super::program::ProgramError;
-use super::{ContainerTable, Containers};
+use super::resource::{all_containers, node_views, remove_everywhere};
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::{self, Name};
+use crate::workloads::schedule::all_services;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -20,10 +21,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::report::Report;
+use rayos_config::{Base64Bytes, Configuration, Kind, Resource, ResourceError};
 use rayos_wasi::{InodeContent, InodeId, WasiContext};
+use serde::{Deserialize, Serialize};
 
 limits! {
-    /// The maximum number of secrets. Secrets and container settings share 64 KiB of disk space.
+    /// The maximum number of secrets. At their maximum size, they take over a third of the configuration.
     CONTAINER_SECRETS_MAX = 32;
 }
 
@@ -45,38 +48,38 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
 
 #[derive(Default)]
 pub(super) struct Secrets {
-    pub all: BTreeMap<String, Secret>,
     pub key: DiskKeyLookup,
-    /// Whether there are changes that have not been written to the log.
-    pub is_dirty: bool,
+    /// Whether any secret needs the key.
+    pub has_sealed: bool,
 }
 
-/// A secret as stored on disk.
+#[derive(Serialize, Deserialize)]
 pub(super) struct Secret {
-    pub bytes: Vec<u8>,
-    pub is_encrypted: bool,
+    pub value: Base64Bytes,
+    /// Whether an older kernel has encrypted the value with its node's disk key.
+    #[serde(default, rename = "sealed")]
+    pub is_sealed: bool,
+}
+
+impl Resource for Secret {
+    const KIND: Kind = Kind::named("secret").overridable().secret();
+}
+
+fn find(config: &Configuration, name: &str) -> Result<Secret, ProgramError> {
+    config
+        .get(name)
+        .ok_or_else(|| format!("no secret is called {name}; see containers secrets"))
 }
 
 impl Secrets {
-    fn key_of(&self, name: &str) -> Result<Option<DiskKey>, ProgramError> {
-        Ok(self
-            .key
-            .key()?
-            .map(|key| key.derive(b"secret").derive(name.as_bytes())))
-    }
-
-    fn find(&self, name: &str) -> Result<&Secret, ProgramError> {
-        let secret = self.all.get(name);
-        secret.ok_or_else(|| format!("no secret is called {name}; see containers secrets"))
-    }
-
-    pub(super) fn get(&self, name: &str) -> Result<Vec<u8>, ProgramError> {
-        let secret = self.find(name)?;
-        if !secret.is_encrypted {
-            return Ok(secret.bytes.clone());
+    pub(super) fn get(&self, config: &Configuration, name: &str) -> Result<Vec<u8>, ProgramError> {
+        let secret = find(config, name)?;
+        if !secret.is_sealed {
+            return Ok(secret.value.0);
         }
-        let value = self.key_of(name).and_then(|key| {
-            let value = key.ok_or(NO_KEY)?.decrypt(&secret.bytes);
+        let value = self.key.key().and_then(|key| {
+            let key = key.ok_or(NO_KEY)?.derive(b"secret").derive(name.as_bytes());
+            let value = key.decrypt(&secret.value.0);
             Ok(value.ok_or(
                 "the disk key has changed; boot with the old TPM or disk-key, or store it again",
             )?)
@@ -87,6 +90,7 @@ impl Secrets {
     /// Copies the named secrets into the program's private in-memory files.
     pub(super) fn inject(
         &self,
+        config: &Configuration,
         names: &[Name],
         wasi: &mut WasiContext,
     ) -> Result<(), ProgramError> {
@@ -102,57 +106,76 @@ impl Secrets {
         let run = create(InodeId::ROOT, "run", empty())?;
         let folder = create(run, "secrets", empty())?;
         for name in names {
-            create(folder, name, InodeContent::File(self.get(name)?))?;
+            create(folder, name, InodeContent::File(self.get(config, name)?))?;
         }
         Ok(())
     }
+}
 
-    pub(super) fn usage(&self) -> Usage {
-        usage!(CONTAINER_SECRETS_MAX, used: self.all.len())
+pub(super) fn usage(config: &Configuration) -> Usage {
+    usage!(CONTAINER_SECRETS_MAX, used: config.of_kind(Secret::KIND).len())
+}
+
+pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
+    match config
+        .of_kind(Secret::KIND)
+        .keys()
+        .nth(CONTAINER_SECRETS_MAX)
+    {
+        Some(name) => {
+            Err(config.error::<Secret>(name, "no room for the secret; remove another one"))
+        }
+        None => Ok(()),
     }
 }
 
-impl ContainerTable {
-    fn secret_users(&self, name: &str) -> impl Iterator<Item = &str> {
-        let all = self.listed().map(|it| &it.settings);
-        let users = all.filter(move |it| it.secrets.iter().any(|used| used.as_str() == name));
-        users.map(|it| it.name.as_str())
+/// Returns the kind and name of each secret's users in the whole cluster.
+fn users(config: &Configuration) -> BTreeMap<String, Vec<(&'static str, Name)>> {
+    let containers = all_containers(config)
+        .into_iter()
+        .map(|it| ("container", it));
+    let mut users = BTreeMap::<String, Vec<_>>::new();
+    for (kind, user) in containers.chain(all_services(config).map(|it| ("service", it))) {
+        for secret in &user.secrets {
+            users
+                .entry(secret.as_str().into())
+                .or_default()
+                .push((kind, user.name.clone()));
+        }
     }
+    users
 }
 
 impl Containers {
-    /// Stores a secret, and returns whether it is encrypted.
-    fn set_secret(&mut self, name: &str, value: Vec<u8>) -> Result<bool, ProgramError> {
-        let encrypted = self.secrets.key_of(name)?.map(|key| key.encrypt(&value));
-        let is_encrypted = encrypted.is_some();
-        if !is_encrypted && self.secrets.all.values().any(|it| it.is_encrypted) {
-            return Err(format!("{NO_KEY}, or remove the encrypted secrets first"));
+    /// Returns the secrets that are useless without their node's disk key.
+    pub fn sealed_secrets(cx: &KernelContext) -> Vec<String> {
+        let mut names = Vec::new();
+        for view in node_views(cx.config.current()) {
+            names.extend(
+                view.all::<Secret>()
+                    .filter(|it| it.1.is_sealed)
+                    .map(|it| it.0.into()),
+            );
         }
-        let secret = Secret {
-            is_encrypted,
-            bytes: encrypted.unwrap_or(value),
-        };
-        let old = self.secrets.all.insert(name.into(), secret);
-        if self.secrets.all.len() > CONTAINER_SECRETS_MAX
-            || self.snapshot().len() > SNAPSHOT_BYTES_MAX
-        {
-            self.secrets.all.remove(name);
-            self.secrets.all.extend(old.map(|old| (name.into(), old)));
-            self.counters.refused += 1;
-            return Err("no room for the secret; remove another one".into());
-        }
-        self.secrets.is_dirty = true;
-        Ok(is_encrypted)
+        names
     }
 }
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let containers = cx.get::<Containers>();
+    let users = users(cx.config.current());
     let mut table = report.table("secrets", columns![secret encrypted used_by]);
-    for (name, secret) in &containers.secrets.all {
-        let users: Vec<&str> = containers.table.secret_users(name).collect();
-        let encrypted = if secret.is_encrypted { "yes" } else { "no" };
-        table.row(cells! { name.as_str(), encrypted, users.join(" ").as_str() });
+    for (name, secret) in cx.config.current().all::<Secret>() {
+        let users = Vec::from_iter(
+            users
+                .get(name)
+                .into_iter()
+                .flatten()
+                .map(|it| it.1.as_str()),
+        );
+        let is_encrypted = secret.is_sealed || cx.get::<Storage>().is_encrypted();
+        table.row(
+            cells! { name, if is_encrypted { "yes" } else { "no" }, users.join(" ").as_str() },
+        );
     }
     Ok(())
 }
@@ -166,12 +189,13 @@ fn name_of(call: &Call) -> Result<Name, Failure> {
     })
 }
 
-fn create(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+fn create(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name_of(call)?;
     let path: Box<str> = call.text(1).unwrap_or_default().into();
+    let change = ConfigChange::by_caller(call, kernel);
     command_task(async move |mut cx| {
         let value = files::read_file(&mut cx, &path, SECRET_BYTES_MAX).await?;
-        store(&mut cx, &name, value).await
+        store(&mut cx, &change, &name, value).await
     })
 }
 
@@ -180,43 +204,40 @@ fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
     let value = take_upload(call, kernel);
     let value = value
         .ok_or("no secret came with the request; use curl -T FILE http://NODE/secrets/NAME")?;
-    command_task(async move |mut cx| store(&mut cx, &name, value).await)
+    let change = ConfigChange::by_caller(call, kernel);
+    command_task(async move |mut cx| store(&mut cx, &change, &name, value).await)
 }
 
-async fn store(cx: &mut TaskContext, name: &str, value: Vec<u8>) -> Result<(), Failure> {
-    cx.with(|kernel, _| kernel.with(|it: &mut Containers, kernel| it.secrets.key.begin(kernel)));
-    let is_ready = |kernel: &KernelContext| {
-        files::is_storage_ready(kernel) && !kernel.get::<Containers>().secrets.key.is_pending()
+async fn store(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    name: &str,
+    value: Vec<u8>,
+) -> Result<(), Failure> {
+    cx.wait_until(files::is_storage_ready).await;
+    let secret = Secret {
+        value: Base64Bytes(value),
+        is_sealed: false,
     };
-    cx.wait_until(is_ready).await;
-    let is_encrypted = cx.with(|kernel, _| {
-        let logs = kernel.get::<Storage>().system_disk.logs();
-        logs.ok_or("no disk is formatted for RayOS; see storage format")?;
-        kernel.get_mut::<Containers>().set_secret(name, value)
-    })?;
-    wait_until_persisted(cx).await;
-    let how = match is_encrypted {
-        true => "",
-        false => " unencrypted; encryption needs a TPM or the setting disk-key",
+    let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
+        remove_everywhere(config, Secret::KIND, name);
+        config.put(name, &secret);
+        Ok(match kernel.get::<Storage>().is_encrypted() {
+            true => format!("stored secret {name}"),
+            false => format!("stored secret {name} in clear text: this node has no encrypted disk"),
+        })
     };
-    cx.print_line(format_args!("stored secret {name}{how}"));
-    Ok(())
+    Ok(change.commit(cx, &mut edit).await?)
 }
 
-fn remove(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name_of(call)?;
-    let containers = kernel.get_mut::<Containers>();
-    containers.secrets.find(&name)?;
-    if let Some(user) = containers.table.secret_users(&name).next() {
-        return Err(Failure::new(format_args!(
-            "{name} is used by the container {user}; remove that first"
-        )));
-    }
-    containers.secrets.all.remove(name.as_str());
-    containers.secrets.is_dirty = true;
-    command_task(async move |mut cx| {
-        wait_until_persisted(&mut cx).await;
-        cx.print_line(format_args!("removed secret {name}"));
-        Ok(())
+    configure(call, cx, move |config, _| {
+        find(config, &name)?;
+        if let Some((kind, user)) = users(config).get(name.as_str()).and_then(|it| it.first()) {
+            return Err(format!("{name} is used by the {kind} {user}; remove that first").into());
+        }
+        config.remove::<Secret>(&name);
+        Ok(format!("removed secret {name}"))
     })
 }

@@ -175,7 +175,7 @@ pub enum ContainerOptions {
 }
 
 impl ContainerOptions {
-    const fn tables(self) -> &'static [&'static [OptionSpec<ContainerSettings>]] {
+    pub(super) const fn tables(self) -> &'static [&'static [OptionSpec<ContainerSettings>]] {
         match self {
             Self::All => &[FIXED, CHANGEABLE, PROJECT],
             Self::Changeable => &[CHANGEABLE],
@@ -283,6 +283,18 @@ impl ContainerSettings {
             restart: RestartPolicy::Never,
             is_handler: false,
             is_scheduled: false,
+            ..self.clone()
+        }
+    }
+
+    /// Whether `new` differs only in options that can be changed without replacing the container.
+    pub(super) fn can_become(&self, new: &Self) -> bool {
+        *new == Self {
+            memory_bytes: new.memory_bytes,
+            cpu_percent: new.cpu_percent,
+            disk_bytes: new.disk_bytes,
+            network_bytes_per_s: new.network_bytes_per_s,
+            restart: new.restart,
             ..self.clone()
         }
     }
@@ -424,6 +436,8 @@ impl ContainerSettings {
     fn set_probe(&mut self, kind: ProbeKind, text: &str) -> Option<()> {
         self.probes.retain(|it| it.kind != kind);
         self.probes.push(ProbeSettings::parse(kind, text)?);
+        // A resource does not keep the order of options.
+        self.probes.sort_by_key(|it| it.kind as u8);
         Some(())
     }
 

@@ -4,18 +4,19 @@ use super::container::{Container, InstanceSlot, SliceResult, State};
 use super::links::LinkIo;
 use super::network::ContainerNetwork;
 use super::program::{Instance, Program, ProgramError, SLICE, end_slices, set_alone};
-use super::secrets::Secrets;
+use super::secrets::{self, Secret, Secrets};
 use super::volumes::ContainerVolumes;
-use super::{CONTAINERS_MAX, Containers};
+use super::{CONTAINERS_MAX, Containers, images};
 use crate::net::network::Network;
 use crate::storage::Storage;
-use crate::subsystem::{KernelContext, Subsystem};
+use crate::subsystem::{KernelContext, SavedSettings, Subsystem};
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use rayos_base::evidence::EvidenceQueue;
+use rayos_base::fixed::Text;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
@@ -29,8 +30,40 @@ const FILE_BYTES: usize = 1 << 20;
 const CONTENTION_HOLD: Duration = Duration::from_millis(100);
 /// Retry interval while the job queue is full.
 const JOB_RETRY_INTERVAL: Duration = Duration::from_millis(1);
+/// The names of saved lists.
+const RUNS_LIST: &str = "container-runs";
+const IMPORTED_LIST: &str = "containers-imported";
 
 impl Containers {
+    /// Holds back the containers whose image or secret is missing. A command that starts one gets an error instead.
+    fn update_waiting(&mut self, cx: &KernelContext) {
+        let starting = self
+            .table
+            .all
+            .iter_mut()
+            .filter(|it| it.state == State::Starting);
+        for container in starting.filter(|it| it.starter.is_none() && it.prober.is_none()) {
+            let (settings, config) = (&container.settings, cx.config.current());
+            let missing =
+                if container.program.is_none() && !self.programs.contains(&settings.digest) {
+                    Some(("image", settings.image.as_str()))
+                } else {
+                    let secret = settings
+                        .secrets
+                        .iter()
+                        .find(|it| !config.contains::<Secret>(it));
+                    secret.map(|it| ("secret", it.as_str()))
+                };
+            if let Some((kind, name)) = missing {
+                container.exit_reason = Text::format(format_args!("waiting for the {kind} {name}"));
+            } else if container.is_waiting {
+                container.exit_reason = Text::new();
+            }
+            self.table.is_dirty |= container.is_waiting != missing.is_some();
+            container.is_waiting = missing.is_some();
+        }
+    }
+
     /// Starts containers whose program is loaded, and restarts those whose backoff has expired.
     fn start_programs(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
@@ -275,7 +308,7 @@ impl Containers {
         {
             container.has_unreported_exit = false;
             if !container.state.is_alive() {
-                self.table.is_dirty = true;
+                self.table.is_dirty |= !container.settings.is_scheduled;
                 container.reserved_bytes = 0;
                 container.close_ports(cx.now(), cx.get_mut(), &mut self.network.ports);
             }
@@ -322,7 +355,7 @@ fn instance(
         clock: cx.machine.clock_handle(),
         wall: cx.clock,
     });
-    secrets.inject(&settings.secrets, &mut wasi)?;
+    secrets.inject(cx.config.current(), &settings.secrets, &mut wasi)?;
     let instance = match settings.is_handler {
         true => program.instantiate_http_handler(wasi, container.memory_bytes_max()),
         false => program.instantiate(wasi, container.memory_bytes_max()),
@@ -341,8 +374,10 @@ impl Subsystem for Containers {
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
-        self.persist(cx);
-        if !self.secrets.all.is_empty() || cx.boot_view().config.compiler.is_some() {
+        self.import_legacy_log(cx);
+        self.programs.step(cx);
+        cx.is_unsaved |= core::mem::take(&mut self.table.is_dirty);
+        if self.secrets.has_sealed || cx.boot_view().config.compiler.is_some() {
             self.secrets.key.begin(cx);
         }
         self.secrets.key.step(cx);
@@ -352,6 +387,7 @@ impl Subsystem for Containers {
         if self.is_idle(cx) {
             return;
         }
+        self.update_waiting(cx);
         let table = &mut self.table;
         self.counters.probes_failed += table.step_probes(cx.now());
         self.network.exchange(&mut table.all, &mut self.volumes, cx);
@@ -361,8 +397,28 @@ impl Subsystem for Containers {
         self.migration.step(&mut self.table, cx);
         self.slices
             .start_slices(&mut self.table.all, &mut self.volumes, cx);
+        let is_reconcile_due = self.table.is_reconcile_due();
         self.report_exits(cx);
         self.table.collect_probes();
+        if is_reconcile_due {
+            for error in self.table.reconcile(cx.now(), cx.config.current()) {
+                let text = format_args!("{}: {}", error.key, error.failure.text);
+                cx.write_log(Level::Warn, "containers", text);
+            }
+        }
+    }
+
+    fn save(&self, saved: &mut SavedSettings) {
+        saved.put_list(RUNS_LIST, self.table.saved_runs());
+        saved.put_list(
+            IMPORTED_LIST,
+            self.legacy.is_imported.then_some(true).into_iter(),
+        );
+    }
+
+    fn restore(&mut self, _: &mut KernelContext, saved: &SavedSettings) {
+        self.legacy.is_imported = saved.0.contains_key(IMPORTED_LIST);
+        self.table.restore_runs(&saved.list(RUNS_LIST));
     }
 
     /// Chooses the slice length, now that all of this tick's jobs have been submitted.
@@ -374,7 +430,8 @@ impl Subsystem for Containers {
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         if self.loader.is_due(&self.table, &self.secrets.key, cx)
             || self.secrets.key.is_due()
-            || (self.is_snapshot_due() && !self.is_persisted(cx))
+            || self.table.is_dirty
+            || self.table.is_reconcile_due()
         {
             return Some(Instant::ZERO);
         }
@@ -386,8 +443,8 @@ impl Subsystem for Containers {
         self.table.all.is_empty() && self.migration.is_empty() && self.loader.is_idle()
     }
 
-    fn is_quiesced(&self, cx: &KernelContext) -> bool {
-        self.is_persisted(cx) && self.volumes.are_saved()
+    fn is_quiesced(&self, _: &KernelContext) -> bool {
+        !self.table.is_dirty && self.volumes.are_saved()
     }
 
     fn quiesce(&mut self) {
@@ -398,14 +455,14 @@ impl Subsystem for Containers {
         self.free_bytes(false) as u64
     }
 
-    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+    fn visit_usages(&self, cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(
             CONTAINERS_MAX, used: self.table.listed().count(), high_water: self.table.high_water,
             refused: self.table.too_many
         ));
-        visit(&self.images.usage());
+        visit(&images::usage(cx.config.current()));
         visit(&self.volumes.usage());
-        visit(&self.secrets.usage());
+        visit(&secrets::usage(cx.config.current()));
         self.table.pod_usages().iter().for_each(visit);
     }
 

@@ -5,7 +5,7 @@
 use super::container::{Container, InstanceSlot, State};
 use super::program::ProgramError;
 use super::{ContainerTable, Containers, RestartPolicy, commands, images};
-use crate::subsystem::{KernelContext, TaskContext};
+use crate::subsystem::{ConfigChange, KernelContext, TaskContext};
 use crate::workloads::name::Name;
 use rayos_base::failure::Failure;
 use rayos_base::time::{Duration, Instant};
@@ -102,22 +102,19 @@ impl Containers {
         was_any
     }
 
-    /// Returns the number of images that no container uses and the scheduler has not pinned.
-    pub fn unused_image_count(&self) -> usize {
-        self.images.prunable(&self.table).count()
+    /// Whether `prune_images` would delete anything.
+    pub fn has_unused_images(&self, cx: &KernelContext) -> bool {
+        self.programs.unused_since(cx.now()).next().is_some()
+            || !images::unused(cx.config.current(), cx).is_empty()
     }
 
     pub async fn restart(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
         commands::stop_container(cx, name).await;
-        commands::start_container(cx, name).await
+        commands::start_container(cx, &ConfigChange::by_kernel("recovery"), name).await
     }
 
     /// Removes the unused images.
-    pub async fn prune_images(cx: &mut TaskContext) {
-        let names = cx.with(|kernel, _| {
-            let Self { images, table, .. } = kernel.get();
-            images.prunable(table).cloned().collect()
-        });
-        images::remove_images(cx, names).await;
+    pub async fn prune_images(cx: &mut TaskContext) -> Result<(), Failure> {
+        images::remove_unused(cx, &ConfigChange::by_kernel("recovery")).await
     }
 }

@@ -78,7 +78,7 @@ impl ContainerAgent {
             let action = replica.map_or(ReplicaAction::Stop, |it| leases.action_for(now, it));
             let status = status(now, container);
             let is_removed = started.should_remove(now, action, container, tcp)
-                && containers.table.maybe_unschedule(now, &started.name);
+                && containers.table.maybe_stop_and_remove(now, &started.name);
             if !is_removed {
                 statuses.insert(*id, status);
             }
@@ -105,7 +105,7 @@ impl ContainerAgent {
         template: &ServiceTemplate,
         containers: &mut Containers,
     ) -> ReplicaStatus {
-        if !containers.images.contains(&template.digest) {
+        if !containers.programs.contains(&template.digest) {
             return ReplicaStatus::Pulling;
         }
         let name = replica.name();
@@ -152,8 +152,8 @@ pub struct ContainerMover<'a> {
     pub state: &'a ScheduleState,
     pub agent: &'a mut ContainerAgent,
     pub containers: &'a mut Containers,
-    /// An image that this node has failed to fetch.
-    pub unavailable: Option<Digest>,
+    /// The images that this node has failed to fetch.
+    pub unavailable: Vec<Digest>,
 }
 
 impl WorkloadMigration for ContainerMover<'_> {
@@ -192,7 +192,7 @@ impl WorkloadMigration for ContainerMover<'_> {
                 .agent
                 .start(self.now, replica, template, self.containers)
             {
-                ReplicaStatus::Pulling if self.unavailable == Some(template.digest) => {
+                ReplicaStatus::Pulling if self.unavailable.contains(&template.digest) => {
                     return Err("the destination cannot fetch the image".into());
                 }
                 ReplicaStatus::Pulling => return Ok(false),
@@ -258,6 +258,7 @@ fn status(now: Instant, container: &Container) -> ReplicaStatus {
         (ContainerState::Running, Some(error)) => ReplicaStatus::Unready(error.clone()),
         (ContainerState::Restarting, _) => crash_status(&container.stdout, &container.exit_reason),
         (ContainerState::Paused, _) => ReplicaStatus::Unready("paused".into()),
+        _ if container.is_waiting => ReplicaStatus::Unready(container.exit_reason.as_str().into()),
         _ => ReplicaStatus::Starting,
     }
 }

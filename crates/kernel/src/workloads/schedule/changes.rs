@@ -1,13 +1,12 @@
 //! `schedule run`, `scale` and other commands that set the desired state.
 
-use super::commands::{SERVICE, service};
+use super::commands::{NO_SERVICE, SERVICE};
+use super::resource::{SchedulerResource, ServiceResource};
 use super::state::{
-    DesiredEntry, Placement, PlacementPolicy, PlacementStrategy, Requirements, Resources,
-    ScheduleState, Service, ServiceTemplate, encode,
+    DESIRED_STATE, Placement, PlacementStrategy, Requirements, Resources, ScheduleState, Service,
+    ServiceTemplate,
 };
-use super::{
-    REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX, SERVICE_OPTIONS_BYTES_MAX, Scheduler,
-};
+use super::{REPLICAS_MAX, SERVICE_OPTIONS_BYTES_MAX, Scheduler, legacy};
 use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -15,6 +14,7 @@ use crate::workloads::containers::{
     self, ContainerOptions, ContainerSettings, RestartPolicy, command_task, compose,
 };
 use crate::workloads::{name, vm};
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -23,10 +23,7 @@ use rayos_base::membership::parse_node_id;
 use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
-
-/// The encoded services may use at most 1/1024 of the heap. The share is small because a node keeps several plans, and
-/// each plan holds three versions of every service.
-const SERVICES_HEAP_DIVISOR: usize = 1024;
+use rayos_config::Configuration;
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",
@@ -46,7 +43,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-const OPTIONS: &[OptionSpec<ServiceSpec>] = choices! { it, word;
+pub(super) const OPTIONS: &[OptionSpec<ServiceSpec>] = choices! { it, word;
     "--replicas" "a number" => it.replicas = Some(word.parse::<u16>().ok()?.into());
     "--group" "at most 32 letters, digits, - or _" => it.needs.group = name::parse(word)?.to_string();
     "--placement" "spread, cluster, partition or anti-affinity" =>
@@ -100,7 +97,37 @@ pub(super) fn store_and_report(request: TableUpdate, done: String) -> CommandRes
     })
 }
 
-fn run(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+/// An edit of the configuration, which returns the command's answer.
+type ScheduleEdit<'a> =
+    dyn FnMut(&mut Configuration, &ScheduleState) -> Result<String, Failure> + 'a;
+
+pub(super) async fn commit(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    edit: &mut ScheduleEdit<'_>,
+) -> Result<(), Failure> {
+    // Wait for the tables, which are behind the configuration while the log is replayed.
+    store(cx, TableUpdate::new(DESIRED_STATE)).await?;
+    let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
+        let Scheduler { reader, state, .. } = kernel.get();
+        legacy::import(&reader.table, config)?;
+        edit(config, state)
+    };
+    change.commit(cx, &mut edit).await?;
+    cx.with(|kernel, _| kernel.with(Scheduler::round));
+    Ok(())
+}
+
+fn edit_schedule(
+    call: &Call,
+    cx: &KernelContext,
+    mut edit: Box<ScheduleEdit<'static>>,
+) -> CommandResult {
+    let change = ConfigChange::by_caller(call, cx);
+    command_task(async move |mut cx| commit(&mut cx, &change, &mut *edit).await)
+}
+
+fn run(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let options = call.arguments.get(1..).unwrap_or_default();
     let parse = if call.action.name == "vm" {
         ServiceSpec::parse_vm
@@ -108,15 +135,23 @@ fn run(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         ServiceSpec::parse
     };
     let services = Vec::from([parse(call.text(0).unwrap_or_default(), options)?]);
-    let subject = call.subject;
-    command_task(async move |mut cx| deploy(&mut cx, subject, services).await)
+    let (subject, change) = (call.subject, ConfigChange::by_caller(call, cx));
+    command_task(async move |mut cx| deploy(&mut cx, subject, &change, services).await)
 }
 
-fn apply(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+fn apply(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let change = ConfigChange::by_caller(call, cx);
     let (subject, path) = (call.subject, String::from(call.text(0).unwrap_or_default()));
     command_task(async move |mut cx| {
         let bytes = files::read_file(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
-        apply_text(&mut cx, subject, &path, &String::from_utf8_lossy(&bytes)).await
+        apply_text(
+            &mut cx,
+            subject,
+            &change,
+            &path,
+            &String::from_utf8_lossy(&bytes),
+        )
+        .await
     })
 }
 
@@ -124,6 +159,7 @@ fn apply(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 pub(crate) async fn apply_text(
     cx: &mut TaskContext,
     subject: Subject,
+    change: &ConfigChange,
     path: &str,
     text: &str,
 ) -> Result<(), Failure> {
@@ -136,21 +172,21 @@ pub(crate) async fn apply_text(
         ServiceSpec::new(settings, &deploy)
             .map_err(|why| format!("{path}: service {name}: {}", why.text))
     });
-    deploy(cx, subject, services.collect::<Result<_, _>>()?).await
+    deploy(cx, subject, change, services.collect::<Result<_, _>>()?).await
 }
 
 async fn deploy(
     cx: &mut TaskContext,
     subject: Subject,
+    change: &ConfigChange,
     mut services: Vec<ServiceSpec>,
 ) -> Result<(), Failure> {
     cx.wait_until(files::is_storage_ready).await;
     cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
     // Nothing is changed unless all the images are available.
     for ServiceSpec { settings, .. } in services.iter_mut().filter(|it| !it.needs.is_machine()) {
-        if let Err(failure) = containers::resolve_image(cx, subject, settings).await {
-            // Only the node that received an image knows the image's tag. Other nodes look the tag up in the existing
-            // services.
+        if let Err(failure) = containers::resolve_image(cx, subject, change, settings).await {
+            // A service keeps its program even if the image was removed, or is one that only another node has.
             let known = cx.with(|kernel, _| {
                 let rollouts = refreshed_state(kernel).plan.rollouts.values();
                 let names = [settings.image.clone(), format!("{}:latest", settings.image)];
@@ -163,35 +199,13 @@ async fn deploy(
             (settings.image, settings.digest) = (known.image, known.digest);
         }
     }
-    for description in services {
-        let name = description.settings.name.as_str();
-        let (request, done) = cx.with(|kernel, _| {
-            let revision = u32::from_le_bytes(kernel.random_bytes());
-            let bytes_max = kernel.memory().heap_bytes as usize / SERVICES_HEAP_DIVISOR;
-            let state = refreshed_state(kernel);
-            let (service, verb) = revise(state, &description, revision);
-            let others = state
-                .desired
-                .services
-                .iter()
-                .filter(|(other, _)| *other != name);
-            let all: Vec<_> = others.map(|(_, it)| it).chain([&service]).collect();
-            if encode(&all).len() > bytes_max {
-                return Err(
-                    "the services are too many or their options too long for this node's memory"
-                        .into(),
-                );
-            }
-            let done = format!(
-                "{verb} {name}{}",
-                dropped_options(state.desired.services.get(name), &service)
-            );
-            set_service(state, name, service).map(|request| (request, done))
-        })?;
-        store(cx, request).await?;
-        cx.print_line(format_args!("{done}"));
-    }
-    Ok(())
+    commit(cx, change, &mut |config, state| {
+        services
+            .iter()
+            .map(|it| revise(config, state, it))
+            .collect()
+    })
+    .await
 }
 
 /// Lists the options that an update drops. Users easily forget that an update replaces all options.
@@ -206,117 +220,102 @@ fn dropped_options(old: Option<&Service>, new: &Service) -> String {
         .collect()
 }
 
-/// Builds the updated service. The service keeps its revision and its containers, unless its settings have changed or
-/// it was rolled back.
+/// Creates or updates a service, and returns a line of the answer.
 fn revise(
+    config: &mut Configuration,
     state: &ScheduleState,
-    description: &ServiceSpec,
-    revision: u32,
-) -> (Service, &'static str) {
-    let name = description.settings.name.as_str();
-    let known = state.desired.services.get(name);
-    let replicas = description
+    spec: &ServiceSpec,
+) -> Result<String, Failure> {
+    let (name, template) = (spec.settings.name.as_str(), spec.template(0));
+    let (old, known) = (
+        config.get::<ServiceResource>(name),
+        state.desired.services.get(name),
+    );
+    let replicas = spec
         .replicas
-        .or(known.map(|it| it.replicas))
+        .or(old.as_ref().map(|it| it.replicas))
         .unwrap_or(1);
-    let rollout = state.plan.rollouts.get(name);
-    let running = match rollout.filter(|it| it.rejected.is_some()) {
-        Some(rollout) => Some(&rollout.target),
-        None => known.map(|it| &it.template),
+    let is_same = |it: &ServiceTemplate| it.content() == template.content();
+    let is_repeated = known.is_some_and(|it| is_same(&it.template));
+    let rolled_back = state
+        .plan
+        .rollouts
+        .get(name)
+        .filter(|it| it.rejected.is_some());
+    let verb = match &old {
+        None => "created",
+        Some(_) if !rolled_back.map_or(is_repeated, |it| is_same(&it.target)) => "updating",
+        Some(old) if old.replicas != replicas => "scaling",
+        Some(_) => "unchanged",
     };
-    let same = running.filter(|it| **it == description.template(it.revision));
-    let verb = match (known, same) {
-        (None, _) => "created",
-        (Some(_), None) => "updating",
-        (Some(known), Some(_)) if known.replicas != replicas => "scaling",
-        (Some(_), Some(_)) => "unchanged",
-    };
-    let template = description.template(same.map_or(revision, |it| it.revision));
-    (Service { replicas, template }, verb)
-}
-
-fn set_service(
-    state: &ScheduleState,
-    name: &str,
-    service: Service,
-) -> Result<TableUpdate, Failure> {
-    let others = state
-        .desired
-        .services
-        .iter()
-        .filter(|(other, _)| *other != name);
-    if others.clone().count() >= SCHEDULED_SERVICES_MAX {
-        return Err(format!("too many services: {SCHEDULED_SERVICES_MAX} are possible").into());
+    let service = Service { replicas, template };
+    let mut resource = ServiceResource::new(name, &service)?;
+    if is_repeated {
+        let retry = old.and_then(|it| it.retry);
+        resource.retry = rolled_back
+            .map(|_| retry.unwrap_or(0).wrapping_add(1))
+            .or(retry);
     }
-    if others.map(|(_, it)| it.replicas).sum::<usize>() + service.replicas > REPLICAS_MAX {
-        return Err(
-            format!("too many replicas: all services together can have {REPLICAS_MAX}").into(),
-        );
-    }
-    if service.template.is_served && service.replicas > SERVED_REPLICAS_MAX {
-        return Err(format!(
-            "too many replicas: a service with --expose can have {SERVED_REPLICAS_MAX}"
-        )
-        .into());
-    }
-    if service.template.needs.is_machine()
-        && has_exclusive_resource(&service.template.options)
-        && service.replicas > 1
-    {
-        return Err("too many replicas: a machine with disk= or mac= can have 1".into());
-    }
-    Ok(DesiredEntry::Service(name.into(), service).to_update())
+    config.put(name, &resource);
+    Ok(format!(
+        "{verb} {name}{}\n",
+        dropped_options(known, &service)
+    ))
 }
 
 fn scale(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (state, replicas) = (
-        refreshed_state(cx),
-        call.number(1).unwrap_or_default() as usize,
-    );
-    let (name, service) = service(call, state)?;
-    let template = service.template.clone();
-    let request = set_service(state, name, Service { replicas, template })?;
-    store_and_report(request, format!("scaling {name} to {replicas}"))
+    let name = String::from(call.text(0).unwrap_or_default());
+    let replicas = call.number(1).unwrap_or_default() as usize;
+    let edit = move |config: &mut Configuration, _: &ScheduleState| {
+        let mut service: ServiceResource = config.get(&name).ok_or(NO_SERVICE)?;
+        service.replicas = replicas;
+        config.put(&name, &service);
+        Ok(format!("scaling {name} to {replicas}"))
+    };
+    edit_schedule(call, cx, Box::new(edit))
 }
 
 fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let state = refreshed_state(cx);
-    let (name, service) = service(call, state)?;
-    let rollout = state.plan.rollouts.get(name);
-    let mut earlier = rollout
-        .into_iter()
-        .flat_map(|it| it.stable.iter().chain(&it.previous));
-    let template = earlier.find(|it| it.revision != service.template.revision);
-    let template = template
-        .ok_or("the service has no earlier version")?
-        .clone();
-    let done = format!("rolling back {name} to {}", template.image);
-    let replicas = service.replicas;
-    let request = set_service(state, name, Service { replicas, template })?;
-    store_and_report(request, done)
+    let name = String::from(call.text(0).unwrap_or_default());
+    let edit = move |config: &mut Configuration, state: &ScheduleState| {
+        let mut service = state.desired.services.get(&name).ok_or(NO_SERVICE)?.clone();
+        let rollout = state.plan.rollouts.get(&name).into_iter();
+        let mut earlier = rollout.flat_map(|it| it.stable.iter().chain(&it.previous));
+        let template = earlier.find(|it| it.revision != service.template.revision);
+        service.template = template
+            .ok_or("the service has no earlier version")?
+            .clone();
+        config.put(&name, &ServiceResource::new(&name, &service)?);
+        Ok(format!("rolling back {name} to {}", service.template.image))
+    };
+    edit_schedule(call, cx, Box::new(edit))
 }
 
 fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, service) = service(call, refreshed_state(cx))?;
-    store_and_report(
-        DesiredEntry::Service(name.clone(), service.clone()).to_deletion(),
-        format!("removed {name}"),
-    )
+    let name = String::from(call.text(0).unwrap_or_default());
+    let edit = move |config: &mut Configuration, _: &ScheduleState| {
+        let existed = config.remove::<ServiceResource>(&name);
+        Ok(existed
+            .then(|| format!("removed {name}"))
+            .ok_or(NO_SERVICE)?)
+    };
+    edit_schedule(call, cx, Box::new(edit))
 }
 
 fn policy(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let before = refreshed_state(cx).desired.policy;
-    let strategy = call.text(0).and_then(PlacementStrategy::parse);
-    let policy = PlacementPolicy {
-        strategy: strategy.unwrap_or(before.strategy),
-        cpu_percent: call.number(1).unwrap_or(before.cpu_percent),
-    };
-    let done = format!(
-        "placing by {}, up to {} % of each node's CPU",
-        policy.strategy.name(),
-        policy.cpu_percent
+    let (strategy, percent) = (
+        call.text(0).and_then(PlacementStrategy::parse),
+        call.number(1),
     );
-    store_and_report(DesiredEntry::Policy(policy).to_update(), done)
+    let set = move |it: &mut SchedulerResource| {
+        it.strategy = strategy.unwrap_or(it.strategy);
+        it.cpu_percent = percent.unwrap_or(it.cpu_percent);
+        Ok(format!(
+            "placing by {}, up to {} % of each node's CPU",
+            it.strategy, it.cpu_percent
+        ))
+    };
+    edit_schedule(call, cx, Box::new(move |config, _| config.update("", set)))
 }
 
 pub(super) fn option_names() -> impl Iterator<Item = &'static str> {

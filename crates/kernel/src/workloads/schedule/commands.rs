@@ -12,6 +12,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::report::{Report, Value};
 
+pub(super) const NO_SERVICE: &str = "no such service; see schedule status";
 pub(super) const SERVICE: Argument = required("SERVICE", ArgumentKind::Text);
 
 pub(super) const COMMANDS: CommandTable = &[command(
@@ -40,7 +41,7 @@ pub(super) fn service<'a>(
         .desired
         .services
         .get_key_value(call.text(0).unwrap_or_default());
-    Ok(found.ok_or("no such service; see schedule status")?)
+    Ok(found.ok_or(NO_SERVICE)?)
 }
 
 fn summary(state: &ScheduleState, name: &str, service: &Service) -> &'static str {
@@ -79,9 +80,10 @@ fn warn(cx: &KernelContext, report: &mut Report) {
         }),
         problem.clone(),
         images
-            .failure
-            .as_ref()
-            .map(|(_, why, _)| format!("this node cannot fetch an image: {why}")),
+            .failures
+            .values()
+            .next()
+            .map(|(why, _)| format!("this node cannot fetch an image: {why}")),
     ];
     for warning in warnings.iter().flatten() {
         report.continue_text("warning").line(warning.as_str());
@@ -128,7 +130,7 @@ fn list(state: &ScheduleState, mut replicas: Vec<&Replica>, report: &mut Report)
             _ if replica.is_leaving() => ("stopping", ""),
             _ if replica.migration.is_some() => ("migrating", ""),
             None => ("assigned", ""),
-            Some(ReplicaStatus::Pulling) => ("pulling", ""),
+            Some(ReplicaStatus::Pulling) => ("pulling", "waiting for the image"),
             Some(ReplicaStatus::Starting) => ("starting", ""),
             Some(ReplicaStatus::Ready) => ("ready", ""),
             Some(ReplicaStatus::Failed(why)) => ("failed", why.reason.as_str()),

@@ -1,22 +1,20 @@
-//! Copies the plan's images to every node, so that any of them can take over.
+//! Copies the cluster's images to every node, so that any of them can take over.
 //!
 //! Limits: a node fetches one image at a time, and holds one image in memory to serve to other nodes. Invariant: an
-//! image is stored only if its digest matches the plan.
+//! image is stored only if it matches its digest.
 
 use super::state::{NodeNumber, ScheduleState, decode, encode};
 use crate::cluster::Cluster;
+use crate::cluster::kv::Database;
 use crate::storage::Storage;
-use crate::subsystem::{KernelContext, TaskContext};
-use crate::workloads::containers::{
-    Containers, IMAGE_FOLDER, LOAD_TIMEOUT, image_path, run_file_task,
-};
-use alloc::collections::BTreeSet;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::{Containers, LOAD_TIMEOUT, image_path};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::digest::{Digest, Hex, sha256};
+use rayos_base::digest::{Digest, Hex};
 use rayos_base::failure::Failure;
 use rayos_base::heap::TryGrow;
-use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
@@ -51,15 +49,15 @@ pub enum Message {
 pub struct ImageReplicator {
     fetch: Option<(Digest, Fetch)>,
     offer: Option<(Digest, Offer)>,
-    removal: Option<FileTask>,
-    /// The image that could not be fetched, with the reason and the time of the failure.
-    pub failure: Option<(Digest, String, Instant)>,
+    /// The images that could not be fetched, with the reason and the time of the last failure.
+    pub failures: BTreeMap<Digest, (String, Instant)>,
 }
 
 #[derive(Default)]
 struct Fetch {
     bytes: Vec<u8>,
     size: Option<usize>,
+    /// The node that sent the last part.
     from: Option<NodeNumber>,
     tries: usize,
     resend_at: Instant,
@@ -89,70 +87,67 @@ pub fn nodes_with_image<'a>(
     reports.map(|(node, _)| *node)
 }
 
+/// Returns the images of services that this node has.
+pub(super) fn reported_images(cx: &KernelContext) -> BTreeSet<u64> {
+    let programs = &cx.get::<Containers>().programs;
+    programs
+        .scheduled
+        .iter()
+        .filter(|it| programs.contains(it))
+        .map(short_id)
+        .collect()
+}
+
 impl ImageReplicator {
-    /// Pins the needed images, starts fetching a missing one, and removes an unneeded one. Returns the needed images
-    /// that this node has.
-    pub fn reconcile(
-        &mut self,
-        state: &ScheduleState,
-        is_current: bool,
-        cx: &mut KernelContext,
-    ) -> BTreeSet<u64> {
-        let now = cx.now();
+    /// Keeps the images of services, lets unused ones expire, and starts fetching a missing one.
+    pub fn reconcile(&mut self, state: &ScheduleState, cx: &mut KernelContext) {
         let desired = state.desired.services.values().map(|it| &it.template);
         let planned = state.plan.rollouts.values().flat_map(|it| it.templates());
-        let needed: BTreeSet<_> = desired
-            .chain(planned)
-            .filter(|it| !it.needs.is_machine())
-            .map(|it| it.digest)
-            .collect();
-        let Containers { images, table, .. } = cx.get_mut::<Containers>();
-        let (present, missing): (Vec<Digest>, Vec<Digest>) =
-            needed.iter().partition(|it| images.maybe_pin(it));
-        self.failure
-            .take_if(|(digest, ..)| !missing.contains(digest));
-        if is_current && self.fetch.is_none() && self.removal.is_none() {
-            let unused = images.unpin_unused(&needed, table);
-            let files = &mut cx.get_mut::<Storage>().files;
-            self.removal = unused.and_then(|it| {
-                FileTask::write(files, &image_path(&it), FileAction::Remove, Vec::new()).ok()
-            });
-            if self
-                .failure
-                .as_ref()
-                .is_none_or(|(.., at)| now >= *at + RETRY_AFTER)
-            {
-                // Try the other images before retrying the one that failed.
-                let failed = self.failure.as_ref().map(|(digest, ..)| digest);
-                let offered = missing
-                    .iter()
-                    .filter(|it| nodes_with_image(state, it).next().is_some());
-                self.fetch = offered
-                    .min_by_key(|it| Some(*it) <= failed)
-                    .map(|digest| (*digest, Fetch::default()));
-            }
+        let templates = desired.chain(planned).filter(|it| !it.needs.is_machine());
+        cx.with(|Containers { programs, .. }: &mut Containers, cx| {
+            programs.scheduled = templates.map(|it| it.digest).collect();
+            programs.step(cx);
+            programs.expire(cx.get::<Database>().has_leader(), cx);
+        });
+        let (missing, programs) = (
+            Containers::missing_programs(cx),
+            &cx.get::<Containers>().programs,
+        );
+        self.failures.retain(|it, _| missing.contains(it));
+        let failed_at = |digest: &Digest| self.failures.get(digest).map(|it| it.1);
+        // An image that no node has must not hold up a new one.
+        let has_new = missing.iter().any(|it| failed_at(it).is_none());
+        self.fetch.take_if(|(it, fetch)| {
+            fetch.size.is_none() && (!missing.contains(it) || has_new && failed_at(it).is_some())
+        });
+        if self.fetch.is_none()
+            && programs.is_listed
+            && !cx.get::<Cluster>().joined_nodes().is_empty()
+        {
+            let due = missing
+                .iter()
+                .filter(|it| failed_at(it).is_none_or(|at| cx.now() >= at + RETRY_AFTER));
+            let next = due.min_by_key(|it| (failed_at(it), !programs.scheduled.contains(*it)));
+            self.fetch = next.map(|digest| (*digest, Fetch::default()));
         }
-        present.iter().map(short_id).collect()
     }
 
-    pub fn is_idle(&self) -> bool {
-        self.fetch.is_none() && self.offer.is_none() && self.removal.is_none()
+    pub const fn is_idle(&self) -> bool {
+        self.fetch.is_none() && self.offer.is_none()
     }
 
-    pub fn step(&mut self, state: &ScheduleState, cx: &mut KernelContext) {
+    pub fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         cx.with(|cluster: &mut Cluster, cx| {
             while let Some((from, message)) = cluster.next_message(ClusterChannel::Images) {
-                if let Some(response) = self.on_message(message, cx) {
+                if let Some(response) = self.on_message(from, message, cx) {
                     // If sending fails, the other node repeats its request.
                     let _ = cluster.send(from, ClusterChannel::Images, &response);
                 }
             }
         });
-        let files = &mut cx.get_mut::<Storage>().files;
-        self.removal.take_if(|work| work.step(files).is_some());
         self.offer = self.offer.take().and_then(|(digest, offer)| match offer {
-            Offer::Reading(mut work) => match work.step(files) {
+            Offer::Reading(mut work) => match work.step(&mut cx.get_mut::<Storage>().files) {
                 None => Some((digest, Offer::Reading(work))),
                 Some(bytes) => Some((digest, Offer::Cached(now + OFFER_TIMEOUT, bytes.ok()?))),
             },
@@ -162,26 +157,31 @@ impl ImageReplicator {
             return;
         };
         let digest = *digest;
-        match fetch.step(digest, state, cx) {
+        match fetch.step(digest, cx) {
             Ok(false) => return,
             Ok(true) => {}
             Err(why) => {
-                cx.write_log(
-                    Level::Warn,
-                    "schedule",
-                    format_args!("cannot fetch image {}: {why}", Hex(&digest[..6])),
-                );
-                self.failure = Some((digest, why, now));
+                if self.failures.insert(digest, (why.clone(), now)).is_none() {
+                    let text = format_args!("cannot fetch image {}: {why}", Hex(&digest[..6]));
+                    cx.write_log(Level::Warn, "schedule", text);
+                }
             }
         }
         self.fetch = None;
     }
 
-    fn on_message(&mut self, message: &[u8], cx: &mut KernelContext) -> Option<Vec<u8>> {
+    fn on_message(
+        &mut self,
+        from: NodeNumber,
+        message: &[u8],
+        cx: &mut KernelContext,
+    ) -> Option<Vec<u8>> {
         let now = cx.now();
         let (message, part) = decode(message)?;
         match message {
-            Message::Request { digest, .. } if self.offer.is_none() => {
+            Message::Request { digest, .. }
+                if self.offer.is_none() && cx.get::<Containers>().programs.contains(&digest) =>
+            {
                 let max_bytes = Containers::program_bytes_max(cx);
                 let work = FileTask::read(
                     &mut cx.get_mut::<Storage>().files,
@@ -213,6 +213,7 @@ impl ImageReplicator {
                 && fetch.storing.is_none() =>
             {
                 fetch.bytes.extend_from_slice(part);
+                fetch.from = Some(from);
                 (fetch.size, fetch.tries, fetch.resend_at) = (Some(size), 0, now);
             }
             _ => {}
@@ -223,12 +224,7 @@ impl ImageReplicator {
 
 impl Fetch {
     /// Advances the download, and returns whether the image has been stored.
-    fn step(
-        &mut self,
-        digest: Digest,
-        state: &ScheduleState,
-        cx: &mut KernelContext,
-    ) -> Result<bool, String> {
+    fn step(&mut self, digest: Digest, cx: &mut KernelContext) -> Result<bool, String> {
         let now = cx.now();
         if let Some(task) = &self.storing {
             let result = task.try_recv().map(|it| it?).transpose();
@@ -239,7 +235,7 @@ impl Fetch {
         }
         if self.size.is_some_and(|size| self.bytes.len() >= size) {
             let bytes = core::mem::take(&mut self.bytes);
-            let task = async move |mut cx| store(&mut cx, digest, bytes).await;
+            let task = async move |mut cx| Containers::store_program(&mut cx, digest, bytes).await;
             self.storing = Some(cx.start_task(LOAD_TIMEOUT, task));
             return Ok(false);
         }
@@ -249,43 +245,23 @@ impl Fetch {
         {
             return Err("it is too large for this node's memory".into());
         }
-        // A node needs time to read the file, so ask the same node several times before trying the next one.
-        if self.from.is_none() || self.tries % 4 == 3 {
-            self.from =
-                nodes_with_image(state, &digest).min_by_key(|node| Some(*node) <= self.from);
+        if self.tries >= TRIES_MAX {
+            return Err("no node sends it".into());
         }
-        let node = self
-            .from
-            .filter(|_| self.tries < TRIES_MAX)
-            .ok_or("no node sends it")?;
         let request = encode(&Message::Request {
             digest,
             offset: self.bytes.len(),
         });
-        // Ignore a send error, because the request is repeated after `RESEND_INTERVAL`.
-        let _ = cx
-            .get_mut::<Cluster>()
-            .send(node, ClusterChannel::Images, &request);
+        // Ask all nodes until one answers, and again if that one falls silent.
+        let (cluster, source) = (
+            cx.get_mut::<Cluster>(),
+            self.from.filter(|_| self.tries < 3),
+        );
+        for node in source.map_or_else(|| cluster.joined_nodes(), |it| [it].into()) {
+            // Ignore a send error, because the request is repeated after `RESEND_INTERVAL`.
+            let _ = cluster.send(node, ClusterChannel::Images, &request);
+        }
         (self.tries, self.resend_at) = (self.tries + 1, now + RESEND_INTERVAL);
         Ok(false)
     }
-}
-
-/// Verifies an image, writes it to the disk and pins it.
-async fn store(cx: &mut TaskContext, digest: Digest, bytes: Vec<u8>) -> Result<(), Failure> {
-    let size = bytes.len() as u64;
-    let check = move || (sha256(&[&bytes]) == digest).then_some(bytes);
-    let options = JobOptions::normal(Duration::from_millis(5));
-    let checked = cx.with(|kernel, _| kernel.start_job(options, check));
-    let checked = checked.map_err(|_| "all cores are busy")?.await.ok();
-    let bytes = checked.flatten().ok_or("it does not match its digest")?;
-    let start = |cx: &mut TaskContext, path: &str, action, bytes| {
-        cx.with(|it, _| FileTask::write(&mut it.get_mut::<Storage>().files, path, action, bytes))
-    };
-    let folder = start(cx, IMAGE_FOLDER, FileAction::MakeDirectory, Vec::new())?;
-    // Ignore the error, because the directory may exist already.
-    let _ = run_file_task(cx, folder).await;
-    let file = start(cx, &image_path(&digest), FileAction::Receive, bytes)?;
-    run_file_task(cx, file).await?;
-    Ok(cx.with(|kernel, _| kernel.get_mut::<Containers>().images.pin(digest, size))?)
 }

@@ -1,23 +1,26 @@
 //! The cluster's scheduler: keeps replicas of services running on some node.
 //!
-//! Commands store the desired state; the leader's `planner` turns it into a plan; each node's `agent` follows the plan
-//! and reports. The replicated store holds the desired state, the plan and the reports (`state`).
+//! The configuration holds the desired state; the leader's `planner` turns it into a plan; each node's `agent` follows
+//! the plan and reports. The replicated store holds the plan, the reports and requests to move replicas (`state`).
 
 pub mod agent;
 mod changes;
 mod commands;
 pub mod images;
 pub mod lease;
+mod legacy;
 mod machines;
 pub mod migrator;
 mod moves;
 pub mod placement;
 pub mod planner;
+mod resource;
 pub mod state;
 mod subsystem;
 
 pub(super) use changes::apply_text;
 pub use moves::{drain_this_node, has_replicas_here, movable_count};
+pub(super) use resource::all_services;
 pub use subsystem::{ENTRY, Scheduler};
 
 limits! {

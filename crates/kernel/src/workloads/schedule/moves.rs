@@ -1,15 +1,17 @@
 //! `schedule migrate`, `move` and `drain`: move containers between nodes.
 
-use super::changes::{refreshed_state, store, store_and_report};
+use super::changes::{commit, refreshed_state, store, store_and_report};
 use super::placement::PlacementRequest;
 use super::planner::migration_blocker;
+use super::resource::SchedulerResource;
 use super::state::{
     DesiredEntry, MigrationResult, NodeNumber, Replica, ScheduleState, UNKNOWN_CONNECTIONS,
 };
 use super::{Scheduler, subsystem};
 use crate::subsystem::*;
+use crate::workloads::containers::command_task;
 use alloc::format;
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 use rayos_base::oneshot::channel;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
@@ -149,7 +151,7 @@ fn migrations(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
 
 fn node(call: &Call, index: usize, state: &ScheduleState) -> Result<NodeNumber, Failure> {
     let node = call.number(index).unwrap_or_default() as NodeNumber;
-    match state.reports.contains_key(&node) {
+    match state.reports.contains_key(&node) || state.desired.drained.contains(&node) {
         true => Ok(node),
         false => Err(format!("node {node} has never reported; see schedule nodes").into()),
     }
@@ -177,10 +179,11 @@ fn move_replica(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
 
 fn drain(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let node = node(call, 0, refreshed_state(kernel))?;
+    let change = ConfigChange::by_caller(call, kernel);
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
         async move |mut cx| {
-            begin_drain(&mut cx, node).await?;
+            begin_drain(&mut cx, &change, node).await?;
             cx.print_line(format_args!(
                 "draining node {node}; schedule nodes shows when it is empty"
             ));
@@ -189,7 +192,11 @@ fn drain(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
     ))
 }
 
-async fn begin_drain(cx: &mut TaskContext, node: NodeNumber) -> Result<(), Failure> {
+async fn begin_drain(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    node: NodeNumber,
+) -> Result<(), Failure> {
     cx.with(|kernel, report| {
         let state = refreshed_state(kernel);
         let on_node = state.plan.replicas.iter().filter(|it| it.node == node);
@@ -202,7 +209,11 @@ async fn begin_drain(cx: &mut TaskContext, node: NodeNumber) -> Result<(), Failu
             }
         }
     });
-    store(cx, DesiredEntry::Drain(node).to_update()).await
+    commit(cx, change, &mut |config, _| {
+        config.update("", |it: &mut SchedulerResource| it.drained.insert(node));
+        Ok(String::new())
+    })
+    .await
 }
 
 pub fn has_replicas_here(cx: &KernelContext) -> bool {
@@ -236,7 +247,7 @@ pub fn movable_count(cx: &KernelContext) -> usize {
 /// Drains this node before a shutdown. Fails if any container remains that is not pinned by `--node`.
 pub async fn drain_this_node(cx: &mut TaskContext) -> Result<(), Failure> {
     let node = cx.with(|kernel, _| subsystem::node(kernel));
-    begin_drain(cx, node).await?;
+    begin_drain(cx, &ConfigChange::by_kernel("drain for a shutdown"), node).await?;
     watch(cx, |kernel| (movable_count(kernel) == 0).then_some(())).await?;
     let stranded = cx.with(|kernel, _| {
         let mut replicas = refreshed_state(kernel).plan.replicas.iter();
@@ -258,8 +269,14 @@ pub async fn drain_this_node(cx: &mut TaskContext) -> Result<(), Failure> {
 
 fn enable(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let node = node(call, 0, refreshed_state(cx))?;
-    store_and_report(
-        DesiredEntry::Drain(node).to_deletion(),
-        format!("node {node} takes containers"),
-    )
+    let change = ConfigChange::by_caller(call, cx);
+    command_task(async move |mut cx| {
+        // An older kernel may have drained the node.
+        store(&mut cx, DesiredEntry::Drain(node).to_deletion()).await?;
+        commit(&mut cx, &change, &mut |config, _| {
+            config.update("", |it: &mut SchedulerResource| it.drained.remove(&node));
+            Ok(format!("node {node} takes containers"))
+        })
+        .await
+    })
 }

@@ -22,7 +22,7 @@ use rayos_redis::state::value::Hash;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-const DESIRED_STATE: &str = "schedule:wishes";
+pub(super) const DESIRED_STATE: &str = "schedule:wishes";
 const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
 /// The format version, stored as the first byte of every value. Change it when the types in `state.rs` change.
@@ -93,6 +93,7 @@ named_enum! {
 named_enum! {
     /// Chooses among nodes that are equally good for a group.
     #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+    #[serde(rename_all = "lowercase")]
     pub enum PlacementStrategy {
         /// The emptiest node.
         Balanced => "balanced",
@@ -145,7 +146,7 @@ impl Requirements {
 /// One version of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ServiceTemplate {
-    /// A random ID of this version. Replicas of any other revision are replaced.
+    /// Identifies this version by a hash of its content. Replicas of any other revision are replaced.
     pub revision: u32,
     pub needs: Requirements,
     pub image: String,
@@ -436,7 +437,7 @@ impl ScheduleState {
     }
 }
 
-/// One field of the desired state.
+/// One field of the table of requests. Only older kernels write services, drained nodes and the policy.
 #[derive(Serialize, Deserialize)]
 pub enum DesiredEntry {
     Service(String, Service),
@@ -501,6 +502,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
 /// Keeps a `ScheduleState` up to date with the store.
 #[derive(Default)]
 pub struct ScheduleReader {
+    /// The part of the desired state that is not in the configuration.
+    pub table: DesiredState,
     /// The version of each table when it was last read.
     versions: [u64; 3],
     /// The number of a plan that has been replaced by a later one.
@@ -528,7 +531,7 @@ impl ScheduleReader {
             for (_, value) in fields {
                 decode::<DesiredEntry>(value)?.0.add_to(&mut desired);
             }
-            state.desired = desired;
+            self.table = desired;
         }
         if let Some(fields) = plans {
             let numbered = fields.map(|(field, value)| {
@@ -565,7 +568,7 @@ impl ScheduleReader {
         let is_gone = |id: &ReplicaId| state.plan.replicas.iter().all(|it| it.id != *id);
         let DesiredState {
             moves, migrations, ..
-        } = &state.desired;
+        } = &self.table;
         let moves = moves
             .iter()
             .map(|(id, node)| (id, DesiredEntry::Move(*id, *node)));

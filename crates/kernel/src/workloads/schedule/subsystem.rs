@@ -3,10 +3,11 @@
 //! Its tick reads the store, follows the plan, sends a report and computes the next plan.
 
 use super::agent::{ContainerAgent, ContainerMover, ResourceGauge};
-use super::images::ImageReplicator;
+use super::images::{ImageReplicator, reported_images};
 use super::lease::{HEARTBEAT_INTERVAL, NodeLeases};
 use super::machines::{MachineAgent, MachineMover};
 use super::migrator::{Migrator, WorkloadMigration};
+use super::resource::{self, ConfiguredService};
 use super::state::{
     self, MigrationOutcome, NodeNumber, NodeReport, Plan, PlannedMigration, ScheduleReader,
     ScheduleState, address_of, port_of,
@@ -16,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, SystemResult, TableUpdate};
 use crate::net::directory::ServiceListings;
 use crate::net::network::Network;
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{ConfigDisk, Failure, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -43,6 +44,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::changes::COMMANDS,
         super::moves::COMMANDS,
     ],
+    controllers: &[resource::CONTROLLER],
     limits: &[super::LIMITS],
     ..SubsystemEntry::with_constructor(|_| Box::<Scheduler>::default())
 };
@@ -80,7 +82,11 @@ pub struct Scheduler {
     pub(super) images: ImageReplicator,
     /// The error, if any, that keeps this node from reading or writing the schedule.
     pub(super) problem: Option<String>,
-    reader: ScheduleReader,
+    pub(super) reader: ScheduleReader,
+    pub(super) services: Vec<ConfiguredService>,
+    /// Whether the configuration has changed since the last round.
+    is_reconfigured: bool,
+    pub(super) import: Option<Receiver<Result<(), Failure>>>,
     agent: ContainerAgent,
     machines: MachineAgent,
     migrator: Migrator,
@@ -111,9 +117,15 @@ pub(super) fn node(cx: &KernelContext) -> NodeNumber {
 }
 
 impl Scheduler {
+    pub(super) fn reconfigure(&mut self, services: Vec<ConfiguredService>) {
+        (self.services, self.is_reconfigured, self.due) = (services, true, Some(Instant::ZERO));
+    }
+
     pub(super) fn round(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         self.read(cx);
+        self.maybe_import(cx);
+        self.images.reconcile(&self.state, cx);
         let ScheduleState { desired, plan, .. } = &self.state;
         let has_work =
             !(desired.services.is_empty() && plan.rollouts.is_empty() && plan.replicas.is_empty());
@@ -142,35 +154,34 @@ impl Scheduler {
 
     fn read(&mut self, cx: &mut KernelContext) {
         let (now, database) = (cx.now(), cx.get::<Database>());
-        if !database.is_running() {
-            return;
-        }
-        let table = |name: &str| database.table(name);
-        match self
-            .reader
-            .read(now, table, &mut self.state, &mut self.leases)
-        {
-            Some(false) => {}
-            Some(true) => {
-                self.is_stale = true;
-                self.watchers.drain(..).for_each(|it| it.send(()));
-                let network = cx.get_mut::<Network>();
-                route(&self.state, network);
-                let listings = listings(&self.state, network);
-                network.directory.replace(listings);
-            }
-            None => {
+        let mut has_changed = core::mem::take(&mut self.is_reconfigured);
+        if database.is_running() {
+            let table = |name: &str| database.table(name);
+            let read = self
+                .reader
+                .read(now, table, &mut self.state, &mut self.leases);
+            has_changed |= read == Some(true);
+            if read.is_none() {
                 self.problem = Some(
                     "another version of RayOS has written the schedule; update this node".into(),
-                )
+                );
             }
+        }
+        if has_changed {
+            self.state.desired = self.desired_state(cx.config.current());
+            self.is_stale = true;
+            self.watchers.drain(..).for_each(|it| it.send(()));
+            let network = cx.get_mut::<Network>();
+            route(&self.state, network);
+            let listings = listings(&self.state, network);
+            network.directory.replace(listings);
         }
     }
 
     fn migrate(&mut self, cx: &mut KernelContext) {
         let (now, node, state) = (cx.now(), node(cx), &self.state);
         let before = self.migrator.known.clone();
-        let unavailable = self.images.failure.as_ref().map(|it| it.0);
+        let unavailable = self.images.failures.keys().copied().collect();
         cx.with(|containers, cx| {
             let mut movers: [&mut dyn WorkloadMigration; 2] = [
                 &mut ContainerMover {
@@ -222,9 +233,6 @@ impl Scheduler {
         self.gauge.step(cx);
         self.migrate(cx);
         let (now, node, plan) = (cx.now(), node(cx), &self.state.plan);
-        let images = self
-            .images
-            .reconcile(&self.state, self.leases.is_held(now), cx);
         let mut replicas = cx.with(|network: &mut Network, cx| {
             self.agent
                 .step(now, node, plan, &self.leases, network.tcp(), cx.get_mut())
@@ -247,7 +255,7 @@ impl Scheduler {
             savable: self.agent.savable_replicas(cx.get()),
             migrations: self.migrator.known.clone(),
             replicas,
-            images,
+            images: reported_images(cx),
             machine_bytes: self.gauge.machine_bytes,
         }
     }
@@ -296,7 +304,11 @@ impl Scheduler {
 
     /// Starts computing a plan. Any node could do this, but only the leader does, to avoid duplicate work.
     fn begin_planning(&mut self, cx: &mut KernelContext) -> Option<Planning> {
-        if !self.leases.may_plan(cx.now()) || !cx.get::<Database>().is_leader() {
+        // A node that cannot read its configuration would stop all services.
+        if cx.config.disk != ConfigDisk::Loaded
+            || !self.leases.may_plan(cx.now())
+            || !cx.get::<Database>().is_leader()
+        {
             return None;
         }
         if let Some(request) = self.reader.next_cleanup(&self.state) {
@@ -407,18 +419,18 @@ impl Subsystem for Scheduler {
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
-        if self.is_active {
-            self.images.step(&self.state, cx);
+        if cx.get::<Cluster>().node_id().is_some() {
+            self.images.step(cx);
         }
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         self.due
-            .filter(|_| self.is_active || cx.get::<Database>().is_running())
+            .filter(|_| self.is_active || self.is_reconfigured || cx.get::<Database>().is_running())
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
-        !self.is_active
+        !self.is_active && self.images.is_idle()
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

@@ -1,0 +1,215 @@
+//! The program files on this node's disk.
+//!
+//! Invariant: a program's file is named after its SHA-256, so reassigning a name never affects a running container.
+
+use super::Containers;
+use super::images::{self, FOLDER, code_path_of, digest_of, path_of};
+use super::loader::{CHECK_ESTIMATE, LOAD_TIMEOUT, run_file_task};
+use crate::storage::Storage;
+use crate::storage::commands::files;
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use rayos_base::digest::{Digest, sha256};
+use rayos_base::job::JobOptions;
+use rayos_base::oneshot::Receiver;
+use rayos_base::time::{Duration, Instant};
+use rayos_config::Configuration;
+use rayos_fat::FatError;
+use rayos_fat::files::{FileAction, FileError, FileTask, listing};
+
+/// How long an unused program is kept, so that `config rollback` finds it.
+const RETENTION: Duration = Duration::from_secs(3600);
+const LISTING_BYTES_MAX: usize = 1 << 20;
+const LISTING_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct ProgramFiles {
+    /// Each file's size, and when it was last needed.
+    pub(super) stored: BTreeMap<Digest, (u64, Instant)>,
+    /// The programs of the images and containers of all nodes.
+    configured: BTreeSet<Digest>,
+    /// The programs of services, including the versions to which they can roll back.
+    pub scheduled: BTreeSet<Digest>,
+    /// The configuration from which `configured` was computed.
+    source: Option<Configuration>,
+    listing: Option<Receiver<Result<(), Failure>>>,
+    /// Whether `stored` is complete.
+    pub is_listed: bool,
+    removal: Option<Receiver<Result<(), Failure>>>,
+}
+
+impl ProgramFiles {
+    pub(crate) fn contains(&self, digest: &Digest) -> bool {
+        self.stored.contains_key(digest)
+    }
+
+    pub(super) fn size(&self, digest: &Digest) -> Option<u64> {
+        self.stored.get(digest).map(|it| it.0)
+    }
+
+    pub(crate) fn needed(&self) -> impl Iterator<Item = &Digest> {
+        self.scheduled.union(&self.configured)
+    }
+
+    /// Returns the programs that have not been needed after `time`.
+    pub(super) fn unused_since(&self, time: Instant) -> impl Iterator<Item = Digest> {
+        let old = self
+            .stored
+            .iter()
+            .filter(move |it| it.1.1 <= time)
+            .map(|it| *it.0);
+        old.filter(|it| !self.configured.contains(it) && !self.scheduled.contains(it))
+    }
+
+    /// Follows the disk, and the resources of other nodes, for which no controller runs here.
+    pub(crate) fn step(&mut self, cx: &mut KernelContext) {
+        let config = cx.config.current();
+        if self.source.replace(config.clone()).as_ref() != Some(config) {
+            self.configured = images::configured_digests(config);
+        }
+        if !cx.get::<Storage>().files.is_mounted() {
+            (self.stored, self.listing, self.is_listed) = Default::default();
+        } else if self.listing.is_none() && self.needed().next().is_some() {
+            self.listing = Some(cx.start_task(LOAD_TIMEOUT, async |mut cx| {
+                while list(&mut cx).await.is_err() {
+                    cx.sleep(LISTING_RETRY_INTERVAL).await;
+                }
+                Ok(())
+            }));
+        }
+    }
+
+    /// Deletes the programs that have been unused for `RETENTION`. Time counts only while `is_current`.
+    pub(crate) fn expire(&mut self, is_current: bool, cx: &mut KernelContext) {
+        let (now, mut expired) = (cx.now(), None);
+        for (digest, (_, needed_at)) in &mut self.stored {
+            if !is_current || self.configured.contains(digest) || self.scheduled.contains(digest) {
+                *needed_at = now;
+            } else if now >= *needed_at + RETENTION {
+                expired = Some(*needed_at);
+            }
+        }
+        if let Some(time) = expired.filter(|_| self.removal.as_ref().is_none_or(Receiver::is_ready))
+        {
+            self.removal = Some(cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
+                remove_unused(&mut cx, Some(time)).await;
+                Ok(())
+            }));
+        }
+    }
+}
+
+pub(super) async fn list(cx: &mut TaskContext) -> Result<(), FileError> {
+    let task = cx.with(|kernel, _| {
+        FileTask::read(
+            &mut kernel.get_mut::<Storage>().files,
+            FOLDER,
+            FileAction::List,
+            LISTING_BYTES_MAX,
+        )
+    });
+    let rows = match run_file_task(cx, task?).await {
+        Err(FileError::Fat(FatError::NotFound)) => Vec::new(),
+        rows => rows?,
+    };
+    cx.with(|kernel, _| {
+        let (now, programs) = (kernel.now(), &mut kernel.get_mut::<Containers>().programs);
+        for row in listing::parse_rows(&rows) {
+            let digest = row.name.strip_suffix(".wasm").and_then(digest_of);
+            programs
+                .stored
+                .extend(digest.map(|it| (it, (row.size.into(), now))));
+        }
+        programs.is_listed = true;
+        kernel.wake_all();
+    });
+    Ok(())
+}
+
+/// Deletes all unused programs, or those that have not been needed after `time`.
+pub(super) async fn remove_unused(cx: &mut TaskContext, time: Option<Instant>) {
+    let take = |Containers { programs, .. }: &mut Containers, kernel: &mut KernelContext| {
+        programs.step(kernel);
+        let digest = programs.unused_since(time.unwrap_or(kernel.now())).next()?;
+        programs.stored.remove(&digest).map(|_| digest)
+    };
+    while let Some(digest) = cx.with(|kernel, _| kernel.with(take)) {
+        for path in [code_path_of(&digest), path_of(&digest)] {
+            // Ignore errors, because a leftover file only wastes space.
+            let _ = files::run_file_action(cx, &path, FileAction::Remove).await;
+        }
+    }
+}
+
+/// Writes a program whose digest has been verified.
+pub(super) async fn write(
+    cx: &mut TaskContext,
+    digest: Digest,
+    bytes: &[u8],
+) -> Result<(), Failure> {
+    // Ignore the error, because the directory may exist already.
+    let _ = files::run_file_action(cx, FOLDER, FileAction::MakeDirectory).await;
+    let is_short = cx.with(|kernel, _| {
+        let stats = kernel.get::<Storage>().files.stats()?;
+        Some(stats.free_bytes()? < stats.total_bytes() / 4 + bytes.len() as u64)
+    });
+    if is_short == Some(true) {
+        // Unused programs must not take the room that volumes and downloads need.
+        remove_unused(cx, None).await;
+    }
+    files::write_file(cx, &path_of(&digest), bytes).await?;
+    cx.with(|kernel, _| {
+        let file = (bytes.len() as u64, kernel.now());
+        kernel
+            .get_mut::<Containers>()
+            .programs
+            .stored
+            .insert(digest, file);
+    });
+    Ok(())
+}
+
+impl Containers {
+    /// Returns the programs that the cluster uses and this node has.
+    pub fn stored_programs(cx: &KernelContext) -> Vec<Digest> {
+        let programs = &cx.get::<Self>().programs;
+        Vec::from_iter(
+            programs
+                .needed()
+                .copied()
+                .filter(|it| programs.contains(it)),
+        )
+    }
+
+    /// Returns the programs that the cluster uses and this node lacks.
+    pub fn missing_programs(cx: &KernelContext) -> Vec<Digest> {
+        let programs = &cx.get::<Self>().programs;
+        Vec::from_iter(
+            programs
+                .needed()
+                .copied()
+                .filter(|it| !programs.contains(it)),
+        )
+    }
+
+    pub async fn load_program(cx: &mut TaskContext, digest: &Digest) -> Result<Vec<u8>, Failure> {
+        let bytes_max = cx.with(|kernel, _| Self::program_bytes_max(kernel));
+        files::read_file(cx, &path_of(digest), bytes_max).await
+    }
+
+    /// Stores a program if it matches its digest.
+    pub async fn store_program(
+        cx: &mut TaskContext,
+        digest: Digest,
+        bytes: Vec<u8>,
+    ) -> Result<(), Failure> {
+        let check = move || (sha256(&[&bytes]) == digest).then_some(bytes);
+        let checked =
+            cx.with(|kernel, _| kernel.start_job(JobOptions::normal(CHECK_ESTIMATE), check))?;
+        let bytes = checked
+            .await?
+            .ok_or("the program does not match its digest")?;
+        write(cx, digest, &bytes).await
+    }
+}

@@ -1,0 +1,296 @@
+//! Containers as resources, and the controller that follows them.
+//!
+//! A resource says whether the operator wants the container to run. How its program has ended is this node's state.
+
+use super::container::{Container, State};
+use super::images::{self, ImageResource};
+use super::secrets::{self, Secret};
+use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
+use super::{ContainerTable, Containers};
+use crate::subsystem::{Controller, Failure};
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::fixed::Text;
+use rayos_base::options::OptionSpec;
+use rayos_base::time::Instant;
+use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
+use serde::{Deserialize, Serialize};
+
+pub(super) const CONTROLLER: Controller = Controller {
+    kinds: &[
+        Schema::of::<ContainerResource>(),
+        Schema::of::<ImageResource>(),
+        Schema::of::<Secret>(),
+    ],
+    check,
+    apply: |config, cx| cx.with(|it: &mut Containers, cx| it.follow(cx.now(), config)),
+    import: None,
+};
+
+/// Bounds the time for parsing, which compares repeated options with each other.
+const OPTIONS_MAX: usize = 512;
+/// Exit reasons share the disk with the configuration, so only this much of them is saved.
+const SAVED_REASONS_BYTES: usize = 1024;
+
+/// A container's name, state and exit reason.
+pub(super) type SavedRun = [String; 3];
+
+/// What a container or a service runs.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct RunOptions {
+    /// `NAME:TAG`, which follows the image of that name, or `NAME:TAG@sha256:DIGEST`.
+    pub image: Option<String>,
+    pub args: Option<Vec<String>>,
+    #[serde(flatten)]
+    pub options: OptionMap,
+}
+
+/// Returns options that accept any value, so that tables of different types can share an [`OptionMap`].
+pub(crate) fn option_keys<T>(tables: &[&[OptionSpec<T>]]) -> Vec<OptionSpec<()>> {
+    let options = tables
+        .iter()
+        .copied()
+        .flatten()
+        .filter(|it| it.name != "--name");
+    Vec::from_iter(options.map(|it| OptionSpec {
+        name: it.name,
+        expected: it.expected,
+        set: |(), _| Some(()),
+    }))
+}
+
+impl RunOptions {
+    /// Describes `settings`, leaving out the defaults, which include the policy `restart`.
+    pub(crate) fn new(
+        settings: &ContainerSettings,
+        restart: RestartPolicy,
+    ) -> Result<Self, Failure> {
+        let mut words = Vec::new();
+        for [option, value] in settings.to_arguments().as_chunks().0 {
+            let kib = value
+                .strip_suffix('K')
+                .and_then(|it| it.parse::<u64>().ok());
+            let value = match (option.as_str(), kib) {
+                ("--", _) => break,
+                ("--name", _) => continue,
+                ("--cpu", _) if settings.cpu_percent == 100 => continue,
+                ("--restart", _) if settings.restart == restart => continue,
+                ("--memory" | "--disk" | "--bandwidth", Some(kib)) if kib % 1024 == 0 => {
+                    format!("{}M", kib / 1024)
+                }
+                _ => value.clone(),
+            };
+            words.extend([option.clone(), value]);
+        }
+        let keys = option_keys(ContainerOptions::All.tables());
+        Ok(Self {
+            image: Some(images::pinned_reference(&settings.image, &settings.digest)),
+            args: Some(settings.arguments.clone()).filter(|it| !it.is_empty()),
+            options: OptionMap::from_words(&as_strs(&words), &[&keys], &mut ())?,
+        })
+    }
+
+    /// Returns the options and the program's arguments as they would be typed.
+    pub(crate) fn to_words(
+        &self,
+        name: &str,
+        more: &[OptionSpec<()>],
+    ) -> Result<Vec<String>, Failure> {
+        let mut words = self
+            .options
+            .to_words(&[&option_keys(ContainerOptions::All.tables()), more])?;
+        if words.len() > 2 * OPTIONS_MAX {
+            return Err(format!("too many options: {OPTIONS_MAX} are possible").into());
+        }
+        words.extend(["--name", name, "--"].map(String::from));
+        words.extend(self.args.iter().flatten().cloned());
+        Ok(words)
+    }
+}
+
+pub(crate) fn as_strs(words: &[String]) -> Vec<&str> {
+    words.iter().map(String::as_str).collect()
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct ContainerResource {
+    #[serde(default)]
+    pub stopped: bool,
+    #[serde(flatten)]
+    pub run: RunOptions,
+}
+
+impl Resource for ContainerResource {
+    const KIND: Kind = Kind::named("container").per_node();
+}
+
+impl ContainerResource {
+    pub(super) fn new(settings: &ContainerSettings, stopped: bool) -> Result<Self, Failure> {
+        RunOptions::new(settings, RestartPolicy::Never).map(|run| Self { stopped, run })
+    }
+
+    pub(super) fn settings(
+        &self,
+        name: &str,
+        config: &Configuration,
+    ) -> Result<ContainerSettings, Failure> {
+        let image =
+            images::resolve_reference(config, self.run.image.as_ref().ok_or("missing image")?)?;
+        let mut settings =
+            ContainerSettings::parse(&image.name, &as_strs(&self.run.to_words(name, &[])?))?;
+        settings.digest = image.digest;
+        Ok(settings)
+    }
+}
+
+/// Returns the configuration as each node sees it. Node 0 stands for those without resources of their own.
+pub(super) fn node_views(config: &Configuration) -> impl Iterator<Item = Configuration> {
+    let nodes = BTreeSet::from_iter(config.iter().map(|it| it.0.node.unwrap_or(0)));
+    nodes.into_iter().map(|node| config.for_node(node))
+}
+
+/// Returns the containers of all nodes.
+pub(super) fn all_containers(config: &Configuration) -> Vec<ContainerSettings> {
+    let mut all = Vec::new();
+    for view in node_views(config) {
+        all.extend(
+            view.all::<ContainerResource>()
+                .filter_map(|(name, it)| it.settings(name, &view).ok()),
+        );
+    }
+    all
+}
+
+/// Removes a resource, and the nodes' own versions of it, which an upgrade leaves behind.
+pub(super) fn remove_everywhere(config: &mut Configuration, kind: Kind, name: &str) {
+    config.retain(|key| key.kind != kind.name || key.name != name);
+}
+
+fn check(config: &Configuration) -> Result<(), ResourceError> {
+    images::check(config)?;
+    secrets::check(config)?;
+    let mut table = ContainerTable::default();
+    for (name, resource) in config.all::<ContainerResource>() {
+        let added = resource
+            .settings(name, config)
+            .and_then(|it| table.add(Instant::ZERO, it));
+        added.map_err(|why| config.error::<ContainerResource>(name, why))?;
+    }
+    Ok(())
+}
+
+impl Containers {
+    pub(super) fn follow(&mut self, now: Instant, config: &Configuration) -> Vec<ResourceError> {
+        self.secrets.has_sealed = config.all::<Secret>().any(|it| it.1.is_sealed);
+        self.table.reconcile(now, config)
+    }
+}
+
+impl ContainerTable {
+    /// Adds, changes and removes containers. It must be repeated whenever `is_reconcile_due`.
+    pub(super) fn reconcile(&mut self, now: Instant, config: &Configuration) -> Vec<ResourceError> {
+        let (mut errors, mut missing, mut kept) = (Vec::new(), Vec::new(), BTreeSet::new());
+        (self.is_reconciling, self.is_dirty) = (false, true);
+        for (name, resource) in config.all::<ContainerResource>() {
+            match (resource.settings(name, config), self.find(name)) {
+                (Ok(settings), Ok(known)) if known.settings.can_become(&settings) => {
+                    known.follow(now, settings, resource.stopped);
+                    self.is_reconciling |= known.is_enabled == resource.stopped;
+                }
+                (Ok(settings), _) => {
+                    missing.push((name, settings, resource.stopped));
+                    continue;
+                }
+                (Err(why), _) => errors.push(config.error::<ContainerResource>(name, why)),
+            }
+            kept.insert(name);
+        }
+        let outdated = self
+            .configured()
+            .map(|it| &it.settings.name)
+            .filter(|it| !kept.contains(it.as_str()));
+        for name in Vec::from_iter(outdated.cloned()) {
+            self.is_reconciling |= !self.maybe_stop_and_remove(now, &name);
+        }
+        // New containers may need the names and ports of those that are still stopping.
+        if !self.is_reconciling {
+            for (name, settings, is_stopped) in missing {
+                match self.add(now, settings.clone()) {
+                    Ok(container) => container.follow(now, settings, is_stopped),
+                    Err(why) => errors.push(config.error::<ContainerResource>(name, why)),
+                }
+            }
+        }
+        errors
+    }
+
+    pub(super) fn is_reconcile_due(&self) -> bool {
+        self.is_reconciling && self.listed().any(|it| it.has_unreported_exit)
+    }
+
+    fn configured(&self) -> impl Iterator<Item = &Container> {
+        self.all
+            .iter()
+            .filter(|it| it.settings.parent.is_none() && !it.settings.is_scheduled)
+    }
+
+    /// Leaves out waiting containers, which therefore keep waiting after a reboot.
+    pub(super) fn saved_runs(&self) -> impl Iterator<Item = SavedRun> {
+        let mut room = SAVED_REASONS_BYTES;
+        self.configured()
+            .filter(|it| !it.is_waiting)
+            .map(move |it| {
+                let is_kept = !it.state.is_alive() && it.exit_reason.len() <= room;
+                let reason = if is_kept { it.exit_reason.as_str() } else { "" };
+                room -= reason.len();
+                let state = if it.state.is_alive() {
+                    State::Running
+                } else {
+                    it.state
+                };
+                [it.settings.name.as_str(), state.name(), reason].map(String::from)
+            })
+    }
+
+    /// Restores order and states after a boot. A container that was running starts, unless its policy is `never`.
+    pub(super) fn restore_runs(&mut self, runs: &[SavedRun]) {
+        for [name, state, reason] in runs {
+            let Some(container) = self.find(name).ok().filter(|it| it.program.is_none()) else {
+                continue;
+            };
+            (container.state, container.exit_reason) =
+                match State::parse(state).filter(|it| !it.is_alive()) {
+                    Some(state) => (state, Text::truncated(reason)),
+                    None if !container.is_enabled => (State::Stopped, Text::truncated("stopped")),
+                    None if container.settings.restart != RestartPolicy::Never => continue,
+                    None => (State::Stopped, Text::truncated("the node was restarted")),
+                };
+        }
+        self.all.sort_by_cached_key(|it| {
+            runs.iter()
+                .take_while(|run| run[0] != it.settings.name.as_str())
+                .count()
+        });
+    }
+}
+
+impl Container {
+    /// Only a change of `stopped` starts or stops the program, so that a job that has ended does not run again.
+    fn follow(&mut self, now: Instant, settings: ContainerSettings, is_stopped: bool) {
+        if self.settings != settings {
+            self.settings = settings;
+            self.apply_bandwidth_limit();
+        }
+        if self.is_enabled == is_stopped && (is_stopped || self.state != State::Stopping) {
+            self.is_enabled = !is_stopped;
+            // Ignore the error, because the container may be in that state already.
+            let _ = if is_stopped {
+                self.stop(now)
+            } else {
+                self.start(now, None)
+            };
+        }
+    }
+}
