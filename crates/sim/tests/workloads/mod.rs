@@ -5,5 +5,6 @@ mod footprint;
 mod handler;
 mod hostile;
 mod pods;
+mod resources;
 mod schedule;
 mod wasi;

@@ -1,7 +1,7 @@
 //! Pods on a whole machine: their tenants, their secrets, and updates that fail.
 
-use rayos_base::digest::Hex;
 use rayos_base::time::Duration;
+use rayos_kernel::security::measured::request::{KeySlot, NV_INDEX};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, TpmSettings, World, programs};
 
@@ -45,6 +45,25 @@ impl Node {
 
     fn tpm(&mut self) -> &mut rayos_sim::SimTpm {
         self.0.machine(0).tpm.as_mut().unwrap()
+    }
+
+    /// Boots with the secret `key`, which an older kernel has encrypted with a disk key in the TPM.
+    fn with_sealed_secret() -> Self {
+        let mut node = Self::new("", Some(TpmSettings::default()));
+        let entry = "sealed\nkey\nbdef742ddbe0d2fb2f7282d39e82ad528da685a805a889c6ea00766a3666acc7\
+            0374b28024f39b27f03528060da825c373f293c9e3957740cb1eab\0";
+        super::resources::boot_with_old_snapshot(&mut node.0, 0, entry);
+        node.boot_with_disk_key(7);
+        node.expect(
+            "containers run secret --secret key --restart always -m 128K",
+            "started",
+        );
+        node
+    }
+
+    fn boot_with_disk_key(&mut self, byte: u8) {
+        self.tpm().nv_mut(NV_INDEX + KeySlot::Disk as u32).unwrap()[b"RAYOSKEY".len()..].fill(byte);
+        self.cut_power();
     }
 
     fn cut_power(&mut self) {
@@ -112,45 +131,16 @@ fn the_policy_binds_the_last_tenant_from_its_first_right_on() {
 }
 
 #[test]
-fn status_warns_about_a_disk_key_of_zeros() {
-    use rayos_kernel::security::measured::request::{KeySlot, NV_INDEX};
-    let mut node = Node::new("", Some(TpmSettings::default()));
-    node.0.put_file(0, "key", b"value").unwrap();
-    node.expect("containers secrets create key key", "stored");
+fn a_sealed_secret_needs_its_disk_key_until_it_is_stored_again() {
+    let mut node = Node::with_sealed_secret();
+    node.expect("containers logs secret", "open-sesame");
     assert!(!node.0.exec_ok(0, "status").contains("all zeros"));
-    let tpm = node.0.machine(0).tpm.as_mut().unwrap();
-    tpm.nv_mut(NV_INDEX + KeySlot::Disk as u32).unwrap()[b"RAYOSKEY".len()..].fill(0);
-    node.cut_power();
+    node.boot_with_disk_key(0);
     node.expect("status", "the disk key is all zeros");
-}
-
-#[test]
-fn with_a_key_a_secret_is_not_on_the_disk_in_the_clear() {
-    const VALUE: &str = "open-sesame";
-    for (setting, has_tpm) in [("", false), ("disk-key=correct-horse", false), ("", true)] {
-        let mut node = Node::new(setting, has_tpm.then(TpmSettings::default));
-        node.0.put_file(0, "key", VALUE.as_bytes()).unwrap();
-        node.expect("containers secrets create key key", "stored");
-        node.expect(
-            "containers run secret --secret key --restart always",
-            "started",
-        );
-        node.cut_power();
-        node.expect("containers logs secret", VALUE);
-        // The log stores the value in hex; only the source file has the raw bytes.
-        let digits = Hex(VALUE.as_bytes()).to_string();
-        let is_clear = String::from_utf8_lossy(node.0.machine(0).disks[0].durable_contents())
-            .contains(&digits);
-        assert_eq!(is_clear, setting.is_empty() && !has_tpm);
-        if has_tpm {
-            node.0.machine(0).tpm = Some(rayos_sim::SimTpm::new(TpmSettings::default(), 9));
-            node.cut_power();
-            node.expect("containers inspect secret", "cannot decrypt the secret key");
-            node.0.machine(0).tpm = None;
-            node.cut_power();
-            node.expect("containers secrets create key key", "has no disk key");
-        }
-    }
+    node.expect("containers inspect secret", "cannot decrypt the secret key");
+    node.0.put_file(0, "key", b"new-value").unwrap();
+    node.expect("containers secrets create key key", "in clear text");
+    node.expect("containers exec secret", "new-value");
 }
 
 #[test]
@@ -198,7 +188,7 @@ fn a_service_starts_after_those_that_it_depends_on() {
 #[test]
 fn the_back_off_of_a_container_that_cannot_start_stays_at_its_maximum() {
     let mut node = Node::new("", None);
-    node.0.exec(0, "schedule run sleep --secret missing");
+    node.0.exec(0, "schedule run sleep --memory 1K");
     // The restart delays are 1, 2, 4, 8, 16, 32 and 60 seconds.
     node.0.run_for(Duration::from_secs(150));
     node.expect("containers inspect sleep-1", "restarts 7 ");
@@ -206,13 +196,7 @@ fn the_back_off_of_a_container_that_cannot_start_stays_at_its_maximum() {
 
 #[test]
 fn secrets_stay_encrypted_during_a_tpm_outage_and_work_again_after_it() {
-    let mut node = Node::new("", Some(TpmSettings::default()));
-    node.0.put_file(0, "key", b"open-sesame").unwrap();
-    node.expect("containers secrets create key key", "stored");
-    node.expect(
-        "containers run secret --secret key --restart always -m 128K",
-        "started",
-    );
+    let mut node = Node::with_sealed_secret();
     let before = node.tpm().command_count();
     node.cut_power();
     let per_boot = node.tpm().command_count() - before;
@@ -221,7 +205,6 @@ fn secrets_stay_encrypted_during_a_tpm_outage_and_work_again_after_it() {
         node.tpm().settings_mut().stalls_from = Some(node.tpm().command_count() + command);
         node.cut_power();
         node.0.run_for(Duration::from_secs(45));
-        node.expect("containers secrets create key key", "see tpm status");
         node.expect("containers inspect secret", "see tpm status");
         node.expect("monitor alerts", "tpm-failed firing");
         node.expect(
@@ -234,18 +217,6 @@ fn secrets_stay_encrypted_during_a_tpm_outage_and_work_again_after_it() {
         node.expect("containers secrets", "key yes");
         node.expect("bft status", "in the TPM");
     }
-}
-
-#[test]
-fn no_secret_is_stored_if_the_tpm_refuses_the_key() {
-    let tpm = TpmSettings {
-        owner: "somebody-else".into(),
-        ..TpmSettings::default()
-    };
-    let mut node = Node::new("", Some(tpm));
-    node.0.put_file(0, "key", b"open-sesame").unwrap();
-    node.expect("containers secrets create key key", "tpm-owner");
-    node.expect("containers secrets remove key", "no secret is called");
 }
 
 #[test]

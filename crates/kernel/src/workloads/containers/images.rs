@@ -4,7 +4,7 @@
 
 use super::loader::{CHECK_ESTIMATE, PROGRAM_BYTES_MAX};
 use super::program::Program;
-use super::resource::{ContainerResource, all_containers, node_views, remove_everywhere};
+use super::resource::{ContainerResource, all_containers, remove_everywhere};
 use super::{Containers, programs};
 use crate::security::Security;
 use crate::storage::commands::files;
@@ -127,16 +127,12 @@ pub(crate) fn resolve_reference(config: &Configuration, text: &str) -> Result<Im
     Ok(Image { name, digest })
 }
 
-/// Returns the programs of the images and containers of all nodes.
-pub(super) fn configured_digests(config: &Configuration) -> BTreeSet<Digest> {
-    let mut digests = BTreeSet::new();
-    for view in node_views(config) {
-        let used = view
-            .all::<ContainerResource>()
-            .filter_map(|it| resolve_reference(&view, &it.1.run.image?).ok());
-        digests.extend(all(&view).chain(used).map(|it| it.digest));
-    }
-    digests
+/// Returns the programs of one node's images and containers.
+pub(crate) fn configured_digests(config: &Configuration) -> BTreeSet<Digest> {
+    let used = config
+        .all::<ContainerResource>()
+        .filter_map(|it| resolve_reference(config, &it.1.run.image?).ok());
+    all(config).chain(used).map(|it| it.digest).collect()
 }
 
 pub(super) fn digest_of(text: &str) -> Option<Digest> {

@@ -47,7 +47,7 @@ mod volumes;
 pub(super) use self::commands::resolve_image;
 pub(super) use self::container::{Container, State as ContainerState};
 pub(super) use self::images::{
-    ImageResource, command_task, path_of as image_path, resolve_reference,
+    ImageResource, command_task, configured_digests, path_of as image_path, resolve_reference,
 };
 pub(super) use self::loader::{LOAD_TIMEOUT, run_file_task};
 pub(super) use self::resource::{RunOptions, as_strs, option_keys};

@@ -5,6 +5,7 @@
 use super::Containers;
 use super::images::{self, FOLDER, code_path_of, digest_of, path_of};
 use super::loader::{CHECK_ESTIMATE, LOAD_TIMEOUT, run_file_task};
+use super::resource::node_views;
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
@@ -66,7 +67,9 @@ impl ProgramFiles {
     pub(crate) fn step(&mut self, cx: &mut KernelContext) {
         let config = cx.config.current();
         if self.source.replace(config.clone()).as_ref() != Some(config) {
-            self.configured = images::configured_digests(config);
+            self.configured = node_views(config)
+                .flat_map(|it| images::configured_digests(&it))
+                .collect();
         }
         if !cx.get::<Storage>().files.is_mounted() {
             (self.stored, self.listing, self.is_listed) = Default::default();

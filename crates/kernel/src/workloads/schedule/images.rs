@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::{Containers, LOAD_TIMEOUT, image_path};
+use crate::workloads::containers::{Containers, LOAD_TIMEOUT, configured_digests, image_path};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -222,6 +222,19 @@ impl ImageReplicator {
     }
 }
 
+/// Returns the nodes to ask for an image.
+///
+/// An older kernel reads requests only while there are services, and unread ones would hold up other messages. So an
+/// image that an upgrade has left to another node is requested only from that node.
+fn sources(digest: &Digest, cx: &KernelContext) -> Vec<NodeNumber> {
+    let (config, mut nodes) = (cx.config.current(), cx.get::<Cluster>().joined_nodes());
+    let uses = |node: &NodeNumber| configured_digests(&config.for_node(*node)).contains(digest);
+    if !cx.get::<Containers>().programs.scheduled.contains(digest) && !uses(&config.node()) {
+        nodes.retain(uses);
+    }
+    nodes
+}
+
 impl Fetch {
     /// Advances the download, and returns whether the image has been stored.
     fn step(&mut self, digest: Digest, cx: &mut KernelContext) -> Result<bool, String> {
@@ -253,13 +266,12 @@ impl Fetch {
             offset: self.bytes.len(),
         });
         // Ask all nodes until one answers, and again if that one falls silent.
-        let (cluster, source) = (
-            cx.get_mut::<Cluster>(),
-            self.from.filter(|_| self.tries < 3),
-        );
-        for node in source.map_or_else(|| cluster.joined_nodes(), |it| [it].into()) {
+        let source = self.from.filter(|_| self.tries < 3);
+        for node in source.map_or_else(|| sources(&digest, cx), |it| [it].into()) {
             // Ignore a send error, because the request is repeated after `RESEND_INTERVAL`.
-            let _ = cluster.send(node, ClusterChannel::Images, &request);
+            let _ = cx
+                .get_mut::<Cluster>()
+                .send(node, ClusterChannel::Images, &request);
         }
         (self.tries, self.resend_at) = (self.tries + 1, now + RESEND_INTERVAL);
         Ok(false)

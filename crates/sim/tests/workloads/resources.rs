@@ -1,0 +1,315 @@
+//! Workloads as resources: files, cluster-wide images and secrets, and upgrades.
+
+use rayos_base::digest::{Digest, Hex, sha256};
+use rayos_base::time::Duration;
+use rayos_kernel::cluster::kv::Database;
+use rayos_kernel::storage::Storage;
+use rayos_kernel::workloads::containers;
+use rayos_kernel::workloads::schedule::state::*;
+use rayos_sim::segment::Segment;
+use rayos_sim::{Settings, World, programs};
+
+use crate::assert_contains;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn cluster() -> World {
+    World::with_formatted_disks(Settings::founding_nodes(&Segment::new(0), 3, ""), SECOND)
+}
+
+fn single() -> World {
+    World::with_formatted_disks(Settings::founding_nodes(&Segment::new(0), 1, ""), SECOND)
+}
+
+fn digest(name: &str) -> Digest {
+    sha256(&[&programs::compile(name).unwrap()])
+}
+
+fn pull(world: &mut World, node: usize, name: &str) {
+    world
+        .put_file(node, "a.wasm", &programs::compile(name).unwrap())
+        .unwrap();
+    world.exec_ok(node, &format!("containers pull a.wasm {name}"));
+}
+
+fn apply(world: &mut World, tables: &str) -> String {
+    world
+        .put_file(0, "a.toml", format!("version = 1\n{tables}").as_bytes())
+        .unwrap();
+    world.exec(0, "config apply a.toml").text
+}
+
+fn image(name: &str) -> String {
+    format!(
+        "[image.'{name}:latest']\nsha256 = '{}'\n",
+        Hex(&digest(name))
+    )
+}
+
+#[track_caller]
+fn wait_for(world: &mut World, node: usize, line: &str, part: &str) {
+    let mut text = String::new();
+    for _ in 0..30 {
+        world.run_for(SECOND);
+        text = Vec::from_iter(world.exec(node, line).text.split_whitespace()).join(" ");
+        if text.contains(part) {
+            return;
+        }
+    }
+    panic!("{line}: {text}");
+}
+
+/// Writes a snapshot as kernels without resources did, and reboots.
+pub fn boot_with_old_snapshot(world: &mut World, node: usize, text: &str) {
+    let cx = world.kernel(node).cx();
+    let now = cx.now();
+    let log = cx
+        .get_mut::<Storage>()
+        .step_log(&containers::ENTRY.logs[0], now, &mut |_, _| {});
+    log.unwrap()
+        .append_evicting(&[&[0, 1], text.as_bytes()].concat())
+        .unwrap();
+    world.wake(node);
+    world.run_for(SECOND);
+    world.power_cycle(node);
+    world.run_for(Duration::from_secs(3));
+}
+
+#[test]
+fn images_and_secrets_outlive_the_node_that_received_them() {
+    let mut world = cluster();
+    pull(&mut world, 0, "secret");
+    world.put_file(0, "key", b"sesame").unwrap();
+    assert_contains(
+        &world.exec_ok(0, "containers secrets create key key"),
+        "clear text",
+    );
+    world.exec_ok(1, "containers run secret --secret key");
+    assert_contains(
+        &world.exec(2, "containers secrets remove key").text,
+        "is used by",
+    );
+    world.run_for(SECOND);
+    world.crash(0);
+    world.crash(1);
+    world.power_cycle(2);
+    world.exec_ok(2, "containers run secret --secret key");
+    wait_for(&mut world, 2, "containers logs secret", "sesame");
+    world.exec_ok(2, "containers start secret");
+}
+
+#[test]
+fn workloads_wait_for_their_image_and_secret() {
+    let mut world = cluster();
+    let keys = "image = 'sleep'\nsecret = 'key'\nmemory = '128K'\n";
+    apply(
+        &mut world,
+        &format!(
+            "{}[service.app]\n{keys}[node.1.container.own]\n{keys}",
+            image("sleep")
+        ),
+    );
+    let expect = |world: &mut World, container, replica| {
+        wait_for(world, 0, "containers inspect own", container);
+        wait_for(world, 0, "schedule why app", replica);
+    };
+    expect(
+        &mut world,
+        "waiting for the image sleep:latest",
+        "waiting for the image",
+    );
+    world.power_cycle(0);
+    pull(&mut world, 2, "sleep");
+    expect(
+        &mut world,
+        "waiting for the secret key",
+        "waiting for the secret key",
+    );
+    world.exec_ok(2, "containers secrets create key a.wasm");
+    expect(&mut world, "state running", "state running");
+}
+
+#[test]
+fn a_file_replaces_only_what_it_changes() {
+    let mut world = single();
+    pull(&mut world, 0, "web");
+    world.exec_ok(
+        0,
+        "schedule run web --expose 80 -m 128K --readiness tcp --liveness / --priority 2 -- x",
+    );
+    world.exec_ok(0, "containers run web --name own -p 8081 -m 128K");
+    world.exec_ok(0, "containers pause own");
+    wait_for(&mut world, 0, "schedule", "running");
+    let service = "[service.web]\nimage = 'web'\nexpose = 80\nmemory = '128K'\nliveness = '/'\nreadiness = 'tcp'\n";
+    let container =
+        "[node.1.container.own]\nimage = 'web'\nport = 8081\nmemory = '128K'\ncpu = '50%'\n";
+    let file = |more: &str| {
+        format!(
+            "{}{service}priority = 2\nargs = ['x']\n{more}{container}{more}",
+            image("web")
+        )
+    };
+    apply(&mut world, &file(""));
+    wait_for(&mut world, 0, "containers inspect own", "cpu limit 50%");
+    assert_contains(&world.exec_ok(0, "containers inspect own"), "paused");
+    assert!(!world.exec_ok(0, "schedule containers").contains("web-2"));
+    apply(&mut world, &file("env = 'A=1'\n"));
+    wait_for(
+        &mut world,
+        0,
+        "schedule containers",
+        "web-2 1 web:latest ready",
+    );
+    wait_for(&mut world, 0, "net fetch http://127.0.0.1:8081/", "hello");
+}
+
+#[test]
+fn errors_in_a_file_name_their_line() {
+    let mut world = single();
+    for (tables, error) in [
+        (
+            "[service.a]\nimage = 'wbe'",
+            "line 5: service.a: image wbe:latest",
+        ),
+        (
+            "[service.a]\nreplicas = 2",
+            "line 4: service.a: missing image",
+        ),
+        (
+            "[service.a]\nimage = 'web'\nreplicas = 513",
+            "line 6: service.a: too many",
+        ),
+        (
+            "[service.a]\nimage = 'web'\nmemroy = 1",
+            "line 6: service.a: unknown key",
+        ),
+        (
+            "[node.2.container.a]\nimage = 'web'\ncpu = 0",
+            "line 6: node.2.container.a: invalid",
+        ),
+        ("[node.1.container.'a b']\nimage = 'web'", "invalid --name"),
+        ("[image.'a:1']\nsha256 = '00'", "line 5"),
+        ("[scheduler]\ncpu-percent = 0", "line 5"),
+    ] {
+        assert_contains(&apply(&mut world, &(image("web") + tables)), error);
+    }
+}
+
+#[test]
+fn a_removed_image_keeps_its_program_until_it_is_pruned() {
+    let mut world = single();
+    pull(&mut world, 0, "sleep");
+    world.exec_ok(0, "containers run sleep");
+    apply(&mut world, "");
+    wait_for(&mut world, 0, "containers", "none");
+    world.power_cycle(0);
+    wait_for(&mut world, 0, "config history", "config apply");
+    world.exec_ok(0, "config rollback");
+    wait_for(&mut world, 0, "containers", "running");
+    apply(&mut world, "");
+    world.exec_ok(0, "containers images prune");
+    assert!(!world.exec_ok(0, "ls images").contains(".wasm"));
+}
+
+#[test]
+fn an_update_that_was_rolled_back_can_be_repeated() {
+    let mut world = single();
+    pull(&mut world, 0, "sleep");
+    pull(&mut world, 0, "trap");
+    world.exec_ok(0, "schedule run sleep --name app -m 128K");
+    wait_for(&mut world, 0, "schedule", "running");
+    for replica in ["placing app-2", "placing app-3"] {
+        world.exec_ok(0, "schedule run trap --name app -m 128K");
+        wait_for(&mut world, 0, "log | match placing", replica);
+        wait_for(&mut world, 0, "schedule", "rolled back");
+    }
+}
+
+#[test]
+fn an_upgrade_keeps_each_nodes_containers_and_secrets() {
+    let mut world = cluster();
+    let sum = Hex(&digest("secret")).to_string();
+    for node in 0..2 {
+        world.exec_ok(node, "mkdir images");
+        world
+            .put_file(
+                node,
+                &format!("images/{sum}.wasm"),
+                &programs::compile("secret").unwrap(),
+            )
+            .unwrap();
+        let rest = format!("a:1\n{sum}\n--secret\nkey\n--restart\non-failure\n--name");
+        let text = format!(
+            "image\na:1\n{sum}\n9\0secret\nkey\n763{node}\0\
+            container\nrunning\n\n{rest}\nlive\0container\nexited\nexited\n{rest}\ndone\0"
+        );
+        boot_with_old_snapshot(&mut world, node, &text);
+    }
+    for node in 0..2 {
+        wait_for(
+            &mut world,
+            node,
+            "containers logs live",
+            &format!("v{node}"),
+        );
+        wait_for(&mut world, node, "containers", "done a:1 exited unknown");
+    }
+    wait_for(&mut world, 2, "ls images", &sum);
+    world.exec_ok(0, "containers remove done");
+    world.put_file(2, "key", b"shared").unwrap();
+    world.exec_ok(2, "containers secrets create key key");
+    world.power_cycle(0);
+    wait_for(&mut world, 0, "containers exec live", "shared");
+    assert!(!world.exec_ok(0, "containers").contains("done"));
+}
+
+#[test]
+fn an_upgrade_keeps_the_revisions_of_services_and_imports_them_once() {
+    let mut world = cluster();
+    pull(&mut world, 0, "web");
+    let options = "--name web --expose 80 --readiness tcp --health / --memory 128K --cpu 100% --restart always";
+    let resources = Resources {
+        memory_bytes: 128 << 10,
+        containers: 1,
+        ..Resources::NONE
+    };
+    let template = ServiceTemplate {
+        revision: 77,
+        needs: Requirements {
+            resources,
+            group: "web".into(),
+            ..Requirements::default()
+        },
+        image: "web:latest".into(),
+        digest: digest("web"),
+        options: options.split(' ').map(String::from).collect(),
+        is_served: true,
+    };
+    let service = Service {
+        replicas: 2,
+        template: template.clone(),
+    };
+    let database = world.kernel(0).cx().get_mut::<Database>();
+    let _writes = [
+        DesiredEntry::Drain(1),
+        DesiredEntry::Service("web".into(), service),
+    ]
+    .map(|it| database.update_table(it.to_update()));
+    wait_for(&mut world, 0, "config export", "[service.web]");
+    wait_for(&mut world, 0, "schedule", "2 2 2 running");
+    let (_, plans) = world
+        .kernel(0)
+        .cx()
+        .get::<Database>()
+        .table("schedule:plans")
+        .unwrap();
+    let plan: Plan = decode(plans.unwrap().iter().next().unwrap().1).unwrap().0;
+    assert_eq!((plan.last_id, &plan.rollouts["web"].target), (2, &template));
+    wait_for(&mut world, 0, "schedule nodes", "1 drained");
+    world.exec_ok(1, "schedule enable 1");
+    wait_for(&mut world, 0, "schedule nodes", "1 ready");
+    world.exec_ok(1, "schedule remove web");
+    (0..3).for_each(|node| world.power_cycle(node));
+    world.run_for(Duration::from_secs(5));
+    assert!(!world.exec_ok(0, "schedule").contains("web"));
+}
