@@ -47,6 +47,10 @@ pub struct Fetch {
     began: Instant,
     last_progress: Instant,
     has_preview: bool,
+    /// How much of the response body is retained even if it is not text.
+    kept_bytes_max: Option<usize>,
+    /// A method other than GET or POST.
+    method: Option<&'static str>,
     /// The body of a POST, or `None` for a GET.
     post_body: Option<PostBody>,
     /// Extra request header lines, each ending in CRLF.
@@ -58,7 +62,7 @@ pub struct Fetch {
     pub challenge: Option<Box<str>>,
     summary: FetchSummary,
     head: Box<Vec<u8, HTTP_HEADER_BYTES_MAX>>,
-    preview: Box<Vec<u8, HTTP_FETCH_SHOWN_BYTES>>,
+    preview: alloc::vec::Vec<u8>,
 }
 
 impl Fetch {
@@ -68,6 +72,8 @@ impl Fetch {
             began: now,
             last_progress: now,
             has_preview: false,
+            kept_bytes_max: None,
+            method: None,
             post_body: None,
             headers: String::new(),
             file: None,
@@ -75,7 +81,7 @@ impl Fetch {
             challenge: None,
             summary: FetchSummary::new(url),
             head: Box::default(),
-            preview: Box::default(),
+            preview: alloc::vec::Vec::new(),
         }
     }
 
@@ -89,6 +95,21 @@ impl Fetch {
 
     pub fn with_headers(self, headers: String) -> Self {
         Self { headers, ..self }
+    }
+
+    pub const fn with_method(mut self, method: &'static str) -> Self {
+        self.method = Some(method);
+        self
+    }
+
+    /// Retains up to `bytes_max` of the response body, whatever its type.
+    pub const fn keeping_body(mut self, bytes_max: usize) -> Self {
+        self.kept_bytes_max = Some(bytes_max);
+        self
+    }
+
+    pub fn into_body(self) -> alloc::vec::Vec<u8> {
+        self.preview
     }
 
     /// Saves the response body to the given file.
@@ -239,8 +260,12 @@ impl Fetch {
         self.summary.connected = cx.now.since(self.began);
         self.last_progress = cx.now;
         self.head.clear();
-        let request =
-            OutgoingRequest::new(&self.summary.url, self.post_body.as_ref(), &self.headers);
+        let request = OutgoingRequest::new(
+            self.method,
+            &self.summary.url,
+            self.post_body.as_ref(),
+            &self.headers,
+        );
         self.phase = Phase::Sending(stream, request);
         Ok(true)
     }
@@ -309,7 +334,7 @@ impl Fetch {
             let next = next.map_err(FetchError::BadRedirect)?;
             if status == 303 {
                 // The POST was processed; fetch the result with GET (RFC 9110, 15.4.4).
-                self.post_body = None;
+                (self.method, self.post_body) = (None, None);
             }
             return self.follow(next, stream, cx);
         }
@@ -324,7 +349,7 @@ impl Fetch {
         self.summary.content_type = head.content_type.map(Text::truncated);
         self.summary.retry_after = head.retry_after;
         self.summary.head_bytes = length as u64;
-        self.has_preview = self.file.is_none() && head.is_text();
+        self.has_preview = self.kept_bytes_max.is_some() || self.file.is_none() && head.is_text();
         self.phase = Phase::Body(stream, head.end);
         Ok(true)
     }
@@ -396,9 +421,8 @@ impl Fetch {
         };
         let body = &arrived[framing_bytes..][..data];
         if self.has_preview {
-            let space = self.preview.capacity() - self.preview.len();
-            let appended = self.preview.extend_from_slice(&body[..data.min(space)]);
-            invariant!(appended.is_ok(), "the body exceeds the checked capacity");
+            let space = self.kept_bytes_max.unwrap_or(HTTP_FETCH_SHOWN_BYTES) - self.preview.len();
+            self.preview.extend_from_slice(&body[..data.min(space)]);
         }
         if let Some(file) = self.file {
             let taken = cx.files.write(file, body);

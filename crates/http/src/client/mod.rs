@@ -11,7 +11,7 @@ pub use fetch::Fetch;
 pub use fetch::FetchError;
 pub use request::PostBody;
 pub use response::FetchSummary;
-pub use url::{Host, Url};
+pub use url::{Authority, Host, Url};
 
 use rayos_base::file_sink::FileSink;
 use rayos_base::time::Instant;

@@ -17,8 +17,13 @@ pub(crate) struct OutgoingRequest {
 }
 
 impl OutgoingRequest {
-    pub(crate) fn new(url: &Url, post_body: Option<&PostBody>, headers: &str) -> Self {
-        let method = if post_body.is_some() { "POST" } else { "GET" };
+    pub(crate) fn new(
+        method: Option<&str>,
+        url: &Url,
+        post_body: Option<&PostBody>,
+        headers: &str,
+    ) -> Self {
+        let method = method.unwrap_or(if post_body.is_some() { "POST" } else { "GET" });
         let (path, host) = (&url.path, Authority(url));
         let mut head = format!(
             "{method} {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: RayOS\r\nAccept: */*\r\nConnection: close\r\n"

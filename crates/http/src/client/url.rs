@@ -131,7 +131,7 @@ impl fmt::Display for Host {
 }
 
 /// Formats host and port for the `Host` header.
-pub(crate) struct Authority<'a>(pub &'a Url);
+pub struct Authority<'a>(pub &'a Url);
 
 impl fmt::Display for Authority<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
