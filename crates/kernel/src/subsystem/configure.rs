@@ -339,6 +339,7 @@ pub struct ConfigChange {
     command: String,
     /// Whether the change takes effect on this node without waiting for the cluster.
     pub(crate) is_local: bool,
+    keeps_errors: bool,
 }
 
 impl ConfigChange {
@@ -351,6 +352,7 @@ impl ConfigChange {
             author: call.subject.to_string(),
             command: command.to_string(),
             is_local: false,
+            keeps_errors: false,
         }
     }
 
@@ -359,7 +361,14 @@ impl ConfigChange {
             author: "kernel".into(),
             command: reason.into(),
             is_local: false,
+            keeps_errors: false,
         }
+    }
+
+    /// Keeps the change even if this node cannot put all of it in force; `status` then shows what is missing.
+    pub fn keeping_errors(mut self) -> Self {
+        self.keeps_errors = true;
+        self
     }
 
     /// Makes all of an edit or none of it, and prints the edit's answer unless that is empty.
@@ -388,7 +397,7 @@ impl ConfigChange {
                 || revision.changes.is_empty()
                 || !task.with(|cx, _| cx.config.is_shared)
             {
-                commit_locally(task, &revision).await?;
+                commit_locally(task, &revision, self.keeps_errors).await?;
             } else if !self.replicate(task, &revision).await? {
                 continue;
             }
@@ -447,6 +456,9 @@ impl ConfigChange {
             return Ok(false);
         }
         let error = task.with(|cx, _| {
+            if self.keeps_errors {
+                return None;
+            }
             let error = cx.config.take_error(&revision.changes, &known)?;
             let undo = Vec::from_iter(revision.changes.iter().map(|it| ResourceChange {
                 key: it.key.clone(),
@@ -483,6 +495,7 @@ impl KernelContext {
 async fn commit_locally(
     task: &mut TaskContext,
     revision: &PendingRevision,
+    keeps_errors: bool,
 ) -> Result<(), ChangeError> {
     task.with(|cx, _| {
         let (before, known) = (
@@ -491,6 +504,9 @@ async fn commit_locally(
         );
         cx.push_revision(revision.clone());
         cx.apply_config(false);
+        if keeps_errors {
+            return Ok(());
+        }
         let Some(error) = cx.config.take_error(&revision.changes, &known) else {
             return Ok(());
         };

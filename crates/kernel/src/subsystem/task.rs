@@ -88,6 +88,7 @@ pub struct Task {
 }
 
 /// A task's handle to the kernel context and the report, which are lent to the task during each poll.
+#[derive(Clone)]
 pub struct TaskContext(Rc<Shared>);
 
 struct Shared {
