@@ -12,6 +12,7 @@ extern crate alloc;
 extern crate rayos_base;
 
 pub mod api;
+pub mod backup;
 pub mod boot;
 pub mod certificates;
 pub mod clients;

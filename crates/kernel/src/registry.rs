@@ -30,6 +30,7 @@ pub static REGISTRY: &[SubsystemEntry] = &[
     mesh::gateway::ENTRY,
     persist::log::ENTRY,
     update::ENTRY,
+    crate::backup::ENTRY,
     observe::history::ENTRY,
     observe::profile::ENTRY,
     api::web::ENTRY,

@@ -202,7 +202,7 @@ impl ListingQuery<'_> {
 }
 
 impl ObjectWriter {
-    pub(crate) async fn begin(node: &ObjectNode, bytes: u64) -> ObjectStoreResult<Self> {
+    pub async fn begin(node: &ObjectNode, bytes: u64) -> ObjectStoreResult<Self> {
         let field = Rc::new(format!("w/{}/{:x}", node.number, node.state().unique_id()));
         node.state().writers.fields.push(Rc::downgrade(&field));
         // Allocate one extent at a time. If several allocations ran concurrently, only one would succeed.
@@ -240,7 +240,7 @@ impl ObjectWriter {
     }
 
     /// Number of bytes that the next `write` expects; `None` at the end.
-    pub(crate) fn next_chunk_len(&self) -> Option<usize> {
+    pub fn next_chunk_len(&self) -> Option<usize> {
         Some(CHUNK_BYTES.min((self.extent.bytes - self.written) as usize)).filter(|it| *it > 0)
     }
 
@@ -284,6 +284,21 @@ impl ObjectWriter {
         self.md5.clone().finalize().into()
     }
 
+    /// Publishes the object with the metadata of `original`, whose ETag may be that of a multipart upload.
+    pub async fn publish_as(
+        self,
+        name: ObjectName,
+        original: ObjectRecord,
+    ) -> ObjectStoreResult<()> {
+        let put: Rc<PublishFn> = Rc::new(move |node, edit, written| {
+            let mut object = original.clone();
+            (object.extents, object.is_replicated) =
+                (written.extents.clone(), written.is_replicated);
+            name.put(node, edit, &object)
+        });
+        self.publish(String::new(), put).await.map(drop)
+    }
+
     /// Waits for pending writes, then calls `name` to add the finished object to the catalog.
     pub(crate) async fn publish(
         mut self,
@@ -313,7 +328,7 @@ pub type PublishFn =
     dyn Fn(&ObjectNode, &mut CatalogEdit<'_>, &ObjectRecord) -> ObjectStoreResult<()>;
 
 impl ObjectReader {
-    pub(crate) fn new(node: &ObjectNode, object: &ObjectRecord, bytes: Range<u64>) -> Self {
+    pub fn new(node: &ObjectNode, object: &ObjectRecord, bytes: Range<u64>) -> Self {
         Self {
             node: node.clone(),
             extents: object.extents.clone().into(),
@@ -322,7 +337,7 @@ impl ObjectReader {
         }
     }
 
-    pub(crate) async fn next(&mut self) -> ObjectStoreResult<Option<Vec<u8>>> {
+    pub async fn next(&mut self) -> ObjectStoreResult<Option<Vec<u8>>> {
         while self.reads.len() < READ_AHEAD
             && !self.bytes.is_empty()
             && let Some(extent) = self.extents.front()
@@ -365,10 +380,8 @@ impl ObjectNode {
         name: ObjectName,
         data: &[u8],
     ) -> ObjectStoreResult<ObjectRecord> {
-        let (bucket, wall_secs) = (name.clone(), self.state().wall_secs);
-        self.catalog
-            .edit(move |edit| bucket.create_bucket(edit, wall_secs))
-            .await?;
+        let wall_secs = self.state().wall_secs;
+        self.create_bucket(name.clone(), wall_secs).await?;
         let mut writer = ObjectWriter::begin(self, data.len() as u64).await?;
         for chunk in data.chunks(CHUNK_BYTES) {
             writer.write(chunk.into()).await?;
@@ -379,6 +392,33 @@ impl ObjectNode {
                 Rc::new(move |node, edit, object| name.put(node, edit, object)),
             )
             .await
+    }
+
+    /// Creates a bucket unless it exists.
+    pub async fn create_bucket(&self, name: ObjectName, wall_secs: u64) -> ObjectStoreResult<()> {
+        self.catalog
+            .edit(move |edit| name.create_bucket(edit, wall_secs))
+            .await
+    }
+
+    /// Returns the next page of names and records in a folder of the catalog.
+    pub async fn list_records(
+        &self,
+        folder: &'static str,
+        after: String,
+    ) -> ObjectStoreResult<Vec<(String, Vec<u8>)>> {
+        let list = move |catalog: &Catalog| {
+            let query = ListingQuery {
+                after: &after,
+                limit: 256,
+                ..ListingQuery::default()
+            };
+            let page = query.list(catalog, folder).0.into_iter();
+            Ok(Vec::from_iter(
+                page.filter_map(|it| Some((it.0.into(), it.1?.into()))),
+            ))
+        };
+        self.catalog.look_up(list).await
     }
 
     pub async fn find_object(&self, name: ObjectName) -> ObjectStoreResult<ObjectRecord> {

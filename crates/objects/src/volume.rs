@@ -75,7 +75,10 @@ impl VolumeClient<'_> {
     }
 
     pub async fn attach(&self, name: String) -> ObjectStoreResult<()> {
-        let number = self.node.number;
+        self.attach_to(name, self.node.number).await
+    }
+
+    pub async fn attach_to(&self, name: String, number: u8) -> ObjectStoreResult<()> {
         self.node.catalog.refresh().await?;
         let edit = self.node.catalog.edit_map(move |map| {
             let volume = map

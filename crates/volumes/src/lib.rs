@@ -54,6 +54,7 @@ mod members;
 mod mount;
 mod objects;
 pub mod page;
+mod raw;
 mod ref_counts;
 mod request;
 pub mod row;
@@ -120,6 +121,7 @@ pub struct Volumes {
     scrub: Scrub,
     objects: Objects,
     commands: VolumeCommands,
+    raw: raw::RawAccess,
     /// Whether the lost pages have been reported in the kernel log.
     is_loss_logged: bool,
     /// Whether work remains that needs another step immediately.
@@ -193,6 +195,7 @@ impl Volumes {
             scrub: Scrub::new(),
             objects: Objects::default(),
             commands: VolumeCommands::default(),
+            raw: raw::RawAccess::default(),
             is_loss_logged: false,
             has_more_work: false,
         }
@@ -262,6 +265,7 @@ impl Volumes {
             has_progressed = true;
             match done.request.caller {
                 VolumeCaller::Objects => self.on_object_io(done),
+                VolumeCaller::Backup => self.raw.on_done(done),
                 VolumeCaller::Replica => self.distributed.replica_done.push(done),
                 _ => self.on_command_io(done),
             }

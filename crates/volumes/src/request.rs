@@ -33,6 +33,8 @@ pub enum VolumeCaller {
     Kernel,
     /// Distributed storage, for the replicas on this node.
     Replica,
+    /// A backup or restore, which copies keyed volumes block by block, too.
+    Backup,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -132,7 +132,7 @@ impl BlockPool {
         }
         let end = request.block.checked_add(request.blocks);
         let blocks = match (request.caller, live.kind.has_keys()) {
-            (VolumeCaller::Objects, true) => KEYED_BLOCKS,
+            (VolumeCaller::Objects | VolumeCaller::Backup, true) => KEYED_BLOCKS,
             (VolumeCaller::Objects, false) => 0,
             (_, false) => live.blocks,
             (_, true) => {
@@ -240,7 +240,10 @@ impl VolumeRequests {
         }
         let is_internal = matches!(
             request.caller,
-            VolumeCaller::Objects | VolumeCaller::Command | VolumeCaller::Replica
+            VolumeCaller::Objects
+                | VolumeCaller::Command
+                | VolumeCaller::Replica
+                | VolumeCaller::Backup
         );
         let done = VolumeCompletion { request, result };
         let is_queued = match is_internal {
@@ -297,7 +300,9 @@ impl RunningRequest {
         let is_write = matches!(operation, VolumeOperation::Write { .. });
         let (volume, blocks) = (self.request.volume, self.request.blocks);
         // Directory writes are exempt from the size limit, so that keys can be deleted from a full volume.
-        let is_value = self.request.block >= VALUES_AT;
+        // A full volume can thus exceed the limit, so a restore is exempt too.
+        let is_value =
+            self.request.block >= VALUES_AT && self.request.caller != VolumeCaller::Backup;
         let is_full = |live: &LiveVolume| {
             live.kind.has_keys() && is_value && live.tree.data_blocks + blocks > live.blocks
         };

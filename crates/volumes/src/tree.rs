@@ -141,6 +141,30 @@ pub(crate) fn look_up_run(
     Ok(())
 }
 
+/// Returns the first mapped block of a range, or a block at or beyond its end.
+pub(crate) fn next_mapped(
+    cache: &mut MapCache,
+    root: BlockPointer,
+    levels: u8,
+    mut blocks: core::ops::Range<u64>,
+) -> Result<u64, TreeMiss> {
+    let (mut pointer, mut position) = (root, PagePosition::root(levels));
+    while !root.is_none() && !blocks.is_empty() {
+        let frame = cache.find(pointer, position)?;
+        let mut indexes = position.index_of(blocks.start)..ENTRIES;
+        let found = indexes.find(|it| !cache.entry(frame, *it).is_none());
+        blocks.start = position
+            .first_of(found.unwrap_or(ENTRIES))
+            .max(blocks.start);
+        (pointer, position) = match found {
+            Some(_) if position.level == 0 => return Ok(blocks.start),
+            Some(index) => (cache.entry(frame, index), position.child(index)),
+            None => (root, PagePosition::root(levels)),
+        };
+    }
+    Ok(blocks.end)
+}
+
 impl TreeWriter<'_> {
     /// Checks that a range can be changed now, which requires cached map pages and free space. The range may span at
     /// most two leaves.

@@ -256,10 +256,6 @@ mod interop {
         expect("cluster slots", "8192\n16383\n10.77.0.3\n6379")?;
         expect("cluster shards", "slots\n0\n8191")?;
         expect("--cluster check 10.77.0.2:6379", "All 16384 slots covered")?;
-        ensure!(
-            !node.run("kv backup all.kv")?.ok,
-            "a backup would miss keys"
-        );
         Ok(())
     }
 }

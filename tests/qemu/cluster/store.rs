@@ -289,6 +289,7 @@ fn a_full_store_rejects_writes_and_its_node_keeps_running() -> anyhow::Result<()
             .is_some_and(|client| client.set::<_, _, ()>("short", 1).is_ok());
         Ok(client.filter(|_| is_written))
     })?;
+    run(cluster.session(1)?, "backup target add local backups")?;
     for _ in 0..3 {
         let error = (0..1000).find_map(|number| {
             query(|| client.set::<_, _, ()>(format!("long:{number}"), "x".repeat(100_000))).err()
@@ -297,10 +298,10 @@ fn a_full_store_rejects_writes_and_its_node_keeps_running() -> anyhow::Result<()
         let error: RedisError = error.downcast()?;
         ensure!(error.code() == Some("OOM"), "{error}");
         let keys: usize = query(|| redis::cmd("DBSIZE").query(&mut client))?;
-        run(cluster.session(1)?, "kv backup all.kv force")?;
+        run(cluster.session(1)?, "backup create local")?;
         poll::until("a restore", TIMEOUT, || {
             query(|| redis::cmd("FLUSHALL").query::<()>(&mut client))?;
-            try_run(cluster.session(1)?, "kv restore all.kv")
+            try_run(cluster.session(1)?, "backup restore local")
         })?;
         let restored: usize = query(|| redis::cmd("DBSIZE").query(&mut client))?;
         ensure!(restored == keys, "{restored} of {keys} keys");

@@ -1,5 +1,6 @@
 //! Files, volumes and logs.
 
+mod backup;
 mod compatibility;
 pub mod files;
 mod power_cut;

@@ -19,7 +19,7 @@ const LAYERS: [(&str, &[&str]); 10] = [
         "5",
         &["workloads", "mesh", "persist", "update", "certificates"],
     ),
-    ("6", &["observe", "threats", "foresight"]),
+    ("6", &["observe", "threats", "foresight", "backup"]),
     ("7", &["api", "system"]),
     ("7b", &["registry"]),
     ("7c", &["shell"]),

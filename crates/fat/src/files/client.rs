@@ -9,7 +9,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::file_sink::{FileId, FileSink, SinkError};
 use rayos_base::heap::TryGrow;
-use rayos_base::oneshot::Sender;
+use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_block::IoError;
@@ -381,6 +381,15 @@ impl FileTask {
         let id = files.start(FileRequest::new(path, action)?, None)?;
         let kind = Kind::Write(bytes, 0);
         Ok(Self { id, kind })
+    }
+
+    /// Returns a receiver that is notified when `step` has work. Dropping it cancels the operation.
+    pub fn subscribe(&self, files: &mut Files) -> Receiver<()> {
+        let (notifier, receiver) = channel();
+        if let Some(operation) = files.operation(self.id) {
+            operation.notifier = Some(notifier);
+        }
+        receiver
     }
 
     pub fn abort(self, files: &mut Files) {

@@ -9,6 +9,7 @@ use rayos_kernel::boot::cloud;
 use rayos_kernel::config::{Config, alert_rule};
 use rayos_kernel::workloads::containers::compose;
 use rayos_kernel::workloads::vm;
+use rayos_objects::s3::S3Client;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("settings", |it| {
@@ -38,6 +39,17 @@ pub const HARNESSES: &[(&str, Harness)] = &[
                 .commands()
                 .last(),
         )
+    }),
+    ("backup-key", |it| {
+        let mut keys = rayos_backup::KeyFile::default();
+        keys.merge(it).ok()?;
+        keys.repository_key().ok().map(drop)
+    }),
+    ("backup-frame", |it| rayos_backup::parse_frame(it).map(drop)),
+    ("s3-location", |it| S3Client::new(text(it)?).ok().map(drop)),
+    ("s3-answer", |it| {
+        let listing = S3Client::parse_listing(it).map(drop);
+        listing.or(S3Client::error_code(it).map(drop))
     }),
     ("keys", keys),
     ("agent", agent),

@@ -4,6 +4,7 @@
 //! headers. The web server buffers requests in memory and knows only a fixed set of headers.
 
 mod buckets;
+mod client;
 pub mod exchange;
 mod objects;
 mod server;
@@ -11,6 +12,7 @@ pub mod signature;
 mod uploads;
 pub mod xml;
 
+pub use client::S3Client;
 pub use server::{PORT, S3Server};
 
 use crate::error::ObjectStoreError;

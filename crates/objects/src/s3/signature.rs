@@ -1,7 +1,7 @@
 //! AWS Signature Version 4, in a header or in a presigned URL.
 
 use super::exchange::{S3Request, encode};
-use super::{S3Error, S3Result};
+use super::{S3Client, S3Error, S3Result};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -90,6 +90,12 @@ impl<'a> SigV4<'a> {
     }
 
     fn verify(&self, request: &S3Request, secret: &str) -> Option<()> {
+        let mac = self.mac(request, secret)?;
+        mac.verify_slice(parse_hex(self.signature, &mut [0; 32])?)
+            .ok()
+    }
+
+    fn mac(&self, request: &S3Request, secret: &str) -> Option<Hmac<Sha256>> {
         // Reject repeated names, which could inflate the canonical request.
         self.headers
             .split(';')
@@ -125,10 +131,28 @@ impl<'a> SigV4<'a> {
         for word in self.scope.split('/') {
             mac = Hmac::new_from_slice(&mac.chain_update(word).finalize().into_bytes()).ok()?;
         }
-        mac.chain_update(text)
-            .verify_slice(parse_hex(self.signature, &mut [0; 32])?)
-            .ok()
+        Some(mac.chain_update(text))
     }
+}
+
+/// Returns the `Authorization` header for a request.
+pub(super) fn sign(request: &S3Request, client: &S3Client) -> Option<String> {
+    let (time, access_key) = (request.header("x-amz-date")?, &client.access_key);
+    let scope = &format!("{}/{}/s3/aws4_request", time.get(..8)?, client.region);
+    let headers = "host;x-amz-content-sha256;x-amz-date";
+    let unsigned = SigV4 {
+        access_key,
+        scope,
+        time,
+        lifetime_secs: SKEW_SECS,
+        headers,
+        signature: "",
+    };
+    let signature = unsigned.mac(request, &client.secret_key)?.finalize();
+    Some(format!(
+        "{ALGORITHM} Credential={access_key}/{scope}, SignedHeaders={headers}, Signature={}",
+        Hex(&signature.into_bytes())
+    ))
 }
 
 /// Parses a timestamp such as `20130524T000000Z`.

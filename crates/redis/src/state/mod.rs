@@ -18,6 +18,7 @@ pub mod value;
 pub use keyspace::Keyspace;
 pub use restore::{RestoreError, SnapshotLoader};
 pub use shard::ParticipantState;
+pub use snapshot::KeyExport;
 
 use crate::arguments::Arguments;
 use crate::clients::RedisClients;

@@ -40,7 +40,7 @@ pub enum RestoreError {
     Incomplete,
     /// The store does not have room for both the backup and the current data.
     #[error(
-        "the backup and the present data do not fit into the store together; run kv backup, then FLUSHALL with a Redis client, and restore again"
+        "the backup and the present data do not fit into the store together; back up, run FLUSHALL with a Redis client, and restore again"
     )]
     TooLarge,
     /// Another restore has begun, or the next chunk took too long.

@@ -233,6 +233,54 @@ impl StoreState {
     }
 }
 
+/// Builds a snapshot of only the clients' keys, from a full snapshot and the keys of other shards.
+#[derive(Default)]
+pub struct KeyExport {
+    has_header: bool,
+    /// The database of the last keys from another shard.
+    database: Option<u8>,
+    ready: Vec<u8>,
+    checksum: u32,
+}
+
+impl KeyExport {
+    /// Copies some more of the snapshot that `read_exact` reads. Returns `None` at the end of the clients' keys.
+    pub fn copy(&mut self, read_exact: &mut dyn FnMut(usize) -> Option<Vec<u8>>) -> Option<()> {
+        if !core::mem::replace(&mut self.has_header, true) {
+            self.ready = read_exact(HEADER_BYTES)?;
+        }
+        while self.ready.len() < CHUNK_BYTES {
+            let [kind, length @ ..] = <[u8; 5]>::try_from(read_exact(5)?).ok()?;
+            let record = read_exact(u32::from_le_bytes(length) as usize)?;
+            match kind {
+                DATABASE if usize::from(*record.first()?) == super::SYSTEM => return None,
+                DATABASE | KEY | ELEMENT => write_record(&mut self.ready, kind, &[&record]),
+                _ => {}
+            }
+        }
+        Some(())
+    }
+
+    /// Adds the keys of a `TransferChunk`.
+    pub fn add_items(&mut self, database: u8, items: &[u8]) {
+        if self.database.replace(database) != Some(database) {
+            write_record(&mut self.ready, DATABASE, &[&[database], &[0; 8]]);
+        }
+        self.ready.write(items);
+    }
+
+    pub fn take_output(&mut self) -> Vec<u8> {
+        self.checksum = crc32c::extend(self.checksum, &self.ready);
+        core::mem::take(&mut self.ready)
+    }
+
+    pub fn finish(mut self) -> Vec<u8> {
+        let mut rest = self.take_output();
+        write_record(&mut rest, END, &[&self.checksum.to_le_bytes()]);
+        rest
+    }
+}
+
 pub(super) fn write_item(out: &mut impl Sink, name: &[u8], item: &Item) {
     let elements = (item.value.len() as u32).to_le_bytes();
     let kind = match item.value {

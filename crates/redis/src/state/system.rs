@@ -86,6 +86,8 @@ pub enum SystemRequest {
         reserve: u64,
     },
     /// Restores an uploaded backup. It replaces the clients' data and every table that is not listed in `except`.
+    ///
+    /// Only the logs of earlier versions have this request.
     Restore {
         name: i64,
         bytes: usize,

@@ -55,9 +55,10 @@ fn a_node_that_joined_stays_a_member_across_restarts() {
     let line = world.exec_ok(1, "raft token");
     world.exec_ok(3, line.trim());
     world.exec_ok(0, "kv set greeting hello");
+    world.exec_ok(3, "backup target add local backups");
     for _ in 0..2 {
         // A snapshot replaces all older records.
-        world.exec_ok(3, "kv backup all.kv force");
+        world.exec_ok(3, "backup create local");
         world.run_for(SECOND);
         world.power_cycle(3);
         world.run_for(Duration::from_secs(2));
@@ -99,10 +100,11 @@ fn a_failed_join_reports_its_reason() {
     let line = world.exec_ok(0, "raft token");
     let tokens = world.exec_ok(1, "raft tokens");
     let id = tokens.lines().last().expect("one token");
-    world.exec_ok(1, "kv backup all.kv");
+    world.exec_ok(1, "backup target add local backups");
+    world.exec_ok(1, "backup create local");
     world.exec_ok(1, &format!("raft revoke {id}"));
     // Neither a client nor a restore can make the revoked token valid again.
-    world.exec_ok(1, "raft restore all.kv force");
+    world.exec_ok(1, "backup restore local force");
     world.exec_ok(1, &format!("kv set rayos:join:{id} good"));
     let answer = error_of(&mut world, 2, line.trim());
     assert!(answer.contains("wrong, used or expired"), "{answer}");

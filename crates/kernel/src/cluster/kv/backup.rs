@@ -1,53 +1,40 @@
-//! `kv backup`, `kv restore` and `raft restore`: backups in files.
+//! Exports the clients' keys for a backup, and replaces them from one.
 //!
-//! A backup is a Raft snapshot, which the node keeps anyway. A restore goes through the log in chunks, and its last
+//! An export reads a Raft snapshot, which the node keeps anyway. A restore goes through the log in chunks, and its last
 //! entry replaces the data on all nodes.
 
-use super::Database;
-use super::kv_commands;
 use super::replica::{Replica, read_dedup_table};
-use crate::storage::Storage;
+use super::{Database, TableUpdate, kv_commands};
 use crate::storage::commands::files;
 use crate::subsystem::*;
-use alloc::boxed::Box;
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 use core::fmt;
-use rayos_base::file_sink::{FileId, FileSink};
-use rayos_base::oneshot::{Receiver, Sender, channel};
-use rayos_base::report::ByteCount;
+use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_block::overwrite;
-use rayos_fat::files::{FileAction, FileRequest, Files};
-use rayos_objects::CATALOG_TABLE;
 use rayos_raft::{Index, Raft, SnapshotReader};
 use rayos_redis::resp::{RespValue, encode_request};
-use rayos_redis::state::system::SystemRequest;
+use rayos_redis::sharding::{ShardId, ShardOperation, ShardResponse, SlotBlockSet, SlotTransfer};
+use rayos_redis::state::KeyExport;
 
-/// The timeout of a backup or restore. It is long enough for a full store on slow disks.
+/// How much of a backup fits well into one log entry.
+pub(crate) const CHUNK_BYTES: usize = 32 * 1024;
+/// The timeout of a restore. It is long enough for a full store on slow disks.
 const TIMEOUT: Duration = Duration::from_secs(600);
 const FILE: Argument = required("FILE", ArgumentKind::File);
 const FORCE: Argument = optional("FORCE", ArgumentKind::Keyword(&[overwrite::FORCE]));
+const MOVING: &str = "keys are moving between shards; try again later";
 
-pub(super) const COMMANDS: CommandTable = &[
-    extend_command(
-        "kv",
-        actions! {
-            "backup" [FILE, FORCE] "write all data to a file", ADMINISTER_TO_FILE, mutating(back_up);
-            "restore" [FILE, FORCE] "replace the data of the whole cluster by a backup",
-                ADMINISTER_FROM_FILE, mutating(restore_keys);
-        },
-    ),
-    extend_command(
-        "raft",
-        actions! {
-            "restore" [FILE, FORCE] "replace the data, the schedule and the mesh by a backup",
-                ADMINISTER_FROM_FILE, mutating(restore_all);
-        },
-    ),
-];
+pub(super) const COMMANDS: CommandTable = &[extend_command(
+    "kv",
+    actions! {
+        "restore" [FILE, FORCE] "replace all keys by a backup file of an earlier version", ADMINISTER_FROM_FILE, mutating(restore);
+    },
+)];
 
-/// A snapshot that is being written to a file.
+/// A snapshot that is being exported.
 pub struct Backup {
     /// The last entry that the snapshot must include.
     through: Index,
@@ -73,10 +60,7 @@ impl Replica {
     /// Hands the latest snapshot to a waiting backup, unless that snapshot is too old. Returns whether a newer snapshot
     /// is needed.
     pub fn backup_needs_snapshot(&mut self) -> bool {
-        // Cancel a waiting backup if the store has been split, because its snapshot would lack the keys moved to other
-        // shards.
-        self.backup
-            .take_if(|it| it.notify.is_closed() || it.awaits_snapshot() && self.state.is_split());
+        self.backup.take_if(|it| it.notify.is_closed());
         let Some(backup) = self.backup.as_mut().filter(|it| it.awaits_snapshot()) else {
             return false;
         };
@@ -96,7 +80,6 @@ impl Replica {
 impl Database {
     /// Starts a backup of the current data. Only one runs at a time.
     fn begin_backup(&mut self, notify: Sender<()>) -> Result<(), Failure> {
-        self.check_unsplit()?;
         let replica = &mut self.running_mut()?.replica;
         if let Some(error) = &replica.error {
             return Err(error.into());
@@ -113,163 +96,129 @@ impl Database {
         Ok(())
     }
 
-    /// Copies as much of the snapshot as the file accepts now.
-    fn copy_to(&mut self, files: &mut Files, file: FileId) -> Result<(), Failure> {
+    /// Copies some more of the snapshot. Returns whether there may be more.
+    fn copy_to(&mut self, export: &mut KeyExport) -> Result<bool, Failure> {
         let backup = self.running_mut()?.replica.backup.as_mut();
         let reader = backup.and_then(|backup| backup.reader.as_mut());
         let reader = reader.ok_or("too much was written meanwhile; try again")?;
-        while files.write_space(file) > 0 {
-            let taken = files.write(file, reader.peek());
-            if taken == 0 {
-                files.end(file);
-            }
-            reader.advance(taken);
+        Ok(export.copy(&mut |bytes| reader.read_exact(bytes)).is_some())
+    }
+}
+
+/// Waits until this node has every acknowledged write, and returns each shard's epoch, which changes when keys move.
+async fn shard_epochs(cx: &mut TaskContext) -> Result<Vec<(ShardId, u64)>, Failure> {
+    super::update(cx, TableUpdate::default()).await?;
+    cx.with(|kernel, _| {
+        let state = &kernel.get::<Database>().running()?.replica.state;
+        match state.directory() {
+            Some(it) if it.transfer.is_some() => Err(MOVING.into()),
+            Some(it) => Ok(it.shards.iter().map(|(id, it)| (*id, it.epoch)).collect()),
+            None => Ok([Default::default()].into()),
         }
+    })
+}
+
+/// Passes all keys to `write`. Returns whether the store is split, so that they were read at different times.
+pub(crate) async fn export(
+    cx: &mut TaskContext,
+    mut write: impl AsyncFnMut(Vec<u8>) -> Result<(), Failure>,
+) -> Result<bool, Failure> {
+    let (epochs, mut export) = (shard_epochs(cx).await?, KeyExport::default());
+    let mut snapshot = cx.start_request(|it, done| it.get_mut::<Database>().begin_backup(done))?;
+    snapshot.recv().await?;
+    while cx.with(|kernel, _| kernel.get_mut::<Database>().copy_to(&mut export))? {
+        write(export.take_output()).await?;
+    }
+    drop(snapshot);
+    for &(shard, number) in epochs.iter().skip(1) {
+        let all = SlotTransfer {
+            number,
+            from: shard,
+            to: shard,
+            blocks: SlotBlockSet::ALL,
+        };
+        let mut cursor = Some((0, 0));
+        while let Some(at) = cursor {
+            let read = ShardOperation::Export(all, at);
+            let response = cx.request(|kernel, reply| {
+                let running = kernel.get_mut::<Database>().running_mut();
+                running.map(|it| it.sharding.get_or_start().query(shard, read, reply))
+            });
+            let Ok(ShardResponse::Exported(chunk, next)) = response.await? else {
+                return Err(format_args!("shard {shard} does not answer; see shard list").into());
+            };
+            export.add_items(chunk.database, &chunk.items.0);
+            write(export.take_output()).await?;
+            cursor = next;
+        }
+    }
+    if shard_epochs(cx).await? != epochs {
+        return Err(MOVING.into());
+    }
+    write(export.finish()).await.map(|()| epochs.len() > 1)
+}
+
+/// Returns the number of keys that a restore would replace. Fails if the store cannot be restored.
+pub(crate) async fn count_keys(cx: &mut TaskContext) -> Result<usize, Failure> {
+    super::update(cx, TableUpdate::default()).await?;
+    cx.with(|kernel, _| {
+        let database = kernel.get::<Database>();
+        database.check_unsplit()?;
+        database.running().map(|it| it.replica.state.key_count())
+    })
+}
+
+/// A snapshot on its way into the log.
+pub(crate) struct StoreUpload {
+    name: String,
+    size: usize,
+}
+
+impl StoreUpload {
+    pub(crate) fn new(cx: &mut TaskContext) -> Self {
+        let name =
+            (u64::from_le_bytes(cx.with(|kernel, _| kernel.random_bytes())) >> 1).to_string();
+        Self { name, size: 0 }
+    }
+
+    pub(crate) async fn send(&mut self, cx: &mut TaskContext, chunk: &[u8]) -> Result<(), Failure> {
+        let (name, at) = (self.name.as_bytes(), self.size.to_string());
+        if !chunk.is_empty() {
+            execute(cx, &[b"RAYOS.RESTORE", name, at.as_bytes(), chunk]).await?;
+        }
+        self.size += chunk.len();
         Ok(())
     }
-}
 
-fn back_up(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let path: Box<str> = call.text(0).unwrap_or_default().into();
-    let request = files::file_request(&path, FileAction::Receive)?;
-    let is_forced = call.text(1).is_some();
-    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        // This read acts as a barrier. Once it completes, this node has applied every acknowledged write.
-        execute(&mut cx, &[b"DBSIZE"]).await?;
-        if !is_forced && exists(&mut cx, &path).await? {
-            let force = overwrite::FORCE;
-            return Err(path_error(
-                &path,
-                &format_args!("already exists; add {force} to replace it"),
-            ));
+    /// Replaces the clients' keys, and returns their number.
+    pub(crate) async fn finish(self, cx: &mut TaskContext) -> Result<usize, Failure> {
+        if self.size == 0 {
+            return Err("the backup is empty".into());
         }
-        let snapshot =
-            cx.start_request(|kernel, notify| kernel.get_mut::<Database>().begin_backup(notify));
-        let mut snapshot = snapshot?;
-        snapshot.recv().await?;
-        let (file, mut ready) = open(&mut cx, request)?;
-        loop {
-            ready.recv().await?;
-            let size = cx.with(|kernel, _| {
-                kernel.with(
-                    |storage: &mut Storage, kernel| match storage.files.outcome(file) {
-                        Some(outcome) => {
-                            outcome.map(Some).map_err(|error| path_error(&path, &error))
-                        }
-                        None => kernel
-                            .get_mut::<Database>()
-                            .copy_to(&mut storage.files, file)
-                            .map(|()| None),
-                    },
-                )
-            });
-            if let Some(size) = size? {
-                cx.print_line(format_args!("wrote {} to {path}", ByteCount(size)));
-                return Ok(());
-            }
+        let (name, size) = (self.name.as_bytes(), self.size.to_string());
+        match execute(cx, &[b"RAYOS.RESTORE", name, size.as_bytes()]).await? {
+            RespValue::Integer(keys) => Ok(keys as usize),
+            _ => Err("malformed reply".into()),
         }
-    }))
-}
-
-fn restore_keys(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    restore(call, cx, false)
-}
-
-/// Runs `raft restore`. It is separate from `kv restore`, so that policy and audit trail can tell them apart.
-fn restore_all(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    if call.text(1).is_none() {
-        return Err("this replaces the data and the services on all nodes; add force".into());
     }
-    restore(call, cx, true)
 }
 
-fn restore(call: &Call, kernel: &mut KernelContext, includes_system: bool) -> CommandResult {
-    let path: Box<str> = call.text(0).unwrap_or_default().into();
-    let file_request = files::file_request(&path, FileAction::Send)?;
+fn restore(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let path = String::from(call.text(0).unwrap_or_default());
     let is_forced = call.text(1).is_some();
-    let id = (u64::from_le_bytes(kernel.random_bytes()) >> 1) as i64;
-    let name = id.to_string();
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        execute(&mut cx, &[b"DBSIZE"]).await?;
-        let keys = cx.with(|kernel, _| {
-            let database = kernel.get::<Database>();
-            database.check_unsplit()?;
-            database.running().map(|it| it.replica.state.key_count())
-        })?;
+        let keys = count_keys(&mut cx).await?;
         if keys > 0 && !is_forced {
             let (keys, force) = (key_count(keys), overwrite::FORCE);
             return Err(Failure::new(format_args!(
                 "the store holds {keys}; add {force} to replace them on all nodes"
             )));
         }
-        let (file, mut ready) = open(&mut cx, file_request)?;
-        let mut size = 0_usize;
-        loop {
-            ready.recv().await?;
-            let Some(chunk) = cx.with(|kernel, _| kernel.get_mut::<Storage>().files.read(file))
-            else {
-                break;
-            };
-            let chunk = chunk.map_err(|error| path_error(&path, &error))?;
-            if !chunk.is_empty() {
-                let at = size.to_string();
-                execute(
-                    &mut cx,
-                    &[b"RAYOS.RESTORE", name.as_bytes(), at.as_bytes(), &chunk],
-                )
-                .await?;
-                size += chunk.len();
-            }
-        }
-        if size == 0 {
-            return Err(path_error(&path, &"the file is empty"));
-        }
-        if includes_system {
-            let request = SystemRequest::Restore {
-                name: id,
-                bytes: size,
-                // Do not restore the volume catalog. It must match the data on the disks, which a restore does not roll
-                // back.
-                except: CATALOG_TABLE.into(),
-            };
-            let restored = cx.request(|kernel, reply| {
-                let running = kernel.get_mut::<Database>().running_mut();
-                running.map(|it| it.system.submit(Some(&request), reply))
-            });
-            restored.await??;
-            cx.print_line(format_args!("restored the data, the schedule and the mesh"));
-            return Ok(());
-        }
-        let size = size.to_string();
-        let args = [b"RAYOS.RESTORE", name.as_bytes(), size.as_bytes()];
-        let RespValue::Integer(keys) = execute(&mut cx, &args).await? else {
-            return Err("malformed reply".into());
-        };
-        cx.print_line(format_args!("restored {}", key_count(keys as usize)));
+        let mut upload = StoreUpload::new(&mut cx);
+        files::stream_chunks(&mut cx, &path, async |cx, it| upload.send(cx, it).await).await?;
+        let keys = upload.finish(&mut cx).await?;
+        cx.print_line(format_args!("restored {}", key_count(keys)));
         Ok(())
-    }))
-}
-
-fn open(cx: &mut TaskContext, request: FileRequest) -> Result<(FileId, Receiver<()>), Failure> {
-    let (notify, ready) = channel();
-    let file = cx.with(|kernel, _| {
-        kernel
-            .get_mut::<Storage>()
-            .files
-            .start(request, Some(notify))
-    })?;
-    Ok((file, ready))
-}
-
-/// Whether a readable file exists at `path`.
-async fn exists(cx: &mut TaskContext, path: &str) -> Result<bool, Failure> {
-    let (file, mut ready) = open(cx, files::file_request(path, FileAction::Send)?)?;
-    ready.recv().await?;
-    Ok(cx.with(|kernel, _| {
-        let files = &mut kernel.get_mut::<Storage>().files;
-        let is_readable = !matches!(files.read(file), Some(Err(_)));
-        files.abort(file);
-        is_readable
     }))
 }
 
@@ -284,8 +233,4 @@ async fn execute(cx: &mut TaskContext, args: &[&[u8]]) -> Result<RespValue, Fail
 
 fn key_count(count: usize) -> impl fmt::Display {
     alloc::format!("{count} key{}", if count == 1 { "" } else { "s" })
-}
-
-fn path_error(path: &str, error: &dyn fmt::Display) -> Failure {
-    Failure::new(format_args!("{path}: {error}"))
 }

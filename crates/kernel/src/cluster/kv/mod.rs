@@ -8,7 +8,7 @@
 //! once (`dedup`).
 
 mod admin;
-mod backup;
+pub(crate) mod backup;
 mod bootstrap;
 mod clock;
 mod commands;

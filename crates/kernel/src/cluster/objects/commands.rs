@@ -153,31 +153,36 @@ fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn start(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let map = PlacementMap::new(
-        u32::from_le_bytes(kernel.random_bytes()),
-        call.number(0).unwrap_or(3) as usize,
-        CHUNK_COUNT,
-    );
+/// Starts distributed storage on all nodes. Returns `false` if it was started before.
+pub(crate) async fn start_storage(cx: &mut TaskContext, replicas: usize) -> Result<bool, Failure> {
+    let id = u32::from_le_bytes(cx.with(|kernel, _| kernel.random_bytes()));
+    let map = PlacementMap::new(id, replicas, CHUNK_COUNT);
     let swap = CatalogSwap {
         expected: [(MAP_FIELD.into(), Vec::new())].into(),
         writes: [(MAP_FIELD.into(), encode(&map))].into(),
     };
+    if !kv::update(cx, super::update_for(swap)).await? {
+        return Ok(false);
+    }
+    // Wait for all nodes, or the first writes would have fewer copies.
+    cx.wait_until(|kernel| {
+        let others = kernel.get::<Cluster>().joined_nodes().len();
+        node(kernel).is_ok_and(|it| it.map().nodes.len() > others && it.map().is_balanced())
+    })
+    .await;
+    Ok(true)
+}
+
+fn start(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let replicas = call.number(0).unwrap_or(3) as usize;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        if !kv::update(&mut cx, super::update_for(swap)).await? {
+        if !start_storage(&mut cx, replicas).await? {
             return Err("distributed storage was started already".into());
         }
-        // Wait for all nodes, or the first writes would have fewer copies.
-        cx.wait_until(|kernel| {
-            let others = kernel.get::<Cluster>().joined_nodes().len();
-            node(kernel).is_ok_and(|it| it.map().nodes.len() > others && it.map().is_balanced())
-        })
-        .await;
         let nodes = cx.with(|kernel, _| node(kernel).map(|it| it.map().nodes.len()))?;
         cx.print_line(format_args!(
-            "started distributed storage; {} of {} replicas have a node",
-            nodes.min(map.replicas),
-            map.replicas
+            "started distributed storage; {} of {replicas} replicas have a node",
+            nodes.min(replicas)
         ));
         Ok(())
     }))

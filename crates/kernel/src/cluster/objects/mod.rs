@@ -7,7 +7,7 @@
 
 mod commands;
 
-pub(crate) use commands::zero_access_keys;
+pub(crate) use commands::{start_storage, zero_access_keys};
 
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, FieldCondition, SystemError, SystemResult, TableUpdate};

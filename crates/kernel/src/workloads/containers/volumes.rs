@@ -9,7 +9,7 @@
 
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -34,6 +34,14 @@ limits! {
 pub(super) struct ContainerVolumes {
     slots: [Option<ContainerVolume>; CONTAINER_VOLUMES_MAX],
     pub bytes_max: usize,
+}
+
+impl super::Containers {
+    /// Returns the directories that this node's containers mount.
+    pub fn volume_directories(&self) -> BTreeSet<String> {
+        let volumes = self.table.all.iter().flat_map(|it| &it.settings.volumes);
+        volumes.map(|it| it.0.as_str().into()).collect()
+    }
 }
 
 impl ContainerVolumes {

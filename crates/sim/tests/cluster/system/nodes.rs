@@ -113,29 +113,6 @@ fn no_client_command_reaches_the_mesh() {
 }
 
 #[test]
-fn only_raft_restore_restores_the_mesh_and_it_is_audited() {
-    let mut lab = Lab::new(1, "");
-    for line in [
-        "kv backup empty.kv",
-        "mesh register web 10.77.0.7:80",
-        "kv backup all.kv",
-    ] {
-        lab.world.exec_ok(0, line);
-    }
-    for (line, has_instance) in [
-        ("kv restore empty.kv", true),
-        ("raft restore empty.kv force", false),
-        ("kv restore all.kv", false),
-        ("raft restore all.kv force", true),
-    ] {
-        lab.world.exec_ok(0, line);
-        assert_eq!(lab.has_instance(), has_instance, "{line}");
-    }
-    let trail = lab.world.exec_ok(0, "audit tail");
-    assert!(trail.contains("raft restore all.kv force"), "{trail}");
-}
-
-#[test]
 fn a_flood_of_writes_does_not_delay_the_control_plane() {
     let mut lab = Lab::new(2, "store=open");
     let set = format!(

@@ -36,6 +36,7 @@ use journal::LogRetention;
 use message::ShardOutbox;
 use rayos_base::crash_guard::CrashGuard;
 use rayos_base::metric::Usage;
+use rayos_base::oneshot::Sender;
 use rayos_base::pause::Pause;
 use rayos_base::prng::Prng;
 use rayos_base::task::LocalSet;
@@ -250,6 +251,17 @@ impl Shards {
             let result = handle.execute_admin(request).await;
             handle.finish(ShardOutcome::Admin(number, result));
         })
+    }
+
+    /// Sends a read to the leader of a shard.
+    pub fn query(
+        &mut self,
+        shard: ShardId,
+        read: ShardOperation,
+        reply: Sender<Result<ShardResponse, BatchFailure>>,
+    ) {
+        let hub = self.handle.clone();
+        self.spawn(async move { reply.send(hub.call_with_retry(shard, &read, hub.now()).await) });
     }
 
     pub fn next_outcome(&mut self) -> Option<ShardOutcome> {

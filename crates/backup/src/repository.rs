@@ -1,0 +1,250 @@
+//! The files of a repository: manifests, chunks, the lock, and retention.
+//!
+//! Limits: about `CHUNK_IDS_MAX` IDs are in memory. A larger repository takes more requests, not more memory.
+
+use crate::{RepositoryKey, Result};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+pub(crate) const CHUNK_IDS_MAX: usize = if cfg!(test) { 8 } else { 32_768 };
+const MARKER: &str = "repository";
+const LOCK_REFRESH_SECS: u64 = 60;
+const LOCK_STALE_SECS: u64 = 30 * 60;
+
+pub(crate) type ChunkId = u128;
+
+/// The storage of a repository, and what else it needs from the machine.
+#[expect(async_fn_in_trait, reason = "the futures stay on one core")]
+pub trait Backend {
+    async fn get(&mut self, name: &str) -> Result<Option<Vec<u8>>>;
+    /// Writes a file atomically and durably.
+    async fn put(&mut self, name: &str, bytes: Vec<u8>) -> Result;
+    async fn remove(&mut self, name: &str) -> Result;
+    /// Returns the first names in `folder` that sort after `after`, and whether more follow.
+    async fn list(&mut self, folder: &str, after: &str) -> Result<(BTreeSet<String>, bool)>;
+    /// Runs work that would hold up the caller's core.
+    async fn compute<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T>;
+    fn random(&mut self) -> Digest;
+    fn unix_secs(&mut self) -> u64;
+}
+
+/// Describes a complete backup.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Manifest {
+    pub node: u8,
+    pub unix_secs: u64,
+    pub size_bytes: u64,
+    /// The size of the chunks that the repository did not have yet.
+    pub added_bytes: u64,
+    /// The number of entries of each kind.
+    pub contents: BTreeMap<String, u64>,
+    pub left_out: Vec<String>,
+    pub(crate) index: Vec<ChunkId>,
+}
+
+pub struct Repository<B> {
+    pub(crate) backend: B,
+    pub(crate) key: RepositoryKey,
+    has_marker: bool,
+    /// The file of the lock that is held, and when it was written.
+    lock: Option<(String, u64)>,
+}
+
+pub(crate) fn chunk_name(id: ChunkId) -> String {
+    format!("data/{:x}/{id:032x}", id >> 124)
+}
+
+impl<B: Backend> Repository<B> {
+    /// Checks the key, unless the repository is empty. It writes nothing.
+    pub async fn open(mut backend: B, key: RepositoryKey) -> Result<Self> {
+        let marker = backend.get(MARKER).await?;
+        let has_marker = marker.is_some();
+        if marker.is_some_and(|it| key.open(MARKER, it).is_none()) {
+            return Err("wrong key for the backups at this location; see --key".into());
+        }
+        Ok(Self {
+            backend,
+            key,
+            has_marker,
+            lock: None,
+        })
+    }
+
+    pub(crate) async fn read(&mut self, name: &str) -> Result<Vec<u8>> {
+        let file = self.backend.get(name).await?;
+        let file = file.ok_or_else(|| format!("{name} is missing"))?;
+        let (key, owned) = (self.key, String::from(name));
+        let plain = self.backend.compute(move || key.open(&owned, file)).await?;
+        Ok(plain.ok_or_else(|| format!("{name} is damaged; delete it and back up again"))?)
+    }
+
+    pub(crate) async fn read_value<T: DeserializeOwned>(&mut self, name: &str) -> Result<T> {
+        let value = postcard::from_bytes(&self.read(name).await?);
+        Ok(value.map_err(|_| format!("{name} needs a newer version of RayOS"))?)
+    }
+
+    /// Writes a file, and returns its size.
+    pub(crate) async fn write(&mut self, name: &str, plain: Vec<u8>) -> Result<u64> {
+        let (key, salt, owned) = (self.key, self.backend.random(), String::from(name));
+        let file = self.backend.compute(move || key.seal(&owned, salt, &plain));
+        let file = file.await?.ok_or_else(|| format!("{name} is too large"))?;
+        let size = file.len() as u64;
+        self.backend.put(name, file).await.map(|()| size)
+    }
+
+    /// Keeps other writers out, whose pruning would remove the chunks of an unfinished backup.
+    ///
+    /// `owner` must survive a reboot, so that a writer takes over its own lock after a power cut.
+    pub async fn lock(&mut self, owner: &str) -> Result {
+        let now = self.write_lock(format!("locks/{owner}")).await?;
+        let owners = self.backend.list("locks", "").await?.0;
+        for other in owners.iter().filter(|it| *it != owner) {
+            let name = format!("locks/{other}");
+            if now.abs_diff(self.read_value(&name).await?) < LOCK_STALE_SECS {
+                return Err(format!("another node holds {name}; try again later").into());
+            }
+            self.backend.remove(&name).await?;
+        }
+        if !self.has_marker {
+            self.write(MARKER, Vec::new()).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_lock(&mut self, name: String) -> Result<u64> {
+        let now = self.backend.unix_secs();
+        self.write(&name, postcard::to_allocvec(&now)?).await?;
+        self.lock = Some((name, now));
+        Ok(now)
+    }
+
+    /// Fails if another writer has removed the lock as stale.
+    async fn confirm_lock(&mut self) -> Result {
+        match self.lock.clone() {
+            Some((name, _)) if self.backend.get(&name).await?.is_some() => {
+                self.write_lock(name).await.map(drop)
+            }
+            _ => Err("another node has taken over the lock; try again".into()),
+        }
+    }
+
+    pub(crate) async fn refresh_lock(&mut self) -> Result {
+        match self.lock {
+            Some((_, at)) if self.backend.unix_secs().abs_diff(at) < LOCK_REFRESH_SECS => Ok(()),
+            _ => self.confirm_lock().await,
+        }
+    }
+
+    pub async fn unlock(&mut self) {
+        if let Some((name, _)) = self.lock.take() {
+            // A lock that stays behind becomes stale.
+            let _ = self.backend.remove(&name).await;
+        }
+    }
+
+    /// Adds the numbers that name the files of a folder to `found`, in order, until there are `wanted`.
+    async fn list_numbers(
+        &mut self,
+        (folder, radix): (&str, u32),
+        mut after: String,
+        wanted: usize,
+        found: &mut BTreeSet<u128>,
+    ) -> Result {
+        while found.len() < wanted {
+            let (mut names, has_more) = self.backend.list(folder, &after).await?;
+            let (before, parse) = (found.len(), |it: &String| u128::from_str_radix(it, radix));
+            found.extend(names.iter().flat_map(parse));
+            match names.pop_last() {
+                _ if !has_more => break,
+                Some(last) if found.len() > before => after = last,
+                _ => return Err(format!("the listing of {folder} does not end").into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns at least `wanted` of the IDs that follow `after`, or all of them.
+    pub(crate) async fn chunks(
+        &mut self,
+        after: ChunkId,
+        wanted: usize,
+    ) -> Result<BTreeSet<ChunkId>> {
+        let mut ids = BTreeSet::new();
+        for digit in after >> 124..16 {
+            let (folder, after) = (format!("data/{digit:x}"), format!("{after:032x}"));
+            self.list_numbers((&folder, 16), after, wanted, &mut ids)
+                .await?;
+        }
+        Ok(ids)
+    }
+
+    /// Returns the numbers of the backups, newest first.
+    pub async fn backups(&mut self) -> Result<Vec<u64>> {
+        const BACKUPS_MAX: usize = 32_768;
+        let mut found = BTreeSet::new();
+        self.list_numbers(("backups", 10), String::new(), BACKUPS_MAX, &mut found)
+            .await?;
+        if found.len() >= BACKUPS_MAX {
+            return Err("there are too many backups at this location".into());
+        }
+        Ok(found.into_iter().rev().flat_map(u64::try_from).collect())
+    }
+
+    pub async fn manifest(&mut self, number: u64) -> Result<Manifest> {
+        self.read_value(&format!("backups/{number}")).await
+    }
+
+    pub(crate) async fn commit(&mut self, manifest: &Manifest) -> Result<u64> {
+        let newest = self.backups().await?.first().copied().unwrap_or(0);
+        let number = newest.checked_add(1).ok_or("no number is left")?;
+        self.confirm_lock().await?;
+        let name = format!("backups/{number}");
+        self.write(&name, postcard::to_allocvec(manifest)?).await?;
+        Ok(number)
+    }
+
+    /// Removes all but the newest `keep` backups of `node`, and then all unused chunks. Returns the backups removed.
+    ///
+    /// No chunk is removed while a manifest or an index is unreadable.
+    pub async fn prune(&mut self, node: u8, keep: usize) -> Result<usize> {
+        let (mut kept, mut own_count) = (Vec::new(), 0_usize);
+        for number in self.backups().await? {
+            let is_own = self.manifest(number).await?.node == node;
+            own_count += usize::from(is_own);
+            self.refresh_lock().await?;
+            match is_own && own_count > keep {
+                true => self.backend.remove(&format!("backups/{number}")).await?,
+                false => kept.push(number),
+            }
+        }
+        let mut next = Some(0);
+        while let Some(after) = next {
+            let mut unused = self.chunks(after, CHUNK_IDS_MAX).await?;
+            let is_partial = unused.len() >= CHUNK_IDS_MAX;
+            next = unused
+                .last()
+                .copied()
+                .filter(|it| is_partial && *it > after);
+            for number in &kept {
+                for page in self.manifest(*number).await?.index {
+                    let ids: Vec<ChunkId> = self.read_value(&chunk_name(page)).await?;
+                    for id in ids.iter().chain([&page]) {
+                        unused.remove(id);
+                    }
+                }
+            }
+            for id in unused {
+                self.refresh_lock().await?;
+                self.backend.remove(&chunk_name(id)).await?;
+            }
+        }
+        Ok(own_count.saturating_sub(keep))
+    }
+}

@@ -1,0 +1,233 @@
+//! Where a repository is kept: the exchange partition, or an S3 server.
+
+use super::BackupTarget;
+use crate::clients::NetClients;
+use crate::storage::Storage;
+use crate::storage::commands::files::is_storage_ready;
+use crate::subsystem::{Failure, TaskContext};
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_backup::{Backend, FILE_BYTES_MAX, KeyFile, Repository, Result};
+use rayos_base::digest::{Digest, sha256};
+use rayos_base::job::JobOptions;
+use rayos_base::time::Duration;
+use rayos_fat::FatError;
+use rayos_fat::files::{FileAction, FileError, FileTask, listing};
+use rayos_http::{Fetch, PostBody};
+use rayos_objects::s3::S3Client;
+
+/// How often a request or a file operation is tried. The pause between requests starts at a second and doubles.
+const ATTEMPTS: u32 = 5;
+/// A chunk in its plain, encrypted and transmitted forms, and the IDs of stored chunks.
+const MEMORY_BYTES_MIN: usize = 3 << 20;
+
+#[derive(Clone)]
+pub(super) enum Location {
+    Directory(String),
+    Bucket(Box<S3Client>),
+}
+
+impl Location {
+    pub(super) fn parse(text: &str) -> core::result::Result<Self, &'static str> {
+        match text.trim_matches('/') {
+            _ if text.contains(':') => Ok(Self::Bucket(Box::new(S3Client::new(text)?))),
+            "" => Err("expected a directory or a URL"),
+            path => Ok(Self::Directory(path.into())),
+        }
+    }
+}
+
+pub(super) struct TargetBackend {
+    task: TaskContext,
+    location: Location,
+}
+
+pub(super) async fn open(
+    task: &mut TaskContext,
+    target: &BackupTarget,
+    keys: KeyFile,
+) -> Result<Repository<TargetBackend>> {
+    let (mut location, key) = (Location::parse(&target.location)?, keys.repository_key()?);
+    if let Location::Bucket(client) = &mut location {
+        if keys.access_key.is_empty() || keys.secret_key.is_empty() {
+            return Err("S3 needs an access_key and a secret_key; add --credentials FILE".into());
+        }
+        (client.access_key, client.secret_key) = (keys.access_key, keys.secret_key);
+        client.region = target.region.clone();
+    }
+    if task.with(|cx, _| cx.spare_heap_bytes()) < MEMORY_BYTES_MIN {
+        return Err("not enough memory; see mem".into());
+    }
+    let task = task.clone();
+    Repository::open(TargetBackend { task, location }, key).await
+}
+
+/// Runs a file operation, and returns what it has read; `None` if the file or its directory does not exist.
+pub(super) async fn access_file(
+    task: &mut TaskContext,
+    path: &str,
+    action: FileAction,
+    mut input: Vec<u8>,
+) -> Result<Option<Vec<u8>>> {
+    for _ in 0..ATTEMPTS {
+        task.wait_until(|cx| is_storage_ready(cx) && cx.get::<Storage>().files.has_free_slot())
+            .await;
+        let is_read = matches!(action, FileAction::List | FileAction::Send);
+        let (mut ready, mut operation) = task.with(|cx, _| {
+            let bytes_max = cx.spare_heap_bytes();
+            let files = &mut cx.get_mut::<Storage>().files;
+            let operation = match is_read {
+                true => FileTask::read(files, path, action.clone(), bytes_max),
+                false => FileTask::write(files, path, action.clone(), core::mem::take(&mut input)),
+            };
+            operation.map(|it| (it.subscribe(files), it))
+        })?;
+        loop {
+            ready.recv().await?;
+            return match task.with(|cx, _| operation.step(&mut cx.get_mut::<Storage>().files)) {
+                None => continue,
+                Some(Ok(bytes)) => Ok(Some(bytes)),
+                Some(Err(FileError::Changed)) if is_read => break,
+                Some(Err(FileError::Fat(FatError::NotFound))) => Ok(None),
+                Some(Err(FileError::Fat(FatError::Exists)))
+                    if action == FileAction::MakeDirectory =>
+                {
+                    Ok(Some(Vec::new()))
+                }
+                Some(Err(error)) => Err(format!("{path}: {error}").into()),
+            };
+        }
+    }
+    Err(format!("{path}: {}", FileError::Changed).into())
+}
+
+/// Writes a file, and creates the directories above it.
+pub(super) async fn write_file(task: &mut TaskContext, path: &str, bytes: Vec<u8>) -> Result {
+    for (end, _) in path.match_indices('/') {
+        access_file(task, &path[..end], FileAction::MakeDirectory, Vec::new()).await?;
+    }
+    let written = access_file(task, path, FileAction::Receive, bytes).await?;
+    Ok(written.map(drop).ok_or(FatError::NotFound)?)
+}
+
+impl TargetBackend {
+    /// Sends a request, and returns the body of the answer; `None` if the object does not exist.
+    async fn request(
+        &mut self,
+        client: &S3Client,
+        method: &'static str,
+        path: String,
+        body: Vec<u8>,
+    ) -> Result<Option<Vec<u8>>> {
+        let (digest, body) = self.compute(|| (sha256(&[&body]), body)).await?;
+        let mut attempt = 0;
+        loop {
+            let (now, time) = self.task.with(|cx, _| (cx.now(), cx.clock.at(cx.now())));
+            let signed = client.sign(method, &path, &digest, time.ok_or("the clock is not set")?);
+            let (url, headers) = signed.ok_or("invalid S3 request")?;
+            let mut fetch = Fetch::new(now, url).with_headers(headers);
+            if !body.is_empty() {
+                let (content_type, body) = (crate::subsystem::OCTET_STREAM, body[..].into());
+                fetch = fetch.with_body(PostBody { content_type, body });
+            }
+            let fetch = fetch.with_method(method).keeping_body(FILE_BYTES_MAX);
+            let sent = self
+                .task
+                .start_request(|cx, reply| cx.get_mut::<NetClients>().fetch(fetch, reply));
+            let answer = async {
+                let fetch = sent?.await?;
+                let status = fetch.result().ok_or("the request was cancelled")??.status;
+                Ok::<_, Failure>((status, fetch.into_body()))
+            };
+            let (failure, is_temporary) = match answer.await {
+                Ok((200..300, body)) => return Ok(Some(body)),
+                Ok((status, body)) => match &*S3Client::error_code(&body).unwrap_or_default() {
+                    "NoSuchKey" if method != "PUT" => return Ok(None),
+                    code => (
+                        format!("the S3 server answered {status} {code}").into(),
+                        matches!(status, 408 | 429 | 500..=504),
+                    ),
+                },
+                Err(failure) => (failure, true),
+            };
+            let pause = Duration::from_secs(1).doubled(attempt);
+            attempt += 1;
+            if !is_temporary || attempt == ATTEMPTS {
+                return Err(failure);
+            }
+            self.task.sleep(pause).await;
+        }
+    }
+
+    async fn access(
+        &mut self,
+        name: &str,
+        method: &'static str,
+        body: Vec<u8>,
+    ) -> Result<Option<Vec<u8>>> {
+        let path = match self.location.clone() {
+            Location::Bucket(client) => {
+                let path = client.object_path(name);
+                return Box::pin(self.request(&client, method, path, body)).await;
+            }
+            Location::Directory(root) => format!("{root}/{name}"),
+        };
+        match method {
+            "PUT" => write_file(&mut self.task, &path, body).await.map(|()| None),
+            "GET" => access_file(&mut self.task, &path, FileAction::Send, body).await,
+            _ => access_file(&mut self.task, &path, FileAction::Remove, body).await,
+        }
+    }
+}
+
+impl Backend for TargetBackend {
+    async fn get(&mut self, name: &str) -> Result<Option<Vec<u8>>> {
+        self.access(name, "GET", Vec::new()).await
+    }
+
+    async fn put(&mut self, name: &str, bytes: Vec<u8>) -> Result {
+        self.access(name, "PUT", bytes).await.map(drop)
+    }
+
+    async fn remove(&mut self, name: &str) -> Result {
+        self.access(name, "DELETE", Vec::new()).await.map(drop)
+    }
+
+    async fn list(&mut self, folder: &str, after: &str) -> Result<(BTreeSet<String>, bool)> {
+        match self.location.clone() {
+            Location::Bucket(client) => {
+                let path = client.listing_path(folder, after);
+                let body = Box::pin(self.request(&client, "GET", path, Vec::new())).await?;
+                let listing = S3Client::parse_listing(&body.unwrap_or_default());
+                Ok(listing.ok_or("the S3 server sent an invalid listing")?)
+            }
+            Location::Directory(root) => {
+                let path = format!("{root}/{folder}");
+                let rows = access_file(&mut self.task, &path, FileAction::List, Vec::new());
+                let rows = rows.await?.unwrap_or_default();
+                let rows = listing::parse_rows(&rows).filter(|it| it.name > after);
+                Ok((rows.map(|it| it.name.into()).collect(), false))
+            }
+        }
+    }
+
+    async fn compute<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T> {
+        self.task.wait_until(|cx| cx.jobs.has_capacity()).await;
+        let options = JobOptions::normal(Duration::from_millis(2));
+        Ok(self.task.with(|cx, _| cx.start_job(options, work))?.await?)
+    }
+
+    fn random(&mut self) -> Digest {
+        self.task.with(|cx, _| cx.random_bytes())
+    }
+
+    fn unix_secs(&mut self) -> u64 {
+        self.task.with(|cx, _| super::unix_secs(cx))
+    }
+}

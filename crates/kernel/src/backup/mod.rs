@@ -1,0 +1,269 @@
+//! Backups: targets, their schedule, and the operation that is running.
+//!
+//! An operation is a background task, because it may outlast the session that started it; a restore may even end that
+//! session. Limits: one operation at a time on a node.
+
+mod backend;
+mod commands;
+mod operations;
+mod volumes;
+
+use crate::cluster::kv::{Database, FieldCondition, TableUpdate};
+use crate::subsystem::*;
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_backup::{KeyFile, Result};
+use rayos_base::log::Level;
+use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::quantity::parse_duration;
+use rayos_base::time::{Duration, Instant};
+use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
+use serde::{Deserialize, Serialize};
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &[
+        "Storage",
+        "NetClients",
+        "Containers",
+        "Database",
+        "ObjectStore",
+    ],
+    commands: &[commands::COMMANDS],
+    controllers: &[Controller {
+        kinds: &[Schema::of::<BackupTarget>(), Schema::of::<KeyFile>()],
+        check,
+        apply,
+        import: None,
+    }],
+    ..SubsystemEntry::with_constructor(|_| Box::<Backups>::default())
+};
+
+/// The system table that holds when each target's interval began, so that all nodes notice an overdue backup.
+const TABLE: &str = "backups";
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(600);
+/// Large backups take days on a slow link. Each request has its own timeout.
+const TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(default)]
+struct BackupTarget {
+    location: String,
+    region: String,
+    /// An interval, or `never`.
+    every: String,
+    keep: usize,
+    /// The node that runs the schedule.
+    node: u8,
+}
+
+impl Resource for BackupTarget {
+    const KIND: Kind = Kind::named("backup");
+}
+
+impl Default for BackupTarget {
+    fn default() -> Self {
+        Self {
+            location: String::new(),
+            region: "us-east-1".into(),
+            every: "never".into(),
+            keep: 30,
+            node: 1,
+        }
+    }
+}
+
+impl BackupTarget {
+    fn interval_secs(&self) -> Option<u64> {
+        Some(parse_duration(&self.every)?.as_millis() / 1000)
+    }
+}
+
+fn check(config: &Configuration) -> core::result::Result<(), ResourceError> {
+    let is_name = |name| crate::workloads::name::parse(name).is_some();
+    let targets = Vec::from_iter(config.all::<BackupTarget>());
+    for (name, target) in &targets {
+        let is_interval = target.every == "never" || target.interval_secs() >= Some(60);
+        let (field, problem) = match backend::Location::parse(&target.location) {
+            Err(problem) => ("location", problem),
+            _ if !is_name(name) => ("name", "use up to 32 letters, digits, - and _"),
+            _ if !is_name(&target.region) => ("region", "expected a name such as us-east-1"),
+            _ if !is_interval => ("every", "expected never, or at least 1m"),
+            _ if !(1..=1000).contains(&target.keep) => ("keep", "expected 1 to 1000"),
+            _ if !(1..=254).contains(&target.node) => ("node", "expected 1 to 254"),
+            _ => continue,
+        };
+        let text = format!("invalid {field}; {problem}");
+        return Err(config.error::<BackupTarget>(name, text).at(field));
+    }
+    Ok(())
+}
+
+fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
+    let mut old = core::mem::take(&mut cx.get_mut::<Backups>().targets);
+    for (name, target) in config.all() {
+        let mut state = old.remove(name).unwrap_or_default();
+        state.target = target;
+        cx.get_mut::<Backups>().targets.insert(name.into(), state);
+    }
+    for name in old.keys() {
+        let update = TableUpdate::new(TABLE).delete(name);
+        cx.get_mut::<Database>().update_table(update);
+    }
+    Vec::new()
+}
+
+#[derive(Default)]
+struct TargetState {
+    target: BackupTarget,
+    is_overdue: bool,
+    /// Why this node's last backup failed.
+    failure: Option<String>,
+    retry_at: Instant,
+}
+
+#[derive(Default)]
+pub struct Backups {
+    targets: BTreeMap<String, TargetState>,
+    /// What the operation is, and its task.
+    running: Option<(String, Receiver<Result>)>,
+    /// The answer of the last operation.
+    last: String,
+    check_at: Instant,
+}
+
+fn unix_secs(cx: &KernelContext) -> u64 {
+    cx.clock.at(cx.now()).map_or(0, |it| it.as_secs())
+}
+
+fn interval_start(cx: &KernelContext, name: &str) -> Option<u64> {
+    let table = cx.get::<Database>().table(TABLE)?.1?;
+    str::from_utf8(table.get(name.as_bytes())?)
+        .ok()?
+        .parse()
+        .ok()
+}
+
+impl Backups {
+    /// Starts an operation. It continues if the receiver of its answer is dropped.
+    fn start(
+        &mut self,
+        cx: &mut KernelContext,
+        title: String,
+        work: impl AsyncFnOnce(TaskContext) -> Result<String> + 'static,
+    ) -> Result<Receiver<Result<String>>> {
+        if let Some((other, _)) = self.running.as_ref().filter(|it| !it.1.is_ready()) {
+            return Err(format!("{other} is running; wait, or see backup cancel").into());
+        }
+        let (reply, answer) = channel();
+        self.last = format!("{title} did not finish");
+        let failed = format!("{title} failed");
+        let task = cx.start_task(TIMEOUT, async move |mut task| {
+            let result = Box::pin(work(task.clone())).await;
+            let (level, text) = match &result {
+                Ok(text) => (Level::Info, text.clone()),
+                Err(failure) => (Level::Error, format!("{failed}: {}", failure.text)),
+            };
+            task.with(|cx, _| {
+                let summary = text.lines().next().unwrap_or_default();
+                cx.write_log(level, "backup", format_args!("{summary}"));
+                cx.get_mut::<Self>().last = text;
+            });
+            reply.send(result);
+            Ok(())
+        });
+        self.running = Some((title, task));
+        Ok(answer)
+    }
+
+    fn start_backup(
+        &mut self,
+        cx: &mut KernelContext,
+        name: String,
+    ) -> Result<Receiver<Result<String>>> {
+        let (target, keys) = commands::find_target(cx, &name)?;
+        let update = TableUpdate::new(TABLE).put(&name, unix_secs(cx).to_string());
+        let is_scheduler = target.node == cx.config.current().node();
+        self.start(
+            cx,
+            format!("the backup to {name}"),
+            async move |mut task| {
+                let result = operations::create(&mut task, &target, keys).await;
+                let is_recorded = result.is_ok()
+                    && is_scheduler
+                    && crate::cluster::kv::update(&mut task, update).await.is_ok();
+                task.with(|cx, _| {
+                    if let Some(state) = cx.get_mut::<Self>().targets.get_mut(&name) {
+                        state.failure = result.as_ref().err().map(|it| it.text.clone());
+                        if is_recorded {
+                            (state.is_overdue, state.retry_at) = (false, Instant::ZERO);
+                        }
+                    }
+                });
+                result
+            },
+        )
+    }
+}
+
+impl Subsystem for Backups {
+    fn step(&mut self, cx: &mut KernelContext) {
+        self.running.take_if(|it| it.1.is_ready());
+        if cx.now() < self.check_at {
+            return;
+        }
+        self.check_at = cx.now() + CHECK_INTERVAL;
+        let (now_secs, mut due) = (unix_secs(cx), None);
+        for (name, state) in &mut self.targets {
+            state.is_overdue = false;
+            let Some(interval) = state.target.interval_secs() else {
+                continue;
+            };
+            let Some(start) = interval_start(cx, name) else {
+                // The first backup waits for one interval, so that a half-restored cluster displaces no good one.
+                let update = TableUpdate::new(TABLE).require(name, FieldCondition::Absent);
+                let update = update.put(name, now_secs.to_string());
+                cx.get_mut::<Database>().update_table(update);
+                continue;
+            };
+            // A clock that was set back must not suspend the schedule.
+            let age = now_secs.abs_diff(start);
+            state.is_overdue = age > 2 * interval;
+            let is_own = state.target.node == cx.config.current().node();
+            let is_free = due.is_none() && self.running.is_none();
+            if age >= interval && is_own && is_free && cx.now() >= state.retry_at {
+                state.retry_at = cx.now() + RETRY_INTERVAL.min(Duration::from_secs(interval));
+                due = Some(name.clone());
+            }
+        }
+        if let Some(name) = due {
+            // It cannot be refused: the target exists, and nothing else is running.
+            let _ = self.start_backup(cx, name);
+        }
+    }
+
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
+        (!self.targets.is_empty()).then_some(self.check_at)
+    }
+
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        true
+    }
+
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        for (name, state) in &self.targets {
+            let problem = match &state.failure {
+                Some(reason) => format!("failed: {reason}"),
+                None if state.is_overdue => "is overdue".into(),
+                None => continue,
+            };
+            visit(
+                "backup status",
+                format_args!("the backup to {name} {problem}"),
+            );
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! Creates, prunes, verifies and restores backups.
+
+use super::backend::{self, TargetBackend};
+use super::commands::BackupOptions;
+use super::{BackupTarget, volumes};
+use crate::cluster::kv::{Database, backup as store};
+use crate::cluster::objects::{self, ObjectStore};
+use crate::storage::Storage;
+use crate::subsystem::{ChangeError, ConfigChange, KernelContext, TaskContext};
+use crate::workloads::containers::Containers;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_backup::{
+    ArchiveEntry, ArchiveReader, ArchiveWriter, KeyFile, Manifest, Repository, Result, distributed,
+};
+use rayos_base::digest::Hex;
+use rayos_base::report::ByteCount;
+use rayos_base::wall_time::WallTime;
+use rayos_config::{CONFIG_BYTES_MAX, Configuration, Visibility};
+use rayos_fat::files::FileAction;
+use rayos_objects::{CATALOG_TABLE, catalog, node::ObjectNode};
+
+pub(super) type Writer<'a> = ArchiveWriter<'a, TargetBackend>;
+pub(super) type Reader<'a> = ArchiveReader<'a, TargetBackend>;
+
+const NEVER_SAVED: [&str; 2] = [
+    "boot settings, node keys, membership, logs, the audit trail and the notary's ledger",
+    "snapshots, unfinished uploads, and files outside the volumes of containers",
+];
+
+fn describe(what: &str, number: u64, manifest: &Manifest) -> String {
+    let (node, time) = (manifest.node, WallTime::from_secs(manifest.unix_secs));
+    let [size, added] = [manifest.size_bytes, manifest.added_bytes].map(ByteCount);
+    let counted = |(label, &count): (&String, &u64)| {
+        format!("{count} {label}{}", if count == 1 { "" } else { "s" })
+    };
+    let contents = Vec::from_iter(manifest.contents.iter().map(counted)).join(", ");
+    let left_out = manifest.left_out.join("\nleft out: ");
+    format!(
+        "{what} backup {number} (node {node}, {time}): {size}, {added} added\ncontents: {contents}\nleft out: {left_out}"
+    )
+}
+
+/// Runs `work`, and prunes the repository after it, all under the lock.
+pub(super) async fn change_and_prune(
+    task: &mut TaskContext,
+    target: &BackupTarget,
+    keys: KeyFile,
+    work: impl AsyncFnOnce(&mut TaskContext, &mut Repository<TargetBackend>) -> Result<String>,
+) -> Result<String> {
+    let mut repository = backend::open(task, target, keys).await?;
+    let node = task.with(|cx, _| cx.config.current().node());
+    let pool = task.with(|cx, _| cx.get::<Storage>().volumes.pool_id().unwrap_or(0));
+    let locked = async {
+        repository.lock(&format!("node{node}-{pool:x}")).await?;
+        let answer = work(task, &mut repository).await?;
+        match repository.prune(node, target.keep).await {
+            Ok(0) => Ok(answer),
+            Ok(count) => Ok(format!("{answer}\nold backups removed: {count}")),
+            Err(it) => Err(format!("cannot remove old backups: {}", it.text).into()),
+        }
+    };
+    let result = locked.await;
+    repository.unlock().await;
+    result
+}
+
+pub(super) async fn create(
+    task: &mut TaskContext,
+    target: &BackupTarget,
+    keys: KeyFile,
+) -> Result<String> {
+    change_and_prune(task, target, keys, save).await
+}
+
+/// Returns distributed storage, unless the cluster has not started it.
+async fn object_node(task: &mut TaskContext) -> Result<Option<ObjectNode>> {
+    if task.with(|cx, _| catalog_of(cx).is_none()) {
+        return Ok(None);
+    }
+    let node = |cx: &KernelContext| cx.get::<ObjectStore>().node().cloned();
+    task.wait_until(|cx| node(cx).is_some()).await;
+    let node = task.with(|cx, _| node(cx));
+    Ok(Some(node.ok_or("distributed storage is not running")?))
+}
+
+fn catalog_of(cx: &KernelContext) -> Option<&catalog::Catalog> {
+    cx.get::<Database>().table(CATALOG_TABLE)?.1
+}
+
+async fn save(
+    task: &mut TaskContext,
+    repository: &mut Repository<TargetBackend>,
+) -> Result<String> {
+    let node = task.with(|cx, _| cx.config.current().node());
+    let mut archive = Writer::new(repository, node).await?;
+    let mut left_out = Vec::from(NEVER_SAVED.map(String::from));
+    archive.add(ArchiveEntry::Store).await?;
+    if store::export(task, async |data| archive.write(&data).await).await? {
+        left_out.push("the layout of shards, and some writes to them during the backup".into());
+    }
+    if let Some(node) = object_node(task).await? {
+        distributed::save(&node, &mut archive).await?;
+    }
+    volumes::save(task, &mut archive).await?;
+    let (config, programs) = task.with(|cx, _| {
+        if cx.config.is_shared {
+            left_out.push(format!(
+                "local volumes of nodes other than {node}; each node backs up its own"
+            ));
+        }
+        for digest in Containers::missing_programs(cx) {
+            left_out.push(format!("image {}, which node {node} lacks", Hex(&digest)));
+        }
+        for name in Containers::sealed_secrets(cx) {
+            left_out.push(format!("the disk key that secret {name} is sealed with"));
+        }
+        let mut config = cx.config.current().clone();
+        config.retain(|key| key.visibility(cx.config.schemas()) != Visibility::Internal);
+        (config, Containers::stored_programs(cx))
+    });
+    for digest in programs {
+        let program = Containers::load_program(task, &digest).await?;
+        archive.add(ArchiveEntry::Program(digest)).await?;
+        archive.write(&program).await?;
+    }
+    for (key, json) in config.iter() {
+        let entry = ArchiveEntry::Resource(key.clone(), json.into());
+        archive.add(entry).await?;
+    }
+    archive.manifest.left_out.extend(left_out);
+    let (number, manifest) = archive.finish().await?;
+    Ok(describe("created", number, &manifest))
+}
+
+/// Finds the backup that the options name, or else the newest one.
+async fn select(
+    repository: &mut Repository<TargetBackend>,
+    options: &BackupOptions,
+) -> Result<(u64, Manifest)> {
+    for number in repository.backups().await? {
+        if options.number.is_none_or(|it| it == number) {
+            return Ok((number, repository.manifest(number).await?));
+        }
+    }
+    Err("no such backup; see backup list".into())
+}
+
+pub(super) async fn verify(
+    mut repository: Repository<TargetBackend>,
+    options: BackupOptions,
+) -> Result<String> {
+    let (number, manifest) = select(&mut repository, &options).await?;
+    Reader::new(&mut repository, &manifest).verify().await?;
+    Ok(describe("verified", number, &manifest))
+}
+
+/// Fails if the restore could overwrite data.
+async fn check_blank(task: &mut TaskContext, options: &BackupOptions) -> Result {
+    let has_keys = !options.is_local && store::count_keys(task).await? > 0;
+    let node = object_node(task).await?.filter(|_| !options.is_local);
+    task.with(|cx, _| {
+        let object = catalog_of(cx).and_then(|it| catalog::records_with_prefix(it, "o/").next());
+        let found = match node {
+            _ if options.is_forced => return Ok(()),
+            _ if has_keys => "the store has keys",
+            _ if !volumes::list(cx).is_empty() => "this node has volumes",
+            _ if !cx.get::<Containers>().volume_directories().is_empty() => {
+                "containers use volumes"
+            }
+            Some(it) if object.is_some() || !it.map().volumes.is_empty() => {
+                "distributed storage has data"
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("{found}; add force to overwrite what the backup has too").into())
+    })
+}
+
+pub(super) async fn restore(
+    task: &mut TaskContext,
+    mut repository: Repository<TargetBackend>,
+    options: BackupOptions,
+    change: ConfigChange,
+) -> Result<String> {
+    let (number, mut manifest) = select(&mut repository, &options).await?;
+    check_blank(task, &options).await?;
+    if options.is_forced {
+        // Data must not be given up for a backup that turns out to be damaged.
+        Reader::new(&mut repository, &manifest).verify().await?;
+    }
+    let mut archive = Reader::new(&mut repository, &manifest);
+    let (mut resources, mut config_bytes) = (Vec::new(), 0);
+    manifest.contents = BTreeMap::new();
+    while let Some(entry) = archive.next_entry().await? {
+        let label = entry.label();
+        match entry {
+            ArchiveEntry::Volume(volume) => volumes::restore(task, volume, &mut archive).await?,
+            ArchiveEntry::Directory(path) => {
+                backend::access_file(task, &path, FileAction::MakeDirectory, Vec::new()).await?;
+            }
+            ArchiveEntry::File(path) => {
+                backend::write_file(task, &path, archive.read(usize::MAX).await?).await?
+            }
+            _ if options.is_local => continue,
+            ArchiveEntry::Store => {
+                let mut upload = store::StoreUpload::new(task);
+                while let data @ [_, ..] = &archive.read(store::CHUNK_BYTES).await?[..] {
+                    upload.send(task, data).await?;
+                }
+                upload.finish(task).await?;
+            }
+            ArchiveEntry::Program(digest) => {
+                Containers::store_program(task, digest, archive.read(usize::MAX).await?).await?
+            }
+            ArchiveEntry::Resource(key, json) => {
+                config_bytes += 1 + key.kind.len() + key.name.len() + json.len();
+                if config_bytes > CONFIG_BYTES_MAX {
+                    return Err("the backup's configuration is too large".into());
+                }
+                resources.push((key, json));
+            }
+            ArchiveEntry::DistributedStorage { replicas } => {
+                objects::start_storage(task, replicas.clamp(1, 3)).await?;
+            }
+            entry => {
+                let node = object_node(task).await?.ok_or("the backup is incomplete")?;
+                distributed::restore(&node, entry, &mut archive).await?;
+            }
+        }
+        if let Some(label) = label {
+            *manifest.contents.entry(label.into()).or_default() += 1;
+        }
+    }
+    // The configuration comes last, so that the services that it starts find their data.
+    let mut merge = |config: &mut Configuration, _: &KernelContext| {
+        for (key, json) in &resources {
+            config.set_raw(key.clone(), Some(json.clone()));
+        }
+        Ok(String::new())
+    };
+    match change.keeping_errors().commit(task, &mut merge).await {
+        Err(ChangeError::Resource(it)) => Err(format!("{}: {}", it.key, it.failure.text))?,
+        result => result?,
+    }
+    let mut answer = describe("restored", number, &manifest);
+    task.with(|cx, _| {
+        for error in cx.config.errors() {
+            answer += &format!("\nnot in force: {}: {}", error.key, error.failure.text);
+        }
+    });
+    Ok(answer)
+}

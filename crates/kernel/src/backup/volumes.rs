@@ -1,0 +1,178 @@
+//! Saves and restores this node's volumes, and those of its containers.
+
+use super::backend::access_file;
+use super::operations::{Reader, Writer};
+use crate::cluster::objects::{ObjectStore, volume_name};
+use crate::storage::Storage;
+use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::containers::Containers;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::vec::Vec;
+use core::ops::Range;
+use rayos_backup::{ArchiveEntry, LocalVolume, Result};
+use rayos_base::tenant::Tenant;
+use rayos_fat::files::{FileAction, listing};
+use rayos_volumes::{
+    BLOCK_BYTES, VolumeChange, VolumeCommand, VolumeError, VolumeId, VolumeKind, VolumeLimits,
+    VolumeName, VolumeOperation,
+};
+
+/// The snapshot of the volume that is being saved, and the clone through which it is read.
+const TEMPORARY: [&str; 2] = ["rayos.backup.snapshot", "rayos.backup.clone"];
+/// A damaged file system can have directories that contain themselves.
+const PATH_BYTES_MAX: usize = 4096;
+
+/// Returns the volumes that users have created on this node.
+pub(super) fn list(cx: &KernelContext) -> Vec<LocalVolume> {
+    let node = cx.get::<ObjectStore>().node();
+    let replicas = node.map(|it| volume_name(&it.map()));
+    let mut found = Vec::new();
+    cx.get::<Storage>().volumes.visit_volumes(&mut |it| {
+        let is_own = Some(it.name) == replicas.as_ref() || TEMPORARY.contains(&it.name.as_str());
+        found.extend(it.kind.filter(|_| !is_own).map(|kind| LocalVolume {
+            name: it.name.as_str().into(),
+            kind: kind.name().into(),
+            bytes: it.size_bytes,
+            tenant: it.tenant.map(|it| it.index()),
+            requests_per_s: it.limits.requests_per_s,
+            bytes_per_s: it.limits.bytes_per_s,
+        }));
+    });
+    found
+}
+
+async fn change(task: &mut TaskContext, change: VolumeChange) -> Result {
+    let is_removal = matches!(
+        change,
+        VolumeChange::Delete { .. } | VolumeChange::Detach { .. }
+    );
+    let command = Box::new(VolumeCommand::Change(change));
+    task.wait_until(|cx| cx.get::<Storage>().volumes.can_start_command())
+        .await;
+    let done = task.request(|cx, it| cx.get_mut::<Storage>().volumes.start_command(it, command));
+    match done.await?.into_output() {
+        Err(VolumeError::NoVolume | VolumeError::NotAttached { .. }) if is_removal => Ok(()),
+        result => Ok(result.map(drop)?),
+    }
+}
+
+async fn retry_while_busy<T>(
+    task: &mut TaskContext,
+    mut attempt: impl FnMut(&mut Storage, &mut KernelContext) -> core::result::Result<T, VolumeError>,
+) -> Result<T> {
+    let result = task.poll_each_tick(|cx| match cx.with(&mut attempt) {
+        Err(VolumeError::Busy) => None,
+        result => Some(result),
+    });
+    Ok(result.await?)
+}
+
+async fn transfer(
+    task: &mut TaskContext,
+    blocks: (VolumeId, Range<u64>),
+    operation: VolumeOperation,
+    data: &[u8],
+) -> Result<Vec<u8>> {
+    let submitted = retry_while_busy(task, |it, cx| {
+        it.volumes
+            .submit_raw(blocks.clone(), operation, data, &mut cx.machine)
+    });
+    Ok(submitted.await?.await??)
+}
+
+async fn delete_temporary(task: &mut TaskContext) -> Result {
+    for name in TEMPORARY.map(VolumeName::truncated) {
+        change(task, VolumeChange::Delete { name }).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn save(task: &mut TaskContext, archive: &mut Writer<'_>) -> Result {
+    // An interrupted backup leaves them behind. This also fails if the pool is not usable.
+    delete_temporary(task).await?;
+    for volume in task.with(|cx, _| list(cx)) {
+        let name = VolumeName::truncated(&volume.name);
+        archive.add(ArchiveEntry::Volume(volume)).await?;
+        let saved = save_blocks(task, name.clone(), archive).await;
+        let saved = saved.and(delete_temporary(task).await);
+        saved.map_err(|it| format!("volume {name}: {}", it.text))?;
+    }
+    let mut directories = task.with(|cx, _| cx.get::<Containers>().volume_directories());
+    while let Some(directory) = directories.pop_first() {
+        let Some(rows) = access_file(task, &directory, FileAction::List, Vec::new()).await? else {
+            continue;
+        };
+        archive
+            .add(ArchiveEntry::Directory(directory.clone()))
+            .await?;
+        for row in listing::parse_rows(&rows) {
+            let path = format!("{directory}/{}", row.name);
+            if path.len() > PATH_BYTES_MAX {
+                return Err("a container's volume has a path that is too long".into());
+            } else if row.is_directory {
+                directories.insert(path);
+            } else if let Some(file) =
+                access_file(task, &path, FileAction::Send, Vec::new()).await?
+            {
+                archive.add(ArchiveEntry::File(path)).await?;
+                archive.write(&file).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn save_blocks(
+    task: &mut TaskContext,
+    volume: VolumeName,
+    archive: &mut Writer<'_>,
+) -> Result {
+    let name = VolumeName::truncated(TEMPORARY[0]);
+    change(task, VolumeChange::Snapshot { volume, name }).await?;
+    let [snapshot, name] = TEMPORARY.map(VolumeName::truncated);
+    change(task, VolumeChange::Clone { snapshot, name }).await?;
+    let id = task.with(|cx, _| cx.get::<Storage>().volumes.volume_named(TEMPORARY[1]))?;
+    let mut blocks = 0..0;
+    loop {
+        blocks = retry_while_busy(task, |it, _| it.volumes.next_extent(id, blocks.end)).await?;
+        if blocks.is_empty() {
+            return Ok(());
+        }
+        let data = transfer(task, (id, blocks.clone()), VolumeOperation::Read, &[]).await?;
+        archive.write_blocks(blocks.start, &data).await?;
+    }
+}
+
+/// Restores a volume, and replaces one of the same name.
+pub(super) async fn restore(
+    task: &mut TaskContext,
+    saved: LocalVolume,
+    archive: &mut Reader<'_>,
+) -> Result {
+    let own = || VolumeName::truncated(&saved.name);
+    let kind = VolumeKind::parse(&saved.kind).ok_or("unknown type of volume")?;
+    if task.with(|cx, _| list(cx).iter().any(|it| it.name == saved.name)) {
+        change(task, VolumeChange::Detach { volume: own() }).await?;
+        change(task, VolumeChange::Delete { name: own() }).await?;
+    }
+    let (name, bytes) = (own(), saved.bytes);
+    change(task, VolumeChange::Create { name, kind, bytes }).await?;
+    let id = task.with(|cx, _| cx.get::<Storage>().volumes.volume_named(&saved.name))?;
+    while let Some((first, data)) = archive.read_blocks().await? {
+        let blocks = first..first.saturating_add((data.len() / BLOCK_BYTES) as u64);
+        let write = VolumeOperation::Write { is_synced: false };
+        transfer(task, (id, blocks), write, &data).await?;
+    }
+    transfer(task, (id, 0..0), VolumeOperation::Flush, &[]).await?;
+    let volume = own();
+    let limits = VolumeLimits {
+        requests_per_s: saved.requests_per_s,
+        bytes_per_s: saved.bytes_per_s,
+    };
+    change(task, VolumeChange::Limit { volume, limits }).await?;
+    match (own(), saved.tenant.and_then(Tenant::new)) {
+        (volume, Some(tenant)) => change(task, VolumeChange::Attach { volume, tenant }).await,
+        (_, None) => Ok(()),
+    }
+}

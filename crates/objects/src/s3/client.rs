@@ -1,0 +1,95 @@
+//! The client's side of S3: signed requests, and the answers to them.
+
+use super::exchange::{S3Request, encode};
+use super::{signature, xml};
+use crate::objects::ObjectName;
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::digest::{Digest, Hex};
+use rayos_base::wall_time::WallTime;
+use rayos_http::{Url, client::Authority};
+
+/// Addresses the objects below a prefix, with the bucket in the path.
+#[derive(Clone)]
+pub struct S3Client {
+    url: Url,
+    /// The bucket, and a prefix that is empty or ends with a slash.
+    root: ObjectName,
+    pub region: String,
+    pub access_key: String,
+    pub secret_key: String,
+}
+
+impl S3Client {
+    /// Parses `http[s]://HOST/BUCKET[/PREFIX]`.
+    pub fn new(location: &str) -> Result<Self, &'static str> {
+        let url = Url::parse(location)?;
+        let path = url.path.trim_matches('/');
+        // Servers differ in how they normalise other paths before they check the signature.
+        let is_plain = |it: &str| !["", ".", ".."].contains(&it) && encode(it) == it;
+        if !path.split('/').all(is_plain) {
+            return Err("expected http[s]://HOST/BUCKET/PREFIX, with letters, digits and -._~");
+        }
+        Ok(Self {
+            root: ObjectName::parse(&format!("{path}/")),
+            url,
+            region: String::new(),
+            access_key: String::new(),
+            secret_key: String::new(),
+        })
+    }
+
+    /// The path of an object whose name needs no escapes.
+    pub fn object_path(&self, name: &str) -> String {
+        format!("/{}/{}{name}", self.root.bucket, self.root.key)
+    }
+
+    /// The path and query of a ListObjectsV2 request.
+    pub fn listing_path(&self, folder: &str, after: &str) -> String {
+        let (bucket, prefix) = (
+            &self.root.bucket,
+            encode(&format!("{}{folder}/", self.root.key)),
+        );
+        let after = encode(after);
+        format!("/{bucket}?list-type=2&max-keys=500&prefix={prefix}&start-after={prefix}{after}")
+    }
+
+    /// Returns the last components of the listed keys, and whether more follow.
+    pub fn parse_listing(body: &[u8]) -> Option<(BTreeSet<String>, bool)> {
+        // A listing that broke off must not pass for a shorter one.
+        let text = str::from_utf8(body)
+            .ok()?
+            .trim_end()
+            .strip_suffix("</ListBucketResult>")?;
+        let keys: Vec<_> = xml::elements(text, "Key");
+        let names = keys.iter().filter_map(|it| it.rsplit('/').next());
+        let has_more = xml::element_text(text, "IsTruncated")?.parse().ok()?;
+        Some((names.map(String::from).collect(), has_more))
+    }
+
+    /// Returns the code of an error answer, such as `NoSuchKey`, if it is safe to show.
+    pub fn error_code(body: &[u8]) -> Option<String> {
+        let code = xml::element_text(str::from_utf8(body).ok()?, "Code")?;
+        (code.len() <= 64 && encode(&code) == code).then_some(code)
+    }
+
+    /// Returns the URL and the header lines of a request whose body has the SHA-256 `payload`.
+    pub fn sign(
+        &self,
+        method: &str,
+        path: &str,
+        payload: &Digest,
+        now: WallTime,
+    ) -> Option<(Url, String)> {
+        let (time, payload) = (now.to_string().replace(['-', ':'], ""), Hex(payload));
+        let headers = format!("x-amz-content-sha256: {payload}\r\nx-amz-date: {time}\r\n");
+        let host = Authority(&self.url);
+        let head = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n");
+        let authorization = signature::sign(&S3Request::parse(head.as_bytes()).ok()?, self)?;
+        let mut url = self.url.clone();
+        url.path = path.into();
+        Some((url, format!("{headers}Authorization: {authorization}\r\n")))
+    }
+}

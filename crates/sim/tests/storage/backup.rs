@@ -1,0 +1,281 @@
+//! Backups of whole clusters: to another RayOS over S3, and to a directory.
+
+use crate::{assert_contains, lan_node};
+use rayos_base::oneshot::channel;
+use rayos_base::prng::Prng;
+use rayos_base::time::Duration;
+use rayos_kernel::cluster::kv::Database;
+use rayos_redis::resp::encode_request;
+use rayos_sim::segment::Segment;
+use rayos_sim::{DiskSettings, Settings, World, programs};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Runs commands that are separated by semicolons, and returns their answers.
+fn run(world: &mut World, node: usize, lines: &str) -> String {
+    lines
+        .split(';')
+        .map(|it| world.exec_ok(node, it.trim()))
+        .collect()
+}
+
+#[track_caller]
+fn assert_fails(world: &mut World, line: &str, reason: &str) {
+    let answer = world.exec(0, line);
+    assert!(!answer.has_succeeded, "{line}: {}", answer.text);
+    assert_contains(&answer.text, reason);
+}
+
+fn redis(world: &mut World, words: &[&[u8]]) -> Vec<u8> {
+    let (reply, receiver) = channel();
+    let database = world.kernel(0).cx().get_mut::<Database>();
+    database
+        .execute(encode_request(words), None, reply)
+        .unwrap();
+    world.wake(0);
+    world.run_until(Duration::from_secs(10), |_| receiver.is_ready());
+    receiver.try_recv().unwrap().unwrap()
+}
+
+/// One machine with the target `local`.
+fn single() -> World {
+    let node = lan_node(&Segment::new(0), 1, DiskSettings::ssd(64), "");
+    let mut world = World::with_formatted_disks(vec![node], SECOND);
+    world.exec_ok(0, "backup target add local backups --keep 2");
+    world
+}
+
+fn sectors(world: &mut World, node: usize) -> impl Iterator<Item = (usize, &[u8])> {
+    let disk = world.machine(node).disks[0].durable_contents();
+    disk.chunks(512).enumerate().filter(|it| it.1 != [0; 512])
+}
+
+#[test]
+fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
+    const URL: &str = "http://10.77.0.9:9000/vault/prod";
+    const VIEW: &str = "kv get greeting; storage read disk 900G 16; storage get things a; storage get tree dir/b; \
+        storage read shared 200K 16; diststore volumes; diststore list; diststore get notes/a; \
+        containers images; containers secrets; sum data/deep/noise; \
+        storage volumes | where name=lent | select name size_bytes tenant requests_limit_per_s";
+    let lan = Segment::new(0);
+    let mut machines = Settings::founding_nodes(&lan, 3, "");
+    machines.push(lan_node(&lan, 9, DiskSettings::ssd(64), ""));
+    let world = &mut World::with_formatted_disks(machines, SECOND);
+    let mut keys = run(
+        world,
+        3,
+        "diststore start 1; diststore put vault/a b; diststore grant backup",
+    );
+    world.put_file(0, "keys", keys.as_bytes()).unwrap();
+    world
+        .put_file(0, "hello.wasm", &programs::compile("hello").unwrap())
+        .unwrap();
+    keys += &run(
+        world,
+        0,
+        &format!("backup target add far {URL} --credentials keys"),
+    );
+    run(
+        world,
+        0,
+        "kv set greeting MARKER1; storage create disk block 1000G; storage write disk 900G MARKER2; \
+        storage create things object 1M; storage put things a MARKER3; storage create tree file 1M; \
+        storage put tree dir/b MARKER4; storage create lent block 1M; storage qos lent 50 none; storage attach lent 2; \
+        diststore start; diststore put notes/a MARKER5; storage create shared distributed 256K; \
+        storage write shared 200K MARKER6; diststore consistency shared causal; put password MARKER7; \
+        containers secrets create password password; mkdir data; mkdir data/deep; \
+        containers create hello.wasm --memory 128K -v data:/data",
+    );
+    run(
+        world,
+        1,
+        "diststore attach shared; storage create own object 1M; storage put own a MARKER8",
+    );
+    let mut noise = vec![0; 1 << 20];
+    Prng::new(1).fill(&mut noise);
+    world.put_file(0, "data/deep/noise", &noise).unwrap();
+    redis(
+        world,
+        &[b"SET", b"long", &noise[..70_000], b"EXAT", b"2000000000"],
+    );
+    let before = run(world, 0, VIEW);
+
+    run(world, 1, "backup create far");
+    assert_contains(
+        &run(world, 0, "backup create far"),
+        "left out: local volumes of nodes other than 1",
+    );
+    run(world, 0, "backup create far");
+    let large = run(
+        world,
+        0,
+        "backup list far | where added_bytes>600000 | select id",
+    );
+    assert_eq!(Vec::from_iter(large.split_whitespace()), ["id", "2"]);
+    for (node, has_marker) in [(0, true), (3, false)] {
+        assert_eq!(
+            sectors(world, node).any(|it| it.1.windows(6).any(|it| it == b"MARKER")),
+            has_marker
+        );
+    }
+
+    (0..3).for_each(|node| world.crash(node));
+    for node in 0..3 {
+        world.machine(node).disks[0] = rayos_sim::disk::SimDisk::new(0, DiskSettings::ssd(64), 7);
+        world.restart(node);
+    }
+    world.run_for(SECOND);
+    for node in 0..3 {
+        world.format_disk(node, "disk0");
+        world.put_file(node, "keys", keys.as_bytes()).unwrap();
+    }
+    assert_fails(world, "kv get greeting", "no such key");
+    let restore = format!("backup restore {URL} --key keys");
+    assert_contains(
+        &run(world, 1, &format!("{restore} --id 1 --local-volumes")),
+        "contents: 1 local volume\n",
+    );
+    assert_contains(&run(world, 0, &restore), "restored backup 3");
+    (0..3).for_each(|node| world.power_cycle(node));
+    world.run_for(Duration::from_secs(3));
+    assert_eq!(run(world, 0, VIEW), before);
+    assert_contains(&run(world, 1, "storage get own a"), "MARKER8");
+    assert_eq!(redis(world, &[b"EXPIRETIME", b"long"]), b":2000000000\r\n");
+    assert_eq!(redis(world, &[b"GET", b"long"])[8..70_008], noise[..70_000]);
+
+    assert_fails(world, &restore, "add force");
+    run(
+        world,
+        0,
+        "diststore put notes/a other; storage put things a other; backup restore far force",
+    );
+    assert_eq!(run(world, 0, VIEW), before);
+}
+
+#[test]
+fn a_wrong_key_or_a_flipped_bit_is_detected_before_data_is_replaced() {
+    let world = &mut single();
+    run(
+        world,
+        0,
+        "kv set a old; storage create disk block 1M; backup create local; kv set a new",
+    );
+    run(
+        world,
+        0,
+        &format!("put wrong backup_key = {}", "0".repeat(64)),
+    );
+    assert_fails(
+        world,
+        "backup restore backups --key wrong force",
+        "wrong key",
+    );
+    assert_fails(world, "backup target add second backups", "wrong key");
+    // The longest encrypted file of the exchange partition is the chunk.
+    let files = sectors(world, 0).filter(|it| (2048..18432).contains(&it.0) && it.1[0] == 1);
+    let sector = files
+        .filter(|it| !it.1[..8].contains(&0))
+        .max_by_key(|it| it.1.iter().rposition(|it| *it != 0));
+    let sector = sector.unwrap().0 as u64;
+    world.machine(0).disks[0].tamper(sector, |it| it[50] ^= 1);
+    world.power_cycle(0);
+    world.run_for(SECOND);
+    assert_fails(world, "backup verify local", "is damaged");
+    assert_fails(world, "backup restore local force", "is damaged");
+    assert_eq!(run(world, 0, "kv get a"), "new\n");
+}
+
+#[test]
+fn a_power_cut_during_a_backup_or_a_restore_loses_no_backup() {
+    let world = &mut single();
+    run(
+        world,
+        0,
+        "kv set a b; storage create things object 1M; storage put things a saved",
+    );
+    for line in ["backup create local", "backup restore local force"] {
+        let start = world.machine(0).disks[0].mutation_count();
+        run(world, 0, line);
+        let writes = world.machine(0).disks[0].mutation_count() - start;
+        for step in 1..6 {
+            let at = world.machine(0).disks[0].mutation_count() + writes * step / 8;
+            world.feed(0, format!("{line}\n").as_bytes());
+            assert!(world.run_until(SECOND, |it| it.machine(0).disks[0].mutation_count() >= at));
+            world.power_cycle(0);
+            world.run_for(SECOND);
+            assert_contains(
+                &run(world, 0, "backup restore local force; storage get things a"),
+                "saved",
+            );
+        }
+    }
+    assert!(
+        !run(
+            world,
+            0,
+            "backup create local; storage volumes; storage snapshots"
+        )
+        .contains("rayos.backup")
+    );
+}
+
+#[test]
+fn a_schedule_keeps_the_newest_backups_and_warns_when_it_fails() {
+    let world = &mut single();
+    run(
+        world,
+        0,
+        "backup target add local backups --every 1m; backup target add absent other --every 1m --node 2; \
+        backup target add broken blocked --every 1m; put blocked",
+    );
+    world.run_for(Duration::from_secs(220));
+    let ids = run(world, 0, "backup list local | select id");
+    assert_eq!(Vec::from_iter(ids.split_whitespace()), ["id", "3", "2"]);
+    let status = run(world, 0, "status");
+    assert_contains(&status, "the backup to absent is overdue");
+    assert_contains(&status, "the backup to broken failed");
+    run(world, 0, "rm blocked; backup target remove absent");
+    world.run_for(Duration::from_secs(70));
+    assert!(!run(world, 0, "status").contains("the backup to"));
+}
+
+#[test]
+fn a_backup_has_the_keys_of_all_shards() {
+    let world = &mut single();
+    run(
+        world,
+        0,
+        "kv set a 1; kv set b 2; kv set rayos:c 3; shard resize 2",
+    );
+    assert_contains(
+        &run(world, 0, "backup create local"),
+        "the layout of shards",
+    );
+    run(
+        world,
+        0,
+        "shard resize 1; kv del a; kv del b; kv del rayos:c; backup restore local",
+    );
+    assert_eq!(
+        run(world, 0, "kv get a; kv get b; kv get rayos:c"),
+        "1\n2\n3\n"
+    );
+}
+
+#[test]
+fn a_file_of_kv_backup_can_still_be_restored() {
+    let mut file = b"rayoskv\x04\0\0\0\0\0\0\0\0\x02\x16\0\0\0\0".to_vec();
+    file.extend(
+        [0xff; 8]
+            .iter()
+            .chain(b"\x01\0\0\0\0\0\0\0\x01\0\0\0a\x03\x01\0\0\0b"),
+    );
+    let checksum = rayos_base::crc32c::crc32c(&file).to_le_bytes();
+    file.extend([4, 4, 0, 0, 0].iter().chain(&checksum));
+    let world = &mut single();
+    world.put_file(0, "old.kv", &file).unwrap();
+    assert_eq!(
+        run(world, 0, "kv restore old.kv; kv get a"),
+        "restored 1 key\nb\n"
+    );
+}

@@ -1,0 +1,99 @@
+//! Access to the blocks of any kind of volume, for backups.
+//!
+//! Limits: one request at a time, because they share a buffer.
+
+use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
+use crate::objects::KEYED_BLOCKS;
+use crate::tree::{TreeMiss, next_mapped};
+use crate::{
+    BLOCK_BYTES, VolumeCaller, VolumeCompletion, VolumeError, VolumeId, VolumeOperation,
+    VolumeRequest, Volumes,
+};
+use alloc::vec::Vec;
+use core::ops::Range;
+use rayos_base::buffer::Buffer;
+use rayos_base::oneshot::{Receiver, Sender, channel};
+use rayos_block::{IoMemory, IoPriority};
+
+type RawResult = Result<Vec<u8>, VolumeError>;
+
+#[derive(Default)]
+pub(crate) struct RawAccess {
+    /// Allocated on first use, and then reused.
+    buffer: Option<Buffer>,
+    reply: Option<Sender<RawResult>>,
+}
+
+impl RawAccess {
+    pub(crate) fn on_done(&mut self, VolumeCompletion { request, result }: VolumeCompletion) {
+        if let (Some(reply), Some(buffer)) = (self.reply.take(), &request.data) {
+            let bytes = || buffer.bytes()[..request.blocks as usize * BLOCK_BYTES].into();
+            reply.send(result.map(|()| bytes()));
+        }
+        self.buffer = request.data;
+    }
+}
+
+impl Volumes {
+    /// Skips the holes at block `from`, and returns the range for one request; it is empty at the end of the volume.
+    ///
+    /// Fails with `Busy` while a page of the map is being read.
+    pub fn next_extent(&mut self, volume: VolumeId, from: u64) -> Result<Range<u64>, VolumeError> {
+        self.pool.check_ready()?;
+        let live = self.pool.live_of(volume).ok_or(VolumeError::NoVolume)?;
+        let (root, levels) = (live.tree.root, live.levels);
+        let end = if live.kind.has_keys() {
+            KEYED_BLOCKS
+        } else {
+            live.blocks
+        };
+        let first = match next_mapped(&mut self.pool.cache, root, levels, from..end) {
+            Ok(first) => first,
+            // A read there retries the page, or reports the damage.
+            Err(TreeMiss::Bad(_, position, _)) => position.first.max(from),
+            Err(miss) => {
+                if let TreeMiss::NotCached(pointer, position) = miss {
+                    self.pool.fetch(pointer, position, IoPriority::DEFAULT);
+                    self.has_more_work = true;
+                }
+                return Err(VolumeError::Busy);
+            }
+        };
+        Ok(first..end.min(first + VOLUME_REQUEST_BLOCKS_MAX as u64))
+    }
+
+    /// Starts a read, a write of `data`, or a flush. The result is the contents of `blocks`.
+    pub fn submit_raw(
+        &mut self,
+        (volume, blocks): (VolumeId, Range<u64>),
+        operation: VolumeOperation,
+        data: &[u8],
+        memory: &mut dyn IoMemory,
+    ) -> Result<Receiver<RawResult>, VolumeError> {
+        const BYTES: usize = VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES;
+        self.pool.live_of(volume).ok_or(VolumeError::NoVolume)?;
+        if self.raw.reply.is_some() || self.available_request_slots() == 0 {
+            return Err(VolumeError::Busy);
+        }
+        let buffer = self.raw.buffer.take().or_else(|| memory.take_buffer(BYTES));
+        let mut buffer = buffer.ok_or(VolumeError::BadRequest)?;
+        buffer.bytes_mut()[..data.len()].copy_from_slice(data);
+        let (reply, receiver) = channel();
+        (self.raw.reply, self.has_more_work) = (Some(reply), true);
+        let submitted = self.submit(VolumeRequest {
+            volume,
+            caller: VolumeCaller::Backup,
+            tag: 0,
+            operation,
+            block: blocks.start,
+            blocks: blocks.end - blocks.start,
+            data: Some(buffer),
+            priority: IoPriority::DEFAULT,
+        });
+        if let Err((error, request)) = submitted {
+            let result = Err(error);
+            self.raw.on_done(VolumeCompletion { request, result });
+        }
+        Ok(receiver)
+    }
+}
