@@ -7,7 +7,7 @@ use rayos_base::time::Duration;
 use rayos_kernel::cluster::kv::Database;
 use rayos_redis::resp::encode_request;
 use rayos_sim::segment::Segment;
-use rayos_sim::{DiskSettings, Settings, World, programs};
+use rayos_sim::{DiskSettings, Settings, SimDisk, World, programs};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -121,7 +121,7 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
 
     (0..3).for_each(|node| world.crash(node));
     for node in 0..3 {
-        world.machine(node).disks[0] = rayos_sim::disk::SimDisk::new(0, DiskSettings::ssd(64), 7);
+        world.machine(node).disks[0] = SimDisk::new(0, DiskSettings::ssd(64), 7);
         world.restart(node);
     }
     world.run_for(SECOND);
