@@ -7,6 +7,7 @@ pub(crate) mod gate;
 pub(crate) mod limits;
 pub mod measured;
 mod subsystem;
+pub mod users;
 mod workloads;
 
 use alloc::boxed::Box;

@@ -41,6 +41,7 @@ const SAVED_SEED: &str = "random seed";
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: super::commands::COMMANDS,
+    controllers: &[super::users::CONTROLLER],
     limits: &[
         crate::security::limits::LIMITS,
         rayos_policy::limits::LIMITS,

@@ -16,6 +16,7 @@ pub(super) const COMMANDS: &[CommandTable] = &[
     check::COMMANDS,
     change::COMMANDS,
     cap::COMMANDS,
+    super::users::commands::COMMANDS,
     tpm::COMMANDS,
     audit::COMMANDS,
     compliance::COMMANDS,
