@@ -3,7 +3,7 @@
 //! ```text
 //! map                      the map
 //! next                     the first free chunk of the arena
-//! k/NAME                   the secret of an access key
+//! k/NAME                   the secret of an access key; only older kernels write these
 //! b/BUCKET, t/BUCKET       when it was created; a number that changes with every new object
 //! o/BUCKET/KEY             an object
 //! u/BUCKET/ID/KEY          a multipart upload

@@ -13,6 +13,7 @@ use crate::peer::{ChunkError, ReplicaHeartbeat, ReplicaMessage, ReplicaPeer};
 use crate::quorum::{QuorumClient, Transfers};
 use crate::repair::Repairer;
 use crate::replica::{LocalReplica, LocalReplicaState};
+use crate::s3::AccessKeys;
 use crate::volume::{UnreplicatedWrites, VolumeClient};
 use crate::{DISTSTORE_SHARDS, ObjectStoreCounters};
 use alloc::boxed::Box;
@@ -53,6 +54,7 @@ pub struct ObjectNodeState {
     pub wall_secs: u64,
     pub is_leader: bool,
     pub has_memory: bool,
+    pub access_keys: Rc<AccessKeys>,
     pub peers: BTreeMap<u8, ReplicaPeer>,
     pub own: ReplicaHeartbeat,
     pub replica: LocalReplicaState,

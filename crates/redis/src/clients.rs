@@ -3,10 +3,12 @@
 //! This state is not replicated. Publishes and pushes are log entries, which every node applies, so each node notifies
 //! its own clients.
 
+use crate::acl::StoreUsers;
 use crate::entry::{BYTE_WORK, VISIT_WORK, WorkBudget};
 use crate::{STORE_CLIENTS_BYTES, STORE_OUTPUT_BYTES_MAX, STORE_WORK_BASE, STORE_WORK_SLICE, glob};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::offenders::LoginThrottle;
 
@@ -77,6 +79,10 @@ pub struct RedisClients {
     pub work: usize,
     /// Addresses that have sent wrong passwords.
     pub offenders: LoginThrottle,
+    /// The named users. After a change, call `maybe_revoke` on every session.
+    pub users: Arc<StoreUsers>,
+    /// Whether only named users can log in.
+    pub is_default_user_disabled: bool,
     pub connected: u64,
     pub counters: Counters,
     /// The number of bytes that all connections hold together.
@@ -102,6 +108,8 @@ impl RedisClients {
             pattern_work_max: None,
             work: 0,
             offenders: LoginThrottle::default(),
+            users: Arc::default(),
+            is_default_user_disabled: false,
             connected: 0,
             counters: Counters::default(),
             memory: 0,

@@ -28,6 +28,7 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
+pub mod acl;
 pub mod arguments;
 pub mod clients;
 pub mod commands;

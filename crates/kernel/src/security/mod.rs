@@ -1,5 +1,6 @@
 //! The gate, the security policy, the audit trail and the measured boot.
 
+pub mod accounts;
 pub mod audit;
 mod commands;
 mod facts;
@@ -29,6 +30,7 @@ pub use subsystem::{ENTRY, request_tpm};
 /// The security state of a machine.
 pub struct Security {
     pub policy: Policy,
+    pub(crate) accounts: accounts::DataAccounts,
     pub audit: Box<AuditTrail>,
     pub compliance: ComplianceMonitor,
     pub measured: Box<MeasuredBoot>,
@@ -71,6 +73,7 @@ impl Security {
         let audit = Box::new(AuditTrail::new(&derive_seed(&setup.seed, b"audit")));
         Box::new(Self {
             policy: Policy::builtin(),
+            accounts: accounts::DataAccounts::default(),
             audit,
             compliance: ComplianceMonitor::new(),
             measured: MeasuredBoot::new(setup.inputs, setup.path, seed, setup.heap_bytes),

@@ -41,7 +41,7 @@ const SAVED_SEED: &str = "random seed";
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: super::commands::COMMANDS,
-    controllers: &[super::users::CONTROLLER],
+    controllers: &[super::users::CONTROLLER, super::accounts::CONTROLLER],
     limits: &[
         crate::security::limits::LIMITS,
         rayos_policy::limits::LIMITS,

@@ -1,24 +1,24 @@
 //! S3 requests on buckets.
 
+use super::AccessKey;
 use super::exchange::{S3Call, S3Request, decode as unescape, encode};
 use super::xml::{XmlWriter, element_text, elements};
 use crate::catalog::{Catalog, CatalogEdit, decode};
 use crate::error::ObjectStoreResult;
 use crate::objects::ListingQuery;
 
-pub(crate) fn list_buckets(_: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+pub(crate) fn list_buckets(key: &AccessKey, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     let mut xml = XmlWriter::new("ListAllMyBucketsResult");
     xml.open("Owner")
         .add("ID", &"rayos")
         .close()
         .open("Buckets");
-    for (name, record) in (ListingQuery {
+    let page = ListingQuery {
         limit: 1000,
         ..ListingQuery::default()
-    })
-    .list(catalog, "b/")
-    .0
-    {
+    };
+    let buckets = page.list(catalog, "b/").0.into_iter();
+    for (name, record) in buckets.filter(|it| key.allows_bucket(it.0)) {
         xml.open("Bucket")
             .add("Name", &name)
             .add_time("CreationDate", decode(record.unwrap_or_default())?.0)

@@ -43,7 +43,7 @@ pub(crate) const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 pub(crate) struct S3Exchange {
     pub node: ObjectNode,
     pub request: Rc<S3Request>,
-    socket: Rc<RefCell<S3Socket>>,
+    pub socket: Rc<RefCell<S3Socket>>,
     /// The number of body bytes that have not been read yet.
     unread: u64,
     hasher: Hasher,

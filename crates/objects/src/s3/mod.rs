@@ -3,6 +3,7 @@
 //! This module reads its connections itself, because it streams gigabytes and verifies signatures over arbitrary
 //! headers. The web server buffers requests in memory and knows only a fixed set of headers.
 
+mod access;
 mod buckets;
 pub mod exchange;
 mod objects;
@@ -11,10 +12,12 @@ pub mod signature;
 mod uploads;
 pub mod xml;
 
+pub use access::{AccessKey, AccessKeys};
 pub use server::{PORT, S3Server};
 
 use crate::error::ObjectStoreError;
 use crate::map::Consistency;
+use alloc::rc::Rc;
 use exchange::S3Exchange;
 
 /// An S3 error, which consists of an HTTP status, an error code and a message.
@@ -24,6 +27,7 @@ pub struct S3Error(u16, &'static str, &'static str);
 type S3Result<T = ()> = Result<T, S3Error>;
 
 const MALFORMED: S3Error = S3Error(400, "InvalidRequest", "the request is malformed");
+const DENIED: S3Error = S3Error(403, "AccessDenied", "this access key may not do that");
 const UNSUPPORTED: S3Error = S3Error(
     501,
     "NotImplemented",
@@ -60,46 +64,52 @@ impl From<ObjectStoreError> for S3Error {
 }
 
 impl S3Exchange {
-    /// Checks the signature against this node's copy of the catalog.
-    async fn verify(&self, signed: &signature::SigV4<'_>) -> S3Result {
-        let field = ["k/", signed.access_key].concat();
-        let secret = self
-            .node
-            .catalog
-            .look_up(move |it| crate::catalog::get_record::<alloc::string::String>(it, &field))
-            .await?;
-        signed.check(&self.request, &secret.ok_or(ObjectStoreError::NoAccessKey)?)
+    /// Checks the signature, and the rights of its key.
+    fn verify(&self, signed: &signature::SigV4<'_>) -> S3Result<Rc<AccessKey>> {
+        let keys = self.node.state().access_keys.clone();
+        let key = keys
+            .get(signed.access_key)
+            .ok_or(ObjectStoreError::NoAccessKey)?;
+        signed.check(&self.request, &key.secret)?;
+        key.allows(&self.request).then(|| key.clone()).ok_or(DENIED)
     }
 
-    async fn admit(&self) -> S3Result {
+    async fn admit(&self) -> S3Result<Rc<AccessKey>> {
         let request = &self.request;
         let signed = signature::SigV4::from_request(request, self.node.state().wall_secs)?;
         // Verify locally first, so that a client without a key cannot cause work on other nodes.
-        self.verify(&signed).await?;
+        self.verify(&signed)?;
         self.acquire_quota(signed.access_key).await?;
         let level = request.header("x-rayos-consistency").unwrap_or("strong");
         let is_read = matches!(&*request.method, "GET" | "HEAD");
         if Consistency::parse(level).ok_or(MALFORMED)? == Consistency::Strong || !is_read {
             self.node.catalog.refresh().await?;
-            // The key may have been revoked in the meantime.
-            self.verify(&signed).await?;
         }
+        // The key may have been revoked in the meantime.
+        let key = self.verify(&signed)?;
+        self.socket.borrow_mut().signer = Some(key.clone());
         let is_known =
             |name: &str| name.starts_with("X-Amz-") || PARAMETERS.split(' ').any(|it| it == name);
         let is_refused = |name: &str| UNSUPPORTED_HEADERS.iter().any(|it| name.starts_with(it));
         let is_supported = request.query.keys().all(|it| is_known(it))
             && !request.headers.keys().any(|it| is_refused(it));
         (is_supported && !request.payload_hash().starts_with("STREAMING"))
-            .then_some(())
+            .then_some(key)
             .ok_or(UNSUPPORTED)
     }
 
     async fn handle(&mut self) -> S3Result {
-        self.admit().await?;
+        let key = self.admit().await?;
         let request = self.request.clone();
         let has = |name| request.query.contains_key(name);
         match (&*request.method, &*request.name.bucket, &*request.name.key) {
-            ("GET", "", "") => self.query(buckets::list_buckets).await,
+            ("GET", "", "") => {
+                let catalog = &self.node.catalog;
+                let xml = catalog
+                    .look_up(move |it| buckets::list_buckets(&key, it))
+                    .await?;
+                self.send_xml(200, xml).await
+            }
             ("GET", _, "") if has("location") => self.query(buckets::location).await,
             ("GET", _, "") if has("uploads") => self.query(uploads::list_uploads).await,
             ("GET", _, "") => self.query(buckets::list_objects).await,

@@ -59,7 +59,7 @@ pub(crate) fn delete(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreRe
     Ok(XmlWriter::default())
 }
 
-fn source(request: &S3Request) -> ObjectStoreResult<ObjectName> {
+pub(super) fn source(request: &S3Request) -> ObjectStoreResult<ObjectName> {
     Ok(ObjectName::parse(
         &request
             .header(COPY_SOURCE)

@@ -3,6 +3,7 @@
 //! An unauthenticated client keeps its slot only while it makes progress or no other client needs it. One access key
 //! gets at most three quarters of the slots.
 
+use super::AccessKey;
 use super::exchange::S3Exchange;
 use crate::S3_REQUESTS_MAX;
 use crate::chunk::CHUNK_BYTES;
@@ -37,6 +38,8 @@ pub(crate) struct S3Socket {
     pub access_key: Option<String>,
     /// Whether the connection counts towards the quota of `access_key`.
     pub is_admitted: bool,
+    /// The key that has authorised the current request.
+    pub signer: Option<Rc<AccessKey>>,
 }
 
 struct Connection {
@@ -93,12 +96,11 @@ impl S3Socket {
 
 impl Connection {
     /// Aborts the connection. Its task ends at the next poll, as if the client had disconnected.
-    fn evict(self, node: &ObjectNode, streams: &mut dyn Streams) {
+    fn abort(self, node: &ObjectNode, streams: &mut dyn Streams) {
         streams.abort(self.stream);
         streams.release(self.stream);
-        let (mut socket, mut state) = (self.socket.borrow_mut(), node.state());
+        let mut socket = self.socket.borrow_mut();
         (socket.has_ended, socket.is_gone) = (true, true);
-        state.counters.s3_evicted += 1;
         node.tasks.notify();
     }
 }
@@ -129,6 +131,15 @@ impl S3Server {
         streams: &mut dyn Streams,
         spare_bytes: usize,
     ) {
+        let is_revoked = |it: &mut Connection| {
+            let signer = &it.socket.borrow().signer;
+            signer
+                .as_ref()
+                .is_some_and(|key| node.state().access_keys.get(&key.name) != Some(key))
+        };
+        for connection in self.connections.extract_if(.., is_revoked) {
+            connection.abort(node, streams);
+        }
         self.connections.retain(|it| {
             let end = it.end.try_recv();
             match end {
@@ -158,7 +169,8 @@ impl S3Server {
                 return;
             };
             if let Some(index) = stalled {
-                self.connections.remove(index).evict(node, streams);
+                self.connections.remove(index).abort(node, streams);
+                node.state().counters.s3_evicted += 1;
             }
             streams.set_no_delay(stream);
             let socket = Rc::<RefCell<S3Socket>>::default();

@@ -3,6 +3,7 @@
 use super::describe;
 use super::{Phase, RedisSession, SessionCall, SessionContext};
 use crate::STORE_DATABASES;
+use crate::acl::DEFAULT_USER;
 use crate::clients::RedisClients;
 use crate::commands::{RedisCommand, is, local};
 use crate::error::{RedisError, RedisResult};
@@ -10,10 +11,12 @@ use crate::number::integer;
 use crate::resp::RespVersion;
 use alloc::format;
 use alloc::string::String;
+use rayos_base::digest::sha256;
 
 pub(crate) const COMMANDS: &[RedisCommand] = &[
     local("auth", -2, auth),
     local("hello", -1, hello),
+    local("acl", -2, acl).note("only `WHOAMI`; see [Users](#users)"),
     local("ping", -1, ping),
     local("echo", 2, |session, call| {
         session.reply().bulk(call.args.at(1));
@@ -69,6 +72,27 @@ fn no_scripts(_: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
 }
 
 impl RedisSession {
+    pub(super) const fn needs_login(
+        &self,
+        node: &SessionContext<'_>,
+        clients: &RedisClients,
+    ) -> bool {
+        !self.is_authenticated && (node.password.is_some() || clients.is_default_user_disabled)
+    }
+
+    /// Ends the session if its user's password or rights have changed, and returns whether it did.
+    ///
+    /// The session cannot go on, because its transaction, subscriptions and blocked command were checked earlier.
+    pub fn maybe_revoke(&mut self, clients: &mut RedisClients) -> bool {
+        let user = self.user.as_ref();
+        let is_revoked = user.is_some_and(|it| clients.users.get(&it.name) != user);
+        if is_revoked {
+            self.unsubscribe_all(clients);
+            self.drop_client(clients);
+        }
+        is_revoked
+    }
+
     /// Returns whether `command` is a login that must wait because the client's address has sent too many wrong
     /// passwords.
     pub(super) fn is_throttled(
@@ -91,11 +115,20 @@ impl RedisSession {
         node: &SessionContext<'_>,
         clients: &mut RedisClients,
     ) -> RedisResult {
-        let is_valid = node
-            .password
-            .is_none_or(|expected| expected.matches(password));
+        let name = str::from_utf8(user).unwrap_or_default();
+        let named = clients
+            .users
+            .get(name)
+            .filter(|_| name != DEFAULT_USER)
+            .cloned();
+        // Comparing hashes takes a time that says nothing about the password.
+        let is_valid = match (&named, sha256(&[password])) {
+            (Some(named), hash) => named.password_sha256 == hash,
+            _ if name != DEFAULT_USER || clients.is_default_user_disabled => false,
+            _ => node.password.is_none_or(|it| it.matches(password)),
+        };
         let peer = self.peer.map(|peer| peer.ip());
-        if !is_valid || user != b"default" {
+        if !is_valid {
             if let Some(peer) = peer {
                 clients
                     .offenders
@@ -109,27 +142,44 @@ impl RedisSession {
                 "WRONGPASS invalid username-password pair or user is disabled.",
             ));
         }
-        if let Some(peer) = peer.filter(|_| node.password.is_some()) {
+        if let Some(peer) = peer.filter(|_| node.password.is_some() || named.is_some()) {
             clients.offenders.report_success(peer, node.now);
         }
-        self.is_authenticated = true;
+        if self.user != named {
+            // The previous user's subscriptions could no longer be revoked.
+            self.unsubscribe_all(clients);
+        }
+        (self.is_authenticated, self.user) = (true, named);
         Ok(())
     }
 }
 
 fn auth(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     let (user, password) = match call.args.len() {
-        2 => (&b"default"[..], call.args.at(1)),
+        2 => (DEFAULT_USER.as_bytes(), call.args.at(1)),
         3 => (call.args.at(1), call.args.at(2)),
         _ => return Err(RedisError::Syntax),
     };
-    if call.node.password.is_none() && call.args.len() == 2 {
+    if call.node.password.is_none()
+        && !call.clients.is_default_user_disabled
+        && call.args.len() == 2
+    {
         return Err(RedisError::Other(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
         ));
     }
     session.log_in(user, password, call.node, call.clients)?;
     session.reply().ok();
+    Ok(())
+}
+
+fn acl(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    if !is(call.args.at(1), "whoami") || call.args.len() > 2 {
+        return Err(RedisError::Other("ERR only ACL WHOAMI is possible"));
+    }
+    let user = session.user.clone();
+    let name = user.as_ref().map_or(DEFAULT_USER, |it| &it.name);
+    session.reply().bulk(name.as_bytes());
     Ok(())
 }
 
@@ -158,7 +208,7 @@ fn hello(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
             return Err(RedisError::Other("ERR Syntax error in HELLO option"));
         }
     }
-    if call.node.password.is_some() && !session.is_authenticated {
+    if session.needs_login(call.node, call.clients) {
         return Err(RedisError::Other(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
         ));
@@ -222,7 +272,7 @@ fn reset(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     session.database = 0;
     session.protocol = RespVersion::Resp2;
     session.name = Default::default();
-    session.is_authenticated = false;
+    (session.is_authenticated, session.user) = (false, None);
     session.reply().status("RESET");
     Ok(())
 }

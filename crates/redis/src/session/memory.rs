@@ -116,7 +116,7 @@ impl RedisSession {
         node: &SessionContext<'_>,
         clients: &mut RedisClients,
     ) {
-        if self.is_authenticated || node.password.is_none() {
+        if !self.needs_login(node, clients) {
             self.auth_deadline = None;
         } else if node.now >= *self.auth_deadline.get_or_insert(node.now + AUTH_TIMEOUT) {
             self.drop_client(clients);

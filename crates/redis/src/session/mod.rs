@@ -18,6 +18,7 @@ pub use routing::{RoutedBatch, RoutedReply};
 pub(crate) use subscriptions::COMMANDS as SUBSCRIPTIONS;
 pub(crate) use transaction::COMMANDS as TRANSACTIONS;
 
+use crate::acl::StoreUser;
 use crate::arguments::Arguments;
 use crate::clients::{ClientId, RedisClients};
 use crate::commands::{self, RedisCommand, RedisHandler};
@@ -27,6 +28,7 @@ use crate::state::{EntryOutcome, StoreState};
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_ENTRY_BYTES_MAX, STORE_OUTPUT_BYTES_MAX};
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt::Display;
 use core::net::SocketAddr;
@@ -43,7 +45,7 @@ pub struct SessionContext<'a> {
     pub now: Instant,
     /// The store's clock, in milliseconds since 1970.
     pub now_ms: u64,
-    /// The password that clients must authenticate with, if any.
+    /// The password of the default user, if any.
     pub password: Option<&'a Token>,
     pub number: u32,
     pub port: u16,
@@ -158,6 +160,8 @@ pub struct RedisSession {
     name: Box<[u8]>,
     /// Whether the client has sent the password or does not need one.
     pub is_authenticated: bool,
+    /// `None` for the default user, who may do everything.
+    user: Option<Arc<StoreUser>>,
     auth_deadline: Option<Instant>,
     /// The client's password attempt is delayed until this time.
     throttled_until: Option<Instant>,
@@ -422,7 +426,7 @@ impl RedisSession {
             }
         };
         let args = request.args();
-        let reason = match self.check(request, node) {
+        let reason = match self.check(request, node, clients) {
             Ok(command) if self.transaction.is_some() && !transaction::is_direct(command) => self
                 .queue(command, args, clients)
                 .err()
@@ -518,6 +522,7 @@ impl RedisSession {
         &self,
         request: &RespRequest,
         node: &SessionContext<'_>,
+        clients: &RedisClients,
     ) -> Result<&'static RedisCommand, String> {
         if request.is_too_long {
             return Err(alloc::format!(
@@ -527,10 +532,7 @@ impl RedisSession {
         }
         let args = request.args();
         let command = commands::find_command(args.at(0)).ok_or_else(|| unknown(args))?;
-        if node.password.is_some()
-            && !self.is_authenticated
-            && !connection::is_allowed_before_auth(command)
-        {
+        if self.needs_login(node, clients) && !connection::is_allowed_before_auth(command) {
             return Err("NOAUTH Authentication required.".into());
         }
         // Network clients may not use `RAYOS.` commands, since they could interrupt an operator's restore.
@@ -540,6 +542,9 @@ impl RedisSession {
         command
             .check_arity(args.len())
             .map_err(|error| alloc::format!("{error}"))?;
+        if let Some(user) = &self.user {
+            user.check(command, args)?;
+        }
         if self.protocol == RespVersion::Resp2
             && !self.subscriptions.is_empty()
             && !subscriptions::is_allowed(command)

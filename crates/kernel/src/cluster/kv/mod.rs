@@ -34,6 +34,7 @@ mod writes;
 pub use message::ProposalId;
 pub use rayos_redis::state::system::{FieldCondition, SystemError, SystemResult, TableUpdate};
 pub use replica::{ApplyError, Replica};
+pub(crate) use server::REDIS_PORT;
 pub use subsystem::ENTRY;
 pub use system::update;
 
@@ -259,7 +260,7 @@ struct NodeInfo {
     is_standalone: bool,
     bootstrap_nodes: Option<u8>,
     password: Option<Token>,
-    /// The error sent to every new connection, if the settings allow no clients.
+    /// The error sent to every new connection, if neither the settings nor a user allow clients.
     denial: Option<String>,
     /// Free memory at startup.
     memory_bytes: u64,
@@ -275,7 +276,7 @@ impl NodeInfo {
             now_ms: self.now_ms,
             password: self.password.as_ref(),
             number: self.number.into(),
-            port: server::REDIS_PORT,
+            port: REDIS_PORT,
             replicas: self.replicas,
             quota: self.quota,
         }

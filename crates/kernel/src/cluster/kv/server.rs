@@ -22,7 +22,7 @@ use rayos_redis::session::{
 };
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
-pub(super) const REDIS_PORT: u16 = 6379;
+pub(crate) const REDIS_PORT: u16 = 6379;
 /// The maximum number of connections accepted per step, so that new ones cannot starve established ones.
 const ACCEPTS_PER_STEP: usize = 256;
 /// The maximum number of unauthenticated connections; it is lower on small machines. A client whose first bytes already
@@ -160,6 +160,15 @@ impl RedisServer {
             && !core::mem::replace(&mut connection.is_ready, true)
         {
             self.ready.push_back(id);
+        }
+    }
+
+    /// Ends the connections of users whose password or rights have changed.
+    pub(super) fn drop_revoked(&mut self, clients: &mut RedisClients) {
+        let all = self.connections.iter_mut();
+        let revoked = all.filter_map(|(id, it)| it.session.maybe_revoke(clients).then_some(*id));
+        for id in Vec::from_iter(revoked) {
+            self.wake(id);
         }
     }
 

@@ -7,9 +7,11 @@ use super::shards::{self, RecoveredReplicas};
 use super::{Database, NodeInfo, Stage};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
+use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::fixed;
 use rayos_base::log::Level;
@@ -26,7 +28,7 @@ use rayos_wal::{Log, LogArea, Lsn};
 const LOG: LogArea = LogArea::large("raft", 16, 8);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Storage", "Network", "Cluster"],
+    uses: &["Security", "Storage", "Network", "Cluster"],
     commands: &[
         super::commands::COMMANDS,
         super::join::COMMANDS,
@@ -102,6 +104,7 @@ impl Database {
             self.info.memory_bytes = free.saturating_sub(reserved);
             self.clients =
                 RedisClients::new(self.info.memory_bytes as usize / CLIENT_MEMORY_DIVISOR);
+            self.clients.is_default_user_disabled = self.info.denial.is_some();
         }
     }
 
@@ -225,6 +228,7 @@ impl Database {
                 }
                 running.receive(&mut self.info, cluster, &mut cx.spans);
                 let denied = self.info.denial.as_deref();
+                let denied = denied.filter(|_| self.clients.users.is_empty());
                 self.server
                     .poll_events(now, denied, streams, &mut self.clients);
                 let mut replies = ReplyContext {
@@ -250,6 +254,11 @@ impl Subsystem for Database {
             running.on_pause(pause);
         }
         self.init_memory_budget(cx);
+        let users = &cx.get::<Security>().accounts.store;
+        if !Arc::ptr_eq(users, &self.clients.users) {
+            self.clients.users = users.clone();
+            self.server.drop_revoked(&mut self.clients);
+        }
         self.info.wall_ms = clock.map(|time| time.as_nanos() / 1_000_000);
         cx.with(|storage: &mut Storage, cx| {
             let mut log = storage.step_log(&LOG, now, &mut |lsn, record| self.replay(lsn, record));

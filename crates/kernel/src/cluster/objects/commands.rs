@@ -1,13 +1,16 @@
 //! `diststore`: the state of distributed storage, its objects and its nodes.
 
 use super::ObjectStore;
+use super::legacy::import_keys;
 use crate::cluster::Cluster;
 use crate::cluster::kv::{self, Database};
+use crate::security::Security;
+use crate::security::accounts::{S3Key, S3KeysImported, generate_secret};
+use crate::security::users::User;
 use crate::subsystem::*;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::digest::Hex;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_objects::catalog::{self, CatalogSwap, MAP_FIELD, decode, encode};
@@ -32,7 +35,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "diststore",
     "replicate volumes and objects over the nodes",
-    "storage create NAME distributed SIZE creates a volume. S3 clients use port 9000 of any node, with a key from diststore grant.",
+    "storage create NAME distributed SIZE creates a volume. S3 clients use port 9000 of any node, with a key from diststore grant. Without USER, the key belongs to the user NAME if there is one, and otherwise may do everything.",
     actions! {
         "status" [] "show the health of the replicas, and this node's counters", READ_ONLY, read_only(status);
         "start" [optional("REPLICAS", ArgumentKind::Number { min: 1, max: 3 })]
@@ -48,7 +51,8 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "list" [optional("PREFIX", ArgumentKind::Text)] "list objects, at most 500 of them", ADMINISTER, mutating(list);
         "delete" [OBJECT] "delete an object", ADMINISTER, mutating(delete);
         "keys" [] "list the access keys of S3 clients", ADMINISTER, mutating(keys);
-        "grant" [NAME] "create an access key and show its secret", ADMINISTER, mutating(grant);
+        "grant" [NAME, optional("USER", ArgumentKind::Text)]
+            "create an access key with a user's rights, and show its secret", ADMINISTER, mutating(grant);
         "revoke" [NAME] "delete an access key", ADMINISTER, mutating(revoke);
         "rebalance" [] "rebuild the replicas of failed nodes now", ADMINISTER, mutating(rebalance);
         "drain" [NODE] "move all replicas away from a node", ADMINISTER, mutating(drain);
@@ -243,7 +247,7 @@ fn printable(text: &str) -> String {
     text.replace(|it: char| it.is_control() && it != '\n', ".")
 }
 
-fn catalog_of(cx: &KernelContext) -> Result<&catalog::Catalog, &'static str> {
+pub(super) fn catalog_of(cx: &KernelContext) -> Result<&catalog::Catalog, &'static str> {
     cx.get::<Database>()
         .table(rayos_objects::CATALOG_TABLE)
         .and_then(|it| it.1)
@@ -265,20 +269,8 @@ fn list(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
     Ok(CommandOutcome::Done)
 }
 
-fn keys(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let page = ListingQuery {
-        limit: 500,
-        ..ListingQuery::default()
-    };
-    let keys = page.list(catalog_of(cx)?, "k/").0;
-    let mut table = report.table("keys", columns![access_key]);
-    for name in keys.into_keys() {
-        table.row(cells! { name });
-    }
-    Ok(CommandOutcome::Done)
-}
-
-fn remove(cx: &KernelContext, field: String, missing: ObjectStoreError) -> CommandResult {
+fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let (field, missing) = (object(call)?.catalog_field(), ObjectStoreError::NoObject);
     run(cx, async move |node| {
         node.catalog.refresh().await?;
         node.catalog
@@ -288,46 +280,68 @@ fn remove(cx: &KernelContext, field: String, missing: ObjectStoreError) -> Comma
     })
 }
 
-fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    remove(
-        cx,
-        object(call)?.catalog_field(),
-        ObjectStoreError::NoObject,
-    )
+fn keys(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+    let mut table = report.table("keys", columns![access_key user access buckets]);
+    for (name, S3Key { user, .. }) in cx.config.current().all() {
+        let key = cx.get::<Security>().accounts.s3.get(name);
+        let access = key.map_or("none", |it| if it.can_write { "write" } else { "read" });
+        let buckets = match key.map(|it| it.buckets.as_deref()) {
+            None | Some(Some([])) => "-".into(),
+            Some(None) => "all".into(),
+            Some(Some(buckets)) => buckets.join(","),
+        };
+        table.row(cells! { name, user.as_deref().unwrap_or("-"), access, buckets.as_str() });
+    }
+    Ok(CommandOutcome::Done)
 }
 
 fn revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    remove(
-        cx,
-        format!("k/{}", argument(call, 0)),
-        ObjectStoreError::NoAccessKey,
-    )
+    let name = argument(call, 0);
+    configure(call, cx, move |config, _| {
+        let key: S3Key = config.get(&name).ok_or(ObjectStoreError::NoAccessKey)?;
+        if let Some(owner) = key.user
+            && let Some(mut user) = config.get::<User>(&owner)
+        {
+            user.s3_keys.retain(|it| *it != name);
+            config.put(&owner, &user);
+        }
+        config.remove::<S3Key>(&name);
+        Ok("deleted".into())
+    })
 }
 
 fn grant(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, secret) = (argument(call, 0), Hex(&cx.random_bytes::<20>()).to_string());
+    let (name, secret) = (argument(call, 0), generate_secret(cx));
+    let owner = call.text(1).map(String::from);
     check_name(&name)?;
-    let field = format!("k/{name}");
-    let text = format!("access_key = {name}\nsecret_key = {secret}");
-    run(cx, async move |node| {
-        node.catalog
-            .edit(move |edit| {
-                (!edit.depend_on(&field))
-                    .then(|| edit.set(&field, &secret))
-                    .ok_or(ObjectStoreError::Exists)
-            })
-            .await?;
-        Ok(text)
+    configure(call, cx, move |config, cx| {
+        // An older key may have this name.
+        import_keys(config, cx)?;
+        config.put("", &S3KeysImported {});
+        if config.contains::<S3Key>(&name) {
+            return Err(ObjectStoreError::Exists.into());
+        }
+        let namesake = config.contains::<User>(&name).then(|| name.clone());
+        let key = S3Key {
+            secret: secret.clone(),
+            user: owner.clone().or(namesake),
+        };
+        if let Some(owner) = &key.user {
+            let mut user = User::find(config, owner)?;
+            user.s3_keys.retain(|it| *it != name);
+            user.s3_keys.push(name.clone());
+            config.put(owner, &user);
+        }
+        config.put(&name, &key);
+        Ok(format!("access_key = {name}\nsecret_key = {secret}"))
     })
 }
 
 /// Returns the access keys with an all-zero secret, which an earlier version created when it had no entropy.
 pub(crate) fn zero_access_keys(cx: &KernelContext) -> impl Iterator<Item = &str> {
-    let zeros = encode(&Hex(&[0; 20]).to_string());
-    let keys = catalog_of(cx)
-        .into_iter()
-        .flat_map(|it| catalog::records_with_prefix(it, "k/"));
-    keys.filter_map(move |(name, secret)| (secret == zeros).then_some(name))
+    let keys = cx.get::<Security>().accounts.s3.values();
+    keys.filter(|key| key.secret.bytes().all(|it| it == b'0'))
+        .map(|key| key.name.as_str())
 }
 
 fn describe_moves(node: &ObjectNode) -> String {

@@ -6,12 +6,14 @@
 //! the only index needed, and no index is kept in memory.
 
 mod commands;
+mod legacy;
 
 pub(crate) use commands::zero_access_keys;
 
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, FieldCondition, SystemError, SystemResult, TableUpdate};
 use crate::net::network::Network;
+use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::{CommandRequest, KernelContext, Machine, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
@@ -43,7 +45,7 @@ use rayos_volumes::{
 };
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Storage", "Network", "Cluster", "Database"],
+    uses: &["Security", "Storage", "Network", "Cluster", "Database"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     ..SubsystemEntry::with_constructor(|_| Box::<ObjectStore>::default())
@@ -71,6 +73,8 @@ struct Running {
     /// Pending I/O requests on distributed volumes.
     requests: Vec<(VolumeRequest, Receiver<ObjectStoreResult<Vec<u8>>>)>,
     ports: ServicePorts,
+    is_listening: bool,
+    key_import: legacy::KeyImport,
     server: s3::S3Server,
     /// Epoch of the volume list last published to the storage subsystem.
     listed_epoch: u64,
@@ -132,6 +136,7 @@ impl ObjectStore {
                 .refresh(&running.engine.node, &mut cx.get_mut::<Storage>().volumes);
             running.engine.node.state().is_leader = cx.get::<Database>().is_leader();
             running.log_damage(cx);
+            running.maybe_listen(cx);
         }
     }
 }
@@ -147,27 +152,32 @@ impl Running {
             boot,
             cx.get::<Database>().table(CATALOG_TABLE)?.1?,
         )?;
-        let mut ports = ServicePorts::default();
-        if let Err(reason) =
-            cx.get_mut::<Network>()
-                .open_service(&mut ports, s3::PORT, IDLE_TIMEOUT)
-        {
-            cx.write_log(
-                Level::Error,
-                "diststore",
-                format_args!("no S3 on port {}: {reason}", s3::PORT),
-            );
-        }
         Some(Box::new(Self {
             engine,
             swaps: Vec::new(),
             requests: Vec::new(),
-            ports,
+            ports: ServicePorts::default(),
+            is_listening: false,
+            key_import: legacy::KeyImport::default(),
             server: s3::S3Server::default(),
             listed_epoch: 0,
             logged: (0, false),
             wants_tick: false,
         }))
+    }
+
+    /// Opens the S3 port once the configuration, with the keys and the firewall's rules, is in force.
+    fn maybe_listen(&mut self, cx: &mut KernelContext) {
+        if cx.accepts_commands()
+            && self.key_import.step(cx)
+            && !replace(&mut self.is_listening, true)
+        {
+            let network = cx.get_mut::<Network>();
+            if let Err(reason) = network.open_service(&mut self.ports, s3::PORT, IDLE_TIMEOUT) {
+                let text = format_args!("no S3 on port {}: {reason}", s3::PORT);
+                cx.write_log(Level::Error, "diststore", text);
+            }
+        }
     }
 
     fn stop(mut self, cx: &mut KernelContext) {
@@ -177,7 +187,9 @@ impl Running {
         network.with_open_streams(now, &self.ports, |streams| {
             self.server.step(now, &node, streams, 0)
         });
-        network.close_service(&mut self.ports, s3::PORT);
+        if self.is_listening {
+            network.close_service(&mut self.ports, s3::PORT);
+        }
         let volumes = &mut cx.get_mut::<Storage>().volumes;
         (volumes.distributed.volumes, volumes.distributed.changes) = Default::default();
         for request in self
@@ -220,6 +232,7 @@ impl Running {
     fn step(&mut self, cx: &mut KernelContext, local: &mut ReplicaVolume) {
         let (now, node) = (cx.now(), self.engine.node.clone());
         node.state().wall_secs = cx.clock.at(now).map_or(0, |it| it.as_secs());
+        node.state().access_keys = cx.get::<Security>().accounts.s3.clone();
         node.state().has_memory = cx.spare_heap_bytes() > 2 * CHUNK_BYTES;
         let cluster = cx.get_mut::<Cluster>();
         while let Some((from, fragment)) = cluster.next_message(ClusterChannel::Diststore) {
@@ -366,6 +379,9 @@ impl Subsystem for ObjectStore {
             self.refresh(cx);
         }
         if let Some(running) = &mut self.running {
+            if !running.is_listening {
+                running.maybe_listen(cx);
+            }
             running.step(cx, &mut self.local);
         }
     }

@@ -17,6 +17,7 @@ pub(super) const COMMANDS: &[CommandTable] = &[
     change::COMMANDS,
     cap::COMMANDS,
     super::users::commands::COMMANDS,
+    super::accounts::COMMANDS,
     tpm::COMMANDS,
     audit::COMMANDS,
     compliance::COMMANDS,

@@ -59,6 +59,8 @@ pub struct User {
     pub buckets: Vec<String>,
     pub services: Vec<String>,
     pub store_password: Option<SecretHash>,
+    /// The names of the S3 keys, whose secrets are resources of their own.
+    pub s3_keys: Vec<String>,
 }
 
 impl Resource for User {

@@ -30,6 +30,7 @@ pub enum DependencyCondition {
 }
 
 const KNOWN_KEYS: &str = "image, command, ports, expose, connect, environment, volumes, secrets, pod, networks, tenant, restart, \
+    key_prefixes, buckets, \
     depends_on, handler, mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
 
 #[derive(Default)]
@@ -218,6 +219,8 @@ impl Service {
             ("bandwidth", []) => self.set_option("--bandwidth", value),
             ("expose", []) => self.set_option("--expose", value),
             ("connect", []) => self.set_option("--connect", value),
+            ("key_prefixes", []) => self.set_option("--key-prefix", value),
+            ("buckets", []) => self.set_option("--bucket", value),
             ("secrets", []) => self.set_option("--secret", value),
             ("networks", []) => self.set_option("--network", value),
             ("pod", []) => self.set_option("--pod", value),

@@ -10,9 +10,11 @@ use super::program::{Instance, Program, ProgramError, SliceOutcome};
 use super::settings::{ContainerSettings, RestartPolicy};
 use super::tenants::{RightsSnapshot, TenantLease};
 use crate::net::fabric::NetworkAttachment;
+use crate::security::accounts::WorkloadCredential;
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::fixed::{Queue, Text};
@@ -124,6 +126,7 @@ pub struct Container {
     /// Where to send the result, if this container is an exec probe.
     pub prober: Option<Sender<ProbeResult>>,
     pub outgoing: OutgoingState,
+    pub credential: Option<Rc<WorkloadCredential>>,
     pub checked: Option<RightsSnapshot>,
     /// The pod's own tenant, leased at the first start.
     pub lease: Option<TenantLease>,
@@ -218,6 +221,7 @@ impl Container {
     pub fn on_program_ended(&mut self, now: Instant, state: State, why: core::fmt::Arguments<'_>) {
         self.exit_reason = Text::format(why);
         self.ended_as = Some(state);
+        self.credential = None;
         self.has_unreported_exit = true;
         self.memory_bytes = 0;
         self.due = None;

@@ -13,6 +13,7 @@ mod commands;
 mod compiler;
 pub mod compose;
 pub(crate) mod container;
+mod credential;
 mod disk_key;
 mod docker;
 mod footprint;

@@ -111,7 +111,8 @@ impl Container {
                 .and_then(|it| cx.get::<Network>().find_neighbour(it, &host));
             let is_allowed = self.settings.destinations.iter().any(|it| it.host == host);
             // A host in the virtual network must not shadow a name that an operator has allowed.
-            if let Some(address) = neighbour.filter(|_| !is_allowed) {
+            let neighbour = neighbour.filter(|_| !is_allowed);
+            if let Some(address) = self.settings.resolve_node_service(&host).or(neighbour) {
                 sender.send(Ok(address));
             } else if is_allowed && let Some(name) = rayos_dns::DomainName::parse(&host) {
                 // On failure the sender is dropped, which ends the lookup.
@@ -218,7 +219,8 @@ impl ContainerNetwork {
             all[index].look_up(cx);
             while let Some((slot, to)) = all[index].take_dialed(now) {
                 let port = to.port;
-                let dial = match to.address.is_loopback() {
+                let is_for_node = all[index].settings.is_node_service(to);
+                let dial = match to.address.is_loopback() && !is_for_node {
                     true => Self::open_pipe(all, index, port).map(|pipe| {
                         all[index].links.pipes.push((slot, pipe));
                         DialState::Done
@@ -240,7 +242,7 @@ impl ContainerNetwork {
         }
     }
 
-    /// Opens a loopback connection. A loopback address always refers to the pod, never to the node.
+    /// Opens a loopback connection. Except for `store` and `s3`, a loopback address refers to the pod.
     fn open_pipe(all: &mut [Container], from: usize, port: u16) -> Result<Pipe, Errno> {
         let own = &all[from].settings;
         let found = all.iter().enumerate().find_map(|(index, other)| {
@@ -270,7 +272,8 @@ impl ContainerNetwork {
             .as_ref()
             .filter(|it| cx.get::<Network>().is_neighbour(it, to))
             .map(|it| it.address.into());
-        let allowed = match is_listed || network_address.is_some() {
+        let own_address = from.node_service_source(to).or(network_address);
+        let allowed = match is_listed || own_address.is_some() {
             true => from.check_destination(cx, to),
             false => Err(format!("connection denied; allow it with --connect {to}")),
         };
@@ -289,7 +292,7 @@ impl ContainerNetwork {
             return Err(Errno::Access);
         }
         let mut opened = Err(ConnectError::Full);
-        let source = network_address.or_else(|| from.floating_source(to.address, cx));
+        let source = own_address.or_else(|| from.floating_source(to.address, cx));
         cx.with(|network: &mut Network, cx| {
             if let Some(source) = source {
                 let stream = network.tcp_mut().connect(now, Tenant::KERNEL, source, to);

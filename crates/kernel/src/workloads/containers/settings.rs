@@ -15,6 +15,7 @@ use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::quantity::Quantity;
 use rayos_base::tenant::Tenant;
 use rayos_base::unit::Unit;
+use rayos_objects::objects::check_name;
 
 /// How far a program's memory may grow beyond its initial size by default.
 const DEFAULT_GROWTH_BYTES: usize = 4 << 20;
@@ -52,6 +53,9 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--tenant" "the number of a tenant, from 1 to 63" => it.tenant = Tenant::parse(word).filter(|it| !it.is_leased())?;
     "--expose" "another port of the container, such as 6379" => it.exposed.push(it.new_listener(word)?);
     "--connect" "a host and a port, such as db.example:5432" => it.destinations.push(AllowedDestination::parse(word)?);
+    "--key-prefix" "the start of keys in the store, such as shop:" =>
+        it.key_prefixes.push((!word.is_empty()).then(|| word.into())?);
+    "--bucket" "the name of an S3 bucket" => it.buckets.push(check_name(word).ok().map(|()| word.into())?);
     "--health" PROBE => it.set_probe(ProbeKind::Health, word)?;
     "--startup" PROBE => it.set_probe(ProbeKind::Startup, word)?;
     "--liveness" PROBE => it.set_probe(ProbeKind::Liveness, word)?;
@@ -112,6 +116,9 @@ pub struct ContainerSettings {
     pub exposed: Vec<u16>,
     /// Allowed destinations of outgoing connections.
     pub destinations: Vec<AllowedDestination>,
+    /// The keys and buckets that the container's credential allows.
+    pub key_prefixes: Vec<String>,
+    pub buckets: Vec<String>,
     /// The virtual network that the container is attached to.
     pub network: Option<Name>,
     /// Ports published on the node.
@@ -151,6 +158,8 @@ impl Default for ContainerSettings {
             inner_ports: Vec::new(),
             exposed: Vec::new(),
             destinations: Vec::new(),
+            key_prefixes: Vec::new(),
+            buckets: Vec::new(),
             ports: Vec::new(),
             is_handler: false,
             environment: Vec::new(),
@@ -396,6 +405,12 @@ impl ContainerSettings {
         self.volumes
             .iter()
             .for_each(|(volume, path)| add("--volume", format!("{volume}:{path}")));
+        for prefix in &self.key_prefixes {
+            add("--key-prefix", prefix.clone());
+        }
+        for bucket in &self.buckets {
+            add("--bucket", bucket.clone());
+        }
         for name in &self.secrets {
             add("--secret", name.to_string());
         }

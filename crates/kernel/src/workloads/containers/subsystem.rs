@@ -8,6 +8,8 @@ use super::secrets::{self, Secret, Secrets};
 use super::volumes::ContainerVolumes;
 use super::{CONTAINERS_MAX, Containers, images};
 use crate::net::network::Network;
+use crate::security::Security;
+use crate::security::accounts::generate_secret;
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, SavedSettings, Subsystem};
 use crate::workloads::name::Name;
@@ -329,12 +331,16 @@ impl Containers {
 /// Creates an instance with a fresh WASI context.
 fn instance(
     cx: &mut KernelContext,
-    container: &Container,
+    container: &mut Container,
     program: &Program,
     secrets: &Secrets,
 ) -> Result<Box<Instance>, ProgramError> {
+    let mut environment = match container.settings.needs_credential() {
+        true => container.issue_credential(&generate_secret(cx), cx),
+        false => Vec::new(),
+    };
     let settings = &container.settings;
-    let mut environment = settings.variables();
+    environment.extend(settings.variables());
     let ports = settings.listening_ports().count();
     if ports > 0 {
         environment.push(format!("LISTEN_FDS={ports}"));
@@ -400,6 +406,7 @@ impl Subsystem for Containers {
         let is_reconcile_due = self.table.is_reconcile_due();
         self.report_exits(cx);
         self.table.collect_probes();
+        cx.get_mut::<Security>().accounts.revoke_unused();
         if is_reconcile_due {
             for error in self.table.reconcile(cx.now(), cx.config.current()) {
                 let text = format_args!("{}: {}", error.key, error.failure.text);

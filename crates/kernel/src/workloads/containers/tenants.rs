@@ -41,6 +41,7 @@ impl Container {
         if self.settings.listening_ports().next().is_some()
             || !self.settings.destinations.is_empty()
             || self.settings.network.is_some()
+            || self.settings.needs_credential()
         {
             needs = needs.with(Capability::Net);
         }

@@ -1,6 +1,7 @@
 //! Starts and stops this node's containers as the plan says.
 
 use super::lease::{NodeLeases, ReplicaAction};
+use super::logs::{ReplicaLog, ServiceLogs};
 use super::migrator::WorkloadMigration;
 use super::state::{
     MigrationOutcome, NodeNumber, Plan, PlannedMigration, Replica, ReplicaCrash, ReplicaId,
@@ -44,6 +45,7 @@ const MACHINE_STEP_BYTES: u64 = 16 << 20;
 #[derive(Default)]
 pub struct ContainerAgent {
     started: BTreeMap<ReplicaId, Started>,
+    pub(super) logs: ServiceLogs,
 }
 
 struct Started {
@@ -77,13 +79,18 @@ impl ContainerAgent {
                 .find(|it| (it.id, it.revision) == (*id, started.revision));
             let action = replica.map_or(ReplicaAction::Stop, |it| leases.action_for(now, it));
             let status = status(now, container);
+            // Only a container that has ended before this round is removed in it.
+            let log = (!container.state.is_alive()).then(|| ReplicaLog::of(container));
             let is_removed = started.should_remove(now, action, container, tcp)
                 && containers.table.maybe_stop_and_remove(now, &started.name);
             if !is_removed {
                 statuses.insert(*id, status);
+            } else if let Some(log) = log.flatten() {
+                self.logs.keep(log);
             }
             !is_removed
         });
+        self.logs.prune(plan);
         for replica in own
             .iter()
             .filter(|it| leases.action_for(now, it) == ReplicaAction::Run)

@@ -3,6 +3,7 @@
 //! Limits: a node fetches one image at a time, and holds one image in memory to serve to other nodes. Invariant: an
 //! image is stored only if it matches its digest.
 
+use super::logs::{LogMessage, ServiceLogs};
 use super::state::{NodeNumber, ScheduleState, decode, encode};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
@@ -43,6 +44,8 @@ pub enum Message {
         offset: usize,
         size: usize,
     },
+    /// Logs share this channel, because older kernels ignore an unknown message on it.
+    Logs(LogMessage),
 }
 
 #[derive(Default)]
@@ -136,11 +139,11 @@ impl ImageReplicator {
         self.fetch.is_none() && self.offer.is_none()
     }
 
-    pub fn step(&mut self, cx: &mut KernelContext) {
+    pub fn step(&mut self, logs: &mut ServiceLogs, cx: &mut KernelContext) {
         let now = cx.now();
         cx.with(|cluster: &mut Cluster, cx| {
             while let Some((from, message)) = cluster.next_message(ClusterChannel::Images) {
-                if let Some(response) = self.on_message(from, message, cx) {
+                if let Some(response) = self.on_message(from, message, logs, cx) {
                     // If sending fails, the other node repeats its request.
                     let _ = cluster.send(from, ClusterChannel::Images, &response);
                 }
@@ -174,11 +177,13 @@ impl ImageReplicator {
         &mut self,
         from: NodeNumber,
         message: &[u8],
+        logs: &mut ServiceLogs,
         cx: &mut KernelContext,
     ) -> Option<Vec<u8>> {
         let now = cx.now();
         let (message, part) = decode(message)?;
         match message {
+            Message::Logs(message) => return logs.on_message(from, message, cx),
             Message::Request { digest, .. }
                 if self.offer.is_none() && cx.get::<Containers>().programs.contains(&digest) =>
             {

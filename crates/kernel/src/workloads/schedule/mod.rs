@@ -9,6 +9,7 @@ mod commands;
 pub mod images;
 pub mod lease;
 mod legacy;
+pub mod logs;
 mod machines;
 pub mod migrator;
 mod moves;

@@ -41,6 +41,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ],
     commands: &[
         super::commands::COMMANDS,
+        super::logs::COMMANDS,
         super::changes::COMMANDS,
         super::moves::COMMANDS,
     ],
@@ -87,7 +88,7 @@ pub struct Scheduler {
     /// Whether the configuration has changed since the last round.
     is_reconfigured: bool,
     pub(super) import: Option<Receiver<Result<(), Failure>>>,
-    agent: ContainerAgent,
+    pub(super) agent: ContainerAgent,
     machines: MachineAgent,
     migrator: Migrator,
     gauge: ResourceGauge,
@@ -420,7 +421,7 @@ impl Subsystem for Scheduler {
 
     fn step(&mut self, cx: &mut KernelContext) {
         if cx.get::<Cluster>().node_id().is_some() {
-            self.images.step(cx);
+            self.images.step(&mut self.agent.logs, cx);
         }
     }
 

@@ -579,7 +579,11 @@ impl MigrationDestination {
             }
             (Self::Receiving, MigrationMessage::Output, _) => transfer.stdout.append(&payload),
             (Self::Receiving, MigrationMessage::State, _) => {
-                *self = Self::Complete(decode(&payload)?.0);
+                let (saved, rest) = decode(&payload)?;
+                if container.settings.needs_credential() {
+                    container.adopt_credential(&decode::<String>(rest)?.0, cx);
+                }
+                *self = Self::Complete(saved);
                 // Start holding segments now, because packets forwarded by the source may arrive before `Commit`.
                 cx.get_mut::<Network>()
                     .hold_segments(container.address.ok_or(ENDED)?);

@@ -1,0 +1,177 @@
+//! Who may use the store and S3: users, and the containers on this node.
+
+use super::Security;
+use super::users::commands::edit_user;
+use super::users::{Role, SecretHash, User};
+use crate::subsystem::*;
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use rayos_base::digest::{Hex, sha256};
+use rayos_base::report::Report;
+use rayos_config::{Configuration, Kind, Resource, Schema};
+use rayos_objects::s3::{AccessKey, AccessKeys};
+use rayos_redis::acl::{DEFAULT_USER, StoreUser, StoreUsers};
+use serde::{Deserialize, Serialize};
+
+pub(super) const CONTROLLER: Controller = Controller {
+    kinds: &[
+        Schema::of::<User>(),
+        Schema::of::<S3Key>(),
+        Schema::of::<S3KeysImported>(),
+    ],
+    check: |_| Ok(()),
+    apply: |config, cx| {
+        cx.get_mut::<Security>().accounts.follow(config);
+        Vec::new()
+    },
+    import: None,
+};
+
+const NAME: Argument = required("NAME", ArgumentKind::Text);
+
+pub(super) const COMMANDS: CommandTable = &[extend_command(
+    "user",
+    actions! {
+        "store-password" [NAME, optional("ACTION", ArgumentKind::Keyword(&["revoke"]))]
+            "generate a user's password for Redis clients, or revoke it", ADMINISTER, mutating(store_password);
+    },
+)];
+
+/// An access key. A signature can only be checked with the secret itself, so a hash is not enough.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct S3Key {
+    pub secret: String,
+    /// A key without a user may do everything.
+    pub user: Option<String>,
+}
+
+impl Resource for S3Key {
+    const KIND: Kind = Kind::named("s3-key").secret();
+}
+
+/// Records that the cluster has imported the keys that older kernels kept in the catalog.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct S3KeysImported {}
+
+impl Resource for S3KeysImported {
+    const KIND: Kind = Kind::singleton("s3-key-import").internal();
+}
+
+impl S3Key {
+    /// Returns `None` unless the key's user lists it, so a new user does not inherit the keys of a removed namesake.
+    pub(crate) fn resolve(&self, name: &str, config: &Configuration) -> Option<AccessKey> {
+        let mut key = AccessKey {
+            name: name.into(),
+            secret: self.secret.clone(),
+            can_write: true,
+            buckets: None,
+        };
+        if let Some(user) = &self.user {
+            let user = config
+                .get::<User>(user)
+                .filter(|it| it.s3_keys.contains(&key.name))?;
+            key.can_write = user.role != Role::Reader;
+            key.buckets = user.is_limited().then_some(user.buckets);
+        }
+        Some(key)
+    }
+}
+
+/// The credential of a running container, for both services. It is valid on this node until the container drops it.
+pub struct WorkloadCredential {
+    pub name: String,
+    pub secret: String,
+    pub key_prefixes: Vec<String>,
+    pub buckets: Vec<String>,
+}
+
+/// The servers share these tables. A change copies a table, so they detect it by comparing pointers.
+#[derive(Default)]
+pub(crate) struct DataAccounts {
+    pub store: Arc<StoreUsers>,
+    pub s3: Rc<AccessKeys>,
+    workloads: Vec<Rc<WorkloadCredential>>,
+}
+
+impl DataAccounts {
+    fn follow(&mut self, config: &Configuration) {
+        let users = config.all::<User>().filter_map(|(name, user)| {
+            let user = StoreUser {
+                name: name.into(),
+                password_sha256: user.store_password?.0,
+                can_write: user.role != Role::Reader,
+                prefixes: user.is_limited().then_some(user.key_prefixes),
+            };
+            Some((name.into(), Arc::new(user)))
+        });
+        let keys = config
+            .all::<S3Key>()
+            .filter_map(|(name, key)| key.resolve(name, config));
+        self.store = Arc::new(users.collect());
+        self.s3 = Rc::new(keys.map(|it| (it.name.clone(), Rc::new(it))).collect());
+        for credential in core::mem::take(&mut self.workloads) {
+            self.register(credential);
+        }
+    }
+
+    pub(crate) fn register(&mut self, credential: Rc<WorkloadCredential>) {
+        let WorkloadCredential {
+            name,
+            secret,
+            key_prefixes,
+            buckets,
+        } = &*credential;
+        if !key_prefixes.is_empty() {
+            let user = StoreUser {
+                name: name.clone(),
+                password_sha256: sha256(&[secret.as_bytes()]),
+                can_write: true,
+                prefixes: Some(key_prefixes.clone()),
+            };
+            Arc::make_mut(&mut self.store).insert(name.clone(), user.into());
+        }
+        if !buckets.is_empty() {
+            let key = AccessKey {
+                name: name.clone(),
+                secret: secret.clone(),
+                can_write: true,
+                buckets: Some(buckets.clone()),
+            };
+            Rc::make_mut(&mut self.s3).insert(name.clone(), key.into());
+        }
+        self.workloads.push(credential);
+    }
+
+    pub(crate) fn revoke_unused(&mut self) {
+        for credential in self
+            .workloads
+            .extract_if(.., |it| Rc::strong_count(it) == 1)
+        {
+            Arc::make_mut(&mut self.store).remove(&credential.name);
+            Rc::make_mut(&mut self.s3).remove(&credential.name);
+        }
+    }
+}
+
+/// Generates a password or a secret key. It has 40 characters, like those of AWS.
+pub(crate) fn generate_secret(cx: &mut KernelContext) -> String {
+    Hex(&cx.random_bytes::<20>()).to_string()
+}
+
+fn store_password(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    if call.text(0) == Some(DEFAULT_USER) {
+        return Err("the password of default is the boot setting store-password".into());
+    }
+    let password = call.text(1).is_none().then(|| generate_secret(cx));
+    edit_user(call, cx, move |user| {
+        user.store_password = password.as_ref().map(|it| SecretHash::of(it.as_bytes()));
+        Ok(password
+            .as_ref()
+            .map_or("revoked the store password".into(), |it| {
+                format!("password = {it}")
+            }))
+    })
+}

@@ -1,0 +1,100 @@
+//! A container's access to the store and to S3 on its own node.
+//!
+//! Each start generates a credential, which migrates with the program and ends with it. It is never stored or
+//! replicated, so it needs no quorum and is in no export or backup.
+
+use super::container::Container;
+use super::settings::ContainerSettings;
+use crate::cluster::kv::REDIS_PORT;
+use crate::security::Security;
+use crate::security::accounts::WorkloadCredential;
+use crate::subsystem::KernelContext;
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::digest::{Hex, sha256};
+use rayos_objects::s3;
+use rayos_socket::packet::Endpoint;
+
+/// The address of `store` and `s3`. It is the same on every node, so a program may cache it across a migration.
+const NODE_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+
+impl ContainerSettings {
+    /// The host names and ports of the node's services that the container may use.
+    fn node_services(&self) -> impl Iterator<Item = (&'static str, u16)> {
+        let store = self.key_prefixes.first().map(|_| ("store", REDIS_PORT));
+        store
+            .into_iter()
+            .chain(self.buckets.first().map(|_| ("s3", s3::PORT)))
+    }
+
+    pub(super) fn needs_credential(&self) -> bool {
+        self.node_services().next().is_some()
+    }
+
+    pub(super) fn resolve_node_service(&self, host: &str) -> Option<IpAddr> {
+        self.node_services()
+            .any(|it| it.0 == host)
+            .then_some(NODE_ADDRESS)
+    }
+
+    pub(super) fn is_node_service(&self, to: Endpoint) -> bool {
+        to.address == NODE_ADDRESS && self.node_services().any(|it| it.1 == to.port)
+    }
+}
+
+impl Container {
+    /// Each tenant has its own source address, so that its wrong passwords do not slow the logins of others.
+    pub(super) fn node_service_source(&self, to: Endpoint) -> Option<IpAddr> {
+        let address = Ipv4Addr::new(127, 1, self.tenant().index() as u8, 1);
+        self.settings.is_node_service(to).then_some(address.into())
+    }
+
+    /// Registers a credential, and returns the variables with which the program's environment must start.
+    pub(super) fn issue_credential(&mut self, secret: &str, cx: &mut KernelContext) -> Vec<String> {
+        let settings = &self.settings;
+        let name = format!(
+            "{}~{}",
+            settings.owner(),
+            Hex(&sha256(&[secret.as_bytes()])[..6])
+        );
+        let mut variables = Vec::new();
+        if !settings.key_prefixes.is_empty() {
+            variables.extend([
+                format!("REDIS_URL=redis://{name}:{secret}@store:{REDIS_PORT}"),
+                format!("REDIS_USERNAME={name}"),
+                format!("REDIS_PASSWORD={secret}"),
+            ]);
+        }
+        if !settings.buckets.is_empty() {
+            variables.extend([
+                format!("AWS_ENDPOINT_URL=http://s3:{}", s3::PORT),
+                format!("AWS_ACCESS_KEY_ID={name}"),
+                format!("AWS_SECRET_ACCESS_KEY={secret}"),
+                "AWS_REGION=us-east-1".into(),
+            ]);
+        }
+        let given = || settings.environment.iter().map(|it| it.split('=').next());
+        variables.retain(|own| given().all(|it| it != own.split('=').next()));
+        let credential = Rc::new(WorkloadCredential {
+            name,
+            secret: secret.into(),
+            key_prefixes: settings.key_prefixes.clone(),
+            buckets: settings.buckets.clone(),
+        });
+        self.credential = Some(credential.clone());
+        cx.get_mut::<Security>().accounts.register(credential);
+        variables
+    }
+
+    /// Takes over the credential that a migrating program has in its memory.
+    pub(super) fn adopt_credential(&mut self, secret: &str, cx: &mut KernelContext) {
+        let variables = self.issue_credential(secret, cx);
+        if let Some(instance) = self.instance() {
+            let environment = instance.wasi_mut().environment.iter_mut();
+            environment.zip(variables).for_each(|(old, new)| *old = new);
+        }
+    }
+}

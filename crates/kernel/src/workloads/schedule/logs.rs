@@ -1,0 +1,221 @@
+//! `schedule logs`: collects the output of a service's replicas from all nodes.
+//!
+//! Limits: a node remembers `ENDED_REPLICAS_MAX` replicas until it reboots, and answers with `REPLY_BYTES_MAX`.
+
+use super::Scheduler;
+use super::commands::{SERVICE, service};
+use super::images::Message;
+use super::state::{NodeNumber, Plan, ReplicaId, encode};
+use super::subsystem::node;
+use crate::cluster::Cluster;
+use crate::subsystem::*;
+use crate::workloads::containers::{Container, Containers};
+use alloc::collections::{BTreeSet, VecDeque};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+use rayos_base::oneshot::{Sender, channel};
+use rayos_base::options::{OptionSpec, parse_options};
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_peer::ClusterChannel;
+use serde::{Deserialize, Serialize};
+
+const DEFAULT_LINES: usize = 20;
+const ENDED_REPLICAS_MAX: usize = 32;
+/// How much of an ended replica's output is kept.
+const ENDED_BYTES_MAX: usize = 4 << 10;
+/// The output in one node's reply. Its replicas get equal shares.
+const REPLY_BYTES_MAX: usize = 32 << 10;
+const RESEND_INTERVAL: Duration = Duration::from_millis(100);
+const TRIES_MAX: usize = 20;
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) const COMMANDS: CommandTable = &[extend_command(
+    "schedule",
+    actions! {
+        "logs" [SERVICE, any_number_of("OPTION", ArgumentKind::Text)]
+            "show what all replicas have printed, replaced ones too; --tail LINES says how much of each",
+            AUDIT, read_only_async(logs);
+    },
+)];
+
+const OPTIONS: &[OptionSpec<usize>] = choices! { it, word;
+    "--tail" "a number of lines" => *it = word.parse().ok()?;
+};
+
+#[derive(Serialize, Deserialize)]
+pub enum LogMessage {
+    Request {
+        id: u64,
+        service: String,
+        lines: usize,
+    },
+    Reply {
+        id: u64,
+        logs: Vec<ReplicaLog>,
+    },
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ReplicaLog {
+    service: String,
+    id: ReplicaId,
+    is_alive: bool,
+    /// All that the replica has printed. Output migrates with a replica, so the largest count marks the latest copy.
+    total_bytes: u64,
+    text: String,
+}
+
+impl ReplicaLog {
+    pub(super) fn of(container: &Container) -> Option<Self> {
+        let (service, id) = container.settings.name.rsplit_once('-')?;
+        let (mut text, total_bytes) = (String::new(), container.stdout.total);
+        container
+            .stdout
+            .visit_lines(usize::MAX, |line| text.extend([line, "\n"]));
+        (total_bytes > 0).then_some(Self {
+            service: service.into(),
+            id: id.parse().ok()?,
+            is_alive: container.state.is_alive(),
+            total_bytes,
+            text,
+        })
+    }
+
+    /// Keeps the last lines that fit. Only the very last line is ever cut.
+    fn tail(self, lines: usize, bytes_max: usize) -> Self {
+        let mut bytes = 0;
+        for line in self.text.split_inclusive('\n').rev().take(lines) {
+            if bytes > 0 && bytes + line.len() > bytes_max {
+                break;
+            }
+            bytes += line.len().min(bytes_max);
+        }
+        let text = self.text[self.text.ceil_char_boundary(self.text.len() - bytes)..].into();
+        Self { text, ..self }
+    }
+}
+
+#[derive(Default)]
+pub struct ServiceLogs {
+    ended: VecDeque<ReplicaLog>,
+    /// The replies that commands wait for, by request and node.
+    awaited: Vec<((u64, NodeNumber), Sender<Vec<ReplicaLog>>)>,
+}
+
+impl ServiceLogs {
+    pub(super) fn keep(&mut self, log: ReplicaLog) {
+        if self.ended.len() == ENDED_REPLICAS_MAX {
+            self.ended.pop_front();
+        }
+        self.ended.push_back(log.tail(usize::MAX, ENDED_BYTES_MAX));
+    }
+
+    /// Forgets removed services, whose names may be used again, and the requests of commands that have ended.
+    pub(super) fn prune(&mut self, plan: &Plan) {
+        self.ended
+            .retain(|it| plan.rollouts.contains_key(&it.service));
+        self.awaited.retain(|it| !it.1.is_closed());
+    }
+
+    fn local(&self, service: &str, lines: usize, cx: &KernelContext) -> Vec<ReplicaLog> {
+        let present = Vec::from_iter(cx.get::<Containers>().table.listed().filter(|it| {
+            let name = it.settings.name.rsplit_once('-');
+            it.settings.is_scheduled && name.is_some_and(|it| it.0 == service)
+        }));
+        let ended = self.ended.iter().filter(|it| it.service == service);
+        let share = REPLY_BYTES_MAX / (present.len() + ended.clone().count()).max(1);
+        let all = ended
+            .cloned()
+            .chain(present.into_iter().filter_map(ReplicaLog::of));
+        all.map(|it| it.tail(lines, share)).collect()
+    }
+
+    /// Returns the reply to a request.
+    pub(super) fn on_message(
+        &mut self,
+        from: NodeNumber,
+        message: LogMessage,
+        cx: &KernelContext,
+    ) -> Option<Vec<u8>> {
+        match message {
+            LogMessage::Request { id, service, lines } => {
+                let logs = self.local(&service, lines, cx);
+                Some(encode(&Message::Logs(LogMessage::Reply { id, logs })))
+            }
+            LogMessage::Reply { id, logs } => {
+                let index = self.awaited.iter().position(|it| it.0 == (id, from))?;
+                self.awaited.swap_remove(index).1.send(logs);
+                None
+            }
+        }
+    }
+}
+
+fn logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let (id, own, mut lines) = (
+        u64::from_le_bytes(cx.random_bytes()),
+        node(cx),
+        DEFAULT_LINES,
+    );
+    parse_options(&call.arguments[1..], &[OPTIONS], &mut lines)?;
+    let Scheduler { state, agent, .. } = cx.get();
+    let (name, found) = service(call, state)?;
+    if found.template.needs.is_machine() {
+        return Err("the service runs virtual machines; see vm console on their nodes".into());
+    }
+    let mut replies = Vec::from([(own, Some(agent.logs.local(name, lines, cx)))]);
+    let service = name.clone();
+    let request = encode(&Message::Logs(LogMessage::Request { id, service, lines }));
+    let peers = cx.get::<Cluster>().peers().map(|it| it.node);
+    let nodes = BTreeSet::from_iter(peers.chain(state.reports.keys().copied()));
+    let awaited = &mut cx.get_mut::<Scheduler>().agent.logs.awaited;
+    let pending = Vec::from_iter(nodes.into_iter().filter(|it| *it != own).map(|node| {
+        let (sender, receiver) = channel();
+        awaited.push(((id, node), sender));
+        (node, receiver)
+    }));
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut task| {
+        let silent = || pending.iter().filter(|it| !it.1.is_ready()).map(|it| it.0);
+        for _ in (0..TRIES_MAX).take_while(|_| silent().next().is_some()) {
+            for node in silent() {
+                // A node that cannot be reached is reported as silent.
+                let _ = task.with(|cx, _| {
+                    cx.get_mut::<Cluster>()
+                        .send(node, ClusterChannel::Images, &request)
+                });
+            }
+            task.sleep(RESEND_INTERVAL).await;
+        }
+        replies.extend(
+            pending
+                .iter()
+                .map(|it| (it.0, it.1.try_recv().and_then(Result::ok))),
+        );
+        task.with_report(|report| show(&replies, report));
+        Ok(())
+    }))
+}
+
+fn show(replies: &[(NodeNumber, Option<Vec<ReplicaLog>>)], report: &mut Report) {
+    let mut all = Vec::new();
+    for (node, logs) in replies {
+        all.extend(logs.iter().flatten().map(|log| (node, log)));
+        if logs.is_none() {
+            report
+                .continue_text("warning")
+                .line(format_args!("node {node} did not answer"));
+        }
+    }
+    all.sort_by_key(|(_, it)| (it.id, Reverse((it.is_alive, it.total_bytes))));
+    all.dedup_by_key(|it| it.1.id);
+    let mut text = report.text("");
+    for (node, log) in all {
+        let ReplicaLog { service, id, .. } = log;
+        let state = if log.is_alive { "" } else { ", ended" };
+        for line in log.text.lines() {
+            text.line(format_args!("{service}-{id} (node {node}{state}): {line}"));
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Named users, and the commands and keys that each may use.
+//!
+//! A session checks a command before it is queued, routed or written to the log, so no later stage knows about users.
+
+use crate::arguments::Arguments;
+use crate::commands::{KeySpec, RedisCommand, RedisHandler, is};
+use crate::sharding::keys_of;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+
+/// The user of clients that send only a password, or none.
+pub const DEFAULT_USER: &str = "default";
+
+pub type StoreUsers = BTreeMap<String, Arc<StoreUser>>;
+
+#[derive(PartialEq, Eq)]
+pub struct StoreUser {
+    pub name: String,
+    pub password_sha256: Digest,
+    pub can_write: bool,
+    /// Keys and channels must start with one of these. `None` allows all.
+    pub prefixes: Option<Vec<String>>,
+}
+
+impl StoreUser {
+    /// Returns the error for a command that this user may not run.
+    pub(crate) fn check(&self, command: &RedisCommand, args: Arguments<'_>) -> Result<(), String> {
+        let denied = || {
+            format!(
+                "NOPERM this user has no permissions to run the '{}' command",
+                command.name
+            )
+        };
+        if !self.can_write
+            && (matches!(command.run, RedisHandler::Write(_)) || command.name == "dtxn")
+        {
+            return Err(denied());
+        }
+        let Some(prefixes) = &self.prefixes else {
+            return Ok(());
+        };
+        let allows = |name: &[u8]| prefixes.iter().any(|it| name.starts_with(it.as_bytes()));
+        // All that a pattern matches starts with the bytes before its first special character.
+        let allows_pattern = |pattern: &[u8]| {
+            pattern
+                .split(|it| b"*?[\\".contains(it))
+                .next()
+                .is_some_and(allows)
+        };
+        let (is_allowed, what) = match command.name {
+            _ if command.keys != KeySpec::None => (keys_of(args).all(allows), "keys"),
+            "keys" => (allows_pattern(args.at(1)), "keys"),
+            "scan" => {
+                let options = args.after(2).zip(args.after(3)).step_by(2);
+                let pattern = options.filter(|it| is(it.0, "match")).last();
+                (pattern.is_some_and(|it| allows_pattern(it.1)), "keys")
+            }
+            "publish" => (allows(args.at(1)), "channels"),
+            "subscribe" => (args.after(1).all(allows), "channels"),
+            "psubscribe" => (args.after(1).all(allows_pattern), "channels"),
+            // These neither show nor change keys, channels or other connections.
+            "acl" | "auth" | "client" | "cluster" | "command" | "discard" | "echo" | "exec"
+            | "hello" | "info" | "multi" | "ping" | "punsubscribe" | "quit" | "readonly"
+            | "readwrite" | "reset" | "role" | "select" | "time" | "unsubscribe" | "unwatch"
+            | "wait" => return Ok(()),
+            _ => return Err(denied()),
+        };
+        is_allowed.then_some(()).ok_or_else(|| {
+            format!(
+                "NOPERM this user has no permissions to access one of the {what} used as arguments"
+            )
+        })
+    }
+}
