@@ -37,6 +37,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     actions! {
         "store-password" [NAME, optional("ACTION", ArgumentKind::Keyword(&["revoke"]))]
             "generate a user's password for Redis clients, or revoke it", ADMINISTER, mutating(store_password);
+        "store-logins" [] "list the users and containers that can log in to the store here", AUDIT, read_only(logins);
     },
 )];
 
@@ -159,6 +160,19 @@ impl DataAccounts {
 /// Generates a password or a secret key. It has 40 characters, like those of AWS.
 pub(crate) fn generate_secret(cx: &mut KernelContext) -> String {
     Hex(&cx.random_bytes::<20>()).to_string()
+}
+
+fn logins(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table("logins", columns![user access key_prefixes]);
+    for user in cx.get::<Security>().accounts.store.values() {
+        let access = if user.can_write { "write" } else { "read" };
+        let prefixes = user
+            .prefixes
+            .as_ref()
+            .map_or("all".into(), |it| it.join(","));
+        table.row(cells! { user.name.as_str(), access, prefixes.as_str() });
+    }
+    Ok(())
 }
 
 fn store_password(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {

@@ -41,6 +41,7 @@ macro_rules! node {
 }
 
 // These modules use the macro, so they must be declared after it.
+mod acl;
 mod backups;
 mod book;
 mod hostile;

@@ -1,5 +1,6 @@
 //! Consensus and the replicated services.
 
+mod accounts;
 mod faults;
 mod joining;
 mod limits;

@@ -6,7 +6,7 @@ use rayos_base::digest::{Hex, sha256};
 /// An access key and its secret.
 pub struct Key(pub &'static str, pub String);
 
-fn boot() -> Lab {
+pub fn boot() -> Lab {
     let lines =
         [1, 2, 3].map(|node| format!("node={node} founders=3 cluster-key={}", Hex(&sha256(&[]))));
     let mut lab = Lab::boot(&lines.each_ref().map(String::as_str));
@@ -27,20 +27,39 @@ fn hmac(key: Vec<u8>, text: &str) -> Vec<u8> {
 
 /// Builds the signed head of a request for the object `notes/a`. The request's date is the simulated machine's boot
 /// time.
-pub fn signed_head(method: &str, Key(name, secret): &Key, length: &str) -> String {
+pub fn signed_head(method: &str, key: &Key, length: &str) -> String {
+    signed_head_for(method, "/notes/a", "", key, length)
+}
+
+/// The request is a copy unless `source` is empty.
+pub fn signed_head_for(
+    method: &str,
+    path: &str,
+    source: &str,
+    Key(name, secret): &Key,
+    length: &str,
+) -> String {
+    let (copy, signed) = match source {
+        "" => (String::new(), "x-amz-date"),
+        _ => (
+            format!("x-amz-copy-source:{source}\n"),
+            "x-amz-copy-source;x-amz-date",
+        ),
+    };
     let day = "20250101";
     let (time, scope) = (format!("{day}T000000Z"), format!("{day}/a/s3/aws4_request"));
     let canonical =
-        format!("{method}\n/notes/a\n\nx-amz-date:{time}\n\nx-amz-date\nUNSIGNED-PAYLOAD");
+        format!("{method}\n{path}\n\n{copy}x-amz-date:{time}\n\n{signed}\nUNSIGNED-PAYLOAD");
     let digest = sha256(&[canonical.as_bytes()]);
     let key = scope.split('/').fold(format!("AWS4{secret}").into(), hmac);
     let signature = hmac(
         key,
         &format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", Hex(&digest)),
     );
+    let copy = copy.replace('\n', "\r\n");
     format!(
-        "{method} /notes/a HTTP/1.1\r\nx-amz-date: {time}\r\nContent-Length: {length}\r\n\
-        Authorization: AWS4-HMAC-SHA256 Credential={name}/{scope},SignedHeaders=x-amz-date,Signature={}\r\n\r\n",
+        "{method} {path} HTTP/1.1\r\n{copy}x-amz-date: {time}\r\nContent-Length: {length}\r\n\
+        Authorization: AWS4-HMAC-SHA256 Credential={name}/{scope},SignedHeaders={signed},Signature={}\r\n\r\n",
         Hex(&signature)
     )
 }

@@ -1,0 +1,124 @@
+//! The rights of named users.
+
+use super::Rig;
+use crate::acl::StoreUser;
+use crate::clients::ClientId;
+use crate::commands::COMMAND_GROUPS;
+use rayos_base::digest::sha256;
+use std::sync::Arc;
+
+fn log_in(rig: &mut Rig, can_write: bool, prefix: Option<&str>) -> ClientId {
+    let user = StoreUser {
+        name: "ann".into(),
+        password_sha256: sha256(&[b"pw"]),
+        can_write,
+        prefixes: prefix.map(|it| vec![it.into()]),
+    };
+    rig.clients.users = Arc::new([("ann".into(), user.into())].into());
+    let client = rig.connect();
+    assert_eq!(rig.ask(client, "AUTH ann pw"), "+OK");
+    client
+}
+
+#[test]
+fn no_command_reads_or_changes_a_key_outside_the_prefix() {
+    let forms = "|x|*|0|x 1|x 0 -1|a x|x a|a x 1|x a 1|a x own|a 1 x 1|1 x|2 a x|x 1 a|a 1 x|a 2 a x|a x 0 -1|x a 0 -1|\
+        a x left left|x a left left 1|1 x left|1 x min|1 1 x left|1 1 x min|x hidden";
+    for fill in ["SET _", "RPUSH _", "SADD _", "ZADD _ 1", "HSET _ 1"] {
+        for command in COMMAND_GROUPS.iter().flat_map(|it| it.commands) {
+            let (mut rig, admin) = Rig::connected();
+            rig.ask(admin, &(fill.replace('_', "x") + " hidden"));
+            let version = rig.state.key_version(0, b"x", rig.now_ms);
+            for form in forms.split('|').filter(|_| {
+                !["echo", "ping", "unsubscribe", "punsubscribe"].contains(&command.name)
+            }) {
+                rig.ask(admin, &format!("DEL a\r\n{} own", fill.replace('_', "a")));
+                let (client, line) = (
+                    log_in(&mut rig, true, Some("a")),
+                    format!("{} {form}", command.name),
+                );
+                let reply = rig.ask(client, &line);
+                let copied = rig.ask(
+                    admin,
+                    "GET a\r\nLRANGE a 0 -1\r\nSMEMBERS a\r\nZRANGE a 0 -1",
+                );
+                assert!(!(reply + &copied).contains("hidden"), "{line}");
+                assert_eq!(
+                    rig.state.key_version(0, b"x", rig.now_ms),
+                    version,
+                    "{line}"
+                );
+                rig.disconnect(client);
+            }
+        }
+    }
+}
+
+#[test]
+fn patterns_channels_and_transactions_stay_within_the_prefix() {
+    let mut rig = Rig::new();
+    let client = log_in(&mut rig, true, Some("a:"));
+    for line in [
+        "KEYS a*",
+        "KEYS a?",
+        "SCAN 0",
+        "SCAN 0 MATCH a:* MATCH *",
+        "SCAN 0 TYPE MATCH a:*",
+        "RANDOMKEY",
+        "DBSIZE",
+        "WATCH a:1 b",
+        "PUBLISH b 1",
+        "SUBSCRIBE a:1 b",
+        "PSUBSCRIBE *",
+        "PUBSUB CHANNELS",
+        "DTXN BEGIN",
+        "RAYOS.RESTORE 1 0",
+    ] {
+        rig.expect_prefix(client, line, "-NOPERM");
+    }
+    rig.expect_prefix(
+        client,
+        "MULTI\r\nSET a:1 1\r\nSET b 1",
+        "+OK +QUEUED -NOPERM",
+    );
+    rig.expect_prefix(client, "EXEC", "-EXECABORT");
+    assert!(rig.log.is_empty());
+    assert_eq!(
+        rig.ask(client, "MSET a:1 b\r\nKEYS a:*\r\nPUBLISH a:1 b"),
+        "+OK *1 $3 a:1 :0"
+    );
+    assert_eq!(
+        rig.ask(client, "SCAN 0 COUNT 99 MATCH a:*"),
+        "*2 $1 0 *1 $3 a:1"
+    );
+    let client = log_in(&mut rig, true, Some("*"));
+    rig.expect_prefix(client, "KEYS *", "-NOPERM");
+}
+
+#[test]
+fn a_reader_cannot_write_or_become_the_default_user() {
+    let mut rig = Rig::new();
+    rig.clients.is_default_user_disabled = true;
+    let client = log_in(&mut rig, false, None);
+    for line in [
+        "AUTH pw",
+        "AUTH default pw",
+        "AUTH ann no",
+        "HELLO 3 AUTH bob pw",
+    ] {
+        rig.expect_prefix(client, line, "-WRONGPASS");
+    }
+    for line in [
+        "SET a 1",
+        "GETDEL a",
+        "BLPOP a 1",
+        "FLUSHALL",
+        "PUBLISH a 1",
+        "DTXN BEGIN",
+    ] {
+        rig.expect_prefix(client, line, "-NOPERM");
+    }
+    assert_eq!(rig.ask(client, "ACL WHOAMI\r\nDBSIZE"), "$3 ann :0");
+    rig.expect_prefix(client, "RESET\r\nGET a", "+RESET -NOAUTH");
+    rig.expect_prefix(client, "HELLO 3 AUTH ann pw", "%7");
+}

@@ -1,0 +1,76 @@
+//! A service that uses the store and a secret, and its logs.
+
+use super::kernels::{containers, empty_cluster};
+use crate::assert_contains;
+use rayos_base::time::Duration;
+use rayos_sim::segment::Segment;
+use rayos_sim::{World, programs};
+
+const RUN: &str =
+    "schedule run app.wasm --handler cgi --expose 80 --key-prefix guestbook: --secret motto";
+
+fn cluster() -> World {
+    let mut world = empty_cluster(&Segment::new(0));
+    world
+        .put_file(2, "app.wasm", &programs::compile("guestbook").unwrap())
+        .unwrap();
+    world.put_file(2, "motto", b"carpe diem").unwrap();
+    world.exec_ok(2, "containers secrets create motto motto");
+    world
+}
+
+#[track_caller]
+fn visit(world: &mut World, count: usize) {
+    world.run_for(Duration::from_secs(6));
+    let page = world.exec(2, "net fetch http://app.mesh:8000/").text;
+    let logs = world.exec_ok(2, "schedule logs app");
+    assert!(
+        page.contains(&format!("visits {count}\ncarpe diem")),
+        "{page}{logs}"
+    );
+}
+
+#[test]
+fn a_service_keeps_its_store_and_its_logs_wherever_it_runs() {
+    let world = &mut cluster();
+    let secret = |world: &mut World, node| {
+        let container = containers(world, node)
+            .table
+            .find_scheduled("app-1")
+            .unwrap();
+        container.credential.as_ref().unwrap().secret.clone()
+    };
+    world.exec_ok(2, RUN);
+    visit(world, 1);
+    let before = secret(world, 0);
+    world.exec_ok(2, "schedule migrate app 2");
+    visit(world, 2);
+    assert_eq!(secret(world, 1), before);
+    assert_eq!(
+        world.exec_ok(0, "schedule logs app"),
+        "app-1 (node 2): visits 1\napp-1 (node 2): visits 2\n"
+    );
+
+    world.exec_ok(2, &format!("{RUN} --node 1"));
+    visit(world, 3);
+    assert_eq!(
+        world.exec_ok(2, "schedule logs app --tail 1"),
+        "app-1 (node 2, ended): visits 2\napp-2 (node 1): visits 3\n"
+    );
+    world.crash(1);
+    visit(world, 4);
+    let logs = world.exec_ok(2, "schedule logs app");
+    assert_contains(&logs, "node 2 did not answer");
+    assert_contains(&logs, "app-2 (node 1): visits 4");
+}
+
+#[test]
+fn a_service_from_an_export_gets_a_credential_on_blank_nodes() {
+    let (mut old, mut new) = (cluster(), cluster());
+    old.exec_ok(2, RUN);
+    new.put_file(2, "all.toml", old.exec_ok(2, "config export").as_bytes())
+        .unwrap();
+    new.exec_ok(2, "containers create app.wasm");
+    new.exec_ok(2, "config apply all.toml");
+    visit(&mut new, 1);
+}
