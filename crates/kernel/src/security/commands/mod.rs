@@ -16,6 +16,8 @@ pub(super) const COMMANDS: &[CommandTable] = &[
     check::COMMANDS,
     change::COMMANDS,
     cap::COMMANDS,
+    super::users::commands::COMMANDS,
+    super::accounts::COMMANDS,
     tpm::COMMANDS,
     audit::COMMANDS,
     compliance::COMMANDS,
