@@ -6,6 +6,8 @@ use crate::subject::Subject;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Caller {
     pub subject: Subject,
+    /// The serial number of the key or token with which a user has logged in.
+    pub credential: Option<u64>,
     /// Whether the caller may change state. This is false for requests that a browser may send without user action,
     /// such as by following a link.
     pub may_change: bool,
@@ -17,6 +19,7 @@ impl Caller {
     pub const fn new(subject: Subject) -> Self {
         Self {
             subject,
+            credential: None,
             may_change: true,
             cause: None,
         }
@@ -30,6 +33,7 @@ impl Caller {
     pub const fn read_only(subject: Subject) -> Self {
         Self {
             subject,
+            credential: None,
             may_change: false,
             cause: None,
         }

@@ -56,8 +56,10 @@ limits! {
     BENCH_SAMPLES = 256;
     /// Number of recent keystrokes whose response time is recorded.
     ANSWERS_REMEMBERED = 1000;
-    /// Maximum number of security subjects: tenants, four consoles and four slots for remote clients.
-    SUBJECTS_MAX = TENANTS_MAX + 8;
+    /// Maximum number of security subjects: tenants, users, four consoles and four slots for remote clients.
+    SUBJECTS_MAX = TENANTS_MAX + USERS_MAX + 8;
+    /// Maximum number of named users.
+    USERS_MAX = 64;
     /// Maximum number of capability grants.
     GRANTS_MAX = 256;
     /// Maximum number of capability delegations.

@@ -11,7 +11,6 @@ use crate::subsystem::{ContextOwner, KernelContext, Machine, PhaseView};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::any::{Any, type_name};
-use rayos_base::caller::Caller;
 use rayos_base::console::Console;
 use rayos_base::limits::CONSOLES_MAX;
 use rayos_base::subject::Subject;
@@ -71,16 +70,6 @@ impl Attachment {
         };
         is_skipped && session.is_idle()
     }
-
-    /// The caller for commands entered on this console.
-    fn caller(self, cx: &mut KernelContext) -> Caller {
-        match self {
-            Self::Machine(index) => Caller::new(Subject::console(index).unwrap_or(Subject::KERNEL)),
-            Self::Subsystem(slot, index) => cx
-                .subsystem_at(slot)
-                .map_or(Caller::read_only(Subject::Anonymous), |it| it.caller(index)),
-        }
-    }
 }
 
 impl Kernel {
@@ -92,8 +81,10 @@ impl Kernel {
         let sessions = Attachment::all().map(|attachment| {
             let session = match attachment {
                 // Only the serial line may be driven by a program; the other consoles are interactive.
-                Attachment::Machine(0) => ShellSession::new(shell),
-                Attachment::Machine(_) => ShellSession::new(ShellMode::Interactive),
+                Attachment::Machine(0) => ShellSession::new(shell).at_console(0),
+                Attachment::Machine(index) => {
+                    ShellSession::new(ShellMode::Interactive).at_console(index)
+                }
                 Attachment::Subsystem(..) => ShellSession::for_requests(),
             };
             (session, attachment)
@@ -247,20 +238,23 @@ impl Kernel {
                 continue;
             };
             // A command line from a subsystem's console runs in the same tick in which it arrives.
-            if let Attachment::Subsystem(..) = attachment {
+            if let Attachment::Subsystem(slot, index) = *attachment {
                 session.receive(console);
+                if let Some(subsystem) = self.cx.subsystem_at(slot) {
+                    session.set_caller(subsystem.caller(index));
+                }
             }
-            session.set_caller(attachment.caller(&mut self.cx));
             session.step(&mut self.cx);
             if session.has_been_ready() && self.cx.tick.ready_at.is_none() {
                 self.cx.tick.ready_at = Some(self.cx.now());
             }
+            let by = session.subject();
             if let Some(line) = session.take_started_line()
                 && let Attachment::Machine(index) = attachment
-                && let Some(by) = Subject::console(*index)
+                && let Some(console) = Subject::console(*index)
             {
                 self.cx
-                    .for_each_subsystem(|it, cx| it.on_line(cx, by, line));
+                    .for_each_subsystem(|it, cx| it.on_line(cx, console, by, line));
             }
         }
     }

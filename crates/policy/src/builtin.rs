@@ -13,7 +13,7 @@ use rayos_base::tenant::Tenant;
 /// Names of the built-in contexts, in table order. The tenants' contexts come after them.
 pub(crate) const CONTEXT_NAMES: [&str; 5] = ["kernel", "operator", "api", "visitor", "load"];
 const KERNEL: ContextId = ContextId::at(0);
-const OPERATOR: ContextId = ContextId::at(1);
+pub(crate) const OPERATOR: ContextId = ContextId::at(1);
 const API: ContextId = ContextId::at(2);
 const VISITOR: ContextId = ContextId::at(3);
 pub(crate) const LOAD: ContextId = ContextId::at(4);
@@ -49,6 +49,7 @@ pub(crate) const fn default_context(subject: Subject) -> ContextId {
         Subject::Console(_) | Subject::Ssh => OPERATOR,
         Subject::Api => API,
         Subject::Anonymous => VISITOR,
+        Subject::User(_) => ContextId::at(POLICY_CONTEXTS_MAX + subject.index()),
     }
 }
 
@@ -85,7 +86,7 @@ pub(crate) fn contexts() -> impl Iterator<Item = SecurityContext> {
         .chain((1..Tenant::STANDARD_COUNT).map(tenant))
 }
 
-fn tenant(number: usize) -> SecurityContext {
+pub(crate) fn tenant(number: usize) -> SecurityContext {
     let id = 1_000 + number as u32;
     SecurityContext {
         name: Name::format(format_args!("tenant-{number}")),
@@ -94,11 +95,6 @@ fn tenant(number: usize) -> SecurityContext {
         capabilities: CapabilityBits::from_set(DEVICES),
         is_trusted: false,
     }
-}
-
-/// Derives a context from the tenant's number, for a tenant that has no entry in the context table.
-pub(crate) fn implicit_context(id: ContextId) -> Option<SecurityContext> {
-    id.index().checked_sub(POLICY_CONTEXTS_MAX).map(tenant)
 }
 
 /// Labels the load program so that any subject may execute it, provided that a rule allows it.

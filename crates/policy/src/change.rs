@@ -60,7 +60,7 @@ pub struct NewContext {
 }
 
 /// The information needed to revert a change if it locks out the serial console.
-enum Undo {
+pub(crate) enum Undo {
     InsertRule {
         index: usize,
         entry: RuleEntry,
@@ -97,19 +97,48 @@ const REPAIR_COMMANDS: [&str; 7] = [
 impl Policy {
     /// Applies a change, unless it is invalid or would lock out the serial console.
     pub fn apply(&mut self, change: PolicyChange) -> Result<(), PolicyError> {
-        let result = self.change(change);
-        if let Err(PolicyError::Full(table)) = result {
-            self.counts.refused_full[table as usize] += 1;
-        }
-        let undo = result?;
+        let undo = self
+            .change(change)
+            .inspect_err(|error| self.count_refusal(*error))?;
         self.rebuild();
         if !self.can_be_administered() {
             self.undo(undo);
             self.rebuild();
-            self.counts.refused_lock_outs += 1;
+            self.count_refusal(PolicyError::LocksOut);
             return Err(PolicyError::LocksOut);
         }
         self.on_change();
+        Ok(())
+    }
+
+    pub const fn count_refusal(&mut self, error: PolicyError) {
+        match error {
+            PolicyError::Full(table) => self.counts.refused_full[table as usize] += 1,
+            PolicyError::LocksOut => self.counts.refused_lock_outs += 1,
+            _ => {}
+        }
+    }
+
+    /// Adopts the tables of `new`. Subjects stay in their contexts, and rules that remain keep their hits.
+    pub fn replace(&mut self, mut new: Self) -> Result<(), PolicyError> {
+        if new.digest == self.digest {
+            return Ok(());
+        }
+        for (index, id) in self.entered.iter().enumerate() {
+            if let Some(context) = id.and_then(|id| self.context(id)) {
+                new.entered[index] = Some(
+                    new.find_context(&context.name)
+                        .ok_or(PolicyError::ContextInUse)?,
+                );
+            }
+        }
+        for entry in &mut new.rules {
+            let old = self.rules.iter_mut().find(|it| it.rule == entry.rule);
+            entry.hits = old.map_or(0, |it| core::mem::take(&mut it.hits));
+        }
+        (new.version, new.epoch, new.counts) = (self.version + 1, self.epoch + 1, self.counts);
+        new.users = core::mem::take(&mut self.users);
+        *self = new;
         Ok(())
     }
 
@@ -128,17 +157,20 @@ impl Policy {
 
     /// Whether the serial console can still repair the policy.
     pub(crate) fn can_be_administered(&self) -> bool {
-        let serial = invariant!(some Subject::console(0), "console 0 is the serial port");
+        Subject::console(0).is_some_and(|serial| self.can_be_repaired_by(serial))
+    }
+
+    pub fn can_be_repaired_by(&self, subject: Subject) -> bool {
         REPAIR_COMMANDS.iter().all(|command| {
             let name = command_name(command);
             let object = Object::command(&name);
             let verbs = [Verb::Look, Verb::Execute, Verb::Administer];
             let mut verbs = verbs.into_iter();
-            verbs.all(|verb| self.check(serial, verb, &object).is_allowed())
+            verbs.all(|verb| self.check(subject, verb, &object).is_allowed())
         })
     }
 
-    fn change(&mut self, change: PolicyChange) -> Result<Undo, PolicyError> {
+    pub(crate) fn change(&mut self, change: PolicyChange) -> Result<Undo, PolicyError> {
         match change {
             PolicyChange::AddRule { rule, number } => self.add_rule(rule, number),
             PolicyChange::RemoveRule { number } => {

@@ -14,12 +14,13 @@ use rayos_base::subject::Subject;
 
 /// The index of a context in the context table.
 ///
-/// Values beyond the end of the table identify the implicit contexts of tenants that have no entry.
+/// Values beyond the end of the table identify the implicit contexts of users and tenants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ContextId(u16);
 
-const _: () =
-    assert!(crate::limits::POLICY_CONTEXTS_MAX + rayos_base::limits::TENANTS_MAX <= 1 << u16::BITS);
+const _: () = assert!(
+    crate::limits::POLICY_CONTEXTS_MAX + rayos_base::limits::SUBJECTS_MAX <= 1 << u16::BITS
+);
 
 impl ContextId {
     /// Creates the id for `index`, which is not checked.

@@ -46,6 +46,7 @@ mod rule;
 mod search;
 #[cfg(test)]
 mod tests;
+mod text;
 
 pub use builtin::LOAD_PROGRAM;
 pub use change::{NewContext, PolicyChange};
@@ -59,6 +60,7 @@ pub use object::{Name, Object, ObjectClass, ObjectName, command_name};
 pub use object::{Verb, VerbSet};
 pub use parser::{Excerpt, PolicySyntaxError, excerpt};
 pub use rule::{Effect, NamePattern, ObjectPattern, Rule, SubjectPattern};
+pub use text::{PolicyLineError, PolicyText};
 
 use crate::limits::{
     POLICY_CONTEXTS_MAX, POLICY_LABELS_MAX, POLICY_NAME_MAX, POLICY_RULES_MAX,
@@ -70,7 +72,7 @@ use context::{Contexts, Transitions};
 use object::Labels;
 use rayos_base::digest::{DIGEST_BYTES, Digest};
 use rayos_base::fixed::Text;
-use rayos_base::limits::SUBJECTS_MAX;
+use rayos_base::limits::{SUBJECTS_MAX, TENANTS_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use search::RuleIndex;
@@ -83,6 +85,8 @@ pub struct Policy {
     search: RuleIndex,
     /// The contexts that subjects have entered by a transition.
     entered: [Option<ContextId>; SUBJECTS_MAX],
+    /// The named users. Each has a copy of the context `operator` under their own name.
+    users: Vec<Subject>,
     digest: Digest,
     version: u64,
     epoch: u64,
@@ -131,6 +135,7 @@ impl Policy {
             transitions: Transitions::default(),
             search: RuleIndex::new(),
             entered: [None; SUBJECTS_MAX],
+            users: Vec::new(),
             digest: [0; DIGEST_BYTES],
             version: 0,
             epoch: 0,
@@ -245,12 +250,37 @@ impl Policy {
 
     fn first_rule(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Option<usize> {
         let mut candidates = self.search.candidates(id, verb, object);
-        let implicit = builtin::implicit_context(id);
+        let implicit = self.implicit_context(id);
+        // The rules for `operator` hold for users, too. No other implicit context is trusted.
+        let shared = implicit
+            .as_ref()
+            .filter(|it| it.is_trusted)
+            .and_then(|_| self.context(builtin::OPERATOR));
         candidates.find(|index| {
             let rule = &self.rules[*index].rule;
+            let matches = |context| rule.subject.matches(context);
             rule.object.matches(object)
-                && implicit.as_ref().is_none_or(|it| rule.subject.matches(it))
+                && (implicit.as_ref().is_none_or(matches) || shared.is_some_and(matches))
         })
+    }
+
+    /// Derives the context of a user, or of a tenant that has no entry in the context table.
+    fn implicit_context(&self, id: ContextId) -> Option<SecurityContext> {
+        let index = id.index().checked_sub(POLICY_CONTEXTS_MAX)?;
+        if index < TENANTS_MAX {
+            return Some(builtin::tenant(index));
+        }
+        let user = self.users.iter().find(|it| it.index() == index)?;
+        Some(SecurityContext {
+            name: Name::format(format_args!("{user}")),
+            ..*self.context(builtin::OPERATOR)?
+        })
+    }
+
+    /// Sets the users that exist. All others are denied everything.
+    pub fn set_users(&mut self, users: Vec<Subject>) {
+        self.users = users;
+        self.epoch += 1;
     }
 
     /// Checks an access, and returns the result of every stage along with the decision. Returns `None` if the context
@@ -314,10 +344,10 @@ impl Policy {
         self.contexts.get(id)
     }
 
-    /// Like `context`, but also returns the implicit contexts of tenants that have no entry in the table.
+    /// Like `context`, but also returns the implicit contexts of users and tenants.
     pub fn resolve_context(&self, id: ContextId) -> Option<Cow<'_, SecurityContext>> {
         let listed = self.contexts.get(id).map(Cow::Borrowed);
-        listed.or_else(|| builtin::implicit_context(id).map(Cow::Owned))
+        listed.or_else(|| self.implicit_context(id).map(Cow::Owned))
     }
 
     pub fn find_context(&self, name: &str) -> Option<ContextId> {

@@ -177,6 +177,8 @@ pub enum PolicySyntaxError {
     InvalidNumber(Excerpt),
     #[error("unexpected \"{0}\" after the object; a rule looks like deny visitor read file:*")]
     TrailingArgument(Excerpt),
+    #[error("unexpected \"{0}\"")]
+    Unexpected(Excerpt),
     /// The word names neither a subject nor a context.
     #[error("no subject or context named \"{0}\"; see security contexts")]
     UnknownSubject(Excerpt),

@@ -54,8 +54,8 @@ pub struct Grants {
 impl Grants {
     pub fn new() -> Self {
         let mut standing = [CapabilitySet::NONE; SUBJECTS_MAX];
-        for subject in Subject::all().filter(|subject| holds_all_at_boot(*subject)) {
-            standing[subject.index()] = CapabilitySet::ALL;
+        for subject in Subject::all() {
+            standing[subject.index()] = Self::default_standing(subject);
         }
         let mut grants = Self {
             cache: Box::new(CapabilityCache::new()),
@@ -73,6 +73,34 @@ impl Grants {
         };
         grants.recompute();
         grants
+    }
+
+    /// The standing capabilities that a subject has at boot.
+    pub const fn default_standing(subject: Subject) -> CapabilitySet {
+        match subject {
+            Subject::KERNEL | Subject::Console(_) | Subject::Api | Subject::Ssh => {
+                CapabilitySet::ALL
+            }
+            Subject::Tenant(_) | Subject::Anonymous | Subject::User(_) => CapabilitySet::NONE,
+        }
+    }
+
+    /// Revokes the subject's grants and delegations, and all that was delegated from them.
+    pub fn revoke_all(&mut self, now: Instant, subject: Subject) {
+        let held = self.rights().filter(|right| right.to == subject);
+        for number in Vec::from_iter(held.map(|right| right.number)) {
+            // Revocation fails only if the right has just expired.
+            let _ = self.revoke(now, subject, number);
+        }
+    }
+
+    /// Removes a user with all rights and counters, so that another user can have the slot.
+    pub fn remove_user(&mut self, now: Instant, user: Subject) {
+        self.revoke_all(now, user);
+        self.standing[user.index()] = CapabilitySet::NONE;
+        self.passes[user.index()] = [0; CACHED];
+        self.recompute();
+        self.subjects.retain(|it| *it != user);
     }
 
     /// Applies a change on behalf of `by`, and returns the number of the new right if one is created.
@@ -429,14 +457,6 @@ impl Grants {
 impl Default for Grants {
     fn default() -> Self {
         Self::new()
-    }
-}
-
-const fn holds_all_at_boot(subject: Subject) -> bool {
-    match subject {
-        Subject::Tenant(tenant) => tenant.index() == 0,
-        Subject::Console(_) | Subject::Api | Subject::Ssh => true,
-        Subject::Anonymous => false,
     }
 }
 

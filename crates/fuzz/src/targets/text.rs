@@ -26,7 +26,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(rayos_firewall::parser::parse_rule(&words(it)?))
     }),
     ("policy", |it| {
-        accepted(rayos_policy::parser::parse_rule(&words(it)?))
+        let (policy, words) = (rayos_policy::Policy::builtin(), words(it)?);
+        let [rule, ..] = rayos_policy::PolicyTable::ALL.map(|it| policy.parse_addition(it, &words));
+        accepted(rule)
     }),
     ("alert", |it| {
         accepted(alert_rule::AlertRule::parse(text(it)?))

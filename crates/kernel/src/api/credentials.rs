@@ -1,6 +1,8 @@
 //! Authenticates requests by token, never by address.
 
+use crate::security::users::Authenticator;
 use core::net::IpAddr;
+use rayos_base::caller::Caller;
 use rayos_base::offenders::LoginThrottle;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
@@ -9,7 +11,7 @@ use rayos_base::token::Token;
 /// Why a request was denied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ApiAuthError {
-    /// The kernel was booted without a token.
+    /// The kernel was booted without a token, and no user has one.
     NoToken,
     Missing,
     Wrong,
@@ -30,6 +32,7 @@ pub(super) struct Credentials {
     token: Option<Token>,
     /// Whether read access is allowed without a token (`api=open`).
     is_open: bool,
+    pub authenticator: Authenticator,
     pub offenders: LoginThrottle,
 }
 
@@ -38,7 +41,7 @@ impl Credentials {
         Self {
             token,
             is_open,
-            offenders: LoginThrottle::default(),
+            ..Self::default()
         }
     }
 
@@ -48,21 +51,22 @@ impl Credentials {
         peer: IpAddr,
         authorization: Option<&[u8]>,
         access: ApiAccess,
-    ) -> Result<Subject, ApiAuthError> {
+    ) -> Result<Caller, ApiAuthError> {
         let allows_anonymous = access == ApiAccess::Read && self.is_open;
-        if allows_anonymous && authorization.is_none() {
-            return Ok(Subject::Anonymous);
+        if allows_anonymous && (authorization.is_none() || !self.has_token()) {
+            return Ok(Caller::new(Subject::Anonymous));
         }
-        let Some(token) = &self.token else {
-            return match allows_anonymous {
-                true => Ok(Subject::Anonymous),
-                false => Err(ApiAuthError::NoToken),
-            };
-        };
+        if !self.has_token() {
+            return Err(ApiAuthError::NoToken);
+        }
         let presented = authorization.ok_or(ApiAuthError::Missing)?;
-        if bearer(presented).is_some_and(|presented| token.matches(presented)) {
+        let caller = bearer(presented).and_then(|presented| match &self.token {
+            Some(token) if token.matches(presented) => Some(Caller::new(Subject::Api)),
+            _ => self.authenticator.by_token(presented),
+        });
+        if let Some(caller) = caller {
             self.offenders.report_success(peer, now);
-            return Ok(Subject::Api);
+            return Ok(caller);
         }
         self.offenders.report_failure(peer, now, &[presented]);
         match self.offenders.on_failure(peer, now) {
@@ -81,8 +85,8 @@ impl Credentials {
         presented.and_then(|_| self.offenders.next_attempt_at(peer, now))
     }
 
-    pub(super) const fn has_token(&self) -> bool {
-        self.token.is_some()
+    pub(super) fn has_token(&self) -> bool {
+        self.token.is_some() || self.authenticator.has_tokens()
     }
 }
 
@@ -115,7 +119,9 @@ mod tests {
     fn an_open_api_needs_the_token_only_for_changes() {
         let mut credentials = credentials("correct-horse");
         let mut authenticate = |peer, presented, access| {
-            credentials.authenticate(Instant::ZERO, peer, presented, access)
+            credentials
+                .authenticate(Instant::ZERO, peer, presented, access)
+                .map(|it| it.subject)
         };
         assert_eq!(authenticate(HOST, None, Read), Ok(Subject::Anonymous));
         assert_eq!(authenticate(HOST, None, Write), Err(Missing));
@@ -136,7 +142,9 @@ mod tests {
     fn without_a_token_nobody_changes_anything() {
         let mut credentials = credentials("");
         let mut authenticate = |peer, presented, access| {
-            credentials.authenticate(Instant::ZERO, peer, presented, access)
+            credentials
+                .authenticate(Instant::ZERO, peer, presented, access)
+                .map(|it| it.subject)
         };
         assert_eq!(authenticate(HOST, None, Read), Ok(Subject::Anonymous));
         assert_eq!(authenticate(HOST, Some(GOOD), Read), Ok(Subject::Anonymous));
@@ -157,7 +165,7 @@ mod tests {
         }
         assert_eq!(now, Instant::ZERO + Duration::from_millis(1600));
         let result = credentials.authenticate(now, OTHER, Some(GOOD), Write);
-        assert_eq!(result, Ok(Subject::Api));
+        assert_eq!(result, Ok(Caller::new(Subject::Api)));
         // Requests without a token are not throttled.
         assert_eq!(
             credentials.throttled_until(Instant::ZERO, OTHER, None),

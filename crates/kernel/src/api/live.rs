@@ -6,6 +6,8 @@
 //! taken, the client with the most watchers loses one to a new client if it exceeds its fair share.
 
 use crate::observe::history::{HISTORY_SERIES_MAX, HistoryRow, LABEL_BYTES, MetricHistory};
+use crate::security::users::Authenticator;
+use rayos_base::caller::Caller;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
@@ -39,7 +41,7 @@ enum Authorization {
 }
 
 struct Watcher {
-    subject: Subject,
+    caller: Caller,
     client: ClientKey,
     authorization: Authorization,
     /// The client's stream, or `None` until the response head has been sent.
@@ -76,14 +78,14 @@ pub struct LiveViews {
 
 impl LiveViews {
     /// Reserves a slot for a client whose response is starting.
-    pub fn reserve_slot(&mut self, subject: Subject, client: ClientKey) -> Option<usize> {
+    pub fn reserve_slot(&mut self, caller: Caller, client: ClientKey) -> Option<usize> {
         let free = self.watchers.iter().position(Option::is_none);
         let Some(slot) = free.or_else(|| self.displace(client)) else {
             self.refused += 1;
             return None;
         };
         self.watchers[slot] = Some(Watcher {
-            subject,
+            caller,
             client,
             authorization: Authorization::Pending,
             stream: None,
@@ -131,7 +133,8 @@ impl LiveViews {
         let mut slots = self.watchers.iter().enumerate();
         slots.find_map(|(slot, watcher)| {
             let watcher = watcher.as_ref()?;
-            (watcher.authorization == Authorization::Pending).then_some((slot, watcher.subject))
+            (watcher.authorization == Authorization::Pending)
+                .then_some((slot, watcher.caller.subject))
         })
     }
 
@@ -142,6 +145,15 @@ impl LiveViews {
             } else {
                 Authorization::Denied
             };
+        }
+    }
+
+    /// Ends the views whose tokens have expired or were revoked.
+    pub fn deny_revoked(&mut self, authenticator: &Authenticator) {
+        for watcher in self.watchers.iter_mut().flatten() {
+            if !authenticator.is_valid(&watcher.caller) {
+                watcher.authorization = Authorization::Denied;
+            }
         }
     }
 

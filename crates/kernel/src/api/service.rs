@@ -179,7 +179,7 @@ impl Api {
         self.denials.pop()
     }
 
-    pub const fn has_token(&self) -> bool {
+    pub fn has_token(&self) -> bool {
         self.credentials.has_token()
     }
 
@@ -220,7 +220,7 @@ impl Api {
         now: Instant,
         request: &HttpRequest<'_>,
         access: ApiAccess,
-    ) -> Result<Subject, HttpAction> {
+    ) -> Result<Caller, HttpAction> {
         let presented = request.head.authorization;
         if let Some(at) = self
             .credentials
@@ -285,14 +285,14 @@ impl Api {
         } else {
             ApiAccess::Write
         };
-        let subject = self.check_credentials(now, request, access)?;
+        let caller = self.check_credentials(now, request, access)?;
         if request.head.query.is_some() {
             let message = "no query is expected; arguments are parts of the path";
             return Err(reject(StatusCode::BAD_REQUEST, message));
         }
-        Ok(match is_get {
-            true => Caller::read_only(subject),
-            false => Caller::new(subject),
+        Ok(Caller {
+            may_change: !is_get,
+            ..caller
         }
         .with_trace_context(request.cause))
     }
@@ -311,7 +311,7 @@ impl Api {
             return Ok(HttpAction::Response(response));
         }
         let client = ClientKey::of(request.peer);
-        Ok(match self.live.reserve_slot(caller.subject, client) {
+        Ok(match self.live.reserve_slot(caller, client) {
             Some(slot) => HttpAction::Stream(FIRST_WATCHER + slot, EVENTS),
             None => HttpAction::Response(HttpResponse {
                 retry_after_secs: Some(10),
@@ -413,7 +413,8 @@ impl Api {
         let line = line::build(&format!("{command}/{name}/{index}"), &[])?;
         // Do not buffer an unauthorised upload. The command still runs, so that the gate denies and records the
         // attempt.
-        let is_buffered = upload == UploadKind::Secret || self.may_store_images;
+        let is_buffered =
+            upload == UploadKind::Secret || self.may_store_images || caller.credential.is_some();
         if !self.workers[index].start_upload(length, is_buffered) {
             return Err(reject(StatusCode::UNAVAILABLE, NO_MEMORY));
         }

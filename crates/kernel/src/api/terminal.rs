@@ -1,6 +1,6 @@
 //! Terminals: WebSockets that answer each command with its report.
 //!
-//! Limits: `TERMINALS_MAX`. Every terminal needs the API token, and holds a worker only while a command runs.
+//! Limits: `TERMINALS_MAX`. Every terminal needs a valid token, and holds a worker only while a command runs.
 
 use super::Api;
 use super::credentials::ApiAccess;
@@ -111,14 +111,14 @@ impl Api {
             head: &head,
             ..*request
         };
-        let subject = self.check_credentials(now, &request, ApiAccess::Write)?;
+        let caller = self.check_credentials(now, &request, ApiAccess::Write)?;
         let Some(index) = self.terminals.slots.iter().position(Option::is_none) else {
             self.terminals.refused += 1;
             let message = "all terminals are in use; send commands to /api/v1/";
             return Err(reject(StatusCode::UNAVAILABLE, message));
         };
         self.terminals.slots[index] = Some(Box::new(Terminal {
-            caller: Caller::new(subject),
+            caller,
             stream: None,
             input: Vec::new(),
             message: None,
@@ -175,6 +175,9 @@ impl Terminal {
         streams: &mut dyn Streams,
         api: &mut Api,
     ) -> Result<(), CloseCode> {
+        if !api.credentials.authenticator.is_valid(&self.caller) {
+            return Err(CloseCode::GoingAway);
+        }
         for _ in 0..FRAMES_PER_STEP {
             if streams.state(stream) != StreamState::Open || now >= self.deadline() {
                 return Err(CloseCode::GoingAway);

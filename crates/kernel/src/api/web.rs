@@ -7,6 +7,7 @@ use crate::net::tls::TlsPort;
 use crate::observe::history::{self, MetricHistory};
 use crate::security::Security;
 use crate::security::audit::TrailEvent;
+use crate::security::users::Authenticator;
 use crate::subsystem::{CommandRequest, KernelContext, Subsystem, SubsystemEntry};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
@@ -148,6 +149,9 @@ impl Subsystem for Web {
             self.api.on_file_read(&path, bytes);
         }
         self.server.clock = cx.clock;
+        let authenticator = Authenticator::new(cx);
+        self.api.live.deny_revoked(&authenticator);
+        self.api.credentials.authenticator = authenticator;
         cx.with(|history: &mut MetricHistory, cx| {
             cx.with(|network: &mut Network, cx| {
                 if is_listening && let Err(reason) = self.open(network) {

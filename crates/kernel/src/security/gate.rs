@@ -1,8 +1,7 @@
 //! The gate: every command is authorised here before it runs.
 //!
-//! It checks the security policy for the command, then the capabilities that the command
-//! needs. Denials, changes, and reads that need a capability are recorded in the audit
-//! trail.
+//! It checks the security policy for the command, then the capabilities that the command needs, which a user's role may
+//! supply. Denials, changes, and reads that need a capability are recorded in the audit trail.
 
 use super::Security;
 use super::audit::{Outcome, TrailEvent};
@@ -21,6 +20,8 @@ pub struct GateRequest<'a> {
     pub name: &'a Name,
     pub needs: CapabilitySet,
     pub is_change: bool,
+    /// Whether the subject's role supplies the capabilities for this command.
+    pub is_in_role: bool,
     /// The line as it was typed.
     pub line: &'a str,
 }
@@ -47,6 +48,8 @@ pub enum GateDenial {
     },
     #[error("needs {1}; on a console that has ADMIN, run: cap grant {0} {1} 1h")]
     NotHeld(Subject, CapabilitySet),
+    #[error("is outside the role or the limits of {0}; see help user")]
+    Role(Subject),
     #[error("needs {1}, which {0} cannot use now: {2}")]
     Unusable(Subject, CapabilitySet, CapabilityDenial),
 }
@@ -107,9 +110,16 @@ impl Security {
                 decision,
             });
         }
-        for capability in request.needs.iter() {
+        let supplied = match request.is_in_role {
+            true => grants.policy_limit(subject),
+            false => CapabilitySet::NONE,
+        };
+        for capability in request.needs.without(supplied).iter() {
             let checked = grants.check(now, &CapabilityRequest::of(subject, capability));
             let passed = checked.map_err(|denial| match denial {
+                CapabilityDenial::NotHeld if matches!(subject, Subject::User(_)) => {
+                    GateDenial::Role(subject)
+                }
                 CapabilityDenial::NotHeld => GateDenial::NotHeld(subject, capability.into()),
                 _ => GateDenial::Unusable(subject, capability.into(), denial),
             })?;

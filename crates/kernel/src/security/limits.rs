@@ -1,8 +1,10 @@
-//! Capacities of the audit trail and measured boot.
+//! Capacities of users, the audit trail and measured boot.
 
 limits! {
+    /// The SSH keys and API tokens of all users together.
+    USER_CREDENTIALS_MAX = 512;
     /// The maximum number of audit entries kept in memory.
-    AUDIT_ENTRIES_MAX = 8192;
+    AUDIT_ENTRIES_MAX = 8208;
     /// The maximum length in bytes of an audit entry's text. Longer texts are truncated.
     AUDIT_TEXT_MAX = 96;
     /// The maximum length in bytes of an audit entry's object name. An entry and its hash take 192 bytes.

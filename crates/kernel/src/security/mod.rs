@@ -1,4 +1,4 @@
-//! The gate, the security policy, the audit trail and the measured boot.
+//! The gate, users, the policy, the audit trail and the measured boot.
 
 pub mod audit;
 mod commands;
@@ -6,12 +6,14 @@ mod facts;
 pub(crate) mod gate;
 pub(crate) mod limits;
 pub mod measured;
+mod resources;
 mod subsystem;
 pub mod users;
 mod workloads;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
+use alloc::rc::Rc;
 use audit::compliance::{ComplianceMonitor, SecretFacts};
 use audit::{Anchor, AuditTrail};
 use gate::GateCounts;
@@ -29,6 +31,7 @@ pub use subsystem::{ENTRY, request_tpm};
 /// The security state of a machine.
 pub struct Security {
     pub policy: Policy,
+    pub users: Rc<users::UserTable>,
     pub audit: Box<AuditTrail>,
     pub compliance: ComplianceMonitor,
     pub measured: Box<MeasuredBoot>,
@@ -71,6 +74,7 @@ impl Security {
         let audit = Box::new(AuditTrail::new(&derive_seed(&setup.seed, b"audit")));
         Box::new(Self {
             policy: Policy::builtin(),
+            users: Rc::default(),
             audit,
             compliance: ComplianceMonitor::new(),
             measured: MeasuredBoot::new(setup.inputs, setup.path, seed, setup.heap_bytes),

@@ -41,7 +41,7 @@ const SAVED_SEED: &str = "random seed";
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: super::commands::COMMANDS,
-    controllers: &[super::users::CONTROLLER],
+    controllers: &[super::resources::CONTROLLER],
     limits: &[
         crate::security::limits::LIMITS,
         rayos_policy::limits::LIMITS,
@@ -271,6 +271,7 @@ impl Subsystem for Security {
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        self.users.visit_usages(visit);
         self.policy.visit_usages(visit);
         self.audit.visit_usages(visit);
         visit(&self.compliance.usage());
@@ -331,22 +332,26 @@ impl Subsystem for Security {
             needs: action.access.required_capabilities(),
             is_change: action.access.is_mutating(),
             line: request.line,
+            is_in_role: self
+                .users
+                .user(request.subject)
+                .is_some_and(|it| it.may_run(request)),
         };
         let result = self.authorize_command(cx.now(), cx.handlers.grants_mut(), &gate_request);
         result.map_err(|denial| {
             let deed = SuspectAction::DeniedCommand(fingerprint(&[full_name.as_bytes()]));
             let now = cx.now();
             cx.evidence
-                .push(now, Suspect::Subject(request.subject), deed);
+                .push(now, Suspect::Subject(request.subject.without_slot()), deed);
             let text = format_args!("permission denied: {full} {denial}");
             Failure::with_verdict(Verdict::Forbidden, text)
         })
     }
 
-    fn on_line(&mut self, cx: &mut KernelContext, by: Subject, line: &str) {
+    fn on_line(&mut self, cx: &mut KernelContext, console: Subject, by: Subject, line: &str) {
         let now = cx.now();
         self.audit.append(now, TrailEvent::line_entered(by, line));
-        if AUDITED.contains(&Some(by)) {
+        if AUDITED.contains(&Some(console)) {
             cx.handlers.on_console_line(now, Tenant::KERNEL, line);
         }
     }

@@ -186,14 +186,7 @@ impl Security {
 fn reset(cx: &mut KernelContext, tenant: Tenant, capabilities: CapabilitySet) {
     let (now, subject) = (cx.now(), Subject::Tenant(tenant));
     let grants = cx.handlers.grants_mut();
-    let held = grants.rights().filter(|right| right.to == subject);
-    for number in held
-        .map(|right| right.number)
-        .collect::<alloc::vec::Vec<_>>()
-    {
-        // Revocation fails only if the right has just expired.
-        let _ = grants.revoke(now, subject, number);
-    }
+    grants.revoke_all(now, subject);
     let set = grants.set_standing_capabilities(now, Subject::KERNEL, subject, capabilities);
     invariant!(set.is_ok(), "a tenant counts as the last administrator");
     cx.handlers.reset_quotas(tenant, tenant);

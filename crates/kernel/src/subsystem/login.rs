@@ -4,9 +4,9 @@ use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::string::String;
 use core::cell::RefCell;
+use rayos_base::caller::Caller;
 use rayos_base::console::{Console, ConsoleView};
 use rayos_base::oneshot::Sender;
-use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
 
 /// The size of the output buffer. When the buffer is full, the session waits for the client to read.
@@ -15,7 +15,7 @@ const OUTPUT_BYTES: usize = 32 * 1024;
 /// A request for a session; the kernel takes it from `KernelContext::logins`.
 pub struct Login {
     pub pipe: SharedPipe,
-    pub subject: Subject,
+    pub caller: Caller,
     pub has_terminal: bool,
     /// Lines to run instead of reading commands from the input.
     pub script: Option<String>,

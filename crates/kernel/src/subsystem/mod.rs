@@ -173,7 +173,7 @@ pub trait Subsystem: Any {
     }
 
     /// Called before a command line runs.
-    fn on_line(&mut self, _cx: &mut KernelContext, _by: Subject, _line: &str) {}
+    fn on_line(&mut self, _cx: &mut KernelContext, _console: Subject, _by: Subject, _line: &str) {}
 
     /// Called when an authorised command was not carried out.
     fn on_refused(&mut self, _cx: &mut KernelContext, _permit: &Permit, _reason: &str) {}

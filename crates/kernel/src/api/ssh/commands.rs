@@ -1,37 +1,40 @@
 //! `ssh`: the server, its clients, and the keys that may log in.
 
 use super::{PORT, Ssh, State, cluster_seed, tag};
+use crate::security::Security;
+use crate::security::users::commands::{COMMENT, KEY, add_key, remove_key};
+use crate::security::users::{Role, SshKey, User};
 use crate::subsystem::*;
-use alloc::string::{String, ToString};
+use alloc::string::ToString;
 use rayos_base::console::Console;
 use rayos_base::evidence::{Suspect, SuspectAction};
 use rayos_base::report::{Report, Value};
-use rayos_ssh::Fingerprint;
 
-/// The maximum length of a key's comment, which is enough for user@host.
-const COMMENT_CHARACTERS_MAX: usize = 48;
-const KEY: Argument = required("KEY", ArgumentKind::Text);
+/// The user who gets the keys of `ssh add`.
+const DEFAULT_USER: &str = "admin";
 
 pub(super) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "ssh",
     "show the SSH server and manage its keys",
-    "The server listens on port 22 while a key is authorised. KEY is the line of a .pub file, or a fingerprint as ssh-keygen -l shows it. Every key logs in as the subject ssh. A key from the setting ssh-key returns at the next boot, even if it was removed.",
+    "The server listens on port 22 while a key is authorised. KEY is the line of a .pub file, or a fingerprint as ssh-keygen -l shows it. A key logs in as its user; see help user. A key from the setting ssh-key logs in as the subject ssh, and returns at the next boot, even if it was removed.",
     actions! {
         "status" [] "show the host key and counters", READ_ONLY, read_only(status);
         "sessions" [] "list the clients that are logged in", AUDIT, read_only(sessions);
         "keys" [] "list the authorised keys", AUDIT, read_only(keys);
-        "add" [KEY, any_number_of("COMMENT", ArgumentKind::Text)] "authorise a public key", ADMINISTER, mutating(add);
-        "remove" [KEY, any_number_of("COMMENT", ArgumentKind::Text)] "remove a key and disconnect its clients",
+        "add" [KEY, COMMENT] "give a public key to the user admin, who is created if necessary",
+            ADMINISTER, mutating(add);
+        "remove" [KEY, COMMENT] "remove a key and disconnect its clients",
             ADMINISTER, mutating(remove);
     },
 )];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let ssh = cx.get::<Ssh>();
+    let keys = ssh.boot_keys.len() + cx.get::<Security>().users.ssh_keys().count();
     let mut fields = report.fields("server");
     let state = match &ssh.state {
-        State::Off if ssh.keys.is_empty() => "off",
+        State::Off if keys == 0 => "off",
         State::Off | State::Waiting(_) => "starting",
         State::Failed(reason) => reason,
         State::Listening(_) => "listening",
@@ -39,7 +42,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     fields
         .text("state", state)
         .count("port", PORT.into())
-        .value("keys", ssh.keys.len());
+        .value("keys", keys);
     if let Some(server) = ssh.server() {
         let persistence = match ssh.is_restored {
             true => "on the disk",
@@ -79,59 +82,45 @@ fn sessions(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
 }
 
 fn keys(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let mut table = report.table("keys", columns![fingerprint source comment]);
-    for key in &cx.get::<Ssh>().keys {
-        let source = if key.is_setting { "setting" } else { "command" };
-        table.row(cells! { Value::Format(format_args!("{}", key.fingerprint)), source, key.comment.as_str() });
+    let mut table = report.table("keys", columns![fingerprint subject comment]);
+    for key in &cx.get::<Ssh>().boot_keys {
+        table.row(cells! { format_args!("{key}"), "ssh", "" });
+    }
+    for (name, user) in cx.config.current().all::<User>() {
+        for key in user.ssh_keys.iter().flat_map(|it| SshKey::parse(it)) {
+            table.row(cells! { format_args!("{}", key.fingerprint), format_args!("user-{name}"), &*key.comment });
+        }
     }
     Ok(())
 }
 
-fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let (key, comment) = parse(call)?;
-    match cx.get_mut::<Ssh>().add(key, comment)? {
-        true => report.text("").line(format_args!("added {key}")),
-        false => report
-            .text("")
-            .line(format_args!("{key} is already authorised")),
+fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let key = SshKey::parse(&call.arguments.join(" "))?;
+    let admin = User {
+        role: Role::Admin,
+        ..User::default()
     };
-    cx.is_unsaved = true;
-    Ok(CommandOutcome::Done)
+    configure(call, cx, move |config, _| {
+        if !config.contains::<User>(DEFAULT_USER) {
+            config.put(DEFAULT_USER, &admin);
+        }
+        add_key(config, DEFAULT_USER, &key)
+    })
 }
 
 fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let (key, _) = parse(call)?;
-    let keys = &mut cx.get_mut::<Ssh>().keys;
-    let is_setting = keys.iter().any(|it| it.fingerprint == key && it.is_setting);
-    let count = keys.len();
-    keys.retain(|it| it.fingerprint != key);
-    if keys.len() == count {
-        return Err("no such key; see ssh keys".into());
+    let key = SshKey::parse(&call.arguments.join(" "))?;
+    let (now, fingerprint) = (cx.now(), key.fingerprint);
+    let boot_keys = &mut cx.get_mut::<Ssh>().boot_keys;
+    let was_setting = boot_keys.extract_if(.., |it| *it == fingerprint).count() > 0;
+    if !was_setting || cx.get::<Security>().users.by_key(&fingerprint).is_some() {
+        return configure(call, cx, move |config, cx| remove_key(config, &key, cx));
     }
-    let now = cx.now();
-    cx.evidence
-        .push(now, Suspect::Node, SuspectAction::RemovedKey(tag(key)));
-    let until = if is_setting {
-        " until the reboot; remove its ssh-key setting, too"
-    } else {
-        ""
-    };
-    report.text("").line(format_args!("removed {key}{until}"));
-    cx.is_unsaved = true;
+    let action = SuspectAction::RemovedKey(tag(fingerprint));
+    cx.evidence.push(now, Suspect::Node, action);
+    report
+        .text("")
+        .line(format_args!("removed {fingerprint}"))
+        .line("temporary: on this node until the reboot; remove its ssh-key setting, too");
     Ok(CommandOutcome::Done)
-}
-
-/// Parses `[TYPE] KEY [COMMENT...]`, given either as separate words or as one quoted word.
-fn parse(call: &Call) -> Result<(Fingerprint, String), Failure> {
-    let line = call.arguments.join(" ");
-    let mut words = line.split_whitespace().peekable();
-    words.next_if(|word| {
-        ["ssh-", "ecdsa-", "sk-"]
-            .iter()
-            .any(|it| word.starts_with(it))
-    });
-    let key = Fingerprint::parse(words.next().unwrap_or_default());
-    let key = key.map_err(|reason| Failure::malformed(format_args!("{reason}")))?;
-    let comment = words.flat_map(|word| " ".chars().chain(word.chars()));
-    Ok((key, comment.skip(1).take(COMMENT_CHARACTERS_MAX).collect()))
 }

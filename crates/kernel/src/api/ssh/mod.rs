@@ -11,15 +11,17 @@ use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::audit::{self, Kind, Outcome, TrailEvent, Verb};
+use crate::security::users::Authenticator;
 use crate::storage::Storage;
 use crate::subsystem::{
     KernelContext, Login, SavedSettings, SharedPipe, Subsystem, SubsystemEntry,
 };
 use alloc::boxed::Box;
-use alloc::string::{String, ToString};
+use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::caller::Caller;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::evidence::{self, Suspect, SuspectAction};
 use rayos_base::fixed::Text;
@@ -29,7 +31,6 @@ use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::offenders::client_prefix;
 use rayos_base::oneshot::Receiver;
-use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_ssh::{Fingerprint, HostKey, Program};
 use rayos_tcp::ServicePorts;
@@ -37,8 +38,6 @@ use server::{SshNotice, SshServer};
 use sftp::SftpTransfers;
 
 limits! {
-    /// Public keys authorised to log in over SSH.
-    SSH_KEYS_MAX = 64;
     /// Concurrent SSH shells, commands and transfers. The same limit applies to logged-in connections.
     SSH_SESSIONS_MAX = 16;
     /// Unauthenticated SSH connections; at the limit, a new connection evicts an existing one.
@@ -90,13 +89,6 @@ counters! {
     }
 }
 
-struct AuthorizedKey {
-    fingerprint: Fingerprint,
-    comment: String,
-    /// Whether the key comes from the `ssh-key=` setting. Such keys are not saved to disk.
-    is_setting: bool,
-}
-
 #[derive(Default)]
 enum State {
     #[default]
@@ -109,7 +101,8 @@ enum State {
 
 #[derive(Default)]
 pub(crate) struct Ssh {
-    keys: Vec<AuthorizedKey>,
+    /// The keys of the setting `ssh-key=`. All others belong to users.
+    boot_keys: Vec<Fingerprint>,
     /// The seed from which the host key is derived, or `None` if there is no host key yet.
     seed: Option<Digest>,
     /// Whether settings were restored from a disk, which means that the SSH settings will be persisted too.
@@ -125,40 +118,14 @@ pub(crate) struct Ssh {
 
 impl Ssh {
     fn new(cx: &KernelContext) -> Self {
-        let keys = cx
-            .boot_view()
-            .config
-            .ssh_keys
-            .iter()
-            .map(|key| AuthorizedKey {
-                fingerprint: *key,
-                comment: String::new(),
-                is_setting: true,
-            });
         Self {
-            keys: keys.collect(),
+            boot_keys: cx.boot_view().config.ssh_keys.to_vec(),
             ..Self::default()
         }
     }
 
-    /// Authorises a key; returns whether it is new.
-    fn add(&mut self, fingerprint: Fingerprint, comment: String) -> Result<bool, &'static str> {
-        if self.is_authorized(&fingerprint) {
-            return Ok(false);
-        }
-        if self.keys.len() >= SSH_KEYS_MAX {
-            return Err("too many keys; remove one with ssh remove");
-        }
-        self.keys.push(AuthorizedKey {
-            fingerprint,
-            comment,
-            is_setting: false,
-        });
-        Ok(true)
-    }
-
-    fn is_authorized(&self, key: &Fingerprint) -> bool {
-        self.keys.iter().any(|it| it.fingerprint == *key)
+    fn has_keys(&self, cx: &KernelContext) -> bool {
+        !self.boot_keys.is_empty() || cx.get::<Security>().users.ssh_keys().next().is_some()
     }
 
     fn server(&self) -> Option<&SshServer> {
@@ -170,7 +137,7 @@ impl Ssh {
 
     /// Opens the port once a key is authorised; closes it when no keys or clients remain.
     fn update_listener(&mut self, cx: &mut KernelContext) {
-        match (&self.state, self.keys.is_empty()) {
+        match (&self.state, !self.has_keys(cx)) {
             (State::Listening(server), true) if server.clients.is_empty() => {
                 cx.get_mut::<Network>().close_service(&mut self.ports, PORT);
                 self.state = State::Off;
@@ -208,15 +175,16 @@ impl Ssh {
     }
 
     fn serve(&mut self, cx: &mut KernelContext) {
+        let has_keys = self.has_keys(cx);
         let State::Listening(server) = &mut self.state else {
             return;
         };
         let mut notices = Vec::new();
-        let keys = &self.keys;
         let mut step = server::SshStepContext {
             now: cx.now(),
-            is_authorized: &|key| keys.iter().any(|it| it.fingerprint == *key),
-            has_keys: !keys.is_empty(),
+            boot_keys: &self.boot_keys,
+            authenticator: Authenticator::new(cx),
+            has_keys,
             has_spare_memory: cx.spare_heap_bytes() > SESSION_BYTES,
             is_powering_off: self.is_powering_off,
             counters: &mut self.counters,
@@ -251,10 +219,10 @@ impl Ssh {
     fn on_notice(&mut self, notice: SshNotice, cx: &mut KernelContext) {
         let now = cx.now();
         let event = match notice {
-            SshNotice::LoggedIn(from, key) => {
+            SshNotice::LoggedIn(from, key, subject) => {
                 report(cx, from, SuspectAction::ValidKey(tag(key)));
                 TrailEvent::new(Kind::Security, Verb::LogIn, &from.to_string())
-                    .with_subject(Subject::Ssh)
+                    .with_subject(subject)
                     .with_level(audit::Level::Notice)
                     .with_outcome(Outcome::Allowed)
                     .with_text(format_args!("key {key}"))
@@ -268,15 +236,15 @@ impl Ssh {
                 let from = format_args!("{}", client_prefix(from));
                 TrailEvent::login_denied(from, "ssh key not accepted")
             }
-            SshNotice::Line(key, line) => {
+            SshNotice::Line(key, subject, line) => {
                 let key = Text::<20>::format(format_args!("{key}"));
-                TrailEvent::session_line_entered(Subject::Ssh, &key, &line)
+                TrailEvent::session_line_entered(subject, &key, &line)
             }
             SshNotice::Failed(from, error) => {
                 return cx.write_log(Level::Debug, "ssh", format_args!("{from}: {error}"));
             }
-            SshNotice::Started(pipe, program, has_terminal) => {
-                return self.start(pipe, program, has_terminal, cx);
+            SshNotice::Started(pipe, caller, program, has_terminal) => {
+                return self.start(pipe, caller, program, has_terminal, cx);
             }
         };
         cx.get_mut::<Security>().audit.append(now, event);
@@ -285,6 +253,7 @@ impl Ssh {
     fn start(
         &mut self,
         pipe: SharedPipe,
+        caller: Caller,
         program: Program,
         has_terminal: bool,
         cx: &mut KernelContext,
@@ -317,13 +286,13 @@ impl Ssh {
         }
         self.counters.sessions += 1;
         let script = match program {
-            Program::Sftp => return self.transfers.start(pipe, cx),
+            Program::Sftp => return self.transfers.start(pipe, caller.subject, cx),
             Program::Shell => None,
             Program::Command(script) => Some(script),
         };
         cx.logins.push(Login {
             pipe,
-            subject: Subject::Ssh,
+            caller,
             has_terminal,
             script,
         });
@@ -385,7 +354,6 @@ impl Subsystem for Ssh {
         let (sessions, unauthenticated) = self.server().map_or((0, 0), |it| {
             (it.sessions_running(), it.unauthenticated_count())
         });
-        visit(&usage!(SSH_KEYS_MAX, used: self.keys.len()));
         visit(&usage!(SSH_SESSIONS_MAX, used: sessions, refused: self.counters.refused));
         visit(&usage!(SSH_STRANGERS_MAX, used: unauthenticated).evicting());
         visit(&usage!(SSH_JOBS_MAX, used: self.jobs.len()).evicting());
@@ -397,16 +365,11 @@ impl Subsystem for Ssh {
     }
 
     fn save(&self, saved: &mut SavedSettings) {
-        let added = self.keys.iter().filter(|it| !it.is_setting);
-        saved.put_list("ssh keys", added.map(|it| (it.fingerprint.0, &it.comment)));
         saved.put_list("ssh host key", self.seed.iter());
     }
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
         self.is_restored = true;
-        saved.restore("ssh keys", cx, |_, (key, comment)| {
-            self.add(Fingerprint(key), comment).map(drop)
-        });
         saved.restore("ssh host key", cx, |_, seed: Digest| {
             self.seed = Some(seed);
             if let State::Listening(server) = &mut self.state {

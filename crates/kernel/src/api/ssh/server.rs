@@ -5,6 +5,7 @@
 //! or sessions.
 
 use super::{PORT, SSH_SESSIONS_MAX, SSH_STRANGERS_MAX, SshCounters};
+use crate::security::users::Authenticator;
 use crate::subsystem::SharedPipe;
 use alloc::boxed::Box;
 use alloc::format;
@@ -13,7 +14,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::net::IpAddr;
+use rayos_base::caller::Caller;
 use rayos_base::digest::Digest;
+use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;
 use rayos_socket::fairness;
@@ -263,7 +266,8 @@ impl SshServer {
 /// State shared by all clients during one step.
 pub(super) struct SshStepContext<'a> {
     pub now: Instant,
-    pub is_authorized: &'a dyn Fn(&Fingerprint) -> bool,
+    pub boot_keys: &'a [Fingerprint],
+    pub authenticator: Authenticator,
     pub has_keys: bool,
     pub has_spare_memory: bool,
     pub is_powering_off: bool,
@@ -271,15 +275,23 @@ pub(super) struct SshStepContext<'a> {
     pub notices: &'a mut Vec<SshNotice>,
 }
 
+impl SshStepContext<'_> {
+    fn caller_of(&self, key: &Fingerprint) -> Option<Caller> {
+        let bootstrap = self.boot_keys.contains(key).then_some(Subject::Ssh);
+        let user = self.authenticator.users.by_key(key);
+        user.or(bootstrap.map(Caller::new))
+    }
+}
+
 pub(super) enum SshNotice {
-    LoggedIn(IpAddr, Fingerprint),
+    LoggedIn(IpAddr, Fingerprint, Subject),
     Refused(IpAddr),
     /// The client left without logging in. The fingerprint is that of its first rejected key.
     LoginAbandoned(IpAddr, Fingerprint),
     Failed(IpAddr, SshError),
     /// A session started; the flag says whether it has a terminal.
-    Started(SharedPipe, Program, bool),
-    Line(Fingerprint, String),
+    Started(SharedPipe, Caller, Program, bool),
+    Line(Fingerprint, Subject, String),
 }
 
 /// Why a connection ends.
@@ -302,6 +314,7 @@ pub(super) struct SshClient {
     pub connection: Box<Connection>,
     /// The client's key, once it has logged in.
     pub key: Option<Fingerprint>,
+    caller: Caller,
     first_refused: Option<Fingerprint>,
     pub channels: Vec<SessionChannel>,
     pub connected_at: Instant,
@@ -337,6 +350,7 @@ impl SshClient {
             peer,
             connection: Box::new(connection),
             key: None,
+            caller: Caller::read_only(Subject::Anonymous),
             first_refused: None,
             channels: Vec::new(),
             connected_at: now,
@@ -372,7 +386,7 @@ impl SshClient {
                 .iter()
                 .filter_map(|it| it.pipe.borrow_mut().started_line.take());
             cx.notices
-                .extend(lines.map(|line| SshNotice::Line(key, line)));
+                .extend(lines.map(|line| SshNotice::Line(key, self.caller.subject, line)));
         }
         self.check(streams, cx)?;
         let mut has_progressed = self.read(streams, cx)?;
@@ -401,7 +415,13 @@ impl SshClient {
             }
             _ => {}
         }
-        if !cx.has_keys || self.key.is_some_and(|key| !(cx.is_authorized)(&key)) {
+        let is_valid = self.key.is_none_or(|key| match self.caller.subject {
+            Subject::Ssh => cx.boot_keys.contains(&key),
+            Subject::User(_) => cx.authenticator.is_valid(&self.caller),
+            // The key was removed while its signature was being verified.
+            _ => false,
+        });
+        if !cx.has_keys || !is_valid {
             return Err(SshCloseReason::KeyRemoved);
         }
         if cx.now >= self.own_deadline() {
@@ -427,7 +447,7 @@ impl SshClient {
             }
             let (taken, event) = self
                 .connection
-                .receive(bytes, cx.is_authorized)
+                .receive(bytes, &|key| cx.caller_of(key).is_some())
                 .map_err(SshCloseReason::Failed)?;
             if taken == 0 {
                 break;
@@ -474,8 +494,10 @@ impl SshClient {
         match event {
             Event::LoggedIn(key) => {
                 self.key = Some(key);
+                self.caller = cx.caller_of(&key).unwrap_or(self.caller);
                 cx.counters.logins += 1;
-                cx.notices.push(SshNotice::LoggedIn(self.peer, key));
+                cx.notices
+                    .push(SshNotice::LoggedIn(self.peer, key, self.caller.subject));
             }
             Event::Refused(key) => {
                 self.first_refused.get_or_insert(key);
@@ -488,6 +510,7 @@ impl SshClient {
                 session.pipe.borrow_mut().size = size.and_then(usable_terminal_size);
                 cx.notices.push(SshNotice::Started(
                     session.pipe.clone(),
+                    self.caller,
                     program,
                     size.is_some(),
                 ));
@@ -549,7 +572,9 @@ impl SshClient {
                 self.connection
                     .disconnect("another key needs a session, and yours has the most");
             }
-            SshCloseReason::KeyRemoved => self.connection.disconnect("the key was removed"),
+            SshCloseReason::KeyRemoved => self
+                .connection
+                .disconnect("the key was removed, or its user has changed"),
             // Send no disconnect message, which would replace the sessions' exit status. The client disconnects once
             // its sessions have ended.
             SshCloseReason::PowerOff => {}

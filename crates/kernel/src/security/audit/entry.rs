@@ -45,7 +45,7 @@ pub struct ChainLink {
 /// Domain separator of the genesis hash.
 const LABEL: &[u8] = b"rayos audit trail";
 pub(super) const ENCODED_BYTES_MAX: usize = 20 + 5 * 16 + 2 + AUDIT_OBJECT_MAX + AUDIT_TEXT_MAX;
-const _: () = assert!(size_of::<AuditEntry>() + size_of::<Digest>() <= 192);
+const _: () = assert!(size_of::<AuditEntry>() + size_of::<Digest>() <= 208);
 
 /// The bytes of an entry that are hashed. Two different entries never have the same encoding.
 pub(super) type EncodedEntry = Vec<u8, ENCODED_BYTES_MAX>;
@@ -54,7 +54,7 @@ impl AuditEntry {
     /// Encodes three little-endian numbers, then seven strings, each prefixed with a length byte. External verifiers
     /// rely on this format.
     pub fn encode(&self) -> EncodedEntry {
-        let mut subject = Text::<16>::new();
+        let mut subject = Text::<24>::new();
         // Writing to a `Text` never fails, and every subject name fits.
         let _ = write!(subject, "{}", self.subject);
         let texts = [
@@ -276,6 +276,7 @@ impl TrailEvent {
     }
 
     pub const fn with_subject(self, subject: Subject) -> Self {
+        let subject = subject.without_slot();
         Self { subject, ..self }
     }
 

@@ -48,7 +48,8 @@ const CLAUSES: &[OptionSpec<AuditFilter>] = choices! { it, word;
     "kind=" Kind::ONE_OF => it.kind = Some(Kind::parse(word)?);
     "level=" Level::ONE_OF => it.level = Some(Level::parse(word)?);
     "level>=" Level::ONE_OF => it.level_min = Some(Level::parse(word)?);
-    "subject=" "kernel, a console, tenant-NUMBER, ssh, api or visitor" => it.subject = Some(Subject::parse(word)?);
+    "subject=" "kernel, a console, tenant-NUMBER, user-NAME, ssh, api or visitor" =>
+        it.subject = Some(Subject::parse(word)?);
     "verb=" Verb::ONE_OF => it.verb = Some(Verb::parse(word)?);
     "outcome=" Outcome::ONE_OF => it.outcome = Some(Outcome::parse(word)?);
     "since=" "a number with a unit, such as 10m" => it.since = Some(parse_duration(word)?);

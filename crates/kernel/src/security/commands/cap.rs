@@ -1,7 +1,9 @@
 //! `cap`: shows, grants, delegates and revokes capabilities.
 
 use crate::security::Security;
+use crate::security::resources::{StandingCapabilities, is_leased};
 use crate::subsystem::*;
+use alloc::format;
 use alloc::string::{String, ToString};
 use core::num::NonZeroU64;
 use rayos_base::capability::{
@@ -35,7 +37,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Security,
     "cap",
     "show, grant, delegate and revoke capabilities",
-    "SUBJECT is kernel, tenant-NUMBER, serial, screen, display, console, ssh, api or visitor. CAPABILITIES is a comma-separated list, all, or none. TTL is a number with a unit, such as 30s, 10min, 2h or 1d, up to 30 days. CONSTRAINT is ports=80-443 (remote ports), bandwidth=1MiB (bytes per second) or concurrency=4 (operations in flight). A delegation ends when its source ends.",
+    "SUBJECT is kernel, tenant-NUMBER, user-NAME, serial, screen, display, console, ssh, api or visitor. CAPABILITIES is a comma-separated list, all, or none. TTL is a number with a unit, such as 30s, 10min, 2h or 1d, up to 30 days. CONSTRAINT is ports=80-443 (remote ports), bandwidth=1MiB (bytes per second) or concurrency=4 (operations in flight). A delegation ends when its source ends.",
     actions! {
         "list" [] "list the capabilities of all subjects, and all grants and delegations",
             READ_ONLY, read_only(list);
@@ -72,7 +74,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     },
 )];
 
-type Name = Text<16>;
+type Name = Text<24>;
 
 /// Maximum number of events in one report.
 pub(crate) const EVENTS_SHOWN_MAX: usize = 512;
@@ -133,16 +135,23 @@ fn set_text(set: CapabilitySet, full: CapabilitySet) -> String {
 }
 
 fn grant(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let request = parse_grant(call.arguments)?;
+    let mut request = parse_grant(call.arguments)?;
+    request.to = resolve(request.to, cx)?;
     report_request(&request, cx, report);
     apply(call, cx, &GrantChange::Grant(request))
 }
 
 fn delegate(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let source = call.number(0).unwrap_or_default();
-    let request = parse_grant(call.arguments.get(1..).unwrap_or_default())?;
+    let mut request = parse_grant(call.arguments.get(1..).unwrap_or_default())?;
+    request.to = resolve(request.to, cx)?;
     report_request(&request, cx, report);
     apply(call, cx, &GrantChange::Delegate { source, request })
+}
+
+fn resolve(subject: Subject, cx: &KernelContext) -> Result<Subject, &'static str> {
+    let users = &cx.get::<Security>().users;
+    users.resolve(subject).ok_or("no such user; see user list")
 }
 
 /// Shows the right that the change will create.
@@ -153,7 +162,8 @@ fn report_request(request: &GrantRequest, cx: &KernelContext, report: &mut Repor
         .value("to", format_args!("{}", request.to))
         .value("capabilities", format_args!("{}", request.capabilities))
         .value("ends_in_ns", request.time_to_live)
-        .value("constraints", format_args!("{}", request.constraints));
+        .value("constraints", format_args!("{}", request.constraints))
+        .text("temporary", "on this node, and not beyond a reboot");
 }
 
 fn revoke(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
@@ -169,10 +179,23 @@ fn revoke(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
 fn set_standing(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let subject = parse_subject(call.text(0).unwrap_or_default())?;
     let capabilities = parse_capabilities(call.text(1).unwrap_or_default())?;
+    let standing = set_text(capabilities, CapabilitySet::ALL);
+    let (name, answer) = (subject.to_string(), format!("{subject} holds {standing}"));
+    if !is_leased(subject) {
+        let resource = StandingCapabilities { standing };
+        return configure(call, cx, move |config, cx| {
+            resolve(subject, cx)?;
+            config.put(&name, &resource);
+            if capabilities == StandingCapabilities::default_for(config, subject) {
+                config.remove::<StandingCapabilities>(&name);
+            }
+            Ok(answer.clone())
+        });
+    }
     report
-        .fields("")
-        .value("subject", format_args!("{subject}"))
-        .value("standing", &*set_text(capabilities, CapabilitySet::ALL));
+        .text("")
+        .line(answer.as_str())
+        .line("temporary: until the tenant's workload is removed, or the node reboots");
     let change = GrantChange::SetStanding {
         subject,
         capabilities,
@@ -190,7 +213,7 @@ fn apply(call: &Call, cx: &mut KernelContext, change: &GrantChange) -> CommandRe
 }
 
 fn check(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let subject = parse_subject(call.text(0).unwrap_or_default())?;
+    let subject = resolve(parse_subject(call.arguments[0])?, cx)?;
     let capability = call.text(1).and_then(Capability::parse);
     let capability = invariant!(some capability, "the catalog has checked it");
     let port = call.number(2).and_then(|port| u16::try_from(port).ok());
@@ -280,7 +303,7 @@ pub(crate) fn parse_subject(word: &str) -> ParseResult<Subject> {
         invalid(
             "subject",
             word,
-            "use kernel, tenant-NUMBER, serial, screen, display, console, ssh, api or visitor",
+            "use kernel, tenant-NUMBER, user-NAME, serial, screen, display, console, ssh, api or visitor",
         )
     })
 }

@@ -31,7 +31,7 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
 
 fn check(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let policy = &cx.get::<Security>().policy;
-    let id = read_subject(policy, call.text(0).unwrap_or_default())?;
+    let id = read_subject(cx.get(), call.text(0).unwrap_or_default())?;
     let object = read_object(call.text(2).unwrap_or_default())?;
     let object = object.as_object();
     let verb = call.text(1).and_then(Verb::parse);
@@ -60,8 +60,10 @@ pub(crate) fn malformed(error: PolicySyntaxError) -> Failure {
 }
 
 /// Parses the name of a context or a subject. For a subject, returns its current context.
-fn read_subject(policy: &Policy, word: &str) -> Result<ContextId, Failure> {
-    let subject = Subject::parse(word).map(|subject| policy.context_of(subject));
+fn read_subject(security: &Security, word: &str) -> Result<ContextId, Failure> {
+    let Security { policy, users, .. } = security;
+    let subject = Subject::parse(word).and_then(|it| users.resolve(it));
+    let subject = subject.map(|subject| policy.context_of(subject));
     let id = subject.or_else(|| policy.find_context(word));
     id.ok_or_else(|| malformed(PolicySyntaxError::UnknownSubject(excerpt(word))))
 }

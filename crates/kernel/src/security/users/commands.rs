@@ -1,13 +1,22 @@
 //! `user`: manages users, their SSH keys and their tokens.
 
-use super::{Role, User};
+use super::user::NEVER;
+use super::{ConsoleSettings, Role, SecretHash, SshKey, User};
+use crate::security::resources::StandingCapabilities;
 use crate::subsystem::*;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
+use rayos_base::digest::Hex;
 use rayos_base::options::{OptionSpec, complete_options, parse_options};
+use rayos_base::quantity::parse_duration;
 use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_config::Configuration;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
+pub(crate) const KEY: Argument = required("KEY", ArgumentKind::Text);
+pub(crate) const COMMENT: Argument = any_number_of("COMMENT", ArgumentKind::Text);
+const TOKEN_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 const OPTION: Argument = any_number_of(
     "OPTION",
     ArgumentKind::Phrase(|words, offer| complete_options(words, &[OPTIONS], offer)),
@@ -17,12 +26,23 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Security,
     "user",
     "manage users, their roles and their credentials",
-    "OPTION is --role admin|operator|reader, or a limit: --key-prefix PREFIX, --bucket BUCKET or --service SERVICE. Limits can be repeated. A user with limits can reach only what they list. With set, new limits replace all old ones, and --no-limits removes them. Example: user create alice --role operator --service web --key-prefix web/",
+    "A reader sees the state, logs and stored data. An operator also changes workloads, virtual networks, data and the files in apps/. All else needs an admin. KEY is the line of a .pub file, or a fingerprint. A token lasts 30d unless TIME is given, which may be never. OPTION is --role admin|operator|reader, or a limit: --key-prefix PREFIX, --bucket BUCKET or --service SERVICE. Limits can be repeated. A user with limits can reach only what they list. With set, new limits replace all old ones, and --no-limits removes them. Example: user create alice --role operator --service web --key-prefix web/",
     actions! {
         "list" [] "list the users", AUDIT, read_only(list);
         "create" [NAME, OPTION] "create a user, by default a reader", ADMINISTER, mutating(create);
         "set" [NAME, OPTION] "change a user's role or limits", ADMINISTER, mutating(set);
         "remove" [NAME] "remove a user and end their sessions", ADMINISTER, mutating(remove);
+        "key add" [NAME, KEY, COMMENT] "let an SSH key log in as a user", ADMINISTER, mutating(key_add);
+        "key remove" [NAME, KEY, COMMENT] "remove an SSH key and end its sessions", ADMINISTER, mutating(key_remove);
+        "token list" [] "list the tokens and when they expire", AUDIT, read_only(token_list);
+        "token create" [
+            NAME, optional("EXPIRES", ArgumentKind::Keyword(&["--expires"])), optional("TIME", ArgumentKind::Text),
+        ]
+            "create a token for the API and the console, and show it once", ADMINISTER, mutating(token_create);
+        "token revoke" [NAME, required("ID", ArgumentKind::Text)] "revoke a token and end its sessions",
+            ADMINISTER, mutating(token_revoke);
+        "console-login" [required("STATE", ArgumentKind::Keyword(&["on", "off"]))]
+            "choose whether the consoles ask for a token", ADMINISTER, mutating(console_login);
     },
 )];
 
@@ -63,12 +83,11 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         columns![name role ssh_keys tokens key_prefixes buckets services],
     );
     for (name, user) in cx.config.current().all::<User>() {
-        let [prefixes, buckets, services] = [&user.key_prefixes, &user.buckets, &user.services]
-            .map(|list| match list.is_empty() {
-                true if user.is_limited() => "-".into(),
-                true => "all".into(),
-                false => list.join(","),
-            });
+        let [prefixes, buckets, services] = user.limits().map(|list| match list.is_empty() {
+            true if user.is_limited() => "-".into(),
+            true => "all".into(),
+            false => list.join(","),
+        });
         table.row(cells! {
             name, user.role.name(), user.ssh_keys.len(), user.tokens.len(), &*prefixes, &*buckets, &*services
         });
@@ -117,6 +136,122 @@ fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     configure(call, cx, move |config, _| {
         User::find(config, &name)?;
         config.remove::<User>(&name);
+        config.remove::<StandingCapabilities>(&format!("user-{name}"));
         Ok(format!("removed {name}"))
+    })
+}
+
+/// Gives a key to a user, unless somebody has it.
+pub(crate) fn add_key(
+    config: &mut Configuration,
+    name: &str,
+    key: &SshKey,
+) -> Result<String, Failure> {
+    let (mut user, fingerprint) = (User::find(config, name)?, key.fingerprint);
+    let has_key = |user: &User| user.ssh_keys.iter().any(|it| key.matches(it));
+    if has_key(&user) {
+        return Ok(format!("{fingerprint} is already authorised"));
+    }
+    if let Some((other, _)) = config.all().find(|it| has_key(&it.1)) {
+        return Err(format_args!("that key belongs to {other}; remove it first").into());
+    }
+    user.ssh_keys.push(key.to_string());
+    config.put(name, &user);
+    Ok(format!("added {fingerprint} to {} {name}", user.role))
+}
+
+/// Removes a key from all users. Several have it if it was imported from several nodes.
+pub(crate) fn remove_key(
+    config: &mut Configuration,
+    key: &SshKey,
+    cx: &KernelContext,
+) -> Result<String, Failure> {
+    let (old, fingerprint) = (config.clone(), key.fingerprint);
+    for (name, mut user) in old.all::<User>() {
+        if user.ssh_keys.extract_if(.., |it| key.matches(it)).count() > 0 {
+            config.put(name, &user);
+        }
+    }
+    match cx.boot_view().config.ssh_keys.contains(&fingerprint) {
+        _ if *config == old => Err("no such key; see ssh keys".into()),
+        true => Ok(format!(
+            "removed {fingerprint}; remove its ssh-key setting, too"
+        )),
+        false => Ok(format!("removed {fingerprint}")),
+    }
+}
+
+fn key_add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = call.excerpt(0);
+    let key = SshKey::parse(&call.arguments[1..].join(" "))?;
+    configure(call, cx, move |config, _| add_key(config, &name, &key))
+}
+
+fn key_remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = call.excerpt(0);
+    let key = SshKey::parse(&call.arguments[1..].join(" "))?;
+    configure(call, cx, move |config, cx| {
+        let keys = User::find(config, &name)?.ssh_keys;
+        match keys.iter().any(|it| key.matches(it)) {
+            true => remove_key(config, &key, cx),
+            false => Err(format_args!("{name} has no such key; see ssh keys").into()),
+        }
+    })
+}
+
+fn token_id(hash: &SecretHash) -> String {
+    Hex(&hash.0[..4]).to_string()
+}
+
+fn token_list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table("tokens", columns![user id expires]);
+    for (name, user) in cx.config.current().all::<User>() {
+        for (hash, expires) in &user.tokens {
+            table.row(cells! { name, &*token_id(hash), expires.as_str() });
+        }
+    }
+    Ok(())
+}
+
+fn token_create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    const LIFETIME: &[OptionSpec<Option<Duration>>] = choices! { it, word;
+        "--expires" "a time such as 30d, or never" =>
+            *it = if word == NEVER { None } else { Some(parse_duration(word)?) };
+    };
+    let mut lifetime = Some(TOKEN_LIFETIME);
+    parse_options(&call.arguments[1..], &[LIFETIME], &mut lifetime)?;
+    let expires = match (lifetime, cx.clock.at(cx.now())) {
+        (None, _) => NEVER.into(),
+        (Some(lifetime), Some(now)) => (now + lifetime).to_string(),
+        (Some(_), None) => {
+            return Err("the time is unknown; see date, or use --expires never".into());
+        }
+    };
+    let token = Hex(&cx.random_bytes::<16>()).to_string();
+    let hash = SecretHash::of(token.as_bytes());
+    let id = token_id(&hash);
+    edit_user(call, cx, move |user| {
+        user.tokens.insert(hash, expires.clone());
+        Ok(format!(
+            "{token}\nthis token is shown only once; id {id}, expires {expires}"
+        ))
+    })
+}
+
+fn token_revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let id = call.excerpt(1);
+    edit_user(call, cx, move |user| {
+        let hash = user.tokens.keys().find(|it| id == *token_id(it).as_str());
+        let hash = *hash.ok_or("no such token; see user token list")?;
+        user.tokens.remove(&hash);
+        Ok(format!("revoked {id}"))
+    })
+}
+
+fn console_login(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let state = call.excerpt(0);
+    configure(call, cx, move |config, _| {
+        config.update("", |it: &mut ConsoleSettings| it.login = state == *"on");
+        Ok(format!("the console login is {state}"))
     })
 }

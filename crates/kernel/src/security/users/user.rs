@@ -1,11 +1,14 @@
-//! The resource that describes a user.
+//! The resources that describe users and how they log in.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::fmt;
 use rayos_base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex, sha256};
 use rayos_base::failure::{Failure, excerpt};
-use rayos_config::{Configuration, Kind, Resource, ResourceError};
+use rayos_base::wall_time::{CalendarTime, WallTime};
+use rayos_config::{Configuration, Kind, Resource};
+use rayos_ssh::Fingerprint;
 use serde::{Deserialize, Serialize};
 
 named_enum! {
@@ -77,6 +80,10 @@ impl User {
         !(self.key_prefixes.is_empty() && self.buckets.is_empty() && self.services.is_empty())
     }
 
+    pub(super) const fn limits(&self) -> [&Vec<String>; 3] {
+        [&self.key_prefixes, &self.buckets, &self.services]
+    }
+
     pub fn allows_key(&self, key: &[u8]) -> bool {
         !self.is_limited()
             || self
@@ -90,13 +97,71 @@ impl User {
     }
 }
 
-pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
-    for (name, user) in config.all::<User>() {
-        if user.role == Role::Admin && user.is_limited() {
-            return Err(
-                config.error::<User>(name, "an admin cannot have limits; use the role operator")
-            );
-        }
+#[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ConsoleSettings {
+    /// Whether the consoles ask for a user's token.
+    pub login: bool,
+}
+
+impl Resource for ConsoleSettings {
+    const KIND: Kind = Kind::singleton("console").overridable();
+}
+
+pub struct SshKey {
+    pub fingerprint: Fingerprint,
+    pub comment: String,
+}
+
+impl SshKey {
+    /// Enough for user@host.
+    const COMMENT_CHARACTERS_MAX: usize = 48;
+
+    /// Parses `[TYPE] KEY [COMMENT...]`.
+    pub fn parse(line: &str) -> Result<Self, Failure> {
+        let mut words = line.split_whitespace().peekable();
+        words.next_if(|word| {
+            ["ssh-", "ecdsa-", "sk-"]
+                .iter()
+                .any(|it| word.starts_with(it))
+        });
+        let key = Fingerprint::parse(words.next().unwrap_or_default());
+        let comment = words.flat_map(|word| " ".chars().chain(word.chars()));
+        Ok(Self {
+            fingerprint: key.map_err(|reason| Failure::malformed(format_args!("{reason}")))?,
+            comment: comment.skip(1).take(Self::COMMENT_CHARACTERS_MAX).collect(),
+        })
     }
-    Ok(())
+
+    pub(super) fn matches(&self, line: &str) -> bool {
+        Self::parse(line).is_ok_and(|it| it.fingerprint == self.fingerprint)
+    }
+}
+
+impl fmt::Display for SshKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let space = if self.comment.is_empty() { "" } else { " " };
+        write!(f, "{}{space}{}", self.fingerprint, self.comment)
+    }
+}
+
+pub(super) const NEVER: &str = "never";
+
+/// Parses the time at which a token expires.
+pub(super) fn parse_expiry(text: &str) -> Result<Option<WallTime>, &'static str> {
+    let mut numbers = text.split(['-', 'T', ':', 'Z']).flat_map(str::parse::<u16>);
+    let year = numbers.next().unwrap_or(0);
+    let [month, day, hour, minute, second] = [(); 5].map(|()| numbers.next().unwrap_or(0) as u8);
+    match WallTime::from_calendar(&CalendarTime {
+        year,
+        month,
+        day,
+        hour,
+        minute,
+        second,
+    }) {
+        Some(time) if time.text() == *text => Ok(Some(time)),
+        _ if text == NEVER => Ok(None),
+        _ => Err("invalid expiry; use never, or a time such as 2030-01-31T12:00:00Z"),
+    }
 }

@@ -19,7 +19,7 @@ pub(crate) const COMMANDS: CommandTable = &[
     command(
         Group::Shell,
         "exit",
-        "end an SSH session",
+        "end an SSH session, or log out of a console",
         "So does Ctrl-D on an empty line.",
         &[sole_action(
             &[],

@@ -8,6 +8,7 @@ mod complete;
 mod editing;
 mod framed;
 mod frontend;
+mod login;
 mod output;
 mod remote;
 mod run;
@@ -138,6 +139,7 @@ pub(crate) struct ShellSession {
     edit: Option<Box<EditSession>>,
     /// The caller on whose behalf commands run.
     caller: Caller,
+    login: Option<login::ConsoleLogin>,
     /// Whether the session serves API requests. Unlike consoles, API clients are told what kind of failure occurred.
     is_for_requests: bool,
     remote: Option<Box<remote::Remote>>,
@@ -166,6 +168,7 @@ impl ShellSession {
             next_key: None,
             edit: None,
             caller: Caller::new(Subject::KERNEL),
+            login: None,
             is_for_requests: false,
             remote: None,
         }
@@ -299,7 +302,7 @@ impl ShellSession {
         match &self.state {
             State::Disconnected | State::Ended => None,
             State::Editing if !self.has_input() => self.frontend.next_deadline(),
-            State::Editing => self.has_space_for_byte().then_some(now),
+            State::Editing => self.has_space_for_byte().then(|| self.input_due(now)),
             State::Running(_) => Some(now),
             State::Printing(_) => self.has_space_to_print().then_some(now),
             State::Paging { pager, .. } if pager.is_drawing() => {
@@ -329,8 +332,12 @@ impl ShellSession {
 
     /// Takes one step; returns whether there may be more to do now.
     fn maybe_step(&mut self, now: Instant, cx: &mut ContextOwner) -> bool {
+        self.follow_login(cx);
         // Handle the most common state first, without moving it out of `self`.
         if let State::Editing = self.state {
+            if self.is_locked() {
+                return self.take_token(now, cx);
+            }
             self.maybe_show_notices(cx);
             return self.take_input(now, cx);
         }
@@ -511,7 +518,7 @@ impl ShellSession {
         if let Some(terminal) = execution.terminal.take() {
             return self.attach(execution.progress, terminal);
         }
-        if execution.is_exiting {
+        if execution.is_exiting && !self.maybe_log_out() {
             if self.maybe_exit(execution.progress.verdict) {
                 return;
             }
@@ -576,6 +583,7 @@ impl ShellSession {
             return;
         }
         self.state = State::Disconnected;
+        self.maybe_log_out();
         self.scripts.clear();
         self.frontend.drop_pasted();
         (self.internal_request, self.edit, self.next_key) = (None, None, None);

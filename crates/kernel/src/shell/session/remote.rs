@@ -13,7 +13,6 @@ use crate::subsystem::{ContextOwner, KernelContext, Login, SharedPipe};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
-use rayos_base::caller::Caller;
 use rayos_base::limits::LINE_MAX;
 use rayos_base::time::Instant;
 use rayos_base::verdict::Verdict;
@@ -42,7 +41,7 @@ impl RemoteSession {
             false => ShellMode::Framed,
         });
         session.output.has_frames = false;
-        session.caller = Caller::new(login.subject);
+        session.caller = login.caller;
         session.is_paging = is_interactive;
         session.notices = LogNotices::from_now(cx.log());
         session.remote = Some(Box::new(Remote {

@@ -4,6 +4,7 @@
 //! Invariants: each line is announced and authorised like a typed one; the script stops at the first failure.
 
 use super::{Progress, ShellSession, State};
+use crate::security::users::Authenticator;
 use crate::shell::commands::session;
 use crate::shell::invocation;
 use crate::subsystem::{
@@ -129,6 +130,10 @@ impl CommandInvocation<'_> {
         cx: &mut KernelContext,
         report: &mut Report,
     ) -> Result<CommandExecution, Failure> {
+        if !Authenticator::new(cx).is_valid(&self.caller) {
+            let text = format_args!("permission denied: the session has ended; log in again");
+            return Err(Failure::with_verdict(Verdict::Forbidden, text));
+        }
         let call = invocation::resolve(command.words, self.caller.subject)?;
         let (named, action) = (call.command, call.action);
         let now = cx.now();

@@ -14,7 +14,10 @@ impl ShellSession {
     pub(super) fn start_editing(&mut self) {
         self.is_interrupted = false;
         self.scripts.clear();
-        if !self.maybe_follow_script() {
+        if self.is_locked() && self.frontend.is_terminal() {
+            self.output.push(super::login::PROMPT);
+            self.state = State::Editing;
+        } else if !self.maybe_follow_script() {
             self.frontend.begin_line(&mut self.output);
             self.state = State::Editing;
         }
@@ -109,6 +112,7 @@ impl ShellSession {
             }
             InputOutcome::Abandoned => self.start_editing(),
             InputOutcome::EndOfInput if self.maybe_exit(Verdict::Succeeded) => {}
+            InputOutcome::EndOfInput if self.maybe_log_out() => self.start_editing(),
             InputOutcome::EndOfInput => {
                 self.output
                     .push_lines(b"type poweroff to switch the machine off\n");

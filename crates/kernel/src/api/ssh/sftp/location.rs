@@ -61,6 +61,7 @@ impl SftpLocation {
     /// Checks that the caller may access a path, and resolves the path to a location.
     pub(super) async fn resolve(
         cx: &mut TaskContext,
+        subject: Subject,
         path: &str,
         access: SftpAccess,
     ) -> Result<Self, SftpError> {
@@ -84,10 +85,11 @@ impl SftpLocation {
             .find(|(_, it)| it.name == action)
             .ok_or("no such command")?;
         let access = CommandRequest {
-            subject: Subject::Ssh,
+            subject,
             command,
             action,
-            arguments: &[],
+            // Each path of a move is resolved separately, so it stands for both arguments.
+            arguments: &[rest, rest][..if top == FILES { 2 } else { 0 }],
             line: &format!("sftp {path}"),
         };
         cx.with(|kernel, _| kernel.authorize(&access))?;
@@ -144,10 +146,11 @@ impl SftpLocation {
     /// Removes a file or directory. Fails if `is_directory` does not match, so `rmdir` never deletes a file.
     pub(super) async fn remove(
         cx: &mut TaskContext,
+        subject: Subject,
         path: &str,
         is_directory: bool,
     ) -> Result<(), SftpError> {
-        let location = Self::resolve(cx, path, SftpAccess::Remove).await?;
+        let location = Self::resolve(cx, subject, path, SftpAccess::Remove).await?;
         match (is_directory, location.stat(cx).await?.size_bytes) {
             (true, Some(_)) => Err(FatError::NotADirectory.into()),
             (false, None) => Err(FatError::IsADirectory.into()),

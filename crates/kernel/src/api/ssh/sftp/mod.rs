@@ -24,6 +24,7 @@ use location::{SftpAccess, SftpLocation};
 use rayos_base::console::Console;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;
 use rayos_base::wall_time::WallTime;
@@ -60,8 +61,12 @@ struct Transfer {
 }
 
 impl SftpTransfers {
-    pub(super) fn start(&mut self, pipe: SharedPipe, kernel: &mut KernelContext) {
-        let session = SftpSession::new(pipe.clone(), self.open.get_or_insert_default().clone());
+    pub(super) fn start(&mut self, pipe: SharedPipe, subject: Subject, kernel: &mut KernelContext) {
+        let session = SftpSession::new(
+            pipe.clone(),
+            subject,
+            self.open.get_or_insert_default().clone(),
+        );
         self.running.push(Transfer {
             task: kernel.start_task(NO_LIMIT, async move |mut cx| {
                 session.serve(&mut cx).await;
@@ -141,6 +146,7 @@ enum OpenFile {
 
 pub(super) struct SftpSession {
     pipe: SharedPipe,
+    subject: Subject,
     wakeups: Receiver<()>,
     open: OpenPaths,
     /// The open file, with its SFTP handle and its lock.
@@ -152,11 +158,12 @@ pub(super) struct SftpSession {
 }
 
 impl SftpSession {
-    pub(super) fn new(pipe: SharedPipe, open: OpenPaths) -> Self {
+    pub(super) fn new(pipe: SharedPipe, subject: Subject, open: OpenPaths) -> Self {
         let (waker, wakeups) = channel();
         pipe.borrow_mut().notifier = Some(waker);
         Self {
             pipe,
+            subject,
             wakeups,
             open,
             file: None,
@@ -252,7 +259,8 @@ impl SftpSession {
                 )]));
             }
             Request::Stat(path) => {
-                let location = SftpLocation::resolve(cx, path, SftpAccess::List).await?;
+                let location =
+                    SftpLocation::resolve(cx, self.subject, path, SftpAccess::List).await?;
                 return location.stat(cx).await.map(Response::Attributes);
             }
             Request::Open(path, mode) => return self.open_file(cx, path, mode).await,
@@ -283,16 +291,20 @@ impl SftpSession {
             // Ignore the attributes: files have no owners or permissions, and their timestamp is the time of writing.
             Request::SetStat(_, None) | Request::SetStatOpen(_, None) => {}
             Request::Close(handle) => self.close(cx, handle).await?,
-            Request::Remove(path) => SftpLocation::remove(cx, path, false).await?,
-            Request::RemoveDirectory(path) => SftpLocation::remove(cx, path, true).await?,
+            Request::Remove(path) => SftpLocation::remove(cx, self.subject, path, false).await?,
+            Request::RemoveDirectory(path) => {
+                SftpLocation::remove(cx, self.subject, path, true).await?
+            }
             Request::MakeDirectory(path) => {
-                let location = SftpLocation::resolve(cx, path, SftpAccess::MakeDirectory).await?;
+                let location =
+                    SftpLocation::resolve(cx, self.subject, path, SftpAccess::MakeDirectory)
+                        .await?;
                 location.apply_action(cx, FileAction::MakeDirectory).await?;
             }
             Request::Rename(from, to) => {
-                let from = SftpLocation::resolve(cx, from, SftpAccess::Move).await?;
+                let from = SftpLocation::resolve(cx, self.subject, from, SftpAccess::Move).await?;
                 if let SftpLocation::File(to) =
-                    SftpLocation::resolve(cx, to, SftpAccess::Move).await?
+                    SftpLocation::resolve(cx, self.subject, to, SftpAccess::Move).await?
                 {
                     from.apply_action(cx, FileAction::Move { to: to.into() })
                         .await?;
@@ -321,6 +333,7 @@ impl SftpSession {
         }
         let location = SftpLocation::resolve(
             cx,
+            self.subject,
             path,
             if mode.writes {
                 SftpAccess::Write
@@ -348,7 +361,7 @@ impl SftpSession {
         if self.directory.is_some() {
             return Err("a session can have only one directory open".into());
         }
-        let entries = SftpLocation::resolve(cx, path, SftpAccess::List)
+        let entries = SftpLocation::resolve(cx, self.subject, path, SftpAccess::List)
             .await?
             .list(cx)
             .await?;

@@ -1,0 +1,172 @@
+//! What readers and operators may do beyond their capabilities.
+//!
+//! A capability such as ADMIN or DISK_R reaches keys, so only admins hold it. The other roles get it for the commands
+//! in the tables below, and for no others. Commands that need no capability are open to all users.
+
+use super::{Role, User};
+use crate::subsystem::CommandRequest;
+use Condition::*;
+use rayos_base::capability::{Capability, CapabilitySet};
+
+/// A command, its actions separated by commas, and the condition under which they are allowed.
+type Permission = (&'static str, &'static str, Condition);
+
+/// The audit trail is missing on purpose: it quotes command lines, with their values and environments.
+#[rustfmt::skip]
+const READER: &[Permission] = &[
+    ("kv", "get", Key),
+    ("kv", "scan, watch", KeyPattern),
+    ("diststore", "get, list", Bucket),
+    ("schedule", "logs, crashes", Service),
+    ("containers", "logs, secrets", Unlimited),
+    ("threat", "status, events, baselines", Unlimited),
+    ("config", "history", Unlimited),
+];
+
+/// What an operator may do in addition.
+#[rustfmt::skip]
+const OPERATOR: &[Permission] = &[
+    ("kv", "set, del", Key),
+    ("dtxn", "begin, get, put, del, commit, abort", Unlimited),
+    ("diststore", "put, delete", Bucket),
+    ("diststore", "attach, consistency, scrub", Unlimited),
+    ("storage", "create, delete, attach, detach, qos, snapshot, restore, clone, scrub", Unlimited),
+    ("storage", "read, write, get, put, list, remove", Unlimited),
+    ("schedule", "run", Deployment),
+    ("schedule", "scale, rollback, remove", Service),
+    ("schedule", "migrate, move, drain, enable", Unlimited),
+    ("schedule", "apply", Files(&[0])),
+    ("schedule", "vm", BootFiles),
+    ("containers", "run, create, inspect, exec, start, stop, restart, pause, resume, limit, remove, rm", Unlimited),
+    ("containers", "pods start, pods stop, pods remove, pull, serve, images remove, images prune, rmi", Unlimited),
+    ("containers", "receive, secrets receive, secrets remove", ServicePart),
+    ("containers", "apply", Files(&[0])),
+    ("containers", "secrets create", Files(&[1])),
+    ("vm", "start, stop, kill, delete, pause, resume, balloon, snapshot, migrate, console, type, logs", Unlimited),
+    ("vm", "create, clone", BootFiles),
+    ("vm", "import", Files(&[0])),
+    ("network", "create, delete, suspend, resume, routes add, routes remove, peers add, peers remove", Unlimited),
+    ("lb", "create, delete, policy, add, remove, drain, disable, enable", Unlimited),
+    ("mesh", "register, deregister, set, route, unroute, canary, mirror", Unlimited),
+    ("monitor", "add, remove, ack, silence", Unlimited),
+    ("ls", "", Unlimited),
+    ("df", "", Unlimited),
+    ("cat", "", Files(&[0])),
+    ("sum", "", Files(&[0])),
+    ("put", "", Files(&[0])),
+    ("append", "", Files(&[0])),
+    ("mkdir", "", Files(&[0])),
+    ("rm", "", Files(&[0])),
+    ("cp", "", Files(&[0, 1])),
+    ("mv", "", Files(&[0, 1])),
+];
+
+/// The only folder whose files an operator can use. The others may hold keys, or files that the kernel trusts.
+const OPERATOR_FOLDER: &str = "apps";
+
+#[derive(Clone, Copy)]
+enum Condition {
+    /// The user has no limits.
+    Unlimited,
+    /// The user has no limits, and the arguments at these positions are in `OPERATOR_FOLDER`.
+    Files(&'static [usize]),
+    /// The same for the kernel and the initrd of a virtual machine, which its guest can read.
+    BootFiles,
+    /// The first argument is within the user's limits. This also goes for the next four.
+    Key,
+    KeyPattern,
+    Bucket,
+    Service,
+    /// An image or a secret that is named after a service.
+    ServicePart,
+    /// The service, and all that its options refer to, are within the user's limits.
+    Deployment,
+}
+
+impl User {
+    /// The default standing capabilities.
+    pub(crate) fn capabilities(&self) -> CapabilitySet {
+        match self.role {
+            Role::Admin => CapabilitySet::ALL,
+            Role::Operator if !self.is_limited() => Capability::Net.into(),
+            Role::Operator | Role::Reader => CapabilitySet::NONE,
+        }
+    }
+
+    pub(crate) fn may_run(&self, request: &CommandRequest<'_>) -> bool {
+        let tables: &[_] = match self.role {
+            Role::Reader => &[READER],
+            Role::Operator => &[READER, OPERATOR],
+            // An admin has only capabilities, so that `cap standing` can take all of them away.
+            Role::Admin => &[],
+        };
+        let mut permissions = tables.iter().copied().flatten();
+        permissions.any(|(command, actions, condition)| {
+            *command == request.command.name
+                && actions.split(", ").any(|it| it == request.action.name)
+                && self.meets(*condition, request.arguments)
+        })
+    }
+
+    fn meets(&self, condition: Condition, arguments: &[&str]) -> bool {
+        let first = arguments.first().copied().unwrap_or_default();
+        match condition {
+            Unlimited | Files(_) | BootFiles if self.is_limited() => false,
+            Unlimited => true,
+            Files(at) => at
+                .iter()
+                .all(|at| arguments.get(*at).is_some_and(|it| is_operator_file(it))),
+            BootFiles => {
+                let mut options = arguments.iter().filter_map(|it| it.split_once('='));
+                options.all(|(key, it)| !matches!(key, "kernel" | "initrd") || is_operator_file(it))
+            }
+            _ if !self.is_limited() => true,
+            Key => self.allows_key(first.as_bytes()),
+            KeyPattern => self.allows_key(before(first, &['*', '?', '[', '\\']).as_bytes()),
+            Bucket => first.contains('/') && self.allows_bucket(before(first, &['/'])),
+            Service => self.has_service(first),
+            ServicePart => self.owns(first),
+            Deployment => self.owns(first) && self.may_deploy(&arguments[1..]),
+        }
+    }
+
+    fn has_service(&self, name: &str) -> bool {
+        self.services.iter().any(|it| it == name)
+    }
+
+    /// Whether a name is `SERVICE` or `SERVICE_...`, not counting an image's tag or a volume's mount point.
+    fn owns(&self, name: &str) -> bool {
+        let name = before(name, &[':']);
+        !name.contains(['/', '.'])
+            && (self.has_service(name) || self.has_service(before(name, &['_'])))
+    }
+
+    /// Accepts only `--option value` pairs, so that `schedule run` cannot read the words in another way.
+    fn may_deploy(&self, words: &[&str]) -> bool {
+        let options = words.split(|it| *it == "--").next().unwrap_or_default();
+        let is_allowed = |pair: &[&str]| match *pair {
+            [_, value] if value.starts_with('-') => false,
+            ["--name", name] => self.has_service(name),
+            ["--key-prefix", prefix] => self.allows_key(prefix.as_bytes()),
+            ["--bucket", bucket] => self.allows_bucket(bucket),
+            ["--secret" | "--volume" | "--network" | "--group", name] => self.owns(name),
+            ["--replicas" | "--placement" | "--node" | "--restart", _]
+            | ["--memory" | "--cpu" | "--disk" | "--bandwidth", _]
+            | [
+                "--port" | "--expose" | "--connect" | "--handler" | "--env",
+                _,
+            ]
+            | ["--health" | "--startup" | "--liveness" | "--readiness", _] => true,
+            _ => false,
+        };
+        options.contains(&"--name") && options.chunks(2).all(is_allowed)
+    }
+}
+
+fn before<'a>(text: &'a str, ends: &[char]) -> &'a str {
+    text.split(ends).next().unwrap_or_default()
+}
+
+fn is_operator_file(path: &str) -> bool {
+    before(path.trim_start_matches('/'), &['/']) == OPERATOR_FOLDER && !path.contains("..")
+}
