@@ -131,6 +131,15 @@ impl KernelContext {
         cx
     }
 
+    /// Appends a subsystem that is not in the registry, with which a test can observe or veto commands.
+    #[cfg(not(target_os = "none"))]
+    pub fn add_subsystem(&mut self, subsystem: Box<dyn Subsystem>) {
+        let type_id = (&*subsystem as &dyn Any).type_id();
+        let subsystem = Some(subsystem);
+        self.slots.push(Slot { type_id, subsystem });
+        self.wake_set = WakeSet::new(self.slots.len());
+    }
+
     pub fn now(&self) -> Instant {
         self.machine.now()
     }

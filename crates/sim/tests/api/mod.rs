@@ -3,4 +3,4 @@
 mod http;
 pub mod lab;
 mod ssh;
-mod ssh_logins;
+pub mod ssh_logins;

@@ -12,13 +12,13 @@ const CIPHER: &[u8] = b"aes256-gcm@openssh.com";
 const ED25519: &[u8] = b"ssh-ed25519";
 
 /// Just enough of a client to start shells. It decrypts nothing; the tests ask the node what has happened.
-struct Client {
-    stream: Stream,
+pub struct Client {
+    pub stream: Stream,
     /// The cipher and its next nonce.
     cipher: Option<(Aes256Gcm, u128)>,
 }
 
-fn strings(parts: &[&[u8]]) -> Vec<u8> {
+pub fn strings(parts: &[&[u8]]) -> Vec<u8> {
     let encode = |it: &&[u8]| [&(it.len() as u32).to_be_bytes(), *it].concat();
     parts.iter().flat_map(encode).collect()
 }
@@ -34,7 +34,7 @@ fn take_payload<'a>(bytes: &mut &'a [u8]) -> &'a [u8] {
 }
 
 impl Client {
-    fn send(&mut self, lab: &mut Lab, payload: &[&[u8]]) {
+    pub fn send(&mut self, lab: &mut Lab, payload: &[&[u8]]) {
         let payload = payload.concat();
         let unpadded = payload.len() + if self.cipher.is_some() { 1 } else { 5 };
         let padding = vec![0; 32 - unpadded % 16];
@@ -48,6 +48,24 @@ impl Client {
         }
         lab.send(self.stream, packet);
         lab.wait_ms(30);
+    }
+
+    pub fn open(&mut self, lab: &mut Lab, channel: u32, program: &[u8], arguments: &[&[u8]]) {
+        let [channel, size] = [channel, 32_768].map(u32::to_be_bytes);
+        self.send(
+            lab,
+            &[&[90], &strings(&[b"session"]), &channel, &size, &size],
+        );
+        self.send(
+            lab,
+            &[
+                &[98],
+                &channel,
+                &strings(&[program]),
+                &[0],
+                &strings(arguments),
+            ],
+        );
     }
 
     /// Returns the session identifier (RFC 8731).
@@ -80,11 +98,11 @@ impl Client {
     }
 }
 
-fn fingerprint(user: u8) -> String {
+pub fn fingerprint(user: u8) -> String {
     HostKey::new(&[user; 32]).fingerprint().to_string()
 }
 
-fn log_in(lab: &mut Lab, user: u8, shells: u32) {
+pub fn log_in(lab: &mut Lab, user: u8, shells: u32) -> Client {
     let mut client = Client {
         stream: lab.request(0, 22, ""),
         cipher: None,
@@ -98,14 +116,10 @@ fn log_in(lab: &mut Lab, user: u8, shells: u32) {
     let signature = key.sign(&[strings(&[&session]), request.clone()].concat());
     let signature = strings(&[ED25519, &signature.to_bytes()]);
     client.send(lab, &[&request, &strings(&[&signature])]);
-    for channel in (0..shells).map(u32::to_be_bytes) {
-        let size = 32_768_u32.to_be_bytes();
-        client.send(
-            lab,
-            &[&[90], &strings(&[b"session"]), &channel, &size, &size],
-        );
-        client.send(lab, &[&[98], &channel, &strings(&[b"shell"]), &[0]]);
+    for channel in 0..shells {
+        client.open(lab, channel, b"shell", &[]);
     }
+    client
 }
 
 fn boot() -> Lab {
@@ -126,7 +140,7 @@ fn shells(lab: &mut Lab) -> [usize; 2] {
 fn one_key_cannot_keep_another_out() {
     for (connections, each) in [(16, 1), (2, 8)] {
         let mut lab = boot();
-        (0..=connections).for_each(|_| log_in(&mut lab, 1, each));
+        (0..=connections).for_each(|_| _ = log_in(&mut lab, 1, each));
         assert_eq!(shells(&mut lab), [16, 0]);
         log_in(&mut lab, 2, 1);
         assert_eq!(shells(&mut lab), [16 - each as usize, 1]);

@@ -35,7 +35,7 @@ impl Rig {
 }
 
 /// A valid command line for the action, derived from its declared arguments.
-fn sample(command: &Command, action: &Action) -> String {
+pub fn sample(command: &Command, action: &Action) -> String {
     let mut line = command.name.to_string();
     if !action.name.is_empty() {
         line = format!("{line} {}", action.name);
@@ -87,7 +87,7 @@ fn sample_argument(argument: &Argument) -> String {
     }
 }
 
-fn actions() -> impl Iterator<Item = (&'static Command, &'static Action)> {
+pub fn actions() -> impl Iterator<Item = (&'static Command, &'static Action)> {
     let all = commands();
     all.flat_map(|command| command.actions.iter().map(move |action| (command, action)))
 }

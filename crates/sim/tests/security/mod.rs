@@ -3,5 +3,8 @@
 mod entropy;
 mod gate;
 mod measured;
+mod roles;
 mod tenants;
 mod tpm;
+mod users;
+mod ways;

@@ -4,9 +4,11 @@
 //! in the tables below, and for no others. Commands that need no capability are open to all users.
 
 use super::{Role, User};
-use crate::subsystem::CommandRequest;
+use crate::subsystem::{CommandRequest, Failure, KernelContext};
 use Condition::*;
 use rayos_base::capability::{Capability, CapabilitySet};
+use rayos_base::subject::Subject;
+use rayos_base::verdict::Verdict;
 
 /// A command, its actions separated by commas, and the condition under which they are allowed.
 type Permission = (&'static str, &'static str, Condition);
@@ -63,6 +65,8 @@ const OPERATOR: &[Permission] = &[
 
 /// The only folder whose files an operator can use. The others may hold keys, or files that the kernel trusts.
 const OPERATOR_FOLDER: &str = "apps";
+/// The folders that the kernel or the firmware read.
+const SYSTEM_FOLDERS: [&str; 3] = ["tls", "images", "efi"];
 
 #[derive(Clone, Copy)]
 enum Condition {
@@ -161,6 +165,19 @@ impl User {
         };
         options.contains(&"--name") && options.chunks(2).all(is_allowed)
     }
+}
+
+/// Checks a container's volume. The gate cannot, because the name may come from a Compose file.
+pub fn check_mount(cx: &KernelContext, by: Subject, folder: &str) -> Result<(), Failure> {
+    let is_system = SYSTEM_FOLDERS
+        .iter()
+        .any(|it| it.eq_ignore_ascii_case(folder));
+    let held = cx.handlers.grants().held_capabilities(by);
+    if is_system && !held.contains(Capability::DiskWrite) {
+        let text = format_args!("permission denied: {folder} is a folder of the system");
+        return Err(Failure::with_verdict(Verdict::Forbidden, text));
+    }
+    Ok(())
 }
 
 fn before<'a>(text: &'a str, ends: &[char]) -> &'a str {

@@ -64,6 +64,9 @@ impl UserTable {
     }
 
     fn free_slot(&self, name: &str) -> Result<Subject, Failure> {
+        if name == "default" {
+            return Err("that name is reserved for Redis clients without a user".into());
+        }
         let mut slots = UserId::named(name).ok_or(INVALID_NAME)?.in_each_slot();
         let free = slots.find(|slot| self.subjects().all(|it| it.index() != slot.index()));
         Ok(free.ok_or("too many users; remove one first")?)

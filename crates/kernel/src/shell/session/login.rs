@@ -121,8 +121,6 @@ impl ShellSession {
 
     fn take_login_key(&mut self, now: Instant) -> Option<Key> {
         if self.frontend.is_terminal() {
-            // A paste that never ends must not leave its timeout pending.
-            self.frontend.drop_pasted();
             return self.take_key(now);
         }
         match self.has_space_for_byte().then(|| self.input.pop())?? {

@@ -301,6 +301,7 @@ impl ShellSession {
         }
         match &self.state {
             State::Disconnected | State::Ended => None,
+            State::Editing if self.is_locked() && !self.has_input() => None,
             State::Editing if !self.has_input() => self.frontend.next_deadline(),
             State::Editing => self.has_space_for_byte().then(|| self.input_due(now)),
             State::Running(_) => Some(now),

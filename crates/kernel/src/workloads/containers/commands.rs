@@ -124,6 +124,9 @@ pub(crate) async fn resolve_image(
     subject: Subject,
     settings: &mut ContainerSettings,
 ) -> Result<(), Failure> {
+    for (folder, _) in &settings.volumes {
+        cx.with(|kernel, _| crate::security::users::check_mount(kernel, subject, folder))?;
+    }
     let image = image_of(cx, subject, &settings.image, &settings.name).await?;
     (settings.image, settings.digest) = (image.name.as_str().into(), image.digest);
     Ok(())

@@ -23,6 +23,7 @@ use rayos_base::membership::parse_node_id;
 use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
+use rayos_base::verdict::Verdict;
 
 /// The encoded services may use at most 1/1024 of the heap. The share is small because a node keeps several plans, and
 /// each plan holds three versions of every service.
@@ -159,6 +160,7 @@ async fn deploy(
                     .find(|it| names.contains(&it.image))
                     .cloned()
             });
+            let known = known.filter(|_| failure.verdict != Verdict::Forbidden);
             let known = known.ok_or(failure)?;
             (settings.image, settings.digest) = (known.image, known.digest);
         }

@@ -1,0 +1,109 @@
+//! Test clients for each way in which a user can reach the shell.
+
+use crate::api::lab::{Lab, Stream};
+use crate::api::ssh_logins::{Client, fingerprint, log_in, strings};
+
+#[derive(Clone, Copy, Debug)]
+pub enum Way {
+    Console,
+    Ssh,
+    Http,
+    WebSocket,
+}
+
+pub enum Session {
+    Console,
+    Ssh(Box<Client>),
+    Http(Stream, String),
+    WebSocket(Stream),
+}
+
+pub fn create_token(lab: &mut Lab, name: &str, expires: &str) -> String {
+    lab.run(&format!("user token create {name} --expires {expires}"))[..32].into()
+}
+
+/// Creates a user with the SSH key of that number, and returns a token.
+pub fn create_user(lab: &mut Lab, name: &str, options: &str, key: u8) -> String {
+    lab.run(&format!("user create {name} {options}"));
+    lab.run(&format!("user key add {name} {}", fingerprint(key)));
+    create_token(lab, name, "never")
+}
+
+pub fn http(start: &str, token: &str, headers: &str) -> String {
+    format!("{start} HTTP/1.1\r\nHost: 10.77.0.1\r\nAuthorization: Bearer {token}\r\n{headers}\r\n")
+}
+
+pub fn open_terminal(lab: &mut Lab, token: &str) -> Stream {
+    let headers = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
+        Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+    let stream = lab.request(0, 80, &http("GET /terminal", token, headers));
+    lab.expect_status(stream, 101);
+    stream
+}
+
+pub fn open_sftp(lab: &mut Lab, key: u8) -> Client {
+    let mut client = log_in(lab, key, 0);
+    client.open(lab, 0, b"subsystem", &[b"sftp"]);
+    send_sftp(lab, &mut client, &[1, 0, 0, 0, 3]);
+    client
+}
+
+pub fn send_sftp(lab: &mut Lab, client: &mut Client, packet: &[u8]) {
+    client.send(lab, &[&[94, 0, 0, 0, 0], &strings(&[&strings(&[packet])])]);
+    drain(lab, client.stream);
+}
+
+/// Discards all output.
+pub fn drain(lab: &mut Lab, stream: Stream) {
+    lab.wait_ms(20);
+    while !lab.receive(stream).is_empty() {
+        lab.wait_ms(20);
+    }
+}
+
+impl Session {
+    pub fn open(lab: &mut Lab, way: Way, token: &str, key: u8) -> Self {
+        match way {
+            Way::Console => {
+                lab.run(token);
+                Self::Console
+            }
+            Way::Ssh => Self::Ssh(log_in(lab, key, 0).into()),
+            Way::Http => Self::Http(lab.request(0, 80, ""), token.into()),
+            Way::WebSocket => Self::WebSocket(open_terminal(lab, token)),
+        }
+    }
+
+    /// Sends a command, and discards its answer.
+    pub fn send(&mut self, lab: &mut Lab, line: &str) {
+        let path = line.replace('/', "%2F").replace(' ', "/");
+        match self {
+            Self::Console => drop(lab.world.exec(0, line)),
+            Self::Ssh(client) => {
+                client.open(lab, 0, b"exec", &[line.as_bytes()]);
+                client.send(lab, &[&[97, 0, 0, 0, 0]]);
+                drain(lab, client.stream);
+            }
+            Self::Http(stream, token) => {
+                if !lab.socket(*stream).may_recv() {
+                    *stream = lab.request(0, 80, "");
+                }
+                lab.send(
+                    *stream,
+                    http(
+                        &format!("POST /api/v1/{path}"),
+                        token,
+                        "Content-Length: 0\r\n",
+                    ),
+                );
+                drain(lab, *stream);
+            }
+            Self::WebSocket(stream) => {
+                assert!(path.len() < 126, "{line} needs a longer frame");
+                lab.send(*stream, [0x81, 0x80 | path.len() as u8, 0, 0, 0, 0]);
+                lab.send(*stream, path);
+                drain(lab, *stream);
+            }
+        }
+    }
+}
