@@ -157,7 +157,7 @@ pub(crate) fn add_key(
     }
     user.ssh_keys.push(key.to_string());
     config.put(name, &user);
-    Ok(format!("added {fingerprint} to {} {name}", user.role))
+    Ok(format!("added {fingerprint} to user {name}"))
 }
 
 /// Removes a key from all users. Several have it if it was imported from several nodes.
