@@ -49,7 +49,8 @@ impl UserId {
 
     /// The subjects that this user can become, one for each slot.
     pub fn in_each_slot(self) -> impl Iterator<Item = Subject> {
-        (0..NO_SLOT).map(move |slot| Subject::User(Self { slot, ..self }))
+        let name = self.name;
+        (0..NO_SLOT).map(move |slot| Subject::User(Self { name, slot }))
     }
 
     pub fn name(&self) -> &str {
