@@ -1,4 +1,4 @@
-//! The gate, the security policy, the audit trail and the measured boot.
+//! The gate, users, the policy, the audit trail and the measured boot.
 
 pub mod accounts;
 pub mod audit;
@@ -7,12 +7,14 @@ mod facts;
 pub(crate) mod gate;
 pub(crate) mod limits;
 pub mod measured;
+mod resources;
 mod subsystem;
 pub mod users;
 mod workloads;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
+use alloc::rc::Rc;
 use audit::compliance::{ComplianceMonitor, SecretFacts};
 use audit::{Anchor, AuditTrail};
 use gate::GateCounts;
@@ -31,6 +33,7 @@ pub use subsystem::{ENTRY, request_tpm};
 pub struct Security {
     pub policy: Policy,
     pub(crate) accounts: accounts::DataAccounts,
+    pub users: Rc<users::UserTable>,
     pub audit: Box<AuditTrail>,
     pub compliance: ComplianceMonitor,
     pub measured: Box<MeasuredBoot>,
@@ -74,6 +77,7 @@ impl Security {
         Box::new(Self {
             policy: Policy::builtin(),
             accounts: accounts::DataAccounts::default(),
+            users: Rc::default(),
             audit,
             compliance: ComplianceMonitor::new(),
             measured: MeasuredBoot::new(setup.inputs, setup.path, seed, setup.heap_bytes),

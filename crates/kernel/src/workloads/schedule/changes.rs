@@ -24,6 +24,8 @@ use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_config::Configuration;
+use rayos_base::verdict::Verdict;
+
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",
@@ -195,6 +197,7 @@ async fn deploy(
                     .find(|it| names.contains(&it.image))
                     .cloned()
             });
+            let known = known.filter(|_| failure.verdict != Verdict::Forbidden);
             let known = known.ok_or(failure)?;
             (settings.image, settings.digest) = (known.image, known.digest);
         }
