@@ -16,9 +16,6 @@ use rayos_base::sparse::SparseTable;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 
-/// The default scheduler, chosen because no other considers both priorities and deadlines.
-const DEFAULT_POLICY: IoPolicy = IoPolicy::MqDeadline;
-
 pub struct BlockQueues {
     /// The queues by disk index. Each is created when its disk first appears.
     queues: [Option<Box<BlockQueue>>; DISKS_MAX],
@@ -39,7 +36,7 @@ impl Default for BlockQueues {
             queues: Default::default(),
             facts: [None; DISKS_MAX],
             emulations: Default::default(),
-            policies: [DEFAULT_POLICY; DISKS_MAX],
+            policies: [Self::DEFAULT_POLICY; DISKS_MAX],
             limits: SparseTable::default(),
             real_time_tenants: Vec::new(),
         }
@@ -47,6 +44,9 @@ impl Default for BlockQueues {
 }
 
 impl BlockQueues {
+    /// The default scheduler, chosen because no other considers both priorities and deadlines.
+    pub const DEFAULT_POLICY: IoPolicy = IoPolicy::MqDeadline;
+
     /// Collects completions and updates the set of present disks.
     pub fn poll_completions(&mut self, now: Instant, disks: &mut dyn Disks) {
         for index in 0..DISKS_MAX {

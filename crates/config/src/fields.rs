@@ -102,6 +102,10 @@ impl OptionMap {
         )
     }
 
+    pub fn remove(&mut self, option: &str) {
+        self.0.remove(key_of(option));
+    }
+
     /// Adds the options of `newer`, which replace those of the same name.
     pub fn merge(&mut self, newer: &Self) {
         self.0.extend(newer.0.clone());

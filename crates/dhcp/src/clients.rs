@@ -54,7 +54,7 @@ impl DhcpClients {
         identity: DhcpIdentity,
         seed: u64,
     ) -> Result<(), Full> {
-        self.entries.retain(|entry| entry.interface != interface);
+        self.remove(interface);
         let pushed = self.entries.push(Entry {
             interface,
             name: Text::truncated(name),
@@ -62,6 +62,10 @@ impl DhcpClients {
             client: DhcpClient::new(identity, seed),
         });
         pushed.inspect_err(|Full| self.refused += 1)
+    }
+
+    pub fn remove(&mut self, interface: usize) {
+        self.entries.retain(|entry| entry.interface != interface);
     }
 
     /// Passes an input to the interface's client. Returns false if the interface has no client.

@@ -14,6 +14,7 @@ pub mod operations;
 pub mod packing;
 pub mod peer;
 pub mod programs;
+mod real_time;
 pub mod scenario;
 pub mod schedulers;
 mod screen;

@@ -2,6 +2,7 @@
 
 use crate::disk::{DiskSettings, SimDisk};
 use crate::heap::{Heap, uncharged};
+use crate::real_time::IdleCores;
 use crate::segment::{Segment, SegmentPort};
 use crate::tpm::{SimTpm, TpmSettings};
 use crate::wire::Wire;
@@ -33,6 +34,7 @@ use rayos_kernel::subsystem::Machine;
 use rayos_platform::arch::view::{CoreView, CpuView, FeatureView, InterruptView, InterruptsView};
 use rayos_platform::limits::STACK_BYTES;
 use rayos_platform::memory::view::{MappingView, MemoryRangeView, MemoryView};
+use rayos_realtime::RealTimeCores;
 use rayos_tpm::shut_down;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -423,6 +425,10 @@ impl Machine for SimMachine {
             stack_bytes: STACK_BYTES as u64,
             stack_high_water_bytes: 0,
         });
+    }
+
+    fn real_time(&self) -> Option<&'static dyn RealTimeCores> {
+        Some(&IdleCores)
     }
 
     fn take_sensors(&mut self) -> Sensors {

@@ -38,6 +38,10 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         recover::commands::COMMANDS,
     ],
     limits: &[predict::LIMITS, health::LIMITS, recover::LIMITS],
+    controllers: &[
+        predict::commands::PredictConfig::CONTROLLER,
+        recover::commands::RecoverConfig::CONTROLLER,
+    ],
     ..SubsystemEntry::with_constructor(|cx| Box::new(Foresight::new(cx)))
 };
 

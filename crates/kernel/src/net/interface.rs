@@ -444,6 +444,26 @@ impl Network {
         rx.bring_up(port, &facts);
         Ok(index)
     }
+
+    /// Releases the address of a tenant's interface, and removes the interface.
+    pub fn remove_tenant_interface(
+        &mut self,
+        now: Instant,
+        index: usize,
+        nics: &mut dyn Nics,
+        handlers: &mut DeviceHandlers,
+    ) {
+        let mut rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
+        rx.step_dhcp(index, rayos_dhcp::DhcpInput::Release);
+        let tx = &mut rx.tx;
+        tx.stack.dhcp.remove(index);
+        tx.stack.firewall.set_dhcp_client(index, false);
+        tx.stack.routes.remove_if(|it| it.interface == index);
+        tx.stack.interfaces.remove(index);
+        while let Some(waiting) = tx.stack.neighbours.remove_one(index) {
+            waiting.into_iter().for_each(|it| tx.recycle(it.buffer));
+        }
+    }
 }
 
 impl Rx<'_> {

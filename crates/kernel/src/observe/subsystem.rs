@@ -2,9 +2,11 @@
 //!
 //! Checks for full tables, updates the display's status panel and collects unclaimed input.
 
+use super::commands::log::LogConfig;
 use super::commands::metrics;
 use super::panel::PanelWriter;
 use super::rejections::RejectionTracker;
+use super::tracing::{TraceConfig, apply_sampling};
 use crate::subsystem::{CommandRoute, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
@@ -27,10 +29,9 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     routes: &[LOG, metrics::OPENMETRICS_ROUTE, metrics::PROMETHEUS_ROUTE],
     commands: super::commands::COMMANDS,
     limits: &[span::LIMITS],
+    controllers: &[LogConfig::CONTROLLER, TraceConfig::CONTROLLER],
     ..SubsystemEntry::with_constructor(|cx| {
-        if cx.boot_view().config.is_observed_fully {
-            cx.spans.sampler.set_percent(100);
-        }
+        apply_sampling(cx, None);
         Box::<Observer>::default()
     })
 };

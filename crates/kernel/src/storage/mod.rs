@@ -8,6 +8,7 @@ mod buffer_pool;
 pub(crate) mod commands;
 pub mod limits;
 pub(crate) mod pool;
+mod queue_config;
 pub(crate) mod raw_runner;
 mod state;
 mod subsystem;

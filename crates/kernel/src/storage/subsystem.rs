@@ -20,6 +20,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         rayos_wal::limits::LIMITS,
         rayos_volumes::limits::LIMITS,
     ],
+    controllers: &[super::queue_config::CONTROLLER],
     ..SubsystemEntry::with_constructor(new)
 };
 

@@ -362,6 +362,24 @@ impl ConfigChange {
         }
     }
 
+    /// Records a change of this node's own resources that has already happened, such as the arrival of a VM.
+    pub fn record(&self, cx: &mut KernelContext, edit: impl FnOnce(&mut Configuration)) {
+        let mut draft = cx.config.current().clone();
+        edit(&mut draft);
+        let revision = self.revision(cx, &draft);
+        cx.push_revision(revision);
+    }
+
+    /// Waits until this node's disk, if it has one, has stored all changes.
+    pub async fn flush(task: &mut TaskContext) -> Result<(), Failure> {
+        match wait_until_durable(task).await {
+            true => Ok(()),
+            false => Err(
+                "the change is in force, but the disk has not stored it; see storage logs".into(),
+            ),
+        }
+    }
+
     /// Makes all of an edit or none of it, and prints the edit's answer unless that is empty.
     ///
     /// On success the change is in force on this node, and survives a power cut unless the answer says otherwise. In a
@@ -498,13 +516,7 @@ async fn commit_locally(
         cx.apply_config(false);
         Err(ChangeError::Resource(error))
     })?;
-    match wait_until_durable(task).await {
-        true => Ok(()),
-        false => Err(Failure::from(
-            "the change is in force, but the disk has not stored it; see storage logs",
-        )
-        .into()),
-    }
+    Ok(ConfigChange::flush(task).await?)
 }
 
 /// Returns `false` if there is a disk that does not store the current configuration in time.

@@ -357,6 +357,11 @@ impl KernelContext {
         self.wake_all();
     }
 
+    /// Whether the boot is complete.
+    pub const fn has_started(&self) -> bool {
+        self.has_started
+    }
+
     /// Whether devices and subsystems are ready for commands to be accepted.
     pub fn accepts_commands(&self) -> bool {
         self.has_started

@@ -141,7 +141,7 @@ pub trait Machine: Any {
     fn profiler(&self) -> Option<&dyn Profiler> {
         None
     }
-    /// Returns the interface for running real-time tasks, or `None` if the cores are simulated.
+    /// Returns the interface for running real-time tasks, if the machine has one.
     fn real_time(&self) -> Option<&'static dyn RealTimeCores> {
         None
     }

@@ -11,6 +11,7 @@ mod login;
 mod machine;
 mod measurements;
 mod saved;
+mod settings;
 mod task;
 mod tick;
 mod usages;
@@ -31,6 +32,8 @@ pub use machine::{DiskSummary, MachineSnapshot};
 pub use measurements::CollectionStats;
 pub use rayos_base::failure::{Failure, excerpt};
 pub use saved::SavedSettings;
+pub(crate) use settings::settings;
+pub use settings::{LEASED_TENANT_NOTE, change_setting, number_in, or_off, tenant_named};
 pub use task::{
     CommandOutcome, ContextOwner, DeferredAction, Task, TaskContext, TaskPurpose, Terminal,
     TerminalOutput,

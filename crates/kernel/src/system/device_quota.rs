@@ -4,12 +4,18 @@ use crate::handlers::{
     AuditEvent, DeviceClass, DeviceHandlers, InputKind, QuotaKind, QuotaView, Resource,
 };
 use crate::subsystem::*;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
 use rayos_base::fixed::Text;
 use rayos_base::quantity::Quantity;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::tenant::Tenant;
 use rayos_base::unit::Unit;
+use rayos_config::{Configuration, Kind, ResourceError, Schema};
+use serde::{Deserialize, Serialize};
 
 const TENANT: ArgumentKind = ArgumentKind::Tenant { min: 0 };
 const QUOTA: ArgumentKind = ArgumentKind::Keyword(&Resource::NAMES);
@@ -84,22 +90,88 @@ fn set(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
     let tenant = call.tenant(0).ok_or_else(|| call.missing_argument(0))?;
     let resource = call.text(1).and_then(Resource::parse);
     let resource = resource.ok_or_else(|| call.missing_argument(1))?;
-    let limit = match word {
-        NONE => None,
-        word => Some(
-            read_limit(word, resource)
-                .ok_or_else(|| Failure::invalid_limit(word, resource.unit()))?,
-        ),
-    };
-    report
-        .fields("")
-        .value("tenant", tenant.index())
-        .text("quota", resource.name())
-        .value("limit", limit_value(limit))
-        .text("unit", resource.unit());
+    let limit = parse_limit(word, resource)?;
+    let (key, shown) = (resource.name(), describe_limit(limit, resource));
+    let answer = format!("{key} of tenant {tenant} set to {shown}");
+    if tenant.is_leased() {
+        let now = cx.now();
+        cx.handlers.set_quota(now, tenant, resource, limit);
+        report.text("").line(&*answer).line(LEASED_TENANT_NOTE);
+        return Ok(CommandOutcome::Done);
+    }
+    let value = word
+        .parse::<i64>()
+        .map_or_else(|_| word.into(), serde_json::Value::from);
+    configure(call, cx, move |config, _| {
+        config.update(&format!("tenant-{tenant}"), |it: &mut QuotaConfig| {
+            it.0.insert(key.into(), value.clone())
+        });
+        Ok(answer.clone())
+    })
+}
+
+/// A tenant's limits by the name of the quota. Each is a number, or text such as `5MB` or `none`.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct QuotaConfig(BTreeMap<String, serde_json::Value>);
+
+impl rayos_config::Resource for QuotaConfig {
+    const KIND: Kind = Kind::named("quota").overridable();
+}
+
+impl QuotaConfig {
+    fn limit(&self, tenant: Tenant, resource: Resource) -> Result<Option<u64>, Failure> {
+        match self.0.get(resource.name()) {
+            None => Ok(resource.default_limit(tenant)),
+            Some(serde_json::Value::String(word)) => parse_limit(word, resource),
+            Some(number) => parse_limit(&format!("{number}"), resource),
+        }
+    }
+}
+
+pub(super) const CONTROLLER: Controller = Controller {
+    kinds: &[Schema::of::<QuotaConfig>()],
+    check,
+    apply,
+    import: None,
+};
+
+fn check(config: &Configuration) -> Result<(), ResourceError> {
+    for (name, quotas) in config.all::<QuotaConfig>() {
+        let error = |failure: Failure| config.error::<QuotaConfig>(name, failure);
+        let tenant = tenant_named(name).map_err(|it| error(it.into()))?;
+        for key in quotas.0.keys() {
+            let resource = Resource::parse(key).ok_or("unknown quota; see device quota".into());
+            let limit = resource.and_then(|it| quotas.limit(tenant, it));
+            limit.map_err(|it| error(it).at(key))?;
+        }
+    }
+    Ok(())
+}
+
+fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let now = cx.now();
-    cx.handlers.set_quota(now, tenant, resource, limit);
-    Ok(CommandOutcome::Done)
+    for tenant in Tenant::all().filter(|it| !it.is_leased()) {
+        let wanted: QuotaConfig = config.get(&format!("tenant-{tenant}")).unwrap_or_default();
+        for quota in Vec::from_iter(cx.handlers.quotas(tenant)) {
+            if let Ok(limit) = wanted.limit(tenant, quota.resource)
+                && limit != quota.limit
+            {
+                cx.handlers.set_quota(now, tenant, quota.resource, limit);
+            }
+        }
+    }
+    Vec::from_iter(check(config).err())
+}
+
+fn describe_limit(limit: Option<u64>, resource: Resource) -> String {
+    limit.map_or(NONE.into(), |it| format!("{it} {}", resource.unit()))
+}
+
+fn parse_limit(word: &str, resource: Resource) -> Result<Option<u64>, Failure> {
+    match read_limit(word, resource) {
+        None if word != NONE => Err(Failure::invalid_limit(word, resource.unit())),
+        limit => Ok(limit),
+    }
 }
 
 /// Parses a limit as a whole number in the quota's unit.
@@ -170,10 +242,8 @@ fn describe(event: &AuditEvent) -> (&'static str, Description, u64) {
             before,
             after,
         } => {
-            let (name, unit) = (resource.name(), resource.unit());
-            let show =
-                |limit: &Option<u64>| limit.map_or(NONE.into(), |it| alloc::format!("{it} {unit}"));
-            let (before, after) = (show(before), show(after));
+            let name = resource.name();
+            let [before, after] = [before, after].map(|it| describe_limit(*it, *resource));
             let what = Text::format(format_args!("{name}: changed from {before} to {after}"));
             ("quota set", what, 1)
         }

@@ -48,6 +48,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         debug::COMMANDS,
         power::COMMANDS,
     ],
+    controllers: &[device_quota::CONTROLLER],
     ..SubsystemEntry::with_constructor(|_| Box::<System>::default())
 };
 

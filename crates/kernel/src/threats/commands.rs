@@ -7,6 +7,7 @@ use crate::net::network::Network;
 use crate::subsystem::*;
 use crate::workloads::name;
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::evidence::{Suspect, ThreatMode};
 use rayos_base::report::Report;
@@ -38,7 +39,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "undo" [NUMBER] "undo a response", ADMINISTER, mutating(undo);
         "accept" [TARGET] "reset a target's counts and baselines", ADMINISTER, mutating(accept);
         "mode" [required("MODE", ArgumentKind::Keyword(&ThreatMode::NAMES))]
-            "choose what is done about threats, until the next boot", ADMINISTER, mutating(mode);
+            "choose what is done about threats", ADMINISTER, mutating(mode);
     },
 )];
 
@@ -165,7 +166,7 @@ fn respond(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandR
         let (response, suspect) = (request.response, &request.suspect);
         let hint = threats
             .find_action(response, suspect)
-            .map(|_| format!("; to end it: threat undo {number}"));
+            .map(|_| format!(" (temporary); to end it: threat undo {number}"));
         let text = format_args!("{} {suspect}{}", response.name(), hint.unwrap_or_default());
         report.text("").line(text);
         threats.record(cx, request, None);
@@ -194,9 +195,21 @@ fn accept(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     Ok(CommandOutcome::Done)
 }
 
-fn mode(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let word = call.text(0).unwrap_or_default();
-    cx.get_mut::<ThreatMonitor>().mode = ThreatMode::parse(word)?;
-    report.text("").line(format_args!("mode {word}"));
-    Ok(CommandOutcome::Done)
+settings! {
+    pub(super) struct ThreatConfig: "threat" {
+        mode: String => ThreatMode::parse,
+    }
+    apply: apply_mode
+}
+
+fn apply_mode(cx: &mut KernelContext, mode: Option<ThreatMode>) {
+    cx.get_mut::<ThreatMonitor>().mode = mode.unwrap_or(cx.boot_view().config.threat);
+}
+
+fn mode(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let word = String::from(call.text(0).unwrap_or_default());
+    let answer = format!("mode {word}");
+    change_setting(call, cx, answer, move |it: &mut ThreatConfig| {
+        it.mode = Some(word)
+    })
 }

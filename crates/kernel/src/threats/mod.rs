@@ -42,6 +42,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Network", "Cluster", "Containers", "Guests"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS, signs::LIMITS, evidence::LIMITS],
+    controllers: &[commands::ThreatConfig::CONTROLLER],
     ..SubsystemEntry::with_constructor(|cx| Box::new(ThreatMonitor::new(cx)))
 };
 

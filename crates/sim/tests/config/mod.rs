@@ -1,3 +1,4 @@
 //! The configuration: what a command accepts, stays.
 
+mod settings;
 mod table;

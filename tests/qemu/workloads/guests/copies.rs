@@ -117,6 +117,7 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
         println!("a clone answers after {:?}", begun.elapsed());
         assert_eq!(first.run_in_guest("copy", "read")?, "1");
         first.run_in_guest("copy", "write 2")?;
+        first.expect("config export", "node.1.vm.copy")?;
         first.run_all(&["vm kill copy", "vm delete copy", "storage delete copy"])?;
     }
 
@@ -143,6 +144,8 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     first.run("compress run")?;
     client.request_during_migration(&mut first, "vm migrate web 2")?;
     first.expect_nothing_left()?;
+    assert!(!first.try_run("config export")?.1.contains("node.1.vm.web"));
+    second.expect("config export", "node.2.vm.web")?;
     second.expect("scalability policies web", "deny GPU")?;
     client.request_during_migration(&mut second, "vm migrate web 1")?;
     assert_eq!(first.run_in_guest("web", "read")?, "1");

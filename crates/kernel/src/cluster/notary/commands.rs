@@ -317,7 +317,7 @@ fn inject(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
             seed,
         }));
     report.text("").line(match fault {
-        Some(_) => "this node lies from now on",
+        Some(_) => "this node lies from now on, until it reboots",
         None => "this node tells the truth again",
     });
     Ok(CommandOutcome::Done)

@@ -5,6 +5,8 @@ use super::{Predictor, RESOURCE_NAMES, RESOURCES, TIME_SCALES};
 use crate::config::foresight::ReservePolicy;
 use crate::foresight::Foresight;
 use crate::subsystem::*;
+use alloc::format;
+use alloc::string::String;
 use rayos_base::report::{Report, Value};
 
 const RESOURCE: Argument = optional("RESOURCE", ArgumentKind::Keyword(&RESOURCE_NAMES));
@@ -124,14 +126,25 @@ fn anomalies(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-fn reserve(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    Foresight::of(cx)?;
-    let name = call.text(0).unwrap_or_default();
-    let reserve = ReservePolicy::parse(name)?;
+settings! {
+    pub(crate) struct PredictConfig: "predict" {
+        reserve: String => ReservePolicy::parse,
+    }
+    apply: apply_reserve
+}
+
+fn apply_reserve(cx: &mut KernelContext, reserve: Option<ReservePolicy>) {
     cx.with(|foresight: &mut Foresight, cx| {
-        foresight.reserve = reserve;
+        foresight.reserve = reserve.unwrap_or(cx.boot_view().config.foresight.reserve);
         foresight.apply_reserves(cx);
     });
-    report.text("").line(format_args!("reserve set to {name}"));
-    Ok(CommandOutcome::Done)
+}
+
+fn reserve(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    Foresight::of(cx)?;
+    let word = String::from(call.text(0).unwrap_or_default());
+    let answer = format!("reserve set to {word}");
+    change_setting(call, cx, answer, move |it: &mut PredictConfig| {
+        it.reserve = Some(word)
+    })
 }

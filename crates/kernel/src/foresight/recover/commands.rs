@@ -1,11 +1,13 @@
 //! `recover`: lists, runs and enables recovery strategies.
 
 use super::{AttemptOutcome, actions, cool_down, describe_effect, remedies};
+use crate::config::foresight::RecoveryStrategy::{Degrade, ShedLoad, Throttle};
 use crate::config::foresight::{RecoveryStrategy, StrategySet};
 use crate::foresight::Foresight;
 use crate::subsystem::*;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
+use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
@@ -125,7 +127,7 @@ fn run(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
     actions::check_preconditions(strategy, &target, kernel)?;
     let began = kernel.now();
     let subjects = actions::target_names(strategy, &target, kernel);
-    let effect = if strategy == RecoveryStrategy::Degrade {
+    let effect = if strategy == Degrade {
         "set"
     } else {
         "verified"
@@ -160,6 +162,9 @@ fn run(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
                                 fields.text("target", &subjects);
                             }
                             fields.text("effect", effect).value("took_ns", took);
+                            if matches!(strategy, Throttle | Degrade | ShedLoad) {
+                                fields.text("temporary", "until recover undo or a reboot");
+                            }
                         });
                         return Ok(());
                     }
@@ -169,16 +174,27 @@ fn run(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
     ))
 }
 
-fn auto(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+settings! {
+    pub(crate) struct RecoverConfig: "recover" {
+        auto: String => StrategySet::parse,
+    }
+    apply: apply_strategies
+}
+
+fn apply_strategies(cx: &mut KernelContext, set: Option<StrategySet>) {
+    let boot = cx.boot_view().config.foresight.automatic;
+    cx.get_mut::<Foresight>().recovery.automatic = set.unwrap_or(boot);
+}
+
+fn auto(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     Foresight::of(cx)?;
-    let set = StrategySet::parse(call.text(0).unwrap_or_default())
+    let word = String::from(call.text(0).unwrap_or_default());
+    let set = StrategySet::parse(&word)
         .map_err(|reason| Failure::malformed(format_args!("STRATEGIES {reason}")))?;
-    cx.get_mut::<Foresight>().recovery.automatic = set;
-    let names = listed(set.iter());
-    report
-        .text("")
-        .line(format_args!("automatic strategies: {names}"));
-    Ok(CommandOutcome::Done)
+    let answer = format!("automatic strategies: {}", listed(set.iter()));
+    change_setting(call, cx, answer, move |it: &mut RecoverConfig| {
+        it.auto = Some(word)
+    })
 }
 
 fn undo(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {

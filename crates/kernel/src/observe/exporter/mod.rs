@@ -21,6 +21,10 @@ use syslog::{Syslog, SyslogTarget};
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Network", "NetClients", "Cluster"],
     commands: &[commands::COMMANDS],
+    controllers: &[
+        commands::SyslogConfig::CONTROLLER,
+        commands::OtlpConfig::CONTROLLER,
+    ],
     ..SubsystemEntry::with_constructor(new)
 };
 

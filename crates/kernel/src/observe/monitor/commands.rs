@@ -2,11 +2,13 @@
 
 use super::Monitor;
 use super::reading::AlertReading;
+use super::resources::{AlertConfig, OFF, SilenceConfig, boot_rules};
 use super::watcher::{AlertPhase, RuleMetrics, RuleOrigin};
 use crate::config::alert_rule::AlertRule;
 use crate::subsystem::*;
+use alloc::format;
+use alloc::string::{String, ToString};
 use rayos_base::fixed::Text;
-use rayos_base::limits::LINE_MAX;
 use rayos_base::quantity::parse_duration;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
@@ -145,98 +147,102 @@ fn history(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let mut line = Text::<LINE_MAX>::new();
-    for word in call.arguments {
-        line.push_truncated(word);
-        line.push_truncated(" ");
-    }
-    let rule =
-        AlertRule::parse(&line).map_err(|reason| Failure::malformed(format_args!("{reason}")))?;
+fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let rule = AlertRule::parse(&call.arguments.join(" "))
+        .map_err(|reason| Failure::malformed(format_args!("{reason}")))?;
     let metrics = RuleMetrics::look_up(cx, &rule);
     if let Some(reason) = metrics.unit_mismatch(&rule) {
         return Err(Failure::malformed(format_args!("{reason}")));
     }
-    let unknown = metrics.missing_metric_hint(&rule);
-    let name = rule.name.clone();
-    let added = cx.with(|monitor: &mut Monitor, cx| {
-        monitor.persistence.is_changed = true;
-        monitor.add(cx, rule, RuleOrigin::Added)
-    });
-    added.map_err(|_| "too many rules; see monitor rules and monitor remove")?;
-    let mut lines = report.text("");
-    lines.line(format_args!("added {name}"));
-    if let Some(hint) = unknown {
-        lines.line(hint.as_str());
+    let hint = metrics.missing_metric_hint(&rule).unwrap_or_default();
+    configure(call, cx, move |config, _| {
+        let (name, rule) = (&rule.name, rule.text.to_string());
+        config.put(name, &AlertConfig { rule });
+        Ok(format!("added {name}\n{hint}"))
+    })
+}
+
+fn check_known(name: &str, cx: &KernelContext) -> Result<(), Failure> {
+    match cx.get::<Monitor>().watcher.find(name) {
+        Some(_) => Ok(()),
+        None => Err(format_args!("no rule \"{}\"; see monitor rules", excerpt(name)).into()),
     }
-    Ok(CommandOutcome::Done)
 }
 
-/// The first argument, if it names an existing rule.
-fn rule_name<'c>(call: &Call<'c>, cx: &KernelContext) -> Result<&'c str, Failure> {
-    let name = call.text(0).unwrap_or_default();
-    let is_known = cx.get::<Monitor>().watcher.find(name).is_some();
-    let unknown = format_args!("no rule \"{}\"; see monitor rules", excerpt(name));
-    is_known
-        .then_some(name)
-        .ok_or_else(|| Failure::new(unknown))
-}
-
-fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let name = rule_name(call, cx)?;
-    cx.with(|monitor: &mut Monitor, cx| {
-        monitor.persistence.is_changed = true;
-        monitor.remove(cx, name)
-    });
-    report.text("").line(format_args!("removed {name}"));
-    Ok(CommandOutcome::Done)
+fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = String::from(call.text(0).unwrap_or_default());
+    configure(call, cx, move |config, cx| {
+        check_known(&name, cx)?;
+        config.remove::<SilenceConfig>(&name);
+        if boot_rules(cx).iter().any(|it| it.0.name == *name) {
+            config.put(&name, &AlertConfig { rule: OFF.into() });
+        } else {
+            config.remove::<AlertConfig>(&name);
+        }
+        Ok(format!("removed {name}"))
+    })
 }
 
 fn acknowledge(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let name = rule_name(call, cx)?;
+    let name = call.text(0).unwrap_or_default();
+    check_known(name, cx)?;
     match cx.get_mut::<Monitor>().watcher.acknowledge(name) {
         0 => Err(format_args!("{name} does not fire").into()),
         count => {
             report
                 .text("")
-                .line(format_args!("acknowledged {name} (alerts: {count})"));
+                .line(format_args!("acknowledged {name} (alerts: {count})"))
+                .line("temporary: until the alerts end or this node reboots");
             Ok(CommandOutcome::Done)
         }
     }
 }
 
-fn silence(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let (name, word) = (rule_name(call, cx)?, call.text(1).unwrap_or_default());
+fn silence(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = String::from(call.text(0).unwrap_or_default());
+    let word = call.text(1).unwrap_or_default();
     let usage = "use a number with a unit, such as 30m or 1h";
     let time = parse_duration(word).ok_or_else(|| {
         Failure::malformed(format_args!("invalid TIME \"{}\"; {usage}", excerpt(word)))
     })?;
-    let until = cx.now() + time;
-    cx.get_mut::<Monitor>().watcher.silence(name, until);
-    let mut lines = report.text("");
-    match time {
-        Duration::ZERO => lines.line(format_args!("{name} is not silenced any more")),
-        _ => lines.line(format_args!("silenced {name} for {time}")),
-    };
-    Ok(CommandOutcome::Done)
+    configure(call, cx, move |config, cx| {
+        check_known(&name, cx)?;
+        if time == Duration::ZERO {
+            config.remove::<SilenceConfig>(&name);
+            return Ok(format!("{name} is not silenced any more"));
+        }
+        let now = cx
+            .clock
+            .at(cx.now())
+            .ok_or("the time is unknown; see date")?;
+        let until = (now + time).to_string();
+        config.put(&name, &SilenceConfig { until });
+        Ok(format!("silenced {name} for {time}"))
+    })
 }
 
-fn webhook(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let word = call.text(0).unwrap_or_default();
-    let refuse = |reason| Failure::malformed(format_args!("\"{}\": {reason}", excerpt(word)));
-    let url = match word {
-        "off" => None,
-        _ => Some(Url::parse(word).map_err(refuse)?),
+settings! {
+    pub(super) struct WebhookConfig: "webhook" {
+        url: String => or_off(Url::parse),
+    }
+    apply: apply_webhook
+}
+
+fn apply_webhook(cx: &mut KernelContext, url: Option<Option<Url>>) {
+    let boot = cx.boot_view().config.webhook.as_deref();
+    let url = url.unwrap_or_else(|| Url::parse(boot?).ok());
+    cx.get_mut::<Monitor>().set_webhook(url);
+}
+
+fn webhook(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let word = String::from(call.text(0).unwrap_or_default());
+    let answer = match or_off(Url::parse)(&word)? {
+        Some(url) => format!("alerts are posted to {url}"),
+        None => "alerts are not posted any more".into(),
     };
-    let line = match &url {
-        Some(url) => Text::<160>::format(format_args!("alerts are posted to {url}")),
-        None => Text::truncated("alerts are not posted any more"),
-    };
-    let monitor = cx.get_mut::<Monitor>();
-    monitor.set_webhook(url);
-    monitor.persistence.is_changed = true;
-    report.text("").line(line.as_str());
-    Ok(CommandOutcome::Done)
+    change_setting(call, cx, answer, move |it: &mut WebhookConfig| {
+        it.url = Some(word)
+    })
 }
 
 /// Adds the firing alerts to `status`, if there are any.

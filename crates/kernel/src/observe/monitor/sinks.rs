@@ -55,8 +55,6 @@ pub(super) struct AlertSinks {
     pub counters: AlertCounters,
     pub webhook: Webhook,
     pub url: Option<Url>,
-    /// Whether the URL was set in the shell.
-    pub is_url_overridden: bool,
 }
 
 impl AlertSinks {

@@ -1,9 +1,10 @@
 //! The monitor's subsystem and its registry entry.
 
+use super::legacy::{IMPORTED_LIST, LOG};
 use super::watcher::{RuleMetrics, RuleOrigin};
-use super::{LIMITS, LOG, Monitor, commands, shipped};
-use crate::config::alert_rule::{AlertRule, Severity};
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use super::{LIMITS, Monitor, commands, resources};
+use crate::config::alert_rule::Severity;
+use crate::subsystem::{KernelContext, SavedSettings, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
 use rayos_base::measurement::{Measurement, MeasurementVisitor, Value};
@@ -16,25 +17,14 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     logs: &[LOG],
+    controllers: &[resources::CONTROLLER, commands::WebhookConfig::CONTROLLER],
     ..SubsystemEntry::with_constructor(new)
 };
 
 fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
     let mut monitor = Box::<Monitor>::default();
-    let config = &cx.boot_view().config;
-    let configured = config
-        .alerts
-        .iter()
-        .filter_map(|rule| AlertRule::parse(rule).ok());
-    let configured = configured.map(|rule| (rule, RuleOrigin::Settings));
-    for (rule, origin) in shipped::rules()
-        .map(|rule| (rule, RuleOrigin::Shipped))
-        .chain(configured)
-    {
-        let added = monitor.add(cx, rule, origin);
-        invariant!(added.is_ok(), "the default rules do not fit");
-    }
-    match config.webhook.as_deref().map(Url::parse) {
+    monitor.apply(cx.config.current(), cx);
+    match cx.boot_view().config.webhook.as_deref().map(Url::parse) {
         Some(Ok(url)) => monitor.sinks.set_url(Some(url)),
         Some(Err(reason)) => {
             cx.write_log(Level::Warn, "monitor", format_args!("webhook: {reason}"))
@@ -45,13 +35,13 @@ fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
 }
 
 impl Monitor {
-    /// Checks the units of the configured rules once. This cannot be done at boot, when no metrics exist yet.
+    /// Checks the units of the rules after a change. This cannot be done at boot, when no metrics exist yet.
     fn maybe_check_settings(&mut self, cx: &KernelContext) {
         if core::mem::replace(&mut self.is_checked, true) {
             return;
         }
         let watches = self.watcher.rules().iter();
-        for watch in watches.filter(|watch| watch.origin == RuleOrigin::Settings) {
+        for watch in watches.filter(|watch| watch.origin != RuleOrigin::Shipped) {
             if let Some(reason) = RuleMetrics::look_up(cx, &watch.rule).unit_mismatch(&watch.rule) {
                 let name = &watch.rule.name;
                 cx.write_log(
@@ -66,10 +56,11 @@ impl Monitor {
 
 impl Subsystem for Monitor {
     fn step(&mut self, cx: &mut KernelContext) {
-        self.persist(cx);
+        self.legacy.step(cx);
         let now = cx.now();
         if cx.boot_view().config.is_observed && self.watcher.maybe_begin_evaluation(now) {
             cx.refresh_snapshot();
+            self.update_silences(cx);
             let (watcher, sinks) = (&mut self.watcher, &mut self.sinks);
             cx.visit_measurements(&mut |measurement| watcher.record(measurement));
             watcher.end_evaluation(now, &mut |event, rule| sinks.notify(cx, event, rule));
@@ -109,7 +100,14 @@ impl Subsystem for Monitor {
         self.sinks.webhook.counters.visit(&[], visit);
     }
 
-    fn is_quiesced(&self, cx: &KernelContext) -> bool {
-        self.is_persisted(cx)
+    fn save(&self, saved: &mut SavedSettings) {
+        saved.put_list(
+            IMPORTED_LIST,
+            self.legacy.is_imported.then_some(true).into_iter(),
+        );
+    }
+
+    fn restore(&mut self, _: &mut KernelContext, saved: &SavedSettings) {
+        self.legacy.is_imported |= saved.0.contains_key(IMPORTED_LIST);
     }
 }

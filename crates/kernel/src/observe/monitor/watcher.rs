@@ -26,7 +26,7 @@ const GAP: Duration = Duration::from_secs(20);
 pub(super) enum RuleOrigin {
     Shipped,
     Settings,
-    /// Added in the shell.
+    /// Defined by a resource.
     Added,
 }
 
@@ -146,13 +146,11 @@ impl AlertEvaluator {
         self.watches.iter().find(|it| it.rule.name.as_str() == name)
     }
 
-    /// Suppresses a rule's notifications until `until`.
-    pub(super) fn silence(&mut self, name: &str, until: Instant) -> bool {
-        let mut watches = self.watches.iter_mut();
-        let found = watches.find(|it| it.rule.name.as_str() == name);
-        found
-            .map(|watch| watch.silent_until = Some(until))
-            .is_some()
+    /// Suppresses each rule's notifications until the time that `until` returns for its name.
+    pub(super) fn set_silences(&mut self, until: impl Fn(&str) -> Option<Instant>) {
+        for watch in self.watches.iter_mut() {
+            watch.silent_until = until(&watch.rule.name);
+        }
     }
 
     /// Acknowledges a rule's firing alerts, and returns how many were acknowledged.

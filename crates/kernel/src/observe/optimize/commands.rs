@@ -4,6 +4,7 @@ use super::bench::{self, percentile};
 use super::{OptimizeLevel, Optimizer};
 use crate::net::network::Network;
 use crate::subsystem::*;
+use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::capability::{Capability, CapabilityEventKind};
 use rayos_base::report::{Report, Value};
@@ -39,10 +40,24 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-fn level(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let level = OptimizeLevel::from_number(call.number(0).unwrap_or_default());
+settings! {
+    pub(super) struct OptimizeConfig: "optimize" {
+        level: u64 => number_in(0..=OptimizeLevel::MAX),
+    }
+    apply: apply_level
+}
+
+fn apply_level(cx: &mut KernelContext, level: Option<u64>) {
+    let level = OptimizeLevel::from_number(level.unwrap_or(cx.boot_view().config.optimize.into()));
     cx.with(|optimizer: &mut Optimizer, cx| optimizer.set_level(cx, level));
-    Ok(CommandOutcome::Done)
+}
+
+fn level(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let level = call.number(0).unwrap_or_default();
+    let answer = format!("level set to {level}");
+    change_setting(call, cx, answer, move |it: &mut OptimizeConfig| {
+        it.level = Some(level)
+    })
 }
 
 fn bench(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {

@@ -14,6 +14,7 @@ use rayos_base::time::{Duration, Instant};
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network"],
     commands: &[commands::COMMANDS],
+    controllers: &[commands::OptimizeConfig::CONTROLLER],
     ..SubsystemEntry::with_constructor(|cx| {
         let mut optimizer = Box::new(Optimizer {
             level: OptimizeLevel::Cache,

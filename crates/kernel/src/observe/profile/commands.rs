@@ -8,7 +8,7 @@ use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::panic::Location;
@@ -103,9 +103,12 @@ impl Profile {
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let profiles = cx.get::<Profiles>();
+    let keeps = profiles.rule.map_or("started", ProfileTrigger::name);
     let mut fields = report.fields("sampling");
     let Some(profiler) = cx.machine.profiler() else {
-        fields.text("state", "not sampled here");
+        fields
+            .text("state", "not sampled here")
+            .text("keeps", keeps);
         return Ok(());
     };
     let stats = profiler.stats();
@@ -117,10 +120,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     };
     fields
         .text("state", state)
-        .text(
-            "keeps",
-            profiles.rule.map_or("started", ProfileTrigger::name),
-        )
+        .text("keeps", keeps)
         .count("samples", stats.samples)
         .count("lost", stats.lost)
         .value("sample_took_ns", mean)
@@ -186,31 +186,41 @@ fn offer_rules(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     }
 }
 
-fn auto(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    profiler(cx)?;
-    let rule = match call.arguments {
-        ["off"] => None,
-        arguments => Some(ProfileTrigger::parse(arguments).ok_or_else(|| {
-            Failure::malformed(format_args!(
-                "expected always, busy PERCENT, slow-tick or off"
-            ))
-        })?),
-    };
+settings! {
+    pub(super) struct ProfileConfig: "profile" {
+        auto: String => parse_rule,
+    }
+    apply: apply_rule
+}
+
+fn apply_rule(cx: &mut KernelContext, rule: Option<Option<ProfileTrigger>>) {
     cx.with(|profiles: &mut Profiles, cx| {
-        profiles.rule = rule;
-        if profiles
-            .running
-            .as_ref()
-            .is_some_and(|it| it.rule.is_some())
-        {
+        profiles.rule = rule.unwrap_or(Profiles::boot_rule(cx));
+        if profiles.running.iter().any(|it| it.rule.is_some()) {
             profiles.end(cx);
         }
     });
-    report.text("").line(match rule {
+}
+
+fn parse_rule(text: &str) -> Result<Option<ProfileTrigger>, Failure> {
+    match ProfileTrigger::parse(&Vec::from_iter(text.splitn(2, ' '))) {
+        None if text != "off" => Err(Failure::malformed(format_args!(
+            "expected always, busy PERCENT, slow-tick or off"
+        ))),
+        rule => Ok(rule),
+    }
+}
+
+fn auto(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let rule = call.arguments.join(" ");
+    let answer = match parse_rule(&rule)? {
         None => "profiles are kept only if they were started",
+        Some(_) if profiler(cx).is_err() => "the rule is set, but this machine takes no samples",
         Some(_) => "samples are taken all the time; see profile status",
-    });
-    Ok(CommandOutcome::Done)
+    };
+    change_setting(call, cx, answer, move |it: &mut ProfileConfig| {
+        it.auto = Some(rule)
+    })
 }
 
 /// The requested profile, and the symbols for its functions.

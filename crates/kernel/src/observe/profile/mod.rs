@@ -32,6 +32,7 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS, heap::COMMANDS],
     limits: &[LIMITS],
     routes: &[commands::PPROF_ROUTE],
+    controllers: &[commands::ProfileConfig::CONTROLLER],
     ..SubsystemEntry::with_constructor(|cx| Box::new(Profiles::new(cx)))
 };
 
@@ -104,12 +105,13 @@ impl Profiles {
             retained: VecDeque::new(),
             count: 0,
             bytes_max: cx.memory().heap_bytes / HEAP_SHARE,
-            rule: cx
-                .boot_view()
-                .config
-                .is_observed_fully
-                .then_some(ProfileTrigger::Always),
+            rule: Self::boot_rule(cx),
         }
+    }
+
+    fn boot_rule(cx: &KernelContext) -> Option<ProfileTrigger> {
+        let config = &cx.boot_view().config;
+        config.is_observed_fully.then_some(ProfileTrigger::Always)
     }
 
     /// Starts a profile, ending the current one.

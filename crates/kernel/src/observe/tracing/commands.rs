@@ -7,6 +7,7 @@ use crate::cluster::Cluster;
 use crate::cluster::traces::{CollectedTrace, NodeSpan};
 use crate::subsystem::*;
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -14,7 +15,7 @@ use core::fmt::{self, Write};
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
 use rayos_base::span::{
-    AttributeValue as Attribute, SPANS_KEPT_MAX, SpanId, SpanRecorder, TraceId,
+    AttributeValue as Attribute, SPANS_KEPT_MAX, SpanId, SpanRecorder, TraceId, TraceSampler,
 };
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
@@ -102,16 +103,31 @@ fn latency(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn sampling(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let percent = call.number(0).unwrap_or_default() as u8;
-    cx.spans.sampler.set_percent(percent);
+settings! {
+    pub(crate) struct TraceConfig: "trace" {
+        sampling: u64 => number_in(0..=100),
+    }
+    apply: apply_sampling
+}
+
+pub(crate) fn apply_sampling(cx: &mut KernelContext, percent: Option<u64>) {
+    cx.spans.sampler.set_percent(match percent {
+        Some(percent) => percent as u8,
+        None if cx.boot_view().config.is_observed_fully => 100,
+        None => TraceSampler::default().percent(),
+    });
+}
+
+fn sampling(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let percent = call.number(0).unwrap_or_default();
     let max = cx.spans.sampler.traces_per_second();
-    let line = match percent {
-        0 => format_args!("requests are traced only if others ask for it"),
-        _ => format_args!("{percent} % of all requests are traced, at most {max} a second"),
+    let answer = match percent {
+        0 => "requests are traced only if others ask for it".into(),
+        _ => format!("{percent} % of all requests are traced, at most {max} a second"),
     };
-    report.text("").line(line);
-    Ok(CommandOutcome::Done)
+    change_setting(call, cx, answer, move |it: &mut TraceConfig| {
+        it.sampling = Some(percent)
+    })
 }
 
 /// Timeout of the command; includes the half second that other nodes have to respond.

@@ -2,4 +2,4 @@
 
 mod commands;
 
-pub(super) use commands::COMMANDS;
+pub(super) use commands::{COMMANDS, TraceConfig, apply_sampling};

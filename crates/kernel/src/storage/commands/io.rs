@@ -1,11 +1,14 @@
 //! `io`: disk queues and their schedulers.
 
 use super::disk::{disk_argument, run_benchmark};
-use super::volumes::{limit, none_or};
+use super::volumes::limit;
 use crate::storage::Storage;
 use crate::storage::benchmark;
 use crate::storage::limits::MEASURE_DEPTH_MAX;
+use crate::storage::queue_config::{IoLimitConfig, QueueConfig};
 use crate::subsystem::*;
+use alloc::format;
+use alloc::string::String;
 use rayos_base::histogram::Histogram;
 use rayos_base::limits::BLOCK_REQUESTS_MAX;
 use rayos_base::report::Report;
@@ -13,7 +16,6 @@ use rayos_base::report::Value;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_base::unit::Unit;
-use rayos_block::UNPLUGGED_MESSAGE;
 use rayos_block::limits::IO_REQUESTS_MAX;
 use rayos_block::queue::BlockQueueView;
 use rayos_block::schedulers::IoPolicy;
@@ -177,43 +179,44 @@ fn visit(cx: &KernelContext, visit: &mut dyn FnMut(&'static str, IoPolicy, &Bloc
     }
 }
 
-fn set_policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let disk = disk_argument(call, cx)?;
-    let policy = call.text(1).and_then(IoPolicy::parse);
-    let policy = invariant!(some policy, "the argument was validated");
-    report
-        .fields("")
-        .text("disk", call.text(0).unwrap_or_default())
-        .text("scheduler", policy.name());
-    let (now, queues) = (cx.now(), &mut cx.get_mut::<Storage>().queues);
-    queues
-        .set_policy(now, disk, policy)
-        .ok_or(UNPLUGGED_MESSAGE)?;
-    Ok(CommandOutcome::Done)
+fn set_policy(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    disk_argument(call, cx)?;
+    let [disk, policy] = [0, 1].map(|it| String::from(call.text(it).unwrap_or_default()));
+    configure(call, cx, move |config, _| {
+        config.update(&disk, |it: &mut QueueConfig| {
+            it.policy = Some(policy.clone())
+        });
+        Ok(format!("scheduler of {disk} set to {policy}"))
+    })
 }
 
-fn set_depth(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let disk = disk_argument(call, cx)?;
-    let depth = call.number(1).unwrap_or(1) as usize;
-    report
-        .fields("")
-        .text("disk", call.text(0).unwrap_or_default())
-        .value("depth", depth);
-    let queue = cx.get_mut::<Storage>().queues.queue_mut(disk);
-    queue.ok_or(UNPLUGGED_MESSAGE)?.set_depth(depth);
-    Ok(CommandOutcome::Done)
+fn set_depth(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    disk_argument(call, cx)?;
+    let disk = String::from(call.text(0).unwrap_or_default());
+    let depth = call.number(1).unwrap_or(1);
+    configure(call, cx, move |config, _| {
+        config.update(&disk, |it: &mut QueueConfig| it.depth = Some(depth));
+        Ok(format!("depth of {disk} set to {depth}"))
+    })
 }
 
 fn set_limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let tenant = invariant!(some call.tenant(0), "the argument was validated");
-    let bytes_per_s = limit(call, 1, Unit::Bytes, "bytes/s")?;
-    report
-        .fields("")
-        .value("tenant", tenant.index())
-        .value("limit_bytes_per_s", none_or(bytes_per_s));
-    let (now, queues) = (cx.now(), &mut cx.get_mut::<Storage>().queues);
-    queues.set_bandwidth_limit(now, tenant, bytes_per_s);
-    Ok(CommandOutcome::Done)
+    let word = call.text(1).unwrap_or_default();
+    let bytes_per_s = limit(word, Unit::Bytes, "bytes/s")?;
+    let shown = bytes_per_s.map_or("none".into(), |it| format!("{it} bytes/s"));
+    let answer = format!("limit of tenant {tenant} set to {shown}");
+    if tenant.is_leased() {
+        let (now, queues) = (cx.now(), &mut cx.get_mut::<Storage>().queues);
+        queues.set_bandwidth_limit(now, tenant, bytes_per_s);
+        report.text("").line(&*answer).line(LEASED_TENANT_NOTE);
+        return Ok(CommandOutcome::Done);
+    }
+    let (name, rate) = (format!("tenant-{tenant}"), bytes_per_s.map(|_| word.into()));
+    configure(call, cx, move |config, _| {
+        config.update(&name, |it: &mut IoLimitConfig| it.rate = rate.clone());
+        Ok(answer.clone())
+    })
 }
 
 fn bench(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {

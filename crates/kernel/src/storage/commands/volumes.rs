@@ -92,7 +92,7 @@ pub(crate) fn report_mounted_pool(volumes: &Volumes, report: &mut Report) {
 }
 
 /// Shows `None` as "none" rather than as unknown.
-pub(super) fn none_or(number: Option<u64>) -> Value<'static> {
+fn none_or(number: Option<u64>) -> Value<'static> {
     number.map_or("none".into(), Value::from)
 }
 
@@ -222,8 +222,8 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 }
 
 fn qos(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let requests_per_s = limit(call, 1, Unit::Plain, "requests/s")?;
-    let bytes_per_s = limit(call, 2, Unit::Bytes, "bytes/s")?;
+    let requests_per_s = limit(call.text(1).unwrap_or_default(), Unit::Plain, "requests/s")?;
+    let bytes_per_s = limit(call.text(2).unwrap_or_default(), Unit::Bytes, "bytes/s")?;
     submit_change(VolumeChange::Limit {
         volume: name_argument(call, 0)?,
         limits: VolumeLimits {
@@ -315,13 +315,7 @@ fn to_integer(quantity: Quantity) -> Option<u64> {
 }
 
 /// Parses a rate limit, which is a positive integer or `none`. Zero is rejected because no request would ever complete.
-pub(super) fn limit(
-    call: &Call,
-    index: usize,
-    unit: Unit,
-    name: &'static str,
-) -> Result<Option<u64>, Failure> {
-    let word = call.text(index).unwrap_or_default();
+pub(crate) fn limit(word: &str, unit: Unit, name: &'static str) -> Result<Option<u64>, Failure> {
     if word == "none" {
         return Ok(None);
     }

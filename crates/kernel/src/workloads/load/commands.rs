@@ -5,14 +5,19 @@ use crate::security::Security;
 use crate::subsystem::*;
 use crate::workloads::load::SECONDS_MAX;
 use crate::workloads::load::{LoadKind, LoadSpec, LoadView, Loads, RATE_MAX};
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 use core::net::SocketAddr;
 use rayos_base::quantity::Quantity;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_base::unit::Unit;
+use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use rayos_policy::{LOAD_PROGRAM, Object, ObjectClass};
 use rayos_socket::packet::Endpoint;
+use serde::{Deserialize, Serialize};
 
 const SECONDS: ArgumentKind = ArgumentKind::Number {
     min: 1,
@@ -42,20 +47,53 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// Creates a network interface for a tenant. A tenant needs its own interface to generate network load.
-fn add_interface(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let tenant = invariant!(some call.tenant(0), "the catalog has checked it");
-    let now = cx.now();
+/// The tenants that have a network interface of their own, which they need to generate network load.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct TenantInterfaces {
+    tenants: BTreeSet<u8>,
+}
+
+impl Resource for TenantInterfaces {
+    const KIND: Kind = Kind::singleton("tenant-interfaces").per_node();
+}
+
+pub(super) const CONTROLLER: Controller = Controller {
+    kinds: &[Schema::of::<TenantInterfaces>()],
+    check: |config| match config.singleton::<TenantInterfaces>().tenants.contains(&0) {
+        true => Err(config.error::<TenantInterfaces>("", "tenant 0 is the kernel")),
+        false => Ok(()),
+    },
+    apply: apply_interfaces,
+    import: None,
+};
+
+fn apply_interfaces(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
+    const FULL: &str = "cannot add an interface: no network port, or too many interfaces";
+    let (now, mut missing) = (cx.now(), config.singleton::<TenantInterfaces>().tenants);
     cx.with(|network: &mut Network, cx| {
         let (nics, handlers) = (&mut cx.machine, &mut cx.handlers);
+        let clients = network.stack().dhcp.views();
+        for (tenant, index) in Vec::from_iter(clients.map(|it| (it.tenant, it.interface))) {
+            if tenant != Tenant::KERNEL && !missing.remove(&(tenant.index() as u8)) {
+                network.remove_tenant_interface(now, index, nics, handlers);
+            }
+        }
+        let tenants = missing
+            .range(1..)
+            .filter_map(|it| Tenant::new((*it).into()));
         // Use the first NIC, where addresses are assigned externally.
-        let added = network.add_tenant_interface(now, 0, tenant, nics, handlers);
-        added.map_err(|_| "cannot add an interface: no network port, or too many interfaces")
-    })?;
-    report
-        .text("")
-        .line("interface added; requesting an address by DHCP");
-    Ok(CommandOutcome::Done)
+        let added = tenants.map(|it| network.add_tenant_interface(now, 0, it, nics, handlers));
+        let failed = added.filter_map(Result::err);
+        Vec::from_iter(failed.map(|_| config.error::<TenantInterfaces>("", FULL)))
+    })
+}
+
+fn add_interface(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let tenant = invariant!(some call.tenant(0), "the catalog has checked it");
+    let answer = "interface added; requesting an address by DHCP";
+    change_setting(call, cx, answer, move |it: &mut TenantInterfaces| {
+        it.tenants.insert(tenant.index() as u8);
+    })
 }
 
 fn show(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

@@ -15,6 +15,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network"],
     commands: &[super::commands::COMMANDS],
     limits: &[crate::workloads::limits::LIMITS],
+    controllers: &[super::commands::CONTROLLER],
     ..SubsystemEntry::with_constructor(new)
 };
 

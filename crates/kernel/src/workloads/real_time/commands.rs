@@ -1,8 +1,11 @@
 //! `rt`: creates real-time tasks and measures the scheduler.
 
-use super::{Client, NO_CORE, Probe, RealTime, cores, online_cores, reports};
+use super::resources::{CoresConfig, TaskConfig};
+use super::{Client, NO_TASK, Probe, RESERVE_PERCENT_MAX, RealTime, cores, reports};
 use crate::subsystem::*;
 use crate::workloads::name::{self, Name};
+use alloc::format;
+use alloc::string::String;
 use rayos_base::failure::Failure;
 use rayos_base::job::JobOptions;
 use rayos_base::limits::CORES_MAX;
@@ -11,6 +14,7 @@ use rayos_base::quantity::parse_duration;
 use rayos_base::report::Report;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
+use rayos_config::OptionMap;
 use rayos_realtime::THREAD_METRIC_TESTS;
 use rayos_realtime::spec::{
     NEVER, Nanos, PERIOD_MAX, PERIOD_MIN, PRIORITY_MAX, RealTimeSpec, RealTimeWork, Resource,
@@ -25,14 +29,16 @@ const CORE: Argument = required(
         max: CORES_MAX as u64 - 1,
     },
 );
-const TASK_OPTIONS: Argument = phrase(|arguments, offer| {
-    options::complete_options(arguments, &[TIMING_SPECS, PLACEMENT_OPTIONS], offer)
-});
+const TASK_OPTIONS: Argument =
+    phrase(|arguments, offer| options::complete_options(arguments, TASK_SPECS, offer));
 const TIMING_OPTIONS: Argument =
     phrase(|arguments, offer| options::complete_options(arguments, &[TIMING_SPECS], offer));
 const PROBE_OPTIONS: Argument =
     phrase(|arguments, offer| options::complete_options(arguments, &[PROBE], offer));
-const PERCENT: ArgumentKind = ArgumentKind::Number { min: 1, max: 90 };
+const PERCENT: ArgumentKind = ArgumentKind::Number {
+    min: 1,
+    max: RESERVE_PERCENT_MAX,
+};
 /// The duration of a test. It is limited because neither the control loop nor the watchdog can run on the core under
 /// test.
 const MILLISECONDS: ArgumentKind = ArgumentKind::Number { min: 1, max: 1000 };
@@ -71,95 +77,88 @@ pub(super) const COMMANDS: CommandTable = &[command(
     },
 )];
 
-fn say(report: &mut Report, line: core::fmt::Arguments<'_>) -> CommandResult {
-    report.text("").line(line);
-    Ok(CommandOutcome::Done)
+pub(super) fn parse_name(word: &str) -> Result<Name, &'static str> {
+    let name = name::parse(word).filter(|_| !word.starts_with('-'));
+    name.ok_or("invalid name; use up to 32 letters, digits, - and _")
 }
 
-fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let name = call
-        .text(0)
-        .filter(|it| !it.starts_with('-'))
-        .and_then(name::parse);
-    let name = name.ok_or("invalid name; use up to 32 letters, digits, - and _")?;
-    let options = TaskOptions::read(&call.arguments[1..])?;
-    let is_waiting = options
-        .client
-        .as_ref()
-        .is_some_and(|it| it.tenant(cx).is_none());
+fn option_map(words: &[&str], specs: &[&[OptionSpec<TaskOptions>]]) -> Result<OptionMap, Failure> {
+    OptionMap::from_words(words, specs, &mut TaskOptions::read(&[])?)
+}
+
+fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = parse_name(call.text(0).unwrap_or_default())?;
+    let mut task = TaskConfig(option_map(&call.arguments[1..], TASK_SPECS)?);
+    let options = task.parse()?;
+    let is_waiting = options.client.iter().any(|it| it.tenant(cx).is_none());
     let note = if is_waiting {
         "; its container or machine is not running yet"
     } else {
         ""
     };
-    let id = cx.with(|real_time: &mut RealTime, cx| real_time.create(name.clone(), options, cx))?;
-    say(
-        report,
-        format_args!("created task {name} on core {}{note}", id.core),
-    )
-}
-
-fn policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let name = call.text(0).unwrap_or_default();
-    cx.with(|real_time: &mut RealTime, cx| {
-        let task = real_time.named(name)?;
-        let (id, spec) = (
-            task.id,
-            TaskOptions::update_spec(task.spec, &call.arguments[1..])?,
-        );
-        real_time.admit(id.core, Some((id.index, spec)))?;
-        cores(cx)?.change(id, spec);
-        real_time
-            .tasks
-            .iter_mut()
-            .filter(|it| it.id == id)
-            .for_each(|it| it.spec = spec);
-        real_time.update_io_priorities(cx);
-        say(report, format_args!("changed task {name}"))
-    })
-}
-
-fn delete(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let name = call.text(0).unwrap_or_default();
-    cx.with(|real_time: &mut RealTime, cx| {
-        let id = real_time.named(name)?.id;
-        let uses = |spec: RealTimeSpec| {
-            spec.group == Some(id.index) || spec.resource == Some(Resource::Service(id.index))
-        };
-        if let Some(user) = real_time.on(id.core).find(|it| uses(it.spec)) {
-            return Err(format_args!("task {} uses it; delete that first", user.name).into());
+    let slot = cx.get::<RealTime>().find_slot(&options, cx);
+    let (id, _) = slot.inspect_err(|_| cx.get_mut::<RealTime>().counters.refused += 1)?;
+    // Record the core: at boot, tasks are created in another order, in which they might not all fit.
+    task.0.merge(&option_map(
+        &["--core", &format!("{}", id.core)],
+        TASK_SPECS,
+    )?);
+    configure(call, cx, move |config, _| {
+        if config.contains::<TaskConfig>(&name) {
+            return Err(format_args!("task {name} already exists").into());
         }
-        real_time.delete(id, cores(cx)?, cx);
-        say(report, format_args!("deleted task {name}"))
+        config.put(&name, &task);
+        Ok(format!("created task {name} on core {}{note}", id.core))
     })
 }
 
-fn isolate(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let core = online_cores(cx)
-        .into_iter()
-        .find(|it| call.number(0) == Some(*it as u64));
-    let (core, cores) = (core.ok_or(NO_CORE)?, cores(cx)?);
-    let is_isolated = call.text(1) != Some("off");
-    let real_time = cx.get_mut::<RealTime>();
-    let before = core::mem::replace(&mut real_time.is_isolated[core], is_isolated);
-    real_time
-        .admit(core, None)
-        .inspect_err(|_| real_time.is_isolated[core] = before)?;
-    cores.isolate(core, is_isolated);
-    let state = if is_isolated { "isolated" } else { "shared" };
-    say(report, format_args!("core {core} is {state}"))
+fn policy(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    const CLASSES: [&str; 3] = ["--hard", "--firm", "--soft"];
+    let name = String::from(call.text(0).unwrap_or_default());
+    let changes = option_map(&call.arguments[1..], &[TIMING_SPECS])?;
+    let sets_class = call.arguments.iter().any(|it| CLASSES.contains(it));
+    configure(call, cx, move |config, _| {
+        let mut task: TaskConfig = config.get(&name).ok_or(NO_TASK)?;
+        if sets_class {
+            CLASSES.iter().for_each(|it| task.0.remove(it));
+        }
+        task.0.merge(&changes);
+        config.put(&name, &task);
+        Ok(format!("changed task {name}"))
+    })
 }
 
-fn reserve(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = String::from(call.text(0).unwrap_or_default());
+    configure(call, cx, move |config, _| {
+        let uses = |task: &TaskConfig| task.parse().is_ok_and(|it| it.uses(&name));
+        if let Some((user, _)) = config.all().find(|it| uses(&it.1)) {
+            return Err(format_args!("task {user} uses it; delete that first").into());
+        }
+        match config.remove::<TaskConfig>(&name) {
+            true => Ok(format!("deleted task {name}")),
+            false => Err(NO_TASK.into()),
+        }
+    })
+}
+
+fn isolate(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let core = call.number(0).unwrap_or_default() as u8;
+    let is_isolated = call.text(1) != Some("off");
+    let state = if is_isolated { "isolated" } else { "shared" };
+    let answer = format!("core {core} is {state}");
+    change_setting(call, cx, answer, move |it: &mut CoresConfig| {
+        it.isolate.remove(&core);
+        it.isolate.extend(is_isolated.then_some(core));
+    })
+}
+
+fn reserve(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let percent = call.number(0).ok_or_else(|| call.missing_argument(0))?;
-    let real_time = cx.get_mut::<RealTime>();
-    let before = core::mem::replace(&mut real_time.reserve_percent, percent);
-    let admitted = (0..CORES_MAX).try_for_each(|core| real_time.admit(core, None));
-    admitted.inspect_err(|_| real_time.reserve_percent = before)?;
-    say(
-        report,
-        format_args!("ordinary threads keep {percent} % of each shared core"),
-    )
+    let answer = format!("ordinary threads keep {percent} % of each shared core");
+    change_setting(call, cx, answer, move |it: &mut CoresConfig| {
+        it.reserve = Some(percent)
+    })
 }
 
 /// Like cyclictest: runs a task at the highest fixed priority that only records its wake-up latency.
@@ -274,6 +273,8 @@ pub(super) const PLACEMENT_OPTIONS: &[OptionSpec<TaskOptions>] = choices! { it, 
     "--hold" TIME => it.spec.hold = time(word)?;
 };
 
+pub(super) const TASK_SPECS: &[&[OptionSpec<TaskOptions>]] = &[TIMING_SPECS, PLACEMENT_OPTIONS];
+
 impl TaskOptions {
     pub(super) fn of(spec: RealTimeSpec, core: Option<usize>) -> Self {
         let deadline = (spec.deadline != spec.period).then_some(spec.deadline);
@@ -297,7 +298,7 @@ impl TaskOptions {
         let defaults =
             RealTimeSpec::new(SchedulingAlgorithm::ConstantBandwidth, 0, PERIOD_MAX / 100);
         let mut options = Self::of(defaults, None);
-        parse_options(arguments, &[TIMING_SPECS, PLACEMENT_OPTIONS], &mut options)?;
+        parse_options(arguments, TASK_SPECS, &mut options)?;
         let spec = &mut options.spec;
         spec.deadline = options.deadline.unwrap_or(spec.period);
         // By default, run for 90% of the budget, leaving the rest for interrupts and context switches.
@@ -310,16 +311,13 @@ impl TaskOptions {
         Ok(options)
     }
 
-    pub(super) fn update_spec(
-        spec: RealTimeSpec,
-        arguments: &[&str],
-    ) -> Result<RealTimeSpec, Failure> {
-        let mut options = Self::of(spec, None);
-        parse_options(arguments, &[TIMING_SPECS], &mut options)?;
-        options.spec.deadline = options.deadline.unwrap_or(options.spec.period);
-        options.spec.run = options.run.unwrap_or(spec.run);
-        options.spec.check()?;
-        Ok(options.spec)
+    /// The names of the task's group and service.
+    pub(super) fn partners(&self) -> impl Iterator<Item = &Name> {
+        self.group.iter().chain(&self.service)
+    }
+
+    pub(super) fn uses(&self, name: &str) -> bool {
+        self.partners().any(|it| *it == *name)
     }
 }
 

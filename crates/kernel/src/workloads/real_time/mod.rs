@@ -5,12 +5,13 @@
 
 mod commands;
 mod reports;
+mod resources;
 
 use super::containers::Containers;
 use super::name::Name;
 use super::vm::Guests;
 use crate::storage::Storage;
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{ConfigChange, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -29,6 +30,10 @@ use rayos_realtime::task::{DeadlineMiss, RealTimeStatistics};
 use rayos_realtime::{CORE_TASKS_MAX, RealTimeCores, TaskId};
 
 pub(crate) const NO_CORE: &str = "no such core; see cpu";
+const NO_TASK: &str = "no task has that name; see rt tasks";
+const TOO_MANY: &str = "too many real-time tasks; see limits";
+const RESERVE_PERCENT_DEFAULT: u64 = 10;
+const RESERVE_PERCENT_MAX: u64 = 90;
 
 limits! {
     /// The maximum number of real-time tasks on a node. Each task has its own thread.
@@ -44,9 +49,10 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Containers", "Guests"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS, rayos_realtime::LIMITS],
+    controllers: &[resources::CONTROLLER],
     ..SubsystemEntry::with_constructor(|_| {
         Box::new(RealTime {
-            reserve_percent: 10,
+            reserve_percent: RESERVE_PERCENT_DEFAULT,
             ..RealTime::default()
         })
     })
@@ -70,7 +76,7 @@ counters! {
 
 /// The workload for which a task runs jobs. Workloads are identified by name, because their tenant changes when they
 /// restart.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 enum Client {
     Tenant(Tenant),
     Container(Name),
@@ -98,7 +104,8 @@ struct NamedTask {
     name: Name,
     id: TaskId,
     spec: RealTimeSpec,
-    client: Option<Client>,
+    /// The options with which the task was created.
+    options: TaskOptions,
     tenant: Option<Tenant>,
     /// The number of misses that have already been added to the counters.
     misses: u64,
@@ -148,10 +155,11 @@ pub(crate) fn online_cores(cx: &KernelContext) -> Vec<usize> {
 
 impl RealTime {
     fn named(&self, name: &str) -> Result<&NamedTask, &'static str> {
-        self.tasks
-            .iter()
-            .find(|it| it.name == *name)
-            .ok_or("no task has that name; see rt tasks")
+        self.tasks.iter().find(|it| it.name == *name).ok_or(NO_TASK)
+    }
+
+    fn is_probe(&self, id: TaskId) -> bool {
+        self.probe.as_ref().is_some_and(|it| it.task == id)
     }
 
     fn on(&self, core: usize) -> impl Iterator<Item = &NamedTask> {
@@ -178,7 +186,7 @@ impl RealTime {
     fn update_tenants(&mut self, cores: &dyn RealTimeCores, cx: &mut KernelContext) {
         let mut has_changed = false;
         for task in &mut self.tasks {
-            let tenant = task.client.as_ref().and_then(|it| it.tenant(cx));
+            let tenant = task.options.client.as_ref().and_then(|it| it.tenant(cx));
             if core::mem::replace(&mut task.tenant, tenant) != tenant {
                 cores.assign(task.id, tenant);
                 has_changed = true;
@@ -272,6 +280,11 @@ impl RealTime {
                     "rt",
                     format_args!("deleted a task because its job failed"),
                 );
+                if let Some(task) = self.at(ended.core, ended.index) {
+                    ConfigChange::by_kernel("failure of a task").record(cx, |config| {
+                        config.remove::<resources::TaskConfig>(&task.name);
+                    });
+                }
                 self.delete(ended, cores, cx);
             }
         }
@@ -313,7 +326,6 @@ impl RealTime {
             .into_iter()
             .find(SchedulabilityCheck::blocks_admission)
         else {
-            self.counters.admitted += u64::from(with.is_some());
             return Ok(());
         };
         self.counters.refused += 1;
@@ -399,7 +411,7 @@ impl RealTime {
                 .any(SchedulabilityCheck::blocks_admission)
         };
         let id = slots.clone().find(fits).or_else(|| slots.next());
-        Ok((id.ok_or("too many real-time tasks; see limits")?, spec))
+        Ok((id.ok_or(TOO_MANY)?, spec))
     }
 
     fn create(
@@ -417,11 +429,12 @@ impl RealTime {
         self.admit(id.core, Some((id.index, spec)))?;
         let cores = cores(cx)?;
         cores.create(id, &name, spec)?;
+        self.counters.admitted += 1;
         self.tasks.push(NamedTask {
             name,
             id,
             spec,
-            client: options.client,
+            options,
             tenant: None,
             misses: 0,
         });

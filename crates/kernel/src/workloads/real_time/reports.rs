@@ -93,7 +93,7 @@ pub(super) fn tasks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result
 
 fn work(real_time: &RealTime, task: &NamedTask) -> String {
     let name = |index| real_time.at(task.id.core, index).map_or("", |it| &it.name);
-    let work = match (&task.client, task.spec.work) {
+    let work = match (&task.options.client, task.spec.work) {
         (Some(Client::Tenant(tenant)), _) => format!("tenant {}", tenant.index()),
         (Some(Client::Container(name)), _) => format!("container {name}"),
         (Some(Client::Guest(name)), _) => format!("vm {name}"),

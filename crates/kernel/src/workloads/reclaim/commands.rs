@@ -2,6 +2,8 @@
 
 use super::{JOB, Reclaim, ReclaimPolicy};
 use crate::subsystem::*;
+use alloc::format;
+use alloc::string::String;
 use rayos_base::memory_settings::{CompressionLevel, OVERCOMMIT_PERCENT_MAX};
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
@@ -19,7 +21,7 @@ const VALUE: Argument = optional(
     "VALUE",
     ArgumentKind::Number {
         min: 1,
-        max: 86_400,
+        max: super::POLICY_VALUE_MAX,
     },
 );
 const PERCENT: Argument = required(
@@ -89,33 +91,52 @@ fn stats(_: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-fn set(cx: &mut KernelContext, change: impl FnOnce(&mut Reclaim)) -> CommandResult {
+settings! {
+    pub(super) struct CompressConfig: "compress" {
+        level: String => CompressionLevel::parse,
+        policy: String => ReclaimPolicy::parse,
+        overcommit: u64 => number_in(100..=OVERCOMMIT_PERCENT_MAX),
+    }
+    apply: apply_compression
+}
+
+fn apply_compression(
+    cx: &mut KernelContext,
+    level: Option<CompressionLevel>,
+    policy: Option<ReclaimPolicy>,
+    overcommit_percent: Option<u64>,
+) {
+    let boot = cx.boot_view().config.memory;
     cx.with(|reclaim: &mut Reclaim, cx| {
-        change(reclaim);
+        reclaim.level = level.unwrap_or(boot.compression);
+        reclaim.policy = policy.unwrap_or(ReclaimPolicy::DEFAULT);
+        reclaim.overcommit_percent = overcommit_percent.unwrap_or(boot.overcommit_percent);
         reclaim.on_settings(cx);
     });
-    Ok(CommandOutcome::Done)
 }
 
-fn level(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let name = call.text(0).unwrap_or_default();
-    let level = CompressionLevel::parse(name)?;
-    report.text("").line(format_args!("level set to {name}"));
-    set(cx, |it| it.level = level)
+fn level(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let word = String::from(call.text(0).unwrap_or_default());
+    let answer = format!("level set to {word}");
+    change_setting(call, cx, answer, move |it: &mut CompressConfig| {
+        it.level = Some(word)
+    })
 }
 
-fn policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let policy = ReclaimPolicy::parse(call.text(0).unwrap_or_default(), call.number(1))?;
-    report.text("").line(format_args!("policy set to {policy}"));
-    set(cx, |it| it.policy = policy)
+fn policy(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let text = call.arguments.join(" ");
+    let answer = format!("policy set to {}", ReclaimPolicy::parse(&text)?);
+    change_setting(call, cx, answer, move |it: &mut CompressConfig| {
+        it.policy = Some(text)
+    })
 }
 
-fn overcommit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+fn overcommit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let percent = call.number(0).unwrap_or(100);
-    report
-        .text("")
-        .line(format_args!("overcommit set to {percent}%"));
-    set(cx, |it| it.overcommit_percent = percent)
+    let answer = format!("overcommit set to {percent}%");
+    change_setting(call, cx, answer, move |it: &mut CompressConfig| {
+        it.overcommit = Some(percent)
+    })
 }
 
 fn run(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {

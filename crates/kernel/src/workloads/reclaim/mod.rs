@@ -25,6 +25,7 @@ use rayos_platform::memory::view::MemoryView;
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Containers", "Guests"],
     commands: &[commands::COMMANDS],
+    controllers: &[commands::CompressConfig::CONTROLLER],
     ..SubsystemEntry::with_constructor(|cx| Box::new(Reclaim::new(cx)))
 };
 
@@ -32,6 +33,7 @@ const JOB: JobOptions = JobOptions::normal(Duration::from_millis(5));
 /// Delay before the heap is shrunk, so that a repeated burst of allocations finds its memory still mapped.
 const SHRINK_AFTER: Duration = Duration::from_secs(1);
 
+const POLICY_VALUE_MAX: u64 = 86_400;
 const DEFAULT_PERCENT: u64 = 85;
 const DEFAULT_SECONDS: u64 = 60;
 /// Below this much free memory, programs compress their own pages, and VM pages are compressed too.
@@ -207,13 +209,21 @@ impl ReclaimPolicy {
     pub(crate) const DEFAULT: Self = Self::Threshold(DEFAULT_PERCENT);
     pub(crate) const NAMES: [&str; 3] = ["threshold", "time", "demand"];
 
-    pub(crate) fn parse(name: &str, value: Option<u64>) -> Result<Self, &'static str> {
+    /// Parses a name and an optional value, as in `time 30`.
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+        const USAGE: &str = "expected threshold [PERCENT], time [SECONDS] or demand";
+        let (name, value) = match text.split_once(' ') {
+            Some((name, value)) => (name, Some(value.parse().map_err(|_| USAGE)?)),
+            None => (text, None),
+        };
         match (name, value) {
+            (_, Some(value)) if !(1..=POLICY_VALUE_MAX).contains(&value) => Err(USAGE),
             ("threshold", Some(100..)) => Err("the threshold is a percentage below 100"),
             ("threshold", _) => Ok(Self::Threshold(value.unwrap_or(DEFAULT_PERCENT))),
             ("time", _) => Ok(Self::Time(value.unwrap_or(DEFAULT_SECONDS))),
-            (_, None) => Ok(Self::Demand),
-            (_, Some(_)) => Err("the policy demand takes no value"),
+            ("demand", None) => Ok(Self::Demand),
+            ("demand", Some(_)) => Err("the policy demand takes no value"),
+            _ => Err(USAGE),
         }
     }
 

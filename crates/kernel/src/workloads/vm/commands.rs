@@ -4,15 +4,18 @@ use super::devices::VmDeviceKind;
 use super::guest::{
     COPY_TIMEOUT, Guest, GuestPhase, SLOW_POLL, VmClaim, VmLaunch, poll_guests, transfer,
 };
+use super::resources::VmConfig;
 use super::settings::{OPTIONS, VmSettings, parse_size};
 use super::vcpu::{EXIT_REASONS, SliceOutcome};
 use super::volumes::{self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, WRITE};
+use super::zones::NAME_TAKEN;
 use super::{Guests, migration, snapshots};
 use crate::storage::commands::files::stream_chunks;
 use crate::subsystem::*;
 use crate::subsystem::{Call, CommandOutcome, CommandResult, KernelContext, TaskContext};
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
@@ -100,7 +103,7 @@ fn statistics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<()
         statistics,
         ..
     } = cx.get::<Guests>().get(name_argument(call))?;
-    let digest = guest.digest.map(|it| alloc::format!("{}", Hex(&it)));
+    let digest = guest.digest.map(|it| format!("{}", Hex(&it)));
     report
         .fields("machine")
         .text("state", guest.state())
@@ -138,16 +141,20 @@ fn statistics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<()
     Ok(())
 }
 
-fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let (now, mut settings) = (
-        cx.now(),
-        VmSettings::parse(name_argument(call), &call.arguments[1..])?,
-    );
+fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let mut settings = VmSettings::parse(name_argument(call), &call.arguments[1..])?;
     if settings.mac.is_none() {
         settings.assign_mac(cx.random_bytes());
     }
-    cx.get_mut::<Guests>().add(now, settings)?;
-    report_done("created", call, report)
+    cx.get_mut::<Guests>().check_new(&settings)?;
+    let (vm, name) = (VmConfig::new(&settings.options, Vec::new())?, settings.name);
+    configure(call, cx, move |config, _| {
+        if config.contains::<VmConfig>(&name) {
+            return Err(NAME_TAKEN.into());
+        }
+        config.put(&name, &vm);
+        Ok(format!("created {name}"))
+    })
 }
 
 fn start(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -282,6 +289,7 @@ fn balloon(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
             "asked the guest; see vm stats {}",
             claim.settings.name
         ));
+        cx.print_line(format_args!("temporary: until the machine stops"));
         Ok(())
     }))
 }
@@ -329,12 +337,17 @@ async fn wait_until_off(cx: &mut TaskContext, name: &str, verb: &str) -> Result<
     Ok(())
 }
 
-fn delete(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    guest(call, cx)?.check_off()?;
-    let guests = cx.get_mut::<Guests>();
-    guests.check_childless(name_argument(call))?;
-    guests.remove(name_argument(call));
-    report_done("deleted", call, report)
+fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = String::from(name_argument(call));
+    configure(call, cx, move |config, cx| {
+        let guests = cx.get::<Guests>();
+        if !config.remove::<VmConfig>(&name) {
+            guests.check_unscheduled(&name)?;
+            return Err(Guests::UNKNOWN.into());
+        }
+        guests.check_removable(&name)?;
+        Ok(format!("deleted {name}"))
+    })
 }
 
 pub(super) fn name_argument<'a>(call: &Call<'a>) -> &'a str {
@@ -345,7 +358,7 @@ fn guest<'a>(call: &Call, cx: &'a mut KernelContext) -> Result<&'a mut Guest, Fa
     Ok(cx.get_mut::<Guests>().find(name_argument(call))?)
 }
 
-pub(super) fn report_done(verb: &str, call: &Call, report: &mut Report) -> CommandResult {
+fn report_done(verb: &str, call: &Call, report: &mut Report) -> CommandResult {
     report
         .text("")
         .line(format_args!("{verb} {}", name_argument(call)));

@@ -18,15 +18,19 @@ use super::machine::{STATE_DAMAGED, VmParts};
 use super::records::{
     EMPTY_PAGE, PAGES_PER_TICK, VmManifest, VmRecord, VmRecordBuffer, VmRecordKind,
 };
+use super::resources::VmConfig;
 use super::settings::VmSettings;
 use super::vcpu::SLICE;
 use super::volumes::{
     self, CHUNK_BLOCKS, SizedVolume, VolumeTransfer, VolumeTransferResult, WRITE,
 };
+use super::zones::parse_rules;
 use super::{Guests, scheduled};
 use crate::cluster::Cluster;
 use crate::net::vm_nics::VmFrame;
-use crate::subsystem::{Call, CommandOutcome, CommandResult, KernelContext, TaskContext};
+use crate::subsystem::{
+    Call, CommandOutcome, CommandResult, ConfigChange, KernelContext, TaskContext,
+};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -565,18 +569,23 @@ impl IncomingMigration {
             return Err(STATE_DAMAGED.into());
         };
         let (manifest, settings, mut parts) = *machine;
-        let (name, rules, digest) = (manifest.name, manifest.rules, manifest.digest);
+        let (name, digest) = (manifest.name, manifest.digest);
+        let rules = parse_rules(&manifest.rules).map_err(|it| it.1)?;
+        let vm = VmConfig::new(&settings.options, manifest.rules)?;
         guests.check_expected(&settings)?;
         parts.restore(saved)?;
         self.flush(guests, cx)?;
         guests.add(cx.now(), settings)?;
-        let started = guests.add_rules(cx.now(), &name, &rules).and_then(|()| {
+        let started = guests.set_rules(cx.now(), &name, rules).and_then(|()| {
             guests
                 .power_on(cx, &name, parts, Subject::KERNEL, digest)?
                 .is_paused = true;
             Ok(())
         });
         started.inspect_err(|_| guests.remove(&name))?;
+        if guests.check_unscheduled(&name).is_ok() {
+            ConfigChange::by_kernel("vm migrate").record(cx, |config| config.put(&name, &vm));
+        }
         (self.stage, self.volume) = (Stage::Complete(VolumeName::truncated(&name)), None);
         Ok(())
     }

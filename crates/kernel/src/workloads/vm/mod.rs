@@ -12,11 +12,13 @@ mod cpuid;
 pub mod devices;
 mod guest;
 pub mod io_apic;
+mod legacy;
 pub mod linux;
 mod machine;
 mod migration;
 pub mod mmio;
 pub mod records;
+mod resources;
 mod running;
 pub(crate) mod scheduled;
 mod screen;
@@ -37,16 +39,18 @@ use self::volumes::VmVolumeClient;
 use self::zones::Zones;
 use crate::net::vm_nics::VM_QUEUE_BYTES_MAX;
 use crate::security::Security;
-use crate::subsystem::{CommandRequest, KernelContext, SavedSettings, Subsystem, SubsystemEntry};
+use crate::subsystem::{
+    CommandRequest, ConfigChange, KernelContext, SavedSettings, Subsystem, SubsystemEntry,
+};
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
-use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use guest::VmLaunch;
 use migration::IncomingMigration;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::limits::JOBS_MAX;
+use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
@@ -55,10 +59,10 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_peer::bulk::BulkStreamId;
 use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
-use serde::{Deserialize, Serialize};
 use vcpu::SliceOutcome;
 
-pub const SETTINGS_KEY: &str = "machines";
+/// The saved list whose only item holds the names of the machines that start at boot.
+const MACHINES_ON_LIST: &str = "machines on";
 
 limits! {
     /// The maximum number of virtual machines on a node, whether or not they are running.
@@ -69,6 +73,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network", "Cluster"],
     commands: &[commands::COMMANDS, zones::COMMANDS],
     limits: &[LIMITS, zones::LIMITS],
+    controllers: &[resources::CONTROLLER],
     ..SubsystemEntry::with_constructor(|_| Box::<Guests>::default())
 };
 
@@ -86,30 +91,15 @@ pub struct GuestBehaviour<'a> {
     pub protocol_errors: u64,
 }
 
-#[derive(Serialize, Deserialize)]
-pub enum VmConfigEntry {
-    Zone {
-        name: String,
-        parent: String,
-    },
-    Machine {
-        name: String,
-        words: Vec<String>,
-        is_on: bool,
-    },
-    Rules {
-        of: String,
-        lines: Vec<String>,
-    },
-}
-
 #[derive(Default)]
 pub struct Guests {
     all: Vec<Guest>,
     zones: Zones,
     volume_client: VmVolumeClient,
     screen: VmScreen,
-    /// Whether persisted state has changed since the last tick.
+    /// Whether the machines that were on before this boot have been started.
+    is_restored: bool,
+    /// Whether a machine was switched on or off since the last tick.
     is_changed: bool,
     /// The one scheduler-managed VM that may migrate here, and whether it has arrived.
     expected: Option<(Name, bool)>,
@@ -156,12 +146,19 @@ impl Guests {
         Some(move |aim, from| machine.sweep_memory(aim, from))
     }
 
-    fn check_new(&mut self, settings: &VmSettings) -> Result<(), Failure> {
-        self.check_name_and_parent(&settings.name, &settings.parent)?;
+    fn check_settings(&self, settings: &VmSettings) -> Result<(), Failure> {
+        self.check_parent(&settings.name, &settings.parent)?;
         self.check_unscheduled(&settings.parent)?;
-        if self.all.iter().any(|it| it.settings.mac == settings.mac) {
+        let mut all = self.all.iter().map(|it| &it.settings);
+        if all.any(|it| it.mac == settings.mac && it.name != settings.name) {
             return Err("another virtual machine has that hardware address".into());
         }
+        Ok(())
+    }
+
+    fn check_new(&mut self, settings: &VmSettings) -> Result<(), Failure> {
+        self.check_unused(&settings.name)?;
+        self.check_settings(settings)?;
         if self.all.len() == GUESTS_MAX {
             self.refused += 1;
             return Err("too many virtual machines; delete one".into());
@@ -172,13 +169,18 @@ impl Guests {
     fn add(&mut self, now: Instant, settings: VmSettings) -> Result<(), Failure> {
         self.check_new(&settings)?;
         self.all.push(Guest::new(settings, now));
-        self.is_changed = true;
         Ok(())
     }
 
-    /// Removes a VM, which must be off and have no children.
+    fn check_removable(&self, name: &str) -> Result<(), Failure> {
+        self.get(name).map_or(Ok(()), Guest::check_off)?;
+        self.check_childless(name)
+    }
+
+    /// Removes a zone or VM, which must be off and have no children.
     fn remove(&mut self, name: &str) {
         self.all.retain(|it| it.settings.name != *name);
+        self.zones.all.retain(|it| it.0 != name);
         self.zones.rules.remove(name);
         self.is_changed = true;
     }
@@ -254,7 +256,14 @@ impl Guests {
                 moved.push(guest.settings.name.clone());
             }
         }
-        moved.iter().for_each(|name| self.remove(name));
+        for name in moved {
+            if self.check_unscheduled(&name).is_ok() {
+                ConfigChange::by_kernel("vm migrate").record(cx, |config| {
+                    config.remove::<resources::VmConfig>(&name);
+                });
+            }
+            self.remove(&name);
+        }
     }
 
     /// Returns the longest-waiting vCPU as `((due, vCPU index), VM index)`, or `None` if no job slot is free.
@@ -314,59 +323,6 @@ impl Guests {
         self.is_changed = true;
         Ok(())
     }
-
-    /// The items to save, in creation order, so that parents precede their children. Omits VMs that the scheduler
-    /// starts.
-    fn items(&self) -> impl Iterator<Item = VmConfigEntry> {
-        let zones = self
-            .zones
-            .all
-            .iter()
-            .cloned()
-            .map(|(name, parent)| VmConfigEntry::Zone { name, parent });
-        let machines = self
-            .all
-            .iter()
-            .filter(|it| !it.settings.is_scheduled)
-            .map(|guest| VmConfigEntry::Machine {
-                name: guest.settings.name.to_string(),
-                words: guest.settings.options.clone(),
-                is_on: match &guest.phase {
-                    GuestPhase::On(running) => !running.has_migrated && !running.is_paused,
-                    body => matches!(
-                        body,
-                        GuestPhase::Starting(_) | GuestPhase::Clearing(_, AfterStop::Restart)
-                    ),
-                },
-            });
-        let rules = self
-            .zones
-            .rules
-            .iter()
-            .map(|(of, rules)| VmConfigEntry::Rules {
-                of: of.clone(),
-                lines: rules.iter().map(ToString::to_string).collect(),
-            });
-        zones.chain(machines).chain(rules)
-    }
-
-    fn add_item(&mut self, now: Instant, item: VmConfigEntry) -> Result<(), Failure> {
-        match item {
-            VmConfigEntry::Zone { name, .. } | VmConfigEntry::Machine { name, .. }
-                if self.parent_of(&name).is_some() => {}
-            VmConfigEntry::Rules { of, .. } if self.zones.rules.contains_key(&of) => {}
-            VmConfigEntry::Zone { name, parent } => self.add_zone(&name, &parent)?,
-            VmConfigEntry::Machine { name, words, is_on } => {
-                self.add(now, VmSettings::parse(&name, &words)?)?;
-                if is_on {
-                    self.find(&name)?.phase =
-                        GuestPhase::Starting(VmLaunch::new(Subject::KERNEL, None));
-                }
-            }
-            VmConfigEntry::Rules { of, lines } => self.add_rules(now, &of, &lines)?,
-        }
-        Ok(())
-    }
 }
 
 impl Subsystem for Guests {
@@ -393,13 +349,27 @@ impl Subsystem for Guests {
     }
 
     fn save(&self, saved: &mut SavedSettings) {
-        saved.put_list(SETTINGS_KEY, self.items());
+        let on = self.all.iter().filter(|guest| match &guest.phase {
+            _ if guest.settings.is_scheduled => false,
+            GuestPhase::On(running) => !running.has_migrated && !running.is_paused,
+            GuestPhase::Starting(_) | GuestPhase::Clearing(_, AfterStop::Restart) => true,
+            _ => false,
+        });
+        let names = Vec::from_iter(on.map(|it| it.settings.name.as_str()));
+        saved.put_list(MACHINES_ON_LIST, [names].iter());
     }
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
-        saved.restore(SETTINGS_KEY, cx, |cx, item| {
-            self.add_item(cx.now(), item).map_err(|it| it.text)
-        });
+        // A log that is opened again is older than what is in memory.
+        if core::mem::replace(&mut self.is_restored, true) {
+            return;
+        }
+        let names = saved.list(MACHINES_ON_LIST).pop();
+        for name in names.unwrap_or_else(|| legacy::machines_on(saved)) {
+            if let Err(reason) = self.set_stopped(Subject::KERNEL, &name, false) {
+                cx.write_log(Level::Warn, "vm", format_args!("{name}: {reason}"));
+            }
+        }
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {

@@ -54,7 +54,7 @@ pub struct VmSettings {
     pub parent: String,
     /// Whether the scheduler starts, migrates and deletes the VM.
     pub is_scheduled: bool,
-    /// The options from which `parse` rebuilds these settings.
+    /// The options from which `parse` rebuilds these settings. They are sorted, so that equal settings compare equal.
     pub options: Vec<String>,
 }
 
@@ -158,6 +158,7 @@ impl VmSettings {
     fn record(&mut self, name: &str, value: impl Display) {
         self.options.retain(|it| !it.starts_with(name));
         self.options.push(format!("{name}{value}"));
+        self.options.sort();
     }
 }
 

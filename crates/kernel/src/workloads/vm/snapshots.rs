@@ -9,10 +9,14 @@ use super::machine::{STATE_DAMAGED, VmParts};
 use super::records::{
     EMPTY_PAGE, PAGES_PER_TICK, RECORD_BYTES_MAX, VmManifest, VmRecordBuffer, VmRecordKind,
 };
+use super::resources::VmConfig;
 use super::settings::{VmSettings, parse_name};
 use super::volumes::{self, CHUNK_BYTES, VolumeTransfer, WRITE};
 use crate::storage::commands::files::is_storage_ready;
-use crate::subsystem::{Call, CommandOutcome, CommandResult, KernelContext, TaskContext};
+use crate::subsystem::{
+    Call, CommandOutcome, CommandResult, ConfigChange, KernelContext, TaskContext,
+};
+use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hasher};
 use rayos_base::failure::Failure;
 use rayos_base::options;
@@ -61,6 +65,7 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
         }
     }
     kernel.get_mut::<Guests>().check_new(&settings)?;
+    let change = ConfigChange::by_caller(call, kernel);
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         let saved = claim.suspend(&mut cx).await?;
         let memory = claim
@@ -87,14 +92,18 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
             settings.set_volume(&name);
         }
         let elapsed = with_guests(&mut cx, |guests, kernel| {
+            let vm = VmConfig::new(&settings.options, Vec::new())?;
             guests.start_clone(kernel, settings, parts, claim.digest)?;
+            change.record(kernel, |config| config.put(&name, &vm));
             Ok::<_, Failure>(kernel.now().since(started_at))
         })?;
         cx.print_line(format_args!(
             "cloned {} to {name} in {elapsed}",
             claim.settings.name
         ));
-        Ok(())
+        // The original resumes while the clone's resource is written.
+        drop(claim);
+        ConfigChange::flush(&mut cx).await
     }))
 }
 

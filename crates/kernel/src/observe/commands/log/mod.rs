@@ -4,12 +4,14 @@ mod filter;
 
 use crate::observe::exporter::Exporter;
 use crate::subsystem::*;
+use alloc::format;
+use alloc::string::{String, ToString};
 use core::fmt;
 use filter::LogFilter;
 use rayos_base::fixed::Text;
 use rayos_base::json::JsonString;
 use rayos_base::limits::LOG_RECORDS_MAX;
-use rayos_base::log::{Level, Log, Record};
+use rayos_base::log::{self, Level, Log, Record};
 use rayos_base::report::{Report, Value};
 use rayos_base::wall_time::WallTime;
 
@@ -30,7 +32,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "log",
     "show the kernel log and set what is logged",
-    "log warn error is short for log show warn error. CLAUSE is level=LEVEL, level>=LEVEL, source=NAME, since=10m or trace=ID; records must match all clauses. LEVELS is a level, levels of single sources, or both: warn,net=debug. It applies until the restart; log=LEVELS in the configuration applies from the start.",
+    "log warn error is short for log show warn error. CLAUSE is level=LEVEL, level>=LEVEL, source=NAME, since=10m or trace=ID; records must match all clauses. LEVELS is a level, levels of single sources, or both: warn,net=debug. The boot setting log=LEVELS applies until the disk has been read.",
     actions! {
         "show" [any_number_of("LEVEL", ArgumentKind::Keyword(LEVELS))]
             "show all records, or those of some levels, oldest first", READ_ONLY, read_only(show);
@@ -154,18 +156,30 @@ fn panic(_: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> 
     Ok(())
 }
 
-fn level(call: &Call, cx: &mut KernelContext, out: &mut Report) -> CommandResult {
-    let word = call.text(0).unwrap_or_default();
-    let log = cx.log();
-    let levels = log.levels().with_directives(word).map_err(|reason| {
-        Failure::malformed(format_args!(
-            "invalid LEVELS \"{}\"; {reason}",
-            excerpt(word)
-        ))
-    })?;
-    out.text("").line(format_args!("logging {levels}"));
-    log.set_levels(levels);
-    Ok(CommandOutcome::Done)
+settings! {
+    pub(crate) struct LogConfig: "log" {
+        level: String => log::LogFilter::parse,
+    }
+    apply: apply_levels
+}
+
+fn apply_levels(cx: &mut KernelContext, levels: Option<log::LogFilter>) {
+    let boot = &cx.boot_view().config.log_levels;
+    cx.log().set_levels(levels.unwrap_or_else(|| boot.clone()));
+}
+
+fn level(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let word = String::from(call.text(0).unwrap_or_default());
+    configure(call, cx, move |config, cx| {
+        let levels = cx.log().levels().with_directives(&word).map_err(|reason| {
+            Failure::malformed(format_args!(
+                "invalid LEVELS \"{}\"; {reason}",
+                excerpt(&word)
+            ))
+        })?;
+        config.update("", |it: &mut LogConfig| it.level = Some(levels.to_string()));
+        Ok(format!("logging {levels}"))
+    })
 }
 
 pub(crate) fn json_line(record: &Record, time: Option<WallTime>) -> impl fmt::Display {

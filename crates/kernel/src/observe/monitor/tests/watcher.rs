@@ -265,15 +265,16 @@ fn an_unacknowledged_alert_escalates_once() {
 #[test]
 fn a_silenced_rule_notifies_only_after_the_silence() {
     let mut rig = Rig::new(&["r a > 5 quiet 0s critical after 5s"]);
-    assert!(rig.watcher.silence("r", rig.now + Duration::from_secs(30)));
+    rig.watcher
+        .set_silences(|_| Some(rig.now + Duration::from_secs(30)));
     assert_eq!(rig.level(1, 9), ["firing silently warning 9"]);
     assert_eq!(rig.level(1, 1), ["resolved silently warning 1"]);
     assert_eq!(rig.level(3, 9), ["firing silently warning 9"]);
     assert_eq!(rig.level(1, 9), ["escalated critical 9"]);
     // If an alert was announced, its resolution is announced too, even while the rule is silenced.
-    rig.watcher.silence("r", rig.now + Duration::from_secs(30));
+    rig.watcher
+        .set_silences(|_| Some(rig.now + Duration::from_secs(30)));
     assert_eq!(rig.level(1, 1), ["resolved critical 1"]);
-    assert!(!rig.watcher.silence("x", rig.now));
 }
 
 #[test]

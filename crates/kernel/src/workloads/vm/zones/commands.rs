@@ -1,8 +1,13 @@
 //! `scalability`: zones of virtual machines and their rules.
 
 use super::super::Guests;
-use super::super::commands::{name_argument, report_done};
+use super::super::commands::name_argument;
+use super::super::resources::{ZoneConfig, edit_rules};
+use super::{NAME_TAKEN, ZoneRule, parse_rules};
 use crate::subsystem::*;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 
@@ -90,7 +95,7 @@ fn policies(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), 
     call.text(0)
         .map_or(Ok(()), |name| guests.check_known(name))?;
     let mut table = report.table("rules", columns![of number rule]);
-    let show = |(of, number, rule): (&str, usize, &super::ZoneRule)| {
+    let show = |(of, number, rule): (&str, usize, &ZoneRule)| {
         table.row(cells! { of, number, format_args!("{rule}") });
     };
     let all = guests
@@ -122,40 +127,80 @@ fn load(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    cx.get_mut::<Guests>()
-        .add_zone(name_argument(call), call.text(1).unwrap_or_default())?;
-    report_done("created zone", call, report)
+fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let [name, parent] = [0, 1].map(|it| String::from(call.text(it).unwrap_or_default()));
+    cx.get_mut::<Guests>().check_new_zone(&name)?;
+    configure(call, cx, move |config, cx| {
+        if config.contains::<ZoneConfig>(&name) {
+            return Err(NAME_TAKEN.into());
+        }
+        cx.get::<Guests>().check_zone_parent(&name, &parent)?;
+        config.put(&name, &ZoneConfig::new(&parent));
+        Ok(format!("created zone {name}"))
+    })
 }
 
-fn delete(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let (guests, name) = (cx.get_mut::<Guests>(), name_argument(call));
-    let index = guests.zones.all.iter().position(|it| it.0 == name);
-    let index = index.ok_or("no zone has that name; see scalability zones")?;
-    guests.check_childless(name)?;
-    guests.zones.all.remove(index);
-    guests.remove(name);
-    report_done("deleted zone", call, report)
+fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = String::from(name_argument(call));
+    configure(call, cx, move |config, cx| {
+        if !config.remove::<ZoneConfig>(&name) {
+            return Err("no zone has that name; see scalability zones".into());
+        }
+        cx.get::<Guests>().check_childless(&name)?;
+        match cx.config.check(config) {
+            Err(error) => {
+                Err(format_args!("{} needs the zone; delete that first", error.key).into())
+            }
+            Ok(()) => Ok(format!("deleted zone {name}")),
+        }
+    })
 }
 
 fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let (now, line) = (cx.now(), call.arguments[1..].join(" "));
-    cx.get_mut::<Guests>()
-        .add_rules(now, name_argument(call), &[line])?;
-    report_done("added the rule to", call, report)
+    let rule = ZoneRule::parse(&call.arguments[1..].join(" "))?;
+    change_rules(call, cx, report, "added the rule to", move |rules| {
+        rule.add_to(rules);
+        Ok(())
+    })
 }
 
 fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let (now, index) = (cx.now(), call.number(1).unwrap_or(1) as usize - 1);
-    let guests = cx.get_mut::<Guests>();
-    let rules = guests
-        .zones
-        .rules
-        .get_mut(name_argument(call))
-        .filter(|it| index < it.len());
-    rules
-        .ok_or("there is no such rule; see scalability policies")?
-        .remove(index);
-    guests.queue_rule_change(now, name_argument(call));
-    report_done("removed the rule from", call, report)
+    let index = call.number(1).unwrap_or(1) as usize - 1;
+    change_rules(call, cx, report, "removed the rule from", move |rules| {
+        rules
+            .get(index)
+            .ok_or("there is no such rule; see scalability policies")?;
+        rules.remove(index);
+        Ok(())
+    })
+}
+
+fn change_rules(
+    call: &Call,
+    cx: &mut KernelContext,
+    report: &mut Report,
+    verb: &str,
+    change: impl Fn(&mut Vec<ZoneRule>) -> Result<(), Failure> + 'static,
+) -> CommandResult {
+    let (now, name) = (cx.now(), String::from(name_argument(call)));
+    let (guests, answer) = (cx.get_mut::<Guests>(), format!("{verb} {name}"));
+    let mut rules = guests.zones.own_rules(&name).to_vec();
+    change(&mut rules)?;
+    // Unlike the controller's check, this one counts a refusal for `limits`.
+    guests.zones.check_room(&name, &rules)?;
+    if guests.check_unscheduled(&name).is_err() {
+        guests.set_rules(now, &name, rules)?;
+        let note = "temporary: the scheduler may replace the machine; use a zone";
+        report.text("").line(&*answer).line(note);
+        return Ok(CommandOutcome::Done);
+    }
+    configure(call, cx, move |config, _| {
+        let edited = edit_rules(config, &name, |lines| {
+            let mut rules = parse_rules(lines).map_err(|it| it.1)?;
+            change(&mut rules)?;
+            *lines = rules.iter().map(ToString::to_string).collect();
+            Ok(answer.clone())
+        });
+        edited.ok_or_else(|| super::unknown(&name))?
+    })
 }

@@ -1,7 +1,7 @@
 //! Zones: a tree of rules, and a queue that propagates changes to VMs.
 //!
-//! Invariants: zones and VMs share one namespace; a parent is older than its children and outlives them, so there are
-//! no cycles; the nearest rule wins.
+//! Invariants: zones and VMs share one namespace; a parent outlives its children; there are no cycles;
+//! the nearest rule wins.
 
 mod commands;
 
@@ -40,6 +40,8 @@ limits! {
     ZONE_BROADCASTS_MAX = 512;
 }
 
+pub(super) const NAME_TAKEN: &str = "a zone or virtual machine has that name already";
+const TOO_MANY_RULES: &str = "too many rules; remove one";
 /// The maximum number of VMs that receive rule changes in one tick.
 const DELIVERIES_MAX: usize = 8;
 
@@ -75,6 +77,23 @@ impl Zones {
             .count()
     }
 
+    fn own_rules(&self, of: &str) -> &[ZoneRule] {
+        self.rules.get(of).map_or(&[], Vec::as_slice)
+    }
+
+    /// Checks that `rules` fit in place of the owner's current ones.
+    fn check_room(&mut self, of: &str, rules: &[ZoneRule]) -> Result<(), &'static str> {
+        for (is_filter, max) in [(false, ZONE_RULES_MAX), (true, ZONE_FILTERS_MAX)] {
+            let count =
+                |all: &[ZoneRule]| all.iter().filter(|it| it.is_filter() == is_filter).count();
+            if self.count(is_filter) - count(self.own_rules(of)) + count(rules) > max {
+                self.rules_refused[usize::from(is_filter)] += 1;
+                return Err(TOO_MANY_RULES);
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(ZONES_MAX, used: self.all.len(), refused: self.zones_refused));
         visit(&usage!(ZONE_RULES_MAX, used: self.count(false), refused: self.rules_refused[0]));
@@ -85,6 +104,11 @@ impl Zones {
     fn has_changes_for(&self, running: &RunningVm) -> bool {
         running.subscription.seen < self.changes && !running.is_suspended()
     }
+}
+
+fn unknown(name: &str) -> Failure {
+    let name = excerpt(name);
+    format_args!("there is no zone or machine \"{name}\"; see scalability zones").into()
 }
 
 impl Guests {
@@ -100,7 +124,7 @@ impl Guests {
     }
 
     /// Returns `name`, followed by the names of its ancestors, nearest first.
-    fn ancestry<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+    pub(super) fn ancestry<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         core::iter::successors(Some(name), |name| {
             self.parent_of(name).filter(|it| !it.is_empty())
         })
@@ -134,27 +158,24 @@ impl Guests {
     }
 
     fn check_known(&self, name: &str) -> Result<(), Failure> {
-        let unknown = || {
-            Failure::new(format_args!(
-                "there is no zone or machine \"{}\"; see scalability zones",
-                excerpt(name)
-            ))
-        };
-        self.parent_of(name).map(drop).ok_or_else(unknown)
+        self.parent_of(name).map(drop).ok_or_else(|| unknown(name))
     }
 
-    pub(super) fn check_name_and_parent(&self, name: &str, parent: &str) -> Result<(), Failure> {
-        match self.parent_of(name) {
-            Some(_) => Err("a zone or virtual machine has that name already".into()),
-            None if parent.is_empty() => Ok(()),
+    pub(super) fn check_unused(&self, name: &str) -> Result<(), &'static str> {
+        self.parent_of(name).map_or(Ok(()), |_| Err(NAME_TAKEN))
+    }
+
+    pub(super) fn check_parent(&self, name: &str, parent: &str) -> Result<(), Failure> {
+        match self.get(parent) {
+            _ if parent.is_empty() => Ok(()),
             // The parent may be about to leave this node.
-            None if self
-                .get(parent)
-                .is_ok_and(|it| it.is_stopping() || it.has_migrated()) =>
-            {
+            Ok(it) if it.is_stopping() || it.has_migrated() => {
                 Err("the parent is stopping; try again".into())
             }
-            None => self.check_known(parent),
+            _ if self.ancestry(parent).any(|it| it == name) => {
+                Err("a zone or machine cannot be its own ancestor".into())
+            }
+            _ => self.check_known(parent),
         }
     }
 
@@ -172,58 +193,66 @@ impl Guests {
         }
     }
 
-    pub(super) fn add_zone(&mut self, name: &str, parent: &str) -> Result<(), Failure> {
-        self.check_name_and_parent(&parse_name(name)?, parent)?;
-        if self.get(parent).is_ok() {
-            return Err("the parent of a zone must be a zone".into());
-        }
+    fn check_new_zone(&mut self, name: &str) -> Result<(), Failure> {
+        self.check_unused(&parse_name(name)?)?;
         if self.zones.all.len() == ZONES_MAX {
             self.zones.zones_refused += 1;
             return Err("too many zones; delete one".into());
         }
-        self.zones.all.push((name.into(), parent.into()));
-        self.is_changed = true;
         Ok(())
     }
 
-    /// Adds either all of the rules or none. A new rule replaces an existing rule of the same owner if both set the
-    /// same thing.
-    pub(super) fn add_rules(
+    /// Creates a zone, or changes its parent.
+    pub(super) fn put_zone(
+        &mut self,
+        now: Instant,
+        name: &str,
+        parent: &str,
+    ) -> Result<(), Failure> {
+        self.check_zone_parent(name, parent)?;
+        match self.zones.all.iter_mut().find(|it| it.0 == name) {
+            Some((_, old)) if old == parent => {}
+            Some((_, old)) => {
+                *old = parent.into();
+                self.queue_rule_change(now, name);
+            }
+            None => {
+                self.check_new_zone(name)?;
+                self.zones.all.push((name.into(), parent.into()));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_zone_parent(&self, name: &str, parent: &str) -> Result<(), Failure> {
+        match self.get(parent) {
+            Ok(_) => Err("the parent of a zone must be a zone".into()),
+            Err(_) => self.check_parent(name, parent),
+        }
+    }
+
+    /// Replaces the rules of a zone or VM.
+    pub(super) fn set_rules(
         &mut self,
         now: Instant,
         of: &str,
-        lines: &[String],
+        rules: Vec<ZoneRule>,
     ) -> Result<(), Failure> {
-        self.check_known(of)?;
-        let mut counts = [false, true].map(|is_filter| self.zones.count(is_filter));
-        let mut rules = self.zones.rules.get(of).cloned().unwrap_or_default();
-        for line in lines {
-            let rule = ZoneRule::parse(line)?;
-            let table = usize::from(rule.is_filter());
-            if !rule.is_filter()
-                && let Some(older) = rules.iter_mut().find(|it| rule.overrides(it))
-            {
-                *older = rule;
-            } else if counts[table] < [ZONE_RULES_MAX, ZONE_FILTERS_MAX][table] {
-                counts[table] += 1;
-                rules.push(rule);
-            } else {
-                self.zones.rules_refused[table] += 1;
-                return Err("too many rules; remove one".into());
-            }
+        if self.zones.own_rules(of) != rules {
+            self.zones.check_room(of, &rules)?;
+            self.zones.rules.insert(of.into(), rules);
+            self.queue_rule_change(now, of);
         }
-        self.zones.rules.insert(of.into(), rules);
-        self.queue_rule_change(now, of);
         Ok(())
     }
 
-    fn queue_rule_change(&mut self, now: Instant, of: &str) {
+    pub(super) fn queue_rule_change(&mut self, now: Instant, of: &str) {
         let zones = &mut self.zones;
         if zones.queue.len() == ZONE_BROADCASTS_MAX {
             zones.queue.pop_front();
         }
         zones.queue.push_back((of.into(), now));
-        (zones.changes, zones.delivery_time, self.is_changed) = (zones.changes + 1, None, true);
+        (zones.changes, zones.delivery_time) = (zones.changes + 1, None);
     }
 
     pub(super) fn is_broadcast_due(&self) -> bool {
@@ -298,7 +327,31 @@ pub(super) enum ZoneRule {
     Packets(Rule),
 }
 
+/// Parses the rules of one owner. An error includes the index of its line.
+pub(super) fn parse_rules(lines: &[String]) -> Result<Vec<ZoneRule>, (usize, Failure)> {
+    let mut rules = Vec::new();
+    for (index, line) in lines.iter().enumerate() {
+        if index == ZONE_RULES_MAX + ZONE_FILTERS_MAX {
+            return Err((index, TOO_MANY_RULES.into()));
+        }
+        let rule = ZoneRule::parse(line).map_err(|it| (index, it))?;
+        rule.add_to(&mut rules);
+    }
+    Ok(rules)
+}
+
 impl ZoneRule {
+    /// Appends the rule, or replaces one that sets the same thing.
+    fn add_to(self, rules: &mut Vec<Self>) {
+        if !self.is_filter()
+            && let Some(older) = rules.iter_mut().find(|it| self.overrides(it))
+        {
+            *older = self;
+        } else {
+            rules.push(self);
+        }
+    }
+
     pub(super) fn parse(line: &str) -> Result<Self, Failure> {
         let limit = |word, unit| match word {
             "none" => Some(None),

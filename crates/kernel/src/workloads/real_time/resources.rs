@@ -1,0 +1,182 @@
+//! Real-time tasks, isolated cores and the reserve as resources.
+
+use super::commands::{TASK_SPECS, TaskOptions, parse_name};
+use super::{
+    NO_CORE, NamedTask, REAL_TIME_TASKS_MAX, RESERVE_PERCENT_DEFAULT, RESERVE_PERCENT_MAX,
+    RealTime, TOO_MANY, cores, online_cores,
+};
+use crate::subsystem::{Controller, Failure, KernelContext, number_in};
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::limits::CORES_MAX;
+use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
+use rayos_realtime::spec::{self, RealTimeSpec};
+use serde::{Deserialize, Serialize};
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct CoresConfig {
+    pub isolate: BTreeSet<u8>,
+    pub reserve: Option<u64>,
+}
+
+impl Resource for CoresConfig {
+    const KIND: Kind = Kind::singleton("rt").per_node();
+}
+
+impl CoresConfig {
+    /// Returns which cores are isolated, and the reserve in percent.
+    fn parse(&self) -> Result<([bool; CORES_MAX], u64), Failure> {
+        let mut is_isolated = [false; CORES_MAX];
+        for &core in &self.isolate {
+            is_isolated[number_in(1..=CORES_MAX as u64 - 1)(&core.into())? as usize] = true;
+        }
+        let percent = self.reserve.unwrap_or(RESERVE_PERCENT_DEFAULT);
+        Ok((is_isolated, number_in(1..=RESERVE_PERCENT_MAX)(&percent)?))
+    }
+}
+
+/// The options of `rt create`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct TaskConfig(pub OptionMap);
+
+impl Resource for TaskConfig {
+    const KIND: Kind = Kind::named("rt-task").per_node();
+}
+
+impl TaskConfig {
+    pub(super) fn parse(&self) -> Result<TaskOptions, Failure> {
+        let words = self.0.to_words(TASK_SPECS)?;
+        TaskOptions::read(&Vec::from_iter(words.iter().map(String::as_str)))
+    }
+
+    /// Checks all but admission, which depends on the machine's cores.
+    fn check(&self, name: &str, config: &Configuration) -> Result<(), Failure> {
+        parse_name(name)?;
+        let mut task = self.parse()?;
+        if task.partners().any(|it| !config.contains::<Self>(it)) {
+            return Err("no such group or service; see rt tasks".into());
+        }
+        // The partners' slots are not known yet, and do not matter here.
+        task.spec.group = task.group.map(|_| 0);
+        let service = task.service.map(|_| spec::Resource::Service(0));
+        task.spec.resource = service.or(task.spec.resource);
+        Ok(task.spec.check()?)
+    }
+}
+
+pub(super) const CONTROLLER: Controller = Controller {
+    kinds: &[Schema::of::<CoresConfig>(), Schema::of::<TaskConfig>()],
+    check,
+    apply: |config, cx| cx.with(|real_time: &mut RealTime, cx| real_time.apply(config, cx)),
+    import: None,
+};
+
+fn check(config: &Configuration) -> Result<(), ResourceError> {
+    let cores = config.singleton::<CoresConfig>().parse();
+    cores.map_err(|it| config.error::<CoresConfig>("", it))?;
+    for (index, (name, task)) in config.all::<TaskConfig>().enumerate() {
+        let result = match index < REAL_TIME_TASKS_MAX {
+            true => task.check(name, config),
+            false => Err(TOO_MANY.into()),
+        };
+        result.map_err(|it| config.error::<TaskConfig>(name, it))?;
+    }
+    Ok(())
+}
+
+impl NamedTask {
+    /// Whether `new` differs at most in its timing, which can change while the task runs.
+    fn can_become(&self, new: &TaskOptions) -> bool {
+        let (old, work) = (&self.options, |it: RealTimeSpec| {
+            (it.work, it.resource, it.hold)
+        });
+        new.core.is_none_or(|it| it == self.id.core)
+            && (&old.client, &old.group, &old.service) == (&new.client, &new.group, &new.service)
+            && work(old.spec) == work(new.spec)
+    }
+}
+
+impl RealTime {
+    fn apply(&mut self, config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
+        self.delete_stale_tasks(config, cx);
+        let mut tasks = Vec::from_iter(config.all::<TaskConfig>());
+        // Groups and services precede their users, and pinned tasks those that can go anywhere.
+        let rank = |it: TaskOptions| (it.partners().count(), it.core.is_none());
+        tasks.sort_by_cached_key(|it| it.1.parse().ok().map(rank));
+        // One change may make room for another, so repeat while there is progress.
+        loop {
+            let admitted = self.counters.admitted;
+            let error = self.apply_cores(&config.singleton(), cx).err();
+            let mut errors = Vec::from_iter(error.map(|it| config.error::<CoresConfig>("", it)));
+            for (name, task) in &tasks {
+                let error = self.apply_task(name, task, cx).err();
+                errors.extend(error.map(|it| config.error::<TaskConfig>(name, it)));
+            }
+            if errors.is_empty() || self.counters.admitted == admitted {
+                return errors;
+            }
+        }
+    }
+
+    /// Deletes the tasks that are gone or must be created anew, after the tasks that refer to their slots.
+    fn delete_stale_tasks(&mut self, config: &Configuration, cx: &mut KernelContext) {
+        let mut stale = Vec::<&NamedTask>::new();
+        // A task is younger than its partners.
+        for task in self.tasks.iter().filter(|it| !self.is_probe(it.id)) {
+            let new = config
+                .get::<TaskConfig>(&task.name)
+                .and_then(|it| it.parse().ok());
+            if !new.is_some_and(|it| task.can_become(&it))
+                || stale.iter().any(|it| task.options.uses(&it.name))
+            {
+                stale.push(task);
+            }
+        }
+        let Ok(cores) = cores(cx) else { return };
+        for id in Vec::from_iter(stale.iter().rev().map(|it| it.id)) {
+            self.delete(id, cores, cx);
+        }
+    }
+
+    fn apply_cores(&mut self, wanted: &CoresConfig, cx: &KernelContext) -> Result<(), Failure> {
+        let (old, online) = ((self.is_isolated, self.reserve_percent), online_cores(cx));
+        let (new, cores) = (wanted.parse()?, cores(cx)?);
+        if (0..CORES_MAX).any(|it| new.0[it] && !online.contains(&it)) {
+            return Err(NO_CORE.into());
+        }
+        if new != old {
+            (self.is_isolated, self.reserve_percent) = new;
+            let admitted = online.iter().try_for_each(|core| self.admit(*core, None));
+            admitted.inspect_err(|_| (self.is_isolated, self.reserve_percent) = old)?;
+            let changed = (0..CORES_MAX).filter(|it| old.0[*it] != new.0[*it]);
+            changed.for_each(|core| cores.isolate(core, new.0[core]));
+        }
+        Ok(())
+    }
+
+    fn apply_task(
+        &mut self,
+        name: &str,
+        wanted: &TaskConfig,
+        cx: &mut KernelContext,
+    ) -> Result<(), Failure> {
+        let (options, cores) = (wanted.parse()?, cores(cx)?);
+        let is_it = |it: &NamedTask| it.name == *name && !self.is_probe(it.id);
+        let Some(index) = self.tasks.iter().position(is_it) else {
+            return self.create(parse_name(name)?, options, cx).map(drop);
+        };
+        let (id, old, mut spec) = (self.tasks[index].id, self.tasks[index].spec, options.spec);
+        (spec.group, spec.resource) = (old.group, old.resource);
+        if spec != old {
+            spec.check()?;
+            self.admit(id.core, Some((id.index, spec)))?;
+            cores.change(id, spec);
+            self.counters.admitted += 1;
+            self.tasks[index].spec = spec;
+            self.update_io_priorities(cx);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,198 @@
+//! Virtual machines and zones, with their rules, as resources.
+//!
+//! Whether a machine is on is the node's own state, so no file and no rollback starts or kills one. The scheduler's
+//! machines have no resource.
+
+use super::settings::{OPTIONS, VmSettings};
+use super::zones::{ZONES_MAX, parse_rules};
+use super::{GUESTS_MAX, Guests, legacy};
+use crate::subsystem::{Controller, Failure};
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::digest::Hasher;
+use rayos_base::time::Instant;
+use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
+use serde::{Deserialize, Serialize};
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct ZoneConfig {
+    parent: Option<String>,
+    rules: Vec<String>,
+}
+
+impl Resource for ZoneConfig {
+    const KIND: Kind = Kind::named("zone").overridable();
+}
+
+impl ZoneConfig {
+    pub(super) fn new(parent: &str) -> Self {
+        Self {
+            parent: (!parent.is_empty()).then(|| parent.into()),
+            rules: Vec::new(),
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct VmConfig {
+    /// The options of `vm create`.
+    #[serde(flatten)]
+    options: OptionMap,
+    #[serde(default)]
+    rules: Vec<String>,
+}
+
+impl Resource for VmConfig {
+    const KIND: Kind = Kind::named("vm").per_node();
+}
+
+impl VmConfig {
+    pub(super) fn new(words: &[String], rules: Vec<String>) -> Result<Self, Failure> {
+        let words = Vec::from_iter(words.iter().map(String::as_str));
+        let options = OptionMap::from_words(&words, &[OPTIONS], &mut VmSettings::default())?;
+        Ok(Self { options, rules })
+    }
+
+    fn parse(&self, name: &str, node: u8) -> Result<VmSettings, Failure> {
+        let mut settings = VmSettings::parse(name, &self.options.to_words(&[OPTIONS])?)?;
+        if settings.mac.is_none() {
+            // A machine from a file must have the same address after every boot.
+            let mut hasher = Hasher::default();
+            hasher.update(&[&[node], name.as_bytes()].concat());
+            let [a, b, c, d, ..] = hasher.finish();
+            settings.assign_mac([a, b, c, d]);
+        }
+        Ok(settings)
+    }
+}
+
+/// Changes the rules of a zone or machine. Returns `None` if neither has that name.
+pub(super) fn edit_rules<R>(
+    config: &mut Configuration,
+    name: &str,
+    edit: impl FnOnce(&mut Vec<String>) -> R,
+) -> Option<R> {
+    if let Some(mut zone) = config.get::<ZoneConfig>(name) {
+        return Some(edit(&mut zone.rules)).inspect(|_| config.put(name, &zone));
+    }
+    let mut vm: VmConfig = config.get(name)?;
+    Some(edit(&mut vm.rules)).inspect(|_| config.put(name, &vm))
+}
+
+pub(super) const CONTROLLER: Controller = Controller {
+    kinds: &[Schema::of::<ZoneConfig>(), Schema::of::<VmConfig>()],
+    // The resources are valid if a node without machines accepts them.
+    check: |config| {
+        let errors = Box::<Guests>::default().apply(Instant::ZERO, config);
+        errors.into_iter().next().map_or(Ok(()), Err)
+    },
+    apply: |config, cx| cx.with(|guests: &mut Guests, cx| guests.apply(cx.now(), config)),
+    import: Some(legacy::import),
+};
+
+/// A zone or a machine that the configuration asks for.
+struct Definition<'a> {
+    name: &'a str,
+    parent: String,
+    rules: Vec<String>,
+    /// `None` for a zone.
+    machine: Option<VmSettings>,
+}
+
+/// Returns the definitions with parents before their children. One more than fits is included, so that it is refused.
+fn definitions<'a>(
+    config: &'a Configuration,
+    errors: &mut Vec<ResourceError>,
+) -> Vec<Definition<'a>> {
+    let zones = config.all::<ZoneConfig>().take(ZONES_MAX + 1);
+    let mut all = Vec::from_iter(zones.map(|(name, zone)| Definition {
+        name,
+        parent: zone.parent.unwrap_or_default(),
+        rules: zone.rules,
+        machine: None,
+    }));
+    for (name, vm) in config.all::<VmConfig>().take(GUESTS_MAX + 1) {
+        match vm.parse(name, config.node()) {
+            Ok(settings) => all.push(Definition {
+                name,
+                parent: settings.parent.clone(),
+                rules: vm.rules,
+                machine: Some(settings),
+            }),
+            Err(failure) => errors.push(config.error::<VmConfig>(name, failure)),
+        }
+    }
+    let parents = BTreeMap::from_iter(all.iter().map(|it| (it.name, it.parent.clone())));
+    all.sort_by_cached_key(|it| {
+        let ancestors = core::iter::successors(Some(&it.parent), |it| parents.get(it.as_str()));
+        // A file may contain a cycle.
+        ancestors.take(parents.len()).count()
+    });
+    all
+}
+
+impl Guests {
+    fn apply(&mut self, now: Instant, config: &Configuration) -> Vec<ResourceError> {
+        // Make room first. Parents whose children move elsewhere can only be removed afterwards.
+        self.remove_unwanted(config);
+        let mut errors = Vec::new();
+        for it in definitions(config, &mut errors) {
+            let kind = it
+                .machine
+                .as_ref()
+                .map_or(ZoneConfig::KIND, |_| VmConfig::KIND);
+            let error = |failure| ResourceError::new(config.key(kind, it.name), failure);
+            let rules = parse_rules(&it.rules)
+                .map_err(|(index, failure)| error(failure).at("rules").at(index));
+            let result = rules.and_then(|rules| {
+                self.define(now, &it).map_err(error)?;
+                self.set_rules(now, it.name, rules).map_err(error)
+            });
+            errors.extend(result.err());
+        }
+        errors.extend(self.remove_unwanted(config));
+        errors
+    }
+
+    fn define(&mut self, now: Instant, new: &Definition<'_>) -> Result<(), Failure> {
+        let Some(settings) = &new.machine else {
+            return self.put_zone(now, new.name, &new.parent);
+        };
+        let Ok(guest) = self.get(new.name) else {
+            return self.add(now, settings.clone());
+        };
+        self.check_unscheduled(new.name)?;
+        if guest.settings != *settings {
+            guest.check_off()?;
+            self.check_settings(settings)?;
+            self.find(new.name)?.settings = settings.clone();
+            self.queue_rule_change(now, new.name);
+        }
+        Ok(())
+    }
+
+    /// Removes the zones and machines that have no resource, and returns why some of them must stay.
+    fn remove_unwanted(&mut self, config: &Configuration) -> Vec<ResourceError> {
+        let own = self.all.iter().filter(|it| !it.settings.is_scheduled);
+        let mut keys = Vec::from_iter(own.map(|it| config.key(VmConfig::KIND, &it.settings.name)));
+        keys.extend(
+            self.zones
+                .all
+                .iter()
+                .map(|it| config.key(ZoneConfig::KIND, &it.0)),
+        );
+        keys.retain(|key| config.raw(key).is_none());
+        keys.sort_by_cached_key(|key| self.ancestry(&key.name).count());
+        let mut errors = Vec::new();
+        for key in keys.into_iter().rev() {
+            match self.check_removable(&key.name) {
+                Ok(()) => self.remove(&key.name),
+                Err(failure) => errors.push(ResourceError::new(key, failure)),
+            }
+        }
+        errors
+    }
+}
