@@ -75,7 +75,7 @@ fn logging_resumes_when_the_disk_is_replugged() -> anyhow::Result<()> {
     guest.run("storage create box object 1MB")?;
     guest.run("storage put box key something")?;
     for number in 1..=2 {
-        guest.run(&format!("device quota set 2 network-out {number}MB"))?;
+        guest.run(&format!("device quota set 64 network-out {number}MB"))?;
         wait_until_durable(&mut guest)?;
         guest.unplug("disk0")?;
         guest.wait_for_output("storage logs", "no disk is in use")?;

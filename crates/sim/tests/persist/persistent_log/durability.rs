@@ -10,7 +10,7 @@ use rayos_sim::{DiskMode, Settings, World};
 fn the_audit_chain_continues_across_power_cuts() {
     let mut rig = Rig::new();
     for round in 1..=3 {
-        rig.run(&format!("device quota set 2 network-out {round}MB"));
+        rig.run(&format!("device quota set 64 network-out {round}MB"));
         rig.quiesce();
         rig.crash();
         let earlier = rig.run("audit earlier 200").text;
@@ -67,7 +67,7 @@ fn the_last_command_is_persisted_at_poweroff() {
 #[test]
 fn tampered_sectors_are_detected() {
     let mut rig = Rig::new();
-    rig.run("device quota set 2 network-out 7MB");
+    rig.run("device quota set 64 network-out 7MB");
     rig.quiesce();
     let copies = rig.tamper(b"to 7000000 bytes", |text| text[3] = b'9');
     assert_eq!(copies, 2);
@@ -147,10 +147,10 @@ fn log_sectors(disk: &rayos_sim::SimDisk) -> (u64, Vec<u8>) {
 #[test]
 fn a_full_rollback_verifies_but_a_misplaced_sector_does_not() {
     let mut rig = Rig::new();
-    rig.run("device quota set 2 network-out 1MB");
+    rig.run("device quota set 64 network-out 1MB");
     rig.quiesce();
     let (first, old) = log_sectors(&rig.0.machine(0).disks[0]);
-    rig.run("device quota set 2 network-out 2MB");
+    rig.run("device quota set 64 network-out 2MB");
     rig.quiesce();
     rig.0.crash(0);
     for (index, sector) in old.chunks(SECTOR_BYTES).enumerate() {

@@ -17,14 +17,14 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
     for line in [
         "storage create box object 1MB",
         "storage put box before acknowledged",
-        "device quota set 2 network-out 1MB",
+        "device quota set 64 network-out 1MB",
     ] {
         rig.run_ok(line);
     }
     rig.log("said once");
     for (round, seconds) in [(2, 5), (3, 200)] {
         rig.0.machine(0).disks[0].set_mode(DiskMode::Failing);
-        rig.run(&format!("device quota set 2 network-out {round}MB"));
+        rig.run(&format!("device quota set 64 network-out {round}MB"));
         rig.0.run_for(Duration::from_secs(seconds));
         assert_contains(&rig.run("storage logs").text, "disk failed");
         rig.0.machine(0).disks[0].set_mode(DiskMode::Healthy);
@@ -61,7 +61,7 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
 #[test]
 fn a_disk_that_fails_at_boot_is_used_once_it_recovers() {
     let mut rig = Rig::new();
-    rig.run("device quota set 2 network-out 4MB");
+    rig.run("device quota set 64 network-out 4MB");
     rig.quiesce();
     rig.0.crash(0);
     rig.0.machine(0).disks[0].set_mode(DiskMode::Failing);
@@ -91,7 +91,7 @@ fn recovering() -> Rig {
     rig.crash();
     let disk = &mut rig.0.machine(0).disks[0];
     disk.set_mode(DiskMode::Failing);
-    rig.run("device quota set 2 network-out 1MB");
+    rig.run("device quota set 64 network-out 1MB");
     rig.log("said to nobody");
     let disk = &mut rig.0.machine(0).disks[0];
     disk.set_mode(DiskMode::Silent);
