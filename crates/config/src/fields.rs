@@ -61,10 +61,18 @@ impl OptionMap {
         Ok(Self(map))
     }
 
-    /// Returns the options as they would be typed.
+    /// Returns the options as they would be typed, in the order of `choices`.
     pub fn to_words<T>(&self, choices: &[&[OptionSpec<T>]]) -> Result<Vec<String>, Failure> {
         let mut words = Vec::new();
-        for (key, value) in &self.0 {
+        let mut options = Vec::from_iter(&self.0);
+        options.sort_by_key(|(key, _)| {
+            choices
+                .iter()
+                .copied()
+                .flatten()
+                .position(|it| key_of(it.name) == *key)
+        });
+        for (key, value) in options {
             let OptionSpec { name, expected, .. } = *find(choices, key)?;
             for value in value
                 .as_array()
