@@ -256,11 +256,19 @@ impl Firewall {
         Ok(result? + 1)
     }
 
-    /// Removes and returns rule `number`, counted from 1. Returns `None` if there is no such rule.
-    pub fn remove_rule(&mut self, number: usize) -> Option<RuleEntry> {
-        let entry = self.rules.remove(number.checked_sub(1)?)?;
-        self.revalidate_flows();
-        Some(entry)
+    /// Replaces the rules. Those that remain keep their hit counters, and flows that are still allowed continue.
+    pub fn set_rules(&mut self, rules: &[Rule]) {
+        if self
+            .rules
+            .replace(&rules[..rules.len().min(FIREWALL_RULES_MAX)])
+        {
+            self.revalidate_flows();
+        }
+    }
+
+    /// Sets whether the rules are still being loaded. Until then, other machines find every port closed.
+    pub const fn set_loading(&mut self, is_loading: bool) {
+        self.policy.is_loading = is_loading;
     }
 
     /// The rules in evaluation order.

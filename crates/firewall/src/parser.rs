@@ -8,6 +8,8 @@ use crate::conntrack::SYN;
 use crate::limits::FIREWALL_RULES_MAX;
 use crate::policy::icmp;
 use crate::rule::{EndpointMatch, PROTOCOLS, PortRange, Prefix, Rule, Verdict};
+use alloc::format;
+use alloc::string::{String, ToString};
 use core::net::{IpAddr, SocketAddr};
 use rayos_base::fixed::Text;
 use rayos_base::limits::TENANTS_MAX;
@@ -28,6 +30,51 @@ pub enum RuleSyntax {
 pub struct NewRule {
     pub rule: Rule,
     pub number: Option<usize>,
+}
+
+/// A rule whose interface may be given by name, because numbers differ between machines and boots.
+pub struct PortableRule {
+    pub rule: Rule,
+    /// Takes the place of `rule.interface`.
+    pub interface: Option<String>,
+}
+
+impl PortableRule {
+    /// Like [`parse_rule`], but also accepts `interface NAME`. Returns the rule and its requested position.
+    pub fn parse(args: &[&str]) -> Result<(Self, Option<usize>), RuleParseError> {
+        let (mut parser, mut interface) = (RuleParser::new(RuleSyntax::Rule), None);
+        for &word in args {
+            if parser.state == State::Interface && is_interface_name(word) {
+                (parser.state, interface) = (State::Clause, Some(word.into()));
+            } else {
+                parser.feed(word)?;
+            }
+        }
+        let NewRule { rule, number } = parser.finish()?;
+        Ok((Self { rule, interface }, number))
+    }
+
+    /// Returns the shortest text that `parse` reads as this rule.
+    pub fn to_text(&self) -> String {
+        let name = self.interface.as_ref().filter(|it| is_interface_name(it));
+        let interface = self.rule.interface.filter(|_| name.is_none());
+        let text = Rule {
+            interface,
+            ..self.rule
+        }
+        .to_string();
+        let text = text.replace(" from any", "").replace(" to any", "");
+        name.map(|name| format!("{text} interface {name}"))
+            .unwrap_or(text)
+    }
+}
+
+fn is_interface_name(word: &str) -> bool {
+    word.len() < 16
+        && word
+            .bytes()
+            .all(|it| it.is_ascii_alphanumeric() || it == b'-')
+        && word.bytes().any(|it| it.is_ascii_alphabetic())
 }
 
 /// A filter on the remote end of a flow. It matches an address or a network, and optionally a port.

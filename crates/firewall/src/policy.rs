@@ -21,6 +21,8 @@ pub(crate) struct DefaultPolicy {
     /// The number of listeners on each port. A port can have several, such as one per address family.
     open_ports: Map<OpenPort, u16, FIREWALL_OFFERS_MAX>,
     refused: u64,
+    /// Whether the rules that restrict the open ports are not known yet.
+    pub is_loading: bool,
     /// Bit set of the interfaces with a running DHCP client.
     pub dhcp_clients: u64,
     /// Bit set of the interfaces that only this machine uses.
@@ -57,7 +59,7 @@ impl DefaultPolicy {
     }
 
     pub(crate) fn is_open(&self, open_port: &OpenPort) -> bool {
-        self.open_ports.get(open_port).is_some()
+        !self.is_loading && self.open_ports.get(open_port).is_some()
     }
 
     pub(crate) fn usage(&self) -> Usage {

@@ -15,6 +15,8 @@ use crate::cache::Cache;
 use crate::limits::FIREWALL_RULES_MAX;
 use crate::rule::{PortRange, Prefix, Rule, Verdict};
 use crate::tuple::{PacketTuple, SeededHash, address_bits};
+use alloc::collections::BTreeMap;
+use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::fixed::Full;
@@ -171,10 +173,22 @@ impl Rules {
         Ok(index)
     }
 
-    pub(crate) fn remove(&mut self, index: usize) -> Option<RuleEntry> {
-        let entry = (index < self.entries.len()).then(|| self.entries.remove(index))?;
-        self.rebuild(index);
-        Some(entry)
+    /// Replaces the list, and returns whether it has changed.
+    pub(crate) fn replace(&mut self, rules: &[Rule]) -> bool {
+        let pairs = self.entries.iter().zip(rules);
+        let same = pairs.take_while(|(old, new)| old.rule == **new).count();
+        if same == self.entries.len().max(rules.len()) {
+            return false;
+        }
+        let counted = self.entries.drain(same..).filter(|it| it.hits.packets > 0);
+        let mut hits = BTreeMap::from_iter(counted.map(|it| (it.rule.to_string(), it.hits)));
+        self.entries
+            .extend(rules[same..].iter().map(|&rule| RuleEntry {
+                rule,
+                hits: hits.remove(&rule.to_string()).unwrap_or_default(),
+            }));
+        self.rebuild(same);
+        true
     }
 
     pub(crate) fn entries(&self) -> &[RuleEntry] {

@@ -21,7 +21,8 @@ pub(crate) const WEIGHT_MAX: u8 = 100;
 pub struct BackendId(pub u32);
 
 /// The state requested by the operator.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum AdminState {
     Active,
     /// Open connections may finish; the back end then goes offline.
@@ -120,10 +121,15 @@ impl Backend {
     }
 
     pub fn state(&self, now: Instant) -> BackendState {
+        self.state_with(self.admin_state, now)
+    }
+
+    /// Returns the state that the back end would have with another admin state.
+    pub fn state_with(&self, admin_state: AdminState, now: Instant) -> BackendState {
         let is_closed = self.breaker.state(now) == breaker::BreakerState::Closed;
-        match self.admin_state {
-            AdminState::Draining => BackendState::Draining,
-            AdminState::Offline => BackendState::Offline,
+        match admin_state {
+            AdminState::Draining if self.open > 0 => BackendState::Draining,
+            AdminState::Draining | AdminState::Offline => BackendState::Offline,
             AdminState::Active if !self.health.is_healthy || !is_closed => BackendState::Unhealthy,
             AdminState::Active if self.health.failures > 0 => BackendState::Degraded,
             AdminState::Active => BackendState::Healthy,

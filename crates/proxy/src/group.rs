@@ -61,9 +61,8 @@ pub struct BackendGroup {
 }
 
 pub(crate) const FULL: &str = "too many servers: 32 are possible; remove one";
-pub(crate) const DUPLICATE: &str = "the server was already added; see lb show";
-pub(crate) const UNKNOWN: &str = "there is no such server; see lb show";
-const BUSY: &str = "it still has connections; drain it and wait, or disable it to close them";
+pub const DUPLICATE: &str = "the server was already added; see lb show";
+pub const UNKNOWN: &str = "there is no such server; see lb show";
 
 impl BackendGroup {
     pub fn new(policy: BalancePolicy, seed: u64) -> Self {
@@ -95,15 +94,6 @@ impl BackendGroup {
         Ok(())
     }
 
-    pub fn remove(&mut self, address: Endpoint) -> Result<(), &'static str> {
-        if self.by_address(address)?.open > 0 {
-            return Err(BUSY);
-        }
-        self.by_address(address)?.is_leaving = true;
-        self.remove_drained();
-        Ok(())
-    }
-
     fn remove_drained(&mut self) {
         let drained = self
             .backends
@@ -117,7 +107,7 @@ impl BackendGroup {
     }
 
     /// Sets the back ends and their weights. Back ends that are not in `wanted` are drained and then removed.
-    pub(crate) fn set_backends(&mut self, wanted: &[(Endpoint, u8)]) {
+    pub fn set_backends(&mut self, wanted: &[(Endpoint, u8)]) {
         for backend in &mut self.backends {
             let weight = wanted
                 .iter()
@@ -549,7 +539,6 @@ mod tests {
             .expect("it is there");
         let id = drained.id;
         assert_eq!(drained.state(at(0)), BackendState::Draining);
-        assert_eq!(group.remove(end(1)), Err(BUSY));
         for _ in 0..9 {
             assert_ne!(group.choose(at(1), 0, &[]), Some(id));
         }
@@ -560,8 +549,6 @@ mod tests {
                 .on_connection_closed();
         }
         assert_eq!(group.backends()[0].state(at(1)), BackendState::Offline);
-        assert_eq!(group.remove(end(1)), Ok(()));
-        assert_eq!(group.remove(end(1)), Err(UNKNOWN));
     }
 
     #[test]

@@ -35,6 +35,7 @@ pub mod pipe;
 pub mod probe;
 pub mod proxy_protocol;
 mod rate;
+pub mod resources;
 pub mod sessions;
 pub mod settings;
 

@@ -217,3 +217,14 @@ pub(crate) fn connect_in(firewall: &mut Firewall, now: Instant, remote: u32, por
         assert!(firewall.passes(now, &packet));
     }
 }
+
+impl Firewall {
+    /// Removes and returns rule `number`, counted from 1.
+    fn remove_rule(&mut self, number: usize) -> Option<crate::RuleEntry> {
+        let entry = *self.rules().get(number.checked_sub(1)?)?;
+        let mut rules = Vec::from_iter(self.rules().iter().map(|it| it.rule));
+        rules.remove(number - 1);
+        self.set_rules(&rules);
+        Some(entry)
+    }
+}

@@ -23,7 +23,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(vm::settings::VmSettings::parse("vm", &words(it)?))
     }),
     ("firewall", |it| {
-        accepted(rayos_firewall::parser::parse_rule(&words(it)?))
+        accepted(rayos_firewall::parser::PortableRule::parse(&words(it)?))
     }),
     ("policy", |it| {
         accepted(rayos_policy::parser::parse_rule(&words(it)?))

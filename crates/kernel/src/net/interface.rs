@@ -370,7 +370,7 @@ impl NicLinks {
             invariant!(pushed.is_ok(), "a new interface has no room for an address");
         }
         // If the interface table is full, the NIC gets no interface; the refusal is counted.
-        if let Ok(index) = stack.interfaces.add(interface) {
+        if let Ok(index) = stack.add_interface(interface) {
             self.configure(stack, port, index, facts);
         }
     }
@@ -436,7 +436,7 @@ impl Network {
         let mac = [a | 0x02, b, c, d ^ tenant.index() as u8, e, f];
         let name: Text<16> = Text::format(format_args!("{}t{tenant}", facts.name));
         let interface = Interface::new(&name, Medium::Port(port), tenant, EthernetAddress(mac));
-        let index = self.stack.interfaces.add(interface)?;
+        let index = self.stack.add_interface(interface)?;
         self.links
             .add_dhcp(&mut self.stack, index, facts.hardware_address)
             .inspect_err(|Full| self.stack.interfaces.remove(index))?;

@@ -25,6 +25,7 @@ use crate::net::limits::{
 };
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
@@ -32,6 +33,7 @@ use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_dhcp::{DhcpClients, DhcpOutputs};
 use rayos_firewall::Firewall;
+use rayos_firewall::parser::PortableRule;
 use rayos_socket::address::Prefix;
 use rayos_socket::packet::Direction;
 use rayos_socket::packet_buffer::{PacketBuffer, PacketPool, PacketPools};
@@ -57,6 +59,8 @@ pub struct Stack {
     pub dhcp_outputs: Box<DhcpOutputs>,
     pub pings: Box<Pings>,
     pub firewall: Firewall,
+    /// The firewall's rules as configured, with the names of their interfaces.
+    pub rules: Vec<PortableRule>,
     pub vm_nics: VmNics,
     pub handoff: FabricHandoff,
     pub scatter_gather: ScatterGather,
@@ -90,6 +94,7 @@ impl Stack {
             dhcp_outputs: Box::new(DhcpOutputs::new()),
             pings: Box::default(),
             firewall,
+            rules: Vec::new(),
             vm_nics: VmNics::default(),
             handoff: FabricHandoff::default(),
             scatter_gather: ScatterGather::default(),

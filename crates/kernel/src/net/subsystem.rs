@@ -1,7 +1,9 @@
 //! The network's `Subsystem` implementation and registry entry.
 
 use super::network::{Network, NetworkConfig, Nics};
-use crate::subsystem::{KernelContext, Machine, SavedSettings, Subsystem, SubsystemEntry};
+use crate::subsystem::{
+    ConfigDisk, KernelContext, Machine, SavedSettings, Subsystem, SubsystemEntry,
+};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
 use rayos_base::measurement::MeasurementVisitor;
@@ -20,6 +22,13 @@ const BUFFER_BYTES_MAX: u64 = 32 << 20;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: super::commands::COMMANDS,
+    // The firewall comes first, so that nothing is forwarded or served without it.
+    controllers: &[
+        super::resources::FIREWALL,
+        super::resources::TEST_SERVICES,
+        super::fabric::NETWORKS,
+        super::fabric::NETIO,
+    ],
     limits: &[
         crate::net::limits::LIMITS,
         rayos_tcp::limits::LIMITS,
@@ -36,6 +45,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         if let Some(name) = &cx.boot_view().config.name {
             network.links.host_name = name.clone();
         }
+        network.stack.firewall.set_loading(true);
         network
     })
 };
@@ -68,6 +78,9 @@ impl Nics for Box<dyn Machine> {
 
 impl Subsystem for Network {
     fn receive(&mut self, cx: &mut KernelContext) {
+        if cx.config.disk != ConfigDisk::Loading {
+            self.stack.firewall.set_loading(false);
+        }
         Network::receive(self, cx.now(), &mut cx.machine, &mut cx.handlers);
     }
 
@@ -106,18 +119,14 @@ impl Subsystem for Network {
     }
 
     fn save(&self, saved: &mut SavedSettings) {
-        // If the fabric could not be allocated, leave its saved settings untouched.
         if let Some(fabric) = &self.fabric {
-            fabric.save(&self.stack, saved);
+            fabric.save_leases(saved);
         }
-        self.stack.save_rules(saved);
     }
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
-        self.restore_fabric(cx, saved);
-        self.stack.restore_rules(cx, saved);
         if let Some(fabric) = &mut self.fabric {
-            fabric.invalidate_verdicts();
+            fabric.restore_leases(cx.now(), saved);
         }
     }
 

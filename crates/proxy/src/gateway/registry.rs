@@ -1,7 +1,6 @@
 //! Registry of services, instances and routes, identical on all nodes.
 //!
-//! Each is a field of one hash in the store, holding the options as typed: `instance web 10.0.2.2:9001` holds `--weight
-//! 2`. Older and newer nodes can thus read the same data.
+//! Each is loaded from a field that holds its options as typed: `instance web 10.0.2.2:9001` holds `--weight 2`.
 //! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `ROUTES_MAX`.
 
 use super::budget::RetryBudget;
@@ -67,7 +66,7 @@ pub struct MeshRegistry {
     pub region: Option<Region>,
     /// The servers that registered themselves, and their regions, keyed by service name.
     ///
-    /// `reload` merges them with the instances listed in the store.
+    /// `reload` merges them with the instances in the configuration.
     pub listings: BTreeMap<String, Vec<(Endpoint, Option<String>)>>,
     pub copies: MirrorCopies,
     last_id: u32,
@@ -87,7 +86,7 @@ impl MeshRegistry {
         }
     }
 
-    /// Updates the registry from the store's fields. Unchanged entries keep their state and counters.
+    /// Updates the registry from the configured fields. Unchanged entries keep their state and counters.
     pub fn reload<'a>(&mut self, fields: impl Iterator<Item = (&'a str, &'a str)>) {
         let mut instances: Vec<(String, Endpoint, InstanceOptions)> = Vec::new();
         let mut diversions = Vec::new();
@@ -100,8 +99,6 @@ impl MeshRegistry {
             );
             match field[..] {
                 ["service", name] => {
-                    // A newer node may have written options that this node does not know. Apply those that are
-                    // understood.
                     let mut wanted = ProxySettings::service_defaults();
                     let _ = parse_options(&value, &[SHARED_OPTIONS, SERVICE_OPTIONS], &mut wanted);
                     settings.push((name.into(), wanted));
@@ -140,7 +137,7 @@ impl MeshRegistry {
         }
         instances.truncate(INSTANCES_MAX);
         self.routes.sort_by_key(MeshRoute::rank);
-        // Hash order is arbitrary; sort for a predictable round-robin order.
+        // Sort for a predictable round-robin order.
         instances.sort_by_key(|(_, address, _)| *address);
         self.set_services(&settings, &instances);
         for service in &mut self.services {

@@ -2,17 +2,19 @@
 
 use super::{Balancer, Balancers, UNKNOWN};
 use crate::mesh::overview;
-use crate::net::network::Network;
 use crate::subsystem::*;
+use alloc::format;
+use alloc::string::{String, ToString};
 use rayos_base::options::{complete_options, parse_options};
 use rayos_base::report::Report;
-use rayos_proxy::backend::AdminState;
+use rayos_config::OptionMap;
+use rayos_proxy::backend::{AdminState, Backend};
 use rayos_proxy::gateway::registry::parse_endpoint;
+use rayos_proxy::group;
+use rayos_proxy::resources::{BalancerResource, BalancerServer, check_name};
 use rayos_proxy::settings::{
     BACKEND_OPTIONS, BALANCER_OPTIONS, ProxySettings, SHARED_OPTIONS, invalid_address_error,
-    invalid_name_error, parse_name,
 };
-use rayos_socket::packet::Endpoint;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 const BACKEND: Argument = required("ADDRESS:PORT", ArgumentKind::Text);
@@ -43,12 +45,12 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "remove" [NAME, BACKEND] "remove a server without connections", ADMINISTER, mutating(remove);
         "drain" [NAME, BACKEND]
             "give a server no new connections, and let the open ones end", ADMINISTER,
-            mutating(|call, cx, report| set_admin_state(call, cx, report, AdminState::Draining));
+            mutating(|call, cx, _| set_admin_state(call, cx, AdminState::Draining));
         "disable" [NAME, BACKEND]
             "give a server no new connections, and close the open ones", ADMINISTER,
-            mutating(|call, cx, report| set_admin_state(call, cx, report, AdminState::Offline));
+            mutating(|call, cx, _| set_admin_state(call, cx, AdminState::Offline));
         "enable" [NAME, BACKEND] "give a server connections again", ADMINISTER,
-            mutating(|call, cx, report| set_admin_state(call, cx, report, AdminState::Active));
+            mutating(|call, cx, _| set_admin_state(call, cx, AdminState::Active));
     },
 )];
 
@@ -92,111 +94,116 @@ fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let word = call.text(0).unwrap_or_default();
-    let name = parse_name(word).ok_or_else(|| invalid_name_error(word))?;
-    let (port, mut settings) = port(call.text(1).unwrap_or_default())?;
-    let options = call.arguments.get(2..).unwrap_or_default();
-    let tcp_options = if settings.is_udp {
-        &[]
-    } else {
-        BALANCER_OPTIONS
-    };
-    parse_options(options, &[SHARED_OPTIONS, tcp_options], &mut settings)?;
-    let seed = u64::from_le_bytes(cx.random_bytes());
-    cx.with(|balancers: &mut Balancers, cx| {
-        let network = cx.get_mut::<Network>();
-        balancers.create(name, port, settings, seed, network)
-    })?;
-    report.text("").line(format_args!("created {word}"));
-    Ok(CommandOutcome::Done)
-}
-
-/// Parses `PORT[/tcp|/udp]` into the number and the protocol's default settings.
-fn port(word: &str) -> Result<(u16, ProxySettings), Failure> {
-    let (number, settings) = match word.strip_suffix("/udp") {
-        Some(number) => (number, ProxySettings::udp_defaults()),
-        None => (
-            word.strip_suffix("/tcp").unwrap_or(word),
-            ProxySettings::default(),
-        ),
-    };
-    match number.parse() {
-        Ok(port @ 1..) => Ok((port, settings)),
-        _ => Err(Failure::malformed(format_args!(
+fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let [name, word] = [0, 1].map(|index| call.text(index).unwrap_or_default());
+    let (name, udp) = (check_name(name)?, word.ends_with("/udp"));
+    let number = word.strip_suffix(if udp { "/udp" } else { "/tcp" });
+    let port = number.unwrap_or(word).parse().map_err(|_| {
+        Failure::malformed(format_args!(
             "invalid port \"{}\"; expected 1 to 65535, such as 8080 or 53/udp",
             excerpt(word)
-        ))),
-    }
+        ))
+    })?;
+    let (choices, mut settings) = BalancerResource::choices(udp);
+    let options = OptionMap::from_words(&call.arguments[2..], choices, &mut settings)?;
+    let balancer = BalancerResource {
+        port,
+        udp,
+        options,
+        servers: Default::default(),
+    };
+    configure(call, cx, move |config, _| {
+        if config.contains::<BalancerResource>(&name) {
+            return Err(
+                "a load balancer has that name already; choose another, or delete it".into(),
+            );
+        }
+        config.put(&name, &balancer);
+        Ok(format!("created {name}"))
+    })
 }
 
-fn policy(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let [name, algorithm] = [0, 1].map(|index| call.text(index).unwrap_or_default());
-    let balancer = cx.get_mut::<Balancers>().find(name)?;
-    parse_options(
-        &["--algorithm", algorithm],
-        &[SHARED_OPTIONS],
-        &mut balancer.settings,
-    )?;
-    balancer.group.policy.algorithm = balancer.settings.policy.algorithm;
-    report
-        .text("")
-        .line(format_args!("{name} now uses {algorithm}"));
-    Ok(CommandOutcome::Done)
+fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = call.text(0).unwrap_or_default().to_string();
+    configure(call, cx, move |config, _| {
+        match config.remove::<BalancerResource>(&name) {
+            true => Ok(format!("deleted {name}")),
+            false => Err(UNKNOWN.into()),
+        }
+    })
 }
 
-fn delete(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let name = call.text(0).unwrap_or_default();
-    cx.with(|balancers: &mut Balancers, cx| balancers.delete(name, cx))?;
-    report.text("").line(format_args!("deleted {name}"));
-    Ok(CommandOutcome::Done)
-}
-
-fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let (name, address) = server(call)?;
-    let mut weight = 1;
-    let options = call.arguments.get(2..).unwrap_or_default();
-    parse_options(options, &[BACKEND_OPTIONS], &mut weight)?;
-    let is_own = cx
-        .get::<Network>()
-        .stack()
-        .is_local_address(address.address);
-    let balancer = cx.get_mut::<Balancers>().find(name)?;
-    if is_own && address.port == balancer.port {
-        return Err("that is the port of the load balancer itself".into());
-    }
-    balancer.group.add(address, weight)?;
-    report.text("").line(format_args!("added {address}"));
-    Ok(CommandOutcome::Done)
-}
-
-fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let (name, address) = server(call)?;
-    let balancer = cx.get_mut::<Balancers>().find(name)?;
-    balancer.group.remove(address)?;
-    report.text("").line(format_args!("removed {address}"));
-    Ok(CommandOutcome::Done)
-}
-
-fn set_admin_state(
+/// Changes the balancer that the first argument names.
+fn edit(
     call: &Call,
-    cx: &mut KernelContext,
-    report: &mut Report,
-    admin_state: AdminState,
+    cx: &KernelContext,
+    answer: String,
+    change: impl Fn(&mut BalancerResource) -> Result<(), &'static str> + 'static,
 ) -> CommandResult {
-    let (name, address) = server(call)?;
-    let now = cx.now();
-    let balancers = cx.get_mut::<Balancers>();
-    let backend = balancers.set_admin_state(name, address, admin_state)?;
-    let (state, open) = (backend.state(now).name(), backend.open);
-    let line = format_args!("{address} is {state}; open connections: {open}");
-    report.text("").line(line);
-    Ok(CommandOutcome::Done)
+    let name = call.text(0).unwrap_or_default().to_string();
+    configure(call, cx, move |config, _| {
+        let mut balancer = config.get(&name).ok_or(UNKNOWN)?;
+        change(&mut balancer)?;
+        config.put(&name, &balancer);
+        Ok(answer.clone())
+    })
 }
 
-/// Parses the `NAME ADDRESS:PORT` arguments.
-fn server<'a>(call: &Call<'a>) -> Result<(&'a str, Endpoint), Failure> {
-    let word = call.text(1).unwrap_or_default();
+fn policy(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let [name, algorithm] = [0, 1].map(|index| call.text(index).unwrap_or_default());
+    let words = ["--algorithm", algorithm];
+    let options = OptionMap::from_words(&words, &[SHARED_OPTIONS], &mut ProxySettings::default())?;
+    let answer = format!("{name} now uses {algorithm}");
+    edit(call, cx, answer, move |it| {
+        it.options.merge(&options);
+        Ok(())
+    })
+}
+
+fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let (address, mut added) = (server(call, cx)?.0, BalancerServer::default());
+    parse_options(&call.arguments[2..], &[BACKEND_OPTIONS], &mut added.weight)?;
+    edit(call, cx, format!("added {address}"), move |it| {
+        let old = it.servers.insert(address.clone(), added);
+        old.map_or(Ok(()), |_| Err(group::DUPLICATE))
+    })
+}
+
+fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let (address, backend) = server(call, cx)?;
+    if backend.is_some_and(|it| it.open > 0) {
+        return Err(
+            "it still has connections; drain it and wait, or disable it to close them".into(),
+        );
+    }
+    edit(call, cx, format!("removed {address}"), move |it| {
+        it.servers.remove(&address).map(drop).ok_or(group::UNKNOWN)
+    })
+}
+
+fn set_admin_state(call: &Call, cx: &KernelContext, admin_state: AdminState) -> CommandResult {
+    let (address, backend) = server(call, cx)?;
+    let answer = backend.map_or(format!("changed {address}"), |it| {
+        let state = it.state_with(admin_state, cx.now()).name();
+        format!("{address} is {state}; open connections: {}", it.open)
+    });
+    edit(call, cx, answer, move |it| {
+        it.servers.get_mut(&address).ok_or(group::UNKNOWN)?.state = admin_state;
+        Ok(())
+    })
+}
+
+/// Parses the `NAME ADDRESS:PORT` arguments into the server's key and its state on this node.
+fn server<'a>(
+    call: &Call,
+    cx: &'a KernelContext,
+) -> Result<(String, Option<&'a Backend>), Failure> {
+    let [name, word] = [0, 1].map(|index| call.text(index).unwrap_or_default());
     let end = parse_endpoint(word).ok_or_else(|| invalid_address_error(word))?;
-    Ok((call.text(0).unwrap_or_default(), end))
+    let balancer = cx
+        .get::<Balancers>()
+        .list()
+        .find(|it| it.name.as_str() == name);
+    let backend = balancer.and_then(|it| it.group.backends().iter().find(|it| it.address == end));
+    Ok((end.to_string(), backend))
 }

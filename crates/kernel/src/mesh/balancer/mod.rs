@@ -6,19 +6,16 @@
 
 mod commands;
 mod flows;
+mod reconcile;
 mod subsystem;
 
 pub(crate) use subsystem::ENTRY;
 
 use self::flows::UdpFlows;
-use crate::net::network::Network;
-use crate::net::tls::TlsPort;
 use crate::net::udp::UdpSocket;
-use crate::subsystem::KernelContext;
 use alloc::vec::Vec;
-use rayos_base::failure::Failure;
 use rayos_base::time::{Duration, Instant};
-use rayos_proxy::backend::{AdminState, Backend, BackendId};
+use rayos_proxy::backend::BackendId;
 use rayos_proxy::group::{BackendGroup, hash_address};
 use rayos_proxy::pipe::{Pipe, PipeState};
 use rayos_proxy::proxy_protocol::{self, ProxyHeader};
@@ -81,7 +78,6 @@ pub(crate) struct Balancers {
     ports: ServicePorts,
     last_id: u32,
     high_water: usize,
-    refused: u64,
 }
 
 const UNKNOWN: &str = "no load balancer has that name; see lb status";
@@ -94,86 +90,8 @@ impl Balancers {
         }
     }
 
-    fn create(
-        &mut self,
-        name: Name,
-        port: u16,
-        settings: ProxySettings,
-        seed: u64,
-        network: &mut Network,
-    ) -> Result<(), Failure> {
-        if self.find(&name).is_ok() {
-            return Err(
-                "a load balancer has that name already; choose another, or delete it".into(),
-            );
-        }
-        if self.all.len() >= BALANCERS_MAX {
-            self.refused += 1;
-            return Err("too many load balancers: 8 are possible; delete one".into());
-        }
-        settings.check_tls()?;
-        let socket = settings
-            .is_udp
-            .then(|| network.open_udp_port(port))
-            .transpose()?;
-        if socket.is_none() {
-            let opened = match settings.terminates_tls {
-                true => network.open_tls_port(port, TlsPort::Standalone(settings.alpn)),
-                false => network.open_port(&mut self.ports, port, BACKLOG),
-            };
-            opened.map_err(|why| Failure::new(format_args!("port {port}: {why}")))?;
-        }
-        self.last_id += 1;
-        self.all.push(Balancer {
-            id: self.last_id,
-            name,
-            port,
-            socket,
-            group: BackendGroup::new(settings.policy.clone(), seed),
-            settings,
-            counters: Counters::default(),
-            is_deleted: false,
-        });
-        self.high_water = self.high_water.max(self.all.len());
-        Ok(())
-    }
-
-    /// Deletes a balancer; its connections are closed in the next step.
-    fn delete(&mut self, name: &str, cx: &mut KernelContext) -> Result<(), &'static str> {
-        let balancer = self.find(name)?;
-        balancer.is_deleted = true;
-        let (now, port, socket) = (cx.now(), balancer.port, balancer.socket.take());
-        cx.with(|network: &mut Network, cx| match socket {
-            Some(socket) => {
-                network.close_udp_port(now, (&mut cx.machine, &mut cx.handlers), socket)
-            }
-            None => network.close_service(&mut self.ports, port),
-        });
-        self.sessions.wake_all();
-        Ok(())
-    }
-
     fn list(&self) -> impl Iterator<Item = &Balancer> {
         self.all.iter().filter(|it| !it.is_deleted)
-    }
-
-    fn find(&mut self, name: &str) -> Result<&mut Balancer, &'static str> {
-        let mut all = self.all.iter_mut();
-        let found = all.find(|it| it.name.as_str() == name && !it.is_deleted);
-        found.ok_or(UNKNOWN)
-    }
-
-    /// Takes a back end out of service, or brings it back.
-    fn set_admin_state(
-        &mut self,
-        name: &str,
-        address: Endpoint,
-        admin_state: AdminState,
-    ) -> Result<&Backend, &'static str> {
-        if admin_state == AdminState::Offline {
-            self.sessions.wake_all();
-        }
-        self.find(name)?.group.set_admin_state(address, admin_state)
     }
 
     fn step(&mut self, now: Instant, streams: &mut dyn Streams) {

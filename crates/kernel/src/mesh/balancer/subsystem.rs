@@ -16,6 +16,7 @@ use rayos_proxy::group::BackendGroup;
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network"],
     commands: &[super::commands::COMMANDS],
+    controllers: &[super::reconcile::CONTROLLER],
     limits: &[rayos_proxy::LIMITS, super::LIMITS],
     ..SubsystemEntry::with_constructor(|_| Box::new(Balancers::new()))
 };
@@ -73,7 +74,7 @@ impl Subsystem for Balancers {
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(
-            BALANCERS_MAX, used: self.all.len(), high_water: self.high_water, refused: self.refused
+            BALANCERS_MAX, used: self.all.len(), high_water: self.high_water
         ));
         visit(&self.flows.usage());
         let groups = self.all.iter().map(|it| &it.group);

@@ -1,25 +1,25 @@
 //! `mesh`: services, their instances, and the routes to them.
 
 use super::Mesh;
-use crate::cluster::kv::{self, FieldCondition, TableUpdate};
 use crate::mesh::overview;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
-use rayos_base::options::{complete_options, parse_options};
+use rayos_base::options::{OptionSpec, complete_options};
 use rayos_base::report::Report;
-use rayos_base::time::Duration;
+use rayos_config::OptionMap;
 use rayos_http::Url;
-use rayos_proxy::BACKENDS_MAX;
+use rayos_proxy::gateway::MESH_PORT;
 use rayos_proxy::gateway::registry::{
-    INSTANCE_OPTIONS, InstanceOptions, ROUTE_OPTIONS, TrafficSplit, parse_endpoint,
+    INSTANCE_OPTIONS, ROUTE_OPTIONS, TrafficSplit, parse_endpoint,
 };
-use rayos_proxy::gateway::routes::{MeshRoute, explain_route, join_pairs};
-use rayos_proxy::gateway::{INSTANCES_MAX, MESH_PORT, ROUTES_MAX, SERVICES_MAX};
-use rayos_proxy::settings::{self, ProxySettings, SERVICE_OPTIONS, SHARED_OPTIONS};
+use rayos_proxy::gateway::routes::{explain_route, join_pairs};
+use rayos_proxy::resources::{
+    MESH_OPTIONS, MeshDiversion, MeshResource, MeshRouteResource, check_name,
+};
+use rayos_proxy::settings;
 
-/// The timeout of a `mesh` command. It is longer than the store's own wait for a leader.
-const TIMEOUT: Duration = Duration::from_secs(16);
+const NOT_FOUND: &str = "not found; see mesh services, mesh instances and mesh routes";
 
 const SERVICE: Argument = required("SERVICE", ArgumentKind::Text);
 const INSTANCE: Argument = required("ADDRESS:PORT", ArgumentKind::Text);
@@ -54,7 +54,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
             SERVICE,
             any_number_of(
                 "OPTION",
-                ArgumentKind::Phrase(|words, say| complete_options(words, &[SHARED_OPTIONS, SERVICE_OPTIONS], say)),
+                ArgumentKind::Phrase(|words, say| complete_options(words, MESH_OPTIONS, say)),
             ),
         ] "replace the options of a service", ADMINISTER, mutating(set);
         "route" [
@@ -166,114 +166,102 @@ fn explain_url(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(
 }
 
 fn register(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let field = instance(call)?;
-    parse_options(
-        options(call, 2),
-        &[INSTANCE_OPTIONS],
-        &mut InstanceOptions::default(),
-    )?;
-    let registry = &cx.get::<Mesh>().gateway.registry;
-    let instances = registry.services.iter().map(|it| it.group.backends().len());
-    let own = registry.service_named(call.text(0).unwrap_or_default());
-    if instances.sum::<usize>() >= INSTANCES_MAX
-        || own.is_some_and(|it| it.group.backends().len() >= BACKENDS_MAX)
-        || (own.is_none() && registry.services.len() >= SERVICES_MAX)
-    {
-        return Err("too many instances or services; see limits".into());
-    }
-    let done = format!(
-        "requests for {} come to port {MESH_PORT} of every node",
-        call.excerpt(0)
-    );
-    write(&field, Some(&options(call, 2).join(" ")), done)
+    let (name, address) = (name(call)?, instance(call)?);
+    let options = options(call, 2, &[INSTANCE_OPTIONS])?;
+    configure(call, cx, move |config, _| {
+        config.update(&name, |it: &mut MeshResource| {
+            it.instances.insert(address.clone(), options.clone())
+        });
+        Ok(format!(
+            "requests for {name} come to port {MESH_PORT} of every node"
+        ))
+    })
 }
 
-fn deregister(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    write(&instance(call)?, None, "deregistered".into())
+fn deregister(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let (name, address) = (name(call)?, instance(call)?);
+    configure(call, cx, move |config, _| {
+        let old = config.update(&name, |it: &mut MeshResource| it.instances.remove(&address));
+        old.ok_or(NOT_FOUND)?;
+        Ok("deregistered".into())
+    })
 }
 
-fn set(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, options) = (name(call)?, options(call, 1));
-    let choices = &[SHARED_OPTIONS, SERVICE_OPTIONS];
-    parse_options(options, choices, &mut ProxySettings::service_defaults())?;
-    let field = format!("service {name}");
-    write(
-        &field,
-        Some(&options.join(" ")),
-        format!("replaced all options of {name}"),
-    )
+fn set(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let (name, options) = (name(call)?, options(call, 1, MESH_OPTIONS)?);
+    configure(call, cx, move |config, _| {
+        config.update(&name, |it: &mut MeshResource| it.options = options.clone());
+        Ok(format!("replaced all options of {name}"))
+    })
 }
 
 fn route(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, options) = (name(call)?, options(call, 1));
-    let mut route = MeshRoute::default();
-    parse_options(options, &[ROUTE_OPTIONS], &mut route)?;
-    if route.to.is_empty() {
-        return Err(Failure::malformed(format_args!(
-            "missing --to SERVICE=SHARE"
-        )));
-    }
-    let routes = &cx.get::<Mesh>().gateway.registry.routes;
-    if routes.len() >= ROUTES_MAX && !routes.iter().any(|it| *it.name == *name) {
-        return Err("too many routes; remove one with mesh unroute".into());
-    }
-    let field = format!("route {name}");
-    write(&field, Some(&options.join(" ")), format!("added {name}"))
+    let (name, options) = (name(call)?, options(call, 1, &[ROUTE_OPTIONS])?);
+    configure(call, cx, move |config, _| {
+        config.put(&name, &MeshRouteResource(options.clone()));
+        Ok(format!("added {name}"))
+    })
 }
 
-fn unroute(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+fn unroute(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name(call)?;
-    write(&format!("route {name}"), None, format!("removed {name}"))
+    configure(call, cx, move |config, _| {
+        match config.remove::<MeshRouteResource>(&name) {
+            true => Ok(format!("removed {name}")),
+            false => Err(NOT_FOUND.into()),
+        }
+    })
 }
 
-fn divert(call: &Call, cx: &KernelContext, kind: &str, verb: &str) -> CommandResult {
-    let (name, target) = (name(call)?, call.text(1).unwrap_or_default());
-    let field = format!("{kind} {name}");
-    let Some(percent @ 1..) = call.number(2) else {
-        return write(&field, None, format!("removed the {kind} of {name}"));
-    };
-    let registry = &cx.get::<Mesh>().gateway.registry;
-    if let Some(unknown) = [&name, target]
-        .into_iter()
-        .find(|it| registry.service_named(it).is_none())
-    {
-        return Err(format_args!("no service \"{}\"; see mesh services", excerpt(unknown)).into());
-    }
-    if name.as_str() == target {
-        return Err(format_args!("a service cannot be its own {kind}").into());
-    }
-    let done = format!("{percent} % of the requests for {name} {verb} {target}");
-    write(&field, Some(&format!("{target} {percent}")), done)
+fn divert(
+    call: &Call,
+    cx: &KernelContext,
+    kind: &'static str,
+    verb: &'static str,
+) -> CommandResult {
+    let (name, target) = (name(call)?, call.text(1).unwrap_or_default().to_string());
+    let percent = call.number(2).unwrap_or(0) as u8;
+    configure(call, cx, move |config, cx| {
+        let to = target.clone();
+        let new = (percent > 0).then_some(MeshDiversion { to, percent });
+        let old = config.update(&name, |it: &mut MeshResource| {
+            core::mem::replace(it.diversion_mut(kind), new)
+        });
+        if percent == 0 {
+            old.ok_or(NOT_FOUND)?;
+            return Ok(format!("removed the {kind} of {name}"));
+        }
+        // Only the registry knows the scheduler's services, too.
+        let registry = &cx.get::<Mesh>().gateway.registry;
+        match [name.as_str(), &target]
+            .into_iter()
+            .find(|it| registry.service_named(it).is_none())
+        {
+            Some(it) => {
+                Err(format_args!("no service \"{}\"; see mesh services", excerpt(it)).into())
+            }
+            None => Ok(format!(
+                "{percent} % of the requests for {name} {verb} {target}"
+            )),
+        }
+    })
 }
 
-fn options<'a, 'c>(call: &'c Call<'a>, from: usize) -> &'c [&'a str] {
-    call.arguments.get(from..).unwrap_or_default()
+fn options<T: Default>(
+    call: &Call,
+    from: usize,
+    choices: &[&[OptionSpec<T>]],
+) -> Result<OptionMap, Failure> {
+    OptionMap::from_words(&call.arguments[from..], choices, &mut T::default())
 }
 
 fn name(call: &Call) -> Result<settings::Name, Failure> {
-    let word = call.text(0).unwrap_or_default();
-    settings::parse_name(word).ok_or_else(|| settings::invalid_name_error(word))
+    check_name(call.text(0).unwrap_or_default())
 }
 
-/// Returns the name of the store field for the instance that the arguments identify.
+/// Returns the key of the instance that the second argument names.
 fn instance(call: &Call) -> Result<String, Failure> {
-    let (name, word) = (name(call)?, call.text(1).unwrap_or_default());
+    let word = call.text(1).unwrap_or_default();
     let address = parse_endpoint(word).ok_or_else(|| settings::invalid_address_error(word))?;
-    Ok(format!("instance {name} {address}"))
-}
-
-/// Sets or removes a field of the mesh's table in the replicated store.
-fn write(field: &str, value: Option<&str>, done: String) -> CommandResult {
-    let update = TableUpdate::new(super::TABLE);
-    let update = match value {
-        Some(value) => update.put(field, value),
-        None => update.require(field, FieldCondition::Present).delete(field),
-    };
-    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        if !kv::update(&mut cx, update).await? {
-            return Err("not found; see mesh services, mesh instances and mesh routes".into());
-        }
-        cx.print_line(format_args!("{done}"));
-        Ok(())
-    }))
+    Ok(address.to_string())
 }

@@ -4,14 +4,15 @@
 //! query arrived. Other domains are refused: the node is not a recursive resolver.
 
 mod commands;
+mod legacy;
 
-use crate::cluster::kv::Database;
 use crate::mesh::overview::BackendGroups;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::net::udp::UdpSocket;
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{Controller, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::fixed::Text;
@@ -19,26 +20,46 @@ use rayos_base::log::Level;
 use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
+use rayos_config::Schema;
 use rayos_dns::{DnsQuestion, DnsVerdict};
 use rayos_http::http2::HTTP2_STREAMS_MAX;
 use rayos_proxy::gateway::registry::MeshRegistry;
 use rayos_proxy::gateway::routes::MESH_DOMAIN_SUFFIX;
 use rayos_proxy::gateway::{Gateway, MESH_PORT, MESH_TLS_PORT};
 use rayos_proxy::group::BackendGroup;
+use rayos_proxy::resources::{MeshResource, MeshRouteResource, mesh_fields};
 use rayos_socket::stream::{Alpn, SocketOwner};
 use rayos_tcp::ServicePorts;
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network", "Database"],
     commands: &[commands::COMMANDS],
+    controllers: &[CONTROLLER],
     limits: &[rayos_proxy::gateway::LIMITS, rayos_http::http2::LIMITS],
     ..SubsystemEntry::with_constructor(|cx| Box::new(Mesh::new(cx.memory().heap_bytes as usize)))
 };
 
+const CONTROLLER: Controller = Controller {
+    kinds: &[
+        Schema::of::<MeshResource>(),
+        Schema::of::<MeshRouteResource>(),
+        Schema::of::<legacy::MeshImported>(),
+    ],
+    check: |config| mesh_fields(config).1.into_iter().next().map_or(Ok(()), Err),
+    apply: |config, cx| {
+        let (fields, errors) = mesh_fields(config);
+        cx.with(|mesh: &mut Mesh, cx| {
+            mesh.fields = fields;
+            mesh.reload(cx);
+            mesh.maybe_open(cx);
+        });
+        errors
+    },
+    import: None,
+};
+
 /// Idle client connections are closed after this time.
 const IDLE_TIME: Duration = Duration::from_secs(60);
-/// The table of the system keyspace that holds services, instances and routes.
-const TABLE: &str = "mesh";
 /// The owner ID of the mesh's sockets, which selects their TCP event queue.
 const SOCKET_OWNER: SocketOwner = 2;
 
@@ -46,14 +67,16 @@ const DNS_PORT: u16 = 53;
 /// The TTL of an answer. It is short, so that clients soon fail over to another node.
 const TTL_SECS: u32 = 5;
 
-/// Connects the gateway to this node's ports and to the services in the store.
+/// Connects the gateway to this node's ports and to the configured and scheduled services.
 pub(crate) struct Mesh {
     pub gateway: Gateway,
     names: NameServer,
     ports: ServicePorts,
     is_open: bool,
-    /// The last seen versions of the store and of the directory.
-    version: (u64, u64),
+    /// The configured services and routes.
+    fields: Vec<(String, String)>,
+    directory_version: u64,
+    import: legacy::TableImport,
 }
 
 impl Mesh {
@@ -63,7 +86,9 @@ impl Mesh {
             names: NameServer::default(),
             ports: ServicePorts::owned_by(SOCKET_OWNER),
             is_open: false,
-            version: (0, 0),
+            fields: Vec::new(),
+            directory_version: 0,
+            import: Default::default(),
         }
     }
 
@@ -71,23 +96,10 @@ impl Mesh {
         !self.is_open && !self.gateway.has_connections()
     }
 
-    /// Reloads the service registry if its sources have changed. While the store is unreadable, the old registry is
-    /// kept.
     fn reload(&mut self, cx: &KernelContext) {
-        let Some((version, hash)) = cx.get::<Database>().table(TABLE) else {
-            return;
-        };
         let directory = &cx.get::<Network>().directory;
-        let version = (version, directory.version());
-        if version == self.version {
-            return;
-        }
-        self.version = version;
-        let fields = hash.into_iter().flat_map(|hash| hash.iter());
-        let texts = fields.filter_map(|(name, value)| {
-            let name = core::str::from_utf8(name).ok()?;
-            Some((name, core::str::from_utf8(value).ok()?))
-        });
+        self.directory_version = directory.version();
+        let texts = self.fields.iter().map(|it| (it.0.as_str(), it.1.as_str()));
         self.gateway.registry.region = cx.boot_view().config.cluster.region.clone();
         self.gateway.registry.listings = directory.listings().clone();
         self.gateway.registry.reload(texts);
@@ -134,7 +146,10 @@ impl BackendGroups for Mesh {
 
 impl Subsystem for Mesh {
     fn step(&mut self, cx: &mut KernelContext) {
-        self.reload(cx);
+        self.import.step(cx);
+        if self.directory_version != cx.get::<Network>().directory.version() {
+            self.reload(cx);
+        }
         self.maybe_open(cx);
         if self.is_unused() {
             return;
@@ -161,7 +176,7 @@ impl Subsystem for Mesh {
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
-        self.is_unused()
+        self.is_unused() && self.import.is_idle()
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

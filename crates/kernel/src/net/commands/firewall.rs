@@ -2,12 +2,14 @@
 
 use crate::net::interface::LOOPBACK;
 use crate::net::network::Network;
+use crate::net::resources::FirewallResource;
 use crate::subsystem::*;
+use alloc::format;
 use rayos_base::closest::closest_match;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_firewall::limits::FIREWALL_RULES_MAX;
-use rayos_firewall::parser::{RemoteFilter, RuleSyntax, complete, parse_packet, parse_rule};
+use rayos_firewall::parser::{PortableRule, RemoteFilter, RuleSyntax, complete, parse_packet};
 use rayos_firewall::{Firewall, Flow, FlowState, RuleParseError, VerdictReason, protocol_name};
 
 const PACKET: ArgumentKind =
@@ -23,7 +25,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "firewall",
     "show and change which packets come in and go out",
-    "A rule is an action (allow, deny or reject) and conditions in any order: in or out, a protocol, from and to with an address, a network or any, port FIRST-LAST for the destination's port, source-port for the sender's, tenant NUMBER, interface NUMBER. The first rule that matches a packet decides. at NUMBER inserts the rule at that place of the list.",
+    "A rule is an action (allow, deny or reject) and conditions in any order: in or out, a protocol, from and to with an address, a network or any, port FIRST-LAST for the destination's port, source-port for the sender's, tenant NUMBER, interface NAME or NUMBER. The first rule that matches a packet decides. at NUMBER inserts the rule at that place of the list.",
     actions! {
         "status" [] "show how many packets were allowed and denied, the flows and the open ports",
             READ_ONLY, read_only(status);
@@ -128,7 +130,7 @@ fn forget(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     let flows = cx.get::<Network>().firewall().flows().iter();
     let count = flows.filter(|(_, flow)| remote.contains(&flow.key.remote));
     report.fields("").value("forgotten_flows", count.count());
-    firewall_mut(cx).remove_flows(&remote);
+    cx.get_mut::<Network>().firewall_mut().remove_flows(&remote);
     Ok(CommandOutcome::Done)
 }
 
@@ -139,15 +141,17 @@ fn parse_remote(word: &str) -> Result<RemoteFilter, Failure> {
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![number action direction protocol from to tenant interface packets];
     let mut table = report.table("rules", columns);
-    for (index, entry) in cx.get::<Network>().firewall().rules().iter().enumerate() {
-        let rule = entry.rule;
+    let stack = cx.get::<Network>().stack();
+    for (index, (entry, PortableRule { rule, interface })) in
+        stack.firewall.rules().iter().zip(&stack.rules).enumerate()
+    {
         table.row(cells! {
             index + 1, rule.verdict.name(),
             any_or(rule.direction.map(|direction| direction.name().into())),
             any_or(rule.protocol.map(protocol_value)), format_args!("{}", rule.display_source()),
             format_args!("{}", rule.display_destination()),
             any_or(rule.tenant.map(|tenant| tenant.index().into())),
-            any_or(rule.interface.map(Value::from)), entry.hits.packets
+            any_or(interface.as_deref().map(Value::from).or(rule.interface.map(Value::from))), entry.hits.packets
         });
     }
     Ok(())
@@ -157,9 +161,10 @@ fn hits(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let firewall = cx.get::<Network>().firewall();
     let columns = columns![number rule packets bytes last_at_ns];
     let mut table = report.table("rules", columns);
-    for (index, entry) in firewall.rules().iter().enumerate() {
+    let rules = &cx.get::<Network>().stack().rules;
+    for (index, (entry, rule)) in firewall.rules().iter().zip(rules).enumerate() {
         table.row(cells! {
-            index + 1, format_args!("{}", entry.rule), entry.hits.packets, entry.hits.bytes,
+            index + 1, rule.to_text().as_str(), entry.hits.packets, entry.hits.bytes,
             never_or(entry.hits.last.map(Value::from))
         });
     }
@@ -176,39 +181,43 @@ fn hits(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let arguments = call.arguments;
-    let new = parse_rule(arguments).map_err(|error| explain(error, RuleSyntax::Rule, arguments))?;
-    let end = cx.get::<Network>().firewall().rules().len() + 1;
-    let number = new.number.map_or(end, |number| number.min(end));
-    report
-        .fields("")
-        .value("added_as", number)
-        .value("rule", format_args!("{}", new.rule));
-    let added = firewall_mut(cx).add_rule(new.rule, new.number);
-    added.map_err(|_| "the list of rules is full; remove one first")?;
-    Ok(CommandOutcome::Done)
-}
-
-fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let number = call.number(0).unwrap_or_default() as usize;
-    let rules = cx.get::<Network>().firewall().rules();
-    let index = number.checked_sub(1);
-    let Some(entry) = index.and_then(|index| rules.get(index)) else {
-        return Err(no_such_rule(number, rules.len()));
+    let (mut rule, number) = PortableRule::parse(arguments)
+        .map_err(|error| explain(error, RuleSyntax::Rule, arguments))?;
+    let interfaces = &cx.get::<Network>().stack().interfaces;
+    if let Some((_, it)) = interfaces
+        .iter()
+        .find(|it| Some(it.0) == rule.rule.interface)
+    {
+        rule.interface = Some(it.name.as_str().into());
+    }
+    let note = match rule.interface.as_ref().map(|it| interfaces.find(it)) {
+        Some(None) => "\nthis node has no such interface yet; see net interfaces",
+        _ => "",
     };
-    report
-        .fields("")
-        .value("removed", number)
-        .value("rule", format_args!("{}", entry.rule));
-    firewall_mut(cx).remove_rule(number);
-    Ok(CommandOutcome::Done)
+    configure(call, cx, move |config, _| {
+        config.update("", |FirewallResource { rules }| {
+            let number = number.unwrap_or(usize::MAX).min(rules.len() + 1);
+            rules.insert(number - 1, rule.to_text());
+            Ok(format!("added as rule {number}: {}{note}", rule.to_text()))
+        })
+    })
 }
 
-/// Borrows the firewall for a change, and marks the settings as unsaved.
-fn firewall_mut(cx: &mut KernelContext) -> &mut Firewall {
-    cx.is_unsaved = true;
-    cx.get_mut::<Network>().firewall_mut()
+fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let number = call.number(0).unwrap_or_default() as usize;
+    configure(call, cx, move |config, _| {
+        config.update("", |FirewallResource { rules }| {
+            match (1..=rules.len()).contains(&number) {
+                true => Ok(format!(
+                    "removed rule {number}: {}",
+                    rules.remove(number - 1)
+                )),
+                false => Err(no_such_rule(number, rules.len())),
+            }
+        })
+    })
 }
 
 fn no_such_rule(number: usize, count: usize) -> Failure {

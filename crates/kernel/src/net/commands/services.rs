@@ -1,8 +1,10 @@
 //! `net services` and `net serve`: the services for tests and benchmarks.
 
-use crate::config::values::{TestService, TestServiceSet};
+use crate::config::values::TestService;
 use crate::net::network::Network;
+use crate::net::resources::TestServicesResource;
 use crate::subsystem::*;
+use alloc::vec::Vec;
 use rayos_base::report::{Report, Value};
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
@@ -22,27 +24,19 @@ const COLUMNS: &[&str] = columns![
 ];
 
 /// Starts an additional service, or stops all services.
-fn serve(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let name = call.arguments.first().copied().unwrap_or_default();
-    let wanted = match TestService::parse(name) {
-        Some(service) => {
-            let offered = cx.get::<Network>().test_host.services.enabled_services();
-            offered.with(service, true)
-        }
-        None => TestServiceSet::NONE,
-    };
-    cx.with(|network: &mut Network, cx| {
-        let mut tx = network
-            .stack
-            .tx(cx.now(), &mut cx.machine, &mut cx.handlers);
-        network
-            .test_host
-            .set_enabled(wanted, &mut network.tcp, &mut tx)
-    })?;
-    report
-        .text("")
-        .line("done; net services shows what is running");
-    Ok(CommandOutcome::Done)
+fn serve(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let added = call.text(0).and_then(TestService::parse);
+    configure(call, cx, move |config, cx| {
+        let offered = cx.get::<Network>().test_host.services.enabled_services();
+        let enabled = added.map_or("off".into(), |added| {
+            let wanted = TestService::ALL
+                .into_iter()
+                .filter(|it| *it == added || offered.contains(*it));
+            Vec::from_iter(wanted.map(TestService::name)).join(",")
+        });
+        config.put("", &TestServicesResource { enabled });
+        Ok("done; net services shows what is running".into())
+    })
 }
 
 fn show(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

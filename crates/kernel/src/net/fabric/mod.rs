@@ -12,15 +12,18 @@ mod egress;
 mod flows;
 mod headers;
 mod leases;
+mod legacy;
 pub mod names;
 mod packet;
 mod path;
-mod persist;
 mod queues;
+mod reconcile;
+mod resources;
 mod rewrite;
 mod router;
 mod services;
 mod setup;
+mod shaping;
 pub mod spanning_tree;
 mod subsystem;
 mod switch;
@@ -28,7 +31,9 @@ pub(crate) mod tunnel;
 
 pub use packet::FabricHandoff;
 pub use queues::PORT_QUEUES;
+pub(super) use reconcile::NETWORKS;
 pub use setup::NetworkAttachment;
+pub(super) use shaping::NETIO;
 
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
@@ -105,6 +110,7 @@ pub struct Fabric {
     ports: Vec<SwitchPort>,
     switches: Vec<Switch>,
     nics: [NicState; NIC_COUNT],
+    tuning: shaping::PortTuning,
     store: PacketStore,
     cores: Vec<cores::ForwardingCore>,
     /// The flow cache epoch last published to the cores.
@@ -147,6 +153,7 @@ impl Fabric {
                 .collect(),
             switches: Vec::new(),
             nics: Default::default(),
+            tuning: Default::default(),
             store: PacketStore::new(),
             cores: Vec::new(),
             cores_epoch: 0,

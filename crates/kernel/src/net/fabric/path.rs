@@ -316,6 +316,7 @@ impl DataPath<'_> {
                 segments_bytes_max: facts.tso_bytes_max,
             };
             self.fabric.lendable[index] = nic.receive_buffers() * 7 / 8;
+            self.fabric.nics[index].is_polled = self.fabric.tuning.polled.contains(facts.name);
             nic.set_polled(self.fabric.nics[index].is_polled);
             let pairs = nic.spread_flows(self.fabric.cores.len());
             for (core, pair) in self.fabric.cores.iter().zip(pairs) {
@@ -325,11 +326,11 @@ impl DataPath<'_> {
     }
 
     fn reconfigure_switch(&mut self, network: usize) {
-        let (mut links, mut has_workloads) = ([false; UPLINK_COUNT], false);
+        let (mut links, has_workloads) =
+            ([false; UPLINK_COUNT], self.fabric.has_workloads(network));
         for (index, port) in self.fabric.members(network).filter(|(_, it)| it.is_up) {
             links[uplink_of(index)] |=
                 port.is_uplink() && self.fabric.switches[network].is_running();
-            has_workloads |= port.kind == PortKind::Workload;
         }
         let switch = &mut self.fabric.switches[network];
         if switch.admin_state == NetworkState::Deactivating && !has_workloads {
@@ -344,6 +345,7 @@ impl DataPath<'_> {
     }
 
     fn reconfigure_port(&mut self, index: usize) {
+        self.shape_port(index);
         let port = &self.fabric.ports[index];
         if port.kind == PortKind::Workload && !port.is_up && !port.is_persistent {
             self.release_port(index);
@@ -380,7 +382,7 @@ impl DataPath<'_> {
         (port.network, port.settings) = (None, PortSettings::default());
     }
 
-    fn destroy(&mut self, network: usize) {
+    pub(super) fn destroy(&mut self, network: usize) {
         for index in 0..self.fabric.ports.len() {
             if self.fabric.ports[index].network == Some(network) {
                 self.release_port(index);

@@ -6,7 +6,7 @@ use super::packet::{FabricPacket, PacketList, PacketStore};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 /// The number of FQ-CoDel flow queues; they follow the class queues.
 const FLOW_QUEUES: usize = 128;
@@ -39,7 +39,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 const RESUME_WINDOW: Duration = Duration::from_millis(1600);
 
 named_enum! {
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize)]
     pub enum QueueDiscipline {
         #[default]
         Priority => "priority",
@@ -282,7 +282,7 @@ impl PortQueues {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 pub(super) enum TrafficClass {
     Background = 1,
     Standard,
@@ -337,7 +337,7 @@ const CATCH_UP: Duration = Duration::from_millis(4);
 const BURST: Duration = Duration::from_millis(100);
 
 /// A rate limiter. Unlike a token bucket it admits a frame of any size and charges for it afterwards.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, Deserialize)]
 pub struct RateShaper {
     /// The rate limit, or `None` if the rate is unlimited. It is never 0.
     pub bytes_per_s: Option<u64>,
@@ -345,7 +345,21 @@ pub struct RateShaper {
     paid_at_ns: u64,
 }
 
+/// Compares the rates, but not what has been sent.
+impl PartialEq for RateShaper {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes_per_s == other.bytes_per_s
+    }
+}
+
 impl RateShaper {
+    /// Adopts the rate of `other`. An unchanged rate gives no extra burst.
+    pub fn set_rate(&mut self, other: Self) {
+        if *self != other {
+            *self = other;
+        }
+    }
+
     pub const fn new(bytes_per_s: Option<u64>) -> Self {
         Self {
             bytes_per_s,

@@ -5,18 +5,18 @@
 
 use super::headers::Mac;
 use super::leases::LeasePool;
-use super::names::{DOMAIN, is_valid_label};
+use super::names::DOMAIN;
 use super::path::DataPath;
 use super::queues::RateShaper;
 use super::router::ipv4;
 use super::spanning_tree::SpanningTree;
 use super::switch::{Gateway, NetworkState, PortKind, PortSettings, Switch, SwitchPort};
 use super::tunnel::Tunnel;
-use super::{Fabric, NIC_COUNT, SWITCH_PORTS_MAX, VIRTUAL_NETWORKS_MAX, VLANS_MAX};
+use super::{Fabric, NIC_COUNT, SWITCH_PORTS_MAX, VIRTUAL_NETWORKS_MAX};
 use crate::net::interface::{Interface, Medium};
 use crate::net::network::Network;
 use crate::net::routes::RouteSource;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
@@ -26,20 +26,24 @@ use rayos_socket::address::Prefix;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::TCP;
 use rayos_tcp::ServicePorts;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use smoltcp::wire::EthernetAddress;
 
 pub(super) const NO_NETWORK: &str = "no network has that name; see network list";
 pub(super) const NO_NIC: &str = "no card has that name; see net interfaces";
 pub(super) const NO_PORT: &str = "no port has that name; see network ports";
-/// The maximum length of a name, which is the same as for interface names.
-const NAME_BYTES_MAX: usize = 15;
+pub(super) const TOO_MANY_NETWORKS: &str = "there are 8 networks already; delete one";
+pub(super) const VNI_IN_USE: &str = "another overlay has that VNI";
+pub(super) const SUBNET_IN_USE: &str =
+    "the subnet overlaps that of an interface; choose another with --subnet";
+pub(super) const CANNOT_ENCRYPT: &str = "--encrypt needs --overlay and a node of a cluster";
+pub(super) const NIC_IN_USE: &str = "that card belongs to another network; see network ports";
 
 /// How long an address is kept after its container ends, so that the container's last bytes are still sent.
 const LINGER: Duration = Duration::from_secs(10);
 
 /// The options of `network create`.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 pub(super) struct NetworkSpec {
     pub uplinks: Vec<String>,
     pub subnet: Option<Prefix>,
@@ -80,14 +84,10 @@ impl Fabric {
     }
 
     fn check_capacity(&self, network: usize) -> Result<(), &'static str> {
-        let count = self.port_count(network);
-        if count == 2 && self.switches[network].is_direct {
-            return Err("a direct network has only two ports");
-        }
-        if count == SWITCH_PORTS_MAX {
-            return Err("all 16 ports of the network are in use; see network ports");
-        }
-        Ok(())
+        check_port_count(
+            self.port_count(network) + 1,
+            self.switches[network].is_direct,
+        )
     }
 
     pub(super) fn add_port(
@@ -106,6 +106,20 @@ impl Fabric {
     }
 }
 
+pub(super) const fn check_port_count(count: usize, is_direct: bool) -> Result<(), &'static str> {
+    if count > 2 && is_direct {
+        return Err("a direct network has only two ports");
+    }
+    if count > SWITCH_PORTS_MAX {
+        return Err("all 16 ports of the network are in use; see network ports");
+    }
+    Ok(())
+}
+
+pub(super) fn overlap(one: &Prefix, other: &Prefix) -> bool {
+    one.contains(other.address) || other.contains(one.address)
+}
+
 /// Stores `item` in the free slot or a new one, and returns its index.
 fn put_into<T>(slots: &mut Vec<T>, free: Option<usize>, item: T) -> usize {
     match free {
@@ -118,32 +132,18 @@ fn put_into<T>(slots: &mut Vec<T>, free: Option<usize>, item: T) -> usize {
 impl DataPath<'_> {
     pub(super) fn create(&mut self, name: &str, spec: &NetworkSpec) -> Result<usize, &'static str> {
         let fabric = &mut *self.fabric;
-        let has_switch =
-            spec.has_nat || spec.subnet.is_some() || spec.vni.is_some() || spec.priority.is_some();
-        if !is_valid_label(name) || name.len() > NAME_BYTES_MAX {
-            return Err("invalid name; use at most 15 letters, digits and -");
-        }
-        if name == "lo" || is_nic_name(name) {
-            return Err("that name is reserved for an interface");
-        }
-        if fabric.find(name).is_ok() {
-            return Err("a network has that name already");
-        }
+        // Deleted networks count until their last workload is off.
         if fabric.networks().count() == VIRTUAL_NETWORKS_MAX {
-            return Err("there are 8 networks already; delete one");
-        }
-        if spec.is_direct && has_switch {
-            return Err("--direct goes only with --uplink and --limit");
-        }
-        if spec.is_encrypted && spec.vni.and(spec.node).is_none() {
-            return Err("--encrypt needs --overlay and a node of a cluster");
+            return Err(TOO_MANY_NETWORKS);
         }
         if fabric.tunnels().any(|(_, it)| Some(it.vni) == spec.vni) {
-            return Err("another overlay has that VNI");
+            return Err(VNI_IN_USE);
+        }
+        if spec.is_encrypted && spec.node.is_none() {
+            return Err(CANNOT_ENCRYPT);
         }
         let mut switch = Switch::new(name, NetworkState::Active);
-        (switch.is_direct, switch.limit) = (spec.is_direct, spec.limit);
-        switch.ageing = spec.ageing_ms.map_or(switch.ageing, Duration::from_millis);
+        switch.is_direct = spec.is_direct;
         switch.spec = spec.clone();
         // Generate a random, locally administered MAC address.
         let mac = Mac(2 << 40 | self.rx.tx.stack.prng.next_u64() >> 24);
@@ -156,9 +156,8 @@ impl DataPath<'_> {
             .or_else(|| slots().position(|it| !it.exists()));
         let network = put_into(&mut fabric.switches, free, switch);
         self.populate(network, spec).inspect_err(|_| {
-            let switch = &mut self.fabric.switches[network];
-            switch.admin_state = NetworkState::Deactivating;
-            switch.name.clear();
+            self.destroy(network);
+            self.fabric.switches[network].name.clear();
         })?;
         Ok(network)
     }
@@ -173,38 +172,22 @@ impl DataPath<'_> {
                 peers: BTreeMap::new(),
             });
         }
-        for uplink in &spec.uplinks {
-            self.fabric.nic(uplink).ok_or(NO_NIC)?;
-            self.connect(network, uplink, PortSettings::default())?;
-        }
-        let private = |b, c, length| Prefix::new(Ipv4Addr::new(10, b, c, 0).into(), length);
-        let subnet = match (spec.subnet, spec.vni) {
-            (Some(subnet), _) => Some(subnet),
-            _ if !spec.has_nat => return Ok(()),
-            // Derive the subnet from the VNI, so that all nodes of the overlay choose the same subnet.
-            (_, Some(vni)) => Some(private(128 | vni as u8, 0, 16)),
-            _ => (0..=u8::MAX)
-                .map(|it| private(88, it, 24))
-                .find(|it| self.is_unused(it)),
+        let used = || {
+            self.rx
+                .tx
+                .stack
+                .interfaces
+                .iter()
+                .flat_map(|(_, it)| it.ipv4.iter())
         };
-        let subnet = subnet.filter(|it| self.is_unused(it));
-        self.add_gateway(
-            network,
-            subnet
-                .ok_or("the subnet overlaps that of an interface; choose another with --subnet")?,
-            spec,
-        )
-    }
-
-    fn is_unused(&self, subnet: &Prefix) -> bool {
-        let mut used = self
-            .rx
-            .tx
-            .stack
-            .interfaces
-            .iter()
-            .flat_map(|(_, it)| it.ipv4.iter());
-        !used.any(|it| it.contains(subnet.address) || subnet.contains(it.address))
+        if spec
+            .subnet
+            .is_some_and(|subnet| used().any(|it| overlap(it, &subnet)))
+        {
+            return Err(SUBNET_IN_USE);
+        }
+        spec.subnet
+            .map_or(Ok(()), |it| self.add_gateway(network, it, spec))
     }
 
     fn add_gateway(
@@ -242,7 +225,7 @@ impl DataPath<'_> {
         let prefix = Prefix::new(address.into(), subnet.length);
         (own.is_up, own.port_mtu) = (true, switch.mtu());
         own.ipv4.push(prefix).map_err(|_| TABLE_FULL)?;
-        let interface = stack.interfaces.add(own).map_err(|_| TABLE_FULL)?;
+        let interface = stack.add_interface(own).map_err(|_| TABLE_FULL)?;
         let (block, mtu) = (block.unwrap_or(0), switch.mtu());
         let leases = (!spec.is_dhcp_disabled)
             .then(|| LeasePool::new(address, subnet.length, block, &switch.name, mtu));
@@ -268,39 +251,20 @@ impl DataPath<'_> {
         settings: PortSettings,
     ) -> Result<(), &'static str> {
         let existing = self.fabric.port_named(network, name);
-        let others = self
-            .fabric
-            .members(network)
-            .filter(|(index, _)| Some(*index) != existing);
-        let vlans: BTreeSet<u16> = others
-            .flat_map(|(_, it)| it.settings.vlans())
-            .chain(settings.vlans())
-            .collect();
-        let is_gateway = existing.is_some_and(|it| self.fabric.ports[it].kind == PortKind::Gateway);
-        let reads_frames = settings.class.is_some() || settings.vlans().ne([1]);
-        if vlans.len() > VLANS_MAX {
-            return Err("a network has at most 16 VLANs; see network vlans");
-        }
-        if is_gateway && !settings.tagged.is_empty() {
-            return Err("the gateway is in one VLAN; use --access");
-        }
-        if reads_frames && self.fabric.switches[network].is_direct {
-            return Err("a direct network has no VLANs or classes");
-        }
         let index = match (existing, self.fabric.nic(name)) {
             (Some(index), _) => index,
             (None, Some(nic)) => self.check_nic(network, nic).map(|()| nic)?,
             _ if is_nic_name(name) => return Err(NO_NIC),
-            _ if !is_valid_label(&name.replace(['_', '.'], "-")) => {
-                return Err("invalid name of a port; use that of a card or a virtual machine");
-            }
             _ => self.fabric.add_port(network, PortKind::Workload, name)?,
         };
         let port = &mut self.fabric.ports[index];
-        (port.network, port.settings, port.is_persistent) = (Some(network), settings, true);
-        self.fabric.switches[network]
-            .addresses
-            .remove_if(|at, _| at.index() == index);
+        (port.network, port.is_persistent) = (Some(network), true);
+        if port.settings != settings {
+            port.settings = settings;
+            self.fabric.switches[network]
+                .addresses
+                .remove_if(|at, _| at.index() == index);
+        }
         Ok(())
     }
 
@@ -312,7 +276,7 @@ impl DataPath<'_> {
             .any(|(_, it)| it.port() == Some(nic) && !it.ipv4.is_empty());
         self.fabric.check_capacity(network)?;
         if self.fabric.ports[nic].network.is_some() {
-            return Err("that card belongs to another network; see network ports");
+            return Err(NIC_IN_USE);
         }
         if stack.vm_nics.any_on_port(nic) {
             return Err("virtual machines share that card; stop them first");
@@ -326,12 +290,12 @@ impl DataPath<'_> {
     }
 }
 
-fn is_nic_name(name: &str) -> bool {
+pub(super) fn is_nic_name(name: &str) -> bool {
     name.strip_prefix("eth")
         .is_some_and(|rest| rest.starts_with(|it: char| it.is_ascii_digit()))
 }
 
-/// A container's attachment to a network; it prevents the network's deletion.
+/// A container's attachment to a network; it delays the network's deletion.
 pub struct NetworkAttachment {
     network: usize,
     pub address: Ipv4Addr,
@@ -388,9 +352,11 @@ impl Network {
             attachment.listeners.unlisten(&mut self.tcp, port);
             self.stack.firewall.close_port(Tenant::KERNEL, TCP, port);
         }
-        let gateway = self
-            .fabric_mut()
-            .and_then(|it| it.switches[attachment.network].gateway.as_mut());
+        let gateway = self.fabric_mut().and_then(|it| {
+            // The network may be waiting for its deletion.
+            it.is_changed = true;
+            it.switches[attachment.network].gateway.as_mut()
+        });
         if let Some(lease) =
             gateway.and_then(|it| it.leases.as_mut()?.entries.get_mut(&attachment.address))
         {

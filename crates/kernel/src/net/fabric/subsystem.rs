@@ -9,14 +9,44 @@ use super::*;
 use crate::net::network::Network;
 use crate::net::rx::Rx;
 use crate::net::stack::Stack;
-use crate::subsystem::KernelContext;
+use crate::subsystem::{KernelContext, SavedSettings};
 use rayos_base::metric::Usage;
 use rayos_base::network_port::Offload;
 use rayos_base::wall_clock::WallClock;
 use rayos_drivers::limits::FORWARDING_CORES_MAX;
 use rayos_tcp::Tcp;
 
+/// The saved list of each network's DHCP leases. Host names are omitted, because clients send them when they renew.
+const LEASES_LIST: &str = "leases";
+
 impl Fabric {
+    pub(in crate::net) fn save_leases(&self, saved: &mut SavedSettings) {
+        let pools = self.networks().filter_map(|(_, switch)| {
+            let leases = switch.gateway.as_ref()?.leases.as_ref()?.entries.iter();
+            // Skip container leases: a container gets an address when it starts, and some containers never restart.
+            let bound = leases.filter(|(_, it)| it.is_bound && !it.mac.is_multicast());
+            Some((
+                &switch.name,
+                Vec::from_iter(bound.map(|(address, it)| (address, it.mac.bytes()))),
+            ))
+        });
+        saved.put_list(LEASES_LIST, pools);
+    }
+
+    pub(in crate::net) fn restore_leases(&mut self, now: Instant, saved: &SavedSettings) {
+        let pools = Some(saved.list(LEASES_LIST)).filter(|it| !it.is_empty());
+        for (name, leases) in pools.unwrap_or_else(|| legacy::leases(saved)) {
+            let switch = self.switches.iter_mut().find(|it| it.name == name);
+            let pool = switch.and_then(|it| it.gateway.as_mut()?.leases.as_mut());
+            // A pool that has leases is newer than the disk.
+            if let Some(pool) = pool.filter(|it| it.entries.is_empty()) {
+                for (address, mac) in leases {
+                    pool.restore(now, address, Mac::from_bytes(mac));
+                }
+            }
+        }
+    }
+
     /// Runs `work` on the data path.
     pub(super) fn with_data_path<'a, R>(
         &'a mut self,

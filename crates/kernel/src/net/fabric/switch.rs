@@ -16,11 +16,12 @@ use core::net::Ipv4Addr;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::WallClock;
 use rayos_socket::address::Prefix;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 /// The number of possible uplinks: one for each NIC and one for the tunnel.
 pub(super) const UPLINK_COUNT: usize = NIC_COUNT + 1;
 
+pub(super) const DEFAULT_AGEING: Duration = Duration::from_secs(300);
 pub(super) const MIRROR_BYTES: usize = 128 << 10;
 const FRAMES_MAX: usize = 1024;
 /// The maximum number of bytes captured per frame. Only jumbo and TSO frames are longer.
@@ -64,7 +65,7 @@ pub(super) struct Gateway {
 #[derive(Default)]
 pub(super) struct Switch {
     pub name: String,
-    /// The options that the network was created with.
+    /// The options that cannot change while the network exists.
     pub spec: NetworkSpec,
     /// The state set by commands: active, suspended, deactivating or destroyed.
     pub admin_state: NetworkState,
@@ -84,7 +85,7 @@ impl Switch {
         Self {
             name: name.into(),
             admin_state,
-            ageing: Duration::from_secs(300),
+            ageing: DEFAULT_AGEING,
             ..Self::default()
         }
     }
@@ -113,6 +114,14 @@ impl Switch {
 }
 
 impl Fabric {
+    /// Whether a virtual machine or a container is attached.
+    pub(super) fn has_workloads(&self, network: usize) -> bool {
+        self.switches[network].has_containers()
+            || self
+                .members(network)
+                .any(|(_, it)| it.kind == PortKind::Workload && it.is_up)
+    }
+
     pub(super) fn kind_of(&self, network: usize) -> &'static str {
         match &self.switches[network] {
             switch if switch.is_direct => "direct",
@@ -284,7 +293,7 @@ named_enum! {
     }
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Deserialize)]
 pub(super) struct PortSettings {
     /// The VLAN of frames without a tag.
     pub untagged: Option<u16>,

@@ -68,7 +68,7 @@ fn a_connection_survives_flow_removal_and_a_deny_all_rule() {
 
     let firewall = rig.network.firewall_mut();
     assert_eq!(firewall.flows().flow_count(), 1);
-    firewall.remove_rule(1).unwrap();
+    firewall.set_rules(&[]);
     let rule = parse_rule(&["deny", "in", "any"]).unwrap().rule;
     firewall.add_rule(rule, None).unwrap();
     firewall.remove_flows(&RemoteFilter::parse("10.0.0.2").unwrap());

@@ -10,14 +10,11 @@ use super::path::DataPath;
 use super::queues::RateShaper;
 use super::{Fabric, NIC_COUNT, ROUTED_CONNECTIONS_MAX};
 use crate::net::network::Network;
-use crate::subsystem::{Call, CommandOutcome, CommandResult, KernelContext};
+use crate::subsystem::{Call, KernelContext};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::failure::Failure;
-use rayos_base::quantity::Quantity;
-use rayos_base::report::{Report, Value};
-use rayos_base::unit::Unit;
+use rayos_base::report::Value;
 
 /// Free heap required to create the fabric, a network or a mirror port.
 const NEEDED_BYTES: usize = 512 << 10;
@@ -25,9 +22,8 @@ const NEEDED_BYTES: usize = 512 << 10;
 /// table takes about a seventh of the spare memory.
 const SPARE_BYTES_PER_CONNECTION: usize = 1024;
 const NO_MEMORY: &str = "not enough free memory; see mem";
-const RATE: &str = "a rate such as 100mbit or 10MB/s, at least 8kbit; or none";
 
-fn check_memory(cx: &KernelContext) -> Result<(), &'static str> {
+pub(super) fn check_memory(cx: &KernelContext) -> Result<(), &'static str> {
     (cx.spare_heap_bytes() >= NEEDED_BYTES)
         .then_some(())
         .ok_or(NO_MEMORY)
@@ -51,7 +47,6 @@ impl Network {
                 connections,
             )));
         }
-        cx.is_unsaved = true;
         let fabric = invariant!(some self.fabric.as_mut(), "created above");
         let rx = self
             .stack
@@ -93,30 +88,9 @@ impl Network {
     }
 }
 
-/// Runs `work` on the data path and prints the message that it returns.
-fn configure(
-    cx: &mut KernelContext,
-    report: &mut Report,
-    work: impl FnOnce(&mut DataPath<'_>) -> Result<String, Failure>,
-) -> CommandResult {
-    let message = cx.with(|network: &mut Network, cx| network.change_fabric(cx, work));
-    report.text("").line(message??.as_str());
-    Ok(CommandOutcome::Done)
-}
-
 /// The first `N` arguments, which the command table makes mandatory.
-fn required_arguments<'a, const N: usize>(call: &Call<'a>) -> [&'a str; N] {
-    core::array::from_fn(|index| call.text(index).unwrap_or_default())
-}
-
-fn parse_rate(word: &str) -> Option<RateShaper> {
-    if word == "none" {
-        return Some(RateShaper::default());
-    }
-    // A trailing `it`, as in `mbit`, turns a unit of bytes into a unit of bits.
-    let (word, bits) = word.strip_suffix("it").map_or((word, 1), |it| (it, 8));
-    let rate = Quantity::parse(word, Unit::BytesPerSecond)?.integer_part()? / bits;
-    (rate >= 1000).then_some(RateShaper::new(Some(rate)))
+fn required_arguments<const N: usize>(call: &Call) -> [String; N] {
+    core::array::from_fn(|index| call.text(index).unwrap_or_default().into())
 }
 
 fn fabric(cx: &KernelContext) -> Option<&Fabric> {

@@ -1,12 +1,11 @@
 //! `netio`: the data path's counters, flows, queues and offloads.
 
 use super::network::ON_OR_OFF;
-use super::{NO_MEMORY, RATE, check_memory, configure, fabric, parse_rate, required_arguments};
+use super::{NO_MEMORY, check_memory, fabric, required_arguments};
 use crate::net::fabric::flows::{CachedFlow, FlowAction};
-use crate::net::fabric::queues::{
-    ClassShare, QUEUE_MARKS, QueueDiscipline, RateShaper, TrafficClass,
-};
+use crate::net::fabric::queues::{QUEUE_MARKS, QueueDiscipline, TrafficClass};
 use crate::net::fabric::setup::NO_NIC;
+use crate::net::fabric::shaping::{NetioResource, SHAPE_OPTIONS, SHARE_OPTIONS};
 use crate::net::fabric::switch::NODE_PEER;
 use crate::net::fabric::{Fabric, NIC_COUNT, POOL_OWNER, PathCounters, bench};
 use crate::net::network::Network;
@@ -14,8 +13,9 @@ use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_base::options::{self, OptionSpec};
+use rayos_base::options;
 use rayos_base::report::Report;
+use rayos_config::OptionMap;
 use rayos_drivers::limits::FORWARDING_CORES_MAX;
 use rayos_firewall::protocol_name;
 use rayos_socket::packet::Endpoint;
@@ -57,16 +57,6 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "bench" [] "measure the time and the copies that a packet takes", ADMINISTER, mutating(measure);
     },
 )];
-
-const SHAPE_OPTIONS: &[OptionSpec<(RateShaper, QueueDiscipline)>] = choices! { shape, word;
-    "--rate" RATE => shape.0 = parse_rate(word)?;
-    "--scheduler" "priority, wfq, drr or fq-codel" => shape.1 = QueueDiscipline::parse(word)?;
-};
-
-const SHARE_OPTIONS: &[OptionSpec<ClassShare>] = choices! { share, word;
-    "--rate" RATE => share.shaper = parse_rate(word)?;
-    "--weight" "a number from 1 to 100" => share.weight = word.parse().ok().filter(|it| (1..=100).contains(it))?;
-};
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let fabric = fabric(cx);
@@ -212,63 +202,81 @@ fn offloads(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
     Ok(CommandOutcome::Done)
 }
 
-fn shape(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+/// Returns the scheduler of a port that must exist.
+fn discipline_of(cx: &mut KernelContext, port: &str) -> Result<QueueDiscipline, &'static str> {
+    cx.with(|network: &mut Network, cx| {
+        network.change_fabric(cx, |path| {
+            Ok(path.fabric.ports[path.fabric.find_port(port)?]
+                .queues
+                .discipline)
+        })?
+    })
+}
+
+fn edit(
+    call: &Call,
+    cx: &KernelContext,
+    answer: String,
+    change: impl Fn(&mut NetioResource) + 'static,
+) -> CommandResult {
+    configure(call, cx, move |config, _| {
+        config.update("", &change);
+        Ok(answer.clone())
+    })
+}
+
+fn shape(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let [name] = required_arguments(call);
-    configure(cx, report, |path| {
-        let index = path.fabric.find_port(name)?;
-        let queues = &path.fabric.ports[index].queues;
-        let mut shape = (queues.shaper, queues.discipline);
-        options::parse_options(&call.arguments[1..], &[SHAPE_OPTIONS], &mut shape)?;
-        if shape.1 != queues.discipline {
-            path.drop_queued(index);
-        }
-        let queues = &mut path.fabric.ports[index].queues;
-        (queues.shaper, queues.discipline) = shape;
-        Ok(format!("changed the queues of {name}"))
+    discipline_of(cx, &name)?;
+    let options = OptionMap::from_words(
+        &call.arguments[1..],
+        &[SHAPE_OPTIONS],
+        &mut Default::default(),
+    )?;
+    let answer = format!("changed the queues of {name}");
+    edit(call, cx, answer, move |it| {
+        it.shape.entry(name.clone()).or_default().merge(&options)
     })
 }
 
-fn class(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+fn class(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let [name, class] = required_arguments(call);
-    let queue_index = usize::from(
-        TrafficClass::parse(class)
-            .unwrap_or(TrafficClass::Standard)
-            .queue(),
-    );
-    configure(cx, report, |path| {
-        let index = path.fabric.find_port(name)?;
-        let queues = &mut path.fabric.ports[index].queues;
-        if queues.discipline == QueueDiscipline::FqCodel {
-            return Err(
-                "fq-codel has no classes; choose another scheduler with netio shape".into(),
-            );
-        }
-        let mut share = queues.shares[queue_index];
-        options::parse_options(&call.arguments[2..], &[SHARE_OPTIONS], &mut share)?;
-        queues.shares[queue_index] = share;
-        Ok(format!("changed class {class} of {name}"))
+    if discipline_of(cx, &name)? == QueueDiscipline::FqCodel {
+        return Err("fq-codel has no classes; choose another scheduler with netio shape".into());
+    }
+    let options = OptionMap::from_words(
+        &call.arguments[2..],
+        &[SHARE_OPTIONS],
+        &mut Default::default(),
+    )?;
+    let answer = format!("changed class {class} of {name}");
+    edit(call, cx, answer, move |it| {
+        let classes = it.class.entry(name.clone()).or_default();
+        classes.entry(class.clone()).or_default().merge(&options);
     })
 }
 
-fn poll(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+fn poll(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let [name, state] = required_arguments(call);
-    configure(cx, report, |path| {
-        let nic = path.fabric.nic(name).ok_or(NO_NIC)?;
-        path.fabric.nics[nic].is_polled = state == "on";
-        Ok(format!("polling of {name} is {state}"))
+    cx.get::<Network>()
+        .stack
+        .interfaces
+        .find(&name)
+        .ok_or(NO_NIC)?;
+    let answer = format!("polling of {name} is {state}");
+    edit(call, cx, answer, move |it| match state == "on" {
+        true => _ = it.poll.insert(name.clone()),
+        false => _ = it.poll.remove(&name),
     })
 }
 
-fn dedicate(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let count = call.number(0).unwrap_or(0) as usize;
-    cx.with(|network: &mut Network, cx| network.dedicate_cores(cx, count))?;
-    match count {
-        0 => report.text("").line("the control loop forwards all frames"),
-        _ => report
-            .text("")
-            .line(format_args!("cores that forward: {count}; see netio cores")),
+fn dedicate(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let count = call.number(0).unwrap_or(0) as u8;
+    let answer = match count {
+        0 => "the control loop forwards all frames".into(),
+        _ => format!("cores that forward: {count}; see netio cores"),
     };
-    Ok(CommandOutcome::Done)
+    edit(call, cx, answer, move |it| it.dedicate = count)
 }
 
 fn cores(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

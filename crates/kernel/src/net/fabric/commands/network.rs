@@ -1,23 +1,23 @@
 //! `network`: creates virtual networks and changes them.
 
-use super::{RATE, check_memory, configure, parse_rate, required_arguments, tables};
-use crate::net::fabric::PORT_FORWARDS_MAX;
-use crate::net::fabric::path::DataPath;
-use crate::net::fabric::queues::TrafficClass;
-use crate::net::fabric::router::PortForward;
-use crate::net::fabric::setup::{NO_PORT, NetworkSpec};
-use crate::net::fabric::switch::{MirrorRing, NetworkState, PortKind, PortSettings};
+use super::{check_memory, fabric, required_arguments, tables};
+use crate::net::fabric::resources::*;
+use crate::net::fabric::router::ipv4;
+use crate::net::fabric::setup::{NO_NETWORK, NO_NIC, NO_PORT, NetworkSpec, is_nic_name, overlap};
+use crate::net::fabric::shaping::NetioResource;
+use crate::net::fabric::switch::{MirrorRing, PortKind, PortSettings, SwitchPort};
+use crate::net::network::Network;
 use crate::subsystem::*;
+use alloc::collections::BTreeSet;
 use alloc::format;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::{Ipv4Addr, SocketAddrV4};
-use rayos_base::options::{self, OptionSpec};
-use rayos_base::quantity::parse_duration;
+use rayos_base::options;
 use rayos_base::report::Report;
-use rayos_base::time::Duration;
+use rayos_config::Configuration;
 use rayos_socket::address::{Prefix, is_valid_source};
 use rayos_socket::packet::EPHEMERAL_PORT_FIRST;
-use rayos_socket::packet::protocol::{TCP, UDP};
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 const PORT: Argument = required("PORT", ArgumentKind::Text);
@@ -62,9 +62,9 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "leases" [] "list the addresses and names that the networks have given out", READ_ONLY, read_only(tables::leases);
         "peers" [] "list the other machines of overlays", READ_ONLY, read_only(tables::peers);
         "create" [NAME, PLAN] "create a network", ADMINISTER, mutating(create);
-        "delete" [NAME] "delete a network once its last virtual machine is off", ADMINISTER, mutating(set_state);
-        "suspend" [NAME] "stop all traffic of a network", ADMINISTER, mutating(set_state);
-        "resume" [NAME] "let it flow again", ADMINISTER, mutating(set_state);
+        "delete" [NAME] "delete a network once its last virtual machine is off", ADMINISTER, mutating(delete);
+        "suspend" [NAME] "stop all traffic of a network", ADMINISTER, mutating(set_suspended);
+        "resume" [NAME] "let it flow again", ADMINISTER, mutating(set_suspended);
         "connect" [NAME, PORT, SETTINGS] "connect a card, or set up the port of a virtual machine",
             ADMINISTER, mutating(connect);
         "disconnect" [NAME, PORT] "remove a port", ADMINISTER, mutating(disconnect);
@@ -79,196 +79,188 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     },
 )];
 
-const PLAN_OPTIONS: &[OptionSpec<NetworkSpec>] = choices! { plan, word;
-    "--nat" "" => plan.has_nat = true;
-    "--subnet" "an IPv4 network from /8 to /30, such as 10.88.0.0/24" => plan.subnet = Some(parse_subnet(word)?);
-    "--no-dhcp" "" => plan.is_dhcp_disabled = true;
-    "--uplink" "a card such as eth1" => plan.uplinks.push(word.into());
-    "--overlay" "a VNI from 1 to 16777215" => plan.vni = Some(word.parse().ok().filter(|it| (1..1 << 24).contains(it))?);
-    "--encrypt" "" => plan.is_encrypted = true;
-    "--direct" "" => plan.is_direct = true;
-    "--stp" "" => plan.priority = plan.priority.or(Some(0x8000));
-    "--priority" "a multiple of 4096 up to 61440" =>
-        plan.priority = Some(word.parse().ok().filter(|it: &u16| it.is_multiple_of(4096))?);
-    "--ageing" "a time from 10s to 1d" => plan.ageing_ms = Some(parse_duration(word).filter(|it| AGEING.contains(it))?.as_millis());
-    "--limit" RATE => plan.limit = parse_rate(word)?;
-};
-
-const AGEING: core::ops::RangeInclusive<Duration> =
-    Duration::from_secs(10)..=Duration::from_secs(86_400);
-const VLAN: &str = "a VLAN from 1 to 4094";
-
-const PORT_OPTIONS: &[OptionSpec<PortSettings>] = choices! { port, word;
-    "--access" VLAN => (port.untagged, port.tagged) = (Some(parse_vlan(word)?), Vec::new());
-    "--trunk" "VLANs from 1 to 4094, such as 10,20" =>
-        (port.untagged, port.tagged) = (None, word.split(',').map(parse_vlan).collect::<Option<_>>()?);
-    "--native" "a VLAN from 1 to 4094; --trunk comes before it" =>
-        port.untagged = Some(parse_vlan(word).filter(|_| !port.tagged.is_empty())?);
-    "--class" "control, voice, video, interactive, standard, background, or dscp" =>
-        port.class = if word == "dscp" { None } else { Some(TrafficClass::parse(word)?) };
-    "--limit" RATE => port.limit = parse_rate(word)?;
-};
-
-fn parse_vlan(word: &str) -> Option<u16> {
-    word.parse().ok().filter(|it| (1..4095).contains(it))
-}
-
-fn parse_subnet(word: &str) -> Option<Prefix> {
-    let (address, length) = word.split_once('/')?;
-    let length = length.parse().ok().filter(|it| (8..=30).contains(it))?;
-    let subnet = Prefix::new(address.parse::<Ipv4Addr>().ok()?.into(), length);
-    (subnet == subnet.network() && is_valid_source(subnet.address)).then_some(subnet)
-}
-
-fn create(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let [name] = required_arguments(call);
-    let mut plan = NetworkSpec {
-        node: cx.boot_view().config.cluster.node,
-        ..NetworkSpec::default()
-    };
-    options::parse_options(&call.arguments[1..], &[PLAN_OPTIONS], &mut plan)?;
-    check_memory(cx)?;
-    configure(cx, report, |path| {
-        let network = path.create(name, &plan)?;
-        Ok(match &path.fabric.switches[network].gateway {
-            Some(it) => format!(
-                "created network {name}: {}, gateway {}",
-                it.subnet, it.address
-            ),
-            None => format!("created network {name}"),
-        })
+fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let ([name], mut spec) = (required_arguments(call), NetworkSpec::default());
+    options::parse_options(&call.arguments[1..], &[PLAN_OPTIONS], &mut spec)?;
+    let needs_subnet = spec.has_nat && spec.subnet.is_none();
+    configure(call, cx, move |config, cx| {
+        if config.contains::<NetworkResource>(&name) {
+            return Err("a network has that name already".into());
+        }
+        if needs_subnet {
+            spec.subnet = choose_subnet(config, cx, spec.vni);
+        }
+        config.put(&name, &NetworkResource::new(&spec)?);
+        for card in &spec.uplinks {
+            let interface = cx.get::<Network>().stack.interfaces.find(card);
+            interface.filter(|_| is_nic_name(card)).ok_or(NO_NIC)?;
+            put_port(config, &name, card, &PortSettings::default())?;
+        }
+        Ok(
+            match spec.subnet.and_then(|it| Some((it, ipv4(it.address)?))) {
+                Some((subnet, first)) => {
+                    let gateway = Ipv4Addr::from_bits(first.to_bits() + 1);
+                    format!("created network {name}: {subnet}, gateway {gateway}")
+                }
+                None => format!("created network {name}"),
+            },
+        )
     })
 }
 
-fn set_state(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+/// This node, the others that have resources of their own, and 0 for the rest.
+fn nodes(config: &Configuration) -> BTreeSet<u8> {
+    config
+        .iter()
+        .filter_map(|it| it.0.node)
+        .chain([0, config.node()])
+        .collect()
+}
+
+fn choose_subnet(config: &Configuration, cx: &KernelContext, vni: Option<u32>) -> Option<Prefix> {
+    let private = |b, c, length| Prefix::new(Ipv4Addr::new(10, b, c, 0).into(), length);
+    if let Some(vni) = vni {
+        // Machines that do not share their configuration must choose the same subnet.
+        return Some(private(128 | vni as u8, 0, 16));
+    }
+    let interfaces = cx.get::<Network>().stack.interfaces();
+    let mut used = Vec::from_iter(interfaces.flat_map(|(_, it)| it.ipv4.iter().copied()));
+    for view in nodes(config).into_iter().map(|it| config.for_node(it)) {
+        used.extend(view.all::<NetworkResource>().filter_map(|it| it.1.subnet()));
+    }
+    let mut candidates = (0..=u8::MAX).map(|it| private(88, it, 24));
+    candidates.find(|subnet| !used.iter().any(|it| overlap(it, subnet)))
+}
+
+fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let [name] = required_arguments(call);
-    configure(cx, report, |path| {
-        let network = path.fabric.find(name)?;
-        let is_used = path
-            .fabric
-            .members(network)
-            .any(|(_, it)| it.kind == PortKind::Workload && it.is_up);
-        let switch = &mut path.fabric.switches[network];
-        let mut named = path
-            .rx
-            .tx
-            .stack
-            .firewall
-            .rules()
-            .iter()
-            .filter_map(|it| it.rule.interface);
-        let message;
-        (switch.admin_state, message) = match call.action.name {
-            "suspend" => (NetworkState::Suspended, format!("suspended network {name}")),
-            "resume" => (NetworkState::Active, format!("resumed network {name}")),
-            _ if switch.has_containers() => return Err("containers use it; stop them first".into()),
-            // A leftover firewall rule would apply to the next network that reuses the interface index.
-            _ if switch
-                .gateway
-                .as_ref()
-                .is_some_and(|own| named.any(|it| it == own.interface)) =>
-            {
-                return Err("a firewall rule names its interface; remove the rule first".into());
+    configure(call, cx, move |config, cx| {
+        if !config.remove::<NetworkResource>(&name) {
+            return Err(NO_NETWORK.into());
+        }
+        for node in nodes(config) {
+            let mut view = config.for_node(node);
+            if !view.contains::<NetworkResource>(&name) {
+                remove_references(&mut view, &name);
             }
-            _ if is_used => (
-                NetworkState::Deactivating,
-                format!("network {name} will be deleted when its last virtual machine is off"),
-            ),
-            _ => (
-                NetworkState::Deactivating,
-                format!("deleted network {name}"),
-            ),
-        };
-        Ok(message)
+            *config = view.for_node(config.node());
+        }
+        match fabric(cx).and_then(|it| Some((it, it.find(&name).ok()?))) {
+            Some((it, network)) if it.switches[network].has_containers() => {
+                Err("containers use it; stop them first".into())
+            }
+            Some((it, network)) if it.has_workloads(network) => Ok(format!(
+                "network {name} will be deleted when its last virtual machine is off"
+            )),
+            _ => Ok(format!("deleted network {name}")),
+        }
     })
 }
 
-fn connect(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+fn remove_references(config: &mut Configuration, network: &str) {
+    let before = config.clone();
+    for (card, uplink) in before.all::<UplinkResource>() {
+        if uplink.network == network {
+            config.remove::<UplinkResource>(card);
+        }
+    }
+    for (name, mut other) in before.all::<NetworkResource>() {
+        if other.routes.remove(network) {
+            config.put(name, &other);
+        }
+    }
+    let prefix = format!("{network}/");
+    config.update("", |it: &mut NetioResource| {
+        it.shape.retain(|port, _| !port.starts_with(&prefix));
+        it.class.retain(|port, _| !port.starts_with(&prefix));
+    });
+}
+
+fn set_suspended(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let ([name], suspends) = (required_arguments(call), call.action.name == "suspend");
+    configure(call, cx, move |config, _| {
+        NetworkResource::edit(config, &name, |it| it.suspended = suspends)?;
+        let verb = if suspends { "suspended" } else { "resumed" };
+        Ok(format!("{verb} network {name}"))
+    })
+}
+
+fn live_port<'a>(cx: &'a KernelContext, network: &str, port: &str) -> Option<&'a SwitchPort> {
+    let fabric = fabric(cx)?;
+    Some(&fabric.ports[fabric.port_named(fabric.find(network).ok()?, port)?])
+}
+
+fn connect(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let [name, port] = required_arguments(call);
-    configure(cx, report, |path| {
-        let network = path.fabric.find(name)?;
-        let existing = path.fabric.port_named(network, port);
-        let mut settings = existing
-            .map(|it| path.fabric.ports[it].settings.clone())
-            .unwrap_or_default();
-        options::parse_options(&call.arguments[2..], &[PORT_OPTIONS], &mut settings)?;
-        path.connect(network, port, settings)?;
-        Ok(match (existing, path.fabric.nic(port)) {
-            (Some(_), _) => format!("changed port {port} of {name}"),
-            (_, Some(_)) => format!("connected {port} to {name}"),
-            _ => format!("reserved a port of {name} for virtual machine {port}"),
+    let words = Vec::from_iter(call.arguments[2..].iter().map(|it| it.to_string()));
+    configure(call, cx, move |config, cx| {
+        let mut plan = plan_networks(config).0.remove(&*name).ok_or(NO_NETWORK)?;
+        let mut settings = plan.ports.remove(&port).unwrap_or_default();
+        let words = Vec::from_iter(words.iter().map(String::as_str));
+        options::parse_options(&words, &[PORT_OPTIONS], &mut settings)?;
+        put_port(config, &name, &port, &settings)?;
+        Ok(match live_port(cx, &name, &port) {
+            Some(_) => format!("changed port {port} of {name}"),
+            None if is_nic_name(&port) => format!("connected {port} to {name}"),
+            None => format!("reserved a port of {name} for virtual machine {port}"),
         })
     })
 }
 
-fn disconnect(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+fn disconnect(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let [name, port] = required_arguments(call);
-    configure(cx, report, |path| {
-        let index = path
-            .fabric
-            .port_named(path.fabric.find(name)?, port)
-            .ok_or(NO_PORT)?;
-        let it = &path.fabric.ports[index];
-        if matches!(it.kind, PortKind::Gateway | PortKind::Tunnel) {
-            return Err("that port is part of the network".into());
+    configure(call, cx, move |config, cx| {
+        let uplink = config
+            .get::<UplinkResource>(&port)
+            .filter(|it| it.network == name);
+        match live_port(cx, &name, &port).map(|it| (it.kind, it.is_up)) {
+            Some((PortKind::Gateway | PortKind::Tunnel, _)) => {
+                return Err("that port is part of the network".into());
+            }
+            Some((PortKind::Workload, true)) => {
+                return Err("its virtual machine is running; stop it first".into());
+            }
+            _ if uplink.is_some() => _ = config.remove::<UplinkResource>(&port),
+            _ => {
+                _ = NetworkResource::edit(config, &name, |it| it.ports.remove(&port))?
+                    .ok_or(NO_PORT)?
+            }
         }
-        if it.kind == PortKind::Workload && it.is_up {
-            return Err("its virtual machine is running; stop it first".into());
-        }
-        path.release_port(index);
         Ok(format!("disconnected {port} from {name}"))
     })
 }
 
-fn gateway_interface(path: &DataPath<'_>, name: &str) -> Result<usize, &'static str> {
-    let gateway = path.fabric.switches[path.fabric.find(name)?]
-        .gateway
-        .as_ref();
-    Ok(gateway
-        .ok_or("only a network with a subnet can be routed")?
-        .interface)
-}
-
-fn route(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let [name, other] = required_arguments(call);
-    configure(cx, report, |path| {
-        let one = gateway_interface(path, name)?;
-        let nic = path.fabric.nic(other).and_then(|it| path.interface_of(it));
-        let two = nic.map_or_else(|| gateway_interface(path, other), Ok)?;
-        let ordered = |one: usize, two: usize| (one.min(two), one.max(two));
-        let (pair, fabric) = (ordered(one, two), &mut *path.fabric);
-        let is_known = fabric.routes.contains(&pair);
-        if call.action.name == "routes add" {
-            if one == two || is_known {
-                return Err("they reach each other already".into());
+fn route(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let ([name, other], adds) = (required_arguments(call), call.action.name == "routes add");
+    configure(call, cx, move |config, _| {
+        // Either end may list the route.
+        let mut remove = |one: &str, other: &str| {
+            NetworkResource::edit(config, one, |it| it.routes.remove(other))
+        };
+        match (
+            adds,
+            remove(&name, &other)? | remove(&other, &name).unwrap_or(false),
+        ) {
+            (true, true) => Err("they reach each other already".into()),
+            (true, false) => {
+                NetworkResource::edit(config, &name, |it| it.routes.insert(other.clone()))?;
+                Ok(format!("routing between {name} and {other}"))
             }
-            fabric.routes.push(pair);
-            return Ok(format!("routing between {name} and {other}"));
+            (false, true) => Ok(format!("removed the route between {name} and {other}")),
+            (false, false) => Err("no such route; see network routes".into()),
         }
-        if !is_known {
-            return Err("no such route; see network routes".into());
-        }
-        fabric.routes.retain(|it| *it != pair);
-        fabric
-            .connections
-            .close_if(|ingress, it| ordered(ingress.0.into(), it.egress.0.into()) == pair);
-        Ok(format!("removed the route between {name} and {other}"))
     })
 }
 
-fn forwarded_port(call: &Call) -> (u8, u16) {
-    (
-        if call.text(0) == Some("tcp") {
-            TCP
-        } else {
-            UDP
-        },
-        call.number(1).unwrap_or_default() as u16,
-    )
+fn find_network(
+    config: &Configuration,
+    is_wanted: impl Fn(&NetworkResource) -> bool,
+) -> Option<String> {
+    Some(config.all().find(|it| is_wanted(&it.1))?.0.into())
 }
 
-fn add_forward(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let ([name, _, to], (protocol, port)) = (required_arguments(call), forwarded_port(call));
+fn add_forward(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let ([protocol, _, to], port) = (required_arguments(call), call.number(1).unwrap_or(0));
     let to = to.parse().ok().filter(|it: &SocketAddrV4| it.port() != 0);
     let to = to.ok_or_else(|| {
         Failure::malformed(format_args!(
@@ -276,55 +268,30 @@ fn add_forward(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
             call.excerpt(2)
         ))
     })?;
-    configure(cx, report, |path| {
-        let is_inside = path
-            .path_to(*to.ip(), None)
-            .is_some_and(|it| path.fabric.gateway_at(it.interface).is_some());
-        let (forwards, firewall) = (&mut path.fabric.forwards, &path.rx.tx.stack.firewall);
-        if !is_inside {
-            return Err("that address is no host of a network; see network list".into());
+    configure(call, cx, move |config, _| {
+        let (key, host) = (format!("{port}/{protocol}"), (*to.ip()).into());
+        let name = find_network(config, |it| it.subnet().is_some_and(|it| it.contains(host)));
+        let name = name.ok_or(NO_HOST)?;
+        match NetworkResource::edit(config, &name, |it| it.forwards.insert(key, to))? {
+            Some(_) => Err(ALREADY_FORWARDED.into()),
+            None => Ok(format!("forwarding {protocol} port {port} to {to}")),
         }
-        if firewall
-            .listening_ports()
-            .any(|it| (it.protocol, it.port) == (protocol, port))
-        {
-            return Err("the node listens on that port; see net sockets".into());
-        }
-        if forwards
-            .iter()
-            .any(|it| (it.protocol, it.port) == (protocol, port))
-        {
-            return Err("that port is already forwarded; see network nat".into());
-        }
-        if forwards.len() == PORT_FORWARDS_MAX {
-            return Err("too many port forwards; remove one".into());
-        }
-        forwards.push(PortForward { protocol, port, to });
-        Ok(format!("forwarding {name} port {port} to {to}"))
     })
 }
 
-fn remove_forward(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let wanted = forwarded_port(call);
-    configure(cx, report, |path| {
-        let index = path
-            .fabric
-            .forwards
-            .iter()
-            .position(|it| (it.protocol, it.port) == wanted);
-        let old = path
-            .fabric
-            .forwards
-            .remove(index.ok_or("that port is not forwarded; see network nat")?);
-        path.fabric.connections.close_if(|(_, tuple), it| {
-            (tuple.protocol, tuple.to.port()) == wanted && it.egress.1.to == old.to
-        });
-        Ok(format!("removed the forward of port {}", old.port))
+fn remove_forward(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let ([protocol], port) = (required_arguments(call), call.number(1).unwrap_or(0));
+    configure(call, cx, move |config, _| {
+        let key = format!("{port}/{protocol}");
+        let name = find_network(config, |it| it.forwards.contains_key(&key));
+        let name = name.ok_or("that port is not forwarded; see network nat")?;
+        NetworkResource::edit(config, &name, |it| it.forwards.remove(&key))?;
+        Ok(format!("removed the forward of port {port}"))
     })
 }
 
-fn peer(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let [name, address] = required_arguments(call);
+fn peer(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let ([name, address], adds) = (required_arguments(call), call.action.name == "peers add");
     let address = address
         .parse()
         .ok()
@@ -335,34 +302,17 @@ fn peer(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
             call.excerpt(1)
         ))
     })?;
-    configure(cx, report, |path| {
-        let network = path.fabric.find(name)?;
-        let tunnel = path.fabric.switches[network]
-            .tunnel
-            .as_mut()
-            .ok_or("that network is no overlay")?;
-        if tunnel.is_encrypted {
-            return Err("the peers of an encrypted overlay are the nodes of the cluster".into());
-        }
-        if call.action.name == "peers add" {
-            tunnel
-                .add_peer(address, None)
-                .ok_or("the overlay has too many peers; remove one")?;
-            return Ok(format!("added peer {address} to {name}"));
-        }
-        let (own, is_known) = (
-            tunnel.vni,
-            tunnel
-                .peers
-                .values()
-                .any(|it| it.address == address && it.node.is_none()),
-        );
-        if !is_known {
-            return Err("no such peer was added; see network peers".into());
-        }
-        path.fabric
-            .remove_peers(|vni, it| vni == own && it.address == address);
-        Ok(format!("removed peer {address} from {name}"))
+    configure(call, cx, move |config, _| {
+        NetworkResource::edit(config, &name, |it| {
+            if adds {
+                it.peers.insert(address);
+                Ok(format!("added peer {address} to {name}"))
+            } else if it.peers.remove(&address) {
+                Ok(format!("removed peer {address} from {name}"))
+            } else {
+                Err("no such peer was added; see network peers".into())
+            }
+        })?
     })
 }
 
@@ -371,9 +321,14 @@ fn mirror(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     let ring = (state == "on")
         .then(|| check_memory(cx).map(|()| MirrorRing::new()))
         .transpose()?;
-    configure(cx, report, |path| {
-        let network = path.fabric.find(name)?;
-        path.fabric.switches[network].mirror = ring;
-        Ok(format!("the mirror port of {name} is {state}"))
-    })
+    let index = fabric(cx).ok_or(NO_NETWORK)?.find(&name)?;
+    cx.with(|network: &mut Network, cx| {
+        network.change_fabric(cx, |path| path.fabric.switches[index].mirror = ring)
+    })?;
+    let mut text = report.text("");
+    text.line(format_args!("the mirror port of {name} is {state}"));
+    if state == "on" {
+        text.line("temporary: until this node restarts");
+    }
+    Ok(CommandOutcome::Done)
 }

@@ -1,0 +1,194 @@
+//! Brings the virtual networks in line with the configuration.
+//!
+//! Everything obsolete is removed first, so that one change can move a card, a subnet or a port to another network.
+
+use super::commands::check_memory;
+use super::path::DataPath;
+use super::queues::RateShaper;
+use super::resources::*;
+use super::router::PortForward;
+use super::setup::{NetworkSpec, is_nic_name};
+use super::switch::{DEFAULT_AGEING, NetworkState, PortKind, PortSettings};
+use crate::net::network::Network;
+use crate::subsystem::{Controller, KernelContext};
+use alloc::vec::Vec;
+use rayos_base::time::Duration;
+use rayos_config::{Configuration, ResourceError, Schema};
+
+pub(in crate::net) const NETWORKS: Controller = Controller {
+    kinds: &[
+        Schema::of::<NetworkResource>(),
+        Schema::of::<UplinkResource>(),
+    ],
+    check: |config| {
+        plan_networks(config)
+            .1
+            .into_iter()
+            .next()
+            .map_or(Ok(()), Err)
+    },
+    apply,
+    import: Some(super::legacy::import),
+};
+
+fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
+    let ((mut plans, mut errors), memory) = (plan_networks(config), check_memory(cx));
+    for plan in plans.values_mut() {
+        plan.spec.node = cx.boot_view().config.cluster.node;
+    }
+    // A name is that of a card or of a network.
+    let mut report = |name: &str, why: &'static str| {
+        errors.push(match is_nic_name(name) {
+            true => config.error::<UplinkResource>(name, why),
+            false => config.error::<NetworkResource>(name, why),
+        });
+    };
+    let reconcile = |path: &mut DataPath<'_>| {
+        path.remove_obsolete(config, &plans);
+        for (name, plan) in &plans {
+            let network = path
+                .fabric
+                .find(name)
+                .or_else(|_| memory.and_then(|()| path.create(name, &fixed_options(plan))));
+            match network {
+                Ok(network) => path.update_network(network, name, plan, &mut report),
+                Err(why) => report(name, why),
+            }
+        }
+        path.set_routes(&plans, &mut report);
+    };
+    if let Err(why) = cx.with(|network: &mut Network, cx| network.change_fabric(cx, reconcile)) {
+        plans.keys().for_each(|name| report(name, why));
+    }
+    errors
+}
+
+/// The options that can only be changed by creating the network again.
+fn fixed_options(plan: &NetworkPlan) -> NetworkSpec {
+    NetworkSpec {
+        ageing_ms: None,
+        limit: RateShaper::default(),
+        ..plan.spec.clone()
+    }
+}
+
+impl DataPath<'_> {
+    fn remove_obsolete(&mut self, config: &Configuration, plans: &NetworkPlans) {
+        for network in Vec::from_iter(self.fabric.networks().map(|it| it.0)) {
+            let is_used = self.fabric.has_workloads(network);
+            let switch = &mut self.fabric.switches[network];
+            match plans.get(&*switch.name) {
+                Some(plan) if is_used || switch.spec == fixed_options(plan) => {
+                    self.remove_ports(network, plan)
+                }
+                // The resource is invalid, which is no reason to disconnect anybody.
+                None if config.contains::<NetworkResource>(&switch.name) => {}
+                None if is_used => switch.admin_state = NetworkState::Deactivating,
+                _ => self.destroy(network),
+            }
+        }
+        let is_obsolete =
+            |old: &mut PortForward| !plans.values().any(|it| it.forwards.contains(old));
+        for old in self.fabric.forwards.extract_if(.., is_obsolete) {
+            self.fabric.connections.close_if(|(_, tuple), it| {
+                (tuple.protocol, tuple.to.port(), it.egress.1.to)
+                    == (old.protocol, old.port, old.to)
+            });
+        }
+    }
+
+    fn remove_ports(&mut self, network: usize, plan: &NetworkPlan) {
+        for index in Vec::from_iter(self.fabric.members(network).map(|it| it.0)) {
+            let port = &mut self.fabric.ports[index];
+            if plan.ports.contains_key(&port.name) {
+                continue;
+            }
+            // A running machine keeps its port until it stops.
+            (port.is_persistent, port.settings) = (false, PortSettings::default());
+            if port.kind == PortKind::Nic || !port.is_up {
+                self.release_port(index);
+            }
+        }
+        self.fabric.remove_peers(|vni, it| {
+            Some(vni) == plan.spec.vni
+                && it.node.is_none()
+                && !plan.resource.peers.contains(&it.address)
+        });
+    }
+
+    fn update_network(
+        &mut self,
+        network: usize,
+        name: &str,
+        plan: &NetworkPlan,
+        report: &mut dyn FnMut(&str, &'static str),
+    ) {
+        let switch = &mut self.fabric.switches[network];
+        switch.admin_state = match plan.resource.suspended {
+            true => NetworkState::Suspended,
+            false => NetworkState::Active,
+        };
+        if switch.spec != fixed_options(plan) {
+            return report(
+                name,
+                "workloads use the network with other options; stop them first",
+            );
+        }
+        switch.ageing = plan
+            .spec
+            .ageing_ms
+            .map_or(DEFAULT_AGEING, Duration::from_millis);
+        switch.limit.set_rate(plan.spec.limit);
+        if let Some(tunnel) = &mut switch.tunnel
+            && plan
+                .resource
+                .peers
+                .iter()
+                .any(|it| tunnel.add_peer(*it, None).is_none())
+        {
+            report(name, TOO_MANY_PEERS);
+        }
+        for (port, settings) in &plan.ports {
+            if let Err(why) = self.connect(network, port, settings.clone()) {
+                report(if is_nic_name(port) { port } else { name }, why);
+            }
+        }
+        for forward in &plan.forwards {
+            if let Err(why) = self.add_forward(*forward) {
+                report(name, why);
+            }
+        }
+    }
+
+    fn add_forward(&mut self, forward: PortForward) -> Result<(), &'static str> {
+        if self.fabric.forwards.contains(&forward) {
+            return Ok(());
+        }
+        self.path_to(*forward.to.ip(), None).ok_or(NO_HOST)?;
+        let mut listeners = self.rx.tx.stack.firewall.listening_ports();
+        if listeners.any(|it| (it.protocol, it.port) == (forward.protocol, forward.port)) {
+            return Err("the node listens on that port; see net sockets");
+        }
+        self.fabric.forwards.push(forward);
+        Ok(())
+    }
+
+    fn set_routes(&mut self, plans: &NetworkPlans, report: &mut dyn FnMut(&str, &'static str)) {
+        let ordered = |one: usize, other: usize| (one.min(other), one.max(other));
+        let (fabric, interfaces) = (&mut *self.fabric, &self.rx.tx.stack.interfaces);
+        let mut removed = core::mem::take(&mut fabric.routes);
+        for (name, plan) in plans {
+            for other in &plan.resource.routes {
+                match interfaces.find(name).zip(interfaces.find(other)) {
+                    Some((one, other)) if fabric.has_route(one, other) => {}
+                    Some((one, other)) => fabric.routes.push(ordered(one, other)),
+                    None => report(name, "one end of its route is missing; see net interfaces"),
+                }
+            }
+        }
+        removed.retain(|it| !fabric.routes.contains(it));
+        fabric.connections.close_if(|ingress, it| {
+            removed.contains(&ordered(ingress.0.into(), it.egress.0.into()))
+        });
+    }
+}

@@ -1,0 +1,411 @@
+//! The resources `network` and `uplink`, and their checks.
+//!
+//! A network exists on every node. Its cards are separate resources of one node, because the same uplinks on all nodes
+//! could form a loop.
+
+use super::names::is_valid_label;
+use super::queues::{QUEUE_MARKS, RateShaper, TrafficClass};
+use super::router::PortForward;
+use super::setup::*;
+use super::switch::PortSettings;
+use super::{OVERLAY_PEERS_MAX, PORT_FORWARDS_MAX, VIRTUAL_NETWORKS_MAX, VLANS_MAX};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::{Ipv4Addr, SocketAddrV4};
+use rayos_base::failure::Failure;
+use rayos_base::options::OptionSpec;
+use rayos_base::quantity::{Quantity, parse_duration};
+use rayos_base::time::Duration;
+use rayos_base::unit::Unit;
+use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError};
+use rayos_socket::address::{Prefix, is_valid_source};
+use rayos_socket::packet::EPHEMERAL_PORT_FIRST;
+use rayos_socket::packet::protocol::{TCP, UDP};
+use serde::{Deserialize, Serialize};
+
+/// The maximum length of a name, which is the same as for interface names.
+const NAME_BYTES_MAX: usize = 15;
+pub(super) const NO_HOST: &str = "that address is no host of a network; see network list";
+pub(super) const ALREADY_FORWARDED: &str = "that port is already forwarded; see network nat";
+pub(super) const TOO_MANY_PEERS: &str = "the overlay has too many peers; remove one";
+pub(super) const RATE: &str = "a rate such as 100mbit or 10MB/s, at least 8kbit; or none";
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct NetworkResource {
+    #[serde(flatten)]
+    pub options: OptionMap,
+    pub suspended: bool,
+    /// The options of `network connect` for virtual machines, `gateway` and `vxlan`.
+    pub ports: BTreeMap<String, OptionMap>,
+    /// The networks and cards that this network exchanges packets with.
+    pub routes: BTreeSet<String>,
+    /// The keys are ports of the node, such as `8080/tcp`.
+    pub forwards: BTreeMap<String, SocketAddrV4>,
+    pub peers: BTreeSet<Ipv4Addr>,
+}
+
+impl Resource for NetworkResource {
+    const KIND: Kind = Kind::named("network").overridable();
+}
+
+/// Connects the card of this name to a network.
+#[derive(Serialize, Deserialize)]
+pub(super) struct UplinkResource {
+    pub network: String,
+    #[serde(flatten)]
+    pub options: OptionMap,
+}
+
+impl Resource for UplinkResource {
+    const KIND: Kind = Kind::named("uplink").per_node();
+}
+
+pub(super) const PLAN_OPTIONS: &[OptionSpec<NetworkSpec>] = choices! { plan, word;
+    "--nat" "" => plan.has_nat = true;
+    "--subnet" "an IPv4 network from /8 to /30, such as 10.88.0.0/24" => plan.subnet = Some(parse_subnet(word)?);
+    "--no-dhcp" "" => plan.is_dhcp_disabled = true;
+    "--uplink" "a card such as eth1" => plan.uplinks.push(word.into());
+    "--overlay" "a VNI from 1 to 16777215" => plan.vni = Some(word.parse().ok().filter(|it| (1..1 << 24).contains(it))?);
+    "--encrypt" "" => plan.is_encrypted = true;
+    "--direct" "" => plan.is_direct = true;
+    "--stp" "" => plan.priority = plan.priority.or(Some(0x8000));
+    "--priority" "a multiple of 4096 up to 61440" =>
+        plan.priority = Some(word.parse().ok().filter(|it: &u16| it.is_multiple_of(4096))?);
+    "--ageing" "a time from 10s to 1d" => plan.ageing_ms = Some(parse_duration(word).filter(|it| AGEING.contains(it))?.as_millis());
+    "--limit" RATE => plan.limit = parse_rate(word)?;
+};
+
+const AGEING: core::ops::RangeInclusive<Duration> =
+    Duration::from_secs(10)..=Duration::from_secs(86_400);
+const VLAN: &str = "a VLAN from 1 to 4094";
+
+pub(super) const PORT_OPTIONS: &[OptionSpec<PortSettings>] = choices! { port, word;
+    "--access" VLAN => (port.untagged, port.tagged) = (Some(parse_vlan(word)?), Vec::new());
+    "--trunk" "VLANs from 1 to 4094, such as 10,20" =>
+        (port.untagged, port.tagged) = (None, word.split(',').map(parse_vlan).collect::<Option<_>>()?);
+    "--native" "a VLAN from 1 to 4094; --trunk comes before it" =>
+        port.untagged = Some(parse_vlan(word).filter(|_| !port.tagged.is_empty())?);
+    "--class" "control, voice, video, interactive, standard, background, or dscp" =>
+        port.class = if word == "dscp" { None } else { Some(TrafficClass::parse(word)?) };
+    "--limit" RATE => port.limit = parse_rate(word)?;
+};
+
+fn parse_vlan(word: &str) -> Option<u16> {
+    word.parse().ok().filter(|it| (1..4095).contains(it))
+}
+
+fn parse_subnet(word: &str) -> Option<Prefix> {
+    let (address, length) = word.split_once('/')?;
+    let length = length.parse().ok().filter(|it| (8..=30).contains(it))?;
+    let subnet = Prefix::new(address.parse::<Ipv4Addr>().ok()?.into(), length);
+    (subnet == subnet.network() && is_valid_source(subnet.address)).then_some(subnet)
+}
+
+pub(super) fn parse_rate(word: &str) -> Option<RateShaper> {
+    if word == "none" {
+        return Some(RateShaper::default());
+    }
+    // A trailing `it`, as in `mbit`, turns a unit of bytes into a unit of bits.
+    let (word, bits) = word.strip_suffix("it").map_or((word, 1), |it| (it, 8));
+    let rate = Quantity::parse(word, Unit::BytesPerSecond)?.integer_part()? / bits;
+    (rate >= 1000).then_some(RateShaper::new(Some(rate)))
+}
+
+/// The inverse of `parse_rate`.
+pub(super) fn format_rate(shaper: RateShaper) -> Option<String> {
+    shaper
+        .bytes_per_s
+        .map(|rate| match rate.is_multiple_of(125_000) {
+            true => format!("{}mbit", rate / 125_000),
+            false => format!("{rate}B/s"),
+        })
+}
+
+/// Records the options that have a value. The value of a flag is empty.
+pub(super) fn option_map<T: Default>(
+    choices: &[OptionSpec<T>],
+    options: &[(&str, Option<String>)],
+) -> Result<OptionMap, Failure> {
+    let words = options
+        .iter()
+        .filter_map(|(name, value)| Some([*name, value.as_deref()?]));
+    let words = Vec::from_iter(words.flatten().filter(|it| !it.is_empty()));
+    OptionMap::from_words(&words, &[choices], &mut T::default())
+}
+
+pub(super) fn parse_map<T: Default>(
+    options: &OptionMap,
+    choices: &[OptionSpec<T>],
+) -> Result<T, Failure> {
+    let mut settings = T::default();
+    options.parse_into(&[choices], &mut settings)?;
+    Ok(settings)
+}
+
+impl NetworkResource {
+    /// Leaves out the uplinks, which `put_port` adds.
+    pub(super) fn new(spec: &NetworkSpec) -> Result<Self, Failure> {
+        let options = [
+            ("--nat", spec.has_nat.then(String::new)),
+            ("--subnet", spec.subnet.map(|it| it.to_string())),
+            ("--no-dhcp", spec.is_dhcp_disabled.then(String::new)),
+            ("--overlay", spec.vni.map(|it| it.to_string())),
+            ("--encrypt", spec.is_encrypted.then(String::new)),
+            ("--direct", spec.is_direct.then(String::new)),
+            ("--priority", spec.priority.map(|it| it.to_string())),
+            (
+                "--ageing",
+                spec.ageing_ms.map(|it| format!("{}s", it / 1000)),
+            ),
+            ("--limit", format_rate(spec.limit)),
+        ];
+        Ok(Self {
+            options: option_map(PLAN_OPTIONS, &options)?,
+            ..Self::default()
+        })
+    }
+
+    pub(super) fn subnet(&self) -> Option<Prefix> {
+        parse_map(&self.options, PLAN_OPTIONS).ok()?.subnet
+    }
+
+    /// Changes a network that must exist.
+    pub(super) fn edit<R>(
+        config: &mut Configuration,
+        name: &str,
+        change: impl FnOnce(&mut Self) -> R,
+    ) -> Result<R, Failure> {
+        let mut network = config.get(name).ok_or(NO_NETWORK)?;
+        let result = change(&mut network);
+        config.put(name, &network);
+        Ok(result)
+    }
+}
+
+pub(super) fn put_port(
+    config: &mut Configuration,
+    network: &str,
+    port: &str,
+    settings: &PortSettings,
+) -> Result<(), Failure> {
+    let tagged = Vec::from_iter(settings.tagged.iter().map(u16::to_string));
+    let untagged = if tagged.is_empty() {
+        "--access"
+    } else {
+        "--native"
+    };
+    let class = settings.class.map(|it| usize::from(it.queue()));
+    let options = [
+        ("--trunk", (!tagged.is_empty()).then(|| tagged.join(","))),
+        (untagged, settings.untagged.map(|it| it.to_string())),
+        ("--class", class.map(|it| QUEUE_MARKS[it].0.into())),
+        ("--limit", format_rate(settings.limit)),
+    ];
+    let options = option_map(PORT_OPTIONS, &options)?;
+    if !is_nic_name(port) {
+        return NetworkResource::edit(config, network, |it| {
+            _ = it.ports.insert(port.into(), options)
+        });
+    }
+    if config
+        .get::<UplinkResource>(port)
+        .is_some_and(|it| it.network != network)
+    {
+        return Err(NIC_IN_USE.into());
+    }
+    let network = network.into();
+    config.put(port, &UplinkResource { network, options });
+    Ok(())
+}
+
+/// A checked network with its cards.
+pub(super) struct NetworkPlan {
+    pub resource: NetworkResource,
+    pub spec: NetworkSpec,
+    pub ports: BTreeMap<String, PortSettings>,
+    pub forwards: Vec<PortForward>,
+}
+
+pub(super) type NetworkPlans<'a> = BTreeMap<&'a str, NetworkPlan>;
+
+/// Returns the valid networks and ports of a node, and the errors of the others.
+pub(super) fn plan_networks(config: &Configuration) -> (NetworkPlans<'_>, Vec<ResourceError>) {
+    let (mut plans, mut errors) = (NetworkPlans::new(), Vec::new());
+    for (name, resource) in config.all() {
+        match NetworkPlan::new(config, name, resource, &plans) {
+            Ok(plan) => _ = plans.insert(name, plan),
+            Err(error) => errors.push(error),
+        }
+    }
+    for (card, uplink) in config.all::<UplinkResource>() {
+        let added = match plans.get_mut(&*uplink.network) {
+            Some(plan) if is_nic_name(card) => plan.add_port(card, &uplink.options),
+            Some(_) => Err(NO_NIC.into()),
+            None => Err(NO_NETWORK.into()),
+        };
+        errors.extend(
+            added
+                .err()
+                .map(|it| config.error::<UplinkResource>(card, it)),
+        );
+    }
+    for (name, plan) in &plans {
+        let error = plan.resource.routes.iter().find_map(|other| {
+            let peer = plans.get(&**other).or(is_nic_name(other).then_some(plan));
+            match peer.map(|it| it.spec.subnet.and(plan.spec.subnet)) {
+                None => Some(NO_NETWORK),
+                Some(None) => Some("only a network with a subnet can be routed"),
+                Some(_) => (other == name).then_some("they reach each other already"),
+            }
+        });
+        errors.extend(error.map(|it| config.error::<NetworkResource>(name, it).at("routes")));
+    }
+    (plans, errors)
+}
+
+impl NetworkPlan {
+    fn new(
+        config: &Configuration,
+        name: &str,
+        mut resource: NetworkResource,
+        others: &NetworkPlans,
+    ) -> Result<Self, ResourceError> {
+        let error = |failure: Failure| config.error::<NetworkResource>(name, failure);
+        let ports = core::mem::take(&mut resource.ports);
+        let mut plan = Self {
+            spec: parse_map(&resource.options, PLAN_OPTIONS).map_err(error)?,
+            resource,
+            ports: BTreeMap::new(),
+            forwards: Vec::new(),
+        };
+        if !plan.spec.uplinks.is_empty() || ports.keys().any(|it| is_nic_name(it)) {
+            return Err(error(
+                "a card belongs to one node; connect it in [node.NUMBER.uplink.CARD]".into(),
+            ));
+        }
+        if let Some(problem) = plan.problem(name, others) {
+            return Err(error(problem.into()));
+        }
+        let built_in = [
+            plan.spec.subnet.map(|_| "gateway"),
+            plan.spec.vni.map(|_| "vxlan"),
+        ];
+        let built_in = built_in
+            .into_iter()
+            .flatten()
+            .filter(|it| !ports.contains_key(*it));
+        plan.ports
+            .extend(built_in.map(|it| (it.into(), PortSettings::default())));
+        for (port, options) in &ports {
+            plan.add_port(port, options)
+                .map_err(|it| error(it).at("ports").at(port))?;
+        }
+        for (port, to) in core::mem::take(&mut plan.resource.forwards) {
+            plan.add_forward(&port, to, others)
+                .map_err(|it| error(it.into()).at("forwards").at(port))?;
+        }
+        Ok(plan)
+    }
+
+    fn problem(&self, name: &str, others: &NetworkPlans) -> Option<&'static str> {
+        let (spec, peers) = (&self.spec, &self.resource.peers);
+        let has_switch = spec.subnet.is_some() || spec.vni.is_some() || spec.priority.is_some();
+        let mut subnets = others
+            .values()
+            .filter_map(|it| it.spec.subnet.zip(spec.subnet));
+        Some(if !is_valid_label(name) || name.len() > NAME_BYTES_MAX {
+            "invalid name; use at most 15 letters, digits and -"
+        } else if name == "lo" || is_nic_name(name) {
+            "that name is reserved for an interface"
+        } else if others.len() == VIRTUAL_NETWORKS_MAX {
+            TOO_MANY_NETWORKS
+        } else if spec.has_nat && spec.subnet.is_none() {
+            "nat needs a subnet, such as 10.88.0.0/24"
+        } else if spec.is_direct && has_switch {
+            "--direct goes only with --uplink and --limit"
+        } else if spec.is_encrypted && spec.vni.is_none() {
+            CANNOT_ENCRYPT
+        } else if spec.vni.is_some() && others.values().any(|it| it.spec.vni == spec.vni) {
+            VNI_IN_USE
+        } else if subnets.any(|it| overlap(&it.0, &it.1)) {
+            SUBNET_IN_USE
+        } else if !peers.is_empty() && spec.vni.is_none() {
+            "that network is no overlay"
+        } else if !peers.is_empty() && spec.is_encrypted {
+            "the peers of an encrypted overlay are the nodes of the cluster"
+        } else if peers.len() > OVERLAY_PEERS_MAX {
+            TOO_MANY_PEERS
+        } else if !peers.iter().all(|it| is_valid_source((*it).into())) {
+            "invalid peer; expected the IPv4 address of a host"
+        } else {
+            return None;
+        })
+    }
+
+    fn add_port(&mut self, name: &str, options: &OptionMap) -> Result<(), Failure> {
+        let settings = parse_map(options, PORT_OPTIONS)?;
+        let vlans = self
+            .ports
+            .values()
+            .chain([&settings])
+            .flat_map(PortSettings::vlans);
+        let is_gateway = |name: &str| name == "gateway" && self.spec.subnet.is_some();
+        if !is_valid_label(&name.replace(['_', '.'], "-")) {
+            return Err("invalid name of a port; use that of a card or a virtual machine".into());
+        }
+        if BTreeSet::from_iter(vlans).len() > VLANS_MAX {
+            return Err("a network has at most 16 VLANs; see network vlans".into());
+        }
+        if is_gateway(name) && !settings.tagged.is_empty() {
+            return Err("the gateway is in one VLAN; use --access".into());
+        }
+        if self.spec.is_direct && (settings.class.is_some() || settings.vlans().ne([1])) {
+            return Err("a direct network has no VLANs or classes".into());
+        }
+        let names = self.ports.keys().map(String::as_str).chain([name]);
+        check_port_count(
+            names.filter(|it| !is_gateway(it)).count(),
+            self.spec.is_direct,
+        )?;
+        self.ports.insert(name.into(), settings);
+        Ok(())
+    }
+
+    fn add_forward(
+        &mut self,
+        key: &str,
+        to: SocketAddrV4,
+        others: &NetworkPlans,
+    ) -> Result<(), &'static str> {
+        let (protocol, port) = match key.split_once('/').map(|it| (it.0.parse(), it.1)) {
+            Some((Ok(port @ 1..EPHEMERAL_PORT_FIRST), "tcp")) => (TCP, port),
+            Some((Ok(port @ 1..EPHEMERAL_PORT_FIRST), "udp")) => (UDP, port),
+            _ => return Err("invalid port; expected one such as 8080/tcp or 53/udp"),
+        };
+        let all = || {
+            others
+                .values()
+                .flat_map(|it| &it.forwards)
+                .chain(&self.forwards)
+        };
+        if to.port() == 0
+            || !self
+                .spec
+                .subnet
+                .is_some_and(|it| it.contains((*to.ip()).into()))
+        {
+            return Err(NO_HOST);
+        }
+        if all().any(|it| (it.protocol, it.port) == (protocol, port)) {
+            return Err(ALREADY_FORWARDED);
+        }
+        if all().count() == PORT_FORWARDS_MAX {
+            return Err("too many port forwards; remove one");
+        }
+        self.forwards.push(PortForward { protocol, port, to });
+        Ok(())
+    }
+}
