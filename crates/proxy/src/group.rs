@@ -616,10 +616,8 @@ mod tests {
         group.policy.check = check;
         let mut streams = MemoryStreams::default();
         group.poll_health_checks(at(0), &mut streams);
-        assert_eq!(
-            (streams.open_end_count(), group.remove(end(1))),
-            (2, Ok(()))
-        );
+        assert_eq!(streams.open_end_count(), 2);
+        group.set_backends(&[]);
         group.poll_health_checks(at(0), &mut streams);
         assert_eq!(streams.open_end_count(), 1, "the server's end");
     }

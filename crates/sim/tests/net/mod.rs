@@ -1,5 +1,6 @@
 //! The network stack and its protocols.
 
+mod configuration;
 mod dhcp;
 mod dhcp_network;
 mod fabric;

@@ -133,7 +133,7 @@ fn run_command(
     let interface = selected_interface(call, cx)?;
     send_command(cx, interface, wanted)?;
     report.text("").line(match wanted {
-        DhcpCommand::Release => "released",
+        DhcpCommand::Release => "released; temporary: until dhcp renew or a restart",
         _ => SENT,
     });
     Ok(CommandOutcome::Done)

@@ -1,6 +1,8 @@
-//! Network settings that are restored after a power cut.
+//! Network settings across power cuts, files and updates.
 
 use rayos_base::time::Duration;
+use rayos_kernel::net::network::Network;
+use rayos_kernel::subsystem::{SavedSettings, Subsystem};
 
 use super::site::{Host::Wire, *};
 
@@ -18,11 +20,18 @@ fn cut_power(site: &mut Site) {
     site.world.serial(0).take_output();
 }
 
+/// A boot creates networks in the order of their names.
+fn sorted_lines(site: &mut Site, query: &str) -> Vec<String> {
+    let mut lines = Vec::from_iter(site.ask(0, query).lines().map(String::from));
+    lines.sort();
+    lines
+}
+
 #[test]
 fn all_settings_come_back_and_deleted_ones_do_not() {
     let mut site = with_disk(&[
-        "network create web --nat --limit 80mbit",
         "network create db --subnet 10.9.0.0/24 --no-dhcp",
+        "network create web --nat --limit 80mbit",
         "network create all --overlay 42",
         "network create lan --uplink eth1 --priority 4096 --ageing 60s",
         "network connect lan eth1 --trunk 10,20 --native 1",
@@ -44,9 +53,9 @@ fn all_settings_come_back_and_deleted_ones_do_not() {
         "netio queues | match lan/one",
         "firewall list",
     ];
-    let before = queries.map(|it| site.ask(0, it));
+    let before = queries.map(|it| sorted_lines(&mut site, it));
     cut_power(&mut site);
-    assert_eq!(queries.map(|it| site.ask(0, it)), before);
+    assert_eq!(queries.map(|it| sorted_lines(&mut site, it)), before);
     site.ask(
         0,
         "network delete web; firewall remove 1; firewall remove 1",
@@ -54,7 +63,7 @@ fn all_settings_come_back_and_deleted_ones_do_not() {
     cut_power(&mut site);
     assert!(!site.ask(0, "network; network routes").contains("web"));
     assert!(site.network(0).firewall().rules().is_empty());
-    assert!(!site.ask(0, "log warn").contains("not restored"));
+    assert!(!site.ask(0, "log warn").contains("not in force"));
 }
 
 #[test]
@@ -89,13 +98,105 @@ fn a_machine_keeps_its_address_and_its_forward_and_a_rule_its_interface() {
 fn a_disk_that_is_too_small_says_so_and_keeps_the_last_settings_that_fit() {
     let mut site = with_disk(&["network create web --nat"]);
     site.world.run_for(Duration::from_secs(1));
-    for port in 1..=2000 {
-        site.ask(0, &format!("firewall add deny in tcp port {port}"));
-    }
-    site.world.run_for(Duration::from_secs(1));
-    site.world.serial(0).take_output();
-    let log = site.ask(0, "log error");
-    assert!(log.contains("not saved"), "{log}");
+    let rules = Vec::from_iter(
+        (1..=2000)
+            .map(|port| format!("deny in tcp from 203.0.113.0/24 to 192.0.2.0/24 port {port}")),
+    );
+    let answer = apply(&mut site, &format!("[firewall]\nrules = {rules:?}"));
+    assert!(answer.contains("the disk is too small"), "{answer}");
     cut_power(&mut site);
     assert!(site.ask(0, "network").contains("web"));
+}
+
+fn apply(site: &mut Site, tables: &str) -> String {
+    let file = format!("version = 1\n{tables}\n");
+    site.world.put_file(0, "net.toml", file.as_bytes()).unwrap();
+    site.world.exec(0, "config apply net.toml").text
+}
+
+#[test]
+fn a_rule_waits_for_its_interface_and_keeps_its_hits() {
+    let mut site = Site::single_node(&["firewall add deny udp port 9 interface web"]);
+    let hits_in = |site: &mut Site, network: &str, number: u8| {
+        site.ask(0, &format!("network create {network} --nat"));
+        let (machine, own) = (site.attach(0, number.into(), network), mac(number.into()));
+        let gateway = site.exchange_arp(machine, own, [10, 88, number, 2]);
+        let [from, to] = [2, 1].map(|host| format!("10.88.{number}.{host}:9"));
+        site.exchange(machine, &udp((own, gateway), &from, &to, b"?"), machine);
+        site.ask(0, "firewall add deny tcp port 23 at 1");
+        site.network(0)
+            .firewall()
+            .rules()
+            .last()
+            .unwrap()
+            .hits
+            .packets
+    };
+    site.ask(0, "network create web --nat; network delete web");
+    assert_eq!(hits_in(&mut site, "other", 0), 0, "it reuses the index");
+    assert_eq!(hits_in(&mut site, "web", 1), 1);
+}
+
+#[test]
+fn a_file_changes_a_network_but_not_the_subnet_of_a_running_machine() {
+    let mut site = with_disk(&["network create web --nat"]);
+    let file =
+        |subnet, rest| format!("[network.web]\nnat = true\nsubnet = '{subnet}.0.0/24'\n{rest}");
+    apply(&mut site, &file("10.7", ""));
+    let machine = site.attach(0, 1, "web");
+    assert_eq!(site.lease(machine, mac(1)), [10, 7, 0, 2]);
+    apply(&mut site, &file("10.7", "limit = '80mbit'"));
+    for (subnet, rest, error) in [
+        ("10.8", "", "stop them first"),
+        ("10.7", "uplink = 'eth1'", "belongs to one node"),
+        ("10.7", "routes = ['db']", "no network has that name"),
+        ("10.7", "forwards.80 = '10.7.0.2:80'", "invalid port"),
+        ("10.7", "ports.one.access = 4095", "a VLAN from"),
+        ("10.7", "[firewall]\nrules = ['deny']", "missing condition"),
+        ("10.7", "[lb.'a b']\nport = 1", "invalid name"),
+        ("10.7", "[mesh.a]\ninstances.b = {}", "invalid address"),
+    ] {
+        let answer = apply(&mut site, &file(subnet, rest));
+        assert!(answer.contains(error), "{answer}");
+    }
+    assert!(site.ask(0, "network").contains("9.5 MiB/s"));
+    assert!(site.ask(0, "network leases").contains("10.7.0.2"));
+}
+
+#[test]
+fn the_lists_of_an_older_kernel_are_imported() {
+    let networks: [&[u8]; 7] = [
+        &[6],
+        b"\x03web\0\0\x01\0\x0a\x58\0\0\x18\x01\0\0\0\0\0\0\0\0\x01",
+        b"\x03web\x01\x04eth1\x01\x01\x01\x14\0\0",
+        b"\x03web\x03\x01\x0a\x58\0\x09\x02\0\0\0\0\x01",
+        b"\x03web\x04\x06\x51\x0a\x58\0\x09\x50",
+        b"\x04eth1\x05\x01\xe8\x07\x01\x01\0\x01\0\x01\0\x01\0\x01\0\x01\0\x01\0\x01\0",
+        b"\x04eth0\x07\x03web",
+    ];
+    let mut saved = SavedSettings([("networks".into(), networks.concat())].into());
+    let rule = ("deny tcp from any to any interface 9", Some("web"));
+    saved.put_list("firewall", [rule].into_iter());
+    let mut site = Site::single_node(&[]);
+    let imports = rayos_kernel::net::ENTRY
+        .controllers
+        .iter()
+        .filter_map(|it| it.import);
+    let cx = site.world.kernel(0).cx();
+    cx.import_config(|config| imports.for_each(|it| it(&saved, config)));
+    site.ask(0, "uptime");
+    let cx = site.world.kernel(0).cx();
+    cx.with(|network: &mut Network, cx| network.restore(cx, &saved));
+    for (query, expected) in [
+        ("network", "suspended  10.88.0.0/24"),
+        ("network vlans", "20"),
+        ("network leases", "10.88.0.9"),
+        ("network nat", "81  10.88.0.9:80"),
+        ("network routes", "both ways"),
+        ("netio queues", "wfq"),
+        ("firewall list", "web"),
+    ] {
+        let answer = site.ask(0, query);
+        assert!(answer.contains(expected), "{answer}");
+    }
 }
