@@ -24,7 +24,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(vm::settings::VmSettings::parse("vm", &words(it)?))
     }),
     ("firewall", |it| {
-        accepted(rayos_firewall::parser::parse_rule(&words(it)?))
+        accepted(rayos_firewall::parser::PortableRule::parse(&words(it)?))
     }),
     ("policy", |it| {
         let (policy, words) = (rayos_policy::Policy::builtin(), words(it)?);
