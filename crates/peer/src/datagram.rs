@@ -22,12 +22,23 @@ pub(crate) const SEALED_HEADER_BYTES: usize = HEADER_BYTES + 4 + 8;
 const MAGIC: [u8; 2] = *b"RN";
 const HEADER_BYTES: usize = 6;
 const MAC_BYTES: usize = 16;
+/// The bit of the kind that stands for `PeerAuth::NodeKey`. Kernels without node keys ignore such datagrams.
+const NODE_KEY_FLAG: u8 = 0x80;
 /// The longest datagram that is not sealed.
 pub(crate) const CONTROL_BYTES_MAX: usize =
     HEADER_BYTES + size_of::<Cookies>() + noise::MESSAGE_BYTES_MAX + MAC_BYTES;
 
 /// The destination of a datagram that is meant for all nodes, or for a node whose ID is unknown.
 pub(crate) const ANY_NODE: u8 = 0;
+
+named_enum! {
+    /// The kind of key that authenticates a handshake.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum PeerAuth {
+        ClusterKey => "cluster key",
+        NodeKey => "node key",
+    }
+}
 
 /// A token that proves freshness. A datagram that echoes a cookie was necessarily created after that cookie.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,6 +60,8 @@ pub struct Cookies {
 pub struct ClusterDatagram<'a> {
     pub from: u8,
     pub to: u8,
+    /// `NodeKey` if the key of the MAC is derived from the keys of both nodes.
+    pub auth: PeerAuth,
     pub body: DatagramBody<'a>,
 }
 
@@ -76,9 +89,11 @@ pub enum DatagramBody<'a> {
     },
     /// Response to `Join`, carrying the cluster key.
     Admit(&'a [u8]),
+    /// The sender's public key, for a node that has missed a rotation of the cluster key.
+    Introduce(Key),
 }
 
-/// Why a node rejects another. Rejections between nodes are unauthenticated, so they are only logged.
+/// Why a node rejects another. Unauthenticated rejections are only logged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PeerRejection {
     KeyMismatch,
@@ -86,6 +101,8 @@ pub enum PeerRejection {
     DuplicateNodeId,
     /// The token is wrong, used or expired.
     BadToken,
+    /// The receiver's key is revoked. This counts only if the sender's node key authenticates it.
+    Removed,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -111,13 +128,19 @@ impl<'a> ClusterDatagram<'a> {
             return Err(ClusterDatagramError::Malformed);
         }
         let mut signed = Reader::over(&rest.0[..rest.0.len().saturating_sub(MAC_BYTES)]);
-        let body = match kind {
+        let auth = if kind & NODE_KEY_FLAG == 0 {
+            PeerAuth::ClusterKey
+        } else {
+            PeerAuth::NodeKey
+        };
+        let body = match kind & !NODE_KEY_FLAG {
             // Trailing bytes are ignored, because a later version may add some.
             5 => DatagramBody::Reject(match rest.u8()? {
                 0 => PeerRejection::KeyMismatch,
                 1 => PeerRejection::VersionMismatch,
                 2 => PeerRejection::DuplicateNodeId,
                 3 => PeerRejection::BadToken,
+                4 => PeerRejection::Removed,
                 _ => return Err(ClusterDatagramError::Malformed),
             }),
             _ if version != VERSION => return Err(ClusterDatagramError::Version { from, version }),
@@ -135,9 +158,15 @@ impl<'a> ClusterDatagram<'a> {
             },
             7 => DatagramBody::Admit(signed.rest()),
             8 => DatagramBody::Offer(Cookies::parse(&mut signed)?),
+            9 => DatagramBody::Introduce(signed.array()?),
             _ => return Err(ClusterDatagramError::Malformed),
         };
-        Ok(Self { from, to, body })
+        Ok(Self {
+            from,
+            to,
+            auth,
+            body,
+        })
     }
 
     /// Encodes the datagram and appends its MAC. Do not use this for a `Sealed` datagram.
@@ -165,9 +194,15 @@ impl<'a> ClusterDatagram<'a> {
             DatagramBody::Join { .. } => 6,
             DatagramBody::Admit(_) => 7,
             DatagramBody::Offer(_) => 8,
+            DatagramBody::Introduce(_) => 9,
+        };
+        let flag = if self.auth == PeerAuth::NodeKey {
+            NODE_KEY_FLAG
+        } else {
+            0
         };
         put(&MAGIC);
-        put(&[VERSION, kind, self.from, self.to]);
+        put(&[VERSION, kind | flag, self.from, self.to]);
         match self.body {
             DatagramBody::Announce(sender) => sender.emit(&mut put),
             DatagramBody::Offer(cookies) => cookies.emit(&mut put),
@@ -176,6 +211,7 @@ impl<'a> ClusterDatagram<'a> {
                 put(message);
             }
             DatagramBody::Admit(message) => put(message),
+            DatagramBody::Introduce(key) => put(&key),
             DatagramBody::Sealed {
                 session,
                 number,
@@ -284,7 +320,12 @@ mod tests {
         ];
         for (body, golden) in cases {
             let (from, to) = (7, ANY_NODE);
-            let repr = ClusterDatagram { from, to, body };
+            let repr = ClusterDatagram {
+                from,
+                to,
+                auth: PeerAuth::ClusterKey,
+                body,
+            };
             let mut bytes: Vec<u8, 64> = Vec::new();
             repr.emit(&mut bytes);
             assert_eq!(&bytes[..], golden);
@@ -326,7 +367,7 @@ mod tests {
         for _ in 0..100_000 {
             let mut bytes = [0; 64];
             prng.fill(&mut bytes);
-            bytes[..4].copy_from_slice(&[b'R', b'N', VERSION, prng.below(9) as u8]);
+            bytes[..4].copy_from_slice(&[b'R', b'N', VERSION, prng.below(10) as u8]);
             let length = prng.below(65) as usize;
             if let Ok(repr) = ClusterDatagram::parse(&bytes[..length]) {
                 let mut again: Vec<u8, 64> = Vec::new();

@@ -77,7 +77,7 @@ impl ClusterTransport {
         let sessions = peer.session.iter().chain(responder);
         let Some(session) = sessions
             .into_iter()
-            .find(|session| session.id() == session_id)
+            .find(|session| session.id() == session_id && session.auth.is_some())
         else {
             self.counters.late += 1;
             return;
@@ -164,7 +164,7 @@ impl ClusterTransport {
 
     fn transmit_to(&mut self, now: Instant, index: usize, sink: &mut DatagramSink<'_>) -> bool {
         let (own, peer) = (self.config.node, &mut self.peers[index]);
-        let Some(session) = &mut peer.session else {
+        let Some(session) = peer.session.as_mut().filter(|it| it.auth.is_some()) else {
             return true;
         };
         loop {

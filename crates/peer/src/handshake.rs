@@ -11,8 +11,10 @@
 //! All datagrams here have a valid MAC, but may be replayed from any address. An announcement therefore only triggers a
 //! reply, and other datagrams are accepted only if they echo a cookie newer than the last handshake with their sender.
 //! Replies go to each datagram's source address, so that a replay from elsewhere cannot divert them.
+//!
+//! Announcements and offers are sent with each kind of key that the peer may accept. The initiator prefers node keys.
 
-use crate::datagram::{ANY_NODE, Cookie, Cookies, DatagramBody, PeerRejection, VERSION};
+use crate::datagram::{ANY_NODE, Cookie, Cookies, DatagramBody, PeerAuth, PeerRejection, VERSION};
 use crate::peer::{AcceptedHandshake, InitiatedHandshake, PeerEvent, TransportPeer};
 use crate::session::PeerSession;
 use crate::{CLUSTER_PORT, ClusterTransport, noise};
@@ -47,12 +49,20 @@ impl ClusterTransport {
         let known = self.config.peers.clone();
         for address in known.iter().copied().chain(lan) {
             let port = CLUSTER_PORT;
-            self.announce_to(Endpoint { address, port }, ANY_NODE);
+            self.announce_to(PeerAuth::ClusterKey, Endpoint { address, port }, ANY_NODE);
         }
+        self.request_upgrades();
     }
 
-    fn announce_to(&mut self, to: Endpoint, node: u8) {
-        self.send_control(to, node, DatagramBody::Announce(self.cookie()));
+    pub(crate) fn announce_to(&mut self, weakest: PeerAuth, to: Endpoint, node: u8) {
+        self.greet(weakest, to, node, DatagramBody::Announce(self.cookie()));
+    }
+
+    fn greet(&mut self, weakest: PeerAuth, to: Endpoint, node: u8, body: DatagramBody<'_>) {
+        self.send_control(PeerAuth::NodeKey, to, node, body);
+        if weakest == PeerAuth::ClusterKey {
+            self.send_control(weakest, to, node, body);
+        }
     }
 
     const fn cookie(&self) -> Cookie {
@@ -79,7 +89,14 @@ impl ClusterTransport {
         self.peers.iter().find(|peer| peer.node == node)
     }
 
-    pub(crate) fn on_announce(&mut self, at: Endpoint, node: u8, to: u8, sender: Cookie) {
+    pub(crate) fn on_announce(
+        &mut self,
+        auth: PeerAuth,
+        at: Endpoint,
+        node: u8,
+        to: u8,
+        sender: Cookie,
+    ) {
         let is_joined = self
             .peer(node)
             .is_some_and(|peer| peer.is_joined_as(sender.boot_id));
@@ -89,16 +106,29 @@ impl ClusterTransport {
             return;
         }
         match self.config.node < node {
-            true => self.announce_to(at, node),
-            false => self.send_control(at, node, DatagramBody::Offer(self.cookies(sender))),
+            true => self.announce_to(auth, at, node),
+            false => self.greet(auth, at, node, DatagramBody::Offer(self.cookies(sender))),
         }
     }
 
     /// Returns the sender's index in the peer table. Returns `None` if the datagram is stale or another machine has the
     /// sender's node ID.
-    fn accept(&mut self, now: Instant, at: Endpoint, node: u8, cookies: Cookies) -> Option<usize> {
+    fn accept(
+        &mut self,
+        now: Instant,
+        auth: PeerAuth,
+        at: Endpoint,
+        node: u8,
+        cookies: Cookies,
+    ) -> Option<usize> {
         let (Cookies { sender, echo }, peer) = (cookies, self.peer(node));
-        if echo.boot_id != self.boot_id || peer.is_some_and(|peer| echo.epoch < peer.epoch_min) {
+        // The cluster key can claim the number of a node that has lost its disk, but not of one that still answers.
+        let is_downgrade = auth == PeerAuth::ClusterKey
+            && peer.and_then(TransportPeer::auth) == Some(PeerAuth::NodeKey);
+        if is_downgrade
+            || echo.boot_id != self.boot_id
+            || peer.is_some_and(|peer| echo.epoch < peer.epoch_min)
+        {
             self.counters.late += 1;
             return None;
         }
@@ -112,23 +142,43 @@ impl ClusterTransport {
         if let Some(index) = self.peers.iter().position(|peer| peer.node == node) {
             return Some(index);
         }
-        // If the table is full, the new node replaces a peer that never joined.
+        // If the table is full, the new node replaces a peer that never joined or was removed.
         if self.peers.is_full() {
-            let index = self.peers.iter().position(|peer| peer.session.is_none());
-            index.and_then(|index| self.peers.remove(index));
+            let index = self
+                .peers
+                .iter()
+                .position(|peer| peer.session.is_none() || peer.is_revoked());
+            let mut replaced = self.peers.remove(index?)?;
+            replaced.send_queue.clear(&mut self.outgoing);
+            self.reassembler.forget(replaced.node);
         }
         let peer = TransportPeer::new(now, node, at, sender.boot_id);
         self.peers.push(peer).ok()?;
         Some(self.peers.len() - 1)
     }
 
-    pub(crate) fn on_offer(&mut self, now: Instant, at: Endpoint, node: u8, cookies: Cookies) {
-        let Some(index) = self.accept(now, at, node, cookies) else {
+    pub(crate) fn on_offer(
+        &mut self,
+        now: Instant,
+        auth: PeerAuth,
+        at: Endpoint,
+        node: u8,
+        cookies: Cookies,
+    ) {
+        let Some(index) = self.accept(now, auth, at, node, cookies) else {
             return;
         };
         let peer = &mut self.peers[index];
+        let is_stuck = peer
+            .initiated
+            .as_ref()
+            .is_some_and(|it| it.tries > HELLO_DOUBLINGS_MAX);
+        if auth == PeerAuth::ClusterKey && peer.offers_node_key() && !is_stuck {
+            return;
+        }
         peer.boot_id = cookies.sender.boot_id;
-        peer.offer = Some((at, cookies.sender));
+        peer.offer = Some((at, cookies.sender, auth));
+        peer.initiated.take_if(|it| it.auth != auth);
         self.maybe_send_hello(index);
     }
 
@@ -142,10 +192,19 @@ impl ClusterTransport {
         let Some(index) = self.peers.iter().position(needs_one) else {
             return;
         };
-        let prologue = prologue(own, self.peers[index].node);
-        let (key, secret) = (&self.config.key, self.rng.bytes());
-        let (initiator, message) = noise::Initiator::new(key, &prologue, secret, &[]);
+        let TransportPeer { node, offer, .. } = self.peers[index];
+        let preferred = offer.map_or(PeerAuth::NodeKey, |it| it.2);
+        let (auth, pattern) = match self.pattern(preferred, node) {
+            Some(pattern) => (preferred, pattern),
+            None => (
+                PeerAuth::ClusterKey,
+                noise::NoisePattern::Psk(self.config.key),
+            ),
+        };
+        let (initiator, message) =
+            noise::Initiator::new(pattern, &prologue(own, node), self.rng.bytes(), &[]);
         self.peers[index].initiated = Some(InitiatedHandshake {
+            auth,
             initiator,
             message,
             tries: 0,
@@ -163,7 +222,7 @@ impl ClusterTransport {
             handshake.tries += 1;
             // If a hello went unanswered, the peer's offer may be stale, so request a new one.
             if peer.offer.is_none() || handshake.tries > 1 {
-                self.announce_to(to, node);
+                self.announce_to(PeerAuth::ClusterKey, to, node);
             }
             self.maybe_send_hello(index);
         }
@@ -171,15 +230,21 @@ impl ClusterTransport {
 
     fn maybe_send_hello(&mut self, index: usize) {
         let peer = &self.peers[index];
-        if let (Some(handshake), Some((to, echo))) = (&peer.initiated, peer.offer) {
+        if let (Some(handshake), Some((to, echo, auth))) = (&peer.initiated, peer.offer) {
             let (node, message) = (peer.node, handshake.message.clone());
-            self.send_control(to, node, DatagramBody::Hello(self.cookies(echo), &message));
+            self.send_control(
+                auth,
+                to,
+                node,
+                DatagramBody::Hello(self.cookies(echo), &message),
+            );
         }
     }
 
     pub(crate) fn on_hello(
         &mut self,
         now: Instant,
+        auth: PeerAuth,
         at: Endpoint,
         node: u8,
         cookies: Cookies,
@@ -189,9 +254,9 @@ impl ClusterTransport {
         let known = self.peer(node).and_then(|peer| peer.accepted.as_ref());
         if let Some(responder) = known.filter(|known| known.initiation[..] == *initiation) {
             let response = responder.response.clone();
-            return self.send_control(at, node, DatagramBody::Welcome(reply, &response));
+            return self.send_control(auth, at, node, DatagramBody::Welcome(reply, &response));
         }
-        let Some(index) = self.accept(now, at, node, cookies) else {
+        let Some(index) = self.accept(now, auth, at, node, cookies) else {
             return;
         };
         if self.handshakes.take(now, 1).is_err() {
@@ -200,7 +265,9 @@ impl ClusterTransport {
         }
         self.was_expensive = true;
         let (secret, prologue) = (self.rng.bytes(), prologue(node, self.config.node));
-        let Some(response) = noise::respond(&self.config.key, &prologue, &secret, &[], initiation)
+        let Some(response) = self
+            .pattern(auth, node)
+            .and_then(|it| noise::respond(it, &prologue, &secret, &[], initiation))
         else {
             self.counters.damaged += 1;
             return;
@@ -209,33 +276,42 @@ impl ClusterTransport {
         let mut copy = noise::NoiseMessage::new();
         // Cannot fail: a valid message fits.
         let _ = copy.extend_from_slice(initiation);
-        self.send_control(at, node, DatagramBody::Welcome(reply, &response.message));
+        self.send_control(
+            auth,
+            at,
+            node,
+            DatagramBody::Welcome(reply, &response.message),
+        );
         self.peers[index].accepted = Some(AcceptedHandshake {
             initiation: copy,
             response: response.message,
-            session: PeerSession::new(now, response.keys, cookies.sender.boot_id, at),
+            session: PeerSession::new(now, response.keys, auth, cookies.sender.boot_id, at),
         });
     }
 
     pub(crate) fn on_welcome(
         &mut self,
         now: Instant,
+        auth: PeerAuth,
         at: Endpoint,
         node: u8,
         cookies: Cookies,
         response: &[u8],
     ) {
-        let Some(index) = self.accept(now, at, node, cookies) else {
+        let Some(index) = self.accept(now, auth, at, node, cookies) else {
             return;
         };
-        let handshake = self.peers[index].initiated.as_ref();
+        let handshake = self.peers[index]
+            .initiated
+            .as_ref()
+            .filter(|it| it.auth == auth);
         self.was_expensive = handshake.is_some();
         let finished = handshake.and_then(|handshake| handshake.initiator.finish(response));
         let Some((keys, _)) = finished else {
             self.counters.late += 1;
             return;
         };
-        let session = PeerSession::new(now, keys, cookies.sender.boot_id, at);
+        let session = PeerSession::new(now, keys, auth, cookies.sender.boot_id, at);
         self.install_session(now, index, session);
         // Send a ping, because the responder starts using the new session only after receiving a datagram in that
         // session.

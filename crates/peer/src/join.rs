@@ -8,9 +8,11 @@
 
 use crate::cipher::Key;
 use crate::datagram::{
-    ANY_NODE, CONTROL_BYTES_MAX, ClusterDatagram, DatagramBody, PeerRejection, is_authentic,
+    ANY_NODE, CONTROL_BYTES_MAX, ClusterDatagram, DatagramBody, PeerAuth, PeerRejection,
+    is_authentic,
 };
 use crate::handshake::prologue;
+use crate::noise::NoisePattern;
 use crate::peer::PeerEvent;
 use crate::{ClusterTransport, noise};
 use core::fmt;
@@ -132,7 +134,7 @@ impl ClusterTransport {
         let initiation = &self.joins[index].initiation;
         if was_valid == Some(true)
             && let Some(response) = noise::respond(
-                &key,
+                NoisePattern::Psk(key),
                 &prologue,
                 &self.rng.bytes(),
                 &self.config.key,
@@ -213,7 +215,8 @@ impl JoinHandshake {
     /// Starts a join attempt that requests the node ID `node`. `secret` must be random.
     pub fn new(now: Instant, node: u8, token: &JoinToken, secret: Key) -> Self {
         let prologue = prologue(node, ANY_NODE);
-        let (initiator, initiation) = noise::Initiator::new(&token.key(), &prologue, secret, &[]);
+        let (initiator, initiation) =
+            noise::Initiator::new(NoisePattern::Psk(token.key()), &prologue, secret, &[]);
         Self {
             node,
             token: *token,
@@ -236,7 +239,15 @@ impl JoinHandshake {
             initiation: &self.initiation,
         };
         let (from, to) = (self.node, ANY_NODE);
-        Some(ClusterDatagram { from, to, body }.to_signed_bytes(&self.token.key()))
+        Some(
+            ClusterDatagram {
+                from,
+                to,
+                auth: PeerAuth::ClusterKey,
+                body,
+            }
+            .to_signed_bytes(&self.token.key()),
+        )
     }
 
     /// Handles an untrusted datagram.

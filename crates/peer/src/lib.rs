@@ -5,8 +5,9 @@
 //! [`JoinHandshake`] and a [`JoinToken`].
 //!
 //! Limits: see below; excess messages are rejected and counted per node.
-//! Invariants: a message is delivered at most once, and only from a holder of the cluster key; an unresponsive node
-//! costs the others nothing; an unauthenticated datagram changes only counters and the log.
+//! Invariants: a message is delivered at most once, and only from a holder of a registered key or of the current
+//! cluster key; an unresponsive node costs the others nothing; an unauthenticated datagram changes only counters and
+//! the log.
 //!
 //! ```
 //! use rayos_base::time::Instant;
@@ -37,6 +38,8 @@ pub mod datagram;
 mod exchange;
 mod handshake;
 mod join;
+mod keyring;
+mod node_keys;
 mod noise;
 mod peer;
 mod reassembly;
@@ -46,11 +49,12 @@ pub mod session;
 mod tests;
 
 pub use cipher::Key;
-pub use datagram::PeerRejection;
+pub use datagram::{PeerAuth, PeerRejection};
 pub use exchange::DatagramSink;
 pub use join::JoinId;
 pub use join::{JoinHandshake, JoinOutcome};
 pub use join::{JoinToken, TokenId};
+pub use keyring::{ClusterKeyring, NodeRegistration, RotationReason};
 pub use peer::PeerNotice;
 pub use peer::{ClusterPeerStatus, PeerState};
 pub use session::FRAGMENT_BYTES;
@@ -60,6 +64,8 @@ use datagram::{
     ANY_NODE, CONTROL_BYTES_MAX, ClusterDatagram, ClusterDatagramError, DatagramBody, is_authentic,
 };
 use join::PendingJoin;
+use node_keys::NodeKeys;
+use noise::NoisePattern;
 use peer::{PeerEvent, PeerKeepalive, PeerNotices, TransportPeer};
 use rayos_base::entropy::{Csprng, Seed};
 use rayos_base::fixed::{Queue, Ring, Table, Vec};
@@ -160,6 +166,7 @@ pub enum ClusterSendError {
 
 pub struct ClusterTransport {
     config: TransportConfig,
+    keys: NodeKeys,
     /// Random ID of this boot.
     boot_id: u64,
     /// Number of handshake steps in this boot. See `Cookie`.
@@ -235,6 +242,7 @@ impl ClusterTransport {
         let rate = CLUSTER_HANDSHAKES_PER_S as u64;
         Self {
             config,
+            keys: NodeKeys::default(),
             boot_id,
             rng,
             prng: Prng::new(boot_id),
@@ -258,6 +266,12 @@ impl ClusterTransport {
             resume_at: None,
             counters: TransportCounters::default(),
         }
+    }
+
+    /// Adds an address to which this node announces itself.
+    pub fn add_contact(&mut self, address: IpAddr) {
+        // If the list is full, there are enough contacts.
+        let _ = self.config.peers.push(address);
     }
 
     /// Adds entropy for the keys of later sessions.
@@ -295,7 +309,10 @@ impl ClusterTransport {
             self.counters.foreign += 1;
             return;
         }
-        let node = repr.from;
+        let (node, auth) = (repr.from, repr.auth);
+        if auth == PeerAuth::NodeKey && !self.check_node_key(from, datagram, &repr) {
+            return;
+        }
         match repr.body {
             DatagramBody::Sealed { .. } => self.on_sealed(from, datagram, &repr),
             DatagramBody::Reject(reason) => {
@@ -313,17 +330,17 @@ impl ClusterTransport {
             DatagramBody::Join { token, initiation } => {
                 self.on_join(now, from, node, token, initiation)
             }
-            _ if !is_authentic(datagram, &self.config.key) => {
-                self.counters.other_key += 1;
-                self.reject_peer(now, from, node, PeerRejection::KeyMismatch);
+            _ if auth == PeerAuth::ClusterKey && !is_authentic(datagram, &self.config.key) => {
+                self.on_other_key(from, datagram, &repr)
             }
-            DatagramBody::Announce(sender) => self.on_announce(from, node, repr.to, sender),
-            DatagramBody::Offer(cookies) => self.on_offer(now, from, node, cookies),
+            DatagramBody::Introduce(key) => self.on_introduction(node, key),
+            DatagramBody::Announce(sender) => self.on_announce(auth, from, node, repr.to, sender),
+            DatagramBody::Offer(cookies) => self.on_offer(now, auth, from, node, cookies),
             DatagramBody::Hello(cookies, message) => {
-                self.on_hello(now, from, node, cookies, message)
+                self.on_hello(now, auth, from, node, cookies, message)
             }
             DatagramBody::Welcome(cookies, message) => {
-                self.on_welcome(now, from, node, cookies, message)
+                self.on_welcome(now, auth, from, node, cookies, message)
             }
         }
     }
@@ -375,16 +392,34 @@ impl ClusterTransport {
         self.notices.pending.pop()
     }
 
-    /// Queues a datagram that belongs to no session.
-    fn send_control(&mut self, to: Endpoint, node: u8, body: DatagramBody<'_>) {
-        self.send_control_with_key(self.config.key, to, node, body);
+    /// Queues a datagram that belongs to no session, if this node has the key for it.
+    fn send_control(&mut self, auth: PeerAuth, to: Endpoint, node: u8, body: DatagramBody<'_>) {
+        match self.pattern(auth, node) {
+            Some(NoisePattern::Psk(key)) => self.queue_control(auth, key, to, node, body),
+            Some(NoisePattern::Static(keys)) => {
+                self.queue_control(auth, keys.mac_key(), to, node, body)
+            }
+            None => {}
+        }
     }
 
     fn send_control_with_key(&mut self, key: Key, to: Endpoint, node: u8, body: DatagramBody<'_>) {
+        self.queue_control(PeerAuth::ClusterKey, key, to, node, body);
+    }
+
+    fn queue_control(
+        &mut self,
+        auth: PeerAuth,
+        key: Key,
+        to: Endpoint,
+        node: u8,
+        body: DatagramBody<'_>,
+    ) {
         let from = self.config.node;
         let datagram = ClusterDatagram {
             from,
             to: node,
+            auth,
             body,
         }
         .to_signed_bytes(&key);

@@ -1,6 +1,6 @@
 //! Per-peer state, and its status and events for reports.
 
-use crate::datagram::{Cookie, PeerRejection, VERSION};
+use crate::datagram::{Cookie, PeerAuth, PeerRejection, VERSION};
 use crate::send_queue::PeerSendQueue;
 use crate::session::{PeerSession, ReplayWindow};
 use crate::{CLUSTER_PEERS_MAX, ClusterTransport, TransportCounters, noise};
@@ -54,8 +54,8 @@ pub(crate) struct TransportPeer {
     pub accepted: Option<AcceptedHandshake>,
     /// The ID of the peer's previous boot. If that ID reappears, two machines share the node ID.
     pub previous_boot_id: Option<u64>,
-    /// The source address and the cookie of the peer's last offer.
-    pub offer: Option<(Endpoint, Cookie)>,
+    /// The source address, cookie and authentication of the peer's last offer.
+    pub offer: Option<(Endpoint, Cookie, PeerAuth)>,
     /// The lowest cookie epoch that this peer may echo. Datagrams with an earlier one are stale.
     pub epoch_min: u64,
     pub send_queue: PeerSendQueue,
@@ -70,6 +70,7 @@ pub(crate) struct TransportPeer {
 }
 
 pub(crate) struct InitiatedHandshake {
+    pub auth: PeerAuth,
     pub initiator: noise::Initiator,
     pub message: noise::NoiseMessage,
     pub tries: u32,
@@ -130,9 +131,39 @@ impl TransportPeer {
         self.has_joined && session.is_some_and(|session| session.boot_id == boot_id)
     }
 
+    /// How the peer has authenticated, if it is reachable.
+    pub(crate) fn auth(&self) -> Option<PeerAuth> {
+        self.session.as_ref()?.auth.filter(|_| self.has_joined)
+    }
+
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.session.as_ref().is_some_and(|it| it.auth.is_none())
+    }
+
+    pub(crate) const fn offers_node_key(&self) -> bool {
+        matches!(self.offer, Some((.., PeerAuth::NodeKey)))
+    }
+
+    /// Ends the session and the handshakes that rely on this kind of key.
+    pub(crate) fn revoke(&mut self, auth: PeerAuth) {
+        self.offer.take_if(|it| it.2 == auth);
+        self.initiated.take_if(|it| it.auth == auth);
+        self.accepted.take_if(|it| it.session.auth == Some(auth));
+        if let Some(session) = self.session.as_mut().filter(|it| it.auth == Some(auth)) {
+            (session.auth, self.has_joined) = (None, false);
+        }
+    }
+
     /// Returns when the session must be renewed. A time in the past means at once.
     pub(crate) fn renew_at(&self) -> Instant {
         match &self.session {
+            // The peer may have revoked the session, or node keys can replace the cluster key.
+            Some(session)
+                if self.offers_node_key()
+                    && (!self.has_joined || session.auth != Some(PeerAuth::NodeKey)) =>
+            {
+                Instant::ZERO
+            }
             Some(session) if session.boot_id == self.boot_id => {
                 session.rekey_at().min(self.last_seen + REKEY_AFTER_SILENCE)
             }
@@ -149,7 +180,7 @@ impl TransportPeer {
     }
 
     fn ping_at(&self, keepalive: PeerKeepalive) -> Option<Instant> {
-        self.session.as_ref()?;
+        self.session.as_ref()?.auth?;
         let interval = match self.has_joined {
             true => PING_INTERVAL,
             false => keepalive.ping_after,
@@ -194,6 +225,8 @@ pub struct ClusterPeerStatus {
     pub node: u8,
     pub address: Endpoint,
     pub state: PeerState,
+    /// `None` if the peer is unreachable.
+    pub auth: Option<PeerAuth>,
     /// The round-trip time, or `None` if it has not been measured yet.
     pub round_trip: Option<Duration>,
     pub counters: PeerCounters,
@@ -227,19 +260,23 @@ impl ClusterTransport {
     }
 
     pub fn peers(&self) -> impl Iterator<Item = ClusterPeerStatus> {
-        self.peers.iter().map(|peer| ClusterPeerStatus {
-            node: peer.node,
-            address: peer.address,
-            state: match peer.has_joined {
-                true => PeerState::Joined,
-                false if peer.session.is_some() => PeerState::Gone,
-                false => PeerState::Handshaking,
-            },
-            round_trip: peer.send_queue.round_trip.smoothed(),
-            counters: peer.counters,
-            resent: peer.send_queue.resent,
-            expired: peer.send_queue.expired,
-        })
+        self.peers
+            .iter()
+            .filter(|peer| !peer.is_revoked())
+            .map(|peer| ClusterPeerStatus {
+                auth: peer.auth(),
+                node: peer.node,
+                address: peer.address,
+                state: match peer.has_joined {
+                    true => PeerState::Joined,
+                    false if peer.session.is_some() => PeerState::Gone,
+                    false => PeerState::Handshaking,
+                },
+                round_trip: peer.send_queue.round_trip.smoothed(),
+                counters: peer.counters,
+                resent: peer.send_queue.resent,
+                expired: peer.send_queue.expired,
+            })
     }
 }
 
@@ -301,7 +338,7 @@ impl fmt::Display for PeerNotice {
         match self.event {
             PeerEvent::Joined => write!(f, "node {node} at {address} has joined"),
             PeerEvent::Gone => write!(f, "node {node} at {address} does not answer any more"),
-            PeerEvent::Rejected(PeerRejection::KeyMismatch) => {
+            PeerEvent::Rejected(PeerRejection::KeyMismatch | PeerRejection::Removed) => {
                 write!(f, "node {node} at {address} has another cluster-key")
             }
             PeerEvent::Rejected(PeerRejection::VersionMismatch) => write!(

@@ -1,6 +1,8 @@
 //! A session between two nodes: keys, replay window and payloads.
 
-use crate::datagram::{ClusterDatagram, DATAGRAM_BYTES_MAX, DatagramBody, SEALED_HEADER_BYTES};
+use crate::datagram::{
+    ClusterDatagram, DATAGRAM_BYTES_MAX, DatagramBody, PeerAuth, SEALED_HEADER_BYTES,
+};
 use crate::noise::NoiseKeys;
 use crate::{CLUSTER_MESSAGE_BYTES_MAX, ClusterChannel, cipher};
 use rayos_base::fixed::Vec;
@@ -30,6 +32,8 @@ pub(crate) type DatagramBytes = Vec<u8, DATAGRAM_BYTES_MAX>;
 
 pub(crate) struct PeerSession {
     keys: NoiseKeys,
+    /// `None` once the session is revoked. It then only remembers the boot to which the message numbers belong.
+    pub auth: Option<PeerAuth>,
     /// The peer's boot ID.
     pub boot_id: u64,
     /// Source of the peer's newest datagram.
@@ -40,9 +44,16 @@ pub(crate) struct PeerSession {
 }
 
 impl PeerSession {
-    pub(crate) fn new(now: Instant, keys: NoiseKeys, boot_id: u64, address: Endpoint) -> Self {
+    pub(crate) fn new(
+        now: Instant,
+        keys: NoiseKeys,
+        auth: PeerAuth,
+        boot_id: u64,
+        address: Endpoint,
+    ) -> Self {
         Self {
             keys,
+            auth: Some(auth),
             boot_id,
             address,
             since: now,
@@ -70,7 +81,13 @@ impl PeerSession {
             number,
             content: &[],
         };
-        ClusterDatagram { from, to, body }.emit(&mut datagram);
+        ClusterDatagram {
+            from,
+            to,
+            auth: PeerAuth::ClusterKey,
+            body,
+        }
+        .emit(&mut datagram);
         let received = self.received;
         SessionPayload { received, frame }.emit(&mut datagram);
         let (header, text) = datagram.split_at_mut(SEALED_HEADER_BYTES);
@@ -88,7 +105,7 @@ impl PeerSession {
 
     /// Returns when the keys must be replaced. A time in the past means at once.
     pub(crate) fn rekey_at(&self) -> Instant {
-        match self.next.max(self.received.end) < DATAGRAMS_MAX {
+        match self.auth.is_some() && self.next.max(self.received.end) < DATAGRAMS_MAX {
             true => self.since + REKEY_AFTER,
             false => Instant::ZERO,
         }

@@ -317,6 +317,11 @@ impl Raft {
         self.reply_in(self.term() + 1, voter, request);
     }
 
+    /// Handles a removal notice from the transport, which delivers no messages to a node whose key is revoked.
+    pub fn on_revoked(&mut self, now: Instant) {
+        self.on_removed(now, self.term(), Index::MAX);
+    }
+
     pub(crate) fn on_removed(&mut self, now: Instant, term: Term, through: Index) {
         let (changed, _) = self.log.members();
         let has_no_leader = match self.role {

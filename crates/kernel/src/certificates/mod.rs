@@ -118,7 +118,7 @@ impl IssueInputs {
         names.retain(|name| is_valid_server_name(name));
         Self {
             names,
-            cluster_secret: cx.get::<Cluster>().authority_secret(),
+            cluster_secret: cx.get::<Cluster>().shared_secret(),
             has_disk: cx.get::<Storage>().files.is_mounted(),
         }
     }

@@ -46,7 +46,8 @@ pub struct OverlayAnnouncement {
 /// This node's pairing with one other node in one overlay.
 struct Pairing {
     own_share: Key,
-    peer_share: Option<Key>,
+    /// The peer's share, and the cluster's secret with which the keys were derived.
+    peer_share: Option<(Key, Key)>,
     address: Ipv4Addr,
     last_seen: Instant,
     /// The pair's keys, which are kept even if the network is deleted and recreated.
@@ -124,8 +125,8 @@ impl Overlays {
             });
         (pairing.address, pairing.last_seen) = (address, now);
         let share = announcement.share?;
-        if pairing.peer_share.replace(share) != Some(share) {
-            let secret = cx.get::<Cluster>().authority_secret()?;
+        let secret = cx.get::<Cluster>().shared_secret()?;
+        if pairing.peer_share.replace((share, secret)) != Some((share, secret)) {
             let key = |from: &Key, to: &Key| sha256(&[b"rayos overlay", &secret, from, to]);
             let mut keys = pairing.keys.borrow_mut();
             (keys.sending, keys.receiving) = (

@@ -5,7 +5,9 @@ use super::join_client::JoinClient;
 use super::traces::{self, ClusterTraces, CollectedTrace, NodeSpan};
 use crate::net::network::Network;
 use crate::net::udp::UdpSocket;
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{
+    ConfigDisk, Controller, KernelContext, SavedSettings, Subsystem, SubsystemEntry,
+};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::net::IpAddr;
@@ -18,19 +20,35 @@ use rayos_base::oneshot::Sender;
 use rayos_base::pause::PauseCursor;
 use rayos_base::span::{SpanRecorder, TraceId};
 use rayos_base::time::{Duration, Instant};
+use rayos_config::Schema;
 use rayos_peer::bulk::{self, BulkStreams};
 use rayos_peer::{
-    CLUSTER_PORT, ClusterChannel, ClusterPeerStatus, ClusterSendError, ClusterTransport,
-    JoinHandshake, JoinOutcome, JoinToken, Key, PeerState, TransportConfig,
+    CLUSTER_PORT, ClusterChannel, ClusterKeyring, ClusterPeerStatus, ClusterSendError,
+    ClusterTransport, JoinHandshake, JoinOutcome, JoinToken, Key, PeerState, TransportConfig,
 };
 use rayos_tcp::segment::SendError;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Network"],
     commands: &[super::commands::COMMANDS],
+    controllers: &[CONTROLLER],
     limits: &[rayos_peer::LIMITS, traces::LIMITS, bulk::LIMITS],
     ..SubsystemEntry::with_constructor(|cx| Box::new(Cluster::new(cx)))
 };
+
+const CONTROLLER: Controller = Controller {
+    kinds: &[Schema::of::<ClusterKeyring>()],
+    check: |_| Ok(()),
+    apply: |config, cx| {
+        let cluster = cx.get_mut::<Cluster>();
+        cluster.keyring = config.singleton();
+        cluster.update_keys();
+        Vec::new()
+    },
+    import: None,
+};
+
+const NODE_KEY_LIST: &str = "node key";
 
 /// How often the transport's random generator is reseeded. Reseeding is needed because the first seed lacks input from
 /// the entropy device, the TPM and the disk.
@@ -44,12 +62,18 @@ pub struct Cluster {
     member: Option<Member>,
     /// Set while this machine requests the cluster key.
     join_client: Option<JoinClient>,
+    keyring: ClusterKeyring,
+    /// This node's private key, and the generation of the configuration with which it is saved.
+    node_key: Option<(Key, u64)>,
+    /// Whether the disk has been read. Until then the node is silent, because `cluster-key=` may be a retired key.
+    is_started: bool,
 }
 
 struct Member {
     transport: Box<ClusterTransport>,
     socket: UdpSocket,
-    authority_secret: Key,
+    /// The cluster key from `cluster-key=` or `raft join`.
+    given_key: Key,
     echoes: EchoService,
     traces: ClusterTraces,
     bulk: BulkStreams,
@@ -74,18 +98,18 @@ impl Cluster {
             node,
             member: member.and_then(|(node, key)| Member::new(cx, node, key, None)),
             join_client: None,
+            keyring: ClusterKeyring::default(),
+            node_key: None,
+            is_started: false,
         }
     }
 
     /// Returns the node ID with which this machine would join a cluster, or the reason why it cannot join.
     pub fn node_id_for_join(&self) -> Result<u8, &'static str> {
-        if self.member.is_some() {
-            return Err("this machine belongs to a cluster already; see cluster peers");
-        }
         if self.join_client.is_some() {
             return Err("this machine is joining a cluster already");
         }
-        self.node.ok_or(
+        self.node.or(self.node_id()).ok_or(
             "this machine has no number; boot it with node=NUMBER, one that no other node has",
         )
     }
@@ -111,7 +135,38 @@ impl Cluster {
             && let Some(node) = self.node.take()
         {
             self.member = Member::new(cx, node, key, Some(contact));
+            self.update_keys();
         }
+    }
+
+    /// Replaces the key of `cluster-key=` by one that `raft join` has obtained from `contact`.
+    pub fn replace_given_key(&mut self, key: Key, contact: IpAddr) {
+        if let Some(member) = self.member.as_mut().filter(|it| it.given_key != key) {
+            member.given_key = key;
+            member.transport.add_contact(contact);
+            self.update_keys();
+        }
+    }
+
+    fn update_keys(&mut self) {
+        if let Some(member) = &mut self.member {
+            member.transport.set_keys(
+                member.given_key,
+                self.node_key.map(|it| it.0),
+                &self.keyring,
+            );
+        }
+    }
+
+    pub const fn keyring(&self) -> &ClusterKeyring {
+        &self.keyring
+    }
+
+    /// This node's public key, once a power cut can no longer destroy the private one.
+    pub fn durable_public_key(&self, cx: &KernelContext) -> Option<Key> {
+        self.node_key
+            .filter(|it| it.1 <= cx.config.durable_generation)?;
+        self.transport()?.public_key()
     }
 
     pub fn transport_mut(&mut self) -> Option<&mut ClusterTransport> {
@@ -123,9 +178,14 @@ impl Cluster {
         self.member.as_mut().map(|member| &mut member.bulk)
     }
 
-    /// The secret from which all nodes derive their certificate authority.
-    pub fn authority_secret(&self) -> Option<Key> {
-        self.member.as_ref().map(|member| member.authority_secret)
+    /// A secret that follows from the current cluster key.
+    pub fn shared_secret(&self) -> Option<Key> {
+        self.transport().map(|it| derive_secret(it.cluster_key()))
+    }
+
+    /// Earlier values of `shared_secret`, which removed nodes know.
+    pub fn retired_secrets(&self) -> impl Iterator<Item = Key> {
+        self.keyring.retired.iter().map(derive_secret)
     }
 
     /// This node's ID.
@@ -212,6 +272,14 @@ impl Cluster {
     }
 }
 
+fn derive_secret(cluster_key: &Key) -> Key {
+    sha256(&[b"rayos tls authority", cluster_key])
+}
+
+const fn is_disk_read(cx: &KernelContext) -> bool {
+    matches!(cx.config.disk, ConfigDisk::Loaded | ConfigDisk::Absent)
+}
+
 impl Member {
     fn skip_pauses(&mut self, now: Instant, cx: &KernelContext) {
         if let Some(pause) = cx.pauses.pause_since(now, &mut self.pause_cursor) {
@@ -221,15 +289,10 @@ impl Member {
     }
 
     fn new(cx: &mut KernelContext, node: u8, key: Key, contact: Option<IpAddr>) -> Option<Self> {
-        let mut peers = cx.boot_view().config.cluster.peers.clone();
-        if let Some(contact) = contact {
-            // If the list is full, there are enough contacts.
-            let _ = peers.push(contact);
-        }
         let setup = TransportConfig {
             node,
             key,
-            peers,
+            peers: cx.boot_view().config.cluster.peers.clone(),
             memory_bytes: cx.memory().total_bytes,
             seed: cx.random_bytes(),
         };
@@ -237,10 +300,12 @@ impl Member {
         let socket = opened.inspect_err(|error| {
             cx.write_log(Level::Error, "cluster", format_args!("{error}"));
         });
+        let mut transport = Box::new(ClusterTransport::new(setup));
+        contact.into_iter().for_each(|it| transport.add_contact(it));
         Some(Self {
             socket: socket.ok()?,
-            transport: Box::new(ClusterTransport::new(setup)),
-            authority_secret: sha256(&[b"rayos tls authority", &key]),
+            transport,
+            given_key: key,
             echoes: EchoService::default(),
             traces: ClusterTraces::default(),
             bulk: BulkStreams::new(u64::from_le_bytes(cx.random_bytes())),
@@ -264,7 +329,8 @@ impl Subsystem for Cluster {
                 && let Some(datagram) = tx.take_udp(member.socket)
             {
                 let transport = &mut member.transport;
-                member.has_backlog = transport.receive(now, datagram.remote, datagram.payload());
+                member.has_backlog =
+                    self.is_started && transport.receive(now, datagram.remote, datagram.payload());
                 tx.release_udp(datagram);
             }
         });
@@ -299,7 +365,8 @@ impl Subsystem for Cluster {
         {
             self.join_client = None;
         }
-        let (now, Some(member)) = (cx.now(), &mut self.member) else {
+        self.is_started |= is_disk_read(cx);
+        let (now, Some(member), true) = (cx.now(), &mut self.member, self.is_started) else {
             return;
         };
         member.skip_pauses(now, cx);
@@ -331,20 +398,41 @@ impl Subsystem for Cluster {
         });
     }
 
-    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         let Some(member) = &self.member else {
             return self.join_client.as_ref().map(JoinClient::next_deadline);
         };
+        if !self.is_started {
+            return is_disk_read(cx).then_some(Instant::ZERO);
+        }
         if member.has_backlog {
             return Some(Instant::ZERO);
         }
         let deadlines = [
+            self.join_client.as_ref().map(JoinClient::next_deadline),
             member.transport.next_deadline(),
             member.echoes.next_deadline(),
             member.bulk.next_deadline(),
             member.traces.next_deadline(),
         ];
         deadlines.into_iter().flatten().min()
+    }
+
+    fn save(&self, saved: &mut SavedSettings) {
+        if let Some((key, _)) = self.node_key {
+            saved.put_list(NODE_KEY_LIST, [key].iter());
+        }
+    }
+
+    fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
+        if cx.boot_view().config.cluster.node.is_some() {
+            let key = saved
+                .list(NODE_KEY_LIST)
+                .pop()
+                .unwrap_or_else(|| cx.random_bytes());
+            self.node_key = Some((key, cx.config.generation));
+            self.update_keys();
+        }
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {

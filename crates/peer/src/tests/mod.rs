@@ -1,6 +1,7 @@
 //! Transport guarantees under network faults.
 
 mod attacks;
+mod node_keys;
 mod simulation;
 
 use crate::{

@@ -2,6 +2,7 @@
 
 mod faults;
 mod joining;
+mod keys;
 mod limits;
 mod pause;
 pub mod s3;

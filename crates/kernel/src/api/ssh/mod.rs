@@ -112,6 +112,8 @@ pub(crate) struct Ssh {
     keys: Vec<AuthorizedKey>,
     /// The seed from which the host key is derived, or `None` if there is no host key yet.
     seed: Option<Digest>,
+    /// The number of rotations of the cluster key when `seed` was last checked.
+    checked_rotations: u64,
     /// Whether settings were restored from a disk, which means that the SSH settings will be persisted too.
     is_restored: bool,
     state: State,
@@ -205,6 +207,26 @@ impl Ssh {
         let text = format_args!("listening on port {PORT}, host key {}", host.fingerprint());
         cx.write_log(Level::Info, "ssh", text);
         Ok(State::Listening(Box::new(SshServer::new(Arc::new(host)))))
+    }
+
+    /// Replaces a host key that follows from a retired cluster key, because removed nodes can compute it.
+    fn replace_exposed_host_key(&mut self, cx: &mut KernelContext) {
+        let cluster = cx.get::<Cluster>();
+        let rotations = cluster.keyring().rotations;
+        if let (State::Listening(server), Some(node)) = (&mut self.state, cluster.node_id())
+            && core::mem::replace(&mut self.checked_rotations, rotations) != rotations
+            && cluster
+                .retired_secrets()
+                .any(|it| self.seed == Some(derive_seed(&it, node)))
+        {
+            server.host = Arc::new(HostKey::new(self.seed.insert(cx.random_bytes())));
+            cx.is_unsaved = true;
+            let text = format_args!(
+                "the cluster key has changed; new host key {}",
+                server.host.fingerprint()
+            );
+            cx.write_log(Level::Warn, "ssh", text);
+        }
     }
 
     fn serve(&mut self, cx: &mut KernelContext) {
@@ -347,19 +369,20 @@ fn tag(key: Fingerprint) -> u32 {
     evidence::fingerprint(&[&key.0])
 }
 
-/// Derives the host key seed from the cluster's authority secret, so that a diskless node has the same host key at
+/// Derives the host key seed from the cluster's shared secret, so that a diskless node has the same host key at
 /// every boot.
 fn cluster_seed(cx: &KernelContext) -> Option<Digest> {
     let cluster = cx.get::<Cluster>();
-    Some(sha256(&[
-        b"rayos ssh host key",
-        &cluster.authority_secret()?,
-        &[cluster.node_id()?],
-    ]))
+    Some(derive_seed(&cluster.shared_secret()?, cluster.node_id()?))
+}
+
+fn derive_seed(secret: &Digest, node: u8) -> Digest {
+    sha256(&[b"rayos ssh host key", secret, &[node]])
 }
 
 impl Subsystem for Ssh {
     fn step(&mut self, cx: &mut KernelContext) {
+        self.replace_exposed_host_key(cx);
         self.serve(cx);
         self.update_listener(cx);
         self.transfers.drop_ended(cx.now());

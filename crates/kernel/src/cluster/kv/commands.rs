@@ -34,7 +34,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "clocks" [] "show how far each voter's wall clock is from the store's clock", READ_ONLY, read_only(clocks);
         "found" [] "start a new cluster on this node, whose disk must be empty", ADMINISTER, mutating(bootstrap);
         "transfer" [optional("NODE", NODE)] "hand leadership to another node", ADMINISTER, mutating(transfer);
-        "remove" [required("NODE", NODE)] "remove a node from the cluster; it comes back with an empty disk",
+        "remove" [required("NODE", NODE)] "remove a node for good, and replace the keys that it knows",
             ADMINISTER, mutating(remove);
         "skip" [required("ENTRY", ENTRY), optional("SHARD", SHARD)]
             "discard, on all nodes, an entry that has crashed this leader twice", ADMINISTER, mutating(skip);
@@ -242,7 +242,7 @@ fn remove(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         COMMAND_TIMEOUT,
         async move |mut cx| {
             submit_admin(&mut cx, RaftAdminRequest::Remove(node)).await?;
-            cx.print_line(format_args!("the node is being removed; see raft nodes"));
+            super::keys::report_removal(&mut cx, node).await;
             Ok(())
         },
     ))

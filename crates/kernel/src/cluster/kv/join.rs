@@ -172,6 +172,12 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
             .await;
         let outcome = cx.request(|kernel, reply| {
+            // A blank machine may have booted with a cluster key that has been replaced since.
+            if kernel.get::<Cluster>().node_id().is_some()
+                && kernel.get::<Database>().check_empty().is_err()
+            {
+                return Err("this machine belongs to a cluster already; see cluster peers".into());
+            }
             kernel.get::<Cluster>().node_id_for_join()?;
             kernel.get::<Database>().check_empty()?;
             kernel.with(|cluster: &mut Cluster, kernel| {
@@ -183,7 +189,9 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
             outcome => return Err(reason(outcome, address)),
         };
         cx.with(|kernel, _| {
-            kernel.get_mut::<Database>().credential = Some(ClusterCredential::new(key, address));
+            let has_key = kernel.get::<Cluster>().node_id().is_some();
+            kernel.get_mut::<Database>().credential =
+                Some(ClusterCredential::new(key, address, has_key));
         });
         cx.wait_until(|kernel| kernel.get::<Database>().has_joined())
             .await;
@@ -214,16 +222,19 @@ pub(super) struct ClusterCredential {
     pub key: Key,
     /// The address of a node to contact directly, in case broadcasts do not reach the cluster.
     pub contact: IpAddr,
+    /// Whether the node joined although it had a key. Otherwise a `cluster-key=` that is added later takes precedence.
+    pub overrides_setting: bool,
     /// The LSN at which the credential was last written to the log.
     written: Option<Lsn>,
     durable: Option<Lsn>,
 }
 
 impl ClusterCredential {
-    pub(super) const fn new(key: Key, contact: IpAddr) -> Self {
+    pub(super) const fn new(key: Key, contact: IpAddr, overrides_setting: bool) -> Self {
         Self {
             key,
             contact,
+            overrides_setting,
             written: None,
             durable: None,
         }
@@ -232,13 +243,14 @@ impl ClusterCredential {
     /// Returns `None` if `record` is not a credential.
     pub(super) fn parse(lsn: Lsn, record: &[u8]) -> Option<Self> {
         let mut reader = WireReader::new(record, VERSION).ok()?;
-        reader.u8().ok().filter(|kind| *kind == 1)?;
+        let kind = reader.u8().ok().filter(|kind| matches!(kind, 1 | 2))?;
         let (key, address) = (reader.array().ok()?, reader.rest());
         let v4 = <[u8; 4]>::try_from(address).map(IpAddr::from);
         let v6 = <[u8; 16]>::try_from(address).map(IpAddr::from);
         Some(Self {
             key,
             contact: v4.or(v6).ok()?,
+            overrides_setting: kind == 2,
             written: Some(lsn),
             durable: Some(lsn),
         })
@@ -247,7 +259,8 @@ impl ClusterCredential {
     fn bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut out = WireWriter::new(&mut bytes, VERSION);
-        out.u8(1).bytes(&self.key);
+        out.u8(1 + u8::from(self.overrides_setting))
+            .bytes(&self.key);
         match self.contact {
             IpAddr::V4(address) => out.bytes(&address.octets()),
             IpAddr::V6(address) => out.bytes(&address.octets()),
@@ -290,10 +303,10 @@ mod tests {
     fn a_credential_round_trips() {
         for contact in ["10.77.0.1", "fd77::1"] {
             let contact = contact.parse().unwrap();
-            let written = ClusterCredential::new([7; 32], contact);
+            let written = ClusterCredential::new([7; 32], contact, true);
             let read = ClusterCredential::parse(Lsn(3), &written.bytes()).unwrap();
             assert_eq!((read.key, read.contact), ([7; 32], contact));
-            assert!(read.is_durable() && !written.is_durable());
+            assert!(read.overrides_setting && read.is_durable() && !written.is_durable());
         }
         assert!(ClusterCredential::parse(Lsn(1), &[1, 1, 0]).is_none());
     }

@@ -15,6 +15,7 @@ mod commands;
 mod dedup;
 mod dtxn;
 mod join;
+mod keys;
 mod kv_commands;
 pub mod message;
 mod progress;
@@ -84,6 +85,7 @@ pub struct Database {
     /// Set if this node joined with a token instead of a configured key.
     credential: Option<ClusterCredential>,
     token_checks: fixed::Vec<JoinTokenCheck, CLUSTER_GUESTS_MAX>,
+    keys: keys::KeyMaintenance,
     /// The last record that was read from the log.
     read_through: Lsn,
     clients: RedisClients,

@@ -30,6 +30,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
         super::commands::COMMANDS,
         super::join::COMMANDS,
+        super::keys::COMMANDS,
         super::kv_commands::COMMANDS,
         super::backup::COMMANDS,
         super::watch::COMMANDS,
@@ -80,6 +81,7 @@ impl Database {
             stage: Stage::Recovering(RecoveredReplicas::default()),
             credential: None,
             token_checks: fixed::Vec::new(),
+            keys: Default::default(),
             read_through: Lsn(0),
             clients: RedisClients::new(0),
             server: RedisServer::default(),
@@ -257,6 +259,9 @@ impl Subsystem for Database {
             cx.with(|cluster: &mut Cluster, cx| {
                 if let Some(credential) = self.credential.as_ref().filter(|_| log.is_some()) {
                     cluster.maybe_join(cx, credential.key, credential.contact);
+                    if credential.overrides_setting {
+                        cluster.replace_given_key(credential.key, credential.contact);
+                    }
                 }
                 self.check_tokens(cluster);
                 self.advance(cx, log, cluster);
@@ -264,6 +269,7 @@ impl Subsystem for Database {
         });
         cx.machine.reserve_heap(self.headroom_bytes());
         self.log_stops(cx);
+        self.maintain_keys(cx);
         cx.evidence.take_from(&mut self.clients.offenders.evidence);
     }
 
@@ -285,6 +291,15 @@ impl Subsystem for Database {
         self.running().map_or(true, |it| it.system.is_idle())
             && !self.server.has_connections()
             && cx.get::<Cluster>().is_idle(cx)
+    }
+
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        if let Some(obstacle) = &self.keys.obstacle {
+            visit(
+                "cluster keys",
+                format_args!("the old cluster key is still valid: {obstacle}"),
+            );
+        }
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

@@ -92,6 +92,26 @@ impl ShardHub {
         self.members.iter().map(|it| it.node.0)
     }
 
+    /// Returns a shard that has no majority without its replicas on nodes that are no longer members.
+    pub fn shard_that_needs_others(&self, is_member: &dyn Fn(u8) -> bool) -> Option<ShardId> {
+        self.directory
+            .shards
+            .iter()
+            .skip(1)
+            .find_map(|(shard, placement)| {
+                let nodes = || placement.replicas.iter().map(|it| it.node);
+                // A replica that has just been placed does not vote yet.
+                let votes = |it: &&ShardReplica| {
+                    self.shard_report(*shard)
+                        .is_some_and(|report| report.voters.contains(&it.id.into()))
+                };
+                let voters = || placement.replicas.iter().filter(votes);
+                let live =
+                    voters().filter(|it| is_member(it.node) && self.node_report(it.node).is_some());
+                (!nodes().all(is_member) && 2 * live.count() <= voters().count()).then_some(*shard)
+            })
+    }
+
     pub(super) fn has_all_reports(&self) -> bool {
         !self.members.is_empty() && self.nodes().all(|node| self.node_report(node).is_some())
     }
