@@ -101,7 +101,7 @@ fn client_hello() -> Vec<u8> {
     let names = ["client".into()];
     let config = Config::new(
         &provider,
-        &authority,
+        core::slice::from_ref(&authority),
         &names,
         Vec::new(),
         None,

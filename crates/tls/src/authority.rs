@@ -3,6 +3,7 @@
 //! Nodes with the same secret compute the same root, byte for byte, because ECDSA signatures are deterministic
 //! (RFC 6979). Its keys are P-256, since browsers do not accept Ed25519.
 
+use crate::certificate::encode_pem;
 use crate::provider::sign::PrivateKey;
 use crate::{Certificate, Provider, TlsError};
 use alloc::string::String;
@@ -105,8 +106,7 @@ impl Authority {
 
     /// The root certificate, for clients to trust.
     pub fn root_pem(&self) -> String {
-        der::pem::encode_string("CERTIFICATE", der::pem::LineEnding::LF, &self.root)
-            .unwrap_or_default()
+        encode_pem("CERTIFICATE", &self.root)
     }
 
     /// Issues a certificate with a new key for the given names and addresses. The first name becomes the certificate's

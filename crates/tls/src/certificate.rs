@@ -75,6 +75,18 @@ impl TrustedRoots {
     }
 }
 
+/// Returns only the certificates of a PEM file, without any private key.
+pub fn certificates_pem(pem: &[u8]) -> Result<String, TlsError> {
+    Ok(certificates(pem)?
+        .iter()
+        .map(|it| encode_pem("CERTIFICATE", it))
+        .collect())
+}
+
+pub(crate) fn encode_pem(label: &str, der: &[u8]) -> String {
+    der::pem::encode_string(label, der::pem::LineEnding::LF, der).unwrap_or_default()
+}
+
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     all.ok()

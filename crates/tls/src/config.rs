@@ -51,18 +51,19 @@ pub fn is_valid_server_name(name: &str) -> bool {
 }
 
 impl Config {
-    /// Creates a configuration, and issues a certificate for the node's `names`.
+    /// Creates a configuration that trusts all `authorities`. The first issues a certificate for the node's `names`.
     ///
     /// If no certificate matches the name that a client requests, the server presents `fallback`. Without a fallback,
     /// it presents the node's certificate.
     pub fn new(
         provider: &Provider,
-        authority: &Authority,
+        authorities: &[Authority],
         names: &[String],
         mut certificates: Vec<Certificate>,
         fallback: Option<&Certificate>,
         TrustedRoots(mut roots): TrustedRoots,
     ) -> Result<Self, TlsError> {
+        let authority = authorities.first().ok_or(TlsError::Internal)?;
         let identity = authority.issue(names, provider)?;
         certificates.push(identity.clone());
         let resolver = Arc::new(CertificateResolver {
@@ -73,8 +74,10 @@ impl Config {
             issued: Cache::new(),
         });
         let mut own_root = RootCertStore::empty();
-        own_root.add(authority.root.clone())?;
-        roots.add(authority.root.clone())?;
+        for authority in authorities {
+            own_root.add(authority.root.clone())?;
+            roots.add(authority.root.clone())?;
+        }
         let own_root = Arc::new(own_root);
         let nodes =
             WebPkiClientVerifier::builder_with_provider(own_root.clone(), provider.crypto.clone());

@@ -16,14 +16,16 @@ mod connection;
 mod error;
 mod provider;
 pub mod quic;
+mod resources;
 mod resumption;
 #[cfg(test)]
 mod tests;
 
 pub use authority::Authority;
-pub use certificate::{Certificate, TrustedRoots};
+pub use certificate::{Certificate, TrustedRoots, certificates_pem};
 pub use cmac::cmac;
 pub use config::{Alpn, Config, Role, is_valid_server_name};
 pub use connection::{Connection, TlsBuffers};
 pub use error::TlsError;
 pub use provider::Provider;
+pub use resources::{AuthorityOrigin, AuthoritySecret, ImportedCertificate, ImportedRoots};

@@ -17,7 +17,7 @@ pub fn node_config(authority: &Authority, seed: u8, now: u64) -> Config {
     let roots = TrustedRoots::mozilla().with_pem((OURS.root_pem() + &THEIRS.root_pem()).as_bytes());
     Config::new(
         &provider,
-        authority,
+        core::slice::from_ref(authority),
         &names,
         Vec::new(),
         None,

@@ -115,8 +115,8 @@ impl Guest {
     /// Makes the node trust the `roots.pem` that the host serves on `port`.
     pub fn trust_roots(&mut self, port: u16) -> anyhow::Result<()> {
         let url = format!("http://{HOST}:{port}/roots.pem");
-        self.run(&format!("net fetch {url} -o tls/roots.pem"))?;
-        self.run("tls reload").map(drop)
+        self.run(&format!("net fetch {url} -o roots.pem"))?;
+        self.run("tls trust lab roots.pem").map(drop)
     }
 
     /// Formats the first disk, and waits until its files are available.

@@ -11,6 +11,7 @@ use super::terminal::{FIRST_TERMINAL_JOB, WebTerminals};
 use super::web::METRICS_PORT;
 use super::worker::{ApiWorker, WorkerOutcome};
 use crate::api::limits::{API_DENIALS_MAX, API_WORKERS_MAX};
+use crate::certificates::Certificates;
 use crate::config::HostNames;
 use crate::subsystem::{self, OCTET_STREAM};
 use crate::workloads::containers::{MANIFEST_MEDIA_TYPE, SECRET_BYTES_MAX};
@@ -336,7 +337,29 @@ impl Api {
         HttpAction::Job(index)
     }
 
+    /// Serves a file that anybody may read, under any host name.
+    fn serve_public_file(&mut self, now: Instant, request: &HttpRequest<'_>) -> Option<HttpAction> {
+        let is_read = matches!(request.head.method, Method::Get | Method::Head)
+            && request.port != METRICS_PORT;
+        let content_type =
+            Certificates::public_content_type(request.head.path).filter(|_| is_read)?;
+        // Strangers get only one worker, so that they cannot lock out operators.
+        let is_allowed = self.workers.iter().all(|it| it.public_path.is_none());
+        let Some(index) = self
+            .workers
+            .iter()
+            .position(|it| is_allowed && it.is_free())
+        else {
+            return Some(HttpAction::Wait);
+        };
+        self.workers[index].start_public_file(now, request.head.path, content_type);
+        Some(HttpAction::Job(index))
+    }
+
     fn route(&mut self, now: Instant, request: &HttpRequest<'_>) -> ApiResult {
+        if let Some(action) = self.serve_public_file(now, request) {
+            return Ok(action);
+        }
         self.check_origin(request).map_err(HttpAction::Response)?;
         let path = request.head.path;
         if request.port == METRICS_PORT && path != "/metrics" {

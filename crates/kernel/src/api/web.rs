@@ -2,6 +2,7 @@
 
 use super::{Api, ApiAuthError};
 use crate::api::limits::API_WORKERS_MAX;
+use crate::certificates::Certificates;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::observe::history::{self, MetricHistory};
@@ -10,6 +11,7 @@ use crate::security::audit::TrailEvent;
 use crate::subsystem::{CommandRequest, KernelContext, Subsystem, SubsystemEntry};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
+use core::task::Poll;
 use rayos_base::caller::Caller;
 use rayos_base::console::Console;
 use rayos_base::log::Level;
@@ -146,6 +148,13 @@ impl Subsystem for Web {
             self.api.has_token() && Containers::may_upload(cx, Subject::Api);
         for (path, bytes) in cx.get_mut::<Containers>().served.drain(..) {
             self.api.on_file_read(&path, bytes);
+        }
+        for worker in &mut self.api.workers {
+            if let Some(path) = worker.awaited_public_path()
+                && let Poll::Ready(file) = Certificates::poll_public_file(cx, path)
+            {
+                worker.on_public_file(file.as_deref());
+            }
         }
         self.server.clock = cx.clock;
         cx.with(|history: &mut MetricHistory, cx| {

@@ -28,6 +28,7 @@ const ETX: u8 = 0x03;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time allowed for the response to `poweroff` to leave the machine.
 const LINGER_TIME: Duration = Duration::from_millis(200);
+const PUBLIC_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of buffered bytes at which sending starts, even though the response is incomplete.
 const STREAM_BYTES: usize = API_ANSWER_BYTES / 2;
 
@@ -65,6 +66,8 @@ pub(super) struct ApiWorker {
     /// The content type and contents of the file at `awaited_path`. If the command succeeds, the file is sent instead
     /// of the command's output.
     attached: Option<(&'static str, VecDeque<u8>)>,
+    /// The path of a file that is served without a command and without a token.
+    pub public_path: Option<Box<str>>,
     frame_state: FrameState,
     response: Box<Queue<u8, API_ANSWER_BYTES>>,
     end: Option<WorkerOutcome>,
@@ -90,6 +93,7 @@ impl ApiWorker {
             file_left: 0,
             awaited_path: None,
             attached: None,
+            public_path: None,
             frame_state: FrameState::Outside,
             response: Box::default(),
             end: None,
@@ -162,6 +166,28 @@ impl ApiWorker {
         (self.awaited_path, self.attached) = (None, Some((content_type, file.into())));
     }
 
+    pub(super) fn start_public_file(
+        &mut self,
+        now: Instant,
+        path: &str,
+        content_type: &'static str,
+    ) {
+        (self.public_path, self.content_type, self.end) = (Some(path.into()), content_type, None);
+        self.busy_until = Some(now + COMMAND_TIMEOUT);
+    }
+
+    pub(super) fn awaited_public_path(&self) -> Option<&str> {
+        self.public_path.as_deref().filter(|_| self.end.is_none())
+    }
+
+    pub(super) fn on_public_file(&mut self, file: Option<&str>) {
+        self.response
+            .push_partial(file.unwrap_or_default().as_bytes());
+        self.end = Some(WorkerOutcome::Verdict(
+            file.map_or(Verdict::Unknown, |_| Verdict::Succeeded),
+        ));
+    }
+
     fn attachment(&self) -> Option<(&'static str, &[u8])> {
         let (content_type, file) = self.attached.as_ref()?;
         // The deque only shrinks from the front, so it stays contiguous.
@@ -215,6 +241,7 @@ impl ApiWorker {
         (self.file, self.file_left) = (Vec::new(), 0);
         self.response.clear();
         (self.awaited_path, self.attached) = (None, None);
+        self.public_path = None;
         self.released = Some(now);
         was_running
     }
@@ -250,6 +277,9 @@ impl ApiWorker {
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if self.is_resetting || (self.is_busy() && self.unread > 0 && self.file_left == 0) {
             return Some(now);
+        }
+        if self.awaited_public_path().is_some() {
+            return Some(now + PUBLIC_POLL_INTERVAL);
         }
         let linger_deadline = self.released.map(|released| released + LINGER_TIME);
         let timeout = self.busy_until.filter(|_| self.end.is_none());

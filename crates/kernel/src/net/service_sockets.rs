@@ -56,6 +56,11 @@ impl Network {
             .open_tcp_port(port, || self.tls.listen(&mut self.tcp, port, kind))
     }
 
+    /// Aborts the mutual TLS connections of nodes that do not have one of these addresses.
+    pub fn abort_node_tls_except(&mut self, trusted: &[core::net::IpAddr]) {
+        self.tls.abort_nodes_except(&mut self.tcp, trusted);
+    }
+
     /// Stops listening and closes the port in the firewall. Accepted connections stay open.
     pub fn close_service(&mut self, services: &mut ServicePorts, port: u16) {
         services.unlisten(&mut self.tcp, port);

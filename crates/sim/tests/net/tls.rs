@@ -74,11 +74,9 @@ fn nodes_trust_their_own_cluster_and_no_other() {
         "https://10.77.0.2:15443/",
         "rejected our certificate",
     );
-    world.exec_ok(0, "mkdir tls");
-    world
-        .put_file(0, "tls/roots.pem", roots[2].as_bytes())
-        .unwrap();
-    world.exec_ok(0, "tls reload");
+
+    world.put_file(1, "roots.pem", roots[2].as_bytes()).unwrap();
+    world.exec_ok(1, "tls trust other roots.pem");
     expect_fetch(&mut world, "https://10.77.0.3/", "status 200");
     // A root certificate that is trusted for servers is not trusted for cluster nodes.
     world.exec_ok(0, "mesh set web --tls cluster");
@@ -184,14 +182,14 @@ fn a_single_node_keeps_its_authority_once_it_has_a_disk() {
     expect(&mut world, "tls certificates", "lost at reboot");
     world.format_disk(0, "disk0");
     world.run_for(SECOND);
-    expect(&mut world, "tls certificates", "tls/authority.secret");
+    expect(&mut world, "tls certificates", "secret generated");
     world.power_cycle(0);
     assert_eq!(world.exec_ok(0, "tls authority"), root);
-    world.exec_ok(0, "put tls/web.pem nonsense");
+    world.exec_ok(0, "put web.pem nonsense");
     expect(
         &mut world,
-        "tls reload",
-        "tls/web.pem: no certificate in PEM format",
+        "tls import web web.pem",
+        "no certificate in PEM format",
     );
     expect_fetch(&mut world, "https://127.0.0.1/", "status 200");
 }
@@ -222,4 +220,91 @@ fn without_a_clock_there_is_no_tls() {
         ..Settings::default()
     });
     expect_fetch(&mut world, "https://127.0.0.1/", "TLS needs the date");
+}
+
+const WEB_PEM: &[u8] = include_bytes!("web.test.pem");
+
+/// Requests a path from the first node, without a token.
+fn get(world: &mut World, peer: &mut Peer, path: &str) -> String {
+    let socket = dial(world, peer, 80);
+    exchange(
+        world,
+        peer,
+        socket,
+        format!("GET {path} HTTP/1.1\r\nHost: web.test\r\n\r\n").as_bytes(),
+    )
+}
+
+#[test]
+fn anybody_gets_both_roots_during_a_rotation() {
+    let (mut world, mut peer) = cluster();
+    let old = world.exec_ok(1, "tls authority");
+    assert!(get(&mut world, &mut peer, "/ca.pem").ends_with(&old));
+    expect(&mut world, "tls certificates", "secret generated");
+    world.exec_ok(1, "tls rotate 10s");
+    let both = world.exec_ok(1, "tls authority");
+    assert!(get(&mut world, &mut peer, "/ca.pem").ends_with(&both));
+    // A client that trusts only the new root.
+    world.format_disk(2, "disk0");
+    world.run_for(SECOND);
+    world
+        .put_file(2, "new.pem", both.strip_prefix(&old).unwrap().as_bytes())
+        .unwrap();
+    world.exec_ok(2, "tls trust new new.pem");
+    assert!(!world.exec(2, "net fetch https://10.77.0.1/").has_succeeded);
+    world.run_for(Duration::from_secs(10));
+    world.exec_ok(2, "net fetch https://10.77.0.1/");
+    expect_fetch(&mut world, "https://10.77.0.2/", "status 200");
+}
+
+#[test]
+fn a_removed_node_loses_its_connections_and_its_certificates() {
+    let (mut world, mut peer) = cluster();
+    world.exec_ok(0, "lb create web 8080 --tls cluster --check none");
+    world.exec_ok(0, "lb add web 10.77.0.2:80");
+    let socket = dial(&mut world, &mut peer, 8080);
+    assert_eq!(tls(&mut world, 1).connection_count(), 1);
+    world.exec_ok(1, "raft remove 1");
+    assert_eq!(
+        exchange(&mut world, &mut peer, socket, b"HEAD / HTTP/1.0\r\n\r\n"),
+        ""
+    );
+    assert!(
+        world
+            .exec(1, "net fetch https://10.77.0.1/")
+            .text
+            .contains("unknown authority")
+    );
+}
+
+#[test]
+fn an_imported_certificate_reaches_all_nodes_and_no_export() {
+    let (mut world, _) = cluster();
+    world.put_file(1, "web.pem", WEB_PEM).unwrap();
+    world.exec_ok(1, "tls import web web.pem");
+    world.exec_ok(1, "tls trust lab web.pem");
+    expect(&mut world, "tls certificates", "web.test");
+    assert!(!world.exec_ok(0, "config export").contains("PRIVATE"));
+}
+
+#[test]
+fn the_files_of_an_earlier_version_are_imported_once() {
+    let machine = Settings {
+        disks: vec![DiskSettings::ssd(64)],
+        ..Settings::default()
+    };
+    let mut world = World::with_formatted_disks(vec![machine], SECOND);
+    world.exec_ok(0, "mkdir tls");
+    world.put_file(0, "tls/web.pem", WEB_PEM).unwrap();
+    world
+        .put_file(0, "tls/authority.secret", &[b'1'; 64])
+        .unwrap();
+    expect(&mut world, "tls certificates", "web.test");
+    world.exec_ok(0, "tls remove web");
+    world.power_cycle(0);
+    assert!(!world.exec_ok(0, "tls certificates").contains("web.test"));
+    assert_eq!(
+        world.exec_ok(0, "tls authority"),
+        rayos_tls::Authority::new(&[0x11; 32]).unwrap().root_pem()
+    );
 }

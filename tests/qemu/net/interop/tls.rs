@@ -125,14 +125,14 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         .iter()
         .flat_map(|(name, ..)| [format!("{name}.crt"), format!("{name}.key")]);
     for file in files.chain(["roots.pem".into()]) {
-        guest.run(&format!(
-            "net fetch http://{HOST}:9000/{file} -o tls/{file}"
-        ))?;
+        guest.run(&format!("net fetch http://{HOST}:9000/{file} -o {file}"))?;
     }
-    guest.run("tls reload")?;
-    // A reload with a mismatched key must fail, and leave the previous certificate in use.
-    guest.run("cp tls/p256.key tls/rsa.key")?;
-    guest.expect_error("tls reload", "tls/rsa.crt: the key does not match")?;
+    guest.run("tls trust lab roots.pem")?;
+    for (name, ..) in KEYS {
+        guest.run(&format!("tls import {name} {name}.crt {name}.key"))?;
+    }
+    // An import with a mismatched key must fail, and leave the previous certificate in use.
+    guest.expect_error("tls import rsa rsa.crt p256.key", "the key does not match")?;
     for (name, _, port) in KEYS {
         for host in [format!("{name}.test"), format!("WWW.{name}.test")] {
             handshake(
@@ -141,7 +141,7 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
             )?;
         }
         guest.run(&format!(
-            "net fetch https://{HOST}:{port}/rsa.key -o tls/rsa.key"
+            "net fetch https://{HOST}:{port}/rsa.key -o rsa.key"
         ))?;
     }
     guest.run(&format!("net fetch https://{HOST}:9010/large -o large"))?;

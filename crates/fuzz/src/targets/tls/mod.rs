@@ -35,7 +35,7 @@ fn new_config(provider: &Provider) -> Option<Config> {
     provider.set_time(1_800_000_000);
     Config::new(
         provider,
-        AUTHORITY.as_ref()?,
+        core::slice::from_ref(AUTHORITY.as_ref()?),
         &["node".into(), "10.0.0.2".into()][..],
         Vec::new(),
         None,

@@ -56,7 +56,7 @@ impl Rig {
             sides,
             config: Config::new(
                 &provider,
-                &Authority::new(b"ours").unwrap(),
+                core::slice::from_ref(&Authority::new(b"ours").unwrap()),
                 &names[..],
                 Vec::new(),
                 None,

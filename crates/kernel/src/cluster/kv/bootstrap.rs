@@ -32,6 +32,8 @@ pub(super) struct ClusterBootstrap {
     quota: u64,
     known: fixed::Vec<KnownPeer, RAFT_MEMBERS_MAX>,
     due: Instant,
+    /// Whether this node has founded the cluster since it booted.
+    pub has_founded: bool,
 }
 
 struct KnownPeer {
@@ -57,6 +59,7 @@ impl ClusterBootstrap {
             quota,
             known: fixed::Vec::new(),
             due: Instant::ZERO,
+            has_founded: false,
         }
     }
 
@@ -102,8 +105,7 @@ impl ClusterBootstrap {
             let others = self.known.iter().map(KnownPeer::member);
             let mut members = others.chain([raft.local_member()]).collect::<Vec<_>>();
             members.sort_unstable_by_key(|member| member.node);
-            // Cannot fail: the log was just seen to be empty.
-            let _ = raft.bootstrap(&members);
+            self.has_founded = raft.bootstrap(&members).is_ok();
         }
         self.add_members(raft);
         true

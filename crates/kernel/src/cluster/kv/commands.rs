@@ -202,8 +202,10 @@ fn clocks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 fn bootstrap(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let raft = &mut cx.get_mut::<Database>().running_mut()?.replica.raft;
+    let running = cx.get_mut::<Database>().running_mut()?;
+    let raft = &mut running.replica.raft;
     raft.bootstrap(&[raft.local_member()])?;
+    running.bootstrap.has_founded = true;
     report
         .text("")
         .line("started a cluster; nodes with empty disks join automatically");

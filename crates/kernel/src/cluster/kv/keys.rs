@@ -16,6 +16,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_config::Configuration;
 use rayos_peer::{ClusterKeyring, ClusterSendError, Key, RotationReason};
 use rayos_raft::NodeId;
+use rayos_tls::{AuthorityOrigin, AuthoritySecret};
 
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
 /// The pause after the store has refused a change.
@@ -86,11 +87,23 @@ impl Database {
         }
         if self.is_leader() {
             keyring.set_members(&members);
-            if self.rotation_obstacle(&keyring).is_none() {
-                keyring.maybe_rotate(
-                    &members,
-                    *transport.cluster_key(),
-                    sha256(&[b"cluster key", seed]),
+            let (old, new) = (*transport.cluster_key(), sha256(&[b"cluster key", seed]));
+            let is_removal = self.rotation_obstacle(&keyring).is_none()
+                && keyring.maybe_rotate(&members, old, new) == Some(RotationReason::Removal);
+            let lacks_authority = !config.contains::<AuthoritySecret>("");
+            if is_removal || lacks_authority && self.running().ok()?.bootstrap.has_founded {
+                config.put(
+                    "",
+                    &AuthoritySecret::new(
+                        sha256(&[b"authority", seed]),
+                        AuthorityOrigin::Generated,
+                    ),
+                );
+            } else if lacks_authority {
+                // An earlier version has founded the cluster, and clients trust its root.
+                config.put(
+                    "",
+                    &AuthoritySecret::new(cluster.shared_secret()?, AuthorityOrigin::ClusterKey),
                 );
             }
         }
@@ -168,7 +181,7 @@ pub(super) async fn report_removal(task: &mut TaskContext, NodeId(node): NodeId)
     task.wait_until(|cx| is_revoked(cx) || cx.get::<Database>().info.number == node)
         .await;
     let outcome = task.with(|cx, _| match is_revoked(cx) {
-        true => "was removed; the cluster key is new",
+        true => "was removed; the cluster key and the authority are new, see tls authority",
         false => {
             "is being removed, and is not locked out yet; see cluster keys on a remaining node"
         }

@@ -193,6 +193,16 @@ impl Tls {
         Some(listener.port)
     }
 
+    pub fn abort_nodes_except(&mut self, tcp: &mut Tcp, trusted: &[core::net::IpAddr]) {
+        for id in self.link_ids_where(|it| {
+            matches!(it.role, Role::NodeServer | Role::NodeClient)
+                && !trusted.contains(&it.peer.address)
+        }) {
+            tcp.abort(id);
+            self.mark_failed(id, Some(TlsError::UnknownAuthority.text()));
+        }
+    }
+
     pub fn ports(&self) -> impl Iterator<Item = u16> {
         self.listeners.iter().map(|it| it.port)
     }

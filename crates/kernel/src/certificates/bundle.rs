@@ -1,0 +1,217 @@
+//! Builds the TLS configuration from the resources.
+
+use super::{Certificates, NO_CLOCK, legacy, run_job, unix_secs};
+use crate::cluster::Cluster;
+use crate::cluster::kv::Database;
+use crate::net::network::Network;
+use crate::subsystem::{ConfigChange, KernelContext, TaskContext};
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use rayos_base::log::Level;
+use rayos_config::Configuration;
+use rayos_tls::{
+    Authority, AuthorityOrigin, AuthoritySecret, Certificate, Config, ImportedCertificate,
+    ImportedRoots, Provider, TlsError, TrustedRoots, is_valid_server_name,
+};
+
+/// The certificate that is used if the client sends no server name or an unknown one.
+const DEFAULT_NAME: &str = "default";
+
+pub(super) type LoadResult = Result<Arc<CertificateBundle>, &'static str>;
+
+/// The certificates that were loaded or issued together.
+pub(super) struct CertificateBundle {
+    pub config: Arc<Config>,
+    pub provider: Provider,
+    /// The issuing authority and, during a rotation, the other one.
+    pub authorities: Vec<Authority>,
+    pub certificates: BTreeMap<String, Certificate>,
+    pub root_count: usize,
+    pub problems: Vec<String>,
+    pub inputs: IssueInputs,
+    pub issued_unix_secs: u64,
+}
+
+/// The inputs that a bundle depends on.
+#[derive(PartialEq, Eq)]
+pub(super) struct IssueInputs {
+    pub names: Vec<String>,
+    pub authority: AuthoritySecret,
+    trusted: Vec<[u8; 32]>,
+    pub generation: u64,
+    has_disk: bool,
+    can_store_authority: bool,
+}
+
+impl IssueInputs {
+    pub(super) fn of(own: &Certificates, cx: &KernelContext, unix_secs: u64) -> Option<Self> {
+        let config = &cx.boot_view().config;
+        let own = config
+            .cluster
+            .node
+            .map_or("rayos".into(), |node| format!("node{node}"));
+        let mut names = [&own, "localhost", "127.0.0.1", "::1"]
+            .map(String::from)
+            .to_vec();
+        names.extend(config.hosts.iter().map(|host| host.as_str().into()));
+        let responder = cx.get::<Network>().mdns.responder();
+        names.extend(responder.and_then(|it| it.claimed_name()).map(String::from));
+        names.extend(
+            cx.get::<Network>()
+                .stack()
+                .addresses()
+                .map(|it| it.to_string()),
+        );
+        names.retain(|name| is_valid_server_name(name));
+        // Nodes without a store cannot agree on a generated secret.
+        let derived = || {
+            Some(AuthoritySecret::new(
+                cx.get::<Cluster>().shared_secret()?,
+                AuthorityOrigin::ClusterKey,
+            ))
+        };
+        let authority = own.authority.or_else(derived).or(own.spare_authority)?;
+        Some(Self {
+            names,
+            authority: authority.at(unix_secs),
+            trusted: authority.trusted_at(unix_secs),
+            generation: own.generation,
+            has_disk: own.has_imported.is_some(),
+            can_store_authority: is_alone(cx),
+        })
+    }
+}
+
+/// Whether this node is known to be in no cluster. One that has joined with a token finds that out from Raft's log.
+fn is_alone(cx: &KernelContext) -> bool {
+    cx.get::<Cluster>().node_id().is_none()
+        && (cx.boot_view().config.cluster.node.is_none() || cx.get::<Database>().is_running())
+}
+
+/// Gives a single node its authority. In a cluster, the leader does that.
+async fn store_authority(task: &mut TaskContext) {
+    let mut change = ConfigChange::by_kernel("tls authority");
+    change.is_local = true;
+    let mut edit = |config: &mut Configuration, cx: &KernelContext| {
+        cx.get::<Certificates>()
+            .spare_authority
+            .inspect(|it| config.put("", it));
+        Ok(String::new())
+    };
+    if task.with(|cx, _| is_alone(cx) && !cx.config.current().contains::<AuthoritySecret>("")) {
+        // After a failure, the spare authority is used from memory, and the next load tries again.
+        let _ = change.commit(task, &mut edit).await;
+    }
+}
+
+pub(super) async fn load(task: &mut TaskContext, provider: Provider) -> LoadResult {
+    match legacy::import_files(task).await {
+        Ok(()) => store_authority(task).await,
+        Err(why) => task.with(|cx, _| {
+            cx.write_log(
+                Level::Warn,
+                "tls",
+                format_args!("cannot import tls/: {why}"),
+            )
+        }),
+    }
+    let sources = task.with(|cx, _| {
+        let (own, config, unix_secs) = (
+            cx.get::<Certificates>(),
+            cx.config.current(),
+            unix_secs(cx)?,
+        );
+        provider.set_time(unix_secs);
+        Some(BundleSources {
+            provider,
+            inputs: IssueInputs::of(own, cx, unix_secs)?,
+            unix_secs,
+            certificates: config
+                .all::<ImportedCertificate>()
+                .map(|(name, it)| (name.into(), it.pem))
+                .collect(),
+            roots: config
+                .all::<ImportedRoots>()
+                .map(|(name, it)| (name.into(), it.pem))
+                .collect(),
+            previous: own.bundle.clone(),
+        })
+    });
+    let sources = sources.ok_or(NO_CLOCK)?;
+    run_job(task, move || sources.build())
+        .await?
+        .map(Arc::new)
+        .map_err(TlsError::text)
+}
+
+struct BundleSources {
+    provider: Provider,
+    inputs: IssueInputs,
+    unix_secs: u64,
+    /// Names with their PEM text, as in `roots`.
+    certificates: Vec<(String, String)>,
+    roots: Vec<(String, String)>,
+    previous: Option<Arc<CertificateBundle>>,
+}
+
+impl BundleSources {
+    fn build(self) -> Result<CertificateBundle, TlsError> {
+        let Self {
+            provider, inputs, ..
+        } = self;
+        let authorities = match self
+            .previous
+            .filter(|it| it.inputs.trusted == inputs.trusted)
+        {
+            Some(previous) => previous.authorities.clone(),
+            None => inputs
+                .trusted
+                .iter()
+                .map(|it| Authority::new(it))
+                .collect::<Result<_, _>>()?,
+        };
+        let (mut certificates, mut roots, mut problems) =
+            (BTreeMap::new(), TrustedRoots::mozilla(), Vec::new());
+        for (name, pem) in self.certificates {
+            match Certificate::from_pem(pem.as_bytes(), &provider) {
+                Ok(certificate) => drop(certificates.insert(name, certificate)),
+                Err(why) => problems.push(format!("{name}: {}", why.text())),
+            }
+        }
+        for (name, pem) in self.roots {
+            match roots.clone().with_pem(pem.as_bytes()) {
+                Ok(more) => roots = more,
+                Err(why) => problems.push(format!("{name}: {}", why.text())),
+            }
+        }
+        let (root_count, all) = (roots.count(), certificates.values().cloned().collect());
+        let config = Config::new(
+            &provider,
+            &authorities,
+            &inputs.names,
+            all,
+            certificates.get(DEFAULT_NAME),
+            roots,
+        )?;
+        Ok(CertificateBundle {
+            config: Arc::new(config),
+            provider,
+            authorities,
+            certificates,
+            root_count,
+            problems,
+            inputs,
+            issued_unix_secs: self.unix_secs,
+        })
+    }
+}
+
+impl CertificateBundle {
+    /// The roots that clients should trust.
+    pub(super) fn roots_pem(&self) -> String {
+        self.authorities.iter().map(Authority::root_pem).collect()
+    }
+}

@@ -1,0 +1,79 @@
+//! The authority, certificates and trusted roots as configuration resources.
+
+use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
+use rayos_config::{Kind, Resource};
+use serde::{Deserialize, Serialize};
+
+/// How long nodes still trust the old root after a scheduled rotation, because their clocks differ.
+const CLOCK_SKEW_SECS: u64 = 600;
+
+/// The secret from which [`Authority`](crate::Authority) computes its key and root.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuthoritySecret {
+    pub secret: [u8; 32],
+    pub origin: AuthorityOrigin,
+    /// The next secret, and the Unix time from which it issues certificates.
+    pub successor: Option<([u8; 32], u64)>,
+}
+
+impl Resource for AuthoritySecret {
+    const KIND: Kind = Kind::singleton("tls-authority").secret();
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AuthorityOrigin {
+    Generated,
+    ClusterKey,
+    /// The file in which earlier versions kept the secret of a single node.
+    File,
+}
+
+impl AuthoritySecret {
+    pub const fn new(secret: [u8; 32], origin: AuthorityOrigin) -> Self {
+        Self {
+            secret,
+            origin,
+            successor: None,
+        }
+    }
+
+    /// Returns the state at this time, in which a successor that is due has taken over.
+    pub const fn at(self, unix_secs: u64) -> Self {
+        match self.successor {
+            Some((next, from)) if from <= unix_secs => Self::new(next, AuthorityOrigin::Generated),
+            _ => self,
+        }
+    }
+
+    /// Returns the secrets of the roots to trust at this time. The first one issues certificates.
+    pub fn trusted_at(self, unix_secs: u64) -> Vec<[u8; 32]> {
+        match self.successor {
+            None => vec![self.secret],
+            Some((next, from)) if unix_secs < from => vec![self.secret, next],
+            Some((next, from)) if unix_secs - from < CLOCK_SKEW_SECS => vec![next, self.secret],
+            Some((next, _)) => vec![next],
+        }
+    }
+}
+
+/// A certificate with its intermediates and its private key.
+#[derive(Serialize, Deserialize)]
+pub struct ImportedCertificate {
+    pub pem: String,
+}
+
+impl Resource for ImportedCertificate {
+    const KIND: Kind = Kind::named("tls-certificate").overridable().secret();
+}
+
+/// Root certificates that nodes trust as clients.
+#[derive(Serialize, Deserialize)]
+pub struct ImportedRoots {
+    pub pem: String,
+}
+
+impl Resource for ImportedRoots {
+    const KIND: Kind = Kind::named("tls-root").overridable();
+}
