@@ -4,7 +4,7 @@
 //! (RFC 6979). Its keys are P-256, since browsers do not accept Ed25519.
 
 use crate::certificate::encode_pem;
-use crate::provider::sign::PrivateKey;
+use crate::provider::sign::{PrivateKey, generate_p256};
 use crate::{Certificate, Provider, TlsError};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -36,6 +36,7 @@ const SET: u8 = 0x31;
 const KEY_ID: u8 = 0x80;
 const DNS_NAME: u8 = 0x82;
 const IP_ADDRESS: u8 = 0x87;
+const ATTRIBUTES: u8 = 0xa0;
 const EXTENSIONS: u8 = 0xa3;
 
 const TRUE: &[u8] = &[1, 1, 0xff];
@@ -44,6 +45,8 @@ const NO_INTERMEDIATES: &[u8] = &[INTEGER, 1, 0];
 const SIGNS_CERTIFICATES: &[u8] = &[BIT_STRING, 2, 2, 0x04];
 const SIGNS_HANDSHAKES: &[u8] = &[BIT_STRING, 2, 7, 0x80];
 const COMMON_NAME: &[u8] = &[OID, 3, 0x55, 4, 3];
+const EXTENSION_REQUEST: &[u8] = &[OID, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 14];
+const P256_PARAMETERS: &[u8] = &[0xa0, 10, OID, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7];
 const SERVER_AUTH: &[u8] = &[OID, 8, 0x2b, 6, 1, 5, 5, 7, 3, 1];
 const CLIENT_AUTH: &[u8] = &[OID, 8, 0x2b, 6, 1, 5, 5, 7, 3, 2];
 
@@ -117,18 +120,12 @@ impl Authority {
         provider: &Provider,
     ) -> Result<Certificate, TlsError> {
         let key = PrivateKey::generate_p256(|| provider.random.bytes());
-        let alternatives = names.iter().flat_map(|name| match name.parse() {
-            Ok(IpAddr::V4(address)) => value(IP_ADDRESS, &[&address.octets()]),
-            Ok(IpAddr::V6(address)) => value(IP_ADDRESS, &[&address.octets()]),
-            Err(_) => value(DNS_NAME, &[name.as_bytes()]),
-        });
-        let alternatives: Vec<_> = alternatives.collect();
         let extensions = [
             Extension::BasicConstraints.with(&value(SEQUENCE, &[])),
             Extension::KeyUsage.with(SIGNS_HANDSHAKES),
             Extension::ExtendedKeyUsage.with(&value(SEQUENCE, &[SERVER_AUTH, CLIENT_AUTH])),
             Extension::AuthorityKeyId.with(&value(SEQUENCE, &[&value(KEY_ID, &[&self.key_id])])),
-            Extension::AlternativeNames.with(&value(SEQUENCE, &[&alternatives])),
+            alternative_names(names),
         ];
         // Backdate by a day, in case a machine's clock shows local time instead of UTC.
         let now = provider.unix_secs();
@@ -159,10 +156,59 @@ impl Authority {
             &key.public_key().ok_or(TlsError::Internal)?,
             &value(EXTENSIONS, &[&value(SEQUENCE, &[&extensions.concat()])]),
         ];
-        let signed = value(SEQUENCE, &fields);
-        let signature = value(BIT_STRING, &[&[0], &self.key.sign(&signed)?]);
-        Ok(value(SEQUENCE, &[&signed, &algorithm, &signature]).into())
+        Ok(signed_sequence(&self.key, &fields)?.into())
     }
+}
+
+/// Creates a key and a certificate request (RFC 2986). Returns the request in DER and the key in PEM.
+pub(crate) fn signing_request(
+    names: &[String],
+    provider: &Provider,
+) -> Result<(Vec<u8>, String), TlsError> {
+    let key = generate_p256(|| provider.random.bytes());
+    let sec1 = value(
+        SEQUENCE,
+        &[
+            &[INTEGER, 1, 1],
+            &value(OCTET_STRING, &[&key.to_bytes()]),
+            P256_PARAMETERS,
+        ],
+    );
+    let key = PrivateKey::P256(key.into());
+    let extensions = value(SET, &[&value(SEQUENCE, &[&alternative_names(names)])]);
+    let fields: [&[u8]; 4] = [
+        &[INTEGER, 1, 0],
+        // The subject is empty, because a common name holds only 64 bytes.
+        &[SEQUENCE, 0],
+        &key.public_key().ok_or(TlsError::Internal)?,
+        &value(
+            ATTRIBUTES,
+            &[&value(SEQUENCE, &[EXTENSION_REQUEST, &extensions])],
+        ),
+    ];
+    Ok((
+        signed_sequence(&key, &fields)?,
+        encode_pem("EC PRIVATE KEY", &sec1),
+    ))
+}
+
+fn signed_sequence(key: &PrivateKey, fields: &[&[u8]]) -> Result<Vec<u8>, TlsError> {
+    let (signed, algorithm) = (
+        value(SEQUENCE, fields),
+        value(SEQUENCE, &[&alg_id::ECDSA_SHA256]),
+    );
+    let signature = value(BIT_STRING, &[&[0], &key.sign(&signed)?]);
+    Ok(value(SEQUENCE, &[&signed, &algorithm, &signature]))
+}
+
+fn alternative_names(names: &[String]) -> Vec<u8> {
+    let alternatives = names.iter().flat_map(|name| match name.parse() {
+        Ok(IpAddr::V4(address)) => value(IP_ADDRESS, &[&address.octets()]),
+        Ok(IpAddr::V6(address)) => value(IP_ADDRESS, &[&address.octets()]),
+        Err(_) => value(DNS_NAME, &[name.as_bytes()]),
+    });
+    let alternatives: Vec<_> = alternatives.collect();
+    Extension::AlternativeNames.with(&value(SEQUENCE, &[&alternatives]))
 }
 
 impl Extension {

@@ -7,6 +7,7 @@
 
 extern crate alloc;
 
+pub mod acme;
 mod authority;
 mod cache;
 mod certificate;
@@ -28,4 +29,7 @@ pub use config::{Alpn, Config, Role, is_valid_server_name};
 pub use connection::{Connection, TlsBuffers};
 pub use error::TlsError;
 pub use provider::Provider;
-pub use resources::{AuthorityOrigin, AuthoritySecret, ImportedCertificate, ImportedRoots};
+pub use resources::{
+    AcmeCertificate, AcmeDomain, AuthorityOrigin, AuthoritySecret, ImportedCertificate,
+    ImportedRoots,
+};

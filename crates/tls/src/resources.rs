@@ -3,11 +3,16 @@
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
+use rayos_base::digest::{Digest, sha256};
+use rayos_base::failure::{Failure, excerpt};
 use rayos_config::{Kind, Resource};
+use rustls::pki_types::DnsName;
 use serde::{Deserialize, Serialize};
 
 /// How long nodes still trust the old root after a scheduled rotation, because their clocks differ.
 const CLOCK_SKEW_SECS: u64 = 600;
+/// Each name takes several of the requests that an order may make.
+const ALIASES_MAX: usize = 15;
 
 /// The secret from which [`Authority`](crate::Authority) computes its key and root.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,4 +81,62 @@ pub struct ImportedRoots {
 
 impl Resource for ImportedRoots {
     const KIND: Kind = Kind::named("tls-root").overridable();
+}
+
+/// A DNS name for which the cluster gets a certificate by ACME.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct AcmeDomain {
+    pub directory: String,
+    /// More names for the same certificate.
+    #[serde(default)]
+    pub aliases: Vec<String>,
+}
+
+impl Resource for AcmeDomain {
+    const KIND: Kind = Kind::named("acme");
+}
+
+impl AcmeDomain {
+    pub fn names(&self, name: &str) -> Vec<String> {
+        [&[name.into()], &self.aliases[..]].concat()
+    }
+
+    pub fn check_names(&self, name: &str) -> Result<(), Failure> {
+        let is_invalid = |it: &&String| {
+            DnsName::try_from(it.as_str()).is_err() || it.contains(char::is_uppercase)
+        };
+        match self.names(name).iter().find(is_invalid) {
+            Some(name) => Err(format_args!(
+                "\"{}\" is not a lower-case DNS name without wildcards",
+                excerpt(name)
+            )
+            .into()),
+            None if self.aliases.len() > ALIASES_MAX => {
+                Err(format_args!("more than {ALIASES_MAX} aliases").into())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Identifies an order. It includes the authority's secret, so a removal also replaces these certificates.
+    pub fn digest(&self, name: &str, secret: &[u8; 32]) -> Digest {
+        sha256(&[
+            secret,
+            self.directory.as_bytes(),
+            b" ",
+            self.names(name).join(" ").as_bytes(),
+        ])
+    }
+}
+
+/// The certificate and key of the [`AcmeDomain`] with the same name.
+#[derive(Serialize, Deserialize)]
+pub struct AcmeCertificate {
+    pub pem: String,
+    pub digest: Digest,
+    pub renew_unix_secs: u64,
+}
+
+impl Resource for AcmeCertificate {
+    const KIND: Kind = Kind::named("acme-certificate").secret();
 }

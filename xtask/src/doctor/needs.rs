@@ -242,6 +242,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     },
     program! { "gtlsclient" from "ngtcp2-client", Interop: "is an independent client of HTTP/3" },
     program! { "gtlsserver" from "ngtcp2-server", Interop: "is an independent server of HTTP/3" },
+    program! { "pebble" from "pebble", Interop: "issues certificates by ACME" },
     program! { "unbound" from "unbound", Interop: "answers DNS over TLS" },
     program! { "docker-registry" from "docker-registry", Interop: "holds images that the kernel pulls" },
     program! {

@@ -121,6 +121,10 @@ impl Fetch {
         }
     }
 
+    pub fn response_head(&self) -> Option<response::ResponseHead<'_>> {
+        response::parse(&self.head).ok()?
+    }
+
     /// The first bytes of a text body.
     pub fn body_preview(&self) -> &[u8] {
         &self.preview

@@ -54,6 +54,7 @@ pub struct ResponseHead<'a> {
     pub content_type: Option<&'a str>,
     pub location: Option<&'a str>,
     pub challenge: Option<&'a str>,
+    pub replay_nonce: Option<&'a str>,
     pub retry_after: Option<Duration>,
     pub end: BodyFraming,
     /// Length of the head in bytes.
@@ -71,6 +72,8 @@ impl ResponseHead<'_> {
             "application/json",
             "application/xml",
             "application/javascript",
+            "application/problem+json",
+            "application/pem-certificate-chain",
         ];
         kind.starts_with("text/") || texts.iter().any(|text| kind.eq_ignore_ascii_case(text))
     }
@@ -87,7 +90,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
         return Ok(None);
     };
     let (mut content_type, mut location, mut retry_after) = (None, None, None);
-    let mut challenge = None;
+    let (mut challenge, mut replay_nonce) = (None, None);
     for header in head.headers {
         let text = core::str::from_utf8(header.value).ok().map(str::trim);
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);
@@ -97,6 +100,8 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
             location = text;
         } else if is("www-authenticate") {
             challenge = text;
+        } else if is("replay-nonce") {
+            replay_nonce = text;
         } else if is("retry-after") {
             // `Retry-After` may also be a date, which is ignored (RFC 9110, 10.2.3).
             let seconds = text.and_then(|text| text.parse().ok());
@@ -120,6 +125,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
         content_type,
         location,
         challenge,
+        replay_nonce,
         retry_after,
         end: head
             .response_framing(status, false)

@@ -343,13 +343,7 @@ impl Api {
             && request.port != METRICS_PORT;
         let content_type =
             Certificates::public_content_type(request.head.path).filter(|_| is_read)?;
-        // Strangers get only one worker, so that they cannot lock out operators.
-        let is_allowed = self.workers.iter().all(|it| it.public_path.is_none());
-        let Some(index) = self
-            .workers
-            .iter()
-            .position(|it| is_allowed && it.is_free())
-        else {
+        let Some(index) = self.workers.iter().position(ApiWorker::is_free) else {
             return Some(HttpAction::Wait);
         };
         self.workers[index].start_public_file(now, request.head.path, content_type);

@@ -132,6 +132,7 @@ pub(super) async fn load(task: &mut TaskContext, provider: Provider) -> LoadResu
             certificates: config
                 .all::<ImportedCertificate>()
                 .map(|(name, it)| (name.into(), it.pem))
+                .chain(own.acme.certificates())
                 .collect(),
             roots: config
                 .all::<ImportedRoots>()

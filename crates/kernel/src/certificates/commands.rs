@@ -57,6 +57,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .value("connections", tls.connection_count())
         .counters(&tls.counters)
         .text("last_failure", failure.as_deref().unwrap_or("none"));
+    cx.get::<Certificates>().acme.report(report);
     Ok(())
 }
 

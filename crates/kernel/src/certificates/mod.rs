@@ -6,6 +6,7 @@
 //!
 //! Invariant: no handshake starts with an authority or a root that the configuration no longer has.
 
+mod acme;
 mod bundle;
 mod commands;
 mod legacy;
@@ -29,9 +30,10 @@ use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Configuration, Resource, ResourceError, Schema};
+use rayos_tls::acme::CHALLENGE_PATH;
 use rayos_tls::{
-    AuthorityOrigin, AuthoritySecret, ImportedCertificate, ImportedRoots, Provider, TlsError,
-    TrustedRoots, is_valid_server_name,
+    AcmeCertificate, AcmeDomain, AuthorityOrigin, AuthoritySecret, ImportedCertificate,
+    ImportedRoots, Provider, TlsError, TrustedRoots, is_valid_server_name,
 };
 
 /// Retry interval while the disk or its files are busy.
@@ -49,13 +51,15 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Storage", "Network", "Cluster", "Database"],
-    commands: &[commands::COMMANDS],
+    uses: &["Storage", "Network", "NetClients", "Cluster", "Database"],
+    commands: &[commands::COMMANDS, acme::COMMANDS],
     controllers: &[Controller {
         kinds: &[
             Schema::of::<AuthoritySecret>(),
             Schema::of::<ImportedCertificate>(),
             Schema::of::<ImportedRoots>(),
+            Schema::of::<AcmeDomain>(),
+            Schema::of::<AcmeCertificate>(),
         ],
         check,
         apply,
@@ -94,17 +98,23 @@ pub struct Certificates {
     spare_authority: Option<AuthoritySecret>,
     /// Whether the files of earlier versions have been imported; `None` without a disk.
     has_imported: Option<bool>,
+    acme: acme::AcmeRenewal,
 }
 
 impl Certificates {
     /// Returns the content type of a path that HTTP serves to everybody.
     pub(crate) fn public_content_type(path: &str) -> Option<&'static str> {
-        (path == ROOTS_PATH).then_some("application/x-pem-file")
+        match path {
+            ROOTS_PATH => Some("application/x-pem-file"),
+            _ => path.starts_with(CHALLENGE_PATH).then_some("text/plain"),
+        }
     }
 
     /// Returns the file at a public path, if there is one.
     pub(crate) fn poll_public_file(cx: &mut KernelContext, path: &str) -> Poll<Option<String>> {
-        if path != ROOTS_PATH || unix_secs(cx).is_none() {
+        if let Some(token) = path.strip_prefix(CHALLENGE_PATH) {
+            return Poll::Ready(acme::key_authorization(cx, token));
+        } else if unix_secs(cx).is_none() {
             return Poll::Ready(None);
         }
         let bundle = cx.get::<Self>().current(cx);
@@ -173,6 +183,16 @@ impl Certificates {
             .for_each(|sender| sender.send(loaded.clone()));
     }
 
+    fn step_acme(&mut self, cx: &mut KernelContext) {
+        if self.acme.next_deadline().is_some_and(|at| at <= cx.now()) {
+            // A single node gets its authority with the first load.
+            self.is_wanted |= self.authority.is_none() && self.current(cx).is_none();
+            let now = unix_secs(cx).unwrap_or_default();
+            self.acme
+                .step(cx, self.authority.map(|it| it.at(now).secret));
+        }
+    }
+
     fn maybe_open_node_port(&mut self, cx: &mut KernelContext) {
         if self.is_node_port_open || cx.get::<Cluster>().node_id().is_none() {
             return;
@@ -194,6 +214,7 @@ impl Certificates {
 impl Subsystem for Certificates {
     fn step(&mut self, cx: &mut KernelContext) {
         self.maybe_open_node_port(cx);
+        self.step_acme(cx);
         if let Some(loaded) = self.loading.as_ref().and_then(|it| it.0.try_recv()) {
             self.loading = None;
             self.on_loaded(&loaded.unwrap_or(Err(TlsError::Internal.text())), cx);
@@ -206,7 +227,9 @@ impl Subsystem for Certificates {
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         match &self.loading {
-            None => (!self.waiting.is_empty()).then_some(Instant::ZERO),
+            None => (!self.waiting.is_empty())
+                .then_some(Instant::ZERO)
+                .or(self.acme.next_deadline()),
             Some((loaded, _)) if loaded.is_ready() => Some(Instant::ZERO),
             Some(_) => Some(cx.now() + RETRY_INTERVAL),
         }
@@ -221,6 +244,15 @@ impl Subsystem for Certificates {
 
     fn restore(&mut self, _: &mut KernelContext, saved: &SavedSettings) {
         self.has_imported = Some(saved.0.contains_key(legacy::IMPORTED_LIST));
+    }
+
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        for (name, error) in &self.acme.errors {
+            visit(
+                "tls status",
+                format_args!("cannot get a certificate for {name}: {error}"),
+            );
+        }
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
@@ -270,7 +302,11 @@ async fn current_bundle(
 }
 
 fn check(config: &Configuration) -> Result<(), ResourceError> {
-    for kind in [ImportedCertificate::KIND, ImportedRoots::KIND] {
+    for kind in [
+        ImportedCertificate::KIND,
+        ImportedRoots::KIND,
+        AcmeDomain::KIND,
+    ] {
         for (index, name) in config.of_kind(kind).into_keys().enumerate() {
             let error = |text| Err(ResourceError::new(config.key(kind, name), text));
             if index == TLS_CERTIFICATES_MAX {
@@ -286,11 +322,12 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
             .with_pem(pem.as_bytes())
             .map_err(|why| error(why.text()))?;
     }
-    Ok(())
+    acme::check(config)
 }
 
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let own = cx.get_mut::<Certificates>();
+    own.acme.apply(config);
     let before = core::mem::replace(&mut own.authority, config.get(""));
     (own.generation, own.check_at) = (own.generation + 1, Instant::ZERO);
     if before.map(|it| it.secret) != own.authority.map(|it| it.secret) {

@@ -54,14 +54,8 @@ impl PrivateKey {
             .then(|| Self::Rsa(Arc::new(key), random))
     }
 
-    /// Creates a P-256 key, calling `candidate` until it returns a valid private key. Only one in four billion random
-    /// values is invalid.
-    pub fn generate_p256(mut candidate: impl FnMut() -> [u8; 32]) -> Self {
-        loop {
-            if let Ok(key) = p256::ecdsa::SigningKey::from_slice(&candidate()) {
-                return Self::P256(Arc::new(key));
-            }
-        }
+    pub fn generate_p256(candidate: impl FnMut() -> [u8; 32]) -> Self {
+        Self::P256(Arc::new(generate_p256(candidate)))
     }
 
     pub const fn kind(&self) -> &'static str {
@@ -70,6 +64,16 @@ impl PrivateKey {
             Self::P384(_) => "P-384",
             Self::Ed25519(_) => "Ed25519",
             Self::Rsa(..) => "RSA",
+        }
+    }
+}
+
+/// Creates a P-256 key, calling `candidate` until it returns a valid private key. Only one in four billion random
+/// values is invalid.
+pub fn generate_p256(mut candidate: impl FnMut() -> [u8; 32]) -> p256::ecdsa::SigningKey {
+    loop {
+        if let Ok(key) = p256::ecdsa::SigningKey::from_slice(&candidate()) {
+            return key;
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The network stack against other implementations.
 
+mod acme;
 mod names;
 mod quic;
 mod tls;

@@ -4,6 +4,7 @@ mod null_cipher;
 
 use crate::{Harness, accepted, messages, padded};
 use rayos_http::websocket::encode_base64;
+use rayos_tls::acme::{AcmeOrder, AcmeResponse};
 use rayos_tls::quic::Handshake;
 use rayos_tls::{Alpn, Authority, Certificate, Config, Provider, Role, TlsBuffers, TrustedRoots};
 use std::sync::{LazyLock, OnceLock};
@@ -18,6 +19,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         endpoint(it, &Role::Client("node".into(), Alpn::Http))
     }),
     ("session", session),
+    ("acme", acme),
 ];
 
 const PEER: ([u8; 4], u16) = ([10, 0, 0, 2], 443);
@@ -42,6 +44,21 @@ fn new_config(provider: &Provider) -> Option<Config> {
         TrustedRoots::mozilla(),
     )
     .ok()
+}
+
+/// Each message is the body of a successful response.
+fn acme(input: &[u8]) -> Option<()> {
+    let mut order = AcmeOrder::new(PROVIDER.clone(), [1; 32], vec!["node".into()]);
+    for body in messages(input).take(16) {
+        let response = AcmeResponse {
+            status: 200,
+            location: Some("l".into()),
+            body: body.into(),
+            ..AcmeResponse::default()
+        };
+        order.on_response(response).ok()?;
+    }
+    Some(())
 }
 
 fn endpoint(input: &[u8], role: &Role) -> Option<()> {
