@@ -163,7 +163,7 @@ fn rotate(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         let stored = config
             .get::<AuthoritySecret>("")
             .ok_or("the authority is not stored yet; see raft status")?;
-        let (mut authority, from) = (stored.at(now), now + overlap.as_secs());
+        let (mut authority, from) = (stored.at(now), now + overlap.as_nanos() / 1_000_000_000);
         // Clients may have fetched a successor already, so only its date changes. `now` is for a leak, which includes it.
         let next = authority
             .successor
