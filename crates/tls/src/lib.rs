@@ -7,6 +7,7 @@
 
 extern crate alloc;
 
+pub mod acme;
 mod authority;
 mod cache;
 mod certificate;
@@ -16,14 +17,19 @@ mod connection;
 mod error;
 mod provider;
 pub mod quic;
+mod resources;
 mod resumption;
 #[cfg(test)]
 mod tests;
 
 pub use authority::Authority;
-pub use certificate::{Certificate, TrustedRoots};
+pub use certificate::{Certificate, TrustedRoots, certificates_pem};
 pub use cmac::cmac;
 pub use config::{Alpn, Config, Role, is_valid_server_name};
 pub use connection::{Connection, TlsBuffers};
 pub use error::TlsError;
 pub use provider::Provider;
+pub use resources::{
+    AcmeCertificate, AcmeDomain, AuthorityOrigin, AuthoritySecret, ImportedCertificate,
+    ImportedRoots,
+};

@@ -3,6 +3,7 @@
 mod accounts;
 mod faults;
 mod joining;
+mod keys;
 mod limits;
 mod pause;
 pub mod s3;
