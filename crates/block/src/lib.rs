@@ -48,6 +48,7 @@ pub mod retry;
 #[cfg(not(target_os = "none"))]
 pub mod rig;
 pub mod schedulers;
+pub mod xts;
 
 pub use queue::BlockQueue;
 pub use queues::BlockQueues;

@@ -12,11 +12,13 @@ mod load;
 mod manifest;
 mod package;
 pub mod pxe;
+mod segments;
 mod state;
 
 pub use load::{Firmware, LoadError, Payload, load};
 pub use manifest::Manifest;
 pub use package::UpdatePackage;
+pub use segments::KernelSegments;
 pub use state::{BootState, KernelSlot, TrialState};
 
 pub const KERNEL_FILE: &str = "rayos.elf";

@@ -17,6 +17,7 @@ pub mod certificates;
 pub mod clients;
 pub mod cluster;
 pub mod config;
+mod encryption;
 #[cfg(target_os = "none")]
 pub mod failure;
 pub mod foresight;

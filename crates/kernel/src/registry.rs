@@ -10,6 +10,7 @@ use crate::{
 pub static REGISTRY: &[SubsystemEntry] = &[
     security::ENTRY,
     storage::ENTRY,
+    crate::encryption::ENTRY,
     net::ENTRY,
     load::ENTRY,
     compiler::ENTRY,

@@ -41,6 +41,12 @@ pub enum DiskContents {
         /// The error, if one of the two table copies is invalid.
         damage: Option<GptError>,
     },
+    /// The disk is encrypted, and the node does not have its key.
+    Locked {
+        layout: DiskLayout,
+    },
+    /// A plain RayOS disk, which is left alone because the node uses encrypted disks.
+    Unencrypted,
     Unreadable(IoError),
     /// The disk is too small, its transfers are too short, or its blocks are too large.
     Unsupported,
@@ -61,8 +67,20 @@ impl DiskState {
             Self::Known(DiskContents::Foreign { .. }) => "foreign",
             Self::Known(DiskContents::Damaged(_)) => "damaged",
             Self::Known(DiskContents::Ours { .. }) => "formatted",
+            Self::Known(DiskContents::Locked { .. }) => "locked",
+            Self::Known(DiskContents::Unencrypted) => "unencrypted",
             Self::Known(DiskContents::Unreadable(_)) => "unreadable",
             Self::Known(DiskContents::Unsupported) => "unfit",
+        }
+    }
+
+    /// Like `layout`, but also for a locked disk.
+    pub const fn partitions(self) -> Option<DiskLayout> {
+        match self {
+            Self::Known(DiskContents::Ours { layout, .. } | DiskContents::Locked { layout }) => {
+                Some(layout)
+            }
+            _ => None,
         }
     }
 
@@ -207,7 +225,10 @@ impl DiskState {
             Self::Known(DiskContents::Foreign { what } | DiskContents::Unpartitioned { what }) => {
                 Some(what)
             }
-            Self::Known(DiskContents::Ours { .. }) => Some("RayOS's own partitions"),
+            Self::Known(DiskContents::Ours { .. } | DiskContents::Unencrypted) => {
+                Some("RayOS's own partitions")
+            }
+            Self::Known(DiskContents::Locked { .. }) => Some("RayOS's encrypted partitions"),
             Self::Known(DiskContents::Damaged(_)) => Some("a damaged partition table"),
             // The contents of a disk that looks blank are unknown too, because only its start and end were read.
             _ => None,

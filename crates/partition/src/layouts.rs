@@ -12,8 +12,10 @@ use crate::content::{
     DiskContents, DiskState, GptSectors, PARTITION_AT, PROBE_SECTORS, identify_partition,
     restore_primary, stash_primary,
 };
+use crate::encryption::EncryptionState;
 use crate::gpt::{self, GptGeometry, Guid};
 use crate::install::{BootImage, find_source_image};
+use crate::keys::DiskKeys;
 use crate::limits::LAYOUT_BUFFER_BYTES;
 use crate::plan::{DiskLayout, DiskTooSmall, initial_images};
 use alloc::boxed::Box;
@@ -44,6 +46,7 @@ pub(crate) struct Shared {
     /// The I/O buffer, or `None` while a disk is using it.
     pub buffer: RefCell<Option<Buffer>>,
     pub prng: RefCell<Prng>,
+    pub encryption: RefCell<EncryptionState>,
     /// Information about the job's disk, updated at each poll. It is `None` if the disk is gone.
     pub facts: Cell<Option<DiskInfo>>,
     pub is_queue_empty: Cell<bool>,
@@ -65,9 +68,9 @@ impl Shared {
 }
 
 pub struct DiskLayouts {
-    shared: Rc<Shared>,
+    pub(crate) shared: Rc<Shared>,
     /// The running job and its disk.
-    job: Option<(usize, LocalBoxFuture<'static>)>,
+    pub(crate) job: Option<(usize, LocalBoxFuture<'static>)>,
     /// The backoff for probing unreadable disks again.
     retry: DiskBackoff,
 }
@@ -82,6 +85,7 @@ impl DiskLayouts {
             images: RefCell::default(),
             buffer: memory.take_buffer(LAYOUT_BUFFER_BYTES).into(),
             prng: Prng::new(seed).into(),
+            encryption: RefCell::default(),
             facts: Cell::new(None),
             is_queue_empty: Cell::new(false),
             is_outdated: Cell::new(false),
@@ -132,11 +136,12 @@ impl DiskLayouts {
         }
     }
 
-    /// Starts a format or an installation.
+    /// Starts a format or an installation. With `keys`, the disk is encrypted, and they become the node's keys.
     pub fn start_format(
         &mut self,
         reply: Sender<FormatOutcome>,
         request: FormatRequest,
+        keys: Option<DiskKeys>,
         io: &dyn SubmitIo,
     ) -> Result<(), &'static str> {
         let (disk, code, image) = match request {
@@ -152,17 +157,25 @@ impl DiskLayouts {
         if self.shared.buffer.borrow().is_none() {
             return Err(Self::NO_MEMORY);
         }
-        let job = self.new_job(disk, facts, image);
+        self.check_encryption(disk, keys.as_ref())?;
+        let mut job = self.new_job(disk, facts, image);
+        job.keys = keys;
         self.job = Some((disk, Box::pin(job.format(code, reply))));
         Ok(())
     }
 
-    fn new_job(&self, disk: usize, facts: DiskInfo, image: Option<Box<BootImage>>) -> LayoutJob {
+    pub(crate) fn new_job(
+        &self,
+        disk: usize,
+        facts: DiskInfo,
+        image: Option<Box<BootImage>>,
+    ) -> LayoutJob {
         LayoutJob {
             shared: self.shared.clone(),
             disk,
             facts,
             image,
+            keys: None,
         }
     }
 
@@ -264,6 +277,8 @@ pub enum LayoutError {
     },
     /// The caller went away before the first write.
     Cancelled,
+    /// The disk no longer has the key slots that were to be replaced.
+    KeysChanged,
 }
 
 impl fmt::Display for LayoutError {
@@ -287,6 +302,7 @@ impl fmt::Display for LayoutError {
             Self::ImageUnaligned { block_bytes } => {
                 write!(f, "the stick's file system is not aligned to {block_bytes}-byte sectors; flash a new image")
             }
+            Self::KeysChanged => f.write_str("the disk's key slots are damaged, or it was formatted meanwhile"),
             Self::Cancelled => f.write_str("cancelled"),
             Self::ReadOnly => f.write_str("the disk is read-only"),
             Self::Io(error) => error.fmt(f),
@@ -304,6 +320,8 @@ pub(crate) struct LayoutJob {
     pub facts: DiskInfo,
     /// The boot image to install.
     pub image: Option<Box<BootImage>>,
+    /// The keys to encrypt the disk with.
+    pub keys: Option<DiskKeys>,
 }
 
 impl LayoutJob {
@@ -352,7 +370,10 @@ impl LayoutJob {
             wait_until(|| shared.is_queue_empty.get() || must_restart()).await;
             if !must_restart() {
                 // From here on, formatting completes even if the caller goes away.
-                self.write_layout(&layout).await?;
+                let old_keys = DiskState::Known(content)
+                    .partitions()
+                    .and_then(|it| it.keys);
+                self.write_layout(&layout, old_keys).await?;
                 self.set_state(DiskState::Probing);
                 return Ok(FormatStage::Done(layout));
             }
@@ -364,6 +385,16 @@ impl LayoutJob {
 
     /// Returns the disk's contents and their confirmation code. Starts over if the disk is written to meanwhile.
     async fn identify(&self) -> Result<(DiskContents, u32)> {
+        loop {
+            let (content, code) = self.read_tables().await?;
+            let content = self.apply_keys(content).await;
+            if !self.shared.is_outdated.get() {
+                return Ok((content.map_err(|error| self.fail(error))?, code));
+            }
+        }
+    }
+
+    async fn read_tables(&self) -> Result<(DiskContents, u32)> {
         if !can_format(&self.facts) || self.shared.buffer.borrow().is_none() {
             self.set_state(DiskState::Known(DiskContents::Unsupported));
             return Err(LayoutError::Foreign(DiskContents::Unsupported));
@@ -405,7 +436,7 @@ impl LayoutJob {
     }
 
     /// Erases the old tables, fills the partitions, and writes the new tables. The primary table is written last.
-    async fn write_layout(&self, layout: &DiskLayout) -> Result {
+    async fn write_layout(&self, layout: &DiskLayout, old_keys: Option<DiskRegion>) -> Result {
         let geometry = GptGeometry::of(&self.facts);
         for is_primary in [true, false] {
             let (first, count) = geometry.table_extent(is_primary);
@@ -414,6 +445,8 @@ impl LayoutJob {
         }
         self.request(Flush, 0, 0).await?;
 
+        let cipher = self.format_keys(old_keys, layout.keys).await;
+        let cipher = cipher.map_err(|error| self.fail(error))?;
         if let Some(image) = &self.image {
             self.copy_boot_image(image).await?;
         }
@@ -425,6 +458,10 @@ impl LayoutJob {
         for (first, mut image) in images {
             let mut next_run = || image.next(&mut self.buffer());
             while let Some((offset, count)) = next_run() {
+                if let Some(cipher) = cipher.as_ref().filter(|_| first != layout.exchange.first) {
+                    let run = ..count as usize * SECTOR_BYTES;
+                    cipher.encrypt(first + offset, &mut self.buffer()[run]);
+                }
                 self.request(Write, first + offset, count).await?;
             }
         }
@@ -491,7 +528,7 @@ impl LayoutJob {
         self.shared.disks[self.disk].set(state);
     }
 
-    fn buffer(&self) -> RefMut<'_, [u8]> {
+    pub(crate) fn buffer(&self) -> RefMut<'_, [u8]> {
         RefMut::map(self.shared.buffer.borrow_mut(), |it| {
             invariant!(some it.as_mut(), "no request is in flight").bytes_mut()
         })
@@ -529,7 +566,11 @@ pub(crate) fn plan_format(
     if job.image.is_none()
         && !matches!(
             content,
-            DiskContents::Blank | DiskContents::Unpartitioned { .. } | DiskContents::Ours { .. }
+            DiskContents::Blank
+                | DiskContents::Unpartitioned { .. }
+                | DiskContents::Ours { .. }
+                | DiskContents::Locked { .. }
+                | DiskContents::Unencrypted
         )
     {
         return Err(LayoutError::Foreign(content));
@@ -545,10 +586,18 @@ pub(crate) fn plan_format(
         }
         None => DiskLayout::plan(disk, sectors),
     };
-    layout.map_err(LayoutError::TooSmall)
+    let layout = layout.map_err(LayoutError::TooSmall)?;
+    Ok(match job.keys {
+        Some(_) => layout.encrypted(),
+        None => layout,
+    })
 }
 
 impl FormatOutcome {
+    pub const fn is_formatted(&self) -> bool {
+        matches!(self.result, Ok(FormatStage::Done(_)))
+    }
+
     pub const fn disk_name(&self) -> &'static str {
         self.facts.name
     }
@@ -580,10 +629,11 @@ impl FormatOutcome {
                         .count("image_bytes", image.region.sectors * SECTOR_BYTES as u64);
                 }
                 let command = image.as_ref().map_or("storage format", |_| "install");
+                let option = layout.keys.map_or("", |_| " --encrypt");
                 layout.report(report);
                 report_pool_limit(layout, report);
                 report.text("").line(format_args!(
-                    "this erases everything on {name}; to continue, run: {command} {name} {code:08x}"
+                    "this erases everything on {name}; to continue, run: {command} {name} {code:08x}{option}"
                 ));
             }
             (Ok(FormatStage::Done(layout)), Some(image)) => {

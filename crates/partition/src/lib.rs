@@ -32,8 +32,10 @@ extern crate alloc;
 extern crate rayos_base;
 
 mod content;
+mod encryption;
 pub mod gpt;
 mod install;
+pub mod keys;
 mod layouts;
 pub mod limits;
 mod plan;

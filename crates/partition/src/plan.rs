@@ -1,5 +1,6 @@
 //! The partitions of a formatted disk and their sizes.
 
+use crate::encryption::KEYS_SECTORS;
 use crate::gpt::{BACKUP_SECTORS, GptPartition, Guid, PartitionTable};
 use alloc::boxed::Box;
 use alloc::vec;
@@ -17,6 +18,10 @@ use rayos_wal::{LogId, LogImage, LogSetup};
 const EXCHANGE: Guid = Guid::new(0xebd0_a0a2, 0xb9e5, 0x4433, 0x87c0, 0x68b6_b726_99c7);
 const LOG: Guid = Guid::new(0x1d6e_7a0c, 0x52e4, 0x4b7f, 0x9a31, 0x5261_794f_534c);
 const POOL: Guid = Guid::new(0x8f02_c5b1, 0x3d9a, 0x4e16, 0xb7d8, 0x5261_794f_5350);
+/// Encrypted partitions have types of their own, so that a kernel without encryption sees a foreign disk.
+const ENCRYPTED_LOG: Guid = Guid::new(0x4a93_d1e7, 0x60c2, 0x4d58, 0x8e14, 0x5261_794f_536c);
+const ENCRYPTED_POOL: Guid = Guid::new(0xc5b8_0f26, 0x91ad, 0x4373, 0xa6f9, 0x5261_794f_5370);
+const KEYS: Guid = Guid::new(0x2e7f_b849, 0xd503, 0x46ac, 0x93b2, 0x5261_794f_534b);
 const EXCHANGE_NAME: &str = "RayOS exchange";
 
 /// Partitions are aligned to mebibytes, as with other tools.
@@ -38,6 +43,8 @@ pub struct DiskLayout {
     pub pool: DiskRegion,
     /// The two slots for kernel updates. Only a disk on which RayOS is installed has them.
     pub updates: Option<DiskRegion>,
+    /// The key slots, if `log` and `pool` are encrypted.
+    pub keys: Option<DiskRegion>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -71,7 +78,17 @@ impl DiskLayout {
             log: region(log_first, log),
             pool: region(pool_first, pool),
             updates: None,
+            keys: None,
         })
+    }
+
+    /// Takes the space for key slots from the end of the pool.
+    pub(crate) fn encrypted(mut self) -> Self {
+        self.keys = self
+            .pool
+            .subregion(self.pool.sectors - KEYS_SECTORS, KEYS_SECTORS);
+        self.pool.sectors -= KEYS_SECTORS;
+        self
     }
 
     /// Reads the layout from a table; `None` unless RayOS formatted the disk.
@@ -83,26 +100,33 @@ impl DiskLayout {
         };
         let is_exchange =
             |each: &&GptPartition| each.kind == EXCHANGE && each.name.as_str() == EXCHANGE_NAME;
+        let keys = table
+            .find_by_kind(KEYS)
+            .filter(|it| it.sectors >= KEYS_SECTORS);
+        let [log, pool] = data_kinds(keys.is_some());
         Some(Self {
             exchange: region(table.partitions.iter().find(is_exchange)?),
-            log: region(table.find_by_kind(LOG)?),
-            pool: region(table.find_by_kind(POOL)?),
+            log: region(table.find_by_kind(log)?),
+            pool: region(table.find_by_kind(pool)?),
             updates: table.find_by_kind(UPDATES).map(region),
+            keys: keys.map(region),
         })
     }
 
     /// Builds the partition table. `id` generates the GUIDs of the disk and each partition.
     pub(crate) fn table(&self, id: &mut dyn FnMut() -> Guid) -> PartitionTable {
+        let [log, pool] = data_kinds(self.keys.is_some());
         let parts = [
             (EXCHANGE, EXCHANGE_NAME, self.exchange),
-            (LOG, "RayOS log", self.log),
-            (POOL, "RayOS pool", self.pool),
+            (log, "RayOS log", self.log),
+            (pool, "RayOS pool", self.pool),
         ];
         let disk = id();
         let updates = self.updates.map(|it| (UPDATES, "RayOS updates", it));
         let partitions = updates
             .into_iter()
             .chain(parts)
+            .chain(self.keys.map(|it| (KEYS, "RayOS keys", it)))
             .map(|(kind, name, region)| GptPartition {
                 kind,
                 id: id(),
@@ -127,6 +151,7 @@ impl DiskLayout {
             .map(|it| ("updates", it))
             .into_iter()
             .chain(parts)
+            .chain(self.keys.map(|it| ("keys", it)))
         {
             let bytes = region.sectors * SECTOR_BYTES as u64;
             table.row(&[name.into(), region.first.into(), bytes.into()]);
@@ -143,6 +168,14 @@ impl DiskLayout {
             first: self.log.first + first,
             sectors: at(area.first + area.parts) - first,
         }
+    }
+}
+
+/// The types of the log and pool partitions.
+const fn data_kinds(is_encrypted: bool) -> [Guid; 2] {
+    match is_encrypted {
+        true => [ENCRYPTED_LOG, ENCRYPTED_POOL],
+        false => [LOG, POOL],
     }
 }
 
@@ -225,6 +258,14 @@ mod tests {
         }
         assert!(DiskLayout::plan(0, 17 * MEBIBYTE).is_err());
         assert!(DiskLayout::plan(0, 3).is_err());
+    }
+
+    #[test]
+    fn an_encrypted_disk_has_no_partition_that_passes_for_a_plain_log_or_pool() {
+        let layout = DiskLayout::plan(0, 64 * MEBIBYTE).unwrap().encrypted();
+        let table = layout.table(&mut id());
+        assert_eq!(DiskLayout::from_table(0, &table), Some(layout));
+        assert_eq!([LOG, POOL].map(|it| table.find_by_kind(it)), [None; 2]);
     }
 
     #[test]

@@ -43,7 +43,7 @@ impl Fixture {
     fn open(&mut self, code: Option<u32>) -> Result<Receiver<FormatOutcome>, &'static str> {
         let (reply, response) = channel();
         let request = FormatRequest::Format { disk: 0, code };
-        self.layouts.start_format(reply, request, &self.rig)?;
+        self.layouts.start_format(reply, request, None, &self.rig)?;
         Ok(response)
     }
 

@@ -48,6 +48,8 @@ pub struct Settings {
     pub cores: usize,
     pub memory_bytes: u64,
     pub command_line: String,
+    /// What measured boot takes for the kernel's code.
+    pub kernel_code: &'static [u8],
     /// What the real-time clock shows at boot; `None` for a machine without one.
     pub rtc: Option<WallTime>,
     /// A hook that runs while the kernel applies a log entry. It may panic, to simulate a crash there.
@@ -92,6 +94,7 @@ impl Default for Settings {
             cores: 2,
             memory_bytes: 128 << 20,
             command_line: "shell=framed".to_string(),
+            kernel_code: b"its code",
             rtc: Some(WallTime::EARLIEST_PLAUSIBLE),
             failpoint: None,
             screen_columns: None,
@@ -238,7 +241,10 @@ fn ports(settings: &Settings) -> Vec<SegmentPort> {
 /// Returns the inputs of measured boot. No image was loaded, so placeholders stand in for its code and data.
 fn inputs(boot: &BootView, settings: &Settings) -> BootInputs {
     BootInputs {
-        code: [b"the read-only data of a simulated kernel", b"its code"],
+        code: [
+            b"the read-only data of a simulated kernel",
+            settings.kernel_code,
+        ],
         data: Some(SizedDigest::of(b"the data of a simulated kernel")),
         command_line: SizedDigest::of_settings(settings.command_line.as_bytes()),
         token: boot.config.token.as_ref().map(Token::fingerprint),

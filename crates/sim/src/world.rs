@@ -272,6 +272,23 @@ impl World {
         self.exec_ok(node, &format!("{command}{code}"));
     }
 
+    /// Runs `storage format DISK` or `install DISK` with `--encrypt`, and confirms it. Returns the recovery key, if a new
+    /// one was shown.
+    pub fn encrypt_disk(&mut self, node: usize, command: &str) -> Option<String> {
+        let after = |text: String, prefix| {
+            Some(
+                text.split(prefix)
+                    .nth(1)?
+                    .split(['"', '\r', '\n'])
+                    .next()?
+                    .to_string(),
+            )
+        };
+        let plan = self.exec_ok(node, &format!("{command} --encrypt"));
+        let confirmation = after(plan, "run: ").expect("a plan");
+        after(self.exec_ok(node, &confirmation), "storage unlock ")
+    }
+
     /// Runs the kernels and `host` for at most `span`; returns whether `is_reached` became true.
     pub fn run_with_host<H: Host>(
         &mut self,

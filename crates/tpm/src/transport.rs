@@ -250,9 +250,14 @@ pub(crate) fn duration_max(command: &[u8]) -> Duration {
             | CommandCode::NvRead
             | CommandCode::NvWrite
             | CommandCode::NvDefineSpace
+            | CommandCode::Load
+            | CommandCode::PolicyPcr
+            | CommandCode::Unseal
             | CommandCode::Quote,
         ) => MEDIUM,
-        Some(CommandCode::SelfTest | CommandCode::CreatePrimary) | None => LONG,
+        Some(CommandCode::SelfTest | CommandCode::CreatePrimary | CommandCode::Create) | None => {
+            LONG
+        }
     }
 }
 

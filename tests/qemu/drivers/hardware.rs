@@ -14,7 +14,7 @@ use serde_json::json;
 use xtask::deadline::Deadline;
 use xtask::image::update;
 use xtask::qemu::devices::{Device, HardwareModel};
-use xtask::qemu::{Boot, BootMedium, BootSource, Machine, Platform, QemuConfig};
+use xtask::qemu::{Boot, BootMedium, BootSource, Machine, Platform, QemuConfig, TpmInterface};
 use xtask::session::{SerialLine, Session};
 use xtask::workspace::TempDir;
 
@@ -277,6 +277,15 @@ mod interop {
             .with_device(card)
             .setting(&update::key_setting(&UPDATE_KEY))
             .qemu_args(&["-machine", "i8042=off"]);
+        // With UEFI, every later boot also shows that the disk was sealed for its kernel.
+        let tpm = TempDir::new()?;
+        let (pc, install) = match boot {
+            Boot::Uefi => (
+                pc.tpm(TpmInterface::Crb, tpm.path()),
+                "install disk0 --encrypt",
+            ),
+            _ => (pc, "install disk0"),
+        };
         let first = pc
             .clone()
             .with_device(device.clone())
@@ -284,7 +293,7 @@ mod interop {
         let mut guest = Guest::boot_plain(&first)?;
         guest.wait_for_output("dhcp status", "10.0.2.15")?;
         guest.wait_for_output("uptime", "\"started\":\"20")?;
-        let plan = guest.wait_for_output("install disk0", "run: ")?;
+        let plan = guest.wait_for_output(install, "run: ")?;
         let command = plan
             .split("run: ")
             .nth(1)
@@ -370,6 +379,7 @@ mod interop {
         ensure!(crash.to_string().contains("reset the machine"), "{crash:#}");
         let mut guest = boot_installed(pc)?;
         guest.wait_for_output("update status", "rolled back")?;
+        guest.wait_for_output("storage status", "\"ready\"")?;
         guest
             .wait_for_output("help update", "UPDATE the kernel")
             .map(drop)

@@ -34,6 +34,7 @@ fn boot(disk: &Device) -> anyhow::Result<Guest> {
     let config = QemuConfig::new(Boot::Pvh)
         .cores(1)
         .memory_mib(128)
+        .setting("disk-key=0123456789abcdef0123456789abcdef")
         .with_device(disk.clone());
     Guest::boot_plain(&config)
 }
@@ -48,9 +49,12 @@ fn wait_until_ready(guest: &mut Guest) -> anyhow::Result<()> {
 }
 
 /// Formats the disk and creates an object volume.
-fn prepare(disk: &Device) -> anyhow::Result<()> {
+fn prepare(disk: &Device, is_encrypted: bool) -> anyhow::Result<()> {
     let mut guest = boot(disk)?;
-    guest.format("disk0")?;
+    match is_encrypted {
+        true => drop(guest.format_encrypted("disk0")?),
+        false => guest.format("disk0")?,
+    }
     wait_until_ready(&mut guest)?;
     guest.run(&format!("storage create {VOLUME} object 4M"))?;
     Ok(())
@@ -159,7 +163,8 @@ fn run_cuts(
         model,
         ..Device::disk(image.clone()).with_sector_bytes(sector_bytes)
     };
-    prepare(&disk)?;
+    // One run covers both layers that transform sectors.
+    prepare(&disk, sector_bytes == 4096)?;
     let mut prng = Prng::new(seed);
     let mut state = StorageState::default();
     let mut running = None;
@@ -202,7 +207,8 @@ fn nothing_acknowledged_is_lost_when_the_power_goes_at_any_moment() -> anyhow::R
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_on_a_disk_with_4096_byte_sectors() -> anyhow::Result<()> {
+fn nothing_acknowledged_is_lost_on_an_encrypted_disk_with_4096_byte_sectors() -> anyhow::Result<()>
+{
     run_cuts(
         &TempDir::new()?,
         4,

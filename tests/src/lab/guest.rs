@@ -138,6 +138,15 @@ impl Guest {
         self.run(&format!("{command} {code}")).map(drop)
     }
 
+    /// Formats a disk with encryption, and returns the recovery key.
+    pub fn format_encrypted(&mut self, disk: &str) -> anyhow::Result<String> {
+        let after =
+            |text: &str, prefix| Some(text.split(prefix).nth(1)?.split('"').next()?.to_string());
+        let plan = self.wait_for_output(&format!("storage format {disk} --encrypt"), "run: ")?;
+        let (_, output) = self.try_run(&after(&plan, "run: ").context("no command")?)?;
+        after(&output, "storage unlock ").context(output)
+    }
+
     pub fn wait_for_file_system(&mut self) -> anyhow::Result<()> {
         poll::until("the exchange partition", FORMATTED_WITHIN, || {
             Ok(self.try_run("ls")?.0.then_some(()))

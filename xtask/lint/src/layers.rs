@@ -14,7 +14,7 @@ const LAYERS: [(&str, &[&str]); 10] = [
     ("1", &["config", "sched", "handlers"]),
     ("2", &["subsystem"]),
     ("3", &["net", "storage", "security"]),
-    ("4", &["clients", "cluster"]),
+    ("4", &["clients", "cluster", "encryption"]),
     (
         "5",
         &["workloads", "mesh", "persist", "update", "certificates"],

@@ -9,6 +9,7 @@
 //! writer may be lost. That happens if the disk was reset after the write completed, or if the write was covered by
 //! another writer's failed flush.
 
+mod cipher;
 mod flush;
 mod limits;
 mod slots;
@@ -18,8 +19,11 @@ pub use limits::IoThrottle;
 
 use crate::limits::{IO_MERGES_MAX, IO_REQUESTS_MAX};
 use crate::schedulers::{DispatchState, FinishedIo, IoKind, IoScheduler, SlotIndex};
+use crate::xts::Xts;
 use crate::{IoCompletion, IoError, IoPriority, IoRequest};
 use alloc::boxed::Box;
+use alloc::rc::Rc;
+use cipher::CipherProgress;
 use flush::WriterSet;
 use rayos_base::disk::{Disk, DiskCompletion, DiskError, DiskInfo, DiskOperation, SECTOR_BYTES};
 use rayos_base::fixed::Queue;
@@ -74,6 +78,9 @@ pub struct BlockQueue {
     head: u64,
     overdue_checked_at: Instant,
     counts: Box<Counts>,
+    cipher: Option<Rc<Xts>>,
+    /// Whether a request may be at `IoStage::AwaitingCipher`.
+    has_cipher_work: bool,
 }
 
 impl BlockQueue {
@@ -106,6 +113,8 @@ impl BlockQueue {
             head: 0,
             overdue_checked_at: Instant::ZERO,
             counts: Box::default(),
+            cipher: None,
+            has_cipher_work: false,
         }
     }
 
@@ -125,9 +134,13 @@ impl BlockQueue {
             self.counts.refused += 1;
             return Err((IoError::Full, request));
         }
+        let cipher = self
+            .cipher
+            .as_ref()
+            .and_then(|it| CipherProgress::start(it, &request));
         let stage = match request.operation {
             DiskOperation::Flush => IoStage::AwaitingFlush,
-            _ if self.limits.try_admit(now, &request) => IoStage::Scheduled,
+            DiskOperation::Write if cipher.is_some() => IoStage::AwaitingCipher,
             _ => IoStage::Throttled,
         };
         let queued = QueuedIo {
@@ -139,20 +152,34 @@ impl BlockQueue {
             tries: 0,
             no_merge: false,
             next: None,
+            cipher,
         };
         let slot = self.slots.insert(queued);
         self.counts.submitted += 1;
         self.counts.high_water = self.counts.high_water.max(self.slots.used());
-        if stage == IoStage::Scheduled {
-            self.schedule(now, slot);
+        self.has_cipher_work |= stage == IoStage::AwaitingCipher;
+        if stage == IoStage::Throttled {
+            self.admit(now, slot);
         }
         Ok(())
+    }
+
+    /// Schedules a request, unless its tenant has used up its bandwidth.
+    fn admit(&mut self, now: Instant, slot: SlotIndex) {
+        let queued = self.slots.occupied_mut(slot);
+        match self.limits.try_admit(now, &queued.request) {
+            true => self.schedule(now, slot),
+            false => queued.stage = IoStage::Throttled,
+        }
     }
 
     /// Returns the next completed request.
     pub fn take_completion(&mut self) -> Option<IoCompletion> {
         let slot = self.completed.pop()?;
-        let queued = self.slots.remove(slot);
+        let mut queued = self.slots.remove(slot);
+        if let Some(progress) = &queued.cipher {
+            progress.restore(&mut queued.request);
+        }
         let IoStage::Completed(result) = queued.stage else {
             unreachable!("only completed requests are listed as completed");
         };
@@ -164,6 +191,7 @@ impl BlockQueue {
 
     /// Dispatches requests. Without a disk, all waiting requests fail.
     pub fn step(&mut self, now: Instant, disk: Option<&mut dyn Disk>) {
+        self.run_cipher(now);
         let Some(disk) = disk else {
             self.fail_waiting(IoError::Disk(DiskError::Gone));
             return;
@@ -244,6 +272,7 @@ impl BlockQueue {
                 .filter(|_| waits && self.has_capacity),
             self.limits.next_deadline(),
             self.retry_at,
+            self.has_cipher_work.then_some(now),
         ];
         others.into_iter().flatten().chain(overdue_check).min()
     }
@@ -450,7 +479,11 @@ impl BlockQueue {
                 }
                 self.counts
                     .on_completed(transfer.operation, sectors, latency);
-                self.complete(slot, Ok(()));
+                if queued.cipher.is_some() && transfer.operation == DiskOperation::Read {
+                    (queued.stage, self.has_cipher_work) = (IoStage::AwaitingCipher, true);
+                } else {
+                    self.complete(slot, Ok(()));
+                }
                 return;
             }
             Err(error) => error,
@@ -502,7 +535,7 @@ impl BlockQueue {
                     self.slots.remove_from_index(sector, slot);
                 }
                 IoStage::Throttled => self.limits.release(queued.request.tenant),
-                IoStage::AwaitingFlush => {}
+                IoStage::AwaitingFlush | IoStage::AwaitingCipher => {}
                 IoStage::Sent | IoStage::Completed(_) => continue,
             }
             self.complete(slot, Err(error));

@@ -1,5 +1,6 @@
 //! The requests of a queue, by slot and by position on the disk.
 
+use super::cipher::CipherProgress;
 use crate::limits::IO_REQUESTS_MAX;
 use crate::schedulers::{SlotIndex, WaitingIo};
 use crate::{IoError, IoRequest};
@@ -23,10 +24,13 @@ pub(crate) struct QueuedIo {
     pub no_merge: bool,
     /// The next request in the same transfer.
     pub next: Option<SlotIndex>,
+    pub cipher: Option<Box<CipherProgress>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum IoStage {
+    /// A write is yet to be encrypted, or a completed read to be decrypted.
+    AwaitingCipher,
     /// The tenant has used up its bandwidth.
     Throttled,
     /// The request is a flush that is waiting to be sent. Flushes bypass the scheduler.

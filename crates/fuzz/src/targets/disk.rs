@@ -45,6 +45,10 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
     ("update", update),
     ("boot-volume", boot_volume),
+    ("key-header", key_header),
+    ("kernel-segments", |it| {
+        accepted(rayos_boot::KernelSegments::parse(it))
+    }),
 ];
 
 const SECTORS: u64 = 1 << 17;
@@ -157,6 +161,12 @@ fn log_batch(input: &[u8]) -> Option<()> {
     BatchHeader::parse(&batch)?
         .visit_records(&batch, |_, _| {})
         .ok()
+}
+
+fn key_header(input: &[u8]) -> Option<()> {
+    let body = padded::<{ BLOCK_BYTES - 32 }>(input);
+    let block = [&body[..], &rayos_base::digest::sha256(&[&body])].concat();
+    accepted(rayos_partition::keys::KeyHeader::parse(&block))
 }
 
 fn volume_page(input: &[u8]) -> Option<()> {

@@ -64,6 +64,7 @@ fn tpm_parameters(input: &[u8]) -> Option<()> {
         .or(accepted(capability::ActiveBanks::parse(input)))
         .or(accepted(attest::QuoteKey::parse(Some(0x8000_0000), input)))
         .or(accepted(nv::parse_nv_public(input)))
+        .or(accepted(rayos_tpm::codec::seal::parse_sealed(input)))
         .or(accepted(pcr::PcrValues::parse(input)))
         .or(accepted(session::Session::parse(Some(0x0200_0000), input)))
 }

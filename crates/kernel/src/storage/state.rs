@@ -9,6 +9,7 @@ use super::pool::DiskPool;
 use super::raw_runner::RawDiskRunner;
 use super::system_disk::{SubsystemLogs, SystemDisk, SystemDiskChange};
 use crate::storage::limits::LOAD_BUFFERS_MAX;
+use crate::subsystem::{Failure, TaskContext};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -16,12 +17,21 @@ use rayos_base::disk::Disks;
 use rayos_base::limits::DISKS_MAX;
 use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
+use rayos_base::task::LocalBoxFuture;
 use rayos_base::time::Instant;
 use rayos_block::{BlockQueues, IoCompletion, IoMemory, IoOwner};
 use rayos_fat::files::Files;
+use rayos_partition::keys::DiskKeys;
 use rayos_partition::{DiskLayouts, DiskState};
 use rayos_volumes::Volumes;
 use rayos_wal::{Log, LogArea, LogId, Lsn};
+
+/// Adds the key slot that opens a new disk at boot. The flag says whether RayOS is being installed on the disk.
+type SealKeysFn = for<'a> fn(
+    &'a mut TaskContext,
+    &'a mut DiskKeys,
+    bool,
+) -> LocalBoxFuture<'a, Result<(), Failure>>;
 
 pub struct Storage {
     pub queues: BlockQueues,
@@ -34,6 +44,10 @@ pub struct Storage {
     pub pool: Box<DiskPool>,
     /// Completions for the load generator.
     pub load_completions: VecDeque<IoCompletion>,
+    /// Set by `encryption`, which can use the TPM.
+    pub(crate) seal_keys: Option<SealKeysFn>,
+    /// Whether `encryption` is trying to unlock a disk.
+    pub(crate) is_unlocking: bool,
     /// The id of the next pool that is created.
     pool_id: u64,
     /// The logs that subsystems need on the system disk.
@@ -54,6 +68,8 @@ impl Storage {
             volumes: Volumes::boxed(),
             pool: Box::default(),
             load_completions: VecDeque::with_capacity(LOAD_BUFFERS_MAX),
+            seal_keys: None,
+            is_unlocking: false,
             pool_id: seed,
             areas,
             buffers: DmaBufferPool::default(),
@@ -86,6 +102,9 @@ impl Storage {
             }
         }
         self.layouts.step(now, &mut self.queues);
+        if let Some((disk, cipher)) = self.layouts.take_cipher_change() {
+            invariant!(some self.queues.queue_mut(disk), "the disk was read").set_cipher(cipher);
+        }
         if let Some((disk, policy)) = self.benchmark.take_scheduler_change() {
             // Fails only if the disk is gone, and then it needs no scheduler.
             self.queues.set_policy(now, disk, policy);
@@ -165,12 +184,20 @@ impl Storage {
 
     /// Whether a disk is formatted for RayOS, even if it cannot be used.
     pub fn has_system_disk(&self) -> bool {
-        (0..DISKS_MAX).any(|disk| self.layouts.state(disk).layout().is_some())
+        (0..DISKS_MAX).any(|disk| self.layouts.state(disk).partitions().is_some())
+    }
+
+    /// Whether the logs and the pool in use are encrypted. Files never are.
+    pub fn is_encrypted(&self) -> bool {
+        self.system_disk
+            .layout()
+            .is_some_and(|it| it.keys.is_some())
     }
 
     /// Whether a disk is about to become usable, so that commands should wait for it.
     pub fn is_preparing(&self) -> bool {
         match &self.system_disk {
+            SystemDisk::None if self.is_unlocking => true,
             SystemDisk::None => {
                 let mut states = (0..DISKS_MAX).map(|disk| self.layouts.state(disk));
                 states.any(|state| {

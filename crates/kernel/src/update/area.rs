@@ -4,18 +4,21 @@
 //! trial that has already been started as failed. A new kernel is therefore loaded a second time only if it has
 //! confirmed itself. Invariant: the slot of `good` is never written.
 
+use crate::security::measured::log::KernelDigests;
 use crate::storage::Storage;
 use crate::storage::limits::DISK_ERRAND_BYTES;
 use crate::storage::raw_runner::run_raw_request;
 use crate::subsystem::{KernelContext, TaskContext};
 use alloc::boxed::Box;
+use core::ops::Range;
+use rayos_base::boot_inputs::SizedDigest;
 use rayos_base::digest::{Digest, Hasher};
 use rayos_base::disk::DiskOperation::{Flush, Read, Write};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::failure::Failure;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoOwner, IoRequest, SubmitIo};
-use rayos_boot::BootState;
+use rayos_boot::{BootState, KernelSegments, KernelSlot};
 use rayos_partition::UPDATE_SLOT_SECTORS;
 
 #[derive(Clone, Copy)]
@@ -24,9 +27,22 @@ pub(super) struct UpdateArea(DiskRegion);
 impl UpdateArea {
     pub(super) const SLOT_BYTES: u64 = UPDATE_SLOT_SECTORS * SECTOR_BYTES as u64;
 
-    /// The update area of the system disk.
+    /// The update area of the system disk, or else of a locked disk: a kernel that cannot unlock it must roll back.
     pub(super) fn find(cx: &KernelContext) -> Option<Self> {
-        let region = cx.get::<Storage>().system_disk.layout()?.updates?;
+        let storage = cx.get::<Storage>();
+        let layouts = &storage.layouts;
+        let locked = || {
+            layouts
+                .state(layouts.locked_disks().next()?)
+                .partitions()
+                .filter(|_| !storage.is_preparing())
+        };
+        let region = storage
+            .system_disk
+            .layout()
+            .copied()
+            .or_else(locked)?
+            .updates?;
         (region.sectors >= 2 * UPDATE_SLOT_SECTORS).then_some(Self(region))
     }
 
@@ -67,22 +83,46 @@ impl UpdateArea {
         run_raw_request(cx, request, bytes).await?.map(drop)
     }
 
+    /// Hashes a range of the bytes that start at the sector `first`.
     pub(super) async fn digest(
         self,
         cx: &mut TaskContext,
         first: u64,
-        bytes: u64,
+        range: Range<u64>,
     ) -> Result<Digest, Failure> {
         let mut hasher = Hasher::default();
-        for at in (0..bytes).step_by(DISK_ERRAND_BYTES) {
-            let count = DISK_ERRAND_BYTES.min((bytes - at) as usize);
-            hasher.update(
-                &self
-                    .read(cx, first + at / SECTOR_BYTES as u64, count)
-                    .await?[..count],
-            );
+        let aligned = range.start - range.start % SECTOR_BYTES as u64;
+        for at in (aligned..range.end).step_by(DISK_ERRAND_BYTES) {
+            let count = DISK_ERRAND_BYTES.min((range.end - at) as usize);
+            let bytes = self
+                .read(cx, first + at / SECTOR_BYTES as u64, count)
+                .await?;
+            hasher.update(&bytes[range.start.saturating_sub(at) as usize..count]);
         }
         Ok(hasher.finish())
+    }
+
+    /// Computes what will be measured when the kernel in `slot` boots.
+    pub(super) async fn kernel_digests(
+        self,
+        cx: &mut TaskContext,
+        slot: &KernelSlot,
+    ) -> Result<KernelDigests, Failure> {
+        let start = self.read(cx, slot.sector, DISK_ERRAND_BYTES).await?;
+        let segments = KernelSegments::parse(&start).filter(|it| it.data.end <= slot.package.bytes);
+        let KernelSegments { code_bytes, data } =
+            segments.ok_or("the update is not a RayOS kernel")?;
+        Ok(KernelDigests {
+            file: slot.package.digest,
+            code: SizedDigest {
+                bytes: code_bytes,
+                digest: slot.package.code,
+            },
+            data: SizedDigest {
+                bytes: data.end - data.start,
+                digest: self.digest(cx, slot.sector, data).await?,
+            },
+        })
     }
 
     async fn read(

@@ -2,6 +2,7 @@
 
 use super::Updates;
 use super::area::UpdateArea;
+use crate::encryption::sealing;
 use crate::storage::commands::files::{is_storage_ready, stream_chunks};
 use crate::storage::limits::DISK_ERRAND_BYTES;
 use crate::subsystem::*;
@@ -141,7 +142,7 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Updat
     })
     .await?;
     let package = package.ok_or(NOT_AN_UPDATE)?;
-    if written != package.bytes || area.digest(cx, first, written).await? != package.digest {
+    if written != package.bytes || area.digest(cx, first, 0..written).await? != package.digest {
         return Err(
             "the kernel is not the one that was signed; the file or the disk is damaged".into(),
         );
@@ -150,6 +151,10 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Updat
         sector: first,
         package,
     };
+    if let Some(keys) = sealing::keys(cx).filter(|it| !it.slots.tpm.is_empty()) {
+        let digests = area.kernel_digests(cx, &state.new).await?;
+        sealing::seal_for_update(cx, keys, &digests).await?;
+    }
     state.trial = TrialState::Pending;
     state.needs_address = cx.with(|kernel, _| super::has_address(kernel));
     area.write_boot_state(cx, &state).await?;

@@ -7,7 +7,9 @@ mod area;
 mod commands;
 
 use self::area::UpdateArea;
+use crate::encryption::sealing;
 use crate::net::network::Network;
+use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, TaskContext};
 use alloc::boxed::Box;
 use alloc::rc::Weak;
@@ -72,6 +74,10 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
             "did not get ready and was rolled back",
         );
     }
+    // This also covers a power cut right after an update was confirmed.
+    if matches!(state.trial, TrialState::None | TrialState::Failed) {
+        return sealing::remove_stale_slot(&mut cx).await;
+    }
     // Confirm the new kernel only if it is the one running; a different kernel may have booted from a USB stick.
     if state.trial != TrialState::Started
         || measure_own_code(&mut cx).await?.digest != state.new.package.code
@@ -82,6 +88,7 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
     let is_ready = |kernel: &KernelContext| {
         kernel.now() >= earliest
             && kernel.accepts_commands()
+            && kernel.get::<Storage>().system_disk.layout().is_some()
             && (has_address(kernel) || !state.needs_address)
     };
     while !cx.with(|kernel, _| is_ready(kernel)) {
@@ -90,7 +97,7 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
                 &mut cx,
                 Level::Error,
                 state.new.package.name(),
-                "has no address; rebooting into the old kernel",
+                "has no address or no disk; rebooting into the old kernel",
             );
             cx.with(|kernel, _| kernel.request_power_action(PowerAction::Reboot));
             return Ok(());
@@ -105,7 +112,7 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
         state.good.package.name(),
         "is ready, and boots from now on",
     );
-    Ok(())
+    sealing::remove_stale_slot(&mut cx).await
 }
 
 async fn measure_own_code(cx: &mut TaskContext) -> Result<SizedDigest, Failure> {

@@ -3,6 +3,8 @@
 //! It accepts commands directly instead of through device registers, and cannot produce quotes. It identifies itself
 //! with interface `simulated` and manufacturer `SIM`.
 
+mod sealing;
+
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::fixed::Vec as FixedVec;
 use rayos_base::prng::Prng;
@@ -67,6 +69,7 @@ pub struct SimTpm {
     pcrs: [Digest; PCRS],
     update_counter: u32,
     memory: NvMemory,
+    sealing: sealing::Sealing,
     owner: OwnerHierarchy,
     commands: u64,
     faults: u64,
@@ -88,6 +91,7 @@ impl SimTpm {
             pcrs: [[0; 32]; PCRS],
             update_counter: 0,
             memory: NvMemory::default(),
+            sealing: sealing::Sealing::default(),
             commands: 0,
             faults: 0,
             pending: None,
@@ -100,6 +104,7 @@ impl SimTpm {
         self.pcrs = [[0; 32]; PCRS];
         self.update_counter = 0;
         self.owner.forget_sessions();
+        self.sealing.restart();
         self.pending = None;
     }
 
@@ -174,11 +179,17 @@ impl SimTpm {
                 self.memory.read(&read).map(|body| with_password(&body))
             }
             CommandCode::StartAuthSession => {
-                let (StartAuthSession { nonce }, _) = parse(command)?;
+                let (StartAuthSession { nonce, is_policy }, _) = parse(command)?;
+                if is_policy {
+                    return self.sealing.start_session();
+                }
                 self.owner.start_session(nonce, self.prng.next_u64())
             }
             CommandCode::FlushContext => {
                 let (FlushContext { handle }, _) = parse(command)?;
+                if self.sealing.flush(handle) {
+                    return Ok(plain(&[]));
+                }
                 self.owner.flush_session(handle).map(|()| plain(&[]))
             }
             CommandCode::NvDefineSpace => self
@@ -186,7 +197,12 @@ impl SimTpm {
                     memory.define(request.public)
                 }),
             CommandCode::NvWrite => self.as_owner::<NvWrite<'_>>(command, NvMemory::write),
-            CommandCode::CreatePrimary | CommandCode::Quote => Err(ResponseCode::COMMAND_CODE),
+            CommandCode::CreatePrimary => self.sealing.create_primary(command),
+            CommandCode::Create => self.sealing.create(command, self.prng.next_u64()),
+            CommandCode::Load => self.sealing.load(command),
+            CommandCode::PolicyPcr => self.sealing.policy_pcr(command, &self.pcrs),
+            CommandCode::Unseal => self.sealing.unseal(command),
+            CommandCode::Quote => Err(ResponseCode::COMMAND_CODE),
         }
     }
 

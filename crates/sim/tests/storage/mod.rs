@@ -1,5 +1,6 @@
 //! Files, volumes and logs.
 
+mod encryption;
 mod files;
 pub mod log;
 mod power_cut;

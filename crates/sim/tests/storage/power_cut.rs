@@ -25,7 +25,7 @@ struct Rig {
 impl Rig {
     fn new(disk: Option<SimDisk>) -> Self {
         let mut world = World::single(Settings {
-            command_line: "shell=framed-json".to_string(),
+            command_line: format!("shell=framed-json {}", super::encryption::DISK_KEY),
             disks: vec![DiskSettings::ssd(MEBIBYTES)],
             ..Settings::default()
         });
@@ -41,9 +41,12 @@ impl Rig {
     }
 
     /// A machine with a formatted disk and an object volume.
-    fn fresh() -> Self {
+    fn fresh(is_encrypted: bool) -> Self {
         let mut rig = Self::new(None);
-        rig.world.format_disk(0, "disk0");
+        match is_encrypted {
+            true => drop(rig.world.encrypt_disk(0, "storage format disk0")),
+            false => rig.world.format_disk(0, "disk0"),
+        }
         rig.wait_for_pool();
         rig.ask(&format!("storage create {VOLUME} object 2M"));
         rig
@@ -146,7 +149,11 @@ fn check_cut(rig: &mut Rig, seed: u64, state: &StorageState, running: &StorageOp
 
 #[test]
 fn containers_follow_their_restart_policy_after_a_power_cut() {
-    let mut rig = Rig::fresh();
+    [false, true].into_iter().for_each(cut_with_containers);
+}
+
+fn cut_with_containers(is_encrypted: bool) {
+    let mut rig = Rig::fresh(is_encrypted);
     for name in ["web", "hello", "count"] {
         let program = programs::compile(name).expect("a program");
         let file = format!("{name}.wasm");
@@ -190,11 +197,20 @@ fn containers_follow_their_restart_policy_after_a_power_cut() {
 
 #[test]
 fn nothing_acknowledged_is_lost_by_a_cut_at_any_write_for_any_seed() {
+    cut_at_every_write(false, OPERATIONS);
+}
+
+#[test]
+fn an_encrypted_disk_loses_nothing_by_a_cut_at_any_write_for_any_seed() {
+    cut_at_every_write(true, OPERATIONS / 4);
+}
+
+fn cut_at_every_write(is_encrypted: bool, operations: usize) {
     let mut cuts = 0;
     for seed in seeds(0..1) {
         let mut prng = Prng::new(seed);
-        let (mut rig, mut state) = (Rig::fresh(), StorageState::default());
-        for _ in 0..OPERATIONS {
+        let (mut rig, mut state) = (Rig::fresh(is_encrypted), StorageState::default());
+        for _ in 0..operations {
             let operation = state.random_operation(&mut prng);
             rig.type_in(&operation.command());
             let answer = loop {
@@ -222,5 +238,5 @@ fn nothing_acknowledged_is_lost_by_a_cut_at_any_write_for_any_seed() {
         }
         assert!(state.matches(&rig.read()));
     }
-    assert!(cuts > 5 * OPERATIONS, "only {cuts} writes were cut");
+    assert!(cuts > 5 * operations, "only {cuts} writes were cut");
 }

@@ -5,7 +5,7 @@ use crate::codec::attest::{
 };
 use crate::codec::codes::{CommandCode, ResponseCode};
 use crate::codec::packet::Malformed;
-use crate::codec::pcr::{Bank, BankDigests};
+use crate::codec::pcr::{Bank, BankDigests, PcrSelection};
 use crate::limits::{PCRS_SHOWN, TPM_NV_BYTES};
 use alloc::boxed::Box;
 use core::fmt;
@@ -52,14 +52,25 @@ pub enum TpmJob {
     NvLoad {
         index: u32,
     },
+    /// Seals a secret to a policy from `pcr_policy`.
+    Seal {
+        secret: Digest,
+        policy: Digest,
+    },
+    Unseal {
+        sealed: alloc::vec::Vec<u8>,
+        selection: PcrSelection,
+    },
 }
 
 impl TpmJob {
     /// Returns how long the job may run once it has started.
     pub(super) const fn duration_max(&self) -> Duration {
         match self {
-            // Every quote creates the attestation key again, which is slow on some TPMs.
-            Self::Quote { .. } => Duration::from_secs(120),
+            // These jobs create their key each time, which is slow on some TPMs.
+            Self::Quote { .. } | Self::Seal { .. } | Self::Unseal { .. } => {
+                Duration::from_secs(120)
+            }
             _ => Duration::from_secs(30),
         }
     }
@@ -76,6 +87,8 @@ pub enum TpmOutput {
         is_new: bool,
     },
     NvLoaded(Box<NvData>),
+    Sealed(alloc::vec::Vec<u8>),
+    Unsealed(Digest),
 }
 
 /// A consistent set of PCR values.
@@ -127,6 +140,8 @@ pub enum TpmError {
     NoSha256Bank,
     #[error("at most {RANDOM_BYTES_MAX} bytes at a time")]
     TooManyBytes,
+    #[error("the sealed key is damaged")]
+    NotSealed,
     /// The index does not exist.
     #[error("nothing stored at NV index {index:#010x}; run tpm nv store first")]
     NotStored { index: u32 },

@@ -9,6 +9,7 @@ mod nv;
 mod pcrs;
 mod procedure;
 mod random;
+mod seal;
 mod start;
 
 pub use job::{Nonce, NvData, PcrReport, QuoteReport, TpmError, TpmJob, TpmJobId, TpmOutput};

@@ -61,7 +61,8 @@ struct OwnerSession {
 
 impl OwnerSession {
     async fn start(tpm: &Tpm, owner: Option<Secret>, public: NvPublic) -> Result<Self, TpmError> {
-        let response = tpm.send(&StartAuthSession { nonce: tpm.nonce() }).await?;
+        let (nonce, is_policy) = (tpm.nonce(), false);
+        let response = tpm.send(&StartAuthSession { nonce, is_policy }).await?;
         let parts = response.parts();
         Ok(Self {
             session: Session::parse(parts.handle, parts.parameters)?,

@@ -3,7 +3,7 @@
 //! A procedure is an `async fn` that sends one command at a time.
 
 use super::job::{TpmError, TpmJob, TpmOutput};
-use super::{nv, pcrs, random};
+use super::{nv, pcrs, random, seal};
 use crate::codec::codes::CommandCode;
 use crate::codec::packet::{self, ResponsePacket, ResponseParts, TpmCommand};
 use crate::codec::pcr::BankSet;
@@ -115,5 +115,7 @@ pub(crate) async fn run(
         TpmJob::Quote { nonce } => pcrs::quote(&tpm, nonce).await,
         TpmJob::NvStore { index, owner, data } => nv::store(&tpm, index, owner, &data).await,
         TpmJob::NvLoad { index } => nv::load(&tpm, index).await,
+        TpmJob::Seal { secret, policy } => seal::seal(&tpm, secret, policy).await,
+        TpmJob::Unseal { sealed, selection } => seal::unseal(&tpm, &sealed, selection).await,
     }
 }

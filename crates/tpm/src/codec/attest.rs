@@ -165,13 +165,15 @@ impl<'a> QuoteInfo<'a> {
 }
 
 /// Bits of `TPMA_OBJECT` (part 2, 8.3).
-mod attribute {
+pub(super) mod attribute {
     pub(crate) const FIXED_TPM: u32 = 1 << 1;
     pub(crate) const FIXED_PARENT: u32 = 1 << 4;
     pub(crate) const SENSITIVE_DATA_ORIGIN: u32 = 1 << 5;
     pub(crate) const USER_WITH_AUTH: u32 = 1 << 6;
+    pub(crate) const ADMIN_WITH_POLICY: u32 = 1 << 7;
     pub(crate) const NO_DICTIONARY_ATTACK: u32 = 1 << 10;
     pub(crate) const RESTRICTED: u32 = 1 << 16;
+    pub(crate) const DECRYPT: u32 = 1 << 17;
     pub(crate) const SIGN: u32 = 1 << 18;
 }
 

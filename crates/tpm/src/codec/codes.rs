@@ -15,13 +15,17 @@ named_enum! {
         Startup = 0x144 => "Startup",
         Shutdown = 0x145 => "Shutdown",
         NvRead = 0x14e => "NV_Read",
+        Create = 0x153 => "Create",
+        Load = 0x157 => "Load",
         Quote = 0x158 => "Quote",
+        Unseal = 0x15e => "Unseal",
         FlushContext = 0x165 => "FlushContext",
         NvReadPublic = 0x169 => "NV_ReadPublic",
         StartAuthSession = 0x176 => "StartAuthSession",
         GetCapability = 0x17a => "GetCapability",
         GetRandom = 0x17b => "GetRandom",
         PcrRead = 0x17e => "PCR_Read",
+        PolicyPcr = 0x17f => "PolicyPCR",
         PcrExtend = 0x182 => "PCR_Extend",
     }
 }
@@ -58,10 +62,13 @@ pub mod handle {
 }
 
 pub(crate) mod algorithm {
+    pub(crate) const AES: u16 = 0x0006;
+    pub(crate) const KEYED_HASH: u16 = 0x0008;
     pub(crate) const SHA256: u16 = 0x000b;
     pub(crate) const NULL: u16 = 0x0010;
     pub(crate) const ECDSA: u16 = 0x0018;
     pub(crate) const ECC: u16 = 0x0023;
+    pub(crate) const CFB: u16 = 0x0043;
 }
 
 pub(crate) mod curve {
@@ -105,6 +112,8 @@ impl ResponseCode {
     pub const HANDLE: Self = Self(0x08b);
     pub(crate) const AUTH_FAIL: Self = Self(0x08e);
     pub const SIZE: Self = Self(0x095);
+    pub const POLICY_FAIL: Self = Self(0x09d);
+    pub const INTEGRITY: Self = Self(0x09f);
     pub const BAD_AUTH: Self = Self(0x0a2);
     pub(crate) const OBJECT_MEMORY: Self = Self(0x902);
     pub const SESSION_MEMORY: Self = Self(0x903);
@@ -180,6 +189,8 @@ impl ResponseCode {
             Self::LOCKOUT => {
                 "the TPM is in dictionary attack lockout; wait, or clear it with tpm2_dictionarylockout"
             }
+            Self::POLICY_FAIL => "the kernel, its settings or the firmware have changed",
+            Self::INTEGRITY => "the key was sealed by another TPM, or the TPM was cleared",
             Self::COMMAND_CODE => "the TPM does not support this command",
             Self::NV_LOCKED => "the NV index is locked until the next reboot",
             Self::NV_AUTHORIZATION => "the NV index does not allow the owner to do that",

@@ -9,6 +9,7 @@ pub mod codes;
 pub mod nv;
 pub mod packet;
 pub mod pcr;
+pub mod seal;
 pub mod session;
 pub mod simple;
 

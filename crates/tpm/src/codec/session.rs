@@ -11,6 +11,7 @@ use rayos_base::digest::{DIGEST_BYTES, Digest, sha256};
 use sha2::Sha256;
 
 const KIND_HMAC: u8 = 0;
+const KIND_POLICY: u8 = 1;
 /// The attribute bit that keeps the session open after the command.
 const CONTINUE: u8 = 1;
 /// The shortest acceptable nonce in a response.
@@ -22,6 +23,7 @@ const HMAC_KEY_BYTES: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StartAuthSession {
     pub nonce: Digest,
+    pub is_policy: bool,
 }
 
 impl TpmCommand<'_> for StartAuthSession {
@@ -36,7 +38,11 @@ impl TpmCommand<'_> for StartAuthSession {
     fn emit_parameters(&self, out: &mut Writer<'_>) {
         out.sized(&self.nonce);
         out.sized(&[]);
-        out.u8(KIND_HMAC);
+        out.u8(if self.is_policy {
+            KIND_POLICY
+        } else {
+            KIND_HMAC
+        });
         out.u16(algorithm::NULL);
         out.u16(algorithm::SHA256);
     }
@@ -49,9 +55,11 @@ impl TpmCommand<'_> for StartAuthSession {
         let hash = reader.u16("session hash")?;
         let is_ours = handles == [handle::NULL; 2]
             && salt.is_empty()
-            && (kind, symmetric, hash) == (KIND_HMAC, algorithm::NULL, algorithm::SHA256);
+            && matches!(kind, KIND_HMAC | KIND_POLICY)
+            && (symmetric, hash) == (algorithm::NULL, algorithm::SHA256);
+        let is_policy = kind == KIND_POLICY;
         match (nonce, is_ours) {
-            (Ok(nonce), true) => Ok(Self { nonce }),
+            (Ok(nonce), true) => Ok(Self { nonce, is_policy }),
             _ => Err(Malformed("session")),
         }
     }
@@ -95,6 +103,8 @@ impl<'a> AuthArea<'a> {
 pub enum Authorisation<'a> {
     None,
     EmptyPassword,
+    /// The handle of a policy session that needs no HMAC. The session stays open.
+    Policy(u32),
     Session {
         session: &'a mut Session,
         /// The authorisation value of the first handle.
@@ -114,6 +124,7 @@ impl Authorisation<'_> {
         let (handle, nonce, attributes) = match self {
             Self::None => return,
             Self::EmptyPassword => (handle::PASSWORD, &[][..], 0),
+            Self::Policy(session) => (*session, &[][..], CONTINUE),
             Self::Session {
                 session,
                 nonce,

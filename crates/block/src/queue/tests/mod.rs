@@ -1,5 +1,6 @@
 //! Tests of the queue with all kinds of disks.
 
+mod cipher;
 mod emulation;
 mod flushes;
 mod wakes;

@@ -64,6 +64,9 @@ fn add_system(cx: &KernelContext, report: &mut Report) {
     let address = address(cx.get::<Network>().stack());
     let disk = match cx.get::<Storage>().system_disk.layout() {
         Some(layout) => Text::<16>::format(format_args!("disk{}", layout.exchange.disk)),
+        None if cx.get::<Storage>().layouts.locked_disks().next().is_some() => {
+            Text::truncated("locked")
+        }
         None => Text::format(format_args!("none in use")),
     };
     report

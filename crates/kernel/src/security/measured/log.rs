@@ -5,7 +5,8 @@
 //! Invariants: an event is logged completely or not at all; a separate hash of each event
 //! reveals which one was changed later.
 //!
-//! The event texts must not change, because `cargo xtask attest` and other verifiers rebuild them.
+//! The event texts must not change, because `cargo xtask attest` and other verifiers rebuild them, and
+//! because an encrypted disk is sealed to the events that its next kernel is expected to log.
 
 use super::boot::MeasuredPhase;
 use super::format::{
@@ -44,6 +45,13 @@ pub struct EventLog {
     /// The PCRs that result from replaying the log.
     expected: PcrBank,
     refused: u64,
+}
+
+/// What is measured of a kernel.
+pub(crate) struct KernelDigests {
+    pub file: Digest,
+    pub code: SizedDigest,
+    pub data: SizedDigest,
 }
 
 /// Why the firmware's log cannot be adopted.
@@ -177,6 +185,30 @@ impl EventLog {
         Some(count)
     }
 
+    /// Returns the value that `PCR_KERNEL` would have if this boot had started `kernel`, or `None` if the log does not
+    /// explain its `current` value.
+    pub(crate) fn predict_kernel_pcr(
+        &self,
+        current: &Digest,
+        kernel: &KernelDigests,
+    ) -> Option<Digest> {
+        let pcr = pcr::PCR_KERNEL;
+        self.expected.get(pcr.into()).filter(|it| *it == current)?;
+        let logged = |name, part| sha256(&[Measurement::from_digest(pcr, name, part).data()]);
+        let mut events = self.events().filter(|it| it.pcr == u32::from(pcr));
+        events.try_fold(Digest::default(), |value, event| {
+            let digest = match event.text().and_then(|it| it.split(' ').nth(1)) {
+                Some("kernel-file") => &kernel.file,
+                Some(name @ "kernel-code") => &logged(name, &kernel.code),
+                Some(name @ "kernel-data") => &logged(name, &kernel.data),
+                _ => event
+                    .digest(&self.banks, HashAlgorithm::Sha256)?
+                    .first_chunk()?,
+            };
+            Some(sha256(&[&value, digest]))
+        })
+    }
+
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -285,6 +317,7 @@ impl Default for PcrBank {
 /// PCR numbers by purpose.
 pub(crate) mod pcr {
     pub(crate) const PCR_FIRMWARE: u8 = 0;
+    pub(crate) const PCR_OPTION_ROMS: u8 = 2;
     pub(crate) const PCR_CONFIG: u8 = 4;
     pub(crate) const PCR_KERNEL: u8 = 8;
     pub(crate) const PCR_RAMDISK: u8 = 9;

@@ -15,6 +15,7 @@ use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_base::token::Secret;
 use rayos_tpm::client::{Nonce, QuoteReport, TpmError, TpmJob, TpmJobId, TpmOutput};
+use rayos_tpm::codec::pcr::PcrSelection;
 use rayos_tpm::limits::{PCRS_SHOWN, TPM_NV_BYTES};
 
 /// The timeout of a request. It is long because TPMs are slow, and a quote may queue behind other requests.
@@ -38,6 +39,11 @@ pub enum TpmRequest {
     /// Stores a secret key.
     StoreKey(KeySlot, SecretKey),
     LoadKey(KeySlot),
+    Seal {
+        secret: SecretKey,
+        policy: Digest,
+    },
+    Unseal(alloc::vec::Vec<u8>, PcrSelection),
 }
 
 /// Identifies a stored key by its purpose. Each slot has its own NV index, following `NV_INDEX`.
@@ -201,6 +207,11 @@ impl MeasuredBoot {
                     data,
                 }
             }
+            &TpmRequest::Seal { secret, policy } => TpmJob::Seal { secret, policy },
+            TpmRequest::Unseal(sealed, selection) => TpmJob::Unseal {
+                sealed: sealed.clone(),
+                selection: *selection,
+            },
             TpmRequest::LoadKey(slot) => TpmJob::NvLoad {
                 index: NV_INDEX + *slot as u32,
             },
@@ -273,7 +284,10 @@ impl MeasuredBoot {
                 }
                 state => report.fail(format_args!("{state}")),
             },
-            TpmOutput::Extended | TpmOutput::Random(_) => {}
+            TpmOutput::Extended
+            | TpmOutput::Random(_)
+            | TpmOutput::Sealed(_)
+            | TpmOutput::Unsealed(_) => {}
         }
     }
 

@@ -119,7 +119,12 @@ fn bench(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 fn bench_writes(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     // Reject a disk that is in use or read-only before asking for `force`, because `force` would not help.
     let disk = disk_argument(call, cx)?;
-    let is_ours = cx.get::<Storage>().layouts.state(disk).layout().is_some();
+    let is_ours = cx
+        .get::<Storage>()
+        .layouts
+        .state(disk)
+        .partitions()
+        .is_some();
     let is_read_only = facts_of(disk, cx).is_some_and(|facts| facts.is_read_only);
     if is_ours || is_read_only {
         let disk = call.excerpt(0);

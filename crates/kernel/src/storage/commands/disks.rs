@@ -7,18 +7,24 @@ use rayos_base::disk::{BLOCK_BYTES, SECTOR_BYTES};
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_partition::gpt::GptError;
+use rayos_partition::keys::{DiskKeys, RecoveryKey};
 use rayos_partition::{DiskContents, DiskState, FormatRequest};
 use rayos_volumes::limits::VOLUME_POOL_BLOCKS_MAX;
+
+const DISK: Argument = required("DISK", ArgumentKind::Text);
+const CODE: Argument = optional("CODE", ArgumentKind::Text);
+const ENCRYPT_OPTION: &str = "--encrypt";
+const ENCRYPT: Argument = optional("OPTION", ArgumentKind::Keyword(&[ENCRYPT_OPTION]));
 
 pub(crate) const COMMANDS: CommandTable = &[
     command(
         Group::Storage,
         "storage",
         "manage disks, volumes and logs",
-        "A formatted disk has three partitions: a FAT partition that other systems can read and write, a log partition, and a pool for volumes.",
+        "A formatted disk has three partitions: a FAT partition that other systems can read and write, a log partition, and a pool for volumes. To encrypt the last two: storage format disk0 --encrypt",
         actions! {
             "status" [] "show the disks and the pool", READ_ONLY, read_only(status);
-            "format" [required("DISK", ArgumentKind::Text), optional("CODE", ArgumentKind::Text)]
+            "format" [DISK, CODE, ENCRYPT]
                 "format a disk; show what would be lost without CODE", DISK_WRITE, mutating(format);
         },
     ),
@@ -28,10 +34,7 @@ pub(crate) const COMMANDS: CommandTable = &[
         "install RayOS from the boot stick on a disk",
         "Copies the boot loader, the kernel and rayos.cfg, and formats the rest of the disk. Without CODE it only shows what would be lost.",
         &[sole_action(
-            &[
-                required("DISK", ArgumentKind::Text),
-                optional("CODE", ArgumentKind::Text),
-            ],
+            &[DISK, CODE, ENCRYPT],
             DISK_WRITE,
             mutating(install),
         )],
@@ -47,14 +50,14 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         let row = |note: Value<'_>| {
             table.row(cells! { info.name, bytes, state.name(), note });
         };
-        note(&state, row);
+        note(&state, cx.get::<Storage>().layouts.keys().as_deref(), row);
     }
     super::pool::report_pool(cx.get::<Storage>(), report);
     Ok(())
 }
 
 /// Calls `row` with a note that describes the disk's state.
-fn note(state: &DiskState, row: impl FnOnce(Value<'_>)) {
+fn note(state: &DiskState, keys: Option<&DiskKeys>, row: impl FnOnce(Value<'_>)) {
     match state {
         DiskState::Known(DiskContents::Foreign { what }) => row((*what).into()),
         DiskState::Known(DiskContents::Unpartitioned { what }) => row(Value::Format(format_args!(
@@ -76,33 +79,90 @@ fn note(state: &DiskState, row: impl FnOnce(Value<'_>)) {
         }) => row(Value::Format(format_args!(
             "one copy of the partition table is damaged ({error}); using the other"
         ))),
+        DiskState::Known(DiskContents::Ours { .. }) if let Some(keys) = keys => row(Value::Format(
+            format_args!("encrypted; {}", keys.slots.describe()),
+        )),
+        DiskState::Known(DiskContents::Locked { .. }) => {
+            row("encrypted; see storage unlock".into())
+        }
+        DiskState::Known(DiskContents::Unencrypted) => {
+            row("not used beside encrypted disks".into())
+        }
         _ => row("".into()),
     }
 }
 
 fn format(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let disk = disk_argument(call, cx)?;
-    let code = call.text(1).map(parse_confirmation_code).transpose()?;
-    run_layout(FormatRequest::Format { disk, code })
+    let code = code_argument(call)?;
+    run_layout(call, FormatRequest::Format { disk, code })
 }
 
 fn install(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let disk = disk_argument(call, cx)?;
-    let code = call.text(1).map(parse_confirmation_code).transpose()?;
-    run_layout(FormatRequest::Install { disk, code })
+    let code = code_argument(call)?;
+    run_layout(call, FormatRequest::Install { disk, code })
 }
 
-fn run_layout(request: FormatRequest) -> CommandResult {
+fn code_argument(call: &Call) -> Result<Option<u32>, Failure> {
+    let word = call.text(1).filter(|it| *it != ENCRYPT_OPTION);
+    word.map(parse_confirmation_code).transpose()
+}
+
+/// Returns the keys to encrypt a disk with, and the recovery key if they are new.
+async fn choose_keys(
+    cx: &mut TaskContext,
+    request: FormatRequest,
+) -> Result<(DiskKeys, Option<RecoveryKey>), Failure> {
+    let (FormatRequest::Format { disk, .. } | FormatRequest::Install { disk, .. }) = request;
+    let is_install = matches!(request, FormatRequest::Install { .. });
+    match cx.with(|kernel, _| kernel.get::<Storage>().layouts.inherited_keys(disk)) {
+        Some(keys) if is_install && keys.slots.setting.is_some() => {
+            Err("this would copy disk-key to a disk that it opens; unplug the other disks".into())
+        }
+        Some(keys) => Ok((keys, None)),
+        None => {
+            let recovery = RecoveryKey(cx.with(|kernel, _| kernel.random_bytes()));
+            let mut keys = DiskKeys::new(cx.with(|kernel, _| kernel.random_bytes()), recovery);
+            if let Some(seal) = cx.with(|kernel, _| kernel.get::<Storage>().seal_keys) {
+                seal(cx, &mut keys, is_install).await?;
+            }
+            Ok((keys, Some(recovery)))
+        }
+    }
+}
+
+fn report_keys(keys: &DiskKeys, recovery: Option<RecoveryKey>, report: &mut Report) {
+    let mut text = report.text("");
+    text.line(format_args!(
+        "encrypted, except for files; {}",
+        keys.slots.describe()
+    ));
+    match recovery {
+        Some(key) => text
+            .line("the recovery key is shown only now; keep this command in a safe place:")
+            .line(format_args!("storage unlock {key}")),
+        None => text.line("the recovery key is that of the node's other disks"),
+    };
+}
+
+fn run_layout(call: &Call, request: FormatRequest) -> CommandResult {
+    let is_encrypted = call.arguments.contains(&ENCRYPT_OPTION);
     Ok(CommandOutcome::wait(
         FormatRequest::TIMEOUT,
         async move |mut cx| {
             cx.wait_until(|kernel| kernel.get::<Storage>().layouts.is_idle())
                 .await;
+            let encryption = match is_encrypted {
+                true => Some(choose_keys(&mut cx, request).await?),
+                false => None,
+            };
+            let keys = encryption.clone().map(|(keys, _)| keys);
             let outcome = cx.request(|kernel, reply| {
                 let storage = kernel.get_mut::<Storage>();
                 storage
                     .layouts
-                    .start_format(reply, request, &storage.queues)
+                    .start_format(reply, request, keys, &storage.queues)
             });
             let outcome = outcome.await?;
             cx.with(|kernel, report| {
@@ -113,6 +173,9 @@ fn run_layout(request: FormatRequest) -> CommandResult {
                     .find(|it| it.label == outcome.disk_name());
                 let model = unit.map(|it| it.model.as_str()).filter(|it| !it.is_empty());
                 outcome.report(model, (VOLUME_POOL_BLOCKS_MAX * BLOCK_BYTES) as u64, report);
+                if let Some((keys, recovery)) = encryption.filter(|_| outcome.is_formatted()) {
+                    report_keys(&keys, recovery, report);
+                }
             });
             Ok(())
         },

@@ -75,6 +75,12 @@ fn join(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
     let disk = disk_argument(call, cx)?;
     let name = call.text(0).unwrap_or_default();
     let storage = cx.get_mut::<Storage>();
+    if storage.is_encrypted() && storage.layouts.unlocked_disks().all(|it| it != disk) {
+        return Err(format_args!(
+            "the pool is encrypted; first run storage format {name} --encrypt"
+        )
+        .into());
+    }
     storage.pool.add_disk(disk, &mut storage.volumes)?;
     report.text("").line(format_args!(
         "mirroring the pool to {name}; see storage status"

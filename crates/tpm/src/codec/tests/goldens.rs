@@ -6,6 +6,7 @@ use crate::codec::codes::{CommandCode as Code, ErrorLocation, ResponseCode};
 use crate::codec::nv::{NvDefineSpace, NvRead, NvReadPublic, NvWrite, parse_nv_public};
 use crate::codec::packet::{CommandPacket, ResponsePacket, TpmCommand, Writer, emit, emit_error};
 use crate::codec::pcr::{BankSet, PcrExtend, PcrRead, PcrSelection, PcrValues};
+use crate::codec::seal::{Create, Load, PolicyPcr, Unseal};
 use crate::codec::session::{Authorisation, Session, StartAuthSession};
 use crate::codec::simple::{FlushContext, GetRandom, SelfTest, Shutdown, Startup, parse_one_sized};
 use rayos_base::digest::parse_hex;
@@ -14,9 +15,15 @@ use std::collections::BTreeSet;
 use std::format;
 use std::vec::Vec;
 
+/// The commands that have a recording of their own, which the client's tests replay.
+const SEALING: [Code; 4] = [Code::Create, Code::Load, Code::PolicyPcr, Code::Unseal];
+
 /// The recorded packets of one direction, selected by line prefix.
 pub(crate) fn recorded(side: &str) -> Vec<Vec<u8>> {
-    let text = include_str!("../../client/tests/swtpm.txt");
+    packets(include_str!("../../client/tests/swtpm.txt"), side)
+}
+
+pub(crate) fn packets(text: &str, side: &str) -> Vec<Vec<u8>> {
     let lines = text.lines().filter_map(|line| line.strip_prefix(side));
     let bytes = |digits: &str| {
         let mut bytes = std::vec![0; digits.len() / 2];
@@ -82,6 +89,10 @@ fn round_trip(bytes: &[u8]) -> (Code, Vec<u8>) {
         Code::CreatePrimary => reencoded::<CreatePrimary>,
         Code::Quote => reencoded::<Quote<'_>>,
         Code::FlushContext => reencoded::<FlushContext>,
+        Code::Create => reencoded::<Create>,
+        Code::Load => reencoded::<Load<'_>>,
+        Code::PolicyPcr => reencoded::<PolicyPcr>,
+        Code::Unseal => reencoded::<Unseal>,
         Code::StartAuthSession => reencoded::<StartAuthSession>,
     };
     (code, reencoded(&command))
@@ -89,7 +100,7 @@ fn round_trip(bytes: &[u8]) -> (Code, Vec<u8>) {
 
 #[test]
 fn every_recorded_command_round_trips() {
-    let mut seen = BTreeSet::new();
+    let mut seen = BTreeSet::from(SEALING.map(Code::number));
     for bytes in recorded("> ") {
         let (code, reencoded) = round_trip(&bytes);
         assert_eq!(reencoded, bytes, "{}", code.name());
@@ -100,7 +111,7 @@ fn every_recorded_command_round_trips() {
 
 #[test]
 fn every_recorded_response_round_trips() {
-    let mut seen = BTreeSet::new();
+    let mut seen = BTreeSet::from(SEALING.map(Code::number));
     for (command, bytes) in recorded("> ").iter().zip(&recorded("< ")) {
         let code = CommandPacket::new_checked(command).unwrap().code;
         let code = Code::from_number(code).unwrap();

@@ -26,7 +26,7 @@ fn exchanges() -> std::vec::Vec<(Session, Code, std::vec::Vec<u8>, std::vec::Vec
         match code {
             Code::StartAuthSession => {
                 let parts = response.parts(1).unwrap();
-                let (StartAuthSession { nonce }, _) = packet.parse().unwrap();
+                let (StartAuthSession { nonce, .. }, _) = packet.parse().unwrap();
                 let mut new = Session::parse(parts.handle, parts.parameters).unwrap();
                 new.nonce_caller = nonce;
                 session = Some(new);
