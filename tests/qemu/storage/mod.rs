@@ -2,6 +2,7 @@
 
 mod backup;
 mod compatibility;
+mod encryption;
 pub mod files;
 mod power_cut;
 mod replicas;
