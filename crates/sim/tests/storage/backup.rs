@@ -279,3 +279,24 @@ fn a_file_of_kv_backup_can_still_be_restored() {
         "restored 1 key\nb\n"
     );
 }
+
+#[test]
+fn a_resource_that_cannot_be_put_in_force_is_restored_and_reported() {
+    let world = &mut single();
+    let cx = world.kernel(0).cx();
+    let mut key = cx
+        .config
+        .current()
+        .iter()
+        .find(|it| it.0.kind == "backup")
+        .unwrap()
+        .0
+        .clone();
+    key.name = "future".into();
+    cx.import_config(|it| drop(it.set_raw(key, Some(r#"{"keep":"weekly"}"#.into()))));
+    run(world, 0, "backup create local; backup target remove future");
+    assert_contains(
+        &run(world, 0, "backup restore local"),
+        "not in force: backup.future",
+    );
+}

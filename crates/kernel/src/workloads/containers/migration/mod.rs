@@ -159,7 +159,7 @@ impl MigrationSlot {
         }
         let name = &migration.transfer.ticket.container;
         if migration.transfer.must_remove
-            && (table.find_scheduled(name).is_none() || table.maybe_unschedule(cx.now(), name))
+            && (table.find_scheduled(name).is_none() || table.maybe_stop_and_remove(cx.now(), name))
         {
             migration.transfer.must_remove = false;
         }
