@@ -9,6 +9,7 @@ use super::disk_key::DiskKeyLookup;
 use super::images::{UPLOAD_ARGUMENT, command_task, take_upload};
 use super::program::ProgramError;
 use super::resource::{all_containers, node_views, remove_everywhere};
+use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::{self, Name};
@@ -171,7 +172,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
                 .flatten()
                 .map(|it| it.1.as_str()),
         );
-        let is_encrypted = secret.is_sealed;
+        let is_encrypted = secret.is_sealed || cx.get::<Storage>().is_encrypted();
         table.row(
             cells! { name, if is_encrypted { "yes" } else { "no" }, users.join(" ").as_str() },
         );
@@ -218,12 +219,13 @@ async fn store(
         value: Base64Bytes(value),
         is_sealed: false,
     };
-    let mut edit = |config: &mut Configuration, _: &KernelContext| {
+    let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
         remove_everywhere(config, Secret::KIND, name);
         config.put(name, &secret);
-        Ok(format!(
-            "stored secret {name} in clear text: this node has no encrypted disk"
-        ))
+        Ok(match kernel.get::<Storage>().is_encrypted() {
+            true => format!("stored secret {name}"),
+            false => format!("stored secret {name} in clear text: this node has no encrypted disk"),
+        })
     };
     Ok(change.commit(cx, &mut edit).await?)
 }
