@@ -13,7 +13,7 @@ use rayos_base::digest::{Hex, sha256};
 use rayos_base::report::Report;
 use rayos_config::{Configuration, Kind, Resource, Schema};
 use rayos_objects::s3::{AccessKey, AccessKeys};
-use rayos_redis::acl::{DEFAULT_USER, StoreUser, StoreUsers};
+use rayos_redis::acl::{StoreUser, StoreUsers};
 use serde::{Deserialize, Serialize};
 
 pub(super) const CONTROLLER: Controller = Controller {
@@ -176,9 +176,6 @@ fn logins(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 fn store_password(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    if call.text(0) == Some(DEFAULT_USER) {
-        return Err("the password of default is the boot setting store-password".into());
-    }
     let password = call.text(1).is_none().then(|| generate_secret(cx));
     edit_user(call, cx, move |user| {
         user.store_password = password.as_ref().map(|it| SecretHash::of(it.as_bytes()));
