@@ -2,6 +2,7 @@
 
 mod faults;
 mod replay;
+mod seal;
 
 use super::*;
 use crate::codec::pcr::BankDigests;
