@@ -20,7 +20,7 @@ const NOT_OPERATOR: &str = "containers apply, containers secrets create, schedul
     vm display, vm restore, network connect, network disconnect, network nat add, network nat remove, network mirror, \
     network capture, kv backup, kv restore, diststore start, diststore keys, diststore grant, diststore revoke, \
     diststore rebalance, diststore drain, diststore undrain, storage format, storage accept-loss, storage join, \
-    storage degraded, storage unlock, monitor webhook";
+    storage degraded, storage unlock, storage seal, monitor webhook";
 
 /// Lines whose arguments decide, with the users other than the admin who may run them.
 const LINES: &[(&str, &str)] = &[
