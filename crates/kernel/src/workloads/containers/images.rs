@@ -324,6 +324,7 @@ pub(super) async fn store_image(
     })?;
     let checked = checked.await?;
     let (digest, bytes) = checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
+    Containers::make_room(cx, bytes.len()).await;
     programs::write(cx, digest, &bytes).await?;
     let (image, sha256) = (Image { name, digest }, format!("{}", Hex(&digest)));
     let mut edit = |config: &mut Configuration, _: &KernelContext| {

@@ -153,14 +153,6 @@ pub(super) async fn write(
 ) -> Result<(), Failure> {
     // Ignore the error, because the directory may exist already.
     let _ = files::run_file_action(cx, FOLDER, FileAction::MakeDirectory).await;
-    let is_short = cx.with(|kernel, _| {
-        let stats = kernel.get::<Storage>().files.stats()?;
-        Some(stats.free_bytes()? < stats.total_bytes() / 4 + bytes.len() as u64)
-    });
-    if is_short == Some(true) {
-        // Unused programs must not take the room that volumes and downloads need.
-        remove_unused(cx, None).await;
-    }
     files::write_file(cx, &path_of(&digest), bytes).await?;
     cx.with(|kernel, _| {
         let file = (bytes.len() as u64, kernel.now());
@@ -199,6 +191,17 @@ impl Containers {
     pub async fn load_program(cx: &mut TaskContext, digest: &Digest) -> Result<Vec<u8>, Failure> {
         let bytes_max = cx.with(|kernel, _| Self::program_bytes_max(kernel));
         files::read_file(cx, &path_of(digest), bytes_max).await
+    }
+
+    /// Deletes unused programs if a new one would leave little room for volumes and downloads.
+    pub(crate) async fn make_room(cx: &mut TaskContext, bytes: usize) {
+        let is_short = cx.with(|kernel, _| {
+            let stats = kernel.get::<Storage>().files.stats()?;
+            Some(stats.free_bytes()? < stats.total_bytes() / 4 + bytes as u64)
+        });
+        if is_short == Some(true) {
+            remove_unused(cx, None).await;
+        }
     }
 
     /// Stores a program if it matches its digest.

@@ -253,7 +253,10 @@ impl Fetch {
         }
         if self.size.is_some_and(|size| self.bytes.len() >= size) {
             let bytes = core::mem::take(&mut self.bytes);
-            let task = async move |mut cx| Containers::store_program(&mut cx, digest, bytes).await;
+            let task = async move |mut cx| {
+                Containers::make_room(&mut cx, bytes.len()).await;
+                Containers::store_program(&mut cx, digest, bytes).await
+            };
             self.storing = Some(cx.start_task(LOAD_TIMEOUT, task));
             return Ok(false);
         }
