@@ -72,8 +72,6 @@ impl ResponseHead<'_> {
             "application/json",
             "application/xml",
             "application/javascript",
-            "application/problem+json",
-            "application/pem-certificate-chain",
         ];
         kind.starts_with("text/") || texts.iter().any(|text| kind.eq_ignore_ascii_case(text))
     }

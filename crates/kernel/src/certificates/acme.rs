@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 const TABLE: &str = "acme";
 /// The other fields are domain names, which have no space.
 const CHALLENGE_FIELD: &str = "key authorization";
+const RESPONSE_BYTES_MAX: usize = 16 * 1024;
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// The time for followers to apply the challenge.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
@@ -276,7 +277,7 @@ async fn send(task: &mut TaskContext, request: AcmeRequest) -> Result<AcmeRespon
     task.wait_until(|cx| cx.get::<Network>().stack().is_ready_for(url.address()))
         .await;
     let fetch = task.request(|cx, reply| {
-        let mut fetch = Fetch::new(cx.now(), url);
+        let mut fetch = Fetch::new(cx.now(), url).keeping_body(RESPONSE_BYTES_MAX);
         if let Some(body) = request.body {
             fetch = fetch.with_body(PostBody {
                 content_type: "application/jose+json",
@@ -294,7 +295,7 @@ async fn send(task: &mut TaskContext, request: AcmeRequest) -> Result<AcmeRespon
     let head = fetch
         .response_head()
         .filter(|_| is_whole)
-        .ok_or("the server's response is too long, or not text")?;
+        .ok_or("the server's response is too long")?;
     Ok(AcmeResponse {
         status: head.status,
         nonce: head.replay_nonce.map(String::from),

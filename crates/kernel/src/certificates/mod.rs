@@ -14,8 +14,9 @@ mod legacy;
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::net::tls::{NODE_TLS_PORT, TlsPort};
+use crate::storage::Storage;
 use crate::subsystem::{
-    Controller, KernelContext, SavedSettings, Subsystem, SubsystemEntry, TaskContext,
+    ConfigDisk, Controller, KernelContext, SavedSettings, Subsystem, SubsystemEntry, TaskContext,
 };
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -194,7 +195,11 @@ impl Certificates {
     }
 
     fn maybe_open_node_port(&mut self, cx: &mut KernelContext) {
-        if self.is_node_port_open || cx.get::<Cluster>().node_id().is_none() {
+        // Until the configuration is read, the node would trust an authority that may have been replaced.
+        if self.is_node_port_open
+            || !matches!(cx.config.disk, ConfigDisk::Loaded | ConfigDisk::Absent)
+            || cx.get::<Cluster>().node_id().is_none()
+        {
             return;
         }
         self.is_node_port_open = true;
@@ -242,8 +247,10 @@ impl Subsystem for Certificates {
         );
     }
 
-    fn restore(&mut self, _: &mut KernelContext, saved: &SavedSettings) {
-        self.has_imported = Some(saved.0.contains_key(legacy::IMPORTED_LIST));
+    fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
+        // No earlier version has used an encrypted disk, and a thief could have planted its files.
+        let is_encrypted = cx.get::<Storage>().is_encrypted();
+        self.has_imported = Some(is_encrypted || saved.0.contains_key(legacy::IMPORTED_LIST));
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
