@@ -49,11 +49,11 @@ pub(super) struct IssueInputs {
 impl IssueInputs {
     pub(super) fn of(own: &Certificates, cx: &KernelContext, unix_secs: u64) -> Option<Self> {
         let config = &cx.boot_view().config;
-        let own = config
+        let host = config
             .cluster
             .node
             .map_or("rayos".into(), |node| format!("node{node}"));
-        let mut names = [&own, "localhost", "127.0.0.1", "::1"]
+        let mut names = [&host, "localhost", "127.0.0.1", "::1"]
             .map(String::from)
             .to_vec();
         names.extend(config.hosts.iter().map(|host| host.as_str().into()));
