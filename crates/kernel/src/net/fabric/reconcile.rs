@@ -81,7 +81,7 @@ impl DataPath<'_> {
                 Some(plan) if is_used || switch.spec == fixed_options(plan) => {
                     self.remove_ports(network, plan)
                 }
-                // The resource is invalid, which is no reason to disconnect anybody.
+                // The resource is invalid, so the switch stays as it is, without routes and forwards.
                 None if config.contains::<NetworkResource>(&switch.name) => {}
                 None if is_used => switch.admin_state = NetworkState::Deactivating,
                 _ => self.destroy(network),
