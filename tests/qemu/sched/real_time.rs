@@ -173,7 +173,7 @@ fn ordinary_threads_leave_an_isolated_core_and_come_back() -> Result<()> {
 }
 
 #[test]
-fn a_task_whose_job_panics_is_deleted_and_a_full_core_refuses() -> Result<()> {
+fn a_task_whose_job_panics_is_stopped_and_a_full_core_refuses() -> Result<()> {
     let mut guest = Guest::boot_plain(&config(1).setting("debug=1"))?;
     guest.run("rt create jobs --tenant 0 --budget 5ms")?;
     guest.try_run("debug job")?;
@@ -185,6 +185,7 @@ fn a_task_whose_job_panics_is_deleted_and_a_full_core_refuses() -> Result<()> {
             .then_some(()))
     })?;
     ensure!(guest.run("selftest jobs 1")?.number("jobs", "passed")? > 0);
+    guest.run("rt delete jobs")?;
     for index in 0..32 {
         guest.run(&format!("rt create t{index} --service"))?;
     }

@@ -11,7 +11,7 @@ use super::containers::Containers;
 use super::name::Name;
 use super::vm::Guests;
 use crate::storage::Storage;
-use crate::subsystem::{ConfigChange, KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -278,13 +278,8 @@ impl RealTime {
                 cx.write_log(
                     Level::Error,
                     "rt",
-                    format_args!("deleted a task because its job failed"),
+                    format_args!("stopped a task because its job failed"),
                 );
-                if let Some(task) = self.at(ended.core, ended.index) {
-                    ConfigChange::by_kernel("failure of a task").record(cx, |config| {
-                        config.remove::<resources::TaskConfig>(&task.name);
-                    });
-                }
                 self.delete(ended, cores, cx);
             }
         }

@@ -148,8 +148,13 @@ impl Guests {
             let rules = parse_rules(&it.rules)
                 .map_err(|(index, failure)| error(failure).at("rules").at(index));
             let result = rules.and_then(|rules| {
-                self.define(now, &it).map_err(error)?;
-                self.set_rules(now, it.name, rules).map_err(error)
+                let defined = self.define(now, &it);
+                // A running machine cannot change its options, but its rules must follow.
+                let is_own = self.get(it.name).is_ok_and(|it| !it.settings.is_scheduled);
+                if defined.is_ok() || is_own && it.machine.is_some() {
+                    self.set_rules(now, it.name, rules).map_err(error)?;
+                }
+                defined.map_err(error)
             });
             errors.extend(result.err());
         }
