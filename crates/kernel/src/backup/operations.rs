@@ -135,14 +135,18 @@ async fn save(
     Ok(describe("created", number, &manifest))
 }
 
-/// Finds the backup that the options name, or else the newest one.
+/// Finds the backup with the number `wanted`. The default is the newest one, or the newest one of `node`.
 async fn select(
     repository: &mut Repository<TargetBackend>,
-    options: &BackupOptions,
+    wanted: Option<u64>,
+    node: Option<u8>,
 ) -> Result<(u64, Manifest)> {
     for number in repository.backups().await? {
-        if options.number.is_none_or(|it| it == number) {
-            return Ok((number, repository.manifest(number).await?));
+        if wanted.is_none_or(|it| it == number) {
+            let manifest = repository.manifest(number).await?;
+            if wanted.is_some() || node.is_none_or(|it| it == manifest.node) {
+                return Ok((number, manifest));
+            }
         }
     }
     Err("no such backup; see backup list".into())
@@ -152,7 +156,7 @@ pub(super) async fn verify(
     mut repository: Repository<TargetBackend>,
     options: BackupOptions,
 ) -> Result<String> {
-    let (number, manifest) = select(&mut repository, &options).await?;
+    let (number, manifest) = select(&mut repository, options.number, None).await?;
     Reader::new(&mut repository, &manifest).verify().await?;
     Ok(describe("verified", number, &manifest))
 }
@@ -162,14 +166,15 @@ async fn check_blank(task: &mut TaskContext, options: &BackupOptions) -> Result 
     let has_keys = !options.is_local && store::count_keys(task).await? > 0;
     let node = object_node(task).await?.filter(|_| !options.is_local);
     task.with(|cx, _| {
+        if let Some(name) = cx.get::<Containers>().open_volume() {
+            return Err(format!("volume {name} is in use; stop its containers first").into());
+        }
         let object = catalog_of(cx).and_then(|it| catalog::records_with_prefix(it, "o/").next());
         let found = match node {
             _ if options.is_forced => return Ok(()),
             _ if has_keys => "the store has keys",
             _ if !volumes::list(cx).is_empty() => "this node has volumes",
-            _ if !cx.get::<Containers>().volume_directories().is_empty() => {
-                "containers use volumes"
-            }
+            _ if !Containers::volume_directories(cx).is_empty() => "containers use volumes",
             Some(it) if object.is_some() || !it.map().volumes.is_empty() => {
                 "distributed storage has data"
             }
@@ -185,7 +190,8 @@ pub(super) async fn restore(
     options: BackupOptions,
     change: ConfigChange,
 ) -> Result<String> {
-    let (number, mut manifest) = select(&mut repository, &options).await?;
+    let node = task.with(|cx, _| options.is_local.then_some(cx.config.current().node()));
+    let (number, mut manifest) = select(&mut repository, options.number, node).await?;
     check_blank(task, &options).await?;
     if options.is_forced {
         // Data must not be given up for a backup that turns out to be damaged.

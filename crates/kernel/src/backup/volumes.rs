@@ -98,7 +98,7 @@ pub(super) async fn save(task: &mut TaskContext, archive: &mut Writer<'_>) -> Re
         let saved = saved.and(delete_temporary(task).await);
         saved.map_err(|it| format!("volume {name}: {}", it.text))?;
     }
-    let mut directories = task.with(|cx, _| cx.get::<Containers>().volume_directories());
+    let mut directories = task.with(|cx, _| Containers::volume_directories(cx));
     while let Some(directory) = directories.pop_first() {
         let Some(rows) = access_file(task, &directory, FileAction::List, Vec::new()).await? else {
             continue;

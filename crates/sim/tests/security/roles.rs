@@ -18,7 +18,7 @@ const OPERATOR: &str = "containers, schedule, vm, network, lb, mesh, kv, dtxn, d
 /// Includes the actions whose sample names a file outside `apps/`.
 const NOT_OPERATOR: &str = "containers apply, containers secrets create, schedule apply, schedule policy, vm import, \
     vm display, vm restore, network connect, network disconnect, network nat add, network nat remove, network mirror, \
-    network capture, kv backup, kv restore, diststore start, diststore keys, diststore grant, diststore revoke, \
+    network capture, kv restore, diststore start, diststore keys, diststore grant, diststore revoke, \
     diststore rebalance, diststore drain, diststore undrain, storage format, storage accept-loss, storage join, \
     storage degraded, storage unlock, storage seal, monitor webhook";
 

@@ -132,7 +132,7 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     assert_fails(world, "kv get greeting", "no such key");
     let restore = format!("backup restore {URL} --key keys");
     assert_contains(
-        &run(world, 1, &format!("{restore} --id 1 --local-volumes")),
+        &run(world, 1, &format!("{restore} --local-volumes")),
         "contents: 1 local volume\n",
     );
     assert_contains(&run(world, 0, &restore), "restored backup 3");

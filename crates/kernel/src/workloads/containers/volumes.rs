@@ -7,7 +7,9 @@
 //! Files are written whole, and removals come last. So if a program renames a new file over an old one, one of the two
 //! survives a power cut.
 
+use crate::subsystem::KernelContext;
 use crate::workloads::name::Name;
+use crate::workloads::schedule::all_services;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -37,10 +39,17 @@ pub(super) struct ContainerVolumes {
 }
 
 impl super::Containers {
-    /// Returns the directories that this node's containers mount.
-    pub fn volume_directories(&self) -> BTreeSet<String> {
-        let volumes = self.table.all.iter().flat_map(|it| &it.settings.volumes);
+    /// Returns the directories of this node's containers, and of services, even those without a replica here.
+    pub fn volume_directories(cx: &KernelContext) -> BTreeSet<String> {
+        let containers = cx.get::<Self>().table.all.iter();
+        let own = containers.flat_map(|it| it.settings.volumes.clone());
+        let volumes = own.chain(all_services(cx.config.current()).flat_map(|it| it.volumes));
         volumes.map(|it| it.0.as_str().into()).collect()
+    }
+
+    /// Returns a volume that is in memory, whose write-back would undo changes to its directory.
+    pub fn open_volume(&self) -> Option<&str> {
+        Some(self.volumes.slots.iter().flatten().next()?.name.as_str())
     }
 }
 
