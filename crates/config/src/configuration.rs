@@ -73,8 +73,8 @@ impl Configuration {
 
     /// Creates or replaces a resource. If this node overrides it, the override is replaced.
     pub fn put<T: Resource>(&mut self, name: &str, resource: &T) {
-        let json = serde_json::to_value(resource)
-            .expect("the keys of a resource's maps are strings or numbers");
+        let json = serde_json::to_value(resource).unwrap_or_default();
+        invariant!(json.is_object(), "a resource is a struct or a map");
         self.set_raw(self.key(T::KIND, name), Some(json.to_string()));
     }
 
@@ -176,6 +176,15 @@ impl Configuration {
         }));
         changes.sort_by(|a, b| a.key.cmp(&b.key));
         changes
+    }
+
+    /// Makes those of the changes whose resource still has its old value.
+    pub fn apply_changes(&mut self, changes: &[ResourceChange]) {
+        for change in changes {
+            if self.raw(&change.key) == change.old.as_deref() {
+                self.set_raw(change.key.clone(), change.new.clone());
+            }
+        }
     }
 
     pub fn size_bytes(&self) -> usize {

@@ -36,6 +36,8 @@ mod parse;
 mod print;
 mod replica;
 mod resource;
+#[cfg(test)]
+mod tests;
 
 pub use configuration::{Configuration, ResourceChange};
 pub use fields::{Base64Bytes, OptionMap};

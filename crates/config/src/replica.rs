@@ -280,8 +280,8 @@ impl ConfigReplica {
         let state = (self.revision, &*self.committed.resources, &self.pending);
         let plain = postcard::to_allocvec(&state).unwrap_or_default();
         let mut block = alloc::vec![0; lz4_flex::block::get_maximum_output_size(plain.len())];
-        let length =
-            lz4_flex::compress_into(&plain, &mut block).expect("the block has the maximum size");
+        // Cannot fail, because the block has the maximum size.
+        let length = lz4_flex::compress_into(&plain, &mut block).unwrap_or_default();
         [&(plain.len() as u32).to_le_bytes(), &block[..length]].concat()
     }
 

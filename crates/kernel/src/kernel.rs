@@ -242,6 +242,7 @@ impl Kernel {
                 session.receive(console);
                 if let Some(subsystem) = self.cx.subsystem_at(slot) {
                     session.set_caller(subsystem.caller(index));
+                    session.stdin = subsystem.stdin(index);
                 }
             }
             session.step(&mut self.cx);

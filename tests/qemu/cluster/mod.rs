@@ -1,5 +1,6 @@
 //! Consensus and the replicated services.
 
+mod administration;
 mod client;
 mod discovery;
 mod diststore;
@@ -7,3 +8,4 @@ mod many_clients;
 mod notary;
 mod shards;
 mod store;
+mod upgrade;

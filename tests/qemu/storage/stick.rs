@@ -37,6 +37,36 @@ mod interop {
     }
 
     #[test]
+    fn the_first_boot_file_is_applied_once_and_only_if_the_settings_name_it() -> Result<()> {
+        let scratch = TempDir::new()?;
+        let (stick, file) = (
+            stick(&scratch, "boot.log")?,
+            scratch.path().join("rayos.toml"),
+        );
+        fs::write(&file, "version = 1\n[user.bob]\nrole = 'reader'\n")?;
+        let volume = format!("{}@@{VOLUME_AT}", stick.display());
+        run("mcopy", ["-i", &volume, &file.to_string_lossy(), "::"])?;
+        let disk = scratch.path().join("disk");
+        File::create(&disk)?.set_len(64 << 20)?;
+        let boot = |value: &str| {
+            Guest::boot_plain(
+                &pc(&stick)
+                    .with_device(Device::disk(disk.clone()))
+                    .setting(&format!("config={value}")),
+            )
+        };
+        boot(&"0".repeat(64))?.wait_for_output("status", "SHA-256 differs")?;
+        let mut guest = boot("stick")?;
+        guest.wait_for_output("user", "bob")?;
+        guest.format_first_disk()?;
+        guest.run("user remove bob")?;
+        drop(guest);
+        let mut guest = boot("stick")?;
+        guest.wait_for_output("log", "boot.log on")?;
+        guest.expect_error("user remove bob", "bob")
+    }
+
+    #[test]
     fn the_boot_log_changes_only_its_file_and_has_no_secrets() -> Result<()> {
         let scratch = TempDir::new()?;
         let stick = stick(&scratch, "boot.log")?;

@@ -42,6 +42,8 @@ pub struct ClusterConfig {
     pub seed: u64,
     /// Whether each machine has its own TPM.
     pub has_tpm: bool,
+    /// Whether blank disks are formatted when their node starts.
+    pub formats_disks: bool,
     /// Directory for persistent disks; `None` for temporary ones.
     pub disks: Option<PathBuf>,
     /// Whether to forward the fixed host ports in `PORTS`. Otherwise free ports are chosen, so that clusters can run
@@ -59,6 +61,7 @@ impl ClusterConfig {
             faults: NetworkFaults::default(),
             seed: 1,
             has_tpm: false,
+            formats_disks: true,
             disks: None,
             has_usual_ports: false,
         }
@@ -108,6 +111,7 @@ impl ClusterConfig {
         Ok(Node {
             config: own.fold(config, |config, (_, setting)| config.setting(setting)),
             image: disk.image,
+            formats_disk: self.formats_disks,
             session: None,
             forwards: Vec::new(),
         })
@@ -119,6 +123,7 @@ impl ClusterConfig {
 pub struct Node {
     pub config: QemuConfig,
     image: PathBuf,
+    formats_disk: bool,
     session: Option<Session>,
     forwards: Vec<PortForward>,
 }
@@ -181,7 +186,9 @@ impl Cluster {
             let node = self.node(*number)?;
             node.wait(deadline)
                 .with_context(|| format!("node {number}"))?;
-            format_disk(node.session.as_mut().context("the machine is off")?)?;
+            if node.formats_disk {
+                format_disk(node.session.as_mut().context("the machine is off")?)?;
+            }
             node.forward(*number, has_usual_ports)?;
         }
         Ok(())
@@ -195,6 +202,11 @@ impl Cluster {
             .take()
             .map(drop)
             .with_context(|| format!("node {number} is off"))
+    }
+
+    /// The machine that a node is when it next starts.
+    pub fn config_mut(&mut self, number: u8) -> anyhow::Result<&mut QemuConfig> {
+        Ok(&mut self.node(number)?.config)
     }
 
     /// Sets the date that a node's real-time clock shows when it next starts.

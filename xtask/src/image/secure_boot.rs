@@ -41,6 +41,10 @@ impl Key {
             rayos_boot::setting(files.config.as_bytes(), "cloud").is_none_or(|it| it == "off"),
             UserError("--sign conflicts with cloud=nocloud, whose settings are unsigned".into())
         );
+        ensure!(
+            rayos_boot::setting(files.config.as_bytes(), "config").is_none_or(|it| it != "stick"),
+            UserError("--sign needs the SHA-256 of rayos.toml in place of config=stick".into())
+        );
         let manifest = Manifest::of(&files.kernel, files.config.as_bytes());
         files.uefi_loader[Manifest::OFFSET..][..Manifest::BYTES]
             .copy_from_slice(&manifest.to_bytes());

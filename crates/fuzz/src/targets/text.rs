@@ -2,11 +2,13 @@
 
 use crate::{Harness, accepted, messages, text};
 use rayos_base::time::Instant;
+use rayos_config::ConfigFile;
 use rayos_editor::keys::KeyDecoder;
 use rayos_editor::parse::{ParsedLine, TokenBuffer};
 use rayos_kernel::api::agent::{AGENT_REQUEST_BYTES_MAX, GuestAgent};
 use rayos_kernel::boot::cloud;
 use rayos_kernel::config::{Config, alert_rule};
+use rayos_kernel::subsystem::ConfigState;
 use rayos_kernel::workloads::containers::compose;
 use rayos_kernel::workloads::vm;
 use rayos_objects::s3::S3Client;
@@ -14,6 +16,13 @@ use rayos_objects::s3::S3Client;
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("settings", |it| {
         Config::parse(text(it)?).problems.is_empty().then_some(())
+    }),
+    ("config", |it| {
+        let state = ConfigState::new(1, rayos_kernel::registry::REGISTRY);
+        let file = ConfigFile::parse(text(it)?, state.schemas(), 4 << 20).ok()?;
+        let mut config = state.current().clone();
+        file.apply_to(&mut config);
+        accepted(state.check(&config).map_err(|error| file.locate(&error)))
     }),
     ("cloud-init", cloud_init),
     ("compose", |it| accepted(compose::parse(text(it)?))),

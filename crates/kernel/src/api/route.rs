@@ -81,7 +81,7 @@ impl ApiRoute<'_> {
     /// The `Allow` header line for this route.
     pub(super) const fn allow_header(&self) -> &'static str {
         match self {
-            Self::Command(_) => "Allow: GET, HEAD, POST, OPTIONS\r\n",
+            Self::Command(_) => "Allow: GET, HEAD, POST, PUT, OPTIONS\r\n",
             Self::Image(_) | Self::Secret(_) => "Allow: PUT, OPTIONS\r\n",
             _ => "Allow: GET, HEAD, OPTIONS\r\n",
         }
@@ -90,7 +90,7 @@ impl ApiRoute<'_> {
     /// The error message for a method that is not allowed.
     pub(super) const fn method_error(&self) -> &'static str {
         match self {
-            Self::Command(_) => "method not allowed; commands accept only GET, HEAD and POST",
+            Self::Command(_) => "method not allowed; commands accept only GET, HEAD, POST and PUT",
             Self::Image(_) | Self::Secret(_) => "method not allowed; this path accepts only PUT",
             _ => "method not allowed; this path accepts only GET and HEAD",
         }
@@ -99,7 +99,7 @@ impl ApiRoute<'_> {
     pub(super) const fn allows(&self, method: Method) -> bool {
         match method {
             Method::Options => true,
-            Method::Put => matches!(self, Self::Image(_) | Self::Secret(_)),
+            Method::Put => matches!(self, Self::Command(_) | Self::Image(_) | Self::Secret(_)),
             Method::Get | Method::Head => !matches!(self, Self::Image(_) | Self::Secret(_)),
             Method::Post => matches!(self, Self::Command(_)),
             _ => false,

@@ -79,6 +79,8 @@ impl From<line::ApiLineError> for HttpAction {
 pub(super) enum UploadKind {
     Image,
     Secret,
+    /// The standard input of any command.
+    Input,
 }
 
 #[derive(Default)]
@@ -380,6 +382,9 @@ impl Api {
                 let line = ApiCommandLine::truncated(page.line);
                 return Ok(self.start_command(now, &line, caller, page.content_type));
             }
+            ApiRoute::Command(path) if method == Method::Put => {
+                return self.start_upload(now, UploadKind::Input, path, request);
+            }
             ApiRoute::Command(path) => return self.command(now, path, request),
             ApiRoute::Image(name) => {
                 return self.start_upload(now, UploadKind::Image, name, request);
@@ -409,13 +414,16 @@ impl Api {
         let Framing::Length(length) = request.head.framing else {
             return Err(reject(StatusCode::LENGTH_REQUIRED, NO_FILE));
         };
-        let (command, bytes_max, too_long) = match upload {
-            UploadKind::Image => ("containers/receive", self.file_bytes_max, TOO_LONG),
+        let with_name =
+            |command: &str| format!("containers/{command}/{}", name.replace('/', "%2F"));
+        let (path, bytes_max, too_long) = match upload {
+            UploadKind::Image => (with_name("receive"), self.file_bytes_max, TOO_LONG),
             UploadKind::Secret => (
-                "containers/secrets/receive",
+                with_name("secrets/receive"),
                 SECRET_BYTES_MAX,
                 SECRET_TOO_LONG,
             ),
+            UploadKind::Input => (name.into(), self.file_bytes_max, TOO_LONG),
         };
         if length > bytes_max {
             return Err(reject(StatusCode::CONTENT_TOO_LARGE, too_long));
@@ -426,12 +434,11 @@ impl Api {
         let Some(index) = free.filter(|_| uploads + 1 < self.workers.len()) else {
             return Err(HttpAction::Wait);
         };
-        let name = name.replace('/', "%2F");
-        let line = line::build(&format!("{command}/{name}/{index}"), &[])?;
+        let line = line::build(&path, &[])?;
         // Do not buffer an unauthorised upload. The command still runs, so that the gate denies and records the
         // attempt.
         let is_buffered =
-            upload == UploadKind::Secret || self.may_store_images || caller.credential.is_some();
+            upload != UploadKind::Image || self.may_store_images || caller.credential.is_some();
         if !self.workers[index].start_upload(length, is_buffered) {
             return Err(reject(StatusCode::UNAVAILABLE, NO_MEMORY));
         }
@@ -474,16 +481,6 @@ impl Api {
         if let Some(worker) = workers.find(|it| it.awaited_path.as_deref() == Some(path)) {
             worker.attach_file(content_type, bytes);
         }
-    }
-
-    /// Takes the fully received files, each with its worker's index.
-    pub fn take_uploads(&mut self) -> impl Iterator<Item = (usize, Vec<u8>)> {
-        let workers = self.workers.iter_mut().enumerate();
-        workers.filter_map(|(index, worker)| Some((index, worker.take_file()?)))
-    }
-
-    pub fn is_worker_busy(&self, worker: usize) -> bool {
-        self.workers.get(worker).is_some_and(ApiWorker::is_busy)
     }
 }
 

@@ -9,7 +9,7 @@ use crate::observe::history::{self, MetricHistory};
 use crate::security::Security;
 use crate::security::audit::TrailEvent;
 use crate::security::users::Authenticator;
-use crate::subsystem::{CommandRequest, KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{CommandRequest, KernelContext, SharedPipe, Subsystem, SubsystemEntry};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
 use core::task::Poll;
@@ -128,16 +128,6 @@ impl Web {
             .sum();
         server
     }
-
-    /// Hands uploaded files to the commands that store them, and drops unclaimed ones.
-    fn forward_uploads(&mut self, cx: &mut KernelContext) {
-        let uploads = &mut cx.get_mut::<Containers>().uploads;
-        uploads.retain(|(worker, _)| self.api.is_worker_busy(*worker));
-        for (worker, file) in self.api.take_uploads() {
-            uploads.retain(|(other, _)| *other != worker);
-            uploads.push((worker, file));
-        }
-    }
 }
 
 impl Subsystem for Web {
@@ -179,7 +169,6 @@ impl Subsystem for Web {
                 });
             });
         });
-        self.forward_uploads(cx);
         self.audit_denials(cx);
         self.admit_watchers(cx);
     }
@@ -221,6 +210,10 @@ impl Subsystem for Web {
 
     fn console(&mut self, index: usize) -> Option<&mut dyn Console> {
         self.api.console(index)
+    }
+
+    fn stdin(&self, index: usize) -> Option<SharedPipe> {
+        self.api.workers.get(index)?.upload.clone()
     }
 
     fn caller(&self, index: usize) -> Caller {

@@ -6,6 +6,7 @@
 use super::line::ApiCommandLine;
 use crate::api::limits::API_ANSWER_BYTES;
 use crate::subsystem::OCTET_STREAM;
+use crate::subsystem::SharedPipe;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -61,6 +62,8 @@ pub(super) struct ApiWorker {
     /// arrived.
     file: Vec<u8>,
     file_left: usize,
+    /// The complete file, as the standard input of the command.
+    pub upload: Option<SharedPipe>,
     /// The path of a file that the command is to read.
     pub awaited_path: Option<Box<str>>,
     /// The content type and contents of the file at `awaited_path`. If the command succeeds, the file is sent instead
@@ -91,6 +94,7 @@ impl ApiWorker {
             unread: 0,
             file: Vec::new(),
             file_left: 0,
+            upload: None,
             awaited_path: None,
             attached: None,
             public_path: None,
@@ -154,12 +158,10 @@ impl ApiWorker {
             self.file.extend_from_slice(&bytes[..count]);
         }
         self.file_left -= count;
-    }
-
-    /// Takes the file once it is complete.
-    pub(super) fn take_file(&mut self) -> Option<Vec<u8>> {
-        let is_complete = self.file_left == 0 && !self.file.is_empty();
-        is_complete.then(|| core::mem::take(&mut self.file))
+        if self.file_left == 0 && !self.file.is_empty() {
+            let mut pipe = self.upload.insert(SharedPipe::default()).borrow_mut();
+            (pipe.input, pipe.has_input_ended) = (core::mem::take(&mut self.file).into(), true);
+        }
     }
 
     pub(super) fn attach_file(&mut self, content_type: &'static str, file: Vec<u8>) {
@@ -238,7 +240,7 @@ impl ApiWorker {
         let was_running = self.end.is_none();
         self.is_resetting |= was_running;
         self.busy_until = None;
-        (self.file, self.file_left) = (Vec::new(), 0);
+        (self.file, self.file_left, self.upload) = (Vec::new(), 0, None);
         self.response.clear();
         (self.awaited_path, self.attached) = (None, None);
         self.public_path = None;

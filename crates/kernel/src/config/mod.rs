@@ -77,6 +77,25 @@ pub type HostNames = Vec<Text<DNS_NAME_MAX>, HOST_NAMES_MAX>;
 /// Names or addresses of time servers; `None` leaves the choice to the DHCP server.
 pub type TimeServers = Option<Vec<Text<TIME_SERVER_NAME_MAX>, LEASE_ADDRESSES_MAX>>;
 
+/// Which `rayos.toml` on the boot partition configures a new cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FirstBootFile {
+    Any,
+    /// Only the one with this SHA-256, so that a signature or measurement of the settings covers the file.
+    Pinned(Digest),
+}
+
+impl FirstBootFile {
+    fn parse(value: &str) -> Result<Self, &'static str> {
+        match value {
+            "stick" => Ok(Self::Any),
+            _ => parse_digest(value)
+                .map(Self::Pinned)
+                .or(Err("must be stick or a SHA-256")),
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Whether the `debug` command is allowed to crash the kernel on purpose.
@@ -133,6 +152,7 @@ pub struct Config {
     /// The SHA-256 of the compiler that is trusted to generate machine code for the kernel.
     pub compiler: Option<Digest>,
     pub update_key: Option<[u8; 32]>,
+    pub first_boot: Option<FirstBootFile>,
     /// The digests of the precompiled programs that containers may run.
     pub native: Vec<Digest, NATIVE_PROGRAMS_MAX>,
     pub threat: ThreatMode,
@@ -198,6 +218,7 @@ impl Default for Config {
             otlp: None,
             compiler: None,
             update_key: None,
+            first_boot: None,
             native: Vec::new(),
             threat: ThreatMode::Alert,
             name: None,
@@ -308,6 +329,7 @@ impl Config {
             "syslog" => self.syslog = Some(parse_syslog(value)?),
             "otlp" => self.otlp = Some(parse_url(value)?),
             "update-key" => self.update_key = Some(parse_digest(value)?),
+            "config" => self.first_boot = Some(FirstBootFile::parse(value)?),
             "compiler" => self.compiler = Some(parse_digest(value)?),
             "native" => self.native = parse_digests(value)?,
             "optimize" => self.optimize = parse_level(value)?,

@@ -92,6 +92,11 @@ pub const AUDIT: Access = Access {
 };
 /// The access level of commands that change settings, rules, rights or the power state.
 pub const ADMINISTER: Access = Access::change(Capability::Administer);
+/// The access level of commands that show what only an administrator may see.
+pub const ADMINISTER_READ: Access = Access {
+    is_change: false,
+    ..ADMINISTER
+};
 /// The access level of commands that send packets.
 pub const NET: Access = Access::change(Capability::Net);
 pub const DISK_READ: Access = Access::change(Capability::DiskRead);

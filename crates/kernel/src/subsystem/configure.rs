@@ -43,6 +43,16 @@ pub struct Controller {
 }
 
 impl Controller {
+    /// Declares kinds that are only read where they are needed.
+    pub const fn passive(kinds: &'static [Schema]) -> Self {
+        Self {
+            kinds,
+            check: |_| Ok(()),
+            apply: |_, _| Vec::new(),
+            import: None,
+        }
+    }
+
     fn is_affected(&self, old: &Configuration, new: &Configuration) -> bool {
         self.kinds
             .iter()
@@ -113,7 +123,7 @@ impl From<Failure> for ChangeError {
 }
 
 impl ConfigState {
-    pub(super) fn new(node: u8, registry: &'static [SubsystemEntry]) -> Self {
+    pub fn new(node: u8, registry: &'static [SubsystemEntry]) -> Self {
         let controllers = Vec::from_iter(registry.iter().flat_map(|entry| entry.controllers));
         let schemas = BTreeMap::from_iter(
             controllers
@@ -496,11 +506,7 @@ impl KernelContext {
     /// Puts `undo` in force at once, even without a quorum. Resources that have changed again are left alone.
     pub(crate) fn undo_changes(&mut self, reason: &str, undo: &[ResourceChange]) {
         let mut draft = self.config.current().clone();
-        for change in undo {
-            if draft.raw(&change.key) == change.old.as_deref() {
-                draft.set_raw(change.key.clone(), change.new.clone());
-            }
-        }
+        draft.apply_changes(undo);
         let revision = ConfigChange::by_kernel(reason).revision(self, &draft);
         self.push_revision(PendingRevision {
             is_atomic: true,

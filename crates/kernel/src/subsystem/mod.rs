@@ -191,6 +191,11 @@ pub trait Subsystem: Any {
         Caller::read_only(Subject::Anonymous)
     }
 
+    /// Returns the standard input for commands entered on the given console.
+    fn stdin(&self, _index: usize) -> Option<SharedPipe> {
+        None
+    }
+
     /// Called when the session on the given console has ended.
     fn on_session_ended(&mut self, _index: usize) {}
 }

@@ -7,6 +7,7 @@
 //!
 //! Limits: callers must bound the number of their background tasks, whose reports are discarded.
 
+use super::SharedPipe;
 use super::context::KernelContext;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
@@ -95,6 +96,7 @@ struct Shared {
     lent: RefCell<(ContextOwner, Box<Report>)>,
     /// If set, the task is polled on every tick until this time.
     polls_until: Cell<Option<Instant>>,
+    stdin: Cell<Option<SharedPipe>>,
 }
 
 struct WakeFlag(AtomicBool);
@@ -123,6 +125,7 @@ impl Task {
         let shared = Rc::new(Shared {
             lent: RefCell::new((ContextOwner(None), Box::new(Report::placeholder()))),
             polls_until: Cell::new(None),
+            stdin: Cell::new(None),
         });
         let cx = TaskContext(shared.clone());
         Self {
@@ -134,6 +137,11 @@ impl Task {
             wake_flag: Arc::new(WakeFlag(AtomicBool::new(true))),
             work: Box::pin(async move { work(cx).await }),
         }
+    }
+
+    /// Gives the task the input of its SSH session, or the body of its HTTP request.
+    pub fn set_stdin(&self, stdin: Option<SharedPipe>) {
+        self.shared.stdin.set(stdin);
     }
 
     /// Polls the task if it was woken; returns the result once it has finished or timed out.
@@ -193,6 +201,24 @@ impl TaskContext {
     /// Runs the closure with the command's report.
     pub fn with_report<R>(&mut self, show: impl FnOnce(&mut Report) -> R) -> R {
         self.with(|_, report| show(report))
+    }
+
+    /// Returns the next bytes of the command's standard input, or `None` at its end.
+    pub async fn read_stdin(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+        let pipe = self.0.stdin.take().ok_or(
+            "no input came with the command; use ssh NODE COMMAND < FILE, or curl -T FILE",
+        )?;
+        self.0.stdin.set(Some(pipe.clone()));
+        let read = self.poll_each_tick(|cx| {
+            let mut pipe = pipe.borrow_mut();
+            if pipe.input.is_empty() {
+                return pipe.has_input_ended.then_some(None);
+            }
+            // The server must tell the client that there is room again.
+            cx.wake_all();
+            Some(Some(Vec::from(core::mem::take(&mut pipe.input))))
+        });
+        Ok(read.await)
     }
 
     /// Adds a line to the report.

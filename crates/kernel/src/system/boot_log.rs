@@ -73,7 +73,10 @@ fn is_settled(kernel: &KernelContext) -> bool {
 
 /// Overwrites the file. Returns false if there is no file that may be overwritten.
 async fn save(cx: &mut TaskContext, volume: DiskRegion) -> Result<bool, Failure> {
-    let sectors = locate(cx, volume).await?;
+    let sectors = read_volume(cx, volume, |fat| {
+        overwritable_sectors(fat, FILE_NAME, FILE_SECTORS_MAX)
+    })
+    .await?;
     if sectors.is_empty() {
         return Ok(false);
     }
@@ -111,12 +114,18 @@ fn is_text(byte: &u8) -> bool {
     !byte.is_ascii_control() || byte.is_ascii_whitespace()
 }
 
-/// Returns the sectors of the file. The search starts over after each sector that it had to wait for.
-async fn locate(cx: &mut TaskContext, volume: DiskRegion) -> Result<Vec<u64>, Failure> {
+type Search<T> = fn(&mut FatVolume<'_>) -> Result<T, FatAbort>;
+
+/// Runs a search on the boot volume. It starts over after each sector that it had to wait for.
+pub(super) async fn read_volume<T: Default>(
+    cx: &mut TaskContext,
+    volume: DiskRegion,
+    find: Search<T>,
+) -> Result<T, Failure> {
     let mut cache = BTreeMap::new();
     for _ in 0..READS_MAX {
-        let first = match search(&cache, volume) {
-            Ok(sectors) => return Ok(sectors),
+        let first = match search(&cache, volume, find) {
+            Ok(found) => return Ok(found),
             Err(FatAbort::Failed(error)) => return Err(format_args!("{error}").into()),
             Err(FatAbort::CacheMiss(sector)) => sector,
         };
@@ -127,22 +136,22 @@ async fn locate(cx: &mut TaskContext, volume: DiskRegion) -> Result<Vec<u64>, Fa
     Err("the stick has too many files".into())
 }
 
-fn search(cache: &BTreeMap<u64, Box<Sector>>, volume: DiskRegion) -> Result<Vec<u64>, FatAbort> {
+fn search<T: Default>(
+    cache: &BTreeMap<u64, Box<Sector>>,
+    volume: DiskRegion,
+    find: Search<T>,
+) -> Result<T, FatAbort> {
     let read = &mut |sector: u64| cache.get(&sector).map(|it| **it);
     let geometry = &FatGeometry::parse(&read(0).ok_or(FatAbort::CacheMiss(0))?, volume.sectors)?;
     // A BIOS image is recognised only by its partition types, which other systems use too.
     if geometry.label() != "RAYOS" {
-        return Ok(Vec::new());
+        return Ok(T::default());
     }
     let sectors = &mut ReadOnlySectors::new(read, ENTRIES_MAX);
-    overwritable_sectors(
-        &mut FatVolume { sectors, geometry },
-        FILE_NAME,
-        FILE_SECTORS_MAX,
-    )
+    find(&mut FatVolume { sectors, geometry })
 }
 
-/// Runs a request within the volume, provided that the disk still holds the boot image.
+/// Runs a request within the volume. It writes only if the disk still holds the boot image.
 async fn request(
     cx: &mut TaskContext,
     volume: DiskRegion,
@@ -151,7 +160,7 @@ async fn request(
     sectors: u64,
     bytes: &[u8],
 ) -> Result<Box<[u8]>, Failure> {
-    if cx.with(|kernel, _| writable_volume(kernel)) != Some(volume) {
+    if operation != Read && cx.with(|kernel, _| writable_volume(kernel)) != Some(volume) {
         return Err("the stick was unplugged or overwritten".into());
     }
     let first = match operation {

@@ -8,6 +8,7 @@ pub(crate) mod device;
 pub(crate) mod device_quota;
 pub(crate) mod device_report;
 pub(crate) mod display;
+mod first_boot;
 pub(crate) mod input;
 pub(crate) mod irq;
 pub(crate) mod mem;
@@ -48,7 +49,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         debug::COMMANDS,
         power::COMMANDS,
     ],
-    controllers: &[device_quota::CONTROLLER],
+    controllers: &[first_boot::CONTROLLER, device_quota::CONTROLLER],
     ..SubsystemEntry::with_constructor(|_| Box::<System>::default())
 };
 
@@ -56,12 +57,29 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 struct System {
     /// The task that saves the boot log. It runs once, for the first boot stick that is found.
     boot_log: Option<Receiver<Result<(), Failure>>>,
+    /// The task that applies `rayos.toml`, and why it has failed.
+    first_boot: Option<Receiver<Result<(), Failure>>>,
+    first_boot_error: Option<Failure>,
 }
 
 impl Subsystem for System {
     fn step(&mut self, kernel: &mut KernelContext) {
         if self.boot_log.is_none() {
             self.boot_log = boot_log::maybe_start(kernel);
+        }
+        match self.first_boot.as_ref().map(Receiver::try_recv) {
+            None => self.first_boot = first_boot::maybe_start(kernel),
+            Some(Some(Ok(Err(failure)))) => self.first_boot_error = Some(failure),
+            Some(_) => {}
+        }
+    }
+
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        if let Some(failure) = &self.first_boot_error {
+            visit(
+                "config status",
+                format_args!("rayos.toml was not applied: {}", failure.text),
+            );
         }
     }
 

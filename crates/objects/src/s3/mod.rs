@@ -13,8 +13,8 @@ pub mod signature;
 mod uploads;
 pub mod xml;
 
-pub use client::S3Client;
 pub use access::{AccessKey, AccessKeys};
+pub use client::S3Client;
 pub use server::{PORT, S3Server};
 
 use crate::error::ObjectStoreError;

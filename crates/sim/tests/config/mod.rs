@@ -1,4 +1,5 @@
 //! The configuration: what a command accepts, stays.
 
+mod cluster;
 mod settings;
 mod table;

@@ -324,3 +324,77 @@ fn a_failed_order_is_shown_on_all_nodes_and_a_new_leader_keeps_the_back_off() {
     world.run_for(Duration::from_secs(4));
     assert_eq!(tls(&mut world, 1).counters.handshakes, 1);
 }
+//TEMP
+#[test]
+#[ignore]
+fn pebble_bridge() {
+    use smoltcp::socket::tcp;
+    use std::io::{Read, Write};
+    let lan = Segment::new(0);
+    let mut machines = Settings::founding_nodes(&lan, 2, "");
+    for m in &mut machines {
+        m.rtc = Some(rayos_base::wall_time::WallTime::from_nanos(
+            std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64 + 100_000_000_000,
+        ));
+    }
+    let mut world = World::with_formatted_disks(machines, SECOND);
+    let mut peer = Peer::on_lan(&lan, 1, 99);
+    world
+        .put_file(
+            0,
+            "r.pem",
+            &std::fs::read("/tmp/pki-peb/roots.pem").unwrap(),
+        )
+        .unwrap();
+    world.exec_ok(0, "tls trust lab r.pem");
+    world.exec_ok(
+        1,
+        "tls acme add web.test www.web.test --directory https://10.77.0.99:14000/dir",
+    );
+    let l = std::net::TcpListener::bind("127.0.0.1:25002").unwrap();
+    l.set_nonblocking(true).unwrap();
+    let new = || {
+        tcp::Socket::new(
+            tcp::SocketBuffer::new(vec![0; 65000]),
+            tcp::SocketBuffer::new(vec![0; 65000]),
+        )
+    };
+    let mut ls = peer.listen(new(), 14000);
+    let mut pairs = Vec::new();
+    for round in 0..2 {
+        for _ in 0..500 {
+            world.run_with_host(&mut peer, Duration::from_millis(40), |_, _| false);
+            if peer.socket(ls).may_send() {
+                pairs.push((ls, std::net::TcpStream::connect("127.0.0.1:14000").unwrap()));
+                ls = peer.listen(new(), 14000);
+            }
+            if let Ok((s, _)) = l.accept() {
+                pairs.push((peer.dial(([10, 77, 0, 2], 80), 8192), s));
+            }
+            for (h, s) in &mut pairs {
+                s.set_nonblocking(true).unwrap();
+                s.set_nodelay(true).ok();
+                let mut b = [0; 8192];
+                if let Ok(n @ 1..) = peer.socket(*h).recv_slice(&mut b) {
+                    let _ = s.write_all(&b[..n]);
+                    std::thread::sleep(std::time::Duration::from_millis(25));
+                }
+                if peer.socket(*h).may_send()
+                    && let Ok(n) = s.read(&mut b)
+                {
+                    peer.socket(*h).send_slice(&b[..n]).unwrap();
+                }
+            }
+        }
+        std::fs::write(
+            format!("/tmp/pki-peb/out{round}"),
+            world.exec_ok(1, "tls status")
+                + &world.exec_ok(1, "tls certificates")
+                + &world.exec_ok(0, "log | where source=acme")
+                + &world.exec_ok(0, "config export")
+                + &world.exec_ok(0, "cluster keys"),
+        )
+        .unwrap();
+        world.exec_ok(0, "tls rotate now");
+    }
+}

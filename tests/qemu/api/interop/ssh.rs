@@ -72,9 +72,7 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
     }
     poll::until("all clients to be gone", WITHIN, || {
         let mut usage = guest.limit_usage()?.into_iter();
-        let is_left = |(name, used): (String, u64)| {
-            name.starts_with("SSH_") && used > 0
-        };
+        let is_left = |(name, used): (String, u64)| name.starts_with("SSH_") && used > 0;
         Ok((!usage.any(is_left)).then_some(()))
     })?;
     guest.check_health()?;

@@ -76,7 +76,7 @@ fn each_way_to_fail_has_its_status() {
         ("GET /api/v1x", 404),
         ("DELETE /api/v1/mem", 405),
         ("POST /", 405),
-        ("PUT /api/v1", 405),
+        ("PUT /live", 405),
         ("OPTIONS /api/v1/mem", 204),
         ("OPTIONS *", 204),
         ("GET /", 200),
@@ -376,7 +376,7 @@ fn an_upload_needs_the_token_and_completes_before_its_command_runs() {
         let lines: Vec<String> = lines.collect();
         (status(&response), lines, core::mem::take(&mut rig.files))
     };
-    let stored = "containers receive hello:1 0".to_string();
+    let stored = "containers receive hello:1".to_string();
     assert_eq!(put(TOKEN, &file), (200, vec![stored], vec![5000]));
     assert_eq!(put("", &file).0, 401);
     assert_eq!(put(TOKEN, &(file + "x")).0, 413);

@@ -98,8 +98,12 @@ impl Rig {
             self.api.step_terminals(self.now, &mut self.streams);
             self.server
                 .step(self.now, &mut self.streams, &mut self.api, &mut self.spans);
-            self.files
-                .extend(self.api.take_uploads().map(|(_, file)| file.len()));
+            self.files.extend(
+                self.api
+                    .workers
+                    .iter_mut()
+                    .filter_map(|it| Some(it.upload.take()?.take().input.len())),
+            );
             self.api
                 .live
                 .step(self.now, &mut self.streams, &self.history);

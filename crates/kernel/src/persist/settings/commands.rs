@@ -43,16 +43,17 @@ pub(super) const COMMANDS: CommandTable = &[command(
     "export, apply and roll back the whole configuration",
     "Every command that changes a setting makes a revision. The file is TOML; apply removes what it does not mention, except secrets.
 Options of apply and rollback: --confirm TIME undoes the change unless config confirm follows; --local needs no quorum.
-Example: config export cluster.toml; edit cluster.toml; config apply cluster.toml --confirm 60s",
+Example: config save cluster.toml; edit cluster.toml; config apply cluster.toml --confirm 60s",
     actions! {
         "status" [] "show the revision, and resources that are not in force on this node", READ_ONLY, read_only(status);
         "kinds" [] "list the kinds of resources", READ_ONLY, read_only(kinds);
-        "export" [optional("FILE", ArgumentKind::File)] "show the configuration, or write it to a file", ADMINISTER_TO_FILE, mutating(export);
+        "export" [] "show the configuration as a file", ADMINISTER_READ, read_only(export);
+        "save" [FILE] "write the configuration to a file", ADMINISTER_TO_FILE, mutating(save);
         "diff" [FILE] "check a file, and show what applying it would change", ADMINISTER_FROM_FILE, mutating(diff);
         "apply" [FILE, OPTION] "replace the configuration by a file, completely or not at all", ADMINISTER_FROM_FILE, mutating(apply);
         "confirm" [] "keep a change that was made with --confirm", ADMINISTER, mutating(confirm);
         "history" [] "list who has changed what", AUDIT, read_only(history);
-        "show" [required("REVISION", ArgumentKind::Number { min: 1, max: u32::MAX as u64 })] "show what a revision has changed", ADMINISTER, mutating(show);
+        "show" [required("REVISION", ArgumentKind::Number { min: 1, max: u32::MAX as u64 })] "show what a revision has changed", ADMINISTER_READ, read_only(show);
         "rollback" [optional("REVISION", ArgumentKind::Text), OPTION] "undo the last change, or all after REVISION", ADMINISTER, mutating(rollback);
     },
 )];
@@ -106,16 +107,22 @@ fn kinds(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     Ok(())
 }
 
-fn export(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+fn export(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    print(
+        report,
+        &rayos_config::export(cx.config.current(), cx.config.schemas()),
+    );
+    if report.is_truncated() {
+        // Show nothing, because applying a part of the file would remove the rest.
+        report.begin("config export");
+        return Err("the configuration is too long to show; use config save FILE".into());
+    }
+    Ok(())
+}
+
+fn save(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let text = rayos_config::export(cx.config.current(), cx.config.schemas());
-    let Some(path) = call.text(0).map(String::from) else {
-        print(report, &text);
-        // Applying a part of the file would remove the rest.
-        return match report.is_truncated() {
-            true => Err("the configuration is too long to show; use config export FILE".into()),
-            false => Ok(CommandOutcome::Done),
-        };
-    };
+    let path = String::from(call.text(0).unwrap_or_default());
     Ok(CommandOutcome::wait(
         CONFIGURE_TIMEOUT,
         async move |mut task| {
@@ -211,13 +218,13 @@ fn history(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn show(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let number = call.number(0).unwrap_or(1);
     print(
         report,
         &differences(cx, &at_revision(cx, number - 1)?, &at_revision(cx, number)?),
     );
-    Ok(CommandOutcome::Done)
+    Ok(())
 }
 
 fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {

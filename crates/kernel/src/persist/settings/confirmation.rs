@@ -4,26 +4,20 @@
 //! even if it has cut the nodes off from each other. A reboot restarts the node's timer.
 
 use crate::subsystem::{Controller, Failure, KernelContext};
-use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::log::Level;
 use rayos_base::time::{Duration, Instant};
-use rayos_config::{Configuration, Kind, Resource, ResourceKey, Schema};
+use rayos_config::{Configuration, Kind, Resource, ResourceChange, Schema};
 use serde::{Deserialize, Serialize};
 
-pub(super) const CONTROLLER: Controller = Controller {
-    kinds: &[Schema::of::<Unconfirmed>()],
-    check: |_| Ok(()),
-    apply: |_, _| Vec::new(),
-    import: None,
-};
+pub(super) const CONTROLLER: Controller = Controller::passive(&[Schema::of::<Unconfirmed>()]);
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Unconfirmed {
     /// A random number that distinguishes this change from the previous one.
     id: u64,
     timeout_ns: u64,
-    undo: Vec<(ResourceKey, Option<String>)>,
+    undo: Vec<ResourceChange>,
 }
 
 impl Resource for Unconfirmed {
@@ -38,11 +32,7 @@ pub(super) fn require(
     timeout: Duration,
 ) -> Result<(), Failure> {
     check_confirmed(current)?;
-    let undo = current
-        .changes_to(draft)
-        .into_iter()
-        .map(|it| (it.key, it.old))
-        .collect();
+    let undo = draft.changes_to(current);
     draft.put(
         "",
         &Unconfirmed {
@@ -65,12 +55,8 @@ pub(super) fn check_confirmed(config: &Configuration) -> Result<(), Failure> {
 
 /// Undoes the unconfirmed change, and returns whether there was one.
 pub(super) fn undo(config: &mut Configuration) -> bool {
-    for (key, old) in config
-        .get::<Unconfirmed>("")
-        .into_iter()
-        .flat_map(|it| it.undo)
-    {
-        config.set_raw(key, old);
+    if let Some(change) = config.get::<Unconfirmed>("") {
+        config.apply_changes(&change.undo);
     }
     config.remove::<Unconfirmed>("")
 }

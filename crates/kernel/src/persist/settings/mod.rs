@@ -1,4 +1,4 @@
-//! Keeps the configuration and the node's state on its disk and in the cluster.
+//! Keeps the configuration and the node's state on disk and in the cluster.
 //!
 //! The store has the authoritative configuration. Each node also saves a copy, which it puts in force at boot before
 //! any port opens, and which needs no quorum.
@@ -29,6 +29,11 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Cluster", "Database"],
     commands: &[commands::COMMANDS],
     controllers: &[confirmation::CONTROLLER],
+    routes: &[CommandRoute {
+        path: "/config.toml",
+        line: "config export | text",
+        content_type: "application/toml",
+    }],
     limits: &[rayos_config::LIMITS],
     logs: &[snapshots::LOG],
     ..SubsystemEntry::with_constructor(|_| Box::<SettingsStore>::default())
@@ -54,6 +59,7 @@ struct SettingsStore {
     is_read: bool,
     /// Whether the boot no longer waits for the disk.
     has_settled: bool,
+    was_unreadable: bool,
     load_deadline: Option<Instant>,
     applied_generation: u64,
     /// The generation in the newest snapshot, and that of the last attempt to take one.
@@ -84,6 +90,7 @@ impl SettingsStore {
             None if !storage.has_system_disk() => ConfigDisk::Absent,
             _ => ConfigDisk::Unreadable,
         };
+        self.was_unreadable |= disk == ConfigDisk::Unreadable;
         self.has_settled |= disk != ConfigDisk::Loading;
         if core::mem::replace(&mut cx.config.disk, disk) != disk {
             self.apply(cx, false);
@@ -144,7 +151,7 @@ impl SettingsStore {
 
     /// Whether a disk may hold restrictions that this node has not seen.
     fn is_restricted(&self, cx: &KernelContext) -> bool {
-        self.identity.is_none() && cx.config.disk == ConfigDisk::Unreadable
+        self.identity.is_none() && self.was_unreadable && cx.config.disk != ConfigDisk::Absent
     }
 
     fn save_deadline(&self, cx: &KernelContext) -> Option<Instant> {

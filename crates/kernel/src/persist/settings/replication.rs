@@ -97,7 +97,7 @@ impl Replication {
         let table = cx
             .config
             .replica
-            .read_table(fields.map(|(name, value)| (&name[..], &value[..])));
+            .read_table(fields.map(|(name, value)| (name, &value[..])));
         let is_older = table.revision() < cx.config.replica.revision();
         self.is_table_behind = is_older && !is_up_to_date;
         if self.is_table_behind {

@@ -139,6 +139,8 @@ pub(crate) struct ShellSession {
     edit: Option<Box<EditSession>>,
     /// The caller on whose behalf commands run.
     caller: Caller,
+    /// The standard input of commands, if the client has one apart from its command lines.
+    pub(crate) stdin: Option<crate::subsystem::SharedPipe>,
     login: Option<login::ConsoleLogin>,
     /// Whether the session serves API requests. Unlike consoles, API clients are told what kind of failure occurred.
     is_for_requests: bool,
@@ -169,6 +171,7 @@ impl ShellSession {
             edit: None,
             caller: Caller::new(Subject::KERNEL),
             login: None,
+            stdin: None,
             is_for_requests: false,
             remote: None,
         }
@@ -542,6 +545,7 @@ impl ShellSession {
     ) -> bool {
         let context = execution.span.map(|open| open.context());
         cx.spans.set_current_context(context);
+        task.set_stdin(self.stdin.clone());
         let result = task.advance(cx, &mut self.report);
         cx.spans.set_current_context(None);
         let permit = execution.permit.take();

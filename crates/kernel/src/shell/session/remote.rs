@@ -42,6 +42,7 @@ impl RemoteSession {
         });
         session.output.has_frames = false;
         session.caller = login.caller;
+        session.stdin = (login.script.is_some() && !login.has_terminal).then(|| login.pipe.clone());
         session.is_paging = is_interactive;
         session.notices = LogNotices::from_now(cx.log());
         session.remote = Some(Box::new(Remote {
@@ -80,6 +81,9 @@ impl RemoteSession {
     }
 
     fn receive(&mut self) {
+        if self.session.stdin.is_some() && !matches!(self.session.state, State::Attached { .. }) {
+            return;
+        }
         let pipe = &mut *self.pipe.borrow_mut();
         if pipe.has_input_ended && !core::mem::replace(&mut self.is_last_line_ended, true) {
             pipe.input.push_back(b'\n');

@@ -203,6 +203,9 @@ pub(crate) fn file_task(request: FileRequest, purpose: TaskPurpose) -> Task {
     })
 }
 
+/// The path that stands for the standard input of a command that reads a file.
+pub(crate) const STDIN: &str = "-";
+
 /// Reads a file of at most `max` bytes into memory.
 pub(crate) async fn read_file(
     cx: &mut TaskContext,
@@ -237,6 +240,12 @@ pub(crate) async fn stream_chunks(
     path: &str,
     mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
+    if path == STDIN {
+        while let Some(bytes) = cx.read_stdin().await? {
+            consume(cx, &bytes).await?;
+        }
+        return Ok(());
+    }
     let request = file_request(path, FileAction::Send)?;
     let about = |reason: &dyn fmt::Display| Failure::new(format_args!("{path}: {reason}"));
     cx.wait_until(is_storage_ready).await;

@@ -30,9 +30,6 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const SHORT_DIGEST_BYTES: usize = 6;
 const SMALL_BYTES: usize = 64 << 10;
 const IMAGE: Argument = required("IMAGE", ArgumentKind::Text);
-/// The argument that identifies an upload by the number of its HTTP request.
-pub(super) const UPLOAD_ARGUMENT: Argument =
-    required("REQUEST", ArgumentKind::Number { min: 0, max: 1_000 });
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
@@ -40,8 +37,8 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
         "images" [] "list images", READ_ONLY, read_only(list);
         "images remove" [IMAGE] "remove an image that no container uses", ADMINISTER_TO_FILE, mutating(remove);
         "images prune" [] "remove all images that no container uses", ADMINISTER_TO_FILE, mutating(prune);
-        "receive" [IMAGE, UPLOAD_ARGUMENT]
-            "store a program that a client uploads as an image", ADMINISTER_TO_FILE, mutating(receive);
+        "receive" [IMAGE]
+            "store the standard input or an HTTP upload as an image", ADMINISTER_TO_FILE, mutating(receive);
     },
 )];
 
@@ -276,22 +273,14 @@ impl Containers {
 
 fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = canonical_name(call.text(0).unwrap_or_default())?;
-    let bytes = take_upload(call, kernel)
-        .ok_or("no program came with the request; use curl -T FILE http://NODE/images/NAME")?;
     let change = ConfigChange::by_caller(call, kernel);
     command_task(async move |mut cx| {
+        let bytes_max = cx.with(|kernel, _| Containers::program_bytes_max(kernel));
+        let bytes = files::read_file(&mut cx, files::STDIN, bytes_max).await?;
         let image = store_image(&mut cx, &change, name, bytes, None).await?;
         report_stored(&mut cx, &image);
         Ok(())
     })
-}
-
-/// Takes the upload whose request number is the command's second argument.
-pub(super) fn take_upload(call: &Call, cx: &mut KernelContext) -> Option<Vec<u8>> {
-    let uploads = &mut cx.get_mut::<Containers>().uploads;
-    let request = call.number(1)? as usize;
-    let index = uploads.iter().position(|it| it.0 == request)?;
-    Some(uploads.swap_remove(index).1)
 }
 
 pub(super) fn report_stored(cx: &mut TaskContext, image: &Image) {

@@ -142,9 +142,6 @@ pub struct Containers {
     pub(super) programs: programs::ProgramFiles,
     secrets: Secrets,
     leases: tenants::TenantLeases,
-    /// The programs and secrets uploaded over HTTP, each with its request number. They stay here until a command stores
-    /// them.
-    pub uploads: Vec<(usize, Vec<u8>)>,
     /// Paths and responses of `containers serve`; the web server takes them in the same tick.
     pub served: Vec<(String, Vec<u8>)>,
     volumes: ContainerVolumes,

@@ -6,7 +6,7 @@
 
 use super::Containers;
 use super::disk_key::DiskKeyLookup;
-use super::images::{UPLOAD_ARGUMENT, command_task, take_upload};
+use super::images::command_task;
 use super::program::ProgramError;
 use super::resource::{all_containers, node_views, remove_everywhere};
 use crate::storage::Storage;
@@ -41,7 +41,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
         "secrets" [] "list secrets, without their values", AUDIT, read_only(list);
         "secrets create" [NAME, required("FILE", ArgumentKind::File)]
             "store the contents of a file as a secret", ADMINISTER_FROM_FILE, mutating(create);
-        "secrets receive" [NAME, UPLOAD_ARGUMENT] "store what a client uploads as a secret", ADMINISTER, mutating(receive);
+        "secrets receive" [NAME] "store the standard input or an HTTP upload as a secret", ADMINISTER, mutating(create);
         "secrets remove" [NAME] "remove a secret that no container uses", ADMINISTER, mutating(remove);
     },
 )];
@@ -191,21 +191,12 @@ fn name_of(call: &Call) -> Result<Name, Failure> {
 
 fn create(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name_of(call)?;
-    let path: Box<str> = call.text(1).unwrap_or_default().into();
+    let path: Box<str> = call.text(1).unwrap_or(files::STDIN).into();
     let change = ConfigChange::by_caller(call, kernel);
     command_task(async move |mut cx| {
         let value = files::read_file(&mut cx, &path, SECRET_BYTES_MAX).await?;
         store(&mut cx, &change, &name, value).await
     })
-}
-
-fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let name = name_of(call)?;
-    let value = take_upload(call, kernel);
-    let value = value
-        .ok_or("no secret came with the request; use curl -T FILE http://NODE/secrets/NAME")?;
-    let change = ConfigChange::by_caller(call, kernel);
-    command_task(async move |mut cx| store(&mut cx, &change, &name, value).await)
 }
 
 async fn store(

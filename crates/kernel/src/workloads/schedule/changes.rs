@@ -23,9 +23,8 @@ use rayos_base::membership::parse_node_id;
 use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
-use rayos_config::Configuration;
 use rayos_base::verdict::Verdict;
-
+use rayos_config::Configuration;
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",
