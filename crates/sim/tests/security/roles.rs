@@ -48,6 +48,7 @@ const LINES: &[(&str, &str)] = &[
         "schedule run web:2 --name web --secret web_db --key-prefix web/a -- -v",
         "operator, limited",
     ),
+    ("schedule run web:5000/db --name web", "operator"),
     ("schedule run web_db", "operator"),
     ("schedule run db --name web", "operator"),
     ("schedule run web --name web --name db", "operator"),

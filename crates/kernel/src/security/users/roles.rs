@@ -138,10 +138,11 @@ impl User {
         self.services.iter().any(|it| it == name)
     }
 
-    /// Whether a name is `SERVICE` or `SERVICE_...`, not counting an image's tag or a volume's mount point.
-    fn owns(&self, name: &str) -> bool {
-        let name = before(name, &[':']);
-        !name.contains(['/', '.'])
+    /// Whether a name is `SERVICE` or `SERVICE_...`, not counting an image's tag.
+    fn owns(&self, word: &str) -> bool {
+        let name = before(word, &[':']);
+        !word.contains('/')
+            && !name.contains('.')
             && (self.has_service(name) || self.has_service(before(name, &['_'])))
     }
 
@@ -153,7 +154,8 @@ impl User {
             ["--name", name] => self.has_service(name),
             ["--key-prefix", prefix] => self.allows_key(prefix.as_bytes()),
             ["--bucket", bucket] => self.allows_bucket(bucket),
-            ["--secret" | "--volume" | "--network" | "--group", name] => self.owns(name),
+            ["--volume", mount] => self.owns(before(mount, &[':'])),
+            ["--secret" | "--network" | "--group", name] => self.owns(name),
             ["--replicas" | "--placement" | "--node" | "--restart", _]
             | ["--memory" | "--cpu" | "--disk" | "--bandwidth", _]
             | [
