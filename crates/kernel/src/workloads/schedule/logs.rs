@@ -101,7 +101,7 @@ impl ReplicaLog {
 pub struct ServiceLogs {
     ended: VecDeque<ReplicaLog>,
     /// The replies that commands wait for, by request and node.
-    awaited: Vec<((u64, NodeNumber), Sender<Vec<ReplicaLog>>)>,
+    awaited: Vec<(u64, NodeNumber, Sender<Vec<ReplicaLog>>)>,
 }
 
 impl ServiceLogs {
@@ -116,7 +116,7 @@ impl ServiceLogs {
     pub(super) fn prune(&mut self, plan: &Plan) {
         self.ended
             .retain(|it| plan.rollouts.contains_key(&it.service));
-        self.awaited.retain(|it| !it.1.is_closed());
+        self.awaited.retain(|it| !it.2.is_closed());
     }
 
     fn local(&self, service: &str, lines: usize, cx: &KernelContext) -> Vec<ReplicaLog> {
@@ -145,8 +145,11 @@ impl ServiceLogs {
                 Some(encode(&Message::Logs(LogMessage::Reply { id, logs })))
             }
             LogMessage::Reply { id, logs } => {
-                let index = self.awaited.iter().position(|it| it.0 == (id, from))?;
-                self.awaited.swap_remove(index).1.send(logs);
+                let index = self
+                    .awaited
+                    .iter()
+                    .position(|it| (it.0, it.1) == (id, from))?;
+                self.awaited.swap_remove(index).2.send(logs);
                 None
             }
         }
@@ -173,7 +176,7 @@ fn logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let awaited = &mut cx.get_mut::<Scheduler>().agent.logs.awaited;
     let pending = Vec::from_iter(nodes.into_iter().filter(|it| *it != own).map(|node| {
         let (sender, receiver) = channel();
-        awaited.push(((id, node), sender));
+        awaited.push((id, node, sender));
         (node, receiver)
     }));
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut task| {
