@@ -311,8 +311,12 @@ impl Fixture {
     /// Runs an installation, calling `between` after each disk request.
     fn install(&mut self, code: Option<u32>, between: fn(&mut RamDisks)) -> Result<usize, String> {
         let (reply, response) = channel();
-        self.layouts
-            .start_format(reply, FormatRequest::Install { disk: 0, code }, &self.rig)?;
+        self.layouts.start_format(
+            reply,
+            FormatRequest::Install { disk: 0, code },
+            None,
+            &self.rig,
+        )?;
         self.layouts.step(Instant::ZERO, &mut self.rig);
         while let Some(done) = self.rig.complete_next() {
             between(&mut self.rig);
