@@ -6,6 +6,7 @@ use alloc::string::String;
 use core::ops::RangeInclusive;
 use rayos_base::failure::{Failure, excerpt};
 use rayos_base::tenant::Tenant;
+use rayos_base::wall_time::{CalendarTime, WallTime};
 use rayos_config::Resource;
 
 /// Defines a singleton resource that nodes can override, and its `CONTROLLER`.
@@ -91,3 +92,19 @@ pub fn tenant_named(name: &str) -> Result<Tenant, &'static str> {
 
 /// The last line of the answer of a command that limits a leased tenant.
 pub const LEASED_TENANT_NOTE: &str = "temporary: this tenant's number is leased to a workload";
+
+/// Parses a time such as `2030-01-31T12:00:00Z`.
+pub fn parse_time(text: &str) -> Option<WallTime> {
+    let mut parts = text.split(['-', 'T', ':', 'Z']);
+    let year = parts.next()?.parse().ok()?;
+    let mut next = || parts.next()?.parse().ok();
+    let time = WallTime::from_calendar(&CalendarTime {
+        year,
+        month: next()?,
+        day: next()?,
+        hour: next()?,
+        minute: next()?,
+        second: next()?,
+    });
+    time.filter(|it| *it.text() == *text)
+}

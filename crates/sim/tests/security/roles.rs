@@ -26,6 +26,8 @@ const NOT_OPERATOR: &str = "containers apply, containers secrets create, schedul
 const LINES: &[(&str, &str)] = &[
     ("cat apps/a", "operator"),
     ("cat apps/../tls/key.pem", ""),
+    ("schedule apply -", "operator"),
+    ("cat -", ""),
     ("cat apps2/a", ""),
     ("cp apps/a apps/b", "operator"),
     ("cp tls/key.pem apps/a", ""),

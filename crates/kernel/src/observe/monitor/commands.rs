@@ -8,10 +8,12 @@ use crate::config::alert_rule::AlertRule;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
+use rayos_base::capability::Capability;
 use rayos_base::fixed::Text;
 use rayos_base::quantity::parse_duration;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
+use rayos_base::token::REDACTED;
 use rayos_http::Url;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
@@ -62,7 +64,7 @@ fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     offered.iter().for_each(|word| offer(word));
 }
 
-fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let monitor = cx.get::<Monitor>();
     let firing = monitor
         .watcher
@@ -76,7 +78,10 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .counters(counters);
     let webhook = &monitor.sinks.webhook;
     let mut fields = report.fields("webhook");
+    let held = cx.handlers.grants().held_capabilities(call.subject);
     match &monitor.sinks.url {
+        // The URL of a webhook is often its only secret.
+        Some(_) if !held.contains(Capability::Administer) => fields.text("url", REDACTED),
         Some(url) => fields.value("url", format_args!("{url}")),
         None => fields.text("url", "none"),
     };

@@ -3,11 +3,11 @@
 use super::watcher::RuleOrigin;
 use super::{ALERT_RULES_MAX, Monitor, shipped};
 use crate::config::alert_rule::AlertRule;
-use crate::subsystem::{Controller, KernelContext};
+use crate::subsystem::{Controller, KernelContext, parse_time};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::wall_time::{CalendarTime, WallTime};
+use rayos_base::wall_time::WallTime;
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use serde::{Deserialize, Serialize};
 
@@ -36,18 +36,7 @@ impl Resource for SilenceConfig {
 
 impl SilenceConfig {
     pub(super) fn end(&self) -> Option<WallTime> {
-        let mut parts = self.until.split(['-', 'T', ':', 'Z']);
-        let year = parts.next()?.parse().ok()?;
-        let mut next = || parts.next()?.parse().ok();
-        let time = WallTime::from_calendar(&CalendarTime {
-            year,
-            month: next()?,
-            day: next()?,
-            hour: next()?,
-            minute: next()?,
-            second: next()?,
-        });
-        time.filter(|it| *it.text() == *self.until)
+        parse_time(&self.until)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::user::NEVER;
 use super::{ConsoleSettings, Role, SecretHash, SshKey, User};
+use crate::security::accounts::S3Key;
 use crate::security::resources::StandingCapabilities;
 use crate::subsystem::*;
 use alloc::format;
@@ -136,6 +137,11 @@ fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     configure(call, cx, move |config, _| {
         User::find(config, &name)?;
         config.remove::<User>(&name);
+        for (id, key) in config.clone().all::<S3Key>() {
+            if key.user.as_ref() == Some(&name) {
+                config.remove::<S3Key>(id);
+            }
+        }
         config.remove::<StandingCapabilities>(&format!("user-{name}"));
         Ok(format!("removed {name}"))
     })

@@ -37,16 +37,16 @@ const OPERATOR: &[Permission] = &[
     ("schedule", "run", Deployment),
     ("schedule", "scale, rollback, remove", Service),
     ("schedule", "migrate, move, drain, enable", Unlimited),
-    ("schedule", "apply", Files(&[0])),
+    ("schedule", "apply", Input(0)),
     ("schedule", "vm", BootFiles),
     ("containers", "run, create, inspect, exec, start, stop, restart, pause, resume, limit, remove, rm", Unlimited),
     ("containers", "pods start, pods stop, pods remove, pull, serve, images remove, images prune, rmi", Unlimited),
     ("containers", "receive, secrets receive, secrets remove", ServicePart),
-    ("containers", "apply", Files(&[0])),
-    ("containers", "secrets create", Files(&[1])),
+    ("containers", "apply", Input(0)),
+    ("containers", "secrets create", Input(1)),
     ("vm", "start, stop, kill, delete, pause, resume, balloon, snapshot, migrate, console, type, logs", Unlimited),
     ("vm", "create, clone", BootFiles),
-    ("vm", "import", Files(&[0])),
+    ("vm", "import", Input(0)),
     ("network", "create, delete, suspend, resume, routes add, routes remove, peers add, peers remove", Unlimited),
     ("lb", "create, delete, policy, add, remove, drain, disable, enable", Unlimited),
     ("mesh", "register, deregister, set, route, unroute, canary, mirror", Unlimited),
@@ -74,7 +74,9 @@ enum Condition {
     Unlimited,
     /// The user has no limits, and the arguments at these positions are in `OPERATOR_FOLDER`.
     Files(&'static [usize]),
-    /// The same for the kernel and the initrd of a virtual machine, which its guest can read.
+    /// Like `Files`, but the argument may also be `-`, the standard input.
+    Input(usize),
+    /// Like `Files`, for the kernel and the initrd of a virtual machine, which its guest can read.
     BootFiles,
     /// The first argument is within the user's limits. This also goes for the next four.
     Key,
@@ -115,11 +117,14 @@ impl User {
     fn meets(&self, condition: Condition, arguments: &[&str]) -> bool {
         let first = arguments.first().copied().unwrap_or_default();
         match condition {
-            Unlimited | Files(_) | BootFiles if self.is_limited() => false,
+            Unlimited | Files(_) | Input(_) | BootFiles if self.is_limited() => false,
             Unlimited => true,
             Files(at) => at
                 .iter()
                 .all(|at| arguments.get(*at).is_some_and(|it| is_operator_file(it))),
+            Input(at) => arguments
+                .get(at)
+                .is_some_and(|it| *it == "-" || is_operator_file(it)),
             BootFiles => {
                 let mut options = arguments.iter().filter_map(|it| it.split_once('='));
                 options.all(|(key, it)| !matches!(key, "kernel" | "initrd") || is_operator_file(it))

@@ -1,12 +1,13 @@
 //! The resources that describe users and how they log in.
 
+use crate::subsystem::parse_time;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex, sha256};
 use rayos_base::failure::{Failure, excerpt};
-use rayos_base::wall_time::{CalendarTime, WallTime};
+use rayos_base::wall_time::WallTime;
 use rayos_config::{Configuration, Kind, Resource};
 use rayos_ssh::Fingerprint;
 use serde::{Deserialize, Serialize};
@@ -151,18 +152,8 @@ pub(super) const NEVER: &str = "never";
 
 /// Parses the time at which a token expires.
 pub(super) fn parse_expiry(text: &str) -> Result<Option<WallTime>, &'static str> {
-    let mut numbers = text.split(['-', 'T', ':', 'Z']).flat_map(str::parse::<u16>);
-    let year = numbers.next().unwrap_or(0);
-    let [month, day, hour, minute, second] = [(); 5].map(|()| numbers.next().unwrap_or(0) as u8);
-    match WallTime::from_calendar(&CalendarTime {
-        year,
-        month,
-        day,
-        hour,
-        minute,
-        second,
-    }) {
-        Some(time) if time.text() == *text => Ok(Some(time)),
+    match parse_time(text) {
+        Some(time) => Ok(Some(time)),
         _ if text == NEVER => Ok(None),
         _ => Err("invalid expiry; use never, or a time such as 2030-01-31T12:00:00Z"),
     }
