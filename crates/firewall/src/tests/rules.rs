@@ -60,7 +60,8 @@ fn lookups_agree_with_a_linear_scan_for_a_million_packets() {
         for round in 0..6_200 {
             if round % 1_500 == 1_499 && !list.is_empty() {
                 let index = prng.below(list.len() as u64) as usize;
-                assert_eq!(rules.remove(index).unwrap().rule, list.remove(index));
+                list.remove(index);
+                assert!(rules.replace(&list));
             }
             let facts = match prng.one_in(2) {
                 true => any_of(&mut prng, &known),

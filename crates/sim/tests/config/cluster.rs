@@ -68,10 +68,10 @@ fn a_file_that_cannot_be_put_in_force_changes_nothing() {
     let mut world = cluster();
     world.exec_ok(1, "lb create kept 7000");
     let before = world.exec_ok(1, "config export");
-    // The API has port 80.
+    // The store has port 6379.
     let answer = apply(
         &mut world,
-        &before.replace("kept", "other").replace("7000", "80"),
+        &before.replace("kept", "other").replace("7000", "6379"),
         "",
     );
     assert!(answer.starts_with("error: line "), "{answer}");

@@ -144,6 +144,23 @@ fn assemble(object: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Boots RayOS and uploads all rules as one file, because each `firewall add` would store the whole list again.
+fn boot_with_rules(config: QemuConfig, side: &Namespace) -> anyhow::Result<Guest> {
+    const TOKEN: &str = "forwarding-benchmark";
+    let guest = Guest::boot_rayos(config.setting(&format!("ip=192.0.2.1/24 token={TOKEN}")))?;
+    let rules = Vec::from_iter(rules().map(|it| format!("deny udp from {} port {}", it.0, it.1)));
+    let file = format!("version = 1\n[firewall]\nrules = {rules:?}\n");
+    side.run_ip("addr add 192.0.2.2/24 dev tap0")?;
+    let mut curl = side.command("curl")?;
+    curl.args(["-fsS", "--noproxy", "*", "--oauth2-bearer", TOKEN])
+        .args(["-X", "PUT", "--data-binary", "@-"])
+        .arg("http://192.0.2.1/api/v1/config/apply/-");
+    let output = process::output_with_input(&mut curl, file.as_bytes(), Deadline::after(TIMEOUT))?;
+    ensure!(output.success, "cannot apply the rules: {}", output.stderr);
+    side.run_ip("addr del 192.0.2.2/24 dev tap0")?;
+    Ok(guest)
+}
+
 pub struct Forwarder {
     /// The guest, which is paused except while it is being measured.
     pub guest: Guest,
@@ -179,7 +196,10 @@ impl Forwarder {
             let config = config.setting(&format!("net.ifnames=0 address=10.0.0.1/24 way={way:?}"));
             Guest::boot_linux(config, &linux.kernel, &linux.initramfs, READY_MARKER)?
         } else {
-            let mut guest = Guest::boot_rayos(config.setting("ip=off"))?;
+            let mut guest = match way {
+                ForwardingMode::SwitchWithRules => boot_with_rules(config, &sides[0])?,
+                _ => Guest::boot_rayos(config.setting("ip=off"))?,
+            };
             let direct = if way == ForwardingMode::Limit {
                 "--direct"
             } else {
@@ -191,12 +211,6 @@ impl Forwarder {
             )?;
             if way == ForwardingMode::OwnCore {
                 guest.run_rayos("netio dedicate 1", TIMEOUT)?;
-            }
-            for (from, port) in rules().filter(|_| way == ForwardingMode::SwitchWithRules) {
-                guest.run_rayos(
-                    &format!("firewall add deny udp from {from} port {port}"),
-                    TIMEOUT,
-                )?;
             }
             guest
         };

@@ -25,6 +25,10 @@ fn plan(config: &Configuration) -> (Vec<BalancerPlan>, Vec<ResourceError>) {
         let port = (resource.port.get(), resource.udp);
         match resource.plan(config, name) {
             Err(error) => errors.push(error),
+            // At boot, a balancer would get the port first, and lock the operator out.
+            Ok(_) if matches!(port, (22 | 80 | 443, false)) => {
+                errors.push(error("that port is reserved for SSH or the API").at("port"));
+            }
             Ok(_) if plans.len() == BALANCERS_MAX => {
                 errors.push(error("too many load balancers: 8 are possible; delete one"))
             }

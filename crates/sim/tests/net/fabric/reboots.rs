@@ -154,6 +154,7 @@ fn a_file_changes_a_network_but_not_the_subnet_of_a_running_machine() {
         ("10.7", "ports.one.access = 4095", "a VLAN from"),
         ("10.7", "[firewall]\nrules = ['deny']", "missing condition"),
         ("10.7", "[lb.'a b']\nport = 1", "invalid name"),
+        ("10.7", "[lb.ssh]\nport = 22", "reserved for SSH"),
         ("10.7", "[mesh.a]\ninstances.b = {}", "invalid address"),
     ] {
         let answer = apply(&mut site, &file(subnet, rest));
