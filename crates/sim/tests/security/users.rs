@@ -7,8 +7,6 @@ use crate::assert_contains;
 use rayos_base::time::Duration;
 use rayos_sim::World;
 
-const SECOND: Duration = Duration::from_secs(1);
-
 #[track_caller]
 fn expect_post(lab: &mut Lab, token: &str, path: &str, status: u16) {
     let request = http(
@@ -180,7 +178,7 @@ fn a_terminal_shows_neither_the_token_nor_the_previous_history() {
     let mut world = World::with_command_line("");
     let mut type_line = |line: &str| {
         world.feed(0, format!("{line}\r").as_bytes());
-        world.run_for(SECOND + SECOND);
+        world.run_for(Duration::from_secs(2));
         String::from_utf8_lossy(&world.serial(0).take_output()).into_owned()
     };
     let shown = type_line("user create root --role admin; user token create root --expires never");
