@@ -177,7 +177,7 @@ fn transactions_are_serializable_while_nodes_fail_and_shards_change() -> anyhow:
 }
 
 mod interop {
-    use anyhow::{Context, ensure};
+    use anyhow::Context;
     use rayos_tests::lab::{BRIDGE, Lab};
     use xtask::cluster::format_disk;
     use xtask::qemu::devices::{Device, DeviceKind, NetBackend};
