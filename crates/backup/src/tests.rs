@@ -1,4 +1,4 @@
-//! Tests of repositories in memory. Chunks and batches are tiny in tests, so that little data needs many.
+//! Tests of repositories in memory, with tiny chunks and batches.
 
 use crate::*;
 use rayos_base::prng::Prng;

@@ -135,7 +135,7 @@ mod interop {
                 (3, "as alice user key add bob $(cat bob.pub)"),
                 (
                     1,
-                    "as alice user token create alice | grep -Eo '[[:graph:]]{40,}' > alice.token",
+                    "as alice user token create alice | sed -n 1p > alice.token",
                 ),
                 (
                     2,
@@ -206,7 +206,7 @@ mod interop {
         )?;
         fs::write(
             laptop.path().join("guestbook.wasm"),
-            rayos_sim::programs::compile("guestbook"),
+            rayos_sim::programs::compile("guestbook").map_err(anyhow::Error::msg)?,
         )?;
         let (_server, location) = s3_server()?;
         let mut site = Site::found(&laptop)?;

@@ -64,7 +64,10 @@ fn curl(cluster: &Cluster, node: u8, port: u16, path: &str, options: &[&str]) ->
 fn fill(cluster: &mut Cluster) -> Result<()> {
     let scratch = TempDir::new()?;
     let program = scratch.path().join("web.wasm");
-    std::fs::write(&program, rayos_sim::programs::compile("web"))?;
+    std::fs::write(
+        &program,
+        rayos_sim::programs::compile("web").map_err(anyhow::Error::msg)?,
+    )?;
     for node in 1..=3 {
         curl(
             cluster,
@@ -155,7 +158,7 @@ fn an_old_cluster_keeps_its_data_and_settings_at_every_step() -> Result<()> {
         "config save all.toml; config apply all.toml",
     )?;
     ensure!(answer.contains("no changes"), "{answer}");
-    expect(cluster, 2, "cluster rotate-key", "rotated")?;
+    expect(cluster, 2, "cluster rotate-key", "replaced")?;
     (1..=3).try_for_each(|node| cluster.crash(node))?;
     cluster.start(&[1, 2, 3])?;
     check(cluster, &authority)

@@ -47,7 +47,7 @@ struct Entry {
 }
 
 fn entries() -> Vec<Entry> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/config/commands");
+    let folder = Path::new("tests/config/commands");
     let paths = BTreeSet::from_iter(fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()));
     paths.iter().flat_map(|path| parse(path)).collect()
 }

@@ -64,7 +64,7 @@ fn at_boot_only_operators_and_the_kernel_hold_capabilities() {
         let holds_all = match subject {
             Subject::Tenant(tenant) => tenant == Tenant::KERNEL,
             Subject::Console(_) | Subject::Api | Subject::Ssh => true,
-            Subject::Anonymous => false,
+            Subject::Anonymous | Subject::User(_) => false,
         };
         for capability in Capability::ALL {
             let found = grants.access_basis(at(0), &CapabilityRequest::of(subject, capability));

@@ -1,4 +1,4 @@
-//! `schedule logs`: collects the output of a service's replicas from all nodes.
+//! `schedule logs`: collects the output of a service from all nodes.
 //!
 //! Limits: a node remembers `ENDED_REPLICAS_MAX` replicas until it reboots, and answers with `REPLY_BYTES_MAX`.
 
