@@ -123,7 +123,9 @@ fn a_container_s_credential_is_limited_hidden_and_ends_with_it() {
             .put_file(0, &format!("{name}.wasm"), &program)
             .unwrap();
     }
-    lab.run("schedule run web.wasm --expose 80 --node 1 --key-prefix a: --bucket notes");
+    lab.run(
+        "schedule run web.wasm --memory 512K --expose 80 --node 1 --key-prefix a: --bucket notes",
+    );
     lab.wait_ms(2000);
     let table = &lab.world.kernel(0).cx().get::<Containers>().table;
     let credential = table
@@ -146,10 +148,9 @@ fn a_container_s_credential_is_limited_hidden_and_ends_with_it() {
         ("b", "s3 6379", false),
         ("c", "store 6379", false),
     ] {
-        lab.world.exec(
-            0,
-            &format!("containers run dial.wasm --name {name} --bucket notes -- {target}"),
-        );
+        lab.run(&format!(
+            "containers run dial.wasm --memory 512K --name {name} --bucket notes -- {target}"
+        ));
         lab.wait_ms(300);
         let output = lab.run(&format!("containers logs {name}"));
         assert_eq!(!output.trim().is_empty(), is_reached, "{target}: {output}");
