@@ -285,7 +285,8 @@ impl World {
             )
         };
         let plan = self.exec_ok(node, &format!("{command} --encrypt"));
-        let confirmation = after(plan, "run: ").expect("a plan");
+        let confirmation =
+            after(plan, "run: ").unwrap_or_else(|| panic!("{command} shows no plan"));
         after(self.exec_ok(node, &confirmation), "storage unlock ")
     }
 

@@ -116,7 +116,9 @@ fn markers_are_on_a_plain_disk_but_not_on_an_encrypted_one() {
                 "{kind}"
             );
         }
-        assert!(!is_encrypted || !image.contains("marker-secret"));
+        // Secrets are stored in Base64.
+        let forms = ["marker-secret", "bWFya2VyLXNlY3Jl"];
+        assert_eq!(forms.iter().any(|it| image.contains(it)), !is_encrypted);
     }
 }
 
