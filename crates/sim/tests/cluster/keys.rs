@@ -62,6 +62,7 @@ fn a_member_that_was_off_forms_a_quorum_with_a_node_that_it_has_never_seen() {
     world.crash(4);
     replace_disk(&mut world, 3);
     wait_for(&mut world, 3, "cluster keys", "node key", 3);
+    wait_for(&mut world, 0, "raft nodes", "voter", 5);
     world.exec_ok(0, "raft remove 3");
     world.exec_ok(0, "raft remove 2");
     world.exec_ok(0, "kv set greeting hello");
@@ -88,9 +89,10 @@ fn a_power_cut_during_a_removal_locks_out_no_member() {
 fn a_removed_node_hands_over_the_shards_that_need_it() {
     let mut world = cluster(2);
     world.exec_ok(0, "kv set greeting hello");
-    world.exec_ok(0, "shard resize 2");
+    world.exec_ok(0, "shard split 0");
     world.run_for(Duration::from_secs(3));
     world.exec_ok(0, "raft remove 2");
     wait_for(&mut world, 0, "cluster keys", "revoked", 1);
-    wait_for(&mut world, 0, "kv set greeting hej", "OK", 1);
+    // The slot of this key is in the upper half, which the new shard has.
+    wait_for(&mut world, 0, "kv set foo bar", "OK", 1);
 }

@@ -111,7 +111,7 @@ impl Database {
 fn token(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let id = kernel.random_bytes();
     let transport = kernel.get::<Cluster>().transport();
-    let token = transport.ok_or(ClusterSendError::NoCluster)?.join_token(id);
+    transport.ok_or(ClusterSendError::NoCluster)?;
     let own = kernel.get::<Network>().stack().peer_network();
     let own = own
         .ok_or("this machine has no address yet; see net")?
@@ -119,6 +119,14 @@ fn token(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult 
     Ok(CommandOutcome::wait(TOKEN_TIMEOUT, async move |mut cx| {
         let create = update_token(Hex(&id)).put(UNUSED, "");
         update(&mut cx, create.expire_after_ms(TOKEN_TTL_MS)).await?;
+        // Only now has this node applied every earlier rotation of the cluster key.
+        let token = cx.with(|kernel, _| {
+            kernel
+                .get::<Cluster>()
+                .transport()
+                .map(|it| it.join_token(id))
+        });
+        let token = token.ok_or(ClusterSendError::NoCluster)?;
         cx.print_line(format_args!("raft join {own} {token}"));
         Ok(())
     }))
