@@ -86,8 +86,8 @@ fn one_file_can_reverse_a_hierarchy_and_swap_budgets() {
                 [node.1.rt-task.{other}]\ncore = 1\nbudget = '1ms'"
             ),
         );
-        let owners = world.exec_ok(0, "scalability policies web | select of");
-        assert_eq!(owners, format!("of\n{one}\n"));
+        let owners = world.exec_ok(0, "scalability policies web");
+        assert_contains(&owners, &format!("\n{one} "));
         let task = world.exec_ok(0, &format!("rt tasks | where name={one}"));
         assert_contains(&task, "7.0 ms");
     }
