@@ -152,19 +152,21 @@ impl Entry {
             command.starts_with(&self.name),
             "the > line runs another command"
         );
-        let mut world = self.prepare(1, &["!", "$"]);
-        let before = self.poll(&mut world, |_| true);
-        let answer = world.exec_ok(0, command);
-        assert!(!answer.contains("temporary:"), "{answer}");
-        // What was acknowledged is on the disk, so the power cut discards all later writes.
-        let disk = world.machine(0).disks[0].clone_after_power_cut(1);
+        let run = || {
+            let mut world = self.prepare(1, &["!", "$"]);
+            let before = self.poll(&mut world, |_| true);
+            let answer = world.exec_ok(0, command);
+            assert!(!answer.contains("temporary:"), "{answer}");
+            (world, before)
+        };
+        let (mut world, before) = run();
         let after = self.poll(&mut world, |it| it != before);
         assert!(after != before, "the query shows no effect:\n{after}");
         let file = world.exec_ok(0, "config export");
 
-        world.crash(0);
-        world.machine(0).disks[0] = disk;
-        world.restart(0);
+        // The same seed gives the same run. This time, the power fails as soon as the answer arrives.
+        (world, _) = run();
+        world.power_cycle(0);
         self.expect(&mut world, &after, "a power cut");
         assert_eq!(world.exec_ok(0, "config export"), file, "after a power cut");
 
