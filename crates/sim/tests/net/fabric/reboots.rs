@@ -108,6 +108,16 @@ fn a_disk_that_is_too_small_says_so_and_keeps_the_last_settings_that_fit() {
     assert!(site.ask(0, "network").contains("web"));
 }
 
+#[test]
+fn polling_survives_a_power_cut_and_an_export_and_apply() {
+    let mut site = with_disk(&["netio poll eth1 on"]);
+    site.world.power_cycle(0);
+    assert!(site.ask(0, "netio packets").contains("yes"));
+    let (file, mut blank) = (site.ask(0, "config export"), with_disk(&[]));
+    apply(&mut blank, &file.replace("version = 1", ""));
+    assert!(blank.ask(0, "netio packets").contains("yes"));
+}
+
 fn apply(site: &mut Site, tables: &str) -> String {
     let file = format!("version = 1\n{tables}\n");
     site.world.put_file(0, "net.toml", file.as_bytes()).unwrap();
