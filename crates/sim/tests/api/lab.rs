@@ -23,12 +23,17 @@ pub struct Lab {
 impl Lab {
     /// Boots one node per command line. Each node has 64 MiB of memory and a formatted disk.
     pub fn boot(command_lines: &[&str]) -> Self {
+        Self::boot_with(command_lines, |it| it)
+    }
+
+    pub fn boot_with(command_lines: &[&str], change: fn(Settings) -> Settings) -> Self {
         let lan = Segment::new(0);
         let machines = (1..).zip(command_lines).map(|(node, settings)| Settings {
             memory_bytes: 64 << 20,
             ..lan_node(&lan, node, DiskSettings::ssd(64), settings)
         });
-        let world = World::with_formatted_disks(machines.collect(), Duration::from_secs(3));
+        let world =
+            World::with_formatted_disks(machines.map(change).collect(), Duration::from_secs(3));
         let host = |last: u8| Peer::on_lan(&lan, last.into(), last);
         let hosts = [100, 101, 102].map(host);
         Self { world, hosts }

@@ -5,7 +5,7 @@ use crate::api::lab::{Lab, Stream};
 use crate::api::ssh_logins::log_in;
 use crate::assert_contains;
 use rayos_base::time::Duration;
-use rayos_sim::World;
+use rayos_sim::{Settings, World};
 
 #[track_caller]
 fn expect_post(lab: &mut Lab, token: &str, path: &str, status: u16) {
@@ -95,7 +95,10 @@ fn a_token_expires_with_its_sessions_and_needs_a_clock() {
     assert!(!is_open(&mut lab, terminal));
     expect_post(&mut lab, &short, "version", 401);
     expect_post(&mut lab, &long, "version", 200);
-    lab.world.kernel(0).cx().clock = Default::default();
+    let file = lab.run("config export");
+    let mut lab = Lab::boot_with(&[""], |it| Settings { rtc: None, ..it });
+    lab.world.put_file(0, "c.toml", file.as_bytes()).unwrap();
+    lab.run("config apply c.toml");
     expect_post(&mut lab, &long, "version", 401);
     expect_post(&mut lab, &permanent, "version", 200);
     expect_error(&mut lab, "user token create al", "the time is unknown");

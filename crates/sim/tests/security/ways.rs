@@ -13,7 +13,8 @@ pub enum Way {
 
 pub enum Session {
     Console,
-    Ssh(Box<Client>),
+    /// The client, and the number of its next channel.
+    Ssh(Box<Client>, u32),
     Http(Stream, String),
     WebSocket(Stream),
 }
@@ -68,7 +69,7 @@ impl Session {
                 lab.run(token);
                 Self::Console
             }
-            Way::Ssh => Self::Ssh(log_in(lab, key, 0).into()),
+            Way::Ssh => Self::Ssh(log_in(lab, key, 0).into(), 0),
             Way::Http => Self::Http(lab.request(0, 80, ""), token.into()),
             Way::WebSocket => Self::WebSocket(open_terminal(lab, token)),
         }
@@ -79,9 +80,10 @@ impl Session {
         let path = line.replace('/', "%2F").replace(' ', "/");
         match self {
             Self::Console => drop(lab.world.exec(0, line)),
-            Self::Ssh(client) => {
-                client.open(lab, 0, b"exec", &[line.as_bytes()]);
-                client.send(lab, &[&[97, 0, 0, 0, 0]]);
+            Self::Ssh(client, channel) => {
+                client.open(lab, *channel, b"exec", &[line.as_bytes()]);
+                client.send(lab, &[&[97], &channel.to_be_bytes()]);
+                *channel += 1;
                 drain(lab, client.stream);
             }
             Self::Http(stream, token) => {
