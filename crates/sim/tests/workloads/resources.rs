@@ -230,7 +230,8 @@ fn an_upgrade_keeps_each_nodes_containers_and_secrets() {
     let mut world = cluster();
     let sum = Hex(&digest("secret")).to_string();
     for node in 0..2 {
-        world.exec_ok(node, "mkdir images");
+        // The second node may have fetched the program already.
+        world.exec(node, "mkdir images");
         world
             .put_file(
                 node,
