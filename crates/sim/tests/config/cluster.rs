@@ -82,12 +82,13 @@ fn a_file_that_cannot_be_put_in_force_changes_nothing() {
 #[test]
 fn an_unconfirmed_change_is_undone_even_if_it_isolates_the_nodes() {
     let mut world = cluster();
-    apply(&mut world, ISOLATING, "--confirm 60s");
+    apply(&mut world, ISOLATING, "--confirm 30s");
     world.run_for(SECOND);
     // This also ends the flows that the firewall has already admitted.
     (0..3).for_each(|node| world.power_cycle(node));
     assert!(!world.exec(0, "config confirm").has_succeeded);
-    world.run_for(Duration::from_secs(70));
+    // A node that learns of the change only when the others are back runs its timer then.
+    world.run_for(Duration::from_secs(100));
     assert_eq!(nodes_showing(&mut world, "firewall list", "udp"), 0);
     assert_eq!(
         world
@@ -131,5 +132,5 @@ fn local_changes_bring_an_isolated_cluster_back() {
     }
     world.run_for(Duration::from_secs(15));
     world.exec_ok(1, "lb create web 7000");
-    assert_eq!(nodes_showing(&mut world, "config export", "udp"), 0);
+    assert_eq!(nodes_showing(&mut world, "config export", "deny"), 0);
 }
