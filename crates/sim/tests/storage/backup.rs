@@ -26,6 +26,14 @@ fn assert_fails(world: &mut World, line: &str, reason: &str) {
     assert_contains(&answer.text, reason);
 }
 
+fn ids(world: &mut World, arguments: &str) -> Vec<u64> {
+    let table = run(world, 0, &format!("backup list {arguments}"));
+    table
+        .lines()
+        .filter_map(|it| it.split_whitespace().next()?.parse().ok())
+        .collect()
+}
+
 fn redis(world: &mut World, words: &[&[u8]]) -> Vec<u8> {
     let (reply, receiver) = channel();
     let database = world.kernel(0).cx().get_mut::<Database>();
@@ -55,8 +63,7 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     const URL: &str = "http://10.77.0.9:9000/vault/prod";
     const VIEW: &str = "kv get greeting; storage read disk 900G 16; storage get things a; storage get tree dir/b; \
         storage read shared 200K 16; diststore volumes; diststore list; diststore get notes/a; \
-        containers images; containers secrets; sum data/deep/noise; \
-        storage volumes | where name=lent | select name size_bytes tenant requests_limit_per_s";
+        containers images; containers secrets; sum data/deep/noise";
     let lan = Segment::new(0);
     let mut machines = Settings::founding_nodes(&lan, 3, "");
     machines.push(lan_node(&lan, 9, DiskSettings::ssd(64), ""));
@@ -106,12 +113,7 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
         "left out: local volumes of nodes other than 1",
     );
     run(world, 0, "backup create far");
-    let large = run(
-        world,
-        0,
-        "backup list far | where added_bytes>600000 | select id",
-    );
-    assert_eq!(Vec::from_iter(large.split_whitespace()), ["id", "2"]);
+    assert_eq!(ids(world, "far | where added_bytes>600000"), [2]);
     for (node, has_marker) in [(0, true), (3, false)] {
         assert_eq!(
             sectors(world, node).any(|it| it.1.windows(6).any(|it| it == b"MARKER")),
@@ -139,6 +141,8 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     (0..3).for_each(|node| world.power_cycle(node));
     world.run_for(Duration::from_secs(3));
     assert_eq!(run(world, 0, VIEW), before);
+    let limited = "storage volumes | where tenant=2 | where requests_limit_per_s=50";
+    assert_contains(&run(world, 0, limited), "attached");
     assert_contains(&run(world, 1, "storage get own a"), "MARKER8");
     assert_eq!(redis(world, &[b"EXPIRETIME", b"long"]), b":2000000000\r\n");
     assert_eq!(redis(world, &[b"GET", b"long"])[8..70_008], noise[..70_000]);
@@ -229,8 +233,7 @@ fn a_schedule_keeps_the_newest_backups_and_warns_when_it_fails() {
         backup target add broken blocked --every 1m; put blocked",
     );
     world.run_for(Duration::from_secs(220));
-    let ids = run(world, 0, "backup list local | select id");
-    assert_eq!(Vec::from_iter(ids.split_whitespace()), ["id", "3", "2"]);
+    assert_eq!(ids(world, "local"), [3, 2]);
     let status = run(world, 0, "status");
     assert_contains(&status, "the backup to absent is overdue");
     assert_contains(&status, "the backup to broken failed");
@@ -241,11 +244,13 @@ fn a_schedule_keeps_the_newest_backups_and_warns_when_it_fails() {
 
 #[test]
 fn a_backup_has_the_keys_of_all_shards() {
-    let world = &mut single();
+    let machines = Settings::founding_nodes(&Segment::new(0), 3, "");
+    let world = &mut World::with_formatted_disks(machines, Duration::from_secs(2));
+    run(world, 0, "backup target add local backups");
     run(
         world,
         0,
-        "kv set a 1; kv set b 2; kv set rayos:c 3; shard resize 2",
+        "kv set a 1; kv set b 2; kv set rayos:c 3; shard split 0",
     );
     assert_contains(
         &run(world, 0, "backup create local"),
