@@ -123,5 +123,5 @@ fn secrets_are_redacted_in_every_kind_of_event() {
 
 #[test]
 fn an_entry_with_its_hash_takes_208_bytes() {
-    assert_eq!(size_of::<SealedEntry>(), 192);
+    assert_eq!(size_of::<SealedEntry>(), 208);
 }
