@@ -340,10 +340,10 @@ services:
         assert_eq!(
             arguments,
             [
-                "exec: --check all,failures=2",
+                "exec:a b",
                 "/live,period=3s,port=80",
                 "tcp,port=80",
-                "exec:a b"
+                "exec: --check all,failures=2"
             ]
         );
     }
