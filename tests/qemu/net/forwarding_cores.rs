@@ -53,7 +53,7 @@ impl Site {
     fn flow(&self, port: u16) -> Result<(UdpSocket, UdpSocket)> {
         let receiver = self.hosts[1].run_inside(|| UdpSocket::bind(("10.0.0.2", port)))??;
         let sender = self.hosts[0].run_inside(|| UdpSocket::bind("10.0.0.1:4000"))??;
-        sender.connect(("10.0.0.2", port))?;
+        // The sender is not connected, or it would get the ICMP error for a late datagram of an earlier flow.
         Ok((sender, receiver))
     }
 
@@ -62,7 +62,7 @@ impl Site {
         let (sender, receiver) = self.flow(port)?;
         receiver.set_read_timeout(Some(WITHIN))?;
         for number in 0..DATAGRAMS {
-            sender.send(&[number])?;
+            sender.send_to(&[number], ("10.0.0.2", port))?;
         }
         for number in 0..DATAGRAMS {
             let (mut got, lost) = ([0], || format!("port {port} has lost datagrams"));
@@ -81,7 +81,7 @@ impl Site {
         let (sender, receiver) = self.flow(port)?;
         receiver.set_nonblocking(true)?;
         poll::until(&format!("a datagram at port {port}"), WITHIN, || {
-            sender.send(&[])?;
+            sender.send_to(&[], ("10.0.0.2", port))?;
             Ok(receiver.recv(&mut [0]).ok().map(drop))
         })
     }
@@ -91,7 +91,7 @@ impl Site {
         let (sender, receiver) = self.flow(port)?;
         receiver.set_nonblocking(true)?;
         for number in 0..DATAGRAMS {
-            sender.send(&[number])?;
+            sender.send_to(&[number], ("10.0.0.2", port))?;
         }
         poll::until("the firewall to drop the datagrams", WITHIN, || {
             let report = self.node.run("netio | where reason=firewall")?;
