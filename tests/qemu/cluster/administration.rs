@@ -143,7 +143,7 @@ mod interop {
                 ),
                 (
                     3,
-                    "as alice security rule add at 1 deny user-bob look command:mem",
+                    "as alice security rule add at 1 deny user-bob look command:version",
                 ),
                 (1, "as alice lb create spare 7000"),
                 (
@@ -170,7 +170,7 @@ mod interop {
                 "as bob firewall list | grep 'port 23'; as bob lb | grep spare",
             )?;
             for line in [
-                "as bob mem",
+                "as bob version",
                 "as bob config export",
                 "as bob lb delete spare",
                 "as boot reboot",
