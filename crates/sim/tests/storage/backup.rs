@@ -129,6 +129,7 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     world.run_for(SECOND);
     for node in 0..3 {
         world.format_disk(node, "disk0");
+        world.run_for(SECOND);
         world.put_file(node, "keys", keys.as_bytes()).unwrap();
     }
     assert_fails(world, "kv get greeting", "no such key");
