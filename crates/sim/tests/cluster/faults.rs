@@ -249,6 +249,11 @@ fn an_entry_of_a_shard_can_be_skipped() {
     for key in ["a", "b"] {
         poison(&mut world, key);
         skip(&mut world, 3);
+        // The write may have been resent to the next leader, and the failpoint also fires for that copy.
+        wait(&mut world, 5);
+        if database(&mut world, 0).stopped_replicas().next().is_some() {
+            skip(&mut world, 3);
+        }
         assert_eq!(redis(&mut world, 0, &format!("INCR {key}")), ":1");
     }
 }
