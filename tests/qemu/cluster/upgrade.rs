@@ -119,7 +119,7 @@ fn check(cluster: &mut Cluster, authority: &str) -> Result<()> {
             cluster
                 .run(node, "firewall list")?
                 .output
-                .matches("deny in")
+                .matches("deny")
                 .count()
                 == 1
         );

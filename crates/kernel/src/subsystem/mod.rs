@@ -33,7 +33,9 @@ pub use measurements::CollectionStats;
 pub use rayos_base::failure::{Failure, excerpt};
 pub use saved::SavedSettings;
 pub(crate) use settings::settings;
-pub use settings::{LEASED_TENANT_NOTE, change_setting, number_in, or_off, parse_time, tenant_named};
+pub use settings::{
+    LEASED_TENANT_NOTE, change_setting, number_in, or_off, parse_time, tenant_named,
+};
 pub use task::{
     CommandOutcome, ContextOwner, DeferredAction, Task, TaskContext, TaskPurpose, Terminal,
     TerminalOutput,

@@ -127,10 +127,13 @@ fn local_changes_bring_an_isolated_cluster_back() {
     world.run_for(SECOND);
     (0..3).for_each(|node| world.power_cycle(node));
     assert!(!world.exec(0, "firewall remove 1").has_succeeded);
-    for node in 0..3 {
-        world.exec_ok(node, "put b.toml version = 1; config apply b.toml --local");
+    // The last node may get the rule only when the others are back.
+    for _ in 0..2 {
+        for node in 0..3 {
+            world.exec_ok(node, "put b.toml version = 1; config apply b.toml --local");
+        }
+        world.run_for(Duration::from_secs(15));
     }
-    world.run_for(Duration::from_secs(15));
     world.exec_ok(1, "lb create web 7000");
     assert_eq!(nodes_showing(&mut world, "config export", "deny"), 0);
 }

@@ -113,7 +113,7 @@ fn polling_survives_a_power_cut_and_an_export_and_apply() {
     let mut site = with_disk(&["netio poll eth1 on"]);
     site.world.power_cycle(0);
     assert!(site.ask(0, "netio packets").contains("yes"));
-    let (file, mut blank) = (site.ask(0, "config export"), with_disk(&[]));
+    let (file, mut blank) = (site.ask(0, "config export"), with_disk(&["ls"]));
     apply(&mut blank, &file.replace("version = 1", ""));
     assert!(blank.ask(0, "netio packets").contains("yes"));
 }
