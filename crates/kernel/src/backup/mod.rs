@@ -82,6 +82,14 @@ impl BackupTarget {
     }
 }
 
+fn is_target(config: &Configuration, directory: &str) -> bool {
+    config.all::<BackupTarget>().any(|(_, it)| {
+        it.location
+            .trim_matches('/')
+            .eq_ignore_ascii_case(directory)
+    })
+}
+
 fn check(config: &Configuration) -> core::result::Result<(), ResourceError> {
     let is_name = |name| crate::workloads::name::parse(name).is_some();
     let targets = Vec::from_iter(config.all::<BackupTarget>());

@@ -100,6 +100,10 @@ pub(super) async fn save(task: &mut TaskContext, archive: &mut Writer<'_>) -> Re
     }
     let mut directories = task.with(|cx, _| Containers::volume_directories(cx));
     while let Some(directory) = directories.pop_first() {
+        // A backup must not contain backups, nor their locks.
+        if task.with(|cx, _| super::is_target(cx.config.current(), &directory)) {
+            continue;
+        }
         let Some(rows) = access_file(task, &directory, FileAction::List, Vec::new()).await? else {
             continue;
         };

@@ -18,9 +18,10 @@ use rayos_base::oneshot::{Sender, channel};
 use rayos_base::report::ByteCount;
 use rayos_base::time::Duration;
 use rayos_config::{
-    CONFIG_BYTES_MAX, ConfigReplica, Configuration, PendingRevision, ResourceChange, ResourceError,
-    ResourceKey, RevisionInfo, Schema,
+    CONFIG_BYTES_MAX, ConfigReplica, Configuration, Kind, PendingRevision, Resource,
+    ResourceChange, ResourceError, ResourceKey, RevisionInfo, Schema,
 };
+use serde::{Deserialize, Serialize};
 
 /// The timeout of a task that changes the configuration. It covers waiting for a leader twice.
 pub const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -342,6 +343,34 @@ pub fn configure(
     ))
 }
 
+/// The record that undoes a change made with `--confirm`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Unconfirmed {
+    /// A random number that distinguishes this change from the previous one.
+    pub id: u64,
+    pub timeout_ns: u64,
+    pub undo: Vec<ResourceChange>,
+}
+
+impl Resource for Unconfirmed {
+    const KIND: Kind = Kind::singleton("unconfirmed").internal();
+}
+
+/// Refuses further changes to the resources of an unconfirmed change, whose undo would have to skip or lose them.
+fn check_unconfirmed(current: &Configuration, draft: &Configuration) -> Result<(), Failure> {
+    let waiting = current
+        .get::<Unconfirmed>("")
+        .filter(|_| draft.contains::<Unconfirmed>(""));
+    let mut keys = waiting.iter().flat_map(|it| &it.undo).map(|it| &it.key);
+    match keys.find(|key| current.raw(key) != draft.raw(key)) {
+        Some(key) => Err(format_args!(
+            "{key} has an unconfirmed change; run config confirm or config rollback"
+        )
+        .into()),
+        None => Ok(()),
+    }
+}
+
 /// The author of a change, for the history.
 #[derive(Clone)]
 pub struct ConfigChange {
@@ -448,6 +477,7 @@ impl ConfigChange {
     ) -> Result<(String, PendingRevision), ChangeError> {
         let mut draft = cx.config.current().clone();
         let answer = edit(&mut draft, cx)?;
+        check_unconfirmed(cx.config.current(), &draft)?;
         cx.config.check(&draft).map_err(ChangeError::Resource)?;
         let revision = self.revision(cx, &draft);
         cx.config.check_size(&revision)?;

@@ -20,10 +20,10 @@ mod wake_set;
 pub use command::Call;
 pub use command::*;
 pub use command::{CommandRequest, Permit};
-pub(crate) use configure::CommitRequest;
 pub use configure::{
     CONFIGURE_TIMEOUT, ChangeError, ConfigChange, ConfigDisk, ConfigState, Controller, configure,
 };
+pub(crate) use configure::{CommitRequest, Unconfirmed};
 pub use context::KernelContext;
 pub use jobs::{JobSiteStats, Jobs};
 pub use login::{Login, Pipe, SharedPipe};

@@ -101,6 +101,22 @@ fn an_unconfirmed_change_is_undone_even_if_it_isolates_the_nodes() {
 }
 
 #[test]
+fn a_further_edit_does_not_defeat_the_rollback() {
+    let mut world = cluster();
+    apply(
+        &mut world,
+        &ISOLATING.replace("udp", "tcp port 22"),
+        "--confirm 5s",
+    );
+    let answer = world.exec(1, "firewall add allow in tcp port 22").text;
+    assert!(answer.contains("has an unconfirmed change"), "{answer}");
+    world.exec_ok(1, "lb create web 7000");
+    world.run_for(Duration::from_secs(10));
+    assert_eq!(nodes_showing(&mut world, "firewall list", "port 22"), 0);
+    assert_eq!(nodes_showing(&mut world, "lb", "web"), 3);
+}
+
+#[test]
 fn a_node_that_missed_the_confirmation_does_not_undo_the_change_for_all() {
     let mut world = cluster();
     apply(

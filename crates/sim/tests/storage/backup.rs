@@ -306,3 +306,18 @@ fn a_resource_that_cannot_be_put_in_force_is_restored_and_reported() {
         "not in force: backup.future",
     );
 }
+
+#[test]
+fn a_target_that_a_container_mounts_is_not_backed_up() {
+    let world = &mut single();
+    world
+        .put_file(0, "hello.wasm", &programs::compile("hello").unwrap())
+        .unwrap();
+    run(
+        world,
+        0,
+        "backup create local; mkdir data; put data/a 1; put data/b 2; \
+        containers create hello.wasm --memory 128K -v backups:/x -v data:/y",
+    );
+    assert_contains(&run(world, 0, "backup create local"), " 2 container files");
+}

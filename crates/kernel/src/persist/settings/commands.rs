@@ -1,7 +1,7 @@
 //! `config`: the whole configuration as one file, and its history.
 
 use super::SettingsStore;
-use super::confirmation::{self, Unconfirmed};
+use super::confirmation;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use alloc::format;
@@ -41,8 +41,8 @@ pub(super) const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "config",
     "export, apply and roll back the whole configuration",
-    "Every command that changes a setting makes a revision. The file is TOML; apply removes what it does not mention, except secrets.
-Options of apply and rollback: --confirm TIME undoes the change unless config confirm follows; --local needs no quorum.
+    "Every command that changes a setting makes a revision. The file is TOML; apply removes what it does not mention, except secrets. \
+Options of apply and rollback: --confirm TIME undoes the change unless config confirm follows; --local needs no quorum. \
 Example: config save cluster.toml; edit cluster.toml; config apply cluster.toml --confirm 60s",
     actions! {
         "status" [] "show the revision, and resources that are not in force on this node", READ_ONLY, read_only(status);

@@ -3,26 +3,12 @@
 //! The undo record is a resource, so every node has it on its disk and runs its own timer. The change is therefore undone
 //! even if it has cut the nodes off from each other. A reboot restarts the node's timer.
 
-use crate::subsystem::{Controller, Failure, KernelContext};
-use alloc::vec::Vec;
+use crate::subsystem::{Controller, Failure, KernelContext, Unconfirmed};
 use rayos_base::log::Level;
 use rayos_base::time::{Duration, Instant};
-use rayos_config::{Configuration, Kind, Resource, ResourceChange, Schema};
-use serde::{Deserialize, Serialize};
+use rayos_config::{Configuration, Schema};
 
 pub(super) const CONTROLLER: Controller = Controller::passive(&[Schema::of::<Unconfirmed>()]);
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct Unconfirmed {
-    /// A random number that distinguishes this change from the previous one.
-    id: u64,
-    timeout_ns: u64,
-    undo: Vec<ResourceChange>,
-}
-
-impl Resource for Unconfirmed {
-    const KIND: Kind = Kind::singleton("unconfirmed").internal();
-}
 
 /// Adds to `draft` the record that leads back to `current`.
 pub(super) fn require(

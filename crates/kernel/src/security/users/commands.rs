@@ -128,7 +128,7 @@ fn set(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, options) = (call.excerpt(0), UserOptions::parse(call)?);
     edit_user(call, cx, move |user| {
         options.apply_to(user);
-        Ok(format!("changed {} {name}", user.role))
+        Ok(format!("changed user {name} ({})", user.role))
     })
 }
 

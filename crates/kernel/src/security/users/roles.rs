@@ -66,7 +66,7 @@ const OPERATOR: &[Permission] = &[
 /// The only folder whose files an operator can use. The others may hold keys, or files that the kernel trusts.
 const OPERATOR_FOLDER: &str = "apps";
 /// The folders that the kernel or the firmware read.
-const SYSTEM_FOLDERS: [&str; 3] = ["tls", "images", "efi"];
+const SYSTEM_FOLDERS: [&str; 4] = ["tls", "images", "efi", "backups"];
 
 #[derive(Clone, Copy)]
 enum Condition {

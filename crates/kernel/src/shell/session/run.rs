@@ -150,7 +150,7 @@ impl CommandInvocation<'_> {
                 command: named,
                 action,
             };
-            let text = format_args!("{name} needs POST and the kernel's token");
+            let text = format_args!("{name} needs POST and a token");
             return Err(Failure::with_verdict(Verdict::NotReadOnly, text));
         }
         if command.watch.is_some() && !self.is_terminal {
