@@ -12,7 +12,7 @@ use xtask::workspace::{self, TempDir};
 
 use super::client::{self, TIMEOUT};
 
-const OLD_COMMIT: &str = "55facabd";
+const OLD_COMMIT: &str = "67958409";
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
 const KEY: &str = "AAAAC3NzaC1lZDI1NTE5AAAAIM5xqtEIz43N32X/BF/CzGD+QbotLAtfuV8stLSNx4Go";
 
