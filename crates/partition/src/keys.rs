@@ -100,7 +100,7 @@ impl KeySlots {
 pub struct DiskKeys {
     master: Key,
     pub slots: KeySlots,
-    /// The TPM slot that fits the running kernel and its settings.
+    /// The TPM slot sealed to the running kernel and its settings.
     pub boot_slot: Option<TpmSlot>,
 }
 

@@ -178,7 +178,7 @@ impl Cluster {
         self.member.as_mut().map(|member| &mut member.bulk)
     }
 
-    /// A secret that follows from the current cluster key.
+    /// A secret derived from the current cluster key.
     pub fn shared_secret(&self) -> Option<Key> {
         self.transport().map(|it| derive_secret(it.cluster_key()))
     }

@@ -1,4 +1,4 @@
-//! Copies the cluster's images to every node, so that any can take over.
+//! Replicates the cluster's images to every node.
 //!
 //! Limits: a node fetches one image at a time, and holds one image in memory to serve to other nodes. Invariant: an
 //! image is stored only if it matches its digest.
