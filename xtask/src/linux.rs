@@ -205,17 +205,18 @@ pub fn copy_file(root: &Path, from: &Path) -> anyhow::Result<()> {
 
 /// Copies a host program and its shared libraries below `root`.
 pub fn copy_with_libraries(root: &Path, program: &Path) -> anyhow::Result<()> {
-    let output = process::output(
-        Command::new("ldd").arg(program),
-        Deadline::after(RESPONSE_TIMEOUT),
-    )?;
-    if !output.success {
+    if !program.is_file() {
         bail!(
             "{} is not installed; `cargo xtask doctor --install --for benchmarks` installs it",
             program.display()
         );
     }
     copy_file(root, program)?;
+    // For a static program, `ldd` fails and lists nothing.
+    let output = process::output(
+        Command::new("ldd").arg(program),
+        Deadline::after(RESPONSE_TIMEOUT),
+    )?;
     let words = output.stdout.split_whitespace();
     let mut libraries = words.filter(|word| word.starts_with('/'));
     libraries.try_for_each(|library| copy_file(root, Path::new(library)))

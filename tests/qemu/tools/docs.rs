@@ -39,6 +39,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("cargo xtask bench guest", MEASURES_ALONE),
     ("cargo xtask bench keys", MEASURES_ALONE),
     ("cargo xtask bench mesh", MEASURES_ALONE),
+    ("cargo xtask bench s3", MEASURES_ALONE),
     ("cargo xtask bench shards", MEASURES_ALONE),
     ("cargo xtask bench bft", MEASURES_ALONE),
     ("cargo xtask doctor", "its verdict is about this machine"),

@@ -1,6 +1,7 @@
 //! `bench`: compares RayOS with Linux in the same QEMU and the same run.
 
 mod boot;
+mod cluster;
 mod comparison;
 mod containers;
 mod disk;
@@ -8,6 +9,7 @@ mod forward;
 mod guest;
 mod host;
 mod keys;
+mod linux_server;
 mod machines;
 mod memory;
 mod mesh;
@@ -16,6 +18,7 @@ mod quantity;
 mod raft;
 mod real_time;
 mod runs;
+mod s3;
 mod statistics;
 mod work;
 
@@ -80,6 +83,8 @@ enum Name {
     Net,
     /// Replicated store: one node beside Redis, three beside etcd
     Raft,
+    /// Objects: PUT and GET on one and three nodes, beside Garage and MinIO
+    S3,
     /// Sharded store: writes and transactions with 1 to 5 nodes and 1 to 16 shards, compared with PostgreSQL and etcd
     Shards,
     /// Notary: ledger appends compared with replicated store writes on the same four nodes
@@ -104,6 +109,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Mesh => mesh::bench()?,
         Name::Net => net::bench()?,
         Name::Raft => raft::bench()?,
+        Name::S3 => s3::bench()?,
         Name::Shards => raft::shards::bench()?,
         Name::Bft => raft::notary::bench()?,
         Name::Rt => real_time::bench(options.seconds, options.shift)?,

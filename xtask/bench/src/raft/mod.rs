@@ -3,7 +3,6 @@
 //! The comparison with Redis uses one node, and the one with etcd uses three.
 
 mod grpc;
-mod linux_guest;
 mod members;
 pub mod notary;
 pub mod postgres;
@@ -11,13 +10,17 @@ pub mod shards;
 pub mod single;
 pub mod writers;
 
+use super::cluster::GuestShape;
 use super::comparison::Bench;
 
 use super::runs::{Metric, NamedSystem, Report, SystemUnderTest, compare};
 
-/// The disk size, which determines the store's quota. The disk must hold several of etcd's 64 MiB files.
-const DISK_MIB: usize = 1024;
-const MEMORY_MIB: u32 = 512;
+/// The disk must hold several of etcd's 64 MiB files.
+const SHAPE: GuestShape = GuestShape {
+    memory_mib: 512,
+    disk_mib: 1024,
+    is_sparse: false,
+};
 
 pub fn bench() -> anyhow::Result<Bench> {
     let mut comparisons = single::comparisons()?;

@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::Context;
 use xtask::cluster::Cluster;
 
-use super::members::{Disks, plan};
 use super::writers::{self, WriteProtocol};
-use super::{Metric, NamedSystem, Report, SystemUnderTest, compare};
+use super::{Metric, NamedSystem, Report, SHAPE, SystemUnderTest, compare};
+use crate::cluster::Disks;
 use crate::comparison::Bench;
 use crate::quantity::RatioTarget;
 
@@ -47,7 +47,7 @@ struct ReplicatedService {
 
 pub fn bench() -> anyhow::Result<Bench> {
     let settings = format!("founders={MEMBERS} token={TOKEN}");
-    let (plan, disks) = plan(MEMBERS, &settings, &|_| Ok(()))?;
+    let (plan, disks) = SHAPE.plan(MEMBERS, &settings, &|_| Ok(()))?;
     let cluster = Cluster::boot(&plan)?;
     let ports = cluster
         .node_numbers()

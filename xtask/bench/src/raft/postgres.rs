@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use xtask::workspace::TempDir;
 use xtask::{doctor, linux, process};
 
-use super::linux_guest;
+use crate::linux_server;
 
 pub const PORT: u16 = 5432;
 /// The user that PostgreSQL runs as, since it refuses to run as root.
@@ -38,7 +38,7 @@ pub fn guest() -> anyhow::Result<linux::Guest> {
     // Clear the generated configuration: it names the host's time zone, which the guest lacks.
     std::fs::write(data.join("postgresql.conf"), "")?;
     let shared = Path::new("/usr/share").join(home.strip_prefix("/usr/lib")?);
-    linux_guest::prepare(
+    linux_server::prepare(
         "postgres",
         &server.to_string_lossy(),
         &START.replace("SERVER", &server.to_string_lossy()),

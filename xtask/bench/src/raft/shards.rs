@@ -6,13 +6,18 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::members::{ClusterMembers, boot_etcd, boot_linux, boot_rayos, sparse_plan};
+use super::members::{ClusterMembers, boot_etcd, boot_linux, boot_rayos};
 use super::writers::WriteProtocol;
-use super::{Metric, NamedSystem, Report, SystemUnderTest, compare, postgres};
+use super::{Metric, NamedSystem, Report, SHAPE, SystemUnderTest, compare, postgres};
+use crate::cluster::GuestShape;
 use crate::comparison::Bench;
 use crate::quantity::RatioTarget;
 
 const NOTE: &str = "16 clients are spread over the nodes. A write stores 256 bytes; a transaction stores two such values atomically, under keys that no other client uses. All disks are sparse files. The guests that are not measured stand still. More nodes can only be faster on a host with a core for each.";
+const SPARSE: GuestShape = GuestShape {
+    is_sparse: true,
+    ..SHAPE
+};
 const CLIENTS: usize = 16;
 const WRITES_FOR: Duration = Duration::from_millis(2500);
 
@@ -40,7 +45,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         1,
         WriteProtocol::PostgresPairs,
         postgres::PORT,
-        sparse_plan,
+        SPARSE,
     )?;
     let postgres = party(
         "PostgreSQL",
@@ -49,12 +54,12 @@ pub fn bench() -> anyhow::Result<Bench> {
     );
     let etcd = party(
         "etcd",
-        &shared(boot_etcd(WriteProtocol::EtcdPairs, sparse_plan)?.1),
+        &shared(boot_etcd(WriteProtocol::EtcdPairs, SPARSE)?.1),
         WriteProtocol::EtcdPairs,
     );
     let mut comparisons = Vec::new();
     for (nodes, peer) in [(1, Some(postgres)), (3, Some(etcd)), (5, None)] {
-        let members = shared(boot_rayos(nodes, sparse_plan)?);
+        let members = shared(boot_rayos(nodes, SPARSE)?);
         let pairs = party("RayOS transactions", &members, WriteProtocol::RedisPairs);
         let writes = party("RayOS writes", &members, WriteProtocol::Redis);
         for shards in [1, 4, 16] {

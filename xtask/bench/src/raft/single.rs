@@ -10,12 +10,12 @@ use xtask::namespace::Namespace;
 use xtask::process;
 use xtask::qemu::QemuConfig;
 
-use super::linux_guest;
 use super::writers::{self, WriteProtocol};
-use super::{DISK_MIB, MEMORY_MIB, NamedSystem, Report, SystemUnderTest, compare};
+use super::{NamedSystem, Report, SHAPE, SystemUnderTest, compare};
 use crate::comparison::Comparison;
 use crate::disk::image::Image;
 use crate::guest::Guest;
+use crate::linux_server;
 use crate::net::guest::{GUEST, PREFIX_LEN, TapGuest};
 use crate::runs::PARITY_METRICS;
 
@@ -58,15 +58,15 @@ pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
         guest.format_disk()?;
         Ok(guest)
     })?;
-    let linux = linux_guest::prepare("redis", SERVER, SERVE, &|_| Ok(()))?;
+    let linux = linux_server::prepare("redis", SERVER, SERVE, &|_| Ok(()))?;
     let redis = boot("raft-redis.img", |config, image| {
-        linux_guest::format_ext4(image)?;
+        linux_server::format_ext4(image)?;
         let config = config.setting(&format!("net.ifnames=0 eth0={GUEST}/{PREFIX_LEN}"));
         Guest::boot_linux(
             config,
             &linux.kernel,
             &linux.initramfs,
-            linux_guest::START_MARKER,
+            linux_server::START_MARKER,
         )
     })?;
     let ours: NamedSystem<Load> = ("RayOS".to_string(), Rc::new(RefCell::new(rayos)));
@@ -84,10 +84,10 @@ fn boot(
     name: &str,
     start: impl FnOnce(QemuConfig, &Path) -> anyhow::Result<Guest>,
 ) -> anyhow::Result<TapGuest> {
-    let image = Image::create_in_cache(name, DISK_MIB)?;
+    let image = Image::create_in_cache(name, SHAPE.disk_mib)?;
     let path = image.path().to_path_buf();
     TapGuest::boot(Some(image), |config, namespace| {
-        let guest = start(config.memory_mib(MEMORY_MIB), &path)?;
+        let guest = start(config.memory_mib(SHAPE.memory_mib), &path)?;
         namespace.run_inside(|| {
             writers::wait_until_writable(WriteProtocol::Redis, (GUEST, PORT).into())
         })??;
