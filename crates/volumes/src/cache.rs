@@ -414,6 +414,7 @@ impl Volumes {
                     pool.fail(PoolFailure::Disk(error));
                 }
             }
+            TransferPurpose::Space(page) => pool.on_space_io(page, completed),
             TransferPurpose::Flush => match completed.result {
                 Ok(()) => pool.on_flushed(),
                 Err(error) => pool.fail(PoolFailure::Disk(error)),
@@ -445,6 +446,7 @@ impl BlockPool {
         };
         let Err(kind) = result else {
             self.cache.end_reading(frame, completed.buffer, None);
+            self.retry.on_success();
             return;
         };
         let member = completed.member;

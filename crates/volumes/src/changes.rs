@@ -14,7 +14,7 @@ use crate::row::{
     is_valid_name,
 };
 use crate::table::TreeRoot;
-use crate::tree::DroppedTree;
+use crate::walk::PageCursor;
 use crate::{BlockPool, DistributedVolumes, Volumes};
 use rayos_base::fixed::Table;
 use rayos_base::metric::Usage;
@@ -203,13 +203,17 @@ impl BlockPool {
 }
 
 impl VolumeChange {
-    /// Whether the change can be applied now. A detach or a restore waits for running operations on its volume.
+    /// Whether the change can be applied now. A detach or a restore waits for running operations on its volume, and a
+    /// change that drops a tree waits until the reaper can take it.
     fn can_apply(&self, pool: &BlockPool, objects: &Objects) -> bool {
         match self {
             VolumeChange::Detach { volume } => {
                 pool.live_named(volume).is_none_or(|it| it.pending == 0)
             }
-            VolumeChange::Restore { volume, .. } => !objects.is_running_on(pool, volume),
+            VolumeChange::Restore { volume, .. } => {
+                !objects.is_running_on(pool, volume) && pool.reaper.has_space()
+            }
+            VolumeChange::Delete { .. } => pool.reaper.has_space(),
             _ => true,
         }
     }
@@ -369,6 +373,7 @@ impl ChangeQueue {
             pending.progress = ChangeProgress::Done(Ok(()));
             let is_delete = matches!(pending.change, VolumeChange::Delete { .. });
             pool.needs_recount |= is_delete && pool.lost_pages > 0;
+            pool.has_deleted |= is_delete;
             pool.on_change_done(&pending.change);
         }
         for live in pool.live.iter_mut().flatten() {
@@ -388,9 +393,9 @@ impl BlockPool {
         }
     }
 
-    /// Frees the slots of deleted volumes once their blocks are released.
+    /// Frees the slots of deleted volumes once their requests have ended. No deletion may be committing.
     pub(crate) fn purge_deleted(&mut self) {
-        if self.has_deferred_frees() {
+        if !self.has_deleted {
             return;
         }
         for slot in 0..self.live.len() {
@@ -401,6 +406,8 @@ impl BlockPool {
                 self.live[slot] = None;
             }
         }
+        let mut volumes = self.live.iter().flatten();
+        self.has_deleted = volumes.any(|live| live.state == VolumeState::Deleted);
     }
 
     pub(crate) fn apply_change(&mut self, change: &VolumeChange) -> Result<(), VolumeError> {
@@ -559,13 +566,8 @@ impl BlockPool {
     }
 
     fn drop_tree(&mut self, root: TreeRoot) {
-        if let Some((tree, levels)) = self.table.tree(root)
-            && !tree.root.is_none()
-        {
-            self.open.released.trees.push(DroppedTree {
-                pointer: tree.root,
-                position: PagePosition::root(levels),
-            });
+        if let Some((tree, levels)) = self.table.tree(root) {
+            self.release_tree(PageCursor::new(tree.root, PagePosition::root(levels)));
         }
     }
 }

@@ -5,11 +5,10 @@
 
 use crate::error::PoolFailure;
 use crate::journal::{Journal, JournalError, Lsn};
-use crate::limits::VOLUME_FREED_MAX;
 use crate::page::LEVELS_MAX;
 use crate::row::{JournalRecord, JournalRow};
 use crate::transfers::TransferPurpose;
-use crate::tree::{DeferredFrees, seal};
+use crate::tree::seal;
 use crate::{BlockPool, COMMIT_AFTER};
 use alloc::boxed::Box;
 use rayos_base::crc32c::crc32c;
@@ -24,7 +23,6 @@ const DAMAGED_ROWS_MAX: usize = 8;
 /// The transaction that accepts changes.
 pub(crate) struct OpenTransaction {
     pub generation: u64,
-    pub released: DeferredFrees,
     /// When the transaction's first change was made.
     pub since: Option<Instant>,
     /// Whether a caller is waiting for the transaction to become durable.
@@ -38,7 +36,6 @@ pub(crate) struct OpenTransaction {
 pub(crate) struct CommittingTransaction {
     stage: Stage,
     generation: u64,
-    released: DeferredFrees,
     pub record: Box<JournalRecord>,
     /// The number of pages that are being written.
     writing: usize,
@@ -62,7 +59,6 @@ enum Stage {
     Flushing,
     Record,
     Journal(Lsn),
-    Releasing,
     /// Appending the whole table to the journal.
     Table,
     TableDurable(Lsn),
@@ -72,7 +68,6 @@ impl OpenTransaction {
     pub(crate) fn new() -> Self {
         Self {
             generation: 1,
-            released: DeferredFrees::default(),
             since: None,
             is_commit_requested: false,
             is_pool_changed: false,
@@ -81,7 +76,6 @@ impl OpenTransaction {
 
     /// Resets the state for a mount.
     pub(crate) fn reset(&mut self) {
-        self.released.clear();
         self.since = None;
         self.is_commit_requested = false;
         self.is_pool_changed = false;
@@ -116,7 +110,6 @@ impl CommittingTransaction {
     /// Resets the state for a mount.
     pub(crate) fn reset(&mut self, generation: u64) {
         self.stage = Stage::Idle;
-        self.released.clear();
         self.writing = 0;
         self.durable = generation;
         self.table = None;
@@ -126,7 +119,7 @@ impl CommittingTransaction {
     pub(crate) fn generation(&self) -> Option<u64> {
         let is_under_way = !matches!(
             self.stage,
-            Stage::Idle | Stage::Releasing | Stage::Table | Stage::TableDurable(_)
+            Stage::Idle | Stage::Table | Stage::TableDurable(_)
         );
         is_under_way.then_some(self.generation)
     }
@@ -135,7 +128,7 @@ impl CommittingTransaction {
 impl BlockPool {
     pub(crate) fn is_commit_due(&self) -> bool {
         let is_due = self.open.next_deadline().is_some_and(|at| at <= self.now);
-        let is_large = self.open.released.blocks.len() > VOLUME_FREED_MAX / 2;
+        let is_large = self.counts.is_large();
         self.open.has_changes() && (self.open.is_commit_requested || is_due || is_large)
     }
 
@@ -155,7 +148,7 @@ impl BlockPool {
             self.seal_volume(slot, &mut damaged_left);
         }
         apply_changes(self);
-        core::mem::swap(&mut self.commit.released, &mut self.open.released);
+        self.counts.seal(self.reaper.remaining());
         self.open.generation = generation + 1;
         self.open.since = None;
         self.open.is_commit_requested = false;
@@ -218,16 +211,13 @@ impl BlockPool {
             self.fail(PoolFailure::Journal);
             return true;
         }
-        let before = self.commit.stage;
+        let (before, mut has_progressed) = (self.commit.stage, false);
         match before {
-            Stage::Idle => {
-                if journal.wants_checkpoint() {
-                    self.commit.stage = Stage::Table;
-                    self.commit.table_rows = 0;
-                    self.commit.table = None;
-                }
+            Stage::Idle => self.maybe_begin_checkpoint(journal),
+            Stage::Pages => {
+                has_progressed = self.counts.write_sealed(&mut self.transfers, &self.members);
+                self.write_pages();
             }
-            Stage::Pages => self.write_pages(),
             Stage::Flushing => {}
             Stage::Record => match self.append_transaction(journal) {
                 Ok(lsn) => self.commit.stage = Stage::Journal(lsn),
@@ -235,11 +225,10 @@ impl BlockPool {
                 Err(JournalError::Failed) => self.fail(PoolFailure::Journal),
             },
             Stage::Journal(lsn) => match self.unrecorded_stale_members() {
-                0 if journal.is_durable(lsn) => self.become_durable(),
+                0 if journal.is_durable(lsn) => self.become_durable(journal),
                 0 => {}
                 missed => self.log_stale_members(missed, journal),
             },
-            Stage::Releasing => self.release_blocks(),
             Stage::Table => self.append_table(journal),
             Stage::TableDurable(last) => {
                 if journal.is_durable(last) {
@@ -251,7 +240,15 @@ impl BlockPool {
                 }
             }
         }
-        self.commit.stage != before
+        has_progressed || self.commit.stage != before
+    }
+
+    fn maybe_begin_checkpoint(&mut self, journal: &dyn Journal) {
+        if journal.wants_checkpoint() {
+            self.commit.stage = Stage::Table;
+            self.commit.table_rows = 0;
+            self.commit.table = None;
+        }
     }
 
     fn write_pages(&mut self) {
@@ -265,7 +262,10 @@ impl BlockPool {
             self.transfers.start(spec, Some(buffer), &self.members);
         }
         let is_written = self.commit.writing == 0 && self.cache.next_sealed().is_none();
-        if is_written && self.transfers.space() > 0 {
+        if is_written && self.counts.is_written() && self.transfers.space() > 0 {
+            if let Some(space_map) = self.counts.row() {
+                self.put_row(JournalRow::SpaceMap(space_map));
+            }
             self.commit.stage = Stage::Flushing;
             let spec = TransferPurpose::Flush.spec(Flush, 0, IoPriority::URGENT);
             self.transfers.start(spec, None, &self.members);
@@ -282,25 +282,15 @@ impl BlockPool {
         }
     }
 
-    fn become_durable(&mut self) {
+    fn become_durable(&mut self, journal: &dyn Journal) {
         self.commit.durable = self.commit.generation;
         self.commit.count += 1;
         let took = self.now.since(self.commit.started_at);
         self.commit.latency_max = self.commit.latency_max.max(took);
-        self.commit.stage = Stage::Releasing;
-    }
-
-    fn release_blocks(&mut self) {
-        while let Some(block) = self.commit.released.blocks.pop() {
-            self.counts.decrement(block);
-        }
-        while let Some(tree) = self.commit.released.trees.last() {
-            if !self.reaper.release(*tree, &mut self.counts) {
-                return;
-            }
-            self.commit.released.trees.pop();
-        }
+        self.counts.on_durable();
         self.commit.stage = Stage::Idle;
+        // Under load, the next transaction is sealed at once, so this is the only chance.
+        self.maybe_begin_checkpoint(journal);
     }
 
     fn append_transaction(&mut self, journal: &mut dyn Journal) -> Result<Lsn, JournalError> {
@@ -373,9 +363,5 @@ impl BlockPool {
                 }
             }
         }
-    }
-
-    pub(crate) fn has_deferred_frees(&self) -> bool {
-        !self.commit.released.is_empty() || !self.open.released.is_empty()
     }
 }

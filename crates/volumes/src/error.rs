@@ -12,13 +12,12 @@ use rayos_block::IoError;
 pub enum VolumeError {
     #[error("no pool is in use; see storage status")]
     NotMounted,
-    /// The block maps are being scanned.
     #[error("the volumes are being mounted; try again")]
     Mounting,
     /// No more writes are possible; durable data is intact.
     #[error("{0}")]
     PoolFailed(PoolFailure),
-    /// A page of a map is lost, so it is not known which blocks are free.
+    /// Pages of a block map and of the space map are lost, so it is not known which blocks are free.
     #[error(
         "the pool is read-only because part of a block map is lost; delete the degraded volumes and snapshots"
     )]
@@ -126,9 +125,12 @@ pub enum PoolFailure {
     Disk(IoError),
     #[error("the pool stopped: its log failed; see storage logs")]
     Journal,
-    /// There is not enough memory for the reference counts of the blocks in use.
+    /// There is not enough memory for the pool's buffers.
     #[error("not enough memory for the pool; give the machine more")]
     Memory,
+    /// A page of the space map was lost while the space map was being rebuilt.
+    #[error("the pool stopped: its disk does not return what was written; replace it")]
+    SpaceMap,
     #[error("{0}")]
     Row(RowError),
     /// The disk holds a different pool, or a different member of this pool.

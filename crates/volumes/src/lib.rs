@@ -1,9 +1,9 @@
 //! Named, checksummed, copy-on-write volumes over one pool of blocks.
 //!
-//! Data in use is never overwritten. A transaction writes data and changed map pages to free
-//! blocks, flushes, and appends one record with the new roots to the log. The blocks that it
-//! replaced are free once that record is durable. So a power cut leaves exactly the state of the
-//! last durable record.
+//! Data in use is never overwritten. A transaction writes data, changed map pages and changed
+//! reference counts to unused blocks, flushes, and appends one record with the new roots to the
+//! log. The blocks that it replaced are free once that record is durable. So a power cut leaves
+//! exactly the state of the last durable record.
 //!
 //! [`Volumes`] is the pool and [`Journal`] its log. A [`VolumeChange`] creates, snapshots or
 //! deletes a volume; a [`VolumeRequest`] reads or writes its blocks.
@@ -55,11 +55,13 @@ mod mount;
 mod objects;
 pub mod page;
 mod raw;
+mod reaper;
 mod ref_counts;
 mod request;
 pub mod row;
 mod scrub;
 mod serve;
+mod space_map;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -82,6 +84,7 @@ pub use page::{BLOCK_BYTES, BLOCK_SECTORS};
 pub use request::{VolumeCaller, VolumeCompletion, VolumeId, VolumeOperation, VolumeRequest};
 pub use row::{PoolRow, RowError, VolumeKind, VolumeLimits, VolumeName, is_valid_name};
 pub use scrub::{LostBlock, ScrubMode, ScrubProgress};
+pub use space_map::{SpaceEntry, SpaceState};
 pub use table::VolumeTable;
 pub use view::{PoolView, SnapshotView, VolumeView};
 
@@ -99,17 +102,21 @@ use objects::Objects;
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Ring;
 use rayos_base::time::{Duration, Instant};
-use rayos_block::{IoCompletion, SubmitIo};
+use rayos_block::{IoCompletion, IoError, SubmitIo};
+use reaper::Reaper;
 use ref_counts::RefCounts;
 use request::VolumeRequests;
 use scrub::{DAMAGES_SHOWN, Scrub};
 use transfers::PoolTransfers;
-use tree::Reaper;
 
 /// The longest time that a transaction stays open if no caller requests a commit.
 pub(crate) const COMMIT_AFTER: Duration = Duration::from_secs(1);
 /// Maximum passes over the state machines in one step.
 const PASSES_MAX: usize = 16;
+/// The delay before a read for the reaper or the space map is repeated after a transient error.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The number of such delays in a row after which the pool fails.
+const RETRIES_MAX: u32 = 40;
 
 /// A pool and the state machines that work on it.
 pub struct Volumes {
@@ -141,19 +148,46 @@ struct BlockPool {
     commit: CommittingTransaction,
     reaper: Reaper,
     bounce_buffers: Vec<Buffer>,
-    /// Number of trees with a lost page. The pool is read-only while this is non-zero.
+    retry: ReadRetry,
+    /// Number of lost pages that rebuilding the space map has found. The pool is read-only while this is non-zero.
     lost_pages: u64,
     lost_blocks: Ring<LostBlock, DAMAGES_SHOWN>,
     /// Set when a tree with a lost page may have been deleted.
     needs_recount: bool,
+    rebuilds: u64,
+    /// Whether a pool of the old format may be converted.
+    may_convert: bool,
+    /// Whether the pool was found to have no space for a conversion.
+    is_conversion_refused: bool,
+    /// Whether a deleted volume may still have its slot.
+    has_deleted: bool,
     is_unmounting: bool,
     now: Instant,
+}
+
+/// Delays reads that no request could report an error for.
+#[derive(Default)]
+struct ReadRetry {
+    until: Option<Instant>,
+    failures: u32,
+}
+
+impl ReadRetry {
+    const fn is_waiting(&self) -> bool {
+        self.until.is_some()
+    }
+
+    const fn on_success(&mut self) {
+        self.failures = 0;
+    }
 }
 
 #[derive(PartialEq)]
 enum Phase {
     Unmounted,
     Mounting,
+    /// The space map of a mounted pool is being rebuilt. Requests are accepted, and wait.
+    Rebuilding,
     Ready,
     Failed(PoolFailure),
 }
@@ -180,9 +214,14 @@ impl Volumes {
             commit: CommittingTransaction::default(),
             reaper: Reaper::default(),
             bounce_buffers: Vec::new(),
+            retry: ReadRetry::default(),
             lost_pages: 0,
             lost_blocks: Ring::new(),
             needs_recount: false,
+            rebuilds: 0,
+            may_convert: false,
+            is_conversion_refused: false,
+            has_deleted: false,
             is_unmounting: false,
             now: Instant::ZERO,
         };
@@ -210,11 +249,14 @@ impl Volumes {
     pub fn step(&mut self, now: Instant, io: &mut dyn SubmitIo, journal: &mut dyn Journal) {
         self.pool.now = now;
         self.has_more_work = false;
+        self.pool.retry.until.take_if(|until| *until <= now);
         for _ in 0..PASSES_MAX {
             let mut has_progressed = self.poll_transfers() | self.poll_internal_requests();
             has_progressed |= match &self.pool.phase {
                 Phase::Unmounted => false,
-                Phase::Mounting => self.mount.advance(&mut self.pool, &mut self.scrub),
+                Phase::Mounting | Phase::Rebuilding => {
+                    self.mount.advance(&mut self.pool, &mut self.scrub)
+                }
                 Phase::Ready => self.work(io, journal),
                 Phase::Failed(failure) => {
                     let error = VolumeError::PoolFailed(*failure);
@@ -224,6 +266,7 @@ impl Volumes {
                 }
             };
             has_progressed |= self.advance_commands();
+            self.pool.read_counts();
             has_progressed |= self
                 .pool
                 .transfers
@@ -242,16 +285,28 @@ impl Volumes {
         if pool.commit.durable != durable {
             changes.on_durable(pool);
         }
+        if pool.commit.generation().is_none() {
+            pool.purge_deleted();
+        }
+        let is_recount_due = pool.is_recount_due();
+        pool.open.is_commit_requested |= is_recount_due && pool.open.has_changes();
         if pool.commit.is_idle() && (pool.is_commit_due() || changes.has_ready(pool, objects)) {
             pool.seal(|pool| changes.apply(pool, objects, &self.distributed));
             self.scrub.maybe_pin_root(pool);
             has_progressed = true;
         }
+        if is_recount_due {
+            // Nothing else runs, so that this is the last transaction.
+            let is_committed = pool.commit.is_idle() && !pool.open.has_changes();
+            if is_committed {
+                self.mount.recount(pool);
+            }
+            return has_progressed | is_committed;
+        }
         has_progressed |= self.requests.serve(pool, io);
         has_progressed |= pool.reap();
         has_progressed |= self.scrub.advance(pool, !self.requests.is_empty());
-        pool.purge_deleted();
-        has_progressed | self.maybe_recount() | self.maybe_finish_unmount()
+        has_progressed | self.maybe_finish_unmount()
     }
 
     fn has_ready_changes(&self) -> bool {
@@ -290,13 +345,10 @@ impl Volumes {
         !self.is_ready() || is_committed && !self.has_ready_changes() && self.requests.is_empty()
     }
 
-    fn maybe_recount(&mut self) -> bool {
-        let is_due = self.pool.needs_recount && self.is_quiescent();
-        if is_due {
-            self.pool.needs_recount = false;
-            self.mount.recount(&mut self.pool);
-        }
-        is_due
+    /// Lets a pool of the old format get a space map, now or when it is mounted. Kernels that know only the old format
+    /// refuse the pool from then on.
+    pub fn allow_conversion(&mut self) {
+        self.has_more_work |= !core::mem::replace(&mut self.pool.may_convert, true);
     }
 
     /// Stops accepting requests, commits, then drops the pool's state.
@@ -347,7 +399,7 @@ impl Volumes {
     }
 
     pub const fn is_ready(&self) -> bool {
-        matches!(self.pool.phase, Phase::Ready)
+        matches!(self.pool.phase, Phase::Ready | Phase::Rebuilding)
     }
 
     /// Returns when `step` must next be called, even if nothing else happens.
@@ -355,10 +407,11 @@ impl Volumes {
         if self.has_more_work {
             return Some(self.pool.now);
         }
-        let is_ready = self.is_ready();
+        let is_ready = self.pool.phase == Phase::Ready;
         let can_seal = is_ready && self.pool.commit.is_idle();
         let deadlines = [
             self.pool.transfers.next_deadline(),
+            self.pool.retry.until,
             self.pool.open.next_deadline().filter(|_| can_seal),
             self.requests.ready_at.filter(|_| is_ready),
             self.scrub
@@ -397,6 +450,11 @@ impl BlockPool {
     fn reset(&mut self) {
         self.is_unmounting = false;
         self.needs_recount = false;
+        self.rebuilds = 0;
+        self.is_conversion_refused = false;
+        self.retry = ReadRetry::default();
+        self.reaper = Reaper::default();
+        self.counts.open(Default::default(), SpaceEntry::default());
         self.phase = Phase::Unmounted;
         self.table = VolumeTable::new();
         self.cache.clear();
@@ -410,11 +468,29 @@ impl BlockPool {
     /// Returns an error unless the pool accepts requests.
     fn check_ready(&self) -> Result<(), VolumeError> {
         match &self.phase {
-            Phase::Ready if self.is_unmounting => Err(VolumeError::NotMounted),
+            Phase::Ready | Phase::Rebuilding if self.is_unmounting => Err(VolumeError::NotMounted),
             Phase::Unmounted => Err(VolumeError::NotMounted),
             Phase::Mounting => Err(VolumeError::Mounting),
-            Phase::Ready => Ok(()),
+            Phase::Ready | Phase::Rebuilding => Ok(()),
             Phase::Failed(failure) => Err(VolumeError::PoolFailed(*failure)),
+        }
+    }
+
+    /// Starts to read the pages of the space map that were missed.
+    fn read_counts(&mut self) {
+        if !self.retry.is_waiting() && !matches!(self.phase, Phase::Failed(_)) {
+            self.counts.read_wanted(&mut self.transfers, &self.members);
+        }
+    }
+
+    /// Handles a transient error of a read for the reaper or the space map.
+    fn retry_later(&mut self, error: IoError) {
+        if !self.retry.is_waiting() {
+            self.retry.until = Some(self.now + RETRY_DELAY);
+            self.retry.failures += 1;
+        }
+        if self.retry.failures > RETRIES_MAX {
+            self.fail(PoolFailure::Disk(error));
         }
     }
 
@@ -431,7 +507,7 @@ impl Volumes {
     fn into_buffers(mut self) -> Vec<Buffer> {
         let mut buffers = core::mem::take(&mut self.pool.bounce_buffers);
         buffers.extend(self.pool.cache.into_buffers());
-        buffers.extend(self.pool.counts.into_buffers());
+        buffers.extend(self.pool.counts.buffers);
         buffers.extend(self.pool.transfers.into_buffers());
         let requests = self.requests.slots.iter_mut().flatten();
         buffers.extend(requests.filter_map(|running| running.request.data.take()));

@@ -9,8 +9,10 @@ limits! {
     VOLUME_REPLICAS_MAX = 3;
     /// Maximum length of a volume or snapshot name, in bytes.
     VOLUME_NAME_MAX = 32;
-    /// Maximum number of 4 KiB blocks in the pool (16 GiB). Each block needs nine bits of memory.
-    VOLUME_POOL_BLOCKS_MAX = 4 << 20;
+    /// Maximum number of 4 KiB blocks in the pool (16 TiB), because block numbers have 32 bits.
+    VOLUME_POOL_BLOCKS_MAX = u32::MAX as usize;
+    /// Number of pages of the space map that the cache can hold. Each has the reference counts of 8 MiB.
+    VOLUME_SPACE_PAGES = 256;
     /// Number of block map pages that the cache can hold.
     VOLUME_MAP_PAGES = 96;
     /// Maximum number of block map pages that one transaction can change.
@@ -23,10 +25,10 @@ limits! {
     VOLUME_REQUEST_BLOCKS_MAX = 32;
     /// Maximum number of concurrent disk transfers. One transaction and one request fit together.
     VOLUME_TRANSFERS_MAX = 128;
-    /// Maximum number of blocks that one transaction can free.
-    VOLUME_FREED_MAX = 4096;
-    /// Maximum number of dropped map trees waiting to be freed. This is enough for four transactions.
-    VOLUME_DROPPED_MAX = 4 * (VOLUME_DIRTY_PAGES_MAX + VOLUME_CHANGES_MAX);
+    /// Maximum number of blocks whose reference counts one transaction can change.
+    VOLUME_DELTAS_MAX = 16 * 1024;
+    /// Maximum number of deleted map trees waiting to be freed. Their list must fit into the root of the space map.
+    VOLUME_DROPPED_MAX = 160;
     /// Maximum number of pending changes to the table of volumes.
     VOLUME_CHANGES_MAX = 16;
     /// Maximum size of a transaction's journal record, which holds new volume roots and table rows.

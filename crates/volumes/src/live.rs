@@ -137,7 +137,7 @@ named_enum! {
     pub enum VolumeState {
         /// The volume's creation is not durable yet.
         Created => "created",
-        /// The volume's block map is being scanned. This happens at every mount.
+        /// The pool is being mounted.
         Initializing => "initializing",
         Available => "available",
         /// In exclusive use by a tenant.
@@ -157,7 +157,7 @@ named_enum! {
 pub(crate) enum VolumeEvent {
     /// The volume's creation was committed.
     Durable,
-    /// The map has been scanned.
+    /// The pool's reference counts are known.
     Counted,
     Attach,
     Detach,

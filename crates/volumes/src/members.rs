@@ -118,6 +118,7 @@ impl PoolMembers {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct MemberHeader {
     pub pool: u64,
+    /// The size of the pool when the header was written. The pool may have grown since.
     pub blocks: u32,
     pub member: u8,
     pub members: u8,
@@ -172,7 +173,7 @@ impl Volumes {
     pub fn add_member(&mut self, location: MemberLocation) -> Result<usize, VolumeError> {
         self.pool.check_ready()?;
         let pool = self.pool.table.pool().ok_or(VolumeError::NotMounted)?;
-        if location.region.sectors / BLOCK_SECTORS < u64::from(pool.blocks) {
+        if location.region.sectors / BLOCK_SECTORS < u64::from(self.pool.counts.blocks()) {
             return Err(VolumeError::DiskTooSmall);
         }
         let own = pool.disks.iter().position(|disk| *disk == location.journal);

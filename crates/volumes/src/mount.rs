@@ -1,4 +1,7 @@
-//! Mounting: reads the headers, then walks all maps to count references.
+//! Mounting: reads the headers and the root of the space map.
+//!
+//! The space map is rebuilt by a walk of all block maps if it is damaged, if the pool grows, or if the pool has the old
+//! format. That writes only to the area of the space map, so a power cut just makes the next mount start over.
 
 use crate::cache::BadPage;
 use crate::error::{PoolFailure, VolumeError};
@@ -7,14 +10,17 @@ use crate::live::{LiveVolume, VolumeEvent, VolumeState};
 use crate::members::{MemberHeader, MemberState, PoolMembers};
 use crate::objects::DIRECTORY_READ_BLOCKS;
 use crate::page::PagePosition;
-use crate::page::{BLOCK_BYTES, BLOCK_SECTORS};
-use crate::ref_counts::CHUNK_BYTES;
-use crate::row::PoolRow;
+use crate::page::{BLOCK_BYTES, BLOCK_SECTORS, BlockPointer};
+use crate::reaper::Reaper;
+use crate::ref_counts::{CountsMiss, SPACE_BUFFERS};
+use crate::row::{JournalRow, PoolRow, RowError, SpaceMapRow};
 use crate::scrub::Scrub;
+use crate::space_map::{SpaceEntry, SpaceLayout};
 use crate::table::TreeRoot;
 use crate::transfers::{CompletedTransfer, TransferPurpose};
 use crate::walk::{TreeItem, TreeWalk};
 use crate::{BlockPool, Phase, Volumes};
+use alloc::vec::Vec;
 use rayos_base::disk::DiskOperation;
 use rayos_base::time::Instant;
 use rayos_block::region::DiskRegion;
@@ -51,6 +57,10 @@ enum Stage {
     #[default]
     Reading,
     Writing,
+    /// Reading the root of the space map.
+    Loading,
+    /// Waiting for all transfers to end, before the space map is rebuilt.
+    Draining,
     Counting,
 }
 
@@ -67,7 +77,9 @@ impl Volumes {
         match &self.pool.phase {
             Phase::Unmounted => {}
             Phase::Failed(failure) => return Err(VolumeError::PoolFailed(*failure)),
-            Phase::Mounting | Phase::Ready => return Err(VolumeError::Mounting),
+            Phase::Mounting | Phase::Rebuilding | Phase::Ready => {
+                return Err(VolumeError::Mounting);
+            }
         }
         self.pool.now = now;
         let result = self.begin_mount(locations, new_id, memory);
@@ -94,18 +106,12 @@ impl Volumes {
             .ok_or(PoolFailure::NoMember)?;
         self.allocate_buffers(memory)?;
         let pool = &mut self.pool;
-        let usable = found.min(VOLUME_POOL_BLOCKS_MAX as u64) as u32;
-        let wanted = pool.table.pool().map_or(usable, |row| row.blocks);
-        if u64::from(wanted) > found {
+        if pool
+            .table
+            .pool()
+            .is_some_and(|it| u64::from(it.blocks) > found)
+        {
             return Err(PoolFailure::WrongPool);
-        }
-        let counted = pool
-            .counts
-            .init(wanted, &mut || memory.take_buffer(CHUNK_BYTES));
-        match pool.table.pool() {
-            Some(row) if counted < row.blocks => return Err(PoolFailure::Memory),
-            None if u64::from(counted) < BLOCKS_MIN => return Err(PoolFailure::Memory),
-            _ => {}
         }
         pool.members = PoolMembers::default();
         for (member, location) in locations.iter().enumerate() {
@@ -115,8 +121,19 @@ impl Volumes {
             }
         }
         if pool.table.pool().is_none() {
-            pool.create_pool(new_id, locations)?;
+            let created = pool.create_pool(new_id, usable_blocks(found), locations);
+            created.map_err(PoolFailure::Row)?;
         }
+        let space_map = pool.table.space_map();
+        let layout = SpaceLayout {
+            blocks: pool.table.pool().map_or(0, |row| row.blocks),
+            area: space_map.map(|row| row.area),
+        };
+        if !layout.is_valid() {
+            return Err(PoolFailure::Row(RowError::Inconsistent));
+        }
+        let root = space_map.map(|row| row.root).unwrap_or_default();
+        pool.counts.open(layout, root);
         pool.phase = Phase::Mounting;
         self.mount = MountProgress::default();
         for (member, location) in locations.iter().enumerate() {
@@ -132,6 +149,9 @@ impl Volumes {
         while !self.pool.cache.is_complete() {
             self.pool.cache.add(take(BLOCK_BYTES)?);
         }
+        while self.pool.counts.buffers.len() < SPACE_BUFFERS {
+            self.pool.counts.buffers.push(take(BLOCK_BYTES)?);
+        }
         if self.objects.needs_memory() {
             self.objects.buffer = Some(take(DIRECTORY_READ_BLOCKS * BLOCK_BYTES)?);
         }
@@ -145,20 +165,31 @@ impl Volumes {
     }
 }
 
+/// The number of blocks that a pool can use of a region with `blocks` blocks.
+fn usable_blocks(blocks: u64) -> u32 {
+    blocks.min(VOLUME_POOL_BLOCKS_MAX as u64) as u32
+}
+
 impl BlockPool {
-    fn create_pool(&mut self, id: u64, locations: &MemberLocations) -> Result<(), PoolFailure> {
+    fn create_pool(
+        &mut self,
+        id: u64,
+        blocks: u32,
+        locations: &MemberLocations,
+    ) -> Result<(), RowError> {
         let members = locations.iter().flatten().count();
         let pool = PoolRow {
             id,
-            blocks: self.counts.blocks(),
+            blocks,
             members: members as u8,
             stale: 0,
             last_id: 0,
             disks: locations.map(|location| location.map_or(0, |location| location.journal)),
         };
+        self.table.apply(JournalRow::Pool(pool))?;
+        let root = SpaceEntry::default();
         self.table
-            .apply(crate::row::JournalRow::Pool(pool))
-            .map_err(PoolFailure::Row)?;
+            .apply(JournalRow::SpaceMap(SpaceMapRow { area: 1, root }))?;
         self.open.touch_pool(self.now);
         Ok(())
     }
@@ -219,9 +250,34 @@ impl MountProgress {
                 true
             }
             Stage::Writing => {
-                self.stage = Stage::Counting;
-                pool.begin_counting();
+                self.stage = Stage::Loading;
+                pool.load_table();
                 *scrub = Scrub::new();
+                true
+            }
+            Stage::Loading if !pool.counts.is_valid() || pool.grown_layout().is_some() => {
+                self.stage = Stage::Draining;
+                true
+            }
+            Stage::Loading => match pool.counts.load_root() {
+                Ok(dropped) => {
+                    pool.reaper = Reaper::resume(dropped);
+                    pool.end_mount(scrub);
+                    true
+                }
+                Err(CountsMiss) => !pool.counts.is_valid(),
+            },
+            Stage::Draining if !pool.transfers.is_idle() => false,
+            Stage::Draining => {
+                self.stage = Stage::Counting;
+                match pool.grown_layout().or_else(|| pool.converted_layout()) {
+                    None if pool.counts.is_valid() => pool.end_mount(scrub),
+                    layout => pool.begin_counting(layout.unwrap_or(pool.counts.layout()), scrub),
+                }
+                true
+            }
+            Stage::Counting if !pool.counts.is_valid() => {
+                pool.fail(PoolFailure::SpaceMap);
                 true
             }
             Stage::Counting => self.advance_counting(pool, scrub),
@@ -236,9 +292,7 @@ impl MountProgress {
             // Nothing has been committed yet, so any headers belong to an earlier pool.
             return Ok(());
         }
-        let is_ours = |header: &MemberHeader| {
-            header.pool == row.id && header.blocks == row.blocks && header.member < row.members
-        };
+        let is_ours = |header: &MemberHeader| header.pool == row.id && header.member < row.members;
         if headers.iter().flatten().count() > 0 && !headers.iter().flatten().any(is_ours) {
             return Err(PoolFailure::WrongPool);
         }
@@ -272,44 +326,78 @@ impl MountProgress {
 
     /// Runs one step of reference counting. Returns whether more can be done immediately.
     fn advance_counting(&mut self, pool: &mut BlockPool, scrub: &mut Scrub) -> bool {
+        if !pool.counts.is_written() {
+            return pool.counts.write_sealed(&mut pool.transfers, &pool.members);
+        }
         for _ in 0..ENTRIES_PER_STEP {
-            if self.walk.is_done() {
-                let Some(root) = TreeRoot::at(self.root) else {
-                    pool.end_mount();
-                    scrub.request_resync(pool);
-                    return true;
-                };
-                self.root += 1;
-                // Descend into a shared tree only on the first reference to it.
-                if let Some((tree, levels)) = pool.table.tree(root)
-                    && !tree.root.is_none()
-                    && pool.counts.increment(tree.root.block) == 1
-                {
-                    self.walk.enter(tree.root, PagePosition::root(levels));
-                }
-                continue;
+            if pool.counts.is_large() {
+                pool.counts.seal(Vec::new());
+                return true;
             }
-            match self.walk.next(&mut pool.cache) {
-                Ok(TreeItem::Data(pointer, _)) => drop(pool.counts.increment(pointer.block)),
-                Ok(TreeItem::Page(pointer, position)) => {
-                    if pool.counts.increment(pointer.block) == 1 {
-                        self.walk.enter(pointer, position);
-                    }
+            if self.walk.is_done() && TreeRoot::at(self.root).is_none() {
+                if pool.counts.has_deltas() {
+                    pool.counts.seal(Vec::new());
+                } else {
+                    pool.end_counting();
+                    pool.end_mount(scrub);
                 }
-                Ok(TreeItem::PageEnd(..) | TreeItem::End) => {}
-                Err(miss) => match pool.fetch_for(&self.walk, miss, IoPriority::DEFAULT) {
-                    Ok(()) => return false,
-                    Err((position, bad)) => match bad.transient_error() {
-                        Some(error) => {
-                            pool.fail(PoolFailure::Disk(error));
-                            return false;
-                        }
-                        None => self.on_lost_page(pool, position, bad),
-                    },
-                },
+                return true;
+            }
+            if self.count_next(pool) != Ok(true) {
+                return false;
             }
         }
         true
+    }
+
+    /// Counts one reference. Returns `false` if it has to wait.
+    fn count_next(&mut self, pool: &mut BlockPool) -> Result<bool, CountsMiss> {
+        if self.walk.is_done() {
+            let found = TreeRoot::at(self.root).and_then(|root| pool.table.tree(root));
+            if let Some((tree, levels)) = found.filter(|(tree, _)| !tree.root.is_none()) {
+                self.count_page(pool, tree.root, PagePosition::root(levels))?;
+            }
+            self.root += 1;
+            return Ok(true);
+        }
+        match self.walk.next(&mut pool.cache) {
+            Ok(TreeItem::Data(pointer, _)) => pool.counts.increment(pointer.block),
+            Ok(TreeItem::Page(pointer, position)) => {
+                let result = self.count_page(pool, pointer, position);
+                result.inspect_err(|_| self.walk.step_back())?;
+            }
+            Ok(TreeItem::PageEnd(..) | TreeItem::End) => {}
+            Err(_) if pool.retry.is_waiting() => return Ok(false),
+            Err(miss) => {
+                let fetched = pool.fetch_for(&self.walk, miss, IoPriority::DEFAULT);
+                let Err((position, bad)) = fetched else {
+                    return Ok(false);
+                };
+                match bad.transient_error() {
+                    Some(error) => {
+                        pool.cache.clear_errors();
+                        pool.retry_later(error);
+                    }
+                    None => self.on_lost_page(pool, position, bad),
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Counts a reference to a page. Only the first one descends into it.
+    fn count_page(
+        &mut self,
+        pool: &mut BlockPool,
+        pointer: BlockPointer,
+        position: PagePosition,
+    ) -> Result<(), CountsMiss> {
+        if pool.counts.count(pointer.block)? == 0 {
+            pool.counts.map_pages += 1;
+            self.walk.enter(pointer, position);
+        }
+        pool.counts.increment(pointer.block);
+        Ok(())
     }
 
     fn on_lost_page(&mut self, pool: &mut BlockPool, position: PagePosition, bad: BadPage) {
@@ -326,27 +414,21 @@ impl MountProgress {
         }
     }
 
-    /// Rebuilds the reference counts after a deletion that may have removed the lost map pages.
+    /// Starts to rebuild the space map of a mounted pool. All changes must be durable.
     pub(crate) fn recount(&mut self, pool: &mut BlockPool) {
-        let blocks = pool.counts.blocks();
-        pool.counts.init(blocks, &mut || None);
-        pool.phase = Phase::Mounting;
+        pool.phase = Phase::Rebuilding;
         *self = Self {
-            stage: Stage::Writing,
+            stage: Stage::Draining,
             ..Self::default()
         };
     }
 }
 
 impl BlockPool {
-    fn begin_counting(&mut self) {
+    fn load_table(&mut self) {
         let generation = self.table.generation();
         self.open.generation = generation + 1;
         self.commit.reset(generation);
-        self.reaper.reset();
-        self.lost_blocks = Default::default();
-        self.cache.clear_errors();
-        self.lost_pages = 0;
         for slot in 0..self.live.len() {
             let row = self.table.volume(slot);
             let is_known = |live: &LiveVolume| row.is_some_and(|row| row.id == live.id);
@@ -356,7 +438,62 @@ impl BlockPool {
         }
     }
 
-    fn end_mount(&mut self) {
+    /// Whether the space map of a mounted pool has to be rebuilt.
+    pub(crate) fn is_recount_due(&self) -> bool {
+        let is_old = self.counts.layout().area.is_none();
+        match self.counts.is_valid() {
+            true => is_old && self.may_convert && !self.is_conversion_refused,
+            false => self.lost_pages == 0 || self.needs_recount,
+        }
+    }
+
+    /// The layout that fills the members' regions, if it is larger. A missing member might be too small for it.
+    fn grown_layout(&self) -> Option<SpaceLayout> {
+        let layout = self.counts.layout();
+        let mut blocks = u64::MAX;
+        for member in 0..usize::from(self.table.pool()?.members) {
+            blocks = blocks.min(self.members.get(member).region?.sectors / BLOCK_SECTORS);
+        }
+        let may_change = layout.area.is_some() || self.may_convert;
+        layout
+            .grown_to(usable_blocks(blocks))
+            .filter(|_| may_change)
+    }
+
+    /// The layout that gives a counted pool of the old format an area in its free blocks, if it can spare them.
+    fn converted_layout(&mut self) -> Option<SpaceLayout> {
+        let layout = self.counts.layout();
+        if layout.area.is_some() || !self.may_convert || !self.counts.is_valid() {
+            return None;
+        }
+        let has_space = self.counts.free() >= layout.area_blocks() + self.reserve();
+        let converted = has_space.then(|| self.counts.find_area()).flatten();
+        self.is_conversion_refused = converted.is_none();
+        converted
+    }
+
+    fn begin_counting(&mut self, layout: SpaceLayout, scrub: &mut Scrub) {
+        self.counts.clear(layout);
+        // A new pool has nothing to count.
+        self.rebuilds += u64::from(self.table.generation() > 0);
+        scrub.interrupt(self);
+        self.reaper = Reaper::default();
+        self.lost_blocks = Default::default();
+        self.cache.clear_errors();
+        (self.lost_pages, self.needs_recount) = (0, false);
+    }
+
+    fn end_counting(&mut self) {
+        if self.lost_pages > 0 {
+            self.counts.invalidate();
+        }
+        if self.counts.layout().area.is_some() {
+            // Record the new size and the new space map together.
+            self.open.touch_pool(self.now);
+        }
+    }
+
+    fn end_mount(&mut self, scrub: &mut Scrub) {
         let is_degraded = self.is_degraded();
         for live in self.live.iter_mut().flatten() {
             let event = match live.is_damaged || is_degraded {
@@ -366,6 +503,9 @@ impl BlockPool {
             live.transition(event);
         }
         self.phase = Phase::Ready;
+        if self.members.first_stale().is_some() {
+            scrub.request_resync(self);
+        }
     }
 
     /// Bitmask of failed members that the table does not yet record as stale.
@@ -388,6 +528,7 @@ impl BlockPool {
 
     pub(crate) fn pool_row(&self) -> Option<PoolRow> {
         let mut pool = self.table.pool()?.clone();
+        pool.blocks = self.counts.blocks();
         pool.stale = self.stale_members();
         Some(pool)
     }

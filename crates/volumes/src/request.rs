@@ -50,6 +50,12 @@ pub enum VolumeOperation {
     Discard,
 }
 
+impl VolumeOperation {
+    pub(crate) const fn is_change(self) -> bool {
+        matches!(self, Self::Write { .. } | Self::Discard)
+    }
+}
+
 #[derive(Debug)]
 pub struct VolumeRequest {
     pub volume: VolumeId,

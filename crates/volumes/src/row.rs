@@ -6,6 +6,7 @@ use crate::limits::{
     VOLUME_NAME_MAX, VOLUME_RECORD_BYTES, VOLUME_REPLICAS_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX,
 };
 use crate::page::{BlockPointer, LEVELS_MAX, POINTER_BYTES, levels_for};
+use crate::space_map::SpaceEntry;
 use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::fixed::{Full, Text, Vec};
 use rayos_base::tenant::Tenant;
@@ -16,7 +17,7 @@ const MAGIC: u32 = u32::from_le_bytes(*b"RVOL");
 const HEADER_BYTES: usize = 14;
 const COUNT_AT: usize = 12;
 /// The maximum size of the rows for one change. A change writes at most one pool row, one volume row and one snapshot
-/// row.
+/// row. The rest is for the rows that end a transaction: the space map and the stale members.
 const CHANGE_BYTES_MAX: usize = 320;
 
 named_enum! {
@@ -56,6 +57,14 @@ pub struct PoolRow {
     pub disks: [u64; VOLUME_REPLICAS_MAX],
 }
 
+/// Where the reference counts are stored. Kernels that do not store them reject this row, and with it the pool.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SpaceMapRow {
+    /// The first block of the space map's area.
+    pub area: u32,
+    pub root: SpaceEntry,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VolumeRow {
     /// The volume's id, which is never zero and never reused.
@@ -87,6 +96,7 @@ pub struct SnapshotRow {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum JournalRow {
     Pool(PoolRow),
+    SpaceMap(SpaceMapRow),
     Volume(usize, VolumeRow),
     /// A volume's new tree.
     Tree(usize, u32, BlockMapTree),
@@ -236,6 +246,11 @@ impl JournalRecord {
             JournalRow::TableBegin => put(&[6]),
             JournalRow::TableContinue => put(&[7]),
             JournalRow::TableEnd => put(&[8]),
+            JournalRow::SpaceMap(space_map) => {
+                put(&[9])?;
+                put(&space_map.area.to_le_bytes())?;
+                put(&space_map.root.emit())
+            }
         }
     }
 
@@ -355,6 +370,10 @@ fn read_row(reader: &mut Reader<'_>) -> Result<JournalRow, RowError> {
         6 => JournalRow::TableBegin,
         7 => JournalRow::TableContinue,
         8 => JournalRow::TableEnd,
+        9 => JournalRow::SpaceMap(SpaceMapRow {
+            area: reader.u32()?,
+            root: SpaceEntry::parse(reader.array()?),
+        }),
         _ => return Err(RowError::Value),
     })
 }

@@ -1,6 +1,8 @@
 //! Walks all used blocks to count them, verify them or resync a member.
 //!
 //! A tree is pinned during its walk, like an in-memory snapshot, so concurrent writes cannot reuse its blocks.
+//! Snapshots are walked first, oldest first. A tree skips the blocks that are no newer than its parent snapshot,
+//! because it shares them with that snapshot. The space map is verified and repaired by rewriting it.
 //!
 //! Limits: one walk at a time, with `JOBS` blocks in flight.
 
@@ -8,12 +10,12 @@ use crate::error::{DamageKind, VolumeDamage};
 use crate::live::VolumeEvent;
 use crate::members::MemberState;
 use crate::page::{BlockPointer, PagePosition};
+use crate::ref_counts::CountsMiss;
 use crate::table::TreeRoot;
 use crate::transfers::{CompletedTransfer, TransferPurpose, TransferSpec};
-use crate::tree::DroppedTree;
-use crate::walk::{TreeItem, TreeWalk};
+use crate::walk::{PageCursor, TreeItem, TreeWalk};
 use crate::{BlockPool, Phase, VolumeName};
-use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
 use rayos_base::disk::DiskOperation;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
@@ -27,6 +29,10 @@ const SPARE_TRANSFERS: usize = 48;
 pub(crate) const DAMAGES_SHOWN: usize = 16;
 /// The minimum interval between two walks that count blocks.
 const COUNT_INTERVAL: Duration = Duration::from_secs(10);
+/// After a walk that counts blocks, the next one waits at least this many times as long as it took.
+const COUNT_PAUSE_FACTOR: u64 = 10;
+/// The number of lost blocks that a scrub remembers, to count each once even if several trees share it.
+const LOST_REMEMBERED_MAX: usize = 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScrubMode {
@@ -61,43 +67,67 @@ pub(crate) struct ScrubRun {
     pub progress: ScrubProgress,
     /// The table's generation when the walk began.
     generation: u64,
-    root: usize,
-    pinned: Option<PinnedTree>,
+    started_at: Instant,
+    /// The block from which the space map is still to be rewritten.
+    space_cursor: Option<u32>,
+    /// The ids of the last snapshot and the last volume whose walks have begun.
+    last_snapshot: u32,
+    last_volume: u32,
+    tree: Option<ScrubTree>,
     walk: TreeWalk,
-    map_pages: u64,
-    exclusive_blocks: u64,
-    /// Whether every block of this tree so far was checked and found intact.
-    is_root_intact: bool,
     is_pin_requested: bool,
     pub jobs: [Option<ScrubJob>; JOBS],
-    /// The number of blocks exclusive to each root. The walk borrows this table from [`Scrub`] while it runs.
-    exclusive_by_root: Box<[Option<u64>]>,
+    lost: BTreeSet<u32>,
+    /// The number of blocks exclusive to each volume and snapshot, by id.
+    exclusive_blocks: BTreeMap<u32, u64>,
 }
 
+/// The tree that is being walked.
 #[derive(Clone, Copy)]
-struct PinnedTree {
-    tree: DroppedTree,
+struct ScrubTree {
+    root: TreeRoot,
+    id: u32,
+    /// The root page, until it is visited.
+    top: Option<PageCursor>,
     /// The tree is on disk once this generation is durable.
     since: u64,
+    /// Blocks of this generation or an earlier one were visited with the parent snapshot.
+    inherited: u64,
+    /// Whether no block of the tree was found to be lost.
+    is_intact: bool,
 }
 
-#[derive(Default)]
 pub(crate) struct Scrub {
     run: Option<ScrubRun>,
     requested: Option<ScrubMode>,
     pub last: Option<ScrubProgress>,
-    exclusive_blocks: Box<[Option<u64>]>,
-    map_pages: u64,
+    exclusive_blocks: BTreeMap<u32, u64>,
     /// Generation for which the counts are valid.
     counted: Option<u64>,
-    counted_at: Instant,
+    /// The earliest time for the next walk that counts blocks.
+    count_at: Instant,
 }
 
 impl Scrub {
     pub(crate) fn new() -> Self {
         Self {
-            exclusive_blocks: alloc::vec![None; TreeRoot::COUNT].into(),
-            ..Self::default()
+            run: None,
+            requested: None,
+            last: None,
+            exclusive_blocks: BTreeMap::new(),
+            counted: None,
+            count_at: Instant::ZERO + COUNT_INTERVAL,
+        }
+    }
+
+    /// Makes the running walk start over, because the space map is rebuilt. It must have no transfers.
+    pub(crate) fn interrupt(&mut self, pool: &mut BlockPool) {
+        match self.run.take().map(|run| run.progress.mode) {
+            Some(ScrubMode::Check) => self.requested = Some(ScrubMode::Check),
+            Some(ScrubMode::Resync(to)) if pool.members.state(to) == MemberState::Resyncing => {
+                pool.members.set_state(to, MemberState::Stale);
+            }
+            _ => {}
         }
     }
 
@@ -110,13 +140,11 @@ impl Scrub {
         self.run.as_ref().map(|run| run.progress)
     }
 
-    /// Returns the number of blocks that only this root uses, or `None` if there is no up-to-date count.
-    pub(crate) fn exclusive_blocks(&self, root: usize, generation: u64) -> Option<u64> {
-        (self.counted == Some(generation)).then(|| self.exclusive_blocks[root])?
-    }
-
-    pub(crate) fn map_pages(&self, generation: u64) -> Option<u64> {
-        (self.counted == Some(generation)).then_some(self.map_pages)
+    /// Returns the number of blocks that only the volume or snapshot `id` uses, or `None` if there is no up-to-date
+    /// count.
+    pub(crate) fn exclusive_blocks(&self, id: u32, generation: u64) -> Option<u64> {
+        let blocks = self.exclusive_blocks.get(&id).copied();
+        blocks.filter(|_| self.counted == Some(generation))
     }
 
     /// Starts verifying all blocks, or a resync if a member is stale.
@@ -145,19 +173,27 @@ impl Scrub {
     pub(crate) fn next_deadline(&self, pool: &BlockPool, has_requests: bool) -> Option<Instant> {
         let is_old = self.counted != Some(pool.table.generation());
         let waits = is_old && self.is_idle() && pool.phase == Phase::Ready && pool.lost_pages == 0;
-        (waits && pool.is_idle() && !has_requests).then(|| self.counted_at + COUNT_INTERVAL)
+        (waits && pool.is_idle() && !has_requests).then_some(self.count_at)
     }
 
     pub(crate) fn advance(&mut self, pool: &mut BlockPool, has_requests: bool) -> bool {
         let Some(run) = &mut self.run else {
             return self.maybe_begin(pool, has_requests);
         };
+        let is_outdated = !run.is_current(pool) || self.requested.is_some() || pool.is_unmounting;
+        if run.progress.mode == ScrubMode::Count && is_outdated {
+            self.end(pool, false);
+            return true;
+        }
         (0..JOBS).for_each(|at| run.submit_job(pool, at));
-        match (run.pinned, TreeRoot::at(run.root)) {
-            (Some(pin), _) => pool.commit.durable >= pin.since && run.advance_walk(pool, pin.tree),
-            (None, Some(root)) => run.pin_next_root(pool, root),
+        if let Some(tree) = run.tree {
+            return pool.commit.durable >= tree.since && run.advance_walk(pool);
+        }
+        match (run.next_root(pool), run.space_cursor) {
+            (Some((root, ..)), _) => run.pin_next_root(pool, root),
+            (None, Some(cursor)) => run.rewrite_space_map(pool, cursor),
             (None, None) => {
-                self.end(pool);
+                self.end(pool, true);
                 true
             }
         }
@@ -186,7 +222,6 @@ impl Scrub {
             None if deadline.is_some_and(|at| at <= pool.now) => ScrubMode::Count,
             None => return false,
         };
-        pool.counts.clear_visited();
         pool.cache.clear_errors();
         if let ScrubMode::Resync(member) = mode {
             pool.members.set_state(member, MemberState::Resyncing);
@@ -202,15 +237,16 @@ impl Scrub {
                 repaired: 0,
             },
             generation: pool.table.generation(),
-            root: 0,
-            pinned: None,
+            started_at: pool.now,
+            space_cursor: (mode != ScrubMode::Count).then_some(0),
+            last_snapshot: 0,
+            last_volume: 0,
+            tree: None,
             walk: TreeWalk::default(),
-            map_pages: 0,
-            exclusive_blocks: 0,
-            is_root_intact: false,
             is_pin_requested: false,
             jobs: [None; JOBS],
-            exclusive_by_root: core::mem::take(&mut self.exclusive_blocks),
+            lost: BTreeSet::new(),
+            exclusive_blocks: BTreeMap::new(),
         });
         true
     }
@@ -238,6 +274,42 @@ pub(crate) enum ScrubJobStage {
 }
 
 impl ScrubRun {
+    /// Whether the pool has not changed since the walk began.
+    fn is_current(&self, pool: &BlockPool) -> bool {
+        self.generation == pool.table.generation() && !pool.open.has_changes()
+    }
+
+    /// Has the open transaction rewrite the next leaf of the space map. Returns whether there was progress.
+    fn rewrite_space_map(&mut self, pool: &mut BlockPool, mut cursor: u32) -> bool {
+        // A committing transaction writes its own pages, but may have begun before the member was added.
+        if pool.counts.is_large() || pool.commit.durable < self.generation {
+            return false;
+        }
+        let result = pool.counts.rewrite_next_leaf(&mut cursor);
+        self.space_cursor = (result != Ok(false)).then_some(cursor);
+        match result {
+            Ok(true) => pool.open.touch(pool.now),
+            Ok(false) => pool.open.is_commit_requested |= pool.open.has_changes(),
+            Err(CountsMiss) => return false,
+        }
+        true
+    }
+
+    /// The next tree to walk, with its id and that of its parent snapshot. Ids only grow, so this also finds the
+    /// snapshots and clones that were created during the walk.
+    fn next_root(&self, pool: &BlockPool) -> Option<(TreeRoot, u32, u32)> {
+        if let Some((slot, row)) = pool.table.snapshot_after(self.last_snapshot) {
+            return Some((TreeRoot::Snapshot(slot), row.id, row.parent));
+        }
+        let (slot, row) = pool.table.volume_after(self.last_volume)?;
+        // After a loss, walk all of a volume to find out whether it is affected.
+        let parent = match self.progress.lost {
+            0 => row.latest_snapshot,
+            _ => 0,
+        };
+        Some((TreeRoot::Volume(slot), row.id, parent))
+    }
+
     fn pin_next_root(&mut self, pool: &mut BlockPool, root: TreeRoot) -> bool {
         let is_volume = matches!(root, TreeRoot::Volume(_));
         if is_volume && pool.open.has_changes() {
@@ -245,92 +317,108 @@ impl ScrubRun {
             pool.open.is_commit_requested = true;
             return is_new;
         }
-        self.pin_root(pool);
+        self.pin_root(pool)
+    }
+
+    /// Begins the walk of the next tree. Returns `false` if it has to wait.
+    fn pin_root(&mut self, pool: &mut BlockPool) -> bool {
+        self.is_pin_requested = false;
+        let Some((root, id, parent)) = self.next_root(pool).filter(|_| pool.reaper.has_space())
+        else {
+            return false;
+        };
+        let parent = pool.table.snapshot_with_id(parent);
+        let inherited = parent.map_or(0, |row| row.tree.root.birth);
+        match root {
+            TreeRoot::Snapshot(_) => self.last_snapshot = id,
+            TreeRoot::Volume(_) => self.last_volume = id,
+        }
+        self.exclusive_blocks.insert(id, 0);
+        let Some((tree, levels)) = pool.table.tree(root).filter(|it| !it.0.root.is_none()) else {
+            return true;
+        };
+        let top = PageCursor::new(tree.root, PagePosition::root(levels));
+        // A walk that only counts ends at the first change, so it needs no reference.
+        if self.progress.mode != ScrubMode::Count {
+            pool.counts.increment(tree.root.block);
+            pool.reaper.pinned = Some(top);
+        }
+        self.tree = Some(ScrubTree {
+            root,
+            id,
+            top: Some(top),
+            since: pool.table.generation(),
+            inherited,
+            is_intact: true,
+        });
         true
     }
 
-    fn pin_root(&mut self, pool: &mut BlockPool) {
-        let found = TreeRoot::at(self.root).and_then(|root| pool.table.tree(root));
-        let Some((tree, levels)) = found.filter(|(tree, _)| !tree.root.is_none()) else {
-            if found.is_some() {
-                self.exclusive_by_root[self.root] = Some(0);
-            }
-            self.root += 1;
-            return;
-        };
-        let pointer = tree.root;
-        pool.counts.increment(pointer.block);
-        let position = PagePosition::root(levels);
-        self.pinned = Some(PinnedTree {
-            tree: DroppedTree { pointer, position },
-            since: pool.table.generation(),
-        });
-        self.exclusive_blocks = 0;
-        self.is_root_intact = false;
-    }
-
-    fn advance_walk(&mut self, pool: &mut BlockPool, tree: DroppedTree) -> bool {
+    fn advance_walk(&mut self, pool: &mut BlockPool) -> bool {
         for _ in 0..ENTRIES_PER_STEP {
             let is_checked = self.progress.mode != ScrubMode::Count;
             let has_capacity = self.jobs.iter().any(Option::is_none)
                 && pool.bounce_buffers.len() > SPARE_BOUNCES
                 && pool.transfers.space() > SPARE_TRANSFERS;
-            if is_checked && !has_capacity {
+            let Some(tree) = self.tree.filter(|_| has_capacity || !is_checked) else {
                 return false;
-            }
-            if self.walk.is_done() {
-                if pool.counts.visit(tree.pointer.block) {
-                    self.is_root_intact = true;
-                    self.walk.enter(tree.pointer, tree.position);
-                    self.on_block(pool, tree.pointer, 0, true);
-                    continue;
-                }
-                return self.maybe_leave_root(pool, tree);
-            }
-            match self.walk.next(&mut pool.cache) {
-                Ok(TreeItem::Page(pointer, _) | TreeItem::Data(pointer, _))
-                    if !pool.counts.visit(pointer.block) =>
-                {
-                    self.is_root_intact = false
-                }
+            };
+            let item = match tree.top {
+                Some(top) => Ok(TreeItem::Page(top.pointer, top.position)),
+                None => self.walk.next(&mut pool.cache),
+            };
+            let visited = match item {
                 Ok(TreeItem::Page(pointer, position)) => {
-                    self.walk.enter(pointer, position);
-                    self.on_block(pool, pointer, position.first, true);
+                    let visited = self.visit(pool, &tree, pointer, position.first);
+                    if visited == Ok(true) {
+                        self.walk.enter(pointer, position);
+                    }
+                    visited
                 }
-                Ok(TreeItem::Data(pointer, block)) => self.on_block(pool, pointer, block, false),
-                Ok(TreeItem::PageEnd(..) | TreeItem::End) => {}
+                Ok(TreeItem::Data(pointer, block)) => self.visit(pool, &tree, pointer, block),
+                Ok(TreeItem::PageEnd(..)) => continue,
+                Ok(TreeItem::End) => return self.maybe_leave_root(pool, tree),
                 Err(miss) => match pool.fetch_for(&self.walk, miss, IoPriority::IDLE) {
                     Ok(()) => return false,
                     Err((position, bad)) => {
                         let at = self.walk.leave().map_or(0, |pointer| pointer.block);
                         self.on_lost(pool, position.first, at, bad.member, bad.kind);
+                        continue;
                     }
                 },
+            };
+            if visited.is_err() {
+                self.walk.step_back();
+                return false;
             }
+            self.tree = Some(ScrubTree { top: None, ..tree });
         }
         true
     }
 
-    /// Handles the first visit to a block.
-    fn on_block(&mut self, pool: &mut BlockPool, pointer: BlockPointer, block: u64, is_page: bool) {
-        let root = self.pinned.as_ref().map(|pinned| pinned.tree.pointer.block);
-        let counts = &pool.counts;
-        // Pinning the tree added one reference to its root, so allow for that reference.
-        let has_one = |block: u32| match Some(block) == root {
-            true => counts.count(block) == 2,
-            false => counts.count(block) == 1,
-        };
-        let is_exclusive =
-            has_one(pointer.block) && self.walk.pages().all(|page| has_one(page.block));
-        self.exclusive_blocks += u64::from(is_exclusive);
-        self.map_pages += u64::from(is_page);
-        self.progress.checked += 1;
+    /// Counts, checks or copies a block. Returns `false` if it is skipped, together with all blocks below it.
+    fn visit(
+        &mut self,
+        pool: &mut BlockPool,
+        tree: &ScrubTree,
+        pointer: BlockPointer,
+        block: u64,
+    ) -> Result<bool, CountsMiss> {
+        if pointer.birth <= tree.inherited {
+            return Ok(false);
+        }
         let first = pool.members.healthy().next().unwrap_or(0);
         let stage = match self.progress.mode {
-            ScrubMode::Count => return,
+            ScrubMode::Count => {
+                let is_exclusive = pool.counts.count(pointer.block)? == 1;
+                *self.exclusive_blocks.entry(tree.id).or_default() += u64::from(is_exclusive);
+                self.progress.checked += 1;
+                return Ok(is_exclusive);
+            }
             ScrubMode::Check => ScrubJobStage::Checking(first),
             ScrubMode::Resync(to) => ScrubJobStage::Reading(to),
         };
+        self.progress.checked += 1;
         let free = self.jobs.iter().position(Option::is_none);
         let at = invariant!(some free, "the walk waits for a free job");
         self.jobs[at] = Some(ScrubJob {
@@ -340,6 +428,7 @@ impl ScrubRun {
             is_submitted: false,
         });
         self.submit_job(pool, at);
+        Ok(true)
     }
 
     /// Records a block with no intact copy.
@@ -352,48 +441,54 @@ impl ScrubRun {
         kind: DamageKind,
     ) {
         let damage = pool.damage(block, at, member, kind);
-        self.progress.lost += 1;
-        self.is_root_intact = false;
+        self.progress.lost += u64::from(!self.lost.contains(&at));
+        if self.lost.len() < LOST_REMEMBERED_MAX {
+            self.lost.insert(at);
+        }
+        let tree = invariant!(some self.tree.as_mut(), "a tree outlives its jobs");
+        tree.is_intact = false;
         // If the disk was reset or unplugged, this pass fails, but the stored data may be intact.
         if matches!(kind, DamageKind::Unreadable(error) if !error.is_medium_error()) {
+            // A commit might fail now, which would stop the pool.
+            self.space_cursor = None;
             return;
         }
-        let root = TreeRoot::at(self.root);
-        let name = match root {
-            Some(TreeRoot::Volume(slot)) => pool.table.volume(slot).map(|row| &row.name),
-            Some(TreeRoot::Snapshot(slot)) => pool.table.snapshot(slot).map(|row| &row.name),
-            None => None,
-        };
+        // The tree may have been deleted meanwhile.
+        let name = pool.table.name_of_volume(tree.id);
+        let name = name.or(pool.table.name_of_snapshot(tree.id));
+        let exists = name.is_some();
         let name = name.cloned().unwrap_or_default();
         pool.lost_blocks.push(LostBlock { name, damage });
-        if let Some(TreeRoot::Volume(slot)) = root {
+        if exists && let TreeRoot::Volume(slot) = tree.root {
             pool.record_damage(slot, damage);
         }
     }
 
     /// Unpins a fully walked tree once its jobs are done.
-    fn maybe_leave_root(&mut self, pool: &mut BlockPool, tree: DroppedTree) -> bool {
+    fn maybe_leave_root(&mut self, pool: &mut BlockPool, tree: ScrubTree) -> bool {
         if self.jobs.iter().any(Option::is_some) {
             return false;
         }
-        if !pool.reaper.release(tree, &mut pool.counts) {
-            return false;
+        if let Some(pinned) = pool.reaper.pinned.take() {
+            match pool.table.generation() == tree.since && !pool.open.has_changes() {
+                // The pin is the only delta, and was never committed.
+                true => pool.counts.forget_deltas(),
+                false => pool.release_tree(pinned),
+            }
         }
-        self.pinned = None;
-        self.exclusive_by_root[self.root] = Some(self.exclusive_blocks);
-        let is_clean = self.is_root_intact || self.progress.lost == 0;
-        if self.progress.mode == ScrubMode::Check && is_clean {
-            self.on_root_verified(pool);
+        self.tree = None;
+        if self.progress.mode == ScrubMode::Check && tree.is_intact {
+            Self::on_root_verified(pool, &tree);
         }
-        self.root += 1;
         true
     }
 
     /// Clears a volume's damage after a clean scrub.
-    fn on_root_verified(&self, pool: &mut BlockPool) {
+    fn on_root_verified(pool: &mut BlockPool, tree: &ScrubTree) {
         let is_degraded = pool.is_degraded() || pool.lost_pages > 0;
-        if let Some(TreeRoot::Volume(slot)) = TreeRoot::at(self.root)
+        if let TreeRoot::Volume(slot) = tree.root
             && let Some(live) = &mut pool.live[slot]
+            && live.id == tree.id
             && live.is_damaged
             && !is_degraded
         {
@@ -503,16 +598,21 @@ impl ScrubRun {
 }
 
 impl Scrub {
-    fn end(&mut self, pool: &mut BlockPool) {
+    /// Ends the walk. Only one that counts blocks may be incomplete.
+    fn end(&mut self, pool: &mut BlockPool, is_complete: bool) {
         let mut run = invariant!(some self.run.take(), "a walk is running");
-        self.exclusive_blocks = run.exclusive_by_root;
         run.progress.ended_at = Some(pool.now);
-        self.map_pages = run.map_pages;
-        // Changes during the walk make the counts invalid.
-        let generation = pool.table.generation();
-        let is_same = run.generation == generation && !pool.open.has_changes();
-        self.counted = is_same.then_some(generation);
-        self.counted_at = pool.now;
+        if run.progress.mode == ScrubMode::Count {
+            self.counted = is_complete.then_some(run.generation);
+            self.exclusive_blocks = run.exclusive_blocks;
+            let took = pool.now.since(run.started_at).as_nanos();
+            let pause = Duration::from_nanos(took.saturating_mul(COUNT_PAUSE_FACTOR));
+            self.count_at = pool.now + pause.max(COUNT_INTERVAL);
+            return;
+        }
+        if run.progress.lost == 0 {
+            self.count_at = pool.now;
+        }
         if run.progress.repaired > 0 {
             // Flush the repairs before anything relies on them.
             pool.open.is_commit_requested = true;
@@ -521,9 +621,7 @@ impl Scrub {
         if let ScrubMode::Resync(member) = run.progress.mode {
             self.end_resync(pool, member, run.progress.lost);
         }
-        if run.progress.mode != ScrubMode::Count {
-            self.last = Some(run.progress);
-        }
+        self.last = Some(run.progress);
     }
 
     fn end_resync(&mut self, pool: &mut BlockPool, member: usize, lost: u64) {

@@ -83,7 +83,6 @@ impl BlockPool {
         TreeWriter {
             cache: &mut self.cache,
             counts: &mut self.counts,
-            released: &mut self.open.released,
             tree: &mut live.tree,
             levels: live.levels,
             volume,
@@ -120,11 +119,7 @@ impl BlockPool {
                 state,
             });
         }
-        let is_change = !matches!(
-            request.operation,
-            VolumeOperation::Read | VolumeOperation::Flush
-        );
-        if is_change && self.lost_pages > 0 {
+        if request.operation.is_change() && self.lost_pages > 0 {
             return Err(VolumeError::ReadOnly);
         }
         if request.operation == VolumeOperation::Flush {
@@ -159,17 +154,22 @@ impl BlockPool {
         Ok(())
     }
 
-    /// Rewrites a corrupt block on `member`. An extra reference prevents reallocation until the write completes.
+    /// Rewrites a corrupt block on `member`. The block is not reallocated until the write completes.
     pub(crate) fn repair(&mut self, pointer: BlockPointer, member: usize, buffer: Buffer) {
-        self.counts.increment(pointer.block);
+        self.counts.begin_repair(pointer.block);
         let spec =
             TransferPurpose::Repair.spec(DiskOperation::Write, pointer.block, IoPriority::DEFAULT);
         self.transfers.start_on(spec, Some(buffer), member);
     }
 
     pub(crate) fn on_repaired(&mut self, completed: CompletedTransfer) {
-        self.counts.decrement(completed.spec.block);
+        self.counts.end_repair(completed.spec.block);
         self.bounce_buffers.extend(completed.buffer);
+    }
+
+    /// The number of blocks that are reserved for map pages.
+    pub(crate) const fn reserve(&self) -> u32 {
+        RESERVE_BLOCKS + self.counts.blocks() / RESERVE_DIVISOR
     }
 
     pub(crate) fn record_damage(&mut self, volume: usize, damage: VolumeDamage) {
@@ -259,6 +259,11 @@ impl RunningRequest {
         if pool.live_of(self.request.volume).is_none() && self.in_flight == 0 {
             return self.abort(pool, VolumeError::Gone);
         }
+        let is_mapped = matches!(self.stage, RequestStage::Committing(_));
+        let is_refused = pool.lost_pages > 0 && self.request.operation.is_change();
+        if is_refused && !is_mapped && self.in_flight == 0 {
+            return self.abort(pool, VolumeError::ReadOnly);
+        }
         match self.stage {
             RequestStage::Waiting => self.admit(pool, io),
             RequestStage::Resolving => self.resolve(pool, io),
@@ -283,7 +288,7 @@ impl RunningRequest {
     pub(crate) fn abort(&mut self, pool: &mut BlockPool, error: VolumeError) -> RequestStep {
         if matches!(self.stage, RequestStage::Writing | RequestStage::Mapping) {
             for pointer in self.pointers.iter().filter(|it| !it.is_none()) {
-                pool.counts.decrement(pointer.block);
+                pool.counts.cancel(pointer.block);
             }
         }
         RequestStep::Done(Err(error))
@@ -311,6 +316,9 @@ impl RunningRequest {
         }
         if is_write && !self.has_blocks(pool) {
             return self.wait_for_blocks(pool);
+        }
+        if is_write && let Err(miss) = pool.counts.prepare_run(blocks as u32) {
+            return self.on_miss(pool, miss);
         }
         let (now, live) = (pool.now, pool.live_mut(volume.slot));
         if let Err(at) = live.admit(now, bytes) {
@@ -439,15 +447,17 @@ impl RunningRequest {
         let is_directory = request.caller == VolumeCaller::Objects && request.block < VALUES_AT;
         let reserve = match is_directory {
             true => PAGES_PER_CHANGE as u32,
-            false => RESERVE_BLOCKS + pool.counts.blocks() / RESERVE_DIVISOR,
+            false => pool.reserve(),
         };
         u64::from(pool.counts.free()) >= request.blocks + u64::from(reserve)
     }
 
     /// Waits if blocks may be about to be freed; otherwise fails the request with `NoSpace`.
     pub(crate) fn wait_for_blocks(&mut self, pool: &mut BlockPool) -> RequestStep {
-        let may_free_blocks =
-            pool.has_deferred_frees() || !pool.reaper.is_idle() || !pool.commit.is_idle();
+        let may_free_blocks = pool.counts.has_decrements()
+            || pool.counts.has_busy_blocks()
+            || !pool.reaper.is_idle()
+            || !pool.commit.is_idle();
         if may_free_blocks {
             pool.open.is_commit_requested |= pool.open.has_changes();
             return RequestStep::Blocked;
@@ -553,7 +563,7 @@ impl RunningRequest {
             };
             let data = self.request.data.as_ref();
             self.pointers[segment] = BlockPointer {
-                // `has_blocks` has checked that there are enough free blocks.
+                // `prepare_run` has checked that there are enough free blocks.
                 block: block.unwrap_or(0),
                 crc: data.map_or(0, |data| crc32c(block_of(data, segment))),
                 birth: 0,

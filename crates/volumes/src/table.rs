@@ -5,14 +5,17 @@
 use crate::error::VolumeError;
 use crate::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use crate::row::{
-    BlockMapTree, JournalRecord, JournalRow, PoolRow, RowError, SnapshotRow, VolumeName, VolumeRow,
-    levels_of,
+    BlockMapTree, JournalRecord, JournalRow, PoolRow, RowError, SnapshotRow, SpaceMapRow,
+    VolumeName, VolumeRow, levels_of,
 };
+use crate::space_map::SpaceLayout;
 use alloc::boxed::Box;
 use alloc::vec;
 
 pub struct VolumeTable {
     pool: Option<PoolRow>,
+    /// `None` in a pool of the old format.
+    space_map: Option<SpaceMapRow>,
     volumes: Box<[Option<VolumeRow>]>,
     snapshots: Box<[Option<SnapshotRow>]>,
     /// Generation of the last transaction.
@@ -48,6 +51,7 @@ impl VolumeTable {
     pub fn new() -> Self {
         Self {
             pool: None,
+            space_map: None,
             volumes: vec![None; VOLUMES_MAX].into(),
             snapshots: vec![None; VOLUME_SNAPSHOTS_MAX].into(),
             generation: 0,
@@ -57,6 +61,10 @@ impl VolumeTable {
 
     pub const fn pool(&self) -> Option<&PoolRow> {
         self.pool.as_ref()
+    }
+
+    pub(crate) const fn space_map(&self) -> Option<SpaceMapRow> {
+        self.space_map
     }
 
     pub const fn generation(&self) -> u64 {
@@ -101,10 +109,7 @@ impl VolumeTable {
 
     /// Returns a snapshot's name, or `None` if the snapshot was deleted.
     pub(crate) fn name_of_snapshot(&self, id: u32) -> Option<&VolumeName> {
-        let mut snapshots = self.snapshots();
-        snapshots
-            .find(|(_, row)| row.id == id)
-            .map(|(_, row)| &row.name)
+        self.snapshot_with_id(id).map(|row| &row.name)
     }
 
     /// Returns a volume's name, or `None` if the volume was deleted.
@@ -113,6 +118,23 @@ impl VolumeTable {
         volumes
             .find(|(_, row)| row.id == id)
             .map(|(_, row)| &row.name)
+    }
+
+    /// Returns the snapshot with the lowest id above `id`.
+    pub(crate) fn snapshot_after(&self, id: u32) -> Option<(usize, &SnapshotRow)> {
+        let later = self.snapshots().filter(|(_, row)| row.id > id);
+        later.min_by_key(|(_, row)| row.id)
+    }
+
+    /// Returns the volume with the lowest id above `id`.
+    pub(crate) fn volume_after(&self, id: u32) -> Option<(usize, &VolumeRow)> {
+        let later = self.volumes().filter(|(_, row)| row.id > id);
+        later.min_by_key(|(_, row)| row.id)
+    }
+
+    pub(crate) fn snapshot_with_id(&self, id: u32) -> Option<&SnapshotRow> {
+        let (_, row) = self.snapshot_after(id.checked_sub(1)?)?;
+        (row.id == id).then_some(row)
     }
 
     /// Returns the tree below a root, and the tree's number of levels.
@@ -163,6 +185,7 @@ impl VolumeTable {
                     self.snapshot(*slot).map(|snapshot| &snapshot.name)
                 }
                 JournalRow::Pool(_)
+                | JournalRow::SpaceMap(_)
                 | JournalRow::TableBegin
                 | JournalRow::TableContinue
                 | JournalRow::TableEnd => None,
@@ -239,12 +262,18 @@ impl VolumeTable {
             JournalRow::Pool(pool) => {
                 let fits = |old: &PoolRow| {
                     old.id == pool.id
-                        && old.blocks == pool.blocks
+                        && old.blocks <= pool.blocks
                         && old.members <= pool.members
                         && old.last_id <= pool.last_id
                 };
                 require(self.pool.as_ref().is_none_or(fits))?;
                 self.pool = Some(pool);
+            }
+            JournalRow::SpaceMap(space_map) => {
+                let blocks = self.pool.as_ref().map_or(0, |pool| pool.blocks);
+                let area = Some(space_map.area);
+                require(SpaceLayout { blocks, area }.is_valid())?;
+                self.space_map = Some(space_map);
             }
             JournalRow::Volume(slot, volume) => {
                 self.check_tree(&volume.tree)?;
@@ -316,7 +345,8 @@ impl VolumeTable {
         let snapshots = self
             .snapshots()
             .map(|(slot, row)| JournalRow::Snapshot(slot, row.clone()));
-        pool.chain(volumes).chain(snapshots)
+        let space_map = self.space_map.map(JournalRow::SpaceMap);
+        pool.chain(space_map).chain(volumes).chain(snapshots)
     }
 }
 

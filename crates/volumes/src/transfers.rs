@@ -9,6 +9,7 @@ use crate::error::DamageKind;
 use crate::limits::VOLUME_TRANSFERS_MAX;
 use crate::members::{MemberState, PoolMembers};
 use crate::page::{BLOCK_BYTES, BLOCK_SECTORS};
+use crate::space_map::SpacePage;
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
 use rayos_base::crc32c::crc32c;
@@ -29,6 +30,8 @@ pub(crate) enum TransferPurpose {
     /// Reads a page into this cache frame.
     PageIn(usize),
     PageOut(usize),
+    /// Reads or writes a page of the space map.
+    Space(SpacePage),
     Flush,
     /// Transfers the data of a whole request, or one block of a request.
     Request {

@@ -1,34 +1,20 @@
-//! The map tree of a volume: lookups, copy-on-write changes and freeing.
+//! The map tree of a volume: lookups and copy-on-write changes.
 //!
 //! A page of an earlier transaction is never modified: it is first copied to a new block, as are all its ancestors. The
-//! old blocks are released only once the transaction is durable.
+//! old blocks are free only once the transaction is durable.
 //!
 //! Invariant: a page holds one reference to each block that it points to. When an unshared page is copied, its
 //! references pass to the copy. A shared page keeps its references, and the copy takes new ones.
-//!
-//! Invariant: a page of a deleted tree keeps its last reference until all its children are released, so it is not
-//! reused while it may still be read.
 
-use crate::BlockPool;
 use crate::cache::{BadPage, MapCache};
-use crate::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUME_DROPPED_MAX, VOLUME_FREED_MAX};
 use crate::page::{BlockPointer, ENTRIES, PagePosition, is_empty, set_entry};
 use crate::ref_counts::RefCounts;
 use crate::row::BlockMapTree;
-use crate::walk::{TreeItem, TreeWalk};
-use alloc::boxed::Box;
-use alloc::vec::Vec;
-use rayos_base::fixed::Queue;
-use rayos_base::metric::Usage;
-use rayos_block::IoPriority;
 
 /// The most pages that one change may need. A change can cross a leaf boundary, so it may touch two paths.
 pub(crate) const PAGES_PER_CHANGE: usize = 8;
-/// Maximum blocks freed by one change: all data blocks of a leaf, plus the map pages above them.
-const FREED_PER_CHANGE: usize = ENTRIES + PAGES_PER_CHANGE;
-
-/// The maximum number of map entries visited in one step.
-const ENTRIES_PER_STEP: usize = 1024;
+/// The most counts that one change may alter: those of each page, its copy and its entries, and of the new data.
+const DELTAS_PER_CHANGE: usize = PAGES_PER_CHANGE * (ENTRIES + 2) + ENTRIES;
 
 /// Why a tree operation cannot proceed yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,55 +30,14 @@ pub(crate) enum TreeMiss {
     NoSpace,
 }
 
-/// A tree whose reference is to be dropped.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct DroppedTree {
-    pub pointer: BlockPointer,
-    pub position: PagePosition,
-}
-
-/// References to drop once a transaction is durable.
-pub(crate) struct DeferredFrees {
-    /// Single blocks, freed when their count reaches zero.
-    pub blocks: Vec<u32>,
-    /// Subtrees, freed recursively.
-    pub trees: Vec<DroppedTree>,
-}
-
 /// Modifies a volume's tree within the open transaction.
 pub(crate) struct TreeWriter<'a> {
     pub cache: &'a mut MapCache,
     pub counts: &'a mut RefCounts,
-    pub released: &'a mut DeferredFrees,
     pub tree: &'a mut BlockMapTree,
     pub levels: u8,
     pub volume: usize,
     pub generation: u64,
-}
-
-impl Default for DeferredFrees {
-    fn default() -> Self {
-        Self {
-            blocks: Vec::with_capacity(VOLUME_FREED_MAX),
-            trees: Vec::with_capacity(2 * VOLUME_DIRTY_PAGES_MAX),
-        }
-    }
-}
-
-impl DeferredFrees {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.blocks.is_empty() && self.trees.is_empty()
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.blocks.clear();
-        self.trees.clear();
-    }
-
-    fn can_fit_change(&self) -> bool {
-        self.blocks.len() + FREED_PER_CHANGE <= VOLUME_FREED_MAX
-            && self.trees.len() + PAGES_PER_CHANGE <= VOLUME_DIRTY_PAGES_MAX
-    }
 }
 
 /// Resolves a volume block to its pointer.
@@ -166,25 +111,38 @@ pub(crate) fn next_mapped(
 }
 
 impl TreeWriter<'_> {
-    /// Checks that a range can be changed now, which requires cached map pages and free space. The range may span at
-    /// most two leaves.
+    /// Checks that a range can be changed now, which requires cached map pages, their reference counts, and free space.
+    /// The range may span at most two leaves.
     pub(crate) fn prepare(&mut self, first: u64, count: u64) -> Result<(), TreeMiss> {
-        let is_full = !self.released.can_fit_change() || !self.cache.can_dirty(PAGES_PER_CHANGE);
-        if is_full {
+        if !self.counts.can_fit(DELTAS_PER_CHANGE) || !self.cache.can_dirty(PAGES_PER_CHANGE) {
             return Err(TreeMiss::Full);
         }
-        if (self.counts.free() as usize) < PAGES_PER_CHANGE {
-            return Err(TreeMiss::NoSpace);
-        }
+        self.counts.prepare_blocks(PAGES_PER_CHANGE as u32)?;
         let mut block = first;
         while block < first + count {
-            look_up(self.cache, self.tree.root, self.levels, block)?;
+            self.load_path(block)?;
             block = (block / ENTRIES as u64 + 1) * ENTRIES as u64;
         }
         Ok(())
     }
 
-    /// Remaps the blocks from `first` on. Requires a successful `prepare`.
+    fn load_path(&mut self, block: u64) -> Result<(), TreeMiss> {
+        let (mut pointer, mut position) = (self.tree.root, PagePosition::root(self.levels));
+        for _ in 0..self.levels {
+            if pointer.is_none() {
+                break;
+            }
+            let frame = self.cache.find(pointer, position)?;
+            if !self.cache.is_dirty(frame) {
+                self.counts.count(pointer.block)?;
+            }
+            let index = position.index_of(block);
+            (pointer, position) = (self.cache.entry(frame, index), position.child(index));
+        }
+        Ok(())
+    }
+
+    /// Maps the blocks from `first` on to reserved blocks. Requires a successful `prepare`.
     pub(crate) fn set(&mut self, first: u64, pointers: &[BlockPointer]) -> Result<(), TreeMiss> {
         for (block, pointer) in (first..).zip(pointers) {
             let leaf = self.make_path_writable(block)?;
@@ -196,6 +154,7 @@ impl TreeWriter<'_> {
                 ..*pointer
             };
             set_entry(self.cache.bytes_mut(leaf), index, &fresh);
+            self.counts.claim(fresh.block);
             self.release(old);
             self.tree.data_blocks = self.tree.data_blocks.saturating_add(1);
         }
@@ -243,7 +202,7 @@ impl TreeWriter<'_> {
 
     fn release(&mut self, old: BlockPointer) {
         if !old.is_none() {
-            self.released.blocks.push(old.block);
+            self.counts.decrement(old.block);
             self.tree.data_blocks = self.tree.data_blocks.saturating_sub(1);
         }
     }
@@ -280,6 +239,7 @@ impl TreeWriter<'_> {
         {
             return Ok(frame);
         }
+        let is_shared = old.is_some() && self.counts.count(pointer.block)? != 1;
         let block = self.counts.allocate_run(1).ok_or(TreeMiss::NoSpace)?;
         let fresh = BlockPointer {
             block,
@@ -287,12 +247,15 @@ impl TreeWriter<'_> {
             birth: self.generation,
         };
         let Some(frame) = self.cache.create_dirty(fresh, position, self.volume, old) else {
-            self.counts.decrement(block);
+            self.counts.cancel(block);
             return Err(TreeMiss::Full);
         };
+        self.counts.claim(block);
+        self.counts.map_pages = self.counts.map_pages.saturating_add(1);
         match old {
             None => self.tree.map_pages = self.tree.map_pages.saturating_add(1),
-            Some(_) => self.release_original(pointer, position, frame),
+            Some(_) if is_shared => self.unshare(pointer, frame),
+            Some(_) => self.counts.free_map_page(pointer.block),
         }
         match parent {
             Some((above, index)) => set_entry(self.cache.bytes_mut(above), index, &fresh),
@@ -301,22 +264,15 @@ impl TreeWriter<'_> {
         Ok(frame)
     }
 
-    /// Adjusts the reference counts after a page was copied.
-    fn release_original(&mut self, old: BlockPointer, position: PagePosition, copy: usize) {
-        if self.counts.count(old.block) == 1 {
-            self.released.blocks.push(old.block);
-            return;
-        }
+    /// Adjusts the reference counts after a shared page was copied.
+    fn unshare(&mut self, old: BlockPointer, copy: usize) {
         for index in 0..ENTRIES {
             let entry = self.cache.entry(copy, index);
             if !entry.is_none() {
                 self.counts.increment(entry.block);
             }
         }
-        self.released.trees.push(DroppedTree {
-            pointer: old,
-            position,
-        });
+        self.counts.decrement(old.block);
     }
 
     /// Removes the empty leaf of `block`, and any ancestors that become empty.
@@ -335,9 +291,8 @@ impl TreeWriter<'_> {
             if !is_empty(self.cache.bytes(frame)) {
                 return Ok(());
             }
-            // The page was never written to disk, so its block can be freed immediately.
             self.cache.drop_dirty(frame);
-            self.counts.decrement(pointer.block);
+            self.counts.free_map_page(pointer.block);
             self.tree.map_pages = self.tree.map_pages.saturating_sub(1);
             match parent {
                 Some((above, index)) => {
@@ -376,99 +331,5 @@ pub(crate) fn seal(
         }
         pointer = cache.entry(parent, index);
         above = above.child(index);
-    }
-}
-
-#[derive(Default)]
-pub(crate) struct Reaper {
-    waiting: Box<Queue<DroppedTree, VOLUME_DROPPED_MAX>>,
-    walk: TreeWalk,
-}
-
-impl Reaper {
-    pub(crate) fn reset(&mut self) {
-        self.waiting.clear();
-        self.walk = TreeWalk::default();
-    }
-
-    pub(crate) fn is_idle(&self) -> bool {
-        self.walk.is_done() && self.waiting.is_empty()
-    }
-
-    /// Drops a reference to a tree. Returns `false` if the queue is full.
-    pub(crate) fn release(&mut self, tree: DroppedTree, counts: &mut RefCounts) -> bool {
-        if tree.pointer.is_none() {
-            return true;
-        }
-        if counts.count(tree.pointer.block) > 1 {
-            counts.decrement(tree.pointer.block);
-            return true;
-        }
-        self.waiting.push(tree).is_ok()
-    }
-
-    pub(crate) fn usage(&self) -> Usage {
-        self.waiting.occupancy("VOLUME_DROPPED_MAX")
-    }
-}
-
-impl BlockPool {
-    /// Frees some of the blocks of dropped trees. Returns whether more can be freed immediately.
-    pub(crate) fn reap(&mut self) -> bool {
-        for _ in 0..ENTRIES_PER_STEP {
-            if self.reaper.walk.is_done() {
-                let Some(tree) = self.reaper.waiting.pop() else {
-                    return false;
-                };
-                self.enter_or_decrement(tree);
-                continue;
-            }
-            match self.reaper.walk.next(&mut self.cache) {
-                Ok(TreeItem::Data(pointer, _)) => drop(self.counts.decrement(pointer.block)),
-                Ok(TreeItem::Page(pointer, position)) => {
-                    self.enter_or_decrement(DroppedTree { pointer, position })
-                }
-                Ok(TreeItem::PageEnd(pointer)) => {
-                    self.counts.decrement(pointer.block);
-                    self.on_reaped();
-                }
-                Ok(TreeItem::End) => {}
-                Err(miss) => {
-                    if !self.fetch_for_reaper(miss) {
-                        return false;
-                    }
-                }
-            }
-        }
-        true
-    }
-
-    fn enter_or_decrement(&mut self, tree: DroppedTree) {
-        if self.counts.count(tree.pointer.block) == 1 {
-            self.reaper.walk.enter(tree.pointer, tree.position);
-        } else {
-            self.counts.decrement(tree.pointer.block);
-        }
-    }
-
-    /// Fetches a missing page. Returns `true` if it is unreadable and was skipped.
-    fn fetch_for_reaper(&mut self, miss: TreeMiss) -> bool {
-        let walk = self.reaper.walk.clone();
-        if self.fetch_for(&walk, miss, IoPriority::IDLE).is_ok() {
-            return false;
-        }
-        // Blocks that only this page refers to are freed at the next mount.
-        if let Some(pointer) = self.reaper.walk.leave() {
-            self.counts.decrement(pointer.block);
-        }
-        self.on_reaped();
-        true
-    }
-
-    /// Purges deleted volumes once the last tree is freed.
-    fn on_reaped(&mut self) {
-        if self.reaper.is_idle() {
-            self.purge_deleted();
-        }
     }
 }

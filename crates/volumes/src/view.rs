@@ -16,14 +16,17 @@ use rayos_base::time::Duration;
 pub struct PoolView {
     pub state: &'static str,
     pub failure: Option<PoolFailure>,
+    /// The size without the area of the space map.
     pub size_bytes: u64,
     pub used_bytes: u64,
     pub free_bytes: u64,
-    /// The space used by block maps, or `None` if it has not been counted since the last change.
-    pub metadata_bytes: Option<u64>,
+    /// The space used by block maps.
+    pub metadata_bytes: u64,
     /// Whether deleted trees are still being freed.
     pub is_reclaiming: bool,
     pub lost_pages: u64,
+    /// How often the space map was rebuilt from the block maps since the mount began.
+    pub rebuilds: u64,
     pub transactions: u64,
     pub commit_latency_max: Duration,
     pub checkpoints: u64,
@@ -75,26 +78,23 @@ impl Volumes {
         let (state, failure) = match &pool.phase {
             Phase::Unmounted => ("absent", None),
             Phase::Mounting => ("mounting", None),
+            Phase::Rebuilding => ("rebuilding", None),
             Phase::Ready if pool.lost_pages > 0 => ("read-only", None),
             Phase::Ready if pool.is_degraded() => ("degraded", None),
             Phase::Ready => ("ready", None),
             Phase::Failed(failure) => ("failed", Some(*failure)),
         };
-        let generation = pool.table.generation();
-        let map_pages = self
-            .scrub
-            .map_pages(generation)
-            .filter(|_| !pool.open.has_changes());
         PoolView {
             state,
             failure,
-            size_bytes: bytes(u64::from(pool.counts.blocks())),
+            size_bytes: bytes(u64::from(pool.counts.capacity())),
             used_bytes: bytes(u64::from(pool.counts.used())),
             free_bytes: bytes(u64::from(pool.counts.free())),
             // Add one block for the pool's header.
-            metadata_bytes: map_pages.map(|pages| bytes(pages + 1)),
+            metadata_bytes: bytes(pool.counts.map_pages.saturating_add(1)),
             is_reclaiming: !pool.reaper.is_idle(),
             lost_pages: pool.lost_pages,
+            rebuilds: pool.rebuilds,
             transactions: pool.commit.count,
             commit_latency_max: pool.commit.latency_max,
             checkpoints: pool.commit.checkpoints,
@@ -144,7 +144,7 @@ impl Volumes {
             let row = pool.table.volume(slot).filter(|row| row.id == live.id);
             let exclusive = self
                 .scrub
-                .exclusive_blocks(slot, generation)
+                .exclusive_blocks(live.id, generation)
                 .filter(|_| !live.is_dirty);
             visit(&VolumeView {
                 name: &live.name,
@@ -165,17 +165,14 @@ impl Volumes {
     pub fn visit_snapshots(&self, visit: &mut dyn FnMut(&SnapshotView<'_>)) {
         let pool = &self.pool;
         let generation = pool.table.generation();
-        for (slot, row) in pool.table.snapshots() {
+        for (_, row) in pool.table.snapshots() {
             visit(&SnapshotView {
                 name: &row.name,
                 volume: pool.table.name_of_volume(row.volume),
                 parent: pool.table.name_of_snapshot(row.parent),
                 size_bytes: bytes(row.blocks),
                 referenced_bytes: bytes(row.tree.data_blocks.saturating_add(row.tree.map_pages)),
-                exclusive_bytes: self
-                    .scrub
-                    .exclusive_blocks(VOLUMES_MAX + slot, generation)
-                    .map(bytes),
+                exclusive_bytes: self.scrub.exclusive_blocks(row.id, generation).map(bytes),
             });
         }
     }
@@ -199,6 +196,7 @@ impl Volumes {
         visit(&self.pool.transfers.usage());
         visit(&self.changes.usage());
         visit(&self.pool.reaper.usage());
+        visit(&self.pool.counts.usage());
         visit(&self.commands.usage());
         self.pool.cache.usages().iter().for_each(visit);
     }

@@ -8,17 +8,29 @@ use crate::page::{BlockPointer, ENTRIES, LEVELS_MAX, PagePosition};
 use crate::tree::TreeMiss;
 use rayos_base::fixed::Vec;
 
-#[derive(Clone, Copy, Debug)]
-struct Cursor {
-    pointer: BlockPointer,
-    position: PagePosition,
-    next: usize,
+/// A page, and how far its entries have been visited.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PageCursor {
+    pub pointer: BlockPointer,
+    pub position: PagePosition,
+    /// The index of the first entry that has not been visited.
+    pub next: usize,
+}
+
+impl PageCursor {
+    pub(crate) const fn new(pointer: BlockPointer, position: PagePosition) -> Self {
+        Self {
+            pointer,
+            position,
+            next: 0,
+        }
+    }
 }
 
 /// A cursor in a tree. Pages may be evicted and reloaded between steps.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TreeWalk {
-    path: Vec<Cursor, { LEVELS_MAX as usize }>,
+    path: Vec<PageCursor, { LEVELS_MAX as usize }>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,15 +47,15 @@ pub(crate) enum TreeItem {
 impl TreeWalk {
     /// Descends into a page, whose entries are visited next.
     pub(crate) fn enter(&mut self, pointer: BlockPointer, position: PagePosition) {
+        self.resume(PageCursor::new(pointer, position));
+    }
+
+    /// Like `enter`, for a page whose first entries may have been visited.
+    pub(crate) fn resume(&mut self, cursor: PageCursor) {
         let is_lower = self
             .path
             .last()
-            .is_none_or(|above| above.position.level == position.level + 1);
-        let cursor = Cursor {
-            pointer,
-            position,
-            next: 0,
-        };
+            .is_none_or(|above| above.position.level == cursor.position.level + 1);
         let is_pushed = self.path.push(cursor).is_ok();
         invariant!(is_lower && is_pushed, "the walk descended outside the tree");
     }
@@ -53,9 +65,16 @@ impl TreeWalk {
         Some(self.path.pop()?.pointer)
     }
 
-    /// The pages from the root down to the current one.
-    pub(crate) fn pages(&self) -> impl Iterator<Item = &BlockPointer> {
-        self.path.iter().map(|cursor| &cursor.pointer)
+    /// Makes `next` repeat the page or data block that it has just returned.
+    pub(crate) fn step_back(&mut self) {
+        if let Some(cursor) = self.path.last_mut() {
+            cursor.next -= 1;
+        }
+    }
+
+    /// The pages from the current one up to the root, each with its next entry.
+    pub(crate) fn remaining(&self) -> impl Iterator<Item = PageCursor> {
+        self.path.iter().rev().copied()
     }
 
     pub(crate) fn is_done(&self) -> bool {

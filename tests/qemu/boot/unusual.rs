@@ -65,8 +65,8 @@ machines! {
     wrong_interrupt_lines: machine(format!("{DISK},vectors=0 -device e1000,netdev=net,romfile="))
         => Network, Says("disk0, intx"), Says("eth0, intx"), DisconnectLines,
            Sector, Says("disk0, polled"), Network, Says("eth0, polled");
-    nvme_of_4_tib: machine(NVME).disk_mib(4 << 20).slow() => FormatSays("16 GiB"), Files;
-    sata_of_4_tib: machine("-device ide-hd,drive=disk").disk_mib(4 << 20).slow() => FormatSays("16 GiB"), Files;
+    nvme_of_4_tib: machine(NVME).disk_mib(4 << 20).slow() => Files, PoolOfTib(4);
+    sata_of_4_tib: machine("-device ide-hd,drive=disk").disk_mib(4 << 20).slow() => Files, PoolOfTib(4);
     sectors_of_4096_bytes: machine(format!("{NVME},{SECTORS_4096}")).disk_mib(1024) => Files;
     a_machine_check: machine("") => MachineCheck;
 }
@@ -103,8 +103,8 @@ enum Step {
     MemoryGib(u64),
     /// `device report` contains the text.
     Says(&'static str),
-    /// The plan of `storage format` contains the text.
-    FormatSays(&'static str),
+    /// The pool has about this size. A volume is written, near the end of the disk, and read.
+    PoolOfTib(u64),
     /// Disconnects PCI interrupts from the legacy lines that the functions' registers name.
     DisconnectLines,
     /// An uncorrected error ends in a panic report.
@@ -230,7 +230,13 @@ impl UnusualMachine {
                 ensure!(total.div_ceil(1 << 30) == size, "{total} bytes");
             }
             Says(text) => drop(guest.wait_for_output("device report", text)?),
-            FormatSays(text) => drop(guest.wait_for_output("storage format disk0", text)?),
+            PoolOfTib(size) => {
+                guest.run("storage create db block 1M")?;
+                guest.run("storage write db 0 far")?;
+                guest.expect_output("storage read db 0 3", "far")?;
+                let bytes = guest.run("storage status")?.number("pool", "size_bytes")?;
+                ensure!(bytes.div_ceil(1 << 40) == size, "{bytes} bytes");
+            }
             DisconnectLines => {
                 // The routing registers of the ICH9 at 00:1f.0, for PIRQA to PIRQD and PIRQE to PIRQH.
                 for select in ["o /w 0xcf8 0x8000f860", "o /w 0xcf8 0x8000f868"] {

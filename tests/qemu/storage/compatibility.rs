@@ -33,6 +33,9 @@ fn an_old_disk_keeps_its_keys_files_volumes_rules_and_audit_trail() -> anyhow::R
     ] {
         guest.wait_for_output(command, expected)?;
     }
+    // The pool was counted once to find space for its space map, and once to fill it.
+    let rebuilds = guest.run("storage status")?.number("pool", "rebuilds")?;
+    anyhow::ensure!(rebuilds == 2, "{rebuilds} rebuilds");
     guest.expect_output("audit verify", "on disk")?;
     guest.check_health()
 }

@@ -3,6 +3,8 @@
 //! QEMU is killed while commands modify the disk. After the next boot, every acknowledged change is present, and the
 //! command in flight has been applied completely or not at all.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -250,4 +252,36 @@ mod interop {
                 .unwrap();
         }
     }
+}
+
+#[test]
+fn data_near_the_end_of_a_disk_of_4_tib_survives_on_a_small_machine() -> anyhow::Result<()> {
+    const TEXT: &str = "near-the-end";
+    let scratch = TempDir::new()?;
+    let image = blank_image(&scratch, 4 << 20)?;
+    let config = QemuConfig::new(Boot::Pvh)
+        .memory_mib(256)
+        .with_device(Device::disk(&image));
+    let mut guest = Guest::boot_plain(&config)?;
+    let began = Instant::now();
+    guest.format("disk0")?;
+    wait_until_ready(&mut guest)?;
+    println!("formatted and mounted in {:?}", began.elapsed());
+    guest.run("storage create db block 3T")?;
+    guest.run(&format!("storage write db 2T {TEXT}"))?;
+    drop(guest);
+
+    let mut end = vec![0; 32 << 20];
+    File::open(&image)?.read_exact_at(&mut end, (4 << 40) - (32 << 20))?;
+    ensure!(end.chunks(4096).any(|it| it.starts_with(TEXT.as_bytes())));
+
+    let began = Instant::now();
+    let mut guest = Guest::boot_plain(&config)?;
+    wait_until_ready(&mut guest)?;
+    println!("booted and mounted in {:?}", began.elapsed());
+    let status = guest.run("storage status")?;
+    ensure!(status.number("pool", "size_bytes")? > 4000 << 30);
+    ensure!(status.number("pool", "rebuilds")? == 0);
+    guest.expect_output("storage read db 2T 12", TEXT)?;
+    check_integrity(&mut guest)
 }

@@ -111,17 +111,19 @@ mod interop {
             .with_model(HardwareModel::NVME)
             .with_sector_bytes(4096);
         let mut guest = Guest::boot_plain(&pc(&stick(&scratch, "boot.log")?).with_device(disk))?;
-        guest.wait_for_output("storage format disk0", "the pool uses only 16 GiB")?;
-        let plan = guest.wait_for_output("install disk0", "the pool uses only 16 GiB")?;
+        guest.wait_for_output("storage format disk0", "run: ")?;
+        let plan = guest.wait_for_output("install disk0", "run: ")?;
         let command = plan
             .split("run: ")
             .nth(1)
             .and_then(|it| it.split('"').next());
         let (_, output) = guest.try_run(command.context("no command")?)?;
-        for wanted in ["installed RayOS", "16 GiB", "QEMU NVMe Ctrl", "BOOTX64.EFI"] {
+        for wanted in ["installed RayOS", "QEMU NVMe Ctrl", "BOOTX64.EFI"] {
             ensure!(output.contains(wanted), "{output}");
         }
         guest.wait_for_output("update status", "as installed")?;
+        guest.wait_for_output("storage status", "\"ready\"")?;
+        ensure!(guest.run("storage status")?.number("pool", "size_bytes")? > 18 << 30);
         drop(guest);
         // The first partition is the copy of the stick's.
         let copy = ExchangePartition::in_image(&image)?;

@@ -10,7 +10,7 @@ use rayos_kernel::persist::log;
 use rayos_kernel::security::audit;
 use rayos_partition::gpt;
 use rayos_volumes::page::BlockPointer;
-use rayos_volumes::{BLOCK_BYTES, directory, page, row};
+use rayos_volumes::{BLOCK_BYTES, SpaceState, directory, page, row};
 use rayos_wal::batch::BatchHeader;
 use rayos_wal::superblock::Superblock;
 use std::collections::BTreeMap;
@@ -33,6 +33,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(row::JournalRecord::parse(it, &mut |_, _| Ok(())))
     }),
     ("volume-page", volume_page),
+    ("volume-space", |it| {
+        SpaceState::parse(&padded::<BLOCK_BYTES>(it), 1000).map(drop)
+    }),
     ("volume-directory", |it| {
         accepted(
             directory::parse_entry(

@@ -1,12 +1,13 @@
 //! Reads the disks independently and compares them with the table.
 
 use super::super::*;
+use super::disk::Image;
 use super::{FIRST, Rig, tag_of};
+use crate::space_map::{SpaceEntry, SpaceLayout, SpacePage, leaf_counts};
 use crate::table::TreeRoot;
 use page::{BlockPointer, PagePosition};
 use std::collections::BTreeMap;
 use std::string::{String, ToString};
-use std::vec::Vec;
 
 /// Contents of a volume or snapshot: a map from block to tag.
 pub(crate) type Contents = BTreeMap<u64, u64>;
@@ -19,29 +20,62 @@ pub(crate) struct PoolContents {
 }
 
 struct Reader<'a> {
-    bytes: &'a [u8],
-    blocks: u32,
-    counts: Vec<u16>,
+    image: &'a Image,
+    layout: SpaceLayout,
+    counts: BTreeMap<u32, u16>,
     /// The number of distinct map pages.
     pages: u64,
 }
 
-impl Reader<'_> {
-    fn block(&self, block: u32) -> &[u8] {
-        let at = (FIRST + u64::from(block) * BLOCK_SECTORS) as usize * 512;
-        &self.bytes[at..at + BLOCK_BYTES]
+impl<'a> Reader<'a> {
+    fn new(rig: &'a Rig, disk: usize) -> Self {
+        let table = &rig.volumes.pool.table;
+        Self {
+            image: &rig.disks.images[disk],
+            layout: SpaceLayout {
+                blocks: table.pool().expect("it is mounted").blocks,
+                area: table.space_map().map(|row| row.area),
+            },
+            counts: BTreeMap::new(),
+            pages: 0,
+        }
+    }
+
+    fn block(&self, block: u32) -> &'a [u8] {
+        self.image.block(FIRST + u64::from(block) * BLOCK_SECTORS)
+    }
+
+    /// Adds the counts that are stored below a page of the space map to `stored`.
+    fn read_counts(&self, page: SpacePage, entry: SpaceEntry, stored: &mut BTreeMap<u32, u16>) {
+        let bytes = self.block(self.layout.locate(page, entry).expect("it has an area"));
+        assert_eq!(rayos_base::crc32c::crc32c(bytes), entry.crc, "{page:?}");
+        let (mut range, before) = (self.layout.range_of(page), stored.len());
+        if page.level == 0 {
+            stored.extend(range.zip(leaf_counts(bytes)).filter(|(_, it)| *it > 0));
+        } else {
+            while !range.is_empty() {
+                let child = SpacePage::covering(page.level - 1, range.start);
+                if child.entry_in(bytes).used > 0 {
+                    self.read_counts(child, child.entry_in(bytes), stored);
+                }
+                range.start = self.layout.range_of(child).end;
+            }
+        }
+        assert!(page == SpacePage::ROOT || entry.used as usize == stored.len() - before);
     }
 
     /// Counts a reference to a block. On the first reference to a map page, also counts the page's entries.
     fn count(&mut self, pointer: &BlockPointer, position: PagePosition, is_data: bool) {
-        self.counts[pointer.block as usize] += 1;
-        if is_data || self.counts[pointer.block as usize] > 1 {
+        assert!(!self.layout.area_range().contains(&pointer.block));
+        let count = self.counts.entry(pointer.block).or_default();
+        *count += 1;
+        if is_data || *count > 1 {
             return;
         }
         self.pages += 1;
-        let page = self.block(pointer.block).to_vec();
+        let page = self.block(pointer.block);
         for index in 0..page::ENTRIES {
-            let entry = page::entry(&page, index);
+            let entry = page::entry(page, index);
             if !entry.is_none() {
                 self.count(&entry, position.child(index), position.level == 0);
             }
@@ -56,7 +90,7 @@ impl Reader<'_> {
         contents: &mut Contents,
     ) -> (u64, u64) {
         let page = self.block(pointer.block);
-        let checked = page::verify_page(page, position, pointer, self.blocks);
+        let checked = page::verify_page(page, position, pointer, self.layout.blocks);
         assert_eq!(checked, Ok(()), "page {pointer:?} at {position:?}");
         let (mut data, mut pages) = (0, 1);
         for index in 0..page::ENTRIES {
@@ -79,21 +113,15 @@ impl Reader<'_> {
     }
 }
 
-/// Reads everything from one member's disk; the volumes must be idle. Checks the accounting, and that exactly the
-/// reachable blocks are in use.
+/// Reads everything from one member's disk; the volumes must be idle. Checks the accounting, and that the space
+/// map on that disk counts exactly the references that exist.
 pub(crate) fn audit(rig: &Rig, disk: usize) -> PoolContents {
     let volumes = &rig.volumes;
     assert!(
         volumes.is_quiescent() && volumes.is_ready(),
         "it is not at rest"
     );
-    let mut reader = Reader {
-        bytes: &rig.disks.images[disk].bytes,
-        blocks: volumes.pool.counts.blocks(),
-        counts: std::vec![0; volumes.pool.counts.blocks() as usize],
-        pages: 0,
-    };
-    reader.counts[0] = 1;
+    let mut reader = Reader::new(rig, disk);
     let mut pool = PoolContents::default();
     for root in (0..TreeRoot::COUNT).filter_map(TreeRoot::at) {
         let Some((tree, levels)) = volumes.pool.table.tree(root) else {
@@ -124,15 +152,23 @@ pub(crate) fn audit(rig: &Rig, disk: usize) -> PoolContents {
             }
         }
     }
-    for (block, count) in reader.counts.iter().enumerate() {
-        let own = u16::from(volumes.pool.counts.count(block as u32));
-        assert_eq!(own, *count, "the count of block {block}");
+    if let Some(space_map) = volumes.pool.table.space_map() {
+        let mut stored = BTreeMap::new();
+        reader.read_counts(SpacePage::ROOT, space_map.root, &mut stored);
+        assert_eq!(stored, reader.counts);
     }
-    let used = reader.counts.iter().filter(|count| **count > 0).count();
-    assert_eq!(volumes.pool.counts.used() as usize, used);
-    if let Some(pages) = volumes.scrub.map_pages(volumes.pool.table.generation()) {
-        assert_eq!(pages, reader.pages, "pages of maps");
-    }
+    assert_eq!(volumes.pool.counts.used() as usize, reader.counts.len() + 1);
+    assert_eq!(volumes.pool.counts.map_pages, reader.pages, "pages of maps");
     assert_eq!(volumes.pool.counts.underflows(), 0);
     pool
+}
+
+/// The block that holds the current version of a page of the space map.
+pub(crate) fn locate_space_page(rig: &Rig, disk: usize, page: SpacePage) -> u32 {
+    let reader = Reader::new(rig, disk);
+    let entry = match page {
+        SpacePage::ROOT => rig.volumes.pool.table.space_map().unwrap().root,
+        _ => page.entry_in(reader.block(locate_space_page(rig, disk, page.parent()))),
+    };
+    reader.layout.locate(page, entry).expect("it has an area")
 }

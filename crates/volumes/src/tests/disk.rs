@@ -1,19 +1,24 @@
 //! Disks with power cuts: unflushed sectors are lost or torn.
 
+use crate::{BLOCK_BYTES, BLOCK_SECTORS};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskInfo, DiskOperation, SECTOR_BYTES};
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 use rayos_block::{IoCompletion, IoError, IoMemory, IoRequest, SubmitIo};
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::vec::Vec;
 
 const REQUESTS_MAX: usize = 24;
 
 #[derive(Clone, Default)]
 pub(crate) struct Image {
+    pub sectors: u64,
     /// The contents that reads return.
     pub bytes: Vec<u8>,
+    /// The blocks beyond `bytes` that were written. Clones share them.
+    sparse: BTreeMap<u64, Rc<[u8; BLOCK_BYTES]>>,
     /// All versions of each sector written since the last flush.
     unflushed: BTreeMap<u64, Vec<[u8; SECTOR_BYTES]>>,
     pub bad_sectors: Vec<u64>,
@@ -26,20 +31,45 @@ pub(crate) struct Disks {
     pub waiting: VecDeque<IoRequest>,
     pub spare: Vec<Buffer>,
     pub transfer_bytes_max: usize,
+    /// The numbers of reads, writes and flushes.
+    pub executed: [u64; 3],
 }
 
 impl Image {
     pub(crate) fn new(sectors: u64) -> Self {
         Self {
             bytes: std::vec![0; sectors as usize * SECTOR_BYTES],
+            ..Self::sparse(sectors)
+        }
+    }
+
+    pub(crate) fn sparse(sectors: u64) -> Self {
+        Self {
+            sectors,
             ..Self::default()
         }
     }
 
+    /// Returns the block that begins at `sector`.
+    pub(crate) fn block(&self, sector: u64) -> &[u8] {
+        let at = sector as usize * SECTOR_BYTES;
+        let sparse = || self.sparse.get(&(sector / BLOCK_SECTORS)).map(|it| &it[..]);
+        let found = self.bytes.get(at..at + BLOCK_BYTES).or_else(sparse);
+        found.unwrap_or(&[0; BLOCK_BYTES])
+    }
+
+    pub(crate) fn sector_mut(&mut self, sector: u64) -> &mut [u8; SECTOR_BYTES] {
+        if let Some(bytes) = self.bytes.as_chunks_mut().0.get_mut(sector as usize) {
+            return bytes;
+        }
+        let block = self.sparse.entry(sector / BLOCK_SECTORS);
+        let block = Rc::make_mut(block.or_insert_with(|| Rc::new([0; BLOCK_BYTES])));
+        &mut block.as_chunks_mut().0[(sector % BLOCK_SECTORS) as usize]
+    }
+
     fn write(&mut self, first: u64, data: &[u8]) {
-        let (sectors, _) = self.bytes.as_chunks_mut();
         for (sector, bytes) in (first..).zip(data.as_chunks().0) {
-            let before = core::mem::replace(&mut sectors[sector as usize], *bytes);
+            let before = core::mem::replace(self.sector_mut(sector), *bytes);
             let versions = self.unflushed.entry(sector);
             versions.or_insert_with(|| [before].into()).push(*bytes);
         }
@@ -48,9 +78,7 @@ impl Image {
     /// Simulates a power cut: each unflushed sector independently keeps one of its versions.
     pub(crate) fn cut(&mut self, prng: &mut Prng) {
         for (sector, versions) in core::mem::take(&mut self.unflushed) {
-            let version = &versions[prng.below(versions.len() as u64) as usize];
-            let at = sector as usize * SECTOR_BYTES;
-            self.bytes[at..at + SECTOR_BYTES].copy_from_slice(version);
+            *self.sector_mut(sector) = versions[prng.below(versions.len() as u64) as usize];
         }
     }
 }
@@ -91,15 +119,23 @@ impl Disks {
             let result = Err(IoError::Disk(DiskError::Device { sector: *sector }));
             return Some(IoCompletion { request, result });
         }
-        let range = first as usize * SECTOR_BYTES..end as usize * SECTOR_BYTES;
+        let bytes = request.sectors as usize * SECTOR_BYTES;
         match (request.operation, request.data.as_mut()) {
             (DiskOperation::Read, Some(data)) => {
-                data.bytes_mut()[..range.len()].copy_from_slice(&image.bytes[range]);
+                let blocks = data.bytes_mut()[..bytes].chunks_mut(BLOCK_BYTES);
+                for (at, block) in (0..).zip(blocks) {
+                    block.copy_from_slice(image.block(first + at * BLOCK_SECTORS));
+                }
+                self.executed[0] += 1;
             }
             (DiskOperation::Write, Some(data)) => {
-                image.write(first, &data.bytes()[..range.len()]);
+                image.write(first, &data.bytes()[..bytes]);
+                self.executed[1] += 1;
             }
-            (DiskOperation::Flush, _) => image.unflushed.clear(),
+            (DiskOperation::Flush, _) => {
+                image.unflushed.clear();
+                self.executed[2] += 1;
+            }
             _ => panic!("the volumes ask for reads, writes and flushes only"),
         }
         Some(IoCompletion {
@@ -111,7 +147,7 @@ impl Disks {
 
 impl SubmitIo for Disks {
     fn facts(&self, disk: usize) -> Option<DiskInfo> {
-        let sectors = (self.images.get(disk)?.bytes.len() / SECTOR_BYTES) as u64;
+        let sectors = self.images.get(disk)?.sectors;
         Some(DiskInfo {
             name: "disk0",
             sectors,

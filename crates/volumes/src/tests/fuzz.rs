@@ -1,8 +1,10 @@
 //! Damaged and forged metadata: typed errors, no panic, no endless loop.
 
 use super::super::*;
+use super::audit::locate_space_page;
 use super::{FIRST, MemoryJournal, Rig};
-use crate::row::{JournalRecord, JournalRow};
+use crate::row::JournalRow;
+use crate::space_map::SpacePage;
 use crate::table::{TreeRoot, VolumeTable};
 use rayos_base::crc32c::crc32c;
 use rayos_base::prng::Prng;
@@ -158,7 +160,8 @@ fn a_forged_map_gives_errors_and_no_panic_and_no_endless_walk() {
         let mut prng = Prng::new(seed);
         let mut images = images.clone();
         let mut rows = rows.clone();
-        let victim = 1 + prng.below(rows.len() as u64 - 1) as usize;
+        // The rows of the pool and the space map come first.
+        let victim = 2 + prng.below(rows.len() as u64 - 2) as usize;
         let (tree, levels) = match &mut rows[victim] {
             JournalRow::Volume(_, row) => (&mut row.tree, page::levels_for(row.blocks)),
             JournalRow::Snapshot(_, row) => (&mut row.tree, page::levels_for(row.blocks)),
@@ -170,15 +173,13 @@ fn a_forged_map_gives_errors_and_no_panic_and_no_endless_walk() {
         };
         let level = levels.expect("it has levels") - 1;
         tree.root = forger.forge(tree.root, level, tree.root.block);
-        let mut record = JournalRecord::new(generation);
-        rows.iter()
-            .for_each(|row| assert_eq!(record.push(row), Ok(())));
-        let journal = MemoryJournal {
-            records: [(1, record.as_bytes().to_vec())].into(),
-            durable: 1,
-            next: 1,
-            checkpoint_every: 0,
-        };
+        if let JournalRow::SpaceMap(space_map) = &mut rows[1]
+            && seed % 2 == 0
+        {
+            // Have the mount count the forged references.
+            space_map.root = SpaceEntry::default();
+        }
+        let journal = MemoryJournal::of(generation, rows.into_iter());
         let mut forged = Rig::with(images, journal, prng, spare);
         forged.mount();
         try_everything(&mut forged);
@@ -218,5 +219,42 @@ fn ten_thousand_damaged_pages_are_refused_or_walked_to_an_end() {
                 assert!(entry.block < 256 && entry.birth <= pointer.birth);
             }
         }
+    }
+}
+
+#[test]
+fn a_forged_space_map_gives_errors_and_no_panic_and_no_endless_search() {
+    let mut rig = populated();
+    let rows: Vec<JournalRow> = rig.volumes.pool.table.rows().collect();
+    let path = [0, 1, 2, 3].map(|level| SpacePage::covering(level, 0));
+    let path = path.map(|page| (page, locate_space_page(&rig, 0, page)));
+    let generation = rig.volumes.pool.table.generation();
+    let (images, mut spare) = (core::mem::take(&mut rig.disks.images), Vec::new());
+    for seed in 0..600 {
+        let (mut prng, mut images, mut rows) = (Prng::new(seed), images.clone(), rows.clone());
+        let mut forger = Forger {
+            bytes: &mut images[0].bytes,
+            prng: &mut prng,
+        };
+        let victim = seed as usize % path.len();
+        for _ in 0..1 + forger.prng.below(6) {
+            let limit = [16, 128, BLOCK_BYTES as u64][forger.prng.below(3) as usize];
+            let (at, byte) = (forger.prng.below(limit), forger.prng.next_u64());
+            forger.page(path[victim].1)[at as usize] = byte as u8;
+        }
+        for pair in path[victim..].windows(2) {
+            let ((page, block), (_, above)) = (pair[0], pair[1]);
+            let crc = crc32c(forger.page(block));
+            let entry = page.entry_in(forger.page(above));
+            page.set_entry_in(forger.page(above), SpaceEntry { crc, ..entry });
+        }
+        if let JournalRow::SpaceMap(space_map) = &mut rows[1] {
+            space_map.root.crc = crc32c(forger.page(path[3].1));
+        }
+        let journal = MemoryJournal::of(generation, rows.into_iter());
+        let mut forged = Rig::with(images, journal, prng, spare);
+        forged.mount();
+        try_everything(&mut forged);
+        spare = forged.into_memory();
     }
 }

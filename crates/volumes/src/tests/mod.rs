@@ -11,9 +11,12 @@ mod model;
 mod power_cuts;
 mod rows;
 mod scrubbing;
+mod space;
 
 use super::*;
 use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
+use crate::row::{JournalRecord, JournalRow};
+use crate::space_map::SpacePage;
 use audit::PoolContents;
 use disk::{Disks, Image};
 use power_cuts::PowerCutter;
@@ -55,6 +58,18 @@ pub(crate) struct Rig {
 }
 
 impl MemoryJournal {
+    /// A journal with one durable record.
+    pub(crate) fn of(generation: u64, rows: impl Iterator<Item = JournalRow>) -> Self {
+        let mut record = JournalRecord::new(generation);
+        rows.for_each(|row| assert_eq!(record.push(&row), Ok(())));
+        Self {
+            records: [(1, record.as_bytes().to_vec())].into(),
+            durable: 1,
+            next: 1,
+            checkpoint_every: 0,
+        }
+    }
+
     pub(crate) fn cut(&mut self, prng: &mut Prng) {
         let unflushed = self
             .records
@@ -168,10 +183,10 @@ impl Rig {
     }
 
     pub(crate) fn locations(&self) -> MemberLocations {
-        let region = |disk| DiskRegion {
+        let region = |disk: usize| DiskRegion {
             disk,
             first: FIRST,
-            sectors: (self.disks.images[0].bytes.len() / 512) as u64 - FIRST,
+            sectors: self.disks.images[disk].sectors - FIRST,
         };
         let mut locations = MemberLocations::default();
         for (disk, _) in self.disks.images.iter().enumerate() {
@@ -185,6 +200,11 @@ impl Rig {
     }
 
     pub(crate) fn mount(&mut self) {
+        self.begin_mount();
+        self.run_until_idle();
+    }
+
+    pub(crate) fn begin_mount(&mut self) {
         for (_, record) in &self.journal.records {
             assert_eq!(self.volumes.pool.table.replay(record), Ok(()));
         }
@@ -193,7 +213,17 @@ impl Rig {
             .volumes
             .mount(self.now, &locations, 0xfeed, &mut self.disks);
         assert_eq!(result, Ok(()));
-        self.run_until_idle();
+    }
+
+    /// Flips a bit in one member's copy of a block.
+    pub(crate) fn corrupt(&mut self, disk: usize, block: u32) {
+        self.disks.images[disk].sector_mut(FIRST + u64::from(block) * BLOCK_SECTORS)[77] ^= 4;
+    }
+
+    /// Flips a bit in the current version of a page of the space map.
+    pub(crate) fn corrupt_space_page(&mut self, disk: usize, page: SpacePage) {
+        let block = audit::locate_space_page(self, disk, page);
+        self.corrupt(disk, block);
     }
 
     /// Consumes the rig and returns its buffers.
@@ -401,7 +431,13 @@ impl Rig {
     }
 
     /// Cuts the power and remounts.
-    pub(crate) fn cut(mut self) -> Self {
+    pub(crate) fn cut(self) -> Self {
+        let mut next = self.cut_without_mount();
+        next.mount();
+        next
+    }
+
+    pub(crate) fn cut_without_mount(mut self) -> Self {
         let mut prng = self.prng.clone();
         let images = self.disks.after_cut(&mut prng);
         let mut journal = self.journal.clone();
@@ -411,7 +447,6 @@ impl Rig {
         let mut next = Self::with(images, journal, prng, self.into_memory());
         next.now = now;
         next.allowed_states = allowed_states;
-        next.mount();
         next
     }
 }

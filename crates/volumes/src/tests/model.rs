@@ -211,6 +211,7 @@ fn a_random_workload_with_power_cuts_and_remounts_matches_the_model_for_any_seed
                     rig.mount();
                 }
             }
+            assert_eq!(rig.volumes.view().rebuilds, 0);
             let found = audit(&rig, 0);
             rig.check(&found);
             rig.allowed_states = [found].into();

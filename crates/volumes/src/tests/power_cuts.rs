@@ -14,14 +14,24 @@ pub(crate) struct PowerCutter {
     spare: Vec<Buffer>,
     prng: Prng,
     cuts: u64,
+    may_rebuild: bool,
 }
 
 impl PowerCutter {
-    fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self {
             spare: Vec::new(),
             prng: Prng::new(seed),
             cuts: 0,
+            may_rebuild: false,
+        }
+    }
+
+    /// Like `new`, for a pool whose space map is damaged or is being replaced.
+    pub(crate) fn tolerating_rebuilds(seed: u64) -> Self {
+        Self {
+            may_rebuild: true,
+            ..Self::new(seed)
         }
     }
 
@@ -33,6 +43,17 @@ impl PowerCutter {
         let spare = core::mem::take(&mut self.spare);
         let mut after = Rig::with(images, journal, self.prng.clone(), spare);
         after.mount();
+        if self.may_rebuild {
+            // This finds damage that the mount had no reason to read.
+            assert_eq!(after.volumes.scrub.start(&after.volumes.pool), Ok(()));
+            after.run_until_idle();
+        } else {
+            assert_eq!(
+                after.volumes.view().rebuilds,
+                0,
+                "the space map was damaged"
+            );
+        }
         rig.check(&audit(&after, 0));
         self.spare = after.into_memory();
         self.cuts += 1;

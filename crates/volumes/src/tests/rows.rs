@@ -3,8 +3,8 @@
 use crate::limits::VOLUMES_MAX;
 use crate::page::BlockPointer;
 use crate::row::{
-    BlockMapTree, JournalRecord, JournalRow, PoolRow, RowError, SnapshotRow, VolumeKind,
-    VolumeLimits, VolumeName, VolumeRow,
+    BlockMapTree, JournalRecord, JournalRow, PoolRow, RowError, SnapshotRow, SpaceMapRow,
+    VolumeKind, VolumeLimits, VolumeName, VolumeRow,
 };
 use rayos_base::tenant::Tenant;
 use std::vec;
@@ -56,6 +56,14 @@ fn rows() -> vec::Vec<JournalRow> {
     vec![
         JournalRow::Pool(pool),
         JournalRow::Volume(31, volume),
+        JournalRow::SpaceMap(SpaceMapRow {
+            area: 12,
+            root: crate::SpaceEntry {
+                crc: 13,
+                used: 1,
+                is_in_second_slot: true,
+            },
+        }),
         JournalRow::Tree(31, 10, BlockMapTree::default()),
         JournalRow::Snapshot(127, snapshot),
         JournalRow::SnapshotDeleted(127),

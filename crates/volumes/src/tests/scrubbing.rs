@@ -5,6 +5,7 @@ use super::audit::audit;
 use super::model::Model;
 use super::{FIRST, Rig, name};
 use crate::members::MemberState;
+use crate::space_map::SpacePage;
 use rayos_base::tenant::Tenant;
 use std::vec::Vec;
 
@@ -24,11 +25,6 @@ fn pool_block_of(rig: &mut Rig, block: u64) -> u32 {
     rig.read("db", block, 1).expect("it is whole");
     let found = rig.volumes.pool.look_up(0, block);
     found.expect("its page is in memory").block
-}
-
-fn corrupt(rig: &mut Rig, disk: usize, block: u32) {
-    let at = (FIRST + u64::from(block) * BLOCK_SECTORS) as usize * 512;
-    rig.disks.images[disk].bytes[at + 77] ^= 4;
 }
 
 fn scrub(rig: &mut Rig) -> ScrubProgress {
@@ -54,7 +50,7 @@ fn a_scrub_of_an_intact_pool_checks_every_block() {
 fn a_corrupt_block_is_reported_with_its_location_and_degrades_the_volume() {
     let mut rig = populated(1);
     let block = pool_block_of(&mut rig, 242);
-    corrupt(&mut rig, 0, block);
+    rig.corrupt(0, block);
     let sector = FIRST + u64::from(block) * BLOCK_SECTORS;
     let error = rig.read("db", 240, 10).expect_err("it is rotten");
     let VolumeError::Damaged { damage } = error else {
@@ -91,11 +87,35 @@ fn a_corrupt_block_is_reported_with_its_location_and_degrades_the_volume() {
 }
 
 #[test]
-fn a_lost_map_page_blocks_writes_until_its_owner_is_deleted() {
+fn a_lost_map_page_affects_only_its_owner_and_its_blocks_are_freed_with_it() {
     let mut rig = populated(1);
     let snapshot = rig.volumes.pool.table.snapshot(0);
     let root = snapshot.expect("it is there").tree.root;
-    corrupt(&mut rig, 0, root.block);
+    rig.corrupt(0, root.block);
+    let mut rig = rig.cut();
+    assert_eq!(rig.write("db", 240, &[1], true), Ok(()));
+    assert_eq!(scrub(&mut rig).lost, 1);
+    assert_eq!(rig.delete("monday"), Ok(()));
+    rig.run_until_idle();
+    audit(&rig, 0);
+}
+
+#[test]
+fn a_lost_block_that_a_snapshot_shares_degrades_the_volume() {
+    let mut rig = populated(1);
+    let block = pool_block_of(&mut rig, 247);
+    rig.corrupt(0, block);
+    assert_eq!(scrub(&mut rig).lost, 1);
+    assert_eq!(rig.live(0).state, VolumeState::Degraded);
+}
+
+#[test]
+fn a_lost_map_page_without_a_space_map_blocks_writes_until_its_owner_is_deleted() {
+    let mut rig = populated(1);
+    let snapshot = rig.volumes.pool.table.snapshot(0);
+    let root = snapshot.expect("it is there").tree.root;
+    rig.corrupt(0, root.block);
+    rig.corrupt_space_page(0, SpacePage::ROOT);
     let mut rig = rig.cut();
     assert_eq!(rig.read("db", 240, 2), Ok([100, 101].into()));
     assert_eq!(rig.write("db", 240, &[1], true), Err(VolumeError::ReadOnly));
@@ -125,13 +145,13 @@ fn a_disk_that_cannot_read_a_sector_loses_one_block_and_no_more() {
 fn a_corrupt_block_is_repaired_from_another_member() {
     let mut rig = populated(2);
     let block = pool_block_of(&mut rig, 242);
-    corrupt(&mut rig, 1, block);
+    rig.corrupt(1, block);
     for _ in 0..3 {
         assert_eq!(rig.read("db", 242, 3), Ok([102, 4, 5].into()));
         rig.run_until_idle();
     }
     audit(&rig, 1);
-    corrupt(&mut rig, 0, block);
+    rig.corrupt(0, block);
     let progress = scrub(&mut rig);
     assert_eq!((progress.lost, progress.repaired), (0, 1));
     audit(&rig, 0);
@@ -186,12 +206,12 @@ fn deletion_frees_exactly_the_exclusive_blocks() {
     for target in ["db", "monday"] {
         let mut rig = populated(1);
         rig.run_until_idle();
-        let slot = if target == "db" { 0 } else { 32 };
+        let id = if target == "db" { 1 } else { 2 };
         let generation = rig.volumes.pool.table.generation();
         let own = rig
             .volumes
             .scrub
-            .exclusive_blocks(slot, generation)
+            .exclusive_blocks(id, generation)
             .expect("it was counted");
         let before = rig.volumes.pool.counts.used();
         assert_eq!(rig.delete(target), Ok(()));
@@ -208,7 +228,7 @@ fn deletion_frees_exactly_the_exclusive_blocks() {
 fn a_corrupt_block_inside_a_contiguous_run_is_found() {
     let mut rig = populated(1);
     let block = pool_block_of(&mut rig, 247);
-    corrupt(&mut rig, 0, block);
+    rig.corrupt(0, block);
     let error = rig.read("db", 244, 8).expect_err("it is rotten");
     assert!(
         matches!(error, VolumeError::Damaged { damage } if damage.block == 247),
@@ -225,7 +245,7 @@ fn a_damaged_volume_stays_degraded_after_detach() {
     assert_eq!(rig.change(VolumeChange::Attach { volume, tenant }), Ok(()));
     let found = rig.volumes.pool.look_up(0, 242);
     let block = found.expect("its page is in memory").block;
-    corrupt(&mut rig, 0, block);
+    rig.corrupt(0, block);
     assert_eq!(scrub(&mut rig).lost, 1);
     assert_eq!(rig.live(0).state, VolumeState::Degraded);
     let volume = name("db");
@@ -237,6 +257,8 @@ fn a_damaged_volume_stays_degraded_after_detach() {
 fn a_scrub_is_accepted_during_a_counting_walk() {
     let mut rig = populated(1);
     assert_eq!(rig.write("db", 900, &[1], true), Ok(()));
+    // Make the walk wait for the disk.
+    rig.volumes.pool.cache.clear();
     while rig.volumes.view().running.is_none() {
         assert!(rig.run_event(), "it is counted again after a while");
     }
@@ -261,7 +283,7 @@ fn a_scrub_keeps_a_clone_degraded_while_a_shared_block_is_lost() {
     let mut rig = populated(1);
     assert_eq!(rig.clone_snapshot("monday", "copy"), Ok(()));
     let block = pool_block_of(&mut rig, 247);
-    corrupt(&mut rig, 0, block);
+    rig.corrupt(0, block);
     assert!(rig.read("copy", 247, 1).is_err());
     assert_eq!(scrub(&mut rig).lost, 1);
     let copy = rig.live(1);
@@ -282,7 +304,8 @@ fn a_disk_reset_during_a_scrub_does_not_mark_a_volume_as_damaged() {
 fn a_lost_map_page_is_not_reported_after_the_pool_is_unmounted() {
     let mut rig = populated(1);
     let root = rig.live(0).tree.root;
-    corrupt(&mut rig, 0, root.block);
+    rig.corrupt(0, root.block);
+    rig.corrupt_space_page(0, SpacePage::ROOT);
     let mut rig = rig.cut();
     assert_eq!(rig.volumes.view().lost_pages, 1);
     rig.volumes.unmount();
