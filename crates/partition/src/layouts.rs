@@ -327,9 +327,38 @@ pub(crate) struct LayoutJob {
 impl LayoutJob {
     pub(crate) async fn probe(self) {
         // Ignore errors: a failed request has already recorded its error in the disk's state.
-        if let Ok((content, _)) = self.identify().await {
+        let mut found = self.identify().await;
+        if let Ok((DiskContents::Ours { layout, .. }, _)) = found
+            && layout.keys.is_none()
+            && !self.facts.is_read_only
+            && let Some(sectors) =
+                layout.extended_pool_sectors(GptGeometry::of(&self.facts).sectors)
+        {
+            // If this fails, the disk is used with the table that it has.
+            let _ = self.extend_partition((layout.pool.first, sectors)).await;
+            found = self.identify().await;
+        }
+        if let Ok((content, _)) = found {
             self.set_state(DiskState::Known(content));
         }
+    }
+
+    /// Extends the last partition of a disk that was enlarged. The new backup table is durable before the primary is
+    /// overwritten, so one of them is valid after any power cut.
+    async fn extend_partition(&self, extent: (u64, u64)) -> Option<()> {
+        let geometry = GptGeometry::of(&self.facts);
+        let run = async |operation, (first, count)| {
+            let request =
+                IoRequest::for_kernel(IoOwner::Layout, self.disk, operation, first, count);
+            self.shared.execute(request).await.ok()
+        };
+        for is_primary in [false, true] {
+            run(Read, geometry.table_extent(true)).await?;
+            gpt::extend(&mut self.buffer(), geometry, is_primary, extent)?;
+            run(Write, geometry.table_extent(is_primary)).await?;
+            run(Flush, (0, 0)).await?;
+        }
+        Some(())
     }
 
     /// Formats the disk if `code` matches the disk's contents. If `code` is `None`, only reports the plan.

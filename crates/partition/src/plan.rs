@@ -82,6 +82,12 @@ impl DiskLayout {
         })
     }
 
+    /// The size that the pool's partition would have if it reached the end of the disk, if that is larger.
+    pub(crate) fn extended_pool_sectors(&self, disk_sectors: u64) -> Option<u64> {
+        let space = disk_sectors.checked_sub(self.pool.first + BACKUP_SECTORS)?;
+        Some(space / ALIGNMENT * ALIGNMENT).filter(|sectors| *sectors > self.pool.sectors)
+    }
+
     /// Takes the space for key slots from the end of the pool.
     pub(crate) fn encrypted(mut self) -> Self {
         self.keys = self

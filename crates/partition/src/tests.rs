@@ -400,3 +400,46 @@ fn a_bios_image_is_not_installed_on_a_disk_with_large_blocks() {
     );
     assert!(!fixture.has_written());
 }
+
+#[test]
+fn the_pool_partition_of_an_enlarged_disk_is_extended_whenever_the_power_is_cut() {
+    let mut formatted = Fixture::new();
+    formatted.run_until_idle();
+    assert_eq!(formatted.format(Some(formatted.code())), Ok(2));
+    let old = DiskLayout::plan(0, SECTORS).unwrap();
+    let boot = |disk: &[u8]| {
+        let mut fixture = Fixture::new();
+        fixture.rig.disks[0] = disk.into();
+        fixture.run_until_idle();
+        fixture
+    };
+    let mut before = formatted.rig.disks[0].clone();
+    before.resize((SECTORS as usize + 4096) * SECTOR_BYTES, 0);
+    before[..4].copy_from_slice(b"code");
+    let extended = boot(&before);
+    let (mut layout, damage) = (old, None);
+    layout.pool.sectors += 4096;
+    let ours = DiskState::Known(DiskContents::Ours { layout, damage });
+    assert_eq!(extended.layouts.state(0), ours);
+    let after = &extended.rig.disks[0];
+    assert!(after.starts_with(b"code") && !boot(after).has_written());
+    // The backup is written first. Of the sectors of one write, any may be missing.
+    let backup = after.len() - 33 * SECTOR_BYTES..after.len();
+    for written in [backup, 0..34 * SECTOR_BYTES] {
+        let sectors = written.clone().step_by(SECTOR_BYTES);
+        let sectors = sectors.map(|at| at..at + SECTOR_BYTES);
+        for sector in sectors.filter(|it| before[it.clone()] != after[it.clone()]) {
+            let mut torn = before.clone();
+            torn[sector.clone()].copy_from_slice(&after[sector]);
+            assert_eq!(boot(&torn).layouts.state(0).layout(), Some(&layout));
+        }
+        before[written.clone()].copy_from_slice(&after[written]);
+    }
+    let changes = extended
+        .rig
+        .done
+        .iter()
+        .filter(|it| it.0 != DiskOperation::Read);
+    let changes = changes.map(|it| (it.0 == DiskOperation::Write).then_some(it.1));
+    assert!(changes.eq([Some(SECTORS + 4096 - 33), None, Some(0), None]));
+}

@@ -377,6 +377,50 @@ pub fn emit(table: &PartitionTable, geometry: GptGeometry, is_primary: bool, byt
     emit_header(table, geometry, is_primary, entries_crc, header);
 }
 
+/// Adapts the primary copy in `bytes` to a disk that was enlarged, and extends the last partition, which begins at
+/// `first`, to `sectors`. Leaves the new primary or backup copy in `bytes`. Boot code and attributes stay as they are.
+///
+/// Returns `None` if the table is invalid or unusual, or covers the whole disk already.
+pub(crate) fn extend(
+    bytes: &mut [u8],
+    geometry: GptGeometry,
+    is_primary: bool,
+    (first, sectors): (u64, u64),
+) -> Option<()> {
+    let block_bytes = geometry.block_sectors as usize * SECTOR_BYTES;
+    let header = GptHeader::parse(bytes[block_bytes..].first_chunk()?, geometry, true).ok()?;
+    let entries = 2 * block_bytes..geometry.table_bytes(true);
+    let is_usual = header.entries_at == geometry.entries_sector(true)
+        && (header.entries, header.entry_bytes) == (ENTRIES, ENTRY_BYTES);
+    let table = PartitionTable::parse(&header, &bytes[entries.clone()]).ok()?;
+    let is_last = table.partitions.iter().all(|it| it.first <= first);
+    if !is_usual || !is_last || header.last_usable + 1 >= geometry.entries_sector(false) {
+        return None;
+    }
+    let entry = bytes[entries.clone()]
+        .chunks_exact_mut(ENTRY_BYTES)
+        .find(|it| Guid::read(it, 0) != Guid::ZERO && geometry.read_lba(it, 32) == first)?;
+    geometry.write_lba(entry, 40, first + sectors - 1);
+    let entries_crc = crc32(&bytes[entries.clone()]);
+    if bytes[PARTITION_AT + 4] == PROTECTIVE {
+        emit_protective(
+            geometry.sectors / geometry.block_sectors,
+            &mut bytes[..SECTOR_BYTES],
+        );
+    }
+    let header_start = match is_primary {
+        true => block_bytes,
+        false => {
+            bytes.copy_within(entries.clone(), 0);
+            entries.len()
+        }
+    };
+    let header = &mut bytes[header_start..header_start + block_bytes];
+    header.fill(0);
+    emit_header(&table, geometry, is_primary, entries_crc, header);
+    Some(())
+}
+
 fn emit_header(
     table: &PartitionTable,
     geometry: GptGeometry,
