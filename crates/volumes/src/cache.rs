@@ -423,6 +423,7 @@ impl Volumes {
                 self.requests.get_mut(slot).on_io(pool, segment, completed);
             }
             TransferPurpose::Scrub(job) => self.scrub.on_io(pool, job, completed),
+            TransferPurpose::Discard => pool.counts.discards.on_done(&completed.spec),
             TransferPurpose::Repair => pool.on_repaired(completed),
         }
         pool.update_stale_members();

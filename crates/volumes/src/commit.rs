@@ -287,7 +287,7 @@ impl BlockPool {
         self.commit.count += 1;
         let took = self.now.since(self.commit.started_at);
         self.commit.latency_max = self.commit.latency_max.max(took);
-        self.counts.on_durable();
+        self.counts.on_durable(self.now);
         self.commit.stage = Stage::Idle;
         // Under load, the next transaction is sealed at once, so this is the only chance.
         self.maybe_begin_checkpoint(journal);

@@ -288,6 +288,7 @@ impl Volumes {
         if pool.commit.generation().is_none() {
             pool.purge_deleted();
         }
+        pool.start_discards();
         let is_recount_due = pool.is_recount_due();
         pool.open.is_commit_requested |= is_recount_due && pool.open.has_changes();
         if pool.commit.is_idle() && (pool.is_commit_due() || changes.has_ready(pool, objects)) {
@@ -409,9 +410,11 @@ impl Volumes {
         }
         let is_ready = self.pool.phase == Phase::Ready;
         let can_seal = is_ready && self.pool.commit.is_idle();
+        let discard_at = self.pool.counts.discards.next_deadline();
         let deadlines = [
             self.pool.transfers.next_deadline(),
             self.pool.retry.until,
+            discard_at.filter(|_| is_ready && self.pool.can_discard()),
             self.pool.open.next_deadline().filter(|_| can_seal),
             self.requests.ready_at.filter(|_| is_ready),
             self.scrub

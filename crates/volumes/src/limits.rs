@@ -29,6 +29,8 @@ limits! {
     VOLUME_DELTAS_MAX = 16 * 1024;
     /// Maximum number of deleted map trees waiting to be freed. Their list must fit into the root of the space map.
     VOLUME_DROPPED_MAX = 160;
+    /// Maximum number of freed block ranges that are collected for discards. Further ones are not discarded.
+    VOLUME_DISCARDS_MAX = 4096;
     /// Maximum number of pending changes to the table of volumes.
     VOLUME_CHANGES_MAX = 16;
     /// Maximum size of a transaction's journal record, which holds new volume roots and table rows.

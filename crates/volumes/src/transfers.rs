@@ -39,6 +39,7 @@ pub(crate) enum TransferPurpose {
         segment: Option<usize>,
     },
     Repair,
+    Discard,
     /// Transfers a block for the scrub job with this index.
     Scrub(usize),
 }
@@ -249,6 +250,10 @@ impl PoolTransfers {
         let Some((disk, sector)) = members.locate(transfer.member, spec.block, spec.blocks) else {
             return self.on_member_result(slot, Err(IoError::NoDisk), members);
         };
+        let can_discard = || io.facts(disk).is_some_and(|facts| facts.can_discard);
+        if spec.operation == DiskOperation::Discard && !can_discard() {
+            return self.on_member_result(slot, Ok(()), members);
+        }
         if io.space(disk) == 0 && io.facts(disk).is_some() {
             self.paused_until = Some(now + RETRY_DELAY);
             return false;
@@ -316,6 +321,8 @@ impl PoolTransfers {
                 return self.finish(slot, Ok(()));
             }
             Ok(()) => transfer.is_written = true,
+            // A member that misses a discard lacks no data.
+            Err(_) if transfer.spec.operation == DiskOperation::Discard => {}
             Err(error) => {
                 members.count_error(member);
                 transfer.error = Some(error);

@@ -125,7 +125,7 @@ impl RefCounts {
 
     /// Whether a transfer may keep a free block from being allocated.
     pub(crate) fn has_busy_blocks(&self) -> bool {
-        !self.allocator.repairing.is_empty()
+        !self.allocator.repairing.is_empty() || self.discards.in_flight.block_count() > 0
     }
 
     /// Makes the free blocks of another leaf available. Returns `false` if the pool has no more.
@@ -146,6 +146,7 @@ impl RefCounts {
             };
             let before = self.allocator.available.block_count();
             for run in self.allocatable_in(leaf)?.iter_from(0) {
+                self.discards.withdraw(run.clone());
                 self.allocator.available.insert(run);
             }
             self.allocator.cursor = self.layout.range_of(leaf).end;
@@ -173,7 +174,12 @@ impl RefCounts {
         for block in changed.chain(&self.allocator.repairing).chain(&[0]) {
             free.remove(*block..block + 1);
         }
-        let held = [&self.freed, &self.allocator.reserved].map(|it| it.overlapping(range.clone()));
+        let held = [
+            &self.freed,
+            &self.allocator.reserved,
+            &self.discards.in_flight,
+        ];
+        let held = held.map(|it| it.overlapping(range.clone()));
         for run in held.into_iter().flatten().chain([self.layout.area_range()]) {
             free.remove(run);
         }

@@ -9,6 +9,7 @@
 //! Limits: `VOLUME_SPACE_PAGES` in memory, `VOLUME_DELTAS_MAX` in a transaction.
 
 mod allocator;
+mod discard;
 mod ranges;
 
 use crate::BlockPool;
@@ -27,10 +28,12 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use allocator::Allocator;
+use discard::Discards;
 use ranges::RangeSet;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::DiskOperation::{Read, Write};
 use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
 use rayos_block::IoPriority;
 
 /// A count that reaches this value stays there. Only a forged map has so many references to a block.
@@ -74,6 +77,7 @@ pub(crate) struct RefCounts {
     /// The blocks that the committing transaction frees. They count as used until it is durable.
     freed: RangeSet,
     allocator: Allocator,
+    pub discards: Discards,
     /// The number of blocks with references, and the header.
     used: u32,
     /// The number of used blocks that are pages of block maps.
@@ -449,9 +453,10 @@ impl RefCounts {
     }
 
     /// Frees the blocks whose last references the committed transaction dropped.
-    pub(crate) fn on_durable(&mut self) {
+    pub(crate) fn on_durable(&mut self, now: Instant) {
         let freed = core::mem::take(&mut self.freed);
         self.used = self.used.saturating_sub(freed.block_count());
+        self.discards.add(now, &freed);
     }
 
     pub(crate) fn usage(&self) -> Usage {

@@ -23,6 +23,9 @@ pub(crate) struct Image {
     unflushed: BTreeMap<u64, Vec<[u8; SECTOR_BYTES]>>,
     pub bad_sectors: Vec<u64>,
     pub is_gone: bool,
+    pub lacks_discard: bool,
+    /// The number of blocks that were discarded.
+    pub discarded: u64,
 }
 
 #[derive(Default)]
@@ -75,6 +78,15 @@ impl Image {
         }
     }
 
+    /// Destroys the contents of the blocks.
+    fn discard(&mut self, request: &IoRequest) {
+        assert!(!self.lacks_discard);
+        for at in (0..request.sectors).step_by(BLOCK_SECTORS as usize) {
+            self.write(request.sector + at, &[0xdd; SECTOR_BYTES]);
+            self.discarded += 1;
+        }
+    }
+
     /// Simulates a power cut: each unflushed sector independently keeps one of its versions.
     pub(crate) fn cut(&mut self, prng: &mut Prng) {
         for (sector, versions) in core::mem::take(&mut self.unflushed) {
@@ -99,6 +111,8 @@ impl Disks {
             if let (DiskOperation::Write, Some(data)) = (request.operation, &request.data) {
                 let bytes = request.sectors as usize * SECTOR_BYTES;
                 images[request.disk].write(request.sector, &data.bytes()[..bytes]);
+            } else if request.operation == DiskOperation::Discard {
+                images[request.disk].discard(request);
             }
         }
         images.iter_mut().for_each(|image| image.cut(prng));
@@ -136,7 +150,8 @@ impl Disks {
                 image.unflushed.clear();
                 self.executed[2] += 1;
             }
-            _ => panic!("the volumes ask for reads, writes and flushes only"),
+            (DiskOperation::Discard, _) => image.discard(&request),
+            _ => panic!("the volumes ask for reads, writes, flushes and discards only"),
         }
         Some(IoCompletion {
             request,
@@ -154,7 +169,7 @@ impl SubmitIo for Disks {
             block_sectors: 1,
             is_read_only: false,
             has_write_cache: true,
-            can_discard: false,
+            can_discard: !self.images[disk].lacks_discard,
             can_write_zeroes: false,
             requests_max: REQUESTS_MAX,
             segments_max: 1,
@@ -171,7 +186,8 @@ impl SubmitIo for Disks {
         assert!(self.waiting.len() < REQUESTS_MAX, "space was not looked at");
         let facts = self.facts(request.disk).expect("there is such a disk");
         assert!(request.sector + request.sectors <= facts.sectors);
-        assert!(request.sectors as usize * SECTOR_BYTES <= self.transfer_bytes_max);
+        let bytes = request.sectors as usize * SECTOR_BYTES;
+        assert!(request.data.is_none() || bytes <= self.transfer_bytes_max);
         self.waiting.push_back(request);
         Ok(())
     }

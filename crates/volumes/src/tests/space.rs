@@ -9,6 +9,7 @@ use super::{FIRST, MemoryJournal, Rig};
 use crate::limits::{VOLUME_DROPPED_MAX, VOLUME_POOL_BLOCKS_MAX, VOLUME_SPACE_PAGES};
 use crate::row::JournalRow;
 use crate::space_map::{LEAF_BLOCKS, SpacePage};
+use rayos_base::disk::DiskOperation;
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use std::vec::Vec;
@@ -380,4 +381,50 @@ fn the_journal_is_renewed_under_constant_load() {
         assert!(rig.run_event());
         assert!(rig.journal.records.len() < 50);
     }
+}
+
+#[test]
+fn freed_blocks_are_discarded_on_the_disks_that_can_and_errors_are_ignored() {
+    let mut rig = sparse(1, TEBIBYTE, 3);
+    rig.disks.images[0].lacks_discard = true;
+    assert_eq!(rig.create("db", 1000), Ok(()));
+    for at in (0..960).step_by(32) {
+        assert_eq!(rig.write("db", at, &[7; 32], false), Ok(()));
+    }
+    assert_eq!(rig.flush("db"), Ok(()));
+    let used = u64::from(rig.volumes.pool.counts.used());
+    let block = rig.volumes.pool.look_up(0, 0).unwrap().block;
+    let sector = FIRST + u64::from(block) * BLOCK_SECTORS;
+    rig.disks.images[1].bad_sectors.push(sector);
+    assert_eq!(rig.delete("db"), Ok(()));
+    rig.run_until_idle();
+    let discarded = rig.disks.images.iter().map(|image| image.discarded);
+    assert!(discarded.eq([0, 0, used - 1]));
+    assert_eq!(rig.volumes.view().state, "ready");
+}
+
+#[test]
+fn a_block_is_not_reused_while_it_is_being_discarded() {
+    let mut rig = Rig::with_db(1, 256, 1000);
+    let blocks = rig.fill_pool();
+    let discard = VolumeOperation::Discard;
+    assert_eq!(rig.execute("db", discard, 0, blocks), Ok(()));
+    let held = loop {
+        let mut waiting = rig.disks.waiting.iter();
+        match waiting.position(|it| it.operation == DiskOperation::Discard && it.sectors > 800) {
+            Some(at) => break rig.disks.waiting.remove(at).unwrap(),
+            None => assert!(rig.run_event()),
+        }
+    };
+    for at in 0..4 {
+        let mut data = rig.buffer();
+        (0..32).for_each(|block| super::fill(serve::block_mut(&mut data, block), 9));
+        let write = VolumeOperation::Write { is_synced: true };
+        assert!(rig.submit("db", write, at * 32, 32, Some(data)).is_ok());
+    }
+    rig.run_until_idle();
+    rig.disks.waiting.push_back(held);
+    (0..4).for_each(|_| assert_eq!(rig.wait().result, Ok(())));
+    rig.run_until_idle();
+    assert_eq!(audit(&rig, 0).volumes["db"].len(), 128);
 }
