@@ -5,7 +5,7 @@
 //! effect.
 
 use crate::error::VolumeError;
-use crate::limits::VOLUME_CHANGES_MAX;
+use crate::limits::{VOLUME_CHANGES_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use crate::live::{LiveVolume, VolumeEvent, VolumeState};
 use crate::objects::Objects;
 use crate::page::{BLOCK_BYTES, PagePosition};
@@ -22,6 +22,13 @@ use rayos_base::tenant::Tenant;
 
 /// Largest volume that four levels of map pages can address.
 const BYTES_MAX: u64 = 252 * 252 * 252 * 252 * BLOCK_BYTES as u64;
+
+/// The numbers of volumes and snapshots that fit into any log, and that kernels without space maps can read.
+const VOLUMES_MIN: usize = 32;
+const SNAPSHOTS_MIN: usize = 128;
+/// The sectors of the log for each volume and each snapshot. A checkpoint then takes at most an eighth of the log: a
+/// row has less than 128 bytes, and is written twice.
+const SECTORS_PER_ROW: u64 = 4;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VolumeChange {
@@ -253,8 +260,7 @@ impl VolumeChange {
             VolumeChange::Snapshot { volume, name } => {
                 pool.check_name(name, distributed)?;
                 check_event(volume, VolumeEvent::Snapshot)?;
-                let free = pool.table.free_snapshot();
-                free.map(drop).ok_or(VolumeError::TooManySnapshots)
+                pool.free_snapshot_slot().map(drop)
             }
             VolumeChange::Restore { volume, snapshot } => {
                 let (_, row) = pool.table.volume_named(volume)?;
@@ -328,11 +334,29 @@ impl BlockPool {
         })
     }
 
+    /// The number of volumes, or of snapshots, that the journal has space for.
+    fn rows_max(&self) -> usize {
+        let rows = self.journal_sectors / SECTORS_PER_ROW / 2;
+        self.table.space_map().map_or(0, |_| rows as usize)
+    }
+
+    pub(crate) fn volumes_max(&self) -> usize {
+        self.rows_max().clamp(VOLUMES_MIN, VOLUMES_MAX)
+    }
+
+    pub(crate) fn snapshots_max(&self) -> usize {
+        self.rows_max().clamp(SNAPSHOTS_MIN, VOLUME_SNAPSHOTS_MAX)
+    }
+
     pub(crate) fn free_slot(&self) -> Result<usize, VolumeError> {
-        let is_free =
-            |slot: &usize| self.table.volume(*slot).is_none() && self.live[*slot].is_none();
-        let mut slots = 0..self.live.len();
-        slots.find(is_free).ok_or(VolumeError::TooManyVolumes)
+        let slot = self.live.iter().take_while(|live| live.is_some()).count();
+        let slot = Some(slot).filter(|slot| *slot < self.volumes_max());
+        slot.ok_or(VolumeError::TooManyVolumes)
+    }
+
+    fn free_snapshot_slot(&self) -> Result<usize, VolumeError> {
+        let slot = Some(self.table.free_snapshot()).filter(|slot| *slot < self.snapshots_max());
+        slot.ok_or(VolumeError::TooManySnapshots)
     }
 }
 
@@ -375,10 +399,11 @@ impl ChangeQueue {
             pool.needs_recount |= is_delete && pool.lost_pages > 0;
             pool.has_deleted |= is_delete;
             pool.on_change_done(&pending.change);
-        }
-        for live in pool.live.iter_mut().flatten() {
-            if live.transition(VolumeEvent::Durable) {
-                live.transition(VolumeEvent::Counted);
+            if let VolumeChange::Create { name, .. } | VolumeChange::Clone { name, .. } =
+                &pending.change
+            {
+                pool.on_event(name, VolumeEvent::Durable);
+                pool.on_event(name, VolumeEvent::Counted);
             }
         }
         self.sweep();
@@ -496,6 +521,8 @@ impl BlockPool {
         if !tree.root.is_none() {
             self.counts.increment(tree.root.block);
         }
+        self.live
+            .resize_with(self.live.len().max(slot + 1), || None);
         self.live[slot] = Some(LiveVolume::new(&row, VolumeState::Created));
         self.put_row(JournalRow::Volume(slot, row));
         Ok(())
@@ -506,10 +533,7 @@ impl BlockPool {
         volume: &VolumeName,
         name: &VolumeName,
     ) -> Result<(), VolumeError> {
-        let slot = self
-            .table
-            .free_snapshot()
-            .ok_or(VolumeError::TooManySnapshots)?;
+        let slot = self.free_snapshot_slot()?;
         let id = self.next_id()?;
         let (at, row) = self.table.volume_named(volume)?;
         let mut row = row.clone();

@@ -5,12 +5,14 @@
 
 use crate::error::PoolFailure;
 use crate::journal::{Journal, JournalError, Lsn};
+use crate::live::LiveVolume;
 use crate::page::LEVELS_MAX;
-use crate::row::{JournalRecord, JournalRow};
+use crate::row::{JournalRecord, JournalRow, VolumeRow};
 use crate::transfers::TransferPurpose;
 use crate::tree::seal;
 use crate::{BlockPool, COMMIT_AFTER};
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation::{Flush, Write};
 use rayos_base::time::{Duration, Instant};
@@ -29,6 +31,10 @@ pub(crate) struct OpenTransaction {
     pub is_commit_requested: bool,
     /// Whether the pool row has changed.
     pub is_pool_changed: bool,
+    /// The slots of the volumes whose trees have changed.
+    pub changed_trees: BTreeSet<usize>,
+    /// The slots of the volumes whose `is_damaged` flag may differ from that in the table.
+    pub changed_flags: BTreeSet<usize>,
 }
 
 /// The transaction being committed.
@@ -71,14 +77,14 @@ impl OpenTransaction {
             since: None,
             is_commit_requested: false,
             is_pool_changed: false,
+            changed_trees: BTreeSet::new(),
+            changed_flags: BTreeSet::new(),
         }
     }
 
     /// Resets the state for a mount.
     pub(crate) fn reset(&mut self) {
-        self.since = None;
-        self.is_commit_requested = false;
-        self.is_pool_changed = false;
+        *self = Self::new();
     }
 
     pub(crate) fn has_changes(&self) -> bool {
@@ -143,14 +149,18 @@ impl BlockPool {
         {
             self.put_row(JournalRow::Pool(pool));
         }
-        let mut damaged_left = DAMAGED_ROWS_MAX;
-        for slot in 0..self.live.len() {
-            self.seal_volume(slot, &mut damaged_left);
+        while let Some(slot) = self.open.changed_trees.pop_first() {
+            self.seal_tree(slot);
+        }
+        for _ in 0..DAMAGED_ROWS_MAX {
+            if let Some(slot) = self.open.changed_flags.pop_first() {
+                self.seal_flag(slot);
+            }
         }
         apply_changes(self);
         self.counts.seal(self.reaper.remaining());
         self.open.generation = generation + 1;
-        self.open.since = None;
+        self.open.since = self.open.changed_flags.first().map(|_| self.now);
         self.open.is_commit_requested = false;
         self.open.is_pool_changed = false;
         self.commit.generation = generation;
@@ -173,23 +183,25 @@ impl BlockPool {
         }
     }
 
-    fn seal_volume(&mut self, slot: usize, damaged_left: &mut usize) {
-        let Some(live) = self.live[slot].as_mut() else {
-            return;
-        };
-        let (id, tree, is_damaged) = (live.id, live.tree, live.is_damaged);
-        let is_changed = core::mem::take(&mut live.is_dirty);
-        let Some(row) = self.table.volume(slot).filter(|row| row.id == id) else {
-            return;
-        };
-        if row.is_damaged != is_damaged && *damaged_left > 0 {
-            *damaged_left -= 1;
+    /// A volume and its row, unless it was deleted.
+    fn live_with_row(&self, slot: usize) -> Option<(&LiveVolume, &VolumeRow)> {
+        let found = self.live[slot].as_ref().zip(self.table.volume(slot));
+        found.filter(|(live, row)| live.id == row.id)
+    }
+
+    fn seal_tree(&mut self, slot: usize) {
+        if let Some((live, _)) = self.live_with_row(slot) {
+            self.put_row(JournalRow::Tree(slot, live.id, live.tree));
+        }
+    }
+
+    fn seal_flag(&mut self, slot: usize) {
+        if let Some((live, row)) = self.live_with_row(slot)
+            && row.is_damaged != live.is_damaged
+        {
             let mut row = row.clone();
-            row.is_damaged = is_damaged;
-            row.tree = tree;
+            row.is_damaged = live.is_damaged;
             self.put_row(JournalRow::Volume(slot, row));
-        } else if is_changed {
-            self.put_row(JournalRow::Tree(slot, id, tree));
         }
     }
 
@@ -328,7 +340,8 @@ impl BlockPool {
     /// Appends the whole table, so that the journal can drop earlier records.
     fn append_table(&mut self, journal: &mut dyn Journal) {
         let record = &mut self.commit.record;
-        loop {
+        let mut rows = self.table.rows().skip(self.commit.table_rows).peekable();
+        let error = loop {
             record.begin(self.table.generation());
             // The marker rows always fit: table rows leave spare space.
             let first = match self.commit.table {
@@ -336,11 +349,9 @@ impl BlockPool {
                 Some(_) => JournalRow::TableContinue,
             };
             let _ = record.push(&first);
-            let rows = self.table.rows().skip(self.commit.table_rows);
-            let taken = rows
-                .take_while(|row| record.can_fit_change() && record.push(row).is_ok())
-                .count();
-            let is_last = self.commit.table_rows + taken == self.table.rows().count();
+            let mut fits = |row: &JournalRow| record.can_fit_change() && record.push(row).is_ok();
+            let taken = core::iter::from_fn(|| rows.next_if(&mut fits)).count();
+            let is_last = rows.peek().is_none();
             if is_last {
                 let _ = record.push(&JournalRow::TableEnd);
             }
@@ -356,12 +367,12 @@ impl BlockPool {
                         return;
                     }
                 }
-                Err(JournalError::Full) => return,
-                Err(JournalError::Failed) => {
-                    self.fail(PoolFailure::Journal);
-                    return;
-                }
+                Err(error) => break error,
             }
+        };
+        drop(rows);
+        if error == JournalError::Failed {
+            self.fail(PoolFailure::Journal);
         }
     }
 }

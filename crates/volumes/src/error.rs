@@ -1,6 +1,6 @@
 //! Volume errors, with advice for the user.
 
-use crate::limits::{VOLUME_KEY_MAX, VOLUME_NAME_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
+use crate::limits::{VOLUME_KEY_MAX, VOLUME_NAME_MAX};
 use crate::live::VolumeState;
 use crate::page::PageError;
 use crate::row::{RowError, VolumeName};
@@ -32,9 +32,9 @@ pub enum VolumeError {
         "invalid name; use up to {VOLUME_NAME_MAX} letters, digits, dots, dashes and underscores, beginning with a letter"
     )]
     BadName,
-    #[error("there are already {VOLUMES_MAX} volumes; delete one first")]
+    #[error("the pool has its maximum number of volumes; delete one first")]
     TooManyVolumes,
-    #[error("there are already {VOLUME_SNAPSHOTS_MAX} snapshots; delete one first")]
+    #[error("the pool has its maximum number of snapshots; delete one first")]
     TooManySnapshots,
     #[error("invalid size; a volume has 1 to {max_bytes} bytes")]
     TooLarge { max_bytes: u64 },

@@ -29,6 +29,9 @@ pub trait Journal {
     /// Drops the records before `lsn`. All records from `lsn` onwards must be durable.
     fn checkpoint(&mut self, lsn: Lsn);
 
+    /// The size of the log in sectors, which limits the size of the table.
+    fn sectors(&self) -> u64;
+
     /// Announces that the next record starts a full copy of the table.
     fn begin_table(&mut self) {}
 
@@ -41,7 +44,7 @@ pub trait Journal {
 
 /// A checkpoint is due when more than half of the log is in use.
 const CHECKPOINT_DIVISOR: u64 = 2;
-/// Minimum number of records before a checkpoint is due. It exceeds the number of records in a full table.
+/// Minimum number of records before a checkpoint is due. It exceeds the records of a small log's table.
 const RECORDS_MIN: u64 = 64;
 
 impl Journal for Log {
@@ -66,6 +69,10 @@ impl Journal for Log {
         // Require a minimum number of records too: just after a checkpoint, the freed space still counts as used.
         let records = view.next.0.saturating_sub(view.first.0);
         records > RECORDS_MIN && view.used_sectors > view.area_sectors / CHECKPOINT_DIVISOR
+    }
+
+    fn sectors(&self) -> u64 {
+        self.view().area_sectors
     }
 
     fn checkpoint(&mut self, lsn: Lsn) {

@@ -88,7 +88,6 @@ pub use space_map::{SpaceEntry, SpaceState};
 pub use table::VolumeTable;
 pub use view::{PoolView, SnapshotView, VolumeView};
 
-use crate::limits::VOLUMES_MAX;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use cache::MapCache;
@@ -143,7 +142,8 @@ struct BlockPool {
     transfers: PoolTransfers,
     cache: MapCache,
     counts: RefCounts,
-    live: Box<[Option<LiveVolume>]>,
+    /// The volumes, by slot. A deleted volume stays until its requests have ended.
+    live: Vec<Option<LiveVolume>>,
     open: OpenTransaction,
     commit: CommittingTransaction,
     reaper: Reaper,
@@ -161,6 +161,9 @@ struct BlockPool {
     is_conversion_refused: bool,
     /// Whether a deleted volume may still have its slot.
     has_deleted: bool,
+    /// Whether a volume may have become damaged or intact since `log_events`.
+    has_damage_news: bool,
+    journal_sectors: u64,
     is_unmounting: bool,
     now: Instant,
 }
@@ -209,7 +212,7 @@ impl Volumes {
             transfers: PoolTransfers::new(),
             cache: MapCache::new(),
             counts: RefCounts::default(),
-            live: (0..VOLUMES_MAX).map(|_| None).collect(),
+            live: Vec::new(),
             open: OpenTransaction::new(),
             commit: CommittingTransaction::default(),
             reaper: Reaper::default(),
@@ -222,6 +225,8 @@ impl Volumes {
             may_convert: false,
             is_conversion_refused: false,
             has_deleted: false,
+            has_damage_news: false,
+            journal_sectors: 0,
             is_unmounting: false,
             now: Instant::ZERO,
         };
@@ -248,6 +253,7 @@ impl Volumes {
     /// Advances all state machines as far as possible.
     pub fn step(&mut self, now: Instant, io: &mut dyn SubmitIo, journal: &mut dyn Journal) {
         self.pool.now = now;
+        self.pool.journal_sectors = journal.sectors();
         self.has_more_work = false;
         self.pool.retry.until.take_if(|until| *until <= now);
         for _ in 0..PASSES_MAX {
@@ -465,7 +471,7 @@ impl BlockPool {
         self.commit.reset(0);
         self.lost_blocks = Ring::new();
         self.lost_pages = 0;
-        self.live.iter_mut().for_each(|live| *live = None);
+        self.live.clear();
     }
 
     /// Returns an error unless the pool accepts requests.

@@ -1,10 +1,10 @@
 //! Capacities of the volume pool.
 
 limits! {
-    /// Maximum number of volumes.
-    VOLUMES_MAX = 32;
-    /// Maximum number of snapshots, across all volumes.
-    VOLUME_SNAPSHOTS_MAX = 128;
+    /// Maximum number of volumes. A small disk has fewer, because their table must fit into its log.
+    VOLUMES_MAX = 4096;
+    /// Maximum number of snapshots, across all volumes. A small disk has fewer, too.
+    VOLUME_SNAPSHOTS_MAX = 4096;
     /// Maximum number of disks that mirror the pool.
     VOLUME_REPLICAS_MAX = 3;
     /// Maximum length of a volume or snapshot name, in bytes.

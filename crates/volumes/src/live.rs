@@ -19,8 +19,6 @@ pub(crate) struct LiveVolume {
     pub blocks: u64,
     /// The volume's map tree, including the changes of the open transaction.
     pub tree: BlockMapTree,
-    /// Whether `tree` differs from the one in the table.
-    pub is_dirty: bool,
     /// Whether data was lost; persisted in the volume's row.
     pub is_damaged: bool,
     /// The number of running requests.
@@ -80,7 +78,6 @@ impl LiveVolume {
             kind: row.kind,
             blocks: row.blocks,
             tree: row.tree,
-            is_dirty: false,
             is_damaged: row.is_damaged,
             pending: 0,
             counters: VolumeCounters::default(),

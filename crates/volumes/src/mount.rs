@@ -411,6 +411,7 @@ impl MountProgress {
             live.transition(VolumeEvent::Damage);
             live.is_damaged = true;
             live.last_damage = Some(damage);
+            pool.open.changed_flags.insert(slot);
         }
     }
 
@@ -429,12 +430,11 @@ impl BlockPool {
         let generation = self.table.generation();
         self.open.generation = generation + 1;
         self.commit.reset(generation);
-        for slot in 0..self.live.len() {
-            let row = self.table.volume(slot);
-            let is_known = |live: &LiveVolume| row.is_some_and(|row| row.id == live.id);
-            if !self.live[slot].as_ref().is_some_and(is_known) {
-                self.live[slot] = row.map(|row| LiveVolume::new(row, VolumeState::Initializing));
-            }
+        self.live.clear();
+        for (slot, row) in self.table.volumes() {
+            self.live.resize_with(slot, || None);
+            self.live
+                .push(Some(LiveVolume::new(row, VolumeState::Initializing)));
         }
     }
 
@@ -503,6 +503,7 @@ impl BlockPool {
             live.transition(event);
         }
         self.phase = Phase::Ready;
+        self.has_damage_news = true;
         if self.members.first_stale().is_some() {
             scrub.request_resync(self);
         }

@@ -15,6 +15,8 @@ pub type VolumeName = Text<VOLUME_NAME_MAX>;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"RVOL");
 const HEADER_BYTES: usize = 14;
+/// Set in the tag of a row whose slot takes two bytes instead of one.
+const WIDE_SLOT: u8 = 0x80;
 const COUNT_AT: usize = 12;
 /// The maximum size of the rows for one change. A change writes at most one pool row, one volume row and one snapshot
 /// row. The rest is for the rows that end a transaction: the space map and the stale members.
@@ -216,7 +218,7 @@ impl JournalRecord {
                 let tenant = volume.tenant.map_or(0, |tenant| tenant.index() + 1);
                 // The tenant's ninth bit is stored in the flags byte.
                 let flags = u8::from(volume.is_damaged) | ((tenant >> 8) as u8) << 1;
-                put(&[1, *slot as u8])?;
+                put_slot(&mut put, 1, *slot)?;
                 put(&volume.id.to_le_bytes())?;
                 put_name(&mut put, &volume.name)?;
                 put(&[volume.kind as u8, tenant as u8, flags])?;
@@ -227,13 +229,13 @@ impl JournalRecord {
                 put(&volume.limits.bytes_per_s.unwrap_or(0).to_le_bytes())
             }
             JournalRow::Tree(slot, id, tree) => {
-                put(&[2, *slot as u8])?;
+                put_slot(&mut put, 2, *slot)?;
                 put(&id.to_le_bytes())?;
                 put_tree(&mut put, tree)
             }
-            JournalRow::VolumeDeleted(slot) => put(&[3, *slot as u8]),
+            JournalRow::VolumeDeleted(slot) => put_slot(&mut put, 3, *slot),
             JournalRow::Snapshot(slot, snapshot) => {
-                put(&[4, *slot as u8])?;
+                put_slot(&mut put, 4, *slot)?;
                 put(&snapshot.id.to_le_bytes())?;
                 put_name(&mut put, &snapshot.name)?;
                 put(&[snapshot.kind as u8])?;
@@ -242,7 +244,7 @@ impl JournalRecord {
                 put(&snapshot.blocks.to_le_bytes())?;
                 put_tree(&mut put, &snapshot.tree)
             }
-            JournalRow::SnapshotDeleted(slot) => put(&[5, *slot as u8]),
+            JournalRow::SnapshotDeleted(slot) => put_slot(&mut put, 5, *slot),
             JournalRow::TableBegin => put(&[6]),
             JournalRow::TableContinue => put(&[7]),
             JournalRow::TableEnd => put(&[8]),
@@ -278,6 +280,13 @@ impl JournalRecord {
 
 type Put<'a> = dyn FnMut(&[u8]) -> Result<(), Full> + 'a;
 
+fn put_slot(put: &mut Put<'_>, tag: u8, slot: usize) -> Result<(), Full> {
+    match (slot as u16).to_le_bytes() {
+        [low, 0] => put(&[tag, low]),
+        [low, high] => put(&[tag | WIDE_SLOT, low, high]),
+    }
+}
+
 fn put_name(put: &mut Put<'_>, name: &VolumeName) -> Result<(), Full> {
     put(&[name.len() as u8])?;
     put(name.as_bytes())
@@ -299,8 +308,11 @@ fn read_id(reader: &mut Reader<'_>) -> Result<u32, RowError> {
     reader.u32().and_then(|id| require(id, id != 0))
 }
 
-fn read_slot(reader: &mut Reader<'_>, limit: usize) -> Result<usize, RowError> {
-    let slot = usize::from(reader.u8()?);
+fn read_slot(reader: &mut Reader<'_>, tag: u8, limit: usize) -> Result<usize, RowError> {
+    let slot = match tag & WIDE_SLOT {
+        0 => usize::from(reader.u8()?),
+        _ => usize::from(reader.u16()?),
+    };
     require(slot, slot < limit)
 }
 
@@ -350,23 +362,24 @@ fn read_pool(reader: &mut Reader<'_>) -> Result<PoolRow, RowError> {
 }
 
 fn read_row(reader: &mut Reader<'_>) -> Result<JournalRow, RowError> {
-    Ok(match reader.u8()? {
+    let tag = reader.u8()?;
+    Ok(match tag & !WIDE_SLOT {
         0 => JournalRow::Pool(read_pool(reader)?),
         1 => {
-            let slot = read_slot(reader, VOLUMES_MAX)?;
+            let slot = read_slot(reader, tag, VOLUMES_MAX)?;
             JournalRow::Volume(slot, read_volume(reader)?)
         }
         2 => JournalRow::Tree(
-            read_slot(reader, VOLUMES_MAX)?,
+            read_slot(reader, tag, VOLUMES_MAX)?,
             read_id(reader)?,
             read_tree(reader)?,
         ),
-        3 => JournalRow::VolumeDeleted(read_slot(reader, VOLUMES_MAX)?),
+        3 => JournalRow::VolumeDeleted(read_slot(reader, tag, VOLUMES_MAX)?),
         4 => {
-            let slot = read_slot(reader, VOLUME_SNAPSHOTS_MAX)?;
+            let slot = read_slot(reader, tag, VOLUME_SNAPSHOTS_MAX)?;
             JournalRow::Snapshot(slot, read_snapshot(reader)?)
         }
-        5 => JournalRow::SnapshotDeleted(read_slot(reader, VOLUME_SNAPSHOTS_MAX)?),
+        5 => JournalRow::SnapshotDeleted(read_slot(reader, tag, VOLUME_SNAPSHOTS_MAX)?),
         6 => JournalRow::TableBegin,
         7 => JournalRow::TableContinue,
         8 => JournalRow::TableEnd,

@@ -495,6 +495,8 @@ impl ScrubRun {
             live.is_damaged = false;
             live.last_damage = None;
             live.transition(VolumeEvent::Repaired);
+            pool.has_damage_news = true;
+            pool.open.changed_flags.insert(slot);
             pool.open.touch(pool.now);
         }
     }

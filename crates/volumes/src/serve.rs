@@ -4,7 +4,7 @@
 //! verified before it is returned.
 
 use crate::error::{DamageKind, VolumeDamage, VolumeError};
-use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
+use crate::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUME_REQUEST_BLOCKS_MAX};
 use crate::live::{LiveVolume, VolumeEvent, VolumeState};
 use crate::objects::{KEYED_BLOCKS, VALUES_AT};
 use crate::page::{BLOCK_BYTES, BlockPointer};
@@ -16,6 +16,7 @@ use crate::row::VolumeKind;
 use crate::transfers::{CompletedTransfer, TransferPurpose, TransferSpec};
 use crate::tree::{PAGES_PER_CHANGE, TreeMiss, TreeWriter, look_up, look_up_run};
 use crate::{BlockPool, Volumes};
+use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation;
@@ -81,6 +82,8 @@ impl BlockPool {
     fn tree_writer(&mut self, volume: usize) -> TreeWriter<'_> {
         let live = invariant!(some self.live[volume].as_mut(), "the slot is in use");
         TreeWriter {
+            // The record has space for this many trees.
+            is_record_full: self.open.changed_trees.len() >= VOLUME_DIRTY_PAGES_MAX,
             cache: &mut self.cache,
             counts: &mut self.counts,
             tree: &mut live.tree,
@@ -177,8 +180,10 @@ impl BlockPool {
             live.counters.damaged += 1;
             live.last_damage = Some(damage);
             live.transition(VolumeEvent::Damage);
+            self.has_damage_news = true;
             if !live.is_damaged && self.lost_pages == 0 {
                 live.is_damaged = true;
+                self.open.changed_flags.insert(volume);
                 self.open.touch(self.now);
             }
         }
@@ -190,12 +195,12 @@ impl VolumeRequests {
     pub(crate) fn serve(&mut self, pool: &mut BlockPool, io: &mut dyn SubmitIo) -> bool {
         self.ready_at = None;
         let mut has_progressed = false;
-        let mut throttled = 0_u32;
+        let mut throttled = Vec::new();
         let mut at = 0;
         while let Some(slot) = self.order.get(at).copied() {
             let running = self.get_mut(slot);
             let volume = running.request.volume.slot;
-            let is_held = throttled & 1 << volume != 0 && running.stage == RequestStage::Waiting;
+            let is_held = throttled.contains(&volume) && running.stage == RequestStage::Waiting;
             let step = match is_held {
                 true => RequestStep::Blocked,
                 false => running.advance(pool, io),
@@ -205,7 +210,7 @@ impl VolumeRequests {
                 RequestStep::Blocked => at += 1,
                 RequestStep::Throttled(until) => {
                     self.ready_at = Some(self.ready_at.map_or(until, |other| other.min(until)));
-                    throttled |= 1 << volume;
+                    throttled.push(volume);
                     at += 1;
                 }
                 // Do not advance `at`: once this request is removed, the next one takes its index.
@@ -409,7 +414,7 @@ impl RunningRequest {
         if let Err(miss) = result {
             return self.on_miss(pool, miss);
         }
-        pool.live_mut(volume).is_dirty = true;
+        pool.open.changed_trees.insert(volume);
         let is_synced = request.operation == VolumeOperation::Write { is_synced: true };
         pool.open.touch(pool.now);
         if !is_synced {
@@ -431,7 +436,7 @@ impl RunningRequest {
             .prepare(next, 1)
             .and_then(|()| change.discard(next, end));
         if *change.tree != before {
-            pool.live_mut(volume).is_dirty = true;
+            pool.open.changed_trees.insert(volume);
             pool.open.touch(pool.now);
         }
         match result {

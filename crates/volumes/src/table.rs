@@ -10,14 +10,21 @@ use crate::row::{
 };
 use crate::space_map::SpaceLayout;
 use alloc::boxed::Box;
-use alloc::vec;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use core::ops::Bound::{Excluded, Unbounded};
 
 pub struct VolumeTable {
     pool: Option<PoolRow>,
     /// `None` in a pool of the old format.
     space_map: Option<SpaceMapRow>,
-    volumes: Box<[Option<VolumeRow>]>,
-    snapshots: Box<[Option<SnapshotRow>]>,
+    /// The rows, by slot.
+    volumes: BTreeMap<usize, VolumeRow>,
+    snapshots: BTreeMap<usize, SnapshotRow>,
+    /// The slots, by id.
+    volume_slots: BTreeMap<u32, usize>,
+    snapshot_slots: BTreeMap<u32, usize>,
+    names: BTreeMap<String, TreeRoot>,
     /// Generation of the last transaction.
     generation: u64,
     /// A checkpoint being replayed, which takes effect once complete.
@@ -52,8 +59,11 @@ impl VolumeTable {
         Self {
             pool: None,
             space_map: None,
-            volumes: vec![None; VOLUMES_MAX].into(),
-            snapshots: vec![None; VOLUME_SNAPSHOTS_MAX].into(),
+            volumes: BTreeMap::new(),
+            snapshots: BTreeMap::new(),
+            volume_slots: BTreeMap::new(),
+            snapshot_slots: BTreeMap::new(),
+            names: BTreeMap::new(),
             generation: 0,
             next: None,
         }
@@ -72,39 +82,43 @@ impl VolumeTable {
     }
 
     pub(crate) fn volume(&self, slot: usize) -> Option<&VolumeRow> {
-        self.volumes.get(slot)?.as_ref()
+        self.volumes.get(&slot)
     }
 
     pub(crate) fn snapshot(&self, slot: usize) -> Option<&SnapshotRow> {
-        self.snapshots.get(slot)?.as_ref()
+        self.snapshots.get(&slot)
     }
 
-    pub(crate) fn volumes(&self) -> impl Iterator<Item = (usize, &VolumeRow)> {
-        let rows = self.volumes.iter().enumerate();
-        rows.filter_map(|(slot, row)| Some((slot, row.as_ref()?)))
+    pub(crate) fn volumes(&self) -> impl ExactSizeIterator<Item = (usize, &VolumeRow)> {
+        self.volumes.iter().map(|(slot, row)| (*slot, row))
     }
 
-    pub(crate) fn snapshots(&self) -> impl Iterator<Item = (usize, &SnapshotRow)> {
-        let rows = self.snapshots.iter().enumerate();
-        rows.filter_map(|(slot, row)| Some((slot, row.as_ref()?)))
+    pub(crate) fn snapshots(&self) -> impl ExactSizeIterator<Item = (usize, &SnapshotRow)> {
+        self.snapshots.iter().map(|(slot, row)| (*slot, row))
     }
 
     pub(crate) fn volume_named(&self, name: &str) -> Result<(usize, &VolumeRow), VolumeError> {
-        let found = self.volumes().find(|(_, row)| row.name.as_str() == name);
-        found.ok_or(VolumeError::NoVolume)
+        match self.names.get(name) {
+            Some(TreeRoot::Volume(slot)) => Ok((*slot, &self.volumes[slot])),
+            _ => Err(VolumeError::NoVolume),
+        }
     }
 
     pub(crate) fn snapshot_named(&self, name: &str) -> Result<(usize, &SnapshotRow), VolumeError> {
-        let found = self.snapshots().find(|(_, row)| row.name.as_str() == name);
-        found.ok_or(VolumeError::NoSnapshot)
+        match self.names.get(name) {
+            Some(TreeRoot::Snapshot(slot)) => Ok((*slot, &self.snapshots[slot])),
+            _ => Err(VolumeError::NoSnapshot),
+        }
     }
 
     pub(crate) fn is_taken(&self, name: &str) -> bool {
-        self.volume_named(name).is_ok() || self.snapshot_named(name).is_ok()
+        self.names.contains_key(name)
     }
 
-    pub(crate) fn free_snapshot(&self) -> Option<usize> {
-        self.snapshots.iter().position(Option::is_none)
+    /// Returns the first free slot for a snapshot.
+    pub(crate) fn free_snapshot(&self) -> usize {
+        let slots = self.snapshots.keys().zip(0..);
+        slots.take_while(|(slot, index)| *slot == index).count()
     }
 
     /// Returns a snapshot's name, or `None` if the snapshot was deleted.
@@ -114,27 +128,26 @@ impl VolumeTable {
 
     /// Returns a volume's name, or `None` if the volume was deleted.
     pub(crate) fn name_of_volume(&self, id: u32) -> Option<&VolumeName> {
-        let mut volumes = self.volumes();
-        volumes
-            .find(|(_, row)| row.id == id)
-            .map(|(_, row)| &row.name)
+        Some(&self.volumes[self.volume_slots.get(&id)?].name)
     }
 
     /// Returns the snapshot with the lowest id above `id`.
     pub(crate) fn snapshot_after(&self, id: u32) -> Option<(usize, &SnapshotRow)> {
-        let later = self.snapshots().filter(|(_, row)| row.id > id);
-        later.min_by_key(|(_, row)| row.id)
+        let (_, slot) = self
+            .snapshot_slots
+            .range((Excluded(id), Unbounded))
+            .next()?;
+        Some((*slot, &self.snapshots[slot]))
     }
 
     /// Returns the volume with the lowest id above `id`.
     pub(crate) fn volume_after(&self, id: u32) -> Option<(usize, &VolumeRow)> {
-        let later = self.volumes().filter(|(_, row)| row.id > id);
-        later.min_by_key(|(_, row)| row.id)
+        let (_, slot) = self.volume_slots.range((Excluded(id), Unbounded)).next()?;
+        Some((*slot, &self.volumes[slot]))
     }
 
     pub(crate) fn snapshot_with_id(&self, id: u32) -> Option<&SnapshotRow> {
-        let (_, row) = self.snapshot_after(id.checked_sub(1)?)?;
-        (row.id == id).then_some(row)
+        self.snapshot(*self.snapshot_slots.get(&id)?)
     }
 
     /// Returns the tree below a root, and the tree's number of levels.
@@ -278,22 +291,30 @@ impl VolumeTable {
             JournalRow::Volume(slot, volume) => {
                 self.check_tree(&volume.tree)?;
                 self.check_identity(volume.id, &volume.name, TreeRoot::Volume(slot))?;
-                self.volumes[slot] = Some(volume);
+                self.remove_volume(slot);
+                self.volume_slots.insert(volume.id, slot);
+                self.names
+                    .insert(volume.name.as_str().into(), TreeRoot::Volume(slot));
+                self.volumes.insert(slot, volume);
             }
             JournalRow::Tree(slot, id, tree) => {
                 self.check_tree(&tree)?;
-                let volume = self.volumes[slot].as_mut().filter(|row| row.id == id);
+                let volume = self.volumes.get_mut(&slot).filter(|row| row.id == id);
                 volume.ok_or(RowError::Inconsistent)?.tree = tree;
             }
-            JournalRow::VolumeDeleted(slot) => require(self.volumes[slot].take().is_some())?,
+            JournalRow::VolumeDeleted(slot) => require(self.remove_volume(slot).is_some())?,
             JournalRow::Snapshot(slot, snapshot) => {
                 self.check_tree(&snapshot.tree)?;
                 self.check_identity(snapshot.id, &snapshot.name, TreeRoot::Snapshot(slot))?;
                 require(snapshot.parent != snapshot.id)?;
-                self.snapshots[slot] = Some(snapshot);
+                self.remove_snapshot(slot);
+                self.snapshot_slots.insert(snapshot.id, slot);
+                self.names
+                    .insert(snapshot.name.as_str().into(), TreeRoot::Snapshot(slot));
+                self.snapshots.insert(slot, snapshot);
             }
             JournalRow::SnapshotDeleted(slot) => {
-                let deleted = self.snapshots[slot].take().ok_or(RowError::Inconsistent)?;
+                let deleted = self.remove_snapshot(slot).ok_or(RowError::Inconsistent)?;
                 self.reparent_children(&deleted);
             }
             // Checkpoint markers are handled by `replay`.
@@ -302,14 +323,28 @@ impl VolumeTable {
         Ok(())
     }
 
+    fn remove_volume(&mut self, slot: usize) -> Option<VolumeRow> {
+        let row = self.volumes.remove(&slot)?;
+        self.volume_slots.remove(&row.id);
+        self.names.remove(row.name.as_str());
+        Some(row)
+    }
+
+    fn remove_snapshot(&mut self, slot: usize) -> Option<SnapshotRow> {
+        let row = self.snapshots.remove(&slot)?;
+        self.snapshot_slots.remove(&row.id);
+        self.names.remove(row.name.as_str());
+        Some(row)
+    }
+
     /// Moves the children of a deleted snapshot to its parent.
     fn reparent_children(&mut self, deleted: &SnapshotRow) {
-        for volume in self.volumes.iter_mut().flatten() {
+        for volume in self.volumes.values_mut() {
             if volume.latest_snapshot == deleted.id {
                 volume.latest_snapshot = deleted.parent;
             }
         }
-        for snapshot in self.snapshots.iter_mut().flatten() {
+        for snapshot in self.snapshots.values_mut() {
             if snapshot.parent == deleted.id {
                 snapshot.parent = deleted.parent;
             }
@@ -323,17 +358,16 @@ impl VolumeTable {
 
     /// Checks that the name and id are unique.
     fn check_identity(&self, id: u32, name: &VolumeName, root: TreeRoot) -> Result<(), RowError> {
-        let of_volumes = self
-            .volumes()
-            .map(|(slot, row)| (TreeRoot::Volume(slot), row.id, &row.name));
-        let of_snapshots = self
-            .snapshots()
-            .map(|(slot, row)| (TreeRoot::Snapshot(slot), row.id, &row.name));
-        let mut others = of_volumes
-            .chain(of_snapshots)
-            .filter(|(at, ..)| *at != root);
+        let owners = [
+            self.volume_slots.get(&id).copied().map(TreeRoot::Volume),
+            self.snapshot_slots
+                .get(&id)
+                .copied()
+                .map(TreeRoot::Snapshot),
+            self.names.get(name.as_str()).copied(),
+        ];
         let is_known = self.pool.as_ref().is_some_and(|pool| id <= pool.last_id);
-        require(is_known && others.all(|(_, other, taken)| other != id && taken != name))
+        require(is_known && owners.iter().flatten().all(|owner| *owner == root))
     }
 
     /// All rows of the table, for a checkpoint.

@@ -32,6 +32,7 @@ pub(crate) enum TreeMiss {
 
 /// Modifies a volume's tree within the open transaction.
 pub(crate) struct TreeWriter<'a> {
+    pub is_record_full: bool,
     pub cache: &'a mut MapCache,
     pub counts: &'a mut RefCounts,
     pub tree: &'a mut BlockMapTree,
@@ -114,7 +115,8 @@ impl TreeWriter<'_> {
     /// Checks that a range can be changed now, which requires cached map pages, their reference counts, and free space.
     /// The range may span at most two leaves.
     pub(crate) fn prepare(&mut self, first: u64, count: u64) -> Result<(), TreeMiss> {
-        if !self.counts.can_fit(DELTAS_PER_CHANGE) || !self.cache.can_dirty(PAGES_PER_CHANGE) {
+        let fits = self.counts.can_fit(DELTAS_PER_CHANGE) && self.cache.can_dirty(PAGES_PER_CHANGE);
+        if self.is_record_full || !fits {
             return Err(TreeMiss::Full);
         }
         self.counts.prepare_blocks(PAGES_PER_CHANGE as u32)?;

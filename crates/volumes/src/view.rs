@@ -128,6 +128,9 @@ impl Volumes {
             log(Level::Error, format_args!("pool: {MAP_LOST}"));
         }
         self.is_loss_logged = self.pool.lost_pages > 0;
+        if !core::mem::take(&mut self.pool.has_damage_news) {
+            return;
+        }
         for live in self.pool.live.iter_mut().flatten() {
             if live.has_damage() && !live.is_damage_logged {
                 log(Level::Error, format_args!("{}: {DATA_LOST}", live.name));
@@ -145,7 +148,7 @@ impl Volumes {
             let exclusive = self
                 .scrub
                 .exclusive_blocks(live.id, generation)
-                .filter(|_| !live.is_dirty);
+                .filter(|_| !pool.open.changed_trees.contains(&slot));
             visit(&VolumeView {
                 name: &live.name,
                 kind: row.map(|row| row.kind),
@@ -188,10 +191,16 @@ impl Volumes {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        let volumes = self.pool.table.volumes().count() as u64;
-        let snapshots = self.pool.table.snapshots().count() as u64;
-        visit(&usage!(VOLUMES_MAX, used: volumes));
-        visit(&usage!(VOLUME_SNAPSHOTS_MAX, used: snapshots));
+        let volumes = self.pool.table.volumes().len() as u64;
+        let snapshots = self.pool.table.snapshots().len() as u64;
+        visit(&Usage {
+            capacity: self.pool.volumes_max() as u64,
+            ..usage!(VOLUMES_MAX, used: volumes)
+        });
+        visit(&Usage {
+            capacity: self.pool.snapshots_max() as u64,
+            ..usage!(VOLUME_SNAPSHOTS_MAX, used: snapshots)
+        });
         visit(&self.requests.usage());
         visit(&self.pool.transfers.usage());
         visit(&self.changes.usage());

@@ -3,7 +3,7 @@
 use super::super::*;
 use super::audit::audit;
 use super::{Rig, fill, name};
-use crate::limits::VOLUME_REQUESTS_MAX;
+use crate::limits::{VOLUME_REQUESTS_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use rayos_base::tenant::Tenant;
 use std::vec::Vec;
 
@@ -146,4 +146,35 @@ fn invalid_names_and_ranges_are_rejected() {
         .collect();
     assert_eq!(found.iter().filter(|result| result.is_ok()).count(), 31);
     assert_eq!(found[39], Err(VolumeError::TooManyVolumes));
+}
+
+#[test]
+fn a_large_log_holds_thousands_of_volumes_and_snapshots() {
+    let mut rig = Rig::new(1, 2048, 1);
+    (rig.journal.sectors, rig.journal.checkpoint_every) = (1 << 17, 3000);
+    rig.step();
+    let volume = |at| std::format!("v{at}");
+    assert_eq!(rig.create("v0", 1), Ok(()));
+    assert_eq!(rig.write("v0", 0, &[7], true), Ok(()));
+    for at in 0..VOLUME_SNAPSHOTS_MAX {
+        assert_eq!(rig.snapshot("v0", &std::format!("s{at}")), Ok(()));
+    }
+    for at in 1..VOLUMES_MAX {
+        assert_eq!(rig.clone_snapshot("s0", &volume(at)), Ok(()));
+    }
+    assert_eq!(rig.create("more", 1), Err(VolumeError::TooManyVolumes));
+    let refused = rig.snapshot("v0", "more");
+    assert_eq!(refused, Err(VolumeError::TooManySnapshots));
+    // These changes leave no dirty pages, so only the size of a record ends their transactions.
+    for at in 300..600 {
+        let discard = VolumeOperation::Discard;
+        assert_eq!(rig.execute(&volume(at), discard, 0, 1), Ok(()));
+    }
+    assert_eq!(rig.write(&volume(VOLUMES_MAX - 1), 0, &[8], true), Ok(()));
+    assert!(rig.volumes.view().checkpoints > 1);
+    let all = audit(&rig.cut(), 0);
+    assert_eq!(all.snapshots.len(), VOLUME_SNAPSHOTS_MAX);
+    let first_block = |at| all.volumes[&volume(at)].get(&0).copied();
+    let found = [299, 599, VOLUMES_MAX - 1].map(first_block);
+    assert_eq!(found, [Some(7), None, Some(8)]);
 }

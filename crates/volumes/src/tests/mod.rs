@@ -41,6 +41,7 @@ pub(crate) struct MemoryJournal {
     pub durable: u64,
     pub next: u64,
     pub checkpoint_every: usize,
+    pub sectors: u64,
 }
 
 pub(crate) struct Rig {
@@ -66,7 +67,7 @@ impl MemoryJournal {
             records: [(1, record.as_bytes().to_vec())].into(),
             durable: 1,
             next: 1,
-            checkpoint_every: 0,
+            ..Self::default()
         }
     }
 
@@ -103,6 +104,10 @@ impl Journal for MemoryJournal {
 
     fn wants_checkpoint(&self) -> bool {
         self.checkpoint_every > 0 && self.records.len() > self.checkpoint_every
+    }
+
+    fn sectors(&self) -> u64 {
+        self.sectors
     }
 
     fn checkpoint(&mut self, lsn: Lsn) {

@@ -1,6 +1,6 @@
 //! Table rows survive a round trip.
 
-use crate::limits::VOLUMES_MAX;
+use crate::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUMES_MAX};
 use crate::page::BlockPointer;
 use crate::row::{
     BlockMapTree, JournalRecord, JournalRow, PoolRow, RowError, SnapshotRow, SpaceMapRow,
@@ -68,6 +68,8 @@ fn rows() -> vec::Vec<JournalRow> {
         JournalRow::Snapshot(127, snapshot),
         JournalRow::SnapshotDeleted(127),
         JournalRow::VolumeDeleted(31),
+        JournalRow::VolumeDeleted(256),
+        JournalRow::SnapshotDeleted(4095),
         JournalRow::TableBegin,
         JournalRow::TableContinue,
         JournalRow::TableEnd,
@@ -109,9 +111,9 @@ fn a_full_record_takes_no_part_of_a_row() {
 }
 
 #[test]
-fn the_roots_of_all_volumes_fit_into_one_record() {
+fn the_roots_of_all_changed_volumes_fit_into_one_record() {
     let mut record = JournalRecord::new(1);
-    for slot in 0..VOLUMES_MAX {
+    for slot in VOLUMES_MAX - VOLUME_DIRTY_PAGES_MAX..VOLUMES_MAX {
         assert_eq!(record.push(&JournalRow::Tree(slot, 1, tree())), Ok(()));
     }
     for row in &rows() {

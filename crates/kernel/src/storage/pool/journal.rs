@@ -124,6 +124,11 @@ impl Journal for DiskPool {
         }
     }
 
+    fn sectors(&self) -> u64 {
+        let logs = self.all_joined().map(|(log, _)| Journal::sectors(log));
+        logs.min().unwrap_or(0)
+    }
+
     fn begin_table(&mut self) {
         let next = self.next;
         for (_, log, joined) in self.joined() {
