@@ -142,7 +142,10 @@ mod interop {
                 .len()
                 .min(pool + ((2 * self.mebibytes + 64) << 20));
             let (mut start, mut flipped) = ([0; 128], 0);
-            for at in (pool..end).step_by(4096) {
+            // A new pool starts to allocate near its end, and then wraps around.
+            let bytes = disk.metadata()?.len();
+            let tail = (bytes - (20 << 20)).max(end)..bytes;
+            for at in (pool..end).step_by(4096).chain(tail.step_by(4096)) {
                 disk.read_exact_at(&mut start, at)?;
                 if start.starts_with(mark) {
                     disk.write_all_at(&[start[99] ^ 4], at + 99)?;

@@ -298,3 +298,27 @@ fn corruption_on_one_disk_is_masked_and_repaired_by_a_scrub() {
         assert!(rig.get(&format!("k{key}")).is_some(), "{key}");
     }
 }
+
+#[test]
+fn the_pool_grows_with_its_disks_and_keeps_its_data() {
+    let mut rig = Rig::new(4);
+    rig.boot_with(|disks| {
+        let enlarge = |(index, disk): (usize, &SimDisk)| {
+            let mut larger = SimDisk::new(index, DiskSettings::ssd(2 * MEBIBYTES), 1);
+            for (sector, bytes) in (0..).zip(disk.durable_contents().chunks(512)) {
+                larger.tamper(sector, |it| it.copy_from_slice(bytes));
+            }
+            larger
+        };
+        disks.iter().enumerate().map(enlarge).collect()
+    });
+    for rebuilds in [1, 0] {
+        rig.until("ready");
+        let status = rig.ask_ok("storage status");
+        let words = status.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(words.contains("size 37.9 MiB"), "{status}");
+        assert!(words.contains(&format!("rebuilds {rebuilds}")), "{status}");
+        assert!(rig.get("first").is_some());
+        rig.boot_with(|disks| disks);
+    }
+}
