@@ -414,6 +414,7 @@ impl Volumes {
                     pool.fail(PoolFailure::Disk(error));
                 }
             }
+            TransferPurpose::Space(page) => pool.on_space_io(page, completed),
             TransferPurpose::Flush => match completed.result {
                 Ok(()) => pool.on_flushed(),
                 Err(error) => pool.fail(PoolFailure::Disk(error)),
@@ -422,6 +423,7 @@ impl Volumes {
                 self.requests.get_mut(slot).on_io(pool, segment, completed);
             }
             TransferPurpose::Scrub(job) => self.scrub.on_io(pool, job, completed),
+            TransferPurpose::Discard => pool.counts.discards.on_done(&completed.spec),
             TransferPurpose::Repair => pool.on_repaired(completed),
         }
         pool.update_stale_members();
@@ -445,6 +447,7 @@ impl BlockPool {
         };
         let Err(kind) = result else {
             self.cache.end_reading(frame, completed.buffer, None);
+            self.retry.on_success();
             return;
         };
         let member = completed.member;

@@ -5,13 +5,14 @@
 
 use crate::error::PoolFailure;
 use crate::journal::{Journal, JournalError, Lsn};
-use crate::limits::VOLUME_FREED_MAX;
+use crate::live::LiveVolume;
 use crate::page::LEVELS_MAX;
-use crate::row::{JournalRecord, JournalRow};
+use crate::row::{JournalRecord, JournalRow, VolumeRow};
 use crate::transfers::TransferPurpose;
-use crate::tree::{DeferredFrees, seal};
+use crate::tree::seal;
 use crate::{BlockPool, COMMIT_AFTER};
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation::{Flush, Write};
 use rayos_base::time::{Duration, Instant};
@@ -24,13 +25,16 @@ const DAMAGED_ROWS_MAX: usize = 8;
 /// The transaction that accepts changes.
 pub(crate) struct OpenTransaction {
     pub generation: u64,
-    pub released: DeferredFrees,
     /// When the transaction's first change was made.
     pub since: Option<Instant>,
     /// Whether a caller is waiting for the transaction to become durable.
     pub is_commit_requested: bool,
     /// Whether the pool row has changed.
     pub is_pool_changed: bool,
+    /// The slots of the volumes whose trees have changed.
+    pub changed_trees: BTreeSet<usize>,
+    /// The slots of the volumes whose `is_damaged` flag may differ from that in the table.
+    pub changed_flags: BTreeSet<usize>,
 }
 
 /// The transaction being committed.
@@ -38,7 +42,6 @@ pub(crate) struct OpenTransaction {
 pub(crate) struct CommittingTransaction {
     stage: Stage,
     generation: u64,
-    released: DeferredFrees,
     pub record: Box<JournalRecord>,
     /// The number of pages that are being written.
     writing: usize,
@@ -62,7 +65,6 @@ enum Stage {
     Flushing,
     Record,
     Journal(Lsn),
-    Releasing,
     /// Appending the whole table to the journal.
     Table,
     TableDurable(Lsn),
@@ -72,19 +74,17 @@ impl OpenTransaction {
     pub(crate) fn new() -> Self {
         Self {
             generation: 1,
-            released: DeferredFrees::default(),
             since: None,
             is_commit_requested: false,
             is_pool_changed: false,
+            changed_trees: BTreeSet::new(),
+            changed_flags: BTreeSet::new(),
         }
     }
 
     /// Resets the state for a mount.
     pub(crate) fn reset(&mut self) {
-        self.released.clear();
-        self.since = None;
-        self.is_commit_requested = false;
-        self.is_pool_changed = false;
+        *self = Self::new();
     }
 
     pub(crate) fn has_changes(&self) -> bool {
@@ -116,7 +116,6 @@ impl CommittingTransaction {
     /// Resets the state for a mount.
     pub(crate) fn reset(&mut self, generation: u64) {
         self.stage = Stage::Idle;
-        self.released.clear();
         self.writing = 0;
         self.durable = generation;
         self.table = None;
@@ -126,7 +125,7 @@ impl CommittingTransaction {
     pub(crate) fn generation(&self) -> Option<u64> {
         let is_under_way = !matches!(
             self.stage,
-            Stage::Idle | Stage::Releasing | Stage::Table | Stage::TableDurable(_)
+            Stage::Idle | Stage::Table | Stage::TableDurable(_)
         );
         is_under_way.then_some(self.generation)
     }
@@ -135,7 +134,7 @@ impl CommittingTransaction {
 impl BlockPool {
     pub(crate) fn is_commit_due(&self) -> bool {
         let is_due = self.open.next_deadline().is_some_and(|at| at <= self.now);
-        let is_large = self.open.released.blocks.len() > VOLUME_FREED_MAX / 2;
+        let is_large = self.counts.is_large();
         self.open.has_changes() && (self.open.is_commit_requested || is_due || is_large)
     }
 
@@ -150,14 +149,18 @@ impl BlockPool {
         {
             self.put_row(JournalRow::Pool(pool));
         }
-        let mut damaged_left = DAMAGED_ROWS_MAX;
-        for slot in 0..self.live.len() {
-            self.seal_volume(slot, &mut damaged_left);
+        while let Some(slot) = self.open.changed_trees.pop_first() {
+            self.seal_tree(slot);
+        }
+        for _ in 0..DAMAGED_ROWS_MAX {
+            if let Some(slot) = self.open.changed_flags.pop_first() {
+                self.seal_flag(slot);
+            }
         }
         apply_changes(self);
-        core::mem::swap(&mut self.commit.released, &mut self.open.released);
+        self.counts.seal(self.reaper.remaining());
         self.open.generation = generation + 1;
-        self.open.since = None;
+        self.open.since = self.open.changed_flags.first().map(|_| self.now);
         self.open.is_commit_requested = false;
         self.open.is_pool_changed = false;
         self.commit.generation = generation;
@@ -180,23 +183,25 @@ impl BlockPool {
         }
     }
 
-    fn seal_volume(&mut self, slot: usize, damaged_left: &mut usize) {
-        let Some(live) = self.live[slot].as_mut() else {
-            return;
-        };
-        let (id, tree, is_damaged) = (live.id, live.tree, live.is_damaged);
-        let is_changed = core::mem::take(&mut live.is_dirty);
-        let Some(row) = self.table.volume(slot).filter(|row| row.id == id) else {
-            return;
-        };
-        if row.is_damaged != is_damaged && *damaged_left > 0 {
-            *damaged_left -= 1;
+    /// A volume and its row, unless it was deleted.
+    fn live_with_row(&self, slot: usize) -> Option<(&LiveVolume, &VolumeRow)> {
+        let found = self.live[slot].as_ref().zip(self.table.volume(slot));
+        found.filter(|(live, row)| live.id == row.id)
+    }
+
+    fn seal_tree(&mut self, slot: usize) {
+        if let Some((live, _)) = self.live_with_row(slot) {
+            self.put_row(JournalRow::Tree(slot, live.id, live.tree));
+        }
+    }
+
+    fn seal_flag(&mut self, slot: usize) {
+        if let Some((live, row)) = self.live_with_row(slot)
+            && row.is_damaged != live.is_damaged
+        {
             let mut row = row.clone();
-            row.is_damaged = is_damaged;
-            row.tree = tree;
+            row.is_damaged = live.is_damaged;
             self.put_row(JournalRow::Volume(slot, row));
-        } else if is_changed {
-            self.put_row(JournalRow::Tree(slot, id, tree));
         }
     }
 
@@ -218,16 +223,13 @@ impl BlockPool {
             self.fail(PoolFailure::Journal);
             return true;
         }
-        let before = self.commit.stage;
+        let (before, mut has_progressed) = (self.commit.stage, false);
         match before {
-            Stage::Idle => {
-                if journal.wants_checkpoint() {
-                    self.commit.stage = Stage::Table;
-                    self.commit.table_rows = 0;
-                    self.commit.table = None;
-                }
+            Stage::Idle => self.maybe_begin_checkpoint(journal),
+            Stage::Pages => {
+                has_progressed = self.counts.write_sealed(&mut self.transfers, &self.members);
+                self.write_pages();
             }
-            Stage::Pages => self.write_pages(),
             Stage::Flushing => {}
             Stage::Record => match self.append_transaction(journal) {
                 Ok(lsn) => self.commit.stage = Stage::Journal(lsn),
@@ -235,11 +237,10 @@ impl BlockPool {
                 Err(JournalError::Failed) => self.fail(PoolFailure::Journal),
             },
             Stage::Journal(lsn) => match self.unrecorded_stale_members() {
-                0 if journal.is_durable(lsn) => self.become_durable(),
+                0 if journal.is_durable(lsn) => self.become_durable(journal),
                 0 => {}
                 missed => self.log_stale_members(missed, journal),
             },
-            Stage::Releasing => self.release_blocks(),
             Stage::Table => self.append_table(journal),
             Stage::TableDurable(last) => {
                 if journal.is_durable(last) {
@@ -251,7 +252,15 @@ impl BlockPool {
                 }
             }
         }
-        self.commit.stage != before
+        has_progressed || self.commit.stage != before
+    }
+
+    fn maybe_begin_checkpoint(&mut self, journal: &dyn Journal) {
+        if journal.wants_checkpoint() {
+            self.commit.stage = Stage::Table;
+            self.commit.table_rows = 0;
+            self.commit.table = None;
+        }
     }
 
     fn write_pages(&mut self) {
@@ -265,7 +274,10 @@ impl BlockPool {
             self.transfers.start(spec, Some(buffer), &self.members);
         }
         let is_written = self.commit.writing == 0 && self.cache.next_sealed().is_none();
-        if is_written && self.transfers.space() > 0 {
+        if is_written && self.counts.is_written() && self.transfers.space() > 0 {
+            if let Some(space_map) = self.counts.row() {
+                self.put_row(JournalRow::SpaceMap(space_map));
+            }
             self.commit.stage = Stage::Flushing;
             let spec = TransferPurpose::Flush.spec(Flush, 0, IoPriority::URGENT);
             self.transfers.start(spec, None, &self.members);
@@ -282,25 +294,15 @@ impl BlockPool {
         }
     }
 
-    fn become_durable(&mut self) {
+    fn become_durable(&mut self, journal: &dyn Journal) {
         self.commit.durable = self.commit.generation;
         self.commit.count += 1;
         let took = self.now.since(self.commit.started_at);
         self.commit.latency_max = self.commit.latency_max.max(took);
-        self.commit.stage = Stage::Releasing;
-    }
-
-    fn release_blocks(&mut self) {
-        while let Some(block) = self.commit.released.blocks.pop() {
-            self.counts.decrement(block);
-        }
-        while let Some(tree) = self.commit.released.trees.last() {
-            if !self.reaper.release(*tree, &mut self.counts) {
-                return;
-            }
-            self.commit.released.trees.pop();
-        }
+        self.counts.on_durable(self.now);
         self.commit.stage = Stage::Idle;
+        // Under load, the next transaction is sealed at once, so this is the only chance.
+        self.maybe_begin_checkpoint(journal);
     }
 
     fn append_transaction(&mut self, journal: &mut dyn Journal) -> Result<Lsn, JournalError> {
@@ -338,7 +340,8 @@ impl BlockPool {
     /// Appends the whole table, so that the journal can drop earlier records.
     fn append_table(&mut self, journal: &mut dyn Journal) {
         let record = &mut self.commit.record;
-        loop {
+        let mut rows = self.table.rows().skip(self.commit.table_rows).peekable();
+        let error = loop {
             record.begin(self.table.generation());
             // The marker rows always fit: table rows leave spare space.
             let first = match self.commit.table {
@@ -346,11 +349,9 @@ impl BlockPool {
                 Some(_) => JournalRow::TableContinue,
             };
             let _ = record.push(&first);
-            let rows = self.table.rows().skip(self.commit.table_rows);
-            let taken = rows
-                .take_while(|row| record.can_fit_change() && record.push(row).is_ok())
-                .count();
-            let is_last = self.commit.table_rows + taken == self.table.rows().count();
+            let mut fits = |row: &JournalRow| record.can_fit_change() && record.push(row).is_ok();
+            let taken = core::iter::from_fn(|| rows.next_if(&mut fits)).count();
+            let is_last = rows.peek().is_none();
             if is_last {
                 let _ = record.push(&JournalRow::TableEnd);
             }
@@ -366,16 +367,12 @@ impl BlockPool {
                         return;
                     }
                 }
-                Err(JournalError::Full) => return,
-                Err(JournalError::Failed) => {
-                    self.fail(PoolFailure::Journal);
-                    return;
-                }
+                Err(error) => break error,
             }
+        };
+        drop(rows);
+        if error == JournalError::Failed {
+            self.fail(PoolFailure::Journal);
         }
-    }
-
-    pub(crate) fn has_deferred_frees(&self) -> bool {
-        !self.commit.released.is_empty() || !self.open.released.is_empty()
     }
 }

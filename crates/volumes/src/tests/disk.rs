@@ -1,23 +1,31 @@
 //! Disks with power cuts: unflushed sectors are lost or torn.
 
+use crate::{BLOCK_BYTES, BLOCK_SECTORS};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskInfo, DiskOperation, SECTOR_BYTES};
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 use rayos_block::{IoCompletion, IoError, IoMemory, IoRequest, SubmitIo};
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::vec::Vec;
 
 const REQUESTS_MAX: usize = 24;
 
 #[derive(Clone, Default)]
 pub(crate) struct Image {
+    pub sectors: u64,
     /// The contents that reads return.
     pub bytes: Vec<u8>,
+    /// The blocks beyond `bytes` that were written. Clones share them.
+    sparse: BTreeMap<u64, Rc<[u8; BLOCK_BYTES]>>,
     /// All versions of each sector written since the last flush.
     unflushed: BTreeMap<u64, Vec<[u8; SECTOR_BYTES]>>,
     pub bad_sectors: Vec<u64>,
     pub is_gone: bool,
+    pub lacks_discard: bool,
+    /// The number of blocks that were discarded.
+    pub discarded: u64,
 }
 
 #[derive(Default)]
@@ -26,31 +34,63 @@ pub(crate) struct Disks {
     pub waiting: VecDeque<IoRequest>,
     pub spare: Vec<Buffer>,
     pub transfer_bytes_max: usize,
+    /// The numbers of reads, writes and flushes.
+    pub executed: [u64; 3],
 }
 
 impl Image {
     pub(crate) fn new(sectors: u64) -> Self {
         Self {
             bytes: std::vec![0; sectors as usize * SECTOR_BYTES],
+            ..Self::sparse(sectors)
+        }
+    }
+
+    pub(crate) fn sparse(sectors: u64) -> Self {
+        Self {
+            sectors,
             ..Self::default()
         }
     }
 
+    /// Returns the block that begins at `sector`.
+    pub(crate) fn block(&self, sector: u64) -> &[u8] {
+        let at = sector as usize * SECTOR_BYTES;
+        let sparse = || self.sparse.get(&(sector / BLOCK_SECTORS)).map(|it| &it[..]);
+        let found = self.bytes.get(at..at + BLOCK_BYTES).or_else(sparse);
+        found.unwrap_or(&[0; BLOCK_BYTES])
+    }
+
+    pub(crate) fn sector_mut(&mut self, sector: u64) -> &mut [u8; SECTOR_BYTES] {
+        if let Some(bytes) = self.bytes.as_chunks_mut().0.get_mut(sector as usize) {
+            return bytes;
+        }
+        let block = self.sparse.entry(sector / BLOCK_SECTORS);
+        let block = Rc::make_mut(block.or_insert_with(|| Rc::new([0; BLOCK_BYTES])));
+        &mut block.as_chunks_mut().0[(sector % BLOCK_SECTORS) as usize]
+    }
+
     fn write(&mut self, first: u64, data: &[u8]) {
-        let (sectors, _) = self.bytes.as_chunks_mut();
         for (sector, bytes) in (first..).zip(data.as_chunks().0) {
-            let before = core::mem::replace(&mut sectors[sector as usize], *bytes);
+            let before = core::mem::replace(self.sector_mut(sector), *bytes);
             let versions = self.unflushed.entry(sector);
             versions.or_insert_with(|| [before].into()).push(*bytes);
+        }
+    }
+
+    /// Destroys the contents of the blocks.
+    fn discard(&mut self, request: &IoRequest) {
+        assert!(!self.lacks_discard);
+        for at in (0..request.sectors).step_by(BLOCK_SECTORS as usize) {
+            self.write(request.sector + at, &[0xdd; SECTOR_BYTES]);
+            self.discarded += 1;
         }
     }
 
     /// Simulates a power cut: each unflushed sector independently keeps one of its versions.
     pub(crate) fn cut(&mut self, prng: &mut Prng) {
         for (sector, versions) in core::mem::take(&mut self.unflushed) {
-            let version = &versions[prng.below(versions.len() as u64) as usize];
-            let at = sector as usize * SECTOR_BYTES;
-            self.bytes[at..at + SECTOR_BYTES].copy_from_slice(version);
+            *self.sector_mut(sector) = versions[prng.below(versions.len() as u64) as usize];
         }
     }
 }
@@ -71,6 +111,8 @@ impl Disks {
             if let (DiskOperation::Write, Some(data)) = (request.operation, &request.data) {
                 let bytes = request.sectors as usize * SECTOR_BYTES;
                 images[request.disk].write(request.sector, &data.bytes()[..bytes]);
+            } else if request.operation == DiskOperation::Discard {
+                images[request.disk].discard(request);
             }
         }
         images.iter_mut().for_each(|image| image.cut(prng));
@@ -91,16 +133,25 @@ impl Disks {
             let result = Err(IoError::Disk(DiskError::Device { sector: *sector }));
             return Some(IoCompletion { request, result });
         }
-        let range = first as usize * SECTOR_BYTES..end as usize * SECTOR_BYTES;
+        let bytes = request.sectors as usize * SECTOR_BYTES;
         match (request.operation, request.data.as_mut()) {
             (DiskOperation::Read, Some(data)) => {
-                data.bytes_mut()[..range.len()].copy_from_slice(&image.bytes[range]);
+                let blocks = data.bytes_mut()[..bytes].chunks_mut(BLOCK_BYTES);
+                for (at, block) in (0..).zip(blocks) {
+                    block.copy_from_slice(image.block(first + at * BLOCK_SECTORS));
+                }
+                self.executed[0] += 1;
             }
             (DiskOperation::Write, Some(data)) => {
-                image.write(first, &data.bytes()[..range.len()]);
+                image.write(first, &data.bytes()[..bytes]);
+                self.executed[1] += 1;
             }
-            (DiskOperation::Flush, _) => image.unflushed.clear(),
-            _ => panic!("the volumes ask for reads, writes and flushes only"),
+            (DiskOperation::Flush, _) => {
+                image.unflushed.clear();
+                self.executed[2] += 1;
+            }
+            (DiskOperation::Discard, _) => image.discard(&request),
+            _ => panic!("the volumes ask for reads, writes, flushes and discards only"),
         }
         Some(IoCompletion {
             request,
@@ -111,14 +162,14 @@ impl Disks {
 
 impl SubmitIo for Disks {
     fn facts(&self, disk: usize) -> Option<DiskInfo> {
-        let sectors = (self.images.get(disk)?.bytes.len() / SECTOR_BYTES) as u64;
+        let sectors = self.images.get(disk)?.sectors;
         Some(DiskInfo {
             name: "disk0",
             sectors,
             block_sectors: 1,
             is_read_only: false,
             has_write_cache: true,
-            can_discard: false,
+            can_discard: !self.images[disk].lacks_discard,
             can_write_zeroes: false,
             requests_max: REQUESTS_MAX,
             segments_max: 1,
@@ -135,7 +186,8 @@ impl SubmitIo for Disks {
         assert!(self.waiting.len() < REQUESTS_MAX, "space was not looked at");
         let facts = self.facts(request.disk).expect("there is such a disk");
         assert!(request.sector + request.sectors <= facts.sectors);
-        assert!(request.sectors as usize * SECTOR_BYTES <= self.transfer_bytes_max);
+        let bytes = request.sectors as usize * SECTOR_BYTES;
+        assert!(request.data.is_none() || bytes <= self.transfer_bytes_max);
         self.waiting.push_back(request);
         Ok(())
     }
