@@ -61,12 +61,13 @@ fn zig() -> anyhow::Result<Command> {
 }
 
 fn assemblyscript() -> anyhow::Result<Command> {
-    let directory = install(
-        "npm",
-        &["--no-audit", "--no-fund", "--prefix"],
-        ASSEMBLYSCRIPT,
-    )?;
+    let directory = install_npm_package(ASSEMBLYSCRIPT)?;
     Ok(Command::new(directory.join("node_modules/.bin/asc")))
+}
+
+/// Installs an npm package into the cache, and returns the directory that has its `node_modules`.
+pub fn install_npm_package(package: &str) -> anyhow::Result<PathBuf> {
+    install("npm", &["--no-audit", "--no-fund", "--prefix"], package)
 }
 
 /// Installs a Python package into the cache, without its dependencies, and returns its directory.
@@ -79,7 +80,7 @@ pub fn python_package_with_dependencies(package: &str) -> anyhow::Result<PathBuf
 }
 
 fn install(program: &str, options: &[&str], package: &str) -> anyhow::Result<PathBuf> {
-    workspace::cached_dir(package, |directory| {
+    workspace::cached_dir(&package.replace('/', "-"), |directory| {
         eprintln!("+ {program} install {package}");
         let mut command = Command::new(program);
         command.arg("install").args(options).arg(directory);

@@ -1,5 +1,6 @@
 //! Errors of distributed storage, with hints for the user.
 
+use crate::s3::S3Error;
 use core::fmt;
 
 pub type ObjectStoreResult<T> = Result<T, ObjectStoreError>;
@@ -26,6 +27,8 @@ pub enum ObjectStoreError {
     BadName,
     BadSize,
     BadPart,
+    /// A catalog transaction or lookup found that a request breaks a rule of S3.
+    S3(S3Error),
     TooFewNodes,
     TooManyVolumes,
 }
@@ -55,7 +58,8 @@ impl ObjectStoreError {
                 "invalid name; use 3 to 63 lower-case letters, digits, dots and dashes"
             }
             Self::BadSize => "invalid size; a distributed volume has 1 byte to 64 GiB",
-            Self::BadPart => "a part is missing, has another ETag, or is out of order",
+            Self::BadPart => "a part is missing, or has another ETag or checksum",
+            Self::S3(error) => error.text(),
             Self::TooFewNodes => "too few nodes would be left for the replicas; add one first",
             Self::TooManyVolumes => "there are too many distributed volumes; delete one first",
         }

@@ -8,6 +8,7 @@ use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::ChunkExtent;
 use crate::node::{ObjectNode, REQUEST_TIMEOUT};
 use crate::quorum::ReadSource;
+use crate::s3::ObjectAttributes;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::rc::{Rc, Weak};
@@ -33,13 +34,17 @@ pub struct ObjectRecord {
     pub headers: String,
     /// Whether every replica has acknowledged all chunks. If so, the replicas need to be compared only during a move or
     /// a scrub.
-    #[serde(deserialize_with = "false_if_absent")]
+    #[serde(deserialize_with = "default_if_absent")]
     pub is_replicated: bool,
+    #[serde(deserialize_with = "default_if_absent")]
+    pub attributes: ObjectAttributes,
 }
 
-/// Defaults to `false`, because records written by older kernels lack this trailing field.
-fn false_if_absent<'a, D: Deserializer<'a>>(record: D) -> Result<bool, D::Error> {
-    Ok(bool::deserialize(record).unwrap_or(false))
+/// Records written by older kernels lack trailing fields.
+fn default_if_absent<'a, D: Deserializer<'a>, T: Deserialize<'a> + Default>(
+    record: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(record).unwrap_or_default())
 }
 
 #[derive(Clone, Default)]
@@ -313,6 +318,7 @@ impl ObjectWriter {
             modified_secs,
             headers,
             is_replicated: self.is_replicated,
+            attributes: ObjectAttributes::default(),
         };
         let (node, published) = (self.node.clone(), object.clone());
         let publish = move |edit: &mut CatalogEdit<'_>| {

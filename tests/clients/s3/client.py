@@ -80,13 +80,16 @@ def multipart(bucket, copied):
     assert len(s3.list_multipart_uploads(**bucket)["Uploads"]) == 2
     s3.abort_multipart_upload(**other)
     refused("NoSuchUpload", s3.upload_part, **other, PartNumber=1, Body=b"late")
-    first = random.randbytes(70_001)
+    first = random.randbytes(5 * MIB + 1)
     s3.upload_part_copy(**upload, PartNumber=10, CopySource=dict(bucket, Key="copy"), CopySourceRange="bytes=3-99999")
-    s3.upload_part(**upload, PartNumber=2, Body=first)
-    parts = [{name: part[name] for name in ["PartNumber", "ETag"]} for part in s3.list_parts(**upload)["Parts"]]
-    refused("InvalidPart", s3.complete_multipart_upload, **upload, MultipartUpload={"Parts": parts[::-1]})
+    for data in [first[:70_001], first]:
+        s3.upload_part(**upload, PartNumber=2, Body=data)
+        parts = [{name: part[name] for name in ["PartNumber", "ETag"]} for part in s3.list_parts(**upload)["Parts"]]
+        if data != first:
+            refused("EntityTooSmall", s3.complete_multipart_upload, **upload, MultipartUpload={"Parts": parts})
+    refused("InvalidPartOrder", s3.complete_multipart_upload, **upload, MultipartUpload={"Parts": parts[::-1]})
     assert s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})["ETag"].endswith('-2"')
-    assert get(**at, Range="bytes=69000-") == (first + copied[3:100_000])[69_000:]
+    assert get(**at, Range=f"bytes={5 * MIB - 1000}-") == first[-1001:] + copied[3:100_000]
 
 
 def listings(bucket):

@@ -41,7 +41,8 @@ impl Site {
         };
         site.expect(1, "kv set ready yes", "OK")?;
         // After a timeout, the repeated command may find that it "was started already".
-        site.expect(1, "diststore start", "started")?;
+        let start = format!("diststore start {}", plan.nodes.min(3));
+        site.expect(1, &start, "started")?;
         site.secret =
             site.ask(1, "diststore grant tester")?.lines("")?[1].replace("secret_key = ", "");
         site.expect_state(1, "healthy")?;
@@ -121,7 +122,7 @@ mod interop {
     use rayos_tests::form;
     use xtask::deadline::Deadline;
     use xtask::guest::{self, GuestOs};
-    use xtask::{linux, process, workspace};
+    use xtask::{examples, linux, process, workspace};
 
     use super::*;
 
@@ -202,6 +203,30 @@ mod interop {
             site.expect(returning, "kv set ready again", "OK")?;
             site.client(returning, "verify")?;
         }
+        Ok(())
+    }
+
+    #[test]
+    fn current_clients_work_with_their_defaults_over_tls() -> Result<()> {
+        // Debian's packages of these are older than trailing checksums.
+        let boto3 = examples::python_package_with_dependencies("boto3==1.45.8")?;
+        let awscli = examples::python_package_with_dependencies("awscli==1.46.3")?;
+        let sdk = examples::install_npm_package("@aws-sdk/client-s3@3.1194.0")?;
+        let (mut site, scratch) = (Site::with_blank_disks(1, 16)?, TempDir::new()?);
+        let mut python = Command::new("python3");
+        python.arg(workspace::root().join("tests/clients/s3/defaults.py"));
+        for port in [80, 9000, 9443] {
+            python.arg(site.cluster.forward_port(1, port)?.to_string());
+        }
+        python
+            .arg(&site.secret)
+            .args([awscli, sdk])
+            .env("PYTHONPATH", boto3)
+            .current_dir(scratch.path());
+        let output = process::output(&mut python, Deadline::after(site.timeout()))
+            .with_context(|| site.describe())?;
+        print!("{}", output.stdout);
+        ensure!(output.success, "{}{}", output.stderr, site.describe());
         Ok(())
     }
 

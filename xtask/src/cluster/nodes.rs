@@ -16,12 +16,13 @@ use crate::session::{Answer, Session};
 use crate::workspace::TempDir;
 
 /// (host, guest) port pairs of the first node; later nodes use the following host ports.
-const PORTS: [(u16, u16); 5] = [
+const PORTS: [(u16, u16); 6] = [
     (8081, 80),
     (6379, 6379),
     (8001, 8000),
     (8443, 8443),
     (9001, 9000),
+    (9443, 9443),
 ];
 /// The time limit for booting all nodes. It is generous because the nodes share the host's cores.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);

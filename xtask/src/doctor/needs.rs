@@ -268,7 +268,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         version("chromium", "--version", "Chromium ")
     },
     program! {
-        "npm" from "npm", Interop: "installs what drives Chromium",
+        "npm" from "npm", Interop: "installs what drives Chromium, and an S3 client",
         version("npm", "--version", "")
     },
     program! {
@@ -291,7 +291,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     },
     python! { "zeroconf" from "python3-zeroconf": "is an independent peer in multicast DNS" },
     program! {
-        "pip" from "python3-pip", Interop | Benchmarks: "fetches aioquic for a test, and Zig and Wasmtime for a benchmark",
+        "pip" from "python3-pip", Interop | Benchmarks: "fetches aioquic and S3 clients for tests, and Zig and Wasmtime for a benchmark",
         version("pip", "--version", "pip ")
     },
     program! { "wrk" from "wrk", Interop | Benchmarks: "asks web servers as fast as they answer" },
@@ -301,6 +301,8 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         version("fio", "--version", "fio-")
     },
     program! { "s3cmd" from "s3cmd", Interop: "is a client of distributed storage" },
+    program! { "restic" from "restic", Interop: "is a client of distributed storage" },
+    program! { "rclone" from "rclone", Interop: "is a client of distributed storage" },
     python! { "boto3" from "python3-boto3": "is a client of distributed storage" },
     program! { "cyclictest" from "rt-tests", Benchmarks: "measures the Linux guest's wake-up latency" },
     program! {

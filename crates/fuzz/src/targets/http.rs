@@ -18,6 +18,10 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("mesh-request", mesh_request),
     ("mesh-response", mesh_response),
     ("s3-request", s3_request),
+    ("s3-body", s3_body),
+    ("s3-date", |it| {
+        accepted(s3::conditions::parse_http_date(text(it)?))
+    }),
     ("s3-xml", s3_xml),
     ("cgi", |it| {
         accepted(cgi::build_response(it, cgi::ResponseOptions::default(), ""))
@@ -70,17 +74,45 @@ fn assert_crlf(head: &[u8]) {
     assert!(head.windows(2).all(is_paired), "{}", head.escape_ascii());
 }
 
+const START_OF_2027: u64 = 1_798_761_600;
+
 fn s3_request(input: &[u8]) -> Option<()> {
-    const START_OF_2027: u64 = 1_798_761_600;
     let request = s3::exchange::S3Request::parse(input).ok()?;
-    std::hint::black_box((request.stored_headers(), request.page_limit("max-keys")));
-    accepted(request.matches_etag("if-match", Some("tag")));
+    std::hint::black_box((
+        request.stored_headers(),
+        request.page_limit("max-keys").ok(),
+    ));
+    let etags = request.headers.get("if-match");
+    accepted(etags.map(|it| s3::conditions::lists_etag(it, "tag")));
     let signed = s3::signature::SigV4::from_request(&request, START_OF_2027).ok()?;
     assert!(
         signed.check(&request, "secret").is_err(),
         "forged signature"
     );
     Some(())
+}
+
+/// Decodes the body after a head both whole and byte by byte, and asserts that the results are equal. The signature of
+/// the head is not checked, so that mutations reach the chunks.
+fn s3_body(input: &[u8]) -> Option<()> {
+    let (head, wire) = input.split_at(find_head_end(input, 0).ok()??);
+    let request = s3::exchange::S3Request::parse(head).ok()?;
+    let decode = |piece_bytes: usize| {
+        let mut body = s3::body::S3Body::new(&request);
+        let signed = s3::signature::SigV4::from_request(&request, START_OF_2027);
+        body.expect_payload(&request, || signed.ok()?.chunk_signer("secret"))
+            .ok()?;
+        body.expect_checksum(&request, None).ok()?;
+        let (mut unread, mut data) = (Vec::new(), Vec::new());
+        for piece in wire.chunks(piece_bytes) {
+            unread.extend_from_slice(piece);
+            body.decode(&mut unread, &mut data, wire.len()).ok()?;
+        }
+        Some((body.finish(&request).ok()?, data, unread))
+    };
+    let whole = decode(usize::MAX);
+    assert_eq!(whole, decode(1));
+    whole.map(drop)
 }
 
 fn s3_xml(input: &[u8]) -> Option<()> {

@@ -1,30 +1,73 @@
 //! S3 requests on buckets.
 
-use super::AccessKey;
+use super::conditions::{has_size_and_time, lists_etag};
 use super::exchange::{S3Call, S3Request, decode as unescape, encode};
 use super::xml::{XmlWriter, element_text, elements};
-use crate::catalog::{Catalog, CatalogEdit, decode};
-use crate::error::ObjectStoreResult;
-use crate::objects::ListingQuery;
+use super::{AccessKey, MALFORMED_XML, NO_VERSION, S3Error};
+use crate::catalog::{Catalog, CatalogEdit, decode, get_record};
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::objects::{ListingQuery, ObjectRecord};
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use core::net::Ipv4Addr;
 
-pub(crate) fn list_buckets(key: &AccessKey, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
-    let mut xml = XmlWriter::new("ListAllMyBucketsResult");
-    xml.open("Owner")
-        .add("ID", &"rayos")
-        .close()
-        .open("Buckets");
+const DELETIONS_MAX: usize = 1000;
+const BAD_NAME: S3Error = S3Error(
+    400,
+    "InvalidBucketName",
+    "the name of a bucket must be a valid host name, and not an IP address",
+);
+
+pub(crate) fn list_buckets(
+    key: &AccessKey,
+    request: &S3Request,
+    catalog: &Catalog,
+) -> ObjectStoreResult<XmlWriter> {
     let page = ListingQuery {
-        limit: 1000,
+        prefix: request.parameter("prefix"),
+        after: request.parameter("continuation-token"),
+        limit: request.page_limit("max-buckets")?,
         ..ListingQuery::default()
     };
-    let buckets = page.list(catalog, "b/").0.into_iter();
-    for (name, record) in buckets.filter(|it| key.allows_bucket(it.0)) {
+    let (mut buckets, mut has_more) = (BTreeMap::<String, u64>::new(), false);
+    // A key with limits must not learn of other buckets, not even from the token.
+    if let Some(allowed) = &key.buckets {
+        let is_listed = |it: &&String| it.starts_with(page.prefix) && it.as_str() > page.after;
+        for name in allowed.iter().filter(is_listed) {
+            let created_secs = get_record::<u64>(catalog, &format!("b/{name}"))?;
+            buckets.extend(created_secs.map(|it| (name.clone(), it)));
+        }
+    } else {
+        let records;
+        (records, has_more) = page.list(catalog, "b/");
+        for (name, record) in records {
+            buckets.insert(name.into(), decode(record.unwrap_or_default())?.0);
+        }
+    }
+    let (mut xml, mut last) = (XmlWriter::new("ListAllMyBucketsResult"), page.after);
+    xml.add_owner().open("Buckets");
+    for (name, created_secs) in buckets.iter().take(page.limit) {
         xml.open("Bucket")
-            .add("Name", &name)
-            .add_time("CreationDate", decode(record.unwrap_or_default())?.0)
+            .add("Name", name)
+            .add_time("CreationDate", *created_secs)
             .close();
+        last = name;
+    }
+    xml.close();
+    if !page.prefix.is_empty() {
+        xml.add("Prefix", &page.prefix);
+    }
+    if has_more || buckets.len() > page.limit {
+        xml.add("ContinuationToken", &last);
     }
     Ok(xml)
+}
+
+/// Answers that versioning was never enabled.
+pub(crate) fn versioning(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+    request.name.check_bucket(catalog)?;
+    Ok(XmlWriter::new("VersioningConfiguration"))
 }
 
 pub(crate) fn location(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
@@ -35,6 +78,13 @@ pub(crate) fn location(request: &S3Request, catalog: &Catalog) -> ObjectStoreRes
 }
 
 pub(crate) fn create(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
+    let name = &call.request.name.bucket;
+    let is_label = |it: &str| !it.is_empty() && !it.starts_with('-') && !it.ends_with('-');
+    let is_host_name = name.split('.').all(is_label) && name.parse::<Ipv4Addr>().is_err();
+    // Other interfaces allow more names, and some clients create their bucket before each upload.
+    if !is_host_name && call.request.name.check_bucket(edit.catalog).is_err() {
+        return Err(BAD_NAME.into());
+    }
     call.request
         .name
         .create_bucket(edit, call.node.state().wall_secs)
@@ -55,17 +105,19 @@ pub(crate) fn delete_objects(
     call.request.name.check_bucket(edit.catalog)?;
     let mut xml = XmlWriter::new("DeleteResult");
     let is_quiet = elements(&call.body, "Quiet") == ["true"];
-    for object in elements(&call.body, "Object") {
-        let Some(key) = element_text(object, "Key") else {
-            continue;
-        };
-        // An object that has no versions has the version `null`.
-        if element_text(object, "VersionId").is_some_and(|it| it != "null") {
+    let objects = elements(&call.body, "Object");
+    if !(1..=DELETIONS_MAX).contains(&objects.len()) {
+        return Err(MALFORMED_XML.into());
+    }
+    for object in objects {
+        let key = element_text(object, "Key").ok_or(MALFORMED_XML)?;
+        let field = call.request.name.catalog_field() + &key;
+        if let Some(S3Error(_, code, text)) = deletion_error(object, &field, edit)? {
             let error = xml.open("Error").add("Key", &key);
-            error.add("Code", &"NoSuchVersion").close();
+            error.add("Code", &code).add("Message", &text).close();
             continue;
         }
-        edit.remove(&(call.request.name.catalog_field() + &key));
+        edit.remove(&field);
         if !is_quiet {
             xml.open("Deleted").add("Key", &key).close();
         }
@@ -73,59 +125,128 @@ pub(crate) fn delete_objects(
     Ok(xml)
 }
 
-/// Handles both versions of the ListObjects request.
+/// Checks the version and the conditions in one entry of a DeleteObjects request.
+fn deletion_error(
+    entry: &str,
+    field: &str,
+    edit: &mut CatalogEdit<'_>,
+) -> ObjectStoreResult<Option<S3Error>> {
+    // An object that has no versions has the version `null`.
+    if element_text(entry, "VersionId").is_some_and(|it| it != "null") {
+        return Ok(Some(NO_VERSION));
+    }
+    let [etag, size, time] = ["ETag", "Size", "LastModifiedTime"].map(|it| element_text(entry, it));
+    if etag.is_none() && size.is_none() && time.is_none() {
+        return Ok(None);
+    }
+    let is_met = edit.get_record::<ObjectRecord>(field)?.is_none_or(|it| {
+        etag.is_none_or(|etag| lists_etag(&etag, &it.etag))
+            && has_size_and_time(&it, size.as_deref(), time.as_deref())
+    });
+    Ok((!is_met).then(|| ObjectStoreError::PreconditionFailed.into()))
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum ListingKind {
+    V1,
+    V2,
+    Versions,
+}
+
+/// Starts a listing with the parameters of its request.
+fn echo_listing(request: &S3Request, kind: ListingKind, limit: usize) -> XmlWriter {
+    let shown = |name| request.listed_key(request.parameter(name));
+    let mut xml = XmlWriter::new(match kind {
+        ListingKind::Versions => "ListVersionsResult",
+        _ => "ListBucketResult",
+    });
+    xml.add("Name", &request.name.bucket).add("MaxKeys", &limit);
+    match kind {
+        // botocore does not decode the prefix of this version.
+        ListingKind::V1 => xml
+            .add("Prefix", &request.parameter("prefix"))
+            .add("Marker", &shown("marker")),
+        ListingKind::V2 => xml.add("Prefix", &shown("prefix")),
+        ListingKind::Versions => xml
+            .add("Prefix", &shown("prefix"))
+            .add("KeyMarker", &shown("key-marker"))
+            .add("VersionIdMarker", &request.parameter("version-id-marker")),
+    };
+    if let Some(token) = request.query.get("continuation-token") {
+        xml.add("ContinuationToken", token);
+    }
+    for (element, name) in [
+        ("StartAfter", "start-after"),
+        ("Delimiter", "delimiter"),
+        ("EncodingType", "encoding-type"),
+    ] {
+        if !request.parameter(name).is_empty() {
+            xml.add(element, &shown(name));
+        }
+    }
+    xml
+}
+
+/// Handles both versions of ListObjects, and ListObjectVersions.
 pub(crate) fn list_objects(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(catalog)?;
     let token = unescape(request.parameter("continuation-token")).unwrap_or_default();
+    let (kind, after) = match request.parameter("list-type") {
+        _ if request.query.contains_key("versions") => {
+            (ListingKind::Versions, request.parameter("key-marker"))
+        }
+        "2" => (
+            ListingKind::V2,
+            request.parameter("start-after").max(&token),
+        ),
+        _ => (ListingKind::V1, request.parameter("marker")),
+    };
     let page = ListingQuery {
         prefix: request.parameter("prefix"),
         delimiter: request.parameter("delimiter"),
-        after: request
-            .parameter("marker")
-            .max(request.parameter("start-after"))
-            .max(&token),
-        limit: request.page_limit("max-keys"),
+        after,
+        limit: request.page_limit("max-keys")?,
     };
-    let is_encoded = request.parameter("encoding-type") == "url";
-    let shown = |text: &str| {
-        if is_encoded {
-            encode(text).replace("%2F", "/")
-        } else {
-            text.into()
-        }
-    };
-    let mut xml = XmlWriter::new("ListBucketResult");
-    xml.add("Name", &request.name.bucket)
-        .add("Prefix", &shown(page.prefix))
-        .add("MaxKeys", &page.limit);
-    if !page.delimiter.is_empty() {
-        xml.add("Delimiter", &shown(page.delimiter));
-    }
-    if is_encoded {
-        xml.add("EncodingType", &"url");
-    }
+    let shown = |text: &str| request.listed_key(text);
+    let has_owners = kind != ListingKind::V2 || request.parameter("fetch-owner") == "true";
+    let mut xml = echo_listing(request, kind, page.limit);
     let ((mut names, has_more), mut last, mut count) =
         (page.list(catalog, &request.name.catalog_field()), "", 0);
     while !xml.is_full()
         && let Some((name, record)) = names.pop_first()
     {
-        match record {
-            Some(record) => xml
-                .open("Contents")
-                .add("Key", &shown(name))
+        if let Some(record) = record {
+            match kind {
+                ListingKind::Versions => xml
+                    .open("Version")
+                    .add("VersionId", &"null")
+                    .add("IsLatest", &true),
+                _ => xml.open("Contents"),
+            };
+            xml.add("Key", &shown(name))
                 .add_object(&decode(record)?.0)
-                .add("StorageClass", &"STANDARD"),
-            None => xml.open("CommonPrefixes").add("Prefix", &shown(name)),
-        };
+                .add("StorageClass", &"STANDARD");
+            if has_owners {
+                xml.add_owner();
+            }
+        } else {
+            xml.open("CommonPrefixes").add("Prefix", &shown(name));
+        }
         xml.close();
         (last, count) = (name, count + 1);
     }
     let has_more = has_more || !names.is_empty();
-    xml.add("KeyCount", &count).add("IsTruncated", &has_more);
+    if kind == ListingKind::V2 {
+        xml.add("KeyCount", &count);
+    }
+    xml.add("IsTruncated", &has_more);
     if has_more {
-        match request.parameter("list-type") {
-            "2" => xml.add("NextContinuationToken", &encode(last)),
-            _ => xml.add("NextMarker", &shown(last)),
+        match kind {
+            ListingKind::V1 => xml.add("NextMarker", &shown(last)),
+            ListingKind::V2 => xml.add("NextContinuationToken", &encode(last)),
+            ListingKind::Versions => xml
+                .add("NextKeyMarker", &shown(last))
+                .add("NextVersionIdMarker", &"null"),
         };
     }
     Ok(xml)

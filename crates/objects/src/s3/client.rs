@@ -5,7 +5,7 @@ use super::{signature, xml};
 use crate::objects::ObjectName;
 use alloc::collections::BTreeSet;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex};
 use rayos_base::wall_time::WallTime;
@@ -83,7 +83,7 @@ impl S3Client {
         payload: &Digest,
         now: WallTime,
     ) -> Option<(Url, String)> {
-        let (time, payload) = (now.to_string().replace(['-', ':'], ""), Hex(payload));
+        let (time, payload) = (signature::timestamp(now), Hex(payload));
         let headers = format!("x-amz-content-sha256: {payload}\r\nx-amz-date: {time}\r\n");
         let host = Authority(&self.url);
         let head = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n");

@@ -1,36 +1,47 @@
 //! One S3 request on its connection: the head, the body and the response.
 
+use super::body::{INCOMPLETE, S3Body};
+use super::checksum::Checksum;
 use super::server::S3Socket;
 use super::xml::XmlWriter;
-use super::{MALFORMED, S3Error, S3Result};
+use super::{INVALID_ARGUMENT, MALFORMED, S3Error, S3Result};
 use crate::catalog::{Catalog, CatalogEdit};
+use crate::chunk::CHUNK_BYTES;
 use crate::error::ObjectStoreResult;
 use crate::node::{ObjectNode, REQUEST_TIMEOUT};
 use crate::objects::ObjectName;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::rc::Rc;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use core::fmt::Write;
 use core::mem::{MaybeUninit, replace, take};
-use rayos_base::digest::{Hasher, Hex};
+use md5::{Digest, Md5};
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
+use rayos_http::websocket::encode_base64;
 use rayos_http::{BodyFraming, HttpDate, http1, percent_decode};
 
 const HEAD_BYTES_MAX: usize = 8 * 1024;
-const DOCUMENT_BYTES_MAX: u64 = 256 * 1024;
+const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
+/// Bytes that are read beyond the wanted payload, so that the framing of chunks does not cost another round.
+const FRAMING_BYTES: usize = 1024;
 /// Timeout for a client that has not authenticated yet.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT: S3Error = S3Error(400, "RequestTimeout", "the client is too slow, or has left");
 const SLOW_DOWN: S3Error = S3Error(503, "SlowDown", "this access key has too many requests");
+const TOO_LONG: S3Error = S3Error(
+    400,
+    "MaxMessageLengthExceeded",
+    "a document has at most 256 KiB",
+);
 
 const HEADERS_MAX: usize = 96;
 const KEY_BYTES_MAX: usize = 1024;
 const STORED_HEADER_BYTES_MAX: usize = 3072;
-const STORED_HEADERS: [&str; 6] = [
+pub(super) const STORED_HEADERS: [&str; 6] = [
     "cache-control",
     "content-disposition",
     "content-encoding",
@@ -44,9 +55,7 @@ pub(crate) struct S3Exchange {
     pub node: ObjectNode,
     pub request: Rc<S3Request>,
     pub socket: Rc<RefCell<S3Socket>>,
-    /// The number of body bytes that have not been read yet.
-    unread: u64,
-    hasher: Hasher,
+    pub body: S3Body,
     has_responded: bool,
 }
 
@@ -67,8 +76,7 @@ impl S3Exchange {
                 node: node.clone(),
                 request: Rc::default(),
                 socket: socket.clone(),
-                unread: 0,
-                hasher: Hasher::default(),
+                body: S3Body::new(&S3Request::default()),
                 has_responded: false,
             };
             let is_reusable = exchange.run().await;
@@ -89,24 +97,28 @@ impl S3Exchange {
         }
         if let Err(S3Error(status, code, text)) = result {
             self.node.state().counters.s3_errors += 1;
+            let id = format!("{:016x}", self.node.state().unique_id());
             let mut xml = XmlWriter::new("Error");
-            xml.add("Code", &code).add("Message", &text);
+            xml.add("Code", &code)
+                .add("Message", &text)
+                .add("RequestId", &id);
+            let headers = format!("x-amz-request-id: {id}\r\n");
             // Once a response has started, closing early is the only way to signal an error.
-            if self.has_responded || self.send_xml(status, xml).await.is_err() {
+            if self.has_responded || self.send_xml(status, &headers, xml).await.is_err() {
                 return false;
             }
         }
         // Drain the request body first: closing with unread input resets the connection, and the response may be lost.
-        let (mut left, deadline) = (self.unread, self.node.now() + SHORT_TIMEOUT);
+        let (mut unread, deadline) = (self.body.framing.clone(), self.node.now() + SHORT_TIMEOUT);
         let drain = || {
             let mut socket = self.socket.borrow_mut();
-            if left > 0 {
-                (left, socket.wanted) = (
-                    left.saturating_sub(take(&mut socket.input).len() as u64),
-                    8 * HEAD_BYTES_MAX,
-                );
+            if !unread.is_done() {
+                socket.wanted = 8 * HEAD_BYTES_MAX;
+                if unread.advance(&take(&mut socket.input)).is_err() {
+                    unread = BodyFraming::NONE;
+                }
             }
-            socket.is_stalled = left > 0 && !socket.has_ended;
+            socket.is_stalled = !unread.is_done() && !socket.has_ended;
             (!socket.is_stalled).then_some(())
         };
         self.node.tasks.timeout_at(deadline, drain).await;
@@ -114,7 +126,7 @@ impl S3Exchange {
     }
 
     fn keeps_alive(&self) -> bool {
-        self.request.keeps_alive && self.unread == 0 && self.socket.borrow().is_admitted
+        self.request.keeps_alive && self.body.is_done() && self.socket.borrow().is_admitted
     }
 
     /// Waits until the access key that signed the request is within its quota.
@@ -152,61 +164,90 @@ impl S3Exchange {
         Err(TIMEOUT)
     }
 
-    /// Takes bytes from the input. If `find` returns a length, takes that many bytes. Otherwise takes `wanted` bytes
-    /// once they have arrived.
-    async fn take(
+    /// Reads up to `wanted` bytes into the socket's input, until `find` returns a value.
+    async fn wait_for_input<T>(
         &self,
         wanted: usize,
         timeout: Duration,
-        find: &dyn Fn(&[u8]) -> Option<usize>,
-    ) -> S3Result<Vec<u8>> {
+        find: impl Fn(&[u8]) -> Option<T>,
+    ) -> S3Result<T> {
         self.socket.borrow_mut().wanted = wanted;
         let found = self.wait(timeout, |socket| {
-            let count = find(&socket.input).or((socket.input.len() >= wanted).then_some(wanted));
-            socket.is_stalled = count.is_none() && !socket.has_ended;
-            (!socket.is_stalled).then_some(count)
+            let found = find(&socket.input);
+            socket.is_stalled = found.is_none() && !socket.has_ended;
+            (!socket.is_stalled).then_some(found)
         });
-        let count = found.await?.ok_or(TIMEOUT)?;
-        let mut socket = self.socket.borrow_mut();
-        let rest = socket.input.split_off(count);
-        socket.wanted = 0;
-        Ok(replace(&mut socket.input, rest))
+        let found = found.await?.ok_or(TIMEOUT)?;
+        self.socket.borrow_mut().wanted = 0;
+        Ok(found)
     }
 
     async fn read_head(&mut self) -> S3Result {
-        let end = |bytes: &[u8]| Some(bytes.windows(4).position(|it| it == b"\r\n\r\n")? + 4);
-        self.request =
-            S3Request::parse(&self.take(HEAD_BYTES_MAX, SHORT_TIMEOUT, &end).await?)?.into();
-        self.unread = self.request.length;
+        let end = |bytes: &[u8]| match bytes.windows(4).position(|it| it == b"\r\n\r\n") {
+            Some(at) => Some(HEAD_BYTES_MAX.min(at + 4)),
+            None => (bytes.len() >= HEAD_BYTES_MAX).then_some(HEAD_BYTES_MAX),
+        };
+        let count = self.wait_for_input(HEAD_BYTES_MAX, SHORT_TIMEOUT, end);
+        let count = count.await?;
+        let input = &mut self.socket.borrow_mut().input;
+        let rest = input.split_off(count);
+        self.request = S3Request::parse(&replace(input, rest))?.into();
+        self.body = S3Body::new(&self.request);
         Ok(())
     }
 
     /// Sends `100 Continue` if the client expects it.
     pub(crate) async fn send_continue(&self) -> S3Result {
-        match self.request.header("expect") {
-            Some(_) => self.send(b"HTTP/1.1 100 Continue\r\n\r\n".into()).await,
-            None => Ok(()),
+        let expectation = self.request.header("expect").unwrap_or_default();
+        match expectation.eq_ignore_ascii_case("100-continue") {
+            true => self.send(b"HTTP/1.1 100 Continue\r\n\r\n".into()).await,
+            false => Ok(()),
         }
+    }
+
+    /// Reads `count` bytes of payload, or fewer if the body ends.
+    async fn read_up_to(&mut self, count: usize) -> S3Result<Vec<u8>> {
+        let count = count.min(self.body.remaining.map_or(count, |it| it.max(1) as usize));
+        let mut data = Vec::with_capacity(count);
+        while data.len() < count && !self.body.is_done() {
+            let wanted = (count - data.len()).min(CHUNK_BYTES) + FRAMING_BYTES;
+            self.wait_for_input(wanted, REQUEST_TIMEOUT, |it| it.first().map(drop))
+                .await?;
+            let input = &mut self.socket.borrow_mut().input;
+            self.body.decode(input, &mut data, count)?;
+        }
+        Ok(data)
     }
 
     pub(crate) async fn read(&mut self, count: usize) -> S3Result<Vec<u8>> {
-        let bytes = self.take(count, REQUEST_TIMEOUT, &|_| None).await?;
-        self.unread -= count as u64;
-        if self.request.payload_hash() != UNSIGNED {
-            self.hasher.update(&bytes);
-        }
-        Ok(bytes)
+        let data = self.read_up_to(count).await?;
+        (data.len() == count).then_some(data).ok_or(INCOMPLETE)
     }
 
-    /// Checks the body against the signed payload hash.
-    pub(crate) fn check_body(&mut self) -> S3Result {
-        let digest = Hex(&take(&mut self.hasher).finish()).to_string();
-        let is_right = [UNSIGNED, &digest].contains(&self.request.payload_hash());
-        is_right.then_some(()).ok_or(S3Error(
-            400,
-            "XAmzContentSHA256Mismatch",
-            "the body is not the one that was signed",
-        ))
+    /// Reads the whole payload into memory.
+    pub(crate) async fn read_document(&mut self, too_long: S3Error) -> S3Result<Vec<u8>> {
+        if self.body.remaining > Some(DOCUMENT_BYTES_MAX as u64) {
+            return Err(too_long);
+        }
+        self.send_continue().await?;
+        let data = self.read_up_to(DOCUMENT_BYTES_MAX + 1).await?;
+        (data.len() <= DOCUMENT_BYTES_MAX)
+            .then_some(data)
+            .ok_or(too_long)
+    }
+
+    /// Reads what follows the payload, and verifies the payload, whose MD5 is `md5`. Returns its checksum.
+    pub(crate) async fn finish_body(&mut self, md5: &[u8]) -> S3Result<Option<Checksum>> {
+        self.read_up_to(1).await?;
+        self.socket.borrow_mut().input.shrink_to_fit();
+        let checksum = self.body.finish(&self.request)?;
+        let md5 = encode_base64(md5);
+        let (code, text) = match self.request.header("content-md5") {
+            Some(it) if it.len() != md5.len() => ("InvalidDigest", "Content-MD5 is malformed"),
+            Some(it) if it != md5 => ("BadDigest", "the body does not match Content-MD5"),
+            _ => return Ok(checksum),
+        };
+        Err(S3Error(400, code, text))
     }
 
     pub(crate) async fn send(&self, bytes: Vec<u8>) -> S3Result {
@@ -227,7 +268,11 @@ impl S3Exchange {
     ) -> S3Result {
         let date = HttpDate(WallTime::from_secs(self.node.state().wall_secs));
         // botocore cannot parse a status line that has no reason phrase.
-        let reason = if status < 400 { "OK" } else { "Error" };
+        let reason = match status {
+            304 => "Not Modified",
+            400.. => "Error",
+            _ => "OK",
+        };
         let mut head = format!("HTTP/1.1 {status} {reason}\r\nDate: {date}\r\n{headers}");
         if !matches!(status, 204 | 304) {
             head += &format!("Content-Length: {length}\r\n");
@@ -252,11 +297,16 @@ impl S3Exchange {
         .await
     }
 
-    pub(crate) async fn send_xml(&mut self, status: u16, xml: XmlWriter) -> S3Result {
+    pub(crate) async fn send_xml(
+        &mut self,
+        status: u16,
+        headers: &str,
+        xml: XmlWriter,
+    ) -> S3Result {
         let text = xml.finish();
         self.respond(
             status,
-            "Content-Type: application/xml\r\n",
+            &format!("Content-Type: application/xml\r\n{headers}"),
             text.len() as u64,
             text.as_bytes(),
         )
@@ -273,21 +323,21 @@ impl S3Exchange {
             .catalog
             .look_up(move |catalog| query(&request, catalog))
             .await?;
-        self.send_xml(200, xml).await
+        self.send_xml(200, "", xml).await
     }
 
     pub(crate) async fn mutate(&mut self, mutate: Mutation) -> S3Result {
-        if self.unread > DOCUMENT_BYTES_MAX {
-            return Err(S3Error(
-                400,
-                "MaxMessageLengthExceeded",
-                "a document has at most 256 KiB",
-            ));
-        }
-        self.send_continue().await?;
-        let body =
-            String::from_utf8(self.read(self.unread as usize).await?).map_err(|_| MALFORMED)?;
-        self.check_body()?;
+        let xml = self.edit(mutate).await?;
+        let is_deletion = self.request.method == "DELETE";
+        self.send_xml(if is_deletion { 204 } else { 200 }, "", xml)
+            .await
+    }
+
+    /// Reads the request's document, and runs `mutate` as a transaction.
+    pub(crate) async fn edit(&mut self, mutate: Mutation) -> S3Result<XmlWriter> {
+        let body = self.read_document(TOO_LONG).await?;
+        self.finish_body(&Md5::digest(&body)).await?;
+        let body = String::from_utf8(body).map_err(|_| MALFORMED)?;
         let xml = Rc::<Cell<XmlWriter>>::default();
         let call = S3Call {
             node: self.node.clone(),
@@ -299,15 +349,7 @@ impl S3Exchange {
             .catalog
             .edit(move |edit| mutate(&call, edit).map(|it| result.set(it)))
             .await?;
-        self.send_xml(
-            if self.request.method == "DELETE" {
-                204
-            } else {
-                200
-            },
-            xml.take(),
-        )
-        .await
+        Ok(xml.take())
     }
 }
 
@@ -321,6 +363,8 @@ pub struct S3Request {
     /// The headers, keyed by their lower-case names. The values of a repeated header are joined with commas.
     pub headers: BTreeMap<String, String>,
     pub length: u64,
+    /// Whether the body has HTTP's chunks instead of a length.
+    pub is_chunked: bool,
     pub keeps_alive: bool,
 }
 
@@ -340,16 +384,15 @@ pub(crate) fn encode(text: &str) -> String {
     encoded
 }
 
+/// How many entries a listing may have, if the client asks for `wanted`.
+pub(super) fn page_limit(wanted: Option<&str>) -> S3Result<usize> {
+    let wanted = wanted.map_or(Ok(usize::MAX), str::parse);
+    Ok(wanted.map_err(|_| INVALID_ARGUMENT)?.min(1000))
+}
+
 impl S3Request {
     pub fn parse(head: &[u8]) -> S3Result<Self> {
         let request = Self::parse_head(head).ok_or(MALFORMED)?;
-        if request.header("transfer-encoding").is_some() {
-            return Err(S3Error(
-                411,
-                "MissingContentLength",
-                "a body needs a Content-Length",
-            ));
-        }
         if request.name.key.len() > KEY_BYTES_MAX {
             return Err(S3Error(
                 400,
@@ -393,12 +436,10 @@ impl S3Request {
                 .and_modify(|it| it.extend([",", value]))
                 .or_insert_with(|| value.into());
         }
-        request.length = match head.request_framing() {
-            Ok(BodyFraming::Length(length)) => length,
-            // `parse` answers any transfer coding with 411.
-            _ if request.header("transfer-encoding").is_some() => 0,
-            _ => return None,
-        };
+        match head.request_framing().ok()? {
+            BodyFraming::Length(length) => request.length = length,
+            _ => request.is_chunked = true,
+        }
         request.keeps_alive = head.is_version_1_1 && head.keeps_alive();
         Some(request)
     }
@@ -412,9 +453,16 @@ impl S3Request {
         self.query.get(name).map_or("", String::as_str)
     }
 
-    /// How many entries a listing may have.
-    pub fn page_limit(&self, name: &str) -> usize {
-        self.parameter(name).parse().unwrap_or(usize::MAX).min(1000)
+    pub fn page_limit(&self, parameter: &str) -> S3Result<usize> {
+        page_limit(self.query.get(parameter).map(String::as_str))
+    }
+
+    /// Returns a key as a listing shows it, according to `encoding-type`.
+    pub(super) fn listed_key(&self, key: &str) -> String {
+        match self.parameter("encoding-type") {
+            "url" => encode(key).replace("%2F", "/"),
+            _ => key.into(),
+        }
     }
 
     pub(crate) fn payload_hash(&self) -> &str {
@@ -426,17 +474,15 @@ impl S3Request {
         let stored = self.headers.iter().filter(|(name, _)| {
             name.starts_with("x-amz-meta-") || STORED_HEADERS.contains(&name.as_str())
         });
-        stored
-            .map(|(name, value)| format!("{name}: {value}\r\n"))
-            .collect()
-    }
-
-    /// Whether a header such as `If-Match` lists this ETag; `None` if the header is absent.
-    pub fn matches_etag(&self, header: &str, etag: Option<&str>) -> Option<bool> {
-        let mut named = self
-            .header(header)?
-            .split(',')
-            .map(|it| it.trim().trim_matches('"'));
-        Some(etag.is_some_and(|etag| named.any(|it| it == "*" || it == etag)))
+        let line = |(name, value): (&String, &String)| {
+            if name != "content-encoding" {
+                return Some(format!("{name}: {value}\r\n"));
+            }
+            // `aws-chunked` describes the request, not the object.
+            let codings = value.split(',').filter(|it| it.trim() != "aws-chunked");
+            let codings = Vec::from_iter(codings).join(",");
+            (!codings.is_empty()).then(|| format!("{name}: {}\r\n", codings.trim()))
+        };
+        stored.filter_map(line).collect()
     }
 }

@@ -17,6 +17,8 @@ use rayos_base::time::Instant;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 pub const PORT: u16 = 9000;
+/// The TLS layer hands the connections of this port to the listener of `PORT`.
+pub const TLS_PORT: u16 = 9443;
 /// Heap memory that one request may need.
 const REQUEST_BYTES: usize = 6 * CHUNK_BYTES;
 

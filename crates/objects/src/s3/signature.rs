@@ -1,13 +1,14 @@
 //! AWS Signature Version 4, in a header or in a presigned URL.
 
+use super::conditions::parse_http_date;
 use super::exchange::{S3Request, encode};
 use super::{S3Client, S3Error, S3Result};
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use hmac::{Hmac, KeyInit, Mac};
-use rayos_base::digest::{Hex, parse_hex, sha256};
+use rayos_base::digest::{Digest, Hex, parse_hex, sha256};
 use rayos_base::wall_time::{CalendarTime, WallTime};
 use sha2::Sha256;
 
@@ -30,16 +31,25 @@ const WRONG: S3Error = S3Error(403, "SignatureDoesNotMatch", "the signature is w
 pub struct SigV4<'a> {
     pub access_key: &'a str,
     scope: &'a str,
-    time: &'a str,
+    /// For example `20130524T000000Z`.
+    time: String,
     lifetime_secs: u64,
     headers: &'a str,
     signature: &'a str,
 }
 
+/// Verifies the chunks of an `aws-chunked` body. Each signature covers the previous one, and the first covers that of
+/// the head, so chunks cannot be dropped, reordered or moved to another request.
+pub struct ChunkSigner {
+    key: Hmac<Sha256>,
+    time_and_scope: String,
+    previous: String,
+}
+
 impl<'a> SigV4<'a> {
     pub fn from_request(request: &'a S3Request, wall_secs: u64) -> S3Result<Self> {
         let signed = Self::parse(request).ok_or(MISSING)?;
-        let secs = parse_timestamp(signed.time).ok_or(MISSING)?;
+        let secs = parse_timestamp(&signed.time).ok_or(MISSING)?;
         let is_valid = secs <= wall_secs + SKEW_SECS && wall_secs <= secs + signed.lifetime_secs;
         is_valid.then_some(signed).ok_or(EXPIRED)
     }
@@ -56,12 +66,17 @@ impl<'a> SigV4<'a> {
                 .get(&format!("X-Amz-{name}"))
                 .map(String::as_str),
         };
-        let (time, lifetime_secs) = match header {
-            Some(_) => (request.header("x-amz-date")?, SKEW_SECS),
-            None => (
-                part("Date")?,
-                EXPIRES_SECS_MAX.min(part("Expires")?.parse().ok()?),
-            ),
+        let (time, lifetime_secs) = match (header, request.header("x-amz-date")) {
+            (Some(_), Some(time)) => (time.into(), SKEW_SECS),
+            (Some(_), None) => {
+                let secs = parse_http_date(request.header("date")?)?;
+                (timestamp(WallTime::from_secs(secs)), SKEW_SECS)
+            }
+            (None, _) => {
+                let secs = part("Expires")?.parse().ok();
+                let secs = secs.filter(|it| (1..=EXPIRES_SECS_MAX).contains(it))?;
+                (String::from(part("Date")?), secs)
+            }
         };
         let (access_key, scope) = part("Credential")?.split_once('/')?;
         let is_scope = scope.starts_with(time.get(..8)?)
@@ -127,11 +142,45 @@ impl<'a> SigV4<'a> {
             self.scope,
             Hex(&sha256(&[canonical.as_bytes()]))
         );
+        Some(self.signing_key(secret)?.chain_update(text))
+    }
+
+    fn signing_key(&self, secret: &str) -> Option<Hmac<Sha256>> {
         let mut mac = Hmac::<Sha256>::new_from_slice(format!("AWS4{secret}").as_bytes()).ok()?;
         for word in self.scope.split('/') {
             mac = Hmac::new_from_slice(&mac.chain_update(word).finalize().into_bytes()).ok()?;
         }
-        Some(mac.chain_update(text))
+        Some(mac)
+    }
+
+    pub fn chunk_signer(&self, secret: &str) -> Option<ChunkSigner> {
+        Some(ChunkSigner {
+            key: self.signing_key(secret)?,
+            time_and_scope: format!("{}\n{}", self.time, self.scope),
+            previous: self.signature.into(),
+        })
+    }
+}
+
+impl ChunkSigner {
+    pub(super) fn check_chunk(&mut self, data: &Digest, signature: &str) -> S3Result {
+        let digests = format!("{}\n{}", Hex(&sha256(&[])), Hex(data));
+        self.check("PAYLOAD", &digests, signature)
+    }
+
+    pub(super) fn check_trailer(&mut self, trailer: &Digest, signature: &str) -> S3Result {
+        self.check("TRAILER", &Hex(trailer).to_string(), signature)
+    }
+
+    fn check(&mut self, kind: &str, digests: &str, signature: &str) -> S3Result {
+        let previous = core::mem::replace(&mut self.previous, signature.into());
+        let text = format!(
+            "{ALGORITHM}-{kind}\n{}\n{previous}\n{digests}",
+            self.time_and_scope
+        );
+        let mac = self.key.clone().chain_update(text);
+        mac.verify_slice(parse_hex(signature, &mut [0; 32]).ok_or(WRONG)?)
+            .map_err(|_| WRONG)
     }
 }
 
@@ -143,7 +192,7 @@ pub(super) fn sign(request: &S3Request, client: &S3Client) -> Option<String> {
     let unsigned = SigV4 {
         access_key,
         scope,
-        time,
+        time: time.into(),
         lifetime_secs: SKEW_SECS,
         headers,
         signature: "",
@@ -153,6 +202,10 @@ pub(super) fn sign(request: &S3Request, client: &S3Client) -> Option<String> {
         "{ALGORITHM} Credential={access_key}/{scope}, SignedHeaders={headers}, Signature={}",
         Hex(&signature.into_bytes())
     ))
+}
+
+pub(super) fn timestamp(time: WallTime) -> String {
+    time.to_string().replace(['-', ':'], "")
 }
 
 /// Parses a timestamp such as `20130524T000000Z`.

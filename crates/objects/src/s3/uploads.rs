@@ -1,18 +1,41 @@
 //! Multipart uploads. Completing one joins the extents and moves no data.
 
-use super::exchange::{S3Call, S3Request};
-use super::objects;
+use super::attributes::{ObjectAttributes, ObjectPart};
+use super::checksum::{BAD_CHECKSUM, Checksum, ChecksumAlgorithm};
+use super::exchange::{S3Call, S3Exchange, S3Request};
 use super::xml::{XmlWriter, element_text, elements};
+use super::{INVALID_ARGUMENT, MALFORMED_XML, S3Error, S3Result, UNSUPPORTED, objects};
 use crate::catalog::{self, Catalog, CatalogEdit, decode};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::node::ObjectNode;
 use crate::objects::{ListingQuery, ObjectRecord};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 use md5::{Digest, Md5};
 use rayos_base::digest::{Hex, parse_hex};
 
 const PARTS_MAX: u32 = 10_000;
+/// The minimum size of all parts but the last.
+const PART_BYTES_MIN: u64 = 5 << 20;
+
+const OUT_OF_ORDER: S3Error = S3Error(400, "InvalidPartOrder", "list the parts in ascending order");
+const TOO_SMALL: S3Error = S3Error(
+    400,
+    "EntityTooSmall",
+    "each part but the last needs at least 5 MiB",
+);
+const WRONG_SIZE: S3Error = S3Error(
+    400,
+    "InvalidRequest",
+    "the parts do not add up to x-amz-mp-object-size",
+);
+const WRONG_TYPE: S3Error = S3Error(
+    400,
+    "InvalidRequest",
+    "the checksum's algorithm does not support this x-amz-checksum-type",
+);
 
 fn field(request: &S3Request, id: &str) -> String {
     format!("u/{}/{id}/{}", request.name.bucket, request.name.key)
@@ -33,7 +56,69 @@ fn result_xml(root: &'static str, request: &S3Request) -> XmlWriter {
     xml
 }
 
-pub(crate) fn create(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
+/// The kind of checksum that a new upload asks for.
+fn requested_attributes(request: &S3Request) -> S3Result<ObjectAttributes> {
+    let algorithm = request.header("x-amz-checksum-algorithm");
+    let algorithm = algorithm.map(ChecksumAlgorithm::parse).transpose()?;
+    let is_composite = match (algorithm, request.header("x-amz-checksum-type")) {
+        (None | Some(ChecksumAlgorithm::Crc64Nvme), None) => false,
+        (Some(it), Some("FULL_OBJECT")) if it.polynomial().is_some() => false,
+        (Some(it), None | Some("COMPOSITE")) if it != ChecksumAlgorithm::Crc64Nvme => true,
+        _ => return Err(WRONG_TYPE),
+    };
+    Ok(ObjectAttributes {
+        checksum: algorithm.map(|it| it.hasher().finish()),
+        is_composite,
+        ..ObjectAttributes::default()
+    })
+}
+
+fn part_number(request: &S3Request) -> S3Result<u32> {
+    let number = request.parameter("partNumber").parse().ok();
+    (number.filter(|it| (1..=PARTS_MAX).contains(it))).ok_or(INVALID_ARGUMENT)
+}
+
+impl S3Exchange {
+    pub(crate) async fn create_upload(&mut self) -> S3Result {
+        let attributes = requested_attributes(&self.request)?;
+        let headers = attributes.algorithm().map_or_else(String::new, |it| {
+            let (name, kind) = (it.name(), attributes.checksum_type());
+            format!("x-amz-checksum-algorithm: {name}\r\nx-amz-checksum-type: {kind}\r\n")
+        });
+        let xml = self.edit(create).await?;
+        self.send_xml(200, &headers, xml).await
+    }
+
+    /// Handles UploadPart and UploadPartCopy.
+    pub(crate) async fn put_part(&mut self) -> S3Result {
+        part_number(&self.request)?;
+        let request = self.request.clone();
+        let algorithm = self.node.catalog.look_up(move |catalog| {
+            request.name.check_bucket(catalog)?;
+            let upload: ObjectRecord = catalog::get_record(catalog, &upload(&request))?
+                .ok_or(ObjectStoreError::NoUpload)?;
+            Ok(upload.attributes.algorithm())
+        });
+        let algorithm = algorithm.await?;
+        let is_copy = self.request.header(objects::COPY_SOURCE).is_some();
+        let received = match is_copy {
+            true => self.copy_part(algorithm).await?,
+            false => self.receive(algorithm).await?,
+        };
+        let part = self.publish(received, put_part).await?;
+        let checksum = part.attributes.checksum.as_ref();
+        if is_copy {
+            let mut xml = XmlWriter::new("CopyPartResult");
+            xml.add_object(&part).add_checksum(checksum);
+            return self.send_xml(200, "", xml).await;
+        }
+        let checksum = checksum.map(Checksum::header_line).unwrap_or_default();
+        let headers = format!("ETag: \"{}\"\r\n{checksum}", part.etag);
+        self.respond(200, &headers, 0, &[]).await
+    }
+}
+
+fn create(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
     let id = format!("{:016x}", call.node.state().unique_id());
     edit.require(
         &call.request.name.bucket_field(),
@@ -42,6 +127,7 @@ pub(crate) fn create(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreRe
     let object = ObjectRecord {
         modified_secs: call.node.state().wall_secs,
         headers: call.request.stored_headers(),
+        attributes: requested_attributes(&call.request)?,
         ..ObjectRecord::default()
     };
     edit.set(&field(&call.request, &id), &object);
@@ -50,57 +136,142 @@ pub(crate) fn create(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreRe
     Ok(xml)
 }
 
-pub(crate) fn put_part(
+fn put_part(
     _: &ObjectNode,
     request: &S3Request,
     edit: &mut CatalogEdit<'_>,
     object: &ObjectRecord,
 ) -> ObjectStoreResult<()> {
-    let number = request
-        .parameter("partNumber")
-        .parse()
-        .ok()
-        .filter(|it| (1..=PARTS_MAX).contains(it));
-    edit.set(
-        &part(&upload(request), number.ok_or(ObjectStoreError::BadPart)?),
-        object,
-    );
+    edit.set(&part(&upload(request), part_number(request)?), object);
     edit.require(&upload(request), ObjectStoreError::NoUpload)
 }
 
-pub(crate) fn complete(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
-    let upload = upload(&call.request);
-    let parts = elements(&call.body, "Part");
-    let mut md5 = Md5::new();
-    let mut last = 0;
-    let mut object: ObjectRecord = edit
-        .get_record(&upload)?
-        .ok_or(ObjectStoreError::NoUpload)?;
-    parts.first().ok_or(ObjectStoreError::BadPart)?;
+/// The entries of a CompleteMultipartUpload document by their numbers. Of repeated entries, the last one counts.
+fn named_parts(document: &str) -> S3Result<BTreeMap<u32, &str>> {
+    let mut parts = BTreeMap::new();
+    for entry in elements(document, "Part") {
+        let number = element_text(entry, "PartNumber").and_then(|it| it.parse().ok());
+        let number: u32 = number.ok_or(MALFORMED_XML)?;
+        if parts.last_key_value().is_some_and(|it| *it.0 > number) {
+            return Err(OUT_OF_ORDER);
+        }
+        parts.insert(number, entry);
+    }
+    (!parts.is_empty()).then_some(parts).ok_or(MALFORMED_XML)
+}
+
+fn named_etag(entry: &str) -> String {
+    let etag = element_text(entry, "ETag").unwrap_or_default();
+    etag.trim_matches('"').into()
+}
+
+/// Whether a stored part has the ETag and the checksums that `entry` names.
+fn is_named_part(entry: &str, part: &ObjectRecord) -> bool {
+    let has_checksum = |algorithm: ChecksumAlgorithm| {
+        let named = element_text(entry, algorithm.element()).filter(|it| !it.is_empty());
+        let stored = part.attributes.checksum.as_ref();
+        named.is_none_or(|it| {
+            stored.is_some_and(|own| own.algorithm == algorithm && own.text() == it)
+        })
+    };
+    part.etag == named_etag(entry) && ChecksumAlgorithm::ALL.into_iter().all(has_checksum)
+}
+
+/// Computes an object's checksum from those of its parts. Returns `None` if one of them has no such checksum.
+fn join_checksums(attributes: &ObjectAttributes, algorithm: ChecksumAlgorithm) -> Option<Checksum> {
+    let (mut composite, mut whole) = (algorithm.hasher(), algorithm.hasher().finish());
+    for part in &attributes.parts {
+        let checksum = (part.checksum.as_ref()).filter(|it| it.algorithm == algorithm)?;
+        match attributes.is_composite {
+            true => composite.update(&checksum.digest),
+            false => whole.append(checksum, part.bytes)?,
+        }
+    }
+    Some(match attributes.is_composite {
+        true => composite.finish(),
+        false => whole,
+    })
+}
+
+/// Turns the record of an upload into that of its object, except for the ETag.
+fn join_parts(
+    request: &S3Request,
+    parts: &BTreeMap<u32, &str>,
+    edit: &mut CatalogEdit<'_>,
+    object: &mut ObjectRecord,
+) -> ObjectStoreResult<()> {
+    let (upload, mut joined) = (upload(request), Vec::new());
+    let named = ChecksumAlgorithm::of_request(request)?;
+    let algorithm = object.attributes.algorithm().or(named);
     object.is_replicated = true;
-    for named in &parts {
-        last = element_text(named, "PartNumber")
-            .and_then(|it| it.parse().ok())
-            .filter(|it| *it > last)
-            .ok_or(ObjectStoreError::BadPart)?;
-        let etag = element_text(named, "ETag").unwrap_or_default();
+    for (number, entry) in parts {
         let found = edit
-            .get_record::<ObjectRecord>(&part(&upload, last))?
-            .filter(|it| it.etag == etag.trim_matches('"'))
+            .get_record::<ObjectRecord>(&part(&upload, *number))?
+            .filter(|it| is_named_part(entry, it))
             .ok_or(ObjectStoreError::BadPart)?;
-        md5.update(parse_hex(&found.etag, &mut [0; 16]).unwrap_or_default());
+        joined.push(ObjectPart {
+            bytes: found.size_bytes(),
+            checksum: found.attributes.checksum.filter(|_| algorithm.is_some()),
+        });
         object.extents.extend(found.extents);
         object.is_replicated &= found.is_replicated;
     }
-    (object.etag, object.modified_secs) = (
-        format!("{}-{}", Hex(&md5.finalize()), parts.len()),
-        call.node.state().wall_secs,
-    );
-    // The garbage collector removes the records of the upload's parts.
-    edit.remove(&upload);
-    let mut xml = result_xml("CompleteMultipartUploadResult", &call.request);
-    xml.add_object(&object);
-    objects::put(&call.node, &call.request, edit, &object).map(|()| xml)
+    let mut all_but_last = joined.iter().rev().skip(1);
+    if all_but_last.any(|it| it.bytes < PART_BYTES_MIN) {
+        return Err(TOO_SMALL.into());
+    }
+    let attributes = &mut object.attributes;
+    (attributes.parts, attributes.upload_id) = (joined, request.parameter("uploadId").into());
+    if let Some(algorithm) = algorithm {
+        attributes.checksum = Some(join_checksums(attributes, algorithm).ok_or(BAD_CHECKSUM)?);
+    }
+    Ok(())
+}
+
+/// Checks the size and the checksum that a completion names for the whole object.
+fn check_object(request: &S3Request, object: &ObjectRecord) -> S3Result {
+    let size = request.header("x-amz-mp-object-size");
+    if size.is_some_and(|it| it.parse() != Ok(object.size_bytes())) {
+        return Err(WRONG_SIZE);
+    }
+    let Some(algorithm) = ChecksumAlgorithm::of_request(request)? else {
+        return Ok(());
+    };
+    let (attributes, named) = (&object.attributes, request.header(&algorithm.header()));
+    let checksum = attributes.checksum.as_ref();
+    let checksum = (checksum.filter(|it| it.algorithm == algorithm)).ok_or(BAD_CHECKSUM)?;
+    // Some clients leave out the number of parts.
+    let forms = [checksum.text(), attributes.checksum_text(checksum)];
+    let is_right = forms.iter().any(|it| named == Some(it));
+    is_right.then_some(()).ok_or(BAD_CHECKSUM)
+}
+
+pub(crate) fn complete(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
+    let (request, upload) = (&call.request, upload(&call.request));
+    let (parts, mut md5) = (named_parts(&call.body)?, Md5::new());
+    for entry in parts.values() {
+        md5.update(parse_hex(&named_etag(entry), &mut [0; 16]).unwrap_or_default());
+    }
+    let etag = format!("{}-{}", Hex(&md5.finalize()), parts.len());
+    let object = if let Some(mut object) = edit.get_record::<ObjectRecord>(&upload)? {
+        join_parts(request, &parts, edit, &mut object)?;
+        (object.etag, object.modified_secs) = (etag, call.node.state().wall_secs);
+        // The garbage collector removes the records of the upload's parts.
+        edit.remove(&upload);
+        objects::put(&call.node, request, edit, &object)?;
+        object
+    } else {
+        // A client that has lost the response repeats its request. It gets the same answer, and nothing is written.
+        let id = request.parameter("uploadId");
+        edit.get_record::<ObjectRecord>(&request.name.catalog_field())?
+            .filter(|it| !id.is_empty() && it.attributes.upload_id == id && it.etag == etag)
+            .ok_or(ObjectStoreError::NoUpload)?
+    };
+    check_object(request, &object)?;
+    let mut xml = result_xml("CompleteMultipartUploadResult", request);
+    xml.add("Location", &request.path).add_object(&object);
+    object.attributes.add_checksum(&mut xml);
+    Ok(xml)
 }
 
 pub(crate) fn abort(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
@@ -111,9 +282,8 @@ pub(crate) fn abort(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreRes
 
 pub(crate) fn list_parts(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     let (upload, mut xml) = (upload(request), result_xml("ListPartsResult", request));
-    catalog
-        .get(upload.as_bytes())
-        .ok_or(ObjectStoreError::NoUpload)?;
+    let ObjectRecord { attributes, .. } =
+        catalog::get_record(catalog, &upload)?.ok_or(ObjectStoreError::NoUpload)?;
     let numbers = catalog::records_with_prefix(catalog, "p/").filter_map(|(name, _)| {
         name.split_once('/')
             .filter(|it| it.1 == upload)?
@@ -121,14 +291,25 @@ pub(crate) fn list_parts(request: &S3Request, catalog: &Catalog) -> ObjectStoreR
             .parse()
             .ok()
     });
-    let (highest, mut left) = (numbers.max().unwrap_or(0), request.page_limit("max-parts"));
+    let (highest, mut left) = (numbers.max().unwrap_or(0), request.page_limit("max-parts")?);
     let mut number = request.parameter("part-number-marker").parse().unwrap_or(0);
-    while number < highest && left > 0 {
+    xml.add("UploadId", &request.parameter("uploadId"))
+        .add("PartNumberMarker", &number)
+        .add("MaxParts", &left)
+        .add("StorageClass", &"STANDARD")
+        .add_owner();
+    if let Some(algorithm) = attributes.algorithm() {
+        xml.add("ChecksumAlgorithm", &algorithm.name())
+            .add("ChecksumType", &attributes.checksum_type());
+    }
+    while number < highest && left > 0 && !xml.is_full() {
         number += 1;
-        if let Some(object) = catalog::get_record(catalog, &part(&upload, number))? {
+        if let Some(object) = catalog::get_record::<ObjectRecord>(catalog, &part(&upload, number))?
+        {
             xml.open("Part")
                 .add("PartNumber", &number)
                 .add_object(&object)
+                .add_checksum(object.attributes.checksum.as_ref())
                 .close();
             left -= 1;
         }
@@ -141,6 +322,11 @@ pub(crate) fn list_parts(request: &S3Request, catalog: &Catalog) -> ObjectStoreR
 /// Lists uploads in the order of their IDs.
 pub(crate) fn list_uploads(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(catalog)?;
+    // Grouping needs the order of the keys.
+    if !request.parameter("delimiter").is_empty() {
+        return Err(UNSUPPORTED.into());
+    }
+    let shown = |key: &str| request.listed_key(key);
     let after = format!(
         "{}/{}",
         request.parameter("upload-id-marker"),
@@ -148,7 +334,7 @@ pub(crate) fn list_uploads(request: &S3Request, catalog: &Catalog) -> ObjectStor
     );
     let page = ListingQuery {
         after: &after,
-        limit: request.page_limit("max-uploads").min(100),
+        limit: request.page_limit("max-uploads")?.min(100),
         ..ListingQuery::default()
     };
     let (uploads, has_more) = page.list(catalog, &format!("u/{}/", request.name.bucket));
@@ -160,14 +346,21 @@ pub(crate) fn list_uploads(request: &S3Request, catalog: &Catalog) -> ObjectStor
                 .0
                 .modified_secs;
             xml.open("Upload")
-                .add("Key", &key)
+                .add("Key", &shown(key))
                 .add("UploadId", &id)
                 .add_time("Initiated", initiated)
                 .close();
         }
     }
+    if let Some(encoding) = request.query.get("encoding-type") {
+        xml.add("EncodingType", encoding);
+    }
     xml.add("Bucket", &request.name.bucket)
-        .add("NextKeyMarker", &key)
+        .add("Prefix", &shown(request.parameter("prefix")))
+        .add("KeyMarker", &shown(request.parameter("key-marker")))
+        .add("UploadIdMarker", &request.parameter("upload-id-marker"))
+        .add("MaxUploads", &page.limit)
+        .add("NextKeyMarker", &shown(key))
         .add("NextUploadIdMarker", &id)
         .add("IsTruncated", &has_more);
     Ok(xml)

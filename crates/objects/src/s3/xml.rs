@@ -2,6 +2,7 @@
 //!
 //! Only elements and their text matter. The reader does not find an element that has attributes.
 
+use super::checksum::Checksum;
 use crate::objects::ObjectRecord;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -74,6 +75,18 @@ impl XmlWriter {
         self.add_time("LastModified", object.modified_secs)
             .add("ETag", &format_args!("\"{}\"", object.etag))
             .add("Size", &object.size_bytes())
+    }
+
+    pub(super) fn add_checksum(&mut self, checksum: Option<&Checksum>) -> &mut Self {
+        match checksum {
+            Some(checksum) => self.add(checksum.algorithm.element(), &checksum.text()),
+            None => self,
+        }
+    }
+
+    /// Buckets and objects belong to the cluster, not to a user.
+    pub(super) fn add_owner(&mut self) -> &mut Self {
+        self.open("Owner").add("ID", &"rayos").close()
     }
 
     /// Returns whether the document is so long that a listing should end here, to limit memory use.

@@ -32,33 +32,44 @@ pub fn signed_head(method: &str, key: &Key, length: &str) -> String {
 }
 
 /// The request is a copy unless `source` is empty.
-pub fn signed_head_for(
+pub fn signed_head_for(method: &str, path: &str, source: &str, key: &Key, length: &str) -> String {
+    let copy = format!("x-amz-copy-source:{source}");
+    let headers = Vec::from_iter((!source.is_empty()).then_some(&*copy));
+    sign(method, path, &headers, key, length)
+}
+
+/// The query of `target` and the `name:value` lines of `headers` must be in their canonical form.
+fn sign(
     method: &str,
-    path: &str,
-    source: &str,
+    target: &str,
+    headers: &[&str],
     Key(name, secret): &Key,
     length: &str,
 ) -> String {
-    let (copy, signed) = match source {
-        "" => (String::new(), "x-amz-date"),
-        _ => (
-            format!("x-amz-copy-source:{source}\n"),
-            "x-amz-copy-source;x-amz-date",
-        ),
-    };
     let day = "20250101";
     let (time, scope) = (format!("{day}T000000Z"), format!("{day}/a/s3/aws4_request"));
-    let canonical =
-        format!("{method}\n{path}\n\n{copy}x-amz-date:{time}\n\n{signed}\nUNSIGNED-PAYLOAD");
+    let date = format!("x-amz-date:{time}");
+    let mut headers = [headers, &[&*date]].concat();
+    headers.sort_unstable();
+    let signed = Vec::from_iter(headers.iter().map(|it| it.split_once(':').unwrap().0)).join(";");
+    let payload = headers
+        .iter()
+        .find_map(|it| it.strip_prefix("x-amz-content-sha256:"));
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let canonical = format!(
+        "{method}\n{path}\n{query}\n{}\n\n{signed}\n{}",
+        headers.join("\n"),
+        payload.unwrap_or("UNSIGNED-PAYLOAD")
+    );
     let digest = sha256(&[canonical.as_bytes()]);
     let key = scope.split('/').fold(format!("AWS4{secret}").into(), hmac);
     let signature = hmac(
         key,
         &format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", Hex(&digest)),
     );
-    let copy = copy.replace('\n', "\r\n");
+    let headers = headers.join("\r\n");
     format!(
-        "{method} {path} HTTP/1.1\r\n{copy}x-amz-date: {time}\r\nContent-Length: {length}\r\n\
+        "{method} {target} HTTP/1.1\r\n{headers}\r\nContent-Length: {length}\r\n\
         Authorization: AWS4-HMAC-SHA256 Credential={name}/{scope},SignedHeaders={signed},Signature={}\r\n\r\n",
         Hex(&signature)
     )
@@ -66,6 +77,117 @@ pub fn signed_head_for(
 
 fn put(lab: &mut Lab, key: &Key, length: &str) -> Stream {
     lab.request(0, 9000, &signed_head("PUT", key, length))
+}
+
+/// Sends a request such as `GET /notes/a`, checks that the response contains `expected`, and returns it.
+#[track_caller]
+fn expect(
+    lab: &mut Lab,
+    key: &Key,
+    line: &str,
+    headers: &[&str],
+    body: &str,
+    expected: &str,
+) -> String {
+    let (method, target) = line.split_once(' ').unwrap();
+    let head = sign(method, target, headers, key, &body.len().to_string());
+    let client = lab.request(0, 9000, &(head + body));
+    lab.wait_ms(300);
+    let response = String::from_utf8(lab.receive(client)).unwrap();
+    assert!(response.contains(expected), "{line}: {response}");
+    response
+}
+
+#[test]
+fn the_tls_port_leads_to_the_same_server() {
+    let answer = boot()
+        .world
+        .exec(0, "net fetch https://10.77.0.2:9443/")
+        .text;
+    assert!(answer.contains("403"), "{answer}");
+}
+
+#[test]
+fn an_object_is_published_only_if_it_matches_its_trailing_checksum() {
+    let lab = &mut boot();
+    let key = &grant(lab, "user");
+    let headers = &[
+        "x-amz-content-sha256:STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+        "x-amz-decoded-content-length:9",
+        "x-amz-trailer:x-amz-checksum-crc32",
+    ];
+    let body = "9\r\n123456789\r\n0\r\nx-amz-checksum-crc32:y/Q5Jg==\r\n\r\n";
+    let (damaged, checksum) = (body.replace("12", "21"), "x-amz-checksum-crc32: y/Q5Jg==");
+    expect(lab, key, "PUT /notes/a", headers, &damaged, "BadDigest");
+    expect(lab, key, "GET /notes/a", &[], "", "NoSuchKey");
+    expect(lab, key, "PUT /notes/a", headers, body, checksum);
+    let mode = "x-amz-checksum-mode:ENABLED";
+    assert!(expect(lab, key, "GET /notes/a", &[mode], "", checksum).ends_with("\n123456789"));
+    let range = expect(
+        lab,
+        key,
+        "GET /notes/a",
+        &[mode, "range:bytes=1-2"],
+        "",
+        "\n23",
+    );
+    assert!(!range.contains("checksum"), "{range}");
+}
+
+#[test]
+fn a_repeated_completion_succeeds_and_never_brings_back_a_replaced_object() {
+    let lab = &mut boot();
+    let key = &grant(lab, "user");
+    let created = expect(lab, key, "POST /notes/a?uploads=", &[], "", "200 OK");
+    let id = &created.split_once("<UploadId>").unwrap().1[..16];
+    let etag = "9dd4e461268c8034f5c8564e155c67a6";
+    let part = format!("PUT /notes/a?partNumber=1&uploadId={id}");
+    expect(lab, key, &part, &[], "x", etag);
+    let complete = &format!("POST /notes/a?uploadId={id}");
+    let parts = &format!("<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>");
+    for _ in 0..2 {
+        expect(
+            lab,
+            key,
+            complete,
+            &["if-none-match:*"],
+            parts,
+            "-1\"</ETag>",
+        );
+    }
+    expect(
+        lab,
+        key,
+        complete,
+        &[],
+        &parts.replace("9dd4", "0000"),
+        "NoSuchUpload",
+    );
+    expect(lab, key, "PUT /notes/a", &[], "newer", "200 OK");
+    expect(lab, key, complete, &[], parts, "NoSuchUpload");
+    expect(lab, key, "GET /notes/a", &[], "", "newer");
+}
+
+#[test]
+fn a_query_neither_adds_headers_nor_turns_into_a_deletion() {
+    let lab = &mut boot();
+    let key = &grant(lab, "user");
+    for (line, expected) in [
+        ("DELETE /notes/first?tagging=", "NotImplemented"),
+        ("DELETE /notes?uploads=", "NotImplemented"),
+        (
+            "GET /notes/first?response-content-type=a",
+            "content-type: a\r\n",
+        ),
+        (
+            "GET /notes/first?response-expires=0%0D%0Aa%3Ab",
+            "InvalidArgument",
+        ),
+        ("GET /notes?marker=f", "<Marker>f</Marker>"),
+        ("GET /notes?versions=", "<VersionId>null</VersionId>"),
+    ] {
+        expect(lab, key, line, &[], "", expected);
+    }
 }
 
 #[test]

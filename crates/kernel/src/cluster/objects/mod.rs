@@ -13,6 +13,7 @@ pub(crate) use commands::{start_storage, zero_access_keys};
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, FieldCondition, SystemError, SystemResult, TableUpdate};
 use crate::net::network::Network;
+use crate::net::tls::TlsPort;
 use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::{CommandRequest, KernelContext, Machine, Subsystem, SubsystemEntry};
@@ -37,6 +38,7 @@ use rayos_objects::peer::{ChunkError, ReplicaDiskStatus};
 use rayos_objects::replica::CHUNK_LOCKS_MAX;
 use rayos_objects::*;
 use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, CLUSTER_SHORT_MESSAGES, ClusterChannel};
+use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
 use rayos_volumes::{
     DamageKind, DistributedChange, DistributedVolume, VolumeCaller, VolumeChange, VolumeCompletion,
@@ -166,15 +168,21 @@ impl Running {
         }))
     }
 
-    /// Opens the S3 port once the configuration, with the keys and the firewall's rules, is in force.
+    /// Opens the S3 ports once the configuration, with the keys and the firewall's rules, is in force.
     fn maybe_listen(&mut self, cx: &mut KernelContext) {
         if cx.accepts_commands()
             && self.key_import.step(cx)
             && !replace(&mut self.is_listening, true)
         {
             let network = cx.get_mut::<Network>();
-            if let Err(reason) = network.open_service(&mut self.ports, s3::PORT, IDLE_TIMEOUT) {
-                let text = format_args!("no S3 on port {}: {reason}", s3::PORT);
+            let plain = network.open_service(&mut self.ports, s3::PORT, IDLE_TIMEOUT);
+            let opened = plain.map_err(|it| (s3::PORT, it)).and_then(|()| {
+                let kind = TlsPort::SharedWith(s3::PORT, Alpn::Http1);
+                let tls = network.open_tls_port(s3::TLS_PORT, kind);
+                tls.map_err(|it| (s3::TLS_PORT, it))
+            });
+            if let Err((port, reason)) = opened {
+                let text = format_args!("no S3 on port {port}: {reason}");
                 cx.write_log(Level::Error, "diststore", text);
             }
         }
