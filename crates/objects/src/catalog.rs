@@ -1,4 +1,4 @@
-//! The catalog: one hash of the replicated store, changed by compare-and-swap.
+//! The catalog: one ordered table of the replicated store, changed by compare-and-swap.
 //!
 //! ```text
 //! map                      the map
@@ -18,22 +18,22 @@ use crate::chunk::CHUNK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkArena, ChunkExtent, PlacementMap};
 use crate::node::REQUEST_TIMEOUT;
-use crate::objects::ObjectRecord;
+use crate::space::SpaceMap;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
-use core::cell::{Cell, RefCell};
-use core::ops::Range;
+use core::cell::RefCell;
 use rayos_base::oneshot::{Sender, channel};
 use rayos_base::task::ExecutorHandle;
+pub use rayos_redis::state::system::TableChanges as CatalogChanges;
 pub use rayos_redis::state::value::Hash as Catalog;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub const MAP_FIELD: &str = "map";
-const NEXT: &str = "next";
+pub(crate) const NEXT_FIELD: &str = "next";
 /// The format version, which is the first byte of every record and message.
 const FORMAT: u8 = 1;
 
@@ -48,6 +48,7 @@ pub struct CatalogSwap {
 /// A transaction that commits only if the fields it has read are unchanged.
 pub struct CatalogEdit<'a> {
     pub catalog: &'a Catalog,
+    space: &'a RefCell<SpaceMap>,
     swap: CatalogSwap,
 }
 
@@ -75,93 +76,35 @@ pub fn get_record<T: DeserializeOwned>(
         .transpose()
 }
 
-/// The records whose names start with `prefix`, with the prefix removed, in arbitrary order.
+/// The fields from `first` on, in order, each with its record.
+pub(crate) fn fields_from<'a>(
+    catalog: &'a Catalog,
+    first: &[u8],
+) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+    catalog.iter_from_name(first).map(|(field, record)| {
+        #[cfg(test)]
+        crate::tests::count_visit();
+        (field, &**record)
+    })
+}
+
+/// The records whose names start with `prefix`, with the prefix removed, in order.
 pub fn records_with_prefix<'a>(
     catalog: &'a Catalog,
     prefix: &str,
 ) -> impl Iterator<Item = (&'a str, &'a [u8])> {
-    catalog.iter().filter_map(|(field, value)| {
-        Some((
-            str::from_utf8(field.strip_prefix(prefix.as_bytes())?).ok()?,
-            &**value,
-        ))
-    })
+    records_from(catalog, prefix, &[])
 }
 
-/// The extents of each object, part and pending write, and whether all replicas are known to hold them.
-fn objects(catalog: &Catalog) -> impl Iterator<Item = ObjectStoreResult<(Vec<ChunkExtent>, bool)>> {
-    catalog.iter().filter_map(|(field, value)| match field {
-        [b'o' | b'p', b'/', ..] => {
-            Some(decode::<ObjectRecord>(value).map(|(it, _)| (it.extents, it.is_replicated)))
-        }
-        [b'w', b'/', ..] => Some(decode(value).map(|(extents, _)| (extents, false))),
-        _ => None,
-    })
-}
-
-/// The extent of the object, part or pending write that contains `chunk`.
-pub fn extent_at(catalog: &Catalog, chunk: u64) -> ObjectStoreResult<Option<ChunkExtent>> {
-    for record in objects(catalog) {
-        if let Some(extent) = record?.0.iter().find(|it| it.chunks().contains(&chunk)) {
-            return Ok(Some(*extent));
-        }
-    }
-    Ok(None)
-}
-
-/// Used and free chunk ranges. The lists are sorted and exclude the unallocated rest of the arena.
-pub struct SpaceMap {
-    pub used: Vec<Range<u64>>,
-    /// The used ranges in which a replica may have missed a write. These are all used ranges except those of fully
-    /// replicated objects.
-    pub unverified: Vec<Range<u64>>,
-    pub free: Vec<Range<u64>>,
-    pub arena: ChunkArena,
-}
-
-impl SpaceMap {
-    pub fn from_catalog(catalog: &Catalog) -> ObjectStoreResult<Self> {
-        let map: PlacementMap =
-            get_record(catalog, MAP_FIELD)?.ok_or(ObjectStoreError::NoCatalog)?;
-        let rest = get_record(catalog, NEXT)?.unwrap_or(0)..map.arena.end;
-        let mut unverified: Vec<_> = map.volumes.values().map(|it| it.extent.chunks()).collect();
-        let mut used = Vec::new();
-        for record in objects(catalog) {
-            let (extents, is_replicated) = record?;
-            match is_replicated {
-                true => used.extend(extents.iter().map(ChunkExtent::chunks)),
-                false => unverified.extend(extents.iter().map(ChunkExtent::chunks)),
-            }
-        }
-        used.extend_from_slice(&unverified);
-        let used = coalesce(used);
-        let (mut free, mut end) = (Vec::new(), 0);
-        for taken in coalesce([&used[..], &[rest]].concat()) {
-            free.extend((end < taken.start).then_some(end..taken.start));
-            end = taken.end;
-        }
-        free.extend((end < map.chunks).then_some(end..map.chunks));
-        Ok(Self {
-            used,
-            unverified: coalesce(unverified),
-            free,
-            arena: map.arena,
-        })
-    }
-}
-
-/// Sorts the ranges and merges adjacent and overlapping ones.
-fn coalesce(mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
-    ranges.retain(|it| !it.is_empty());
-    ranges.sort_unstable_by_key(|it| it.start);
-    ranges.dedup_by(|next, last| {
-        let touches = next.start <= last.end;
-        if touches {
-            last.end = last.end.max(next.end);
-        }
-        touches
-    });
-    ranges
+/// Like [`records_with_prefix`], but skips the names that are less than `first`.
+pub(crate) fn records_from<'a, 'p>(
+    catalog: &'a Catalog,
+    prefix: &'p str,
+    first: &[u8],
+) -> impl Iterator<Item = (&'a str, &'a [u8])> + use<'a, 'p> {
+    fields_from(catalog, &[prefix.as_bytes(), first].concat())
+        .map_while(|(field, record)| Some((field.strip_prefix(prefix.as_bytes())?, record)))
+        .filter_map(|(name, record)| Some((str::from_utf8(name).ok()?, record)))
 }
 
 impl CatalogEdit<'_> {
@@ -221,17 +164,13 @@ impl CatalogEdit<'_> {
         map: &mut PlacementMap,
         bytes: u64,
     ) -> ObjectStoreResult<ChunkExtent> {
-        let mut first = self.get_record(NEXT)?.unwrap_or(0);
+        let mut first = self.get_record(NEXT_FIELD)?.unwrap_or(0);
         let count = bytes.div_ceil(CHUNK_BYTES as u64);
         if count
             .checked_add(first)
             .is_none_or(|end| end > map.arena.end)
         {
-            let largest = SpaceMap::from_catalog(self.catalog)?
-                .free
-                .into_iter()
-                .max_by_key(|it| it.end - it.start);
-            let free = largest
+            let free = Some(self.space.borrow().largest_free()?)
                 .filter(|it| count <= it.end - it.start)
                 .ok_or(ObjectStoreError::Full)?;
             (first, map.arena) = (
@@ -243,7 +182,7 @@ impl CatalogEdit<'_> {
             );
         }
         // Store the epoch too, so that a compare-and-swap cannot mistake a reused position for an unchanged one.
-        self.set(NEXT, &(first + count, map.arena.epoch));
+        self.set(NEXT_FIELD, &(first + count, map.arena.epoch));
         Ok(ChunkExtent {
             first,
             bytes,
@@ -261,7 +200,8 @@ type Lookup = Box<dyn FnOnce(&Catalog)>;
 pub struct CatalogClient {
     /// Changes for the caller to submit to the replicated store.
     pub swaps: RefCell<Vec<(CatalogSwap, Sender<ObjectStoreResult<bool>>)>>,
-    pub(crate) version: Cell<u64>,
+    /// Matches the catalog that lookups see.
+    pub(crate) space: Rc<RefCell<SpaceMap>>,
     lookups: RefCell<Vec<Lookup>>,
     tasks: ExecutorHandle,
 }
@@ -297,6 +237,17 @@ impl CatalogClient {
         result.ok_or(ObjectStoreError::NoCatalog)?
     }
 
+    /// Reads the space map, once it is complete.
+    pub(crate) async fn look_up_space<T: 'static>(
+        &self,
+        read: impl FnOnce(&SpaceMap) -> ObjectStoreResult<T> + 'static,
+    ) -> ObjectStoreResult<T> {
+        let space = self.space.clone();
+        let is_complete = || space.borrow().is_complete().then_some(());
+        self.tasks.timeout(REQUEST_TIMEOUT, is_complete).await;
+        self.look_up(move |_| read(&space.borrow())).await
+    }
+
     /// Brings the local catalog up to date with the changes of all other nodes.
     pub async fn refresh(&self) -> ObjectStoreResult<()> {
         self.swap(CatalogSwap::default()).await.map(drop)
@@ -320,10 +271,11 @@ impl CatalogClient {
     async fn commit(&self, editor: Rc<Editor>) -> ObjectStoreResult<()> {
         let deadline = self.tasks.now() + REQUEST_TIMEOUT;
         while self.tasks.now() < deadline {
-            let editor = editor.clone();
+            let (editor, space) = (editor.clone(), self.space.clone());
             let swap = self.look_up(move |catalog| {
                 let mut edit = CatalogEdit {
                     catalog,
+                    space: &space,
                     swap: CatalogSwap::default(),
                 };
                 editor(&mut edit).map(|()| edit.swap)

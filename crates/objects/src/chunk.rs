@@ -48,16 +48,11 @@ pub(crate) const fn shard_of(chunk: u64) -> usize {
     (chunk / STRIPE_CHUNKS) as usize % DISTSTORE_SHARDS
 }
 
-/// Returns the parts of the chunk ranges in `ranges` that belong to `shard`.
-pub(crate) fn stripes(ranges: &[Range<u64>], shard: usize) -> impl Iterator<Item = Range<u64>> {
-    const ROW: u64 = STRIPE_CHUNKS * DISTSTORE_SHARDS as u64;
-    ranges.iter().flat_map(move |range| {
-        let starts = (range.start / ROW * ROW + shard as u64 * STRIPE_CHUNKS..range.end)
-            .step_by(ROW as usize);
-        starts
-            .map(|start| start.max(range.start)..range.end.min(start + STRIPE_CHUNKS))
-            .filter(|it| !it.is_empty())
-    })
+/// Returns the first stripe of `shard` that ends after `chunk`, without the chunks before `chunk`.
+pub(crate) fn stripe_from(shard: usize, chunk: u64) -> Range<u64> {
+    let stripes_ahead = (shard + DISTSTORE_SHARDS - shard_of(chunk)) % DISTSTORE_SHARDS;
+    let start = (chunk / STRIPE_CHUNKS + stripes_ahead as u64) * STRIPE_CHUNKS;
+    start.max(chunk)..start + STRIPE_CHUNKS
 }
 
 pub(crate) fn is_stripe(chunks: &Range<u64>) -> bool {

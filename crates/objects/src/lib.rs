@@ -1,6 +1,6 @@
 //! Distributed storage: block volumes and objects, replicated over nodes.
 //!
-//! All data is in one address space of chunks. The [`catalog`], a hash in the replicated store, records the owner of
+//! All data is in one address space of chunks. The [`catalog`], a table in the replicated store, records the owner of
 //! each range, and its [`map`] records which nodes hold it. The data bypasses Raft: it is written to a majority of its
 //! replicas (`quorum`), so a dead node requires neither an election nor a new map.
 //!
@@ -39,6 +39,7 @@ mod quorum;
 mod repair;
 pub mod replica;
 pub mod s3;
+pub mod space;
 #[cfg(test)]
 mod tests;
 mod volume;

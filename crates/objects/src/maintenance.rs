@@ -1,7 +1,7 @@
 //! Background work: heartbeats, placement, and freeing deleted data.
 
 use crate::DISTSTORE_NODES_MAX;
-use crate::catalog::{CatalogEdit, SpaceMap, records_with_prefix};
+use crate::catalog::{Catalog, CatalogEdit, records_from, records_with_prefix};
 use crate::chunk::shard_of;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ShardMember, ShardSet};
@@ -9,8 +9,10 @@ use crate::node::ObjectNode;
 use crate::peer::{ChunkOperation, ReplicaMessage};
 use crate::quorum::ROUND_TIMEOUT;
 use alloc::rc::Weak;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::mem::take;
+use core::ops::Range;
 use rayos_base::time::Duration;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
@@ -22,7 +24,7 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The interval between garbage collections. Deleted data is kept at least this long, so that reads and writes in
 /// flight can finish.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(6);
-/// The maximum number of records that one catalog transaction removes.
+/// The maximum number of records that one catalog transaction removes, or that one search for orphans examines.
 const REMOVALS_MAX: usize = 256;
 
 impl ObjectNode {
@@ -198,86 +200,101 @@ pub(crate) struct GarbageCollector {
 }
 
 impl GarbageCollector {
+    /// Errors are ignored, since the next iteration retries.
     pub(crate) async fn run(self) {
-        // `clean` holds the free ranges that have already been discarded, and `clean_epoch` the arena's epoch at that
-        // time. `version` is the last catalog version that was fully processed.
-        let (mut clean, mut clean_epoch, mut version) = (Vec::new(), 0, None);
+        let (catalog, space) = (&self.node.catalog, &self.node.catalog.space);
         loop {
-            // Aborted writes and late copies leave garbage without changing the catalog, so checking the catalog's
-            // version is not enough.
-            let latest = self.node.catalog.version.get();
-            let current =
-                Some(self.node.state()).map(|it| (latest, it.counters.copied, it.is_leader));
-            if version == current && self.node.state().writers.fields.is_empty() {
-                self.node.tasks.sleep(COLLECT_INTERVAL).await;
-                continue;
-            }
             let collector = self.clone();
-            let edit = self
-                .node
-                .catalog
-                .edit(move |it| collector.remove_orphans(it));
-            let mut is_done = edit.await.is_ok();
-            let space = self.node.catalog.look_up(SpaceMap::from_catalog).await;
+            let _ = catalog.edit(move |it| collector.remove_writes(it)).await;
+            let is_leader = self.node.state().is_leader;
+            if is_leader && take(&mut space.borrow_mut().may_have_orphans) {
+                let uploads = self.remove_orphans("u/", |it| {
+                    ["b/", it.split('/').next().unwrap_or_default()].concat()
+                });
+                let has_failed = uploads.await.is_err();
+                let parts =
+                    self.remove_orphans("p/", |it| it.split_once('/').unwrap_or_default().1.into());
+                let has_failed = parts.await.is_err() || has_failed;
+                space.borrow_mut().may_have_orphans |= has_failed;
+            }
+            let mut due = take(&mut space.borrow_mut().garbage);
             self.node.tasks.sleep(COLLECT_INTERVAL).await;
-            let Ok(SpaceMap { free, arena, .. }) = space else {
-                version = None;
-                continue;
-            };
-            let mut known = take(&mut clean);
-            if clean_epoch != arena.epoch || version.map(|it| it.1) != current.map(|it| it.1) {
-                known.clear();
+            while let Some(mut chunks) = due.pop_first() {
+                if self.discard_free(&mut chunks).await.is_none() {
+                    space.borrow_mut().garbage.insert(chunks);
+                }
             }
-            for range in free {
-                let bounds = (range.start, range.end);
-                let is_clean = known.binary_search(&bounds).is_ok()
-                    || self
-                        .node
-                        .replica()
-                        .discard(range, &|map| map.arena == arena)
-                        .await
-                        .is_some();
-                clean.extend(is_clean.then_some(bounds));
-                is_done &= is_clean;
-            }
-            (clean_epoch, version) = (arena.epoch, current.filter(|_| is_done));
         }
     }
 
-    /// Removes the records of writers that are gone, of parts without an upload, and of uploads without a bucket.
-    fn remove_orphans(&self, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<()> {
-        let (catalog, map, mut state) = (edit.catalog, self.node.map(), self.node.state());
+    /// Discards the free chunks in `chunks`. After a failure, `chunks` is the part that remains.
+    async fn discard_free(&self, chunks: &mut Range<u64>) -> Option<()> {
+        while !chunks.is_empty() {
+            let (window, catalog) = (chunks.clone(), &self.node.catalog);
+            let free = catalog.look_up_space(move |it| it.find_free(window));
+            let (free, replica) = (free.await.ok()?, self.node.replica());
+            for range in free.ranges {
+                replica
+                    .discard(range, &|map| map.arena == free.arena)
+                    .await?;
+            }
+            chunks.start = free.end;
+        }
+        Some(())
+    }
+
+    /// Removes the records of writers that are gone.
+    fn remove_writes(&self, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<()> {
+        let (map, mut state) = (self.node.map(), self.node.state());
         state.writers.fields.retain(|it| it.strong_count() > 0);
-        let is_orphan = |field: &&str| {
-            let mut segments = field.splitn(3, '/');
-            match (segments.next(), segments.next(), segments.next()) {
-                (Some("w"), Some(node), _) => match node.parse().unwrap_or(0) {
-                    node if node == self.node.number => state
-                        .writers
-                        .fields
-                        .iter()
-                        .filter_map(Weak::upgrade)
-                        .all(|it| *it != *field),
-                    node => {
-                        state.is_leader
-                            && map.nodes.get(&node).is_none_or(|it| it.is_out)
-                            && state.peers.get(&node).is_none_or(|it| !it.is_up)
-                    }
-                },
-                (Some("p"), _, Some(upload)) => {
-                    state.is_leader && !catalog.contains(upload.as_bytes())
-                }
-                (Some("u"), Some(bucket), _) => {
-                    state.is_leader && !catalog.contains(["b/", bucket].concat().as_bytes())
-                }
-                _ => false,
+        let is_abandoned = |field: &String| match field
+            .split('/')
+            .nth(1)
+            .and_then(|it| it.parse().ok())
+            .unwrap_or(0)
+        {
+            node if node == self.node.number => {
+                let mut held = state.writers.fields.iter().filter_map(Weak::upgrade);
+                held.all(|it| *it != *field)
+            }
+            node => {
+                state.is_leader
+                    && map.nodes.get(&node).is_none_or(|it| it.is_out)
+                    && state.peers.get(&node).is_none_or(|it| !it.is_up)
             }
         };
-        records_with_prefix(catalog, "")
-            .map(|(field, _)| field)
-            .filter(is_orphan)
+        records_with_prefix(edit.catalog, "w/")
+            .map(|(name, _)| ["w/", name].concat())
+            .filter(is_abandoned)
             .take(REMOVALS_MAX)
-            .for_each(|it| edit.remove(it));
+            .for_each(|it| edit.remove(&it));
+        Ok(())
+    }
+
+    /// Removes the records in `folder` whose parent is gone. `parent_of` maps a name to the field of its parent.
+    async fn remove_orphans(
+        &self,
+        folder: &'static str,
+        parent_of: fn(&str) -> String,
+    ) -> ObjectStoreResult<()> {
+        let mut next = Some(String::new());
+        while let Some(first) = next {
+            let find = move |catalog: &Catalog| {
+                let mut names = records_from(catalog, folder, first.as_bytes()).map(|it| it.0);
+                let orphans: Vec<_> = (names.by_ref().take(REMOVALS_MAX))
+                    .filter(|it| !catalog.contains(parent_of(it).as_bytes()))
+                    .map(|it| [folder, it].concat())
+                    .collect();
+                Ok((orphans, names.next().map(String::from)))
+            };
+            let orphans;
+            (orphans, next) = self.node.catalog.look_up(find).await?;
+            let remove = move |edit: &mut CatalogEdit<'_>| {
+                orphans.iter().for_each(|it| edit.remove(it));
+                Ok(())
+            };
+            self.node.catalog.edit(remove).await?;
+        }
         Ok(())
     }
 }

@@ -4,7 +4,7 @@
 //! `async` functions. They wait for conditions on the state, and all are polled, oldest first, after any event.
 //! Invariant: a task is never cancelled, except with the whole engine.
 
-use crate::catalog::{self, Catalog, CatalogClient, MAP_FIELD};
+use crate::catalog::{self, Catalog, CatalogChanges, CatalogClient, MAP_FIELD};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::maintenance::{GarbageCollector, PlacementPlanner};
 use crate::map::{PlacementMap, ShardMember, ShardSet};
@@ -101,6 +101,8 @@ pub struct ObjectNode {
 pub struct ObjectStoreEngine {
     pub node: ObjectNode,
     tasks: LocalSet,
+    /// Whether the space map needs further steps.
+    is_scanning: bool,
 }
 
 named_enum! {
@@ -353,14 +355,28 @@ impl ObjectStoreEngine {
         node.spawn(async |node| Repairer { node }.maintain_shards().await);
         node.spawn(async |node| Repairer { node }.repair_damage().await);
         node.spawn(async |node| GarbageCollector { node }.run().await);
-        Some(Self { node, tasks })
+        Some(Self {
+            node,
+            tasks,
+            is_scanning: true,
+        })
     }
 
-    /// Advances the engine. `version` must change whenever the catalog does.
-    pub fn step(&mut self, now: Instant, version: u64, catalog: Option<&Catalog>) {
+    /// Advances the engine. `changes` are those of the catalog since the last step, if they are known.
+    pub fn step(
+        &mut self,
+        now: Instant,
+        catalog: Option<&Catalog>,
+        changes: Option<CatalogChanges>,
+    ) {
+        let space = self.node.catalog.space.clone();
+        match catalog {
+            Some(catalog) => space.borrow_mut().update(catalog, changes),
+            None => drop(space.take()),
+        }
+        self.is_scanning = catalog.is_some() && !space.borrow().is_complete();
         let catalog = catalog.filter(|it| self.update_map(it).is_some());
         self.node.tasks.set_now(now);
-        self.node.catalog.version.set(version);
         for _ in 0..PASSES_MAX {
             self.tasks.poll_all();
             self.node.catalog.serve_lookups(catalog);
@@ -386,7 +402,7 @@ impl ObjectStoreEngine {
 
     pub fn next_deadline(&self) -> Instant {
         let tasks = &self.node.tasks;
-        if tasks.is_notified() {
+        if tasks.is_notified() || self.is_scanning {
             Instant::ZERO
         } else {
             tasks.next_deadline().unwrap_or(Instant::FAR_FUTURE)

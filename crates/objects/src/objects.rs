@@ -2,7 +2,7 @@
 //!
 //! Invariant: an object becomes visible as a whole, once each of its chunks is on a majority of replicas.
 
-use crate::catalog::{self, Catalog, CatalogEdit, records_with_prefix};
+use crate::catalog::{self, Catalog, CatalogEdit, records_from, records_with_prefix};
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::ChunkExtent;
@@ -177,11 +177,11 @@ impl ListingQuery<'_> {
         catalog: &'a Catalog,
         folder: &str,
     ) -> (BTreeMap<&'a str, Option<&'a [u8]>>, bool) {
-        let (mut names, mut has_more) = (BTreeMap::new(), false);
-        for (key, record) in records_with_prefix(catalog, folder) {
-            let Some(rest) = key.strip_prefix(self.prefix) else {
-                continue;
-            };
+        let mut names = BTreeMap::new();
+        let mut records = records_from(catalog, folder, self.prefix.max(self.after).as_bytes());
+        while let Some((key, record)) = records.next()
+            && let Some(rest) = key.strip_prefix(self.prefix)
+        {
             let (name, record) = match rest
                 .split_once(self.delimiter)
                 .filter(|_| !self.delimiter.is_empty())
@@ -189,15 +189,18 @@ impl ListingQuery<'_> {
                 Some((_, below)) => (&key[..key.len() - below.len()], None),
                 None => (key, Some(record)),
             };
+            if record.is_none() {
+                // Seek past the common prefix. UTF-8 has no byte 0xff.
+                records = records_from(catalog, folder, &[name.as_bytes(), &[0xff]].concat());
+            }
             if name > self.after {
+                if names.len() == self.limit {
+                    return (names, self.limit > 0);
+                }
                 names.insert(name, record);
             }
-            if names.len() > self.limit {
-                names.pop_last();
-                has_more = self.limit > 0;
-            }
         }
-        (names, has_more)
+        (names, false)
     }
 }
 

@@ -7,13 +7,14 @@
 //! Replicas only pull data. An unacknowledged write may exist on a single replica, so a comparison that omitted a
 //! replica is repeated once all replicas are up.
 
-use crate::catalog::{SpaceMap, extent_at};
-use crate::chunk::{CHUNK_BLOCKS, ChunkSpan, stripes};
-use crate::map::{ReplicaMove, ShardMember};
+use crate::chunk::{CHUNK_BLOCKS, ChunkSpan};
+use crate::error::ObjectStoreResult;
+use crate::map::{PlacementMap, ReplicaMove, ShardMember};
 use crate::node::ObjectNode;
 use crate::peer::ChunkOperation;
 use crate::quorum::{QuorumRound, ROUND_TIMEOUT};
-use alloc::vec::Vec;
+use crate::space::{Coverage, SpaceMap};
+use alloc::vec::{self, Vec};
 use core::mem::take;
 use core::ops::Range;
 use rayos_base::time::Duration;
@@ -26,6 +27,35 @@ const COPIES: usize = 4;
 const TRIES: usize = 3;
 /// Maximum number of times the retry delay doubles while shards cannot be repaired.
 const BACKOFF_MAX: u32 = 4;
+
+/// Walks through the covered chunks of a shard, a stripe at a time.
+struct ShardCursor {
+    coverage: Coverage,
+    shard: usize,
+    next_chunk: u64,
+    /// The remaining ranges of the current stripe.
+    ranges: vec::IntoIter<Range<u64>>,
+}
+
+impl ShardCursor {
+    fn new(coverage: Coverage, shard: usize) -> Self {
+        Self {
+            coverage,
+            shard,
+            next_chunk: 0,
+            ranges: vec::IntoIter::default(),
+        }
+    }
+
+    async fn next(&mut self, node: &ObjectNode) -> ObjectStoreResult<Option<Range<u64>>> {
+        if self.ranges.len() == 0 {
+            let (coverage, shard, chunk) = (self.coverage, self.shard, self.next_chunk);
+            let find = move |space: &SpaceMap| space.next_stripe(coverage, shard, chunk);
+            self.ranges = node.catalog.look_up_space(find).await?.into_iter();
+        }
+        Ok(self.ranges.next().inspect(|it| self.next_chunk = it.end))
+    }
+}
 
 /// Copies missing and damaged chunks from other replicas.
 pub(crate) struct Repairer {
@@ -83,24 +113,18 @@ impl Repairer {
         self.node.state().own.syncing = before.stale;
         self.node.state().own.stale = Default::default();
         self.node.catalog.refresh().await.ok()?;
-        let space = self
-            .node
-            .catalog
-            .look_up(SpaceMap::from_catalog)
-            .await
-            .ok()?;
         let (mut moved, mut commit_at, mut is_done) =
             (Vec::new(), self.node.now() + COMMIT_INTERVAL, true);
         for (index, shard) in map.shards.iter().enumerate() {
             let moving = shard.moving.filter(|it| it.to == member);
             let scrubs = before.unscrubbed.contains(index);
             let visited = match shard.has_replica_on(self.node.number) {
-                false => self.drop_shard(index, &space.used).await,
+                false => self.drop_shard(index).await.is_some(),
                 true if moving.is_some() || scrubs => {
-                    self.sync_shard(member, index, &space.used, scrubs).await
+                    self.sync_shard(member, index, Coverage::Used, scrubs).await
                 }
                 true if before.stale.contains(index) => {
-                    self.sync_shard(member, index, &space.unverified, false)
+                    self.sync_shard(member, index, Coverage::Unconfirmed, false)
                         .await
                 }
                 true => true,
@@ -133,36 +157,34 @@ impl Repairer {
         edit.await.ok()
     }
 
-    async fn drop_shard(&self, shard: usize, used: &[Range<u64>]) -> bool {
+    async fn drop_shard(&self, shard: usize) -> Option<()> {
         if self.node.state().own.stored.contains(shard) {
-            for stripe in stripes(used, shard) {
-                if self
-                    .node
-                    .replica()
-                    .discard(stripe, &|map| {
-                        !map.shards[shard].has_replica_on(self.node.number)
-                    })
-                    .await
-                    .is_none()
-                {
-                    return false;
-                }
+            let is_assigned =
+                |map: &PlacementMap| map.shards[shard].has_replica_on(self.node.number);
+            let mut cursor = ShardCursor::new(Coverage::Used, shard);
+            while let Some(stripe) = cursor.next(&self.node).await.ok()? {
+                let replica = self.node.replica();
+                replica.discard(stripe, &|map| !is_assigned(map)).await?;
             }
-            let is_back = self.node.map().shards[shard].has_replica_on(self.node.number);
+            let is_back = is_assigned(&self.node.map());
             self.node.state().own.stored.set(shard, is_back);
         }
-        true
+        Some(())
     }
 
     async fn sync_shard(
         &self,
         own: ShardMember,
         shard: usize,
-        ranges: &[Range<u64>],
+        coverage: Coverage,
         checks_data: bool,
     ) -> bool {
-        let mut is_whole = true;
-        for stripe in stripes(ranges, shard) {
+        let (mut is_whole, mut cursor) = (true, ShardCursor::new(coverage, shard));
+        loop {
+            let stripe = match cursor.next(&self.node).await {
+                Ok(Some(stripe)) => stripe,
+                end => return is_whole && end.is_ok(),
+            };
             if !self.node.map().shards[shard].intersects_quorums(&|it| self.node.is_up(it)) {
                 return false;
             }
@@ -186,7 +208,6 @@ impl Repairer {
                 self.node.tasks.sleep(elapsed).await;
             }
         }
-        is_whole
     }
 
     async fn sync_stripe(
@@ -283,6 +304,9 @@ impl Repairer {
             .call_replica(own, round.map.epoch, write(span, newest));
         self.node.tasks.wait(response).await?.ok()?;
         self.node.state().counters.copied += 1;
+        // The chunk may have been freed during the copy.
+        let mut space = self.node.catalog.space.borrow_mut();
+        space.garbage.insert(chunk..chunk + 1);
         Some(())
     }
 
@@ -297,11 +321,11 @@ impl Repairer {
         let object = self
             .node
             .catalog
-            .look_up(move |catalog| extent_at(catalog, chunk));
+            .look_up_space(move |space| space.epoch_at(chunk));
         let (object, map) = (object.await.ok()?, self.node.map());
         let mut volumes = map.volumes.values();
         Some(match object {
-            Some(extent) => extent.epoch == epoch,
+            Some(object_epoch) => object_epoch == epoch,
             // Any contents will do for a free chunk.
             None => !volumes.any(|it| it.extent.chunks().contains(&chunk)),
         })

@@ -126,7 +126,7 @@ fn migration(input: &[u8]) -> Option<()> {
 
 /// Builds a table from the messages that consist of `prefix` followed by `FIELD=VALUE`.
 fn table(input: &[u8], prefix: &str) -> Hash {
-    let mut table = Hash::default();
+    let mut table = Hash::ordered_by_name();
     for message in messages(input).filter_map(|it| it.strip_prefix(prefix.as_bytes())) {
         if let Some(at) = message.iter().position(|it| *it == b'=') {
             table.insert(&message[..at], message[at + 1..].into());
@@ -163,9 +163,13 @@ fn diststore_catalog(input: &[u8]) -> Option<()> {
             catalog::decode::<rayos_objects::ObjectRecord>(record).map(|it| it.0.size_bytes()),
         );
     }
-    accepted(catalog::extent_at(&table, 1));
+    let mut space = rayos_objects::space::SpaceMap::default();
+    while !space.is_complete() {
+        space.update(&table, Some(catalog::CatalogChanges::new()));
+    }
+    accepted(space.epoch_at(1));
     let mut map: rayos_objects::PlacementMap =
         catalog::get_record(&table, catalog::MAP_FIELD).ok()??;
     map.plan_moves();
-    accepted(catalog::SpaceMap::from_catalog(&table))
+    accepted(space.largest_free())
 }

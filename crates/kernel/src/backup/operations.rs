@@ -3,8 +3,8 @@
 use super::backend::{self, TargetBackend};
 use super::commands::BackupOptions;
 use super::{BackupTarget, volumes};
-use crate::cluster::kv::{Database, backup as store};
-use crate::cluster::objects::{self, ObjectStore};
+use crate::cluster::kv::backup as store;
+use crate::cluster::objects::{self, ObjectStore, catalog_of};
 use crate::storage::Storage;
 use crate::subsystem::{ChangeError, ConfigChange, KernelContext, TaskContext};
 use crate::workloads::containers::Containers;
@@ -20,7 +20,7 @@ use rayos_base::report::ByteCount;
 use rayos_base::wall_time::WallTime;
 use rayos_config::{CONFIG_BYTES_MAX, Configuration, Visibility};
 use rayos_fat::files::FileAction;
-use rayos_objects::{CATALOG_TABLE, catalog, node::ObjectNode};
+use rayos_objects::{catalog, node::ObjectNode};
 
 pub(super) type Writer<'a> = ArchiveWriter<'a, TargetBackend>;
 pub(super) type Reader<'a> = ArchiveReader<'a, TargetBackend>;
@@ -84,10 +84,6 @@ async fn object_node(task: &mut TaskContext) -> Result<Option<ObjectNode>> {
     task.wait_until(|cx| node(cx).is_some()).await;
     let node = task.with(|cx, _| node(cx));
     Ok(Some(node.ok_or("distributed storage is not running")?))
-}
-
-fn catalog_of(cx: &KernelContext) -> Option<&catalog::Catalog> {
-    cx.get::<Database>().table(CATALOG_TABLE)?.1
 }
 
 async fn save(

@@ -1,5 +1,6 @@
 //! Simulation tests of distributed storage.
 
+mod catalog_size;
 mod history;
 mod runs;
 mod simulation;
@@ -12,7 +13,19 @@ use crate::node::ReplicaState;
 use crate::objects::{ObjectName, ObjectRecord, ObjectWriter};
 use rayos_base::seeds::seeds;
 use simulation::{Bug, Simulation};
+use std::cell::Cell;
 use std::collections::BTreeSet;
+
+thread_local!(static VISITS: Cell<u64> = const { Cell::new(0) });
+
+/// Counts a record of the catalog, or an extent of the space map, that an iterator has returned.
+pub(crate) fn count_visit() {
+    VISITS.set(visits() + 1);
+}
+
+fn visits() -> u64 {
+    VISITS.get()
+}
 
 fn sim_with_volume(hosts: usize) -> (Simulation, u64) {
     let mut sim = Simulation::new(1, hosts, &PlacementMap::new(1, 3, CHUNK_COUNT));

@@ -2,7 +2,7 @@
 //!
 //! One seed determines the whole run.
 
-use crate::catalog::{Catalog, CatalogSwap, MAP_FIELD, decode, encode};
+use crate::catalog::{Catalog, CatalogChanges, CatalogSwap, MAP_FIELD, decode, encode};
 use crate::chunk::{BLOCK_BYTES, StampedBlocks};
 use crate::error::ObjectStoreError;
 use crate::map::{PlacementMap, ShardSet};
@@ -47,6 +47,8 @@ pub(crate) struct Host {
     pub is_full: bool,
     pub is_disk_stuck: bool,
     catalog: Catalog,
+    /// The changes that the engine has not seen yet.
+    changes: CatalogChanges,
     applied: usize,
     pub is_cut_from_store: bool,
 }
@@ -62,18 +64,21 @@ pub(crate) struct Simulation {
     pub cuts: BTreeSet<(usize, usize)>,
     pub slow: BTreeSet<(usize, usize)>,
     pub is_lossy: bool,
+    /// The most records and extents that one step of an engine has visited.
+    pub step_visits_max: u64,
     pub catalog: Catalog,
-    log: Vec<CatalogSwap>,
+    pub log: Vec<CatalogSwap>,
     /// The scheduled events. An event is dropped if its host has rebooted since it was scheduled.
     events: BTreeMap<(Instant, u64), (usize, u64, Event)>,
 }
 
-fn apply(catalog: &mut Catalog, swap: &CatalogSwap) {
+fn apply(catalog: &mut Catalog, swap: &CatalogSwap, changes: &mut CatalogChanges) {
     for (field, value) in &swap.writes {
-        match value.is_empty() {
+        let old = match value.is_empty() {
             true => catalog.remove(field.as_bytes()),
             false => catalog.insert(field.as_bytes(), value[..].into()),
         };
+        changes.entry(field.as_bytes().into()).or_insert(old);
     }
 }
 
@@ -87,7 +92,8 @@ impl Simulation {
             cuts: BTreeSet::new(),
             slow: BTreeSet::new(),
             is_lossy: false,
-            catalog: Catalog::default(),
+            step_visits_max: 0,
+            catalog: Catalog::ordered_by_name(),
             log: Vec::new(),
             events: BTreeMap::new(),
         };
@@ -120,7 +126,7 @@ impl Simulation {
             .applied
             .saturating_sub(self.prng.below(30) as usize)
             .max(1);
-        (self.hosts[host].catalog, self.hosts[host].applied) = Default::default();
+        (self.hosts[host].catalog, self.hosts[host].applied) = (Catalog::ordered_by_name(), 0);
         self.catch_up(host, length);
         let boot = if self.bug == Some(Bug::KeepsEpochOverReboot) {
             (host as u64) << 32
@@ -225,16 +231,18 @@ impl Simulation {
         if !self.hosts[host].is_cut_from_store && self.prng.one_in(8) {
             self.catch_up(host, self.log.len());
         }
+        let visits = super::visits();
         let Host {
             engine,
             catalog,
-            applied,
+            changes,
             ..
         } = &mut self.hosts[host];
         engine
             .as_mut()
             .unwrap()
-            .step(self.now, *applied as u64, Some(catalog));
+            .step(self.now, Some(catalog), Some(take(changes)));
+        self.step_visits_max = self.step_visits_max.max(super::visits() - visits);
         let mut state = node.state();
         for (request, reply) in take(&mut state.replica.disk_requests) {
             let millis_max = if self.hosts[host].is_disk_stuck {
@@ -379,7 +387,7 @@ impl Simulation {
         Ok(read)
     }
 
-    fn commit(&mut self, mut swap: CatalogSwap) -> bool {
+    pub(crate) fn commit(&mut self, mut swap: CatalogSwap) -> bool {
         if self.bug == Some(Bug::ConfirmsEveryObject) {
             for (_, record) in swap.writes.iter_mut().filter(|it| it.0.starts_with("o/")) {
                 let (mut object, _) = decode::<ObjectRecord>(record).unwrap();
@@ -392,16 +400,20 @@ impl Simulation {
         };
         let is_applied = swap.expected.iter().all(holds) || self.bug == Some(Bug::SwapsBlindly);
         if is_applied && !swap.writes.is_empty() {
-            apply(&mut self.catalog, &swap);
+            apply(&mut self.catalog, &swap, &mut CatalogChanges::new());
             self.log.push(swap);
         }
         is_applied
     }
 
-    fn catch_up(&mut self, host: usize, length: usize) {
+    pub(crate) fn catch_up(&mut self, host: usize, length: usize) {
         let host = &mut self.hosts[host];
         while host.applied < length {
-            apply(&mut host.catalog, &self.log[host.applied]);
+            apply(
+                &mut host.catalog,
+                &self.log[host.applied],
+                &mut host.changes,
+            );
             host.applied += 1;
         }
     }

@@ -51,9 +51,15 @@ impl StoreState {
                 continue;
             };
             let (table, expires) = match item.value {
-                Value::Hash(hash) if !name.starts_with(JOIN_PREFIX) => (hash, Item::NEVER),
+                Value::Hash(hash) if !name.starts_with(JOIN_PREFIX) => {
+                    let mut table = Hash::ordered_by_name();
+                    for (field, value) in hash.into_entries() {
+                        table.insert(&field, value);
+                    }
+                    (table, Item::NEVER)
+                }
                 Value::Bytes(_) if name.starts_with(JOIN_PREFIX) && item.expires != Item::NEVER => {
-                    let mut token = Hash::default();
+                    let mut token = Hash::ordered_by_name();
                     token.insert(b"unused", [].into());
                     (token, item.expires)
                 }

@@ -56,6 +56,8 @@ pub struct StoreState {
     progress: Option<snapshot::StoreSnapshotProgress>,
     /// The sharding state, or `None` in a store that was never split.
     shard: Option<Box<shard::Shard>>,
+    /// The table whose changes are tracked, and those that have not been taken yet.
+    tracked_table: Option<(Box<str>, system::TableChanges)>,
 }
 
 /// The outcome of applying an entry or serving reads.

@@ -204,6 +204,7 @@ impl SnapshotLoader {
     fn read_key(&mut self, mut rest: Reader<'_>) -> Result<(), RestoreError> {
         let value = match rest.array()? {
             [0] => StringValue::default().into_value(),
+            [1] if self.database == SYSTEM => Hash::ordered_by_name().into_value(),
             [1] => Hash::default().into_value(),
             [2] => List::default().into_value(),
             [3] => Set::default().into_value(),

@@ -1,7 +1,8 @@
 //! The system keyspace: the kernel's own tables, which no command can name.
 //!
 //! It is one more database, after those of the clients, so snapshots and expiry cover it. Entries cannot select it: it
-//! changes only through a [`SystemRequest`], whose entry has a flag that sessions never set.
+//! changes only through a [`SystemRequest`], whose entry has a flag that sessions never set. Its tables are ordered
+//! by field name.
 
 use super::table::QuotaSize;
 use super::value::{Hash, Item, ValueVariant};
@@ -11,12 +12,19 @@ use crate::clients::RedisClients;
 use crate::entry::{EntryError, StoreEntry};
 use crate::session::BatchFailure;
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 /// The index of the system keyspace in `StoreState::databases`.
 pub(super) const SYSTEM: usize = STORE_DATABASES;
+
+/// The maximum number of changed fields that are remembered. A reader that falls further behind reads the table again.
+const TRACKED_FIELDS_MAX: usize = 4096;
+
+/// The fields of a table that have changed, each with its value before the first change.
+pub type TableChanges = BTreeMap<Box<[u8]>, Option<Box<[u8]>>>;
 
 /// An atomic change of one table, which takes effect only if all its conditions hold.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -120,6 +128,18 @@ impl StoreState {
         Some((item.version, Hash::of(&item.value)?))
     }
 
+    /// Returns what updates have changed in a table since the last call, or `None` if that is not known. One table is
+    /// tracked at a time, and only on this node.
+    pub fn take_table_changes(&mut self, name: &str) -> Option<TableChanges> {
+        match &mut self.tracked_table {
+            Some((tracked, changes)) if **tracked == *name => Some(core::mem::take(changes)),
+            other => {
+                *other = Some((name.into(), TableChanges::new()));
+                None
+            }
+        }
+    }
+
     pub fn table_names(&self) -> impl Iterator<Item = &str> {
         let tables = self.databases[SYSTEM].items().iter();
         tables.filter_map(|(name, _)| str::from_utf8(name).ok())
@@ -190,15 +210,25 @@ impl StoreState {
             return Err(SystemError::Full);
         }
         let name = update.table.as_bytes();
+        let tracked = self.tracked_table.as_mut();
+        let mut tracked = tracked.filter(|it| *it.0 == *update.table);
         let changed = tables.change(name, self.clock, |table: &mut Hash| {
+            if table.is_empty() {
+                *table = Hash::ordered_by_name();
+            }
             for (field, value) in update.writes {
-                match value {
+                let old = match value {
                     Some(value) => table.insert(field.as_bytes(), value.into()),
                     None => table.remove(field.as_bytes()),
                 };
+                if let Some((_, changes)) = &mut tracked {
+                    changes.entry(field.into_bytes().into()).or_insert(old);
+                }
             }
             Ok(())
         });
+        self.tracked_table
+            .take_if(|it| it.1.len() > TRACKED_FIELDS_MAX);
         if let Some(ttl_ms) = update.ttl_ms {
             tables.set_expiry(name, self.clock.saturating_add(ttl_ms));
         }
@@ -206,6 +236,7 @@ impl StoreState {
     }
 
     fn replace_tables(&mut self, restored: Keyspace, except: &str) {
+        self.tracked_table = None;
         let is_replaced =
             |name: &[u8], item: &Item| item.expires == Item::NEVER && name != except.as_bytes();
         let tables = &mut self.databases[SYSTEM];

@@ -2,6 +2,8 @@
 //!
 //! This makes `SCAN` stateless: the cursor is the hash of the next entry, valid on every node and connection. An entry
 //! that exists throughout a scan is returned, whatever else is added or removed.
+//!
+//! In the tables of the system keyspace, every name has the hash 0. They are therefore ordered by name.
 
 use crate::entry::VISIT_WORK;
 use alloc::boxed::Box;
@@ -20,6 +22,8 @@ const COUNTED_MAX: usize = 1024;
 /// The candidates are the entries that follow a random hash. Using several reduces the bias caused by uneven gaps
 /// between hashes.
 const SPREAD: u64 = 64;
+/// The bit of `Table::bytes` that marks a table ordered by name. A field of its own would enlarge every key's value.
+const BY_NAME: usize = 1 << (usize::BITS - 1);
 
 /// The size that a value counts against the quota; it must be the same on all nodes.
 pub trait QuotaSize {
@@ -108,6 +112,35 @@ impl<V> Default for Table<V> {
 }
 
 impl<V: QuotaSize> Table<V> {
+    pub const fn ordered_by_name() -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            bytes: BY_NAME,
+        }
+    }
+
+    pub const fn is_ordered_by_name(&self) -> bool {
+        self.bytes & BY_NAME != 0
+    }
+
+    fn key<'a>(&self, name: &'a [u8]) -> (u64, &'a [u8]) {
+        match self.is_ordered_by_name() {
+            true => (0, name),
+            false => (key_hash(name), name),
+        }
+    }
+
+    /// The entries from `name` on, in the table's order.
+    pub fn iter_from_name<'a>(
+        &'a self,
+        name: &[u8],
+    ) -> impl Iterator<Item = (&'a [u8], &'a V)> + use<'a, V> {
+        let first = self.key(name);
+        let range = (Bound::Included(&first as &dyn HashedKey), Bound::Unbounded);
+        let entries = self.entries.range::<dyn HashedKey, _>(range);
+        entries.map(|(name, value)| (&*name.bytes, value))
+    }
+
     pub fn len(&self) -> usize {
         self.entries.len()
     }
@@ -118,11 +151,11 @@ impl<V: QuotaSize> Table<V> {
 
     /// Bytes that the table counts against the quota.
     pub const fn size_bytes(&self) -> usize {
-        self.bytes
+        self.bytes & !BY_NAME
     }
 
     pub fn get(&self, name: &[u8]) -> Option<&V> {
-        self.entries.get(&(key_hash(name), name) as &dyn HashedKey)
+        self.entries.get(&self.key(name) as &dyn HashedKey)
     }
 
     pub fn contains(&self, name: &[u8]) -> bool {
@@ -131,7 +164,7 @@ impl<V: QuotaSize> Table<V> {
 
     /// Inserts a value, and returns the previous one.
     pub fn insert(&mut self, name: &[u8], value: V) -> Option<V> {
-        let key = (key_hash(name), name);
+        let key = self.key(name);
         self.bytes += value.weight();
         if let Some(old) = self.entries.get_mut(&key as &dyn HashedKey) {
             self.bytes -= old.weight();
@@ -146,9 +179,7 @@ impl<V: QuotaSize> Table<V> {
     }
 
     pub fn remove(&mut self, name: &[u8]) -> Option<V> {
-        let old = self
-            .entries
-            .remove(&(key_hash(name), name) as &dyn HashedKey)?;
+        let old = self.entries.remove(&self.key(name) as &dyn HashedKey)?;
         self.bytes -= name.len() + V::ENTRY + old.weight();
         Some(old)
     }
@@ -159,9 +190,8 @@ impl<V: QuotaSize> Table<V> {
     }
 
     pub(crate) fn change<R>(&mut self, name: &[u8], act: impl FnOnce(&mut V) -> R) -> Option<R> {
-        let value = self
-            .entries
-            .get_mut(&(key_hash(name), name) as &dyn HashedKey)?;
+        let key = self.key(name);
+        let value = self.entries.get_mut(&key as &dyn HashedKey)?;
         let before = value.weight();
         let result = act(value);
         self.bytes = self.bytes - before + value.weight();

@@ -19,7 +19,9 @@ use rayos_redis::STORE_COMMAND_BYTES_MAX;
 use rayos_redis::clients::ClientId;
 use rayos_redis::entry::{self, EntryBuilder, FIRST_SYSTEM_CLIENT};
 use rayos_redis::session;
-use rayos_redis::state::system::{SystemError, SystemRequest, SystemResult, TableUpdate};
+use rayos_redis::state::system::{
+    SystemError, SystemRequest, SystemResult, TableChanges, TableUpdate,
+};
 use rayos_redis::state::value::Hash;
 
 /// System tables may exceed the data quota by the quota divided by this number.
@@ -32,6 +34,12 @@ impl Database {
     pub fn table(&self, name: &str) -> Option<(u64, Option<&Hash>)> {
         let table = self.running().ok()?.replica.state.table(name);
         Some(table.map_or((0, None), |(version, hash)| (version, Some(hash))))
+    }
+
+    /// Returns what has changed in this node's copy of a table since the last call, or `None` if that is not known.
+    pub fn take_table_changes(&mut self, name: &str) -> Option<TableChanges> {
+        let state = &mut self.running_mut().ok()?.replica.state;
+        state.take_table_changes(name)
     }
 
     /// Changes a table on all nodes; the result arrives once this node has applied the change. An empty update writes

@@ -3,7 +3,7 @@
 use super::ObjectStore;
 use super::legacy::import_keys;
 use crate::cluster::Cluster;
-use crate::cluster::kv::{self, Database};
+use crate::cluster::kv;
 use crate::security::Security;
 use crate::security::accounts::{S3Key, S3KeysImported, generate_secret};
 use crate::security::users::User;
@@ -253,10 +253,7 @@ fn printable(text: &str) -> String {
 }
 
 pub(super) fn catalog_of(cx: &KernelContext) -> Result<&catalog::Catalog, &'static str> {
-    cx.get::<Database>()
-        .table(rayos_objects::CATALOG_TABLE)
-        .and_then(|it| it.1)
-        .ok_or(OFF)
+    super::catalog_of(cx).ok_or(OFF)
 }
 
 fn list(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {

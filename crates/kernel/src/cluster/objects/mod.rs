@@ -28,7 +28,7 @@ use rayos_base::metric::Usage;
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
-use rayos_objects::catalog::CatalogSwap;
+use rayos_objects::catalog::{Catalog, CatalogSwap};
 use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::map::PlacementMap;
@@ -82,6 +82,12 @@ struct Running {
     logged: (u64, bool),
     /// Whether another tick is needed, because this one left work for a subsystem that runs earlier.
     wants_tick: bool,
+}
+
+/// This node's copy of the catalog. That of an old store is unordered, and not used, until the store has migrated it.
+pub(crate) fn catalog_of(cx: &KernelContext) -> Option<&Catalog> {
+    let table = cx.get::<Database>().table(CATALOG_TABLE)?.1;
+    table.filter(|it| it.is_ordered_by_name())
 }
 
 fn update_for(swap: CatalogSwap) -> TableUpdate {
@@ -143,15 +149,10 @@ impl ObjectStore {
 
 impl Running {
     fn new(cx: &mut KernelContext) -> Option<Box<Self>> {
-        cx.get::<Database>().table(CATALOG_TABLE)?.1?;
+        catalog_of(cx)?;
         let boot = u64::from_le_bytes(cx.random_bytes());
         let number = cx.boot_view().config.cluster.node.unwrap_or(1);
-        let engine = ObjectStoreEngine::new(
-            cx.now(),
-            number,
-            boot,
-            cx.get::<Database>().table(CATALOG_TABLE)?.1?,
-        )?;
+        let engine = ObjectStoreEngine::new(cx.now(), number, boot, catalog_of(cx)?)?;
         Some(Box::new(Self {
             engine,
             swaps: Vec::new(),
@@ -249,11 +250,8 @@ impl Running {
         self.take_work(&mut cx.get_mut::<Storage>().volumes, local);
         self.serve_s3(cx);
         if self.engine.next_deadline() <= now {
-            let (version, catalog) = cx
-                .get::<Database>()
-                .table(CATALOG_TABLE)
-                .unwrap_or_default();
-            self.engine.step(now, version, catalog);
+            let changes = cx.get_mut::<Database>().take_table_changes(CATALOG_TABLE);
+            self.engine.step(now, catalog_of(cx), changes);
             self.serve_s3(cx);
         }
         for (swap, reply) in node.catalog.swaps.borrow_mut().drain(..) {

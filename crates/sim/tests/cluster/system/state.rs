@@ -155,3 +155,35 @@ fn long_commands_do_not_displace_a_long_update() {
     let last = apply(&mut state, plan.next_part((1, FIRST_SYSTEM_CLIENT)));
     assert_eq!(last.system, Some(Ok(true)));
 }
+
+#[test]
+fn a_table_is_ordered_after_an_update_a_migration_and_a_snapshot() {
+    let mut state = replay_version_4();
+    for table in ["diststore", "newer"] {
+        let fields = ('a'..='z').rev().map(String::from);
+        let all = fields.fold(TableUpdate::new(table), |all, it| all.put(&it, "1"));
+        update(&mut state, all).unwrap();
+        for state in [&reload(&mut state), &state] {
+            let rest = state.table(table).unwrap().1.iter_from_name(b"ww");
+            assert_eq!(Vec::from_iter(rest.map(|it| it.0)), [b"x", b"y", b"z"]);
+        }
+    }
+}
+
+#[test]
+fn changes_of_a_table_are_reported_with_the_old_values_or_as_unknown() {
+    let (mut state, table) = (StoreState::default(), || TableUpdate::new("t"));
+    update(&mut state, table().put("a", "1")).unwrap();
+    assert_eq!(state.take_table_changes("t"), None);
+    update(&mut state, table().put("a", "2").put("b", "2")).unwrap();
+    update(&mut state, table().delete("a")).unwrap();
+    update(&mut state, TableUpdate::new("other").put("c", "3")).unwrap();
+    let bytes = |text: &str| Box::from(text.as_bytes());
+    let expected = [(bytes("a"), Some(bytes("1"))), (bytes("b"), None)];
+    assert_eq!(state.take_table_changes("t"), Some(expected.into()));
+    assert_eq!(reload(&mut state).take_table_changes("t"), None);
+    for field in 0..5000 {
+        update(&mut state, table().delete(&field.to_string())).unwrap();
+    }
+    assert_eq!(state.take_table_changes("t"), None);
+}
