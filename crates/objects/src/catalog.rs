@@ -8,7 +8,7 @@
 //! o/BUCKET/KEY             an object
 //! u/BUCKET/ID/KEY          a multipart upload
 //! p/NUMBER/u/BUCKET/...    one of its parts
-//! w/NODE/ID                data that a node is writing
+//! w/NODE/ID                a lease: chunks that a node allocates its objects from
 //! ```
 //!
 //! Invariant: an extent is allocated together with the record that references it, so unreferenced chunks are garbage.
@@ -158,14 +158,15 @@ impl CatalogEdit<'_> {
         Ok(())
     }
 
-    /// Allocates an extent. When the arena is exhausted, the largest free range becomes the new arena.
+    /// Allocates `count` chunks, and up to `spare` more. When the arena is exhausted, the largest free range becomes the
+    /// new arena.
     pub(crate) fn allocate(
         &mut self,
         map: &mut PlacementMap,
-        bytes: u64,
+        count: u64,
+        spare: u64,
     ) -> ObjectStoreResult<ChunkExtent> {
         let mut first = self.get_record(NEXT_FIELD)?.unwrap_or(0);
-        let count = bytes.div_ceil(CHUNK_BYTES as u64);
         if count
             .checked_add(first)
             .is_none_or(|end| end > map.arena.end)
@@ -181,11 +182,12 @@ impl CatalogEdit<'_> {
                 },
             );
         }
+        let count = (count + spare).min(map.arena.end - first);
         // Store the epoch too, so that a compare-and-swap cannot mistake a reused position for an unchanged one.
         self.set(NEXT_FIELD, &(first + count, map.arena.epoch));
         Ok(ChunkExtent {
             first,
-            bytes,
+            bytes: count.saturating_mul(CHUNK_BYTES as u64),
             epoch: map.arena.epoch,
         })
     }

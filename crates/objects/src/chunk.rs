@@ -4,7 +4,7 @@
 //! cannot separate them.
 
 use crate::DISTSTORE_SHARDS;
-use alloc::vec;
+use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::crc32c::crc32c;
@@ -18,6 +18,8 @@ pub const STORED_CHUNK_BLOCKS: u64 = CHUNK_BLOCKS as u64 + 1;
 pub const CHUNK_COUNT: u64 = 1 << 27;
 /// Number of consecutive chunks in the same shard. They fill about one page of the volume's block map.
 const STRIPE_CHUNKS: u64 = 16;
+/// The serial of an object's blocks is this plus the number of blocks in their chunk. Volumes never reach it.
+const OBJECT_SERIAL: u64 = 1 << 63;
 
 /// The version and checksum of a block. Of two stamps, the higher one is newer. A block that was never written has a
 /// stamp of all zeroes.
@@ -39,9 +41,10 @@ pub struct ChunkSpan {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct StampedBlocks {
     pub stamps: Vec<BlockStamp>,
-    /// The blocks' data, which is sent after the encoded message. Empty if only the stamps were requested.
+    /// The blocks' data, which is sent after the encoded message. Empty if only the stamps were requested. The
+    /// requests to all replicas share it.
     #[serde(skip)]
-    pub data: Vec<u8>,
+    pub data: Rc<Vec<u8>>,
 }
 
 pub(crate) const fn shard_of(chunk: u64) -> usize {
@@ -107,27 +110,45 @@ impl StampedBlocks {
         });
         Self {
             stamps: stamps.collect(),
-            data,
+            data: data.into(),
         }
     }
 
+    /// Stamps a chunk of an object whose extent has `epoch`.
+    pub(crate) fn of_object(epoch: u64, data: Vec<u8>) -> Self {
+        let count = data.len().div_ceil(BLOCK_BYTES) as u64;
+        Self::stamped(epoch, OBJECT_SERIAL + count, data)
+    }
+
+    /// Whether these are all the blocks of a chunk of an object whose extent has `epoch`.
+    pub(crate) fn is_object_chunk(&self, epoch: u64) -> bool {
+        let version = (epoch, OBJECT_SERIAL + self.stamps.len() as u64);
+        !self.stamps.is_empty()
+            && self
+                .stamps
+                .iter()
+                .all(|it| (it.epoch, it.serial) == version)
+    }
+
     /// Parses a header block, optionally followed by data.
-    pub fn parse(mut stored: Vec<u8>) -> Option<Self> {
-        let stamps: [BlockStamp; CHUNK_BLOCKS] =
-            postcard::from_bytes(stored.get(..BLOCK_BYTES)?).ok()?;
-        stored.drain(..BLOCK_BYTES);
+    pub fn parse(stored: &[u8]) -> Option<Self> {
+        let (header, data) = stored.split_at_checked(BLOCK_BYTES)?;
+        let stamps: [BlockStamp; CHUNK_BLOCKS] = postcard::from_bytes(header).ok()?;
         Some(Self {
             stamps: stamps.into(),
-            data: stored,
+            data: data.to_vec().into(),
         })
     }
 
-    /// Encodes the header of a whole chunk and its first `count` blocks.
-    pub fn emit(&self, count: usize) -> Vec<u8> {
-        let mut stored = vec![0; BLOCK_BYTES];
-        let header = postcard::to_slice(&self.stamps.as_chunks::<CHUNK_BLOCKS>().0[0], &mut stored);
-        invariant!(header.is_ok(), "the stamps of a chunk fit into a block");
-        [&stored, &self.data[..count * BLOCK_BYTES]].concat()
+    /// Fills `stored` with a header block and the first blocks of data. The chunk's other blocks count as unwritten.
+    pub fn emit(&self, stored: &mut [u8]) {
+        let (header, data) = stored.split_at_mut(BLOCK_BYTES);
+        let stamps: [BlockStamp; CHUNK_BLOCKS] =
+            core::array::from_fn(|at| self.stamps.get(at).copied().unwrap_or_default());
+        header.fill(0);
+        let encoded = postcard::to_slice(&stamps, header);
+        invariant!(encoded.is_ok(), "the stamps of a chunk fit into a block");
+        data.copy_from_slice(&self.data[..data.len()]);
     }
 
     /// Number of blocks up to and including the last written one.
@@ -163,7 +184,7 @@ impl StampedBlocks {
         let data = self.data.get(first * BLOCK_BYTES..end * BLOCK_BYTES);
         Self {
             stamps: self.stamps[first..end].into(),
-            data: data.unwrap_or_default().into(),
+            data: data.unwrap_or_default().to_vec().into(),
         }
     }
 
@@ -173,7 +194,7 @@ impl StampedBlocks {
         let own = self
             .stamps
             .iter_mut()
-            .zip(self.data.chunks_mut(BLOCK_BYTES))
+            .zip(Rc::make_mut(&mut self.data).chunks_mut(BLOCK_BYTES))
             .skip(first);
         for ((stamp, block), (newer, data)) in
             own.zip(other.stamps.iter().zip(other.data.chunks(BLOCK_BYTES)))

@@ -30,6 +30,7 @@ extern crate rayos_base;
 pub mod catalog;
 pub mod chunk;
 pub mod error;
+mod lease;
 mod maintenance;
 pub mod map;
 pub mod node;
@@ -61,9 +62,9 @@ limits! {
     /// The maximum number of distributed volumes. It equals the limit on local volumes.
     DISTSTORE_VOLUMES_MAX = 32;
     /// The maximum number of concurrent client chunk reads per node, and likewise of writes. Others wait.
-    DISTSTORE_TRANSFERS_MAX = 8;
+    DISTSTORE_TRANSFERS_MAX = 64;
     /// The maximum number of requests from other nodes that a replica serves at once. Others are retried.
-    DISTSTORE_SERVED_MAX = 64;
+    DISTSTORE_SERVED_MAX = 128;
     /// The maximum number of damaged chunks queued for repair. A later scrub finds the rest again.
     DISTSTORE_DAMAGED_MAX = 1024;
     /// The maximum number of S3 requests served at once. Further requests wait in TCP buffers.

@@ -1,14 +1,13 @@
 //! Background work: heartbeats, placement, and freeing deleted data.
 
 use crate::DISTSTORE_NODES_MAX;
-use crate::catalog::{Catalog, CatalogEdit, records_from, records_with_prefix};
+use crate::catalog::{Catalog, CatalogEdit, records_from};
 use crate::chunk::shard_of;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ShardMember, ShardSet};
 use crate::node::ObjectNode;
 use crate::peer::{ChunkOperation, ReplicaMessage};
 use crate::quorum::ROUND_TIMEOUT;
-use alloc::rc::Weak;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::mem::take;
@@ -25,7 +24,7 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// flight can finish.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(6);
 /// The maximum number of records that one catalog transaction removes, or that one search for orphans examines.
-const REMOVALS_MAX: usize = 256;
+pub(crate) const REMOVALS_MAX: usize = 256;
 
 impl ObjectNode {
     pub(crate) async fn send_heartbeats(self) {
@@ -194,7 +193,6 @@ impl PlacementPlanner<'_> {
 }
 
 /// Frees the chunks and records that nothing references.
-#[derive(Clone)]
 pub(crate) struct GarbageCollector {
     pub(crate) node: ObjectNode,
 }
@@ -204,8 +202,7 @@ impl GarbageCollector {
     pub(crate) async fn run(self) {
         let (catalog, space) = (&self.node.catalog, &self.node.catalog.space);
         loop {
-            let collector = self.clone();
-            let _ = catalog.edit(move |it| collector.remove_writes(it)).await;
+            let _ = self.node.renew_leases().await;
             let is_leader = self.node.state().is_leader;
             if is_leader && take(&mut space.borrow_mut().may_have_orphans) {
                 let uploads = self.remove_orphans("u/", |it| {
@@ -241,34 +238,6 @@ impl GarbageCollector {
             chunks.start = free.end;
         }
         Some(())
-    }
-
-    /// Removes the records of writers that are gone.
-    fn remove_writes(&self, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<()> {
-        let (map, mut state) = (self.node.map(), self.node.state());
-        state.writers.fields.retain(|it| it.strong_count() > 0);
-        let is_abandoned = |field: &String| match field
-            .split('/')
-            .nth(1)
-            .and_then(|it| it.parse().ok())
-            .unwrap_or(0)
-        {
-            node if node == self.node.number => {
-                let mut held = state.writers.fields.iter().filter_map(Weak::upgrade);
-                held.all(|it| *it != *field)
-            }
-            node => {
-                state.is_leader
-                    && map.nodes.get(&node).is_none_or(|it| it.is_out)
-                    && state.peers.get(&node).is_none_or(|it| !it.is_up)
-            }
-        };
-        records_with_prefix(edit.catalog, "w/")
-            .map(|(name, _)| ["w/", name].concat())
-            .filter(is_abandoned)
-            .take(REMOVALS_MAX)
-            .for_each(|it| edit.remove(&it));
-        Ok(())
     }
 
     /// Removes the records in `folder` whose parent is gone. `parent_of` maps a name to the field of its parent.

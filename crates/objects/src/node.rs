@@ -5,10 +5,11 @@
 //! Invariant: a task is never cancelled, except with the whole engine.
 
 use crate::catalog::{self, Catalog, CatalogChanges, CatalogClient, MAP_FIELD};
+use crate::chunk::{CHUNK_BYTES, StampedBlocks};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::lease::Leases;
 use crate::maintenance::{GarbageCollector, PlacementPlanner};
 use crate::map::{PlacementMap, ShardMember, ShardSet};
-use crate::objects::OpenWriters;
 use crate::peer::{ChunkError, ReplicaHeartbeat, ReplicaMessage, ReplicaPeer};
 use crate::quorum::{QuorumClient, Transfers};
 use crate::repair::Repairer;
@@ -33,7 +34,8 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const LONG_ABSENCE: Duration = Duration::from_secs(10);
 const PASSES_MAX: usize = 16;
 
-pub type ReplicaIoSender = Sender<Result<Vec<u8>, ChunkError>>;
+/// Takes the result of a request. Only a read has blocks.
+pub type ReplicaIoSender = Sender<Result<StampedBlocks, ChunkError>>;
 
 /// An I/O request for the node's local volume.
 pub struct ReplicaIo {
@@ -45,7 +47,7 @@ pub struct ReplicaIo {
 pub enum ReplicaIoKind {
     Read,
     /// Completes once the data is durable.
-    Write(Vec<u8>),
+    Write(StampedBlocks),
     Discard,
 }
 
@@ -53,14 +55,15 @@ pub enum ReplicaIoKind {
 pub struct ObjectNodeState {
     pub wall_secs: u64,
     pub is_leader: bool,
-    pub has_memory: bool,
+    /// The heap that optional work may use.
+    pub spare_bytes: usize,
     pub access_keys: Rc<AccessKeys>,
     pub peers: BTreeMap<u8, ReplicaPeer>,
     pub own: ReplicaHeartbeat,
     pub replica: LocalReplicaState,
     pub(crate) transfers: Transfers,
     pub early_writes: UnreplicatedWrites,
-    pub(crate) writers: OpenWriters,
+    pub(crate) leases: Leases,
     pub counters: ObjectStoreCounters,
     serial: u64,
     tasks: ExecutorHandle,
@@ -198,7 +201,7 @@ impl ObjectNode {
     /// Handles a message fragment from another node.
     pub fn receive_fragment(&self, now: Instant, from: u8, fragment: &[u8]) {
         let mut state = self.state();
-        let (has_memory, peer) = (state.has_memory, state.peer(from));
+        let (has_memory, peer) = (state.spare_bytes > 2 * CHUNK_BYTES, state.peer(from));
         let is_back = now >= peer.last_seen + LONG_ABSENCE;
         (peer.is_up, peer.last_seen) = (true, now);
         let message = peer.receive(fragment, has_memory);
@@ -340,7 +343,7 @@ impl ObjectStoreEngine {
         let state = ObjectNodeState {
             tasks: tasks.handle().clone(),
             own,
-            has_memory: true,
+            spare_bytes: usize::MAX,
             ..ObjectNodeState::default()
         };
         let node = ObjectNode {

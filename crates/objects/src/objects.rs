@@ -3,25 +3,26 @@
 //! Invariant: an object becomes visible as a whole, once each of its chunks is on a majority of replicas.
 
 use crate::catalog::{self, Catalog, CatalogEdit, records_from, records_with_prefix};
-use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
+use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks, shard_of};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::lease::LeaseField;
 use crate::map::ChunkExtent;
-use crate::node::{ObjectNode, REQUEST_TIMEOUT};
+use crate::node::ObjectNode;
 use crate::quorum::ReadSource;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
-use alloc::rc::{Rc, Weak};
+use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::Range;
 use md5::{Digest, Md5};
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
-use rayos_base::task::LocalSemaphore;
+use rayos_base::task::SemaphorePermit;
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Number of chunks that a reader fetches ahead.
-const READ_AHEAD: usize = 3;
+/// Number of chunks that every reader may fetch ahead. All readers share a budget for more.
+const READ_AHEAD_MIN: usize = 3;
 
 /// Catalog record of an object, a part, or a multipart upload (which has no extents).
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -51,21 +52,16 @@ pub struct ObjectName {
 /// An object that is being written. If it is dropped, its data is collected as garbage.
 pub struct ObjectWriter {
     node: ObjectNode,
-    field: Rc<String>,
+    lease: LeaseField,
     extent: ChunkExtent,
     written: u64,
     md5: Md5,
-    /// The writes in flight. The result of each write says whether all replicas acknowledged it.
-    writes: VecDeque<Receiver<ObjectStoreResult<bool>>>,
-    is_replicated: bool,
+    writes: VecDeque<Receiver<ObjectStoreResult<Misses>>>,
+    misses: Misses,
 }
 
-#[derive(Default)]
-pub(crate) struct OpenWriters {
-    /// The catalog's records of data that is still being written.
-    pub fields: Vec<Weak<String>>,
-    allocations: LocalSemaphore<1>,
-}
+/// The node and the shard of each replica that has not acknowledged a write.
+type Misses = BTreeSet<(u8, usize)>;
 
 pub struct ObjectReader {
     node: ObjectNode,
@@ -73,6 +69,8 @@ pub struct ObjectReader {
     /// The byte range that has yet to be requested. Offsets count from the start of the first extent.
     bytes: Range<u64>,
     reads: VecDeque<(Receiver<ObjectStoreResult<StampedBlocks>>, Range<usize>)>,
+    /// A permit for each read beyond `READ_AHEAD_MIN`.
+    permits: Vec<SemaphorePermit>,
 }
 
 impl ObjectRecord {
@@ -206,39 +204,15 @@ impl ListingQuery<'_> {
 
 impl ObjectWriter {
     pub async fn begin(node: &ObjectNode, bytes: u64) -> ObjectStoreResult<Self> {
-        let field = Rc::new(format!("w/{}/{:x}", node.number, node.state().unique_id()));
-        node.state().writers.fields.push(Rc::downgrade(&field));
-        // Allocate one extent at a time. If several allocations ran concurrently, only one would succeed.
-        let _permit = node
-            .tasks
-            .timeout(REQUEST_TIMEOUT, || {
-                node.state().writers.allocations.try_acquire()
-            })
-            .await;
-        let (name, lookup_field) = (field.clone(), field.clone());
-        let allocate = move |edit: &mut CatalogEdit<'_>| {
-            edit.change_map(&mut |edit, map| {
-                let extent = edit.allocate(map, bytes)?;
-                edit.set(&name, &[extent].as_slice());
-                Ok(())
-            })
-        };
-        node.catalog.edit(allocate).await?;
-        let extents = node
-            .catalog
-            .look_up(move |catalog| catalog::get_record::<Vec<ChunkExtent>>(catalog, &lookup_field))
-            .await?;
-        let extent = extents
-            .and_then(|mut it| it.pop())
-            .ok_or(ObjectStoreError::NoCatalog)?;
+        let (lease, extent) = node.allocate(bytes).await?;
         Ok(Self {
             node: node.clone(),
-            field,
+            lease,
             extent,
             written: 0,
             md5: Md5::new(),
             writes: VecDeque::new(),
-            is_replicated: true,
+            misses: Misses::new(),
         })
     }
 
@@ -256,8 +230,8 @@ impl ObjectWriter {
         };
         self.written += data.len() as u64;
         self.md5.update(&data);
-        let blocks = StampedBlocks::stamped(self.extent.epoch, 0, data);
-        let field = self.field.clone();
+        let blocks = StampedBlocks::of_object(self.extent.epoch, data);
+        let lease = self.lease.clone();
         self.writes.push_back(self.node.spawn(async move |node| {
             let result = node
                 .quorum()
@@ -266,11 +240,15 @@ impl ObjectWriter {
             node.quorum().count_write(result.is_ok(), span);
             let mut round = result?;
             round.finish().await;
-            drop((slot, field));
-            Ok(round.is_unanimous())
+            node.quorum().release(slot);
+            drop(lease);
+            Ok(round
+                .silent_nodes()
+                .map(|it| (it, shard_of(span.chunk)))
+                .collect())
         }));
         // Limit the writes in flight, so that other uploads get transfer slots.
-        self.wait_for_writes(crate::DISTSTORE_TRANSFERS_MAX / 2 - 1)
+        self.wait_for_writes(self.node.quorum().window() / 2 - 1)
             .await
     }
 
@@ -278,7 +256,7 @@ impl ObjectWriter {
         while self.writes.len() > left_max
             && let Some(write) = self.writes.pop_front()
         {
-            self.is_replicated &= self.node.wait_result(write).await?;
+            self.misses.extend(self.node.wait_result(write).await?);
         }
         Ok(())
     }
@@ -315,15 +293,19 @@ impl ObjectWriter {
             etag,
             modified_secs,
             headers,
-            is_replicated: self.is_replicated,
+            is_replicated: self.misses.is_empty(),
         };
-        let (node, published) = (self.node.clone(), object.clone());
+        let (node, lease, published) = (self.node.clone(), self.lease.clone(), object.clone());
         let publish = move |edit: &mut CatalogEdit<'_>| {
-            edit.require(&self.field, ObjectStoreError::NoCatalog)?;
-            edit.remove(&self.field);
-            name(&self.node, edit, &object)
+            edit.require(&lease, ObjectStoreError::NoCatalog)?;
+            name(&node, edit, &object)
         };
-        node.catalog.edit(publish).await.map(|()| published)
+        let result = self.node.catalog.edit(publish).await;
+        // A comparison skips leases, so an earlier one has not repaired these replicas.
+        for (node, shard) in self.misses {
+            self.node.record_miss(node, shard);
+        }
+        result.map(|()| published)
     }
 }
 
@@ -337,12 +319,12 @@ impl ObjectReader {
             extents: object.extents.clone().into(),
             bytes,
             reads: VecDeque::new(),
+            permits: Vec::new(),
         }
     }
 
     pub async fn next(&mut self) -> ObjectStoreResult<Option<Vec<u8>>> {
-        while self.reads.len() < READ_AHEAD
-            && !self.bytes.is_empty()
+        while !self.bytes.is_empty()
             && let Some(extent) = self.extents.front()
         {
             let Range { start, end } = self.bytes;
@@ -350,6 +332,16 @@ impl ObjectReader {
                 self.bytes = start - extent.bytes..end - extent.bytes;
                 self.extents.pop_front();
                 continue;
+            }
+            if self.reads.len() >= READ_AHEAD_MIN {
+                // Leave transfer slots for other readers.
+                let quorum = self.node.quorum();
+                match quorum.try_read_ahead() {
+                    Some(permit) if self.reads.len() < quorum.window() / 2 => {
+                        self.permits.push(permit)
+                    }
+                    _ => break,
+                }
             }
             let (offset, skipped) = (start as usize % CHUNK_BYTES, start as usize % BLOCK_BYTES);
             let length = (CHUNK_BYTES - offset).min((end.min(extent.bytes) - start) as usize);
@@ -369,7 +361,9 @@ impl ObjectReader {
         let Some((read, wanted)) = self.reads.pop_front() else {
             return Ok(None);
         };
-        let mut data = self.node.wait_result(read).await?.data;
+        let result = self.node.wait_result(read).await;
+        self.permits.pop();
+        let mut data = Rc::unwrap_or_clone(result?.data);
         data.truncate(wanted.end);
         data.drain(..wanted.start);
         Ok(Some(data))

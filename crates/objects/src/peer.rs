@@ -6,7 +6,9 @@
 use crate::catalog::{decode, encode};
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
 use crate::map::ShardSet;
+use crate::{DISTSTORE_SERVED_MAX, DISTSTORE_TRANSFERS_MAX};
 use alloc::collections::VecDeque;
+use alloc::rc::Rc;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -20,7 +22,7 @@ const HEADER_BYTES: usize = 12;
 const DATA_BYTES: usize = FRAGMENT_BYTES - HEADER_BYTES;
 const MESSAGE_BYTES_MAX: usize = CHUNK_BYTES + BLOCK_BYTES;
 /// Queue limits for single-fragment messages and for longer ones.
-const QUEUED_MAX: [usize; 2] = [256, 32];
+const QUEUED_MAX: [usize; 2] = [256, DISTSTORE_TRANSFERS_MAX + DISTSTORE_SERVED_MAX];
 /// Maximum number of incomplete messages. There is more than one only if fragments were lost.
 const PARTIAL_MAX: usize = 8;
 
@@ -101,7 +103,7 @@ pub enum ChunkError {
 }
 
 impl ReplicaMessage {
-    fn data(&mut self) -> Option<&mut Vec<u8>> {
+    fn data(&mut self) -> Option<&mut Rc<Vec<u8>>> {
         match self {
             Self::Request(
                 _,
@@ -118,16 +120,24 @@ impl ReplicaMessage {
     fn parse(bytes: &[u8]) -> Option<Self> {
         let (mut message, rest) = decode::<Self>(bytes).ok()?;
         if let Some(data) = message.data() {
-            *data = rest.into();
+            *data = rest.to_vec().into();
         }
         Some(message)
     }
 }
 
+struct OutgoingMessage {
+    number: u32,
+    /// The encoded message, which `data` follows.
+    head: Vec<u8>,
+    data: Rc<Vec<u8>>,
+    sent_bytes: usize,
+}
+
 struct Fragments {
     number: u32,
     bytes: Vec<u8>,
-    /// Bitmap of the fragments still to be sent or received.
+    /// Bitmap of the fragments still to be received.
     remaining: u64,
 }
 
@@ -144,8 +154,35 @@ pub struct ReplicaPeer {
     pub missed: ShardSet,
     pub calls: Vec<(u64, Sender<ChunkResponse>)>,
     /// Separate queues for short and long messages, so that short ones can overtake.
-    queues: [VecDeque<Fragments>; 2],
+    queues: [VecDeque<OutgoingMessage>; 2],
     partial: VecDeque<Fragments>,
+}
+
+impl OutgoingMessage {
+    fn len(&self) -> usize {
+        self.head.len() + self.data.len()
+    }
+
+    /// The bytes that have not been sent, in two parts.
+    fn unsent(&self) -> [&[u8]; 2] {
+        let head = self.head.get(self.sent_bytes..).unwrap_or_default();
+        [
+            head,
+            &self.data[self.sent_bytes.saturating_sub(self.head.len())..],
+        ]
+    }
+
+    fn next_fragment<'a>(&self, buffer: &'a mut [u8; FRAGMENT_BYTES]) -> &'a [u8] {
+        let index = self.sent_bytes / DATA_BYTES;
+        let header = [self.number, self.len() as u32, index as u32].map(u32::to_le_bytes);
+        let ([head, data], mut length) = (self.unsent(), 0);
+        for part in [header.as_flattened(), head, data] {
+            let count = part.len().min(FRAGMENT_BYTES - length);
+            buffer[length..][..count].copy_from_slice(&part[..count]);
+            length += count;
+        }
+        &buffer[..length]
+    }
 }
 
 impl Fragments {
@@ -169,33 +206,26 @@ impl ReplicaPeer {
 
     /// Queues a message; returns `false` if the queue is full.
     pub(crate) fn send(&mut self, number: u32, mut message: ReplicaMessage) -> bool {
-        let mut bytes = encode(&message);
-        bytes.extend_from_slice(message.data().map_or(&[], |it| it));
-        let class = usize::from(bytes.len() > DATA_BYTES);
+        let message = OutgoingMessage {
+            number,
+            head: encode(&message),
+            data: message.data().cloned().unwrap_or_default(),
+            sent_bytes: 0,
+        };
+        let class = usize::from(message.len() > DATA_BYTES);
         let has_space = self.queues[class].len() < QUEUED_MAX[class];
-        self.queues[class].extend(has_space.then(|| Fragments::new(number, bytes)));
+        self.queues[class].extend(has_space.then_some(message));
         has_space
     }
 
     pub fn transmit(&mut self, sink: &mut dyn FnMut(&[u8]) -> bool) {
         for queue in &mut self.queues {
-            while let Some(Fragments {
-                number,
-                bytes,
-                remaining,
-            }) = queue.front_mut()
-            {
-                let index = remaining.trailing_zeros();
-                let header = [*number, bytes.len() as u32, index].map(u32::to_le_bytes);
-                let data = bytes
-                    .chunks(DATA_BYTES)
-                    .nth(index as usize)
-                    .unwrap_or_default();
-                if !sink(&[header.as_flattened(), data].concat()) {
+            while let Some(message) = queue.front_mut() {
+                if !sink(message.next_fragment(&mut [0; FRAGMENT_BYTES])) {
                     return;
                 }
-                *remaining &= *remaining - 1;
-                if *remaining == 0 {
+                message.sent_bytes += DATA_BYTES;
+                if message.sent_bytes >= message.len() {
                     queue.pop_front();
                 }
             }

@@ -6,7 +6,7 @@
 //! Invariant: the responses that form a quorum come from one round, and therefore from one epoch.
 
 use crate::DISTSTORE_TRANSFERS_MAX;
-use crate::chunk::{BLOCK_BYTES, ChunkSpan, StampedBlocks, shard_of};
+use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks, shard_of};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{PlacementMap, ShardMember, ShardPlacement};
 use crate::node::{ObjectNode, REQUEST_TIMEOUT};
@@ -23,6 +23,12 @@ use rayos_base::time::{Duration, Instant};
 /// How long a round waits for responses. A call ends sooner if the node that it was sent to falls silent.
 pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// The number of concurrent transfers that even a small or slow node allows.
+const WINDOW_MIN: usize = 8;
+/// The spare heap that each transfer in the window needs. Reads, writes and other nodes' requests all hold chunks.
+const HEAP_BYTES_PER_TRANSFER: usize = 8 * CHUNK_BYTES;
+/// A transfer that takes longer halves the window. Queues must stay short, because a round that times out is resent.
+const LATENCY_TARGET: Duration = Duration::from_millis(500);
 
 /// One round of requests to the replicas of a shard.
 pub(crate) struct QuorumRound {
@@ -149,9 +155,12 @@ impl QuorumRound {
         self.shard().is_quorum(&|it| self.response_of(it).is_some())
     }
 
-    pub(crate) fn is_unanimous(&self) -> bool {
-        let mut holders = self.shard().holders();
-        holders.all(|it| self.response_of(it).is_some())
+    /// The nodes whose replicas have not responded.
+    pub(crate) fn silent_nodes(&self) -> impl Iterator<Item = u8> {
+        let holders = self.shard().holders();
+        holders
+            .filter(|it| self.response_of(*it).is_none())
+            .map(|it| it.node)
     }
 
     pub(crate) fn intersects_quorums(&self) -> bool {
@@ -197,16 +206,8 @@ impl QuorumRound {
                 node.state().peer(member.node).slow_until = now + REQUEST_TIMEOUT;
             }
         }
-        for member in self
-            .shard()
-            .holders()
-            .filter(|it| self.response_of(*it).is_none())
-        {
-            let mut state = self.node.state();
-            match member.node == self.node.number {
-                true => state.own.stale.set(self.shard, true),
-                false => state.peer(member.node).missed.set(self.shard, true),
-            }
+        for silent in self.silent_nodes() {
+            node.record_miss(silent, self.shard);
         }
     }
 
@@ -228,6 +229,15 @@ impl QuorumRound {
 }
 
 impl ObjectNode {
+    /// Has the replica on `node` compare a shard in which it has missed a write.
+    pub(crate) fn record_miss(&self, node: u8, shard: usize) {
+        let mut state = self.state();
+        match node == self.number {
+            true => state.own.stale.set(shard, true),
+            false => state.peer(node).missed.set(shard, true),
+        }
+    }
+
     /// Sends a request to a member. The call is cancelled if the member is down or goes down.
     pub fn call_replica(
         &self,
@@ -257,7 +267,16 @@ impl ObjectNode {
 pub(crate) struct Transfers {
     reads: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
     writes: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
+    /// The chunks that readers hold beyond their guaranteed number.
+    read_ahead: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
+    /// The window that latency allows. It grows and shrinks like that of TCP.
+    congestion_window: usize,
     pub used_at: Instant,
+}
+
+pub(crate) struct TransferSlot {
+    _permit: SemaphorePermit,
+    started_at: Instant,
 }
 
 /// Reads and writes chunks, repeating rounds until one has a quorum.
@@ -266,16 +285,50 @@ pub(crate) struct QuorumClient<'a> {
 }
 
 impl QuorumClient<'_> {
-    pub(crate) async fn transfer_slot(&self, is_write: bool) -> ObjectStoreResult<SemaphorePermit> {
-        let slot = self.node.tasks.timeout(REQUEST_TIMEOUT, || {
-            let mut state = self.node.state();
-            state.transfers.used_at = self.node.now();
-            match is_write {
-                true => state.transfers.writes.try_acquire(),
-                false => state.transfers.reads.try_acquire(),
-            }
+    /// The number of reads that may be in flight, and likewise of writes.
+    pub(crate) fn window(&self) -> usize {
+        let state = self.node.state();
+        let affordable = state.spare_bytes / HEAP_BYTES_PER_TRANSFER;
+        let window = state.transfers.congestion_window.min(affordable);
+        window.clamp(WINDOW_MIN, DISTSTORE_TRANSFERS_MAX)
+    }
+
+    pub(crate) async fn transfer_slot(&self, is_write: bool) -> ObjectStoreResult<TransferSlot> {
+        let permit = self.node.tasks.timeout(REQUEST_TIMEOUT, || {
+            let (window, transfers) = (self.window(), &mut self.node.state().transfers);
+            transfers.used_at = self.node.now();
+            let slots = match is_write {
+                true => &transfers.writes,
+                false => &transfers.reads,
+            };
+            slots
+                .try_acquire()
+                .filter(|_| slots.used_permits() <= window)
         });
-        slot.await.ok_or(ObjectStoreError::NoQuorum)
+        Ok(TransferSlot {
+            _permit: permit.await.ok_or(ObjectStoreError::NoQuorum)?,
+            started_at: self.node.now(),
+        })
+    }
+
+    /// Ends a transfer, and adapts the window to the time that it took.
+    pub(crate) fn release(&self, slot: TransferSlot) {
+        let (window, transfers) = (self.window(), &mut self.node.state().transfers);
+        let in_flight = transfers.reads.used_permits() + transfers.writes.used_permits();
+        if self.node.now().since(slot.started_at) > LATENCY_TARGET {
+            transfers.congestion_window = window / 2;
+        } else if 4 * in_flight >= window {
+            transfers.congestion_window = window + 1;
+        }
+    }
+
+    /// Lets a reader fetch one more chunk ahead. The permit is held until the chunk is consumed.
+    pub(crate) fn try_read_ahead(&self) -> Option<SemaphorePermit> {
+        let (window, state) = (self.window(), self.node.state());
+        let permits = &state.transfers.read_ahead;
+        permits
+            .try_acquire()
+            .filter(|_| permits.used_permits() <= window - WINDOW_MIN)
     }
 
     /// Writes the blocks until a majority of replicas has them. The caller must then finish the round.
@@ -311,12 +364,13 @@ impl QuorumClient<'_> {
         source: ReadSource,
     ) -> Receiver<ObjectStoreResult<StampedBlocks>> {
         self.node.spawn(async move |node| {
-            let _slot = node.quorum().transfer_slot(false).await?;
+            let slot = node.quorum().transfer_slot(false).await?;
             let result = match source {
                 ReadSource::Majority => node.quorum().read_majority(span).await,
                 ReadSource::Any => node.quorum().read_one(span, None).await,
                 ReadSource::Epoch(epoch) => node.quorum().read_one(span, Some(epoch)).await,
             };
+            node.quorum().release(slot);
             match &result {
                 Ok(blocks) => node.state().counters.read_bytes += blocks.data.len() as u64,
                 Err(_) => node.state().counters.failed += 1,

@@ -4,7 +4,7 @@
 //! access that chunk. A damaged chunk serves no requests until it has been replaced.
 
 use crate::chunk::{
-    BLOCK_BYTES, CHUNK_BLOCKS, ChunkSpan, STORED_CHUNK_BLOCKS, StampedBlocks, is_stripe, shard_of,
+    CHUNK_BLOCKS, ChunkSpan, STORED_CHUNK_BLOCKS, StampedBlocks, is_stripe, shard_of,
 };
 use crate::map::{PlacementMap, ShardSet};
 use crate::node::{ObjectNode, ReplicaIo, ReplicaIoKind, ReplicaIoSender};
@@ -20,8 +20,8 @@ use rayos_base::oneshot::channel;
 use rayos_base::task::LocalSemaphore;
 use rayos_base::time::{Duration, Instant};
 
-/// Maximum number of concurrent disk requests; each holds a chunk in memory.
-pub const CHUNK_LOCKS_MAX: usize = 12;
+/// Maximum number of concurrent disk requests; each holds a chunk in memory. Concurrent writes share a commit of the pool.
+pub const CHUNK_LOCKS_MAX: usize = 32;
 /// The delay before a damaged chunk is repaired. It lets any write that this replica has acknowledged reach a majority
 /// first.
 const REPAIR_AFTER: Duration = ROUND_TIMEOUT.saturating_add(Duration::from_secs(1));
@@ -69,11 +69,15 @@ impl LocalReplica<'_> {
             }
             ChunkOperation::Write(span, blocks) if fits(span, &blocks) => {
                 let lock = lock(span.chunk).await?;
+                if self.can_overwrite(request.epoch, span, &blocks) {
+                    self.store(&lock, span.chunk, span.count, blocks).await?;
+                    return Ok(contents);
+                }
                 let mut stored = self.load(&lock, span.chunk, CHUNK_BLOCKS).await?;
                 if stored.merge(span.first, &blocks) {
-                    let bytes = stored.emit(stored.used_blocks());
-                    drop((stored, blocks));
-                    self.store(&lock, span.chunk, bytes).await?;
+                    drop(blocks);
+                    self.store(&lock, span.chunk, stored.used_blocks(), stored)
+                        .await?;
                 }
             }
             ChunkOperation::Replace(span, blocks)
@@ -81,8 +85,7 @@ impl LocalReplica<'_> {
             {
                 let lock = lock(span.chunk).await?;
                 if self.state().damaged.contains_key(&span.chunk) {
-                    self.store(&lock, span.chunk, blocks.emit(CHUNK_BLOCKS))
-                        .await?;
+                    self.store(&lock, span.chunk, CHUNK_BLOCKS, blocks).await?;
                     self.state().damaged.remove(&span.chunk);
                     self.node.state().counters.repaired += 1;
                 }
@@ -108,6 +111,18 @@ impl LocalReplica<'_> {
             _ => return Err(ChunkError::Malformed),
         }
         Ok(contents)
+    }
+
+    /// Whether the locked chunk can hold nothing newer than `blocks`, so that it need not be read.
+    ///
+    /// A chunk has one owner per arena, and an object's chunk has one version. The next owner comes with a new arena,
+    /// and so with a higher epoch. After any request of that epoch, this one would not have got the lock.
+    fn can_overwrite(&self, epoch: u64, span: ChunkSpan, blocks: &StampedBlocks) -> bool {
+        let map = self.node.map();
+        map.epoch == epoch
+            && span.first == 0
+            && blocks.is_object_chunk(map.arena.epoch)
+            && !self.state().damaged.contains_key(&span.chunk)
     }
 
     /// Frees chunks if `agrees` accepts this node's map. Does nothing if a newer map is known to exist.
@@ -187,11 +202,9 @@ impl LocalReplica<'_> {
         match self
             .disk_io(lock, chunk, 1 + count as u64, ReplicaIoKind::Read)
             .await
-            .map(StampedBlocks::parse)
         {
-            Ok(Some(blocks)) => Ok(blocks),
-            Ok(None) | Err(ChunkError::Damaged) => Err(self.on_damage(chunk)),
-            Err(error) => Err(error),
+            Err(ChunkError::Damaged) => Err(self.on_damage(chunk)),
+            result => result,
         }
     }
 
@@ -204,16 +217,18 @@ impl LocalReplica<'_> {
         ChunkError::Damaged
     }
 
-    async fn store(&self, lock: &Lock, chunk: u64, bytes: Vec<u8>) -> Result<(), ChunkError> {
+    /// Writes all stamps and the data of the first `count` blocks.
+    async fn store(
+        &self,
+        lock: &Lock,
+        chunk: u64,
+        count: usize,
+        blocks: StampedBlocks,
+    ) -> Result<(), ChunkError> {
         self.node.state().own.stored.set(shard_of(chunk), true);
-        self.disk_io(
-            lock,
-            chunk,
-            (bytes.len() / BLOCK_BYTES) as u64,
-            ReplicaIoKind::Write(bytes),
-        )
-        .await
-        .map(drop)
+        self.disk_io(lock, chunk, 1 + count as u64, ReplicaIoKind::Write(blocks))
+            .await
+            .map(drop)
     }
 
     async fn disk_io(
@@ -222,7 +237,7 @@ impl LocalReplica<'_> {
         chunk: u64,
         count: u64,
         operation: ReplicaIoKind,
-    ) -> Result<Vec<u8>, ChunkError> {
+    ) -> Result<StampedBlocks, ChunkError> {
         let ((sender, receiver), first) = (channel(), chunk * STORED_CHUNK_BLOCKS);
         let request = ReplicaIo {
             disk: lock.disk,

@@ -3,12 +3,13 @@
 //! Invariant: in each epoch, only one boot of one node writes to a volume, so block stamps need no consensus.
 
 use crate::DISTSTORE_VOLUMES_MAX;
-use crate::chunk::{BLOCK_BYTES, ChunkSpan, StampedBlocks};
+use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
-use crate::map::{Consistency, PlacementMap, ReplicatedVolume};
+use crate::map::{ChunkExtent, Consistency, PlacementMap, ReplicatedVolume};
 use crate::node::{ObjectNode, REQUEST_TIMEOUT};
 use crate::quorum::{QuorumRound, ReadSource};
 use alloc::collections::BTreeSet;
+use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -42,7 +43,10 @@ impl VolumeClient<'_> {
                 if map.volumes.len() == DISTSTORE_VOLUMES_MAX {
                     return Err(ObjectStoreError::TooManyVolumes);
                 }
-                let extent = edit.allocate(map, bytes.next_multiple_of(BLOCK_BYTES as u64))?;
+                let extent = ChunkExtent {
+                    bytes: bytes.next_multiple_of(BLOCK_BYTES as u64),
+                    ..edit.allocate(map, bytes.div_ceil(CHUNK_BYTES as u64), 0)?
+                };
                 let volume = ReplicatedVolume {
                     id: map.epoch,
                     extent,
@@ -157,7 +161,8 @@ impl VolumeClient<'_> {
             .collect();
         let mut all = Vec::new();
         for read in reads {
-            let StampedBlocks { stamps, mut data } = self.node.wait_result(read).await?;
+            let StampedBlocks { stamps, data } = self.node.wait_result(read).await?;
+            let mut data = Rc::unwrap_or_clone(data);
             let blocks = stamps.iter().zip(data.chunks_mut(BLOCK_BYTES));
             blocks
                 .filter(|(stamp, _)| stamp.epoch < extent.epoch)
@@ -191,7 +196,7 @@ impl VolumeClient<'_> {
                 if let Ok(mut round) = node.volumes().write_span(volume, span, part, sender).await {
                     round.finish().await;
                 }
-                drop(slot);
+                node.quorum().release(slot);
             });
             writes.push(receiver);
         }

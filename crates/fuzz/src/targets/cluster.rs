@@ -48,7 +48,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("mesh", mesh),
     ("diststore-catalog", diststore_catalog),
     ("diststore-chunk", |it| {
-        rayos_objects::StampedBlocks::parse(it.into())?
+        rayos_objects::StampedBlocks::parse(it)?
             .is_intact()
             .then_some(())
     }),

@@ -2,6 +2,7 @@
 
 mod catalog_size;
 mod history;
+mod puts;
 mod runs;
 mod simulation;
 

@@ -256,7 +256,7 @@ impl Run {
                         .blocks
                         .get(&(chunk * STORED_CHUNK_BLOCKS));
                     let stamps = header
-                        .and_then(|it| StampedBlocks::parse(it.clone()?))
+                        .and_then(|it| StampedBlocks::parse(it.as_ref()?))
                         .unwrap_or_default()
                         .stamps;
                     stamps

@@ -64,6 +64,8 @@ pub(crate) struct Simulation {
     pub cuts: BTreeSet<(usize, usize)>,
     pub slow: BTreeSet<(usize, usize)>,
     pub is_lossy: bool,
+    /// The number of changes that were proposed, whether or not they took effect.
+    pub swaps: u64,
     /// The most records and extents that one step of an engine has visited.
     pub step_visits_max: u64,
     pub catalog: Catalog,
@@ -92,6 +94,7 @@ impl Simulation {
             cuts: BTreeSet::new(),
             slow: BTreeSet::new(),
             is_lossy: false,
+            swaps: 0,
             step_visits_max: 0,
             catalog: Catalog::ordered_by_name(),
             log: Vec::new(),
@@ -257,6 +260,7 @@ impl Simulation {
             });
         }
         for (swap, reply) in node.catalog.swaps.take() {
+            self.swaps += u64::from(!swap.writes.is_empty());
             self.schedule(host, 10, move |sim| {
                 let result = (!sim.hosts[host].is_cut_from_store).then(|| sim.commit(swap));
                 let result = result.filter(|_| !(sim.is_lossy && sim.prng.one_in(30)));
@@ -310,7 +314,7 @@ impl Simulation {
             (Some(Bug::MovesWithoutCopying), ReplicaMessage::Response(_, Ok(contents))) => {
                 contents
                     .digests
-                    .fill(StampedBlocks::parse(vec![0; BLOCK_BYTES]).map(|it| it.digest()));
+                    .fill(StampedBlocks::parse(&[0; BLOCK_BYTES]).map(|it| it.digest()));
             }
             _ => {}
         }
@@ -356,35 +360,40 @@ impl Simulation {
             blocks,
             operation,
         }: ReplicaIo,
-    ) -> Result<Vec<u8>, ChunkError> {
-        let (host, mut read) = (&mut self.hosts[host], Vec::new());
+    ) -> Result<StampedBlocks, ChunkError> {
+        let host = &mut self.hosts[host];
         if self.bug == Some(Bug::AnswersBeforeDurable) && self.prng.one_in(200) {
             host.flushed = host.blocks.clone();
         }
         match operation {
             _ if disk != host.disk => return Err(ChunkError::Unavailable),
             ReplicaIoKind::Write(_) if host.is_full => return Err(ChunkError::Full),
-            ReplicaIoKind::Write(bytes) => host
-                .blocks
-                .extend(blocks.zip(bytes.chunks(BLOCK_BYTES).map(|it| Some(it.to_vec())))),
+            ReplicaIoKind::Write(chunk) => {
+                let mut bytes = vec![0xa5; blocks.clone().count() * BLOCK_BYTES];
+                chunk.emit(&mut bytes);
+                let bytes = bytes.chunks(BLOCK_BYTES).map(|it| Some(it.to_vec()));
+                host.blocks.extend(blocks.zip(bytes));
+            }
             ReplicaIoKind::Discard => host.blocks.retain(|block, _| !blocks.contains(block)),
             ReplicaIoKind::Read => {
                 host.disk_reads += 1;
-                read = vec![0; blocks.clone().count() * BLOCK_BYTES];
+                let mut read = vec![0; blocks.clone().count() * BLOCK_BYTES];
                 for (block, bytes) in host.blocks.range(blocks.clone()) {
                     match bytes {
                         Some(bytes) => read[(block - blocks.start) as usize * BLOCK_BYTES..]
                             [..BLOCK_BYTES]
                             .copy_from_slice(bytes),
                         None if self.bug == Some(Bug::ReadsDamageAsHole) => {
-                            return Ok(vec![0; read.len()]);
+                            read.fill(0);
+                            break;
                         }
                         None => return Err(ChunkError::Damaged),
                     }
                 }
+                return StampedBlocks::parse(&read).ok_or(ChunkError::Damaged);
             }
         }
-        Ok(read)
+        Ok(StampedBlocks::default())
     }
 
     pub(crate) fn commit(&mut self, mut swap: CatalogSwap) -> bool {

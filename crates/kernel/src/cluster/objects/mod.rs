@@ -29,7 +29,7 @@ use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 use rayos_objects::catalog::{Catalog, CatalogSwap};
-use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
+use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::map::PlacementMap;
 use rayos_objects::node::{ObjectNode, ObjectStoreEngine, ReplicaIoKind, ReplicaIoSender};
@@ -234,7 +234,7 @@ impl Running {
         let (now, node) = (cx.now(), self.engine.node.clone());
         node.state().wall_secs = cx.clock.at(now).map_or(0, |it| it.as_secs());
         node.state().access_keys = cx.get::<Security>().accounts.s3.clone();
-        node.state().has_memory = cx.spare_heap_bytes() > 2 * CHUNK_BYTES;
+        node.state().spare_bytes = cx.spare_heap_bytes();
         let cluster = cx.get_mut::<Cluster>();
         while let Some((from, fragment)) = cluster.next_message(ClusterChannel::Diststore) {
             node.receive_fragment(now, from, fragment);
@@ -527,7 +527,6 @@ impl ReplicaVolume {
             && let Some(number) = self.replies.iter().position(Option::is_none)
             && let Some((io, reply)) = state.replica.disk_requests.pop_front()
         {
-            has_progress = true;
             let volume = self.volume.filter(|it| it.1 == io.disk);
             let mut take_buffer = || {
                 self.buffers
@@ -536,14 +535,22 @@ impl ReplicaVolume {
             };
             let Some((volume, mut buffer)) = volume.and_then(|it| Some((it.0, take_buffer()?)))
             else {
+                if volume.is_some() && self.replies.iter().any(Option::is_some) {
+                    // Memory is short, so wait for the buffer of another request.
+                    state.replica.disk_requests.push_front((io, reply));
+                    break;
+                }
+                has_progress = true;
                 node.tasks.notify();
                 continue;
             };
+            has_progress = true;
+            let count = io.blocks.end - io.blocks.start;
             let operation = match io.operation {
                 ReplicaIoKind::Read => VolumeOperation::Read,
                 ReplicaIoKind::Discard => VolumeOperation::Discard,
-                ReplicaIoKind::Write(bytes) => {
-                    buffer.bytes_mut()[..bytes.len()].copy_from_slice(&bytes);
+                ReplicaIoKind::Write(blocks) => {
+                    blocks.emit(&mut buffer.bytes_mut()[..count as usize * BLOCK_BYTES]);
                     VolumeOperation::Write { is_synced: true }
                 }
             };
@@ -554,7 +561,7 @@ impl ReplicaVolume {
                 tag: number as u64,
                 operation,
                 block: io.blocks.start,
-                blocks: io.blocks.end - io.blocks.start,
+                blocks: count,
                 data: Some(buffer),
                 priority: IoPriority::DEFAULT,
             };
@@ -571,9 +578,10 @@ impl ReplicaVolume {
     pub(crate) fn on_done(&mut self, VolumeCompletion { request, result }: VolumeCompletion) {
         let result = match (result, &request.data, request.operation) {
             (Ok(()), Some(data), VolumeOperation::Read) => {
-                Ok(data.bytes()[..request.blocks as usize * BLOCK_BYTES].into())
+                let stored = &data.bytes()[..request.blocks as usize * BLOCK_BYTES];
+                StampedBlocks::parse(stored).ok_or(ChunkError::Damaged)
             }
-            (Ok(()), ..) => Ok(Vec::new()),
+            (Ok(()), ..) => Ok(StampedBlocks::default()),
             (Err(VolumeError::Damaged { damage }), _, operation) => {
                 if matches!(damage.kind, DamageKind::Map(_)) || operation != VolumeOperation::Read {
                     self.broken = self
