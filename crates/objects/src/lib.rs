@@ -31,6 +31,7 @@ pub mod catalog;
 pub mod chunk;
 pub mod error;
 mod lease;
+pub mod link;
 mod maintenance;
 pub mod map;
 pub mod node;

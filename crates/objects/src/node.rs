@@ -70,6 +70,11 @@ pub struct ObjectNodeState {
 }
 
 impl ObjectNodeState {
+    /// Whether there is memory for another message with a chunk.
+    pub(crate) const fn has_memory(&self) -> bool {
+        self.spare_bytes > 2 * CHUNK_BYTES
+    }
+
     pub(crate) const fn next_serial(&mut self) -> u64 {
         self.serial += 1;
         self.serial
@@ -201,21 +206,28 @@ impl ObjectNode {
     /// Handles a message fragment from another node.
     pub fn receive_fragment(&self, now: Instant, from: u8, fragment: &[u8]) {
         let mut state = self.state();
-        let (has_memory, peer) = (state.spare_bytes > 2 * CHUNK_BYTES, state.peer(from));
+        let (has_memory, peer) = (state.has_memory(), state.peer(from));
         let is_back = now >= peer.last_seen + LONG_ABSENCE;
         (peer.is_up, peer.last_seen) = (true, now);
         let message = peer.receive(fragment, has_memory);
         if is_back {
             state.own.stale = ShardSet::ALL;
         }
-        if message.is_some() {
-            self.tasks.notify();
+        drop(state);
+        if let Some(message) = message {
+            self.receive_message(from, message);
         }
+    }
+
+    pub(crate) fn receive_message(&self, from: u8, message: ReplicaMessage) {
+        let mut state = self.state();
+        let has_memory = state.has_memory();
+        self.tasks.notify();
         match message {
-            Some(ReplicaMessage::Heartbeat(heartbeat)) => {
+            ReplicaMessage::Heartbeat(heartbeat) => {
                 let peer = state.peer(from);
                 if heartbeat.disk.is_some_and(|it| it.is_writable) {
-                    peer.writable_at = now;
+                    peer.writable_at = peer.last_seen;
                 }
                 if core::mem::replace(&mut peer.heartbeat, heartbeat).boot != heartbeat.boot {
                     peer.calls.clear();
@@ -223,7 +235,7 @@ impl ObjectNode {
                     state.own.stale = ShardSet::ALL;
                 }
             }
-            Some(ReplicaMessage::Response(call, response)) => {
+            ReplicaMessage::Response(call, response) => {
                 if let Some((_, sender)) = state
                     .peer(from)
                     .calls
@@ -233,7 +245,7 @@ impl ObjectNode {
                     sender.send(response);
                 }
             }
-            Some(ReplicaMessage::Request(call, request)) => {
+            ReplicaMessage::Request(call, request) => {
                 let Some(slot) = state.replica.served.try_acquire().filter(|_| has_memory) else {
                     state.counters.refused += 1;
                     state.send(
@@ -250,7 +262,7 @@ impl ObjectNode {
                     drop(slot);
                 });
             }
-            None => {}
+            ReplicaMessage::LinkOffer(key) => state.peer(from).offered_key = Some(key),
         }
     }
 

@@ -32,6 +32,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(kv::shards::ShardMessage::decode_next(&mut it))
     }),
     ("diststore", diststore_peer),
+    ("diststore-link", diststore_link),
     ("traces", |it| accepted(traces::TraceMessage::parse(2, it))),
     ("bulk", |it| accepted(bulk::BulkHeader::parse(it))),
     ("notary", |it| {
@@ -103,6 +104,19 @@ fn diststore_peer(input: &[u8]) -> Option<()> {
             .filter_map(|it| peer.receive(it, true))
             .last(),
     )
+}
+
+/// Encrypts the first message as a record. The others follow it on the connection as they are.
+fn diststore_link(input: &[u8]) -> Option<()> {
+    let [mut sender, mut receiver] = [[7; 32]; 2].map(rayos_objects::link::RecordBuffer::new);
+    let (mut messages, mut last) = (messages(input), None);
+    let record = sender.seal([messages.next()?, &[]]);
+    for mut bytes in [record].into_iter().chain(messages) {
+        while !bytes.is_empty() {
+            last = receiver.open(&mut bytes).ok()?;
+        }
+    }
+    accepted(last)
 }
 
 /// Decodes a migration message without its length prefix, then writes its pages or restores its connections.

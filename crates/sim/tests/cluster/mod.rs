@@ -1,6 +1,7 @@
 //! Consensus and the replicated services.
 
 mod accounts;
+mod chunk_links;
 mod faults;
 mod joining;
 mod keys;

@@ -7,6 +7,7 @@
 
 mod commands;
 mod legacy;
+mod links;
 
 pub(crate) use commands::{start_storage, zero_access_keys};
 
@@ -75,6 +76,7 @@ struct Running {
     ports: ServicePorts,
     is_listening: bool,
     key_import: legacy::KeyImport,
+    links: links::TcpLinks,
     server: s3::S3Server,
     /// Epoch of the volume list last published to the storage subsystem.
     listed_epoch: u64,
@@ -160,6 +162,7 @@ impl Running {
             ports: ServicePorts::default(),
             is_listening: false,
             key_import: legacy::KeyImport::default(),
+            links: links::TcpLinks::default(),
             server: s3::S3Server::default(),
             listed_epoch: 0,
             logged: (0, false),
@@ -184,6 +187,7 @@ impl Running {
     fn stop(mut self, cx: &mut KernelContext) {
         let (now, node) = (cx.now(), self.engine.node.clone());
         drop(self.engine);
+        self.links.close(cx);
         let network = cx.get_mut::<Network>();
         network.with_open_streams(now, &self.ports, |streams| {
             self.server.step(now, &node, streams, 0)
@@ -239,6 +243,7 @@ impl Running {
         while let Some((from, fragment)) = cluster.next_message(ClusterChannel::Diststore) {
             node.receive_fragment(now, from, fragment);
         }
+        let has_input = self.links.receive(cx, &node);
         for (receiver, reply) in self.swaps.extract_if(.., |it| it.0.is_ready()) {
             reply.send(match receiver.try_recv().and_then(Result::ok) {
                 Some(Ok(is_applied)) => Ok(is_applied),
@@ -262,6 +267,7 @@ impl Running {
             local.submit(&node, &mut storage.volumes, &mut *cx.machine)
                 | self.complete_requests(&mut storage.volumes)
         });
+        self.wants_tick |= has_input | self.links.send(cx, &node);
         self.transmit(cx.get_mut());
     }
 
@@ -445,7 +451,8 @@ impl Subsystem for ObjectStore {
     }
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
-        let Some(node) = self.node() else { return };
+        let Some(running) = &self.running else { return };
+        let node = &running.engine.node;
         node.state().counters.visit(&[], visit);
         let at_risk = node
             .map()
@@ -456,11 +463,18 @@ impl Subsystem for ObjectStore {
         emit(
             &[],
             visit,
-            &[(
-                "diststore_shards_degraded",
-                "Shards with a failed replica.",
-                Value::Gauge(at_risk as u64),
-            )],
+            &[
+                (
+                    "diststore_shards_degraded",
+                    "Shards with a failed replica.",
+                    Value::Gauge(at_risk as u64),
+                ),
+                (
+                    "diststore_tcp_links",
+                    "Nodes to which chunks are sent over TCP.",
+                    Value::Gauge(running.links.outbound_count() as u64),
+                ),
+            ],
         );
     }
 }
