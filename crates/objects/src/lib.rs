@@ -29,6 +29,7 @@ extern crate rayos_base;
 
 pub mod catalog;
 pub mod chunk;
+mod confirm;
 pub mod error;
 mod lease;
 pub mod link;

@@ -369,6 +369,7 @@ impl ObjectStoreEngine {
         node.spawn(ObjectNode::report_misses);
         node.spawn(async |node| Repairer { node }.maintain_shards().await);
         node.spawn(async |node| Repairer { node }.repair_damage().await);
+        node.spawn(ObjectNode::confirm_objects);
         node.spawn(async |node| GarbageCollector { node }.run().await);
         Some(Self {
             node,

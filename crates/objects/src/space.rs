@@ -10,7 +10,8 @@ use crate::chunk::stripe_from;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkArena, ChunkExtent, PlacementMap};
 use crate::objects::ObjectRecord;
-use alloc::collections::BTreeMap;
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::mem::take;
 use core::ops::Range;
@@ -132,6 +133,7 @@ pub(crate) enum Coverage {
 pub struct SpaceMap {
     objects: ExtentCounts,
     unconfirmed: ExtentCounts,
+    pub(crate) unconfirmed_fields: BTreeSet<Box<[u8]>>,
     /// `None` if one of their records cannot be decoded.
     reservations: Option<Reservations>,
     /// The number of objects and parts that cannot be decoded.
@@ -161,7 +163,7 @@ impl SpaceMap {
                     has_new_reservations = true;
                 }
                 it if self.is_complete || *it < *self.next_field => {
-                    for (record, delta) in [(new, 1), (old.as_ref(), -1)] {
+                    for (record, delta) in [(old.as_ref(), -1), (new, 1)] {
                         self.count(it, record.map(|it| &**it), delta);
                     }
                 }
@@ -197,6 +199,11 @@ impl SpaceMap {
             self.unreadable = self.unreadable.saturating_add_signed(delta as isize);
             return;
         };
+        if delta < 0 {
+            self.unconfirmed_fields.remove(field);
+        } else if !object.is_replicated {
+            self.unconfirmed_fields.insert(field.into());
+        }
         for extent in object.extents {
             self.objects.add(extent, delta);
             if !object.is_replicated {

@@ -221,6 +221,30 @@ fn a_node_that_comes_back_compares_only_the_objects_that_it_may_have_missed() {
 }
 
 #[test]
+fn an_object_is_compared_no_more_once_all_replicas_have_it() {
+    let mut sim = Simulation::new(1, 3, &PlacementMap::new(1, 3, CHUNK_COUNT));
+    let name = || ObjectName::parse("bucket/missed");
+    let is_confirmed = |sim: &Simulation| name().find_record(&sim.catalog).unwrap().is_replicated;
+    sim.hosts[2].is_full = true;
+    let put =
+        async move |it: node::ObjectNode| it.put_object(name(), &vec![7; 40 * CHUNK_BYTES]).await;
+    sim.run_on(0, put).unwrap();
+    // Even a replica that does not know what it has missed is noticed.
+    sim.bug = Some(Bug::NeverCatchesUp);
+    sim.run_for(100_000);
+    assert!(!is_confirmed(&sim));
+    (sim.bug, sim.hosts[2].is_full) = (None, false);
+    assert!(sim.run_until(100, is_confirmed));
+    assert!(sim.hosts[2].blocks == sim.hosts[0].blocks);
+    sim.crash(2);
+    sim.run_for(2000);
+    sim.hosts.iter_mut().for_each(|it| it.disk_reads = 0);
+    sim.boot(2);
+    assert!(sim.run_until(20, Simulation::is_healthy));
+    assert!(sim.hosts.iter().all(|it| it.disk_reads == 0));
+}
+
+#[test]
 fn a_write_that_only_one_replica_has_spreads_even_if_that_one_missed_the_comparison() {
     let (mut sim, id) = sim_with_volume(3);
     sim.cuts.extend([(0, 1), (0, 2)]);
