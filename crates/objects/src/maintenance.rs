@@ -200,7 +200,7 @@ pub(crate) struct GarbageCollector {
 impl GarbageCollector {
     /// Errors are ignored, since the next iteration retries.
     pub(crate) async fn run(self) {
-        let (catalog, space) = (&self.node.catalog, &self.node.catalog.space);
+        let space = &self.node.catalog.space;
         loop {
             let _ = self.node.renew_leases().await;
             let is_leader = self.node.state().is_leader;

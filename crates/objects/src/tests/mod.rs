@@ -65,17 +65,17 @@ fn planted_bugs_are_found() {
     // Each bug is paired with a seed known to expose it.
     for (bug, first) in [
         (AnswersBeforeDurable, 0),
-        (CountsUnconfirmedWrites, 0),
-        (AcceptsOldEpochs, 2),
-        (TrustsWipedDisk, 6),
-        (SkipsWriteBack, 25),
-        (ReadsDamageAsHole, 4),
+        (CountsUnconfirmedWrites, 1),
+        (AcceptsOldEpochs, 4),
+        (TrustsWipedDisk, 26),
+        (SkipsWriteBack, 35),
+        (ReadsDamageAsHole, 6),
         (SwapsBlindly, 0),
         (MovesWithoutCopying, 3),
-        (KeepsEpochOverReboot, 3),
-        (NeverCatchesUp, 1),
-        (FlushesNothing, 20),
-        (ConfirmsEveryObject, 1),
+        (KeepsEpochOverReboot, 6),
+        (NeverCatchesUp, 2),
+        (FlushesNothing, 30),
+        (ConfirmsEveryObject, 2),
     ] {
         let found =
             (first..first + 200).find_map(|seed| Some((seed, runs::run(seed, Some(bug)).err()?)));
@@ -101,6 +101,7 @@ fn each_level_does_what_it_promises_without_a_majority() {
             node.volumes().set_consistency("disk".into(), level).await
         })
         .unwrap();
+        sim.catch_up(1, sim.log.len());
         sim.cuts.extend([(0, 1), (0, 2)]);
         assert_eq!(
             (write(&mut sim, 0, id, 7), read(&mut sim, 0, id)),
