@@ -1,6 +1,6 @@
 //! Distributed storage: block volumes and objects, replicated over nodes.
 //!
-//! All data is in one address space of chunks. The [`catalog`], a hash in the replicated store, records the owner of
+//! All data is in one address space of chunks. The [`catalog`], a table in the replicated store, records the owner of
 //! each range, and its [`map`] records which nodes hold it. The data bypasses Raft: it is written to a majority of its
 //! replicas (`quorum`), so a dead node requires neither an election nor a new map.
 //!
@@ -29,7 +29,10 @@ extern crate rayos_base;
 
 pub mod catalog;
 pub mod chunk;
+mod confirm;
 pub mod error;
+mod lease;
+pub mod link;
 mod maintenance;
 pub mod map;
 pub mod node;
@@ -39,6 +42,7 @@ mod quorum;
 mod repair;
 pub mod replica;
 pub mod s3;
+pub mod space;
 #[cfg(test)]
 mod tests;
 mod volume;
@@ -60,9 +64,9 @@ limits! {
     /// The maximum number of distributed volumes. It equals the limit on local volumes.
     DISTSTORE_VOLUMES_MAX = 32;
     /// The maximum number of concurrent client chunk reads per node, and likewise of writes. Others wait.
-    DISTSTORE_TRANSFERS_MAX = 8;
+    DISTSTORE_TRANSFERS_MAX = 64;
     /// The maximum number of requests from other nodes that a replica serves at once. Others are retried.
-    DISTSTORE_SERVED_MAX = 64;
+    DISTSTORE_SERVED_MAX = 128;
     /// The maximum number of damaged chunks queued for repair. A later scrub finds the rest again.
     DISTSTORE_DAMAGED_MAX = 1024;
     /// The maximum number of S3 requests served at once. Further requests wait in TCP buffers.

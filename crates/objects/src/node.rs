@@ -4,11 +4,12 @@
 //! `async` functions. They wait for conditions on the state, and all are polled, oldest first, after any event.
 //! Invariant: a task is never cancelled, except with the whole engine.
 
-use crate::catalog::{self, Catalog, CatalogClient, MAP_FIELD};
+use crate::catalog::{self, Catalog, CatalogChanges, CatalogClient, MAP_FIELD};
+use crate::chunk::{CHUNK_BYTES, StampedBlocks};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::lease::Leases;
 use crate::maintenance::{GarbageCollector, PlacementPlanner};
 use crate::map::{PlacementMap, ShardMember, ShardSet};
-use crate::objects::OpenWriters;
 use crate::peer::{ChunkError, ReplicaHeartbeat, ReplicaMessage, ReplicaPeer};
 use crate::quorum::{QuorumClient, Transfers};
 use crate::repair::Repairer;
@@ -33,7 +34,8 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const LONG_ABSENCE: Duration = Duration::from_secs(10);
 const PASSES_MAX: usize = 16;
 
-pub type ReplicaIoSender = Sender<Result<Vec<u8>, ChunkError>>;
+/// Takes the result of a request. Only a read has blocks.
+pub type ReplicaIoSender = Sender<Result<StampedBlocks, ChunkError>>;
 
 /// An I/O request for the node's local volume.
 pub struct ReplicaIo {
@@ -45,7 +47,7 @@ pub struct ReplicaIo {
 pub enum ReplicaIoKind {
     Read,
     /// Completes once the data is durable.
-    Write(Vec<u8>),
+    Write(StampedBlocks),
     Discard,
 }
 
@@ -53,20 +55,26 @@ pub enum ReplicaIoKind {
 pub struct ObjectNodeState {
     pub wall_secs: u64,
     pub is_leader: bool,
-    pub has_memory: bool,
+    /// The heap that optional work may use.
+    pub spare_bytes: usize,
     pub access_keys: Rc<AccessKeys>,
     pub peers: BTreeMap<u8, ReplicaPeer>,
     pub own: ReplicaHeartbeat,
     pub replica: LocalReplicaState,
     pub(crate) transfers: Transfers,
     pub early_writes: UnreplicatedWrites,
-    pub(crate) writers: OpenWriters,
+    pub(crate) leases: Leases,
     pub counters: ObjectStoreCounters,
     serial: u64,
     tasks: ExecutorHandle,
 }
 
 impl ObjectNodeState {
+    /// Whether there is memory for another message with a chunk.
+    pub(crate) const fn has_memory(&self) -> bool {
+        self.spare_bytes > 2 * CHUNK_BYTES
+    }
+
     pub(crate) const fn next_serial(&mut self) -> u64 {
         self.serial += 1;
         self.serial
@@ -101,6 +109,8 @@ pub struct ObjectNode {
 pub struct ObjectStoreEngine {
     pub node: ObjectNode,
     tasks: LocalSet,
+    /// Whether the space map needs further steps.
+    is_scanning: bool,
 }
 
 named_enum! {
@@ -196,21 +206,28 @@ impl ObjectNode {
     /// Handles a message fragment from another node.
     pub fn receive_fragment(&self, now: Instant, from: u8, fragment: &[u8]) {
         let mut state = self.state();
-        let (has_memory, peer) = (state.has_memory, state.peer(from));
+        let (has_memory, peer) = (state.has_memory(), state.peer(from));
         let is_back = now >= peer.last_seen + LONG_ABSENCE;
         (peer.is_up, peer.last_seen) = (true, now);
         let message = peer.receive(fragment, has_memory);
         if is_back {
             state.own.stale = ShardSet::ALL;
         }
-        if message.is_some() {
-            self.tasks.notify();
+        drop(state);
+        if let Some(message) = message {
+            self.receive_message(from, message);
         }
+    }
+
+    pub(crate) fn receive_message(&self, from: u8, message: ReplicaMessage) {
+        let mut state = self.state();
+        let has_memory = state.has_memory();
+        self.tasks.notify();
         match message {
-            Some(ReplicaMessage::Heartbeat(heartbeat)) => {
+            ReplicaMessage::Heartbeat(heartbeat) => {
                 let peer = state.peer(from);
                 if heartbeat.disk.is_some_and(|it| it.is_writable) {
-                    peer.writable_at = now;
+                    peer.writable_at = peer.last_seen;
                 }
                 if core::mem::replace(&mut peer.heartbeat, heartbeat).boot != heartbeat.boot {
                     peer.calls.clear();
@@ -218,7 +235,7 @@ impl ObjectNode {
                     state.own.stale = ShardSet::ALL;
                 }
             }
-            Some(ReplicaMessage::Response(call, response)) => {
+            ReplicaMessage::Response(call, response) => {
                 if let Some((_, sender)) = state
                     .peer(from)
                     .calls
@@ -228,7 +245,7 @@ impl ObjectNode {
                     sender.send(response);
                 }
             }
-            Some(ReplicaMessage::Request(call, request)) => {
+            ReplicaMessage::Request(call, request) => {
                 let Some(slot) = state.replica.served.try_acquire().filter(|_| has_memory) else {
                     state.counters.refused += 1;
                     state.send(
@@ -245,7 +262,7 @@ impl ObjectNode {
                     drop(slot);
                 });
             }
-            None => {}
+            ReplicaMessage::LinkOffer(key) => state.peer(from).offered_key = Some(key),
         }
     }
 
@@ -338,7 +355,7 @@ impl ObjectStoreEngine {
         let state = ObjectNodeState {
             tasks: tasks.handle().clone(),
             own,
-            has_memory: true,
+            spare_bytes: usize::MAX,
             ..ObjectNodeState::default()
         };
         let node = ObjectNode {
@@ -352,15 +369,30 @@ impl ObjectStoreEngine {
         node.spawn(ObjectNode::report_misses);
         node.spawn(async |node| Repairer { node }.maintain_shards().await);
         node.spawn(async |node| Repairer { node }.repair_damage().await);
+        node.spawn(ObjectNode::confirm_objects);
         node.spawn(async |node| GarbageCollector { node }.run().await);
-        Some(Self { node, tasks })
+        Some(Self {
+            node,
+            tasks,
+            is_scanning: true,
+        })
     }
 
-    /// Advances the engine. `version` must change whenever the catalog does.
-    pub fn step(&mut self, now: Instant, version: u64, catalog: Option<&Catalog>) {
+    /// Advances the engine. `changes` are those of the catalog since the last step, if they are known.
+    pub fn step(
+        &mut self,
+        now: Instant,
+        catalog: Option<&Catalog>,
+        changes: Option<CatalogChanges>,
+    ) {
+        let space = self.node.catalog.space.clone();
+        match catalog {
+            Some(catalog) => space.borrow_mut().update(catalog, changes),
+            None => drop(space.take()),
+        }
+        self.is_scanning = catalog.is_some() && !space.borrow().is_complete();
         let catalog = catalog.filter(|it| self.update_map(it).is_some());
         self.node.tasks.set_now(now);
-        self.node.catalog.version.set(version);
         for _ in 0..PASSES_MAX {
             self.tasks.poll_all();
             self.node.catalog.serve_lookups(catalog);
@@ -386,7 +418,7 @@ impl ObjectStoreEngine {
 
     pub fn next_deadline(&self) -> Instant {
         let tasks = &self.node.tasks;
-        if tasks.is_notified() {
+        if tasks.is_notified() || self.is_scanning {
             Instant::ZERO
         } else {
             tasks.next_deadline().unwrap_or(Instant::FAR_FUTURE)

@@ -1,26 +1,28 @@
 //! Messages to and from each peer, and whether the peer is alive.
 //!
 //! Messages are split into fragments that each fit in one datagram. The transport has only a few buffers for longer
-//! messages, and the replicated log needs them.
+//! messages, and the replicated log needs them. Long messages take a [`link`](crate::link) instead, if there is one.
 
 use crate::catalog::{decode, encode};
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
 use crate::map::ShardSet;
+use crate::{DISTSTORE_SERVED_MAX, DISTSTORE_TRANSFERS_MAX};
 use alloc::collections::VecDeque;
+use alloc::rc::Rc;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::oneshot::Sender;
 use rayos_base::time::Instant;
-use rayos_peer::FRAGMENT_BYTES;
+use rayos_peer::{FRAGMENT_BYTES, Key};
 use serde::{Deserialize, Serialize};
 
 /// The size of a fragment's header: the message number, the message length and the fragment index.
 const HEADER_BYTES: usize = 12;
 const DATA_BYTES: usize = FRAGMENT_BYTES - HEADER_BYTES;
-const MESSAGE_BYTES_MAX: usize = CHUNK_BYTES + BLOCK_BYTES;
+pub(crate) const MESSAGE_BYTES_MAX: usize = CHUNK_BYTES + BLOCK_BYTES;
 /// Queue limits for single-fragment messages and for longer ones.
-const QUEUED_MAX: [usize; 2] = [256, 32];
+const QUEUED_MAX: [usize; 2] = [256, DISTSTORE_TRANSFERS_MAX + DISTSTORE_SERVED_MAX];
 /// Maximum number of incomplete messages. There is more than one only if fragments were lost.
 const PARTIAL_MAX: usize = 8;
 
@@ -31,6 +33,8 @@ pub enum ReplicaMessage {
     Heartbeat(ReplicaHeartbeat),
     Request(u64, ChunkRequest),
     Response(u64, ChunkResponse),
+    /// Asks the node to connect, and to receive long messages that are encrypted with this key.
+    LinkOffer(Key),
 }
 
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
@@ -101,7 +105,7 @@ pub enum ChunkError {
 }
 
 impl ReplicaMessage {
-    fn data(&mut self) -> Option<&mut Vec<u8>> {
+    fn data(&mut self) -> Option<&mut Rc<Vec<u8>>> {
         match self {
             Self::Request(
                 _,
@@ -115,19 +119,27 @@ impl ReplicaMessage {
         }
     }
 
-    fn parse(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let (mut message, rest) = decode::<Self>(bytes).ok()?;
         if let Some(data) = message.data() {
-            *data = rest.into();
+            *data = rest.to_vec().into();
         }
         Some(message)
     }
 }
 
+pub(crate) struct OutgoingMessage {
+    number: u32,
+    /// The encoded message, which `data` follows.
+    head: Vec<u8>,
+    data: Rc<Vec<u8>>,
+    sent_bytes: usize,
+}
+
 struct Fragments {
     number: u32,
     bytes: Vec<u8>,
-    /// Bitmap of the fragments still to be sent or received.
+    /// Bitmap of the fragments still to be received.
     remaining: u64,
 }
 
@@ -143,9 +155,40 @@ pub struct ReplicaPeer {
     /// The shards in which the peer has missed writes from this node. The peer has not been told about them yet.
     pub missed: ShardSet,
     pub calls: Vec<(u64, Sender<ChunkResponse>)>,
+    /// The key of the peer's `LinkOffer`, until this node connects.
+    pub(crate) offered_key: Option<Key>,
+    /// Whether a TCP connection takes the long messages.
+    pub(crate) has_link: bool,
     /// Separate queues for short and long messages, so that short ones can overtake.
-    queues: [VecDeque<Fragments>; 2],
+    queues: [VecDeque<OutgoingMessage>; 2],
     partial: VecDeque<Fragments>,
+}
+
+impl OutgoingMessage {
+    fn len(&self) -> usize {
+        self.head.len() + self.data.len()
+    }
+
+    /// The bytes that have not been sent, in two parts.
+    pub(crate) fn unsent(&self) -> [&[u8]; 2] {
+        let head = self.head.get(self.sent_bytes..).unwrap_or_default();
+        [
+            head,
+            &self.data[self.sent_bytes.saturating_sub(self.head.len())..],
+        ]
+    }
+
+    fn next_fragment<'a>(&self, buffer: &'a mut [u8; FRAGMENT_BYTES]) -> &'a [u8] {
+        let index = self.sent_bytes / DATA_BYTES;
+        let header = [self.number, self.len() as u32, index as u32].map(u32::to_le_bytes);
+        let ([head, data], mut length) = (self.unsent(), 0);
+        for part in [header.as_flattened(), head, data] {
+            let count = part.len().min(FRAGMENT_BYTES - length);
+            buffer[length..][..count].copy_from_slice(&part[..count]);
+            length += count;
+        }
+        &buffer[..length]
+    }
 }
 
 impl Fragments {
@@ -169,33 +212,39 @@ impl ReplicaPeer {
 
     /// Queues a message; returns `false` if the queue is full.
     pub(crate) fn send(&mut self, number: u32, mut message: ReplicaMessage) -> bool {
-        let mut bytes = encode(&message);
-        bytes.extend_from_slice(message.data().map_or(&[], |it| it));
-        let class = usize::from(bytes.len() > DATA_BYTES);
+        let message = OutgoingMessage {
+            number,
+            head: encode(&message),
+            data: message.data().cloned().unwrap_or_default(),
+            sent_bytes: 0,
+        };
+        let class = usize::from(message.len() > DATA_BYTES);
         let has_space = self.queues[class].len() < QUEUED_MAX[class];
-        self.queues[class].extend(has_space.then(|| Fragments::new(number, bytes)));
+        self.queues[class].extend(has_space.then_some(message));
         has_space
     }
 
+    pub(crate) fn has_long_messages(&self) -> bool {
+        !self.queues[1].is_empty()
+    }
+
+    /// Takes the next long message, unless some of it has been sent as datagrams.
+    pub(crate) fn take_long_message(&mut self) -> Option<OutgoingMessage> {
+        self.queues[1].front().filter(|it| it.sent_bytes == 0)?;
+        self.queues[1].pop_front()
+    }
+
     pub fn transmit(&mut self, sink: &mut dyn FnMut(&[u8]) -> bool) {
-        for queue in &mut self.queues {
-            while let Some(Fragments {
-                number,
-                bytes,
-                remaining,
-            }) = queue.front_mut()
+        for (queue, has_link) in self.queues.iter_mut().zip([false, self.has_link]) {
+            while let Some(message) = queue
+                .front_mut()
+                .filter(|it| !has_link || it.sent_bytes > 0)
             {
-                let index = remaining.trailing_zeros();
-                let header = [*number, bytes.len() as u32, index].map(u32::to_le_bytes);
-                let data = bytes
-                    .chunks(DATA_BYTES)
-                    .nth(index as usize)
-                    .unwrap_or_default();
-                if !sink(&[header.as_flattened(), data].concat()) {
+                if !sink(message.next_fragment(&mut [0; FRAGMENT_BYTES])) {
                     return;
                 }
-                *remaining &= *remaining - 1;
-                if *remaining == 0 {
+                message.sent_bytes += DATA_BYTES;
+                if message.sent_bytes >= message.len() {
                     queue.pop_front();
                 }
             }

@@ -32,6 +32,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(kv::shards::ShardMessage::decode_next(&mut it))
     }),
     ("diststore", diststore_peer),
+    ("diststore-link", diststore_link),
     ("traces", |it| accepted(traces::TraceMessage::parse(2, it))),
     ("bulk", |it| accepted(bulk::BulkHeader::parse(it))),
     ("notary", |it| {
@@ -48,7 +49,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("mesh", mesh),
     ("diststore-catalog", diststore_catalog),
     ("diststore-chunk", |it| {
-        rayos_objects::StampedBlocks::parse(it.into())?
+        rayos_objects::StampedBlocks::parse(it)?
             .is_intact()
             .then_some(())
     }),
@@ -105,6 +106,19 @@ fn diststore_peer(input: &[u8]) -> Option<()> {
     )
 }
 
+/// Encrypts the first message as a record. The others follow it on the connection as they are.
+fn diststore_link(input: &[u8]) -> Option<()> {
+    let [mut sender, mut receiver] = [[7; 32]; 2].map(rayos_objects::link::RecordBuffer::new);
+    let (mut messages, mut last) = (messages(input), None);
+    let record = sender.seal([messages.next()?, &[]]);
+    for mut bytes in [record].into_iter().chain(messages) {
+        while !bytes.is_empty() {
+            last = receiver.open(&mut bytes).ok()?;
+        }
+    }
+    accepted(last)
+}
+
 /// Decodes a migration message without its length prefix, then writes its pages or restores its connections.
 fn migration(input: &[u8]) -> Option<()> {
     match wire::decode(input).ok()? {
@@ -126,7 +140,7 @@ fn migration(input: &[u8]) -> Option<()> {
 
 /// Builds a table from the messages that consist of `prefix` followed by `FIELD=VALUE`.
 fn table(input: &[u8], prefix: &str) -> Hash {
-    let mut table = Hash::default();
+    let mut table = Hash::ordered_by_name();
     for message in messages(input).filter_map(|it| it.strip_prefix(prefix.as_bytes())) {
         if let Some(at) = message.iter().position(|it| *it == b'=') {
             table.insert(&message[..at], message[at + 1..].into());
@@ -163,9 +177,13 @@ fn diststore_catalog(input: &[u8]) -> Option<()> {
             catalog::decode::<rayos_objects::ObjectRecord>(record).map(|it| it.0.size_bytes()),
         );
     }
-    accepted(catalog::extent_at(&table, 1));
+    let mut space = rayos_objects::space::SpaceMap::default();
+    while !space.is_complete() {
+        space.update(&table, Some(catalog::CatalogChanges::new()));
+    }
+    accepted(space.epoch_at(1));
     let mut map: rayos_objects::PlacementMap =
         catalog::get_record(&table, catalog::MAP_FIELD).ok()??;
     map.plan_moves();
-    accepted(catalog::SpaceMap::from_catalog(&table))
+    accepted(space.largest_free())
 }

@@ -1,6 +1,8 @@
 //! Simulation tests of distributed storage.
 
+mod catalog_size;
 mod history;
+mod puts;
 mod runs;
 mod simulation;
 
@@ -12,7 +14,19 @@ use crate::node::ReplicaState;
 use crate::objects::{ObjectName, ObjectRecord, ObjectWriter};
 use rayos_base::seeds::seeds;
 use simulation::{Bug, Simulation};
+use std::cell::Cell;
 use std::collections::BTreeSet;
+
+thread_local!(static VISITS: Cell<u64> = const { Cell::new(0) });
+
+/// Counts a record of the catalog, or an extent of the space map, that an iterator has returned.
+pub(crate) fn count_visit() {
+    VISITS.set(visits() + 1);
+}
+
+fn visits() -> u64 {
+    VISITS.get()
+}
 
 fn sim_with_volume(hosts: usize) -> (Simulation, u64) {
     let mut sim = Simulation::new(1, hosts, &PlacementMap::new(1, 3, CHUNK_COUNT));
@@ -51,17 +65,17 @@ fn planted_bugs_are_found() {
     // Each bug is paired with a seed known to expose it.
     for (bug, first) in [
         (AnswersBeforeDurable, 0),
-        (CountsUnconfirmedWrites, 0),
-        (AcceptsOldEpochs, 2),
-        (TrustsWipedDisk, 6),
-        (SkipsWriteBack, 25),
-        (ReadsDamageAsHole, 4),
+        (CountsUnconfirmedWrites, 1),
+        (AcceptsOldEpochs, 4),
+        (TrustsWipedDisk, 26),
+        (SkipsWriteBack, 35),
+        (ReadsDamageAsHole, 6),
         (SwapsBlindly, 0),
         (MovesWithoutCopying, 3),
-        (KeepsEpochOverReboot, 3),
-        (NeverCatchesUp, 1),
-        (FlushesNothing, 20),
-        (ConfirmsEveryObject, 1),
+        (KeepsEpochOverReboot, 6),
+        (NeverCatchesUp, 2),
+        (FlushesNothing, 30),
+        (ConfirmsEveryObject, 2),
     ] {
         let found =
             (first..first + 200).find_map(|seed| Some((seed, runs::run(seed, Some(bug)).err()?)));
@@ -87,6 +101,7 @@ fn each_level_does_what_it_promises_without_a_majority() {
             node.volumes().set_consistency("disk".into(), level).await
         })
         .unwrap();
+        sim.catch_up(1, sim.log.len());
         sim.cuts.extend([(0, 1), (0, 2)]);
         assert_eq!(
             (write(&mut sim, 0, id, 7), read(&mut sim, 0, id)),
@@ -204,6 +219,30 @@ fn a_node_that_comes_back_compares_only_the_objects_that_it_may_have_missed() {
     assert!(sim.hosts[2].blocks == sim.hosts[1].blocks);
     let count = reads(&sim) - before;
     assert!(count < OLD_CHUNKS as u64 / 2, "{count} reads");
+}
+
+#[test]
+fn an_object_is_compared_no_more_once_all_replicas_have_it() {
+    let mut sim = Simulation::new(1, 3, &PlacementMap::new(1, 3, CHUNK_COUNT));
+    let name = || ObjectName::parse("bucket/missed");
+    let is_confirmed = |sim: &Simulation| name().find_record(&sim.catalog).unwrap().is_replicated;
+    sim.hosts[2].is_full = true;
+    let put =
+        async move |it: node::ObjectNode| it.put_object(name(), &vec![7; 40 * CHUNK_BYTES]).await;
+    sim.run_on(0, put).unwrap();
+    // Even a replica that does not know what it has missed is noticed.
+    sim.bug = Some(Bug::NeverCatchesUp);
+    sim.run_for(100_000);
+    assert!(!is_confirmed(&sim));
+    (sim.bug, sim.hosts[2].is_full) = (None, false);
+    assert!(sim.run_until(100, is_confirmed));
+    assert!(sim.hosts[2].blocks == sim.hosts[0].blocks);
+    sim.crash(2);
+    sim.run_for(2000);
+    sim.hosts.iter_mut().for_each(|it| it.disk_reads = 0);
+    sim.boot(2);
+    assert!(sim.run_until(20, Simulation::is_healthy));
+    assert!(sim.hosts.iter().all(|it| it.disk_reads == 0));
 }
 
 #[test]

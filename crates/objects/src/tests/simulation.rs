@@ -2,7 +2,7 @@
 //!
 //! One seed determines the whole run.
 
-use crate::catalog::{Catalog, CatalogSwap, MAP_FIELD, decode, encode};
+use crate::catalog::{Catalog, CatalogChanges, CatalogSwap, MAP_FIELD, decode, encode};
 use crate::chunk::{BLOCK_BYTES, StampedBlocks};
 use crate::error::ObjectStoreError;
 use crate::map::{PlacementMap, ShardSet};
@@ -47,6 +47,8 @@ pub(crate) struct Host {
     pub is_full: bool,
     pub is_disk_stuck: bool,
     catalog: Catalog,
+    /// The changes that the engine has not seen yet.
+    changes: CatalogChanges,
     applied: usize,
     pub is_cut_from_store: bool,
 }
@@ -62,18 +64,23 @@ pub(crate) struct Simulation {
     pub cuts: BTreeSet<(usize, usize)>,
     pub slow: BTreeSet<(usize, usize)>,
     pub is_lossy: bool,
+    /// The number of changes that were proposed, whether or not they took effect.
+    pub swaps: u64,
+    /// The most records and extents that one step of an engine has visited.
+    pub step_visits_max: u64,
     pub catalog: Catalog,
-    log: Vec<CatalogSwap>,
+    pub log: Vec<CatalogSwap>,
     /// The scheduled events. An event is dropped if its host has rebooted since it was scheduled.
     events: BTreeMap<(Instant, u64), (usize, u64, Event)>,
 }
 
-fn apply(catalog: &mut Catalog, swap: &CatalogSwap) {
+fn apply(catalog: &mut Catalog, swap: &CatalogSwap, changes: &mut CatalogChanges) {
     for (field, value) in &swap.writes {
-        match value.is_empty() {
+        let old = match value.is_empty() {
             true => catalog.remove(field.as_bytes()),
             false => catalog.insert(field.as_bytes(), value[..].into()),
         };
+        changes.entry(field.as_bytes().into()).or_insert(old);
     }
 }
 
@@ -87,7 +94,9 @@ impl Simulation {
             cuts: BTreeSet::new(),
             slow: BTreeSet::new(),
             is_lossy: false,
-            catalog: Catalog::default(),
+            swaps: 0,
+            step_visits_max: 0,
+            catalog: Catalog::ordered_by_name(),
             log: Vec::new(),
             events: BTreeMap::new(),
         };
@@ -120,7 +129,7 @@ impl Simulation {
             .applied
             .saturating_sub(self.prng.below(30) as usize)
             .max(1);
-        (self.hosts[host].catalog, self.hosts[host].applied) = Default::default();
+        (self.hosts[host].catalog, self.hosts[host].applied) = (Catalog::ordered_by_name(), 0);
         self.catch_up(host, length);
         let boot = if self.bug == Some(Bug::KeepsEpochOverReboot) {
             (host as u64) << 32
@@ -225,16 +234,18 @@ impl Simulation {
         if !self.hosts[host].is_cut_from_store && self.prng.one_in(8) {
             self.catch_up(host, self.log.len());
         }
+        let visits = super::visits();
         let Host {
             engine,
             catalog,
-            applied,
+            changes,
             ..
         } = &mut self.hosts[host];
         engine
             .as_mut()
             .unwrap()
-            .step(self.now, *applied as u64, Some(catalog));
+            .step(self.now, Some(catalog), Some(take(changes)));
+        self.step_visits_max = self.step_visits_max.max(super::visits() - visits);
         let mut state = node.state();
         for (request, reply) in take(&mut state.replica.disk_requests) {
             let millis_max = if self.hosts[host].is_disk_stuck {
@@ -249,6 +260,7 @@ impl Simulation {
             });
         }
         for (swap, reply) in node.catalog.swaps.take() {
+            self.swaps += u64::from(!swap.writes.is_empty());
             self.schedule(host, 10, move |sim| {
                 let result = (!sim.hosts[host].is_cut_from_store).then(|| sim.commit(swap));
                 let result = result.filter(|_| !(sim.is_lossy && sim.prng.one_in(30)));
@@ -302,7 +314,7 @@ impl Simulation {
             (Some(Bug::MovesWithoutCopying), ReplicaMessage::Response(_, Ok(contents))) => {
                 contents
                     .digests
-                    .fill(StampedBlocks::parse(vec![0; BLOCK_BYTES]).map(|it| it.digest()));
+                    .fill(StampedBlocks::parse(&[0; BLOCK_BYTES]).map(|it| it.digest()));
             }
             _ => {}
         }
@@ -348,38 +360,43 @@ impl Simulation {
             blocks,
             operation,
         }: ReplicaIo,
-    ) -> Result<Vec<u8>, ChunkError> {
-        let (host, mut read) = (&mut self.hosts[host], Vec::new());
+    ) -> Result<StampedBlocks, ChunkError> {
+        let host = &mut self.hosts[host];
         if self.bug == Some(Bug::AnswersBeforeDurable) && self.prng.one_in(200) {
             host.flushed = host.blocks.clone();
         }
         match operation {
             _ if disk != host.disk => return Err(ChunkError::Unavailable),
             ReplicaIoKind::Write(_) if host.is_full => return Err(ChunkError::Full),
-            ReplicaIoKind::Write(bytes) => host
-                .blocks
-                .extend(blocks.zip(bytes.chunks(BLOCK_BYTES).map(|it| Some(it.to_vec())))),
+            ReplicaIoKind::Write(chunk) => {
+                let mut bytes = vec![0xa5; blocks.clone().count() * BLOCK_BYTES];
+                chunk.emit(&mut bytes);
+                let bytes = bytes.chunks(BLOCK_BYTES).map(|it| Some(it.to_vec()));
+                host.blocks.extend(blocks.zip(bytes));
+            }
             ReplicaIoKind::Discard => host.blocks.retain(|block, _| !blocks.contains(block)),
             ReplicaIoKind::Read => {
                 host.disk_reads += 1;
-                read = vec![0; blocks.clone().count() * BLOCK_BYTES];
+                let mut read = vec![0; blocks.clone().count() * BLOCK_BYTES];
                 for (block, bytes) in host.blocks.range(blocks.clone()) {
                     match bytes {
                         Some(bytes) => read[(block - blocks.start) as usize * BLOCK_BYTES..]
                             [..BLOCK_BYTES]
                             .copy_from_slice(bytes),
                         None if self.bug == Some(Bug::ReadsDamageAsHole) => {
-                            return Ok(vec![0; read.len()]);
+                            read.fill(0);
+                            break;
                         }
                         None => return Err(ChunkError::Damaged),
                     }
                 }
+                return StampedBlocks::parse(&read).ok_or(ChunkError::Damaged);
             }
         }
-        Ok(read)
+        Ok(StampedBlocks::default())
     }
 
-    fn commit(&mut self, mut swap: CatalogSwap) -> bool {
+    pub(crate) fn commit(&mut self, mut swap: CatalogSwap) -> bool {
         if self.bug == Some(Bug::ConfirmsEveryObject) {
             for (_, record) in swap.writes.iter_mut().filter(|it| it.0.starts_with("o/")) {
                 let (mut object, _) = decode::<ObjectRecord>(record).unwrap();
@@ -392,16 +409,20 @@ impl Simulation {
         };
         let is_applied = swap.expected.iter().all(holds) || self.bug == Some(Bug::SwapsBlindly);
         if is_applied && !swap.writes.is_empty() {
-            apply(&mut self.catalog, &swap);
+            apply(&mut self.catalog, &swap, &mut CatalogChanges::new());
             self.log.push(swap);
         }
         is_applied
     }
 
-    fn catch_up(&mut self, host: usize, length: usize) {
+    pub(crate) fn catch_up(&mut self, host: usize, length: usize) {
         let host = &mut self.hosts[host];
         while host.applied < length {
-            apply(&mut host.catalog, &self.log[host.applied]);
+            apply(
+                &mut host.catalog,
+                &self.log[host.applied],
+                &mut host.changes,
+            );
             host.applied += 1;
         }
     }

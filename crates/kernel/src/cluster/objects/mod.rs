@@ -7,6 +7,7 @@
 
 mod commands;
 mod legacy;
+mod links;
 
 pub(crate) use commands::{start_storage, zero_access_keys};
 
@@ -29,8 +30,8 @@ use rayos_base::metric::Usage;
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
-use rayos_objects::catalog::CatalogSwap;
-use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
+use rayos_objects::catalog::{Catalog, CatalogSwap};
+use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::map::PlacementMap;
 use rayos_objects::node::{ObjectNode, ObjectStoreEngine, ReplicaIoKind, ReplicaIoSender};
@@ -77,6 +78,7 @@ struct Running {
     ports: ServicePorts,
     is_listening: bool,
     key_import: legacy::KeyImport,
+    links: links::TcpLinks,
     server: s3::S3Server,
     /// Epoch of the volume list last published to the storage subsystem.
     listed_epoch: u64,
@@ -84,6 +86,12 @@ struct Running {
     logged: (u64, bool),
     /// Whether another tick is needed, because this one left work for a subsystem that runs earlier.
     wants_tick: bool,
+}
+
+/// This node's copy of the catalog. That of an old store is unordered, and not used, until the store has migrated it.
+pub(crate) fn catalog_of(cx: &KernelContext) -> Option<&Catalog> {
+    let table = cx.get::<Database>().table(CATALOG_TABLE)?.1;
+    table.filter(|it| it.is_ordered_by_name())
 }
 
 fn update_for(swap: CatalogSwap) -> TableUpdate {
@@ -145,15 +153,10 @@ impl ObjectStore {
 
 impl Running {
     fn new(cx: &mut KernelContext) -> Option<Box<Self>> {
-        cx.get::<Database>().table(CATALOG_TABLE)?.1?;
+        catalog_of(cx)?;
         let boot = u64::from_le_bytes(cx.random_bytes());
         let number = cx.boot_view().config.cluster.node.unwrap_or(1);
-        let engine = ObjectStoreEngine::new(
-            cx.now(),
-            number,
-            boot,
-            cx.get::<Database>().table(CATALOG_TABLE)?.1?,
-        )?;
+        let engine = ObjectStoreEngine::new(cx.now(), number, boot, catalog_of(cx)?)?;
         Some(Box::new(Self {
             engine,
             swaps: Vec::new(),
@@ -161,6 +164,7 @@ impl Running {
             ports: ServicePorts::default(),
             is_listening: false,
             key_import: legacy::KeyImport::default(),
+            links: links::TcpLinks::default(),
             server: s3::S3Server::default(),
             listed_epoch: 0,
             logged: (0, false),
@@ -191,6 +195,7 @@ impl Running {
     fn stop(mut self, cx: &mut KernelContext) {
         let (now, node) = (cx.now(), self.engine.node.clone());
         drop(self.engine);
+        self.links.close(cx);
         let network = cx.get_mut::<Network>();
         network.with_open_streams(now, &self.ports, |streams| {
             self.server.step(now, &node, streams, 0)
@@ -241,11 +246,12 @@ impl Running {
         let (now, node) = (cx.now(), self.engine.node.clone());
         node.state().wall_secs = cx.clock.at(now).map_or(0, |it| it.as_secs());
         node.state().access_keys = cx.get::<Security>().accounts.s3.clone();
-        node.state().has_memory = cx.spare_heap_bytes() > 2 * CHUNK_BYTES;
+        node.state().spare_bytes = cx.spare_heap_bytes();
         let cluster = cx.get_mut::<Cluster>();
         while let Some((from, fragment)) = cluster.next_message(ClusterChannel::Diststore) {
             node.receive_fragment(now, from, fragment);
         }
+        let has_input = self.links.receive(cx, &node);
         for (receiver, reply) in self.swaps.extract_if(.., |it| it.0.is_ready()) {
             reply.send(match receiver.try_recv().and_then(Result::ok) {
                 Some(Ok(is_applied)) => Ok(is_applied),
@@ -257,11 +263,8 @@ impl Running {
         self.take_work(&mut cx.get_mut::<Storage>().volumes, local);
         self.serve_s3(cx);
         if self.engine.next_deadline() <= now {
-            let (version, catalog) = cx
-                .get::<Database>()
-                .table(CATALOG_TABLE)
-                .unwrap_or_default();
-            self.engine.step(now, version, catalog);
+            let changes = cx.get_mut::<Database>().take_table_changes(CATALOG_TABLE);
+            self.engine.step(now, catalog_of(cx), changes);
             self.serve_s3(cx);
         }
         for (swap, reply) in node.catalog.swaps.borrow_mut().drain(..) {
@@ -272,6 +275,7 @@ impl Running {
             local.submit(&node, &mut storage.volumes, &mut *cx.machine)
                 | self.complete_requests(&mut storage.volumes)
         });
+        self.wants_tick |= has_input | self.links.send(cx, &node);
         self.transmit(cx.get_mut());
     }
 
@@ -455,7 +459,8 @@ impl Subsystem for ObjectStore {
     }
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
-        let Some(node) = self.node() else { return };
+        let Some(running) = &self.running else { return };
+        let node = &running.engine.node;
         node.state().counters.visit(&[], visit);
         let at_risk = node
             .map()
@@ -466,11 +471,18 @@ impl Subsystem for ObjectStore {
         emit(
             &[],
             visit,
-            &[(
-                "diststore_shards_degraded",
-                "Shards with a failed replica.",
-                Value::Gauge(at_risk as u64),
-            )],
+            &[
+                (
+                    "diststore_shards_degraded",
+                    "Shards with a failed replica.",
+                    Value::Gauge(at_risk as u64),
+                ),
+                (
+                    "diststore_tcp_links",
+                    "Nodes to which chunks are sent over TCP.",
+                    Value::Gauge(running.links.outbound_count() as u64),
+                ),
+            ],
         );
     }
 }
@@ -537,7 +549,6 @@ impl ReplicaVolume {
             && let Some(number) = self.replies.iter().position(Option::is_none)
             && let Some((io, reply)) = state.replica.disk_requests.pop_front()
         {
-            has_progress = true;
             let volume = self.volume.filter(|it| it.1 == io.disk);
             let mut take_buffer = || {
                 self.buffers
@@ -546,14 +557,22 @@ impl ReplicaVolume {
             };
             let Some((volume, mut buffer)) = volume.and_then(|it| Some((it.0, take_buffer()?)))
             else {
+                if volume.is_some() && self.replies.iter().any(Option::is_some) {
+                    // Memory is short, so wait for the buffer of another request.
+                    state.replica.disk_requests.push_front((io, reply));
+                    break;
+                }
+                has_progress = true;
                 node.tasks.notify();
                 continue;
             };
+            has_progress = true;
+            let count = io.blocks.end - io.blocks.start;
             let operation = match io.operation {
                 ReplicaIoKind::Read => VolumeOperation::Read,
                 ReplicaIoKind::Discard => VolumeOperation::Discard,
-                ReplicaIoKind::Write(bytes) => {
-                    buffer.bytes_mut()[..bytes.len()].copy_from_slice(&bytes);
+                ReplicaIoKind::Write(blocks) => {
+                    blocks.emit(&mut buffer.bytes_mut()[..count as usize * BLOCK_BYTES]);
                     VolumeOperation::Write { is_synced: true }
                 }
             };
@@ -564,7 +583,7 @@ impl ReplicaVolume {
                 tag: number as u64,
                 operation,
                 block: io.blocks.start,
-                blocks: io.blocks.end - io.blocks.start,
+                blocks: count,
                 data: Some(buffer),
                 priority: IoPriority::DEFAULT,
             };
@@ -581,9 +600,10 @@ impl ReplicaVolume {
     pub(crate) fn on_done(&mut self, VolumeCompletion { request, result }: VolumeCompletion) {
         let result = match (result, &request.data, request.operation) {
             (Ok(()), Some(data), VolumeOperation::Read) => {
-                Ok(data.bytes()[..request.blocks as usize * BLOCK_BYTES].into())
+                let stored = &data.bytes()[..request.blocks as usize * BLOCK_BYTES];
+                StampedBlocks::parse(stored).ok_or(ChunkError::Damaged)
             }
-            (Ok(()), ..) => Ok(Vec::new()),
+            (Ok(()), ..) => Ok(StampedBlocks::default()),
             (Err(VolumeError::Damaged { damage }), _, operation) => {
                 if matches!(damage.kind, DamageKind::Map(_)) || operation != VolumeOperation::Read {
                     self.broken = self
