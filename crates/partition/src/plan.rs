@@ -32,6 +32,10 @@ const UPDATES: Guid = Guid::new(0x7c1e_52d4, 0x3b96, 0x4f0a, 0x9d27, 0x5261_794f
 const SHARE: u64 = 8;
 const EXCHANGE_BOUNDS: (u64, u64) = (4 * MEBIBYTE, 1024 * MEBIBYTE);
 const LOG_BOUNDS: (u64, u64) = (4 * MEBIBYTE, 512 * MEBIBYTE);
+/// On a large disk, the log partition has an extension of 1/32 of the disk. Only the store's log gets it, because the
+/// longer that log is, the less often the store is rewritten. Other logs would only take longer to read at boot.
+const EXTENSION_SHARE: u64 = 32;
+const EXTENSION_BOUNDS: (u64, u64) = (256 * MEBIBYTE, 32 * 1024 * MEBIBYTE);
 const POOL_MIN: u64 = 8 * MEBIBYTE;
 
 /// The partitions of a formatted disk.
@@ -58,7 +62,11 @@ impl DiskLayout {
     /// Plans the partitions of a disk. `sectors` is the size of the disk.
     pub fn plan(disk: usize, sectors: u64) -> Result<Self, DiskTooSmall> {
         let of = |(min, max): (u64, u64)| (sectors / SHARE / ALIGNMENT * ALIGNMENT).clamp(min, max);
-        let (exchange, log) = (of(EXCHANGE_BOUNDS), of(LOG_BOUNDS));
+        let extension = match sectors / EXTENSION_SHARE / ALIGNMENT * ALIGNMENT {
+            small if small < EXTENSION_BOUNDS.0 => 0,
+            share => share.min(EXTENSION_BOUNDS.1),
+        };
+        let (exchange, log) = (of(EXCHANGE_BOUNDS), of(LOG_BOUNDS) + extension);
         let min = ALIGNMENT + EXCHANGE_BOUNDS.0 + LOG_BOUNDS.0 + POOL_MIN + BACKUP_SECTORS;
         let too_small = DiskTooSmall { sectors, min };
         let log_first = ALIGNMENT + exchange;
@@ -158,10 +166,20 @@ impl DiskLayout {
         }
     }
 
+    fn log_extension(&self) -> Option<DiskRegion> {
+        let sectors = self.log.sectors.saturating_sub(LOG_BOUNDS.1);
+        let extension = self.log.subregion(LOG_BOUNDS.1, sectors);
+        extension.filter(|_| sectors >= EXTENSION_BOUNDS.0)
+    }
+
     /// The region of a log within the log partition.
     pub(crate) fn log_area(&self, area: &LogArea) -> DiskRegion {
+        if let Some(extension) = self.log_extension().filter(|_| *area == LogArea::STORE) {
+            return extension;
+        }
+        let sectors = self.log.sectors.min(LOG_BOUNDS.1);
         // Round the boundaries down to whole pages of 4 KiB.
-        let at = |part| self.log.sectors / 8 / 8 * 8 * part / (LogArea::PART_COUNT / 8) / 8 * 8;
+        let at = |part| sectors / 8 / 8 * 8 * part / (LogArea::PART_COUNT / 8) / 8 * 8;
         let first = at(area.first);
         DiskRegion {
             disk: self.log.disk,
@@ -204,7 +222,8 @@ pub(crate) fn initial_images(
     // Format the unassigned areas too, so that subsystems do not find old logs there.
     let free = (LogArea::FIRST_UNFORMATTED_PART..LogArea::PART_COUNT)
         .map(|part| LogArea::small("", part, 1));
-    for area in logs.into_iter().chain(free) {
+    let store = layout.log_extension().map(|_| LogArea::STORE);
+    for area in logs.into_iter().chain(free).chain(store) {
         let setup = log_setup(layout, &area);
         // A planned layout has space for every log.
         if let Ok(image) = LogImage::new(&setup, prng.next_u64()) {
@@ -258,6 +277,20 @@ mod tests {
         }
         assert!(DiskLayout::plan(0, 17 * MEBIBYTE).is_err());
         assert!(DiskLayout::plan(0, 3).is_err());
+    }
+
+    #[test]
+    fn only_the_log_of_the_store_grows_with_a_large_disk() {
+        let mut layout = DiskLayout::plan(0, 200 * 1024 * MEBIBYTE).unwrap();
+        let sizes = |layout: &DiskLayout| {
+            [LogArea::AUDIT, LogArea::STORE].map(|it| layout.log_area(&it).sectors / MEBIBYTE)
+        };
+        assert_eq!(sizes(&layout), [128, 6400]);
+        let store = layout.log_area(&LogArea::STORE);
+        assert_eq!(store.first + store.sectors, layout.pool.first);
+        // Earlier versions formatted the disk like this.
+        layout.log.sectors = 512 * MEBIBYTE;
+        assert_eq!(sizes(&layout), [128, 128]);
     }
 
     #[test]

@@ -65,8 +65,9 @@ impl Raft {
             return self.probe_removal(now);
         }
         let (_, members) = self.log.members();
-        // Do not campaign with a log that the leader's snapshot is about to replace.
-        if self.is_removed || self.replaces_log() {
+        // Do not campaign with a log that the leader's snapshot is about to replace. Loading a file takes long, and
+        // a leader could serve nobody meanwhile.
+        if self.is_removed || self.replaces_log() || self.is_loading_file() {
             return;
         }
         let others = members.voters().filter(|member| *member != self.me);

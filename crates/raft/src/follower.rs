@@ -2,10 +2,11 @@
 
 use crate::message::{AppendEntries, AppendReject, AppendResponse, RaftMessageBody, SnapshotChunk};
 use crate::node::{Raft, Role};
-use crate::persistence::SnapshotSave;
-use crate::snapshot::RaftSnapshot;
-use crate::{Index, LogPosition, Member, Term};
-use alloc::sync::Arc;
+use crate::snapshot::SnapshotBuilder;
+use crate::{
+    FILE_CHUNKS_MAX, Index, LogPosition, Member, RAFT_CHUNK_BYTES, RAFT_CHUNKS_IN_FLIGHT_MAX,
+    RAFT_FILE_WRITES_MAX, Term,
+};
 use core::iter::once;
 use rayos_base::time::Instant;
 
@@ -44,9 +45,11 @@ impl Follower {
 /// the new leader's snapshot may have different bytes.
 pub(crate) struct IncomingSnapshot {
     term: Term,
-    started_at: Instant,
-    pub snapshot: RaftSnapshot,
+    leader: Member,
+    pub builder: SnapshotBuilder,
     pub count: u32,
+    /// Whether a chunk has not been answered. The answer waits while the disk is behind, which slows the leader down.
+    owes_ack: bool,
 }
 
 impl Raft {
@@ -97,9 +100,7 @@ impl Raft {
                     return Err(());
                 }
             } else if is_new {
-                let compactable = self.compactable_index();
-                let bytes_max = self.settings.log_bytes_max;
-                if self.replaces_log() || !self.log.reserve(&entry, bytes_max, compactable) {
+                if self.replaces_log() || !self.reserve(&entry) {
                     self.counters.full += 1;
                     reject = Some(AppendReject::Full);
                     break;
@@ -178,31 +179,72 @@ impl Raft {
             return;
         }
         let term = self.term();
-        let mut receiving = match self.snapshots.receiving.take() {
-            Some(before) if before.term == term && before.snapshot.at == at => before,
-            _ => IncomingSnapshot {
-                term,
-                started_at: now,
-                snapshot: RaftSnapshot::empty(at, chunk.members),
-                count: chunk.count,
-            },
+        let is_same = |it: &IncomingSnapshot| it.term == term && it.builder.snapshot.at == at;
+        let before = self.snapshots.receiving.take().filter(is_same);
+        let Some(mut receiving) = before.or_else(|| self.begin_receiving(now, leader, &chunk))
+        else {
+            self.counters.full += 1;
+            return;
         };
-        let next = receiving.snapshot.chunks.len() as u32;
-        let bytes = receiving.snapshot.size_bytes() + chunk.bytes.len();
-        if chunk.number == next && next < receiving.count && !chunk.bytes.is_empty() {
-            if bytes > self.settings.snapshot_bytes_max {
-                self.counters.full += 1;
-                return;
-            }
-            receiving.snapshot.chunks.push(chunk.bytes);
+        let builder = &mut receiving.builder;
+        let Ok(writes) = builder.writes.poll() else {
+            return self.snapshots.on_failure(now);
+        };
+        if chunk.number == builder.snapshot.chunks
+            && chunk.number < receiving.count
+            && (1..=RAFT_CHUNK_BYTES).contains(&chunk.bytes.len())
+            && writes < RAFT_FILE_WRITES_MAX + RAFT_CHUNKS_IN_FLIGHT_MAX
+        {
+            builder.push(chunk.bytes);
         }
-        let (index, next) = (at.index, receiving.snapshot.chunks.len() as u32);
-        self.reply(leader, RaftMessageBody::ChunkAck { index, next });
-        if next == receiving.count {
-            let snapshot = Arc::new(receiving.snapshot);
-            self.snapshots.saving = Some(SnapshotSave::new(receiving.started_at, snapshot, true));
-        } else {
-            self.snapshots.receiving = Some(receiving);
+        receiving.owes_ack = true;
+        self.continue_receiving(receiving);
+    }
+
+    fn begin_receiving(
+        &mut self,
+        now: Instant,
+        leader: Member,
+        chunk: &SnapshotChunk,
+    ) -> Option<IncomingSnapshot> {
+        let chunks_max = self.settings.snapshot_bytes_max.div_ceil(RAFT_CHUNK_BYTES);
+        if chunk.count as usize > chunks_max || chunk.count > FILE_CHUNKS_MAX {
+            return None;
+        }
+        let bytes = u64::from(chunk.count) * RAFT_CHUNK_BYTES as u64;
+        Some(IncomingSnapshot {
+            term: self.term(),
+            leader,
+            builder: self.new_builder(now, chunk.at, chunk.members.clone(), bytes)?,
+            count: chunk.count,
+            owes_ack: false,
+        })
+    }
+
+    /// Sends the answer that waited for the disk, and drops a snapshot that nobody will complete.
+    pub(crate) fn step_receiving(&mut self, now: Instant) {
+        let Some(mut receiving) = self.snapshots.receiving.take() else {
+            return;
+        };
+        if receiving.builder.writes.poll().is_err() {
+            self.snapshots.on_failure(now);
+        } else if receiving.term == self.term() && receiving.builder.snapshot.at.index > self.commit
+        {
+            self.continue_receiving(receiving);
+        }
+    }
+
+    fn continue_receiving(&mut self, mut receiving: IncomingSnapshot) {
+        let snapshot = &receiving.builder.snapshot;
+        let (index, next) = (snapshot.at.index, snapshot.chunks);
+        let is_complete = next == receiving.count;
+        if (is_complete || receiving.builder.is_ready()) && core::mem::take(&mut receiving.owes_ack)
+        {
+            self.reply(receiving.leader, RaftMessageBody::ChunkAck { index, next });
+        }
+        match is_complete {
+            true => self.snapshots.begin_saving(receiving.builder, true),
+            false => self.snapshots.receiving = Some(receiving),
         }
     }
 }

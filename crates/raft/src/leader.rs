@@ -7,8 +7,8 @@ use crate::progress::{LeaderContext, PeerProgress, ProgressState};
 use crate::reads::ReadIndexState;
 use crate::status::ElectionReason;
 use crate::{
-    Index, LogPosition, Member, NodeId, RAFT_ENTRIES_MAX, RAFT_ENTRY_BYTES_MAX, RaftError, Term,
-    membership,
+    Index, LogPosition, Member, NodeId, RAFT_ENTRY_BYTES_MAX, RAFT_UNCOMMITTED_BYTES_MAX,
+    RaftError, Term, membership,
 };
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -286,16 +286,12 @@ impl Raft {
     }
 
     pub(crate) fn try_append(&mut self, payload: EntryPayload) -> Result<LogPosition, RaftError> {
-        let compactable = self.compactable_index();
         let term = self.term();
         let entry = RaftEntry { term, payload };
-        let bytes_max = self.settings.log_bytes_max;
         // Limit the uncommitted entries. A later leader must append an entry of its own to commit them, which
         // it cannot do if the followers' memory is full.
-        let (commit, last) = (self.commit, self.log.last().index);
-        let is_backlogged = last - commit > RAFT_ENTRIES_MAX as u64 / 4
-            || self.log.bytes_between(commit, last) > bytes_max as u64 / 4;
-        if is_backlogged || !self.log.reserve(&entry, bytes_max, compactable) {
+        let bytes_max = RAFT_UNCOMMITTED_BYTES_MAX.min(self.settings.log_bytes_max / 4);
+        if self.uncommitted_bytes() > bytes_max as u64 || !self.reserve(&entry) {
             self.counters.full += 1;
             return Err(RaftError::Full);
         }

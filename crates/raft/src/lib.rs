@@ -2,7 +2,8 @@
 //!
 //! [`Raft`] is one node and does no I/O. In each tick, the caller feeds it messages, proposals and reads, and calls
 //! `step`. Then `persist` yields records for the write-ahead log (WAL), `next_message` messages for other nodes, and
-//! `next_committed` input for the state machine. [`RaftRecovery`] replays the WAL after a restart.
+//! `next_committed` input for the state machine. [`RaftRecovery`] replays the WAL after a restart. Large
+//! snapshots go to files, whose requests the caller takes from [`SnapshotFiles`].
 //!
 //! Nothing is promised before it is durable: votes, acknowledgements and the leader's own copy count only as
 //! [`Persisted`], which requires a `Durable` token from the WAL.
@@ -43,6 +44,7 @@ extern crate alloc;
 extern crate rayos_base;
 
 mod election;
+mod files;
 mod follower;
 mod leader;
 mod membership;
@@ -60,6 +62,9 @@ mod status;
 mod tests;
 
 pub use election::Vote;
+pub use files::{
+    FILE_CHUNKS_MAX, FileOperation, FileRequest, STORED_CHUNK_BYTES, SnapshotError, SnapshotFiles,
+};
 pub use membership::{MemberConfig, MemberRole, Membership, MembershipChange, MembershipError};
 pub use memory_log::{EntryPayload, RaftEntry};
 pub use message::{
@@ -95,7 +100,15 @@ limits! {
     /// The maximum size of a snapshot chunk in bytes. The rest of the message holds the membership.
     RAFT_CHUNK_BYTES = LOG_RECORD_BYTES_MAX - 1024;
     /// The maximum number of Raft log entries held in memory, regardless of their size.
-    RAFT_ENTRIES_MAX = 64 * 1024;
+    RAFT_ENTRIES_MAX = 1 << 20;
+    /// The maximum bytes of uncommitted entries, however large the log is. Members with a small log must hold them.
+    RAFT_UNCOMMITTED_BYTES_MAX = 2 << 20;
+    /// The maximum number of snapshot files on a node. Each replica needs three or four.
+    RAFT_FILES_MAX = 128;
+    /// The maximum number of chunks that are being written to a snapshot file before its writer waits.
+    RAFT_FILE_WRITES_MAX = 8;
+    /// The maximum number of a snapshot file's chunks that are read ahead, or sent to a peer and not acknowledged.
+    RAFT_CHUNKS_IN_FLIGHT_MAX = 4;
     /// The maximum number of unacknowledged append messages per peer.
     RAFT_MESSAGES_IN_FLIGHT_MAX = 64;
     /// The maximum number of unacknowledged entry bytes per peer (5 ms of traffic at 1 Gbit/s).

@@ -4,7 +4,7 @@
 
 use crate::membership::Membership;
 use crate::persisted::Persisted;
-use crate::{Index, LogPosition, RAFT_BATCH_BYTES, RAFT_ENTRIES_MAX, Term};
+use crate::{Index, LogPosition, RAFT_BATCH_BYTES, Term};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -21,6 +21,15 @@ struct Slot {
     lsn: Option<Lsn>,
     /// The total size of all entries up to and including this one. Entries that have been compacted still count.
     end: u64,
+}
+
+/// How large the log may get.
+pub(crate) struct LogLimits {
+    /// Entries up to this index may be dropped, and are dropped once the log exceeds `target_bytes`.
+    pub compactable: Index,
+    pub target_bytes: u64,
+    pub bytes_max: u64,
+    pub entries_max: usize,
 }
 
 #[derive(Default)]
@@ -54,6 +63,14 @@ impl RaftLog {
 
     /// The membership in effect at `index`, and the index of its entry.
     pub(crate) fn members_at(&self, index: Index) -> (Index, Arc<Membership>) {
+        match self.members.0 <= index {
+            true => (self.members.0.max(self.base.index), self.members.1.clone()),
+            false => self.find_members(index),
+        }
+    }
+
+    /// Like `members_at`, but searches the entries, of which there may be a million.
+    fn find_members(&self, index: Index) -> (Index, Arc<Membership>) {
         let through = index.saturating_sub(self.base.index) as usize;
         let slots = self.slots.iter().enumerate().take(through).rev();
         let mut found = slots.filter_map(|(at, slot)| match &slot.entry.payload {
@@ -117,22 +134,17 @@ impl RaftLog {
         self.end_at(self.last().index) - self.base_end
     }
 
-    /// Frees space for `entry` by dropping entries up to `compactable`. Returns whether `entry` now fits.
-    pub(crate) fn reserve(
-        &mut self,
-        entry: &RaftEntry,
-        bytes_max: usize,
-        compactable: Index,
-    ) -> bool {
+    /// Frees space for `entry` by dropping compactable entries. Returns whether `entry` now fits.
+    pub(crate) fn reserve(&mut self, entry: &RaftEntry, limits: &LogLimits) -> bool {
         let bytes = (SLOT_BYTES + entry.encoded_bytes()) as u64;
-        loop {
-            if self.slots.len() < RAFT_ENTRIES_MAX && self.bytes() + bytes <= bytes_max as u64 {
-                return true;
-            }
-            if self.base.index >= compactable || !self.drop_first() {
-                return false;
-            }
-        }
+        let fits = |log: &Self, bytes_max| {
+            log.slots.len() < limits.entries_max && log.bytes() + bytes <= bytes_max
+        };
+        while !fits(self, limits.target_bytes)
+            && self.base.index < limits.compactable
+            && self.drop_first()
+        {}
+        fits(self, limits.bytes_max)
     }
 
     fn drop_first(&mut self) -> bool {
@@ -165,7 +177,7 @@ impl RaftLog {
         let retained = index.saturating_sub(self.base.index + 1);
         self.slots.truncate(retained as usize);
         if self.members.0 >= index {
-            self.members = self.members_at(self.last().index);
+            self.members = self.find_members(self.last().index);
         }
     }
 
@@ -185,7 +197,7 @@ impl RaftLog {
         self.base = base;
         self.base_lsn = Some(lsn);
         self.base_members = members.clone();
-        self.members = self.members_at(self.last().index);
+        self.members = self.find_members(self.last().index);
     }
 
     /// Returns as many entries as fit in one message or record, starting at index `from`.

@@ -7,16 +7,16 @@
 use crate::election::{Candidate, HardState};
 use crate::follower::Follower;
 use crate::leader::Leader;
-use crate::memory_log::RaftLog;
+use crate::memory_log::{LogLimits, RaftEntry, RaftLog};
 use crate::message::{RaftMessage, RaftMessageBody};
 use crate::persistence::{RaftRecord, RaftRecovery, RaftSnapshots};
 use crate::status::{ElectionHistory, RaftCounters};
 use crate::{
-    EntryPayload, Index, LogPosition, Member, NodeId, RAFT_REPLIES_MAX, RaftSnapshot, Term,
-    membership,
+    EntryPayload, Index, LogPosition, Member, NodeId, RAFT_ENTRIES_MAX, RAFT_REPLIES_MAX,
+    RaftSnapshot, Term, membership,
 };
 use alloc::boxed::Box;
-use alloc::sync::Arc;
+use alloc::rc::Rc;
 use alloc::{vec, vec::Vec};
 use rayos_base::codec::DecodeError;
 use rayos_base::fixed::Queue;
@@ -74,11 +74,10 @@ pub struct RaftStartup {
 }
 
 /// The next input for the state machine.
-#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Committed {
     Entry(LogPosition, EntryPayload),
     /// Replaces all previously applied state.
-    Snapshot(Arc<RaftSnapshot>),
+    Snapshot(Rc<RaftSnapshot>),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -237,7 +236,8 @@ impl Raft {
     /// Handles expired timers and work that was waiting for the disk.
     pub fn step(&mut self, now: Instant, durable: Durable) {
         self.durable = durable;
-        self.finish_saving(now);
+        self.step_receiving(now);
+        self.step_saving(now);
         match &self.role {
             Role::Leader(_) => return self.step_leader(now),
             Role::Candidate(_) => self.count_own_vote(now),
@@ -315,11 +315,9 @@ impl Raft {
 
     /// The next input for the state machine, in log order.
     pub fn next_committed(&mut self) -> Option<Committed> {
-        if let Some(snapshot) = &self.snapshots.latest
-            && snapshot.at.index > self.applied
-        {
+        if let Some(snapshot) = self.unapplied_snapshot().cloned() {
             self.applied = snapshot.at.index;
-            return Some(Committed::Snapshot(snapshot.clone()));
+            return Some(Committed::Snapshot(snapshot));
         }
         if self.applied == self.commit {
             return None;
@@ -332,6 +330,17 @@ impl Raft {
         };
         self.applied = index;
         Some(Committed::Entry(position, entry.payload.clone()))
+    }
+
+    /// The snapshot that `next_committed` will yield next. A caller that needs several ticks to load it does so first.
+    pub fn unapplied_snapshot(&self) -> Option<&Rc<RaftSnapshot>> {
+        let latest = self.snapshots.latest.as_ref();
+        latest.filter(|snapshot| snapshot.at.index > self.applied)
+    }
+
+    /// Whether the state machine has to load a snapshot file before it can go on.
+    pub fn is_loading_file(&self) -> bool {
+        self.unapplied_snapshot().is_some_and(|it| !it.is_inline())
     }
 
     /// A committed entry that is still in the log, whether it was applied or not.
@@ -348,7 +357,7 @@ impl Raft {
         let (identity, vote) = (self.me.identity, self.hard_state.vote());
         let mut records = vec![RaftRecord::Vote { identity, vote }];
         if let Some(snapshot) = &self.snapshots.latest {
-            let chunks = (0..).zip(snapshot.chunks.iter().cloned());
+            let chunks = (0..).zip(snapshot.inline_chunks().iter().cloned());
             records.extend(chunks.map(|(number, bytes)| RaftRecord::Chunk { number, bytes }));
             records.push(RaftRecord::end_of(snapshot, true));
         }
@@ -369,17 +378,33 @@ impl Raft {
         self.settings.log_bytes_max = bytes;
     }
 
-    /// Returns how much more memory the log and the snapshots may need, if the state machine holds at most
-    /// `state_bytes`.
-    pub fn headroom_bytes(&self, state_bytes: u64) -> u64 {
-        let snapshot = self
-            .snapshots
-            .latest
-            .as_ref()
-            .map_or(0, |it| it.size_bytes());
-        // The previous snapshot is kept until the next one is complete.
-        let bytes_max = self.settings.log_bytes_max as u64 + 2 * state_bytes;
-        bytes_max.saturating_sub(self.log.bytes() + snapshot as u64)
+    /// The size to which the log grows before it is compacted. It follows the size of the snapshot, so that rewriting
+    /// the snapshot costs about as much as writing the log did, as far as `log_bytes_max` allows.
+    pub(crate) fn log_target_bytes(&self) -> u64 {
+        let snapshot = self.snapshots.latest.as_ref().map_or(0, |it| it.bytes);
+        let wanted = (self.settings.log_bytes_min as u64).max(snapshot.saturating_mul(2));
+        wanted.min(self.settings.log_bytes_max as u64)
+    }
+
+    /// Makes room for a new entry. Returns whether it may be appended.
+    pub(crate) fn reserve(&mut self, entry: &RaftEntry) -> bool {
+        // Nothing can be compacted until a new leader has committed an entry, so there must be room for that one.
+        let is_follower = matches!(self.role, Role::Follower(_));
+        let is_new_term = is_follower && self.log.term_at(self.commit) != Some(self.term());
+        let limit = |max: usize| max + usize::from(is_new_term) * (max / 2);
+        let limits = LogLimits {
+            compactable: self.compactable_index(),
+            target_bytes: self.log_target_bytes(),
+            bytes_max: limit(self.settings.log_bytes_max) as u64,
+            entries_max: limit(RAFT_ENTRIES_MAX),
+        };
+        let is_throttled = self.snapshots.is_throttled && self.applied != self.snapshot_index();
+        !is_throttled && self.log.reserve(entry, &limits)
+    }
+
+    /// The memory that the log and the inline snapshot use.
+    pub fn memory_bytes(&self) -> u64 {
+        self.log.bytes() + self.inline_snapshot_bytes()
     }
 
     pub fn uncommitted_bytes(&self) -> u64 {
@@ -419,8 +444,12 @@ pub struct RaftConfig {
     /// Whether reads are served without a heartbeat round. Such reads are up to date only if no voter's clock jumps or
     /// runs more than 10% faster than the leader's.
     pub has_lease_reads: bool,
-    /// The memory limit of the log. A snapshot is due when the log reaches half of this size.
+    /// The bounds of the log's memory. Its size follows that of the snapshot, and a snapshot is due at half of it.
+    pub log_bytes_min: usize,
     pub log_bytes_max: usize,
+    /// The maximum size of all inline snapshots of a node, not counting one that is being replaced.
+    pub inline_bytes_max: usize,
+    /// The size of the largest snapshot that is accepted from a leader.
     pub snapshot_bytes_max: usize,
 }
 
@@ -429,30 +458,20 @@ impl Default for RaftConfig {
         Self {
             election_timeout: Duration::from_millis(150),
             has_lease_reads: false,
+            log_bytes_min: 4 << 20,
             log_bytes_max: 4 << 20,
+            inline_bytes_max: 32 << 20,
             snapshot_bytes_max: 32 << 20,
         }
     }
 }
 
 impl RaftConfig {
-    /// Creates a configuration whose limits fit the given WAL capacity and memory.
-    ///
-    /// While a snapshot is being written, the disk needs room for two snapshots and two logs' worth of entries.
-    pub fn for_capacity(log_capacity: u64, memory: usize) -> Self {
-        let part = |eighths: u64| (log_capacity / 8 * eighths) as usize;
-        Self {
-            log_bytes_max: part(1).min(memory / 4),
-            snapshot_bytes_max: part(3).min(memory / 2),
-            ..Self::default()
-        }
-    }
-
     /// Returns the size of the largest entry that always fits. It allows for the log not being compacted until it is
     /// half full.
     pub const fn entry_bytes_max(&self) -> usize {
         const HEADERS_BYTES_MAX: usize = 256;
-        (self.log_bytes_max / 2).saturating_sub(HEADERS_BYTES_MAX)
+        (self.log_bytes_min / 2).saturating_sub(HEADERS_BYTES_MAX)
     }
 
     /// Duration of the read lease. It is shorter than any voter's timeout, whatever round trips that voter measures.

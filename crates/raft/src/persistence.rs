@@ -1,12 +1,14 @@
 //! Raft's WAL records: their encoding, writing and replay.
 
 use crate::election::{HardState, Vote};
+use crate::files::{FILE_CHUNKS_MAX, SnapshotFiles};
 use crate::follower::IncomingSnapshot;
 use crate::membership::Membership;
 use crate::memory_log::{RaftEntry, RaftLog};
 use crate::node::Raft;
-use crate::snapshot::{RaftSnapshot, SnapshotBuilder};
+use crate::snapshot::{FileWrites, RaftSnapshot, SnapshotBuilder, SnapshotData};
 use crate::{Index, LogPosition, RAFT_ENTRIES_MAX};
+use alloc::rc::Rc;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
@@ -14,6 +16,8 @@ use rayos_base::time::{Duration, Instant};
 use rayos_wal::Lsn;
 
 const VERSION: u8 = 1;
+/// The pause after a snapshot could not be written.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Appends one record, given in parts, to the WAL. Returns `None` if the WAL cannot take it now.
 pub type AppendRecordFn<'a> = dyn FnMut(&[&[u8]]) -> Option<Lsn> + 'a;
@@ -21,7 +25,15 @@ pub type AppendRecordFn<'a> = dyn FnMut(&[&[u8]]) -> Option<Lsn> + 'a;
 #[derive(Default)]
 pub(crate) struct RaftSnapshots {
     /// The newest complete and durable snapshot.
-    pub latest: Option<Arc<RaftSnapshot>>,
+    pub latest: Option<Rc<RaftSnapshot>>,
+    /// Abandoned snapshots whose records are in the WAL. Recovery needs their files until a newer one is durable.
+    superseded: Vec<Rc<RaftSnapshot>>,
+    files: SnapshotFiles,
+    retry_at: Instant,
+    /// Whether the last snapshot was begun inline and did not fit.
+    needs_file: bool,
+    /// Whether new entries have to wait for a snapshot.
+    pub is_throttled: bool,
     /// When `latest` was saved and how long that took, or `None` if it was saved before this boot.
     pub finished: Option<(Instant, Duration)>,
     pub saving: Option<SnapshotSave>,
@@ -30,8 +42,33 @@ pub(crate) struct RaftSnapshots {
     pub needed_from: Option<Lsn>,
 }
 
+impl RaftSnapshots {
+    pub(crate) fn on_failure(&mut self, now: Instant) {
+        self.retry_at = now + RETRY_DELAY;
+    }
+
+    pub(crate) fn begin_saving(&mut self, builder: SnapshotBuilder, replaces_log: bool) {
+        let started_at = builder.started_at;
+        let (snapshot, writes) = builder.finish();
+        if let Some(before) = self.saving.take().filter(|it| it.is_written) {
+            self.superseded.push(before.snapshot);
+        }
+        self.saving = Some(SnapshotSave {
+            writes: (!snapshot.is_inline()).then_some(writes),
+            snapshot,
+            replaces_log,
+            started_at,
+            records: None,
+            chunks_written: 0,
+            is_written: false,
+        });
+    }
+}
+
 pub(crate) struct SnapshotSave {
-    pub snapshot: Arc<RaftSnapshot>,
+    pub snapshot: Rc<RaftSnapshot>,
+    /// Set until the snapshot's file is durable. No record may name the file before that.
+    writes: Option<FileWrites>,
     /// Whether the snapshot came from the leader. If so, new entries are refused until the snapshot is saved, because
     /// they might not follow on from it.
     pub replaces_log: bool,
@@ -43,31 +80,16 @@ pub(crate) struct SnapshotSave {
 }
 
 impl SnapshotSave {
-    pub(crate) const fn new(
-        started_at: Instant,
-        snapshot: Arc<RaftSnapshot>,
-        replaces_log: bool,
-    ) -> Self {
-        Self {
-            snapshot,
-            replaces_log,
-            started_at,
-            records: None,
-            chunks_written: 0,
-            is_written: false,
-        }
-    }
-
     /// Returns the next record to write. The vote is written again, because its old record will be truncated from the
     /// WAL.
     fn next_record(&self, identity: u64, hard_state: &HardState) -> Option<RaftRecord> {
         let number = self.chunks_written;
-        Some(if self.is_written {
+        Some(if self.is_written || self.writes.is_some() {
             return None;
         } else if self.records.is_none() {
             let vote = hard_state.vote();
             RaftRecord::Vote { identity, vote }
-        } else if let Some(bytes) = self.snapshot.chunks.get(number as usize) {
+        } else if let Some(bytes) = self.snapshot.inline_chunks().get(number as usize) {
             let bytes = bytes.clone();
             RaftRecord::Chunk { number, bytes }
         } else {
@@ -119,7 +141,19 @@ impl Raft {
         Some(())
     }
 
-    pub(crate) fn finish_saving(&mut self, now: Instant) {
+    pub(crate) fn step_saving(&mut self, now: Instant) {
+        if let Some(saving) = &mut self.snapshots.saving
+            && let (Some(writes), Some(file)) = (&mut saving.writes, saving.snapshot.file())
+        {
+            match writes.sync(file) {
+                Ok(false) => {}
+                Ok(true) => (saving.writes, saving.chunks_written) = (None, saving.snapshot.chunks),
+                Err(_) => {
+                    self.snapshots.saving = None;
+                    self.snapshots.on_failure(now);
+                }
+            }
+        }
         let durable = self.durable;
         let is_done = |saving: &mut SnapshotSave| {
             saving.is_written && saving.records.is_some_and(|(_, last)| durable.covers(last))
@@ -138,6 +172,8 @@ impl Raft {
         }
         self.snapshots.needed_from = Some(needed_from);
         self.snapshots.latest = Some(snapshot);
+        self.snapshots.superseded.clear();
+        self.snapshots.needs_file = false;
         self.snapshots.finished = Some((now, now.since(saving.started_at)));
     }
 
@@ -166,49 +202,106 @@ impl Raft {
         self.snapshots.saving.is_some()
     }
 
-    /// Whether the log is full enough that a snapshot is due.
+    pub(crate) fn inline_snapshot_bytes(&self) -> u64 {
+        let latest = self.snapshots.latest.as_ref();
+        latest.filter(|it| it.is_inline()).map_or(0, |it| it.bytes)
+    }
+
+    /// Whether the log is full enough that a snapshot is due, or the latest one has to be replaced.
     pub fn is_snapshot_due(&self) -> bool {
         let since = self.snapshot_index();
         let bytes = self.log.bytes_between(since, self.applied);
         let entries = self.applied.saturating_sub(since);
+        let latest = self.snapshots.latest.as_ref();
         self.snapshots.saving.is_none()
-            && (bytes >= self.settings.log_bytes_max as u64 / 2
-                || entries >= RAFT_ENTRIES_MAX as u64 / 2)
+            && (bytes >= self.log_target_bytes() / 2
+                || entries >= RAFT_ENTRIES_MAX as u64 / 2
+                || entries > 0 && latest.is_some_and(|it| it.is_damaged()))
     }
 
-    /// The newest snapshot of the applied state, whether durable or still being saved.
-    pub fn latest_snapshot(&self) -> Option<&Arc<RaftSnapshot>> {
+    /// The newest readable snapshot of the applied state, whether durable or still being saved.
+    pub fn latest_snapshot(&self) -> Option<&Rc<RaftSnapshot>> {
         let saving = self.snapshots.saving.as_ref();
-        let saving = saving.filter(|saving| !saving.replaces_log);
+        let saving = saving.filter(|saving| !saving.replaces_log && saving.writes.is_none());
         let newest = saving.map(|saving| &saving.snapshot);
         newest.or(self.snapshots.latest.as_ref())
     }
 
-    /// Returns whether memory can hold a new snapshot of size `bytes` in addition to the latest snapshot and `other`.
-    pub fn has_room_for_snapshot(&self, other: &Arc<RaftSnapshot>, bytes: u64) -> bool {
-        let newest = self
-            .latest_snapshot()
-            .filter(|newest| !Arc::ptr_eq(newest, other));
-        let others = other.size_bytes() + newest.map_or(0, |newest| newest.size_bytes());
-        others as u64 + bytes <= 2 * self.settings.snapshot_bytes_max as u64
+    /// When `begin_snapshot` works again after a failure.
+    pub const fn snapshot_retry_at(&self) -> Instant {
+        self.snapshots.retry_at
     }
 
-    /// Starts a snapshot of the current state, covering everything `next_committed` has yielded.
-    pub fn begin_snapshot(&self, now: Instant) -> Option<SnapshotBuilder> {
+    /// Starts a snapshot of the current state, covering everything `next_committed` has yielded. `bytes` is the
+    /// expected size.
+    pub fn begin_snapshot(&mut self, now: Instant, bytes: u64) -> Option<SnapshotBuilder> {
         let at = self.log.position_at(self.applied)?;
         let (_, members) = self.log.members_at(self.applied);
-        let snapshot = RaftSnapshot::empty(at, members);
-        let bytes_max = self.settings.snapshot_bytes_max;
-        Some(SnapshotBuilder::new(now, snapshot, bytes_max))
+        self.new_builder(now, at, members, bytes)
+    }
+
+    pub(crate) fn new_builder(
+        &mut self,
+        now: Instant,
+        at: LogPosition,
+        members: Arc<Membership>,
+        bytes: u64,
+    ) -> Option<SnapshotBuilder> {
+        if now < self.snapshots.retry_at {
+            return None;
+        }
+        let files = &self.snapshots.files;
+        let others = files.inline_bytes() - self.inline_snapshot_bytes();
+        let room = (self.settings.inline_bytes_max as u64).saturating_sub(others);
+        let data = match bytes <= room && !core::mem::take(&mut self.snapshots.needs_file) {
+            true => SnapshotData::Inline(Vec::new(), files.charge(bytes)),
+            false => SnapshotData::File(files.create(self.prng.next_u64())?),
+        };
+        let snapshot = RaftSnapshot {
+            at,
+            members,
+            chunks: 0,
+            bytes: 0,
+            data,
+        };
+        Some(SnapshotBuilder::new(now, snapshot, room))
     }
 
     /// Saves the snapshot, unless a newer one exists.
     pub fn save_snapshot(&mut self, builder: SnapshotBuilder) {
-        if builder.position().index > self.snapshot_index() && !self.replaces_log() {
-            let started_at = builder.started_at;
-            let snapshot = Arc::new(builder.finish());
-            self.snapshots.saving = Some(SnapshotSave::new(started_at, snapshot, false));
+        if builder.snapshot.at.index > self.snapshot_index() && !self.replaces_log() {
+            self.snapshots.begin_saving(builder, false);
         }
+    }
+
+    /// Drops a snapshot that could not be written.
+    pub fn abandon_snapshot(&mut self, now: Instant, builder: SnapshotBuilder) {
+        self.snapshots.needs_file = builder.snapshot.is_inline();
+        self.snapshots.on_failure(now);
+    }
+
+    /// Returns how much of the room that the log had when `builder` began has been used since, in percent.
+    pub fn log_used_percent(&self, builder: &SnapshotBuilder) -> u64 {
+        let (since, last) = (self.snapshot_index(), self.log.last().index);
+        let at = builder.snapshot.at.index.clamp(since, last.max(since));
+        let percent =
+            |used: u64, before, max: usize| 100 * used / (max as u64).saturating_sub(before).max(1);
+        let bytes = |after, through| self.log.bytes_between(after, through);
+        let of_bytes = percent(
+            bytes(at, last),
+            bytes(since, at),
+            self.settings.log_bytes_max,
+        );
+        of_bytes.max(percent(
+            last.saturating_sub(at),
+            at - since,
+            RAFT_ENTRIES_MAX,
+        ))
+    }
+
+    /// Makes the log count as full, unless new entries have to be committed before a snapshot can shorten it.
+    pub const fn set_throttled(&mut self, is_throttled: bool) {
+        self.snapshots.is_throttled = is_throttled;
     }
 }
 
@@ -232,6 +325,8 @@ pub enum RaftRecord {
 pub struct SnapshotEnd {
     pub at: LogPosition,
     pub chunks: u32,
+    /// The ID of the snapshot's file and its size in bytes, or `None` if the chunks precede this record.
+    pub file: Option<(u64, u64)>,
     /// Whether the snapshot came from the leader. If so, the entries before this record are discarded.
     pub replaces_log: bool,
     pub members: Arc<Membership>,
@@ -241,7 +336,8 @@ impl RaftRecord {
     pub(crate) fn end_of(snapshot: &RaftSnapshot, replaces_log: bool) -> Self {
         Self::Snapshot(SnapshotEnd {
             at: snapshot.at,
-            chunks: snapshot.chunks.len() as u32,
+            chunks: snapshot.chunks,
+            file: snapshot.file().map(|file| (file.id, snapshot.bytes)),
             replaces_log,
             members: snapshot.members.clone(),
         })
@@ -274,7 +370,11 @@ impl RaftRecord {
                 data_at.push((bytes, out.u8(3).u32(*number).position()));
             }
             Self::Snapshot(end) => {
-                out.u8(4).put(end.at).u32(end.chunks);
+                match end.file {
+                    None => out.u8(4),
+                    Some((id, bytes)) => out.u8(5).u64(id).u64(bytes),
+                };
+                out.put(end.at).u32(end.chunks);
                 end.members.emit(out.u8(end.replaces_log.into()));
             }
         }
@@ -305,7 +405,11 @@ impl RaftRecord {
                 number: reader.u32()?,
                 bytes: reader.rest().into(),
             },
-            4 => Self::Snapshot(SnapshotEnd {
+            kind @ (4 | 5) => Self::Snapshot(SnapshotEnd {
+                file: match kind {
+                    4 => None,
+                    _ => Some((reader.u64()?, reader.u64()?)),
+                },
                 at: reader.get()?,
                 chunks: reader.u32()?,
                 replaces_log: reader.flag()?,
@@ -322,7 +426,8 @@ impl RaftRecord {
 pub struct RaftRecovery {
     vote: Option<(u64, HardState)>,
     log: RaftLog,
-    snapshot: Option<Arc<RaftSnapshot>>,
+    files: SnapshotFiles,
+    snapshot: Option<Rc<RaftSnapshot>>,
     /// Chunks of a snapshot whose end record has not been read yet.
     chunks: Vec<Arc<[u8]>>,
     /// LSN of the vote record that precedes `chunks`.
@@ -331,6 +436,13 @@ pub struct RaftRecovery {
 }
 
 impl RaftRecovery {
+    pub fn new(files: SnapshotFiles) -> Self {
+        Self {
+            files,
+            ..Self::default()
+        }
+    }
+
     /// Replays the next record, in log order.
     pub fn replay(&mut self, lsn: Lsn, record: &[u8]) -> Result<(), DecodeError> {
         self.needed_from.get_or_insert(lsn);
@@ -371,17 +483,35 @@ impl RaftRecovery {
 
     fn replay_snapshot(&mut self, lsn: Lsn, end: SnapshotEnd) {
         let chunks = core::mem::take(&mut self.chunks);
-        let is_whole = chunks.len() == end.chunks as usize;
+        let is_whole = match end.file {
+            None => chunks.len() == end.chunks as usize,
+            Some(_) => {
+                self.chunks_from = self.vote.and_then(|(_, hard_state)| hard_state.lsn);
+                end.chunks <= FILE_CHUNKS_MAX
+            }
+        };
         // The WAL may begin in the middle of a superseded snapshot.
         if is_whole && end.at.index >= self.log.base().index {
             self.log
                 .rebase(end.at, &end.members, lsn, !end.replaces_log);
             let next = self.log.lsn_of(end.at.index + 1).unwrap_or(lsn);
             self.needed_from = self.needed_from.max(self.chunks_from.min(Some(next)));
-            self.snapshot = Some(Arc::new(RaftSnapshot {
+            let (bytes, data) = match end.file {
+                Some((id, bytes)) => (bytes, SnapshotData::File(self.files.open(id))),
+                None => {
+                    let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
+                    (
+                        bytes,
+                        SnapshotData::Inline(chunks, self.files.charge(bytes)),
+                    )
+                }
+            };
+            self.snapshot = Some(Rc::new(RaftSnapshot {
                 at: end.at,
                 members: end.members,
-                chunks,
+                chunks: end.chunks,
+                bytes,
+                data,
             }));
         }
     }
@@ -404,6 +534,7 @@ impl RaftRecovery {
         hard_state.enter_term(self.log.last().term);
         let snapshots = RaftSnapshots {
             latest: self.snapshot,
+            files: self.files,
             ..RaftSnapshots::default()
         };
         Ok((hard_state, self.log, snapshots))

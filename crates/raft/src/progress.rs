@@ -2,10 +2,14 @@
 
 use crate::memory_log::RaftLog;
 use crate::message::{AppendEntries, AppendReject, AppendResponse, RaftMessageBody, SnapshotChunk};
-use crate::snapshot::RaftSnapshot;
-use crate::{Index, LogPosition, Member, RAFT_BYTES_IN_FLIGHT_MAX, RAFT_MESSAGES_IN_FLIGHT_MAX};
-use alloc::sync::Arc;
+use crate::snapshot::{RaftSnapshot, SnapshotReader};
+use crate::{
+    Index, LogPosition, Member, RAFT_BYTES_IN_FLIGHT_MAX, RAFT_CHUNKS_IN_FLIGHT_MAX,
+    RAFT_MESSAGES_IN_FLIGHT_MAX,
+};
+use alloc::rc::Rc;
 use alloc::vec::Vec;
+use core::task::Poll;
 use rayos_base::fixed::Queue;
 use rayos_base::time::{Duration, Instant};
 
@@ -40,9 +44,14 @@ pub(crate) enum ProgressState {
 }
 
 pub(crate) struct SnapshotTransfer {
-    pub snapshot: Arc<RaftSnapshot>,
-    pub next: u32,
-    is_waiting: bool,
+    reader: SnapshotReader,
+    /// The number of chunks that the peer has, and the number that were sent.
+    pub acked: u32,
+    sent: u32,
+    /// How many chunks may be unacknowledged. It is 0 after the last chunk or a failed read, until the next retry.
+    window: u32,
+    /// Whether the peer has taken chunks of a file since the last heartbeat.
+    has_advanced: bool,
 }
 
 /// The leader state needed to build a message for any peer.
@@ -53,7 +62,7 @@ pub(crate) struct LeaderContext<'a> {
     pub stamp: u64,
     /// A peer counts as active only if it has acknowledged a heartbeat since this stamp.
     pub active_since: u64,
-    pub snapshot: Option<&'a Arc<RaftSnapshot>>,
+    pub snapshot: Option<&'a Rc<RaftSnapshot>>,
 }
 
 impl PeerProgress {
@@ -97,7 +106,7 @@ impl PeerProgress {
             if self.is_overdue(context) {
                 match &mut self.state {
                     ProgressState::Probe { is_waiting } => *is_waiting = false,
-                    ProgressState::Snapshot(transfer) => transfer.is_waiting = false,
+                    ProgressState::Snapshot(transfer) => transfer.retry_if_stalled(),
                     ProgressState::Replicate => {}
                 }
             }
@@ -107,15 +116,20 @@ impl PeerProgress {
             // If the entries that follow this snapshot have been compacted, the peer needs a newer snapshot anyway. The
             // log's memory limit thus also limits how many snapshots are retained.
             ProgressState::Snapshot(transfer) => {
-                log.position_at(transfer.snapshot.at.index).is_some()
+                let current = transfer.reader.snapshot();
+                let is_replaced =
+                    current.is_damaged() && snapshot.is_some_and(|it| it.at > current.at);
+                log.position_at(current.at.index).is_some() && !is_replaced
             }
             _ => previous.is_some(),
         };
         if !is_useful {
             self.state = ProgressState::Snapshot(SnapshotTransfer {
-                snapshot: snapshot?.clone(),
-                next: 0,
-                is_waiting: false,
+                reader: SnapshotReader::new(snapshot?.clone()),
+                acked: 0,
+                sent: 0,
+                window: 1,
+                has_advanced: false,
             });
             self.in_flight.clear();
         }
@@ -196,7 +210,7 @@ impl PeerProgress {
             self.in_flight.pop();
         }
         if let ProgressState::Snapshot(transfer) = &self.state {
-            if transfer.snapshot.at.index <= self.matched {
+            if transfer.reader.snapshot().at.index <= self.matched {
                 self.probe_from(self.matched + 1, false);
             }
             return;
@@ -237,11 +251,10 @@ impl PeerProgress {
 
     pub(crate) fn on_chunk_ack(&mut self, index: Index, next: u32) {
         if let ProgressState::Snapshot(transfer) = &mut self.state
-            && transfer.snapshot.at.index == index
+            && transfer.reader.snapshot().at.index == index
             && next <= transfer.chunks()
         {
-            transfer.is_waiting = next == transfer.next || next == transfer.chunks();
-            transfer.next = next;
+            transfer.on_ack(next);
         }
     }
 }
@@ -261,20 +274,54 @@ fn append(
 
 impl SnapshotTransfer {
     pub(crate) fn chunks(&self) -> u32 {
-        self.snapshot.chunks.len() as u32
+        self.reader.snapshot().chunks
+    }
+
+    fn on_ack(&mut self, next: u32) {
+        if next == self.acked {
+            return;
+        }
+        let is_forward = next > self.acked;
+        // Nodes with inline snapshots may have only two buffers for long messages.
+        let is_pipelined = is_forward && !self.reader.snapshot().is_inline();
+        self.sent = if is_forward {
+            self.sent.max(next)
+        } else {
+            next
+        };
+        (self.acked, self.has_advanced) = (next, is_pipelined);
+        self.window = match is_pipelined {
+            _ if next == self.chunks() => 0,
+            true => (self.window + 1).min(RAFT_CHUNKS_IN_FLIGHT_MAX as u32),
+            false => 1,
+        };
+    }
+
+    /// Goes back to the first unacknowledged chunk, because the peer drops the chunks after a lost one.
+    fn retry_if_stalled(&mut self) {
+        if !core::mem::take(&mut self.has_advanced) {
+            (self.sent, self.window) = (self.acked, 1);
+        }
     }
 
     fn next_chunk(&mut self) -> Option<RaftMessageBody> {
-        if core::mem::replace(&mut self.is_waiting, true) {
+        // After the last chunk, a retry sends an empty chunk to ask whether the peer has received them all.
+        let end = (self.acked + self.window).min(self.chunks().max(self.acked + 1));
+        if self.sent >= end {
             return None;
         }
-        // After the last chunk, send an empty chunk to ask whether the peer has received them all.
-        let bytes = self.snapshot.chunks.get(self.next as usize).cloned();
+        self.reader.seek(self.sent);
+        let Poll::Ready(read) = self.reader.poll_chunk() else {
+            return None;
+        };
+        let bytes = read.inspect_err(|_| self.window = 0).ok()?;
+        self.sent += 1;
+        let snapshot = self.reader.snapshot();
         Some(RaftMessageBody::SnapshotChunk(SnapshotChunk {
-            at: self.snapshot.at,
-            number: self.next,
-            count: self.chunks(),
-            members: self.snapshot.members.clone(),
+            at: snapshot.at,
+            number: self.sent - 1,
+            count: snapshot.chunks,
+            members: snapshot.members.clone(),
             bytes: bytes.unwrap_or_default(),
         }))
     }

@@ -40,7 +40,7 @@ named_enum! {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RaftSnapshotStatus {
     pub at: LogPosition,
-    pub bytes: usize,
+    pub bytes: u64,
     /// When the snapshot was completed and how long it took, or `None` if an earlier boot wrote it.
     pub finished: Option<(Instant, Duration)>,
 }
@@ -159,9 +159,9 @@ impl Raft {
             Role::Follower(_) => RaftRole::Learner,
         };
         let saving = self.snapshots.saving.as_ref();
-        let saving = saving.map(|it| (it.chunks_written, it.snapshot.chunks.len() as u32));
+        let saving = saving.map(|it| (it.chunks_written, it.snapshot.chunks));
         let receiving = self.snapshots.receiving.as_ref();
-        let receiving = receiving.map(|it| (it.snapshot.chunks.len() as u32, it.count));
+        let receiving = receiving.map(|it| (it.builder.snapshot.chunks, it.count));
         let latest = self.snapshots.latest.as_ref();
         RaftStatus {
             me: self.me,
@@ -175,7 +175,7 @@ impl Raft {
             bytes: self.log.bytes(),
             snapshot: latest.map(|snapshot| RaftSnapshotStatus {
                 at: snapshot.at,
-                bytes: snapshot.size_bytes(),
+                bytes: snapshot.bytes,
                 finished: self.snapshots.finished,
             }),
             snapshot_progress: saving.or(receiving),
@@ -213,7 +213,7 @@ impl Raft {
                 ProgressState::Probe { .. } => ReplicationState::Probe,
                 ProgressState::Replicate => ReplicationState::Replicate,
                 ProgressState::Snapshot(transfer) => {
-                    ReplicationState::Snapshot(transfer.next, transfer.chunks())
+                    ReplicationState::Snapshot(transfer.acked, transfer.chunks())
                 }
             },
             matched: peer.matched,

@@ -25,6 +25,9 @@ pub enum RedisError {
     /// The data quota is exhausted.
     #[error("OOM command not allowed when used memory > 'maxmemory'.")]
     Full,
+    /// A collection has reached `STORE_COLLECTION_BYTES`.
+    #[error("OOM the key has reached its maximum size; remove elements, or use several keys")]
+    LargeKey,
     /// The reply would be longer than `STORE_REPLY_BYTES_MAX`.
     #[error("ERR the reply is too long; ask for less at once, for example with SCAN")]
     LongReply,

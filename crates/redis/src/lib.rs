@@ -58,6 +58,10 @@ limits! {
     STORE_WORD_BYTES_MAX = 64 << 20;
     /// The maximum size of a string value, in bytes.
     STORE_STRING_BYTES_MAX = 1 << 20;
+    /// The size at which a collection stops growing, unless an eighth of the quota is more. Snapshots copy it whole.
+    STORE_COLLECTION_BYTES = 64 << 20;
+    /// The size of the largest backup that is loaded in one step. Clients wait while a larger one is loaded.
+    STORE_RESTORE_STEP_BYTES_MAX = 32 << 20;
     /// The maximum size of a reply in bytes. Read larger results in parts with `HSCAN` or `LRANGE`.
     STORE_REPLY_BYTES_MAX = 4 << 20;
     /// The maximum unread output per client in bytes. Beyond it, commands wait and subscribers are dropped.

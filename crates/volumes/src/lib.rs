@@ -114,6 +114,8 @@ const PASSES_MAX: usize = 16;
 /// A pool and the state machines that work on it.
 pub struct Volumes {
     pub distributed: DistributedVolumes,
+    /// Completed requests of `VolumeCaller::Store`.
+    pub store_done: Vec<VolumeCompletion>,
     pool: BlockPool,
     mount: MountProgress,
     changes: ChangeQueue,
@@ -147,6 +149,8 @@ struct BlockPool {
     /// Set when a tree with a lost page may have been deleted.
     needs_recount: bool,
     is_unmounting: bool,
+    /// The number of free blocks that only the store may use.
+    store_reserve: u64,
     now: Instant,
 }
 
@@ -184,10 +188,12 @@ impl Volumes {
             lost_blocks: Ring::new(),
             needs_recount: false,
             is_unmounting: false,
+            store_reserve: 0,
             now: Instant::ZERO,
         };
         Self {
             distributed: DistributedVolumes::default(),
+            store_done: Vec::new(),
             pool,
             mount: MountProgress::default(),
             changes: ChangeQueue::default(),
@@ -266,6 +272,7 @@ impl Volumes {
             match done.request.caller {
                 VolumeCaller::Objects => self.on_object_io(done),
                 VolumeCaller::Backup => self.raw.on_done(done),
+                VolumeCaller::Store => self.store_done.push(done),
                 VolumeCaller::Replica => self.distributed.replica_done.push(done),
                 _ => self.on_command_io(done),
             }

@@ -35,6 +35,8 @@ pub enum VolumeCaller {
     Replica,
     /// A backup or restore, which copies keyed volumes block by block, too.
     Backup,
+    /// The replicated store, for its snapshots. It may use the reserved blocks, and an attached volume.
+    Store,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

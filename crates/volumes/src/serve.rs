@@ -60,6 +60,11 @@ impl Volumes {
         Ok(())
     }
 
+    /// Keeps this many free blocks for writes of `VolumeCaller::Store`.
+    pub const fn reserve_for_store(&mut self, blocks: u64) {
+        self.pool.store_reserve = blocks;
+    }
+
     /// Number of further requests that can be accepted.
     pub fn available_request_slots(&self) -> usize {
         self.requests.space()
@@ -102,6 +107,7 @@ impl BlockPool {
         let name = || live.name.clone();
         let is_allowed = match request.caller {
             VolumeCaller::Tenant(tenant) => live.tenant == Some(tenant),
+            VolumeCaller::Store => true,
             _ => live.tenant.is_none(),
         };
         if !is_allowed {
@@ -244,6 +250,7 @@ impl VolumeRequests {
                 | VolumeCaller::Command
                 | VolumeCaller::Replica
                 | VolumeCaller::Backup
+                | VolumeCaller::Store
         );
         let done = VolumeCompletion { request, result };
         let is_queued = match is_internal {
@@ -441,7 +448,11 @@ impl RunningRequest {
             true => PAGES_PER_CHANGE as u32,
             false => RESERVE_BLOCKS + pool.counts.blocks() / RESERVE_DIVISOR,
         };
-        u64::from(pool.counts.free()) >= request.blocks + u64::from(reserve)
+        let for_store = match is_directory || request.caller == VolumeCaller::Store {
+            true => 0,
+            false => pool.store_reserve,
+        };
+        u64::from(pool.counts.free()) >= request.blocks + u64::from(reserve) + for_store
     }
 
     /// Waits if blocks may be about to be freed; otherwise fails the request with `NoSpace`.

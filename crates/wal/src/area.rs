@@ -200,6 +200,8 @@ impl LogArea {
     pub const AUDIT: Self = Self::small("audit", 4, 8);
     /// The kernel's own messages.
     pub const MESSAGES: Self = Self::small("messages", 12, 4);
+    /// Raft's log. On a large disk it has the extension of the partition instead of these parts.
+    pub const STORE: Self = Self::large("raft", 16, 8);
     /// The first part that formatting leaves empty. Logs from here on are created when their subsystem opens them.
     pub const FIRST_UNFORMATTED_PART: u64 = 16;
     pub const PART_COUNT: u64 = 32;

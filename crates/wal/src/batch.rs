@@ -262,6 +262,9 @@ struct InFlightBatch {
     step: Step,
     /// The second copy, ready to be sent.
     next_copy: Option<(LogIo, Buffer)>,
+    /// How many copies have no buffer yet, and how many have not been written.
+    copies_unsent: u64,
+    copies_unwritten: u64,
     has_lost_copy: bool,
 }
 
@@ -294,12 +297,14 @@ impl InFlightBatches {
         self.batches.len()
     }
 
-    pub(crate) fn push(&mut self, number: u64, after: LogCursor) {
+    pub(crate) fn push(&mut self, number: u64, after: LogCursor, copies: u64) {
         let pushed = self.batches.push(InFlightBatch {
             number,
             after,
             step: Step::Writing,
             next_copy: None,
+            copies_unsent: copies - 1,
+            copies_unwritten: copies,
             has_lost_copy: false,
         });
         invariant!(pushed.is_ok(), "too many batches are in flight");
@@ -310,10 +315,15 @@ impl InFlightBatches {
         batches.find(|batch| batch.number == number)
     }
 
-    /// Queues the second copy, once the first has completed.
+    /// Whether the batch's second copy still needs a buffer.
+    pub(crate) fn needs_buffer(&mut self, number: u64) -> bool {
+        self.find(number).is_some_and(|it| it.copies_unsent > 0)
+    }
+
+    /// Queues the second copy.
     pub(crate) fn send_next(&mut self, number: u64, job: LogIo, buffer: Buffer) {
-        let batch = self.find(number);
-        invariant!(some batch, "a written batch is in flight").next_copy = Some((job, buffer));
+        let batch = invariant!(some self.find(number), "a written batch is in flight");
+        (batch.next_copy, batch.copies_unsent) = (Some((job, buffer)), 0);
     }
 
     /// Records that writing one copy of a batch failed. Returns whether another copy remains.
@@ -333,10 +343,12 @@ impl InFlightBatches {
         batches.find_map(|batch| Some((batch.number, batch.next_copy.take()?)))
     }
 
-    /// Marks a batch as written, or as durable if the disk has no write cache.
+    /// Counts a copy. After the last one, the batch is written, or durable if the disk has no write cache.
     pub(crate) fn on_written(&mut self, number: u64, has_cache: bool) {
         if let Some(batch) = self.find(number) {
+            batch.copies_unwritten -= 1;
             batch.step = match has_cache {
+                _ if batch.copies_unwritten > 0 => Step::Writing,
                 true => Step::Written,
                 false => Step::Durable,
             };

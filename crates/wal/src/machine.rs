@@ -374,6 +374,7 @@ impl Log {
         while self.requests.may_submit(io) && self.send_next_copy(now, io) {}
         if self.may_send() && self.requests.may_submit(io) {
             self.send_batch(now, io);
+            while self.requests.may_submit(io) && self.send_next_copy(now, io) {}
         }
         let flush = LogIo::flush(LogIoPurpose::Flush);
         if self.in_flight.wants_flush() && self.submit(now, io, flush, &mut None) {
@@ -427,15 +428,38 @@ impl Log {
         let header = batch.seal(identity, epoch, self.next, self.synced.number);
         let sector = self.area.sector(0, header.position);
         let job = LogIo::write(LogIoPurpose::Batch(header.number), sector, header.sectors());
+        let mut second = self.copy_if_idle(&batch.buffer, header.sectors());
         let mut data = Some(batch.buffer);
         if self.submit(now, io, job, &mut data) {
             self.index.push(header.cursor());
             self.next = header.after(&self.area);
-            self.in_flight.push(header.number, self.next);
+            self.in_flight
+                .push(header.number, self.next, self.area.copies);
+            if let Some(buffer) = second.take() {
+                let (sector, purpose) = (
+                    self.area.sector(1, header.position),
+                    LogIoPurpose::Batch(header.number),
+                );
+                let job = LogIo::write(purpose, sector, header.sectors());
+                self.in_flight.send_next(header.number, job, buffer);
+            }
             self.counters.batches += 1;
             self.counters.sectors += header.sectors();
         }
+        self.maybe_release_buffer(second);
         self.filling = data.map(|buffer| LogBatch { buffer, ..batch });
+    }
+
+    /// Copies a batch to a spare buffer, so that both copies can be written at once. A busy log writes them one after
+    /// the other from the same buffer, and overlaps batches instead.
+    fn copy_if_idle(&mut self, batch: &Buffer, sectors: u64) -> Option<Buffer> {
+        // A reader needs three free buffers.
+        if self.area.copies == 1 || !self.in_flight.is_empty() || self.buffers.len() <= 3 {
+            return None;
+        }
+        let (mut copy, bytes) = (self.buffers.pop()?, sectors as usize * SECTOR_BYTES);
+        copy.bytes_mut()[..bytes].copy_from_slice(&batch.bytes()[..bytes]);
+        Some(copy)
     }
 
     /// Starts a superblock update if one is due.
@@ -561,15 +585,13 @@ impl Log {
             return;
         }
         match (self.area.sector_of_next_copy(sector), buffer) {
-            (Some(sector), Some(buffer)) => {
+            (Some(sector), Some(buffer)) if self.in_flight.needs_buffer(number) => {
                 let job = LogIo::write(LogIoPurpose::Batch(number), sector, sectors);
                 self.in_flight.send_next(number, job, buffer);
             }
-            (_, buffer) => {
-                self.maybe_release_buffer(buffer);
-                self.in_flight.on_written(number, self.has_cache);
-            }
+            (_, buffer) => self.maybe_release_buffer(buffer),
         }
+        self.in_flight.on_written(number, self.has_cache);
     }
 
     pub(crate) fn walk_of(&mut self, walker: Walker) -> Option<&mut ChainWalk> {

@@ -29,7 +29,9 @@ pub(super) fn list(cx: &KernelContext) -> Vec<LocalVolume> {
     let replicas = node.map(|it| volume_name(&it.map()));
     let mut found = Vec::new();
     cx.get::<Storage>().volumes.visit_volumes(&mut |it| {
-        let is_own = Some(it.name) == replicas.as_ref() || TEMPORARY.contains(&it.name.as_str());
+        let is_own = Some(it.name) == replicas.as_ref()
+            || TEMPORARY.contains(&it.name.as_str())
+            || it.name.starts_with(crate::cluster::kv::VOLUME_PREFIX);
         found.extend(it.kind.filter(|_| !is_own).map(|kind| LocalVolume {
             name: it.name.as_str().into(),
             kind: kind.name().into(),

@@ -138,6 +138,8 @@ pub struct Config {
     /// Keys that may log in by SSH.
     pub ssh_keys: Vec<Fingerprint, SSH_KEY_SETTINGS_MAX>,
     pub cluster: Membership,
+    /// The most data that the store may hold; `None` derives it from the memory and the disk.
+    pub store_bytes: Option<u64>,
     is_store_open: bool,
     /// The store's password. An invalid password is kept as an error, so that the store rejects all clients.
     store_password: Option<Result<Secret, &'static str>>,
@@ -210,6 +212,7 @@ impl Default for Config {
             disk_key: None,
             ssh_keys: Vec::new(),
             cluster: Membership::NONE,
+            store_bytes: None,
             is_store_open: false,
             store_password: None,
             alerts: Vec::new(),
@@ -319,6 +322,7 @@ impl Config {
                 self.cluster.bootstrap_nodes = Some(membership::parse_bootstrap_nodes(value)?)
             }
             "store" => self.is_store_open = parse_store(value)?,
+            "store-memory" => self.store_bytes = Some(parse_store_memory(value)?),
             "store-password" => {
                 let password = Secret::parse(value);
                 self.store_password = Some(password.clone());

@@ -89,6 +89,17 @@ pub(super) fn parse_store(value: &str) -> Result<bool, &'static str> {
     }
 }
 
+pub(super) fn parse_store_memory(value: &str) -> Result<u64, &'static str> {
+    let size = |(unit, shift): (char, u32)| {
+        let count: u32 = value.strip_suffix(unit)?.parse().ok()?;
+        (count > 0).then_some(u64::from(count) << shift)
+    };
+    let mut units = [('M', 20), ('G', 30)].into_iter();
+    units
+        .find_map(size)
+        .ok_or("must be a size such as 64M or 2G")
+}
+
 pub(super) fn parse_api(value: &str) -> Result<bool, &'static str> {
     match value {
         "open" => Ok(true),

@@ -147,8 +147,13 @@ fn record_encoding_is_stable() {
     let end = SnapshotEnd {
         at: position(6, 9),
         chunks: 2,
+        file: None,
         replaces_log: true,
         members: voters(&[2]),
+    };
+    let in_file = SnapshotEnd {
+        file: Some((0x7703, 70_000)),
+        ..end.clone()
     };
     let (number, bytes) = (1, Arc::from(*b"xyz"));
     let (first, entries) = (8, entries());
@@ -169,6 +174,10 @@ fn record_encoding_is_stable() {
         (
             RaftRecord::Snapshot(end),
             "04 0600000000000000 0900000000000000 02000000 01 01 02 0201000000000000 22".into(),
+        ),
+        (
+            RaftRecord::Snapshot(in_file),
+            "05 0377000000000000 7011010000000000 0600000000000000 0900000000000000 02000000 01 01 02 0201000000000000 22".into(),
         ),
     ];
     for (record, expected) in records {

@@ -1,15 +1,17 @@
 //! Tests of quorums, recovery and election timeouts.
 
 mod encoding;
+mod files;
 mod hostile;
 
 use crate::{
     Committed, EntryPayload, Member, Membership, MembershipChange, MembershipError, NodeId,
-    RAFT_VOTERS_MAX, Raft, RaftConfig, RaftRecovery, RaftStartup,
+    RAFT_VOTERS_MAX, Raft, RaftConfig, RaftRecovery, RaftStartup, SnapshotReader,
 };
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::{LogModel, Lsn};
 use std::sync::Arc;
+use std::task::Poll;
 use std::vec::Vec;
 
 fn member(node: u8) -> Member {
@@ -142,7 +144,13 @@ fn apply(raft: &mut Raft, state: &mut std::vec::Vec<u8>) {
         match committed {
             Committed::Entry(_, EntryPayload::Data(data)) => state.extend_from_slice(&data),
             Committed::Entry(..) => {}
-            Committed::Snapshot(snapshot) => *state = snapshot.chunks.concat(),
+            Committed::Snapshot(snapshot) => {
+                let mut reader = SnapshotReader::new(snapshot);
+                state.clear();
+                while let Poll::Ready(Ok(Some(chunk))) = reader.poll_chunk() {
+                    state.extend_from_slice(&chunk);
+                }
+            }
         }
     }
 }
@@ -157,7 +165,7 @@ fn recovers_after_truncation_at_any_unneeded_record() {
     for letter in b'a'..=b'z' {
         raft.propose(Arc::from([letter])).unwrap();
         if letter % 5 == 0 {
-            let mut builder = raft.begin_snapshot(Instant::ZERO).unwrap();
+            let mut builder = raft.begin_snapshot(Instant::ZERO, 0).unwrap();
             builder.write(&state).unwrap();
             raft.save_snapshot(builder);
         }

@@ -21,13 +21,14 @@ pub enum Bug {
     ReadsSkipQuorum,
     WritesAreAcknowledgedAtOnce,
     SnapshotLacksAnEntry,
+    FilesAreNotFlushed,
     EmptyDisksKeepTheirIdentity,
     LeasesTrustWildClocks,
 }
 
 impl Bug {
     /// All planted bugs, each with a seed known to expose it.
-    pub const ALL: [(Self, u64); 12] = [
+    pub const ALL: [(Self, u64); 13] = [
         (Self::VotesAreNotStored, 3),
         (Self::FlushesAreIgnored, 0),
         (Self::EntriesAreAcknowledgedBeforeTheyAreStored, 11),
@@ -38,6 +39,7 @@ impl Bug {
         (Self::ReadsSkipQuorum, 9),
         (Self::WritesAreAcknowledgedAtOnce, 0),
         (Self::SnapshotLacksAnEntry, 1),
+        (Self::FilesAreNotFlushed, 0),
         (Self::EmptyDisksKeepTheirIdentity, 7),
         (Self::LeasesTrustWildClocks, 542),
     ];

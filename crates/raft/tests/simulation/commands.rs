@@ -219,14 +219,14 @@ impl ScenarioCluster {
         let node = self.node(number)?;
         let (now, state) = (node.now, node.state.clone());
         let raft = self.raft(number)?;
-        let mut builder = raft.begin_snapshot(now).ok_or("nothing was applied")?;
+        let mut builder = raft.begin_snapshot(now, 0).ok_or("nothing was applied")?;
         let written = builder.write(state.as_bytes());
         let written = written.and_then(|()| builder.write(&vec![0; padding]));
         written.map_err(|_| "too long")?;
         let _ = writeln!(
             self.output,
             "{number} has a snapshot at {}",
-            builder.position()
+            builder.snapshot().at
         );
         self.raft(number)?.save_snapshot(builder);
         self.step(usize::from(number) - 1)?;

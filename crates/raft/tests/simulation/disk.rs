@@ -1,10 +1,13 @@
-//! A node's simulated disk log, and the entries observed in it.
+//! A node's simulated disk: its log, the entries observed in it, and its snapshot files.
 
 use crate::checks::{SafetyChecker, extend_chain};
 use rayos_base::prng::Prng;
-use rayos_raft::{Index, RaftRecord, Term};
+use rayos_raft::{
+    FileOperation, FileRequest, Index, RaftRecord, STORED_CHUNK_BYTES, SnapshotError, Term,
+};
 use rayos_wal::{LogModel, Lsn};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 /// Term and index.
 pub type Position = (Term, Index);
@@ -16,9 +19,55 @@ pub struct Disk {
     pub flushing: Option<Lsn>,
     /// Term and chain hash of each stored entry.
     pub entries: BTreeMap<Index, (Term, u64)>,
+    /// The chunks of the files by slot and number, and those that survive a power cut.
+    chunks: BTreeMap<(u8, u32), Rc<Vec<u8>>>,
+    durable_chunks: BTreeMap<(u8, u32), Rc<Vec<u8>>>,
 }
 
 impl Disk {
+    /// Carries out a request, which fails now and then.
+    pub fn serve(&mut self, request: FileRequest, prng: &mut Prng, ignores_flushes: bool) {
+        if prng.one_in(300) {
+            return request.complete(Err(SnapshotError));
+        }
+        let slot = request.slot();
+        match request.operation {
+            FileOperation::Read(number) => {
+                let stored = self.chunks.get(&(slot, number));
+                return request.complete(Ok(stored.map_or(&[], |it| it)));
+            }
+            FileOperation::Write(number, _) => {
+                let mut stored = vec![0; STORED_CHUNK_BYTES];
+                request.emit(&mut stored);
+                self.chunks.insert((slot, number), stored.into());
+            }
+            FileOperation::Flush if ignores_flushes => {}
+            FileOperation::Flush => self.durable_chunks = self.chunks.clone(),
+            FileOperation::Delete => {
+                self.chunks.retain(|key, _| key.0 != slot);
+                self.durable_chunks.retain(|key, _| key.0 != slot);
+            }
+        }
+        request.complete(Ok(&[]));
+    }
+
+    /// Checks that the file of the last snapshot record is complete. Earlier files may be gone.
+    fn check_file(&self) -> Result<(), String> {
+        let records = self.log.records().filter(|(_, it)| it[1] >= 4);
+        let Some(Ok(RaftRecord::Snapshot(end))) = records.last().map(|it| RaftRecord::parse(it.1))
+        else {
+            return Ok(());
+        };
+        let Some((id, _)) = end.file else {
+            return Ok(());
+        };
+        let is_own = |stored: &&Rc<Vec<u8>>| stored.starts_with(&id.to_le_bytes());
+        match self.chunks.values().filter(is_own).count() == end.chunks as usize {
+            true => Ok(()),
+            false => Err(format!("the file of snapshot {} is incomplete", end.at)),
+        }
+    }
+
     pub fn append(&mut self, record: &[u8], checks: &mut SafetyChecker) -> Result<Lsn, String> {
         self.observe(record, checks)?;
         Ok(self.log.append(record))
@@ -80,6 +129,8 @@ impl Disk {
         self.flushing = None;
         self.log
             .crash(Lsn(durable + prng.below(last - durable + 1)));
+        self.chunks = self.durable_chunks.clone();
+        self.check_file()?;
         self.entries.clear();
         let log = std::mem::take(&mut self.log);
         let read = log

@@ -6,11 +6,12 @@ use crate::words::{describe, describe_entry};
 use rayos_base::time::Instant;
 use rayos_raft::{
     Committed, EntryPayload, Member, NodeId, Raft, RaftConfig, RaftMessage, RaftRecord,
-    RaftRecovery, RaftRole, RaftStartup, ReadState, ReadTicket,
+    RaftRecovery, RaftRole, RaftStartup, ReadState, ReadTicket, SnapshotReader,
 };
 use rayos_wal::{LogModel, Lsn};
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::task::Poll;
 
 #[derive(Default)]
 pub struct Node {
@@ -162,7 +163,10 @@ impl ScenarioCluster {
                 },
                 Committed::Entry(..) => {}
                 Committed::Snapshot(snapshot) => {
-                    let text = snapshot.chunks.concat();
+                    let Poll::Ready(Ok(first)) = SnapshotReader::new(snapshot).poll_chunk() else {
+                        return Err("the snapshot is not inline".to_string());
+                    };
+                    let text = first.unwrap_or_default();
                     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
                     node.state = String::from_utf8_lossy(text).into_owned();
                 }

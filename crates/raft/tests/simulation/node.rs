@@ -7,12 +7,15 @@ use crate::disk::Disk;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{
-    Committed, EntryPayload, Index, LogPosition, Member, NodeId, Raft, RaftConfig, RaftMessageBody,
-    RaftRecovery, RaftRole, RaftStartup, ReadState, ReadTicket, SnapshotBuilder, Term,
+    Committed, EntryPayload, FileRequest, Index, LogPosition, Member, NodeId, Raft, RaftConfig,
+    RaftMessageBody, RaftRecovery, RaftRole, RaftStartup, ReadState, ReadTicket, SnapshotBuilder,
+    SnapshotFiles, SnapshotReader, Term,
 };
 use rayos_testkit::history::{RegisterAction, RegisterResult, apply};
 use rayos_wal::Lsn;
 use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::task::Poll;
 
 /// The longest round-trip time that does not extend the election timeout.
 const NEAR: Duration = Duration::from_millis(25);
@@ -76,6 +79,10 @@ pub struct Node {
     reads: Vec<(ReadTicket, RequestId, u32)>,
     /// The snapshot being written, and the ticks until it is complete.
     builder: Option<(SnapshotBuilder, u64)>,
+    /// The snapshot being loaded, and its bytes so far.
+    loading: Option<(SnapshotReader, Vec<u8>)>,
+    files: SnapshotFiles,
+    in_flight: Vec<FileRequest>,
     /// The term in which this node was elected. It is kept until the node's log has been checked.
     elected: Option<Term>,
 }
@@ -97,7 +104,7 @@ impl Node {
     }
 
     pub fn start(&mut self, at: u64, cx: &mut SimContext) -> Result<(), String> {
-        let mut recovery = RaftRecovery::default();
+        let mut recovery = RaftRecovery::new(self.files.clone());
         for (lsn, record) in self.disk.log.records() {
             let replayed = recovery.replay(lsn, record);
             replayed.map_err(|why| format!("record {lsn} of node {}: {why}", self.node))?;
@@ -120,6 +127,7 @@ impl Node {
         self.raft = None;
         (self.state, self.stale) = Default::default();
         (self.builder, self.elected) = (None, None);
+        (self.loading, self.files, self.in_flight) = Default::default();
         self.writes.clear();
         self.reads.clear();
         if cx.bug == Some(Bug::FlushesAreIgnored) {
@@ -145,6 +153,7 @@ impl Node {
         if cx.round_trip > NEAR || cx.prng.one_in(8) {
             raft.update_timeout(|_| Some(cx.round_trip));
         }
+        self.serve_files(cx);
         raft.step(self.clock.local(at), self.disk.log.durable());
         self.observe(&raft, cx)?;
         // Sometimes send before persisting: messages that depend on durable state must be held back regardless of the
@@ -161,6 +170,45 @@ impl Node {
             _ => {
                 self.raft = Some(raft);
                 Ok(())
+            }
+        }
+    }
+
+    /// Completes some of the file requests, in random order.
+    fn serve_files(&mut self, cx: &mut SimContext) {
+        let files = &self.files;
+        self.in_flight
+            .extend(std::iter::from_fn(|| files.next_request()));
+        while !self.in_flight.is_empty() && !cx.prng.one_in(4) {
+            let any = cx.prng.below(self.in_flight.len() as u64) as usize;
+            let ignores_flushes = cx.bug == Some(Bug::FilesAreNotFlushed);
+            self.disk.serve(
+                self.in_flight.swap_remove(any),
+                &mut cx.prng,
+                ignores_flushes,
+            );
+        }
+    }
+
+    pub fn has_file_work(&self) -> bool {
+        self.raft.is_some() && (self.files.has_requests() || !self.in_flight.is_empty())
+    }
+
+    /// Reads the snapshot that has to be applied next. Returns `false` until all of it is in `loading`.
+    fn load(&mut self, raft: &Raft) -> bool {
+        let Some(snapshot) = raft.unapplied_snapshot() else {
+            return true;
+        };
+        self.loading
+            .take_if(|it| !Rc::ptr_eq(it.0.snapshot(), snapshot));
+        let begin = || (SnapshotReader::new(snapshot.clone()), Vec::new());
+        let (reader, bytes) = self.loading.get_or_insert_with(begin);
+        loop {
+            match reader.poll_chunk() {
+                Poll::Ready(Ok(Some(chunk))) => bytes.extend_from_slice(&chunk),
+                Poll::Ready(Ok(None)) => return true,
+                Poll::Ready(Err(_)) => {}
+                Poll::Pending => return false,
             }
         }
     }
@@ -223,6 +271,7 @@ impl Node {
 
     fn apply(&mut self, raft: &mut Raft, cx: &mut SimContext) -> Result<(), String> {
         while !self.burn_fuse()
+            && self.load(raft)
             && let Some(committed) = raft.next_committed()
         {
             match committed {
@@ -230,7 +279,8 @@ impl Node {
                     self.apply_entry(raft.term(), position, &content, cx)?
                 }
                 Committed::Snapshot(snapshot) => {
-                    self.state = State::parse(&snapshot.chunks.concat());
+                    let (_, bytes) = self.loading.take().ok_or("no snapshot was loaded")?;
+                    self.state = State::parse(&bytes);
                     let (index, chain) = (self.state.index, self.state.chain);
                     cx.checks.on_snapshot(snapshot.at.index, chain)?;
                     // The outcome of these writes is unknown.
@@ -277,16 +327,16 @@ impl Node {
                 0 => raft.save_snapshot(builder),
                 _ => self.builder = Some((builder, ticks - 1)),
             }
-        } else if raft.is_snapshot_due()
-            && let Some(mut builder) = raft.begin_snapshot(self.clock.local(at))
-        {
-            let state = match cx.bug {
-                Some(Bug::SnapshotLacksAnEntry) => &self.stale,
-                _ => &self.state,
+        } else if raft.is_snapshot_due() {
+            let bytes = match cx.bug {
+                Some(Bug::SnapshotLacksAnEntry) => self.stale.emit(),
+                _ => self.state.emit(),
             };
-            let written = builder.write(&state.emit());
-            assert!(written.is_ok(), "the state is small");
-            self.builder = Some((builder, cx.prng.below(5)));
+            let now = self.clock.local(at);
+            if let Some(mut builder) = raft.begin_snapshot(now, bytes.len() as u64) {
+                assert!(builder.write(&bytes).is_ok(), "the size was announced");
+                self.builder = Some((builder, cx.prng.below(5)));
+            }
         }
         if let Some(needed) = raft.oldest_needed_lsn() {
             // A log may discard less than requested.
@@ -417,8 +467,8 @@ impl State {
             bytes.extend(register.to_le_bytes());
             bytes.extend(value.to_le_bytes());
         }
-        let padding = self.chain % 4 * 70_000;
-        bytes.resize(bytes.len() + padding as usize, 0);
+        let padding = [0, 70_000, 140_000, 400_000][self.chain as usize % 4];
+        bytes.resize(bytes.len() + padding, 0);
         bytes
     }
 

@@ -109,6 +109,8 @@ impl World {
         let settings = RaftConfig {
             has_lease_reads: faults.has_leases,
             log_bytes_max: 64 << (10 + prng.below(4)),
+            // Most snapshots are larger, and go to files.
+            inline_bytes_max: 100_000,
             ..RaftConfig::default()
         };
         let mut world = Self {
@@ -334,6 +336,10 @@ impl World {
         for (request, outcome) in std::mem::take(&mut self.cx.answers) {
             let delay = self.delay();
             self.schedule(delay, Event::Answer { request, outcome });
+        }
+        if self.nodes[node].has_file_work() {
+            let time = self.cx.prng.below(self.flush_time[node] / 4 + 1);
+            self.wake(node, 50 * MICROSECOND + time);
         }
         if self.nodes[node].disk.start_flush().is_some() {
             let incarnation = self.incarnations[node];

@@ -19,8 +19,8 @@ pub struct Keyspace {
     pub(super) snapshot: Option<KeyspaceSnapshot>,
     /// The keys that have changed. They are tracked only while a `kv watch` is active.
     pub(super) changed_keys: Option<ChangedKeys>,
-    /// The last cleared table, whose memory is freed incrementally.
-    pub(super) cleared: Option<Table<Item>>,
+    /// Cleared tables, whose memory is freed incrementally.
+    pub(super) cleared: Vec<Table<Item>>,
 }
 
 /// Bytes per entry of `expiring`.
@@ -52,19 +52,19 @@ impl Keyspace {
     /// due.
     pub(crate) fn next_expiry(&self) -> Option<u64> {
         let next = self.expiring.first().map(|(expires, _)| *expires);
-        if self.cleared.is_none() {
+        if self.cleared.is_empty() {
             next
         } else {
             Some(0)
         }
     }
 
-    /// Frees up to `count` keys of the cleared table.
+    /// Frees up to `count` keys of a cleared table.
     pub(crate) fn free_cleared(&mut self, count: usize) {
-        if let Some(table) = &mut self.cleared {
+        if let Some(table) = self.cleared.last_mut() {
             (0..count).for_each(|_| table.remove_first());
             if table.is_empty() {
-                self.cleared = None;
+                self.cleared.pop();
             }
         }
     }
@@ -199,12 +199,13 @@ impl Keyspace {
         self.free_later(cleared);
     }
 
-    /// Keeps `table` so that it can be freed incrementally. Any table that is still waiting is freed at once, so that
-    /// tables cannot pile up.
-    fn free_later(&mut self, table: Option<Table<Item>>) {
-        if let Some(table) = table.filter(|table| !table.is_empty()) {
-            self.cleared = Some(table);
-        }
+    /// Keeps `table` so that it can be freed incrementally.
+    pub(super) fn free_later(&mut self, table: Option<Table<Item>>) {
+        self.cleared.extend(table.filter(|table| !table.is_empty()));
+    }
+
+    pub(super) fn cleared_bytes(&self) -> usize {
+        self.cleared.iter().map(Table::size_bytes).sum()
     }
 
     pub(super) const fn next_version(&mut self) -> u64 {

@@ -29,14 +29,15 @@ use crate::entry::{
 use crate::error::RedisError;
 use crate::resp::{RespVersion, RespWriter};
 use crate::{
-    STORE_DATABASES, STORE_EXPIRED_AN_ENTRY, STORE_FREED_AN_ENTRY, STORE_OUTPUT_BYTES_MAX,
-    STORE_REPLY_BYTES_MAX,
+    STORE_COLLECTION_BYTES, STORE_DATABASES, STORE_EXPIRED_AN_ENTRY, STORE_FREED_AN_ENTRY,
+    STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX,
 };
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use restore::PendingRestore;
+use restore::{PendingRestore, RunningRestore};
 use system::{SYSTEM, SystemResult};
+use table::QuotaSize;
 use value::{Item, Value, ValueVariant};
 
 /// The limit on a transaction's reply size and work combined. A transaction cannot be split across entries, so its
@@ -53,6 +54,9 @@ pub struct StoreState {
     clock: u64,
     parts: PartialEntries,
     pending_restore: Option<PendingRestore>,
+    running_restore: Option<Box<RunningRestore>>,
+    /// The name of the last upload that was loaded in steps, and the result. It is not replicated.
+    restored: Option<(i64, Result<usize, RestoreError>)>,
     progress: Option<snapshot::StoreSnapshotProgress>,
     /// The sharding state, or `None` in a store that was never split.
     shard: Option<Box<shard::Shard>>,
@@ -313,6 +317,16 @@ impl StoreState {
         if command.may_grow && needed > entry.stamp.quota {
             return Err(RedisError::Full);
         }
+        let key_bytes_max = (entry.stamp.quota / 8).max(STORE_COLLECTION_BYTES as u64);
+        if command.may_grow && before > key_bytes_max {
+            let keys = &self.databases[usize::from(entry.database)];
+            let mut items = command
+                .keys_of(args)
+                .filter_map(|key| keys.get(key, self.clock));
+            if items.any(|item| item.weight() as u64 > key_bytes_max) {
+                return Err(RedisError::LargeKey);
+            }
+        }
         match command.run {
             RedisHandler::Read(run) => run(
                 &self.read_context(entry.database, entry.stamp, index, budget),
@@ -345,13 +359,33 @@ impl StoreState {
         }
     }
 
-    /// Frees cleared tables at once if new data needs their memory.
+    /// Frees as much of the cleared tables as new data needs.
     fn limit_cleared(&mut self, bytes_max: u64) {
-        let cleared = self.databases.iter().flat_map(|keys| &keys.cleared);
-        if cleared.map(|table| table.size_bytes() as u64).sum::<u64>() > bytes_max {
-            self.databases
-                .iter_mut()
-                .for_each(|keys| keys.cleared = None);
+        while self.cleared_bytes() > bytes_max {
+            self.free_cleared();
+        }
+    }
+
+    /// The memory of deleted keys that has not been freed yet.
+    pub fn cleared_bytes(&self) -> u64 {
+        let bytes = self.databases.iter().map(Keyspace::cleared_bytes);
+        bytes.sum::<usize>() as u64
+    }
+
+    /// Frees a bounded number of deleted keys.
+    pub fn free_cleared(&mut self) {
+        for keys in &mut self.databases {
+            keys.free_cleared(STORE_FREED_AN_ENTRY);
+        }
+    }
+
+    /// Takes over the keys of `other` as deleted ones, because freeing them at once could take seconds.
+    pub fn free_later(&mut self, mut other: Self) {
+        other.abort_snapshot();
+        let own = &mut self.databases[0];
+        for keys in other.databases {
+            own.cleared.extend(keys.cleared);
+            own.free_later(Some(keys.items));
         }
     }
 

@@ -12,7 +12,7 @@ use super::table::{QuotaSize, Table};
 use super::value::{Hash, Item, List, ListEnd, Set, StringValue, Value, ValueVariant};
 use super::{Keyspace, StoreState, WriteContext, legacy};
 use crate::clients::RedisClients;
-use crate::{STORE_COMMAND_BYTES_MAX, STORE_STRING_BYTES_MAX};
+use crate::{STORE_COMMAND_BYTES_MAX, STORE_RESTORE_STEP_BYTES_MAX, STORE_STRING_BYTES_MAX};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -46,6 +46,9 @@ pub enum RestoreError {
     /// Another restore has begun, or the next chunk took too long.
     #[error("another restore has begun, or this one took too long")]
     Interrupted,
+    /// The backup is loaded in steps; `StoreState::restore_result` has the outcome.
+    #[error("the backup is being loaded")]
+    InProgress,
 }
 
 /// The key whose elements are being read.
@@ -90,7 +93,7 @@ impl SnapshotLoader {
     /// Parses the next chunk, which may have any length.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         self.bytes.extend_from_slice(chunk);
-        let bytes = core::mem::take(&mut self.bytes);
+        let mut bytes = core::mem::take(&mut self.bytes);
         let mut rest = &*bytes;
         if !self.has_header {
             let Some((header, tail)) = rest.split_at_checked(HEADER_BYTES) else {
@@ -106,8 +109,20 @@ impl SnapshotLoader {
             self.checksum = crc32c::extend(self.checksum, record);
             rest = tail;
         }
-        self.bytes = rest.to_vec();
+        let parsed = bytes.len() - rest.len();
+        bytes.drain(..parsed);
+        self.bytes = bytes;
         Ok(())
+    }
+
+    /// Gives up, and returns the keys that have been loaded.
+    pub fn into_state(self) -> StoreState {
+        self.state
+    }
+
+    /// The size of the keys that have been loaded.
+    pub fn data_bytes(&self) -> u64 {
+        self.state.data_bytes()
     }
 
     /// Parses bare key records, without a header.
@@ -267,7 +282,7 @@ fn read_element(value: &mut Value, mut rest: Reader<'_>) -> Option<()> {
 type Split<'a> = (&'a [u8], &'a [u8]);
 
 /// Splits off the first record; `None` if it is incomplete.
-fn split_record(bytes: &[u8]) -> Result<Option<Split<'_>>, RestoreError> {
+pub(super) fn split_record(bytes: &[u8]) -> Result<Option<Split<'_>>, RestoreError> {
     let Some(&[_, a, b, c, d]) = bytes.first_chunk() else {
         return Ok(None);
     };
@@ -303,6 +318,14 @@ impl PendingRestore {
     pub(crate) const fn expires(&self) -> u64 {
         self.since.saturating_add(TIMEOUT_MS)
     }
+}
+
+/// A large backup that is being loaded. No entry may be applied and no snapshot begun until it is done, so that all
+/// nodes replace their data between the same two entries.
+pub(super) struct RunningRestore {
+    name: i64,
+    loader: SnapshotLoader,
+    chunks: alloc::vec::IntoIter<Arc<[u8]>>,
 }
 
 impl WriteContext<'_> {
@@ -356,10 +379,57 @@ impl StoreState {
         // A full store can slightly exceed its quota, so allow a margin for restoring its backup.
         let margin = if version < 3 { 0 } else { quota / 8 };
         let mut restore = SnapshotLoader::replacing(self, quota.saturating_add(margin));
+        if bytes > STORE_RESTORE_STEP_BYTES_MAX {
+            self.running_restore = Some(Box::new(RunningRestore {
+                name,
+                loader: restore,
+                chunks: pending.chunks.into_iter(),
+            }));
+            return Err(RestoreError::InProgress);
+        }
         for chunk in pending.chunks {
             restore.push(&chunk)?;
         }
-        let mut restored = restore.finish()?;
+        self.finish_restore(restore, clients)
+    }
+
+    /// Whether `advance_restore` has to be called before the next entry is applied or read.
+    pub const fn is_restoring(&self) -> bool {
+        self.running_restore.is_some()
+    }
+
+    /// Loads one more chunk of a large backup, and replaces the data after the last one.
+    pub fn advance_restore(&mut self, clients: &mut RedisClients) {
+        let Some(mut running) = self.running_restore.take() else {
+            return;
+        };
+        let name = running.name;
+        let result = match running.chunks.next().map(|it| running.loader.push(&it)) {
+            Some(Ok(())) => return self.running_restore = Some(running),
+            Some(Err(error)) => {
+                self.free_later(running.loader.into_state());
+                Err(error)
+            }
+            None => self.finish_restore(running.loader, clients),
+        };
+        self.restored = Some((name, result.map(|_| self.key_count())));
+    }
+
+    /// The number of keys after a restore that has failed with `InProgress`, or its error.
+    pub fn restore_result(&self, name: i64) -> Result<usize, RestoreError> {
+        match self.restored {
+            Some((last, result)) if last == name => result,
+            _ if self.is_restoring() => Err(RestoreError::InProgress),
+            _ => Err(RestoreError::Interrupted),
+        }
+    }
+
+    fn finish_restore(
+        &mut self,
+        loader: SnapshotLoader,
+        clients: &mut RedisClients,
+    ) -> Result<Keyspace, RestoreError> {
+        let mut restored = loader.finish()?;
         if self.is_migrated {
             restored.migrate();
         } else if restored.is_migrated {

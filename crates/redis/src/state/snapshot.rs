@@ -14,10 +14,10 @@
 //!
 //! Keys are written in table order. A key that changes before it is reached is written early, with its old value.
 
-use super::StoreState;
-use super::restore::PendingRestore;
+use super::restore::{PendingRestore, RestoreError, split_record};
 use super::table::{Table, key_hash};
 use super::value::{Item, Value};
+use super::{Keyspace, StoreState};
 use crate::STORE_STRING_BYTES_MAX;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -172,6 +172,20 @@ impl StoreState {
         });
     }
 
+    pub fn abort_snapshot(&mut self) {
+        self.progress = None;
+        self.databases.iter_mut().for_each(Keyspace::end_snapshot);
+    }
+
+    /// The memory that the running snapshot holds: old values, and bytes that have not been returned yet.
+    pub fn snapshot_memory_bytes(&self) -> u64 {
+        let snapshots = self.databases.iter().flat_map(|keys| &keys.snapshot);
+        let old =
+            snapshots.map(|it| it.early.bytes + it.cleared.as_ref().map_or(0, Table::size_bytes));
+        let ready = self.progress.as_ref().map_or(0, |it| it.ready.bytes);
+        (old.sum::<usize>() + ready) as u64
+    }
+
     /// Returns up to `bytes` more bytes of the snapshot, or `None` once the snapshot is complete.
     pub fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Vec<u8>> {
         let mut progress = self.progress.take()?;
@@ -236,6 +250,8 @@ impl StoreState {
 /// Builds a snapshot of only the clients' keys, from a full snapshot and the keys of other shards.
 #[derive(Default)]
 pub struct KeyExport {
+    /// Input that is less than a record.
+    input: Vec<u8>,
     has_header: bool,
     /// The database of the last keys from another shard.
     database: Option<u8>,
@@ -244,21 +260,29 @@ pub struct KeyExport {
 }
 
 impl KeyExport {
-    /// Copies some more of the snapshot that `read_exact` reads. Returns `None` at the end of the clients' keys.
-    pub fn copy(&mut self, read_exact: &mut dyn FnMut(usize) -> Option<Vec<u8>>) -> Option<()> {
-        if !core::mem::replace(&mut self.has_header, true) {
-            self.ready = read_exact(HEADER_BYTES)?;
+    /// Copies the next chunk of the snapshot. Returns `false` at the end of the clients' keys.
+    pub fn push(&mut self, chunk: &[u8]) -> Result<bool, RestoreError> {
+        self.input.extend_from_slice(chunk);
+        let mut rest = &self.input[..];
+        if !self.has_header {
+            let Some((header, tail)) = rest.split_at_checked(HEADER_BYTES) else {
+                return Ok(true);
+            };
+            self.ready.write(header);
+            (self.has_header, rest) = (true, tail);
         }
-        while self.ready.len() < CHUNK_BYTES {
-            let [kind, length @ ..] = <[u8; 5]>::try_from(read_exact(5)?).ok()?;
-            let record = read_exact(u32::from_le_bytes(length) as usize)?;
-            match kind {
-                DATABASE if usize::from(*record.first()?) == super::SYSTEM => return None,
-                DATABASE | KEY | ELEMENT => write_record(&mut self.ready, kind, &[&record]),
+        while let Some((record, tail)) = split_record(rest)? {
+            match *record {
+                [DATABASE, _, _, _, _, number, ..] if usize::from(number) == super::SYSTEM => {
+                    return Ok(false);
+                }
+                [DATABASE | KEY | ELEMENT, ..] => self.ready.write(record),
                 _ => {}
             }
+            rest = tail;
         }
-        Some(())
+        self.input.drain(..self.input.len() - rest.len());
+        Ok(true)
     }
 
     /// Adds the keys of a `TransferChunk`.

@@ -153,9 +153,10 @@ impl<V: QuotaSize> Table<V> {
         Some(old)
     }
 
-    /// Removes the first entry without updating `bytes`. Use it only on a table that is being freed.
     pub(crate) fn remove_first(&mut self) {
-        self.entries.pop_first();
+        if let Some((name, old)) = self.entries.pop_first() {
+            self.bytes -= name.bytes.len() + V::ENTRY + old.weight();
+        }
     }
 
     pub(crate) fn change<R>(&mut self, name: &[u8], act: impl FnOnce(&mut V) -> R) -> Option<R> {

@@ -156,3 +156,28 @@ fn nodes_without_work_limits_stop_instead_of_diverging() {
     let versions: Vec<u8> = rig.log.iter().map(|entry| entry[0]).collect();
     assert_eq!(versions, [5, 5]);
 }
+
+#[test]
+fn a_large_backup_is_loaded_in_steps_and_replaces_the_data_at_the_end() {
+    let (mut rig, client) = Rig::connected();
+    for key in 0..33 {
+        rig.ask(client, &format!("SETRANGE {key} 1048575 x"));
+    }
+    let backup = snapshot(&mut rig.state, 1 << 20);
+    rig.ask(client, "FLUSHALL\r\nSET old 1");
+    for (index, chunk) in backup.chunks(50_000).enumerate() {
+        let at = format!("{}", index * 50_000);
+        rig.call(client, &[b"RAYOS.RESTORE", b"7", at.as_bytes(), chunk]);
+    }
+    let reply = rig.ask(client, &format!("RAYOS.RESTORE 7 {}", backup.len()));
+    assert_eq!(reply, "-ERR the backup is being loaded");
+    let mut steps = 0;
+    while rig.state.is_restoring() {
+        assert_eq!(rig.state.key_count(), 1);
+        rig.state.advance_restore(&mut rig.clients);
+        steps += 1;
+    }
+    assert!(steps > backup.len() / 50_000);
+    assert_eq!(rig.state.restore_result(7), Ok(33));
+    assert_eq!(rig.ask(client, "EXISTS old\r\nSTRLEN 32"), ":0 :1048576");
+}

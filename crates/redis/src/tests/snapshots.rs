@@ -261,6 +261,30 @@ fn a_cleared_database_is_empty_at_once_and_freed_soon() {
 }
 
 #[test]
+fn a_write_frees_only_as_much_of_a_cleared_database_as_it_needs() {
+    let (mut rig, client) = Rig::connected();
+    let sets: String = (0..20_000).map(|key| format!("SET {key} 1\r\n")).collect();
+    rig.send(client, sets.as_bytes());
+    rig.quota = rig.state.data_bytes();
+    rig.ask(client, "FLUSHALL\r\nSETRANGE a 500000 x\r\nFLUSHALL");
+    assert!((rig.quota / 2..=rig.quota).contains(&rig.state.cleared_bytes()));
+}
+
+#[test]
+fn a_collection_stops_growing_at_a_size_that_a_snapshot_can_copy() {
+    let (mut rig, client) = Rig::connected();
+    rig.quota = 256 << 20;
+    let element = std::vec![b'x'; 1 << 20];
+    let mut replies = (0..100).map(|_| rig.call(client, &[b"RPUSH", b"list", &element]));
+    assert_eq!(
+        replies.position(|it| it.starts_with("-OOM the key")),
+        Some(64)
+    );
+    let reply = rig.ask(client, "SET other 1\r\nLTRIM list 0 9\r\nRPUSH list x");
+    assert_eq!(reply, "+OK +OK :11");
+}
+
+#[test]
 fn expensive_pipelines_are_split_and_expensive_transactions_stop_early() {
     let (mut rig, client) = Rig::connected();
     for start in (0..20_000).step_by(500) {

@@ -16,7 +16,7 @@ const DAY: i64 = 24 * HOUR;
 /// The number of seconds after start-up during which a node's wall clock can make the store's clock jump.
 const STARTUP: u64 = 61;
 
-fn cluster_with(nodes: usize, change: impl Fn(usize, &mut Settings)) -> World {
+pub(super) fn cluster_with(nodes: usize, change: impl Fn(usize, &mut Settings)) -> World {
     let mut machines = Settings::founding_nodes(&Segment::new(0), nodes, "");
     for (index, settings) in machines.iter_mut().enumerate() {
         settings.rtc = Some(wall(0));
@@ -29,7 +29,7 @@ fn cluster(nodes: usize) -> World {
     cluster_with(nodes, |_, _| {})
 }
 
-fn wait(world: &mut World, seconds: u64) {
+pub(super) fn wait(world: &mut World, seconds: u64) {
     world.run_for(Duration::from_secs(seconds));
 }
 
@@ -54,11 +54,11 @@ fn power_cycle(world: &mut World, skews: &[i64]) {
     wait(world, 3);
 }
 
-fn database(world: &mut World, node: usize) -> &mut Database {
+pub(super) fn database(world: &mut World, node: usize) -> &mut Database {
     world.kernel(node).cx().get_mut()
 }
 
-fn send(world: &mut World, node: usize, line: &str) -> Receiver<Vec<u8>> {
+pub(super) fn send(world: &mut World, node: usize, line: &str) -> Receiver<Vec<u8>> {
     let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
     let (sender, receiver) = channel();
     assert!(
@@ -78,7 +78,7 @@ fn try_redis(world: &mut World, node: usize, line: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&reply).trim_end().to_string())
 }
 
-fn redis(world: &mut World, node: usize, line: &str) -> String {
+pub(super) fn redis(world: &mut World, node: usize, line: &str) -> String {
     try_redis(world, node, line).expect("a reply")
 }
 

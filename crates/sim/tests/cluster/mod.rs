@@ -4,6 +4,7 @@ mod accounts;
 mod faults;
 mod joining;
 mod keys;
+mod large_store;
 mod limits;
 mod pause;
 pub mod s3;

@@ -41,8 +41,8 @@ fn batches_after_a_missing_one_are_dropped() {
         bench.append(&record(number));
         bench.step();
     }
-    // Only the last two of three in-flight batches reached the disk.
-    bench.rig.waiting.pop_front();
+    // Only the last two of three in-flight batches reached the disk. Both copies of the first one are lost.
+    bench.rig.waiting.drain(..2);
     for _ in 0..2 {
         let request = bench.rig.waiting.pop_front().expect("a write");
         bench.rig.execute(request);

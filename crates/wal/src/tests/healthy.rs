@@ -44,7 +44,8 @@ fn a_batch_is_durable_only_after_all_earlier_ones() {
         bench.append(&record(number));
         bench.step();
     }
-    assert_eq!(bench.rig.waiting.len(), 3);
+    // The log was idle, so it writes both copies of the first batch at once.
+    assert_eq!(bench.rig.waiting.len(), 4);
     let mut first = bench.rig.waiting.pop_front();
     for _ in 0..20 {
         bench.complete_next();

@@ -3,21 +3,23 @@
 //! An export reads a Raft snapshot, which the node keeps anyway. A restore goes through the log in chunks, and its last
 //! entry replaces the data on all nodes.
 
-use super::replica::{Replica, read_dedup_table};
+use super::replica::Replica;
+use super::snapshots::StateReader;
 use super::{Database, TableUpdate, kv_commands};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
+use core::task::Poll;
 use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_block::overwrite;
-use rayos_raft::{Index, Raft, SnapshotReader};
+use rayos_raft::Index;
 use rayos_redis::resp::{RespValue, encode_request};
 use rayos_redis::sharding::{ShardId, ShardOperation, ShardResponse, SlotBlockSet, SlotTransfer};
-use rayos_redis::state::KeyExport;
+use rayos_redis::state::{KeyExport, RestoreError};
 
 /// How much of a backup fits well into one log entry.
 pub(crate) const CHUNK_BYTES: usize = 32 * 1024;
@@ -25,6 +27,7 @@ pub(crate) const CHUNK_BYTES: usize = 32 * 1024;
 const TIMEOUT: Duration = Duration::from_secs(600);
 const FILE: Argument = required("FILE", ArgumentKind::File);
 const FORCE: Argument = optional("FORCE", ArgumentKind::Keyword(&[overwrite::FORCE]));
+const NO_SNAPSHOT: &str = "the pool cannot take the store's snapshot; see storage status";
 const MOVING: &str = "keys are moving between shards; try again later";
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
@@ -40,19 +43,13 @@ pub struct Backup {
     through: Index,
     /// Notified when the snapshot can be read.
     notify: Sender<()>,
-    reader: Option<SnapshotReader>,
+    reader: Option<StateReader>,
 }
 
 impl Backup {
     /// Whether the backup is still waiting for its snapshot.
     pub const fn awaits_snapshot(&self) -> bool {
         self.reader.is_none()
-    }
-
-    /// Whether a new snapshot of `bytes` bytes fits in memory alongside the snapshot that this backup is reading.
-    pub fn allows_snapshot(&self, raft: &Raft, bytes: u64) -> bool {
-        let reader = self.reader.as_ref();
-        reader.is_none_or(|reader| raft.has_room_for_snapshot(reader.snapshot(), bytes))
     }
 }
 
@@ -68,10 +65,7 @@ impl Replica {
         let Some(newest) = newest.filter(|newest| newest.at.index >= backup.through) else {
             return true;
         };
-        let mut reader = SnapshotReader::new(newest.clone());
-        // Cannot fail: a snapshot written by this node has a deduplication table.
-        let _ = read_dedup_table(&mut reader);
-        backup.reader = Some(reader);
+        backup.reader = Some(StateReader::new(newest.clone()));
         backup.notify.send_replace(());
         false
     }
@@ -96,12 +90,16 @@ impl Database {
         Ok(())
     }
 
-    /// Copies some more of the snapshot. Returns whether there may be more.
-    fn copy_to(&mut self, export: &mut KeyExport) -> Result<bool, Failure> {
+    /// Copies some more of the snapshot. Returns whether there may be more, or `None` while the disk is busy.
+    fn copy_to(&mut self, export: &mut KeyExport) -> Result<Option<bool>, Failure> {
         let backup = self.running_mut()?.replica.backup.as_mut();
         let reader = backup.and_then(|backup| backup.reader.as_mut());
-        let reader = reader.ok_or("too much was written meanwhile; try again")?;
-        Ok(export.copy(&mut |bytes| reader.read_exact(bytes)).is_some())
+        match reader.ok_or(NO_SNAPSHOT)?.poll(|bytes| export.push(bytes)) {
+            Poll::Pending => Ok(None),
+            Poll::Ready(Ok(None)) => Ok(Some(false)),
+            Poll::Ready(Ok(Some(has_more))) => Ok(Some(has_more?)),
+            Poll::Ready(Err(_)) => Err("the store's snapshot cannot be read; try again".into()),
+        }
     }
 }
 
@@ -125,8 +123,11 @@ pub(crate) async fn export(
 ) -> Result<bool, Failure> {
     let (epochs, mut export) = (shard_epochs(cx).await?, KeyExport::default());
     let mut snapshot = cx.start_request(|it, done| it.get_mut::<Database>().begin_backup(done))?;
-    snapshot.recv().await?;
-    while cx.with(|kernel, _| kernel.get_mut::<Database>().copy_to(&mut export))? {
+    snapshot.recv().await.map_err(|_| NO_SNAPSHOT)?;
+    while cx
+        .poll_each_tick(|it| it.get_mut::<Database>().copy_to(&mut export).transpose())
+        .await?
+    {
         write(export.take_output()).await?;
     }
     drop(snapshot);
@@ -170,21 +171,24 @@ pub(crate) async fn count_keys(cx: &mut TaskContext) -> Result<usize, Failure> {
 
 /// A snapshot on its way into the log.
 pub(crate) struct StoreUpload {
-    name: String,
+    name: i64,
     size: usize,
 }
 
 impl StoreUpload {
     pub(crate) fn new(cx: &mut TaskContext) -> Self {
-        let name =
-            (u64::from_le_bytes(cx.with(|kernel, _| kernel.random_bytes())) >> 1).to_string();
+        let name = i64::from_le_bytes(cx.with(|kernel, _| kernel.random_bytes())) & i64::MAX;
         Self { name, size: 0 }
     }
 
     pub(crate) async fn send(&mut self, cx: &mut TaskContext, chunk: &[u8]) -> Result<(), Failure> {
-        let (name, at) = (self.name.as_bytes(), self.size.to_string());
+        let (name, at) = (self.name.to_string(), self.size.to_string());
         if !chunk.is_empty() {
-            execute(cx, &[b"RAYOS.RESTORE", name, at.as_bytes(), chunk]).await?;
+            execute(
+                cx,
+                &[b"RAYOS.RESTORE", name.as_bytes(), at.as_bytes(), chunk],
+            )
+            .await?;
         }
         self.size += chunk.len();
         Ok(())
@@ -195,10 +199,21 @@ impl StoreUpload {
         if self.size == 0 {
             return Err("the backup is empty".into());
         }
-        let (name, size) = (self.name.as_bytes(), self.size.to_string());
-        match execute(cx, &[b"RAYOS.RESTORE", name, size.as_bytes()]).await? {
-            RespValue::Integer(keys) => Ok(keys as usize),
-            _ => Err("malformed reply".into()),
+        let (name, size) = (self.name.to_string(), self.size.to_string());
+        match execute(cx, &[b"RAYOS.RESTORE", name.as_bytes(), size.as_bytes()]).await {
+            Ok(RespValue::Integer(keys)) => Ok(keys as usize),
+            Ok(_) => Err("malformed reply".into()),
+            Err(error) if error.text == RestoreError::InProgress.to_string() => {
+                cx.poll_each_tick(|it| match it.get::<Database>().running() {
+                    Ok(running) => match running.replica.state.restore_result(self.name) {
+                        Err(RestoreError::InProgress) => None,
+                        result => Some(result.map_err(Failure::from)),
+                    },
+                    Err(error) => Some(Err(error)),
+                })
+                .await
+            }
+            Err(error) => Err(error),
         }
     }
 }

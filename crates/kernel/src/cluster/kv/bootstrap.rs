@@ -81,6 +81,10 @@ impl ClusterBootstrap {
         }
     }
 
+    pub(super) const fn set_own_quota(&mut self, quota: u64) {
+        self.quota = quota;
+    }
+
     /// Returns the smallest data quota among this node and its known peers.
     pub(super) fn quota(&self) -> u64 {
         let others = self.known.iter().map(|known| known.announcement.quota);

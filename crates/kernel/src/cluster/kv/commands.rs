@@ -84,6 +84,12 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     if let Some((done, all)) = view.snapshot_progress {
         fields.value("parts_done", done).value("parts", all);
     }
+    if let Some(bytes) = replica.written_snapshot_bytes() {
+        fields.value("writing_bytes", bytes);
+    }
+    if let Some(bytes) = replica.loaded_snapshot_bytes() {
+        fields.value("loaded_bytes", bytes);
+    }
     fields.value("data_bytes", replica.state.data_bytes());
     fields.value("data_limit_bytes", running.bootstrap.quota());
     let counters = view.counters;

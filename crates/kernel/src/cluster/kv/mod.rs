@@ -10,6 +10,7 @@
 mod admin;
 pub(crate) mod backup;
 mod bootstrap;
+mod capacity;
 mod clock;
 mod commands;
 mod dedup;
@@ -26,6 +27,8 @@ mod server;
 mod shard_commands;
 mod sharding;
 pub mod shards;
+mod snapshot_volume;
+mod snapshots;
 mod subsystem;
 mod system;
 mod watch;
@@ -36,6 +39,7 @@ pub use message::ProposalId;
 pub use rayos_redis::state::system::{FieldCondition, SystemError, SystemResult, TableUpdate};
 pub use replica::{ApplyError, Replica};
 pub(crate) use server::REDIS_PORT;
+pub(crate) use snapshot_volume::VOLUME_PREFIX;
 pub use subsystem::ENTRY;
 pub use system::update;
 
@@ -66,8 +70,11 @@ use rayos_wal::Lsn;
 use running::RunningStore;
 use server::RedisServer;
 use shards::RecoveredReplicas;
+use snapshot_volume::SnapshotVolume;
 
 limits! {
+    /// Bytes of data in the store. The limit follows the memory and disk of the smallest node, or `store-memory=`.
+    STORE_DATA_BYTES_MAX = 40 << 30;
     /// Senders (node boots) tracked to detect duplicate writes. The least recently used one is evicted.
     DATABASE_ORIGINS_MAX = 128;
     /// Bytes of pending writes that are buffered, for example while there is no leader.
@@ -83,6 +90,7 @@ limits! {
 pub struct Database {
     info: NodeInfo,
     stage: Stage,
+    volume: SnapshotVolume,
     /// Set if this node joined with a token instead of a configured key.
     credential: Option<ClusterCredential>,
     token_checks: fixed::Vec<JoinTokenCheck, CLUSTER_GUESTS_MAX>,
@@ -122,8 +130,9 @@ impl Database {
         self.running().map(drop)
     }
 
-    pub const fn is_running(&self) -> bool {
-        matches!(self.stage, Stage::Running(_))
+    /// Whether the store is running and has loaded its data.
+    pub fn is_running(&self) -> bool {
+        matches!(&self.stage, Stage::Running(it) if !it.replica.raft.is_loading_file())
     }
 
     /// Whether this node has founded or joined a cluster; `None` if the store is not running.
@@ -149,6 +158,16 @@ impl Database {
         } = self.running().ok()?;
         if replica.raft.status().role == RaftRole::Removed {
             return Some("this node was removed from the cluster; see raft status");
+        }
+        if let Some(snapshot) = replica
+            .raft
+            .unapplied_snapshot()
+            .filter(|it| !it.is_inline())
+        {
+            return Some(match snapshot.is_damaged() {
+                true => "its snapshot cannot be read from the pool; see storage status",
+                false => "it is loading its snapshot; see raft status",
+            });
         }
         let is_stuck = !replica.raft.is_log_empty() && replica.raft.leader_node().is_none();
         is_stuck
@@ -264,8 +283,12 @@ struct NodeInfo {
     password: Option<Token>,
     /// The error sent to every new connection, if neither the settings nor a user allow clients.
     denial: Option<String>,
-    /// Free memory at startup.
+    /// The free part of the heap's share at startup.
     memory_bytes: u64,
+    /// All memory that was free at startup.
+    free_bytes: u64,
+    /// The value of `store-memory=`.
+    configured_bytes: Option<u64>,
     replicas: u32,
     quota: u64,
 }

@@ -5,26 +5,22 @@
 //! except that a replica that has already applied it stops.
 
 use super::backup::Backup;
-
 use super::dedup::DedupTable;
 use super::message::ProposalId;
+use super::snapshots::{SnapshotLoad, SnapshotWrite};
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::codec::DecodeError;
 use rayos_base::crash_guard::CrashGuard;
 use rayos_base::failure::Failure;
 use rayos_base::time::{Duration, Instant};
-use rayos_raft::{
-    Committed, EntryPayload, Index, Raft, RaftSnapshot, SnapshotBuilder, SnapshotReader,
-};
+use rayos_raft::{Committed, EntryPayload, Index, Raft};
 use rayos_redis::clients::RedisClients;
 use rayos_redis::entry::{self, EntryError};
 use rayos_redis::sharding::ShardResponse;
-use rayos_redis::state::{EntryOutcome, RestoreError, SnapshotLoader, StoreState};
+use rayos_redis::state::{EntryOutcome, RestoreError, StoreState};
 
-/// The number of snapshot bytes written per step. It is small to keep client latency low.
-const SNAPSHOT_STEP_BYTES: usize = 64 * 1024;
 /// The first byte of an entry that tells replicas to skip another entry. The index to skip follows.
 ///
 /// All other entries start with a version byte, so older kernels read this value as an unknown version and stop.
@@ -36,10 +32,11 @@ const STEP_DOWN_PERIOD: Duration = Duration::from_secs(60);
 pub struct Replica {
     pub raft: Raft,
     pub state: StoreState,
-    dedup: DedupTable,
+    pub(super) dedup: DedupTable,
     /// Responses to the operations that this node has applied as leader.
     pub responses: Vec<(ProposalId, ShardResponse)>,
-    snapshot_builder: Option<SnapshotBuilder>,
+    pub(super) writing: Option<SnapshotWrite>,
+    pub(super) loading: Option<Box<SnapshotLoad>>,
     /// The backup in progress.
     pub backup: Option<Backup>,
     /// Why the replica has stopped applying committed entries.
@@ -47,7 +44,7 @@ pub struct Replica {
     crash_guard: &'static CrashGuard,
     /// The indexes of the entries to skip. They are found by looking ahead through the committed entries, as far as
     /// index `scanned`.
-    skips: BTreeSet<Index>,
+    pub(super) skips: BTreeSet<Index>,
     scanned: Index,
     step_down_at: Instant,
 }
@@ -82,7 +79,8 @@ impl Replica {
             raft,
             state: StoreState::default(),
             dedup: DedupTable::default(),
-            snapshot_builder: None,
+            writing: None,
+            loading: None,
             responses: Vec::new(),
             backup: None,
             error: None,
@@ -97,6 +95,24 @@ impl Replica {
         self.raft.leader_node() == Some(self.raft.local_member().node)
     }
 
+    /// Whether `state` reflects the applied entries, and more can follow.
+    pub fn is_serving(&self) -> bool {
+        self.error.is_none() && !self.raft.is_loading_file() && !self.state.is_restoring()
+    }
+
+    /// Runs `work` under the crash guard, as part of the entry at `index` or of the snapshot through it.
+    pub(super) fn guarded<T>(
+        &mut self,
+        (index, is_snapshot): (Index, bool),
+        input: &[u8],
+        work: impl FnOnce(&mut Self) -> T,
+    ) -> Option<T> {
+        // Mix in the member identity, because log indexes are not unique across shards or disk replacements.
+        let id = self.raft.local_member().identity.reverse_bits() ^ index;
+        let guard = self.crash_guard;
+        guard.run(if is_snapshot { !id } else { id }, input, || work(self))
+    }
+
     /// Applies the next committed entry or snapshot. `replies` returns the output buffer of the waiting client, if any.
     pub fn apply_next<'a>(
         &mut self,
@@ -104,31 +120,45 @@ impl Replica {
         replies: impl FnOnce(&ProposalId) -> Option<&'a mut Vec<u8>>,
     ) -> Option<ApplyOutcome> {
         self.scan_for_skips();
-        if self.error.is_some() {
+        if self.state.is_restoring() {
+            self.advance_restore(clients);
+            return None;
+        }
+        if self.error.is_some() || !self.load_inline_snapshot() || self.holds_too_much() {
             return None;
         }
         let committed = self.raft.next_committed()?;
-        let (guard, index) = (self.crash_guard, self.raft.applied_index());
-        // Mix in the member identity, because log indexes are not unique across shards or disk replacements.
-        let id = self.raft.local_member().identity.reverse_bits() ^ index;
+        let index = self.raft.applied_index();
         let outcome = match committed {
             Committed::Entry(_, EntryPayload::Data(data)) => match skip_target(&data) {
                 Some(target) if self.skips.remove(&target) => Ok(ApplyOutcome::Nothing),
                 Some(target) => Err(ApplyError::Diverged(target)),
                 None if self.skips.contains(&index) => self.discard(&data),
-                None => guard
-                    .run(id, &data, || self.execute(&data, clients, replies))
+                None => self
+                    .guarded((index, false), &data, |it| {
+                        it.execute(&data, clients, replies)
+                    })
                     .unwrap_or_else(|| {
                         self.discard(&data)
                             .and(Err(ApplyError::EntryCrashed(index)))
                     }),
             },
             Committed::Entry(..) => Ok(ApplyOutcome::Nothing),
-            Committed::Snapshot(snapshot) => guard
-                .run(!id, &[], || self.restore(&snapshot))
-                .unwrap_or(Err(ApplyError::SnapshotCrashed(index))),
+            Committed::Snapshot(_) => {
+                self.skips.clear();
+                self.scanned = index;
+                self.finish_loading().map(|()| ApplyOutcome::Nothing)
+            }
         };
         outcome.map_err(|error| self.error = Some(error)).ok()
+    }
+
+    fn advance_restore(&mut self, clients: &mut RedisClients) {
+        // A running snapshot holds the uploaded chunks, which must be freed as they are loaded.
+        if self.writing.is_none() {
+            let entry = (self.raft.applied_index(), false);
+            self.guarded(entry, &[], |it| it.state.advance_restore(clients));
+        }
     }
 
     /// Searches the committed entries for instructions to skip an entry. Resumes this replica if the entry that stopped
@@ -218,94 +248,21 @@ impl Replica {
         Ok(ApplyOutcome::Executed(executed))
     }
 
-    fn restore(&mut self, snapshot: &Arc<RaftSnapshot>) -> Result<ApplyOutcome, ApplyError> {
-        let mut reader = SnapshotReader::new(snapshot.clone());
-        let dedup = read_dedup_table(&mut reader).ok_or(RestoreError::Incomplete)?;
-        self.dedup = DedupTable::parse(&dedup)?;
-        let mut restore = SnapshotLoader::default();
-        while let data @ [_, ..] = reader.peek() {
-            restore.push(data)?;
-            reader.advance(data.len());
-        }
-        self.state = restore.finish()?;
-        self.snapshot_builder = None;
-        self.skips.clear();
-        self.scanned = snapshot.at.index;
-        Ok(ApplyOutcome::Nothing)
-    }
-
-    /// Continues writing the current snapshot. If there is none, starts one when a snapshot is due or the on-disk log
-    /// needs space.
-    pub fn advance_snapshot(&mut self, now: Instant, needs_space: bool) {
-        let is_due = self.backup_needs_snapshot() || self.raft.is_snapshot_due() || needs_space;
-        if self.snapshot_builder.is_none() && is_due {
-            self.begin_snapshot(now);
-        }
-        self.write_snapshot();
-    }
-
-    fn begin_snapshot(&mut self, now: Instant) {
-        let latest = self.raft.status().snapshot.map_or(0, |it| it.at.index);
-        // A snapshot must not cover an entry that failed. It may cover a skipped entry only once the instruction to
-        // skip has been applied too.
-        let is_incomplete = self.error.is_some() || !self.skips.is_empty();
-        if is_incomplete || self.raft.applied_index() == latest || self.raft.is_saving_snapshot() {
-            return;
-        }
-        // Cancel the backup if its snapshot leaves no memory for a new snapshot, because log compaction cannot wait.
-        let bytes = self.state.data_bytes();
-        self.backup
-            .take_if(|backup| !backup.allows_snapshot(&self.raft, bytes));
-        let mut dedup = Vec::new();
-        self.dedup.emit(&mut dedup);
-        let length = (dedup.len() as u32).to_le_bytes();
-        let builder = self.raft.begin_snapshot(now);
-        self.snapshot_builder = builder.and_then(|mut builder| {
-            let written = builder.write(&length).and_then(|()| builder.write(&dedup));
-            written.is_ok().then_some(builder)
-        });
-        if self.snapshot_builder.is_some() {
-            self.state.begin_snapshot();
-        }
-    }
-
-    fn write_snapshot(&mut self) {
-        let Some(mut builder) = self.snapshot_builder.take() else {
-            return;
-        };
-        match self.state.next_snapshot_chunk(SNAPSHOT_STEP_BYTES) {
-            None => self.raft.save_snapshot(builder),
-            // An oversized snapshot would be abandoned, but the quota keeps snapshots small enough.
-            Some(chunk) => self.snapshot_builder = builder.write(&chunk).is_ok().then_some(builder),
-        }
-    }
-
-    pub const fn is_writing_snapshot(&self) -> bool {
-        self.snapshot_builder.is_some()
-    }
-
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let is_alone = self.is_leader() && self.raft.peers().next().is_none();
-        let is_wanted = self.backup.as_ref().is_some_and(Backup::awaits_snapshot);
-        let has_backlog = self.error.is_none() && self.raft.has_unapplied();
-        match self.is_writing_snapshot() || is_wanted || has_backlog {
-            true => Some(now),
-            // A leader without peers sends no heartbeats.
-            false if is_alone => None,
-            false => Some(self.raft.next_deadline()),
+        let has_backlog = self.is_serving() && self.raft.has_unapplied() && !self.holds_too_much();
+        if has_backlog || self.state.is_restoring() && self.writing.is_none() {
+            return Some(now);
         }
+        // A leader without peers sends no heartbeats.
+        let raft = (!is_alone).then(|| self.raft.next_deadline());
+        raft.into_iter().chain(self.snapshot_deadline(now)).min()
     }
 }
 
 fn skip_target(data: &[u8]) -> Option<Index> {
     let index = data.strip_prefix(&[SKIP])?.try_into().ok()?;
     Some(Index::from_le_bytes(index))
-}
-
-/// Reads the encoded deduplication table at the start of a snapshot.
-pub(super) fn read_dedup_table(reader: &mut SnapshotReader) -> Option<Vec<u8>> {
-    let length = u32::from_le_bytes(reader.read_exact(4)?.try_into().ok()?);
-    reader.read_exact(length as usize)
 }
 
 #[cfg(test)]
@@ -393,7 +350,7 @@ mod tests {
         {}
         let newer = ApplyError::Decode(DecodeError::NewerVersion(9));
         assert_eq!(replica.error, Some(newer));
-        replica.begin_snapshot(Instant::ZERO);
+        replica.advance_snapshot(Instant::ZERO, true, 0);
         assert!(!replica.is_writing_snapshot());
     }
 }

@@ -3,6 +3,7 @@
 use super::NodeInfo;
 use super::admin::AdminQueue;
 use super::bootstrap::ClusterBootstrap;
+use super::capacity::{Capacity, StoreUsage};
 use super::clock::{ClockInputs, StoreClock};
 use super::join::ClusterCredential;
 use super::message::{KvMessage, PROPOSAL_ID_BYTES};
@@ -26,7 +27,6 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::codec::DecodeError;
-use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::measurement::Value::{Counter, Gauge, TimeGauge};
 use rayos_base::measurement::{MeasurementVisitor, emit};
 use rayos_base::pause::Pause;
@@ -35,8 +35,7 @@ use rayos_base::span::{SpanRecorder, TraceContext};
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::ClusterChannel;
 use rayos_raft::{
-    LogPosition, Member, NodeId, Raft, RaftConfig, RaftPeerStatus, RaftStartup, ReadState,
-    ReadTicket,
+    LogPosition, Member, NodeId, Raft, RaftPeerStatus, RaftStartup, ReadState, ReadTicket,
 };
 use rayos_redis::clients::RedisClients;
 use rayos_redis::entry::{self, EntryStamp};
@@ -45,14 +44,6 @@ use rayos_redis::sharding::{FIRST_SHARD, ShardId};
 use rayos_socket::stream::Streams;
 use rayos_wal::Log;
 
-/// The data quota is at most the free memory divided by this number.
-///
-/// At worst, memory also holds a backup that is being restored, the log, unsent replies and two snapshots. Each
-/// snapshot then contains both the data and the backup.
-const MEMORY_DIVISOR: u64 = 8;
-/// The data quota is at most the on-disk log area divided by this number. The area must hold two snapshots and the
-/// entries after them.
-const AREA_DIVISOR: u64 = 4;
 const EXPIRE_PERIOD: Duration = Duration::from_millis(100);
 /// The interval at which the store time is logged while the wall clocks are behind it. A restart sets the store time
 /// back by at most this much.
@@ -62,6 +53,7 @@ const ROUNDS: usize = 4;
 
 pub(super) struct RunningStore {
     pub replica: Replica,
+    pub capacity: Capacity,
     pub bootstrap: ClusterBootstrap,
     pub writes: WriteQueue,
     pub system: SystemQueue,
@@ -94,12 +86,11 @@ impl RunningStore {
     pub(super) fn new(
         info: &NodeInfo,
         mut recovered: RecoveredReplicas,
+        capacity: Capacity,
         log: &Log,
         mut prng: Prng,
     ) -> Result<Self, DecodeError> {
-        let area = log.view().area_sectors * SECTOR_BYTES as u64;
-        let quota = (area / AREA_DIVISOR).min(info.memory_bytes / MEMORY_DIVISOR);
-        let settings = RaftConfig::for_capacity(area, info.memory_bytes as usize / 2);
+        let (quota, settings) = (capacity.bytes_max, capacity.raft);
         let node = NodeId(info.number);
         let start = RaftStartup {
             node,
@@ -124,6 +115,7 @@ impl RunningStore {
         };
         Ok(Self {
             replica: Replica::new(raft, info.crash_guard),
+            capacity,
             sharding: Sharding::new(setup, recovered),
             bootstrap: ClusterBootstrap::new(info.bootstrap_nodes, info.is_standalone, quota),
             writes: WriteQueue::new(boot, settings.entry_bytes_max()),
@@ -227,9 +219,23 @@ impl RunningStore {
         core::iter::once((FIRST_SHARD, &self.replica)).chain(others)
     }
 
+    /// What all replicas hold.
+    pub(super) fn usage(&self) -> StoreUsage {
+        let mut usage = StoreUsage::default();
+        for (_, replica) in self.replicas() {
+            let (state, raft) = (&replica.state, &replica.raft);
+            let loaded = replica.loading_data_bytes();
+            let unloaded = raft.unapplied_snapshot().map_or(0, |it| it.bytes);
+            usage.data_bytes += state.data_bytes() + loaded.max(unloaded);
+            usage.memory_bytes += state.data_bytes() + loaded + raft.memory_bytes();
+            usage.memory_bytes += state.cleared_bytes() + state.snapshot_memory_bytes();
+        }
+        usage
+    }
+
     /// Whether requests can be executed; otherwise they wait.
     fn is_serving(&self, now: Instant) -> bool {
-        self.replica.error.is_none() && self.clock.is_usable(now)
+        self.replica.is_serving() && self.clock.is_usable(now)
     }
 
     fn update_clock(&mut self, info: &mut NodeInfo) {
@@ -282,8 +288,8 @@ impl RunningStore {
     fn persist(&mut self, now: Instant, log: &mut Log, credential: &mut Option<ClusterCredential>) {
         let (view, durable, replica) = (log.view(), log.durable(), &mut self.replica);
         let append = &mut |parts: &[&[u8]]| log.append_vectored(parts).ok();
+        let used_percent = 100 * view.used_sectors / view.area_sectors;
         let mut needed = if let Some(shards) = &mut self.sharding.shards {
-            let used_percent = 100 * view.used_sectors / view.area_sectors;
             Some(shards.persist(
                 now,
                 replica,
@@ -295,7 +301,7 @@ impl RunningStore {
             ))
         } else {
             replica.raft.persist(append);
-            replica.advance_snapshot(now, view.used_sectors > view.area_sectors / 2);
+            replica.advance_snapshot(now, view.used_sectors > view.area_sectors / 2, used_percent);
             replica.raft.oldest_needed_lsn()
         };
         if let Some(credential) = credential {

@@ -12,9 +12,11 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_base::oneshot::Sender;
 use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, ClusterChannel, ClusterSendError, FRAGMENT_BYTES};
+use rayos_raft::SnapshotFiles;
 
 pub(super) struct Sharding {
     setup: ShardsConfig,
+    pub files: SnapshotFiles,
     pub shards: Option<Box<Shards>>,
     /// Pending admin requests; at most one per shell session.
     admin_replies: BTreeMap<u64, Sender<Result<(), ShardError>>>,
@@ -22,17 +24,22 @@ pub(super) struct Sharding {
 
 impl Sharding {
     pub(super) fn new(setup: ShardsConfig, recovered: RecoveredReplicas) -> Self {
+        let files = recovered.files.clone();
         let shards = (!recovered.is_empty()).then(|| Box::new(Shards::new(setup, recovered)));
         Self {
             setup,
+            files,
             shards,
             admin_replies: BTreeMap::new(),
         }
     }
 
     pub(super) fn get_or_start(&mut self) -> &mut Shards {
-        self.shards
-            .get_or_insert_with(|| Box::new(Shards::new(self.setup, RecoveredReplicas::default())))
+        self.shards.get_or_insert_with(|| {
+            let mut recovered = RecoveredReplicas::default();
+            recovered.files = self.files.clone();
+            Box::new(Shards::new(self.setup, recovered))
+        })
     }
 
     pub(super) fn submit_admin(

@@ -1,9 +1,11 @@
 //! The store's `Subsystem` implementation and registry entry.
 
+use super::capacity::Capacity;
 use super::join::ClusterCredential;
 use super::running::{ReplyContext, RunningStore};
 use super::server::{REDIS_PORT, RedisServer};
 use super::shards::{self, RecoveredReplicas};
+use super::snapshot_volume::SnapshotVolume;
 use super::{Database, NodeInfo, Stage};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
@@ -13,6 +15,7 @@ use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed;
 use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
@@ -24,8 +27,8 @@ use rayos_redis::clients::RedisClients;
 use rayos_tcp::ServicePorts;
 use rayos_wal::{Log, LogArea, Lsn};
 
-/// The log area for Raft's terms, votes, entries and snapshots.
-const LOG: LogArea = LogArea::large("raft", 16, 8);
+/// The log area for Raft's terms, votes, entries and small snapshots.
+const LOG: LogArea = LogArea::STORE;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network", "Cluster"],
@@ -77,10 +80,13 @@ impl Database {
                     alloc::format!("-DENIED this node accepts no clients: {reason}\r\n")
                 }),
                 memory_bytes: 0,
+                free_bytes: 0,
+                configured_bytes: config.store_bytes,
                 replicas: 0,
                 quota: 0,
             },
             stage: Stage::Recovering(RecoveredReplicas::default()),
+            volume: SnapshotVolume::default(),
             credential: None,
             token_checks: fixed::Vec::new(),
             keys: Default::default(),
@@ -104,21 +110,35 @@ impl Database {
             let reserved: u64 = cx.subsystems().map(|it| it.reserved_bytes()).sum();
             let free = memory.heap_bytes.saturating_sub(memory.heap_used_bytes);
             self.info.memory_bytes = free.saturating_sub(reserved);
+            self.info.free_bytes = cx.machine.heap_free_bytes();
             self.clients =
                 RedisClients::new(self.info.memory_bytes as usize / CLIENT_MEMORY_DIVISOR);
             self.clients.is_default_user_disabled = self.info.denial.is_some();
         }
     }
 
-    /// Memory that the store may still allocate within its limits.
-    fn headroom_bytes(&self) -> u64 {
-        let Stage::Running(running) = &self.stage else {
-            return 0;
+    /// Adapts this node's quota to the free memory and the pool, and reserves what the store may need soon.
+    fn update_capacity(&mut self, storage: &mut Storage, cx: &mut KernelContext) {
+        let now = self.info.now;
+        let Stage::Running(running) = &mut self.stage else {
+            storage.volumes.reserve_for_store(0);
+            return cx.machine.reserve_heap(0);
         };
-        let (replica, quota) = (&running.replica, running.bootstrap.quota());
-        quota.saturating_sub(replica.state.data_bytes())
-            + replica.raft.headroom_bytes(quota)
-            + self.clients.free_bytes() as u64
+        if !running.capacity.is_update_due(now) {
+            return;
+        }
+        let usage = running.usage();
+        let (pool, clients) = (self.volume.space(storage), self.clients.free_bytes() as u64);
+        let capacity = &mut running.capacity;
+        let available = cx.machine.heap_free_bytes() + capacity.reserved_bytes;
+        let quota = capacity.update(now, &usage, available, pool);
+        running.bootstrap.set_own_quota(quota);
+        let pool_bytes = capacity.reserve(&usage, running.bootstrap.quota(), clients);
+        self.volume.reserve(pool_bytes, &mut storage.volumes);
+        cx.machine.reserve_heap(capacity.reserved_bytes);
+        if let Some(shards) = &mut running.sharding.shards {
+            shards.set_quota(quota);
+        }
     }
 
     /// Replays the next log record. If the log is read again from its start, recovery restarts.
@@ -166,7 +186,15 @@ impl Database {
             _ => return,
         };
         let prng = Prng::new(self.prng.next_u64());
-        self.stage = match RunningStore::new(&self.info, recovery, log, prng) {
+        let (log_bytes, info) = (log.view().area_sectors * SECTOR_BYTES as u64, &self.info);
+        let capacity = Capacity::new(
+            log_bytes,
+            info.memory_bytes,
+            info.free_bytes,
+            info.configured_bytes,
+        );
+        self.volume.set_owner(log.identity());
+        self.stage = match RunningStore::new(info, recovery, capacity, log, prng) {
             Ok(running) => Stage::Running(Box::new(running)),
             Err(error) => {
                 let text = format_args!("the log cannot be read: {error}");
@@ -263,6 +291,7 @@ impl Subsystem for Database {
         }
         self.info.wall_ms = clock.map(|time| time.as_nanos() / 1_000_000);
         cx.with(|storage: &mut Storage, cx| {
+            self.volume.collect(&mut storage.volumes);
             let mut log = storage.step_log(&LOG, now, &mut |lsn, record| self.replay(lsn, record));
             self.update_stage(log.as_deref_mut(), cx);
             cx.with(|cluster: &mut Cluster, cx| {
@@ -275,8 +304,11 @@ impl Subsystem for Database {
                 self.check_tokens(cluster);
                 self.advance(cx, log, cluster);
             });
+            if let Stage::Running(running) = &self.stage {
+                self.volume.submit(&running.sharding.files, storage, cx);
+            }
+            self.update_capacity(storage, cx);
         });
-        cx.machine.reserve_heap(self.headroom_bytes());
         self.log_stops(cx);
         self.maintain_keys(cx);
         cx.evidence.take_from(&mut self.clients.offenders.evidence);
@@ -292,17 +324,24 @@ impl Subsystem for Database {
             .running()
             .ok()
             .and_then(|running| running.next_deadline(&self.info, now));
-        let deadlines = [running, self.server.next_deadline()];
+        let files = self.running().ok().map(|it| &it.sharding.files);
+        let volume = files.and_then(|files| self.volume.next_deadline(now, files));
+        let deadlines = [running, volume, self.server.next_deadline()];
         deadlines.into_iter().flatten().min()
     }
 
     fn is_idle(&self, cx: &KernelContext) -> bool {
         self.running().map_or(true, |it| it.system.is_idle())
+            && self.volume.is_idle()
             && !self.server.has_connections()
             && cx.get::<Cluster>().is_idle(cx)
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        if let Some(error) = &self.volume.error {
+            let text = format_args!("the store cannot use the pool for its snapshots: {error}");
+            visit("storage status", text);
+        }
         if let Some(obstacle) = &self.keys.obstacle {
             visit(
                 "cluster keys",
@@ -314,6 +353,8 @@ impl Subsystem for Database {
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.clients.offenders.usage());
         if let Ok(running) = self.running() {
+            let data = Usage::of("STORE_DATA_BYTES_MAX", running.bootstrap.quota() as usize);
+            visit(&data.used(running.usage().data_bytes));
             visit(&running.writes.usage());
             visit(&running.admin.usage());
             visit(&running.write_spans.usage());
@@ -338,7 +379,7 @@ impl Subsystem for Database {
 
     /// Transfers leadership before shutdown.
     fn quiesce(&mut self) {
-        self.is_leaving = true;
+        (self.is_leaving, self.volume.is_stopped) = (true, true);
     }
 
     fn is_quiesced(&self, _: &KernelContext) -> bool {

@@ -26,11 +26,14 @@ use rayos_redis::state::value::Hash;
 ///
 /// A snapshot may exceed the quota by half, so another quarter remains for incomplete entries.
 const RESERVE_DIVISOR: u64 = 4;
+/// A large store leaves the rest of its margin to snapshots.
+const RESERVE_BYTES_MAX: u64 = 32 << 20;
 
 impl Database {
     /// Returns the version and contents of this node's copy of a table, or `None` if the store is not running.
     pub fn table(&self, name: &str) -> Option<(u64, Option<&Hash>)> {
-        let table = self.running().ok()?.replica.state.table(name);
+        let running = self.running().ok().filter(|_| self.is_running())?;
+        let table = running.replica.state.table(name);
         Some(table.map_or((0, None), |(version, hash)| (version, Some(hash))))
     }
 
@@ -40,7 +43,7 @@ impl Database {
     pub fn update_table(&mut self, update: TableUpdate) -> Receiver<SystemResult> {
         let (reply, receiver) = channel();
         if let Ok(running) = self.running_mut() {
-            let reserve = running.bootstrap.quota() / RESERVE_DIVISOR;
+            let reserve = RESERVE_BYTES_MAX.min(running.bootstrap.quota() / RESERVE_DIVISOR);
             let request =
                 (!update.is_empty()).then_some(SystemRequest::TableUpdate { update, reserve });
             running.system.submit(request.as_ref(), reply);

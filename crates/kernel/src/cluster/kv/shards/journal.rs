@@ -10,7 +10,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::time::Instant;
-use rayos_raft::{AppendRecordFn, Raft, RaftRecord, RaftRecovery};
+use rayos_raft::{AppendRecordFn, Raft, RaftRecord, RaftRecovery, SnapshotFiles};
 use rayos_wal::{Durable, Lsn};
 
 const VERSION: u8 = 3;
@@ -45,6 +45,7 @@ impl SharedLog<'_> {
 /// State replayed from the log, by replica ID. The first shard has ID 0.
 #[derive(Default)]
 pub struct RecoveredReplicas {
+    pub files: SnapshotFiles,
     pub(super) replicas: BTreeMap<u32, RaftRecovery>,
     images: BTreeMap<u32, (Lsn, RaftRecovery)>,
     pub(super) first_needed_from: Lsn,
@@ -56,16 +57,16 @@ impl RecoveredReplicas {
             Ok(mut reader) => (reader.u8()?, reader.u32()?, reader.rest()),
             Err(_) => (PLAIN, 0, record),
         };
+        let empty = || RaftRecovery::new(self.files.clone());
         if kind == PLAIN {
             return self
                 .replicas
                 .entry(replica_id)
-                .or_default()
+                .or_insert_with(empty)
                 .replay(lsn, record);
         }
         if kind & BEGINS != 0 {
-            self.images
-                .insert(replica_id, (lsn, RaftRecovery::default()));
+            self.images.insert(replica_id, (lsn, empty()));
         }
         // Ignore an image whose start was truncated from the log, because later records supersede it.
         if let Some((begin, mut image)) = self.images.remove(&replica_id) {
@@ -80,7 +81,8 @@ impl RecoveredReplicas {
 
     /// Ends the replay, and returns the first shard's state.
     pub fn take_first_shard(&mut self) -> RaftRecovery {
-        let first = self.replicas.remove(&0).unwrap_or_default();
+        let first = self.replicas.remove(&0);
+        let first = first.unwrap_or_else(|| RaftRecovery::new(self.files.clone()));
         self.first_needed_from = first.oldest_needed_lsn();
         self.images.clear();
         first
@@ -157,7 +159,7 @@ impl Shards {
                     && log.used_percent >= 50
                     && !is_copying
                     && retention.written.is_none();
-                replica.advance_snapshot(now, needs_space);
+                replica.advance_snapshot(now, needs_space, log.used_percent);
                 if !is_copying
                     && (is_oldest || oldest.1.is_none() || log.used_percent < HIGH_WATER_PERCENT)
                 {
@@ -168,6 +170,7 @@ impl Shards {
                 }
                 if needs_space
                     && !replica.is_writing_snapshot()
+                    && !replica.awaits_file(now)
                     && !replica.raft.is_saving_snapshot()
                 {
                     retention.image = replica.raft.to_records().into();

@@ -108,8 +108,8 @@ impl Shards {
                 ..self.config.settings
             },
         };
-        let mut raft =
-            Raft::new(recovery.unwrap_or_default(), start, tick.now, tick.durable).ok()?;
+        let recovery = recovery.unwrap_or_else(|| RaftRecovery::new(self.files.clone()));
+        let mut raft = Raft::new(recovery, start, tick.now, tick.durable).ok()?;
         let initial_members: Vec<_> = placement.initial_replicas.iter().map(member_of).collect();
         if initial_members.contains(&raft.local_member()) {
             // Fails harmlessly if the group is already bootstrapped.
@@ -213,7 +213,7 @@ impl Shards {
                 .saturating_sub(self.groups.values().map(|it| it.bytes).sum()),
             // The replicas' logs may together use three times the first shard's log budget. That memory is free because
             // a split store cannot restore a backup.
-            replicas_max: 3 * self.config.settings.log_bytes_max / LOG_BYTES_MIN,
+            replicas_max: 3 * self.config.settings.log_bytes_min / LOG_BYTES_MIN,
             led,
             stopped,
         };

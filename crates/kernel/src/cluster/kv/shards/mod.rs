@@ -41,7 +41,7 @@ use rayos_base::pause::Pause;
 use rayos_base::prng::Prng;
 use rayos_base::task::LocalSet;
 use rayos_base::time::{Duration, Instant};
-use rayos_raft::{Member, NodeId, RaftConfig, RaftError, ReadState, ReadTicket};
+use rayos_raft::{Member, NodeId, RaftConfig, RaftError, ReadState, ReadTicket, SnapshotFiles};
 use rayos_redis::clients::{ClientId, RedisClients};
 use rayos_redis::entry::{self, EntryStamp};
 use rayos_redis::session::{BatchFailure, RoutedBatch, RoutedReply};
@@ -132,6 +132,7 @@ pub struct Shards {
     /// The address advertised to Redis Cluster clients.
     pub address: Option<SocketAddr>,
     groups: BTreeMap<ShardId, ShardGroup>,
+    files: SnapshotFiles,
     /// State replayed from the log, held until the replicas start.
     recovered: Option<RecoveredReplicas>,
     /// The version of the shard directory that `groups` was last updated to match.
@@ -169,6 +170,7 @@ impl Shards {
                 ShardGroup::new(0, None, recovered.first_needed_from),
             )]
             .into(),
+            files: recovered.files.clone(),
             recovered: Some(recovered),
             directory_version: 0,
             corrupt: Vec::new(),
@@ -419,6 +421,11 @@ impl Shards {
         }
     }
 
+    /// Sets how much data this node can hold in all its replicas.
+    pub const fn set_quota(&mut self, quota: u64) {
+        self.config.quota = quota;
+    }
+
     /// The data quota left for the first shard, after subtracting this node's other shards.
     pub fn first_shard_quota(&self) -> u64 {
         self.config
@@ -573,7 +580,7 @@ impl ShardCallQueue {
         for (proposal, response) in core::mem::take(&mut replica.responses) {
             respond(proposal, &response, false);
         }
-        if !replica.is_leader() || replica.error.is_some() {
+        if !replica.is_leader() || !replica.is_serving() {
             // The callers retry with the next leader.
             (self.writes, self.reads, self.bytes) = Default::default();
         }

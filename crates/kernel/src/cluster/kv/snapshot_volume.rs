@@ -1,0 +1,251 @@
+//! Keeps the store's snapshot files in a volume of the pool.
+//!
+//! The volume is sparse, and each file has a fixed range of it. It is created when the store outgrows its log, and is
+//! attached to the kernel's tenant, so that commands and workloads can neither write nor delete it.
+
+use super::capacity::PoolSpace;
+use crate::storage::Storage;
+use crate::subsystem::KernelContext;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use rayos_base::buffer::Buffer;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_block::IoPriority;
+use rayos_raft::{
+    FILE_CHUNKS_MAX, FileOperation, FileRequest, RAFT_FILE_WRITES_MAX, RAFT_FILES_MAX,
+    STORED_CHUNK_BYTES, SnapshotError, SnapshotFiles,
+};
+use rayos_volumes::{
+    BLOCK_BYTES, ChangeId, VolumeCaller, VolumeChange, VolumeCompletion, VolumeError, VolumeId,
+    VolumeKind, VolumeName, VolumeOperation, VolumeRequest, Volumes,
+};
+
+/// The volume's name starts with this, and ends with the identity of the log that refers to it. So a node that boots
+/// from another disk of a mirror leaves the snapshots of the first one alone.
+pub(crate) const VOLUME_PREFIX: &str = "rayos.store.";
+const CHUNK_BLOCKS: u64 = (STORED_CHUNK_BYTES / BLOCK_BYTES) as u64;
+const FILE_BLOCKS: u64 = FILE_CHUNKS_MAX as u64 * CHUNK_BLOCKS;
+/// The pool keeps a part of its blocks for their maps.
+const MAPS_DIVISOR: u64 = 32;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The interval at which requests are offered to a pool that is busy or being mounted.
+const POLL_PERIOD: Duration = Duration::from_millis(10);
+
+#[derive(Default)]
+pub(super) struct SnapshotVolume {
+    name: VolumeName,
+    /// The bytes that the volume uses, and its tenant, as of the last `space`.
+    seen: Option<(u64, Option<Tenant>)>,
+    /// The change that creates or attaches the volume.
+    change: Option<ChangeId>,
+    /// Why the volume could not be created or attached, and when to try again.
+    change_failure: Option<(VolumeError, Instant)>,
+    in_flight: BTreeMap<u64, FileRequest>,
+    next_tag: u64,
+    /// The first tag since the store started. Requests from before must end before their slots are used again.
+    first_tag: u64,
+    free_buffers: Vec<Buffer>,
+    /// Whether the pool has work that it has not seen yet.
+    has_submitted: bool,
+    /// Whether the store has reserved space, and so needs the volume.
+    is_wanted: bool,
+    /// Set before power-off, so that the pool can come to rest.
+    pub is_stopped: bool,
+    /// The last error, until a snapshot has been read or flushed again.
+    pub error: Option<VolumeError>,
+}
+
+impl SnapshotVolume {
+    pub(super) fn set_owner(&mut self, log_identity: u64) {
+        self.name = VolumeName::format(format_args!("{VOLUME_PREFIX}{log_identity:016x}"));
+        (self.seen, self.error, self.is_wanted) = (None, None, false);
+        self.first_tag = self.next_tag;
+    }
+
+    /// Returns how much space the snapshots could have.
+    pub(super) fn space(&mut self, storage: &Storage) -> PoolSpace {
+        let (volumes, pool) = (&storage.volumes, storage.volumes.view());
+        self.seen = None;
+        if volumes.volume_named(&self.name).is_ok() {
+            volumes.visit_volumes(&mut |it| {
+                if *it.name == self.name && it.kind.is_some() {
+                    self.seen = Some((it.referenced_bytes, it.tenant));
+                }
+            });
+        }
+        let is_missing = self.seen.is_none() && self.change_failure.is_some();
+        if !volumes.is_ready() && storage.is_preparing() {
+            return PoolSpace::Unknown;
+        } else if !volumes.is_ready() || pool.lost_pages > 0 || is_missing {
+            return PoolSpace::Unusable;
+        }
+        let bytes = pool.free_bytes + self.used_bytes();
+        PoolSpace::Bytes(bytes.saturating_sub(pool.size_bytes / MAPS_DIVISOR))
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.seen.map_or(0, |(bytes, _)| bytes)
+    }
+
+    /// Keeps other volumes from taking the space that snapshots of `bytes` in all would need.
+    pub(super) fn reserve(&mut self, bytes: u64, volumes: &mut Volumes) {
+        self.is_wanted = bytes > 0;
+        // The pool's own reserve is smaller than the one that `space` assumes.
+        let margin = u64::from(self.is_wanted) * (volumes.view().size_bytes / MAPS_DIVISOR / 2);
+        let missing = (bytes + margin).saturating_sub(self.used_bytes());
+        volumes.reserve_for_store(missing / BLOCK_BYTES as u64);
+    }
+
+    /// Passes the pool's results on.
+    pub(super) fn collect(&mut self, volumes: &mut Volumes) {
+        self.has_submitted = false;
+        for done in volumes.store_done.drain(..) {
+            self.on_done(done);
+        }
+    }
+
+    fn on_done(&mut self, VolumeCompletion { request, result }: VolumeCompletion) {
+        if let Some(file) = self.in_flight.remove(&request.tag) {
+            let stored = request.data.as_ref().map_or(&[][..], Buffer::bytes);
+            self.complete(file, result.map(|()| stored));
+        }
+        self.free_buffers.extend(request.data);
+    }
+
+    fn complete(&mut self, request: FileRequest, result: Result<&[u8], VolumeError>) {
+        match (&result, &request.operation) {
+            (_, FileOperation::Delete) | (Ok(_), FileOperation::Write(..)) => {}
+            _ => self.error = result.clone().err(),
+        }
+        request.complete(result.map_err(|_| SnapshotError));
+    }
+
+    /// Passes requests to the pool, as far as it has room for them.
+    pub(super) fn submit(
+        &mut self,
+        files: &SnapshotFiles,
+        storage: &mut Storage,
+        cx: &mut KernelContext,
+    ) {
+        let is_needed = self.is_wanted || files.has_open_files();
+        self.error.take_if(|_| !is_needed);
+        let has_work = is_needed || files.has_requests() || self.change.is_some();
+        let is_mounting = !storage.volumes.is_ready() && storage.is_preparing();
+        let is_draining = self.in_flight.range(..self.first_tag).next().is_some();
+        if self.is_stopped || !has_work || is_mounting || is_draining {
+            return;
+        }
+        let volumes = &mut storage.volumes;
+        let Some(volume) = self.open(cx.now(), is_needed, files, volumes) else {
+            return;
+        };
+        while self.in_flight.len() < RAFT_FILE_WRITES_MAX
+            && volumes.available_request_slots() > 0
+            && files.has_requests()
+        {
+            let Ok(volume) = volume else {
+                break;
+            };
+            let spare = self.free_buffers.pop();
+            let Some(mut buffer) = spare.or_else(|| cx.machine.take_buffer(STORED_CHUNK_BYTES))
+            else {
+                break;
+            };
+            let Some(file) = files.next_request() else {
+                self.free_buffers.push(buffer);
+                break;
+            };
+            file.emit(&mut buffer.bytes_mut()[..STORED_CHUNK_BYTES]);
+            let request = request_for(&file, volume, self.next_tag, buffer);
+            self.in_flight.insert(self.next_tag, file);
+            (self.next_tag, self.has_submitted) = (self.next_tag + 1, true);
+            if let Err((error, request)) = volumes.submit(request) {
+                let result = Err(error);
+                self.on_done(VolumeCompletion { request, result });
+            }
+        }
+        if let Err(error) = volume {
+            while let Some(request) = files.next_request() {
+                self.has_submitted = true;
+                self.complete(request, Err(error.clone()));
+            }
+        }
+    }
+
+    /// Returns the volume, or `None` while it is being created.
+    fn open(
+        &mut self,
+        now: Instant,
+        is_needed: bool,
+        files: &SnapshotFiles,
+        volumes: &mut Volumes,
+    ) -> Option<Result<VolumeId, VolumeError>> {
+        if let Some(id) = self.change {
+            let result = volumes.poll_change(id)?;
+            self.change_failure = result.err().map(|error| (error, now + RETRY_DELAY));
+            // `space` tells whether the volume is attached now.
+            (self.change, self.seen) = (None, None);
+        }
+        let (found, name) = (volumes.volume_named(&self.name), self.name.clone());
+        let change = match (&found, self.seen) {
+            (Err(VolumeError::NoVolume), _) if is_needed => VolumeChange::Create {
+                name,
+                kind: VolumeKind::Block,
+                bytes: RAFT_FILES_MAX as u64 * FILE_BLOCKS * BLOCK_BYTES as u64,
+            },
+            (Err(VolumeError::NoVolume), _) => {
+                files.assume_empty();
+                return None;
+            }
+            (Ok(_), Some((_, None))) => VolumeChange::Attach {
+                volume: name,
+                tenant: Tenant::KERNEL,
+            },
+            _ => return Some(found),
+        };
+        if self.change_failure.as_ref().is_none_or(|it| now >= it.1) {
+            self.has_submitted = true;
+            match volumes.submit_change(change) {
+                Ok(id) => self.change = Some(id),
+                Err(error) => self.change_failure = Some((error, now + RETRY_DELAY)),
+            }
+        }
+        match (&self.change_failure, self.change) {
+            (Some((error, _)), None) => Some(found.map_err(|_| error.clone())),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty() && self.change.is_none()
+    }
+
+    pub(super) fn next_deadline(&self, now: Instant, files: &SnapshotFiles) -> Option<Instant> {
+        match self.has_submitted {
+            true => Some(now),
+            false => (self.is_idle() && files.has_open_files() && files.has_requests())
+                .then(|| now + POLL_PERIOD),
+        }
+    }
+}
+
+fn request_for(file: &FileRequest, volume: VolumeId, tag: u64, buffer: Buffer) -> VolumeRequest {
+    let write = VolumeOperation::Write { is_synced: false };
+    let (operation, chunk, blocks) = match file.operation {
+        FileOperation::Read(chunk) => (VolumeOperation::Read, chunk, CHUNK_BLOCKS),
+        FileOperation::Write(chunk, _) => (write, chunk, CHUNK_BLOCKS),
+        FileOperation::Flush => (VolumeOperation::Flush, 0, 0),
+        FileOperation::Delete => (VolumeOperation::Discard, 0, FILE_BLOCKS),
+    };
+    VolumeRequest {
+        volume,
+        caller: VolumeCaller::Store,
+        tag,
+        operation,
+        block: u64::from(file.slot()) * FILE_BLOCKS + u64::from(chunk) * CHUNK_BLOCKS,
+        blocks,
+        data: Some(buffer),
+        priority: IoPriority::DEFAULT,
+    }
+}

@@ -1,0 +1,300 @@
+//! Writes and loads a replica's snapshots, a bounded amount in each tick.
+//!
+//! A snapshot consists of the length of the deduplication table (4 bytes), that table, and the store's own snapshot.
+
+use super::backup::Backup;
+use super::dedup::DedupTable;
+use super::replica::{ApplyError, Replica};
+use alloc::boxed::Box;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::task::{Poll, ready};
+use rayos_base::time::{Duration, Instant};
+use rayos_raft::{
+    RAFT_CHUNK_BYTES, RAFT_CHUNKS_IN_FLIGHT_MAX, RAFT_FILE_WRITES_MAX, RaftSnapshot,
+    SnapshotBuilder, SnapshotError, SnapshotReader,
+};
+use rayos_redis::STORE_COLLECTION_BYTES;
+use rayos_redis::state::{RestoreError, SnapshotLoader};
+
+/// Above this usage of the write-ahead log, new entries wait, so that the snapshot's record will fit.
+const LOG_FULL_PERCENT: u64 = 87;
+/// How far the log may be ahead of a snapshot file, both in percent, before the file is written faster, and before new
+/// entries wait. Clients are thus slowed down all along, instead of timing out once the log is full.
+const HURRY_PERCENT: u64 = 5;
+const THROTTLE_PERCENT: u64 = 25;
+const FREED_AT_ONCE_BYTES_MAX: u64 = 32 << 20;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+pub(super) struct SnapshotWrite {
+    builder: SnapshotBuilder,
+    /// The size of the data when the snapshot began. The snapshot is a little smaller.
+    data_bytes: u64,
+}
+
+pub(super) struct SnapshotLoad {
+    reader: StateReader,
+    loader: SnapshotLoader,
+    read_bytes: u64,
+    is_complete: bool,
+    retry_at: Instant,
+}
+
+/// Reads a snapshot, and separates the deduplication table from the rest.
+pub(super) struct StateReader {
+    chunks: SnapshotReader,
+    /// The length and the table, as far as they have been read.
+    prefix: Vec<u8>,
+}
+
+impl StateReader {
+    pub(super) const fn new(snapshot: Rc<RaftSnapshot>) -> Self {
+        Self {
+            chunks: SnapshotReader::new(snapshot),
+            prefix: Vec::new(),
+        }
+    }
+
+    fn missing_prefix_bytes(&self) -> usize {
+        let length = self
+            .prefix
+            .first_chunk()
+            .map_or(0, |it| u32::from_le_bytes(*it));
+        4 + length as usize - self.prefix.len()
+    }
+
+    /// Passes the next bytes of the store's snapshot to `consume`. Returns `None` at the end.
+    pub(super) fn poll<T>(
+        &mut self,
+        consume: impl FnOnce(&[u8]) -> T,
+    ) -> Poll<Result<Option<T>, SnapshotError>> {
+        let Some(chunk) = ready!(self.chunks.poll_chunk())? else {
+            return Poll::Ready(Ok(None));
+        };
+        let mut rest = &chunk[..];
+        while let taken @ 1.. = self.missing_prefix_bytes().min(rest.len()) {
+            self.prefix.extend_from_slice(&rest[..taken]);
+            rest = &rest[taken..];
+        }
+        Poll::Ready(Ok(Some(consume(rest))))
+    }
+}
+
+impl Replica {
+    /// Continues loading or writing a snapshot. Starts one when it is due or the write-ahead log `needs_space`.
+    pub fn advance_snapshot(&mut self, now: Instant, needs_space: bool, log_used_percent: u64) {
+        if self.raft.is_loading_file() {
+            self.load(now, RAFT_CHUNKS_IN_FLIGHT_MAX);
+        }
+        if now < self.raft.snapshot_retry_at() {
+            // The backup may hold the space that the snapshot lacks, and compaction cannot wait.
+            self.backup = None;
+        }
+        let is_due = self.backup_needs_snapshot() || self.raft.is_snapshot_due() || needs_space;
+        if self.writing.is_none() && is_due {
+            self.begin_snapshot(now);
+        }
+        let lead = self.log_lead_percent();
+        let is_urgent = lead > HURRY_PERCENT || self.holds_too_much();
+        // One chunk a tick keeps the latency of clients low.
+        for _ in 0..if is_urgent { RAFT_FILE_WRITES_MAX } else { 1 } {
+            self.write_chunk(now);
+        }
+        let is_log_full = log_used_percent >= LOG_FULL_PERCENT && self.awaits_file(now);
+        self.raft
+            .set_throttled(is_log_full || lead > THROTTLE_PERCENT);
+    }
+
+    /// Whether the log cannot be shortened until a snapshot file has been loaded or written.
+    pub fn awaits_file(&self, now: Instant) -> bool {
+        self.file_write().is_some()
+            || self.raft.is_loading_file()
+            || now < self.raft.snapshot_retry_at()
+    }
+
+    fn file_write(&self) -> Option<&SnapshotWrite> {
+        let writing = self.writing.as_ref();
+        writing.filter(|it| !it.builder.snapshot().is_inline())
+    }
+
+    /// How much more of the log's room has been used than of the snapshot file has been written.
+    fn log_lead_percent(&self) -> u64 {
+        self.file_write().map_or(0, |it| {
+            let written = 100 * it.builder.snapshot().bytes / it.data_bytes.max(1);
+            let used = self.raft.log_used_percent(&it.builder);
+            used.saturating_sub(written * (100 - THROTTLE_PERCENT) / 100)
+        })
+    }
+
+    /// Whether entries have to wait, because the snapshot holds old values and the data has grown in their place.
+    pub(super) fn holds_too_much(&self) -> bool {
+        self.file_write().is_some_and(|it| {
+            let held = self.state.snapshot_memory_bytes();
+            let margin = it.data_bytes / 8 + it.data_bytes.min(STORE_COLLECTION_BYTES as u64);
+            held > margin && held + self.state.data_bytes() > it.data_bytes + margin
+        })
+    }
+
+    fn begin_snapshot(&mut self, now: Instant) {
+        let latest = self.raft.status().snapshot.map_or(0, |it| it.at.index);
+        // A snapshot must not cover an entry that failed. It may cover a skipped entry only once the instruction to
+        // skip has been applied too.
+        let is_incomplete = !self.is_serving() || !self.skips.is_empty();
+        if is_incomplete || self.raft.applied_index() <= latest || self.raft.is_saving_snapshot() {
+            return;
+        }
+        let mut dedup = Vec::new();
+        self.dedup.emit(&mut dedup);
+        let prefix = [&(dedup.len() as u32).to_le_bytes()[..], &dedup].concat();
+        let data_bytes = self.state.data_bytes() + prefix.len() as u64;
+        let Some(mut builder) = self.raft.begin_snapshot(now, data_bytes) else {
+            return;
+        };
+        if builder.write(&prefix).is_err() {
+            return self.raft.abandon_snapshot(now, builder);
+        }
+        self.state.begin_snapshot();
+        self.writing = Some(SnapshotWrite {
+            builder,
+            data_bytes,
+        });
+    }
+
+    fn write_chunk(&mut self, now: Instant) {
+        let Some(mut writing) = self.writing.take_if(|it| it.builder.is_ready()) else {
+            return;
+        };
+        match self.state.next_snapshot_chunk(RAFT_CHUNK_BYTES) {
+            None => self.raft.save_snapshot(writing.builder),
+            Some(chunk) if writing.builder.write(&chunk).is_ok() => self.writing = Some(writing),
+            Some(_) => {
+                self.state.abort_snapshot();
+                self.raft.abandon_snapshot(now, writing.builder);
+            }
+        }
+    }
+
+    /// Loads the next snapshot if it is in memory already. Returns whether Raft's next input can be applied.
+    pub(super) fn load_inline_snapshot(&mut self) -> bool {
+        let Some(snapshot) = self.raft.unapplied_snapshot().cloned() else {
+            return true;
+        };
+        if snapshot.is_inline() {
+            self.load(Instant::ZERO, usize::MAX);
+        }
+        let loading = self.loading.as_ref();
+        loading
+            .is_some_and(|it| it.is_complete && Rc::ptr_eq(it.reader.chunks.snapshot(), &snapshot))
+    }
+
+    /// Loads up to `chunks_max` chunks of the unapplied snapshot.
+    fn load(&mut self, now: Instant, chunks_max: usize) {
+        let Some(snapshot) = self.raft.unapplied_snapshot().cloned() else {
+            return;
+        };
+        if self.error.is_some() {
+            return;
+        }
+        let is_stale =
+            |it: &mut Box<SnapshotLoad>| !Rc::ptr_eq(it.reader.chunks.snapshot(), &snapshot);
+        if let Some(stale) = self.loading.take_if(is_stale) {
+            self.state.free_later(stale.loader.into_state());
+        }
+        if self.loading.is_none() && !snapshot.is_inline() {
+            // Memory may not hold both the old and the new data.
+            self.writing = None;
+            let old = core::mem::take(&mut self.state);
+            self.state.free_later(old);
+        }
+        let index = snapshot.at.index;
+        let loading = self.loading.get_or_insert_with(|| {
+            Box::new(SnapshotLoad {
+                reader: StateReader::new(snapshot.clone()),
+                loader: SnapshotLoader::default(),
+                read_bytes: 0,
+                is_complete: false,
+                retry_at: Instant::ZERO,
+            })
+        });
+        if !snapshot.is_inline() && self.state.cleared_bytes() > 0 {
+            return self.state.free_cleared();
+        }
+        if now >= loading.retry_at {
+            let step = |it: &mut Self| it.loading.as_mut().map(|it| it.step(now, chunks_max));
+            self.error = match self.guarded((index, true), &[], step) {
+                Some(result) => result.and_then(Result::err).map(ApplyError::from),
+                None => Some(ApplyError::SnapshotCrashed(index)),
+            };
+        }
+    }
+
+    /// Replaces the state by the one that has been loaded.
+    pub(super) fn finish_loading(&mut self) -> Result<(), ApplyError> {
+        let loading = self.loading.take().ok_or(RestoreError::Incomplete)?;
+        if loading.reader.missing_prefix_bytes() > 0 {
+            return Err(RestoreError::Incomplete.into());
+        }
+        self.dedup = DedupTable::parse(&loading.reader.prefix[4..])?;
+        let old = core::mem::replace(&mut self.state, loading.loader.finish()?);
+        if old.data_bytes() + old.cleared_bytes() > FREED_AT_ONCE_BYTES_MAX {
+            self.state.free_later(old);
+        }
+        self.writing = None;
+        Ok(())
+    }
+
+    pub const fn is_writing_snapshot(&self) -> bool {
+        self.writing.is_some()
+    }
+
+    /// How much of the running snapshot has been written.
+    pub fn written_snapshot_bytes(&self) -> Option<u64> {
+        Some(self.writing.as_ref()?.builder.snapshot().bytes)
+    }
+
+    /// How much of the unapplied snapshot has been read.
+    pub fn loaded_snapshot_bytes(&self) -> Option<u64> {
+        Some(self.loading.as_ref()?.read_bytes)
+    }
+
+    pub(super) fn loading_data_bytes(&self) -> u64 {
+        self.loading.as_ref().map_or(0, |it| it.loader.data_bytes())
+    }
+
+    /// When a snapshot can go on. Completed disk requests cause a tick anyway.
+    pub(super) fn snapshot_deadline(&self, now: Instant) -> Option<Instant> {
+        if self.error.is_none() && self.raft.is_loading_file() {
+            return match &self.loading {
+                Some(it) if !it.reader.chunks.is_ready() => None,
+                Some(it) => Some(it.retry_at.max(now)),
+                None => Some(now),
+            };
+        }
+        let is_wanted = self.backup.as_ref().is_some_and(Backup::awaits_snapshot);
+        match &self.writing {
+            Some(it) => it.builder.is_ready().then_some(now),
+            None if is_wanted && !self.raft.is_saving_snapshot() => Some(now),
+            None => Some(self.raft.snapshot_retry_at()).filter(|at| *at > now),
+        }
+    }
+}
+
+impl SnapshotLoad {
+    fn step(&mut self, now: Instant, chunks_max: usize) -> Result<(), RestoreError> {
+        for _ in 0..chunks_max {
+            let push = |bytes: &[u8]| self.loader.push(bytes).map(|()| bytes.len() as u64);
+            match self.reader.poll(push) {
+                Poll::Ready(Ok(Some(bytes))) => {
+                    self.read_bytes += bytes?;
+                    continue;
+                }
+                Poll::Ready(Ok(None)) => self.is_complete = true,
+                // The pool may come back, or the leader may send a newer snapshot.
+                Poll::Ready(Err(SnapshotError)) => self.retry_at = now + RETRY_DELAY,
+                Poll::Pending => {}
+            }
+            break;
+        }
+        Ok(())
+    }
+}

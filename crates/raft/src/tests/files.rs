@@ -1,0 +1,198 @@
+//! Snapshots in files, and the limits of the log.
+
+use super::{follower, member};
+use crate::*;
+use rayos_base::time::{Duration, Instant};
+use rayos_wal::LogModel;
+use std::collections::BTreeMap;
+use std::vec::Vec;
+
+const CHUNKS: usize = 40;
+
+/// A node whose snapshots all go to files.
+struct Node {
+    raft: Raft,
+    log: LogModel,
+    files: SnapshotFiles,
+    chunks: BTreeMap<(u8, u32), Vec<u8>>,
+}
+
+impl Node {
+    fn new(number: u8) -> Self {
+        let (log, files) = (LogModel::default(), SnapshotFiles::default());
+        let start = RaftStartup {
+            node: member(number).node,
+            new_identity: member(number).identity,
+            seed: number.into(),
+            settings: RaftConfig {
+                log_bytes_min: 1000,
+                inline_bytes_max: 0,
+                ..RaftConfig::default()
+            },
+        };
+        let recovery = RaftRecovery::new(files.clone());
+        Self {
+            raft: Raft::new(recovery, start, Instant::ZERO, log.durable()).unwrap(),
+            log,
+            files,
+            chunks: BTreeMap::new(),
+        }
+    }
+
+    fn leader() -> Self {
+        let mut node = Self::new(1);
+        node.raft.bootstrap(&[member(1)]).unwrap();
+        node.run();
+        node
+    }
+
+    fn serve_files(&mut self) {
+        while let Some(request) = self.files.next_request() {
+            let (slot, mut stored) = (request.slot(), std::vec![0; STORED_CHUNK_BYTES]);
+            request.emit(&mut stored);
+            match request.operation {
+                FileOperation::Read(number) => stored = self.chunks[&(slot, number)].clone(),
+                FileOperation::Write(number, _) => {
+                    self.chunks.insert((slot, number), stored.clone());
+                }
+                FileOperation::Delete => self.chunks.retain(|key, _| key.0 != slot),
+                FileOperation::Flush => {}
+            }
+            request.complete(Ok(&stored));
+        }
+    }
+
+    fn step(&mut self, now: Instant) {
+        self.raft.step(now, self.log.durable());
+        let log = &mut self.log;
+        self.raft
+            .persist(&mut |parts| Some(log.append(&parts.concat())));
+        log.flush(log.last_lsn());
+        while self.raft.next_committed().is_some() {}
+    }
+
+    fn run(&mut self) {
+        for _ in 0..10 {
+            self.serve_files();
+            self.step(Instant::ZERO);
+        }
+    }
+
+    fn snapshot(&mut self, chunks: usize) {
+        self.raft.propose([0; 2000].into()).unwrap();
+        self.run();
+        let mut builder = self.raft.begin_snapshot(Instant::ZERO, 1).unwrap();
+        let bytes = std::vec![7; chunks * RAFT_CHUNK_BYTES];
+        builder.write(&bytes).unwrap();
+        self.raft.save_snapshot(builder);
+        self.run();
+    }
+
+    /// Delivers all messages, and returns how many of them were chunks.
+    fn send(&mut self, now: Instant, to: &mut Self) -> usize {
+        let mut chunks = 0;
+        while let Some((_, message)) = self.raft.next_message() {
+            chunks += usize::from(matches!(message.body, RaftMessageBody::SnapshotChunk(_)));
+            let from = self.raft.local_member().node;
+            to.raft.receive(now, from, &message.to_bytes()).unwrap();
+        }
+        chunks
+    }
+}
+
+#[test]
+fn a_file_is_deleted_once_a_newer_snapshot_is_durable() {
+    let mut node = Node::leader();
+    node.snapshot(3);
+    assert_eq!(node.chunks.len(), 3);
+    node.snapshot(2);
+    assert_eq!(node.chunks.len(), 2);
+    assert!(node.log.records().all(|(_, record)| record.len() < 3000));
+}
+
+#[test]
+fn a_larger_snapshot_is_rewritten_less_often() {
+    for chunks in [1, 10] {
+        let mut node = Node::leader();
+        node.snapshot(chunks);
+        let mut entries = 0;
+        while !node.raft.is_snapshot_due() {
+            node.raft.propose([0; RAFT_CHUNK_BYTES].into()).unwrap();
+            node.run();
+            entries += 1;
+        }
+        assert_eq!(entries, chunks);
+    }
+}
+
+#[test]
+fn a_chunk_of_another_file_is_not_read_and_a_new_snapshot_is_due() {
+    let mut node = Node::leader();
+    node.snapshot(1);
+    let old = node.chunks.pop_first().unwrap().1;
+    node.snapshot(1);
+    *node.chunks.values_mut().next().unwrap() = old;
+    node.raft.propose([0].into()).unwrap();
+    let mut reader = SnapshotReader::new(node.raft.latest_snapshot().unwrap().clone());
+    assert!(reader.poll_chunk().is_pending() && !node.raft.is_snapshot_due());
+    node.run();
+    assert_eq!(reader.poll_chunk(), Err(SnapshotError).into());
+    assert!(node.raft.is_snapshot_due());
+}
+
+#[test]
+fn a_file_is_sent_in_a_window_and_no_faster_than_the_follower_writes_it() {
+    let (mut leader, mut new) = (Node::leader(), Node::new(2));
+    leader.snapshot(0);
+    leader.raft.propose([0; 2000].into()).unwrap();
+    leader.snapshot(CHUNKS);
+    let change = [MembershipChange::Add(member(2))];
+    leader.raft.change_membership(&change).unwrap();
+    let (mut now, mut burst) = (Instant::ZERO, 0);
+    for is_disk_stalled in [true, false] {
+        for _ in 0..500 {
+            now = now + Duration::from_millis(1);
+            leader.serve_files();
+            leader.step(now);
+            burst = burst.max(leader.send(now, &mut new));
+            if !is_disk_stalled {
+                new.serve_files();
+            }
+            new.step(now);
+            new.send(now, &mut leader);
+        }
+        if is_disk_stalled {
+            let (held, _) = new.raft.status().snapshot_progress.unwrap();
+            assert!(held as usize <= RAFT_FILE_WRITES_MAX + RAFT_CHUNKS_IN_FLIGHT_MAX);
+        }
+    }
+    assert_eq!(burst, RAFT_CHUNKS_IN_FLIGHT_MAX);
+    assert_eq!(new.chunks.len(), CHUNKS);
+    assert_eq!(new.raft.applied_index(), leader.raft.applied_index());
+}
+
+#[test]
+fn a_full_log_has_room_for_the_first_entry_of_a_new_leader() {
+    let mut raft = follower(3);
+    raft.set_log_bytes_max(10_000);
+    // Returns whether the entry was taken.
+    let mut append = |term, commit| {
+        let (previous, payload) = (raft.status().last, EntryPayload::Noop);
+        let message = RaftMessage {
+            from: member(2).identity,
+            to: member(1).identity,
+            term,
+            body: RaftMessageBody::AppendEntries(AppendEntries {
+                previous,
+                commit,
+                stamp: 0,
+                entries: std::vec![RaftEntry { term, payload }],
+            }),
+        };
+        raft.receive(Instant::ZERO, NodeId(2), &message.to_bytes())
+            .unwrap();
+        raft.status().last > previous
+    };
+    while append(2, 2) {}
+    assert!(append(3, 2));
+}
