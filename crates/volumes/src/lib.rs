@@ -120,6 +120,8 @@ const RETRIES_MAX: u32 = 40;
 /// A pool and the state machines that work on it.
 pub struct Volumes {
     pub distributed: DistributedVolumes,
+    /// Completed requests of `VolumeCaller::Store`.
+    pub store_done: Vec<VolumeCompletion>,
     pool: BlockPool,
     mount: MountProgress,
     changes: ChangeQueue,
@@ -165,6 +167,8 @@ struct BlockPool {
     has_damage_news: bool,
     journal_sectors: u64,
     is_unmounting: bool,
+    /// The number of free blocks that only the store may use.
+    store_reserve: u64,
     now: Instant,
 }
 
@@ -228,10 +232,12 @@ impl Volumes {
             has_damage_news: false,
             journal_sectors: 0,
             is_unmounting: false,
+            store_reserve: 0,
             now: Instant::ZERO,
         };
         Self {
             distributed: DistributedVolumes::default(),
+            store_done: Vec::new(),
             pool,
             mount: MountProgress::default(),
             changes: ChangeQueue::default(),
@@ -328,6 +334,7 @@ impl Volumes {
             match done.request.caller {
                 VolumeCaller::Objects => self.on_object_io(done),
                 VolumeCaller::Backup => self.raw.on_done(done),
+                VolumeCaller::Store => self.store_done.push(done),
                 VolumeCaller::Replica => self.distributed.replica_done.push(done),
                 _ => self.on_command_io(done),
             }

@@ -61,6 +61,11 @@ impl Volumes {
         Ok(())
     }
 
+    /// Keeps this many free blocks for writes of `VolumeCaller::Store`.
+    pub const fn reserve_for_store(&mut self, blocks: u64) {
+        self.pool.store_reserve = blocks;
+    }
+
     /// Number of further requests that can be accepted.
     pub fn available_request_slots(&self) -> usize {
         self.requests.space()
@@ -104,6 +109,7 @@ impl BlockPool {
         let name = || live.name.clone();
         let is_allowed = match request.caller {
             VolumeCaller::Tenant(tenant) => live.tenant == Some(tenant),
+            VolumeCaller::Store => true,
             _ => live.tenant.is_none(),
         };
         if !is_allowed {
@@ -249,6 +255,7 @@ impl VolumeRequests {
                 | VolumeCaller::Command
                 | VolumeCaller::Replica
                 | VolumeCaller::Backup
+                | VolumeCaller::Store
         );
         let done = VolumeCompletion { request, result };
         let is_queued = match is_internal {
@@ -454,7 +461,11 @@ impl RunningRequest {
             true => PAGES_PER_CHANGE as u32,
             false => pool.reserve(),
         };
-        u64::from(pool.counts.free()) >= request.blocks + u64::from(reserve)
+        let for_store = match is_directory || request.caller == VolumeCaller::Store {
+            true => 0,
+            false => pool.store_reserve,
+        };
+        u64::from(pool.counts.free()) >= request.blocks + u64::from(reserve) + for_store
     }
 
     /// Waits if blocks may be about to be freed; otherwise fails the request with `NoSpace`.

@@ -5,6 +5,7 @@ mod chunk_links;
 mod faults;
 mod joining;
 mod keys;
+mod large_store;
 mod limits;
 mod pause;
 pub mod s3;
