@@ -283,5 +283,6 @@ fn data_near_the_end_of_a_disk_of_4_tib_survives_on_a_small_machine() -> anyhow:
     ensure!(status.number("pool", "size_bytes")? > 4000 << 30);
     ensure!(status.number("pool", "rebuilds")? == 0);
     guest.expect_output("storage read db 2T 12", TEXT)?;
-    check_integrity(&mut guest)
+    ensure!(guest.run("storage scrub")?.number("scrub", "lost")? == 0);
+    guest.check_health()
 }

@@ -1,9 +1,9 @@
 //! How much data a node can hold, and what it reserves for that.
 //!
-//! A *guaranteed* amount fits into the heap's share and the write-ahead log, whatever else the node does. Beyond it, the
-//! store competes with workloads for memory and with volumes for the pool. It reserves both a step ahead of its data,
-//! and lowers its quota when others take the rest. So an empty store costs little, and a full pool or memory stops
-//! clients' writes but not the snapshots.
+//! A *guaranteed* amount fits into the heap's share and the write-ahead log, whatever else the node does. Beyond it,
+//! the store competes with workloads for memory and with volumes for the pool. It reserves both a step ahead of its
+//! data, and lowers its quota when others take the rest. So an empty store costs little, and a full pool or memory
+//! stops clients' writes but not the snapshots.
 
 use super::STORE_DATA_BYTES_MAX;
 use rayos_base::time::{Duration, Instant};
@@ -54,7 +54,7 @@ pub(super) enum PoolSpace {
 }
 
 impl Capacity {
-    /// `area` is the size of the write-ahead log, `share` the free part of the heap's share, and `free` all free memory.
+    /// `area` is the size of the write-ahead log, `share` the free part of the heap's share, `free` all free memory.
     pub(super) fn new(area: u64, share: u64, free: u64, configured: Option<u64>) -> Self {
         // The log holds two inline snapshots and twice the entries. At worst, memory also holds a backup that is being
         // restored and unsent replies.
