@@ -1,4 +1,4 @@
-//! The catalog: one ordered table of the replicated store, changed by compare-and-swap.
+//! The catalog: an ordered table in the store, changed by compare-and-swap.
 //!
 //! ```text
 //! map                      the map

@@ -1,4 +1,4 @@
-//! Marks the objects that some replica had missed as replicated, once all replicas have them. Restarts then skip them.
+//! Marks objects that all replicas have caught up on, so restarts skip them.
 
 use crate::catalog::{Catalog, CatalogEdit, decode};
 use crate::chunk::{shard_of, stripe_from};

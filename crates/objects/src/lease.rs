@@ -1,4 +1,4 @@
-//! Leases: ranges of chunks from which a node allocates its objects without asking the others.
+//! Leases: ranges of chunks that a node allocates without asking the others.
 //!
 //! A lease is the record `w/NODE/ID`. It keeps its chunks from being collected, and an object is published only if its
 //! lease still exists. Invariants: a record never changes; a lease is used by one boot of one node, and each of its

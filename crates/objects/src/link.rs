@@ -1,4 +1,4 @@
-//! TCP connections that carry the long messages to other nodes, one for each direction.
+//! TCP connections for long messages to other nodes, one for each direction.
 //!
 //! A node that has chunks to send offers a new key in a datagram, which the transport authenticates and encrypts. The
 //! other node connects and proves that it has the key. Until then, and whenever the connection fails, long messages

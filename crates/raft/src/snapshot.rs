@@ -1,4 +1,4 @@
-//! Snapshots of the state machine, and how they are read and written in chunks.
+//! Snapshots of the state machine, read and written in chunks.
 //!
 //! A small snapshot is *inline*: its chunks are WAL records and stay in memory, so a small state needs nothing but the
 //! WAL. A large one is in a file, and only a few of its chunks are in memory at a time.

@@ -1,4 +1,4 @@
-//! The format of the space map, which stores the reference count of every block.
+//! The format of the space map, which has the reference count of every block.
 //!
 //! The space map is a tree of fixed shape. A leaf holds 2,048 counts of 16 bits, and an index page describes 512 pages
 //! of the level below. Every page has two slots in a contiguous area of the pool. A transaction writes the slot that

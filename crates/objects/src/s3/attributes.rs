@@ -1,4 +1,4 @@
-//! What S3 stores with an object besides its headers: its checksum and its parts.
+//! What S3 stores with an object besides its headers: checksum and parts.
 
 use super::checksum::{Checksum, ChecksumAlgorithm};
 use super::exchange::{S3Exchange, page_limit};

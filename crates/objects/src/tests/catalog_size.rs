@@ -1,4 +1,4 @@
-//! The catalog's order and its space map: results are right, and their cost does not grow with the catalog.
+//! The catalog is ordered, and its operations cost the same at any size.
 
 use super::simulation::Simulation;
 use super::visits;
