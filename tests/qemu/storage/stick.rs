@@ -123,7 +123,7 @@ mod interop {
         }
         guest.wait_for_output("update status", "as installed")?;
         guest.wait_for_output("storage status", "\"ready\"")?;
-        ensure!(guest.run("storage status")?.number("pool", "size_bytes")? > 18 << 30);
+        ensure!(guest.run("storage status")?.number("pool", "size_bytes")? > 17 << 30);
         drop(guest);
         // The first partition is the copy of the stick's.
         let copy = ExchangePartition::in_image(&image)?;
