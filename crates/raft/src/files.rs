@@ -189,7 +189,7 @@ impl Drop for SnapshotFile {
 }
 
 impl FileRequest {
-    /// The place of the file, below `RAFT_FILES_MAX`.
+    /// The slot that holds the file, below `RAFT_FILES_MAX`.
     pub fn slot(&self) -> u8 {
         self.file.slot()
     }

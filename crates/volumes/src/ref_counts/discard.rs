@@ -16,7 +16,7 @@ use rayos_base::disk::DiskOperation::Discard;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 
-/// How long freed blocks are collected.
+/// How long freed blocks are batched before they are discarded.
 const DELAY: Duration = Duration::from_secs(10);
 /// The length of one discard: 16 MiB. ATA takes fewer than 65,536 sectors at a time.
 const BLOCKS_MAX: u32 = 4096;
