@@ -6,13 +6,14 @@
 //! A tenant with real-time tasks uses only their threads as workers.
 
 use super::table::{SpawnError, SpawnOptions, ThreadId, current, end, prepare};
-use super::threads::{PRIORITY_LOW, park, preserve_program_state, unpark};
+use super::threads::{PRIORITY_LOW, park, preserve_program_state, sleep_until, unpark};
 use rayos_base::fixed::{Full, Vec};
 use rayos_base::job::{FinishedJob, Job, JobOptions, JobQueue};
 use rayos_base::limits::{JOBS_MAX, TENANTS_MAX, THREADS_MAX};
 use rayos_base::sync::IrqLock;
 use rayos_base::tenant::Tenant;
-use rayos_platform::arch::{clock, core_local};
+use rayos_base::time::Duration;
+use rayos_platform::arch::{clock, core_local, critical_section};
 use rayos_platform::limits::LARGE_STACK_BYTES;
 use rayos_realtime::TaskId;
 use spin::Once;
@@ -71,6 +72,7 @@ static WAKE: Once<fn()> = Once::new();
 
 pub fn start_workers(wake: fn()) -> Result<(), SpawnError> {
     WAKE.call_once(|| wake);
+    critical_section::set_backoff(|| sleep_until(clock::now() + Duration::from_millis(1)));
     let online = core_local::online_cores().map(|(core, _)| core);
     let mut others = online.filter(|core| *core != 0).peekable();
     match others.peek() {

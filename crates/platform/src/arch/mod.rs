@@ -17,6 +17,8 @@ pub mod core_local;
 #[cfg(target_os = "none")]
 pub mod cpu;
 #[cfg(target_os = "none")]
+pub mod critical_section;
+#[cfg(target_os = "none")]
 pub mod fiber;
 #[cfg(target_os = "none")]
 pub mod gdt;
