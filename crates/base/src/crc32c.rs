@@ -1,5 +1,7 @@
 //! CRC-32C (Castagnoli), as used by iSCSI and ext4 to detect corruption.
 
+use crate::acceleration::{self, Instructions};
+
 /// Lookup tables for processing eight bytes at a time.
 static TABLES: [[u32; 256]; 8] = tables(0x82f6_3b78);
 
@@ -36,8 +38,19 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
 
 /// Continues the checksum `crc` over `bytes`.
 pub fn extend(crc: u32, bytes: &[u8]) -> u32 {
-    let mut value = !crc;
-    let (chunks, rest) = bytes.as_chunks::<8>();
+    extend_with(acceleration::chosen(), crc, bytes)
+}
+
+pub(crate) fn extend_with(with: &Instructions, crc: u32, bytes: &[u8]) -> u32 {
+    let (chunks, rest) = bytes.as_chunks();
+    let mut value = with.crc32c.unwrap_or(update_by_tables)(!crc, chunks);
+    for byte in rest {
+        value = (value >> 8) ^ TABLES[0][usize::from(value as u8 ^ byte)];
+    }
+    !value
+}
+
+fn update_by_tables(mut value: u32, chunks: &[[u8; 8]]) -> u32 {
     for chunk in chunks {
         let word = u64::from_le_bytes(*chunk) ^ u64::from(value);
         value = 0;
@@ -45,10 +58,7 @@ pub fn extend(crc: u32, bytes: &[u8]) -> u32 {
             value ^= table[usize::from(byte)];
         }
     }
-    for byte in rest {
-        value = (value >> 8) ^ TABLES[0][usize::from(value as u8 ^ byte)];
-    }
-    !value
+    value
 }
 
 #[cfg(test)]

@@ -1,18 +1,26 @@
 //! SHA-256 and hexadecimal encoding.
 
+use crate::acceleration::{self, Instructions};
 use core::fmt;
-use sha2::{Digest as _, Sha256};
+use sha2::block_api::compress256;
+use sha2::digest::array::Array;
+use sha2::digest::block_buffer::EagerBuffer;
+use sha2::digest::consts::U64;
 
 pub const DIGEST_BYTES: usize = 32;
+/// FIPS 180-4, 5.3.3.
+pub(crate) const INITIAL_STATE: [u32; 8] = [
+    0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19,
+];
 
 /// A SHA-256 digest.
 pub type Digest = [u8; DIGEST_BYTES];
 
 /// Hashes the concatenation of `parts`.
 pub fn sha256(parts: &[&[u8]]) -> Digest {
-    let mut hasher = Sha256::new();
+    let mut hasher = Hasher::default();
     parts.iter().for_each(|part| hasher.update(part));
-    hasher.finalize().into()
+    hasher.finish()
 }
 
 /// Bytes together with their digest, so that they are hashed only once for several checks.
@@ -34,17 +42,48 @@ impl<'a> HashedBytes<'a> {
 }
 
 /// An incremental SHA-256 hasher.
-#[derive(Clone, Default)]
-pub struct Hasher(Sha256);
+#[derive(Clone)]
+pub struct Hasher {
+    state: [u32; 8],
+    buffer: EagerBuffer<U64>,
+    bytes: u64,
+}
+
+impl Default for Hasher {
+    fn default() -> Self {
+        Self {
+            state: INITIAL_STATE,
+            buffer: EagerBuffer::default(),
+            bytes: 0,
+        }
+    }
+}
 
 impl Hasher {
     pub fn update(&mut self, part: &[u8]) {
-        self.0.update(part);
+        self.bytes += part.len() as u64;
+        self.buffer.digest_blocks(part, |it| {
+            compress(&mut self.state, Array::cast_slice_to_core(it))
+        });
     }
 
-    pub fn finish(self) -> Digest {
-        self.0.finalize().into()
+    pub fn finish(mut self) -> Digest {
+        self.buffer
+            .len64_padding_be(8 * self.bytes, |it| compress(&mut self.state, &[it.0]));
+        let words = self.state.map(u32::to_be_bytes);
+        core::array::from_fn(|at| words.as_flattened()[at])
     }
+}
+
+fn compress(state: &mut [u32; 8], blocks: &[[u8; 64]]) {
+    // In pieces, because the hash of the kernel's code begins before the choice is made.
+    for piece in blocks.chunks(1024) {
+        compress_with(acceleration::chosen(), state, piece);
+    }
+}
+
+pub(crate) fn compress_with(with: &Instructions, state: &mut [u32; 8], blocks: &[[u8; 64]]) {
+    with.sha256.unwrap_or(compress256)(state, blocks);
 }
 
 /// Bytes as lower-case hexadecimal digits.

@@ -1,7 +1,8 @@
 //! The hash algorithms of a TPM's banks, by their TCG numbers.
 
+use crate::digest::sha256;
 use sha1::Sha1;
-use sha2::{Sha256, Sha384, Sha512};
+use sha2::{Sha384, Sha512};
 
 /// The length of the longest digest.
 pub const DIGEST_BYTES_MAX: usize = 64;
@@ -51,7 +52,7 @@ impl HashAlgorithm {
         let digest = &mut bytes[..self.digest_len()];
         match self {
             Self::Sha1 => hash_with::<Sha1>(parts, digest),
-            Self::Sha256 => hash_with::<Sha256>(parts, digest),
+            Self::Sha256 => digest.copy_from_slice(&sha256(parts)),
             Self::Sha384 => hash_with::<Sha384>(parts, digest),
             Self::Sha512 => hash_with::<Sha512>(parts, digest),
         }
@@ -78,7 +79,7 @@ impl AnyDigest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::digest::{Hex, sha256};
+    use crate::digest::Hex;
     use std::string::ToString;
 
     #[test]

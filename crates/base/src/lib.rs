@@ -39,6 +39,8 @@ pub mod offenders;
 pub mod oneshot;
 pub mod options;
 
+pub mod acceleration;
+pub mod aes;
 pub mod boot_inputs;
 pub mod buffer;
 pub mod calibration;
@@ -57,6 +59,7 @@ pub mod entropy;
 pub mod evidence;
 pub mod file_sink;
 pub mod fixed;
+pub mod gcm;
 pub mod hash;
 pub mod heap;
 pub mod histogram;

@@ -37,11 +37,11 @@ impl<T: ?Sized> IrqLock<T> {
 }
 
 #[cfg(target_os = "none")]
-fn without_interrupts<R>(body: impl FnOnce() -> R) -> R {
+pub fn without_interrupts<R>(body: impl FnOnce() -> R) -> R {
     x86_64::instructions::interrupts::without_interrupts(body)
 }
 
 #[cfg(not(target_os = "none"))]
-fn without_interrupts<R>(body: impl FnOnce() -> R) -> R {
+pub fn without_interrupts<R>(body: impl FnOnce() -> R) -> R {
     body()
 }

@@ -3,8 +3,7 @@
 //! The data unit is 512 bytes on every disk, and the tweak is the sector's number. A torn write therefore leaves each
 //! sector old or new, as it does without encryption.
 
-use aes::cipher::{BlockCipherDecrypt, BlockCipherEncrypt, KeyInit};
-use aes::{Aes256, Aes256Enc, Block};
+use rayos_base::aes::{Aes256, Block, Direction};
 use rayos_base::disk::SECTOR_BYTES;
 
 /// The low terms of the polynomial x^128 + x^7 + x^2 + x + 1.
@@ -12,21 +11,21 @@ const POLYNOMIAL: u128 = 0x87;
 
 pub struct Xts {
     data: Aes256,
-    tweak: Aes256Enc,
+    tweak: Aes256,
 }
 
 impl Xts {
     pub fn new(data_key: &[u8; 32], tweak_key: &[u8; 32]) -> Self {
         Self {
             data: Aes256::new(data_key.into()),
-            tweak: Aes256Enc::new(tweak_key.into()),
+            tweak: Aes256::new(tweak_key.into()),
         }
     }
 
     /// Encrypts whole sectors, of which the first has the number `first`.
     pub fn encrypt(&self, first: u64, bytes: &mut [u8]) {
         for (sector, number) in bytes.as_chunks_mut().0.iter_mut().zip(first..) {
-            self.transform(number, sector, |blocks| self.data.encrypt_blocks(blocks));
+            self.transform(number, sector, Direction::Encrypt);
         }
     }
 
@@ -34,30 +33,23 @@ impl Xts {
     pub fn decrypt(&self, first: u64, bytes: &mut [u8]) {
         for (sector, number) in bytes.as_chunks_mut().0.iter_mut().zip(first..) {
             if *sector != [0; SECTOR_BYTES] {
-                self.transform(number, sector, |blocks| self.data.decrypt_blocks(blocks));
+                self.transform(number, sector, Direction::Decrypt);
             }
         }
     }
 
-    /// Passes all blocks to `cipher` at once, because bitsliced AES takes as long for one block as for four.
-    fn transform(
-        &self,
-        number: u64,
-        sector: &mut [u8; SECTOR_BYTES],
-        cipher: impl Fn(&mut [Block]),
-    ) {
-        let mut initial = Block::from(u128::from(number).to_le_bytes());
-        self.tweak.encrypt_block(&mut initial);
+    fn transform(&self, number: u64, sector: &mut [u8; SECTOR_BYTES], direction: Direction) {
+        let initial = self.tweak.encrypt_block(u128::from(number).to_le_bytes());
         let add_tweaks = |blocks: &mut [Block]| {
-            let mut tweak = u128::from_le_bytes(initial.0);
+            let mut tweak = u128::from_le_bytes(initial);
             for block in blocks {
-                block.0 = (u128::from_le_bytes(block.0) ^ tweak).to_le_bytes();
+                *block = (u128::from_le_bytes(*block) ^ tweak).to_le_bytes();
                 tweak = (tweak << 1) ^ ((tweak >> 127) * POLYNOMIAL);
             }
         };
-        let (blocks, _) = Block::slice_as_chunks_mut(sector);
+        let (blocks, _) = sector.as_chunks_mut();
         add_tweaks(blocks);
-        cipher(blocks);
+        self.data.apply(direction, blocks);
         add_tweaks(blocks);
     }
 }

@@ -5,13 +5,13 @@
 //! Invariant: only a packet's length is used before its tag is verified.
 
 use crate::SshError;
-use aes_gcm::Aes256Gcm;
-use aes_gcm::aead::{AeadInOut, KeyInit};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use chacha20::ChaCha20;
 use chacha20::cipher::{KeyIvInit, StreamCipher};
 use poly1305::Poly1305;
+use rayos_base::gcm::Aes256Gcm;
+use rayos_base::gcm::aead::{AeadInOut, KeyInit};
 
 pub const LENGTH_BYTES: usize = 4;
 const TAG_BYTES: usize = 16;

@@ -1,16 +1,11 @@
 //! AES-128-CMAC (RFC 4493) of whole blocks, for NTP authentication (RFC 8573).
 
-use aes_gcm::aes::Aes128;
-use aes_gcm::aes::cipher::{BlockCipherEncrypt, KeyInit};
+use rayos_base::aes::Aes128;
 
 /// Computes the CMAC of `blocks`, which must not be empty.
 pub fn cmac(key: &[u8; 16], blocks: &[[u8; 16]]) -> [u8; 16] {
     let cipher = Aes128::new(key.into());
-    let encrypt = |number: u128| {
-        let mut block = number.to_be_bytes().into();
-        cipher.encrypt_block(&mut block);
-        u128::from_be_bytes(block.into())
-    };
+    let encrypt = |number: u128| u128::from_be_bytes(cipher.encrypt_block(number.to_be_bytes()));
     let zero = encrypt(0);
     let subkey = (zero << 1) ^ ((zero >> 127) * 0x87);
     let numbers = blocks.iter().map(|it| u128::from_be_bytes(*it));

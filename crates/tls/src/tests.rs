@@ -167,6 +167,18 @@ fn a_changed_byte_never_panics_and_never_changes_the_data() {
 }
 
 #[test]
+fn preferring_aes_gcm_puts_chacha20_last() {
+    let mut provider = Provider::new([1; 32]);
+    provider.prefer_aes_gcm();
+    let suites = provider.crypto.cipher_suites.iter();
+    assert!(
+        suites
+            .map(|it| u16::from(it.suite()))
+            .eq([0x1301, 0x1302, 0x1303])
+    );
+}
+
+#[test]
 fn weak_key_shares_are_refused() {
     for group in &Provider::new([1; 32]).crypto.kx_groups {
         for share in [&[][..], &[0], &[0; 32], &[2; 33], &[4; 65]] {

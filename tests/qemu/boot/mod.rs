@@ -1,5 +1,6 @@
 //! Boot paths, images, firmware tables and kernel failures.
 
+mod acceleration;
 mod caching;
 mod clock;
 mod early;

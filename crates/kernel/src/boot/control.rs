@@ -8,9 +8,11 @@ use crate::sched::{self, PRIORITY_NORMAL, SpawnOptions, ThreadId};
 use crate::subsystem::Machine;
 use alloc::boxed::Box;
 use core::sync::atomic::{AtomicU64, Ordering::*};
-use rayos_base::time::Instant;
+use rayos_base::acceleration;
+use rayos_base::job::JobOptions;
+use rayos_base::time::{Duration, Instant};
 use rayos_drivers::serial;
-use rayos_platform::arch::clock;
+use rayos_platform::arch::{clock, crypto};
 use rayos_platform::limits::LARGE_STACK_BYTES;
 use spin::{Mutex, Once};
 
@@ -72,8 +74,25 @@ fn follow_boot(kernel: &mut Kernel) -> bool {
     progress::stage("shell");
     progress::set_verbose(false);
     failure::end_boot();
+    start_acceleration(kernel);
     wake();
     false
+}
+
+/// Starts the job that chooses between software and the processor's instructions for cryptography.
+fn start_acceleration(kernel: &mut Kernel) {
+    /// Lets the prompt appear first.
+    const DELAY: Duration = Duration::from_millis(10);
+    let choose = || {
+        sched::sleep_until(clock::now() + DELAY);
+        acceleration::choose(crypto::offered(), &clock::now);
+    };
+    // As a long job, it does not wait for the hash of the kernel's code. If it is refused, software stays in use.
+    drop(
+        kernel
+            .cx()
+            .start_job(JobOptions::long_running(DELAY), choose),
+    );
 }
 
 /// Wakes the control loop to run a tick.

@@ -44,6 +44,7 @@ pub(super) struct IssueInputs {
     pub generation: u64,
     has_disk: bool,
     can_store_authority: bool,
+    prefers_aes_gcm: bool,
 }
 
 impl IssueInputs {
@@ -81,6 +82,7 @@ impl IssueInputs {
             generation: own.generation,
             has_disk: own.has_imported.is_some(),
             can_store_authority: is_alone(cx),
+            prefers_aes_gcm: rayos_base::acceleration::is_aes_gcm_faster(),
         })
     }
 }
@@ -161,8 +163,13 @@ struct BundleSources {
 impl BundleSources {
     fn build(self) -> Result<CertificateBundle, TlsError> {
         let Self {
-            provider, inputs, ..
+            mut provider,
+            inputs,
+            ..
         } = self;
+        if inputs.prefers_aes_gcm {
+            provider.prefer_aes_gcm();
+        }
         let authorities = match self
             .previous
             .filter(|it| it.inputs.trusted == inputs.trusted)

@@ -2,6 +2,7 @@
 
 use crate::observe::history::MetricHistory;
 use crate::subsystem::*;
+use rayos_base::acceleration;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
 
@@ -56,5 +57,25 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
     for feature in &cpu.features {
         table.row(cells! { feature.name, feature.is_offered, feature.is_enabled });
     }
+    report_acceleration(report);
     Ok(())
+}
+
+fn report_acceleration(report: &mut Report) {
+    let measured = acceleration::measurements();
+    let mut table = report.table(
+        "acceleration",
+        columns![algorithm instructions software_bytes_per_s hardware_bytes_per_s],
+    );
+    for it in measured.iter().flat_map(|it| &it.comparisons) {
+        table.row(cells! {
+            it.algorithm, it.outcome.name(), it.software_bytes_per_s, it.hardware_bytes_per_s
+        });
+    }
+    let aes = measured.and_then(|it| it.aes_gcm_bytes_per_s);
+    let chacha = measured.and_then(|it| it.chacha20_poly1305_bytes_per_s);
+    report
+        .fields("ciphers")
+        .value("aes_gcm_bytes_per_s", aes)
+        .value("chacha20_poly1305_bytes_per_s", chacha);
 }

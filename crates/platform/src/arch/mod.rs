@@ -1,7 +1,9 @@
 //! The processor. One of the two folders with unsafe code.
 //!
-//! Everything except `view` exists on bare metal only.
+//! Everything except `crypto` and `view` exists on bare metal only.
 
+#[cfg(target_arch = "x86_64")]
+pub mod crypto;
 pub mod view;
 
 #[cfg(target_os = "none")]

@@ -1,6 +1,6 @@
 //! Saves and restores the vector registers.
 //!
-//! Compiled programs use these registers, but the kernel does not.
+//! Compiled programs use these registers. The kernel keeps nothing in them; only `crypto` borrows them.
 
 use core::arch::asm;
 use core::mem::MaybeUninit;

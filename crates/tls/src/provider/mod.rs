@@ -50,6 +50,12 @@ impl Provider {
         }
     }
 
+    /// Makes ChaCha20 the last choice of the configurations that are created from now on.
+    pub fn prefer_aes_gcm(&mut self) {
+        let order = &mut Arc::make_mut(&mut self.crypto).cipher_suites;
+        order.sort_by_key(|it| it.suite() == suites::CHACHA20.common.suite);
+    }
+
     /// For fuzzing only: returns a provider limited to the suite that `choose` picks. Also resets the random generator,
     /// which is shared with `self`.
     #[cfg(not(target_os = "none"))]

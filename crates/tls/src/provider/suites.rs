@@ -1,12 +1,12 @@
 //! Cipher suites and record protection (RFC 8446, 5.2).
 
 use super::hash::{SHA256, SHA384};
-use aes_gcm::aead::consts::{U12, U16};
-use aes_gcm::aead::{AeadInOut, KeyInit};
-use aes_gcm::{Aes128Gcm, Aes256Gcm};
 use alloc::boxed::Box;
 use chacha20poly1305::ChaCha20Poly1305;
 use core::marker::PhantomData;
+use rayos_base::gcm::aead::consts::{U12, U16};
+use rayos_base::gcm::aead::{AeadInOut, KeyInit};
+use rayos_base::gcm::{Aes128Gcm, Aes256Gcm};
 use rustls::crypto::CipherSuiteCommon;
 use rustls::crypto::cipher::*;
 use rustls::crypto::tls13::HkdfUsingHmac;
@@ -45,8 +45,7 @@ pub static AES_128: Tls13CipherSuite =
 static AES_256: Tls13CipherSuite =
     suite!(TLS13_AES_256_GCM_SHA384, Aes256Gcm, SHA384, GCM_RECORDS_MAX);
 
-/// The cipher suites in order of preference. ChaCha20 is first because the kernel does not use the vector registers
-/// that AES instructions need.
+/// The cipher suites in order of preference where AES runs in software.
 pub static ALL: [SupportedCipherSuite; 3] = [
     SupportedCipherSuite::Tls13(&CHACHA20),
     SupportedCipherSuite::Tls13(&AES_128),

@@ -2,14 +2,13 @@
 
 use super::schedule::{Suite, derive, local_and_remote};
 use crate::provider::suites;
-use aes_gcm::aead::{AeadInOut, KeyInit};
-use aes_gcm::aes::cipher::BlockCipherEncrypt;
-use aes_gcm::aes::{Aes128, Aes256};
-use aes_gcm::{Aes128Gcm, Aes256Gcm};
 use alloc::boxed::Box;
 use chacha20poly1305::ChaCha20Poly1305;
 use core::hint::black_box;
 use hmac::{Hmac, Mac};
+use rayos_base::aes::{Aes128, Aes256};
+use rayos_base::gcm::aead::{AeadInOut, KeyInit};
+use rayos_base::gcm::{Aes128Gcm, Aes256Gcm};
 use rustls::CipherSuite;
 use rustls::crypto::tls13::{HkdfExpander, OkmBlock};
 use sha2::Sha256;
@@ -90,12 +89,11 @@ impl DirectionalKeys {
 impl HeaderKey {
     /// The mask for the first byte and the packet number.
     pub fn mask(&self, sample: &[u8; 16]) -> [u8; 5] {
-        let mut block = (*sample).into();
-        match &self.0 {
-            Mask::Aes128(cipher) => cipher.encrypt_block(&mut block),
-            Mask::Aes256(cipher) => cipher.encrypt_block(&mut block),
-            Mask::ChaCha(key) => block = chacha20(key, sample).into(),
-        }
+        let block = match &self.0 {
+            Mask::Aes128(cipher) => cipher.encrypt_block(*sample),
+            Mask::Aes256(cipher) => cipher.encrypt_block(*sample),
+            Mask::ChaCha(key) => chacha20(key, sample),
+        };
         core::array::from_fn(|index| block[index])
     }
 }
