@@ -32,7 +32,6 @@ pub mod chunk;
 mod confirm;
 pub mod error;
 mod lease;
-pub mod link;
 mod maintenance;
 pub mod map;
 pub mod node;

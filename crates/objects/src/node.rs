@@ -26,6 +26,9 @@ use core::ops::Range;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::task::{ExecutorHandle, LocalSet};
 use rayos_base::time::{Duration, Instant};
+use rayos_peer::ClusterChannel;
+use rayos_peer::link::DataLinks;
+use rayos_socket::stream::Streams;
 
 /// How long a client request is retried.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -219,7 +222,17 @@ impl ObjectNode {
         }
     }
 
-    pub(crate) fn receive_message(&self, from: u8, message: ReplicaMessage) {
+    /// Handles the long messages that have arrived over TCP.
+    pub fn receive_links(&self, links: &mut DataLinks, streams: &mut dyn Streams) {
+        let (channel, has_memory) = (ClusterChannel::Diststore, self.state().has_memory());
+        links.receive(streams, channel, has_memory, &mut |from, bytes| {
+            if let Some(message) = ReplicaMessage::parse(bytes) {
+                self.receive_message(from, message);
+            }
+        });
+    }
+
+    fn receive_message(&self, from: u8, message: ReplicaMessage) {
         let mut state = self.state();
         let has_memory = state.has_memory();
         self.tasks.notify();
@@ -262,7 +275,6 @@ impl ObjectNode {
                     drop(slot);
                 });
             }
-            ReplicaMessage::LinkOffer(key) => state.peer(from).offered_key = Some(key),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Messages to and from each peer, and whether the peer is alive.
 //!
 //! Messages are split into fragments that each fit in one datagram. The transport has only a few buffers for longer
-//! messages, and the replicated log needs them. Long messages take a [`link`](crate::link) instead, if there is one.
+//! messages, and the replicated log needs them. Long messages take a [`link`](rayos_peer::link) instead, if there is one.
 
 use crate::catalog::{decode, encode};
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
@@ -14,27 +14,27 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::oneshot::Sender;
 use rayos_base::time::Instant;
-use rayos_peer::{FRAGMENT_BYTES, Key};
+use rayos_peer::FRAGMENT_BYTES;
+use rayos_peer::link::{LINK_MESSAGE_BYTES_MAX, LinkSendError, LinkSendResult};
 use serde::{Deserialize, Serialize};
 
 /// The size of a fragment's header: the message number, the message length and the fragment index.
 const HEADER_BYTES: usize = 12;
 const DATA_BYTES: usize = FRAGMENT_BYTES - HEADER_BYTES;
-pub(crate) const MESSAGE_BYTES_MAX: usize = CHUNK_BYTES + BLOCK_BYTES;
+const MESSAGE_BYTES_MAX: usize = CHUNK_BYTES + BLOCK_BYTES;
 /// Queue limits for single-fragment messages and for longer ones.
 const QUEUED_MAX: [usize; 2] = [256, DISTSTORE_TRANSFERS_MAX + DISTSTORE_SERVED_MAX];
 /// Maximum number of incomplete messages. There is more than one only if fragments were lost.
 const PARTIAL_MAX: usize = 8;
 
 const _: () = assert!(MESSAGE_BYTES_MAX <= 64 * DATA_BYTES);
+const _: () = assert!(MESSAGE_BYTES_MAX <= LINK_MESSAGE_BYTES_MAX);
 
 #[derive(Serialize, Deserialize)]
 pub enum ReplicaMessage {
     Heartbeat(ReplicaHeartbeat),
     Request(u64, ChunkRequest),
     Response(u64, ChunkResponse),
-    /// Asks the node to connect, and to receive long messages that are encrypted with this key.
-    LinkOffer(Key),
 }
 
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
@@ -128,7 +128,7 @@ impl ReplicaMessage {
     }
 }
 
-pub(crate) struct OutgoingMessage {
+struct OutgoingMessage {
     number: u32,
     /// The encoded message, which `data` follows.
     head: Vec<u8>,
@@ -155,10 +155,6 @@ pub struct ReplicaPeer {
     /// The shards in which the peer has missed writes from this node. The peer has not been told about them yet.
     pub missed: ShardSet,
     pub calls: Vec<(u64, Sender<ChunkResponse>)>,
-    /// The key of the peer's `LinkOffer`, until this node connects.
-    pub(crate) offered_key: Option<Key>,
-    /// Whether a TCP connection takes the long messages.
-    pub(crate) has_link: bool,
     /// Separate queues for short and long messages, so that short ones can overtake.
     queues: [VecDeque<OutgoingMessage>; 2],
     partial: VecDeque<Fragments>,
@@ -170,7 +166,7 @@ impl OutgoingMessage {
     }
 
     /// The bytes that have not been sent, in two parts.
-    pub(crate) fn unsent(&self) -> [&[u8]; 2] {
+    fn unsent(&self) -> [&[u8]; 2] {
         let head = self.head.get(self.sent_bytes..).unwrap_or_default();
         [
             head,
@@ -224,26 +220,21 @@ impl ReplicaPeer {
         has_space
     }
 
-    pub(crate) fn has_long_messages(&self) -> bool {
-        !self.queues[1].is_empty()
-    }
-
-    /// Takes the next long message, unless some of it has been sent as datagrams.
-    pub(crate) fn take_long_message(&mut self) -> Option<OutgoingMessage> {
-        self.queues[1].front().filter(|it| it.sent_bytes == 0)?;
-        self.queues[1].pop_front()
-    }
-
-    pub fn transmit(&mut self, sink: &mut dyn FnMut(&[u8]) -> bool) {
-        for (queue, has_link) in self.queues.iter_mut().zip([false, self.has_link]) {
-            while let Some(message) = queue
-                .front_mut()
-                .filter(|it| !has_link || it.sent_bytes > 0)
-            {
-                if !sink(message.next_fragment(&mut [0; FRAGMENT_BYTES])) {
-                    return;
-                }
-                message.sent_bytes += DATA_BYTES;
+    /// Gives long messages to `link` if it is connected, and all others to `sink` as fragments.
+    pub fn transmit(
+        &mut self,
+        link: &mut dyn FnMut(&[&[u8]]) -> LinkSendResult,
+        sink: &mut dyn FnMut(&[u8]) -> bool,
+    ) {
+        for (queue, is_long) in self.queues.iter_mut().zip([false, true]) {
+            while let Some(message) = queue.front_mut() {
+                let fits_link = is_long && message.sent_bytes == 0;
+                message.sent_bytes += match fits_link.then(|| link(&message.unsent())) {
+                    Some(Ok(())) => message.len(),
+                    Some(Err(LinkSendError::Busy)) => break,
+                    _ if sink(message.next_fragment(&mut [0; FRAGMENT_BYTES])) => DATA_BYTES,
+                    _ => break,
+                };
                 if message.sent_bytes >= message.len() {
                     queue.pop_front();
                 }

@@ -39,6 +39,7 @@ mod exchange;
 mod handshake;
 mod join;
 mod keyring;
+pub mod link;
 mod node_keys;
 mod noise;
 mod peer;
@@ -102,7 +103,7 @@ limits! {
     CLUSTER_GUESTS_MAX = 4;
 }
 
-/// The UDP port on which nodes listen.
+/// The port on which nodes listen: UDP for the transport, TCP for its links.
 pub const CLUSTER_PORT: u16 = 7077;
 
 /// Delay before transmitting again after the socket was full.
@@ -128,6 +129,8 @@ named_enum! {
         Bulk => "bulk",
         Overlays => "overlays",
         Diststore => "diststore",
+        /// Offers of keys for TCP connections.
+        Links => "links",
     }
 }
 

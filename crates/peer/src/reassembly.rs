@@ -96,6 +96,10 @@ impl MessageReassembler {
         Some(true)
     }
 
+    pub(crate) fn has_message(&self, channel: ClusterChannel) -> bool {
+        self.inboxes[channel as usize].front().is_some()
+    }
+
     /// Takes the oldest message from a channel. The next call frees the message's buffer.
     pub(crate) fn take(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
         if let Some(taken) = self.taken.take() {

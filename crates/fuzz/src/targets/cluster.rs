@@ -7,7 +7,7 @@ use rayos_kernel::workloads::containers::migration::{saved::SavedContainer, wire
 use rayos_kernel::workloads::schedule::{images, state};
 use rayos_objects::catalog;
 use rayos_peer::session::SessionPayload;
-use rayos_peer::{bulk, datagram};
+use rayos_peer::{bulk, datagram, link};
 use rayos_proxy::gateway::message::MeshRequest;
 use rayos_proxy::gateway::registry::MeshRegistry;
 use rayos_raft::{Member, NodeId, Raft, RaftRecovery, RaftStartup};
@@ -32,7 +32,8 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(kv::shards::ShardMessage::decode_next(&mut it))
     }),
     ("diststore", diststore_peer),
-    ("diststore-link", diststore_link),
+    ("link-offer", |it| accepted(link::parse_offer(it))),
+    ("link-records", link_records),
     ("traces", |it| accepted(traces::TraceMessage::parse(2, it))),
     ("bulk", |it| accepted(bulk::BulkHeader::parse(it))),
     ("notary", |it| {
@@ -107,13 +108,13 @@ fn diststore_peer(input: &[u8]) -> Option<()> {
 }
 
 /// Encrypts the first message as a record. The others follow it on the connection as they are.
-fn diststore_link(input: &[u8]) -> Option<()> {
-    let [mut sender, mut receiver] = [[7; 32]; 2].map(rayos_objects::link::RecordBuffer::new);
+fn link_records(input: &[u8]) -> Option<()> {
+    let [mut sender, mut receiver] = [[7; 32]; 2].map(link::RecordBuffer::new);
     let (mut messages, mut last) = (messages(input), None);
-    let record = sender.seal([messages.next()?, &[]]);
+    let record = sender.seal(&[messages.next()?]);
     for mut bytes in [record].into_iter().chain(messages) {
         while !bytes.is_empty() {
-            last = receiver.open(&mut bytes).ok()?;
+            receiver.open(&mut bytes, |it| last = Some(it.len())).ok()?;
         }
     }
     accepted(last)

@@ -4,6 +4,7 @@ mod commands;
 mod echo;
 mod join_client;
 pub mod kv;
+mod links;
 pub mod notary;
 pub(crate) mod objects;
 pub mod overlays;

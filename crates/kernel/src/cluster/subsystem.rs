@@ -1,7 +1,8 @@
-//! The cluster subsystem, which runs the transport over UDP.
+//! The cluster subsystem, which runs the transport over UDP and TCP.
 
 use super::echo::EchoService;
 use super::join_client::JoinClient;
+use super::links::TcpLinks;
 use super::traces::{self, ClusterTraces, CollectedTrace, NodeSpan};
 use crate::net::network::Network;
 use crate::net::udp::UdpSocket;
@@ -22,10 +23,12 @@ use rayos_base::span::{SpanRecorder, TraceId};
 use rayos_base::time::{Duration, Instant};
 use rayos_config::Schema;
 use rayos_peer::bulk::{self, BulkStreams};
+use rayos_peer::link::DataLinks;
 use rayos_peer::{
     CLUSTER_PORT, ClusterChannel, ClusterKeyring, ClusterPeerStatus, ClusterSendError,
     ClusterTransport, JoinHandshake, JoinOutcome, JoinToken, Key, PeerState, TransportConfig,
 };
+use rayos_socket::stream::Streams;
 use rayos_tcp::segment::SendError;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
@@ -77,6 +80,7 @@ struct Member {
     echoes: EchoService,
     traces: ClusterTraces,
     bulk: BulkStreams,
+    tcp: TcpLinks,
     /// Whether datagrams were left for the next tick.
     has_backlog: bool,
     reseed_at: Instant,
@@ -176,6 +180,18 @@ impl Cluster {
     /// Streams to other nodes; `None` outside of a cluster.
     pub fn bulk_streams(&mut self) -> Option<&mut BulkStreams> {
         self.member.as_mut().map(|member| &mut member.bulk)
+    }
+
+    /// Lends the transport and its TCP links. Does nothing outside of a cluster.
+    pub fn with_links(
+        cx: &mut KernelContext,
+        work: impl FnOnce(&mut ClusterTransport, &mut DataLinks, &mut dyn Streams),
+    ) {
+        cx.with(|cluster: &mut Self, cx| {
+            if let Some(Member { transport, tcp, .. }) = &mut cluster.member {
+                tcp.with_streams(cx, |links, streams| work(transport, links, streams));
+            }
+        });
     }
 
     /// A secret derived from the current cluster key.
@@ -309,6 +325,7 @@ impl Member {
             echoes: EchoService::default(),
             traces: ClusterTraces::default(),
             bulk: BulkStreams::new(u64::from_le_bytes(cx.random_bytes())),
+            tcp: TcpLinks::default(),
             has_backlog: false,
             reseed_at: cx.now() + RESEED_INTERVAL,
             pause_cursor: PauseCursor::default(),
@@ -334,6 +351,9 @@ impl Subsystem for Cluster {
                 tx.release_udp(datagram);
             }
         });
+        member
+            .tcp
+            .receive(cx, &mut member.transport, &mut member.bulk);
         member.bulk.receive(now, &mut member.transport);
         if member.bulk.has_incoming() {
             cx.wake_all();
@@ -343,7 +363,7 @@ impl Subsystem for Cluster {
     }
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
-        if let Some(transport) = self.transport() {
+        if let Some(Member { transport, tcp, .. }) = &self.member {
             transport.counters().visit(&[], visit);
             let gone = self.peers().filter(|peer| peer.state == PeerState::Gone);
             let (gone, help) = (gone.count() as u64, "Nodes that have stopped answering.");
@@ -352,6 +372,9 @@ impl Subsystem for Cluster {
                 visit,
                 &[("cluster_nodes_gone", help, Value::Gauge(gone))],
             );
+            let links = Value::Gauge(tcp.links.outbound_count() as u64);
+            let help = "TCP connections on which this node sends chunks or migrations.";
+            emit(&[], visit, &[("cluster_tcp_links", help, links)]);
         }
         for peer in self.peers() {
             let node = Text::<4>::format(format_args!("{}", peer.node));
@@ -388,9 +411,13 @@ impl Subsystem for Cluster {
         let (now, Some(member)) = (cx.now(), &mut self.member) else {
             return;
         };
+        if !member.bulk.is_idle() {
+            member.tcp.with_streams(cx, |links, streams| {
+                member.bulk.send(now, &mut member.transport, links, streams)
+            });
+        }
         cx.with(|network: &mut Network, cx| {
             let mut tx = network.tx(now, &mut cx.machine, &mut cx.handlers);
-            member.bulk.send(&mut member.transport);
             member.transport.transmit(now, &mut |to, datagram| {
                 // Any other error counts as packet loss.
                 tx.send_udp(member.socket, to, datagram) != Err(SendError::Busy)
@@ -405,7 +432,7 @@ impl Subsystem for Cluster {
         if !self.is_started {
             return is_disk_read(cx).then_some(Instant::ZERO);
         }
-        if member.has_backlog {
+        if member.has_backlog || member.tcp.links.has_backlog() {
             return Some(Instant::ZERO);
         }
         let deadlines = [

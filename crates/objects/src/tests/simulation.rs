@@ -14,6 +14,7 @@ use crate::peer::{
 };
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
+use rayos_peer::link::LinkSendError::NotConnected;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
@@ -274,7 +275,7 @@ impl Simulation {
         for (to, peer) in &mut state.peers {
             // Reassemble in transit, so that planted bugs can alter whole messages.
             let mut reassembler = ReplicaPeer::default();
-            peer.transmit(&mut |fragment| {
+            peer.transmit(&mut |_| Err(NotConnected), &mut |fragment| {
                 if let Some(message) = reassembler.receive(fragment, true) {
                     self.route(host, (*to).into(), message);
                 }
@@ -336,7 +337,7 @@ impl Simulation {
     fn deliver(&mut self, from: usize, to: usize, millis_max: u64, message: ReplicaMessage) {
         let (mut sender, mut fragments) = (ReplicaPeer::default(), Vec::new());
         sender.send(self.prng.next_u64() as u32, message);
-        sender.transmit(&mut |fragment| {
+        sender.transmit(&mut |_| Err(NotConnected), &mut |fragment| {
             if !(self.is_lossy && self.prng.one_in(3000)) {
                 fragments.insert(
                     self.prng.below(fragments.len() as u64 + 1) as usize,

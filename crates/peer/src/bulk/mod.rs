@@ -1,23 +1,28 @@
 //! Byte streams between two nodes, for data too large for a message.
 //!
-//! Streams are carried in the transport's messages, so they are authenticated and encrypted.
+//! Streams are carried in the transport's messages and on its [TCP links](crate::link), so they are authenticated and
+//! encrypted. Every message has its offset, so a stream changes between the two at any time and waits for no connection.
 //!
 //! Limits: see below. A stream uses at most half of the queue to its node.
 //! Invariant: the bytes read are a prefix of the bytes written. Callers mark the end themselves.
 //!
 //! Invariant: `Open` is sent once and arrives at most once, so no stream is accepted twice.
 
+use crate::link::{DataLinks, LinkSendError, LinkSendResult, STALL_TIMEOUT};
 use crate::{CLUSTER_PEER_MESSAGES_MAX, ClusterChannel, ClusterTransport, FRAGMENT_BYTES};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
+use rayos_socket::stream::Streams;
 
 const HEADER_BYTES: usize = 1 + 4 * 8;
-/// The maximum payload of a message. Each message fits in one datagram, because the replicated log needs the
+/// The maximum payload of a transport message. Each fits in one datagram, because the replicated log needs the
 /// transport's few buffers for long messages.
 const DATA_BYTES: usize = FRAGMENT_BYTES - HEADER_BYTES;
+/// The maximum payload on a link. It is a part of the window, so that one node encrypts while the other decrypts.
+const LINK_DATA_BYTES: usize = BULK_WINDOW_BYTES / 4;
 const WINDOW: u64 = BULK_WINDOW_BYTES as u64;
 /// Maximum number of buffered out-of-order messages.
 const OUT_OF_ORDER_MAX: usize = 128;
@@ -62,6 +67,8 @@ pub enum BulkError {
 
 /// Sends a message to a node; returns `false` if the queue is full.
 type MessageSink<'a> = dyn FnMut(u8, &[u8]) -> bool + 'a;
+/// Sends a message, given in parts, on the link to a node.
+type LinkSink<'a> = dyn FnMut(u8, &[&[u8]]) -> LinkSendResult + 'a;
 
 pub struct BulkStreams {
     streams: Vec<BulkStream>,
@@ -105,6 +112,11 @@ impl BulkStreams {
         }
         self.streams.push(stream);
         Ok(())
+    }
+
+    /// Whether `send` has nothing to do.
+    pub const fn is_idle(&self) -> bool {
+        self.streams.is_empty() && self.unknown.is_empty()
     }
 
     /// Whether a stream is waiting for `accept`.
@@ -156,6 +168,12 @@ impl BulkStreams {
         }
     }
 
+    pub fn receive_links(&mut self, now: Instant, links: &mut DataLinks, tcp: &mut dyn Streams) {
+        links.receive(tcp, ClusterChannel::Bulk, true, &mut |node, message| {
+            self.on_message(now, node, message)
+        });
+    }
+
     pub fn receive(&mut self, now: Instant, transport: &mut ClusterTransport) {
         while let Some((node, message)) = transport.next_message(ClusterChannel::Bulk) {
             self.on_message(now, node, message);
@@ -193,21 +211,29 @@ impl BulkStreams {
         }
     }
 
-    pub fn send(&mut self, transport: &mut ClusterTransport) {
-        self.transmit(&mut |node, message| {
+    pub fn send(
+        &mut self,
+        now: Instant,
+        transport: &mut ClusterTransport,
+        links: &mut DataLinks,
+        tcp: &mut dyn Streams,
+    ) {
+        let link: &mut LinkSink<'_> =
+            &mut |node, parts| links.send(now, tcp, node, ClusterChannel::Bulk, parts);
+        self.transmit(link, &mut |node, message| {
             transport.backlog(node) < CLUSTER_PEER_MESSAGES_MAX / 2
                 && transport.send(node, ClusterChannel::Bulk, message).is_ok()
         });
     }
 
-    fn transmit(&mut self, sink: &mut MessageSink<'_>) {
+    fn transmit(&mut self, link: &mut LinkSink<'_>, sink: &mut MessageSink<'_>) {
         let finished = self.streams.extract_if(.., |it| it.is_finished());
         for id in finished.map(|it| it.id).chain(self.unknown.drain(..)) {
             // If this notice is lost, it is sent again in response to the peer's next message.
             sink(id.node, &BulkHeader::closed(id).to_bytes());
         }
         for stream in &mut self.streams {
-            stream.transmit(sink);
+            stream.transmit(link, sink);
         }
         // Streams to the same node take turns to use the queue for that node.
         let first = self.streams.len().min(1);
@@ -270,7 +296,7 @@ impl BulkHeader {
             received,
             read,
         };
-        (bytes.len() <= DATA_BYTES).then_some((header, bytes))
+        (bytes.len() <= LINK_DATA_BYTES).then_some((header, bytes))
     }
 
     pub fn to_bytes(&self) -> [u8; HEADER_BYTES] {
@@ -313,6 +339,8 @@ pub struct BulkStream {
     must_ack: bool,
     ack_at: Instant,
     resend_at: Instant,
+    /// Set when data is resent. Its link may have stalled, and is given up by this time if so.
+    avoids_link_until: Option<Instant>,
     last_seen: Instant,
 }
 
@@ -341,6 +369,7 @@ impl BulkStream {
             must_ack: true,
             ack_at: now,
             resend_at: now,
+            avoids_link_until: None,
             last_seen: now,
         }
     }
@@ -387,7 +416,7 @@ impl BulkStream {
             return;
         }
         self.must_ack = true;
-        if !self.maybe_append(header.offset, bytes) && self.out_of_order.len() < OUT_OF_ORDER_MAX {
+        if !self.maybe_append(header.offset, bytes) && self.has_room_out_of_order() {
             self.out_of_order.insert(header.offset, bytes.to_vec());
         }
         while let Some((offset, bytes)) = self.out_of_order.pop_first() {
@@ -396,6 +425,12 @@ impl BulkStream {
                 break;
             }
         }
+    }
+
+    /// Resent messages overlap, so the window alone does not limit their bytes.
+    fn has_room_out_of_order(&self) -> bool {
+        let bytes: usize = self.out_of_order.values().map(Vec::len).sum();
+        self.out_of_order.len() < OUT_OF_ORDER_MAX && bytes < 2 * BULK_WINDOW_BYTES
     }
 
     fn maybe_append(&mut self, offset: u64, bytes: &[u8]) -> bool {
@@ -414,6 +449,10 @@ impl BulkStream {
         if now >= self.ack_at {
             (self.must_ack, self.ack_at) = (true, now + ACK_INTERVAL);
         }
+        self.avoids_link_until.take_if(|until| now >= *until);
+        if now >= self.resend_at && self.sent > self.acked {
+            self.avoids_link_until = Some(now + STALL_TIMEOUT);
+        }
         if now >= self.resend_at || self.sent == self.acked {
             (self.sent, self.resend_at) = (self.acked, now + RESEND_TIMEOUT);
         }
@@ -424,14 +463,22 @@ impl BulkStream {
         }
     }
 
-    pub(crate) fn transmit(&mut self, sink: &mut MessageSink<'_>) {
+    pub(crate) fn transmit(&mut self, link: &mut LinkSink<'_>, sink: &mut MessageSink<'_>) {
         if let State::MustOpen(service) = self.state
             && sink(self.id.node, &self.header(BulkMessageKind::Open(service)))
         {
             self.state = State::Opening;
         }
-        let end = self.send_limit.min(self.acked + self.outgoing.len() as u64);
-        while self.state == State::Open && (self.must_ack || self.sent < end) {
+        if self.state != State::Open {
+            return;
+        }
+        let mut end = self.send_limit.min(self.acked + self.outgoing.len() as u64);
+        // A short stream would end before a connection pays off.
+        let uses_link = self.sent >= WINDOW && self.avoids_link_until.is_none();
+        if uses_link && self.transmit_long(end, link) == Err(LinkSendError::Busy) {
+            end = self.sent;
+        }
+        while self.must_ack || self.sent < end {
             let count = (end.saturating_sub(self.sent) as usize).min(DATA_BYTES);
             let message = &mut [0; FRAGMENT_BYTES][..HEADER_BYTES + count];
             message[..HEADER_BYTES].copy_from_slice(&self.header(BulkMessageKind::Data));
@@ -442,6 +489,18 @@ impl BulkStream {
             }
             (self.sent, self.must_ack) = (self.sent + count as u64, false);
         }
+    }
+
+    /// Sends the data up to `end` on the link, until the rest fits in a datagram.
+    fn transmit_long(&mut self, end: u64, link: &mut LinkSink<'_>) -> LinkSendResult {
+        while self.sent + (DATA_BYTES as u64) < end {
+            let count = ((end - self.sent) as usize).min(LINK_DATA_BYTES);
+            let [front, back] = slices(&self.outgoing, (self.sent - self.acked) as usize, count);
+            let header = self.header(BulkMessageKind::Data);
+            link(self.id.node, &[&header, front, back])?;
+            self.sent += count as u64;
+        }
+        Ok(())
     }
 
     fn header(&self, kind: BulkMessageKind) -> [u8; HEADER_BYTES] {
@@ -456,13 +515,18 @@ impl BulkStream {
     }
 }
 
-fn copy_from(queue: &VecDeque<u8>, start: usize, into: &mut [u8]) {
+fn slices(queue: &VecDeque<u8>, start: usize, count: usize) -> [&[u8]; 2] {
     let (front, back) = queue.as_slices();
     let back = &back[start.saturating_sub(front.len())..];
     let front = front.get(start..).unwrap_or_default();
-    let (first, second) = into.split_at_mut(front.len().min(into.len()));
-    first.copy_from_slice(&front[..first.len()]);
-    second.copy_from_slice(&back[..second.len()]);
+    let front = &front[..front.len().min(count)];
+    [front, &back[..count - front.len()]]
+}
+
+fn copy_from(queue: &VecDeque<u8>, start: usize, into: &mut [u8]) {
+    let [front, back] = slices(queue, start, into.len());
+    into[..front.len()].copy_from_slice(front);
+    into[front.len()..].copy_from_slice(back);
 }
 
 #[cfg(test)]

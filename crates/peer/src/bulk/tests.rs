@@ -36,12 +36,22 @@ impl Pair {
         self.now = self.now + Duration::from_millis(10);
         for node in &mut self.nodes {
             let full = self.in_flight.len() + 32;
-            node.transmit(&mut |to, message| {
+            let mut records = Vec::new();
+            let link: &mut LinkSink<'_> = &mut |to, parts| match self.prng.below(3) {
+                0 => Err(LinkSendError::NotConnected),
+                1 => Err(LinkSendError::Busy),
+                _ => {
+                    records.push((to, parts.concat()));
+                    Ok(())
+                }
+            };
+            node.transmit(link, &mut |to, message| {
                 let has_space = self.in_flight.len() < full;
                 self.in_flight
                     .extend(has_space.then(|| (to, message.to_vec())));
                 has_space
             });
+            self.in_flight.append(&mut records);
         }
         for _ in 0..self.in_flight.len().div_ceil(2) {
             let index = self.prng.below(self.in_flight.len() as u64) as usize;

@@ -1,6 +1,7 @@
 //! Transport guarantees under network faults.
 
 mod attacks;
+mod links;
 mod node_keys;
 mod simulation;
 

@@ -7,7 +7,7 @@ use rayos_base::measurement::Value;
 fn links(lab: &mut Lab) -> u64 {
     let mut links = 0;
     lab.world.kernel(0).cx().visit_without_limits(&mut |it| {
-        if let ("diststore_tcp_links", Value::Gauge(count)) = (it.name, it.value) {
+        if let ("cluster_tcp_links", Value::Gauge(count)) = (it.name, it.value) {
             links = count;
         }
     });
@@ -53,7 +53,11 @@ fn a_stranger_cannot_take_the_place_of_a_node() {
     lab.run("firewall add deny in tcp from 10.77.0.2 port 7077");
     lab.run("firewall forget 10.77.0.2");
     write(&mut lab, "offered");
-    for greeting in ["\x02sixteen bytes...", "\x03sixteen bytes...", "short"] {
+    for greeting in [
+        "\x02\x08sixteen bytes...",
+        "\x03\x08sixteen bytes...",
+        "short",
+    ] {
         let stranger = lab.request(0, 7077, greeting);
         assert!(!lab.socket(stranger).is_open());
     }

@@ -7,7 +7,6 @@
 
 mod commands;
 mod legacy;
-mod links;
 
 pub(crate) use commands::{start_storage, zero_access_keys};
 
@@ -78,7 +77,6 @@ struct Running {
     ports: ServicePorts,
     is_listening: bool,
     key_import: legacy::KeyImport,
-    links: links::TcpLinks,
     server: s3::S3Server,
     /// Epoch of the volume list last published to the storage subsystem.
     listed_epoch: u64,
@@ -164,7 +162,6 @@ impl Running {
             ports: ServicePorts::default(),
             is_listening: false,
             key_import: legacy::KeyImport::default(),
-            links: links::TcpLinks::default(),
             server: s3::S3Server::default(),
             listed_epoch: 0,
             logged: (0, false),
@@ -195,7 +192,6 @@ impl Running {
     fn stop(mut self, cx: &mut KernelContext) {
         let (now, node) = (cx.now(), self.engine.node.clone());
         drop(self.engine);
-        self.links.close(cx);
         let network = cx.get_mut::<Network>();
         network.with_open_streams(now, &self.ports, |streams| {
             self.server.step(now, &node, streams, 0)
@@ -251,7 +247,7 @@ impl Running {
         while let Some((from, fragment)) = cluster.next_message(ClusterChannel::Diststore) {
             node.receive_fragment(now, from, fragment);
         }
-        let has_input = self.links.receive(cx, &node);
+        Cluster::with_links(cx, |_, links, streams| node.receive_links(links, streams));
         for (receiver, reply) in self.swaps.extract_if(.., |it| it.0.is_ready()) {
             reply.send(match receiver.try_recv().and_then(Result::ok) {
                 Some(Ok(is_applied)) => Ok(is_applied),
@@ -275,8 +271,7 @@ impl Running {
             local.submit(&node, &mut storage.volumes, &mut *cx.machine)
                 | self.complete_requests(&mut storage.volumes)
         });
-        self.wants_tick |= has_input | self.links.send(cx, &node);
-        self.transmit(cx.get_mut());
+        self.transmit(cx);
     }
 
     fn serve_s3(&mut self, cx: &mut KernelContext) {
@@ -289,21 +284,21 @@ impl Running {
     }
 
     /// Sends pending messages, using at most half of the transport's queue capacity.
-    fn transmit(&self, cluster: &mut Cluster) {
-        let (Some(transport), peers) =
-            (cluster.transport_mut(), &mut self.engine.node.state().peers)
-        else {
-            return;
-        };
+    fn transmit(&self, cx: &mut KernelContext) {
+        let (now, channel) = (cx.now(), ClusterChannel::Diststore);
+        let peers = &mut self.engine.node.state().peers;
         let share = CLUSTER_PEER_MESSAGES_MAX.min(CLUSTER_SHORT_MESSAGES / peers.len().max(1)) / 2;
-        for (node, peer) in peers {
-            peer.transmit(&mut |fragment| {
-                transport.backlog(*node) < share
-                    && transport
-                        .send(*node, ClusterChannel::Diststore, fragment)
-                        .is_ok()
-            });
-        }
+        Cluster::with_links(cx, |transport, links, streams| {
+            for (&node, peer) in peers {
+                peer.transmit(
+                    &mut |parts| links.send(now, streams, node, channel, parts),
+                    &mut |fragment| {
+                        transport.backlog(node) < share
+                            && transport.send(node, channel, fragment).is_ok()
+                    },
+                );
+            }
+        });
     }
 
     fn take_work(&mut self, volumes: &mut Volumes, local: &mut ReplicaVolume) {
@@ -471,18 +466,11 @@ impl Subsystem for ObjectStore {
         emit(
             &[],
             visit,
-            &[
-                (
-                    "diststore_shards_degraded",
-                    "Shards with a failed replica.",
-                    Value::Gauge(at_risk as u64),
-                ),
-                (
-                    "diststore_tcp_links",
-                    "Nodes to which chunks are sent over TCP.",
-                    Value::Gauge(running.links.outbound_count() as u64),
-                ),
-            ],
+            &[(
+                "diststore_shards_degraded",
+                "Shards with a failed replica.",
+                Value::Gauge(at_risk as u64),
+            )],
         );
     }
 }

@@ -179,6 +179,22 @@ fn an_outgoing_connection_migrates_with_its_container() {
 }
 
 #[test]
+fn a_large_memory_takes_tcp_unless_a_firewall_blocks_it() {
+    let text = include_str!("../../../programs/pulse.wat")
+        .replace(r#""memory") 2"#, r#""memory") 16"#)
+        .replace("80000", "1000000");
+    let mut world = cluster_with(&Segment::new(0), &wat::parse_str(text).unwrap(), "");
+    world.exec_ok(1, "firewall add deny in tcp port 7077");
+    for (source, destination, is_blocked) in [(0, 2, false), (1, 1, true)] {
+        world.exec_ok(2, &format!("schedule migrate one {destination}"));
+        world.run_for(Duration::from_secs(2));
+        let mut peers = world.kernel(source).cx().get::<Cluster>().peers();
+        let datagrams = peers.find(|it| it.node == destination).unwrap().counters;
+        assert_eq!(datagrams.sent_bytes > 1_000_000, is_blocked);
+    }
+}
+
+#[test]
 fn memory_files_and_a_connection_migrate_over_a_bad_network() {
     let lan = Segment::new(0);
     let mut world = cluster_with(&lan, &programs::compile("visits").unwrap(), "--expose 80");

@@ -1,0 +1,416 @@
+//! TCP connections for long messages to other nodes.
+//!
+//! A node that has long messages offers a new key in a datagram, which the transport authenticates and encrypts. The
+//! other node connects and proves that it has the key. Until then, and whenever the connection fails, the caller sends
+//! datagrams. Each channel and direction has its own connection, so a migration never waits behind chunks.
+//!
+//! ```text
+//! offer, from the sender         channel (1), key (32)
+//! greeting, from the receiver    its node number (1), channel (1), tag (16)
+//! records, from the sender       length (4), encrypted message, tag (16)
+//! ```
+//!
+//! Invariants: a key serves one connection, and a record's number is its nonce; a connection ends as soon as its node
+//! is down, has restarted or is no longer trusted by the transport.
+
+use crate::cipher::{self, Key, TAG_BYTES};
+use crate::{CLUSTER_PORT, ClusterChannel, ClusterTransport};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::mem::{replace, take};
+use core::net::IpAddr;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::{StreamId, StreamState, Streams};
+
+/// The maximum size of a message. It fits 64 KiB of payload and the sender's headers.
+pub const LINK_MESSAGE_BYTES_MAX: usize = 68 * 1024;
+
+/// The sender closes a connection that it has not used for this long. The receiver cannot: a record may be under way.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const OFFER_INTERVAL: Duration = Duration::from_secs(2);
+/// A connection is given up if none of its data is acknowledged for this long. A firewall may have begun to drop it.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// No record is started while this much is unacknowledged, because datagrams share the queues of the network.
+const UNACKED_BYTES_MAX: usize = 256 * 1024;
+/// The number of records that one connection encrypts or decrypts in a tick.
+const RECORDS_PER_TICK: usize = 2;
+const LENGTH_BYTES: usize = 4;
+const GREETING_BYTES: usize = 2 + TAG_BYTES;
+
+/// One direction's key, and the record that is being sent or received.
+pub struct RecordBuffer {
+    key: Key,
+    number: u64,
+    bytes: Vec<u8>,
+}
+
+/// A record is too long or fails authentication.
+pub struct BadRecord;
+
+impl RecordBuffer {
+    pub const fn new(key: Key) -> Self {
+        Self {
+            key,
+            number: 0,
+            bytes: Vec::new(),
+        }
+    }
+
+    /// Encrypts a message, given in parts, as the next record.
+    pub fn seal(&mut self, parts: &[&[u8]]) -> &[u8] {
+        let count: usize = parts.iter().map(|it| it.len()).sum();
+        let length = (count as u32).to_le_bytes();
+        self.bytes = Vec::with_capacity(LENGTH_BYTES + count + TAG_BYTES);
+        self.bytes.extend(length);
+        parts.iter().for_each(|it| self.bytes.extend_from_slice(it));
+        self.number += 1;
+        let text = &mut self.bytes[LENGTH_BYTES..];
+        let tag = cipher::seal(&self.key, self.number, &length, text);
+        self.bytes.extend(tag);
+        &self.bytes
+    }
+
+    /// Takes bytes of the next record from `input`, and delivers its message once it is complete.
+    pub fn open(
+        &mut self,
+        input: &mut &[u8],
+        deliver: impl FnOnce(&[u8]),
+    ) -> Result<(), BadRecord> {
+        if !self.fill(LENGTH_BYTES, input) {
+            return Ok(());
+        }
+        let length = u32::from_le_bytes(self.bytes.as_chunks().0[0]) as usize;
+        if length > LINK_MESSAGE_BYTES_MAX {
+            return Err(BadRecord);
+        }
+        if !self.fill(LENGTH_BYTES + length + TAG_BYTES, input) {
+            return Ok(());
+        }
+        let mut record = take(&mut self.bytes);
+        let (length, sealed) = record.split_at_mut(LENGTH_BYTES);
+        self.number += 1;
+        let message = cipher::open(&self.key, self.number, length, sealed).ok_or(BadRecord)?;
+        deliver(message);
+        Ok(())
+    }
+
+    /// Returns whether the buffer has reached `length`.
+    fn fill(&mut self, length: usize, input: &mut &[u8]) -> bool {
+        let missing = length.saturating_sub(self.bytes.len());
+        self.bytes.reserve_exact(missing);
+        let taken = input.split_off(..missing.min(input.len()));
+        self.bytes.extend_from_slice(taken.unwrap_or_default());
+        self.bytes.len() >= length
+    }
+}
+
+/// Why a link has not taken a message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LinkSendError {
+    /// Send datagrams instead.
+    NotConnected,
+    /// Try again in the next tick.
+    Busy,
+}
+
+pub type LinkSendResult = Result<(), LinkSendError>;
+
+/// The other node and the channel's number.
+type LinkId = (u8, u8);
+
+#[derive(Default)]
+struct Outbound {
+    /// `None` until the first step.
+    boot_id: Option<u64>,
+    /// When the last message was given to this link, even if it was refused.
+    used_at: Instant,
+    offer_at: Instant,
+    offered_key: Option<Key>,
+    writer: Option<RecordWriter>,
+}
+
+struct RecordWriter {
+    stream: StreamId,
+    record: RecordBuffer,
+    sent_bytes: usize,
+    records_in_tick: usize,
+    /// The number of unacknowledged bytes after the last write.
+    unacked_bytes: usize,
+    acked_at: Instant,
+}
+
+struct Inbound {
+    boot_id: u64,
+    stream: StreamId,
+    record: RecordBuffer,
+    is_greeted: bool,
+}
+
+#[derive(Default)]
+pub struct DataLinks {
+    outbound: BTreeMap<LinkId, Outbound>,
+    inbound: BTreeMap<LinkId, Inbound>,
+    has_backlog: bool,
+}
+
+pub fn parse_offer(message: &[u8]) -> Option<(ClusterChannel, Key)> {
+    let [channel, key @ ..] = *message.first_chunk::<{ 1 + size_of::<Key>() }>()?;
+    Some((*ClusterChannel::ALL.get(usize::from(channel))?, key))
+}
+
+/// The boot ID and address of a node that the transport reaches and trusts.
+fn joined(transport: &ClusterTransport, node: u8) -> Option<(u64, IpAddr)> {
+    let peer = transport.peer(node).filter(|it| it.has_joined)?;
+    Some((peer.session.as_ref()?.boot_id, peer.address.address))
+}
+
+fn close(stream: StreamId, streams: &mut dyn Streams) {
+    streams.abort(stream);
+    streams.release(stream);
+}
+
+impl DataLinks {
+    /// Whether there is no link and none is wanted. Then neither `step` nor a listener is needed.
+    pub fn is_idle(&self, transport: &ClusterTransport) -> bool {
+        self.outbound.is_empty()
+            && self.inbound.is_empty()
+            && !transport.reassembler.has_message(ClusterChannel::Links)
+    }
+
+    /// Whether records were left for the next tick.
+    pub const fn has_backlog(&self) -> bool {
+        self.has_backlog
+    }
+
+    /// The number of connections on which this node sends.
+    pub fn outbound_count(&self) -> usize {
+        self.outbound.values().flat_map(|it| &it.writer).count()
+    }
+
+    /// Opens and closes connections. It comes before `receive` and `send` in each tick.
+    ///
+    /// The timeouts need no deadline, because the transport's pings cause ticks.
+    pub fn step(
+        &mut self,
+        now: Instant,
+        transport: &mut ClusterTransport,
+        streams: &mut dyn Streams,
+    ) {
+        self.has_backlog = false;
+        while let Some(stream) = streams.accept(CLUSTER_PORT) {
+            if self.accept(now, stream, streams).is_none() {
+                close(stream, streams);
+            }
+        }
+        while let Some((node, message)) = transport.next_message(ClusterChannel::Links) {
+            if let Some((channel, key)) = parse_offer(message)
+                && let Some((boot_id, address)) = joined(transport, node)
+                && let Ok(stream) = streams.connect(Endpoint::new(address, CLUSTER_PORT))
+            {
+                let link = Inbound {
+                    boot_id,
+                    stream,
+                    record: RecordBuffer::new(key),
+                    is_greeted: false,
+                };
+                if let Some(old) = self.inbound.insert((node, channel as u8), link) {
+                    close(old.stream, streams);
+                }
+            }
+        }
+        self.outbound
+            .retain(|id, link| link.step(now, *id, transport, streams));
+        self.inbound.retain(|&(node, channel), link| {
+            let is_valid = joined(transport, node).is_some_and(|it| it.0 == link.boot_id)
+                && link.step([transport.node(), channel], streams);
+            if !is_valid {
+                close(link.stream, streams);
+            }
+            is_valid
+        });
+    }
+
+    /// Checks the greeting. The listener yields a connection only once it has data, so strangers take no room here.
+    fn accept(&mut self, now: Instant, stream: StreamId, streams: &mut dyn Streams) -> Option<()> {
+        let [node, channel, mut tag @ ..] =
+            *streams.readable(stream).first_chunk::<GREETING_BYTES>()?;
+        let link = self.outbound.get_mut(&(node, channel))?;
+        let is_proven = |key: &mut Key| cipher::open(key, 0, &[node, channel], &mut tag).is_some();
+        link.writer = Some(RecordWriter {
+            stream,
+            record: RecordBuffer::new(link.offered_key.take_if(is_proven)?),
+            sent_bytes: 0,
+            records_in_tick: 0,
+            unacked_bytes: 0,
+            acked_at: now,
+        });
+        streams.consume(stream, GREETING_BYTES);
+        streams.set_no_delay(stream);
+        Some(())
+    }
+
+    /// Delivers a channel's messages, each with its sender. Without `has_memory`, it starts no further record.
+    pub fn receive(
+        &mut self,
+        streams: &mut dyn Streams,
+        channel: ClusterChannel,
+        has_memory: bool,
+        deliver: &mut dyn FnMut(u8, &[u8]),
+    ) {
+        self.inbound.retain(|&(node, number), link| {
+            if number != channel as u8 {
+                return true;
+            }
+            let received = link.receive(streams, has_memory, &mut |it| deliver(node, it));
+            match received {
+                Ok(has_more) => self.has_backlog |= has_more,
+                Err(BadRecord) => close(link.stream, streams),
+            }
+            received.is_ok()
+        });
+    }
+
+    /// Sends a message that is given in parts, or asks for a connection. The message is lost if the connection fails.
+    pub fn send(
+        &mut self,
+        now: Instant,
+        streams: &mut dyn Streams,
+        node: u8,
+        channel: ClusterChannel,
+        parts: &[&[u8]],
+    ) -> LinkSendResult {
+        let link = self.outbound.entry((node, channel as u8)).or_default();
+        link.used_at = now;
+        let writer = link.writer.as_mut().ok_or(LinkSendError::NotConnected)?;
+        let has_room = writer.record.bytes.is_empty() && writer.unacked_bytes < UNACKED_BYTES_MAX;
+        if !has_room || writer.records_in_tick == RECORDS_PER_TICK {
+            self.has_backlog |= has_room;
+            return Err(LinkSendError::Busy);
+        }
+        writer.records_in_tick += 1;
+        writer.record.seal(parts);
+        writer.flush(streams);
+        Ok(())
+    }
+}
+
+impl Outbound {
+    /// Returns whether the link is still needed.
+    fn step(
+        &mut self,
+        now: Instant,
+        (node, channel): LinkId,
+        transport: &mut ClusterTransport,
+        streams: &mut dyn Streams,
+    ) -> bool {
+        let is_needed = now < self.used_at + IDLE_TIMEOUT
+            && joined(transport, node).is_some_and(|it| it.0 == *self.boot_id.get_or_insert(it.0));
+        if let Some(writer) = self
+            .writer
+            .take_if(|it| !is_needed || !it.step(now, streams))
+        {
+            close(writer.stream, streams);
+        }
+        if is_needed && self.writer.is_none() && self.used_at >= self.offer_at {
+            let key: Key = transport.rng.bytes();
+            let offer = [&[channel][..], &key].concat();
+            if transport.send(node, ClusterChannel::Links, &offer).is_ok() {
+                (self.offered_key, self.offer_at) = (Some(key), now + OFFER_INTERVAL);
+            }
+        }
+        is_needed
+    }
+}
+
+impl RecordWriter {
+    /// Returns whether the connection works.
+    fn step(&mut self, now: Instant, streams: &mut dyn Streams) -> bool {
+        let is_idle = self.unacked_bytes == 0 && self.record.bytes.is_empty();
+        if is_idle || streams.unacknowledged(self.stream) < self.unacked_bytes {
+            self.acked_at = now;
+        }
+        if !is_idle {
+            self.flush(streams);
+        }
+        self.records_in_tick = 0;
+        streams.state(self.stream) == StreamState::Open && now < self.acked_at + STALL_TIMEOUT
+    }
+
+    fn flush(&mut self, streams: &mut dyn Streams) {
+        self.sent_bytes += streams.write(self.stream, &self.record.bytes[self.sent_bytes..]);
+        self.unacked_bytes = streams.unacknowledged(self.stream);
+        if self.sent_bytes == self.record.bytes.len() {
+            (self.record.bytes, self.sent_bytes) = (Vec::new(), 0);
+        }
+    }
+}
+
+impl Inbound {
+    /// Sends the greeting once the connection is open. Returns whether the connection works.
+    fn step(&mut self, greeting: [u8; 2], streams: &mut dyn Streams) -> bool {
+        match streams.state(self.stream) {
+            StreamState::Open if !replace(&mut self.is_greeted, true) => {
+                let tag = cipher::seal(&self.record.key, 0, &greeting, &mut []);
+                streams.write(self.stream, &[&greeting[..], &tag].concat()) == GREETING_BYTES
+            }
+            StreamState::Connecting | StreamState::Open => true,
+            StreamState::Ended | StreamState::Closed => false,
+        }
+    }
+
+    /// Returns whether more could be received.
+    fn receive(
+        &mut self,
+        streams: &mut dyn Streams,
+        has_memory: bool,
+        deliver: &mut dyn FnMut(&[u8]),
+    ) -> Result<bool, BadRecord> {
+        let last = self.record.number + RECORDS_PER_TICK as u64;
+        loop {
+            let mut input = streams.readable(self.stream);
+            let length = input.len();
+            let can_read = length > 0 && (has_memory || !self.record.bytes.is_empty());
+            if !can_read || self.record.number == last {
+                return Ok(can_read);
+            }
+            self.record.open(&mut input, &mut *deliver)?;
+            let count = length - input.len();
+            streams.consume(self.stream, count);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the number of messages in `input`, or `None` if it is refused.
+    fn count_messages(input: &[u8], read_bytes: usize) -> Option<usize> {
+        let (mut receiver, mut count) = (RecordBuffer::new([7; 32]), 0);
+        for mut bytes in input.chunks(read_bytes) {
+            while !bytes.is_empty() {
+                receiver.open(&mut bytes, |_| count += 1).ok()?;
+            }
+        }
+        Some(count)
+    }
+
+    #[test]
+    fn a_changed_repeated_or_skipped_record_is_not_delivered() {
+        let mut sender = RecordBuffer::new([7; 32]);
+        let [first, second] = [(); 2].map(|()| sender.seal(&[b"head", b"data"]).to_vec());
+        for read_bytes in 1..200 {
+            let both = [&first[..], &second].concat();
+            assert_eq!(count_messages(&both, read_bytes), Some(2));
+        }
+        assert_eq!(count_messages(&first.repeat(2), 99), None);
+        assert_eq!(count_messages(&second, 99), None);
+        assert_eq!(count_messages(&[0xff; LENGTH_BYTES], 99), None);
+        for bit in 0..8 * first.len() {
+            let mut changed = first.clone();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert_ne!(count_messages(&changed, 99), Some(1));
+        }
+    }
+}
