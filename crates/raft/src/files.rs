@@ -188,42 +188,45 @@ impl Drop for SnapshotFile {
     }
 }
 
+fn tag(file_id: u64, number: u32) -> [u8; TAG_BYTES] {
+    let mut tag = [0; TAG_BYTES];
+    tag[..8].copy_from_slice(&file_id.to_le_bytes());
+    tag[8..].copy_from_slice(&number.to_le_bytes());
+    tag
+}
+
+/// Returns the data in `stored`, if its header names this file and chunk.
+pub fn parse_stored_chunk(file_id: u64, number: u32, stored: &[u8]) -> Option<Arc<[u8]>> {
+    let (length, data) = stored
+        .strip_prefix(&tag(file_id, number))?
+        .split_first_chunk()?;
+    let length = u32::from_le_bytes(*length) as usize;
+    Some(data.get(..length.min(RAFT_CHUNK_BYTES))?.into())
+}
+
 impl FileRequest {
     /// The slot that holds the file, below `RAFT_FILES_MAX`.
     pub fn slot(&self) -> u8 {
         self.file.slot()
     }
 
-    fn tag(&self, number: u32) -> [u8; TAG_BYTES] {
-        let mut tag = [0; TAG_BYTES];
-        tag[..8].copy_from_slice(&self.file.id.to_le_bytes());
-        tag[8..].copy_from_slice(&number.to_le_bytes());
-        tag
-    }
-
     /// Fills `stored`, which has `STORED_CHUNK_BYTES`, if this is a write.
     pub fn emit(&self, stored: &mut [u8]) {
         if let FileOperation::Write(number, chunk) = &self.operation {
             let (header, data) = stored.split_at_mut(TAG_BYTES + 4);
-            header[..TAG_BYTES].copy_from_slice(&self.tag(*number));
+            header[..TAG_BYTES].copy_from_slice(&tag(self.file.id, *number));
             header[TAG_BYTES..].copy_from_slice(&(chunk.len() as u32).to_le_bytes());
             data[..chunk.len()].copy_from_slice(chunk);
             data[chunk.len()..].fill(0);
         }
     }
 
-    fn parse(&self, number: u32, stored: &[u8]) -> Option<Arc<[u8]>> {
-        let (length, data) = stored
-            .strip_prefix(&self.tag(number))?
-            .split_first_chunk()?;
-        let length = u32::from_le_bytes(*length) as usize;
-        Some(data.get(..length.min(RAFT_CHUNK_BYTES))?.into())
-    }
-
     /// Ends the request. The result of a read is the stored chunk.
     pub fn complete(self, result: Result<&[u8], SnapshotError>) {
         let result = result.and_then(|stored| match self.operation {
-            FileOperation::Read(number) => self.parse(number, stored).ok_or(SnapshotError),
+            FileOperation::Read(number) => {
+                parse_stored_chunk(self.file.id, number, stored).ok_or(SnapshotError)
+            }
             _ => Ok(Arc::default()),
         });
         if result.is_err() && matches!(self.operation, FileOperation::Read(_)) {

@@ -64,6 +64,7 @@ mod tests;
 pub use election::Vote;
 pub use files::{
     FILE_CHUNKS_MAX, FileOperation, FileRequest, STORED_CHUNK_BYTES, SnapshotError, SnapshotFiles,
+    parse_stored_chunk,
 };
 pub use membership::{MemberConfig, MemberRole, Membership, MembershipChange, MembershipError};
 pub use memory_log::{EntryPayload, RaftEntry};

@@ -26,6 +26,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("raft-record", |it| {
         accepted(rayos_raft::RaftRecord::parse(it))
     }),
+    ("raft-chunk", |it| {
+        rayos_raft::parse_stored_chunk(1, 2, it).map(drop)
+    }),
     ("pbft", pbft),
     ("database", |it| accepted(kv::message::KvMessage::parse(it))),
     ("shards", |mut it| {
