@@ -26,6 +26,10 @@ use rayos_http::{BodyFraming, HttpDate, http1, percent_decode};
 
 const HEAD_BYTES_MAX: usize = 8 * 1024;
 const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
+/// Enough for 10,000 parts with SHA-256 checksums, even if the document is indented.
+const PART_LIST_BYTES_MAX: u64 = 3 << 20;
+/// Heap memory for each byte of a list of parts, until its transaction has ended.
+const PART_LIST_HEAP_FACTOR: usize = 4;
 /// Bytes that are read beyond the wanted payload, so that the framing of chunks does not cost another round.
 const FRAMING_BYTES: usize = 1024;
 /// Timeout for a client that has not authenticated yet.
@@ -35,7 +39,12 @@ const SLOW_DOWN: S3Error = S3Error(503, "SlowDown", "this access key has too man
 const TOO_LONG: S3Error = S3Error(
     400,
     "MaxMessageLengthExceeded",
-    "a document has at most 256 KiB",
+    "a document has at most 256 KiB, and a list of parts 3 MiB",
+);
+const NO_MEMORY: S3Error = S3Error(
+    503,
+    "SlowDown",
+    "the node has too little free memory for so many parts",
 );
 
 const HEADERS_MAX: usize = 96;
@@ -69,16 +78,20 @@ pub(crate) struct S3Call {
 type Mutation = fn(&S3Call, &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter>;
 
 impl S3Exchange {
+    pub(super) fn new(node: ObjectNode, socket: Rc<RefCell<S3Socket>>) -> Self {
+        Self {
+            node,
+            request: Rc::default(),
+            socket,
+            body: S3Body::new(&S3Request::default()),
+            has_responded: false,
+        }
+    }
+
     /// Serves the requests received so far; returns whether the connection can be reused.
     pub(crate) async fn serve(node: ObjectNode, socket: Rc<RefCell<S3Socket>>) -> bool {
         loop {
-            let mut exchange = Self {
-                node: node.clone(),
-                request: Rc::default(),
-                socket: socket.clone(),
-                body: S3Body::new(&S3Request::default()),
-                has_responded: false,
-            };
+            let mut exchange = Self::new(node.clone(), socket.clone());
             let is_reusable = exchange.run().await;
             if !is_reusable || socket.borrow().input.is_empty() {
                 return is_reusable;
@@ -226,14 +239,24 @@ impl S3Exchange {
 
     /// Reads the whole payload into memory.
     pub(crate) async fn read_document(&mut self, too_long: S3Error) -> S3Result<Vec<u8>> {
-        if self.body.remaining > Some(DOCUMENT_BYTES_MAX as u64) {
+        let is_part_list = self.request.query.contains_key("uploadId");
+        let bytes_max = match self.body.remaining {
+            Some(bytes @ ..=PART_LIST_BYTES_MAX) if is_part_list => bytes as usize,
+            _ => DOCUMENT_BYTES_MAX,
+        };
+        if self.body.remaining > Some(bytes_max as u64) {
             return Err(too_long);
         }
         self.send_continue().await?;
-        let data = self.read_up_to(DOCUMENT_BYTES_MAX + 1).await?;
-        (data.len() <= DOCUMENT_BYTES_MAX)
-            .then_some(data)
-            .ok_or(too_long)
+        if bytes_max > DOCUMENT_BYTES_MAX {
+            // This exceeds the memory of a slot. Other requests of this tick must see that it is taken.
+            let spare = &mut self.node.state().spare_bytes;
+            *spare = spare
+                .checked_sub(PART_LIST_HEAP_FACTOR * bytes_max)
+                .ok_or(NO_MEMORY)?;
+        }
+        let data = self.read_up_to(bytes_max + 1).await?;
+        (data.len() <= bytes_max).then_some(data).ok_or(too_long)
     }
 
     /// Reads what follows the payload, and verifies the payload, whose MD5 is `md5`. Returns its checksum.

@@ -19,6 +19,12 @@ use rayos_base::digest::{Hex, parse_hex};
 const PARTS_MAX: u32 = 10_000;
 /// The minimum size of all parts but the last.
 const PART_BYTES_MIN: u64 = 5 << 20;
+/// An object keeps the checksums of its parts up to this total size. A copy over another object has three records in
+/// its transaction, which must fit into one command of the store.
+const PART_CHECKSUMS_BYTES_MAX: usize = 128 * 1024;
+/// The number of an empty part whose record changes with every other part. A completion depends on this record alone,
+/// because those of all parts would not fit into its transaction.
+const CHANGE_MARKER: u32 = 0;
 
 const OUT_OF_ORDER: S3Error = S3Error(400, "InvalidPartOrder", "list the parts in ascending order");
 const TOO_SMALL: S3Error = S3Error(
@@ -137,11 +143,17 @@ fn create(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWri
 }
 
 fn put_part(
-    _: &ObjectNode,
+    node: &ObjectNode,
     request: &S3Request,
     edit: &mut CatalogEdit<'_>,
     object: &ObjectRecord,
 ) -> ObjectStoreResult<()> {
+    let marker = ObjectRecord {
+        etag: format!("{:x}", node.state().unique_id()),
+        is_replicated: true,
+        ..ObjectRecord::default()
+    };
+    edit.set(&part(&upload(request), CHANGE_MARKER), &marker);
     edit.set(&part(&upload(request), part_number(request)?), object);
     edit.require(&upload(request), ObjectStoreError::NoUpload)
 }
@@ -152,6 +164,9 @@ fn named_parts(document: &str) -> S3Result<BTreeMap<u32, &str>> {
     for entry in elements(document, "Part") {
         let number = element_text(entry, "PartNumber").and_then(|it| it.parse().ok());
         let number: u32 = number.ok_or(MALFORMED_XML)?;
+        if !(1..=PARTS_MAX).contains(&number) {
+            return Err(ObjectStoreError::BadPart.into());
+        }
         if parts.last_key_value().is_some_and(|it| *it.0 > number) {
             return Err(OUT_OF_ORDER);
         }
@@ -204,9 +219,9 @@ fn join_parts(
     let named = ChecksumAlgorithm::of_request(request)?;
     let algorithm = object.attributes.algorithm().or(named);
     object.is_replicated = true;
+    edit.depend_on(&part(&upload, CHANGE_MARKER));
     for (number, entry) in parts {
-        let found = edit
-            .get_record::<ObjectRecord>(&part(&upload, *number))?
+        let found = catalog::get_record::<ObjectRecord>(edit.catalog, &part(&upload, *number))?
             .filter(|it| is_named_part(entry, it))
             .ok_or(ObjectStoreError::BadPart)?;
         joined.push(ObjectPart {
@@ -223,7 +238,14 @@ fn join_parts(
     let attributes = &mut object.attributes;
     (attributes.parts, attributes.upload_id) = (joined, request.parameter("uploadId").into());
     if let Some(algorithm) = algorithm {
-        attributes.checksum = Some(join_checksums(attributes, algorithm).ok_or(BAD_CHECKSUM)?);
+        let checksum = join_checksums(attributes, algorithm).ok_or(BAD_CHECKSUM)?;
+        if parts.len() * checksum.digest.len() > PART_CHECKSUMS_BYTES_MAX {
+            attributes
+                .parts
+                .iter_mut()
+                .for_each(|it| it.checksum = None);
+        }
+        attributes.checksum = Some(checksum);
     }
     Ok(())
 }
@@ -364,4 +386,107 @@ pub(crate) fn list_uploads(request: &S3Request, catalog: &Catalog) -> ObjectStor
         .add("NextUploadIdMarker", &id)
         .add("IsTruncated", &has_more);
     Ok(xml)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::{CatalogSwap, encode};
+    use crate::chunk::CHUNK_COUNT;
+    use crate::map::{ChunkExtent, PlacementMap};
+    use crate::s3::body::S3Body;
+    use crate::tests::simulation::Simulation;
+    use alloc::rc::Rc;
+    use rayos_redis::STORE_COMMAND_BYTES_MAX;
+
+    const UPLOAD: &str = "u/bucket/1/key";
+
+    fn request(query: &str, length: usize) -> S3Request {
+        let head = format!("POST /bucket/key?{query} HTTP/1.1\r\nContent-Length: {length}\r\n\r\n");
+        S3Request::parse(head.as_bytes()).unwrap()
+    }
+
+    /// Two nodes with an upload of `count` parts, and the document that completes it.
+    fn uploaded(count: u32) -> (Simulation, String) {
+        let mut sim = Simulation::new(1, 2, &PlacementMap::new(1, 1, CHUNK_COUNT));
+        let checksum = ChecksumAlgorithm::Sha256.hasher().finish();
+        let (etag, text) = ("ab".repeat(16), checksum.text());
+        let mut record = ObjectRecord {
+            etag: etag.clone(),
+            is_replicated: true,
+            ..ObjectRecord::default()
+        };
+        (record.attributes.checksum, record.attributes.is_composite) = (Some(checksum), true);
+        let (mut swap, mut document) = (CatalogSwap::default(), String::new());
+        swap.writes.push(("b/bucket".into(), encode(&0)));
+        swap.writes.push((UPLOAD.into(), encode(&record)));
+        for number in 1..=count {
+            let (first, bytes, epoch) = (100 * u64::from(number), PART_BYTES_MIN, 1);
+            record.extents = vec![ChunkExtent {
+                first,
+                bytes,
+                epoch,
+            }];
+            swap.writes.push((part(UPLOAD, number), encode(&record)));
+            document += &format!(
+                "<Part><PartNumber>{number}</PartNumber><ETag>&quot;{etag}&quot;</ETag>\
+                <ChecksumSHA256>{text}</ChecksumSHA256></Part>"
+            );
+        }
+        sim.commit(swap);
+        (0..2).for_each(|host| sim.catch_up(host, sim.log.len()));
+        (sim, document)
+    }
+
+    async fn send_completion(node: ObjectNode, document: String) -> S3Result {
+        let mut exchange = S3Exchange::new(node, Rc::default());
+        exchange.request = request("uploadId=1", document.len()).into();
+        exchange.body = S3Body::new(&exchange.request);
+        exchange.socket.borrow_mut().input = document.into();
+        exchange.edit(complete).await.map(drop)
+    }
+
+    #[test]
+    fn ten_thousand_parts_with_checksums_take_a_third_of_a_store_command() {
+        for (count, keeps_checksums) in [(4096, true), (PARTS_MAX, false)] {
+            let (mut sim, document) = uploaded(count);
+            assert_eq!(sim.run_on(0, |it| send_completion(it, document)), Ok(()));
+            let object = request("", 0).name.find_record(&sim.catalog).unwrap();
+            assert_eq!(object.size_bytes(), u64::from(count) * PART_BYTES_MIN);
+            assert!(object.attributes.checksum.is_some());
+            assert_eq!(
+                object.attributes.parts[0].checksum.is_some(),
+                keeps_checksums
+            );
+            let swap = sim.log.iter().find(|it| it.writes[0].0 == UPLOAD).unwrap();
+            let fields = swap.expected.iter().chain(&swap.writes);
+            let bytes: usize = fields.map(|it| it.0.len() + it.1.len()).sum();
+            assert!(bytes < STORE_COMMAND_BYTES_MAX / 3, "{bytes}");
+        }
+    }
+
+    #[test]
+    fn a_long_list_of_parts_needs_free_memory() {
+        let (mut sim, document) = uploaded(2000);
+        sim.node(0).state().spare_bytes = 1 << 20;
+        let result = sim.run_on(0, |it| send_completion(it, document));
+        assert_eq!(result.map_err(|it| it.1), Err("SlowDown"));
+    }
+
+    #[test]
+    fn a_completion_notices_a_part_that_another_node_has_just_replaced() {
+        let (mut sim, document) = uploaded(2);
+        sim.hosts[0].is_cut_from_store = true;
+        let replaced = sim.run_on(1, async |node| {
+            let (own, request) = (node.clone(), request("uploadId=1&partNumber=2", 0));
+            let edit = node
+                .catalog
+                .edit(move |it| put_part(&own, &request, it, &ObjectRecord::default()));
+            edit.await
+        });
+        assert_eq!(replaced, Ok(()));
+        sim.hosts[0].is_cut_from_store = false;
+        let result = sim.run_on(0, |it| send_completion(it, document));
+        assert_eq!(result, Err(ObjectStoreError::BadPart.into()));
+    }
 }

@@ -4,7 +4,7 @@ mod catalog_size;
 mod history;
 mod puts;
 mod runs;
-mod simulation;
+pub(crate) mod simulation;
 
 use super::*;
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNK_COUNT};
