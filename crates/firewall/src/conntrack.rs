@@ -121,7 +121,7 @@ impl Firewall {
 
     /// Removes the flows that the rules now deny, and updates the grants of the rest.
     pub(crate) fn revalidate_flows(&mut self) {
-        for slot in 0..self.flows.capacity() as u16 {
+        for slot in self.flows.indexes() {
             let Some(flow) = self.flows.get(slot) else {
                 continue;
             };
@@ -134,7 +134,7 @@ impl Firewall {
 
     /// Removes all flows that match `remote`.
     pub fn remove_flows(&mut self, remote: &RemoteFilter) {
-        for slot in 0..self.flows.capacity() as u16 {
+        for slot in self.flows.indexes() {
             let flow = self.flows.get(slot);
             if flow.is_some_and(|flow| remote.contains(&flow.key.remote)) {
                 self.flows.end(slot);

@@ -36,7 +36,9 @@ const FLOWS_MIN: usize = 1_024;
 pub(crate) const NONE: u16 = u16::MAX;
 
 pub struct FlowTable {
+    /// Grows when `free` is empty, so memory is only touched on demand.
     slots: Vec<Option<Flow>>,
+    capacity: usize,
     buckets: Buckets,
     seed: SeededHash,
     /// Each slot is in the queue of its flow's state, or in `free`.
@@ -70,8 +72,9 @@ impl FlowTable {
         let flows = (memory_bytes / MEMORY_PER_FLOW) as usize;
         let flows = flows.clamp(FLOWS_MIN, FLOWS_MAX);
         let seed = SeededHash::new(seed);
-        let mut table = Self {
-            slots: (0..flows).map(|_| None).collect(),
+        Self {
+            slots: Vec::with_capacity(flows),
+            capacity: flows,
             buckets: Buckets::new(flows),
             seed,
             order: LinkTable::new(flows),
@@ -80,11 +83,7 @@ impl FlowTable {
             shares: FlowsByOwner::new(flows, seed),
             counts: FlowCounts::default(),
             high_water: 0,
-        };
-        for slot in 0..flows as u16 {
-            table.order.append(&mut table.free, slot);
         }
-        table
     }
 
     /// The slot of a flow that is tracked and has not expired.
@@ -148,6 +147,10 @@ impl FlowTable {
         if let Some(oldest) = oldest.filter(|_| has_quota && count >= FLOWS_TENANT_MAX) {
             self.counts.pushed_out_for_tenant += 1;
             self.remove(oldest);
+        }
+        if self.free.count() == 0 && self.slots.len() < self.capacity {
+            self.order.append(&mut self.free, self.slots.len() as u16);
+            self.slots.push(None);
         }
         if self.free.count() == 0 {
             self.expire(now);
@@ -224,11 +227,16 @@ impl FlowTable {
     }
 
     pub fn flow_count(&self) -> usize {
-        self.capacity() - self.free.count()
+        self.slots.len() - self.free.count()
     }
 
     pub const fn capacity(&self) -> usize {
-        self.slots.len()
+        self.capacity
+    }
+
+    /// All slots that may be in use.
+    pub(crate) const fn indexes(&self) -> core::ops::Range<u16> {
+        0..self.slots.len() as u16
     }
 
     pub const fn counts(&self) -> FlowCounts {
@@ -347,15 +355,18 @@ struct Slot {
     flows: List,
 }
 
+const EMPTY_SLOT: Slot = Slot {
+    address: IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+    flows: List::EMPTY,
+};
+
 impl FlowsByOwner {
     pub(crate) fn new(flows: usize, seed: SeededHash) -> Self {
         let slots = TENANTS_MAX + flows;
-        let empty = Slot {
-            address: IpAddr::V6(Ipv6Addr::UNSPECIFIED),
-            flows: List::EMPTY,
-        };
-        let mut shares = Self {
-            owners: alloc::vec![empty; slots],
+        let mut owners = Vec::with_capacity(slots);
+        owners.resize(TENANTS_MAX, EMPTY_SLOT);
+        Self {
+            owners,
             buckets: Buckets::new(slots),
             seed,
             ranks: alloc::vec![List::EMPTY; flows + 1],
@@ -363,11 +374,7 @@ impl FlowsByOwner {
             highest: 0,
             owner_of: alloc::vec![NONE; flows],
             flows: LinkTable::new(flows),
-        };
-        for slot in TENANTS_MAX..slots {
-            shares.order.append(&mut shares.ranks[0], slot as u16);
         }
-        shares
     }
 
     /// Charges a new flow to `owner`.
@@ -445,7 +452,12 @@ impl FlowsByOwner {
         if let Some(slot) = self.buckets.find(hash, is_match) {
             return slot;
         }
-        let slot = invariant!(some self.ranks[0].first(), "every flow can have its own owner");
+        let slot = self.ranks[0].first().unwrap_or_else(|| {
+            let slot = self.owners.len() as u16;
+            self.owners.push(EMPTY_SLOT);
+            self.order.append(&mut self.ranks[0], slot);
+            slot
+        });
         self.owners[usize::from(slot)].address = address;
         self.buckets.insert(hash, slot);
         slot
