@@ -49,8 +49,8 @@ limits! {
     /// Maximum number of addresses in `peers=`. One is enough if the other nodes know each other.
     CLUSTER_ADDRESSES_MAX = 8;
 
-    /// Maximum number of TCP connections. One is allowed per 64 KiB of memory beyond the first 32 MiB.
-    TCP_CONNECTIONS_MAX = 16 * 1024;
+    /// Maximum number of TCP connections. It follows memory, and `limit=` sets it.
+    TCP_CONNECTIONS_MAX = 48 * 1024;
 
     /// Number of timing samples for each benchmarked operation and for each phase of a tick.
     BENCH_SAMPLES = 256;

@@ -8,14 +8,13 @@
 //!
 //! All hash table operations except walking a bucket take constant time, as does the accounting of owners.
 //!
-//! Limits: the capacity scales with the machine's memory, up to `FLOWS_MAX`. One tenant owns at most `FLOWS_TENANT_MAX`
-//! flows.
+//! Limits: [`FlowLimits`].
 //!
 //! Invariants: each state and each owner has a queue of flows, ordered by the time of their last packet. The head of a
 //! state's queue therefore expires first. A remote address's rank equals its number of flows.
 
 use crate::conntrack::{Flow, FlowGrant, FlowKey, FlowState};
-use crate::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
+use crate::limits::FLOWS_MAX;
 use crate::tuple::SeededHash;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv6Addr};
@@ -27,10 +26,20 @@ use rayos_socket::address::network_of;
 use rayos_socket::lists::{LinkTable, List};
 use rayos_socket::packet::Direction;
 
-/// The amount of machine memory for each slot of the table. This allows twice as many flows as TCP connections.
-const MEMORY_PER_FLOW: u64 = 32 << 10;
-/// Capacity on the smallest machines.
-const FLOWS_MIN: usize = 1_024;
+#[derive(Clone, Copy, Debug)]
+pub struct FlowLimits {
+    pub total: usize,
+    /// The flows that one tenant may start. It gets at most half of the table.
+    pub per_tenant: usize,
+}
+
+impl FlowLimits {
+    /// The limits of the smallest machines.
+    pub const MIN: Self = Self {
+        total: 1024,
+        per_tenant: 128,
+    };
+}
 
 /// The null slot index.
 pub(crate) const NONE: u16 = u16::MAX;
@@ -39,6 +48,7 @@ pub struct FlowTable {
     /// Grows when `free` is empty, so memory is only touched on demand.
     slots: Vec<Option<Flow>>,
     capacity: usize,
+    tenant_quota: usize,
     buckets: Buckets,
     seed: SeededHash,
     /// Each slot is in the queue of its flow's state, or in `free`.
@@ -68,13 +78,13 @@ counters! {
 }
 
 impl FlowTable {
-    pub(crate) fn new(seed: u64, memory_bytes: u64) -> Self {
-        let flows = (memory_bytes / MEMORY_PER_FLOW) as usize;
-        let flows = flows.clamp(FLOWS_MIN, FLOWS_MAX);
+    pub(crate) fn new(seed: u64, limits: FlowLimits) -> Self {
+        let flows = limits.total.clamp(FlowLimits::MIN.total, FLOWS_MAX);
         let seed = SeededHash::new(seed);
         Self {
             slots: Vec::with_capacity(flows),
             capacity: flows,
+            tenant_quota: limits.per_tenant.min(flows / 2),
             buckets: Buckets::new(flows),
             seed,
             order: LinkTable::new(flows),
@@ -144,7 +154,7 @@ impl FlowTable {
         let tenant = flow.key.tenant;
         let has_quota = flow.origin == Direction::Out && tenant != Tenant::KERNEL;
         let (oldest, count) = self.shares.of_tenant(tenant);
-        if let Some(oldest) = oldest.filter(|_| has_quota && count >= FLOWS_TENANT_MAX) {
+        if let Some(oldest) = oldest.filter(|_| has_quota && count >= self.tenant_quota) {
             self.counts.pushed_out_for_tenant += 1;
             self.remove(oldest);
         }
@@ -254,11 +264,10 @@ impl FlowTable {
         let tenants = Tenant::all().filter(|tenant| *tenant != Tenant::KERNEL);
         let shares = tenants.map(|tenant| self.shares.of_tenant(tenant).1);
         visit(
-            &usage!(
-                FLOWS_TENANT_MAX, used: shares.max().unwrap_or(0),
-                refused: self.counts.pushed_out_for_tenant
-            )
-            .evicting(),
+            &Usage::of("FLOWS_TENANT_MAX", self.tenant_quota)
+                .used(shares.max().unwrap_or(0) as u64)
+                .refused(self.counts.pushed_out_for_tenant)
+                .evicting(),
         );
     }
 

@@ -15,10 +15,10 @@
 //! ```
 //! use rayos_base::time::Instant;
 //! use rayos_firewall::parser::{parse_packet, parse_rule};
-//! use rayos_firewall::{Firewall, Verdict};
+//! use rayos_firewall::{Firewall, FlowLimits, Verdict};
 //!
-//! let (seed, memory_bytes) = (1, 256 << 20);
-//! let mut firewall = Firewall::new(seed, memory_bytes);
+//! let seed = 1;
+//! let mut firewall = Firewall::new(seed, FlowLimits::MIN);
 //! let syn = parse_packet(&["out", "tcp", "from", "10.0.0.1", "to", "10.0.0.2", "port", "23"]).unwrap();
 //! assert_eq!(firewall.check(Instant::ZERO, &syn, || false), Verdict::Allow);
 //!
@@ -51,7 +51,7 @@ pub mod workload;
 
 pub use conntrack::{Flow, FlowKey, FlowState};
 pub use decision::{FirewallDecision, VerdictReason};
-pub use flow_table::{FlowCounts, FlowTable};
+pub use flow_table::{FlowCounts, FlowLimits, FlowTable};
 pub use parser::RuleParseError;
 pub use policy::OpenPort;
 pub use rayos_socket::address::network_of;
@@ -111,10 +111,10 @@ impl VerdictCounts {
 
 impl Firewall {
     /// Allocates the flow table; rules allocate when they are added. The seed must be secret.
-    pub fn new(seed: u64, memory_bytes: u64) -> Self {
+    pub fn new(seed: u64, limits: FlowLimits) -> Self {
         Self {
             rules: Rules::new(seed),
-            flows: FlowTable::new(seed.rotate_left(32), memory_bytes),
+            flows: FlowTable::new(seed.rotate_left(32), limits),
             policy: DefaultPolicy::default(),
             echo: TokenBucket::new(ECHO_PER_S, ECHO_BURST),
             rejects: TokenBucket::new(REJECTS_PER_S, REJECTS_BURST),

@@ -22,7 +22,7 @@ const PACKETS_EACH_WAY: u32 = 12;
 
 /// A fresh firewall with `RULE_COUNT` rules.
 pub fn firewall(seed: u64) -> Firewall {
-    let mut firewall = Firewall::new(seed, 0);
+    let mut firewall = Firewall::new(seed, crate::FlowLimits::MIN);
     let mut scanner = Rule::catch_all(Verdict::Deny);
     scanner.source.prefix = Some(Prefix::host(SCANNER));
     let ports = (DENIED_PORTS..).map(|port| {

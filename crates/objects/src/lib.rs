@@ -69,8 +69,8 @@ limits! {
     DISTSTORE_SERVED_MAX = 128;
     /// The maximum number of damaged chunks queued for repair. A later scrub finds the rest again.
     DISTSTORE_DAMAGED_MAX = 1024;
-    /// The maximum number of S3 requests served at once. Further requests wait in TCP buffers.
-    S3_REQUESTS_MAX = 16;
+    /// The maximum number of S3 requests served at once. It follows memory, and `limit=` sets it.
+    S3_REQUESTS_MAX = 256;
 }
 
 counters! {

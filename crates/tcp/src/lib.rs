@@ -83,7 +83,7 @@ use timers::Timers;
 
 /// The average buffer memory per connection. Idle connections use none. On a 1 GiB machine, TCP gets 32 MiB, which is
 /// enough for 16,384 connections.
-const BUFFER_BYTES_PER_CONNECTION: usize = 2048;
+pub const BUFFER_BYTES_PER_CONNECTION: usize = 2048;
 /// At most one in this many connections may be an orphan: released, but not yet closed.
 const CONNECTIONS_PER_ORPHAN: usize = 8;
 

@@ -4,7 +4,7 @@ use rayos_base::limits::{FRAMES_A_TICK_MAX, TCP_CONNECTIONS_MAX};
 
 limits! {
     /// Maximum number of released TCP connections still closing. They may fill an eighth of the table.
-    TCP_ORPHANS_MAX = 2048;
+    TCP_ORPHANS_MAX = TCP_CONNECTIONS_MAX / 8;
     /// Maximum number of half-open TCP connections. Further SYNs are answered with SYN cookies.
     TCP_HALF_OPEN_MAX = 256;
     /// Maximum number of TCP connections in TIME-WAIT. The oldest are evicted first.
@@ -17,8 +17,8 @@ limits! {
     TCP_CHUNK_BYTES = 8 * 1024;
     /// Size of a small TCP buffer for a short request or response; the pool has one per connection.
     TCP_SLIP_BYTES = 256;
-    /// Maximum number of buffer chunks for all TCP connections (64 MiB). Small machines have fewer.
-    TCP_CHUNKS_MAX = 8192;
+    /// Maximum number of buffer chunks for all TCP connections. There is one for four connections.
+    TCP_CHUNKS_MAX = TCP_CONNECTIONS_MAX / 4;
     /// Maximum number of chunks per TCP buffer (2 MiB). This allows 1 Gbit/s at a 16 ms round trip.
     TCP_RING_CHUNKS_MAX = 256;
     /// Maximum number of out-of-order byte ranges per TCP connection. A 5% loss rate needs about 70.
@@ -34,6 +34,7 @@ limits! {
 }
 
 const _: () = assert!(TCP_CHUNKS_MAX < u16::MAX as usize && TCP_CHUNK_BYTES.is_power_of_two());
-const _: () = assert!(TCP_CONNECTIONS_MAX + TCP_HALF_OPEN_MAX + TCP_TIME_WAIT_MAX < 1 << 15);
+const _: () =
+    assert!(TCP_CONNECTIONS_MAX + TCP_HALF_OPEN_MAX + TCP_TIME_WAIT_MAX < u16::MAX as usize);
 const _: () = assert!(TCP_RING_CHUNKS_MAX * TCP_CHUNK_BYTES <= u16::MAX as usize * (1 << 14));
 const _: () = assert!(TCP_DEPARTURE_BYTES_MAX + 120 <= u16::MAX as usize);

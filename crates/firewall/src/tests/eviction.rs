@@ -2,11 +2,10 @@
 
 use super::*;
 use crate::conntrack::{ACK, SYN};
-use crate::limits::FLOWS_TENANT_MAX;
+use crate::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
 use crate::parser::RemoteFilter;
 use crate::{Firewall, FlowState};
 use core::net::{IpAddr, Ipv6Addr};
-use rayos_base::limits::TCP_CONNECTIONS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::Direction::{In, Out};
 use rayos_socket::packet::{PacketInfo, protocol};
@@ -130,9 +129,12 @@ fn a_tenant_is_limited_to_its_flow_quota() {
     for number in 0..5_000 {
         assert!(firewall.passes(at(0), &query(tenant, number)));
     }
-    assert_eq!(firewall.flows().flow_count(), 1 + FLOWS_TENANT_MAX);
+    assert_eq!(
+        firewall.flows().flow_count(),
+        1 + FlowLimits::MIN.per_tenant
+    );
     let pushed_out = firewall.flows().counts().pushed_out_for_tenant;
-    assert_eq!(pushed_out, 5_000 - FLOWS_TENANT_MAX as u64);
+    assert_eq!(pushed_out, 5_000 - FlowLimits::MIN.per_tenant as u64);
     // Inbound flows do not count towards a tenant's quota.
     firewall.open_port(tenant, protocol::UDP, 9).unwrap();
     for number in 0..500 {
@@ -163,11 +165,18 @@ fn outbound_flows_are_evicted_when_there_are_no_others() {
 }
 
 #[test]
-fn capacity_scales_with_memory() {
-    let capacity = |memory: u64| Firewall::new(1, memory).flows().capacity();
-    assert_eq!((capacity(16 << 20), capacity(64 << 20)), (1_024, 2_048));
-    assert!(capacity(1 << 30) > TCP_CONNECTIONS_MAX);
-    assert_eq!(capacity(64 << 30), crate::limits::FLOWS_MAX);
+fn the_largest_table_fills_up_before_it_evicts() {
+    let (total, per_tenant) = (FLOWS_MAX, FLOWS_TENANT_MAX);
+    let mut firewall = Firewall::new(1, FlowLimits { total, per_tenant });
+    let tenant = Tenant::new(1).unwrap();
+    firewall.open_port(tenant, protocol::UDP, 9).unwrap();
+    for (direction, limit) in [(Out, per_tenant), (In, total)] {
+        for number in 0..=limit as u32 {
+            let packet = with_remote(udp(direction, 9, 9), number);
+            assert!(firewall.passes(at(0), &PacketInfo { tenant, ..packet }));
+        }
+        assert_eq!(firewall.flows().flow_count(), limit);
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ mod speed;
 
 use crate::conntrack::{ACK, SYN};
 use crate::parser::parse_rule;
-use crate::{EndpointMatch, Firewall, PortRange, Prefix, Rule, Verdict};
+use crate::{EndpointMatch, Firewall, FlowLimits, PortRange, Prefix, Rule, Verdict};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
@@ -21,7 +21,7 @@ pub(crate) const REMOTE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 
 /// A firewall for the smallest machine, which tracks `FLOWS` flows.
 pub(crate) fn firewall(seed: u64) -> Firewall {
-    Firewall::new(seed, 0)
+    Firewall::new(seed, FlowLimits::MIN)
 }
 
 pub(crate) const FLOWS: u32 = 1_024;

@@ -77,6 +77,8 @@ fn frames(input: &[u8]) -> Option<()> {
         secret: [7; 32],
         memory_bytes: 16 << 20,
         tcp_buffer_bytes: 1 << 20,
+        tls_bytes: 2 << 20,
+        flows: rayos_firewall::FlowLimits::MIN,
         address: config.ip,
         gateway: config.gateway,
         lan: None,

@@ -1,6 +1,10 @@
 //! Capacities of the boot settings.
 
 limits! {
+    /// Bytes of memory for all TLS connections. It follows memory, and `limit=` sets it.
+    TLS_BYTES_MAX = 4 << 30;
+    /// Connections tracked for routing and NAT. It follows memory, and `limit=` sets it.
+    ROUTED_CONNECTIONS_MAX = 64 * 1024;
     /// Precompiled programs that the settings can allow. The node compiles all other programs itself.
     NATIVE_PROGRAMS_MAX = 24;
     /// Reverse proxy host names in the settings. Requests for these hosts are not treated as cross-site.

@@ -7,6 +7,7 @@ use crate::config::limits::{
     TIME_SERVER_NAME_MAX,
 };
 use alert_rule::{AlertRule, RuleLine};
+use capacity::CapacitySettings;
 use core::net::{IpAddr, Ipv4Addr};
 use foresight::{ForesightSettings, ReservePolicy, StrategySet};
 use rayos_base::digest::Digest;
@@ -30,6 +31,7 @@ use rayos_ssh::Fingerprint;
 use values::{NtpKey, TestServiceSet};
 
 pub mod alert_rule;
+pub mod capacity;
 pub(crate) mod foresight;
 pub mod limits;
 #[cfg(test)]
@@ -108,6 +110,7 @@ pub struct Config {
     pub is_safe: bool,
     pub keymap: Keymap,
     pub memory: MemorySettings,
+    pub capacities: CapacitySettings,
     pub shell: ShellMode,
     pub log_levels: LogFilter,
     pub ip: AddressSource,
@@ -194,6 +197,7 @@ impl Default for Config {
             is_safe: false,
             keymap: Keymap::Us,
             memory: MemorySettings::DEFAULT,
+            capacities: CapacitySettings::default(),
             shell: ShellMode::Interactive,
             log_levels: LogFilter::new(),
             ip: AddressSource::Dhcp,
@@ -297,6 +301,7 @@ impl Config {
             "heap-debug" => self.memory.heap_debug = memory_settings::parse_heap_debug(value)?,
             "compress" => self.memory.compression = CompressionLevel::parse(value)?,
             "overcommit" => self.memory.overcommit_percent = parse_overcommit(value)?,
+            "limit" => self.capacities.set(value)?,
             "shell" => {
                 self.shell =
                     ShellMode::parse(value).ok_or("must be interactive, framed or framed-json")?
@@ -322,7 +327,7 @@ impl Config {
                 self.cluster.bootstrap_nodes = Some(membership::parse_bootstrap_nodes(value)?)
             }
             "store" => self.is_store_open = parse_store(value)?,
-            "store-memory" => self.store_bytes = Some(parse_store_memory(value)?),
+            "store-memory" => self.store_bytes = Some(parse_size(value)?),
             "store-password" => {
                 let password = Secret::parse(value);
                 self.store_password = Some(password.clone());

@@ -89,7 +89,7 @@ pub(super) fn parse_store(value: &str) -> Result<bool, &'static str> {
     }
 }
 
-pub(super) fn parse_store_memory(value: &str) -> Result<u64, &'static str> {
+pub(super) fn parse_size(value: &str) -> Result<u64, &'static str> {
     let size = |(unit, shift): (char, u32)| {
         let count: u32 = value.strip_suffix(unit)?.parse().ok()?;
         (count > 0).then_some(u64::from(count) << shift)

@@ -39,10 +39,13 @@ use rayos_tcp::Tcp;
 pub struct NetworkConfig {
     /// Secret random seed.
     pub secret: [u8; 32],
-    /// The machine's memory size, which determines the size of the flow table.
+    /// The machine's memory size, which determines QUIC's memory.
     pub memory_bytes: u64,
     /// The total buffer budget of all TCP connections.
     pub tcp_buffer_bytes: usize,
+    /// The memory budget of all TLS connections.
+    pub tls_bytes: usize,
+    pub flows: rayos_firewall::FlowLimits,
     /// How the first NIC gets its address.
     pub address: AddressSource,
     pub gateway: Option<Ipv4Addr>,
@@ -142,13 +145,10 @@ impl Network {
         let secret = core::array::from_fn(|index| rest[index]);
         Self {
             directory: ServiceDirectory::default(),
-            stack: Stack::new(
-                u64::from_le_bytes([a, b, c, d, e, f, g, h]),
-                config.memory_bytes,
-            ),
+            stack: Stack::new(u64::from_le_bytes([a, b, c, d, e, f, g, h]), config.flows),
             fabric: None,
             tcp: Box::new(Tcp::new(secret, config.tcp_buffer_bytes)),
-            tls: Box::new(Tls::new(config.tcp_buffer_bytes)),
+            tls: Box::new(Tls::new(config.tls_bytes)),
             quic: Box::new(QuicSockets::new(config.secret, config.memory_bytes)),
             mdns: Mdns::new(&config.secret),
             test_host: Box::new(TestServiceHost::new(config.services)),

@@ -76,9 +76,9 @@ pub struct Stack {
 
 impl Stack {
     /// Creates the stack and allocates its tables and pools. The seed must be secret.
-    pub fn new(seed: u64, memory_bytes: u64) -> Self {
+    pub fn new(seed: u64, flows: rayos_firewall::FlowLimits) -> Self {
         let mut prng = Prng::new(seed);
-        let mut firewall = Firewall::new(prng.next_u64(), memory_bytes);
+        let mut firewall = Firewall::new(prng.next_u64(), flows);
         firewall.set_loopback(LOOPBACK, true);
         let long_frames = REASSEMBLIES_MAX + LONG_FRAMES_FOR_SENDING;
         Self {

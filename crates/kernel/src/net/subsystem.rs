@@ -1,6 +1,7 @@
 //! The network's `Subsystem` implementation and registry entry.
 
 use super::network::{Network, NetworkConfig, Nics};
+use crate::config::capacity::Capacity;
 use crate::subsystem::{
     ConfigDisk, KernelContext, Machine, SavedSettings, Subsystem, SubsystemEntry,
 };
@@ -11,14 +12,9 @@ use rayos_base::membership::CLUSTER_PREFIX_LEN;
 use rayos_base::metric::Usage;
 use rayos_base::network_port::NetworkPort;
 use rayos_base::time::Instant;
+use rayos_firewall::FlowLimits;
 use rayos_socket::address::Prefix;
-
-/// TCP's buffer budget is `(memory - RESERVED_BYTES)` divided by this number. That comes to a quarter of the heap, or
-/// less on a small machine.
-const BUFFER_MEMORY_DIVISOR: u64 = 32;
-const RESERVED_BYTES: u64 = 32 << 20;
-const BUFFER_BYTES_MIN: u64 = 512 << 10;
-const BUFFER_BYTES_MAX: u64 = 32 << 20;
+use rayos_tcp::BUFFER_BYTES_PER_CONNECTION;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: super::commands::COMMANDS,
@@ -53,13 +49,17 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 /// Builds the network configuration from the boot settings, the memory size and a random seed.
 fn network_config(cx: &mut KernelContext) -> NetworkConfig {
     let memory_bytes = cx.memory().total_bytes;
-    let share = memory_bytes.saturating_sub(RESERVED_BYTES) / BUFFER_MEMORY_DIVISOR;
     let secret = cx.random_bytes();
     let config = &cx.boot_view().config;
     NetworkConfig {
         secret,
         memory_bytes,
-        tcp_buffer_bytes: share.clamp(BUFFER_BYTES_MIN, BUFFER_BYTES_MAX) as usize,
+        tcp_buffer_bytes: cx.capacity(Capacity::TcpConnections) * BUFFER_BYTES_PER_CONNECTION,
+        tls_bytes: cx.capacity(Capacity::TlsBytes),
+        flows: FlowLimits {
+            total: cx.capacity(Capacity::Flows),
+            per_tenant: cx.capacity(Capacity::TenantFlows),
+        },
         address: config.ip,
         gateway: config.gateway,
         lan: config

@@ -10,6 +10,7 @@ use super::tick::TickView;
 use super::wake_set::WakeSet;
 use super::{CommandRoute, ConfigState, Login, SavedSettings, Subsystem, SubsystemEntry, Task};
 use crate::config::BootView;
+use crate::config::capacity::Capacity;
 use crate::handlers::DeviceHandlers;
 use crate::sched::view::ThreadsView;
 use alloc::boxed::Box;
@@ -174,6 +175,12 @@ impl KernelContext {
 
     pub fn memory(&self) -> Box<MemoryView> {
         boxed_view(|view| self.machine.memory(view))
+    }
+
+    /// Returns the value of a limit on this machine. Like `memory`, this is too slow to call in every tick.
+    pub fn capacity(&self, capacity: Capacity) -> usize {
+        let settings = &self.boot_view().config.capacities;
+        settings.value(capacity, self.memory().total_bytes)
     }
 
     /// Returns the free heap bytes above the kernel's reserve. Optional work must not allocate more than this.

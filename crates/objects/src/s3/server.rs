@@ -5,13 +5,13 @@
 
 use super::AccessKey;
 use super::exchange::S3Exchange;
-use crate::S3_REQUESTS_MAX;
 use crate::chunk::CHUNK_BYTES;
 use crate::node::ObjectNode;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::RefCell;
+use rayos_base::metric::Usage;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::Instant;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
@@ -51,8 +51,8 @@ struct Connection {
     end: Receiver<bool>,
 }
 
-#[derive(Default)]
 pub struct S3Server {
+    requests_max: usize,
     connections: Vec<Connection>,
 }
 
@@ -108,8 +108,15 @@ impl Connection {
 }
 
 impl S3Server {
-    pub fn active_request_count(&self) -> usize {
-        self.connections.len()
+    pub const fn new(requests_max: usize) -> Self {
+        Self {
+            requests_max,
+            connections: Vec::new(),
+        }
+    }
+
+    pub const fn usage(&self) -> Usage {
+        Usage::of("S3_REQUESTS_MAX", self.requests_max).used(self.connections.len() as u64)
     }
 
     /// Admits authenticated connections, oldest first, up to `quota` per access key.
@@ -158,7 +165,7 @@ impl S3Server {
             }
             end.is_none()
         });
-        let slots = S3_REQUESTS_MAX.min(spare_bytes / REQUEST_BYTES);
+        let slots = self.requests_max.min(spare_bytes / REQUEST_BYTES);
         self.admit(node, (slots * 3 / 4).max(1));
         loop {
             let is_full = self.connections.len() >= slots;

@@ -2,14 +2,19 @@
 
 use crate::api::lab::{Lab, Stream};
 use rayos_base::digest::{Hex, sha256};
+use rayos_sim::Settings;
 
 /// An access key and its secret.
 pub struct Key(pub &'static str, pub String);
 
 pub fn boot() -> Lab {
+    boot_with(|it| it)
+}
+
+fn boot_with(change: fn(Settings) -> Settings) -> Lab {
     let lines =
         [1, 2, 3].map(|node| format!("node={node} founders=3 cluster-key={}", Hex(&sha256(&[]))));
-    let mut lab = Lab::boot(&lines.each_ref().map(String::as_str));
+    let mut lab = Lab::boot_with(&lines.each_ref().map(String::as_str), change);
     lab.run("diststore start");
     lab.run("diststore put notes/first text");
     lab
@@ -237,4 +242,19 @@ fn one_key_cannot_keep_another_out() {
     lab.expect_status(held[15], 503);
     lab.send(held[0], "x");
     lab.expect_status(held[0], 200);
+}
+
+#[test]
+fn a_large_node_serves_more_requests_at_once() {
+    let mut lab = boot_with(|it| Settings {
+        memory_bytes: 4 << 30,
+        ..it
+    });
+    let key = grant(&mut lab, "user");
+    let held = ["1"; 40].map(|length| put(&mut lab, &key, length));
+    // The last request ends while all others still hold their slots.
+    for client in held.into_iter().rev() {
+        lab.send(client, "x");
+        lab.expect_status(client, 200);
+    }
 }

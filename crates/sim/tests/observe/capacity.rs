@@ -3,10 +3,11 @@
 use rayos_base::limits::{LINE_MAX, TRACE_EVENTS_MAX};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::trace::TraceEventKind;
+use rayos_kernel::config::capacity::Capacity;
 use rayos_kernel::config::limits::CONFIG_PROBLEMS_MAX;
 use rayos_kernel::subsystem::Machine;
-use rayos_sim::World;
 use rayos_sim::framed::Answer;
+use rayos_sim::{Settings, World};
 
 fn world(command_line: &str) -> World {
     World::with_command_line(&format!("shell=framed {command_line}"))
@@ -120,5 +121,27 @@ fn a_report_of_any_length_goes_out_over_a_console_of_any_speed() {
         // The usage figures differ in a few digits.
         assert!(slow.len().abs_diff(fast.len()) < 100);
         assert!(slow.ends_with("]}]}\n"), "{slow}");
+    }
+}
+
+#[test]
+fn capacities_follow_memory_and_can_be_set_as_far_as_it_allows() {
+    let set = "limit=TCP_CONNECTIONS_MAX:49152 limit=TLS_BYTES_MAX:5M limit=FLOWS_MAX:2000 \
+        limit=FLOWS_TENANT_MAX:300 limit=ROUTED_CONNECTIONS_MAX:9000 limit=S3_REQUESTS_MAX:0";
+    for (memory_mib, settings, values) in [
+        (512, "", [7680, 30 << 20, 16_384, 128, 8192, 16]),
+        (16_384, "", [49_152, 1022 << 20, 64_512, 4096, 65_536, 256]),
+        (256, set, [8192, 5 << 20, 2000, 300, 9000, 16]),
+    ] {
+        let mut world = World::single(Settings {
+            memory_bytes: memory_mib << 20,
+            command_line: format!("shell=framed {settings}"),
+            ..Settings::default()
+        });
+        for (name, value) in Capacity::NAMES.into_iter().zip(values) {
+            let rows = world.exec_ok(0, &format!("limits | where value={value}"));
+            let is_shown = rows.lines().any(|it| it.starts_with(name));
+            assert!(is_shown, "{name} with {memory_mib} MiB: {rows}");
+        }
     }
 }

@@ -143,6 +143,11 @@ impl World {
             secret: [7; 32],
             memory_bytes: 64 << 20,
             tcp_buffer_bytes: 1 << 20,
+            tls_bytes: 2 << 20,
+            flows: rayos_firewall::FlowLimits {
+                total: 2048,
+                per_tenant: 128,
+            },
             address: AddressSource::Off,
             gateway: None,
             lan: None,

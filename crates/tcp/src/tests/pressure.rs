@@ -8,6 +8,7 @@ use crate::segment::{OutgoingSegment, Route, SegmentSink, SendError};
 use crate::sequence::Sequence;
 use crate::{ConnectionFilter, ConnectionId, ListenerId, Tcp, TcpEvent, TcpState};
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::limits::TCP_CONNECTIONS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
@@ -169,6 +170,22 @@ fn ten_thousand_idle_connections_fit_a_gibibyte_and_have_no_buffers() {
     let bytes = size_of::<Connection>();
     std::println!("an idle connection takes {bytes} bytes");
     assert!(bytes <= 1280, "{bytes} bytes are too many");
+}
+
+#[test]
+fn each_connection_of_the_largest_table_receives_its_own_data() {
+    let mut server = Server::with_slots(TCP_CONNECTIONS_MAX);
+    let connect = |index: u16| {
+        let remote = peer(u32::from(index % 7), index);
+        server.peers.0.clear();
+        deliver(&mut server, remote, &syn(5), &[]);
+        let header = timestamped_ack(&server.peers.0[&remote], 1);
+        deliver(&mut server, remote, &header, &index.to_le_bytes());
+        (index, server.accept().unwrap())
+    };
+    for (index, id) in Vec::from_iter((1..=TCP_CONNECTIONS_MAX as u16).map(connect)) {
+        assert_eq!(server.tcp.readable(id), index.to_le_bytes());
+    }
 }
 
 /// Delivers a segment without the slow consistency check.

@@ -13,6 +13,7 @@ pub(crate) use commands::{start_storage, zero_access_keys};
 
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, FieldCondition, SystemError, SystemResult, TableUpdate};
+use crate::config::capacity::Capacity;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::security::Security;
@@ -165,7 +166,7 @@ impl Running {
             is_listening: false,
             key_import: legacy::KeyImport::default(),
             links: links::TcpLinks::default(),
-            server: s3::S3Server::default(),
+            server: s3::S3Server::new(cx.capacity(Capacity::S3Requests)),
             listed_epoch: 0,
             logged: (0, false),
             wants_tick: false,
@@ -455,7 +456,7 @@ impl Subsystem for ObjectStore {
             &usage!(DISTSTORE_SERVED_MAX, used: state.replica.served.used_permits(), refused: state.counters.refused),
         );
         visit(&usage!(DISTSTORE_DAMAGED_MAX, used: state.replica.damaged.len()));
-        visit(&usage!(S3_REQUESTS_MAX, used: running.server.active_request_count()));
+        visit(&running.server.usage());
     }
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {

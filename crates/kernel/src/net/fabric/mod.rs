@@ -60,8 +60,6 @@ limits! {
     PACKET_BUFFERS_MAX = 512;
     /// Flows whose forwarding decision is cached. Packets of other flows take the slow path.
     CACHED_FLOWS_MAX = 1024;
-    /// Connections tracked for routing and NAT. The limit is lower on machines with little memory.
-    ROUTED_CONNECTIONS_MAX = 8192;
     /// Rules that forward a port of the node into a virtual network.
     PORT_FORWARDS_MAX = 64;
     /// Peers per overlay network.

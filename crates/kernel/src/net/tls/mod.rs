@@ -39,8 +39,6 @@ const ACCEPTS_PER_STEP: usize = 64;
 const REFUSED: Reason = "connection refused";
 
 limits! {
-    /// Bytes of memory for all TLS connections. The limit is also capped at twice TCP's buffer budget.
-    TLS_BYTES_MAX = 64 << 20;
     /// Concurrent handshake jobs, limited to leave worker capacity for other jobs.
     TLS_JOBS_MAX = 8;
     /// Bytes per tick that TLS decrypts, or encrypts. Beyond this, decryption pauses and encryption slows.
@@ -132,9 +130,9 @@ pub struct Listener {
 }
 
 impl Tls {
-    pub fn new(tcp_buffer_bytes: usize) -> Self {
+    pub fn new(bytes_max: usize) -> Self {
         Self {
-            bytes_max: TLS_BYTES_MAX.min(2 * tcp_buffer_bytes),
+            bytes_max,
             ..Self::default()
         }
     }

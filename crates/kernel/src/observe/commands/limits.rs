@@ -1,5 +1,6 @@
 //! `limits`: the capacity of every table, and how much is in use.
 
+use crate::config::capacity::Capacity;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
@@ -19,12 +20,11 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
     );
     for limit in cx.limits() {
         let usage = usages.iter().find(|usage| usage.name == limit.name);
+        let value = Capacity::parse(limit.name).map_or(limit.value, |it| cx.capacity(it));
         table.row(&[
             limit.name.into(),
             // Some tables grow with the machine's memory, up to the limit.
-            usage
-                .map_or(limit.value as u64, |usage| usage.capacity)
-                .into(),
+            usage.map_or(value as u64, |usage| usage.capacity).into(),
             usage.and_then(|usage| usage.used).into(),
             usage.and_then(|usage| usage.high_water).into(),
             usage.and_then(|usage| usage.refused).into(),

@@ -8,7 +8,8 @@ use super::cores::ForwardingCore;
 use super::flows::FlowCache;
 use super::path::DataPath;
 use super::queues::RateShaper;
-use super::{Fabric, NIC_COUNT, ROUTED_CONNECTIONS_MAX};
+use super::{Fabric, NIC_COUNT};
+use crate::config::capacity::Capacity;
 use crate::net::network::Network;
 use crate::subsystem::{Call, KernelContext};
 use alloc::boxed::Box;
@@ -38,8 +39,9 @@ impl Network {
     ) -> Result<R, &'static str> {
         if self.fabric.is_none() {
             check_memory(cx)?;
-            let connections =
-                ROUTED_CONNECTIONS_MAX.min(cx.spare_heap_bytes() / SPARE_BYTES_PER_CONNECTION);
+            let connections = cx
+                .capacity(Capacity::RoutedConnections)
+                .min(cx.spare_heap_bytes() / SPARE_BYTES_PER_CONNECTION);
             let seed = u64::from_le_bytes(cx.random_bytes());
             self.fabric = Some(Box::new(Fabric::new(
                 seed,

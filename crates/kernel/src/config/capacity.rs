@@ -1,0 +1,89 @@
+//! The limits that follow the machine's memory, and that `limit=` can set.
+//!
+//! Their constants in `limits!` are upper bounds. Limits of replicated state do not belong here, because all nodes must
+//! agree on them.
+
+use super::limits::{ROUTED_CONNECTIONS_MAX, TLS_BYTES_MAX};
+use super::values::parse_size;
+use core::ops::RangeInclusive;
+use rayos_base::limits::TCP_CONNECTIONS_MAX;
+use rayos_firewall::FlowLimits;
+use rayos_firewall::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
+use rayos_objects::S3_REQUESTS_MAX;
+
+const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;
+/// The memory that the kernel needs without any connection.
+const RESERVED_BYTES: usize = 32 * MIB;
+
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Capacity {
+        TcpConnections => "TCP_CONNECTIONS_MAX",
+        TlsBytes => "TLS_BYTES_MAX",
+        Flows => "FLOWS_MAX",
+        TenantFlows => "FLOWS_TENANT_MAX",
+        RoutedConnections => "ROUTED_CONNECTIONS_MAX",
+        S3Requests => "S3_REQUESTS_MAX",
+    }
+}
+
+impl Capacity {
+    const fn range(self) -> RangeInclusive<usize> {
+        match self {
+            Self::TcpConnections => 256..=TCP_CONNECTIONS_MAX,
+            Self::TlsBytes => MIB..=TLS_BYTES_MAX,
+            Self::Flows => FlowLimits::MIN.total..=FLOWS_MAX,
+            Self::TenantFlows => FlowLimits::MIN.per_tenant..=FLOWS_TENANT_MAX,
+            Self::RoutedConnections => 8192..=ROUTED_CONNECTIONS_MAX,
+            Self::S3Requests => 16..=S3_REQUESTS_MAX,
+        }
+    }
+
+    fn default_for(self, memory: usize) -> usize {
+        let usable = memory.saturating_sub(RESERVED_BYTES);
+        match self {
+            // Connections are allocated at boot, so large machines give them a smaller share.
+            Self::TcpConnections => (usable / (64 * KIB)).min(16_384).max(usable / (256 * KIB)),
+            Self::TlsBytes => usable / 16,
+            Self::Flows => memory / (32 * KIB),
+            Self::TenantFlows => memory / (4 * MIB),
+            Self::RoutedConnections => memory / (64 * KIB),
+            Self::S3Requests => memory / (32 * MIB),
+        }
+    }
+
+    /// Keeps a setting from taking the memory that the boot needs. The other tables allocate on demand.
+    const fn affordable(self, memory: usize) -> usize {
+        match self {
+            Self::TcpConnections => memory.saturating_sub(2 * RESERVED_BYTES) / (24 * KIB),
+            Self::Flows => memory / (8 * KIB),
+            _ => usize::MAX,
+        }
+    }
+}
+
+/// The values of `limit=`.
+#[derive(Clone, Default, Debug)]
+pub struct CapacitySettings([Option<usize>; Capacity::ALL.len()]);
+
+impl CapacitySettings {
+    pub(super) fn set(&mut self, text: &str) -> Result<(), &'static str> {
+        let (name, value) = text.split_once(':').ok_or("must be NAME:VALUE")?;
+        let capacity = Capacity::parse(name).ok_or("this limit is unknown or fixed")?;
+        let value = value.parse().or_else(|_| parse_size(value));
+        let value = value.or(Err("must be a number, or a size such as 64M"))? as usize;
+        if !capacity.range().contains(&value) {
+            return Err("outside the range of this limit");
+        }
+        self.0[capacity as usize] = Some(value);
+        Ok(())
+    }
+
+    pub fn value(&self, capacity: Capacity, memory_bytes: u64) -> usize {
+        let (memory, (min, max)) = (memory_bytes as usize, capacity.range().into_inner());
+        let default = capacity.default_for(memory).clamp(min, max);
+        let affordable = capacity.affordable(memory).max(default);
+        self.0[capacity as usize].map_or(default, |it| it.min(affordable))
+    }
+}
