@@ -59,7 +59,7 @@ limits! {
     /// Maximum number of security subjects: tenants, users, four consoles and four slots for remote clients.
     SUBJECTS_MAX = TENANTS_MAX + USERS_MAX + 8;
     /// Maximum number of named users.
-    USERS_MAX = 64;
+    USERS_MAX = 250;
     /// Maximum number of capability grants.
     GRANTS_MAX = 256;
     /// Maximum number of capability delegations.

@@ -32,6 +32,7 @@ pub struct UserId {
 const USER_NAME_BYTES: usize = 16;
 /// The slot of a user who is only named. It never holds a right.
 const NO_SLOT: u8 = USERS_MAX as u8;
+const _: () = assert!(USERS_MAX <= u8::MAX as usize);
 
 impl UserId {
     /// Returns an ID without a slot, or `None` if the name is invalid.

@@ -61,8 +61,8 @@ limits! {
     DISTSTORE_NODES_MAX = 16;
     /// The number of shards into which data is divided. With 16 nodes, each node holds 48 replicas.
     DISTSTORE_SHARDS = 256;
-    /// The maximum number of distributed volumes. It equals the limit on local volumes.
-    DISTSTORE_VOLUMES_MAX = 32;
+    /// The maximum number of distributed volumes. Each change of the map rewrites all of them.
+    DISTSTORE_VOLUMES_MAX = 256;
     /// The maximum number of concurrent client chunk reads per node, and likewise of writes. Others wait.
     DISTSTORE_TRANSFERS_MAX = 64;
     /// The maximum number of requests from other nodes that a replica serves at once. Others are retried.

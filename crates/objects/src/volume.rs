@@ -40,7 +40,7 @@ impl VolumeClient<'_> {
                 if !(1..=BYTES_MAX).contains(&bytes) {
                     return Err(ObjectStoreError::BadSize);
                 }
-                if map.volumes.len() == DISTSTORE_VOLUMES_MAX {
+                if map.volumes.len() >= DISTSTORE_VOLUMES_MAX {
                     return Err(ObjectStoreError::TooManyVolumes);
                 }
                 let extent = ChunkExtent {

@@ -39,7 +39,7 @@ limits! {
     /// The maximum size of an HTTP/2 header block, encoded or decoded. A larger one closes the connection.
     HTTP2_HEADER_BYTES_MAX = 32 * 1024;
     /// The memory limit for all HTTP/2 buffers and receive windows, capped at a quarter of the heap.
-    HTTP2_MEMORY_BYTES_MAX = 256 << 20;
+    HTTP2_MEMORY_BYTES_MAX = 1 << 30;
 }
 
 /// The failure message for a request that the server skipped because the connection was closing.

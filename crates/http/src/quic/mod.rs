@@ -47,7 +47,7 @@ const RESET_BYTES: core::ops::RangeInclusive<usize> = 21..=42;
 
 limits! {
     /// The memory limit for all QUIC buffers and windows, capped at 1/16 of total memory.
-    QUIC_MEMORY_BYTES_MAX = 256 << 20;
+    QUIC_MEMORY_BYTES_MAX = 1 << 30;
     /// The maximum number of QUIC handshakes with unvalidated addresses. Further clients get a Retry.
     QUIC_UNVALIDATED_MAX = 16;
     /// The maximum number of QUIC datagrams sent per tick. Another node's socket can queue this many.

@@ -38,8 +38,8 @@ limits! {
     EXTENSION_HEADERS_MAX = 8;
     /// ICMP errors sent per second (RFC 1812, RFC 4443).
     ICMP_ERRORS_PER_S = 100;
-    /// UDP sockets: 32 for the kernel's services, and one for each flow of a load balancer.
-    UDP_SOCKETS_MAX = 32 + 256;
+    /// UDP sockets: 24 for the kernel's services, 32 for load balancers, and one for each of their flows.
+    UDP_SOCKETS_MAX = 24 + 32 + 256;
     /// Datagrams queued per UDP socket.
     UDP_QUEUE_MAX = 64;
     /// Datagrams queued across all UDP sockets.

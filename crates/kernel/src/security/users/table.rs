@@ -12,7 +12,7 @@ use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::caller::Caller;
-use rayos_base::limits::USERS_MAX;
+use rayos_base::limits::{SUBJECTS_MAX, USERS_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::subject::{Subject, UserId};
 use rayos_base::wall_time::WallTime;
@@ -68,7 +68,9 @@ impl UserTable {
             return Err("that name is reserved for Redis clients without a user".into());
         }
         let mut slots = UserId::named(name).ok_or(INVALID_NAME)?.in_each_slot();
-        let free = slots.find(|slot| self.subjects().all(|it| it.index() != slot.index()));
+        let mut is_taken = [false; SUBJECTS_MAX];
+        self.subjects().for_each(|it| is_taken[it.index()] = true);
+        let free = slots.find(|slot| !is_taken[slot.index()]);
         Ok(free.ok_or("too many users; remove one first")?)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A pod exists as long as a container names it.
 //!
-//! Limits: `PODS_MAX`, each with `POD_CONTAINERS_MAX`.
+//! Limits: `POD_CONTAINERS_MAX`.
 
 use super::commands::Operation;
 use super::container::{Container, State};
@@ -19,8 +19,6 @@ use rayos_base::report::Report;
 use rayos_base::tenant::Tenant;
 
 limits! {
-    /// The maximum number of pods on a node.
-    PODS_MAX = 32;
     /// The maximum number of containers in a pod. It is enough for a server and its sidecars.
     POD_CONTAINERS_MAX = 4;
 }
@@ -89,7 +87,6 @@ impl ContainerTable {
         };
         let mut members = self.members(pod);
         let why = match members.clone().count() {
-            0 if self.pods().len() >= PODS_MAX => return Err("too many pods; remove one".into()),
             POD_CONTAINERS_MAX.. => {
                 Some(format!("is full: it has {POD_CONTAINERS_MAX} containers"))
             }
@@ -110,14 +107,11 @@ impl ContainerTable {
         volumes
     }
 
-    pub(super) fn pod_usages(&self) -> [Usage; 2] {
+    pub(super) fn pod_usage(&self) -> Usage {
         let pods = self.pods();
         let largest = pods.iter().map(|pod| self.members(pod).count()).max();
-        [
-            usage!(PODS_MAX, used: pods.len()),
-            // A full pod is normal, so do not report it as overload.
-            usage!(POD_CONTAINERS_MAX, used: largest.unwrap_or(0)).evicting(),
-        ]
+        // A full pod is normal, so do not report it as overload.
+        usage!(POD_CONTAINERS_MAX, used: largest.unwrap_or(0)).evicting()
     }
 }
 

@@ -26,8 +26,8 @@ use rayos_wasi::{InodeContent, InodeId, WasiContext};
 use serde::{Deserialize, Serialize};
 
 limits! {
-    /// The maximum number of secrets. At their maximum size, they take over a third of the configuration.
-    CONTAINER_SECRETS_MAX = 32;
+    /// The maximum number of secrets. Long ones fill the configuration sooner.
+    CONTAINER_SECRETS_MAX = 256;
 }
 
 /// Maximum size of a secret. It is large enough for a 4096-bit RSA key in PEM format.

@@ -470,7 +470,7 @@ impl Subsystem for Containers {
         visit(&images::usage(cx.config.current()));
         visit(&self.volumes.usage());
         visit(&secrets::usage(cx.config.current()));
-        self.table.pod_usages().iter().for_each(visit);
+        visit(&self.table.pod_usage());
     }
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
