@@ -8,14 +8,13 @@
 //!
 //! All hash table operations except walking a bucket take constant time, as does the accounting of owners.
 //!
-//! Limits: the capacity scales with the machine's memory, up to `FLOWS_MAX`. One tenant owns at most `FLOWS_TENANT_MAX`
-//! flows.
+//! Limits: [`FlowLimits`].
 //!
 //! Invariants: each state and each owner has a queue of flows, ordered by the time of their last packet. The head of a
 //! state's queue therefore expires first. A remote address's rank equals its number of flows.
 
 use crate::conntrack::{Flow, FlowGrant, FlowKey, FlowState};
-use crate::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
+use crate::limits::FLOWS_MAX;
 use crate::tuple::SeededHash;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv6Addr};
@@ -27,16 +26,29 @@ use rayos_socket::address::network_of;
 use rayos_socket::lists::{LinkTable, List};
 use rayos_socket::packet::Direction;
 
-/// The amount of machine memory for each slot of the table. This allows twice as many flows as TCP connections.
-const MEMORY_PER_FLOW: u64 = 32 << 10;
-/// Capacity on the smallest machines.
-const FLOWS_MIN: usize = 1_024;
+#[derive(Clone, Copy, Debug)]
+pub struct FlowLimits {
+    pub total: usize,
+    /// The flows that one tenant may start. It gets at most half of the table.
+    pub per_tenant: usize,
+}
+
+impl FlowLimits {
+    /// The limits of the smallest machines.
+    pub const MIN: Self = Self {
+        total: 1024,
+        per_tenant: 128,
+    };
+}
 
 /// The null slot index.
 pub(crate) const NONE: u16 = u16::MAX;
 
 pub struct FlowTable {
+    /// Grows when `free` is empty, so memory is only touched on demand.
     slots: Vec<Option<Flow>>,
+    capacity: usize,
+    tenant_quota: usize,
     buckets: Buckets,
     seed: SeededHash,
     /// Each slot is in the queue of its flow's state, or in `free`.
@@ -66,12 +78,13 @@ counters! {
 }
 
 impl FlowTable {
-    pub(crate) fn new(seed: u64, memory_bytes: u64) -> Self {
-        let flows = (memory_bytes / MEMORY_PER_FLOW) as usize;
-        let flows = flows.clamp(FLOWS_MIN, FLOWS_MAX);
+    pub(crate) fn new(seed: u64, limits: FlowLimits) -> Self {
+        let flows = limits.total.clamp(FlowLimits::MIN.total, FLOWS_MAX);
         let seed = SeededHash::new(seed);
-        let mut table = Self {
-            slots: (0..flows).map(|_| None).collect(),
+        Self {
+            slots: Vec::with_capacity(flows),
+            capacity: flows,
+            tenant_quota: limits.per_tenant.min(flows / 2),
             buckets: Buckets::new(flows),
             seed,
             order: LinkTable::new(flows),
@@ -80,11 +93,7 @@ impl FlowTable {
             shares: FlowsByOwner::new(flows, seed),
             counts: FlowCounts::default(),
             high_water: 0,
-        };
-        for slot in 0..flows as u16 {
-            table.order.append(&mut table.free, slot);
         }
-        table
     }
 
     /// The slot of a flow that is tracked and has not expired.
@@ -145,9 +154,13 @@ impl FlowTable {
         let tenant = flow.key.tenant;
         let has_quota = flow.origin == Direction::Out && tenant != Tenant::KERNEL;
         let (oldest, count) = self.shares.of_tenant(tenant);
-        if let Some(oldest) = oldest.filter(|_| has_quota && count >= FLOWS_TENANT_MAX) {
+        if let Some(oldest) = oldest.filter(|_| has_quota && count >= self.tenant_quota) {
             self.counts.pushed_out_for_tenant += 1;
             self.remove(oldest);
+        }
+        if self.free.count() == 0 && self.slots.len() < self.capacity {
+            self.order.append(&mut self.free, self.slots.len() as u16);
+            self.slots.push(None);
         }
         if self.free.count() == 0 {
             self.expire(now);
@@ -224,11 +237,16 @@ impl FlowTable {
     }
 
     pub fn flow_count(&self) -> usize {
-        self.capacity() - self.free.count()
+        self.slots.len() - self.free.count()
     }
 
     pub const fn capacity(&self) -> usize {
-        self.slots.len()
+        self.capacity
+    }
+
+    /// All slots that may be in use.
+    pub(crate) const fn indexes(&self) -> core::ops::Range<u16> {
+        0..self.slots.len() as u16
     }
 
     pub const fn counts(&self) -> FlowCounts {
@@ -246,11 +264,10 @@ impl FlowTable {
         let tenants = Tenant::all().filter(|tenant| *tenant != Tenant::KERNEL);
         let shares = tenants.map(|tenant| self.shares.of_tenant(tenant).1);
         visit(
-            &usage!(
-                FLOWS_TENANT_MAX, used: shares.max().unwrap_or(0),
-                refused: self.counts.pushed_out_for_tenant
-            )
-            .evicting(),
+            &Usage::of("FLOWS_TENANT_MAX", self.tenant_quota)
+                .used(shares.max().unwrap_or(0) as u64)
+                .refused(self.counts.pushed_out_for_tenant)
+                .evicting(),
         );
     }
 
@@ -347,15 +364,18 @@ struct Slot {
     flows: List,
 }
 
+const EMPTY_SLOT: Slot = Slot {
+    address: IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+    flows: List::EMPTY,
+};
+
 impl FlowsByOwner {
     pub(crate) fn new(flows: usize, seed: SeededHash) -> Self {
         let slots = TENANTS_MAX + flows;
-        let empty = Slot {
-            address: IpAddr::V6(Ipv6Addr::UNSPECIFIED),
-            flows: List::EMPTY,
-        };
-        let mut shares = Self {
-            owners: alloc::vec![empty; slots],
+        let mut owners = Vec::with_capacity(slots);
+        owners.resize(TENANTS_MAX, EMPTY_SLOT);
+        Self {
+            owners,
             buckets: Buckets::new(slots),
             seed,
             ranks: alloc::vec![List::EMPTY; flows + 1],
@@ -363,11 +383,7 @@ impl FlowsByOwner {
             highest: 0,
             owner_of: alloc::vec![NONE; flows],
             flows: LinkTable::new(flows),
-        };
-        for slot in TENANTS_MAX..slots {
-            shares.order.append(&mut shares.ranks[0], slot as u16);
         }
-        shares
     }
 
     /// Charges a new flow to `owner`.
@@ -445,7 +461,12 @@ impl FlowsByOwner {
         if let Some(slot) = self.buckets.find(hash, is_match) {
             return slot;
         }
-        let slot = invariant!(some self.ranks[0].first(), "every flow can have its own owner");
+        let slot = self.ranks[0].first().unwrap_or_else(|| {
+            let slot = self.owners.len() as u16;
+            self.owners.push(EMPTY_SLOT);
+            self.order.append(&mut self.ranks[0], slot);
+            slot
+        });
         self.owners[usize::from(slot)].address = address;
         self.buckets.insert(hash, slot);
         slot
