@@ -36,6 +36,7 @@ pub struct Replica {
     /// Responses to the operations that this node has applied as leader.
     pub responses: Vec<(ProposalId, ShardResponse)>,
     pub(super) writing: Option<SnapshotWrite>,
+    pub(super) served_reads: u64,
     pub(super) loading: Option<Box<SnapshotLoad>>,
     /// The backup in progress.
     pub backup: Option<Backup>,
@@ -80,6 +81,7 @@ impl Replica {
             state: StoreState::default(),
             dedup: DedupTable::default(),
             writing: None,
+            served_reads: 0,
             loading: None,
             responses: Vec::new(),
             backup: None,

@@ -557,6 +557,7 @@ impl RunningStore {
                 continue;
             }
             let seed = self.prng.next_u64();
+            self.replica.served_reads += 1;
             cx.server.complete(info.now, client, cx.spans, |session| {
                 session.serve_reads(&node, seed, cx.clients)
             });

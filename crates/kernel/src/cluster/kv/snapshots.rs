@@ -25,11 +25,41 @@ const HURRY_PERCENT: u64 = 5;
 const THROTTLE_PERCENT: u64 = 25;
 const FREED_AT_ONCE_BYTES_MAX: u64 = 32 << 20;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// While clients are active, a chunk of a file is written after this many ticks that served them, or after this time.
+const SERVING_TICKS_PER_CHUNK: u32 = 4;
+const CHUNK_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) struct SnapshotWrite {
     builder: SnapshotBuilder,
     /// The size of the data when the snapshot began. The snapshot is a little smaller.
     data_bytes: u64,
+    pacer: Pacer,
+}
+
+/// Spaces chunks out, so that a request, which takes several ticks, waits for at most one.
+#[derive(Default)]
+struct Pacer {
+    requests: u64,
+    served_at: Instant,
+    serving_ticks: u32,
+    due: Instant,
+}
+
+impl Pacer {
+    /// Returns whether this tick may write a chunk. `requests` changes whenever a client has been served.
+    fn admits(&mut self, now: Instant, requests: u64) -> bool {
+        if core::mem::replace(&mut self.requests, requests) != requests {
+            self.served_at = now;
+            self.serving_ticks += 1;
+        }
+        let is_due = now >= self.due || self.serving_ticks >= SERVING_TICKS_PER_CHUNK;
+        if is_due {
+            let is_idle = now.since(self.served_at) >= CHUNK_INTERVAL;
+            self.due = if is_idle { now } else { now + CHUNK_INTERVAL };
+            self.serving_ticks = 0;
+        }
+        is_due
+    }
 }
 
 pub(super) struct SnapshotLoad {
@@ -96,8 +126,17 @@ impl Replica {
         }
         let lead = self.log_lead_percent();
         let is_urgent = lead > HURRY_PERCENT || self.holds_too_much();
-        // One chunk a tick keeps the latency of clients low.
-        for _ in 0..if is_urgent { RAFT_FILE_WRITES_MAX } else { 1 } {
+        let is_paced = self.file_write().is_some() && self.backup.is_none() && lead == 0;
+        let requests = self.raft.applied_index() + self.served_reads;
+        let chunks = match &mut self.writing {
+            Some(it) if is_paced && !is_urgent => it.pacer.admits(now, requests).into(),
+            Some(it) => {
+                it.pacer.due = now;
+                if is_urgent { RAFT_FILE_WRITES_MAX } else { 1 }
+            }
+            None => 0,
+        };
+        for _ in 0..chunks {
             self.write_chunk(now);
         }
         let is_log_full = log_used_percent >= LOG_FULL_PERCENT && self.awaits_file(now);
@@ -157,6 +196,7 @@ impl Replica {
         self.writing = Some(SnapshotWrite {
             builder,
             data_bytes,
+            pacer: Pacer::default(),
         });
     }
 
@@ -272,7 +312,7 @@ impl Replica {
         }
         let is_wanted = self.backup.as_ref().is_some_and(Backup::awaits_snapshot);
         match &self.writing {
-            Some(it) => it.builder.is_ready().then_some(now),
+            Some(it) => it.builder.is_ready().then(|| it.pacer.due.max(now)),
             None if is_wanted && !self.raft.is_saving_snapshot() => Some(now),
             None => Some(self.raft.snapshot_retry_at()).filter(|at| *at > now),
         }
@@ -296,5 +336,26 @@ impl SnapshotLoad {
             break;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Counts the chunks of 1,000 ticks in 100 ms.
+    fn chunks(requests_until: fn(u64) -> u64) -> usize {
+        let mut pacer = Pacer::default();
+        let now = |tick| Instant::from_nanos(tick * 100_000);
+        (1000..2000)
+            .filter(|it| pacer.admits(now(*it), requests_until(*it)))
+            .count()
+    }
+
+    #[test]
+    fn a_snapshot_gives_way_to_clients_but_never_stops() {
+        assert_eq!(chunks(|_| 0), 1000);
+        assert_eq!(chunks(|tick| tick / 5), 50);
+        assert_eq!(chunks(|tick| tick / 50), 10);
     }
 }
