@@ -5,7 +5,7 @@
 //! datagrams. Each channel and direction has its own connection, so a migration never waits behind chunks.
 //!
 //! ```text
-//! offer, from the sender         channel (1), key (32)
+//! offer, from the sender         channel (1), cipher (1), key (32)
 //! greeting, from the receiver    its node number (1), channel (1), tag (16)
 //! records, from the sender       length (4), encrypted message, tag (16)
 //! ```
@@ -19,6 +19,8 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem::{replace, take};
 use core::net::IpAddr;
+use rayos_base::acceleration;
+use rayos_base::gcm::Aes256Gcm;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
@@ -35,12 +37,37 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 const UNACKED_BYTES_MAX: usize = 256 * 1024;
 /// The number of records that one connection encrypts or decrypts in a tick.
 const RECORDS_PER_TICK: usize = 2;
+/// A connection and its key are replaced after this many records, within the limit of AES-GCM (RFC 8446, 5.5).
+const RECORDS_MAX: u64 = 1 << 22;
 const LENGTH_BYTES: usize = 4;
 const GREETING_BYTES: usize = 2 + TAG_BYTES;
 
+/// The key of a connection. The sender chooses the cipher that is faster on its processor.
+#[derive(Clone, Copy)]
+pub struct LinkKey {
+    pub secret: Key,
+    pub is_aes_gcm: bool,
+}
+
+impl LinkKey {
+    fn seal(&self, number: u64, header: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
+        match self.is_aes_gcm {
+            true => cipher::seal_with::<Aes256Gcm>(&self.secret, number, header, text),
+            false => cipher::seal(&self.secret, number, header, text),
+        }
+    }
+
+    fn open<'a>(&self, number: u64, header: &[u8], sealed: &'a mut [u8]) -> Option<&'a [u8]> {
+        match self.is_aes_gcm {
+            true => cipher::open_with::<Aes256Gcm>(&self.secret, number, header, sealed),
+            false => cipher::open(&self.secret, number, header, sealed),
+        }
+    }
+}
+
 /// One direction's key, and the record that is being sent or received.
 pub struct RecordBuffer {
-    key: Key,
+    key: LinkKey,
     number: u64,
     bytes: Vec<u8>,
 }
@@ -49,7 +76,7 @@ pub struct RecordBuffer {
 pub struct BadRecord;
 
 impl RecordBuffer {
-    pub const fn new(key: Key) -> Self {
+    pub const fn new(key: LinkKey) -> Self {
         Self {
             key,
             number: 0,
@@ -66,7 +93,7 @@ impl RecordBuffer {
         parts.iter().for_each(|it| self.bytes.extend_from_slice(it));
         self.number += 1;
         let text = &mut self.bytes[LENGTH_BYTES..];
-        let tag = cipher::seal(&self.key, self.number, &length, text);
+        let tag = self.key.seal(self.number, &length, text);
         self.bytes.extend(tag);
         &self.bytes
     }
@@ -90,7 +117,10 @@ impl RecordBuffer {
         let mut record = take(&mut self.bytes);
         let (length, sealed) = record.split_at_mut(LENGTH_BYTES);
         self.number += 1;
-        let message = cipher::open(&self.key, self.number, length, sealed).ok_or(BadRecord)?;
+        let message = self
+            .key
+            .open(self.number, length, sealed)
+            .ok_or(BadRecord)?;
         deliver(message);
         Ok(())
     }
@@ -126,7 +156,7 @@ struct Outbound {
     /// When the last message was given to this link, even if it was refused.
     used_at: Instant,
     offer_at: Instant,
-    offered_key: Option<Key>,
+    offered_key: Option<LinkKey>,
     writer: Option<RecordWriter>,
 }
 
@@ -154,8 +184,12 @@ pub struct DataLinks {
     has_backlog: bool,
 }
 
-pub fn parse_offer(message: &[u8]) -> Option<(ClusterChannel, Key)> {
-    let [channel, key @ ..] = *message.first_chunk::<{ 1 + size_of::<Key>() }>()?;
+pub fn parse_offer(message: &[u8]) -> Option<(ClusterChannel, LinkKey)> {
+    let [channel, cipher, secret @ ..] = *message.first_chunk::<{ 2 + size_of::<Key>() }>()?;
+    let key = LinkKey {
+        secret,
+        is_aes_gcm: *[false, true].get(usize::from(cipher))?,
+    };
     Some((*ClusterChannel::ALL.get(usize::from(channel))?, key))
 }
 
@@ -236,7 +270,7 @@ impl DataLinks {
         let [node, channel, mut tag @ ..] =
             *streams.readable(stream).first_chunk::<GREETING_BYTES>()?;
         let link = self.outbound.get_mut(&(node, channel))?;
-        let is_proven = |key: &mut Key| cipher::open(key, 0, &[node, channel], &mut tag).is_some();
+        let is_proven = |key: &mut LinkKey| key.open(0, &[node, channel], &mut tag).is_some();
         link.writer = Some(RecordWriter {
             stream,
             record: RecordBuffer::new(link.offered_key.take_if(is_proven)?),
@@ -313,8 +347,11 @@ impl Outbound {
             close(writer.stream, streams);
         }
         if is_needed && self.writer.is_none() && self.used_at >= self.offer_at {
-            let key: Key = transport.rng.bytes();
-            let offer = [&[channel][..], &key].concat();
+            let key = LinkKey {
+                secret: transport.rng.bytes(),
+                is_aes_gcm: acceleration::is_aes_gcm_faster(),
+            };
+            let offer = [&[channel, key.is_aes_gcm.into()][..], &key.secret].concat();
             if transport.send(node, ClusterChannel::Links, &offer).is_ok() {
                 (self.offered_key, self.offer_at) = (Some(key), now + OFFER_INTERVAL);
             }
@@ -334,7 +371,9 @@ impl RecordWriter {
             self.flush(streams);
         }
         self.records_in_tick = 0;
-        streams.state(self.stream) == StreamState::Open && now < self.acked_at + STALL_TIMEOUT
+        self.record.number < RECORDS_MAX
+            && streams.state(self.stream) == StreamState::Open
+            && now < self.acked_at + STALL_TIMEOUT
     }
 
     fn flush(&mut self, streams: &mut dyn Streams) {
@@ -351,7 +390,7 @@ impl Inbound {
     fn step(&mut self, greeting: [u8; 2], streams: &mut dyn Streams) -> bool {
         match streams.state(self.stream) {
             StreamState::Open if !replace(&mut self.is_greeted, true) => {
-                let tag = cipher::seal(&self.record.key, 0, &greeting, &mut []);
+                let tag = self.record.key.seal(0, &greeting, &mut []);
                 streams.write(self.stream, &[&greeting[..], &tag].concat()) == GREETING_BYTES
             }
             StreamState::Connecting | StreamState::Open => true,
@@ -386,8 +425,8 @@ mod tests {
     use super::*;
 
     /// Returns the number of messages in `input`, or `None` if it is refused.
-    fn count_messages(input: &[u8], read_bytes: usize) -> Option<usize> {
-        let (mut receiver, mut count) = (RecordBuffer::new([7; 32]), 0);
+    fn count_messages(key: LinkKey, input: &[u8], read_bytes: usize) -> Option<usize> {
+        let (mut receiver, mut count) = (RecordBuffer::new(key), 0);
         for mut bytes in input.chunks(read_bytes) {
             while !bytes.is_empty() {
                 receiver.open(&mut bytes, |_| count += 1).ok()?;
@@ -398,19 +437,28 @@ mod tests {
 
     #[test]
     fn a_changed_repeated_or_skipped_record_is_not_delivered() {
-        let mut sender = RecordBuffer::new([7; 32]);
+        for is_aes_gcm in [false, true] {
+            check_records(LinkKey {
+                secret: [7; 32],
+                is_aes_gcm,
+            });
+        }
+    }
+
+    fn check_records(key: LinkKey) {
+        let mut sender = RecordBuffer::new(key);
         let [first, second] = [(); 2].map(|()| sender.seal(&[b"head", b"data"]).to_vec());
         for read_bytes in 1..200 {
             let both = [&first[..], &second].concat();
-            assert_eq!(count_messages(&both, read_bytes), Some(2));
+            assert_eq!(count_messages(key, &both, read_bytes), Some(2));
         }
-        assert_eq!(count_messages(&first.repeat(2), 99), None);
-        assert_eq!(count_messages(&second, 99), None);
-        assert_eq!(count_messages(&[0xff; LENGTH_BYTES], 99), None);
+        assert_eq!(count_messages(key, &first.repeat(2), 99), None);
+        assert_eq!(count_messages(key, &second, 99), None);
+        assert_eq!(count_messages(key, &[0xff; LENGTH_BYTES], 99), None);
         for bit in 0..8 * first.len() {
             let mut changed = first.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert_ne!(count_messages(&changed, 99), Some(1));
+            assert_ne!(count_messages(key, &changed, 99), Some(1));
         }
     }
 }

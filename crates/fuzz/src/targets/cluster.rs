@@ -112,7 +112,11 @@ fn diststore_peer(input: &[u8]) -> Option<()> {
 
 /// Encrypts the first message as a record. The others follow it on the connection as they are.
 fn link_records(input: &[u8]) -> Option<()> {
-    let [mut sender, mut receiver] = [[7; 32]; 2].map(link::RecordBuffer::new);
+    let key = link::LinkKey {
+        secret: [7; 32],
+        is_aes_gcm: input.len().is_multiple_of(2),
+    };
+    let [mut sender, mut receiver] = [key; 2].map(link::RecordBuffer::new);
     let (mut messages, mut last) = (messages(input), None);
     let record = sender.seal(&[messages.next()?]);
     for mut bytes in [record].into_iter().chain(messages) {
