@@ -53,10 +53,15 @@ pub(crate) fn extend_with(with: &Instructions, crc: u32, bytes: &[u8]) -> u32 {
 fn update_by_tables(mut value: u32, chunks: &[[u8; 8]]) -> u32 {
     for chunk in chunks {
         let word = u64::from_le_bytes(*chunk) ^ u64::from(value);
-        value = 0;
-        for (table, byte) in TABLES.iter().rev().zip(word.to_le_bytes()) {
-            value ^= table[usize::from(byte)];
-        }
+        // Written out, because iterators are not inlined in the `quick` build.
+        value = TABLES[7][word as u8 as usize]
+            ^ TABLES[6][(word >> 8) as u8 as usize]
+            ^ TABLES[5][(word >> 16) as u8 as usize]
+            ^ TABLES[4][(word >> 24) as u8 as usize]
+            ^ TABLES[3][(word >> 32) as u8 as usize]
+            ^ TABLES[2][(word >> 40) as u8 as usize]
+            ^ TABLES[1][(word >> 48) as u8 as usize]
+            ^ TABLES[0][(word >> 56) as usize];
     }
     value
 }
