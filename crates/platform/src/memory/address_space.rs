@@ -293,7 +293,7 @@ pub fn allow_write_combining() {
     }
 }
 
-/// Maps all RAM at `DIRECT_BASE`, and returns its size. Pages are writable unless `is_read_only` returns `true`.
+/// Maps all RAM at `DIRECT_BASE`, and returns its size. Pages are writable unless they are in `read_only`.
 ///
 /// Nothing else is mapped: the processor reads write-back pages speculatively, a page must not have two memory types,
 /// and a huge page must not span several (Intel SDM 3A, 13.12.4 and 13.11.9).
@@ -301,7 +301,7 @@ pub fn map_direct(
     space: &mut AddressSpace,
     frames: &mut FrameAllocator,
     map: &MemoryMap,
-    is_read_only: impl Fn(u64, u64) -> bool,
+    read_only: &[core::ops::Range<u64>],
 ) -> Result<u64, MemoryError> {
     let mut mapped_bytes = 0;
     for ram in map.ram() {
@@ -310,15 +310,16 @@ pub fn map_direct(
         while page + PAGE_BYTES <= ram.end {
             let huge_end = page + HUGE_PAGE_BYTES;
             let fits_huge = page.is_multiple_of(HUGE_PAGE_BYTES) && huge_end <= ram.end;
-            if fits_huge && !is_read_only(page, huge_end) {
-                space.map_huge(frames, to_direct(page), page, PageProtection::Write)?;
-                page = huge_end;
-                continue;
-            }
-            let protection = match is_read_only(page, page + PAGE_BYTES) {
+            let protection = match read_only.iter().any(|it| it.contains(&page)) {
                 true => PageProtection::Read,
                 false => PageProtection::Write,
             };
+            let mut bounds = read_only.iter().flat_map(|it| [it.start, it.end]);
+            if fits_huge && bounds.all(|it| it <= page || huge_end <= it) {
+                space.map_huge(frames, to_direct(page), page, protection)?;
+                page = huge_end;
+                continue;
+            }
             space.map(frames, to_direct(page), page, protection)?;
             page += PAGE_BYTES;
         }

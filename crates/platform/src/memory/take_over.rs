@@ -19,17 +19,13 @@ const LOW_MEMORY_END: u64 = 1 << 20;
 pub fn init(ranges: &MemoryMap) -> Result<(), MemoryError> {
     let mut frames = start_frames(ranges)?;
     let mut space = AddressSpace::new(&mut frames)?;
-    let fixed = image::segments().map(|segment| match segment.protection {
-        PageProtection::Write => None,
-        _ => translate(segment.start)
-            .map(|page| (page.physical, page.physical + (segment.end - segment.start))),
+    let read_only = image::segments().map(|segment| match segment.protection {
+        PageProtection::Write => 0..0,
+        _ => translate(segment.start).map_or(0..0, |page| {
+            page.physical..page.physical + (segment.end - segment.start)
+        }),
     });
-    let direct_bytes = address_space::map_direct(&mut space, &mut frames, ranges, |start, end| {
-        fixed
-            .iter()
-            .flatten()
-            .any(|&(fixed_start, fixed_end)| start < fixed_end && fixed_start < end)
-    })?;
+    let direct_bytes = address_space::map_direct(&mut space, &mut frames, ranges, &read_only)?;
     map_image(&mut space, &mut frames)?;
     space.activate();
     let memory = Memory {
@@ -126,14 +122,18 @@ fn map_image(space: &mut AddressSpace, frames: &mut FrameAllocator) -> Result<()
 /// Frees the boot loader's memory, which must not be accessed afterwards.
 pub fn reclaim_loader_memory() {
     with(|memory| {
+        let mut freed = 0;
         for range in memory
             .ranges
             .iter()
             .filter(|range| range.kind == RangeKind::Loader)
         {
-            memory
+            freed += memory
                 .frames
                 .add_range(range.start.max(LOW_MEMORY_END), range.end);
+        }
+        if freed == 0 {
+            return;
         }
         // The kernel image may lie in boot loader memory, so mark its frames as allocated.
         for segment in image::segments() {
