@@ -234,9 +234,9 @@ impl Storage {
         deadlines.into_iter().flatten().min()
     }
 
-    pub(super) fn are_logs_idle(&self) -> bool {
+    pub(super) fn busy_logs(&self) -> u64 {
         let logs = self.system_disk.logs();
-        logs.is_none_or(|it| it.are_idle() && it.next_deadline().is_none())
+        logs.map_or(0, |it| it.busy_areas())
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {

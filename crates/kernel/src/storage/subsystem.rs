@@ -43,10 +43,11 @@ impl Subsystem for Storage {
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
-        let were_idle = self.are_logs_idle();
+        let were_busy = self.busy_logs();
         Storage::step(self, cx.now(), &mut cx.machine);
-        if !(were_idle && self.are_logs_idle()) {
-            cx.wake_log_owners();
+        let busy = were_busy | self.busy_logs();
+        if busy != 0 {
+            cx.wake_log_owners(|area| busy >> area.first & 1 == 1);
         }
         self.write_events_to_log(&mut |level, text| cx.write_log(level, "storage", text));
     }
@@ -60,7 +61,7 @@ impl Subsystem for Storage {
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
-        self.queues.are_empty() && self.are_logs_idle()
+        self.queues.are_empty() && self.busy_logs() == 0
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

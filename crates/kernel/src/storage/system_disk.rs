@@ -215,6 +215,16 @@ struct OpenLog {
     retry: DiskBackoff,
 }
 
+impl OpenLog {
+    fn next_deadline(&self) -> Option<Instant> {
+        match self.log.may_reopen() {
+            // If no retry is scheduled yet, request an immediate step to schedule one.
+            true => self.retry.next_deadline().or(Some(Instant::ZERO)),
+            false => self.log.next_deadline(),
+        }
+    }
+}
+
 /// Writes the log's pending damage or repair event, if any, to the kernel log.
 pub(super) fn log_events(log: &mut Log, name: &str, emit: &mut LogFn<'_>) {
     let Some(event) = log.take_event() else {
@@ -338,15 +348,17 @@ impl SubsystemLogs {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        let deadlines = self
-            .entries
+        self.entries.iter().filter_map(OpenLog::next_deadline).min()
+    }
+
+    /// The logs that have I/O in flight or a deadline, as a bit set indexed by the first part of their area.
+    pub fn busy_areas(&self) -> u64 {
+        const _: () = assert!(LogArea::PART_COUNT <= u64::BITS as u64);
+        let is_busy = |it: &&OpenLog| !it.log.is_idle() || it.next_deadline().is_some();
+        self.entries
             .iter()
-            .filter_map(|it| match it.log.may_reopen() {
-                // If no retry is scheduled yet, request an immediate step to schedule one.
-                true => it.retry.next_deadline().or(Some(Instant::ZERO)),
-                false => it.log.next_deadline(),
-            });
-        deadlines.min()
+            .filter(is_busy)
+            .fold(0, |set, it| set | 1 << it.area.first)
     }
 
     /// Whether no log has I/O in flight.

@@ -80,6 +80,7 @@ pub struct KernelContext {
     slots: Vec<Slot>,
     wake_set: WakeSet,
     has_started: bool,
+    is_observing: bool,
     pause_cursor: PauseCursor,
     /// The requested power action and its deadline. The action runs when all subsystems are quiesced or the deadline
     /// passes.
@@ -117,6 +118,7 @@ impl KernelContext {
             slots: Vec::with_capacity(registry.len()),
             wake_set: WakeSet::new(registry.len()),
             has_started: false,
+            is_observing: false,
             pause_cursor: PauseCursor::default(),
             pending_power: None,
         });
@@ -260,13 +262,10 @@ impl KernelContext {
         self.wake_set.touch_all();
     }
 
-    /// Wakes the subsystems that own a log, so that they can advance its I/O.
-    pub fn wake_log_owners(&mut self) {
-        let owners = self
-            .registry
-            .iter()
-            .enumerate()
-            .filter(|it| !it.1.logs.is_empty());
+    /// Wakes the subsystems that own a busy log, so that they can advance its I/O.
+    pub fn wake_log_owners(&mut self, is_busy: impl Fn(&LogArea) -> bool) {
+        let entries = self.registry.iter().enumerate();
+        let owners = entries.filter(|it| it.1.logs.iter().any(&is_busy));
         owners.for_each(|(index, _)| self.wake_set.touch(index));
     }
 
@@ -309,6 +308,7 @@ impl KernelContext {
 
     /// Removes idle subsystems from the wake set.
     pub fn end_tick(&mut self) {
+        self.is_observing = self.has_started && self.boot_view().config.is_observed;
         let mut next = 0;
         while let Some(index) = self.wake_set.awake_from(next) {
             if !self.wake_set.is_touched(index)
@@ -376,6 +376,11 @@ impl KernelContext {
     /// Whether the boot is complete.
     pub const fn has_started(&self) -> bool {
         self.has_started
+    }
+
+    /// Whether measurements are collected. That begins after the tick that shows the first prompt.
+    pub const fn is_observing(&self) -> bool {
+        self.is_observing
     }
 
     /// Whether devices and subsystems are ready for commands to be accepted.

@@ -204,7 +204,7 @@ impl HistoryRow {
 impl Subsystem for MetricHistory {
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
-        if now < self.due || !cx.boot_view().config.is_observed {
+        if now < self.due || !cx.is_observing() {
             return;
         }
         self.due = (self.due + PERIOD).max(now + PERIOD_MIN);
@@ -212,7 +212,7 @@ impl Subsystem for MetricHistory {
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        cx.boot_view().config.is_observed.then_some(self.due)
+        cx.is_observing().then_some(self.due)
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {

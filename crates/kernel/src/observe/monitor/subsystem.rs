@@ -58,7 +58,7 @@ impl Subsystem for Monitor {
     fn step(&mut self, cx: &mut KernelContext) {
         self.legacy.step(cx);
         let now = cx.now();
-        if cx.boot_view().config.is_observed && self.watcher.maybe_begin_evaluation(now) {
+        if cx.is_observing() && self.watcher.maybe_begin_evaluation(now) {
             cx.refresh_snapshot();
             self.update_silences(cx);
             let (watcher, sinks) = (&mut self.watcher, &mut self.sinks);
@@ -70,8 +70,7 @@ impl Subsystem for Monitor {
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        let is_observed = cx.boot_view().config.is_observed;
-        let evaluation = is_observed.then(|| self.watcher.next_evaluation());
+        let evaluation = cx.is_observing().then(|| self.watcher.next_evaluation());
         evaluation
             .into_iter()
             .chain(self.sinks.next_deadline())
