@@ -45,7 +45,8 @@ pub async fn save(node: &ObjectNode, archive: &mut ArchiveWriter<'_, impl Backen
     for folder in ["b/", "o/"] {
         let mut next = Some(String::new());
         while let Some(after) = next.take() {
-            let list = async move |it: ObjectNode| it.list_records(folder, after).await;
+            let list =
+                async move |it: ObjectNode| it.list_records(folder, String::new(), after).await;
             for (name, record) in run(node, list).await? {
                 next = Some(name.clone());
                 if folder == "o/" {

@@ -5,7 +5,9 @@
 //! next                     the first free chunk of the arena
 //! k/NAME                   the secret of an access key; only older kernels write these
 //! b/BUCKET, t/BUCKET       when it was created; a number that changes with every new object
-//! o/BUCKET/KEY             an object
+//! o/BUCKET/KEY             an object, until it moves to a page
+//! i/END                    a page of objects on the disks; see `page`
+//! v/NODE                   the node's last boot with a kernel that can read pages
 //! u/BUCKET/ID/KEY          a multipart upload
 //! p/NUMBER/u/BUCKET/...    one of its parts
 //! w/NODE/ID                a lease: chunks that a node allocates its objects from
@@ -18,8 +20,11 @@ use crate::chunk::CHUNK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkArena, ChunkExtent, PlacementMap};
 use crate::node::REQUEST_TIMEOUT;
+pub use crate::page::{Catalog, CatalogPage, PageCache};
+use crate::page::{MemtableEntry, OBJECTS};
 use crate::space::SpaceMap;
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec;
@@ -28,14 +33,20 @@ use core::cell::RefCell;
 use rayos_base::oneshot::{Sender, channel};
 use rayos_base::task::ExecutorHandle;
 pub use rayos_redis::state::system::TableChanges as CatalogChanges;
-pub use rayos_redis::state::value::Hash as Catalog;
+pub use rayos_redis::state::value::Hash as CatalogTable;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub const MAP_FIELD: &str = "map";
 pub(crate) const NEXT_FIELD: &str = "next";
 /// The format version, which is the first byte of every record and message.
-const FORMAT: u8 = 1;
+pub(crate) const FORMAT: u8 = 1;
+/// The version of the map once there may be pages. A kernel that does not know it leaves the storage alone.
+pub(crate) const PAGED_FORMAT: u8 = 0x81;
+/// The number of pages that a lookup should need at most. Longer listings and deletions are split.
+pub(crate) const LOOKUP_PAGES: usize = 32;
+/// A lookup gives up after this many loads, because its pages keep being replaced.
+const LOADS_MAX: usize = 4 * LOOKUP_PAGES;
 
 /// A compare-and-swap on the catalog. An empty value stands for an absent field. A swap that writes nothing only brings
 /// the local catalog up to date.
@@ -47,9 +58,10 @@ pub struct CatalogSwap {
 
 /// A transaction that commits only if the fields it has read are unchanged.
 pub struct CatalogEdit<'a> {
-    pub catalog: &'a Catalog,
+    pub catalog: &'a Catalog<'a>,
     space: &'a RefCell<SpaceMap>,
-    swap: CatalogSwap,
+    expected: BTreeMap<String, Vec<u8>>,
+    writes: Vec<(String, Vec<u8>)>,
 }
 
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
@@ -61,13 +73,14 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> ObjectStoreResult<(T, &[u8])> {
     let value = bytes
         .strip_prefix(&[FORMAT])
+        .or_else(|| bytes.strip_prefix(&[PAGED_FORMAT]))
         .and_then(|it| postcard::take_from_bytes(it).ok());
     value.ok_or(ObjectStoreError::OtherVersion)
 }
 
-/// Decodes a record. `T` may consist of only the record's leading fields.
+/// Decodes a record other than an object's. `T` may consist of only the record's leading fields.
 pub fn get_record<T: DeserializeOwned>(
-    catalog: &Catalog,
+    catalog: &CatalogTable,
     field: &str,
 ) -> ObjectStoreResult<Option<T>> {
     catalog
@@ -78,7 +91,7 @@ pub fn get_record<T: DeserializeOwned>(
 
 /// The fields from `first` on, in order, each with its record.
 pub(crate) fn fields_from<'a>(
-    catalog: &'a Catalog,
+    catalog: &'a CatalogTable,
     first: &[u8],
 ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
     catalog.iter_from_name(first).map(|(field, record)| {
@@ -88,9 +101,9 @@ pub(crate) fn fields_from<'a>(
     })
 }
 
-/// The records whose names start with `prefix`, with the prefix removed, in order.
+/// The records whose names start with `prefix`, with the prefix removed, in order. Not for objects.
 pub fn records_with_prefix<'a>(
-    catalog: &'a Catalog,
+    catalog: &'a CatalogTable,
     prefix: &str,
 ) -> impl Iterator<Item = (&'a str, &'a [u8])> {
     records_from(catalog, prefix, &[])
@@ -98,7 +111,7 @@ pub fn records_with_prefix<'a>(
 
 /// Like [`records_with_prefix`], but skips the names that are less than `first`.
 pub(crate) fn records_from<'a, 'p>(
-    catalog: &'a Catalog,
+    catalog: &'a CatalogTable,
     prefix: &'p str,
     first: &[u8],
 ) -> impl Iterator<Item = (&'a str, &'a [u8])> + use<'a, 'p> {
@@ -108,33 +121,64 @@ pub(crate) fn records_from<'a, 'p>(
 }
 
 impl CatalogEdit<'_> {
-    pub fn depend_on(&mut self, field: &str) -> bool {
-        let value = self.catalog.get(field.as_bytes());
-        self.swap.expected.push((
-            field.into(),
-            value.map(|it| it.to_vec()).unwrap_or_default(),
-        ));
+    /// Returns whether the table has the field.
+    pub(crate) fn depend_on(&mut self, field: &str) -> bool {
+        let value = self.catalog.table.get(field.as_bytes());
+        let expected = self.expected.entry(field.into());
+        expected.or_insert_with(|| value.map(|it| it.to_vec()).unwrap_or_default());
         value.is_some()
     }
 
     pub fn require(&mut self, field: &str, missing: ObjectStoreError) -> ObjectStoreResult<()> {
-        self.depend_on(field).then_some(()).ok_or(missing)
+        self.get_record(field)?.ok_or(missing)
     }
 
     pub(crate) fn get_record<T: DeserializeOwned>(
         &mut self,
         field: &str,
     ) -> ObjectStoreResult<Option<T>> {
-        self.depend_on(field);
-        get_record(self.catalog, field)
+        // An object may be written and move to its page before this commits, which leaves its field absent again.
+        if !self.depend_on(field) && field.as_bytes().starts_with(OBJECTS) {
+            self.depend_on(self.catalog.find_page(field.as_bytes())?.0);
+        }
+        self.catalog.get_record(field)
     }
 
     pub fn set(&mut self, field: &str, value: &impl Serialize) {
-        self.swap.writes.push((field.into(), encode(value)));
+        self.writes.push((field.into(), encode(value)));
     }
 
     pub fn remove(&mut self, field: &str) {
-        self.swap.writes.push((field.into(), Vec::new()));
+        self.writes.push((field.into(), Vec::new()));
+    }
+
+    /// Turns the written objects into entries of the memtable.
+    fn into_swap(mut self) -> ObjectStoreResult<CatalogSwap> {
+        let mut writes = core::mem::take(&mut self.writes);
+        for (field, record) in &mut writes {
+            if field.as_bytes().starts_with(OBJECTS) {
+                self.depend_on(field);
+                let hidden = match self.catalog.table.get(field.as_bytes()) {
+                    Some(value) => MemtableEntry::parse(value).hidden,
+                    None => self.get_record(field)?,
+                };
+                *record = MemtableEntry { hidden, record }.emit();
+            }
+        }
+        let expected = self.expected.into_iter().collect();
+        Ok(CatalogSwap { expected, writes })
+    }
+
+    pub(crate) fn map_format(&self) -> u8 {
+        let record = self.catalog.table.get(MAP_FIELD.as_bytes());
+        record.and_then(|it| it.first().copied()).unwrap_or(FORMAT)
+    }
+
+    pub(crate) fn set_map(&mut self, map: &PlacementMap, format: u8) {
+        self.depend_on(MAP_FIELD);
+        let mut record = encode(map);
+        record[0] = format;
+        self.writes.push((MAP_FIELD.into(), record));
     }
 
     /// Increments the map's epoch, and then calls `change` on the map. The new epoch is committed only if `change`
@@ -144,7 +188,7 @@ impl CatalogEdit<'_> {
         change: &mut dyn FnMut(&mut Self, &mut PlacementMap) -> ObjectStoreResult<()>,
     ) -> ObjectStoreResult<()> {
         let mut map: PlacementMap =
-            get_record(self.catalog, MAP_FIELD)?.ok_or(ObjectStoreError::NoCatalog)?;
+            get_record(self.catalog.table, MAP_FIELD)?.ok_or(ObjectStoreError::NoCatalog)?;
         if map.shards.len() != DISTSTORE_SHARDS || map.epoch == u64::MAX {
             return Err(ObjectStoreError::OtherVersion);
         }
@@ -152,8 +196,7 @@ impl CatalogEdit<'_> {
         let before = map.clone();
         change(self, &mut map)?;
         if map != before {
-            self.depend_on(MAP_FIELD);
-            self.set(MAP_FIELD, &map);
+            self.set_map(&map, self.map_format());
         }
         Ok(())
     }
@@ -195,7 +238,17 @@ impl CatalogEdit<'_> {
 
 type Editor = dyn Fn(&mut CatalogEdit<'_>) -> ObjectStoreResult<()>;
 
-type Lookup = Box<dyn FnOnce(&Catalog)>;
+type Lookup = Box<dyn FnOnce(Catalog<'_>)>;
+
+type PageLoad = (ChunkExtent, Sender<ObjectStoreResult<Vec<u8>>>);
+
+/// The pages that one lookup has loaded.
+#[derive(Default)]
+struct PagePins {
+    pages: Vec<Rc<CatalogPage>>,
+    load_count: usize,
+    failure: Option<(ChunkExtent, ObjectStoreError)>,
+}
 
 /// Queues catalog reads and changes for the engine's caller, which owns the catalog.
 #[derive(Default)]
@@ -205,6 +258,9 @@ pub struct CatalogClient {
     /// Matches the catalog that lookups see.
     pub(crate) space: Rc<RefCell<SpaceMap>>,
     lookups: RefCell<Vec<Lookup>>,
+    pub(crate) cache: RefCell<PageCache>,
+    /// Pages for the engine to read.
+    pub(crate) loads: RefCell<Vec<PageLoad>>,
     tasks: ExecutorHandle,
 }
 
@@ -217,36 +273,69 @@ impl CatalogClient {
     }
 
     /// Runs the queued reads; they fail if there is no catalog.
-    pub(crate) fn serve_lookups(&self, catalog: Option<&Catalog>) {
+    pub(crate) fn serve_lookups(&self, catalog: Option<&CatalogTable>) {
         for read in self.lookups.take() {
             self.tasks.notify();
             if let Some(catalog) = catalog {
-                read(catalog);
+                read(Catalog::new(catalog, &self.cache.borrow()));
             }
         }
     }
 
     /// Reads this node's catalog, which has all changes that were made through this node.
+    ///
+    /// If `read` misses a page, it runs again once the page is loaded.
     pub(crate) async fn look_up<T: 'static>(
         &self,
-        read: impl FnOnce(&Catalog) -> ObjectStoreResult<T> + 'static,
+        read: impl Fn(&Catalog<'_>) -> ObjectStoreResult<T> + 'static,
     ) -> ObjectStoreResult<T> {
-        let (sender, receiver) = channel();
-        self.lookups
-            .borrow_mut()
-            .push(Box::new(|catalog| sender.send(read(catalog))));
-        let result = self.tasks.wait(receiver).await;
-        result.ok_or(ObjectStoreError::NoCatalog)?
+        let (read, mut pins) = (Rc::new(read), PagePins::default());
+        loop {
+            let ((sender, receiver), read, count) = (channel(), read.clone(), pins.load_count);
+            self.lookups.borrow_mut().push(Box::new(move |mut catalog| {
+                catalog.load_count = count;
+                sender.send((read(&catalog), catalog.missed.get()));
+            }));
+            let result = self.tasks.wait(receiver).await;
+            match result.ok_or(ObjectStoreError::NoCatalog)? {
+                (Err(ObjectStoreError::PageMiss), Some(page)) => self.load(page, &mut pins).await?,
+                (result, _) => return result,
+            }
+        }
     }
 
-    /// Reads the space map, once it is complete.
+    async fn load(&self, extent: ChunkExtent, pins: &mut PagePins) -> ObjectStoreResult<()> {
+        match pins.failure {
+            Some((failed, error)) if failed == extent => return Err(error),
+            _ if pins.load_count == LOADS_MAX => return Err(ObjectStoreError::NoCatalog),
+            _ => pins.load_count += 1,
+        }
+        let (sender, receiver) = channel();
+        self.loads.borrow_mut().push((extent, sender));
+        let result = self.tasks.wait(receiver).await;
+        match result.ok_or(ObjectStoreError::NoCatalog)? {
+            Ok(bytes) => {
+                let page = CatalogPage::parse(bytes).ok_or(ObjectStoreError::OtherVersion)?;
+                pins.pages
+                    .push(self.cache.borrow_mut().insert(extent, page));
+                Ok(())
+            }
+            // This node may not know yet that the page was replaced and freed.
+            Err(error) => {
+                pins.failure = Some((extent, error));
+                self.refresh().await
+            }
+        }
+    }
+
+    /// Reads the space map, once it has scanned the table.
     pub(crate) async fn look_up_space<T: 'static>(
         &self,
-        read: impl FnOnce(&SpaceMap) -> ObjectStoreResult<T> + 'static,
+        read: impl Fn(&SpaceMap) -> ObjectStoreResult<T> + 'static,
     ) -> ObjectStoreResult<T> {
         let space = self.space.clone();
-        let is_complete = || space.borrow().is_complete().then_some(());
-        self.tasks.timeout(REQUEST_TIMEOUT, is_complete).await;
+        let is_ready = || space.borrow().has_scanned_table().then_some(());
+        self.tasks.timeout(REQUEST_TIMEOUT, is_ready).await;
         self.look_up(move |_| read(&space.borrow())).await
     }
 
@@ -255,7 +344,7 @@ impl CatalogClient {
         self.swap(CatalogSwap::default()).await.map(drop)
     }
 
-    async fn swap(&self, swap: CatalogSwap) -> ObjectStoreResult<bool> {
+    pub(crate) async fn swap(&self, swap: CatalogSwap) -> ObjectStoreResult<bool> {
         let (sender, receiver) = channel();
         self.swaps.borrow_mut().push((swap, sender));
         let result = self.tasks.wait(receiver).await;
@@ -278,9 +367,10 @@ impl CatalogClient {
                 let mut edit = CatalogEdit {
                     catalog,
                     space: &space,
-                    swap: CatalogSwap::default(),
+                    expected: BTreeMap::new(),
+                    writes: Vec::new(),
                 };
-                editor(&mut edit).map(|()| edit.swap)
+                editor(&mut edit).and_then(|()| edit.into_swap())
             });
             let swap = swap.await?;
             if swap.writes.is_empty() || self.swap(swap).await? {

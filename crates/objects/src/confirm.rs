@@ -1,14 +1,16 @@
 //! Marks objects that all replicas have caught up on, so restarts skip them.
 
-use crate::catalog::{Catalog, CatalogEdit, decode};
+use crate::catalog::{Catalog, CatalogEdit, decode, encode};
 use crate::chunk::{shard_of, stripe_from};
 use crate::error::ObjectStoreResult;
 use crate::map::ChunkExtent;
 use crate::node::ObjectNode;
 use crate::objects::ObjectRecord;
+use crate::page::{MemtableEntry, field_name};
 use crate::peer::ChunkOperation;
 use crate::quorum::QuorumRound;
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -40,11 +42,12 @@ impl ObjectNode {
 
     async fn next_unconfirmed(&self, after: Box<[u8]>) -> ObjectStoreResult<Batch> {
         let space = self.catalog.space.clone();
-        let find = move |catalog: &Catalog| {
+        let find = move |catalog: &Catalog<'_>| {
             let (space, mut bytes) = (space.borrow(), 0);
-            let fields =
-                (space.unconfirmed_fields).range((Bound::Excluded(after), Bound::Unbounded));
-            let records = fields.filter_map(|it| Some((it.clone(), catalog.get(it)?.clone())));
+            let fields = (space.unconfirmed_fields)
+                .range((Bound::Excluded(after.clone()), Bound::Unbounded));
+            let records =
+                fields.filter_map(|it| Some((it.clone(), catalog.table.get(it)?.clone())));
             let batch = records.take_while(|(field, record)| {
                 let has_room = bytes < BATCH_BYTES;
                 bytes += field.len() + record.len();
@@ -58,18 +61,17 @@ impl ObjectNode {
     async fn confirm(&self, batch: Batch) -> ObjectStoreResult<()> {
         let mut confirmed = Vec::new();
         for (field, record) in batch {
-            // Rewriting the record of a newer kernel would drop its trailing fields.
-            if let Ok((mut object, [])) = decode::<ObjectRecord>(&record)
-                && let Ok(field) = String::from_utf8(field.into())
-                && self.are_replicas_equal(&object.extents).await
+            let field = String::from(field_name(&field)?);
+            if field.starts_with("i/") {
+                let _ = self.confirm_page(field).await;
+            } else if let Some(object) = self.confirmed(MemtableEntry::parse(&record).record).await
             {
-                object.is_replicated = true;
                 confirmed.push((field, record, object));
             }
         }
         let confirm = move |edit: &mut CatalogEdit<'_>| {
             for (field, record, object) in &confirmed {
-                if edit.catalog.get(field.as_bytes()) == Some(record) {
+                if edit.catalog.table.get(field.as_bytes()) == Some(record) {
                     edit.depend_on(field);
                     edit.set(field, object);
                 }
@@ -77,6 +79,32 @@ impl ObjectNode {
             Ok(())
         };
         self.catalog.edit(confirm).await
+    }
+
+    /// Rewrites a page, which also gives it to the replicas that have missed it.
+    async fn confirm_page(&self, field: String) -> ObjectStoreResult<()> {
+        let (compared, mut confirmed) = (self.read_page(field.clone()).await?, BTreeMap::new());
+        for (_, record) in compared.rows() {
+            confirmed.extend(self.confirmed(record).await.map(|it| (record, encode(&it))));
+        }
+        // The comparisons take so long that a busy page has been replaced since.
+        let page = self.read_page(field).await?;
+        let rows = page
+            .rows()
+            .map(|(field, old)| (field, confirmed.get(old).map_or(old, |it| it)));
+        let replace = self.replace_page(&page, rows.collect(), Vec::new());
+        replace.await.map(drop)
+    }
+
+    /// Returns the new record of an unconfirmed object, if all replicas have the object by now.
+    async fn confirmed(&self, record: &[u8]) -> Option<ObjectRecord> {
+        let (mut object, rest) = decode::<ObjectRecord>(record).ok()?;
+        // Rewriting the record of a newer kernel would drop its trailing fields.
+        if object.is_replicated || !rest.is_empty() {
+            return None;
+        }
+        object.is_replicated = self.are_replicas_equal(&object.extents).await;
+        object.is_replicated.then_some(object)
     }
 
     /// A majority has the chunks of a published object, so all replicas have them if they are equal. If they are not,

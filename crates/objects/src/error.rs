@@ -9,6 +9,8 @@ pub type ObjectStoreResult<T> = Result<T, ObjectStoreError>;
 pub enum ObjectStoreError {
     NoCatalog,
     CatalogFull,
+    /// Makes a lookup load a page of the catalog and start over.
+    PageMiss,
     OtherVersion,
     NoQuorum,
     Full,
@@ -38,6 +40,7 @@ impl ObjectStoreError {
         match self {
             Self::NoCatalog => "the replicated store does not answer; see raft status",
             Self::CatalogFull => "the replicated store is full; delete objects or keys",
+            Self::PageMiss => "a page of the catalog is not in memory",
             Self::OtherVersion => {
                 "another version of RayOS has written the catalog; update this node"
             }

@@ -4,7 +4,7 @@
 //! lease still exists. Invariants: a record never changes; a lease is used by one boot of one node, and each of its
 //! chunks is allocated once.
 
-use crate::catalog::{CatalogEdit, get_record, records_with_prefix};
+use crate::catalog::{CatalogEdit, records_with_prefix};
 use crate::chunk::CHUNK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::maintenance::REMOVALS_MAX;
@@ -23,6 +23,13 @@ const SPARE_CHUNKS_MAX: u64 = 16 * 1024;
 
 /// The field of a lease. The garbage collector removes the record once the last of these has been dropped.
 pub(crate) type LeaseField = Rc<String>;
+
+/// Pages are short-lived. Among objects, they would leave holes that fragment the space map.
+#[derive(Clone, Copy)]
+pub(crate) enum LeaseKind {
+    Objects,
+    Pages,
+}
 
 struct Lease {
     field: LeaseField,
@@ -43,7 +50,8 @@ impl Lease {
 
 #[derive(Default)]
 pub(crate) struct Leases {
-    current: Option<Lease>,
+    /// Indexed by `LeaseKind`.
+    current: [Option<Lease>; 2],
     held: Vec<Weak<String>>,
     allocated_chunks: u64,
     /// Held while `current` is being replaced.
@@ -54,16 +62,17 @@ impl ObjectNode {
     /// Allocates the extent of an object. This changes the catalog only if the current lease has no room.
     pub(crate) async fn allocate(
         &self,
+        kind: LeaseKind,
         bytes: u64,
     ) -> ObjectStoreResult<(LeaseField, ChunkExtent)> {
-        let mut found = self.allocate_from_current(bytes).await?;
+        let mut found = self.allocate_from_current(kind, bytes).await?;
         if found.is_none() {
             let _permit = self.lock_lease().await?;
-            found = self.allocate_from_current(bytes).await?;
+            found = self.allocate_from_current(kind, bytes).await?;
             if found.is_none() {
                 let mut lease = self.acquire_lease(bytes).await?;
                 found = lease.allocate(bytes);
-                self.state().leases.current = Some(lease);
+                self.state().leases.current[kind as usize] = Some(lease);
             }
         }
         self.state().leases.allocated_chunks += bytes.div_ceil(CHUNK_BYTES as u64);
@@ -72,13 +81,14 @@ impl ObjectNode {
 
     async fn allocate_from_current(
         &self,
+        kind: LeaseKind,
         bytes: u64,
     ) -> ObjectStoreResult<Option<(LeaseField, ChunkExtent)>> {
         let node = self.clone();
         let allocated = self.catalog.look_up(move |catalog| {
-            let current = &mut node.state().leases.current;
+            let current = &mut node.state().leases.current[kind as usize];
             // The leader ends the leases of a node that it has given up.
-            current.take_if(|it| !catalog.contains(it.field.as_bytes()));
+            current.take_if(|it| !catalog.table.contains(it.field.as_bytes()));
             Ok(current.as_mut().and_then(|it| it.allocate(bytes)))
         });
         allocated.await
@@ -113,7 +123,7 @@ impl ObjectNode {
         let name = field.clone();
         let record = self
             .catalog
-            .look_up(move |catalog| get_record::<Vec<ChunkExtent>>(catalog, &name));
+            .look_up(move |catalog| catalog.get_record::<Vec<ChunkExtent>>(&name));
         let rest = record.await?.and_then(|mut it| it.pop());
         Ok(Lease {
             field,
@@ -124,15 +134,18 @@ impl ObjectNode {
 
     /// Moves the rest of the current lease to a new one, so that deleted and unfinished objects in the old one can be
     /// collected. Also removes the leases that nobody can use any more.
-    pub(crate) async fn renew_leases(&self) -> ObjectStoreResult<()> {
-        let used = self.state().leases.current.as_ref().map(|it| it.is_used);
+    pub(crate) async fn renew_leases(&self, kind: LeaseKind) -> ObjectStoreResult<()> {
+        let used = self.state().leases.current[kind as usize]
+            .as_ref()
+            .map(|it| it.is_used);
         if used != Some(true) {
             let node = self.clone();
             let remove = move |edit: &mut CatalogEdit<'_>| node.remove_leases(edit);
             return self.catalog.edit(remove).await;
         }
         let _permit = self.lock_lease().await?;
-        let Some(Lease { field, rest, .. }) = self.state().leases.current.take() else {
+        let Some(Lease { field, rest, .. }) = self.state().leases.current[kind as usize].take()
+        else {
             return Ok(());
         };
         let (old, node) = (String::clone(&field), self.clone());
@@ -145,7 +158,7 @@ impl ObjectNode {
             node.remove_leases(edit)
         });
         edit.await?;
-        self.state().leases.current = Some(Lease {
+        self.state().leases.current[kind as usize] = Some(Lease {
             field,
             rest,
             is_used: false,
@@ -171,7 +184,7 @@ impl ObjectNode {
                 }
             }
         };
-        records_with_prefix(edit.catalog, "w/")
+        records_with_prefix(edit.catalog.table, "w/")
             .map(|(name, _)| ["w/", name].concat())
             .filter(is_abandoned)
             .take(REMOVALS_MAX)

@@ -29,6 +29,7 @@ extern crate rayos_base;
 
 pub mod catalog;
 pub mod chunk;
+mod compaction;
 mod confirm;
 pub mod error;
 mod lease;
@@ -36,6 +37,7 @@ mod maintenance;
 pub mod map;
 pub mod node;
 pub mod objects;
+mod page;
 pub mod peer;
 mod quorum;
 mod repair;
@@ -68,6 +70,10 @@ limits! {
     DISTSTORE_SERVED_MAX = 128;
     /// The maximum number of damaged chunks queued for repair. A later scrub finds the rest again.
     DISTSTORE_DAMAGED_MAX = 1024;
+    /// The size of the object records that stay in the store, about 35,000. Others move to pages on the disks.
+    DISTSTORE_MEMTABLE_BYTES = 8 << 20;
+    /// The maximum size of the cached pages of the catalog. They take at most an eighth of the spare heap.
+    DISTSTORE_CACHE_BYTES_MAX = 128 << 20;
     /// The maximum number of S3 requests served at once. It follows memory, and `limit=` sets it.
     S3_REQUESTS_MAX = 256;
 }

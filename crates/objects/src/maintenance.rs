@@ -3,7 +3,9 @@
 use crate::DISTSTORE_NODES_MAX;
 use crate::catalog::{Catalog, CatalogEdit, records_from};
 use crate::chunk::shard_of;
+use crate::compaction::version_field;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::lease::LeaseKind;
 use crate::map::{ShardMember, ShardSet};
 use crate::node::ObjectNode;
 use crate::peer::{ChunkOperation, ReplicaMessage};
@@ -12,13 +14,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::mem::take;
 use core::ops::Range;
-use rayos_base::time::Duration;
+use rayos_base::time::{Duration, Instant};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a node may be silent before writes stop waiting for it. If it is in fact alive, it catches up later.
 const DOWN_AFTER: Duration = Duration::from_secs(1);
 /// How long a node may be down before its replicas are rebuilt elsewhere. This is longer than a reboot takes.
 const OUT_AFTER: Duration = Duration::from_secs(60);
+const RESCAN_AFTER: Duration = Duration::from_secs(1);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The interval between garbage collections. Deleted data is kept at least this long, so that reads and writes in
 /// flight can finish.
@@ -79,6 +82,19 @@ impl ObjectNode {
         matches!(response.await, Some(Ok(Ok(_))))
     }
 
+    /// Adds the objects to the space map whenever that has started over.
+    pub(crate) async fn scan_objects(self) {
+        loop {
+            let space = self.catalog.space.clone();
+            let is_due = || (!space.borrow().has_scanned_objects()).then_some(());
+            self.tasks.timeout_at(Instant::FAR_FUTURE, is_due).await;
+            let scan = move |it: &Catalog<'_>| space.borrow_mut().scan_objects(it);
+            if self.catalog.look_up(scan).await.is_err() {
+                self.tasks.sleep(RESCAN_AFTER).await;
+            }
+        }
+    }
+
     pub(crate) async fn report_misses(self) {
         loop {
             self.tasks.sleep(HEARTBEAT_INTERVAL).await;
@@ -131,12 +147,15 @@ impl PlacementPlanner<'_> {
             None => disk.is_writable && map.nodes.len() < DISTSTORE_NODES_MAX,
         });
         let Some(disk) = is_wanted else { return Ok(()) };
-        let edit = self.node.catalog.edit_map(move |map| {
-            if map.nodes.len() < DISTSTORE_NODES_MAX || map.nodes.contains_key(&number) {
-                let record = map.nodes.entry(number).or_default();
-                (record.disk, record.boot) = (disk.id, own.boot);
-            }
-            Ok(())
+        let edit = self.node.catalog.edit(move |edit| {
+            edit.set(&version_field(number), &own.boot);
+            edit.change_map(&mut |_, map| {
+                if map.nodes.len() < DISTSTORE_NODES_MAX || map.nodes.contains_key(&number) {
+                    let record = map.nodes.entry(number).or_default();
+                    (record.disk, record.boot) = (disk.id, own.boot);
+                }
+                Ok(())
+            })
         });
         edit.await
     }
@@ -202,7 +221,9 @@ impl GarbageCollector {
     pub(crate) async fn run(self) {
         let space = &self.node.catalog.space;
         loop {
-            let _ = self.node.renew_leases().await;
+            for kind in [LeaseKind::Objects, LeaseKind::Pages] {
+                let _ = self.node.renew_leases(kind).await;
+            }
             let is_leader = self.node.state().is_leader;
             if is_leader && take(&mut space.borrow_mut().may_have_orphans) {
                 let uploads = self.remove_orphans("u/", |it| {
@@ -228,7 +249,7 @@ impl GarbageCollector {
     async fn discard_free(&self, chunks: &mut Range<u64>) -> Option<()> {
         while !chunks.is_empty() {
             let (window, catalog) = (chunks.clone(), &self.node.catalog);
-            let free = catalog.look_up_space(move |it| it.find_free(window));
+            let free = catalog.look_up_space(move |it| it.find_free(window.clone()));
             let (free, replica) = (free.await.ok()?, self.node.replica());
             for range in free.ranges {
                 replica
@@ -248,10 +269,11 @@ impl GarbageCollector {
     ) -> ObjectStoreResult<()> {
         let mut next = Some(String::new());
         while let Some(first) = next {
-            let find = move |catalog: &Catalog| {
-                let mut names = records_from(catalog, folder, first.as_bytes()).map(|it| it.0);
+            let find = move |catalog: &Catalog<'_>| {
+                let mut names =
+                    records_from(catalog.table, folder, first.as_bytes()).map(|it| it.0);
                 let orphans: Vec<_> = (names.by_ref().take(REMOVALS_MAX))
-                    .filter(|it| !catalog.contains(parent_of(it).as_bytes()))
+                    .filter(|it| !catalog.table.contains(parent_of(it).as_bytes()))
                     .map(|it| [folder, it].concat())
                     .collect();
                 Ok((orphans, names.next().map(String::from)))

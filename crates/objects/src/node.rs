@@ -4,7 +4,7 @@
 //! `async` functions. They wait for conditions on the state, and all are polled, oldest first, after any event.
 //! Invariant: a task is never cancelled, except with the whole engine.
 
-use crate::catalog::{self, Catalog, CatalogChanges, CatalogClient, MAP_FIELD};
+use crate::catalog::{self, CatalogChanges, CatalogClient, CatalogTable, MAP_FIELD};
 use crate::chunk::{CHUNK_BYTES, StampedBlocks};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::lease::Leases;
@@ -16,7 +16,10 @@ use crate::repair::Repairer;
 use crate::replica::{LocalReplica, LocalReplicaState};
 use crate::s3::AccessKeys;
 use crate::volume::{UnreplicatedWrites, VolumeClient};
-use crate::{DISTSTORE_SHARDS, ObjectStoreCounters};
+use crate::{
+    DISTSTORE_CACHE_BYTES_MAX, DISTSTORE_MEMTABLE_BYTES, DISTSTORE_SHARDS, ObjectRecord,
+    ObjectStoreCounters,
+};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
@@ -36,6 +39,8 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// has.
 const LONG_ABSENCE: Duration = Duration::from_secs(10);
 const PASSES_MAX: usize = 16;
+/// A page of more than a chunk has a single record, which has passed through the store.
+const PAGE_BYTES_MAX: u64 = 2 * rayos_redis::STORE_COMMAND_BYTES_MAX as u64;
 
 /// Takes the result of a request. Only a read has blocks.
 pub type ReplicaIoSender = Sender<Result<StampedBlocks, ChunkError>>;
@@ -60,6 +65,8 @@ pub struct ObjectNodeState {
     pub is_leader: bool,
     /// The heap that optional work may use.
     pub spare_bytes: usize,
+    /// The leader moves object records to pages while they take more of the store than this.
+    pub memtable_bytes_max: usize,
     pub access_keys: Rc<AccessKeys>,
     pub peers: BTreeMap<u8, ReplicaPeer>,
     pub own: ReplicaHeartbeat,
@@ -346,7 +353,7 @@ impl ObjectNode {
     }
 }
 
-fn map_of(catalog: &Catalog) -> Option<Rc<PlacementMap>> {
+fn map_of(catalog: &CatalogTable) -> Option<Rc<PlacementMap>> {
     catalog::get_record::<PlacementMap>(catalog, MAP_FIELD)
         .ok()?
         .filter(|it| it.shards.len() == DISTSTORE_SHARDS)
@@ -355,7 +362,7 @@ fn map_of(catalog: &Catalog) -> Option<Rc<PlacementMap>> {
 
 impl ObjectStoreEngine {
     /// Creates the engine. `boot` must be random. Returns `None` if there is no map that this version understands.
-    pub fn new(now: Instant, number: u8, boot: u64, catalog: &Catalog) -> Option<Self> {
+    pub fn new(now: Instant, number: u8, boot: u64, catalog: &CatalogTable) -> Option<Self> {
         let own = ReplicaHeartbeat {
             boot,
             stale: ShardSet::ALL,
@@ -368,6 +375,7 @@ impl ObjectStoreEngine {
             tasks: tasks.handle().clone(),
             own,
             spare_bytes: usize::MAX,
+            memtable_bytes_max: DISTSTORE_MEMTABLE_BYTES,
             ..ObjectNodeState::default()
         };
         let node = ObjectNode {
@@ -382,6 +390,8 @@ impl ObjectStoreEngine {
         node.spawn(async |node| Repairer { node }.maintain_shards().await);
         node.spawn(async |node| Repairer { node }.repair_damage().await);
         node.spawn(ObjectNode::confirm_objects);
+        node.spawn(ObjectNode::scan_objects);
+        node.spawn(ObjectNode::compact);
         node.spawn(async |node| GarbageCollector { node }.run().await);
         Some(Self {
             node,
@@ -394,7 +404,7 @@ impl ObjectStoreEngine {
     pub fn step(
         &mut self,
         now: Instant,
-        catalog: Option<&Catalog>,
+        catalog: Option<&CatalogTable>,
         changes: Option<CatalogChanges>,
     ) {
         let space = self.node.catalog.space.clone();
@@ -402,20 +412,34 @@ impl ObjectStoreEngine {
             Some(catalog) => space.borrow_mut().update(catalog, changes),
             None => drop(space.take()),
         }
-        self.is_scanning = catalog.is_some() && !space.borrow().is_complete();
+        self.is_scanning = catalog.is_some() && !space.borrow().has_scanned_table();
         let catalog = catalog.filter(|it| self.update_map(it).is_some());
         self.node.tasks.set_now(now);
+        let cache_bytes = DISTSTORE_CACHE_BYTES_MAX.min(self.node.state().spare_bytes / 8);
+        self.node.catalog.cache.borrow_mut().shrink_to(cache_bytes);
         for _ in 0..PASSES_MAX {
             self.tasks.poll_all();
             self.node.catalog.serve_lookups(catalog);
+            self.start_page_loads();
             if !self.node.tasks.is_notified() {
                 return;
             }
         }
     }
 
+    fn start_page_loads(&self) {
+        for (extent, reply) in self.node.catalog.loads.take() {
+            let page = ObjectRecord {
+                extents: [extent].into(),
+                ..ObjectRecord::default()
+            };
+            self.node
+                .spawn(async move |it| reply.send(it.read_object(&page, PAGE_BYTES_MAX).await));
+        }
+    }
+
     /// Adopts a newer map. Returns `None` if the catalog is older than this node's map.
-    fn update_map(&self, catalog: &Catalog) -> Option<()> {
+    fn update_map(&self, catalog: &CatalogTable) -> Option<()> {
         let ((id, epoch), known) = (
             catalog::get_record::<(u32, u64)>(catalog, MAP_FIELD).ok()??,
             self.node.map(),

@@ -2,10 +2,10 @@
 //!
 //! Invariant: an object becomes visible as a whole, once each of its chunks is on a majority of replicas.
 
-use crate::catalog::{self, Catalog, CatalogEdit, records_from, records_with_prefix};
+use crate::catalog::{Catalog, CatalogEdit, LOOKUP_PAGES};
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks, shard_of};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
-use crate::lease::LeaseField;
+use crate::lease::{LeaseField, LeaseKind};
 use crate::map::ChunkExtent;
 use crate::node::ObjectNode;
 use crate::quorum::ReadSource;
@@ -15,7 +15,7 @@ use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::ops::Range;
+use core::ops::{ControlFlow, Range};
 use md5::{Digest, Md5};
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
@@ -57,8 +57,8 @@ pub struct ObjectName {
 /// An object that is being written. If it is dropped, its data is collected as garbage.
 pub struct ObjectWriter {
     node: ObjectNode,
-    lease: LeaseField,
-    extent: ChunkExtent,
+    pub(crate) lease: LeaseField,
+    pub(crate) extent: ChunkExtent,
     written: u64,
     md5: Md5,
     writes: VecDeque<Receiver<ObjectStoreResult<Misses>>>,
@@ -115,16 +115,19 @@ impl ObjectName {
         format!("t/{}", self.bucket)
     }
 
-    pub(crate) fn check_bucket(&self, catalog: &Catalog) -> ObjectStoreResult<()> {
+    pub(crate) fn check_bucket(&self, catalog: &Catalog<'_>) -> ObjectStoreResult<()> {
         catalog
+            .table
             .contains(self.bucket_field().as_bytes())
             .then_some(())
             .ok_or(ObjectStoreError::NoBucket)
     }
 
-    pub fn find_record(&self, catalog: &Catalog) -> ObjectStoreResult<ObjectRecord> {
+    pub fn find_record(&self, catalog: &Catalog<'_>) -> ObjectStoreResult<ObjectRecord> {
         self.check_bucket(catalog)?;
-        catalog::get_record(catalog, &self.catalog_field())?.ok_or(ObjectStoreError::NoObject)
+        catalog
+            .get_record(&self.catalog_field())?
+            .ok_or(ObjectStoreError::NoObject)
     }
 
     pub(crate) fn put(
@@ -157,11 +160,14 @@ impl ObjectName {
         edit.depend_on(&self.change_field());
         edit.remove(&self.change_field());
         edit.remove(&self.bucket_field());
-        records_with_prefix(edit.catalog, &self.catalog_field())
-            .next()
+        edit.catalog
+            .find_map(self.catalog_field().as_bytes(), &[], Some)?
             .map_or(Ok(()), |_| Err(ObjectStoreError::NotEmpty))
     }
 }
+
+/// Names, each with its record, or with `None` if it is a common prefix.
+pub type ListedNames<'a> = BTreeMap<&'a str, Option<&'a [u8]>>;
 
 /// Selects one page of a listing.
 #[derive(Default)]
@@ -173,43 +179,62 @@ pub struct ListingQuery<'a> {
 }
 
 impl ListingQuery<'_> {
-    /// Returns the first names below `folder`, and whether more follow. Each name comes with its record, or with `None`
-    /// if it is a common prefix.
+    /// Returns the first names below `folder`, and whether more may follow. If they are spread over many pages of the
+    /// catalog, there are fewer than the limit, but at least one.
     pub fn list<'a>(
         &self,
-        catalog: &'a Catalog,
+        catalog: &Catalog<'a>,
         folder: &str,
-    ) -> (BTreeMap<&'a str, Option<&'a [u8]>>, bool) {
-        let mut names = BTreeMap::new();
-        let mut records = records_from(catalog, folder, self.prefix.max(self.after).as_bytes());
-        while let Some((key, record)) = records.next()
-            && let Some(rest) = key.strip_prefix(self.prefix)
-        {
-            let (name, record) = match rest
-                .split_once(self.delimiter)
-                .filter(|_| !self.delimiter.is_empty())
-            {
-                Some((_, below)) => (&key[..key.len() - below.len()], None),
-                None => (key, Some(record)),
-            };
-            if record.is_none() {
-                // Seek past the common prefix. UTF-8 has no byte 0xff.
-                records = records_from(catalog, folder, &[name.as_bytes(), &[0xff]].concat());
-            }
-            if name > self.after {
-                if names.len() == self.limit {
-                    return (names, self.limit > 0);
+    ) -> ObjectStoreResult<(ListedNames<'a>, bool)> {
+        let (mut names, prefix) = (BTreeMap::new(), [folder, self.prefix].concat());
+        let mut first = [folder, self.after].concat().into_bytes();
+        loop {
+            let stop = catalog.find_map(prefix.as_bytes(), &first, |(field, record)| {
+                let key = str::from_utf8(&field[folder.len()..]).ok()?;
+                let (name, record) = match key[self.prefix.len()..]
+                    .split_once(self.delimiter)
+                    .filter(|_| !self.delimiter.is_empty())
+                {
+                    Some((_, below)) => (&key[..key.len() - below.len()], None),
+                    None => (key, Some(record)),
+                };
+                if name > self.after {
+                    if names.len() == self.limit {
+                        return Some(ControlFlow::Break(()));
+                    }
+                    names.insert(name, record);
                 }
-                names.insert(name, record);
-            }
+                record.is_none().then_some(ControlFlow::Continue(name))
+            });
+            let is_long = catalog.load_count >= LOOKUP_PAGES && !names.is_empty();
+            first = match stop {
+                // Seek past the common prefix. UTF-8 has no byte 0xff.
+                Ok(Some(ControlFlow::Continue(name))) => {
+                    [folder.as_bytes(), name.as_bytes(), &[0xff]].concat()
+                }
+                Err(ObjectStoreError::PageMiss) if is_long => return Ok((names, true)),
+                stop => return Ok((names, stop?.is_some() && self.limit > 0)),
+            };
         }
-        (names, false)
     }
 }
 
 impl ObjectWriter {
     pub async fn begin(node: &ObjectNode, bytes: u64) -> ObjectStoreResult<Self> {
-        let (lease, extent) = node.allocate(bytes).await?;
+        Self::allocate(node, LeaseKind::Objects, bytes).await
+    }
+
+    /// Writes a page of the catalog, which the caller publishes.
+    pub(crate) async fn write_page(node: &ObjectNode, page: &[u8]) -> ObjectStoreResult<Self> {
+        let mut writer = Self::allocate(node, LeaseKind::Pages, page.len() as u64).await?;
+        for chunk in page.chunks(CHUNK_BYTES) {
+            writer.write_unhashed(chunk.into()).await?;
+        }
+        writer.wait_for_writes(0).await.map(|()| writer)
+    }
+
+    async fn allocate(node: &ObjectNode, kind: LeaseKind, bytes: u64) -> ObjectStoreResult<Self> {
+        let (lease, extent) = node.allocate(kind, bytes).await?;
         Ok(Self {
             node: node.clone(),
             lease,
@@ -227,6 +252,11 @@ impl ObjectWriter {
     }
 
     pub async fn write(&mut self, data: Vec<u8>) -> ObjectStoreResult<()> {
+        self.md5.update(&data);
+        self.write_unhashed(data).await
+    }
+
+    async fn write_unhashed(&mut self, data: Vec<u8>) -> ObjectStoreResult<()> {
         let slot = self.node.quorum().transfer_slot(true).await?;
         let span = ChunkSpan {
             chunk: self.extent.first + self.written / CHUNK_BYTES as u64,
@@ -234,7 +264,6 @@ impl ObjectWriter {
             count: data.len().div_ceil(BLOCK_BYTES),
         };
         self.written += data.len() as u64;
-        self.md5.update(&data);
         let blocks = StampedBlocks::of_object(self.extent.epoch, data);
         let lease = self.lease.clone();
         self.writes.push_back(self.node.spawn(async move |node| {
@@ -298,7 +327,7 @@ impl ObjectWriter {
             etag,
             modified_secs,
             headers,
-            is_replicated: self.misses.is_empty(),
+            is_replicated: self.is_replicated(),
             attributes: ObjectAttributes::default(),
         };
         let (node, lease, published) = (self.node.clone(), self.lease.clone(), object.clone());
@@ -307,11 +336,19 @@ impl ObjectWriter {
             name(&node, edit, &object)
         };
         let result = self.node.catalog.edit(publish).await;
-        // A comparison skips leases, so an earlier one has not repaired these replicas.
+        self.record_misses();
+        result.map(|()| published)
+    }
+
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.misses.is_empty()
+    }
+
+    /// Follows the publication. A comparison skips leases, so an earlier one has not repaired these replicas.
+    pub(crate) fn record_misses(self) {
         for (node, shard) in self.misses {
             self.node.record_miss(node, shard);
         }
-        result.map(|()| published)
     }
 }
 
@@ -404,19 +441,21 @@ impl ObjectNode {
             .await
     }
 
-    /// Returns the next page of names and records in a folder of the catalog.
+    /// Returns up to 500 further names and records in a folder of the catalog.
     pub async fn list_records(
         &self,
         folder: &'static str,
+        prefix: String,
         after: String,
     ) -> ObjectStoreResult<Vec<(String, Vec<u8>)>> {
-        let list = move |catalog: &Catalog| {
+        let list = move |catalog: &Catalog<'_>| {
             let query = ListingQuery {
+                prefix: &prefix,
                 after: &after,
-                limit: 256,
+                limit: 500,
                 ..ListingQuery::default()
             };
-            let page = query.list(catalog, folder).0.into_iter();
+            let page = query.list(catalog, folder)?.0.into_iter();
             Ok(Vec::from_iter(
                 page.filter_map(|it| Some((it.0.into(), it.1?.into()))),
             ))

@@ -1,23 +1,29 @@
 //! The space map: an index from chunks to the catalog's records that use them.
 //!
-//! It is built from a scan of the catalog, a slice at a time, and then follows the catalog's changes. It is not stored.
+//! It is built a slice at a time, and then follows the table's changes. It is not stored. One scan reads the table,
+//! which is all that repairs need. Another reads the objects, and so every page; no chunk is free until it has ended.
+//!
 //! Invariant: a chunk that loses a user is added to `garbage`.
 
 use crate::catalog::{
-    Catalog, CatalogChanges, MAP_FIELD, NEXT_FIELD, decode, fields_from, get_record,
+    Catalog, CatalogChanges, CatalogTable, MAP_FIELD, NEXT_FIELD, decode, fields_from, get_record,
 };
 use crate::chunk::stripe_from;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkArena, ChunkExtent, PlacementMap};
 use crate::objects::ObjectRecord;
+use crate::page::{MemtableEntry, OBJECTS, PageRecord};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use core::mem::take;
 use core::ops::Range;
+use rayos_redis::state::system::FieldChange;
+use serde::de::DeserializeOwned;
 
 /// The number of records that one step scans, and of extents that one search for garbage passes.
 const SLICE_RECORDS: usize = 256;
+/// What the store charges for a field, besides its name and value.
+const ENTRY_BYTES: usize = 96;
 
 /// A set of chunks, as disjoint ranges. It maps the end of each range to its start.
 #[derive(Default)]
@@ -59,27 +65,72 @@ impl ChunkSet {
     }
 }
 
-/// Extents that are equal or disjoint, each with its number of records. Copies of an object share their extents.
+/// The number of records that use each chunk. Copies of an object share their extents.
 ///
-/// The key is the end, the start and the epoch. Chunk numbers have 32 bits here, because there is an entry per object.
+/// It maps the end of each run to the run. Equal neighbours are joined, so memory follows fragmentation.
 #[derive(Default)]
-struct ExtentCounts(BTreeMap<(u32, u32, u64), u32>);
+struct ExtentCounts(BTreeMap<u32, ChunkRun>);
+
+#[derive(Clone, Copy)]
+struct ChunkRun {
+    start: u32,
+    count: u32,
+    epoch: u64,
+}
 
 impl ExtentCounts {
     fn add(&mut self, extent: ChunkExtent, delta: i32) {
-        let Range { start, end } = extent.chunks();
-        let key = (end as u32, start as u32, extent.epoch);
-        let count = self.0.entry(key).or_default();
-        *count = count.saturating_add_signed(delta);
-        if *count == 0 || start == end {
-            self.0.remove(&key);
+        let (mut start, end) = (extent.first as u32, extent.chunks().end as u32);
+        self.split_at(start);
+        self.split_at(end);
+        while start < end {
+            let (count, epoch) = (0, extent.epoch);
+            let (run_end, mut run) = match self.0.range(start + 1..=end).next() {
+                Some((run_end, run)) if run.start == start => (*run_end, *run),
+                next => (
+                    next.map_or(end, |it| it.1.start),
+                    ChunkRun {
+                        start,
+                        count,
+                        epoch,
+                    },
+                ),
+            };
+            run.count = run.count.saturating_add_signed(delta);
+            match run.count {
+                0 => self.0.remove(&run_end),
+                _ => self.0.insert(run_end, run),
+            };
+            self.join_at(start);
+            start = run_end;
+        }
+        self.join_at(end);
+    }
+
+    fn split_at(&mut self, chunk: u32) {
+        if let Some((_, right)) = self.0.range_mut(chunk + 1..).next()
+            && right.start < chunk
+        {
+            let left = *right;
+            right.start = chunk;
+            self.0.insert(chunk, left);
         }
     }
 
-    /// The extents that end after `chunk`, each with its epoch.
+    fn join_at(&mut self, chunk: u32) {
+        let mut runs = self.0.range_mut(chunk..).map(|it| it.1);
+        if let (Some(left), Some(right)) = (runs.next(), runs.next())
+            && (right.start, right.count, right.epoch) == (chunk, left.count, left.epoch)
+        {
+            right.start = left.start;
+            self.0.remove(&chunk);
+        }
+    }
+
+    /// The runs that end after `chunk`, each with its epoch.
     fn extents_from(&self, chunk: u64) -> impl Iterator<Item = (Range<u64>, u64)> {
-        let extents = self.0.range((chunk as u32 + 1, 0, 0)..);
-        extents.map(|(&(end, start, epoch), _)| {
+        let runs = self.0.range(chunk as u32 + 1..);
+        runs.map(|(&end, &ChunkRun { start, epoch, .. })| {
             #[cfg(test)]
             crate::tests::count_visit();
             (start.into()..end.into(), epoch)
@@ -98,7 +149,7 @@ struct Reservations {
 }
 
 impl Reservations {
-    fn read(catalog: &Catalog) -> ObjectStoreResult<Self> {
+    fn read(catalog: &CatalogTable) -> ObjectStoreResult<Self> {
         let map: PlacementMap =
             get_record(catalog, MAP_FIELD)?.ok_or(ObjectStoreError::NoCatalog)?;
         let mut leases = Vec::new();
@@ -123,24 +174,46 @@ impl Reservations {
 /// The chunks that a comparison of replicas covers.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Coverage {
-    /// Volumes, objects, parts and leases.
+    /// Volumes, objects, parts, pages and leases.
     Used,
-    /// Volumes, and the objects and parts that not every replica has acknowledged.
+    /// Volumes, and the objects, parts and pages that not every replica has acknowledged.
     Unconfirmed,
 }
 
 #[derive(Default)]
+struct ScanCursor {
+    next_field: Vec<u8>,
+    is_complete: bool,
+}
+
+impl ScanCursor {
+    fn has_passed(&self, field: &[u8]) -> bool {
+        self.is_complete || *field < *self.next_field
+    }
+
+    fn pass(&mut self, field: &[u8]) {
+        self.next_field = [field, &[0]].concat();
+    }
+}
+
+#[derive(Default)]
 pub struct SpaceMap {
+    /// Objects, parts and pages.
     objects: ExtentCounts,
+    /// The unconfirmed objects and parts in the table.
     unconfirmed: ExtentCounts,
+    /// What the pages report as unconfirmed. The reports overlap widely, so this only grows until none is left.
+    unconfirmed_in_pages: ChunkSet,
+    unconfirmed_page_count: usize,
     pub(crate) unconfirmed_fields: BTreeSet<Box<[u8]>>,
     /// `None` if one of their records cannot be decoded.
     reservations: Option<Reservations>,
-    /// The number of objects and parts that cannot be decoded.
+    /// The number of records that cannot be decoded.
     unreadable: usize,
-    /// The scan has passed the fields before this one.
-    next_field: Vec<u8>,
-    is_complete: bool,
+    table_scan: ScanCursor,
+    object_scan: ScanCursor,
+    /// What the `o/` fields take of the store's quota.
+    pub(crate) memtable_bytes: usize,
     /// Chunks that may be unused, and may still have data on this node's disk.
     pub(crate) garbage: ChunkSet,
     /// Whether an upload may have lost its bucket, or a part its upload.
@@ -148,74 +221,158 @@ pub struct SpaceMap {
 }
 
 impl SpaceMap {
-    /// Applies the changes since the last call, and continues the scan. Starts over if the changes are unknown.
-    pub fn update(&mut self, catalog: &Catalog, changes: Option<CatalogChanges>) {
+    /// Applies the changes since the last call, and continues the table's scan. Starts over if the changes are unknown.
+    pub fn update(&mut self, catalog: &CatalogTable, changes: Option<CatalogChanges>) {
         if changes.is_none() {
             *self = Self::default();
         }
         let mut has_new_reservations = false;
-        for (field, old) in changes.unwrap_or_default() {
-            let new = catalog.get(&field);
-            match &*field {
-                [b'w', b'/', ..] => has_new_reservations = true,
-                [b'b' | b'u', b'/', ..] => self.may_have_orphans = true,
-                it if it == MAP_FIELD.as_bytes() || it == NEXT_FIELD.as_bytes() => {
-                    has_new_reservations = true;
-                }
-                it if self.is_complete || *it < *self.next_field => {
-                    for (record, delta) in [(old.as_ref(), -1), (new, 1)] {
-                        self.count(it, record.map(|it| &**it), delta);
+        for update in changes.unwrap_or_default() {
+            let is_compaction = update.iter().any(|it| it.field.starts_with(b"i/"));
+            for FieldChange { field, old, new } in &update {
+                match &**field {
+                    [b'w', b'/', ..] => has_new_reservations = true,
+                    [b'b' | b'u', b'/', ..] => self.may_have_orphans = true,
+                    [b'o', b'/', ..] if !is_compaction => {
+                        self.on_object_change(field, old.as_deref(), new.as_deref());
                     }
+                    it if it == MAP_FIELD.as_bytes() || it == NEXT_FIELD.as_bytes() => {
+                        has_new_reservations = true;
+                    }
+                    _ => {}
                 }
-                _ => {}
+                if self.table_scan.has_passed(field) {
+                    old.iter().for_each(|it| self.count_field(field, it, -1));
+                    new.iter().for_each(|it| self.count_field(field, it, 1));
+                }
             }
         }
-        if !self.is_complete {
-            self.scan(catalog);
-            has_new_reservations = self.is_complete;
+        if !self.table_scan.is_complete {
+            self.scan_table(catalog);
+            has_new_reservations = self.table_scan.is_complete;
         }
         if has_new_reservations {
             self.read_reservations(catalog);
         }
     }
 
-    fn scan(&mut self, catalog: &Catalog) {
-        let start = take(&mut self.next_field);
-        let mut fields = fields_from(catalog, &start);
-        for (field, record) in fields.by_ref().take(SLICE_RECORDS) {
-            self.count(field, Some(record), 1);
+    fn scan_table(&mut self, catalog: &CatalogTable) {
+        let mut fields = fields_from(catalog, &self.table_scan.next_field);
+        for (field, value) in fields.by_ref().take(SLICE_RECORDS) {
+            self.count_field(field, value, 1);
+            self.table_scan.pass(field);
         }
-        match fields.next() {
-            Some((field, _)) => self.next_field = field.into(),
-            None => (self.is_complete, self.may_have_orphans) = (true, true),
+        if fields.next().is_none() {
+            (self.table_scan.is_complete, self.may_have_orphans) = (true, true);
         }
     }
 
-    fn count(&mut self, field: &[u8], record: Option<&[u8]>, delta: i32) {
-        let ([b'o' | b'p', b'/', ..], Some(record)) = (field, record) else {
-            return;
+    /// Continues the scan of the objects. `catalog` must have the table of the last update.
+    pub fn scan_objects(&mut self, catalog: &Catalog<'_>) -> ObjectStoreResult<()> {
+        let (first, mut count) = (self.object_scan.next_field.clone(), 0);
+        let stop = catalog.find_map(OBJECTS, &first, |(field, record)| {
+            let extents = self.decode_counted(record, 1);
+            self.count_extents(extents.unwrap_or_default(), 1);
+            self.object_scan.pass(field);
+            count += 1;
+            (count == SLICE_RECORDS / 4).then_some(())
+        });
+        self.object_scan.is_complete = stop == Ok(None);
+        // End the lookup after any progress, so that it unpins its page.
+        if count > 0 { Ok(()) } else { stop.map(drop) }
+    }
+
+    fn on_object_change(&mut self, field: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) {
+        // The scan will count the object that it finds, but the old data must still wait for its readers.
+        let delta = i32::from(self.object_scan.has_passed(field));
+        let [old, new] = [old, new].map(|it| it.map(MemtableEntry::parse));
+        let added = new
+            .as_ref()
+            .and_then(|it| self.decode_counted(it.record, delta));
+        let removed = match old {
+            Some(old) => self.decode_counted(old.record, -delta),
+            None => new.and_then(|it| it.hidden),
         };
-        let Ok((object, _)) = decode::<ObjectRecord>(record) else {
-            self.unreadable = self.unreadable.saturating_add_signed(delta as isize);
-            return;
-        };
-        if delta < 0 {
-            self.unconfirmed_fields.remove(field);
-        } else if !object.is_replicated {
-            self.unconfirmed_fields.insert(field.into());
-        }
-        for extent in object.extents {
-            self.objects.add(extent, delta);
-            if !object.is_replicated {
-                self.unconfirmed.add(extent, delta);
+        self.count_extents(removed.unwrap_or_default(), -delta);
+        self.count_extents(added.unwrap_or_default(), delta);
+    }
+
+    /// Counts a field of the table, except for the chunks that an object uses.
+    fn count_field(&mut self, field: &[u8], value: &[u8], delta: i32) {
+        let is_unconfirmed = match field {
+            [b'i', b'/', ..] => self.count_page(value, delta),
+            [b'o', b'/', ..] => {
+                let bytes = (ENTRY_BYTES + field.len() + value.len()) as isize * delta as isize;
+                self.memtable_bytes = self.memtable_bytes.saturating_add_signed(bytes);
+                self.count_unconfirmed(MemtableEntry::parse(value).record, delta)
             }
-            if delta < 0 {
+            [b'p', b'/', ..] => {
+                let extents = self.decode_counted(value, delta);
+                self.count_extents(extents.unwrap_or_default(), delta);
+                self.count_unconfirmed(value, delta)
+            }
+            _ => false,
+        };
+        if is_unconfirmed && delta > 0 {
+            self.unconfirmed_fields.insert(field.into());
+        } else if is_unconfirmed {
+            self.unconfirmed_fields.remove(field);
+        }
+    }
+
+    /// Returns whether the page reports unconfirmed chunks.
+    fn count_page(&mut self, record: &[u8], delta: i32) -> bool {
+        let Some(page) = self.decode_counted::<PageRecord>(record, delta) else {
+            return false;
+        };
+        self.count_extents([page.extent].into(), delta);
+        if page.unconfirmed.is_empty() {
+            return false;
+        }
+        let (chunks, count) = (
+            &mut self.unconfirmed_in_pages,
+            &mut self.unconfirmed_page_count,
+        );
+        *count = count.saturating_add_signed(delta as isize);
+        match count {
+            0 => *chunks = ChunkSet::default(),
+            _ => page
+                .unconfirmed
+                .iter()
+                .for_each(|it| chunks.insert(it.chunks())),
+        }
+        true
+    }
+
+    /// Returns whether the object or part is unconfirmed.
+    fn count_unconfirmed(&mut self, record: &[u8], delta: i32) -> bool {
+        let object = self.decode_counted::<ObjectRecord>(record, delta);
+        let object = object.filter(|it| !it.is_replicated);
+        for extent in object.iter().flat_map(|it| &it.extents) {
+            self.unconfirmed.add(*extent, delta);
+        }
+        object.is_some()
+    }
+
+    fn count_extents(&mut self, extents: Vec<ChunkExtent>, delta: i32) {
+        for extent in extents {
+            self.objects.add(extent, delta);
+            if delta <= 0 {
                 self.garbage.insert(extent.chunks());
             }
         }
     }
 
-    fn read_reservations(&mut self, catalog: &Catalog) {
+    /// Decodes a record, or counts it as unreadable unless it is a tombstone's.
+    fn decode_counted<T: DeserializeOwned>(&mut self, record: &[u8], delta: i32) -> Option<T> {
+        let value = decode(record).ok().map(|it| it.0);
+        if value.is_none() && !record.is_empty() {
+            self.unreadable = self.unreadable.saturating_add_signed(delta as isize);
+        }
+        value
+    }
+
+    fn read_reservations(&mut self, catalog: &CatalogTable) {
         let old = core::mem::replace(&mut self.reservations, Reservations::read(catalog).ok());
         match (old, &self.reservations) {
             (Some(old), Some(new)) => {
@@ -228,25 +385,39 @@ impl SpaceMap {
         }
     }
 
-    pub const fn is_complete(&self) -> bool {
-        self.is_complete
+    pub const fn has_scanned_table(&self) -> bool {
+        self.table_scan.is_complete
     }
 
-    /// Fails unless the user of every chunk is known.
+    pub const fn has_scanned_objects(&self) -> bool {
+        self.object_scan.is_complete
+    }
+
+    /// Fails while a chunk without a known user may belong to an object.
+    fn check_objects(&self) -> ObjectStoreResult<()> {
+        self.has_scanned_objects()
+            .then_some(())
+            .ok_or(ObjectStoreError::NoCatalog)
+    }
+
+    /// Fails unless the whole table is known.
     fn reservations(&self) -> ObjectStoreResult<&Reservations> {
         match &self.reservations {
-            _ if !self.is_complete => Err(ObjectStoreError::NoCatalog),
+            _ if !self.has_scanned_table() => Err(ObjectStoreError::NoCatalog),
             Some(reservations) if self.unreadable == 0 => Ok(reservations),
             _ => Err(ObjectStoreError::OtherVersion),
         }
     }
 
-    /// The epoch of the object, part or lease that contains `chunk`.
+    /// The epoch of the object, part, page or lease that contains `chunk`.
     pub fn epoch_at(&self, chunk: u64) -> ObjectStoreResult<Option<u64>> {
         let leases = self.reservations()?.leases.iter();
         let object = self.objects.extents_from(chunk).take(1);
         let mut extents = object.chain(leases.map(|it| (it.chunks(), it.epoch)));
-        Ok(extents.find(|it| it.0.contains(&chunk)).map(|it| it.1))
+        match extents.find(|it| it.0.contains(&chunk)) {
+            Some((_, epoch)) => Ok(Some(epoch)),
+            None => self.check_objects().map(|()| None),
+        }
     }
 
     /// Finds the first stripe of `shard`, from `chunk` on, that has covered chunks. Returns the ranges of these chunks,
@@ -258,16 +429,23 @@ impl SpaceMap {
         mut chunk: u64,
     ) -> ObjectStoreResult<Vec<Range<u64>>> {
         let reservations = self.reservations()?;
-        let (objects, leases) = match coverage {
-            Coverage::Used => (&self.objects, &reservations.leases[..]),
-            Coverage::Unconfirmed => (&self.unconfirmed, &[][..]),
-        };
-        let others = || {
-            let extents = reservations.volumes.iter().chain(leases);
-            extents.map(ChunkExtent::chunks)
+        // Moves and scrubs do not wait for a page that cannot be read: they cover all that may be allocated.
+        let mut unknown = ChunkSet::default();
+        if !self.has_scanned_objects() {
+            unknown.insert(0..reservations.rest.start.min(reservations.chunk_count));
+            unknown.insert(reservations.rest.end..reservations.chunk_count);
+        }
+        let (objects, leases, paged) = match coverage {
+            Coverage::Used => (&self.objects, &reservations.leases[..], &unknown),
+            Coverage::Unconfirmed => (&self.unconfirmed, &[][..], &self.unconfirmed_in_pages),
         };
         loop {
             let stripe = stripe_from(shard, chunk);
+            let others = || {
+                let extents = reservations.volumes.iter().chain(leases);
+                let paged = paged.ranges_from(stripe.start).take(stripe.clone().count());
+                extents.map(ChunkExtent::chunks).chain(paged)
+            };
             let objects = || objects.extents_from(stripe.start).map(|it| it.0);
             let later = others().filter(|it| it.end > stripe.start && !it.is_empty());
             match objects().take(1).chain(later).map(|it| it.start).min() {
@@ -289,6 +467,7 @@ impl SpaceMap {
 
     /// Examines a slice at the start of `window`. Returns the chunks that are in use there, and the end of the slice.
     fn used_slice(&self, window: Range<u64>) -> ObjectStoreResult<(ChunkSet, u64)> {
+        self.check_objects()?;
         let (mut used, mut end) = (ChunkSet::default(), window.end);
         self.reservations()?.ranges().for_each(|it| used.insert(it));
         let objects = self.objects.extents_from(window.start).map(|it| it.0);

@@ -52,6 +52,10 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
     ("mesh", mesh),
     ("diststore-catalog", diststore_catalog),
+    ("diststore-page", |it| {
+        let page = catalog::CatalogPage::parse(it.into())?;
+        page.rows_from(b"o/b/k").last().map(drop)
+    }),
     ("diststore-chunk", |it| {
         rayos_objects::StampedBlocks::parse(it)?
             .is_intact()
@@ -182,8 +186,14 @@ fn diststore_catalog(input: &[u8]) -> Option<()> {
         );
     }
     let mut space = rayos_objects::space::SpaceMap::default();
-    while !space.is_complete() {
+    while !space.has_scanned_table() {
         space.update(&table, Some(catalog::CatalogChanges::new()));
+    }
+    let cache = catalog::PageCache::default();
+    while !space.has_scanned_objects() {
+        space
+            .scan_objects(&catalog::Catalog::new(&table, &cache))
+            .ok()?;
     }
     accepted(space.epoch_at(1));
     let mut map: rayos_objects::PlacementMap =

@@ -20,7 +20,7 @@ use rayos_base::report::ByteCount;
 use rayos_base::wall_time::WallTime;
 use rayos_config::{CONFIG_BYTES_MAX, Configuration, Visibility};
 use rayos_fat::files::FileAction;
-use rayos_objects::{catalog, node::ObjectNode};
+use rayos_objects::node::ObjectNode;
 
 pub(super) type Writer<'a> = ArchiveWriter<'a, TargetBackend>;
 pub(super) type Reader<'a> = ArchiveReader<'a, TargetBackend>;
@@ -161,17 +161,21 @@ pub(super) async fn verify(
 async fn check_blank(task: &mut TaskContext, options: &BackupOptions) -> Result {
     let has_keys = !options.is_local && store::count_keys(task).await? > 0;
     let node = object_node(task).await?.filter(|_| !options.is_local);
+    let list = async |it: ObjectNode| it.list_records("o/", String::new(), String::new()).await;
+    let has_objects = match &node {
+        Some(node) if !options.is_forced => !node.spawn(list).await??.is_empty(),
+        _ => false,
+    };
     task.with(|cx, _| {
         if let Some(name) = cx.get::<Containers>().open_volume() {
             return Err(format!("volume {name} is in use; stop its containers first").into());
         }
-        let object = catalog_of(cx).and_then(|it| catalog::records_with_prefix(it, "o/").next());
         let found = match node {
             _ if options.is_forced => return Ok(()),
             _ if has_keys => "the store has keys",
             _ if !volumes::list(cx).is_empty() => "this node has volumes",
             _ if !Containers::volume_directories(cx).is_empty() => "containers use volumes",
-            Some(it) if object.is_some() || !it.map().volumes.is_empty() => {
+            Some(it) if has_objects || !it.map().volumes.is_empty() => {
                 "distributed storage has data"
             }
             _ => return Ok(()),

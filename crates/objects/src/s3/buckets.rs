@@ -1,15 +1,18 @@
 //! S3 requests on buckets.
 
 use super::conditions::{has_size_and_time, lists_etag};
-use super::exchange::{S3Call, S3Request, decode as unescape, encode};
+use super::exchange::{S3Call, S3Exchange, S3Request, decode as unescape, encode};
 use super::xml::{XmlWriter, element_text, elements};
-use super::{AccessKey, MALFORMED_XML, NO_VERSION, S3Error};
-use crate::catalog::{Catalog, CatalogEdit, decode, get_record};
+use super::{AccessKey, MALFORMED_XML, NO_VERSION, S3Error, S3Result};
+use crate::catalog::{Catalog, CatalogEdit, LOOKUP_PAGES, decode};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::objects::{ListingQuery, ObjectRecord};
 use alloc::collections::BTreeMap;
 use alloc::format;
+use alloc::rc::Rc;
 use alloc::string::String;
+use alloc::vec::Vec;
+use core::cell::Cell;
 use core::net::Ipv4Addr;
 
 const DELETIONS_MAX: usize = 1000;
@@ -22,7 +25,7 @@ const BAD_NAME: S3Error = S3Error(
 pub(crate) fn list_buckets(
     key: &AccessKey,
     request: &S3Request,
-    catalog: &Catalog,
+    catalog: &Catalog<'_>,
 ) -> ObjectStoreResult<XmlWriter> {
     let page = ListingQuery {
         prefix: request.parameter("prefix"),
@@ -35,12 +38,12 @@ pub(crate) fn list_buckets(
     if let Some(allowed) = &key.buckets {
         let is_listed = |it: &&String| it.starts_with(page.prefix) && it.as_str() > page.after;
         for name in allowed.iter().filter(is_listed) {
-            let created_secs = get_record::<u64>(catalog, &format!("b/{name}"))?;
+            let created_secs = catalog.get_record::<u64>(&format!("b/{name}"))?;
             buckets.extend(created_secs.map(|it| (name.clone(), it)));
         }
     } else {
         let records;
-        (records, has_more) = page.list(catalog, "b/");
+        (records, has_more) = page.list(catalog, "b/")?;
         for (name, record) in records {
             buckets.insert(name.into(), decode(record.unwrap_or_default())?.0);
         }
@@ -65,12 +68,15 @@ pub(crate) fn list_buckets(
 }
 
 /// Answers that versioning was never enabled.
-pub(crate) fn versioning(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+pub(crate) fn versioning(
+    request: &S3Request,
+    catalog: &Catalog<'_>,
+) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(catalog)?;
     Ok(XmlWriter::new("VersioningConfiguration"))
 }
 
-pub(crate) fn location(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+pub(crate) fn location(request: &S3Request, catalog: &Catalog<'_>) -> ObjectStoreResult<XmlWriter> {
     request
         .name
         .check_bucket(catalog)
@@ -98,31 +104,54 @@ pub(crate) fn delete(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreRe
         .map(|()| XmlWriter::default())
 }
 
-pub(crate) fn delete_objects(
-    call: &S3Call,
-    edit: &mut CatalogEdit<'_>,
-) -> ObjectStoreResult<XmlWriter> {
-    call.request.name.check_bucket(edit.catalog)?;
-    let mut xml = XmlWriter::new("DeleteResult");
-    let is_quiet = elements(&call.body, "Quiet") == ["true"];
-    let objects = elements(&call.body, "Object");
-    if !(1..=DELETIONS_MAX).contains(&objects.len()) {
-        return Err(MALFORMED_XML.into());
-    }
-    for object in objects {
-        let key = element_text(object, "Key").ok_or(MALFORMED_XML)?;
-        let field = call.request.name.catalog_field() + &key;
-        if let Some(S3Error(_, code, text)) = deletion_error(object, &field, edit)? {
-            let error = xml.open("Error").add("Key", &key);
-            error.add("Code", &code).add("Message", &text).close();
-            continue;
+impl S3Exchange {
+    /// Deletes in several transactions, because each key may be on another page of the catalog.
+    pub(crate) async fn delete_objects(&mut self) -> S3Result {
+        let body = self.read_text().await?;
+        let is_quiet = elements(&body, "Quiet") == ["true"];
+        let entries = elements(&body, "Object");
+        if !(1..=DELETIONS_MAX).contains(&entries.len()) {
+            return Err(MALFORMED_XML);
         }
-        edit.remove(&field);
-        if !is_quiet {
-            xml.open("Deleted").add("Key", &key).close();
+        let objects = entries
+            .into_iter()
+            .map(|it| Some((element_text(it, "Key")?, it.into())));
+        let objects: Vec<_> = objects.collect::<Option<_>>().ok_or(MALFORMED_XML)?;
+        let mut xml = XmlWriter::new("DeleteResult");
+        for batch in objects.chunks(LOOKUP_PAGES) {
+            for ((key, _), error) in batch.iter().zip(self.delete_batch(batch.into()).await?) {
+                if let Some(S3Error(_, code, text)) = error {
+                    let error = xml.open("Error").add("Key", key);
+                    error.add("Code", &code).add("Message", &text).close();
+                } else if !is_quiet {
+                    xml.open("Deleted").add("Key", key).close();
+                }
+            }
         }
+        self.send_xml(200, "", xml).await
     }
-    Ok(xml)
+
+    /// Takes keys with their entries in the request, and returns the error of each.
+    async fn delete_batch(&self, batch: Vec<(String, String)>) -> S3Result<Vec<Option<S3Error>>> {
+        let (request, errors) = (self.request.clone(), Rc::<Cell<Vec<_>>>::default());
+        let result = errors.clone();
+        let delete = move |edit: &mut CatalogEdit<'_>| {
+            request.name.check_bucket(edit.catalog)?;
+            let mut errors = Vec::new();
+            for (key, entry) in &batch {
+                let field = request.name.catalog_field() + key;
+                let error = deletion_error(entry, &field, edit)?;
+                if error.is_none() {
+                    edit.remove(&field);
+                }
+                errors.push(error);
+            }
+            result.set(errors);
+            Ok(())
+        };
+        self.node.catalog.edit(delete).await?;
+        Ok(errors.take())
+    }
 }
 
 /// Checks the version and the conditions in one entry of a DeleteObjects request.
@@ -188,7 +217,10 @@ fn echo_listing(request: &S3Request, kind: ListingKind, limit: usize) -> XmlWrit
 }
 
 /// Handles both versions of ListObjects, and ListObjectVersions.
-pub(crate) fn list_objects(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+pub(crate) fn list_objects(
+    request: &S3Request,
+    catalog: &Catalog<'_>,
+) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(catalog)?;
     let token = unescape(request.parameter("continuation-token")).unwrap_or_default();
     let (kind, after) = match request.parameter("list-type") {
@@ -211,7 +243,7 @@ pub(crate) fn list_objects(request: &S3Request, catalog: &Catalog) -> ObjectStor
     let has_owners = kind != ListingKind::V2 || request.parameter("fetch-owner") == "true";
     let mut xml = echo_listing(request, kind, page.limit);
     let ((mut names, has_more), mut last, mut count) =
-        (page.list(catalog, &request.name.catalog_field()), "", 0);
+        (page.list(catalog, &request.name.catalog_field())?, "", 0);
     while !xml.is_full()
         && let Some((name, record)) = names.pop_first()
     {

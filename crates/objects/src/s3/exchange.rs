@@ -338,7 +338,7 @@ impl S3Exchange {
 
     pub(crate) async fn query(
         &mut self,
-        query: fn(&S3Request, &Catalog) -> ObjectStoreResult<XmlWriter>,
+        query: fn(&S3Request, &Catalog<'_>) -> ObjectStoreResult<XmlWriter>,
     ) -> S3Result {
         let request = self.request.clone();
         let xml = self
@@ -356,11 +356,15 @@ impl S3Exchange {
             .await
     }
 
-    /// Reads the request's document, and runs `mutate` as a transaction.
-    pub(crate) async fn edit(&mut self, mutate: Mutation) -> S3Result<XmlWriter> {
+    pub(crate) async fn read_text(&mut self) -> S3Result<String> {
         let body = self.read_document(TOO_LONG).await?;
         self.finish_body(&Md5::digest(&body)).await?;
-        let body = String::from_utf8(body).map_err(|_| MALFORMED)?;
+        String::from_utf8(body).map_err(|_| MALFORMED)
+    }
+
+    /// Reads the request's document, and runs `mutate` as a transaction.
+    pub(crate) async fn edit(&mut self, mutate: Mutation) -> S3Result<XmlWriter> {
+        let body = self.read_text().await?;
         let xml = Rc::<Cell<XmlWriter>>::default();
         let call = S3Call {
             node: self.node.clone(),

@@ -205,7 +205,7 @@ impl S3Exchange {
             ("DELETE", "") => self.mutate(buckets::delete).await,
             ("POST", "delete") => {
                 self.body.expect_checksum(&self.request, None)?;
-                self.mutate(buckets::delete_objects).await
+                self.delete_objects().await
             }
             _ => Err(UNSUPPORTED),
         }

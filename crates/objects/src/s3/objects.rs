@@ -64,7 +64,7 @@ pub(crate) fn delete(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreRe
 }
 
 /// Answers that an object has no tags. The AWS CLI asks before it copies a large object.
-pub(crate) fn tagging(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+pub(crate) fn tagging(request: &S3Request, catalog: &Catalog<'_>) -> ObjectStoreResult<XmlWriter> {
     request.name.find_record(catalog)?;
     let mut xml = XmlWriter::new("Tagging");
     xml.open("TagSet");

@@ -101,7 +101,8 @@ impl S3Exchange {
         let request = self.request.clone();
         let algorithm = self.node.catalog.look_up(move |catalog| {
             request.name.check_bucket(catalog)?;
-            let upload: ObjectRecord = catalog::get_record(catalog, &upload(&request))?
+            let upload: ObjectRecord = catalog
+                .get_record(&upload(&request))?
                 .ok_or(ObjectStoreError::NoUpload)?;
             Ok(upload.attributes.algorithm())
         });
@@ -302,11 +303,15 @@ pub(crate) fn abort(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreRes
         .map(|()| XmlWriter::default())
 }
 
-pub(crate) fn list_parts(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+pub(crate) fn list_parts(
+    request: &S3Request,
+    catalog: &Catalog<'_>,
+) -> ObjectStoreResult<XmlWriter> {
     let (upload, mut xml) = (upload(request), result_xml("ListPartsResult", request));
-    let ObjectRecord { attributes, .. } =
-        catalog::get_record(catalog, &upload)?.ok_or(ObjectStoreError::NoUpload)?;
-    let numbers = catalog::records_with_prefix(catalog, "p/").filter_map(|(name, _)| {
+    let ObjectRecord { attributes, .. } = catalog
+        .get_record(&upload)?
+        .ok_or(ObjectStoreError::NoUpload)?;
+    let numbers = catalog::records_with_prefix(catalog.table, "p/").filter_map(|(name, _)| {
         name.split_once('/')
             .filter(|it| it.1 == upload)?
             .0
@@ -326,8 +331,7 @@ pub(crate) fn list_parts(request: &S3Request, catalog: &Catalog) -> ObjectStoreR
     }
     while number < highest && left > 0 && !xml.is_full() {
         number += 1;
-        if let Some(object) = catalog::get_record::<ObjectRecord>(catalog, &part(&upload, number))?
-        {
+        if let Some(object) = catalog.get_record::<ObjectRecord>(&part(&upload, number))? {
             xml.open("Part")
                 .add("PartNumber", &number)
                 .add_object(&object)
@@ -342,7 +346,10 @@ pub(crate) fn list_parts(request: &S3Request, catalog: &Catalog) -> ObjectStoreR
 }
 
 /// Lists uploads in the order of their IDs.
-pub(crate) fn list_uploads(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+pub(crate) fn list_uploads(
+    request: &S3Request,
+    catalog: &Catalog<'_>,
+) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(catalog)?;
     // Grouping needs the order of the keys.
     if !request.parameter("delimiter").is_empty() {
@@ -359,7 +366,7 @@ pub(crate) fn list_uploads(request: &S3Request, catalog: &Catalog) -> ObjectStor
         limit: request.page_limit("max-uploads")?.min(100),
         ..ListingQuery::default()
     };
-    let (uploads, has_more) = page.list(catalog, &format!("u/{}/", request.name.bucket));
+    let (uploads, has_more) = page.list(catalog, &format!("u/{}/", request.name.bucket))?;
     let (mut xml, mut id, mut key) = (XmlWriter::new("ListMultipartUploadsResult"), "", "");
     for (name, record) in uploads {
         (id, key) = name.split_once('/').unwrap_or_default();

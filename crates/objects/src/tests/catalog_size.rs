@@ -1,9 +1,10 @@
 //! The catalog is ordered, and its operations cost the same at any size.
 
-use super::simulation::Simulation;
+use super::simulation::{Simulation, apply};
 use super::visits;
 use crate::catalog::{
-    Catalog, CatalogChanges, CatalogSwap, MAP_FIELD, NEXT_FIELD, encode, records_with_prefix,
+    Catalog, CatalogChanges, CatalogSwap, CatalogTable, MAP_FIELD, NEXT_FIELD, PageCache, encode,
+    records_with_prefix,
 };
 use crate::chunk::{CHUNK_BYTES, CHUNK_COUNT, shard_of};
 use crate::error::ObjectStoreError;
@@ -23,6 +24,7 @@ fn object(first: u64, chunks: u64, is_replicated: bool) -> Vec<u8> {
             bytes,
             epoch: 1,
         }],
+        etag: "0".repeat(32),
         is_replicated,
         ..ObjectRecord::default()
     })
@@ -46,8 +48,20 @@ fn sim_with_objects(count: u64) -> Simulation {
 /// The visits of a page, a page of folders, the deletion of a bucket, and a PUT with the garbage collection after it.
 fn costs(count: u64) -> [u64; 4] {
     let mut sim = sim_with_objects(count);
+    sim.memtable_bytes_max =
+        short_or_long(1 << 18, crate::DISTSTORE_MEMTABLE_BYTES as u64) as usize;
+    assert!(sim.run_until(600, |it| it.catalog.size_bytes()
+        < it.memtable_bytes_max / 8 * 9));
+    sim.crash(0);
+    sim.boot(0);
     sim.run_for(20_000);
     assert!(sim.is_healthy());
+    let before = visits();
+    sim.node(0).catalog.space.borrow().largest_free().unwrap();
+    assert!(
+        visits() - before < count / 100,
+        "the space map has too many runs"
+    );
     let name = || ObjectName::parse("big/5/5");
     let page = |sim: &mut Simulation, delimiter, length| {
         let query = ListingQuery {
@@ -56,7 +70,11 @@ fn costs(count: u64) -> [u64; 4] {
             limit: 100,
             ..ListingQuery::default()
         };
-        assert_eq!(query.list(&sim.catalog, "o/big/").0.len(), length);
+        let list = move |it: &Catalog<'_>| Ok(query.list(it, "o/big/")?.0.len());
+        assert_eq!(
+            sim.run_on(0, async |it| it.catalog.look_up(list).await),
+            Ok(length)
+        );
     };
     let actions: [&dyn Fn(&mut Simulation); 4] = [
         &|sim| page(sim, "", 100),
@@ -100,7 +118,7 @@ fn pages_list_each_name_and_common_prefix_once_for_any_seed() {
                 .collect()
         };
         let (prefix, delimiter, mut after) = (text(2), text(2), text(2));
-        let (mut catalog, mut expected) = (Catalog::ordered_by_name(), BTreeSet::new());
+        let (mut catalog, mut expected) = (CatalogTable::ordered_by_name(), BTreeSet::new());
         for key in (0..100).map(|_| text(5)) {
             for folder in ["o/a/", "o/b/", "o/c/"] {
                 catalog.insert([folder, &key].concat().as_bytes(), [1].into());
@@ -118,7 +136,8 @@ fn pages_list_each_name_and_common_prefix_once_for_any_seed() {
                 after: &after,
                 limit: 3,
             };
-            let (page, has_more) = query.list(&catalog, "o/b/");
+            let cache = PageCache::default();
+            let (page, has_more) = query.list(&Catalog::new(&catalog, &cache), "o/b/").unwrap();
             for name in page.keys() {
                 after = expected.pop_first().unwrap();
                 assert_eq!(*name, after);
@@ -135,7 +154,7 @@ fn pages_list_each_name_and_common_prefix_once_for_any_seed() {
 fn the_space_map_follows_changes_during_and_after_its_scan_for_any_seed() {
     const SLOTS: u64 = 2000;
     for seed in seeds(0..4) {
-        let (mut prng, mut catalog) = (Prng::new(seed), Catalog::ordered_by_name());
+        let (mut prng, mut catalog) = (Prng::new(seed), CatalogTable::ordered_by_name());
         let map = PlacementMap::new(1, 1, 3 * SLOTS);
         catalog.insert(MAP_FIELD.as_bytes(), encode(&map).into());
         catalog.insert(NEXT_FIELD.as_bytes(), encode(&map.chunks).into());
@@ -143,16 +162,24 @@ fn the_space_map_follows_changes_during_and_after_its_scan_for_any_seed() {
         let mut slots = BTreeMap::new();
         for step in 0..8000 {
             let (field, slot) = (format!("o/b/{}", prng.below(SLOTS)), prng.below(SLOTS));
-            let old = match prng.one_in(4) {
-                true => slots.remove(&field).and(catalog.remove(field.as_bytes())),
-                false => {
-                    slots.insert(field.clone(), slot);
-                    catalog.insert(field.as_bytes(), object(3 * slot, 3, slot % 2 == 0).into())
-                }
+            let record = if prng.one_in(4) {
+                slots.remove(&field);
+                Vec::new()
+            } else {
+                slots.insert(field.clone(), slot);
+                object(3 * slot, 3, slot % 2 == 0)
             };
-            changes.entry(field.as_bytes().into()).or_insert(old);
+            let swap = CatalogSwap {
+                writes: vec![(field, record)],
+                ..CatalogSwap::default()
+            };
+            apply(&mut catalog, &swap, &mut changes);
             if step > 4000 && step % 100 == 99 {
                 space.update(&catalog, Some(take(&mut changes)));
+                if !space.has_scanned_objects() {
+                    let cache = PageCache::default();
+                    space.scan_objects(&Catalog::new(&catalog, &cache)).unwrap();
+                }
             }
         }
         let used: BTreeSet<_> = slots.values().flat_map(|it| 3 * it..3 * it + 3).collect();

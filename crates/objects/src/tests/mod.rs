@@ -2,6 +2,7 @@
 
 mod catalog_size;
 mod history;
+mod pages;
 mod puts;
 mod runs;
 pub(crate) mod simulation;
@@ -57,6 +58,14 @@ fn read(sim: &mut Simulation, host: usize, id: u64) -> Result<u8, ObjectStoreErr
 fn random_runs_are_linearizable_and_heal_for_any_seed() {
     let runs = seeds(0..24).map(|seed| runs::run(seed, None).unwrap_or_else(|why| panic!("{why}")));
     println!("{} operations", runs.sum::<u64>());
+}
+
+#[test]
+fn random_runs_with_pages_are_linearizable_and_heal_for_any_seed() {
+    for seed in seeds(0..8) {
+        let memtable_bytes = [0, 200][seed as usize / 2 % 2];
+        runs::run_with_memtable(seed, None, memtable_bytes).unwrap();
+    }
 }
 
 #[test]
@@ -225,7 +234,10 @@ fn a_node_that_comes_back_compares_only_the_objects_that_it_may_have_missed() {
 fn an_object_is_compared_no_more_once_all_replicas_have_it() {
     let mut sim = Simulation::new(1, 3, &PlacementMap::new(1, 3, CHUNK_COUNT));
     let name = || ObjectName::parse("bucket/missed");
-    let is_confirmed = |sim: &Simulation| name().find_record(&sim.catalog).unwrap().is_replicated;
+    let is_confirmed = |sim: &Simulation| {
+        let record = catalog::get_record::<ObjectRecord>(&sim.catalog, &name().catalog_field());
+        record.unwrap().unwrap().is_replicated
+    };
     sim.hosts[2].is_full = true;
     let put =
         async move |it: node::ObjectNode| it.put_object(name(), &vec![7; 40 * CHUNK_BYTES]).await;

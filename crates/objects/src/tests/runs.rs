@@ -2,12 +2,11 @@
 
 use super::history::History;
 use super::simulation::{Bug, Simulation};
-use crate::catalog::{decode, records_with_prefix};
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, STORED_CHUNK_BLOCKS, StampedBlocks, shard_of};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{Consistency, PlacementMap, ShardSet};
 use crate::node::ObjectNode;
-use crate::objects::{ObjectName, ObjectRecord};
+use crate::objects::ObjectName;
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
 use std::cell::RefCell;
@@ -245,10 +244,9 @@ impl Run {
     }
 
     /// Checks that the replicas agree. Blocks left by an earlier owner of a chunk may differ.
-    fn compare_replicas(&self) -> Result<(), String> {
+    fn compare_replicas(&mut self) -> Result<(), String> {
         let map = self.sim.node(0).map();
-        let objects = records_with_prefix(&self.sim.catalog, "o/")
-            .flat_map(|(_, it)| decode::<ObjectRecord>(it).unwrap().0.extents);
+        let objects = self.sim.extents().map_err(|it| it.to_string())?.into_iter();
         for extent in objects.chain(map.volumes.values().map(|it| it.extent)) {
             for chunk in extent.chunks() {
                 let stamps = map.shards[shard_of(chunk)].members.iter().map(|it| {
@@ -301,6 +299,10 @@ impl Run {
 
 /// Runs one simulation, and returns the number of operations that were checked.
 pub(crate) fn run(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
+    run_with_memtable(seed, bug, crate::DISTSTORE_MEMTABLE_BYTES)
+}
+
+pub(crate) fn run_with_memtable(seed: u64, bug: Option<Bug>, bytes: usize) -> Result<u64, String> {
     // A small address space, so that addresses are reused.
     let mut sim = Simulation::new(seed, 3 + seed as usize % 3, &PlacementMap::new(1, 3, 80));
     let weak = [Consistency::Causal, Consistency::Eventual][seed as usize % 2];
@@ -316,7 +318,7 @@ pub(crate) fn run(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
             .await
             .unwrap();
     });
-    (sim.bug, sim.is_lossy) = (bug, true);
+    (sim.bug, sim.is_lossy, sim.memtable_bytes_max) = (bug, true, bytes);
     let mut run = Run {
         sim,
         history: Rc::default(),

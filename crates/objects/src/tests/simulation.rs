@@ -2,10 +2,12 @@
 //!
 //! One seed determines the whole run.
 
-use crate::catalog::{Catalog, CatalogChanges, CatalogSwap, MAP_FIELD, decode, encode};
+use crate::catalog::{
+    CatalogChanges, CatalogSwap, CatalogTable, MAP_FIELD, decode, encode, records_with_prefix,
+};
 use crate::chunk::{BLOCK_BYTES, StampedBlocks};
-use crate::error::ObjectStoreError;
-use crate::map::{PlacementMap, ShardSet};
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::map::{ChunkExtent, PlacementMap, ShardSet};
 use crate::node::{ObjectNode, ObjectStoreEngine, ReplicaIo, ReplicaIoKind};
 use crate::objects::ObjectRecord;
 use crate::peer::{
@@ -15,6 +17,7 @@ use crate::peer::{
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::link::LinkSendError::NotConnected;
+use rayos_redis::state::system::FieldChange;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
@@ -47,11 +50,13 @@ pub(crate) struct Host {
     pub disk_reads: u64,
     pub is_full: bool,
     pub is_disk_stuck: bool,
-    catalog: Catalog,
+    catalog: CatalogTable,
     /// The changes that the engine has not seen yet.
     changes: CatalogChanges,
     applied: usize,
     pub is_cut_from_store: bool,
+    /// The host catches up only when it waits for a swap.
+    pub is_lagging: bool,
 }
 
 type Event = Box<dyn FnOnce(&mut Simulation)>;
@@ -65,24 +70,31 @@ pub(crate) struct Simulation {
     pub cuts: BTreeSet<(usize, usize)>,
     pub slow: BTreeSet<(usize, usize)>,
     pub is_lossy: bool,
+    pub memtable_bytes_max: usize,
     /// The number of changes that were proposed, whether or not they took effect.
     pub swaps: u64,
     /// The most records and extents that one step of an engine has visited.
     pub step_visits_max: u64,
-    pub catalog: Catalog,
+    pub catalog: CatalogTable,
     pub log: Vec<CatalogSwap>,
     /// The scheduled events. An event is dropped if its host has rebooted since it was scheduled.
     events: BTreeMap<(Instant, u64), (usize, u64, Event)>,
 }
 
-fn apply(catalog: &mut Catalog, swap: &CatalogSwap, changes: &mut CatalogChanges) {
+pub(crate) fn apply(catalog: &mut CatalogTable, swap: &CatalogSwap, changes: &mut CatalogChanges) {
+    let mut update = Vec::new();
     for (field, value) in &swap.writes {
         let old = match value.is_empty() {
             true => catalog.remove(field.as_bytes()),
             false => catalog.insert(field.as_bytes(), value[..].into()),
         };
-        changes.entry(field.as_bytes().into()).or_insert(old);
+        update.push(FieldChange {
+            field: field.as_bytes().into(),
+            old,
+            new: catalog.get(field.as_bytes()).cloned(),
+        });
     }
+    changes.push(update);
 }
 
 impl Simulation {
@@ -95,9 +107,10 @@ impl Simulation {
             cuts: BTreeSet::new(),
             slow: BTreeSet::new(),
             is_lossy: false,
+            memtable_bytes_max: crate::DISTSTORE_MEMTABLE_BYTES,
             swaps: 0,
             step_visits_max: 0,
-            catalog: Catalog::ordered_by_name(),
+            catalog: CatalogTable::ordered_by_name(),
             log: Vec::new(),
             events: BTreeMap::new(),
         };
@@ -115,6 +128,23 @@ impl Simulation {
         self.hosts[host].engine.as_ref().unwrap().node.clone()
     }
 
+    /// The extents of all objects and pages.
+    pub(crate) fn extents(&mut self) -> ObjectStoreResult<Vec<ChunkExtent>> {
+        self.catch_up(0, self.log.len());
+        let pages = records_with_prefix(&self.catalog, "i/");
+        let mut extents: Vec<ChunkExtent> = pages.map(|it| decode(it.1).unwrap().0).collect();
+        self.run_on(0, async |node| {
+            let mut next = Some(String::new());
+            while let Some(after) = next.take() {
+                for (name, record) in node.list_records("o/", String::new(), after).await? {
+                    extents.append(&mut decode(&record)?.0);
+                    next = Some(name);
+                }
+            }
+            Ok(extents)
+        })
+    }
+
     pub(crate) fn is_healthy(&self) -> bool {
         let mut nodes = self
             .hosts
@@ -130,8 +160,9 @@ impl Simulation {
             .applied
             .saturating_sub(self.prng.below(30) as usize)
             .max(1);
-        (self.hosts[host].catalog, self.hosts[host].applied) = (Catalog::ordered_by_name(), 0);
+        (self.hosts[host].catalog, self.hosts[host].applied) = (CatalogTable::ordered_by_name(), 0);
         self.catch_up(host, length);
+        self.hosts[host].changes.clear();
         let boot = if self.bug == Some(Bug::KeepsEpochOverReboot) {
             (host as u64) << 32
         } else {
@@ -220,6 +251,7 @@ impl Simulation {
     fn step(&mut self, host: usize) {
         let node = self.node(host);
         let mut state = node.state();
+        state.memtable_bytes_max = self.memtable_bytes_max;
         state.is_leader = self
             .hosts
             .iter()
@@ -232,7 +264,10 @@ impl Simulation {
             _ => {}
         }
         drop(state);
-        if !self.hosts[host].is_cut_from_store && self.prng.one_in(8) {
+        if !self.hosts[host].is_cut_from_store
+            && !self.hosts[host].is_lagging
+            && self.prng.one_in(8)
+        {
             self.catch_up(host, self.log.len());
         }
         let visits = super::visits();

@@ -61,7 +61,7 @@ pub struct StoreState {
     /// The sharding state, or `None` in a store that was never split.
     shard: Option<Box<shard::Shard>>,
     /// The table whose changes are tracked, and those that have not been taken yet.
-    tracked_table: Option<(Box<str>, system::TableChanges)>,
+    tracked_table: Option<system::TrackedTable>,
 }
 
 /// The outcome of applying an entry or serving reads.

@@ -12,7 +12,6 @@ use crate::clients::RedisClients;
 use crate::entry::{EntryError, StoreEntry};
 use crate::session::BatchFailure;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -20,11 +19,34 @@ use serde::{Deserialize, Serialize};
 /// The index of the system keyspace in `StoreState::databases`.
 pub(super) const SYSTEM: usize = STORE_DATABASES;
 
-/// The maximum number of changed fields that are remembered. A reader that falls further behind reads the table again.
-const TRACKED_FIELDS_MAX: usize = 4096;
+/// The maximum size of the changes that are remembered. A reader that falls further behind reads the table again.
+const TRACKED_BYTES_MAX: usize = 4 << 20;
 
-/// The fields of a table that have changed, each with its value before the first change.
-pub type TableChanges = BTreeMap<Box<[u8]>, Option<Box<[u8]>>>;
+/// The updates of a table in their order, each with the fields that it has written.
+pub type TableChanges = Vec<Vec<FieldChange>>;
+
+#[derive(PartialEq, Debug)]
+pub struct FieldChange {
+    pub field: Box<[u8]>,
+    pub old: Option<Box<[u8]>>,
+    pub new: Option<Box<[u8]>>,
+}
+
+pub(super) struct TrackedTable {
+    name: Box<str>,
+    changes: TableChanges,
+    bytes: usize,
+}
+
+impl TrackedTable {
+    fn push(&mut self, update: Vec<FieldChange>) {
+        for FieldChange { field, old, new } in &update {
+            let values: usize = old.iter().chain(new).map(|it| it.len()).sum();
+            self.bytes += <Box<[u8]>>::ENTRY + field.len() + values;
+        }
+        self.changes.extend((!update.is_empty()).then_some(update));
+    }
+}
 
 /// An atomic change of one table, which takes effect only if all its conditions hold.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -132,9 +154,16 @@ impl StoreState {
     /// tracked at a time, and only on this node.
     pub fn take_table_changes(&mut self, name: &str) -> Option<TableChanges> {
         match &mut self.tracked_table {
-            Some((tracked, changes)) if **tracked == *name => Some(core::mem::take(changes)),
+            Some(tracked) if *tracked.name == *name => {
+                tracked.bytes = 0;
+                Some(core::mem::take(&mut tracked.changes))
+            }
             other => {
-                *other = Some((name.into(), TableChanges::new()));
+                *other = Some(TrackedTable {
+                    name: name.into(),
+                    changes: TableChanges::new(),
+                    bytes: 0,
+                });
                 None
             }
         }
@@ -211,7 +240,8 @@ impl StoreState {
         }
         let name = update.table.as_bytes();
         let tracked = self.tracked_table.as_mut();
-        let mut tracked = tracked.filter(|it| *it.0 == *update.table);
+        let tracked = tracked.filter(|it| *it.name == *update.table);
+        let mut changes = Vec::new();
         let changed = tables.change(name, self.clock, |table: &mut Hash| {
             if table.is_empty() {
                 *table = Hash::ordered_by_name();
@@ -221,14 +251,19 @@ impl StoreState {
                     Some(value) => table.insert(field.as_bytes(), value.into()),
                     None => table.remove(field.as_bytes()),
                 };
-                if let Some((_, changes)) = &mut tracked {
-                    changes.entry(field.into_bytes().into()).or_insert(old);
+                if tracked.is_some() {
+                    let new = table.get(field.as_bytes()).cloned();
+                    let field = field.into_bytes().into();
+                    changes.push(FieldChange { field, old, new });
                 }
             }
             Ok(())
         });
+        if let Some(tracked) = tracked {
+            tracked.push(changes);
+        }
         self.tracked_table
-            .take_if(|it| it.1.len() > TRACKED_FIELDS_MAX);
+            .take_if(|it| it.bytes > TRACKED_BYTES_MAX);
         if let Some(ttl_ms) = update.ttl_ms {
             tables.set_expiry(name, self.clock.saturating_add(ttl_ms));
         }

@@ -45,13 +45,19 @@ impl Database {
         state.take_table_changes(name)
     }
 
+    /// The number of bytes by which the tables may exceed the quota.
+    pub fn reserve_bytes(&self) -> u64 {
+        let quota = self.running().map_or(0, |it| it.bootstrap.quota());
+        RESERVE_BYTES_MAX.min(quota / RESERVE_DIVISOR)
+    }
+
     /// Changes a table on all nodes; the result arrives once this node has applied the change. An empty update writes
     /// nothing, but waits until this node's tables are up to date. If the store is not running, the channel is
     /// cancelled.
     pub fn update_table(&mut self, update: TableUpdate) -> Receiver<SystemResult> {
         let (reply, receiver) = channel();
+        let reserve = self.reserve_bytes();
         if let Ok(running) = self.running_mut() {
-            let reserve = RESERVE_BYTES_MAX.min(running.bootstrap.quota() / RESERVE_DIVISOR);
             let request =
                 (!update.is_empty()).then_some(SystemRequest::TableUpdate { update, reserve });
             running.system.submit(request.as_ref(), reply);

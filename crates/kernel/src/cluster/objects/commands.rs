@@ -18,7 +18,7 @@ use rayos_objects::chunk::CHUNK_COUNT;
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::map::{Consistency, PlacementMap};
 use rayos_objects::node::{ObjectNode, ReplicaState};
-use rayos_objects::objects::{ListingQuery, ObjectName, ObjectRecord, check_name};
+use rayos_objects::objects::{ObjectName, ObjectRecord, check_name};
 use rayos_objects::peer::ChunkOperation;
 use rayos_objects::{DISTSTORE_SHARDS, s3};
 
@@ -252,23 +252,24 @@ fn printable(text: &str) -> String {
     text.replace(|it: char| it.is_control() && it != '\n', ".")
 }
 
-pub(super) fn catalog_of(cx: &KernelContext) -> Result<&catalog::Catalog, &'static str> {
+pub(super) fn catalog_of(cx: &KernelContext) -> Result<&catalog::CatalogTable, &'static str> {
     super::catalog_of(cx).ok_or(OFF)
 }
 
-fn list(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let page = ListingQuery {
-        prefix: call.text(0).unwrap_or_default(),
-        limit: 500,
-        ..ListingQuery::default()
-    };
-    let objects = page.list(catalog_of(cx)?, "o/").0;
-    let mut table = report.table("objects", columns![name size_bytes etag]);
-    for (name, record) in objects {
-        let object: ObjectRecord = decode(record.unwrap_or_default())?.0;
-        table.row(cells! { printable(name).as_str(), object.size_bytes(), object.etag.as_str() });
-    }
-    Ok(CommandOutcome::Done)
+fn list(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let prefix = argument(call, 0);
+    let receiver = node(cx)?.spawn(async |it| it.list_records("o/", prefix, String::new()).await);
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        let objects = receiver.await??;
+        cx.with(|_, report| {
+            let mut table = report.table("objects", columns![name size_bytes etag]);
+            for (name, record) in objects {
+                let (name, object) = (printable(&name), decode::<ObjectRecord>(&record)?.0);
+                table.row(cells! { name.as_str(), object.size_bytes(), object.etag.as_str() });
+            }
+            Ok(())
+        })
+    }))
 }
 
 fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {

@@ -30,7 +30,7 @@ use rayos_base::metric::Usage;
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
-use rayos_objects::catalog::{Catalog, CatalogSwap};
+use rayos_objects::catalog::{CatalogSwap, CatalogTable};
 use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::map::PlacementMap;
@@ -57,6 +57,8 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// Idle timeout of S3 connections.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Keeps a small catalog in the store even if the quota is low for a while.
+const MEMTABLE_BYTES_MIN: usize = 128 * 1024;
 
 const STORED_BYTES: usize = STORED_CHUNK_BLOCKS as usize * BLOCK_BYTES;
 
@@ -88,7 +90,7 @@ struct Running {
 }
 
 /// This node's copy of the catalog. That of an old store is unordered, and not used, until the store has migrated it.
-pub(crate) fn catalog_of(cx: &KernelContext) -> Option<&Catalog> {
+pub(crate) fn catalog_of(cx: &KernelContext) -> Option<&CatalogTable> {
     let table = cx.get::<Database>().table(CATALOG_TABLE)?.1;
     table.filter(|it| it.is_ordered_by_name())
 }
@@ -99,11 +101,11 @@ fn update_for(swap: CatalogSwap) -> TableUpdate {
         return update;
     }
     // Exempt updates of the cluster map from the client quota. Failed nodes can then be replaced even after S3 clients
-    // have filled the catalog.
+    // have filled the catalog. Exempt leases too, because it takes one to move records out of the store.
     if swap
         .writes
         .iter()
-        .all(|(field, _)| field != catalog::MAP_FIELD)
+        .all(|(field, _)| field != catalog::MAP_FIELD && !field.starts_with("w/"))
     {
         update = update.for_client();
     }
@@ -144,6 +146,10 @@ impl ObjectStore {
             self.local
                 .refresh(&running.engine.node, &mut cx.get_mut::<Storage>().volumes);
             running.engine.node.state().is_leader = cx.get::<Database>().is_leader();
+            // The memtable must fit into the clients' half of the reserve, or a full store would stop the merges.
+            let share = cx.get::<Database>().reserve_bytes() as usize / 3;
+            running.engine.node.state().memtable_bytes_max =
+                share.clamp(MEMTABLE_BYTES_MIN, DISTSTORE_MEMTABLE_BYTES);
             running.log_damage(cx);
             running.maybe_listen(cx);
         }

@@ -3,7 +3,9 @@
 use rayos_redis::clients::RedisClients;
 use rayos_redis::entry::{EntryBuilder, EntryStamp, FIRST_SYSTEM_CLIENT};
 use rayos_redis::resp::RespVersion;
-use rayos_redis::state::system::{SystemError, SystemRequest, SystemResult, TableUpdate};
+use rayos_redis::state::system::{
+    FieldChange, SystemError, SystemRequest, SystemResult, TableUpdate,
+};
 use rayos_redis::state::{EntryOutcome, SnapshotLoader, StoreState};
 
 use crate::cluster::stamp_quota;
@@ -179,11 +181,22 @@ fn changes_of_a_table_are_reported_with_the_old_values_or_as_unknown() {
     update(&mut state, table().delete("a")).unwrap();
     update(&mut state, TableUpdate::new("other").put("c", "3")).unwrap();
     let bytes = |text: &str| Box::from(text.as_bytes());
-    let expected = [(bytes("a"), Some(bytes("1"))), (bytes("b"), None)];
+    let change = |field, old: Option<&str>, new: Option<&str>| FieldChange {
+        field: bytes(field),
+        old: old.map(bytes),
+        new: new.map(bytes),
+    };
+    let expected = [
+        vec![
+            change("a", Some("1"), Some("2")),
+            change("b", None, Some("2")),
+        ],
+        vec![change("a", Some("2"), None)],
+    ];
     assert_eq!(state.take_table_changes("t"), Some(expected.into()));
     assert_eq!(reload(&mut state).take_table_changes("t"), None);
-    for field in 0..5000 {
-        update(&mut state, table().delete(&field.to_string())).unwrap();
+    for _ in 0..5000 {
+        update(&mut state, table().delete(&"a".repeat(1000))).unwrap();
     }
     assert_eq!(state.take_table_changes("t"), None);
 }
