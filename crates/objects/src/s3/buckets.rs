@@ -16,6 +16,8 @@ use core::cell::Cell;
 use core::net::Ipv4Addr;
 
 const DELETIONS_MAX: usize = 1000;
+/// A transaction deletes no further record once it has this many bytes. Its swap repeats them.
+const DELETION_BYTES: usize = 64 * 1024;
 const BAD_NAME: S3Error = S3Error(
     400,
     "InvalidBucketName",
@@ -106,7 +108,7 @@ pub(crate) fn delete(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreRe
 
 impl S3Exchange {
     /// Deletes in several transactions, because each key may be on another page of the catalog.
-    pub(crate) async fn delete_objects(&mut self) -> S3Result {
+    pub(crate) async fn delete_objects(&mut self) -> S3Result<XmlWriter> {
         let body = self.read_text().await?;
         let is_quiet = elements(&body, "Quiet") == ["true"];
         let entries = elements(&body, "Object");
@@ -118,8 +120,11 @@ impl S3Exchange {
             .map(|it| Some((element_text(it, "Key")?, it.into())));
         let objects: Vec<_> = objects.collect::<Option<_>>().ok_or(MALFORMED_XML)?;
         let mut xml = XmlWriter::new("DeleteResult");
-        for batch in objects.chunks(LOOKUP_PAGES) {
-            for ((key, _), error) in batch.iter().zip(self.delete_batch(batch.into()).await?) {
+        let mut rest = &objects[..];
+        while let Some(batch) = rest.chunks(LOOKUP_PAGES).next() {
+            let errors = self.delete_batch(batch.into()).await?;
+            rest = &rest[errors.len()..];
+            for ((key, _), error) in batch.iter().zip(errors) {
                 if let Some(S3Error(_, code, text)) = error {
                     let error = xml.open("Error").add("Key", key);
                     error.add("Code", &code).add("Message", &text).close();
@@ -128,16 +133,16 @@ impl S3Exchange {
                 }
             }
         }
-        self.send_xml(200, "", xml).await
+        Ok(xml)
     }
 
-    /// Takes keys with their entries in the request, and returns the error of each.
+    /// Takes keys with their entries in the request, and returns the error of each that it has handled.
     async fn delete_batch(&self, batch: Vec<(String, String)>) -> S3Result<Vec<Option<S3Error>>> {
         let (request, errors) = (self.request.clone(), Rc::<Cell<Vec<_>>>::default());
         let result = errors.clone();
         let delete = move |edit: &mut CatalogEdit<'_>| {
             request.name.check_bucket(edit.catalog)?;
-            let mut errors = Vec::new();
+            let (mut errors, mut bytes) = (Vec::new(), 0);
             for (key, entry) in &batch {
                 let field = request.name.catalog_field() + key;
                 let error = deletion_error(entry, &field, edit)?;
@@ -145,6 +150,10 @@ impl S3Exchange {
                     edit.remove(&field);
                 }
                 errors.push(error);
+                bytes += edit.catalog.get(field.as_bytes())?.len();
+                if bytes > DELETION_BYTES {
+                    break;
+                }
             }
             result.set(errors);
             Ok(())
@@ -282,4 +291,46 @@ pub(crate) fn list_objects(
         };
     }
     Ok(xml)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::{self, CatalogSwap};
+    use crate::map::PlacementMap;
+    use crate::s3::body::S3Body;
+    use crate::tests::simulation::Simulation;
+
+    #[test]
+    fn a_deletion_of_many_long_records_fits_into_store_commands() {
+        let mut sim = Simulation::new(1, 1, &PlacementMap::new(1, 1, 1));
+        let (mut swap, mut body) = (CatalogSwap::default(), String::new());
+        swap.writes.push(("b/bucket".into(), catalog::encode(&0)));
+        for key in 0..100 {
+            let headers = "h".repeat(if key < 4 { 300_000 } else { 0 });
+            let object = ObjectRecord {
+                headers,
+                ..ObjectRecord::default()
+            };
+            swap.writes
+                .push((format!("o/bucket/{key}"), catalog::encode(&object)));
+            body += &format!("<Object><Key>{key}</Key></Object>");
+        }
+        sim.commit(swap);
+        sim.catch_up(0, sim.log.len());
+        let result = sim.run_on(0, async move |node| {
+            let (mut exchange, length) = (S3Exchange::new(node, Rc::default()), body.len());
+            let head = format!("POST /bucket?delete HTTP/1.1\r\nContent-Length: {length}\r\n\r\n");
+            exchange.request = S3Request::parse(head.as_bytes()).unwrap().into();
+            exchange.body = S3Body::new(&exchange.request);
+            exchange.socket.borrow_mut().input = body.into();
+            exchange.delete_objects().await.map(drop)
+        });
+        assert_eq!(result, Ok(()));
+        assert_eq!(catalog::records_with_prefix(&sim.catalog, "o/").count(), 0);
+        for swap in &sim.log {
+            let bytes: usize = swap.expected.iter().map(|it| it.1.len()).sum();
+            assert!(bytes < rayos_redis::STORE_COMMAND_BYTES_MAX);
+        }
+    }
 }

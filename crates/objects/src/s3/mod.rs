@@ -205,7 +205,8 @@ impl S3Exchange {
             ("DELETE", "") => self.mutate(buckets::delete).await,
             ("POST", "delete") => {
                 self.body.expect_checksum(&self.request, None)?;
-                self.delete_objects().await
+                let xml = self.delete_objects().await?;
+                self.send_xml(200, "", xml).await
             }
             _ => Err(UNSUPPORTED),
         }

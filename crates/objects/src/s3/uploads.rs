@@ -222,7 +222,9 @@ fn join_parts(
     object.is_replicated = true;
     edit.depend_on(&part(&upload, CHANGE_MARKER));
     for (number, entry) in parts {
-        let found = catalog::get_record::<ObjectRecord>(edit.catalog, &part(&upload, *number))?
+        let found = edit
+            .catalog
+            .get_record::<ObjectRecord>(&part(&upload, *number))?
             .filter(|it| is_named_part(entry, it))
             .ok_or(ObjectStoreError::BadPart)?;
         joined.push(ObjectPart {
@@ -458,7 +460,10 @@ mod tests {
         for (count, keeps_checksums) in [(4096, true), (PARTS_MAX, false)] {
             let (mut sim, document) = uploaded(count);
             assert_eq!(sim.run_on(0, |it| send_completion(it, document)), Ok(()));
-            let object = request("", 0).name.find_record(&sim.catalog).unwrap();
+            let name = request("", 0).name.clone();
+            let object = sim
+                .run_on(0, async |it| it.find_object(name).await)
+                .unwrap();
             assert_eq!(object.size_bytes(), u64::from(count) * PART_BYTES_MIN);
             assert!(object.attributes.checksum.is_some());
             assert_eq!(
