@@ -132,7 +132,7 @@ impl Connection {
         if self.receiver.needs_window_update(context.pool, receive_mss) {
             self.receiver.ack_due = AckDue::Now;
         }
-        for _ in 0..SENDS_PER_ROUND {
+        for sends in 0..SENDS_PER_ROUND {
             let mut header = self.header(context);
             let options = header_bytes(&header) - HEADER_BYTES;
             let mss = self.mss_with(options);
@@ -149,8 +149,11 @@ impl Connection {
             if range.start + range.bytes == self.sender.data_end() {
                 header.flags |= flags::PSH;
             }
-            if self.send_range(context, sink, &header, &range, mss) == TransmitStatus::Busy {
-                return TransmitStatus::Busy;
+            match self.send_range(context, sink, &header, &range, mss) {
+                TransmitStatus::Done => {}
+                TransmitStatus::Busy if sends == 0 => return TransmitStatus::Busy,
+                // This connection has had its turn, so the next free buffers go to the others.
+                TransmitStatus::Busy | TransmitStatus::More => break,
             }
         }
         TransmitStatus::More
@@ -312,7 +315,16 @@ impl Connection {
                 return TransmitStatus::Busy;
             }
             Err(_) => context.counters.sends_refused += 1,
-            Ok(()) => {}
+            Ok(0) => {}
+            Ok(unsent) => {
+                let sent = SendRange {
+                    bytes: range.bytes - unsent,
+                    has_fin: false,
+                    ..*range
+                };
+                self.on_sent(context, &sent, mss);
+                return TransmitStatus::More;
+            }
         }
         self.on_sent(context, range, mss);
         TransmitStatus::Done
@@ -414,7 +426,7 @@ pub(crate) fn send_control(
     payload: &[&[u8]],
     counters: &mut crate::TcpCounters,
 ) -> Result<(), SendError> {
-    let result = send_to_sink(flow, sink, header, payload, 1);
+    let result = send_to_sink(flow, sink, header, payload, 1).map(drop);
     match result {
         Ok(()) => {
             counters.departures += 1;
@@ -434,7 +446,7 @@ fn send_to_sink(
     header: &Header,
     payload: &[&[u8]],
     mss: usize,
-) -> Result<(), SendError> {
+) -> Result<usize, SendError> {
     let mut buffer = [0; HEADER_BYTES_MAX];
     sink.send(&OutgoingSegment {
         flow,

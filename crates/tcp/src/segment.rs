@@ -32,7 +32,7 @@ pub struct Route {
     pub source: IpAddr,
     /// The path MTU.
     pub mtu: usize,
-    /// The maximum payload of an `OutgoingSegment`: one wire segment, or more with TSO.
+    /// The maximum payload of an `OutgoingSegment`: one wire segment, or a batch of them.
     pub payload_bytes_max: usize,
 }
 
@@ -51,5 +51,6 @@ pub enum SendError {
 /// Where segments go: the IP layer, or a simulated wire in a test.
 pub trait SegmentSink {
     fn route(&mut self, tenant: Tenant, source: Option<IpAddr>, to: IpAddr) -> Option<Route>;
-    fn send(&mut self, segment: &OutgoingSegment<'_>) -> Result<(), SendError>;
+    /// Returns the number of payload bytes that were left over because the sink became busy within a batch.
+    fn send(&mut self, segment: &OutgoingSegment<'_>) -> Result<usize, SendError>;
 }

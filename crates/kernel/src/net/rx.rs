@@ -73,31 +73,23 @@ pub struct Rx<'a> {
 impl Rx<'_> {
     /// Delivers a frame to every interface on the port that accepts it.
     pub(super) fn on_buffer(&mut self, port: usize, buffer: PacketBuffer) {
-        let mut waiting = Some(buffer);
-        let mut next = LOOPBACK + 1;
-        while let Some(buffer) = waiting.take() {
-            let Some(ingress) = self.next_recipient(port, next, &buffer) else {
-                if next == LOOPBACK + 1 {
-                    self.count_stray(port, buffer.bytes());
-                }
-                self.tx.recycle(buffer);
-                return;
-            };
-            next = ingress.interface + 1;
-            let has_more = self.next_recipient(port, next, &buffer).is_some();
-            let disposition = self.on_ethernet(&ingress, buffer.bytes());
-            waiting = match disposition {
-                Disposition::Recycle => Some(buffer),
-                Disposition::Enqueue(delivery) if has_more => {
+        let mut recipient = self.next_recipient(port, LOOPBACK + 1, &buffer);
+        if recipient.is_none() {
+            self.count_stray(port, buffer.bytes());
+        }
+        while let Some(ingress) = recipient {
+            recipient = self.next_recipient(port, ingress.interface + 1, &buffer);
+            match self.on_ethernet(&ingress, buffer.bytes()) {
+                Disposition::Recycle => {}
+                Disposition::Enqueue(delivery) if recipient.is_some() => {
                     self.enqueue_udp_copy(&ingress, delivery, &buffer);
-                    Some(buffer)
                 }
                 Disposition::Enqueue(delivery) => {
-                    self.enqueue_udp(&ingress, delivery, buffer);
-                    None
+                    return self.enqueue_udp(&ingress, delivery, buffer);
                 }
-            };
+            }
         }
+        self.tx.recycle(buffer);
     }
 
     /// Finds the first interface that accepts the frame, searching from index `next`.

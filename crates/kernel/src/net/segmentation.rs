@@ -7,6 +7,7 @@ use super::counters::DropReason;
 use super::ip::OutgoingIpHeader;
 use super::network::Nics;
 use super::stack::ETHERNET_HEADER_BYTES;
+use super::transport;
 use super::tx::{Hop, IpParameters, Tx, TxPath, write_ethernet};
 use crate::handlers::Operation;
 use alloc::vec::Vec;
@@ -33,6 +34,8 @@ const FIN_AND_PUSH: u8 = 0b0000_1001;
 const CWR: u8 = 0b1000_0000;
 /// The maximum packet size. The 16-bit IP length field limits it even with TSO.
 const PACKET_BYTES_MAX: usize = u16::MAX as usize;
+/// The size of a batch without TSO. TCP, routing and the firewall handle it once, as with GSO in Linux.
+const GSO_SEGMENTS_MAX: usize = 16;
 
 impl SegmentSink for Tx<'_> {
     fn route(&mut self, tenant: Tenant, source: Option<IpAddr>, to: IpAddr) -> Option<Route> {
@@ -42,46 +45,55 @@ impl SegmentSink for Tx<'_> {
         let mss = path
             .mtu
             .saturating_sub(ip_header_bytes(&path) + TCP_HEADER_BYTES);
-        let tso_bytes = facts.filter(NicInfo::supports_tso).map_or(0, |facts| {
+        let batch_bytes = facts.map_or(0, |facts| {
+            if !facts.supports_tso() {
+                return GSO_SEGMENTS_MAX * mss;
+            }
             let max_bytes = facts.tso_bytes_max.saturating_sub(ETHERNET_HEADER_BYTES);
             max_bytes.min(PACKET_BYTES_MAX).saturating_sub(headers)
         });
         Some(Route {
             source: path.source,
             mtu: path.mtu,
-            payload_bytes_max: mss.max(tso_bytes),
+            payload_bytes_max: mss.max(batch_bytes),
         })
     }
 
-    fn send(&mut self, segment: &OutgoingSegment<'_>) -> Result<(), SendError> {
+    fn send(&mut self, segment: &OutgoingSegment<'_>) -> Result<usize, SendError> {
         let source = Some(segment.flow.local.address);
         let to = segment.flow.remote.address;
         let path = self.path(segment.flow.tenant, source, to, None);
-        let path = path.ok_or(SendError::Unreachable)?;
+        let mut path = path.ok_or(SendError::Unreachable)?;
         let total: usize = segment.payload.iter().map(|chunk| chunk.len()).sum();
-        let segment_bytes = segment.segment_bytes.max(1);
-        if total <= segment_bytes {
-            return self.send_segment(&path, segment, 0..total, total);
-        }
-        let facts = self.nic_info(path.interface).filter(NicInfo::supports_tso);
+        let facts = self.nic_info(path.interface);
         let whole = ip_header_bytes(&path) + segment.header.len() + total;
-        if let Some(facts) = facts
+        if total > segment.segment_bytes
+            && let Some(facts) = facts.filter(NicInfo::supports_tso)
             && ETHERNET_HEADER_BYTES + whole <= facts.tso_bytes_max
             && whole <= PACKET_BYTES_MAX
         {
-            return self.send_tso(&path, segment, total);
+            return self.send_tso(&path, segment, total).map(|()| 0);
         }
-        for start in (0..total).step_by(segment_bytes) {
-            let end = (start + segment_bytes).min(total);
-            let result = self.send_segment(&path, segment, start..end, total);
-            if start == 0 {
-                result?;
-            } else if result.is_err() {
-                // Earlier segments are already sent, so treat the rest as lost in transit.
-                return Ok(());
+        // Packets on the loopback need no checksum.
+        let offloads_checksum = facts.is_none_or(|it| it.has_checksum_offload);
+        let segment_bytes = segment.segment_bytes.max(1);
+        if let Hop::Neighbour(next) = path.hop
+            && total > segment_bytes
+            && let Some(mac) = self
+                .stack
+                .neighbours
+                .cached_mac(self.now, path.interface, next)
+        {
+            path.hop = Hop::Direct(mac);
+        }
+        for start in (0..total.max(1)).step_by(segment_bytes) {
+            let range = start..(start + segment_bytes).min(total);
+            match self.send_segment(&path, segment, range, total, offloads_checksum) {
+                Err(_) if start > 0 => return Ok(total - start),
+                result => result?,
             }
         }
-        Ok(())
+        Ok(0)
     }
 }
 
@@ -122,22 +134,40 @@ impl ScatterGather {
 }
 
 impl Tx<'_> {
-    /// Sends the given `range` of the payload as one segment.
+    /// Sends the given `range` of the payload as one segment. The firewall sees the first, with the size of all.
     fn send_segment(
         &mut self,
         path: &TxPath,
         segment: &OutgoingSegment<'_>,
         range: core::ops::Range<usize>,
         total: usize,
+        offloads_checksum: bool,
     ) -> Result<(), SendError> {
         let header_bytes = segment.header.len();
-        let content = IpParameters::new(protocol::TCP, header_bytes + range.len());
-        self.send_packet(path, content, &mut |bytes| {
-            let (header, payload) = bytes.split_at_mut(header_bytes);
-            header.copy_from_slice(segment.header);
-            adjust_header(header, range.start, range.end == total);
-            copy_chunks(segment.payload, range.start, payload);
-        })
+        let ip = self.header(
+            path,
+            &IpParameters::new(protocol::TCP, header_bytes + range.len()),
+        );
+        let start = ETHERNET_HEADER_BYTES + ip.header_len();
+        let mut buffer = self.allocate(path.interface, start + ip.payload_bytes)?;
+        let (head, packet) = buffer.bytes_mut().split_at_mut(start);
+        ip.emit(&mut head[ETHERNET_HEADER_BYTES..]);
+        packet[..header_bytes].copy_from_slice(segment.header);
+        let whole = IpParameters::new(protocol::TCP, header_bytes + total);
+        if range.start == 0
+            && let Err(error) = self.check_firewall(path, &whole, packet)
+        {
+            self.recycle(buffer);
+            return Err(error);
+        }
+        let (header, payload) = packet.split_at_mut(header_bytes);
+        adjust_header(header, range.start, range.end == total);
+        copy_chunks(segment.payload, range.start, payload);
+        let addresses = (path.source, path.destination);
+        let offload =
+            transport::fill_checksum(addresses, protocol::TCP, packet, start, offloads_checksum);
+        self.count_sent(path, protocol::TCP);
+        self.resolve_and_send(path, buffer, offload)
     }
 
     /// Sends the whole payload in one frame, for the device to segment.

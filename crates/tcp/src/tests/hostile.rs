@@ -38,7 +38,7 @@ impl SegmentSink for Sniffer {
         })
     }
 
-    fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<(), SendError> {
+    fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<usize, SendError> {
         let header = Header::parse(departure.header).unwrap();
         let bytes: usize = departure.payload.iter().map(|slice| slice.len()).sum();
         assert!(departure.header.len() + bytes <= usize::from(u16::MAX) - 40);
@@ -54,7 +54,7 @@ impl SegmentSink for Sniffer {
             0 => Err(SendError::Busy),
             1 => Err(SendError::Forbidden),
             2 => Err(SendError::Unreachable),
-            _ => Ok(()),
+            _ => Ok(0),
         }
     }
 }

@@ -31,10 +31,10 @@ impl SegmentSink for Peers {
         })
     }
 
-    fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<(), SendError> {
+    fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<usize, SendError> {
         let header = Header::parse(departure.header).unwrap();
         self.0.insert(departure.flow.remote, header);
-        Ok(())
+        Ok(0)
     }
 }
 

@@ -87,11 +87,11 @@ impl SegmentSink for Recorder {
         })
     }
 
-    fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<(), SendError> {
+    fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<usize, SendError> {
         let header = Header::parse(departure.header).unwrap();
         let bytes = departure.payload.iter().map(|slice| slice.len()).sum();
         self.0.push((header, bytes, departure.flow.local.port));
-        Ok(())
+        Ok(0)
     }
 }
 

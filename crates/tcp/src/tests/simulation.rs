@@ -132,7 +132,7 @@ impl SegmentSink for Socket<'_> {
         })
     }
 
-    fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<(), SendError> {
+    fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<usize, SendError> {
         let refused = self.wire.conditions.refused;
         if self.wire.prng.below(1000) < refused {
             return Err(SendError::Busy);
@@ -153,6 +153,9 @@ impl SegmentSink for Socket<'_> {
         let count = payload.len().div_ceil(size).max(1);
         for index in 0..count {
             let start = index * size;
+            if index > 0 && refused > 0 && self.wire.prng.below(1000) < refused {
+                return Ok(payload.len() - start);
+            }
             let end = payload.len().min(start + size);
             let mut header = departure.header.to_vec();
             let sequence = u32::from_be_bytes([header[4], header[5], header[6], header[7]]);
@@ -170,7 +173,7 @@ impl SegmentSink for Socket<'_> {
             };
             self.wire.enqueue(self.now, packet);
         }
-        Ok(())
+        Ok(0)
     }
 }
 
