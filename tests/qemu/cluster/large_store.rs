@@ -87,7 +87,7 @@ fn a_node_of_4_gib_holds_2_gib_and_has_them_after_a_power_cut() -> Result<()> {
     })?;
     println!(
         "before a snapshot: {}",
-        describe(time_writes(&mut client, 2000)?)
+        describe(time_writes(&mut client, 5000)?)
     );
 
     let long = "x".repeat(VALUE_BYTES);
@@ -96,19 +96,14 @@ fn a_node_of_4_gib_holds_2_gib_and_has_them_after_a_power_cut() -> Result<()> {
             query(|| client.set::<_, _, ()>("churn", &long))?;
         }
     }
-    let (start, mut times) = (Instant::now(), Vec::new());
-    while is_writing(cluster)? {
-        times.extend(time_writes(&mut client, 100)?);
-    }
-    println!(
-        "during a snapshot of {:?}: {}",
-        start.elapsed(),
-        describe(times)
-    );
+    let (start, times) = (Instant::now(), time_writes(&mut client, 5000)?);
+    ensure!(is_writing(cluster)?, "the snapshot ended before the writes");
+    println!("during a snapshot: {}", describe(times));
     poll::until("a durable snapshot", LONG_TIMEOUT, || {
         let bytes = snapshot_field(cluster, "size_bytes")?;
         Ok((bytes > Some((KEYS * VALUE_BYTES) as u64)).then_some(()))
     })?;
+    println!("the snapshot took {:?}", start.elapsed());
     query(|| client.set::<_, _, ()>("last", "written"))?;
     println!("{}", run(cluster.session(1)?, "mem")?);
 

@@ -2,6 +2,8 @@
 
 use crate::api::lab::{Lab, Stream};
 use rayos_base::digest::{Hex, sha256};
+use rayos_base::time::Duration;
+use rayos_kernel::cluster::kv::Database;
 use rayos_sim::Settings;
 
 /// An access key and its secret.
@@ -257,4 +259,30 @@ fn a_large_node_serves_more_requests_at_once() {
         lab.send(client, "x");
         lab.expect_status(client, 200);
     }
+}
+
+#[test]
+fn objects_whose_records_have_moved_to_pages_survive_a_power_cut() {
+    const COUNT: usize = 300;
+    let mut lab = boot_with(|it| Settings {
+        command_line: format!("{} store-memory=1M", it.command_line),
+        ..it
+    });
+    let name = |number: usize| format!("notes/{number:03}{}", "x".repeat(400));
+    for number in 0..COUNT {
+        lab.run(&format!("diststore put {} {number}", name(number)));
+    }
+    let store = lab.world.kernel(0).cx().get::<Database>();
+    let table = store.table("diststore").unwrap().1.unwrap();
+    assert!(!table.contains(format!("o/{}", name(1)).as_bytes()));
+    lab.run(&format!("diststore delete {}", name(0)));
+    (0..3).for_each(|node| lab.world.crash(node));
+    (0..3).for_each(|node| lab.world.restart(node));
+    // Long enough for garbage to be collected.
+    lab.world.run_for(Duration::from_secs(20));
+    for number in 1..COUNT {
+        let text = lab.run(&format!("diststore get {}", name(number)));
+        assert_eq!(text.trim(), number.to_string());
+    }
+    assert!(!lab.run("diststore list notes/00").contains("notes/000"));
 }

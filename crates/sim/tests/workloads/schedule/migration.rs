@@ -184,8 +184,10 @@ fn a_large_memory_takes_tcp_unless_a_firewall_blocks_it() {
         .replace(r#""memory") 2"#, r#""memory") 16"#)
         .replace("80000", "1000000");
     let mut world = cluster_with(&Segment::new(0), &wat::parse_str(text).unwrap(), "");
-    world.exec_ok(1, "firewall add deny in tcp port 7077");
     for (source, destination, is_blocked) in [(0, 2, false), (1, 1, true)] {
+        if is_blocked {
+            world.exec_ok(source, "firewall add deny in tcp port 7077");
+        }
         world.exec_ok(2, &format!("schedule migrate one {destination}"));
         world.run_for(Duration::from_secs(2));
         let mut peers = world.kernel(source).cx().get::<Cluster>().peers();
