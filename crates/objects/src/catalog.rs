@@ -29,9 +29,10 @@ use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 use rayos_base::oneshot::{Sender, channel};
 use rayos_base::task::ExecutorHandle;
+use rayos_base::time::Duration;
 pub use rayos_redis::state::system::TableChanges as CatalogChanges;
 pub use rayos_redis::state::value::Hash as CatalogTable;
 use serde::Serialize;
@@ -47,6 +48,8 @@ pub(crate) const PAGED_FORMAT: u8 = 0x81;
 pub(crate) const LOOKUP_PAGES: usize = 32;
 /// A lookup gives up after this many loads, because its pages keep being replaced.
 const LOADS_MAX: usize = 4 * LOOKUP_PAGES;
+/// How long a write waits for compaction. It then goes ahead, because on full disks compaction waits for deletions.
+const WRITE_STALL_MAX: Duration = Duration::from_secs(3);
 
 /// A compare-and-swap on the catalog. An empty value stands for an absent field. A swap that writes nothing only brings
 /// the local catalog up to date.
@@ -261,6 +264,8 @@ pub struct CatalogClient {
     pub(crate) cache: RefCell<PageCache>,
     /// Pages for the engine to read.
     pub(crate) loads: RefCell<Vec<PageLoad>>,
+    /// Whether compaction is so far behind that writes of objects wait, instead of filling the store.
+    pub(crate) is_stalled: Cell<bool>,
     tasks: ExecutorHandle,
 }
 
@@ -361,6 +366,7 @@ impl CatalogClient {
 
     async fn commit(&self, editor: Rc<Editor>) -> ObjectStoreResult<()> {
         let deadline = self.tasks.now() + REQUEST_TIMEOUT;
+        let mut may_stall = true;
         while self.tasks.now() < deadline {
             let (editor, space) = (editor.clone(), self.space.clone());
             let swap = self.look_up(move |catalog| {
@@ -373,6 +379,13 @@ impl CatalogClient {
                 editor(&mut edit).and_then(|()| edit.into_swap())
             });
             let swap = swap.await?;
+            let mut fields = swap.writes.iter().map(|it| it.0.as_bytes());
+            if may_stall && self.is_stalled.get() && fields.any(|it| it.starts_with(OBJECTS)) {
+                let has_room = || (!self.is_stalled.get()).then_some(());
+                self.tasks.timeout(WRITE_STALL_MAX, has_room).await;
+                may_stall = false;
+                continue;
+            }
             if swap.writes.is_empty() || self.swap(swap).await? {
                 return Ok(());
             }

@@ -3,7 +3,8 @@
 //! Invariant: a swap that writes an `i/` field changes neither which objects exist nor their extents.
 
 use crate::catalog::{
-    Catalog, CatalogEdit, CatalogSwap, MAP_FIELD, PAGED_FORMAT, decode, encode, fields_from,
+    Catalog, CatalogEdit, CatalogSwap, CatalogTable, MAP_FIELD, PAGED_FORMAT, decode, encode,
+    fields_from,
 };
 use crate::chunk::CHUNK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
@@ -131,6 +132,12 @@ fn cover_unconfirmed(rows: &[Row<'_>]) -> ObjectStoreResult<Vec<ChunkExtent>> {
 }
 
 impl ObjectNode {
+    pub(crate) fn is_compaction_behind(&self, table: &CatalogTable) -> bool {
+        let bytes_max = self.state().memtable_bytes_max;
+        self.catalog.space.borrow().memtable_bytes > bytes_max + MERGE_BYTES.max(bytes_max / 4)
+            && table.contains(LAST_PAGE_FIELD.as_bytes())
+    }
+
     /// Errors are ignored, since the next round retries.
     pub(crate) async fn compact(self) {
         let (mut cursor, mut merges) = (OBJECTS.to_vec(), BTreeMap::<_, Receiver<()>>::new());

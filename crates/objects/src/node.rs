@@ -415,6 +415,8 @@ impl ObjectStoreEngine {
         self.is_scanning = catalog.is_some() && !space.borrow().has_scanned_table();
         let catalog = catalog.filter(|it| self.update_map(it).is_some());
         self.node.tasks.set_now(now);
+        let is_stalled = catalog.is_some_and(|it| self.node.is_compaction_behind(it));
+        self.node.catalog.is_stalled.set(is_stalled);
         let cache_bytes = DISTSTORE_CACHE_BYTES_MAX.min(self.node.state().spare_bytes / 8);
         self.node.catalog.cache.borrow_mut().shrink_to(cache_bytes);
         for _ in 0..PASSES_MAX {

@@ -306,12 +306,13 @@ mod tests {
         let mut sim = Simulation::new(1, 1, &PlacementMap::new(1, 1, 1));
         let (mut swap, mut body) = (CatalogSwap::default(), String::new());
         swap.writes.push(("b/bucket".into(), catalog::encode(&0)));
-        for key in 0..100 {
+        for key in 0..DELETIONS_MAX {
             let headers = "h".repeat(if key < 4 { 300_000 } else { 0 });
             let object = ObjectRecord {
                 headers,
                 ..ObjectRecord::default()
             };
+            let key = format!("{key:01000}");
             swap.writes
                 .push((format!("o/bucket/{key}"), catalog::encode(&object)));
             body += &format!("<Object><Key>{key}</Key></Object>");

@@ -27,9 +27,9 @@ use rayos_http::{BodyFraming, HttpDate, http1, percent_decode};
 const HEAD_BYTES_MAX: usize = 8 * 1024;
 const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
 /// Enough for 10,000 parts with SHA-256 checksums, even if the document is indented.
-const PART_LIST_BYTES_MAX: u64 = 3 << 20;
-/// Heap memory for each byte of a list of parts, until its transaction has ended.
-const PART_LIST_HEAP_FACTOR: usize = 4;
+const LIST_BYTES_MAX: u64 = 3 << 20;
+/// Heap memory for each byte of a list of parts or keys, until its transaction has ended.
+const LIST_HEAP_FACTOR: usize = 4;
 /// Bytes that are read beyond the wanted payload, so that the framing of chunks does not cost another round.
 const FRAMING_BYTES: usize = 1024;
 /// Timeout for a client that has not authenticated yet.
@@ -39,12 +39,12 @@ const SLOW_DOWN: S3Error = S3Error(503, "SlowDown", "this access key has too man
 const TOO_LONG: S3Error = S3Error(
     400,
     "MaxMessageLengthExceeded",
-    "a document has at most 256 KiB, and a list of parts 3 MiB",
+    "a document has at most 256 KiB, and a list of parts or keys 3 MiB",
 );
 const NO_MEMORY: S3Error = S3Error(
     503,
     "SlowDown",
-    "the node has too little free memory for so many parts",
+    "the node has too little free memory for so long a list",
 );
 
 const HEADERS_MAX: usize = 96;
@@ -239,9 +239,10 @@ impl S3Exchange {
 
     /// Reads the whole payload into memory.
     pub(crate) async fn read_document(&mut self, too_long: S3Error) -> S3Result<Vec<u8>> {
-        let is_part_list = self.request.query.contains_key("uploadId");
+        let query = &self.request.query;
+        let is_list = query.contains_key("uploadId") || query.contains_key("delete");
         let bytes_max = match self.body.remaining {
-            Some(bytes @ ..=PART_LIST_BYTES_MAX) if is_part_list => bytes as usize,
+            Some(bytes @ ..=LIST_BYTES_MAX) if is_list => bytes as usize,
             _ => DOCUMENT_BYTES_MAX,
         };
         if self.body.remaining > Some(bytes_max as u64) {
@@ -252,7 +253,7 @@ impl S3Exchange {
             // This exceeds the memory of a slot. Other requests of this tick must see that it is taken.
             let spare = &mut self.node.state().spare_bytes;
             *spare = spare
-                .checked_sub(PART_LIST_HEAP_FACTOR * bytes_max)
+                .checked_sub(LIST_HEAP_FACTOR * bytes_max)
                 .ok_or(NO_MEMORY)?;
         }
         let data = self.read_up_to(bytes_max + 1).await?;

@@ -200,6 +200,19 @@ fn deletions_free_full_disks_and_then_shrink_the_index() {
 }
 
 #[test]
+fn writes_wait_for_compaction_instead_of_filling_the_store() {
+    let mut sim = sim_with_pages(1);
+    sim.memtable_bytes_max = 2 * CHUNK_BYTES;
+    for key in 1..200 {
+        copy(&mut sim, 1, 0, key, CHUNK_BYTES / 2);
+        assert!(
+            sim.catalog.size_bytes() < 2 * sim.memtable_bytes_max,
+            "{key}"
+        );
+    }
+}
+
+#[test]
 fn paging_waits_for_older_kernels_and_then_locks_them_out() {
     let mut sim = sim_with_pages(0);
     let format = |sim: &Simulation| sim.catalog.get(MAP_FIELD.as_bytes()).unwrap()[0];
