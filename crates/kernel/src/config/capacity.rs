@@ -53,11 +53,12 @@ impl Capacity {
         }
     }
 
-    /// Keeps a setting from taking the memory that the boot needs. The other tables allocate on demand.
+    /// Keeps a setting from taking the memory that the rest of the kernel needs.
     const fn affordable(self, memory: usize) -> usize {
         match self {
             Self::TcpConnections => memory.saturating_sub(2 * RESERVED_BYTES) / (24 * KIB),
             Self::Flows => memory / (8 * KIB),
+            Self::TlsBytes => memory / 2,
             _ => usize::MAX,
         }
     }
