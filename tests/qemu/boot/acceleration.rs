@@ -12,10 +12,10 @@ fn offered_instructions_are_used_and_no_others() {
         ("Westmere", ["used", "used", "not offered", "used"]),
     ];
     check_each(&cases, |&(processor, expected)| {
-        // This clock counts instructions, so the choice does not depend on the host.
+        // This clock counts instructions, so the choice does not depend on the host. It has no jitter to give entropy.
         let config = QemuConfig::new(Boot::Pvh)
             .cores(1)
-            .processor(processor)
+            .processor(&format!("{processor},+rdrand"))
             .qemu_args(&["-icount", "shift=0,sleep=on"]);
         let mut guest = Guest::boot_plain(&config)?;
         guest.wait_for_output("cpu", "ghash")?;
