@@ -19,7 +19,6 @@ use xtask::{process, workspace};
 
 const RUNS_THIS_TEST: &str = "it is what runs this test";
 const NEEDS_STICK: &str = "it needs a USB stick and a person";
-const MEASURES_ALONE: &str = "it takes minutes, and measures nothing beside other tests";
 /// Commands of `sh` blocks that are not run here, each with the reason.
 const NOT_RUN: &[(&str, &str)] = &[
     ("cargo xtask test", RUNS_THIS_TEST),
@@ -31,17 +30,6 @@ const NOT_RUN: &[(&str, &str)] = &[
         "cargo xtask lint",
         "it compiles everything once more; .ci/run calls it",
     ),
-    ("cargo xtask bench net", MEASURES_ALONE),
-    ("cargo xtask bench forward", MEASURES_ALONE),
-    ("cargo xtask bench disk", MEASURES_ALONE),
-    ("cargo xtask bench containers", MEASURES_ALONE),
-    ("cargo xtask bench raft", MEASURES_ALONE),
-    ("cargo xtask bench guest", MEASURES_ALONE),
-    ("cargo xtask bench keys", MEASURES_ALONE),
-    ("cargo xtask bench mesh", MEASURES_ALONE),
-    ("cargo xtask bench s3", MEASURES_ALONE),
-    ("cargo xtask bench shards", MEASURES_ALONE),
-    ("cargo xtask bench bft", MEASURES_ALONE),
     ("cargo xtask doctor", "its verdict is about this machine"),
     (
         "cargo xtask run --gdb",
@@ -59,7 +47,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ),
 ];
 /// The prefixes of commands that need boot images, or programs that `cargo xtask test` does not require.
-const INTEROP: [&str; 4] = ["cargo xtask attest", "cargo xtask image", "mtype ", "time "];
+const INTEROP: [&str; 3] = ["cargo xtask attest", "cargo xtask image", "mtype "];
 const LANGUAGES: [&str; 6] = ["sh", "console", "scenario", "text", "rust", "diff"];
 /// Time limit for a documented command. It is long because `cargo xtask image` may have to build first.
 const COMMAND_WITHIN: Duration = Duration::from_secs(10 * 60);

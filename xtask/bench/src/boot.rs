@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use xtask::deadline::Deadline;
 use xtask::kernel::{self, BuildProfile};
-use xtask::linux;
 use xtask::qemu::{Boot, BootSource, Machine, Platform, QemuConfig};
 use xtask::session::{PROMPT, SerialLine, Session, Terminal};
+use xtask::{image, linux, workspace};
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
 use super::quantity::{RatioTarget, Unit};
@@ -21,12 +21,15 @@ const LINUX_COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 random.trust_cpu=
 
 /// The boards to test, each with its name and the target ratio of RayOS's boot time to Linux's.
 const BOARDS: &[(Platform, &str, f64)] = &[
-    (Platform::Q35, "q35", 0.25),
-    (Platform::Microvm, "microvm", 0.10),
+    (Platform::Q35, "q35", 0.06),
+    (Platform::Microvm, "microvm", 0.045),
 ];
 
 pub fn bench() -> anyhow::Result<Bench> {
-    let rayos = kernel::ensure_built(BuildProfile::Release)?;
+    // Like Linux's image and our own, it has no ELF symbols, which QEMU would load and sort.
+    let stripped = image::stripped_kernel(&kernel::ensure_built(BuildProfile::Release)?)?;
+    let rayos = workspace::cache_root().join("rayos-stripped");
+    std::fs::write(&rayos, stripped)?;
     let guest = linux::Guest::prepare()?;
     let clock_khz = measure_clock_khz()?;
     let comparisons = BOARDS.iter().map(|(platform, name, ratio_max)| Comparison {

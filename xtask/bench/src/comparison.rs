@@ -12,6 +12,7 @@ use super::guest::Guest;
 use super::host::Host;
 use super::quantity::{RatioTarget, Unit};
 use super::statistics::Samples;
+use super::summary;
 
 /// Failed runs allowed per contender before the benchmark is aborted.
 const FAILURES_MAX: u32 = 3;
@@ -220,6 +221,21 @@ pub struct Results {
 }
 
 impl Results {
+    pub fn record(&self) -> anyhow::Result<()> {
+        let rows = self.outcomes.iter().map(|it| {
+            [
+                it.conditions.clone(),
+                it.ours.name.clone(),
+                it.unit.format(it.ours.samples.median()),
+                it.peer.name.clone(),
+                it.unit.format(it.peer.samples.median()),
+                format!("{:.3}", it.ratio()),
+                it.promise.verdict(it.ratio()),
+            ]
+        });
+        summary::record(self.name, &Vec::from_iter(rows))
+    }
+
     pub fn as_text(&self) -> String {
         let mut table = Table::new([
             "conditions",
@@ -368,7 +384,7 @@ mod tests {
         );
         let text = results.as_text();
         assert!(
-            text.contains("at most 0.25 (kept)") && text.contains("run peer"),
+            text.contains("at most 0.25 (met)") && text.contains("run peer"),
             "{text}"
         );
     }

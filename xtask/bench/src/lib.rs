@@ -20,6 +20,7 @@ mod real_time;
 mod runs;
 mod s3;
 mod statistics;
+mod summary;
 mod work;
 
 use std::process::ExitCode;
@@ -57,6 +58,10 @@ pub struct Options {
     /// Print one JSON document
     #[arg(long)]
     json: bool,
+
+    /// Write the results to the table and the chart of docs/reference/BENCHMARKS.md
+    #[arg(long, conflicts_with = "against")]
+    record: bool,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -77,6 +82,8 @@ enum Name {
     Guest,
     /// Shell: answers to typed keys, with and without a busy core beside it
     Keys,
+    /// Durable writes of one client on three nodes, beside the time that network and disk need
+    Latency,
     /// Load balancer and service mesh beside HAProxy and nginx
     Mesh,
     /// Network: TCP, UDP and HTTP between this host and a guest
@@ -106,6 +113,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Forward => forward::bench()?,
         Name::Guest => machines::bench()?,
         Name::Keys => keys::bench()?,
+        Name::Latency => raft::latency::bench()?,
         Name::Mesh => mesh::bench()?,
         Name::Net => net::bench()?,
         Name::Raft => raft::bench()?,
@@ -120,6 +128,9 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         println!("{}", results.as_json());
     } else {
         print!("{}", results.as_text());
+    }
+    if options.record {
+        results.record()?;
     }
     Ok(Outcome::Success.into())
 }

@@ -159,7 +159,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     Ok(Bench {
         name: "mesh",
         notes: vec![format!(
-            "`wrk` asks over {HTTP_CONNECTIONS} connections that stay. It and the server, nginx with a short answer, run on this host; the guest passes on connections byte by byte, or requests one by one. With TLS, all use X25519, an ECDSA P-256 certificate and ChaCha20-Poly1305; new connections come from `h2load`, each with a full handshake and one request. The guest that is not measured stands still."
+            "`wrk` asks over {HTTP_CONNECTIONS} connections that stay. It and the server, nginx with a short answer, run on this host; the guest passes on connections byte by byte, or requests one by one. With TLS, all use X25519 and an ECDSA P-256 certificate. The peers use ChaCha20-Poly1305, RayOS the cipher that it finds faster; new connections come from `h2load`, each with a full handshake and one request. The guest that is not measured stands still."
         )],
         comparisons,
     })

@@ -69,7 +69,7 @@ impl RatioTarget {
             RatioTarget::AtLeast(bound) => (format!("at least {bound}"), ratio >= bound),
             RatioTarget::Nothing => return String::new(),
         };
-        format!("{text} ({})", if is_met { "kept" } else { "broken" })
+        format!("{text} ({})", if is_met { "met" } else { "missed" })
     }
 
     /// The JSON key and value.
@@ -88,18 +88,15 @@ mod tests {
 
     #[test]
     fn a_target_is_an_upper_or_a_lower_bound() {
-        assert_eq!(
-            RatioTarget::AtMost(0.25).verdict(0.2),
-            "at most 0.25 (kept)"
-        );
+        assert_eq!(RatioTarget::AtMost(0.25).verdict(0.2), "at most 0.25 (met)");
         assert_eq!(
             RatioTarget::AtMost(0.25).verdict(0.3),
-            "at most 0.25 (broken)"
+            "at most 0.25 (missed)"
         );
-        assert_eq!(RatioTarget::AtLeast(1.0).verdict(1.5), "at least 1 (kept)");
+        assert_eq!(RatioTarget::AtLeast(1.0).verdict(1.5), "at least 1 (met)");
         assert_eq!(
             RatioTarget::AtLeast(1.0).verdict(0.5),
-            "at least 1 (broken)"
+            "at least 1 (missed)"
         );
     }
 

@@ -23,11 +23,20 @@ const MEMORY_MIB: u32 = 512;
 const DISK_MIB: usize = 258;
 const FASTER: RatioTarget = RatioTarget::AtLeast(1.0);
 
+/// Boots RayOS with a blank disk, and pauses it.
+pub fn boot_rayos() -> anyhow::Result<DiskGuest> {
+    let image = Image::create_in_cache("rayos.img", DISK_MIB)?;
+    let mut guest = Guest::boot_rayos(config(image.path()))?;
+    load::check_disk_is_blank(&mut guest)?;
+    guest.pause()?;
+    Ok(DiskGuest {
+        guest,
+        _image: image,
+    })
+}
+
 pub fn bench() -> anyhow::Result<Bench> {
-    let ours = Image::create_in_cache("rayos.img", DISK_MIB)?;
-    let mut rayos = Guest::boot_rayos(config(ours.path()))?;
-    load::check_disk_is_blank(&mut rayos)?;
-    rayos.pause()?;
+    let rayos = Rc::new(RefCell::new(boot_rayos()?));
     let guest = linux_guest::prepare()?;
     let theirs = Image::create_in_cache("linux.img", DISK_MIB)?;
     let mut linux = Guest::boot_linux(
@@ -37,8 +46,10 @@ pub fn bench() -> anyhow::Result<Bench> {
         linux_guest::READY_MARKER,
     )?;
     linux.pause()?;
-    let share = |guest, _image| Rc::new(RefCell::new(DiskGuest { guest, _image }));
-    let (rayos, linux) = (share(rayos, ours), share(linux, theirs));
+    let linux = Rc::new(RefCell::new(DiskGuest {
+        guest: linux,
+        _image: theirs,
+    }));
     let name = format!("Linux {}, fio", guest.version);
     let comparisons = load::loads().map(|load| Comparison {
         conditions: load.describe(),
@@ -63,7 +74,7 @@ pub fn bench() -> anyhow::Result<Bench> {
 }
 
 /// A guest and its disk. The disk outlives the guest.
-struct DiskGuest {
+pub struct DiskGuest {
     guest: Guest,
     _image: Image,
 }

@@ -3,6 +3,7 @@
 //! The comparison with Redis uses one node, and the one with etcd uses three.
 
 mod grpc;
+pub mod latency;
 mod members;
 pub mod notary;
 pub mod postgres;

@@ -24,6 +24,8 @@ const KEYS_PER_CLIENT: u32 = 100;
 #[derive(Clone, Copy, Debug)]
 pub enum WriteProtocol {
     Redis,
+    /// A Redis command that needs neither the disk nor another node.
+    RedisNoop,
     Etcd,
     /// The Redis protocol, writing two keys in each transaction.
     RedisPairs,
@@ -35,6 +37,7 @@ pub enum WriteProtocol {
 
 enum Client {
     Redis(BufReader<TcpStream>),
+    RedisNoop(BufReader<TcpStream>),
     Command(BufReader<TcpStream>, &'static str),
     Etcd(grpc::Client),
     RedisPairs(BufReader<TcpStream>),
@@ -49,6 +52,7 @@ impl Client {
         stream.set_nodelay(true)?;
         let mut client = match dialect {
             WriteProtocol::Redis => Client::Redis(BufReader::new(stream)),
+            WriteProtocol::RedisNoop => Client::RedisNoop(BufReader::new(stream)),
             WriteProtocol::RedisPairs => Client::RedisPairs(BufReader::new(stream)),
             WriteProtocol::EtcdPairs => Client::EtcdPairs(grpc::Client::from_stream(stream)?),
             WriteProtocol::PostgresPairs => {
@@ -69,6 +73,7 @@ impl Client {
         let value = str::from_utf8(&VALUE)?;
         match self {
             Client::Redis(stream) => redis(stream, &["SET", key, value]),
+            Client::RedisNoop(stream) => redis(stream, &["SELECT", "0"]),
             Client::RedisPairs(stream) => redis(stream, &["MSET", key, value, &pair()[1], value]),
             Client::Etcd(client) => client.put(key.as_bytes(), &VALUE),
             Client::EtcdPairs(client) => client.put_pair(&pair(), &VALUE),
