@@ -9,13 +9,11 @@ use std::sync::OnceLock;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 
 use crate::deadline::Deadline;
 
 const POLL_MAX: Duration = Duration::from_millis(20);
-/// Minimum pipe capacity (POSIX requires 512 bytes, Linux gives at least a page).
-const PIPE_BYTES: usize = 4096;
 
 /// The status and output of a finished command.
 #[derive(Debug)]
@@ -45,16 +43,13 @@ pub fn checked_output(command: &mut Command, timeout: Duration) -> anyhow::Resul
     Ok(output.stdout)
 }
 
-/// Like `output`, with data on stdin. The data must fit in a pipe, so that writing never blocks.
+/// Like `output`, with data on stdin.
 pub fn output_with_input(
     command: &mut Command,
     input: &[u8],
     deadline: Deadline,
 ) -> anyhow::Result<CommandOutput> {
     let name = name_of(command);
-    if input.len() > PIPE_BYTES {
-        bail!("the input of {name} does not fit a pipe");
-    }
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -64,7 +59,8 @@ pub fn output_with_input(
         .with_context(|| format!("cannot start {name}"))?;
     if let Some(mut stdin) = child.stdin.take() {
         // The child may exit without reading its input.
-        let _ = stdin.write_all(input);
+        let input = input.to_vec();
+        std::thread::spawn(move || stdin.write_all(&input));
     }
     let stdout = collect(child.stdout.take());
     let stderr = collect(child.stderr.take());
@@ -291,10 +287,11 @@ mod tests {
 
     #[test]
     fn a_command_reads_what_it_is_given_and_then_the_end() {
-        let result = output_with_input(&mut Command::new("cat"), b"one\n", soon()).unwrap();
+        let input = "more than a pipe holds\n".repeat(20_000);
+        let result = output_with_input(&mut Command::new("cat"), input.as_bytes(), soon()).unwrap();
         assert_eq!(
             (result.stdout.as_str(), result.exit_code),
-            ("one\n", Some(0))
+            (input.as_str(), Some(0))
         );
         let result = output_with_input(&mut Command::new("true"), b"not wanted", soon()).unwrap();
         assert!(result.success);
