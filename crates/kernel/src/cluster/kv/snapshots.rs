@@ -25,8 +25,7 @@ const HURRY_PERCENT: u64 = 5;
 const THROTTLE_PERCENT: u64 = 25;
 const FREED_AT_ONCE_BYTES_MAX: u64 = 32 << 20;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// While clients are active, a chunk of a file is written after this many ticks that served them, or after this time.
-const SERVING_TICKS_PER_CHUNK: u32 = 4;
+/// While clients are active, a chunk of a file is written at this interval.
 const CHUNK_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) struct SnapshotWrite {
@@ -41,7 +40,6 @@ pub(super) struct SnapshotWrite {
 struct Pacer {
     requests: u64,
     served_at: Instant,
-    serving_ticks: u32,
     due: Instant,
 }
 
@@ -50,13 +48,11 @@ impl Pacer {
     fn admits(&mut self, now: Instant, requests: u64) -> bool {
         if core::mem::replace(&mut self.requests, requests) != requests {
             self.served_at = now;
-            self.serving_ticks += 1;
         }
-        let is_due = now >= self.due || self.serving_ticks >= SERVING_TICKS_PER_CHUNK;
+        let is_due = now >= self.due;
         if is_due {
             let is_idle = now.since(self.served_at) >= CHUNK_INTERVAL;
             self.due = if is_idle { now } else { now + CHUNK_INTERVAL };
-            self.serving_ticks = 0;
         }
         is_due
     }
@@ -355,7 +351,7 @@ mod tests {
     #[test]
     fn a_snapshot_gives_way_to_clients_but_never_stops() {
         assert_eq!(chunks(|_| 0), 1000);
-        assert_eq!(chunks(|tick| tick / 5), 50);
+        assert_eq!(chunks(|tick| tick / 5), 10);
         assert_eq!(chunks(|tick| tick / 50), 10);
     }
 }
