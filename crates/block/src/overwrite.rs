@@ -1,4 +1,4 @@
-//! Raw writes to a disk require the user to type `force`.
+//! Raw writes to a disk require the user to type `--force`.
 //!
 //! Storage components write only within their own partitions. Any other write needs an `OverwritePermit`, which the
 //! disk's queue checks (`IoOwner::may_write`). This applies even to a disk that looks blank, because only reading the
@@ -7,7 +7,7 @@
 use core::fmt;
 
 /// The argument that grants permission.
-pub const FORCE: &str = "force";
+pub const FORCE: &str = "--force";
 
 /// Permission to write anywhere on one disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -15,12 +15,12 @@ pub struct OverwritePermit {
     disk: usize,
 }
 
-/// The error returned when `force` was not given. It describes what the disk contains, if that is known.
+/// The error returned when `--force` was not given. It describes what the disk contains, if that is known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NeedsForce(Option<&'static str>);
 
 impl OverwritePermit {
-    /// Grants permission if `word` is `force`.
+    /// Grants permission if `word` is `--force`.
     pub fn authorize(
         disk: usize,
         word: Option<&str>,
@@ -62,7 +62,7 @@ mod tests {
                 );
             }
             let permission =
-                OverwritePermit::authorize(1, Some("force"), holds).expect("it was typed");
+                OverwritePermit::authorize(1, Some("--force"), holds).expect("it was typed");
             assert!(permission.is_for(1) && !permission.is_for(0));
             for owner in [IoOwner::Raw, IoOwner::Bench] {
                 assert!(owner(Some(permission)).may_write(1));

@@ -119,8 +119,10 @@ const SPAN: &str = "a time such as 10s, at most 1h";
 pub const COUNT_HINT: &str = "a number from 1 to 100";
 
 pub const SHARED_OPTIONS: &[OptionSpec<ProxySettings>] = choices! { settings, word;
-    "--algorithm" "roundrobin, leastconn, source or random" => settings.policy.algorithm = BalanceAlgorithm::parse(word)?;
-    "--check" "tcp, none, or a path such as /health" => settings.policy.check = match word {
+    "--algorithm NAME" "roundrobin, leastconn, source or random",
+        "roundrobin, leastconn, source or random" => settings.policy.algorithm = BalanceAlgorithm::parse(word)?;
+    "--check tcp|none|/PATH" "how to check the servers' health",
+        "tcp, none, or a path such as /health" => settings.policy.check = match word {
         "tcp" => HealthCheck::Connect,
         "none" => HealthCheck::None,
         _ => HealthCheck::Http {
@@ -128,37 +130,48 @@ pub const SHARED_OPTIONS: &[OptionSpec<ProxySettings>] = choices! { settings, wo
             expected: Box::default(),
         },
     };
-    "--expect" "a text in the answer; --check /PATH comes before it" => {
+    "--expect TEXT" "what the answer to --check /PATH must contain",
+        "a text in the answer; --check /PATH comes before it" => {
         let HealthCheck::Http { expected, .. } = &mut settings.policy.check else {
             return None;
         };
         *expected = word.into();
     };
-    "--interval" SPAN => settings.policy.interval = span(word)?;
-    "--rise" COUNT_HINT => settings.policy.thresholds.rise = parse_count(word)?.into();
-    "--fall" COUNT_HINT => settings.policy.thresholds.fall = parse_count(word)?.into();
-    "--slow-start" SPAN => settings.policy.slow_start = span(word)?;
-    "--stick" SPAN => settings.policy.stick = span(word)?;
-    "--tls" "the name in the servers' certificate, or cluster" => {
+    "--interval TIME" "the time between checks",
+        SPAN => settings.policy.interval = span(word)?;
+    "--rise COUNT" "passed checks that make a server healthy",
+        COUNT_HINT => settings.policy.thresholds.rise = parse_count(word)?.into();
+    "--fall COUNT" "failed checks that make a server unhealthy",
+        COUNT_HINT => settings.policy.thresholds.fall = parse_count(word)?.into();
+    "--slow-start TIME" "raise a new server's share over this time",
+        SPAN => settings.policy.slow_start = span(word)?;
+    "--stick TIME" "keep a client on its server for this time",
+        SPAN => settings.policy.stick = span(word)?;
+    "--tls NAME|cluster" "use TLS to the servers, and expect this name",
+        "the name in the servers' certificate, or cluster" => {
         settings.policy.tls_mode = match word {
             "cluster" => TlsMode::Cluster,
             _ => TlsMode::Tls(word.into()),
         };
         rayos_tls::is_valid_server_name(word).then_some(())?;
     };
-    "--timeout" SPAN => settings.timeout = span(word)?;
+    "--timeout TIME" "the idle timeout of a balancer, or the response timeout of a service",
+        SPAN => settings.timeout = span(word)?;
 };
 
 pub const BALANCER_OPTIONS: &[OptionSpec<ProxySettings>] = choices! { settings, word;
-    "--send-proxy" "v2" => {
+    "--send-proxy v2" "send the client's address with the PROXY protocol",
+        "v2" => {
         settings.sends_proxy_header = word == "v2";
         settings.sends_proxy_header.then_some(())?;
     };
-    "--listen" "tcp or tls" => {
+    "--listen tcp|tls" "what clients speak",
+        "tcp or tls" => {
         settings.terminates_tls = word == "tls";
         matches!(word, "tcp" | "tls").then_some(())?;
     };
-    "--alpn" "h2, http/1.1 or h2,http/1.1" => settings.alpn = match word {
+    "--alpn PROTOCOLS" "h2, http/1.1 or h2,http/1.1",
+        "h2, http/1.1 or h2,http/1.1" => settings.alpn = match word {
         "h2" => Alpn::Http2,
         "http/1.1" => Alpn::Http1,
         "h2,http/1.1" => Alpn::Http,
@@ -167,16 +180,19 @@ pub const BALANCER_OPTIONS: &[OptionSpec<ProxySettings>] = choices! { settings, 
 };
 
 pub const SERVICE_OPTIONS: &[OptionSpec<ProxySettings>] = choices! { settings, word;
-    "--rate" "requests a second, from 1 to 1000000" => {
+    "--rate COUNT" "limit the requests per second",
+        "requests a second, from 1 to 1000000" => {
         let rate = word.parse().ok();
         settings.requests_per_s = rate.filter(|rate| (1..=1_000_000).contains(rate))?;
     };
-    "--protocol" "http1 or http2" => settings.policy.protocol = match word {
+    "--protocol http1|http2" "what the instances speak",
+        "http1 or http2" => settings.policy.protocol = match word {
         "http1" => UpstreamProtocol::Http1,
         "http2" => UpstreamProtocol::Http2,
         _ => return None,
     };
-    "--hash" "the name of a header, or cookie:NAME" => {
+    "--hash HEADER" "choose the instance by a header, or by cookie:NAME",
+        "the name of a header, or cookie:NAME" => {
         settings.hash_header = word.into();
         settings.policy.algorithm = BalanceAlgorithm::Source;
         (!word.is_empty()).then_some(())?;
@@ -185,7 +201,8 @@ pub const SERVICE_OPTIONS: &[OptionSpec<ProxySettings>] = choices! { settings, w
 
 /// A back end's only option is its weight.
 pub const BACKEND_OPTIONS: &[OptionSpec<u8>] = choices! { weight, word;
-    "--weight" COUNT_HINT => *weight = parse_count(word)?;
+    "--weight NUMBER" "its share of the connections, from 1 to 100",
+        COUNT_HINT => *weight = parse_count(word)?;
 };
 
 fn span(word: &str) -> Option<Duration> {

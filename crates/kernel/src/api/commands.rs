@@ -17,7 +17,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "status" [] "show counters of connections, requests and errors", READ_ONLY, read_only(status);
         "requests" [] "list the last requests, oldest first", READ_ONLY, read_only(requests);
     },
-)];
+).with_examples(&["api requests"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let web = cx.get::<Web>();

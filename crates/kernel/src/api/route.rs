@@ -54,7 +54,7 @@ pub(super) fn find<'a>(
         return ApiRoute::Registry(path);
     }
     match path.strip_prefix(COMMANDS_PATH) {
-        Some("" | "/") => ApiRoute::Command("help"),
+        Some("" | "/") => ApiRoute::Command("help/all"),
         Some(rest) => match rest.strip_prefix('/') {
             Some(words) => ApiRoute::Command(words),
             None => ApiRoute::NotFound,

@@ -9,7 +9,7 @@ use alloc::string::{String, ToString};
 use rayos_backup::{KeyFile, Result};
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
-use rayos_base::options::{OptionSpec, complete_options, parse_options};
+use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::report::Report;
 use rayos_base::wall_time::WallTime;
 use rayos_config::Configuration;
@@ -22,46 +22,49 @@ const LOCATION: Argument = required("LOCATION", ArgumentKind::Text);
 type Choices = &'static [OptionSpec<BackupOptions>];
 
 const ACCESS: Choices = choices! { it, word;
-    "--key" "a file" => it.key_files.insert(word.into());
-    "--credentials" "a file" => it.key_files.insert(word.into());
-    "--region" "a region" => it.target.region = word.into();
+    "--key FILE" "read backup_key from this file",
+        "a file" => it.key_files.insert(word.into());
+    "--credentials FILE" "read access_key and secret_key for S3 from this file",
+        "a file" => it.key_files.insert(word.into());
+    "--region REGION" "the region of the S3 bucket",
+        "a region" => it.target.region = word.into();
 };
 const SCHEDULE: Choices = choices! { it, word;
-    "--every" "a time or never" => it.target.every = word.into();
-    "--keep" "a number" => it.target.keep = word.parse().ok()?;
-    "--node" "a number" => it.target.node = word.parse().ok()?;
+    "--every TIME" "back up at this interval, or never",
+        "a time or never" => it.target.every = word.into();
+    "--keep COUNT" "how many backups to keep",
+        "a number" => it.target.keep = word.parse().ok()?;
+    "--node NODE" "the node that writes the backups",
+        "a number" => it.target.node = word.parse().ok()?;
 };
 const SELECT: Choices = choices! { it, word;
-    "--id" "a number from backup list" => it.number = Some(word.parse().ok()?);
+    "--id NUMBER" "which backup of backup list; by default the newest",
+        "a number from backup list" => it.number = Some(word.parse().ok()?);
 };
 const RESTORE: Choices = choices! { it, word;
-    "--local-volumes" "" => it.is_local = true;
-    "force" "" => it.is_forced = true;
+    "--local-volumes" "restore local volumes",
+        "" => it.is_local = true;
+    "--force" as "force" "overwrite existing data",
+        "" => it.is_forced = true;
 };
-
-macro_rules! options {
-    ($($choices:ident),+) => {
-        any_number_of("OPTION", ArgumentKind::Phrase(|words, offer| complete_options(words, &[$($choices),+], offer)))
-    };
-}
 
 pub(super) const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "backup",
     "back up and restore the configuration and all data",
-    "LOCATION is a directory of the exchange partition, http[s]://HOST/BUCKET/PREFIX, or the name of a target. The files of --key and --credentials have lines backup_key = ..., access_key = ... and secret_key = ...; one file may hold all three. For example: backup target add daily backups --every 24h --keep 7; backup create daily; backup restore backups --key daily.key",
+    "LOCATION is a directory of the exchange partition, http[s]://HOST/BUCKET/PREFIX, or the name of a target. The files of --key and --credentials have lines backup_key = ..., access_key = ... and secret_key = ...; one file may hold all three.",
     actions! {
         "status" [] "list the targets, and show this node's last operation", READ_ONLY, read_only(status);
-        "target add" [NAME, LOCATION, options!(ACCESS, SCHEDULE)] "add or change a target", ADMINISTER_FROM_FILE, mutating(add_target);
+        "target add" [NAME, LOCATION, options_of!(ACCESS, SCHEDULE)] "add or change a target", ADMINISTER_FROM_FILE, mutating(add_target);
         "target remove" [NAME] "forget a target and its key; its backups stay", ADMINISTER, mutating(remove_target);
         "create" [NAME] "write a backup to a target", ADMINISTER_TO_FILE, mutating(create);
         "prune" [NAME] "remove old backups, and what failed ones left behind", ADMINISTER_TO_FILE, mutating(prune);
-        "list" [LOCATION, options!(ACCESS)] "list backups", ADMINISTER_FROM_FILE, mutating(list);
-        "verify" [LOCATION, options!(ACCESS, SELECT)] "read and check a backup", ADMINISTER_FROM_FILE, mutating(verify);
-        "restore" [LOCATION, options!(ACCESS, SELECT, RESTORE)] "restore a backup", ADMINISTER_FROM_FILE, mutating(restore);
+        "list" [LOCATION, options_of!(ACCESS)] "list backups", ADMINISTER_FROM_FILE, mutating(list);
+        "verify" [LOCATION, options_of!(ACCESS, SELECT)] "read and check a backup", ADMINISTER_FROM_FILE, mutating(verify);
+        "restore" [LOCATION, options_of!(ACCESS, SELECT, RESTORE)] "restore a backup", ADMINISTER_FROM_FILE, mutating(restore);
         "cancel" [] "stop the operation that is running on this node", ADMINISTER, mutating(cancel);
     },
-)];
+).with_examples(&["backup target add daily backups --every 24h --keep 7", "backup create daily", "backup list daily"])];
 
 #[derive(Default)]
 pub(super) struct BackupOptions {

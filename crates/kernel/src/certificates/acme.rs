@@ -15,7 +15,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::log::Level;
-use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Configuration, ResourceError};
@@ -39,8 +38,8 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 8;
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "tls",
     actions! {
-        "acme add" [required("NAME", ArgumentKind::Text), any_number_of("MORE", ArgumentKind::Text)]
-            "get and renew a certificate, accepting the server's terms: tls acme add NAME... --directory URL",
+        "acme add" [required("URL", ArgumentKind::Text).named("--directory"), required("NAME", ArgumentKind::Text), any_number_of("NAME", ArgumentKind::Text)]
+            "get and renew a certificate, accepting the server's terms",
             ADMINISTER, mutating(add);
         "acme remove" [required("NAME", ArgumentKind::Text)] "stop serving and renewing a certificate from ACME",
             ADMINISTER, mutating(remove);
@@ -305,33 +304,12 @@ async fn send(task: &mut TaskContext, request: AcmeRequest) -> Result<AcmeRespon
     })
 }
 
-const OPTIONS: &[OptionSpec<AcmeDomain>] = &[OptionSpec {
-    name: "--directory",
-    expected: "a URL",
-    set: |domain, url| {
-        domain.directory = url.into();
-        Some(())
-    },
-}];
-
 fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let count = call
-        .arguments
-        .iter()
-        .take_while(|it| !it.starts_with('-'))
-        .count();
-    let mut names = call.arguments[..count]
-        .iter()
-        .map(|it| it.to_ascii_lowercase());
-    let name = names.next().ok_or_else(|| call.missing_argument(0))?;
-    let mut domain = AcmeDomain {
-        directory: String::new(),
-        aliases: Vec::from_iter(names),
+    let name = call.arguments[1].to_ascii_lowercase();
+    let domain = AcmeDomain {
+        directory: call.arguments[0].into(),
+        aliases: Vec::from_iter(call.arguments[2..].iter().map(|it| it.to_ascii_lowercase())),
     };
-    parse_options(&call.arguments[count..], &[OPTIONS], &mut domain)?;
-    if domain.directory.is_empty() {
-        return Err(Failure::malformed(format_args!("missing --directory URL")));
-    }
     reset_backoff(cx, &name);
     configure(call, cx, move |config, _| {
         config.put(&name, &domain);

@@ -35,7 +35,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "certificates" [] "list the certificates that this node presents", READ_ONLY, read_only_async(certificates);
         "authority" [] "print the root certificate of the cluster's authority", READ_ONLY, read_only_async(authority);
         "reload" [] "renew the node's certificate and its key; connections stay open", ADMINISTER, mutating(reload);
-        "rotate" [optional("OVERLAP", ArgumentKind::Text)]
+        "rotate" [optional("OVERLAP", ArgumentKind::Text).named("--overlap")]
             "replace the authority after a time (default: 7d) in which clients can fetch both roots, or \"now\"",
             ADMINISTER, mutating(rotate);
         "import" [NAME, FILE, optional("KEYFILE", ArgumentKind::File)]
@@ -43,9 +43,9 @@ pub(super) const COMMANDS: CommandTable = &[command(
             ADMINISTER_FROM_FILE, mutating(import);
         "trust" [NAME, FILE] "trust the root certificates of a PEM file on all nodes",
             ADMINISTER_FROM_FILE, mutating(trust);
-        "remove" [NAME] "remove an imported certificate or root", ADMINISTER, mutating(remove);
+        "delete" [NAME] "delete an imported certificate or root", ADMINISTER, mutating(remove);
     },
-)];
+).with_examples(&["tls certificates", "tls authority"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let tls = &cx.get::<Network>().tls;

@@ -28,23 +28,16 @@ const PING_COUNT: ArgumentKind = ArgumentKind::Number {
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "net",
     actions! {
-        "ping" [required("TARGET", ArgumentKind::Text), optional("COUNT", PING_COUNT)]
+        "ping" [required("TARGET", ArgumentKind::Text), optional("COUNT", PING_COUNT).named("--count")]
             "ping a host and measure the round trips", NET, mutating(ping);
-        "dns" [required("NAME", ArgumentKind::Text), optional("KIND", ArgumentKind::Keyword(RECORD_TYPES))]
+        "dns" [required("NAME", ArgumentKind::Text), optional("KIND", ArgumentKind::Keyword(RECORD_TYPES)).named("--type")]
             "look up a name", NET, mutating(dns);
         "names" [] "show the name servers, lookups and cached answers", READ_ONLY, read_only(names);
-        "fetch" [
-            required("URL", ArgumentKind::Text),
-            optional("-o", ArgumentKind::Keyword(OUTPUT_OPTION)),
-            optional("FILE", ArgumentKind::Text),
-        ]
-            "fetch a URL by HTTP or HTTPS and measure the transfer; -o FILE saves it on the exchange partition",
+        "fetch" [required("URL", ArgumentKind::Text), optional("FILE", ArgumentKind::File).named("--output")]
+            "fetch a URL by HTTP or HTTPS and measure the transfer",
             NET, mutating(fetch);
     },
 )];
-
-/// The option that names a fetch's output file.
-pub(crate) const OUTPUT_OPTION: &[&str] = &["-o"];
 
 pub(crate) const RECORD_TYPES: &[&str] = &[DnsRecordType::A.name(), DnsRecordType::Aaaa.name()];
 
@@ -101,10 +94,9 @@ fn fetch(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
     let url = Url::parse(word).map_err(|reason| invalid_argument(word, reason))?;
     let file = match call.text(1) {
         None => None,
-        Some(_) => {
+        Some(path) => {
             let denied = "saving what is fetched needs DISK_W, which you may not use; see cap list";
             check_capability(Capability::DiskWrite, call.subject, kernel).ok_or(denied)?;
-            let path = call.text(2).ok_or_else(|| call.missing_argument(2))?;
             Some(files::file_request(path, FileAction::Receive)?)
         }
     };

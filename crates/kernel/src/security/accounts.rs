@@ -35,7 +35,7 @@ const NAME: Argument = required("NAME", ArgumentKind::Text);
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "user",
     actions! {
-        "store-password" [NAME, optional("ACTION", ArgumentKind::Keyword(&["revoke"]))]
+        "store-password" [NAME, flag("--revoke")]
             "generate a user's password for Redis clients, or revoke it", ADMINISTER, mutating(store_password);
         "store-logins" [] "list the users and containers that can log in to the store here", AUDIT, read_only(logins);
     },

@@ -11,13 +11,15 @@ use rayos_base::capability::{
 };
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
-use rayos_policy::{Decision, Effect, Name, Object, Verb};
+use rayos_policy::{Decision, DecisionReason, Effect, Name, Object, Verb};
 
 /// A command to authorise.
 pub struct GateRequest<'a> {
     pub subject: Subject,
     /// The policy's name for the command.
     pub name: &'a Name,
+    /// The names that the command had in earlier versions, which a saved policy may still use.
+    pub former_names: &'a [Name],
     pub needs: CapabilitySet,
     pub is_change: bool,
     /// Whether the subject's role supplies the capabilities for this command.
@@ -99,9 +101,17 @@ impl Security {
         request: &GateRequest<'_>,
     ) -> Result<Effect, GateDenial> {
         let (subject, verb) = (request.subject, request.verb());
-        let decision = self
-            .policy
-            .check(subject, verb, &Object::command(request.name));
+        let check = |name: &Name| self.policy.check(subject, verb, &Object::command(name));
+        // A label of any name binds. Otherwise the first rule that matches any name decides.
+        let precedence = |it: &Decision| match it.reason {
+            DecisionReason::Rule(index) => index + 1,
+            DecisionReason::Default => usize::MAX,
+            _ => 0,
+        };
+        let former = request.former_names.iter().map(check);
+        let decision = former.fold(check(request.name), |one, other| {
+            core::cmp::min_by_key(one, other, precedence)
+        });
         self.policy.record_decision(&decision);
         if !decision.is_allowed() {
             return Err(GateDenial::Policy {

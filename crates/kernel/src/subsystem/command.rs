@@ -2,9 +2,11 @@
 
 use super::context::KernelContext;
 use super::task::CommandOutcome;
+use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::failure::{Excerpt, Failure, excerpt};
+use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
@@ -153,6 +155,10 @@ pub enum ArgumentKind {
     Command,
     /// Arguments with their own grammar, which the handler parses.
     Phrase(CompleteFn),
+    /// Options that the handler parses with `parse_options`; see `options_of!`.
+    Options(fn() -> Vec<OptionSpec<()>>),
+    /// An option without a value.
+    Flag,
     /// The path of a file or directory of the exchange partition.
     File,
     Text,
@@ -165,6 +171,8 @@ pub type CompleteFn = fn(&[&str], &mut dyn FnMut(&'static str));
 pub struct Argument {
     /// The upper-case name shown in help.
     pub name: &'static str,
+    /// The option that gives the argument, such as `--size`; empty if it is given by position.
+    pub option: &'static str,
     pub kind: ArgumentKind,
     pub is_required: bool,
     /// Whether the argument may be repeated; only allowed for an action's last argument.
@@ -185,14 +193,14 @@ named_enum! {
     /// The section in which `help` lists a command.
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
     pub enum Group {
-        Shell => "shell",
-        Observe => "observe",
-        Machine => "machine",
+        Workloads => "workloads",
+        Cluster => "cluster",
         Storage => "storage",
         Network => "network",
         Security => "security",
-        Cluster => "cluster",
-        Workloads => "workloads",
+        Observe => "observe",
+        Machine => "machine",
+        Shell => "shell",
     }
 }
 
@@ -207,70 +215,75 @@ pub struct Command {
     /// The long help text, in full sentences.
     pub details: &'static str,
     pub actions: &'static [Action],
+    /// Command lines that work in this order. A test runs them.
+    pub examples: &'static [&'static str],
     /// Whether the first action runs if no subcommand is given.
     pub has_default: bool,
 }
 
 impl Argument {
-    /// Returns the argument's name for usage lines and errors. An argument that accepts only one keyword is shown as
-    /// that keyword.
-    pub const fn display_name(&self) -> &'static str {
-        match self.kind {
-            ArgumentKind::Keyword([word]) => word,
-            _ => self.name,
+    /// Makes the argument an option. The handler still finds its value at the argument's index.
+    pub const fn named(self, option: &'static str) -> Self {
+        Self { option, ..self }
+    }
+
+    pub const fn is_positional(&self) -> bool {
+        self.option.is_empty() && !matches!(self.kind, ArgumentKind::Options(_))
+    }
+}
+
+impl fmt::Display for Argument {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.option, self.kind) {
+            ("", ArgumentKind::Keyword([word])) => f.write_str(word),
+            ("", _) => f.write_str(self.name),
+            (option, ArgumentKind::Flag) => f.write_str(option),
+            (option, _) => write!(f, "{option} {}", self.name),
         }
     }
 }
 
 impl Command {
+    pub const fn with_examples(self, examples: &'static [&'static str]) -> Self {
+        Self { examples, ..self }
+    }
+
     /// Whether the command has subcommands.
     pub fn has_subcommands(&self) -> bool {
         !self.actions[0].name.is_empty()
     }
-
-    /// Finds the action whose name is the longest prefix of `words`, and returns it with the remaining arguments. The
-    /// default action's name may be omitted before a keyword argument, as in `log warn`.
-    pub fn find_action<'w, 't>(
-        &'static self,
-        words: &'w [&'t str],
-    ) -> Option<(&'static Action, &'w [&'t str])> {
-        let fits = |it: &&Action| {
-            let name = words.get(..it.words().count());
-            name.is_some_and(|name| it.name_starts_with(name))
-        };
-        let fitting = self.actions.iter().filter(fits);
-        match fitting.max_by_key(|action| action.name.len()) {
-            Some(action) => Some((action, &words[action.words().count()..])),
-            None => Some((self.default_for(words)?, words)),
-        }
-    }
-
-    /// Returns the first action if its keywords may directly follow the command's name, as in `log warn`.
-    fn default_for(&'static self, words: &[&str]) -> Option<&'static Action> {
-        let action = self.actions.first().filter(|_| self.has_default)?;
-        let ArgumentKind::Keyword(known) = action.arguments.first()?.kind else {
-            return None;
-        };
-        let is_known = words.first().is_none_or(|word| known.contains(word));
-        is_known.then_some(action)
-    }
 }
 
 impl Action {
-    fn words(&self) -> impl Iterator<Item = &'static str> + Clone {
-        self.name.split(' ')
+    pub fn words(&self) -> impl Iterator<Item = &'static str> + Clone + use<> {
+        self.name.split_ascii_whitespace()
     }
 
-    /// Whether `words` are a prefix of the action's name, or all of it.
-    pub fn name_starts_with(&self, words: &[&str]) -> bool {
-        let mut own = self.words();
-        words.iter().all(|word| own.next() == Some(*word))
+    pub fn has_named_arguments(&self) -> bool {
+        self.arguments.iter().any(|it| !it.option.is_empty())
     }
 
-    /// The next word of the action's name, if `words` are a prefix of it.
-    pub fn next_word(&self, words: &[&str]) -> Option<&'static str> {
-        let next = self.words().nth(words.len());
-        next.filter(|_| self.name_starts_with(words))
+    /// The options that the handler parses itself.
+    pub fn option_table(&self) -> Vec<OptionSpec<()>> {
+        match self.arguments.last().map(|it| it.kind) {
+            Some(ArgumentKind::Options(table)) => table(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Displays the arguments that `is_shown` selects, each after a space, and options last.
+    pub fn syntax(&self, is_shown: fn(&Argument) -> bool) -> impl fmt::Display {
+        fmt::from_fn(move |f| {
+            let mut arguments = Vec::from_iter(self.arguments.iter().filter(|it| is_shown(it)));
+            arguments.sort_by_key(|it| (!it.is_positional(), !it.is_required));
+            arguments
+                .iter()
+                .try_for_each(|it| match (it.is_required, it.is_repeated) {
+                    (true, _) => write!(f, " {it}"),
+                    (false, false) => write!(f, " [{it}]"),
+                    (false, true) => write!(f, " [{it}...]"),
+                })
+        })
     }
 }
 
@@ -300,14 +313,14 @@ impl fmt::Display for UsageLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (command, action) = (self.command, self.action);
         FullCommandName { command, action }.fmt(f)?;
-        for argument in action.arguments {
-            let dots = if argument.is_repeated { "..." } else { "" };
-            match argument.is_required {
-                true => write!(f, " {}{dots}", argument.display_name())?,
-                false => write!(f, " [{}{dots}]", argument.display_name())?,
-            }
-        }
-        Ok(())
+        action.syntax(|_| true).fmt(f)
+    }
+}
+
+impl UsageLine<'_> {
+    /// Returns the error for a command line that does not follow this syntax.
+    pub fn error(&self, problem: fmt::Arguments<'_>) -> Failure {
+        Failure::malformed(format_args!("{problem}; usage: {self}"))
     }
 }
 
@@ -333,6 +346,7 @@ pub const fn command(
         summary,
         details,
         actions,
+        examples: &[],
         has_default: true,
     }
 }
@@ -377,6 +391,7 @@ pub const fn action(
 pub const fn optional(name: &'static str, kind: ArgumentKind) -> Argument {
     Argument {
         name,
+        option: "",
         kind,
         is_required: false,
         is_repeated: false,
@@ -397,10 +412,25 @@ pub const fn any_number_of(name: &'static str, kind: ArgumentKind) -> Argument {
     }
 }
 
+pub const fn flag(option: &'static str) -> Argument {
+    optional("", ArgumentKind::Flag).named(option)
+}
+
+/// Declares that an action ends with options from these `choices!` tables.
+macro_rules! options_of {
+    ($($table:expr),+) => {
+        $crate::subsystem::any_number_of("OPTION", $crate::subsystem::ArgumentKind::Options(|| {
+            core::iter::empty()$(.chain($table.iter().map(|it| it.erased())))+.collect()
+        }))
+    };
+}
+pub(crate) use options_of;
+
 /// The input of a handler. The arguments match the kinds that the action declares.
 pub struct Call<'a> {
     pub command: &'static Command,
     pub action: &'static Action,
+    /// The arguments in the order of their declaration. One that was skipped is empty.
     pub arguments: &'a [&'a str],
     /// The caller.
     pub subject: Subject,
@@ -409,7 +439,12 @@ pub struct Call<'a> {
 impl<'a> Call<'a> {
     /// Returns the text of the argument at `index`, if it was given.
     pub fn text(&self, index: usize) -> Option<&'a str> {
-        self.arguments.get(index).copied()
+        let word = *self.arguments.get(index)?;
+        let is_optional = |it: &Argument| !it.is_required && !it.is_repeated;
+        let is_skipped = word.is_empty()
+            && self.action.has_named_arguments()
+            && self.action.arguments.get(index).is_some_and(is_optional);
+        (!is_skipped).then_some(word)
     }
 
     /// Returns the argument at `index` as a number, if it was given.
@@ -430,12 +465,7 @@ impl<'a> Call<'a> {
     /// Returns the error for an argument that is normally optional, but is required in this call.
     pub fn missing_argument(&self, index: usize) -> Failure {
         let (command, action) = (self.command, self.action);
-        let name = action
-            .arguments
-            .get(index)
-            .map_or("", |it| it.display_name());
-        let usage = UsageLine { command, action };
-        Failure::malformed(format_args!("missing {name}; usage: {usage}"))
+        UsageLine { command, action }.error(format_args!("missing {}", action.arguments[index]))
     }
 }
 

@@ -10,6 +10,7 @@ mod jobs;
 mod login;
 mod machine;
 mod measurements;
+mod renamed;
 mod saved;
 mod settings;
 mod task;
@@ -31,6 +32,7 @@ pub use machine::Machine;
 pub use machine::{DiskSummary, MachineSnapshot};
 pub use measurements::CollectionStats;
 pub use rayos_base::failure::{Failure, excerpt};
+pub use renamed::{RENAMED, former_names};
 pub use saved::SavedSettings;
 pub(crate) use settings::settings;
 pub use settings::{

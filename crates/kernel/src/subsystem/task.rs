@@ -68,8 +68,10 @@ pub type DeferredAction = Box<dyn FnOnce(&mut KernelContext)>;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TaskPurpose {
     Show,
-    /// The lines are run as a script.
-    Run,
+    /// The lines are run as a script. A quiet one goes on after errors, and ends without a summary.
+    Run {
+        is_quiet: bool,
+    },
     /// The output is the text of this file, to be opened in the editor.
     Edit(Box<str>),
     /// The output is shown, and then the power action is performed.

@@ -12,7 +12,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "show the processor, its cores and security features",
     "busy and idle count since boot; load is that of the last second.",
     &[sole_action(&[], READ_ONLY, read_only(run))],
-)];
+)
+.with_examples(&["cpu"])];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let cpu = cx.cpu();

@@ -12,7 +12,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "show the date and time",
     "The time is UTC. It comes from the real-time clock, and then from a time server (NTP) if ntp=SERVER or the DHCP server names one.",
     &[sole_action(&[], READ_ONLY, read_only(run))],
-)];
+).with_examples(&["date"])];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (now, keeper) = (cx.now(), &cx.get::<NetClients>().time);

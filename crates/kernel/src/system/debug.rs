@@ -28,6 +28,7 @@ pub(crate) const COMMANDS: CommandTable = &[Command {
                 ADMINISTER, mutating(job);
         },
     )
+    .with_examples(&["debug audit change 1"])
 }];
 
 const JOB_TIMEOUT: Duration = Duration::from_secs(10);

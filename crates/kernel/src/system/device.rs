@@ -18,7 +18,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "reset" [required("ADDRESS", ArgumentKind::Text)] "reset a device and start it again",
             ADMINISTER, mutating(reset);
     },
-)];
+).with_examples(&["device list | match virtio", "device report save hardware.txt"])];
 
 /// Lists every PCI function with its driver and state.
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

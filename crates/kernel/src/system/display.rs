@@ -9,7 +9,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "show the size of the virtual display and its update counters",
     "",
     &[sole_action(&[], READ_ONLY, read_only(run))],
-)];
+)
+.with_examples(&["display"])];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let view = cx

@@ -15,7 +15,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "status" [] "count the events", READ_ONLY, read_only(status);
         "events" [] "list the newest events", READ_ONLY, read_only(events);
     },
-)];
+)
+.with_examples(&["input events"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let queue = &cx.get::<Observer>().pointers;

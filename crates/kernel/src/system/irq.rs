@@ -10,7 +10,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "show interrupt and exception counts by source",
     "",
     &[sole_action(&[], READ_ONLY, read_only(run))],
-)];
+)
+.with_examples(&["irq"])];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let undelivered = cx.interrupts().undelivered;

@@ -21,7 +21,8 @@ const REGION_MIB: Argument = optional(
         min: 2,
         max: 16_384,
     },
-);
+)
+.named("--size");
 const NO_MEMORY: &str = "not enough free memory for the region; see mem";
 
 pub(crate) const COMMANDS: CommandTable = &[command(
@@ -37,7 +38,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "strategies" [] "list the allocation strategies", READ_ONLY, read_only(strategies);
         "bench" [REGION_MIB] "compare the strategies in a region of that size", ADMINISTER, mutating(bench);
     },
-)];
+).with_examples(&["mem status | match free", "mem frag"])];
 
 /// Shows memory use; every byte is counted in one of the categories.
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

@@ -7,12 +7,10 @@ use alloc::boxed::Box;
 use rayos_base::machine::PowerAction;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
-use rayos_block::overwrite;
 
-const DRAIN: &str = "drain";
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
-const HOW: Argument = optional("HOW", ArgumentKind::Keyword(&[DRAIN, overwrite::FORCE]));
-const NOTE: &str = "Add drain to move scheduled containers to other nodes first. Add force to do without that, or if the cluster would lose its majority.";
+const FLAGS: &[Argument] = &[flag("--drain"), flag("--force")];
+const NOTE: &str = "Add --drain to move scheduled containers to other nodes first. Add --force to do without that, or if the cluster would lose its majority.";
 
 pub(crate) const COMMANDS: CommandTable = &[
     command(
@@ -20,15 +18,17 @@ pub(crate) const COMMANDS: CommandTable = &[
         "reboot",
         "reboot the machine",
         NOTE,
-        &[sole_action(&[HOW], ADMINISTER, mutating(reboot))],
-    ),
+        &[sole_action(FLAGS, ADMINISTER, mutating(reboot))],
+    )
+    .with_examples(&["reboot --drain"]),
     command(
         Group::Machine,
         "poweroff",
         "power off the machine",
         NOTE,
-        &[sole_action(&[HOW], ADMINISTER, mutating(power_off))],
-    ),
+        &[sole_action(FLAGS, ADMINISTER, mutating(power_off))],
+    )
+    .with_examples(&["poweroff --force"]),
 ];
 
 fn reboot(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
@@ -48,19 +48,22 @@ fn switch(
 ) -> CommandResult {
     let check_majority =
         |kernel: &KernelContext| kernel.get::<Database>().check_safe_to_stop(kernel.now());
-    if call.text(0) != Some(overwrite::FORCE) {
+    let is_forced = call.text(1).is_some();
+    if !is_forced {
         check_majority(kernel)?;
     }
     match (call.text(0), schedule::movable_count(kernel)) {
-        (None, 1..) => Err(
-            "this node runs scheduled containers; add drain to migrate or replace them first, or force".into(),
+        (None, 1..) if !is_forced => Err(
+            "this node runs scheduled containers; add --drain to migrate or replace them first, or --force".into(),
         ),
-        (Some(DRAIN), _) if schedule::has_replicas_here(kernel) => Ok(CommandOutcome::Wait(Task::new(
+        (Some(_), _) if schedule::has_replicas_here(kernel) => Ok(CommandOutcome::Wait(Task::new(
             DRAIN_TIMEOUT,
             TaskPurpose::Power(action),
             async move |mut cx| {
                 schedule::drain_this_node(&mut cx).await?;
-                cx.with(|kernel, _| check_majority(kernel))?;
+                if !is_forced {
+                    cx.with(|kernel, _| check_majority(kernel))?;
+                }
                 cx.print_line(format_args!("{message}"));
                 Ok(())
             },

@@ -31,15 +31,15 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     actions! {
         "status" [] "show the progress of the last test", READ_ONLY, read_only(status);
         "exceptions" [] "raise every exception and recover from it", ADMINISTER, mutating(exceptions);
-        "wakeups" [optional("COUNT", WAKE_UP_COUNT)]
+        "wakeups" [optional("COUNT", WAKE_UP_COUNT).named("--count")]
             "send wake-ups between cores and count lost ones", ADMINISTER, mutating(wake_ups);
-        "preemption" [optional("SECONDS", PREEMPTION_SECONDS)]
+        "preemption" [optional("SECONDS", PREEMPTION_SECONDS).named("--seconds")]
             "preempt threads at random and check their registers and stacks",
             ADMINISTER, mutating(preemption);
-        "jobs" [optional("SECONDS", JOB_SECONDS)]
+        "jobs" [optional("SECONDS", JOB_SECONDS).named("--seconds")]
             "keep all other cores busy with jobs and check their results", ADMINISTER, mutating(jobs);
     },
-)];
+).with_examples(&["selftest status"])];
 
 pub(crate) const WAKE_UPS_MAX: u64 = 1_000_000;
 const WAKE_UPS_DEFAULT: u64 = 1_000;

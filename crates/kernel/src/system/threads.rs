@@ -9,7 +9,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "show the threads with their state, CPU time and stacks",
     "",
     &[sole_action(&[], READ_ONLY, read_only(run))],
-)];
+)
+.with_examples(&["threads | sort priority desc | limit 3"])];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(

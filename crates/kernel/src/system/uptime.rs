@@ -11,7 +11,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "show how long the kernel has been running",
     "",
     &[sole_action(&[], READ_ONLY, read_only(run))],
-)];
+)
+.with_examples(&["uptime"])];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let tick = &cx.tick;

@@ -10,7 +10,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "show the version and how the kernel was built",
     "",
     &[sole_action(&[], READ_ONLY, read_only(run))],
-)];
+)
+.with_examples(&["version --json"])];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut fields = report.fields("version");

@@ -41,7 +41,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "mode" [required("MODE", ArgumentKind::Keyword(&ThreatMode::NAMES))]
             "choose what is done about threats", ADMINISTER, mutating(mode);
     },
-)];
+).with_examples(&["threat mode respond", "threat events"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let threats = cx.get::<ThreatMonitor>();

@@ -31,7 +31,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "install" [required("FILE", ArgumentKind::Text)] "check an update, and write it to the free slot",
             ADMINISTER_FROM_FILE, mutating(install);
     },
-)];
+).with_examples(&["update status"])];
 
 async fn area(cx: &mut TaskContext) -> Option<UpdateArea> {
     cx.wait_until(is_storage_ready).await;

@@ -36,19 +36,23 @@ const LIMITED: MeshRejection = MeshRejection(
 );
 
 pub const ROUTE_OPTIONS: &[OptionSpec<MeshRoute>] = choices! { route, word;
-    "--host" "a host without port or wildcard" => {
+    "--host HOST" "match this host",
+        "a host without port or wildcard" => {
         route.host = word.into();
         (!word.is_empty() && !word.contains([':', '/', '*'])).then_some(())?;
     };
-    "--path" "a path prefix, such as /api" => {
+    "--path PATH" "match this path prefix",
+        "a path prefix, such as /api" => {
         route.path = normalized(word).into();
         word.starts_with('/').then_some(())?;
     };
-    "--header" "a header and its value, such as x-beta=1" => {
+    "--header NAME=VALUE" "match this header; repeatable",
+        "a header and its value, such as x-beta=1" => {
         let (name, value) = word.split_once('=').filter(|(name, _)| !name.is_empty())?;
         route.headers.push((name.into(), value.into()));
     };
-    "--to" "a service, or its share of the requests, such as web=90" => {
+    "--to SERVICE[=SHARE]" "where requests go; repeatable",
+        "a service, or its share of the requests, such as web=90" => {
         let (name, weight) = word.split_once('=').unwrap_or((word, "1"));
         let weight = weight
             .parse()
@@ -426,8 +430,10 @@ impl Default for InstanceOptions {
 }
 
 pub const INSTANCE_OPTIONS: &[OptionSpec<InstanceOptions>] = choices! { instance, word;
-    "--weight" COUNT_HINT => instance.weight = parse_count(word)?;
-    "--region" "at most 32 letters, digits and -" => instance.region = Some(parse_region(word).ok()?);
+    "--weight NUMBER" "its share of the requests, from 1 to 100",
+        COUNT_HINT => instance.weight = parse_count(word)?;
+    "--region REGION" "its region",
+        "at most 32 letters, digits and -" => instance.region = Some(parse_region(word).ok()?);
 };
 
 #[cfg(test)]

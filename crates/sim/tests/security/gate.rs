@@ -59,7 +59,10 @@ pub fn sample(command: &Command, action: &Action) -> String {
         .iter()
         .filter(|argument| argument.is_required)
     {
-        line = format!("{line} {}", sample_argument(argument));
+        line = format!(
+            "{line} {}",
+            format!("{} {}", argument.option, sample_argument(argument)).trim()
+        );
     }
     line
 }
@@ -70,7 +73,7 @@ fn sample_argument(argument: &Argument) -> String {
         ArgumentKind::Number { min, .. } => min.to_string(),
         ArgumentKind::Tenant { min } => format!("tenant-{min}"),
         ArgumentKind::Command => "version".to_string(),
-        ArgumentKind::Phrase(_) | ArgumentKind::File | ArgumentKind::Text => match argument.name {
+        _ => match argument.name {
             "NONCE" => "00ff".to_string(),
             "SUBJECT" => "tenant-1".to_string(),
             "CAPABILITIES" => "NET".to_string(),

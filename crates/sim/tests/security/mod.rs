@@ -1,7 +1,7 @@
 //! Access control, quotas and measured boot.
 
 mod entropy;
-mod gate;
+pub mod gate;
 mod measured;
 mod roles;
 mod tenants;

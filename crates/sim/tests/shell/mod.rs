@@ -1,6 +1,8 @@
 //! The shell and its consoles.
 
+mod examples;
 mod framed;
+mod grammar;
 mod interactive;
 mod json;
 mod operations;

@@ -27,7 +27,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "remove" [KEY, COMMENT] "remove a key and disconnect its clients",
             ADMINISTER, mutating(remove);
     },
-)];
+).with_examples(&["ssh keys", "ssh sessions"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let ssh = cx.get::<Ssh>();

@@ -55,7 +55,7 @@ fn a_path_runs_a_command_and_returns_its_output() {
         lines,
         [
             ("mem status", Caller::read_only(Subject::Anonymous)),
-            ("help", Caller::read_only(Subject::Anonymous)),
+            ("help all", Caller::read_only(Subject::Anonymous)),
             ("uptime", Caller::read_only(Subject::Anonymous)),
             ("firewall add deny 'port 23'", Caller::new(Subject::Api)),
         ]

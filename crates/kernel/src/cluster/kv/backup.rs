@@ -26,7 +26,7 @@ pub(crate) const CHUNK_BYTES: usize = 32 * 1024;
 /// The timeout of a restore. It is long enough for a full store on slow disks.
 const TIMEOUT: Duration = Duration::from_secs(600);
 const FILE: Argument = required("FILE", ArgumentKind::File);
-const FORCE: Argument = optional("FORCE", ArgumentKind::Keyword(&[overwrite::FORCE]));
+const FORCE: Argument = flag(overwrite::FORCE);
 const NO_SNAPSHOT: &str = "the pool cannot take the store's snapshot; see storage status";
 const MOVING: &str = "keys are moving between shards; try again later";
 

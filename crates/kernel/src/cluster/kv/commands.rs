@@ -32,14 +32,14 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "snapshots" [] "show the latest snapshot of the data, and the nodes that are being sent one",
             READ_ONLY, read_only(snapshots);
         "clocks" [] "show how far each voter's wall clock is from the store's clock", READ_ONLY, read_only(clocks);
-        "found" [] "start a new cluster on this node, whose disk must be empty", ADMINISTER, mutating(bootstrap);
+        "create" [] "start a new cluster on this node, whose disk must be empty", ADMINISTER, mutating(bootstrap);
         "transfer" [optional("NODE", NODE)] "hand leadership to another node", ADMINISTER, mutating(transfer);
         "remove" [required("NODE", NODE)] "remove a node for good, and replace the keys that it knows",
             ADMINISTER, mutating(remove);
-        "skip" [required("ENTRY", ENTRY), optional("SHARD", SHARD)]
+        "skip" [required("ENTRY", ENTRY), optional("SHARD", SHARD).named("--shard")]
             "discard, on all nodes, an entry that has crashed this leader twice", ADMINISTER, mutating(skip);
     },
-)];
+).with_examples(&["raft nodes", "raft elections"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let running = match cx.get::<Database>().running() {

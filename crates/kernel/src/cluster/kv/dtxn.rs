@@ -28,18 +28,18 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "status" [] "count this node's transactions", READ_ONLY, read_only(status);
         "list" [] "list this node's open transactions", READ_ONLY, read_only(|_, cx, report| list(cx, report, true));
         "log" [] "list this node's ended transactions", READ_ONLY, read_only(|_, cx, report| list(cx, report, false));
-        "begin" [optional("LEVEL", ArgumentKind::Keyword(&Isolation::NAMES))]
+        "begin" [optional("LEVEL", ArgumentKind::Keyword(&Isolation::NAMES)).named("--isolation")]
             "begin a transaction, serializable by default, and show its ID",
             ADMINISTER, mutating(|call, _, _| execute(&["begin", call.text(0).unwrap_or("serializable")], ""));
         "get" [ID, KEY] "read a value", ADMINISTER, mutating(|call, _, _| step(call, "get", ""));
         "put" [ID, KEY, required("VALUE", ArgumentKind::Text)] "set a value at the commit",
             ADMINISTER, mutating(|call, _, _| step(call, "put", "OK"));
-        "del" [ID, KEY] "delete a key at the commit", ADMINISTER, mutating(|call, _, _| step(call, "del", "OK"));
+        "delete" [ID, KEY] "delete a key at the commit", ADMINISTER, mutating(|call, _, _| step(call, "del", "OK"));
         "commit" [ID] "apply all changes of a transaction",
             ADMINISTER, mutating(|call, _, _| step(call, "commit", "committed"));
         "abort" [ID] "discard a transaction", ADMINISTER, mutating(|call, _, _| step(call, "abort", "aborted"));
     },
-)];
+).with_examples(&["dtxn begin --isolation serializable", "dtxn list"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let hub = shards(cx).map(Shards::hub);

@@ -36,10 +36,10 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "raft",
     actions! {
-        "token" [] "show the command with which a new machine joins this cluster, once and within an hour",
+        "add" [] "print the command with which one new machine can join, within an hour",
             ADMINISTER, mutating(token);
         "tokens" [] "list the join tokens that are still valid", ADMINISTER, mutating(tokens);
-        "revoke" [required("TOKEN", ArgumentKind::Text)] "revoke a join token", ADMINISTER, mutating(revoke);
+        "tokens delete" [required("TOKEN", ArgumentKind::Text)] "delete a join token", ADMINISTER, mutating(revoke);
         "join" [required("ADDRESS", ArgumentKind::Text), required("TOKEN", ArgumentKind::Text)]
             "join the cluster of the node at that address, with a token from there", ADMINISTER, mutating(join);
     },

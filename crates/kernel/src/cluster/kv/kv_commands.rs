@@ -22,10 +22,10 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "get" [KEY] "show a value", ADMINISTER, mutating(|call, _, _| run(&[b"GET", arg(call, 0)]));
         "set" [KEY, required("VALUE", ArgumentKind::Text)] "set a value",
             ADMINISTER, mutating(|call, _, _| run(&[b"SET", arg(call, 0), arg(call, 1)]));
-        "del" [KEY] "delete a key", ADMINISTER, mutating(|call, _, _| run(&[b"DEL", arg(call, 0)]));
-        "scan" [optional("PATTERN", ArgumentKind::Text)] "show keys, at most 1000 of them", ADMINISTER, mutating(scan);
+        "delete" [KEY] "delete a key", ADMINISTER, mutating(|call, _, _| run(&[b"DEL", arg(call, 0)]));
+        "list" [optional("PATTERN", ArgumentKind::Text)] "show keys, at most 1000 of them", ADMINISTER, mutating(scan);
     },
-)];
+).with_examples(&["kv set greeting hello", "kv get greeting", "kv list greet*", "kv delete greeting"])];
 
 fn scan(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let pattern = call.text(0).unwrap_or("*").as_bytes();

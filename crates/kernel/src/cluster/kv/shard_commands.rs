@@ -52,7 +52,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
                 submit_admin(ShardAdminRequest::Redirect(call.text(0) == Some("on")))
             });
     },
-)];
+).with_examples(&["shard resize 2", "shard find greeting"])];
 
 fn at(call: &Call, index: usize) -> u32 {
     call.number(index).unwrap_or_default() as u32

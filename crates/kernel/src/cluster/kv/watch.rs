@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(8 * 3600);
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "kv",
     actions! {
-        "watch" [required("PATTERN", ArgumentKind::Text), optional("COUNT", ArgumentKind::Number { min: 1, max: 1000 })]
+        "watch" [required("PATTERN", ArgumentKind::Text), optional("COUNT", ArgumentKind::Number { min: 1, max: 1000 }).named("--count")]
             "wait until keys change, and show which", ADMINISTER, mutating(watch);
     },
 )];

@@ -48,8 +48,8 @@ pub(super) const COMMANDS: CommandTable = &[command(
             "add an entry, and show a certificate that proves it", ADMINISTER, mutating(append);
         "file" [required("FILE", ArgumentKind::File)]
             "add the name and the SHA-256 of a file", ADMINISTER_TO_FILE, mutating(file);
-        "entries" [optional("COUNT", COUNT)] "show the newest entries that this node has", READ_ONLY, shown!(entries);
-        "read" [optional("COUNT", COUNT)]
+        "entries" [optional("COUNT", COUNT).named("--count")] "show the newest entries that this node has", READ_ONLY, shown!(entries);
+        "read" [optional("COUNT", COUNT).named("--count")]
             "show the newest entries, once a quorum confirms that none is missing", READ_ONLY, read_only_async(read);
         "certificate" [required("ENTRY", ENTRY)]
             "show the certificate of an entry again", READ_ONLY, shown!(certificate);
@@ -60,7 +60,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "inject" [required("LIE", ArgumentKind::Keyword(&FAULTS)), any_number_of("NODE", NODE)]
             "have this node lie, together with others (debug=1)", ADMINISTER, mutating(inject);
     },
-)];
+).with_examples(&["bft status"])];
 
 pub(super) const AUDIT_COMMANDS: CommandTable = &[extend_command(
     "audit",

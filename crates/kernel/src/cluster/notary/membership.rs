@@ -15,10 +15,10 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
             read_only_async(|call, _, _| show(call, members));
         "join" [required("LEDGER", ArgumentKind::Text)]
             "find the ledger with that name, and show how its members admit this node", ADMINISTER, mutating(join);
-        "admit" [required("NODE", NODE), required("KEY", ArgumentKind::Text)]
+        "add" [required("NODE", NODE), required("KEY", ArgumentKind::Text)]
             "agree to a new member, or to a new key of one", ADMINISTER, mutating(admit);
         "remove" [required("NODE", NODE)] "agree to remove a member", ADMINISTER, mutating(remove);
-        "withdraw" [] "take back this node's admit or remove", ADMINISTER, mutating(|_, _, _| consent(None));
+        "cancel" [] "take back this node's add or remove", ADMINISTER, mutating(|_, _, _| consent(None));
     },
 )];
 

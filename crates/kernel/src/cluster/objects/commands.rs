@@ -35,10 +35,10 @@ pub(super) const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "diststore",
     "replicate volumes and objects over the nodes",
-    "storage create NAME distributed SIZE creates a volume. S3 clients use port 9000 of any node, or 9443 with TLS, and a key from diststore grant. Without USER, the key belongs to the user NAME if there is one, and otherwise may do everything.",
+    "storage create NAME --type distributed --size SIZE creates a volume. S3 clients use port 9000 of any node, or 9443 with TLS, and a key from diststore grant. Without --user, the key belongs to the user NAME if there is one, and otherwise may do everything.",
     actions! {
         "status" [] "show the health of the replicas, and this node's counters", READ_ONLY, read_only(status);
-        "start" [optional("REPLICAS", ArgumentKind::Number { min: 1, max: 3 })]
+        "start" [optional("REPLICAS", ArgumentKind::Number { min: 1, max: 3 }).named("--replicas")]
             "start distributed storage on all nodes, usually with 3 replicas", ADMINISTER, mutating(start);
         "nodes" [] "list the nodes and what they hold", READ_ONLY, read_only(nodes);
         "shards" [] "list the replicas of all shards", READ_ONLY, read_only(shards);
@@ -47,19 +47,19 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "consistency" [VOLUME, required("LEVEL", LEVEL)] "set the consistency of a volume",
             ADMINISTER, mutating(consistency);
         "put" [OBJECT, required("TEXT", ArgumentKind::Text)] "store an object", ADMINISTER, mutating(put);
-        "get" [OBJECT, optional("LEVEL", LEVEL)] "show the start of an object", ADMINISTER, mutating(get);
+        "get" [OBJECT, optional("LEVEL", LEVEL).named("--consistency")] "show the start of an object", ADMINISTER, mutating(get);
         "list" [optional("PREFIX", ArgumentKind::Text)] "list objects, at most 500 of them", ADMINISTER, mutating(list);
         "delete" [OBJECT] "delete an object", ADMINISTER, mutating(delete);
         "keys" [] "list the access keys of S3 clients", ADMINISTER, mutating(keys);
-        "grant" [NAME, optional("USER", ArgumentKind::Text)]
+        "keys create" [NAME, optional("USER", ArgumentKind::Text).named("--user")]
             "create an access key with a user's rights, and show its secret", ADMINISTER, mutating(grant);
-        "revoke" [NAME] "delete an access key", ADMINISTER, mutating(revoke);
+        "keys delete" [NAME] "delete an access key", ADMINISTER, mutating(revoke);
         "rebalance" [] "rebuild the replicas of failed nodes now", ADMINISTER, mutating(rebalance);
         "drain" [NODE] "move all replicas away from a node", ADMINISTER, mutating(drain);
         "undrain" [NODE] "let a drained node hold replicas again", ADMINISTER, mutating(drain);
         "scrub" [] "check and compare all replicas, and repair them", ADMINISTER, mutating(scrub);
     },
-)];
+).with_examples(&["diststore start --replicas 3", "diststore keys create backup", "diststore put photos/note.txt hello", "diststore list photos/"])];
 
 fn node(cx: &KernelContext) -> Result<&ObjectNode, &'static str> {
     cx.get::<ObjectStore>().node().ok_or(OFF)

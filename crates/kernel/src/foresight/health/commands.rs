@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
             ADMINISTER_TO_FILE, mutating(inject);
         "inject stop" [] "release the injected memory and files", ADMINISTER_TO_FILE, mutating(stop);
     },
-)];
+).with_examples(&["health signals", "health predict"])];
 
 const BLOCK_BYTES: usize = 64 << 10;
 /// The maximum amount of memory that an injected fault consumes per sample, in bytes. The limit keeps ticks short.

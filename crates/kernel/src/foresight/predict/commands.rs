@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "anomalies" [] "list samples that were far from their forecast", READ_ONLY, read_only(anomalies);
         "reserve" [POLICY] "keep memory, connections and CPU free for forecast growth", ADMINISTER, mutating(reserve);
     },
-)];
+).with_examples(&["predict resources", "predict forecast memory_used_bytes"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let foresight = Foresight::of(cx)?;

@@ -31,7 +31,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
             ADMINISTER_TO_FILE, mutating(auto);
         "undo" [] "lift the limits that recovery has put on containers", ADMINISTER, mutating(undo);
     },
-)];
+).with_examples(&["recover strategies", "recover auto safe"])];
 
 fn listed(strategies: impl Iterator<Item = RecoveryStrategy>) -> String {
     let names: Vec<_> = strategies.map(RecoveryStrategy::name).collect();

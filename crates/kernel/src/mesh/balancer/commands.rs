@@ -5,7 +5,7 @@ use crate::mesh::overview;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
-use rayos_base::options::{complete_options, parse_options};
+use rayos_base::options::parse_options;
 use rayos_base::report::Report;
 use rayos_config::OptionMap;
 use rayos_proxy::backend::{AdminState, Backend};
@@ -23,7 +23,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "lb",
     "balance TCP and UDP traffic over several servers",
-    "PORT is a number such as 8080, or 53/udp. Options of create: --algorithm roundrobin|leastconn|source|random, --check tcp|none|/PATH, --expect TEXT in the answer to that path, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --send-proxy v2, --listen tcp|tls, --tls NAME|cluster to the servers, --alpn h2|http/1.1|h2,http/1.1. Option of add: --weight 1..100.",
+    "PORT is a number such as 8080, or 53/udp. For HTTP, see help mesh.",
     actions! {
         "status" [] "list load balancers", READ_ONLY, read_only(status);
         "show" [NAME] "show a load balancer's servers", READ_ONLY, read_only(show);
@@ -34,13 +34,13 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "create" [
             NAME,
             required("PORT", ArgumentKind::Text),
-            any_number_of("OPTION", ArgumentKind::Phrase(|words, say| complete_options(words, &[SHARED_OPTIONS, BALANCER_OPTIONS], say))),
+            options_of!(SHARED_OPTIONS, BALANCER_OPTIONS),
         ] "open a port whose connections are balanced", ADMINISTER, mutating(create);
         "delete" [NAME] "close a load balancer's port and connections", ADMINISTER, mutating(delete);
         "add" [
             NAME,
             BACKEND,
-            any_number_of("OPTION", ArgumentKind::Phrase(|words, say| complete_options(words, &[BACKEND_OPTIONS], say))),
+            options_of!(BACKEND_OPTIONS),
         ] "add a server", ADMINISTER, mutating(add);
         "remove" [NAME, BACKEND] "remove a server without connections", ADMINISTER, mutating(remove);
         "drain" [NAME, BACKEND]
@@ -52,7 +52,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "enable" [NAME, BACKEND] "give a server connections again", ADMINISTER,
             mutating(|call, cx, _| set_admin_state(call, cx, AdminState::Active));
     },
-)];
+).with_examples(&["lb create db 5432 --algorithm leastconn", "lb add db 10.0.0.7:5432 --weight 2", "lb show db", "lb delete db"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let now = cx.now();

@@ -5,7 +5,7 @@ use crate::mesh::overview;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
-use rayos_base::options::{OptionSpec, complete_options};
+use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_config::OptionMap;
 use rayos_http::Url;
@@ -31,7 +31,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "mesh",
     "route HTTP requests to services, the same way on every node",
-    "Every node accepts requests on port 8000, and with TLS on 8443. Options of set: --algorithm roundrobin|leastconn|source|random, --hash HEADER|cookie:NAME, --check tcp|none|/PATH, --expect TEXT, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --tls NAME|cluster, --rate REQUESTS a second, --protocol http1|http2. Options of route: --host HOST, --path PATH, --header NAME=VALUE, --to SERVICE=SHARE, the last two repeatedly. Options of register: --weight 1..100, --region REGION. A PERCENT of 0 ends a canary or a mirror.",
+    "Every node accepts requests on port 8000, and with TLS on 8443. A PERCENT of 0 ends a canary or a mirror.",
     actions! {
         "status" [] "list services", READ_ONLY, read_only(status);
         "services" [] "list services with their canaries and mirrors", READ_ONLY, read_only(services);
@@ -47,27 +47,24 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "register" [
             SERVICE,
             INSTANCE,
-            any_number_of("OPTION", ArgumentKind::Phrase(|words, say| complete_options(words, &[INSTANCE_OPTIONS], say))),
+            options_of!(INSTANCE_OPTIONS),
         ] "add an instance to a service", ADMINISTER, mutating(register);
-        "deregister" [SERVICE, INSTANCE] "remove an instance; requests in progress may finish", ADMINISTER, mutating(deregister);
+        "remove" [SERVICE, INSTANCE] "remove an instance; requests in progress may finish", ADMINISTER, mutating(deregister);
         "set" [
             SERVICE,
-            any_number_of(
-                "OPTION",
-                ArgumentKind::Phrase(|words, say| complete_options(words, MESH_OPTIONS, say)),
-            ),
+            options_of!(MESH_OPTIONS[0], MESH_OPTIONS[1]),
         ] "replace the options of a service", ADMINISTER, mutating(set);
-        "route" [
+        "routes add" [
             ROUTE,
-            any_number_of("OPTION", ArgumentKind::Phrase(|words, say| complete_options(words, &[ROUTE_OPTIONS], say))),
+            options_of!(ROUTE_OPTIONS),
         ] "add a route, or replace it", ADMINISTER, mutating(route);
-        "unroute" [ROUTE] "remove a route", ADMINISTER, mutating(unroute);
+        "routes remove" [ROUTE] "remove a route", ADMINISTER, mutating(unroute);
         "canary" [SERVICE, TARGET, PERCENT] "send a part of a service's requests to another one", ADMINISTER,
             mutating(|call, cx, _| divert(call, cx, "canary", "go to"));
         "mirror" [SERVICE, TARGET, PERCENT] "copy requests to another service and discard its answers", ADMINISTER,
             mutating(|call, cx, _| divert(call, cx, "mirror", "are copied to"));
     },
-)];
+).with_examples(&["mesh register shop 10.0.0.7:80", "mesh routes add www --host example.com --to shop", "mesh explain http://example.com/"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let now = cx.now();

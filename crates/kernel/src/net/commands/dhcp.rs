@@ -25,7 +25,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "inform" INTERFACE "request options without a new lease", NET, mutating(inform);
         "history" INTERFACE "show the last transactions", READ_ONLY, read_only(history);
     },
-)];
+).with_examples(&["dhcp leases"])];
 
 /// Timeout for sending a request.
 const SEND_TIMEOUT: Duration = Duration::from_secs(20);

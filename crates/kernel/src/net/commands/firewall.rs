@@ -40,11 +40,11 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "flows" [optional("ADDRESS", ArgumentKind::Text)]
             "list the flows that are followed, or those with one address or network",
             READ_ONLY, read_only(flows);
-        "forget" [required("ADDRESS", ArgumentKind::Text)]
+        "flows delete" [required("ADDRESS", ArgumentKind::Text)]
             "end the flows with ADDRESS, a network or ADDRESS:PORT; net close ends TCP connections",
             ADMINISTER, mutating(forget);
     },
-)];
+).with_examples(&["firewall add deny in tcp port 23", "firewall list", "firewall remove 1"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let firewall = cx.get::<Network>().firewall();

@@ -21,7 +21,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "neighbours" [] "show the hosts on the local links with their hardware addresses",
             READ_ONLY, read_only(neighbours);
     },
-)];
+).with_examples(&["net interfaces", "net ping 127.0.0.1 --count 2", "net sockets"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let network = cx.get::<Network>().stack();

@@ -64,18 +64,29 @@ impl Resource for UplinkResource {
 }
 
 pub(super) const PLAN_OPTIONS: &[OptionSpec<NetworkSpec>] = choices! { plan, word;
-    "--nat" "" => plan.has_nat = true;
-    "--subnet" "an IPv4 network from /8 to /30, such as 10.88.0.0/24" => plan.subnet = Some(parse_subnet(word)?);
-    "--no-dhcp" "" => plan.is_dhcp_disabled = true;
-    "--uplink" "a card such as eth1" => plan.uplinks.push(word.into());
-    "--overlay" "a VNI from 1 to 16777215" => plan.vni = Some(word.parse().ok().filter(|it| (1..1 << 24).contains(it))?);
-    "--encrypt" "" => plan.is_encrypted = true;
-    "--direct" "" => plan.is_direct = true;
-    "--stp" "" => plan.priority = plan.priority.or(Some(0x8000));
-    "--priority" "a multiple of 4096 up to 61440" =>
+    "--nat" "let its hosts reach the outside through the node's address",
+        "" => plan.has_nat = true;
+    "--subnet PREFIX" "its addresses, such as 10.88.0.0/24",
+        "an IPv4 network from /8 to /30, such as 10.88.0.0/24" => plan.subnet = Some(parse_subnet(word)?);
+    "--no-dhcp" "hand out no addresses",
+        "" => plan.is_dhcp_disabled = true;
+    "--uplink CARD" "bridge it to a card",
+        "a card such as eth1" => plan.uplinks.push(word.into());
+    "--overlay VNI" "span the nodes with VXLAN",
+        "a VNI from 1 to 16777215" => plan.vni = Some(word.parse().ok().filter(|it| (1..1 << 24).contains(it))?);
+    "--encrypt" "encrypt the overlay",
+        "" => plan.is_encrypted = true;
+    "--direct" "pass frames between two ports without reading them",
+        "" => plan.is_direct = true;
+    "--stp" "run the spanning tree protocol",
+        "" => plan.priority = plan.priority.or(Some(0x8000));
+    "--priority NUMBER" "the bridge's priority in the spanning tree",
+        "a multiple of 4096 up to 61440" =>
         plan.priority = Some(word.parse().ok().filter(|it: &u16| it.is_multiple_of(4096))?);
-    "--ageing" "a time from 10s to 1d" => plan.ageing_ms = Some(parse_duration(word).filter(|it| AGEING.contains(it))?.as_millis());
-    "--limit" RATE => plan.limit = parse_rate(word)?;
+    "--ageing TIME" "how long a MAC address is remembered",
+        "a time from 10s to 1d" => plan.ageing_ms = Some(parse_duration(word).filter(|it| AGEING.contains(it))?.as_millis());
+    "--limit RATE" "limit the bandwidth",
+        RATE => plan.limit = parse_rate(word)?;
 };
 
 const AGEING: core::ops::RangeInclusive<Duration> =
@@ -83,14 +94,19 @@ const AGEING: core::ops::RangeInclusive<Duration> =
 const VLAN: &str = "a VLAN from 1 to 4094";
 
 pub(super) const PORT_OPTIONS: &[OptionSpec<PortSettings>] = choices! { port, word;
-    "--access" VLAN => (port.untagged, port.tagged) = (Some(parse_vlan(word)?), Vec::new());
-    "--trunk" "VLANs from 1 to 4094, such as 10,20" =>
+    "--access VLAN" "put the port in one VLAN, untagged",
+        VLAN => (port.untagged, port.tagged) = (Some(parse_vlan(word)?), Vec::new());
+    "--trunk VLAN,..." "carry these VLANs, tagged",
+        "VLANs from 1 to 4094, such as 10,20" =>
         (port.untagged, port.tagged) = (None, word.split(',').map(parse_vlan).collect::<Option<_>>()?);
-    "--native" "a VLAN from 1 to 4094; --trunk comes before it" =>
+    "--native VLAN" "the VLAN of untagged frames on a trunk",
+        "a VLAN from 1 to 4094; --trunk comes before it" =>
         port.untagged = Some(parse_vlan(word).filter(|_| !port.tagged.is_empty())?);
-    "--class" "control, voice, video, interactive, standard, background, or dscp" =>
+    "--class CLASS" "the traffic class of its frames",
+        "control, voice, video, interactive, standard, background, or dscp" =>
         port.class = if word == "dscp" { None } else { Some(TrafficClass::parse(word)?) };
-    "--limit" RATE => port.limit = parse_rate(word)?;
+    "--limit RATE" "limit the bandwidth",
+        RATE => port.limit = parse_rate(word)?;
 };
 
 fn parse_vlan(word: &str) -> Option<u16> {

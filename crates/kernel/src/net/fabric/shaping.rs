@@ -40,13 +40,17 @@ impl Resource for NetioResource {
 }
 
 pub(super) const SHAPE_OPTIONS: &[OptionSpec<(RateShaper, QueueDiscipline)>] = choices! { shape, word;
-    "--rate" RATE => shape.0 = parse_rate(word)?;
-    "--scheduler" "priority, wfq, drr or fq-codel" => shape.1 = QueueDiscipline::parse(word)?;
+    "--rate RATE" "limit the bandwidth",
+        RATE => shape.0 = parse_rate(word)?;
+    "--scheduler priority|wfq|drr|fq-codel" "how classes share the port",
+        "priority, wfq, drr or fq-codel" => shape.1 = QueueDiscipline::parse(word)?;
 };
 
 pub(super) const SHARE_OPTIONS: &[OptionSpec<ClassShare>] = choices! { share, word;
-    "--rate" RATE => share.shaper = parse_rate(word)?;
-    "--weight" "a number from 1 to 100" => share.weight = word.parse().ok().filter(|it| (1..=100).contains(it))?;
+    "--rate RATE" "limit the bandwidth",
+        RATE => share.shaper = parse_rate(word)?;
+    "--weight NUMBER" "the share of the class, from 1 to 100",
+        "a number from 1 to 100" => share.weight = word.parse().ok().filter(|it| (1..=100).contains(it))?;
 };
 
 /// Settings by the name of their port, which gets them whenever it appears.

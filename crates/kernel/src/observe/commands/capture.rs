@@ -14,7 +14,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "network",
     actions! {
-        "capture" [required("NAME", ArgumentKind::Text), optional("-o", ArgumentKind::Keyword(&["-o"])), optional("FILE", ArgumentKind::File)]
+        "capture" [required("NAME", ArgumentKind::Text), optional("FILE", ArgumentKind::File).named("--output")]
             "write the mirrored frames as pcap, to a file or in hexadecimal digits", ADMINISTER_TO_FILE, mutating(capture);
     },
 )];
@@ -23,11 +23,10 @@ fn capture(call: &Call, kernel: &mut KernelContext, report: &mut Report) -> Comm
     let pcap = kernel
         .get::<Network>()
         .mirror_pcap(call.text(0).unwrap_or_default(), &kernel.clock)?;
-    if call.text(1).is_none() {
+    let Some(path) = call.text(1).map(String::from) else {
         report.lazy_text(Box::new(HexLines(pcap)));
         return Ok(CommandOutcome::Done);
-    }
-    let path = String::from(call.text(2).ok_or_else(|| call.missing_argument(2))?);
+    };
     Ok(CommandOutcome::wait(WRITE_TIMEOUT, async move |mut cx| {
         write_file(&mut cx, &path, &pcap).await?;
         cx.print_line(format_args!("wrote {} bytes to {path}", pcap.len()));

@@ -10,7 +10,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "show the capacity of every table and how much is in use",
     "Where use is not counted, it is unknown.",
     &[sole_action(&[], READ_ONLY, read_only(run))],
-)];
+)
+.with_examples(&["limits | match STORE"])];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let usages = cx.usages();

@@ -1,9 +1,12 @@
 //! `observe`: shows and exports metrics.
 
+use crate::net::interface::LOOPBACK;
+use crate::net::network::Network;
 use crate::observe::metrics::{Exposition, ExpositionFormat, MetricsSnapshot, SampleValue};
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use rayos_base::report::{Report, Value};
+use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 
 const OPEN_METRICS: &str = "openmetrics";
@@ -19,10 +22,11 @@ pub(crate) const COMMANDS: CommandTable = &[command(
             READ_ONLY, read_only(status);
         "metrics" [optional("WORD", ArgumentKind::Text)]
             "list measurements, or those whose names contain WORD", READ_ONLY, read_only(metrics);
-        "export" [optional("FORMAT", ArgumentKind::Keyword(&[OPEN_METRICS, PROMETHEUS]))]
+        "export" [optional("FORMAT", ArgumentKind::Keyword(&[OPEN_METRICS, PROMETHEUS])).named("--format")]
             "write all measurements in a format that monitoring systems read", READ_ONLY, read_only(export);
+        "dashboard" [] "show the addresses of the dashboard", READ_ONLY, read_only(dashboard);
     },
-)];
+).with_examples(&["observe metrics memory", "observe dashboard"])];
 
 /// The `/metrics` route for clients that accept the OpenMetrics format.
 pub(crate) const OPENMETRICS_ROUTE: CommandRoute = CommandRoute {
@@ -36,6 +40,18 @@ pub(crate) const PROMETHEUS_ROUTE: CommandRoute = CommandRoute {
     content_type: "text/plain; version=0.0.4; charset=utf-8",
     ..OPENMETRICS_ROUTE
 };
+
+fn dashboard(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table("dashboard", columns![url]);
+    let interfaces = cx.get::<Network>().stack().interfaces();
+    for (_, interface) in interfaces.filter(|it| it.0 != LOOPBACK && it.1.tenant == Tenant::KERNEL)
+    {
+        if let Some(own) = interface.ipv4.first() {
+            table.row(cells! { format_args!("http://{}/", own.address) });
+        }
+    }
+    Ok(())
+}
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     cx.visit_measurements(&mut |_| {});

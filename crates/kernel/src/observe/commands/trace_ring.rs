@@ -9,16 +9,12 @@ const EVENT_COUNT: ArgumentKind = ArgumentKind::Number {
     max: TRACE_EVENTS_MAX as u64,
 };
 
-pub(crate) const COMMANDS: CommandTable = &[command(
-    Group::Observe,
-    "trace-ring",
-    "show the newest events of the trace ring",
-    "COUNT defaults to 32.",
-    &[sole_action(
-        &[optional("COUNT", EVENT_COUNT)],
-        READ_ONLY,
-        read_only(run),
-    )],
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
+    "trace",
+    actions! {
+        "ring" [optional("COUNT", EVENT_COUNT).named("--count")]
+            "show the newest events of the kernel's trace ring, by default 32", READ_ONLY, read_only(run);
+    },
 )];
 
 const COUNT_DEFAULT: u64 = 32;

@@ -33,7 +33,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "status" [] "count rules, alerts and deliveries to the webhook", READ_ONLY, read_only(status);
         "alerts" [] "list pending and firing alerts", READ_ONLY, read_only(alerts);
         "rules" [] "list the rules", READ_ONLY, read_only(rules);
-        "history" [optional("COUNT", COUNT)] "list what has happened to alerts, newest first",
+        "history" [optional("COUNT", COUNT).named("--count")] "list what has happened to alerts, newest first",
             READ_ONLY, read_only(history);
         "add" [NAME, any_number_of("RULE", ArgumentKind::Phrase(offer))]
             "add a rule, or change one, such as: disk-slow disk_latency > 20ms for 1m", ADMINISTER, mutating(add);
@@ -43,7 +43,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
             "tell nobody about a rule for TIME, such as 1h; 0s ends the silence", ADMINISTER, mutating(silence);
         "webhook" [required("URL", ArgumentKind::Text)] "post alerts to URL; off stops it", ADMINISTER, mutating(webhook);
     },
-)];
+).with_examples(&["monitor alerts", "monitor add slow disk_latency > 20ms for 1m", "monitor silence slow 1h", "monitor remove slow"])];
 
 /// Offers completions for a partly typed rule.
 fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {

@@ -29,7 +29,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
             READ_ONLY, read_only(profile);
         "stats" [] "show how often fast paths were taken", READ_ONLY, read_only(stats);
     },
-)];
+).with_examples(&["optimize level 2", "optimize stats"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let current = cx.get::<Optimizer>().level;

@@ -32,8 +32,8 @@ pub(super) const COMMANDS: CommandTable = &[command(
     actions! {
         "status" [] "show whether samples are taken, what they cost, and the profiles",
             READ_ONLY, read_only(status);
-        "start" [any_number_of("OPTION", ArgumentKind::Phrase(offer_options))]
-            "start a profile; options are --rate HZ and --for TIME", ADMINISTER, mutating(start);
+        "start" [options_of!(OPTIONS)]
+            "start a profile", ADMINISTER, mutating(start);
         "stop" [] "end the profile", ADMINISTER, mutating(stop);
         "auto" [any_number_of("RULE", ArgumentKind::Phrase(offer_rules))]
             "sample all the time and keep profiles: always, busy PERCENT, slow-tick or off",
@@ -56,7 +56,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
             "show which functions take more or less of the time in the other profile",
             READ_ONLY, read_only(differences);
     },
-)];
+).with_examples(&["profile start --rate 200", "profile stop", "profile hotspots"])];
 
 pub(super) const PPROF_ROUTE: CommandRoute = CommandRoute {
     path: "/debug/pprof/profile",
@@ -145,14 +145,12 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 
 /// The sampling rate and the duration.
 const OPTIONS: &[OptionSpec<(u64, Option<Duration>)>] = choices! { it, word;
-    "--rate" "1 to 1000 samples a second" =>
+    "--rate HZ" "samples per second",
+        "1 to 1000 samples a second" =>
         it.0 = word.trim_end_matches("Hz").parse().ok().filter(|hz| (1..=RATE_MAX).contains(hz))?;
-    "--for" "a number with a unit, such as 10s" => it.1 = Some(parse_duration(word).filter(|it| *it > Duration::ZERO)?);
+    "--for TIME" "stop after this time",
+        "a number with a unit, such as 10s" => it.1 = Some(parse_duration(word).filter(|it| *it > Duration::ZERO)?);
 };
-
-fn offer_options(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    options::complete_unused_options(arguments, &[OPTIONS], offer);
-}
 
 fn start(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     profiler(cx)?;

@@ -18,7 +18,7 @@ pub(super) const COMMANDS: CommandTable = &[
         actions! {
             "check" [] "show overruns, double frees and writes after free", AUDIT, read_only(check);
             "leaks" [] "show blocks in use, by the call that allocated them", AUDIT, read_only(leaks);
-            "forget" [] "hide all present blocks from mem leaks", ADMINISTER, mutating(forget);
+            "leaks reset" [] "hide all present blocks from mem leaks", ADMINISTER, mutating(forget);
             "trace" [] "show where the recorded calls of the heap are", AUDIT, read_only(trace);
         },
     ),

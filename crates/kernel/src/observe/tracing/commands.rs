@@ -26,7 +26,8 @@ const REQUESTS: Argument = optional(
         min: 1,
         max: SPANS_KEPT_MAX as u64,
     },
-);
+)
+.named("--count");
 const REQUESTS_DEFAULT: u64 = 20;
 
 const PERCENT: Argument = required("PERCENT", ArgumentKind::Number { min: 0, max: 100 });
@@ -44,7 +45,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "sampling" [PERCENT] "set how many of a hundred requests are traced",
             ADMINISTER, mutating(sampling);
     },
-)];
+).with_examples(&["trace sampling 100", "trace spans --count 5", "trace latency"])];
 
 /// Width of the timeline in characters.
 const WIDTH: u64 = 32;

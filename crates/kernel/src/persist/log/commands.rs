@@ -20,26 +20,25 @@ const COUNT: ArgumentKind = ArgumentKind::Number {
 };
 
 pub(super) const COMMANDS: CommandTable = &[
-    command(
-        Group::Observe,
-        "log-previous",
-        "show the kernel log of the previous boot, and why it ended",
-        "The log is read from disk. A panic is known unless the machine was switched off since then; log panic shows its whole report.",
-        &[sole_action(&[], AUDIT, mutating(previous))],
+    extend_command(
+        "log",
+        actions! {
+            "previous" [] "read the log of the previous boot from the disk, and why it ended", AUDIT, mutating(previous);
+        },
     ),
     command(
         Group::Security,
         "audit",
         "search, verify and export the audit trail",
-        "Entries form a hash chain. They are kept in memory and, if a disk is in use, on that disk. COUNT defaults to 16. CLAUSE is kind=KIND, level=LEVEL, level>=LEVEL, subject=NAME, verb=VERB, outcome=OUTCOME, since=10m or text=TEXT; entries must match all clauses. An export consists of pages of JSON lines, which cargo xtask audit FILE verifies.",
+        "Entries form a hash chain. They are kept in memory and, if a disk is in use, on that disk. COUNT defaults to 16. An export consists of pages of JSON lines, which cargo xtask audit FILE verifies.",
         actions! {
             "status" [] "show the size and head of the trail, its last verification and anchor",
                 READ_ONLY, read_only(status);
-            "earlier" [optional("COUNT", COUNT)]
+            "earlier" [optional("COUNT", COUNT).named("--count")]
                 "show the newest entries of earlier boots, from disk", AUDIT, mutating(earlier);
             "verify" [] "verify the hash chain in memory and on disk", AUDIT, mutating(verify);
         },
-    ),
+    ).with_examples(&["audit filter --outcome denied --since 10m", "audit verify"]),
 ];
 
 const COUNT_DEFAULT: u64 = 16;

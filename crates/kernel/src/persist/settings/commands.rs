@@ -7,7 +7,7 @@ use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_base::options::{OptionSpec, complete_options, parse_options};
+use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::report::{ByteCount, Report};
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
@@ -21,10 +21,7 @@ const CONFIRM_RANGE: core::ops::RangeInclusive<Duration> =
 const NAMES_PER_ROW: usize = 3;
 
 const FILE: Argument = required("FILE", ArgumentKind::File);
-const OPTION: Argument = any_number_of(
-    "OPTION",
-    ArgumentKind::Phrase(|words, offer| complete_options(words, &[OPTIONS], offer)),
-);
+const OPTION: Argument = options_of!(OPTIONS);
 
 #[derive(Default)]
 struct ApplyOptions {
@@ -33,17 +30,17 @@ struct ApplyOptions {
 }
 
 const OPTIONS: &[OptionSpec<ApplyOptions>] = choices! { options, word;
-    "--confirm" "a time from 1s to 24h" => options.confirm = Some(rayos_base::quantity::parse_duration(word).filter(|it| CONFIRM_RANGE.contains(it))?);
-    "--local" "" => options.is_local = true;
+    "--confirm TIME" "undo the change unless config confirm follows within TIME",
+        "a time from 1s to 24h" => options.confirm = Some(rayos_base::quantity::parse_duration(word).filter(|it| CONFIRM_RANGE.contains(it))?);
+    "--local" "change only this node, which needs no quorum",
+        "" => options.is_local = true;
 };
 
 pub(super) const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "config",
     "export, apply and roll back the whole configuration",
-    "Every command that changes a setting makes a revision. The file is TOML; apply removes what it does not mention, except secrets. \
-Options of apply and rollback: --confirm TIME undoes the change unless config confirm follows; --local needs no quorum. \
-Example: config save cluster.toml; edit cluster.toml; config apply cluster.toml --confirm 60s",
+    "Every command that changes a setting makes a revision. The file is TOML; apply removes what it does not mention, except secrets.",
     actions! {
         "status" [] "show the revision, and resources that are not in force on this node", READ_ONLY, read_only(status);
         "kinds" [] "list the kinds of resources", READ_ONLY, read_only(kinds);
@@ -56,7 +53,7 @@ Example: config save cluster.toml; edit cluster.toml; config apply cluster.toml 
         "show" [required("REVISION", ArgumentKind::Number { min: 1, max: u32::MAX as u64 })] "show what a revision has changed", ADMINISTER_READ, read_only(show);
         "rollback" [optional("REVISION", ArgumentKind::Text), OPTION] "undo the last change, or all after REVISION", ADMINISTER, mutating(rollback);
     },
-)];
+).with_examples(&["config save cluster.toml", "config diff cluster.toml", "config apply cluster.toml", "config history"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let config = &cx.config;

@@ -23,43 +23,30 @@ pub struct AuditFilter {
     pub text: Option<String>,
 }
 
-/// Clauses offered by tab completion.
-pub const COMPLETIONS: &[&str] = &[
-    "kind=security",
-    "kind=performance",
-    "kind=system",
-    "kind=user",
-    "kind=storage",
-    "kind=network",
-    "level>=notice",
-    "level>=warning",
-    "level>=error",
-    "level=critical",
-    "outcome=done",
-    "outcome=allowed",
-    "outcome=denied",
-    "outcome=failed",
-    "subject=kernel",
-    "subject=api",
-    "since=10m",
-];
-
-const CLAUSES: &[OptionSpec<AuditFilter>] = choices! { it, word;
-    "kind=" Kind::ONE_OF => it.kind = Some(Kind::parse(word)?);
-    "level=" Level::ONE_OF => it.level = Some(Level::parse(word)?);
-    "level>=" Level::ONE_OF => it.level_min = Some(Level::parse(word)?);
-    "subject=" "kernel, a console, tenant-NUMBER, user-NAME, ssh, api or visitor" =>
+pub const FILTER_CLAUSES: &[OptionSpec<AuditFilter>] = choices! { it, word;
+    "--kind KIND" as "kind=" "only this kind of event",
+        Kind::ONE_OF => it.kind = Some(Kind::parse(word)?);
+    "--level LEVEL" as "level=" "only this level",
+        Level::ONE_OF => it.level = Some(Level::parse(word)?);
+    "--min-level LEVEL" as "level>=" "this level and more severe ones",
+        Level::ONE_OF => it.level_min = Some(Level::parse(word)?);
+    "--subject NAME" as "subject=" "only what this subject did",
+        "kernel, a console, tenant-NUMBER, user-NAME, ssh, api or visitor" =>
         it.subject = Some(Subject::parse(word)?);
-    "verb=" Verb::ONE_OF => it.verb = Some(Verb::parse(word)?);
-    "outcome=" Outcome::ONE_OF => it.outcome = Some(Outcome::parse(word)?);
-    "since=" "a number with a unit, such as 10m" => it.since = Some(parse_duration(word)?);
-    "text=" "a substring" => it.text = Some(word.into());
+    "--verb VERB" as "verb=" "only this verb",
+        Verb::ONE_OF => it.verb = Some(Verb::parse(word)?);
+    "--outcome OUTCOME" as "outcome=" "only this outcome, such as denied",
+        Outcome::ONE_OF => it.outcome = Some(Outcome::parse(word)?);
+    "--since TIME" as "since=" "only the last TIME, such as 10m",
+        "a number with a unit, such as 10m" => it.since = Some(parse_duration(word)?);
+    "--text TEXT" as "text=" "only entries that contain TEXT",
+        "a substring" => it.text = Some(word.into());
 };
 
 impl AuditFilter {
     pub fn parse(clauses: &[&str]) -> Result<Self, Failure> {
         let mut filter = Self::default();
-        options::parse_options(clauses, &[CLAUSES], &mut filter)?;
+        options::parse_options(clauses, &[FILTER_CLAUSES], &mut filter)?;
         Ok(filter)
     }
 

@@ -27,7 +27,7 @@ pub use entry::{
     AuditEntry, AuditObject, AuditText, ChainLink, Kind, Level, Outcome, TrailEvent, Verb,
 };
 pub use export::{ChainBaseLine, ChainHeadLine, EntryLine};
-pub use filter::{AuditFilter, COMPLETIONS as FILTER_COMPLETIONS};
+pub use filter::{AuditFilter, FILTER_CLAUSES};
 pub use verify::{
     ChainCheck, ChainFinding, ChainSource, IntactChain, LinkedEntry, TamperKind, TrailVerifier,
     VERIFY_PERIOD, VERIFY_TIMEOUT, VerificationResult, verify,

@@ -1,7 +1,7 @@
 //! `audit`: searches, verifies and exports the audit trail.
 
 use crate::security::Security;
-use crate::security::audit::FILTER_COMPLETIONS;
+use crate::security::audit::FILTER_CLAUSES;
 use crate::security::audit::{AuditEntry, AuditFilter};
 use crate::subsystem::*;
 use rayos_base::digest::Hex;
@@ -17,17 +17,15 @@ const NUMBER: ArgumentKind = ArgumentKind::Number {
     min: 0,
     max: u64::MAX,
 };
-const CLAUSES: ArgumentKind =
-    ArgumentKind::Phrase(|_, offer| FILTER_COMPLETIONS.iter().for_each(|word| offer(word)));
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "audit",
     actions! {
-        "tail" [optional("COUNT", COUNT)] "show the newest entries", AUDIT, read_only(tail);
-        "filter" [any_number_of("CLAUSE", CLAUSES)]
-            "show the newest matching entries, as in filter outcome=denied since=10m",
+        "tail" [optional("COUNT", COUNT).named("--count")] "show the newest entries", AUDIT, read_only(tail);
+        "filter" [options_of!(FILTER_CLAUSES)]
+            "show the newest matching entries",
             AUDIT, read_only(filter);
-        "export" [optional("FROM", NUMBER)]
+        "export" [optional("FROM", NUMBER).named("--from")]
             "export a page of entries as JSON lines, to verify them elsewhere", AUDIT, read_only(export);
         "anchor" [] "extend PCR 12 with the head of the trail now", ADMINISTER, mutating(anchor);
         "anchors" [] "list the latest anchors in PCR 12", AUDIT, read_only(anchors);

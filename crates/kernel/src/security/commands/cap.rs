@@ -37,7 +37,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Security,
     "cap",
     "show, grant, delegate and revoke capabilities",
-    "SUBJECT is kernel, tenant-NUMBER, user-NAME, serial, screen, display, console, ssh, api or visitor. CAPABILITIES is a comma-separated list, all, or none. TTL is a number with a unit, such as 30s, 10min, 2h or 1d, up to 30 days. CONSTRAINT is ports=80-443 (remote ports), bandwidth=1MiB (bytes per second) or concurrency=4 (operations in flight). A delegation ends when its source ends.",
+    "SUBJECT is kernel, tenant-NUMBER, user-NAME, serial, screen, display, console, ssh, api or visitor. CAPABILITIES is a comma-separated list, all, or none. TTL is a number with a unit, such as 30s, 10min, 2h or 1d, up to 30 days. A delegation ends when its source ends.",
     actions! {
         "list" [] "list the capabilities of all subjects, and all grants and delegations",
             READ_ONLY, read_only(list);
@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
             required("SUBJECT", ArgumentKind::Text),
             required("CAPABILITIES", ArgumentKind::Text),
             required("TTL", ArgumentKind::Text),
-            any_number_of("CONSTRAINT", CONSTRAINT),
+            options_of!(CONSTRAINTS),
         ]
             "grant capabilities with a time to live", ADMINISTER, mutating(grant);
         "delegate" [
@@ -53,7 +53,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
             required("SUBJECT", ArgumentKind::Text),
             required("CAPABILITIES", ArgumentKind::Text),
             required("TTL", ArgumentKind::Text),
-            any_number_of("CONSTRAINT", CONSTRAINT),
+            options_of!(CONSTRAINTS),
         ]
             "delegate a part of a grant or delegation on behalf of its holder",
             ADMINISTER, mutating(delegate);
@@ -66,13 +66,13 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "check" [
             required("SUBJECT", ArgumentKind::Text),
             required("CAPABILITY", CAPABILITY),
-            optional("PORT", PORT),
+            optional("PORT", PORT).named("--port"),
         ]
             "check whether a subject may use a capability now, and why", READ_ONLY, read_only(check);
-        "audit" [optional("COUNT", COUNT)] "show the latest grants, revocations and checks",
+        "audit" [optional("COUNT", COUNT).named("--count")] "show the latest grants, revocations and checks",
             AUDIT, read_only(audit);
     },
-)];
+).with_examples(&["cap grant tenant-1 NET 1h --ports 80-443", "cap check tenant-1 NET --port 443"])];
 
 type Name = Text<24>;
 
@@ -335,15 +335,14 @@ fn parse_ttl(word: &str) -> ParseResult<Duration> {
 }
 
 const CONSTRAINTS: &[OptionSpec<Constraints>] = choices! { it, word;
-    "ports=" "PORT or FIRST-LAST" => it.ports = Some(parse_ports(word)?);
-    "bandwidth=" "bytes per second above 0, such as 1MiB" =>
+    "--ports FIRST-LAST" as "ports=" "only to these remote ports",
+        "PORT or FIRST-LAST" => it.ports = Some(parse_ports(word)?);
+    "--bandwidth SIZE" as "bandwidth=" "at most these bytes per second",
+        "bytes per second above 0, such as 1MiB" =>
         it.bandwidth_bytes_per_s = Some(NonZeroU64::new(Quantity::parse(word, Unit::Bytes)?.integer_part()?)?);
-    "concurrency=" "a number above 0" => it.concurrency = Some(word.parse().ok()?);
+    "--concurrency COUNT" as "concurrency=" "at most this many operations in flight",
+        "a number above 0" => it.concurrency = Some(word.parse().ok()?);
 };
-
-pub(crate) const CONSTRAINT: ArgumentKind = ArgumentKind::Phrase(|words, offer| {
-    options::complete_unused_options(words, &[CONSTRAINTS], offer)
-});
 
 fn parse_constraints(arguments: &[&str]) -> ParseResult<Constraints> {
     let mut constraints = Constraints::NONE;

@@ -35,8 +35,8 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
         "label set" [
             required("OBJECT", ArgumentKind::Text),
             required("LEVEL", LEVEL),
-            optional("OWNER", ArgumentKind::Text),
-            optional("MODE", ArgumentKind::Text),
+            optional("OWNER", ArgumentKind::Text).named("--owner"),
+            optional("MODE", ArgumentKind::Text).named("--mode"),
         ]
             "set the label of an object; OWNER and MODE stay unless given",
             ADMINISTER, mutating(|call, cx, _| add(call, cx, PolicyTable::Labels));
@@ -58,7 +58,7 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
         ]
             "create a context that may hold the given capabilities",
             ADMINISTER, mutating(|call, cx, _| add(call, cx, PolicyTable::Contexts));
-        "context remove" [required("NAME", ArgumentKind::Text)] "remove a context",
+        "context delete" [required("NAME", ArgumentKind::Text)] "delete a context",
             ADMINISTER, mutating(remove_context);
         "transition add" [
             required("FROM", ArgumentKind::Text),

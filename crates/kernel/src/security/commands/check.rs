@@ -13,9 +13,6 @@ use rayos_policy::{
 
 const VERB: ArgumentKind = ArgumentKind::Keyword(&Verb::NAMES);
 
-/// The option that shows the result of every policy stage, instead of only the deciding stage.
-const WHY: ArgumentKind = ArgumentKind::Keyword(&["--why"]);
-
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "security",
     actions! {
@@ -23,7 +20,7 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
             required("SUBJECT", ArgumentKind::Text),
             required("VERB", VERB),
             required("OBJECT", ArgumentKind::Text),
-            optional("WHY", WHY),
+            flag("--why"),
         ]
             "check an access, as in check tenant-1 read device:disk --why", READ_ONLY, read_only(check);
     },

@@ -23,7 +23,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
             READ_ONLY, read_only(labels);
         "transitions" [] "list the domain transitions on exec", READ_ONLY, read_only(transitions);
     },
-)];
+).with_examples(&["security rule add at 1 deny tenant-2 read device:disk", "security check tenant-2 read device:disk --why"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let policy = &cx.get::<Security>().policy;

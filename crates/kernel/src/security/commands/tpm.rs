@@ -27,9 +27,9 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "status" [] "show the state of the TPM, the event log and the measured boot",
             READ_ONLY, read_only(status);
         "pcrs" [] "read the PCRs", AUDIT, mutating(|_, _, _| request(TpmRequest::Pcrs));
-        "log" [optional("FIRST", OFFSET)] "list 256 events of the event log: the newest, or from FIRST on",
+        "log" [optional("FIRST", OFFSET).named("--from")] "list 256 events of the event log: the newest, or from FIRST on",
             READ_ONLY, read_only(log);
-        "log export" [optional("OFFSET", OFFSET)]
+        "log export" [optional("OFFSET", OFFSET).named("--offset")]
             "export the event log in hexadecimal, from OFFSET on", READ_ONLY, read_only(export);
         "quote" [required("NONCE", ArgumentKind::Text)]
             "get a quote: the PCRs and NONCE, signed by the TPM", AUDIT, mutating(quote);
@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "verify" [] "replay the event log and compare it with the PCRs",
             AUDIT, mutating(|_, _, _| request(TpmRequest::Verify));
     },
-)];
+).with_examples(&["tpm pcrs", "tpm verify"])];
 
 /// The maximum number of log bytes exported in one report. Each byte takes two hexadecimal digits.
 const EXPORT_BYTES: usize = 8 * 1024;

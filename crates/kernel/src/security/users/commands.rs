@@ -8,7 +8,7 @@ use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
 use rayos_base::digest::Hex;
-use rayos_base::options::{OptionSpec, complete_options, parse_options};
+use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::quantity::parse_duration;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
@@ -18,34 +18,29 @@ const NAME: Argument = required("NAME", ArgumentKind::Text);
 pub(crate) const KEY: Argument = required("KEY", ArgumentKind::Text);
 pub(crate) const COMMENT: Argument = any_number_of("COMMENT", ArgumentKind::Text);
 const TOKEN_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
-const OPTION: Argument = any_number_of(
-    "OPTION",
-    ArgumentKind::Phrase(|words, offer| complete_options(words, &[OPTIONS], offer)),
-);
+const OPTION: Argument = options_of!(OPTIONS);
 
 pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Security,
     "user",
     "manage users, their roles and their credentials",
-    "A reader sees the state, logs and stored data. An operator also changes workloads, virtual networks, data and the files in apps/. All else needs an admin. KEY is the line of a .pub file, or a fingerprint. A token lasts 30d unless TIME is given, which may be never. OPTION is --role admin|operator|reader, or a limit: --key-prefix PREFIX, --bucket BUCKET or --service SERVICE. Limits can be repeated. A user with limits can reach only what they list. With set, new limits replace all old ones, and --no-limits removes them. Example: user create alice --role operator --service web --key-prefix web/",
+    "A reader sees the state, logs and stored data. An operator also changes workloads, virtual networks, data and the files in apps/. All else needs an admin. KEY is the line of a .pub file, or a fingerprint. A user with limits can reach only what they list; set replaces all of them.",
     actions! {
         "list" [] "list the users", AUDIT, read_only(list);
         "create" [NAME, OPTION] "create a user, by default a reader", ADMINISTER, mutating(create);
         "set" [NAME, OPTION] "change a user's role or limits", ADMINISTER, mutating(set);
-        "remove" [NAME] "remove a user and end their sessions", ADMINISTER, mutating(remove);
+        "delete" [NAME] "delete a user and end their sessions", ADMINISTER, mutating(remove);
         "key add" [NAME, KEY, COMMENT] "let an SSH key log in as a user", ADMINISTER, mutating(key_add);
         "key remove" [NAME, KEY, COMMENT] "remove an SSH key and end its sessions", ADMINISTER, mutating(key_remove);
         "token list" [] "list the tokens and when they expire", AUDIT, read_only(token_list);
-        "token create" [
-            NAME, optional("EXPIRES", ArgumentKind::Keyword(&["--expires"])), optional("TIME", ArgumentKind::Text),
-        ]
+        "token create" [NAME, options_of!(LIFETIME)]
             "create a token for the API and the console, and show it once", ADMINISTER, mutating(token_create);
-        "token revoke" [NAME, required("ID", ArgumentKind::Text)] "revoke a token and end its sessions",
+        "token delete" [NAME, required("ID", ArgumentKind::Text)] "delete a token and end its sessions",
             ADMINISTER, mutating(token_revoke);
         "console-login" [required("STATE", ArgumentKind::Keyword(&["on", "off"]))]
             "choose whether the consoles ask for a token", ADMINISTER, mutating(console_login);
     },
-)];
+).with_examples(&["user create alice --role operator --service web", "user token create alice --expires 7d", "user delete alice"])];
 
 #[derive(Default)]
 struct UserOptions {
@@ -55,11 +50,16 @@ struct UserOptions {
 }
 
 const OPTIONS: &[OptionSpec<UserOptions>] = choices! { it, word;
-    "--role" "admin, operator or reader" => it.role = Some(Role::parse(word)?);
-    "--key-prefix" "the start of a key" => it.limits.get_or_insert_default().key_prefixes.push(word.into());
-    "--bucket" "a bucket" => it.limits.get_or_insert_default().buckets.push(word.into());
-    "--service" "a service" => it.limits.get_or_insert_default().services.push(word.into());
-    "--no-limits" "" => it.limits = Some(User::default());
+    "--role admin|operator|reader" "what the user may do",
+        "admin, operator or reader" => it.role = Some(Role::parse(word)?);
+    "--key-prefix PREFIX" "limit the user to these keys of the store; repeatable",
+        "the start of a key" => it.limits.get_or_insert_default().key_prefixes.push(word.into());
+    "--bucket BUCKET" "limit the user to this bucket; repeatable",
+        "a bucket" => it.limits.get_or_insert_default().buckets.push(word.into());
+    "--service SERVICE" "limit the user to this service; repeatable",
+        "a service" => it.limits.get_or_insert_default().services.push(word.into());
+    "--no-limits" "remove all limits",
+        "" => it.limits = Some(User::default());
 };
 
 impl UserOptions {
@@ -219,11 +219,13 @@ fn token_list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
+const LIFETIME: &[OptionSpec<Option<Duration>>] = choices! { it, word;
+    "--expires TIME" "how long the token lasts, or never; by default 30d",
+        "a time such as 30d, or never" =>
+        *it = if word == NEVER { None } else { Some(parse_duration(word)?) };
+};
+
 fn token_create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    const LIFETIME: &[OptionSpec<Option<Duration>>] = choices! { it, word;
-        "--expires" "a time such as 30d, or never" =>
-            *it = if word == NEVER { None } else { Some(parse_duration(word)?) };
-    };
     let mut lifetime = Some(TOKEN_LIFETIME);
     parse_options(&call.arguments[1..], &[LIFETIME], &mut lifetime)?;
     let expires = match (lifetime, cx.clock.at(cx.now())) {

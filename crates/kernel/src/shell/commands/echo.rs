@@ -13,7 +13,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         READ_ONLY,
         read_only(run),
     )],
-)];
+)
+.with_examples(&["echo hello"])];
 
 fn run(call: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     report.text("").line(call.arguments.join(" ").as_str());

@@ -1,8 +1,12 @@
 //! `help`: lists, explains and searches commands.
 
+use crate::shell::aliases::{candidates, expand_noun, rest_of_name, subcommands};
 use crate::shell::catalog::{self, commands};
-use crate::shell::invocation::{unknown_action, unknown_command};
+use crate::shell::suggest::{next_words, unknown_name};
 use crate::subsystem::*;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_editor::filter::FILTER_USAGE;
 
@@ -10,43 +14,74 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Shell,
     "help",
     "list the commands, explain one, or search with -s",
-    "Filters follow a command after a |: where COLUMN=VALUE, sort COLUMN [desc], limit N, match TEXT, json, text. A ; separates commands.",
+    "TOPIC is a command, maybe with its subcommand, a group, or all. Filters follow a command after a |: where COLUMN=VALUE, sort COLUMN [desc], limit N, match TEXT, json, text. A ; separates commands.",
     &[sole_action(
         &[any_number_of(
-            "COMMAND|GROUP|-s",
+            "TOPIC",
             ArgumentKind::Phrase(offer),
         )],
         READ_ONLY,
         read_only(run),
     )],
-)];
+).with_examples(&["help storage", "help storage create", "help -s certificate"])];
 
 /// The option that searches the names and descriptions of commands.
 const SEARCH: &str = "-s";
 
+/// What people come for. With its last lines, it fits a terminal of 60 by 24.
+const OVERVIEW: [(&str, &str); 15] = [
+    ("status", "is everything all right?"),
+    ("tour", "walk through the systems of this machine"),
+    ("ps", "list what is running"),
+    ("schedule", "deploy, update, scale and debug services"),
+    ("containers", "images, secrets, programs on this node"),
+    ("vm", "run virtual machines"),
+    ("cluster", "list, add, drain and remove nodes"),
+    ("storage", "format disks, create volumes"),
+    ("kv", "read and write the store of Redis clients"),
+    ("diststore", "replicate S3 objects and volumes"),
+    ("mesh", "route HTTP requests to services"),
+    ("user", "users, roles and tokens"),
+    ("backup", "back up and restore"),
+    ("log", "show the kernel log"),
+    ("poweroff", "power off the machine"),
+];
+const MORE: [(&str, &str); 4] = [
+    ("help schedule", "a command, with examples"),
+    ("help schedule run", "a subcommand, with its options"),
+    ("help all", "all commands and filters"),
+    ("help -s WORD", "search"),
+];
+
 fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    if words.is_empty() {
-        commands().for_each(|command| offer(command.name));
-        Group::ALL.iter().for_each(|group| offer(group.name()));
+    match words {
+        [] => {
+            commands().for_each(|command| offer(command.name));
+            Group::ALL.iter().for_each(|group| offer(group.name()));
+        }
+        [noun, rest @ ..] => {
+            let next = catalog::find(noun).map(|it| next_words(it, rest));
+            next.into_iter().flatten().for_each(offer);
+        }
     }
 }
 
 fn run(call: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let Some((word, rest)) = call.arguments.split_first() else {
-        list(report);
-        return Ok(());
-    };
-    if *word == SEARCH {
-        return search(rest, report);
-    }
-    let group = Group::parse(word);
-    match (catalog::find(word), group) {
-        (Some(command), _) => explain(command, rest, report)?,
-        (None, Some(_)) => {}
-        (None, None) => return Err(unknown_command(word)),
-    }
-    if let Some(group) = group.filter(|_| rest.is_empty()) {
-        list_group(group, report);
+    match call.arguments {
+        [] => {
+            for rows in [&OVERVIEW[..], &MORE] {
+                let mut fields = report.fields("");
+                for (line, purpose) in rows {
+                    fields.text(line, purpose);
+                }
+            }
+        }
+        ["all"] => list(report),
+        [SEARCH, words @ ..] => search(words, report)?,
+        [word] if let (Some(group), None) = (Group::parse(word), catalog::find(word)) => {
+            list_group(group, report)
+        }
+        words => explain(words, report)?,
     }
     Ok(())
 }
@@ -79,22 +114,22 @@ fn search(words: &[&str], report: &mut Report) -> Result<(), Failure> {
             "missing WORD; usage: help {SEARCH} WORD..."
         )));
     }
-    let is_match = |text: alloc::string::String| {
+    let is_match = |text: String| {
         let text = text.to_lowercase();
         words.iter().all(|word| text.contains(&word.to_lowercase()))
     };
     let mut table = report.table("commands", columns![command what]);
     for command in commands() {
         let mut is_found = false;
-        for action in command.actions {
-            let name = FullCommandName { command, action };
+        for (name, action) in subcommands(command) {
+            let name = full_name(command, name);
             let description = description(command, action);
-            if is_match(alloc::format!("{name} {description}")) {
+            if is_match(format!("{name} {description}")) {
                 is_found = true;
                 table.row(cells! { format_args!("{name}"), description });
             }
         }
-        if !is_found && is_match(alloc::format!("{} {}", command.summary, command.details)) {
+        if !is_found && is_match(format!("{} {}", command.summary, command.details)) {
             table.row(cells! { command.name, command.summary });
         }
     }
@@ -109,29 +144,117 @@ fn description(command: &'static Command, action: &'static Action) -> &'static s
     }
 }
 
-/// Explains a command, listing only the subcommands that begin with `words`.
-fn explain(command: &'static Command, words: &[&str], report: &mut Report) -> Result<(), Failure> {
-    let is_selected = |action: &&Action| action.name_starts_with(words);
-    if let Some(word) = words.first()
-        && !command.actions.iter().any(|action| is_selected(&action))
-    {
-        return Err(unknown_action(command, word));
-    }
+fn full_name(command: &Command, subcommand: &str) -> String {
+    format!("{} {subcommand}", command.name).trim_end().into()
+}
+
+/// Explains a command, or those of its subcommands that begin with the other words.
+fn explain(topic: &[&str], report: &mut Report) -> Result<(), Failure> {
+    let words = expand_noun(topic);
+    let by_prefix = catalog::find(words[0]).map(|command| {
+        let mut all = subcommands(command);
+        all.retain(|it| rest_of_name(it.0, &words[1..]).is_some());
+        (command, all)
+    });
+    let by_alias = || {
+        let found = candidates(topic)
+            .into_iter()
+            .find(|it| it.argument_count == 0)?;
+        Some((
+            found.command,
+            Vec::from([(found.action.name, found.action)]),
+        ))
+    };
+    let found = by_prefix.filter(|it| !it.1.is_empty()).or_else(by_alias);
+    let (command, selected) = found.ok_or_else(|| unknown_name(topic))?;
+    let is_whole = selected.len() >= command.actions.len();
     let mut lines = report.text("");
-    lines.line(format_args!("{}: {}", command.name, command.summary));
-    if !command.details.is_empty() {
+    match selected[..] {
+        [(name, action)] => lines
+            .line(format_args!(
+                "{}: {}",
+                full_name(command, name),
+                description(command, action)
+            ))
+            .line(format_args!(
+                "usage: {}{}",
+                full_name(command, name),
+                action.syntax(|_| true)
+            )),
+        _ => lines.line(format_args!("{}: {}", command.name, command.summary)),
+    };
+    let takes_names = selected
+        .iter()
+        .any(|it| it.1.arguments.iter().any(Argument::is_positional));
+    if !command.details.is_empty() && (is_whole || takes_names) {
         lines.line(command.details);
     }
-    let mut table = report.table("usage", columns![usage what]);
-    for action in command.actions.iter().filter(is_selected) {
-        let is_default = command.has_default
-            && command.has_subcommands()
-            && action.name == command.actions[0].name;
-        let note = if is_default { " (default)" } else { "" };
-        table.row(cells! {
-            format_args!("{}", UsageLine { command, action }),
-            format_args!("{}{note}", description(command, action))
-        });
+    for example in command.examples {
+        if is_whole
+            || selected
+                .iter()
+                .any(|it| example.starts_with(&full_name(command, it.0)))
+        {
+            report
+                .continue_text("examples")
+                .line(format_args!("  {example}"));
+        }
+    }
+    if selected.len() > 1 {
+        list_subcommands(command, &selected, !is_whole, report);
+    }
+    if let [(_, action)] = selected[..] {
+        list_options(action, report);
+    }
+    if let Some(group) = Group::parse(command.name).filter(|_| is_whole) {
+        let others = commands().filter(|it| it.group == group && it.name != command.name);
+        let names = Vec::from_iter(others.map(|it| it.name)).join(", ");
+        report.text("see also").line(names.as_str());
     }
     Ok(())
+}
+
+fn list_subcommands(
+    command: &'static Command,
+    selected: &[(&str, &'static Action)],
+    shows_options: bool,
+    report: &mut Report,
+) {
+    let mut table = report.table("", columns![subcommand what]);
+    let mut example = None;
+    for (name, action) in selected {
+        let is_default = command.has_default && *name == command.actions[0].name;
+        let note = if is_default { " (default)" } else { "" };
+        let usage = match shows_options || action.arguments.iter().all(Argument::is_positional) {
+            true => format!("{name}{}", action.syntax(|_| true)),
+            false => {
+                example.get_or_insert(name);
+                format!("{name}{} *", action.syntax(Argument::is_positional))
+            }
+        };
+        table.row(cells! { usage.as_str(), format_args!("{}{note}", action.summary) });
+    }
+    if let Some(name) = example {
+        report.text("").line(format_args!(
+            "* has options, as in: help {} {name}",
+            command.name
+        ));
+    }
+}
+
+fn list_options(action: &Action, report: &mut Report) {
+    let mut add = |option: &str, what: &str| {
+        report
+            .continue_table("", columns![argument what])
+            .row(cells! { option, what });
+    };
+    for argument in action.arguments {
+        match argument.kind {
+            ArgumentKind::Keyword(words @ [_, _, ..]) => {
+                add(&argument.to_string(), &words.join(", "))
+            }
+            ArgumentKind::Options(table) => table().iter().for_each(|it| add(it.usage, it.summary)),
+            _ => {}
+        }
+    }
 }

@@ -3,12 +3,14 @@
 pub(crate) mod echo;
 pub(crate) mod help;
 pub(crate) mod session;
+pub(crate) mod tour;
 pub(crate) mod watch;
 
 use crate::subsystem::CommandTable;
 
 pub(crate) const COMMANDS: &[CommandTable] = &[
     help::COMMANDS,
+    tour::COMMANDS,
     echo::COMMANDS,
     session::COMMANDS,
     watch::COMMANDS,

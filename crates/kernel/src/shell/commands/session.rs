@@ -15,7 +15,7 @@ pub(crate) const COMMANDS: CommandTable = &[
             READ_ONLY,
             ActionHandler::Session(SessionAction::ClearScreen),
         )],
-    ),
+    ).with_examples(&["clear"]),
     command(
         Group::Shell,
         "exit",
@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: CommandTable = &[
             READ_ONLY,
             ActionHandler::Session(SessionAction::Exit),
         )],
-    ),
+    ).with_examples(&["exit"]),
     command(
         Group::Shell,
         "history",
@@ -37,7 +37,7 @@ pub(crate) const COMMANDS: CommandTable = &[
             READ_ONLY,
             ActionHandler::Session(SessionAction::History),
         )],
-    ),
+    ).with_examples(&["history | match vm"]),
     command(
         Group::Shell,
         "pager",
@@ -48,7 +48,7 @@ pub(crate) const COMMANDS: CommandTable = &[
             READ_ONLY,
             ActionHandler::Session(SessionAction::Pager),
         )],
-    ),
+    ).with_examples(&["pager off"]),
 ];
 
 /// Lists the calling console's history, oldest first.

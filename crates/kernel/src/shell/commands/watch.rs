@@ -16,7 +16,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         READ_ONLY,
         read_only(run),
     )],
-)];
+)
+.with_examples(&["watch 2 ps"])];
 
 /// Runs only for a misplaced `watch`, because the parser strips a valid one.
 fn run(_: &Call, _: &KernelContext, _: &mut Report) -> Result<(), Failure> {

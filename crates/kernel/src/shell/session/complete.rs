@@ -1,8 +1,10 @@
 //! Completion of commands, arguments, file names and columns.
 
 use super::editing::FileNameCache;
+use crate::shell::aliases::expand_noun;
 use crate::shell::catalog;
-use crate::shell::invocation::{argument_at, resolve};
+use crate::shell::invocation::{candidates, resolve};
+use crate::shell::suggest::next_words;
 use crate::subsystem::{Action, ActionHandler, ArgumentKind, KernelContext, READ_ONLY};
 use alloc::string::String;
 use core::cell::RefCell;
@@ -50,23 +52,59 @@ impl<'a> SessionCompleter<'a> {
     }
 
     fn offer_argument(&self, action: &'static Action, words: &[&str], out: &mut Candidates<'_>) {
-        match argument_at(action, words.len()).map(|argument| argument.kind) {
+        let (table, last) = (action.option_table(), words.last().copied());
+        let pending = table.iter().find(|it| Some(it.long_name()) == last);
+        match pending.and_then(|it| it.value_name()) {
+            Some("FILE") => return self.offer_files(out.prefix(), out),
+            Some(values) => {
+                let keywords = values
+                    .split('|')
+                    .filter(|it| !it.contains(char::is_uppercase));
+                return keywords.for_each(|it| out.offer(it));
+            }
+            None => {}
+        }
+        let named = action.arguments.iter().filter(|it| !it.option.is_empty());
+        let takes_value = |word: &str| {
+            named
+                .clone()
+                .find(|it| it.option == word && !matches!(it.kind, ArgumentKind::Flag))
+        };
+        let argument = last.and_then(takes_value).or_else(|| {
+            let options = words.iter().filter(|it| it.starts_with("--"));
+            let used: usize = options
+                .map(|it| 1 + usize::from(takes_value(it).is_some()))
+                .sum();
+            let mut positional = action.arguments.iter().filter(|it| it.is_positional());
+            let repeated = positional.clone().find(|it| it.is_repeated);
+            let next = positional
+                .nth(words.len().saturating_sub(used))
+                .or(repeated);
+            if next.is_none() || out.prefix().starts_with('-') {
+                let unused = named
+                    .clone()
+                    .map(|it| it.option)
+                    .filter(|it| !words.contains(it));
+                unused
+                    .chain(table.iter().map(|it| it.long_name()))
+                    .for_each(|it| out.offer(it));
+            }
+            next
+        });
+        match argument.map(|argument| argument.kind) {
             Some(ArgumentKind::Keyword(words)) => words.iter().for_each(|word| out.offer(word)),
             Some(ArgumentKind::Command) => offer_commands(out),
             Some(ArgumentKind::Phrase(expect)) => expect(words, &mut |word| out.offer(word)),
             Some(ArgumentKind::File) => self.offer_files(out.prefix(), out),
-            Some(
-                ArgumentKind::Number { .. } | ArgumentKind::Tenant { .. } | ArgumentKind::Text,
-            )
-            | None => {}
+            _ => {}
         }
     }
 }
 
 impl Complete for SessionCompleter<'_> {
     fn candidates(&self, words_before: &[&str], _prefix: &str, out: &mut Candidates<'_>) {
-        let words = strip_watch(words_before);
-        let Some((name, words)) = words.split_first() else {
+        let line = expand_noun(strip_watch(words_before));
+        let Some((name, words)) = line.split_first() else {
             return offer_commands(out);
         };
         let Some(command) = catalog::find(name) else {
@@ -76,24 +114,25 @@ impl Complete for SessionCompleter<'_> {
             // There is nothing to offer for SECONDS.
             return;
         }
-        if !command.has_subcommands() {
-            return self.offer_argument(&command.actions[0], words, out);
-        }
-        for action in command.actions {
-            if let Some(next) = action.next_word(words) {
-                out.offer(next);
-            }
-        }
-        if let Some((action, words)) = command.find_action(words) {
-            self.offer_argument(action, words, out);
+        next_words(command, words)
+            .iter()
+            .for_each(|it| out.offer(it));
+        if let Some(found) = candidates(&line).first() {
+            self.offer_argument(
+                found.action,
+                &line[line.len() - found.argument_count..],
+                out,
+            );
         }
     }
 
     /// Runs the command, if it is read-only, and offers the columns of its report.
     fn columns(&self, command: &[&str], _prefix: &str, out: &mut Candidates<'_>) {
-        let Ok(call) = resolve(strip_watch(command), Subject::KERNEL) else {
+        let Ok(resolved) = resolve(strip_watch(command)) else {
             return;
         };
+        let arguments = resolved.arguments();
+        let call = resolved.call(&arguments, Subject::KERNEL);
         let ActionHandler::ReadOnly(handler) = call.action.run else {
             return;
         };

@@ -567,7 +567,9 @@ impl ShellSession {
             execution.deferred = Some(Box::new(move |cx| cx.request_power_action(action)));
         }
         match task.purpose {
-            TaskPurpose::Run if has_succeeded => self.begin_script(execution),
+            TaskPurpose::Run { is_quiet } if has_succeeded => {
+                self.begin_script(execution, is_quiet)
+            }
             TaskPurpose::Edit(path) if has_succeeded => self.begin_edit(execution, &path),
             _ => {
                 if self.report.error().is_none()

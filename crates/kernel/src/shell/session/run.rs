@@ -1,7 +1,7 @@
 //! Runs the commands of a line or script, and produces their reports.
 //!
 //! Limits: nesting up to `SCRIPT_DEPTH_MAX`.
-//! Invariants: each line is announced and authorised like a typed one; the script stops at the first failure.
+//! Invariants: each line is announced and authorised like a typed one; a user's script stops at the first failure.
 
 use super::{Progress, ShellSession, State};
 use crate::security::users::Authenticator;
@@ -134,7 +134,9 @@ impl CommandInvocation<'_> {
             let text = format_args!("permission denied: the session has ended; log in again");
             return Err(Failure::with_verdict(Verdict::Forbidden, text));
         }
-        let call = invocation::resolve(command.words, self.caller.subject)?;
+        let resolved = invocation::resolve(command.words)?;
+        let arguments = resolved.arguments();
+        let call = resolved.call(&arguments, self.caller.subject);
         let (named, action) = (call.command, call.action);
         let now = cx.now();
         let open = cx
@@ -216,8 +218,8 @@ impl CommandInvocation<'_> {
                 "edit needs a terminal of known size; press Enter at an empty prompt and try again, or use ssh -t",
             )),
             // An API request gets only one response, but a script would produce many.
-            (TaskPurpose::Run, None) => Err(unsupported("scripts run only at a console")),
-            (TaskPurpose::Run, Some(running)) if running >= SCRIPT_DEPTH_MAX => {
+            (TaskPurpose::Run { .. }, None) => Err(unsupported("scripts run only at a console")),
+            (TaskPurpose::Run { .. }, Some(running)) if running >= SCRIPT_DEPTH_MAX => {
                 Err(Failure::new(format_args!(
                     "scripts are nested too deep (at most {SCRIPT_DEPTH_MAX}); does one run itself?"
                 )))
@@ -271,6 +273,7 @@ pub(super) struct Script {
     at: usize,
     number: usize,
     lines_run: usize,
+    is_quiet: bool,
     /// The command line that started the script.
     caller: Box<Text<LINE_MAX>>,
     source: Box<str>,
@@ -315,7 +318,7 @@ fn text_of(report: &Report) -> Option<String> {
 
 impl ShellSession {
     /// Runs the report's text as a script. The script's result then becomes the command's report.
-    pub(super) fn begin_script(&mut self, execution: CommandExecution) {
+    pub(super) fn begin_script(&mut self, execution: CommandExecution, is_quiet: bool) {
         let source = self.report.command().into();
         // Never run a truncated script.
         let text = match self.report.is_truncated() {
@@ -334,6 +337,7 @@ impl ShellSession {
             at: 0,
             number: 0,
             lines_run: 0,
+            is_quiet,
             caller,
             source,
             execution,
@@ -345,6 +349,7 @@ impl ShellSession {
     pub(super) fn on_script_line(&mut self, verdict: Verdict) {
         match verdict {
             Verdict::Succeeded => self.run_next_line(),
+            _ if self.scripts.last().is_some_and(|it| it.is_quiet) => self.run_next_line(),
             _ => self.end_script(Some("has failed")),
         }
     }
@@ -373,6 +378,7 @@ impl ShellSession {
                 "{}: line {} {reason}; nothing behind it was run",
                 script.source, script.number
             )),
+            None if script.is_quiet => {}
             None => {
                 let lines = script.lines_run;
                 self.report

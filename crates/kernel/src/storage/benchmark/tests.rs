@@ -61,7 +61,7 @@ impl Fixture {
         Self::start(DiskBenchConfig {
             load: Some(load),
             depth: Some(depth),
-            permission: OverwritePermit::authorize(0, Some("force"), None).ok(),
+            permission: OverwritePermit::authorize(0, Some("--force"), None).ok(),
             ..READ_ONLY
         })
     }
@@ -179,7 +179,7 @@ fn a_rayos_disk_is_not_written_to_even_with_force() {
     });
     let (reply, _) = channel();
     let config = DiskBenchConfig {
-        permission: OverwritePermit::authorize(0, Some("force"), None).ok(),
+        permission: OverwritePermit::authorize(0, Some("--force"), None).ok(),
         ..READ_ONLY
     };
     let rig = RamDisks::new(&[65_536]);

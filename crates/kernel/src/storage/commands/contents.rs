@@ -17,15 +17,15 @@ const KEY: Argument = required("KEY", ArgumentKind::Text);
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "storage",
     actions! {
-        "read" [VOLUME, OFFSET, optional("COUNT", COUNT)]
+        "read" [VOLUME, OFFSET, optional("COUNT", COUNT).named("--count")]
             "show bytes of a block volume, up to the end of a block", DISK_READ, mutating(read);
         "write" [VOLUME, OFFSET, required("TEXT", ArgumentKind::Text)] "write text to a block volume",
             DISK_WRITE, mutating(write);
-        "put" [VOLUME, KEY, required("TEXT", ArgumentKind::Text)] "store text under a key",
+        "keys put" [VOLUME, KEY, required("TEXT", ArgumentKind::Text)] "store text under a key",
             DISK_WRITE, mutating(put);
-        "get" [VOLUME, KEY] "show the value of a key", DISK_READ, mutating(|call, _, _| submit_key(call, KeyOperation::Get { offset: 0 }, &[]));
-        "list" [VOLUME, optional("PREFIX", ArgumentKind::Text)] "list keys", DISK_READ, mutating(|call, _, _| submit_key(call, KeyOperation::List, &[]));
-        "remove" [VOLUME, KEY] "delete a key", DISK_WRITE, mutating(|call, _, _| submit_key(call, KeyOperation::Remove, &[]));
+        "keys get" [VOLUME, KEY] "show the value of a key", DISK_READ, mutating(|call, _, _| submit_key(call, KeyOperation::Get { offset: 0 }, &[]));
+        "keys list" [VOLUME, optional("PREFIX", ArgumentKind::Text)] "list keys", DISK_READ, mutating(|call, _, _| submit_key(call, KeyOperation::List, &[]));
+        "keys delete" [VOLUME, KEY] "delete a key", DISK_WRITE, mutating(|call, _, _| submit_key(call, KeyOperation::Remove, &[]));
     },
 )];
 

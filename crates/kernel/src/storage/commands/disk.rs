@@ -29,14 +29,16 @@ const SECONDS: Argument = optional(
         min: 1,
         max: benchmark::SECONDS_MAX,
     },
-);
+)
+.named("--seconds");
 const DEPTH: Argument = optional(
     "DEPTH",
     ArgumentKind::Number {
         min: 1,
         max: MEASURE_DEPTH_MAX as u64,
     },
-);
+)
+.named("--depth");
 const SECTOR: Argument = required(
     "SECTOR",
     ArgumentKind::Number {
@@ -50,16 +52,17 @@ const COUNT_READ: Argument = optional(
         min: 1,
         max: raw_runner::SECTORS_MAX,
     },
-);
+)
+.named("--count");
 const DISK: Argument = required("DISK", ArgumentKind::Text);
 
-const FORCE: Argument = optional("FORCE", ArgumentKind::Keyword(&[overwrite::FORCE]));
+const FORCE: Argument = flag(overwrite::FORCE);
 
 pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Storage,
     "disk",
     "list disks, read and write single sectors, run benchmarks",
-    "Commands that overwrite a disk need the word force and say what the disk holds when it is missing. A sector has 512 bytes.",
+    "Commands that overwrite a disk need --force and say what the disk holds when it is missing. A sector has 512 bytes.",
     actions! {
         "list" [] "show the disks and their features", READ_ONLY, read_only(list);
         "stats" [] "show how many requests each disk has served", READ_ONLY, read_only(stats);
@@ -74,12 +77,12 @@ pub(crate) const COMMANDS: CommandTable = &[command(
             DISK_WRITE, mutating(|call, cx, _| submit(call, cx, Discard));
         "flush" [DISK] "flush the disk's write cache",
             DISK_WRITE, mutating(|call, cx, _| submit(call, cx, Flush));
-        "bench" [DISK, SECONDS, optional("LOAD", ArgumentKind::Keyword(benchmark::READ_LOAD_NAMES)), DEPTH]
+        "bench" [DISK, SECONDS, optional("LOAD", ArgumentKind::Keyword(benchmark::READ_LOAD_NAMES)).named("--load"), DEPTH]
             "measure the read performance of a disk", DISK_READ, mutating(bench);
-        "bench write" [DISK, FORCE, SECONDS, optional("LOAD", ArgumentKind::Keyword(benchmark::LOAD_NAMES)), DEPTH]
+        "bench write" [DISK, FORCE, SECONDS, optional("LOAD", ArgumentKind::Keyword(benchmark::LOAD_NAMES)).named("--load"), DEPTH]
             "measure reads and writes; overwrites the disk", DISK_WRITE, mutating(bench_writes);
     },
-)];
+).with_examples(&["disk list", "disk read disk0 0 --count 1"])];
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![

@@ -13,8 +13,7 @@ use rayos_volumes::limits::VOLUME_POOL_BLOCKS_MAX;
 
 const DISK: Argument = required("DISK", ArgumentKind::Text);
 const CODE: Argument = optional("CODE", ArgumentKind::Text);
-const ENCRYPT_OPTION: &str = "--encrypt";
-const ENCRYPT: Argument = optional("OPTION", ArgumentKind::Keyword(&[ENCRYPT_OPTION]));
+const ENCRYPT: Argument = flag("--encrypt");
 
 pub(crate) const COMMANDS: CommandTable = &[
     command(
@@ -27,7 +26,7 @@ pub(crate) const COMMANDS: CommandTable = &[
             "format" [DISK, CODE, ENCRYPT]
                 "format a disk; show what would be lost without CODE", DISK_WRITE, mutating(format);
         },
-    ),
+    ).with_examples(&["storage format disk1", "storage create data --size 8M", "storage snapshot data monday", "storage restore data monday", "storage delete monday"]),
     command(
         Group::Storage,
         "install",
@@ -38,7 +37,7 @@ pub(crate) const COMMANDS: CommandTable = &[
             DISK_WRITE,
             mutating(install),
         )],
-    ),
+    ).with_examples(&["install disk1"]),
 ];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -105,8 +104,7 @@ fn install(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
 }
 
 fn code_argument(call: &Call) -> Result<Option<u32>, Failure> {
-    let word = call.text(1).filter(|it| *it != ENCRYPT_OPTION);
-    word.map(parse_confirmation_code).transpose()
+    call.text(1).map(parse_confirmation_code).transpose()
 }
 
 /// Returns the keys to encrypt a disk with, and the recovery key if they are new.
@@ -147,7 +145,7 @@ fn report_keys(keys: &DiskKeys, recovery: Option<RecoveryKey>, report: &mut Repo
 }
 
 fn run_layout(call: &Call, request: FormatRequest) -> CommandResult {
-    let is_encrypted = call.arguments.contains(&ENCRYPT_OPTION);
+    let is_encrypted = call.text(2).is_some();
     Ok(CommandOutcome::wait(
         FormatRequest::TIMEOUT,
         async move |mut cx| {

@@ -27,35 +27,35 @@ pub(crate) const COMMANDS: CommandTable = &[
             DISK_READ,
             mutating(list),
         )],
-    ),
+    ).with_examples(&["ls | match wasm"]),
     command(
         Group::Storage,
         "cat",
         "show the contents of a file",
         "Of a binary file it shows the first bytes.",
         &[sole_action(&[FILE], DISK_READ, mutating(show))],
-    ),
+    ).with_examples(&["cat notes.txt"]),
     command(
         Group::Storage,
         "sum",
         "compute the SHA-256 of a file, like sha256sum",
         "",
         &[sole_action(&[FILE], DISK_READ, mutating(sum))],
-    ),
+    ).with_examples(&["sum web.wasm"]),
     command(
         Group::Storage,
         "put",
         "write a line of text to a file, replacing its contents",
         "The old contents are kept until the new ones are safe on the disk. Without TEXT the file is empty.",
         &[sole_action(&[FILE, TEXT], DISK_WRITE, mutating(put))],
-    ),
+    ).with_examples(&["put notes.txt first line"]),
     command(
         Group::Storage,
         "append",
         "append a line of text to a file",
         "The file is created if it does not exist.",
         &[sole_action(&[FILE, TEXT], DISK_WRITE, mutating(append))],
-    ),
+    ).with_examples(&["append notes.txt second line"]),
     command(
         Group::Storage,
         "cp",
@@ -66,7 +66,7 @@ pub(crate) const COMMANDS: CommandTable = &[
             DISK_WRITE,
             mutating(copy),
         )],
-    ),
+    ).with_examples(&["cp notes.txt copy.txt"]),
     command(
         Group::Storage,
         "mv",
@@ -77,21 +77,21 @@ pub(crate) const COMMANDS: CommandTable = &[
             DISK_WRITE,
             mutating(rename),
         )],
-    ),
+    ).with_examples(&["mv notes.txt old.txt"]),
     command(
         Group::Storage,
         "edit",
         "edit a text file",
         "Ctrl-S saves, Ctrl-Q quits. The file is replaced once the new text is safe on the disk. At most 32 KiB.",
         &[sole_action(&[FILE], DISK_READ_WRITE, mutating(edit))],
-    ),
+    ).with_examples(&["edit notes.txt"]),
     command(
         Group::Storage,
         "rm",
         "remove a file or an empty directory",
         "",
         &[sole_action(&[FILE], DISK_WRITE, mutating(remove))],
-    ),
+    ).with_examples(&["rm notes.txt"]),
     command(
         Group::Storage,
         "mkdir",
@@ -102,7 +102,7 @@ pub(crate) const COMMANDS: CommandTable = &[
             DISK_WRITE,
             mutating(make_directory),
         )],
-    ),
+    ).with_examples(&["mkdir apps"]),
     command(
         Group::Storage,
         "df",
@@ -116,7 +116,7 @@ pub(crate) const COMMANDS: CommandTable = &[
         "run the commands in a file",
         "Empty lines and lines that begin with # are skipped. The script stops at the first line that fails. Scripts can run other scripts, up to four deep.",
         &[sole_action(&[FILE], DISK_READ, mutating(run))],
-    ),
+    ).with_examples(&["put check.txt status", "run check.txt"]),
 ];
 
 fn list(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -178,7 +178,7 @@ pub(crate) fn file_request(path: &str, action: FileAction) -> Result<FileRequest
 fn submit(call: &Call, action: FileAction) -> CommandResult {
     let path = call.text(0).unwrap_or_default();
     let purpose = match action {
-        FileAction::Script => TaskPurpose::Run,
+        FileAction::Script => TaskPurpose::Run { is_quiet: false },
         FileAction::Edit => TaskPurpose::Edit(path.into()),
         _ => TaskPurpose::Show,
     };

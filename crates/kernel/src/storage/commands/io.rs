@@ -44,11 +44,11 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "limit" [required("TENANT", ArgumentKind::Tenant { min: 1 }), required("LIMIT", ArgumentKind::Text)]
             "limit a tenant's bytes per second on each disk; none removes the limit",
             ADMINISTER, mutating(set_limit);
-        "bench" [DISK, optional("LOAD", ArgumentKind::Keyword(benchmark::READ_LOAD_NAMES))]
+        "bench" [DISK, optional("LOAD", ArgumentKind::Keyword(benchmark::READ_LOAD_NAMES)).named("--load")]
             "compare all schedulers on a disk; it is only read, for a second each",
             ADMINISTER, mutating(bench);
     },
-)];
+).with_examples(&["io policy set disk0 bfq", "io stats"])];
 
 /// Default load of `io bench`.
 const DEFAULT_LOAD: &str = "randread-4k";

@@ -14,9 +14,9 @@ use rayos_volumes::{
     VolumeKind, VolumeLimits, VolumeName, Volumes, commands, is_valid_name,
 };
 
-const SIZE: Argument = required("SIZE", ArgumentKind::Text);
+const SIZE: Argument = required("SIZE", ArgumentKind::Text).named("--size");
 const TENANT: Argument = required("TENANT", ArgumentKind::Tenant { min: 1 });
-const TYPE: Argument = required("TYPE", ArgumentKind::Keyword(VOLUME_TYPES));
+const TYPE: Argument = optional("TYPE", ArgumentKind::Keyword(VOLUME_TYPES)).named("--type");
 pub(super) const VOLUME: Argument = required("VOLUME", ArgumentKind::Text);
 const SNAPSHOT: Argument = required("SNAPSHOT", ArgumentKind::Text);
 
@@ -24,7 +24,7 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "storage",
     actions! {
         "volumes" [] "list volumes", READ_ONLY, read_only(volumes);
-        "create" [VOLUME, TYPE, SIZE] "create a volume", DISK_WRITE, mutating(create);
+        "create" [VOLUME, TYPE, SIZE] "create a volume; the default --type is block", DISK_WRITE, mutating(create);
         "attach" [VOLUME, TENANT] "attach a volume to a tenant", DISK_WRITE, mutating(attach);
         "detach" [VOLUME] "detach a volume from its tenant", DISK_WRITE, mutating(detach);
         "snapshot" [VOLUME, required("NAME", ArgumentKind::Text)] "create a snapshot of a volume",
@@ -36,7 +36,7 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
             DISK_WRITE, mutating(clone);
         "delete" [required("NAME", ArgumentKind::Text)] "delete a volume or a snapshot",
             DISK_WRITE, mutating(delete);
-        "qos" [VOLUME, required("REQUESTS", ArgumentKind::Text), required("BYTES", ArgumentKind::Text)]
+        "qos" [VOLUME, required("REQUESTS", ArgumentKind::Text).named("--iops"), required("BYTES", ArgumentKind::Text).named("--bandwidth")]
             "limit requests and bytes per second of a volume; none removes a limit",
             DISK_WRITE, mutating(qos);
         "scrub" [] "check all used blocks and repair them from other disks",
@@ -173,7 +173,7 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let bytes = parse_size(word).ok_or_else(|| not_a_size(word))?;
     let name = name_argument(call, 0)?;
     // The only other type is `distributed`.
-    let Some(kind) = call.text(1).and_then(VolumeKind::parse) else {
+    let Some(kind) = VolumeKind::parse(call.text(1).unwrap_or("block")) else {
         cx.get::<Storage>().volumes.check_new_name(&name)?;
         return change_distributed(cx, name, Some(bytes));
     };

@@ -25,45 +25,27 @@ pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "containers",
     "run WebAssembly programs",
-    "IMAGE is a program that was stored with pull or by HTTP, a .wasm file of the exchange partition, or HOST/NAME:TAG in a registry, built for wasm32-wasip1. Options of run and create: --name NAME, --port PORT[:INNER], --handler cgi, --env NAME=VALUE, --volume FOLDER:PATH, --secret NAME, --pod POD, --network NETWORK, --tenant TENANT, --expose PORT, --connect HOST:PORT, --health, --startup, --liveness or --readiness /PATH|tcp|exec:ARGUMENTS, --memory SIZE, --cpu SHARE, --disk SIZE, --bandwidth SIZE, --project FILE, --restart never|on-failure|always, and -- before the program's own arguments.",
+    "IMAGE is a stored image, a .wasm file of ls, or HOST/NAME:TAG in a registry, built for wasm32-wasip1. The program's own arguments follow --. Containers stay on this node; for the cluster, see help schedule.",
     actions! {
         "list" [] "list containers", READ_ONLY, read_only(list);
-        "run" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
+        "run" [required("IMAGE", ArgumentKind::File), options_of!(All.specs())]
             "run a program in a new container", ADMINISTER_FROM_FILE, mutating(|call, cx, _| new_container(call, cx, true));
-        "create" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
+        "create" [required("IMAGE", ArgumentKind::File), options_of!(All.specs())]
             "create a container without starting it", ADMINISTER_FROM_FILE, mutating(|call, cx, _| new_container(call, cx, false));
-        "inspect" [NAME] "show the settings of a container", AUDIT, read_only(inspect);
-        "start" [NAME] "run the program of a container that does not run", ADMINISTER, mutating(|call, cx, _| Operation::Start.run(call, cx));
-        "stop" [NAME] "end a container's program", ADMINISTER, mutating(stop);
-        "restart" [NAME] "end a container's program and run it again", ADMINISTER, mutating(|call, cx, _| Operation::Restart.run(call, cx));
+        "show" [NAME] "show the settings of a container", AUDIT, read_only(inspect);
+        "start" [NAME] "start a stopped container", ADMINISTER, mutating(|call, cx, _| Operation::Start.run(call, cx));
+        "stop" [NAME] "stop a container", ADMINISTER, mutating(stop);
+        "restart" [NAME] "stop a container and start it again", ADMINISTER, mutating(|call, cx, _| Operation::Restart.run(call, cx));
         "pause" [NAME] "pause a container's program", ADMINISTER, mutating(pause);
         "resume" [NAME] "resume a paused program", ADMINISTER, mutating(resume);
-        "limit" [NAME, any_number_of("OPTION", ArgumentKind::Phrase(offer_changeable))]
-            "change --memory, --cpu, --disk, --bandwidth or --restart of a container", ADMINISTER, mutating(limit);
-        "remove" [NAME] "remove a container that does not run", ADMINISTER_TO_FILE, mutating(|call, cx, _| Operation::Remove.run(call, cx));
+        "set" [NAME, options_of!(Changeable.specs())]
+            "change the limits or the restart policy of a container", ADMINISTER, mutating(limit);
+        "delete" [flag("--force"), NAME, any_number_of("NAME", ArgumentKind::Text)]
+            "delete containers; --force stops them first", ADMINISTER_TO_FILE, mutating(delete);
     },
-)];
+).with_examples(&["containers run web.wasm --name web --port 8081", "containers logs web --tail 10", "containers delete web --force", "containers secrets create password password.txt"])];
 
-fn offer_changeable(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    self::offer(arguments, &mut |argument| {
-        if !All.contains(argument) || Changeable.contains(argument) {
-            offer(argument);
-        }
-    });
-}
-
-fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    match arguments.last() {
-        Some(&"--restart") => ["never", "on-failure", "always"]
-            .into_iter()
-            .for_each(offer),
-        Some(&"--handler") => offer("cgi"),
-        Some(last) if All.contains(last) => {}
-        _ => All.names().for_each(offer),
-    }
-}
-
-pub(super) fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
         name image state engine for_ns busy_ns memory_bytes restarts ports ending
     ];
@@ -285,6 +267,17 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         }
     }
     Ok(())
+}
+
+fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let names = Vec::from_iter(call.arguments[1..].iter().copied().map(String::from));
+    for name in &names {
+        cx.get_mut::<Containers>().table.find(name)?;
+    }
+    match call.text(0) {
+        Some(_) => Operation::StopAndRemove.run_on(call, cx, names),
+        None => Operation::Remove.run_on(call, cx, names),
+    }
 }
 
 /// A change to a container's life cycle.

@@ -1,43 +1,11 @@
-//! Docker's spellings of commands, options and durations.
+//! Docker's spellings of options and durations.
 
-use super::commands::{Operation, list};
-use super::images;
-use crate::subsystem::*;
-use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::quantity::parse_duration;
-use rayos_base::report::Report;
 use rayos_base::time::Duration;
 
 /// Docker's detach options. They have no effect, because containers always run in the background.
 pub(super) const DETACH: [&str; 2] = ["-d", "--detach"];
-const FORCE: [&str; 2] = ["-f", "--force"];
-
-pub(super) const COMMANDS: CommandTable = &[extend_command(
-    "containers",
-    actions! {
-        "ps" [optional("ALL", ArgumentKind::Keyword(&["-a"]))] "the same as list", READ_ONLY, read_only(list);
-        "rm" [required("NAME", ArgumentKind::Text), any_number_of("MORE", ArgumentKind::Text)]
-            "remove containers; -f stops them first", ADMINISTER_TO_FILE, mutating(remove);
-        "rmi" [required("IMAGE", ArgumentKind::Text)] "the same as images remove", ADMINISTER_TO_FILE, mutating(images::remove);
-    },
-)];
-
-fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let names = call.arguments.iter().filter(|it| !FORCE.contains(it));
-    let names: Vec<String> = names.map(|it| it.to_string()).collect();
-    let is_forced = names.len() < call.arguments.len();
-    if names.is_empty() {
-        return Err(call.missing_argument(0));
-    }
-    for name in &names {
-        cx.get_mut::<super::Containers>().table.find(name)?;
-    }
-    match is_forced {
-        true => Operation::StopAndRemove.run_on(call, cx, names),
-        false => Operation::Remove.run_on(call, cx, names),
-    }
-}
 
 /// Separates the image name from the options. If the options come first, the arguments after the image name are passed
 /// to the program.

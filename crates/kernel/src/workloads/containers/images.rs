@@ -35,7 +35,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "images" [] "list images", READ_ONLY, read_only(list);
-        "images remove" [IMAGE] "remove an image that no container uses", ADMINISTER_TO_FILE, mutating(remove);
+        "images delete" [IMAGE] "delete an image that no container uses", ADMINISTER_TO_FILE, mutating(remove);
         "images prune" [] "remove all images that no container uses", ADMINISTER_TO_FILE, mutating(prune);
         "receive" [IMAGE]
             "store the standard input or an HTTP upload as an image", ADMINISTER_TO_FILE, mutating(receive);

@@ -9,31 +9,26 @@ use rayos_base::report::Report;
 
 const CTRL_C: u8 = 0x03;
 const DEFAULT_LINES: usize = 20;
+const TAIL: Argument = optional(
+    "LINES",
+    ArgumentKind::Number {
+        min: 0,
+        max: 1_000_000,
+    },
+)
+.named("--tail");
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
-        "logs" [required("NAME", ArgumentKind::Text), any_number_of("OPTION", ArgumentKind::Text)]
-            "show what a container's program has printed; --tail LINES says how much, -f follows until Ctrl-C", AUDIT, read_only_async(logs);
+        "logs" [required("NAME", ArgumentKind::Text), TAIL, flag("--follow")]
+            "show a container's output; --follow goes on until Ctrl-C", AUDIT, read_only_async(logs);
     },
 )];
 
 fn logs(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let (mut name, mut lines, mut follows) = (None, None, false);
-    let count = |argument: Option<&str>| {
-        let count = argument.and_then(|it| it.parse::<usize>().ok());
-        count.ok_or_else(|| Failure::malformed(format_args!("expected NAME [-f] [--tail LINES]")))
-    };
-    let mut arguments = call.arguments.iter().copied();
-    while let Some(argument) = arguments.next() {
-        match argument {
-            "-f" | "--follow" => follows = true,
-            "-n" | "--tail" => lines = Some(count(arguments.next())?),
-            _ if name.is_none() => name = Some(argument),
-            _ => lines = Some(count(Some(argument))?),
-        }
-    }
-    let name = name.ok_or_else(|| call.missing_argument(0))?;
+    let (name, follows) = (call.arguments[0], call.text(2).is_some());
+    let lines = call.number(1).map(|it| it as usize);
     let container = cx.get_mut::<Containers>().table.find(name)?;
     let output = &container.stdout;
     if follows {

@@ -93,7 +93,6 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         apply::COMMANDS,
         pods::COMMANDS,
         secrets::COMMANDS,
-        docker::COMMANDS,
     ],
     limits: &[
         LIMITS,

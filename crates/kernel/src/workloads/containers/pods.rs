@@ -31,7 +31,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
         "pods" [] "list pods", READ_ONLY, read_only(list);
         "pods start" [POD] "start all containers of a pod", ADMINISTER, mutating(|call, cx, _| operate(call, cx, Operation::Start));
         "pods stop" [POD] "stop all containers of a pod", ADMINISTER, mutating(|call, cx, _| operate(call, cx, Operation::Stop));
-        "pods remove" [POD] "stop and remove all containers of a pod", ADMINISTER_TO_FILE, mutating(|call, cx, _| operate(call, cx, Operation::StopAndRemove));
+        "pods delete" [POD] "stop and delete all containers of a pod", ADMINISTER_TO_FILE, mutating(|call, cx, _| operate(call, cx, Operation::StopAndRemove));
     },
 )];
 

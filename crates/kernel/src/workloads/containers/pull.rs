@@ -26,11 +26,13 @@ use rayos_http::Url;
 use rayos_http::websocket::encode_base64;
 use serde_json::Value;
 
+const SECRET: Argument = optional("SECRET", ArgumentKind::Text);
+
 pub const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
-        "pull" [required("SOURCE", ArgumentKind::File), optional("IMAGE", ArgumentKind::Text), any_number_of("OPTION", ArgumentKind::Text)]
-            "store a program from a registry, another node, a URL or a file as an image; --token SECRET or --login SECRET logs in",
+        "pull" [required("SOURCE", ArgumentKind::File), optional("IMAGE", ArgumentKind::Text), SECRET.named("--token"), SECRET.named("--login")]
+            "store a program from a registry, another node, a URL or a file as an image",
             ADMINISTER_FROM_FILE, mutating(pull);
         "serve" [required("PATH", ArgumentKind::Text)]
             "answer a request of another node for a manifest or a program", AUDIT, read_only_async(serve);
@@ -65,32 +67,28 @@ pub struct ImageDownload {
 
 fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let secrets = &kernel.get::<Containers>().secrets;
-    let (arguments, headers, login) = match call.arguments {
-        [arguments @ .., "--token", name] => {
+    let (headers, login) = match (call.text(2), call.text(3)) {
+        (Some(name), None) => {
             let line = bearer_header(secrets.get(kernel.config.current(), name)?.trim_ascii());
             let line =
                 line.ok_or("the secret is not a token: it has spaces or unprintable characters")?;
-            (arguments, line, None)
+            (line, None)
         }
-        [arguments @ .., "--login", name] => {
+        (None, Some(name)) => {
             let line = basic_auth_header(secrets.get(kernel.config.current(), name)?.trim_ascii());
             (
-                arguments,
                 String::new(),
                 Some(line.ok_or("the secret is not USER:PASSWORD")?),
             )
         }
-        arguments => (arguments, String::new(), None),
-    };
-    let (source, name): (Box<str>, _) = match *arguments {
-        [source] => (source.into(), None),
-        [source, name] if !name.starts_with('-') => (source.into(), Some(name)),
+        (None, None) => (String::new(), None),
         _ => {
             return Err(Failure::malformed(format_args!(
-                "expected SOURCE [IMAGE] [--token SECRET | --login SECRET]"
+                "give --token or --login, not both"
             )));
         }
     };
+    let (source, name) = (Box::<str>::from(call.arguments[0]), call.text(1));
     let reference = ImageReference::parse(&source).filter(|_| !is_program_file(&source));
     let default_name = reference.as_ref().map_or(stem(&source), |it| &it.name);
     let mut download = ImageDownload {

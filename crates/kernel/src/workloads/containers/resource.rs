@@ -54,11 +54,7 @@ pub(crate) fn option_keys<T>(tables: &[&[OptionSpec<T>]]) -> Vec<OptionSpec<()>>
         .copied()
         .flatten()
         .filter(|it| it.name != "--name");
-    Vec::from_iter(options.map(|it| OptionSpec {
-        name: it.name,
-        expected: it.expected,
-        set: |(), _| Some(()),
-    }))
+    Vec::from_iter(options.map(OptionSpec::erased))
 }
 
 impl RunOptions {

@@ -42,7 +42,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
         "secrets create" [NAME, required("FILE", ArgumentKind::File)]
             "store the contents of a file as a secret", ADMINISTER_FROM_FILE, mutating(create);
         "secrets receive" [NAME] "store the standard input or an HTTP upload as a secret", ADMINISTER, mutating(create);
-        "secrets remove" [NAME] "remove a secret that no container uses", ADMINISTER, mutating(remove);
+        "secrets delete" [NAME] "delete a secret that no container uses", ADMINISTER, mutating(remove);
     },
 )];
 

@@ -27,53 +27,75 @@ const PROBE: &str =
     "/PATH, tcp or exec:ARGUMENTS, and maybe ,period=10s,timeout=5s,failures=3,delay=0s,port=80";
 
 const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
-    "--name" NAME => it.name = name::parse(word)?;
-    "--port" "a port of this node and maybe one of the container, such as 8081:80" => {
+    "--name NAME" "its name; by default that of the image",
+        NAME => it.name = name::parse(word)?;
+    "--port PORT[:INNER]" "publish a port on the node",
+        "a port of this node and maybe one of the container, such as 8081:80" => {
         let word = word.strip_suffix("/tcp").unwrap_or(word);
         let (port, inner) = word.split_once(':').unwrap_or((word, word));
         it.ports.push(parse_port(port)?);
         it.inner_ports.push(it.new_listener(inner)?);
     };
-    "--handler" "cgi" => it.is_handler = (word == "cgi").then_some(true)?;
-    "--env" "a variable, such as LANG=en" => {
+    "--handler cgi" "run the program once for each HTTP request",
+        "cgi" => it.is_handler = (word == "cgi").then_some(true)?;
+    "--env NAME=VALUE" "set an environment variable",
+        "a variable, such as LANG=en" => {
         word.split_once('=').filter(|(name, _)| !name.is_empty())?;
         it.environment.push(word.into());
     };
-    "--volume" "a folder and where the program finds it, such as data:/data" => {
+    "--volume FOLDER:PATH" "mount a folder of the node",
+        "a folder and where the program finds it, such as data:/data" => {
         let (name, path) = word.split_once(':')?;
         let name = name::parse(name)?;
         let is_known = it.volumes.iter().any(|it| it.0 == name || it.1 == path);
         (path.starts_with('/') && !path.contains(':') && !is_known).then_some(())?;
         it.volumes.push((name, path.into()));
     };
-    "--secret" NAME => it.secrets.push(name::parse(word).filter(|name| !it.secrets.contains(name))?);
-    "--pod" NAME => it.pod = Some(name::parse(word)?);
-    "--network" "the name of one network; see network list" =>
+    "--secret NAME" "let the program read a secret",
+        NAME => it.secrets.push(name::parse(word).filter(|name| !it.secrets.contains(name))?);
+    "--pod POD" "join a pod",
+        NAME => it.pod = Some(name::parse(word)?);
+    "--network NETWORK" "join a virtual network",
+        "the name of one network; see network list" =>
         it.network = Some(name::parse(word).filter(|_| it.network.is_none())?);
-    "--tenant" "the number of a tenant, from 1 to 63" => it.tenant = Tenant::parse(word).filter(|it| !it.is_leased())?;
-    "--expose" "another port of the container, such as 6379" => it.exposed.push(it.new_listener(word)?);
-    "--connect" "a host and a port, such as db.example:5432" => it.destinations.push(AllowedDestination::parse(word)?);
-    "--key-prefix" "the start of keys in the store, such as shop:" =>
+    "--tenant TENANT" "run with the rights and quotas of a tenant",
+        "the number of a tenant, from 1 to 63" => it.tenant = Tenant::parse(word).filter(|it| !it.is_leased())?;
+    "--expose PORT" "listen on a port without publishing it; the mesh sends a service's requests there",
+        "another port of the container, such as 6379" => it.exposed.push(it.new_listener(word)?);
+    "--connect HOST:PORT" "allow connections to this destination",
+        "a host and a port, such as db.example:5432" => it.destinations.push(AllowedDestination::parse(word)?);
+    "--key-prefix PREFIX" "allow these keys of the store",
+        "the start of keys in the store, such as shop:" =>
         it.key_prefixes.push((!word.is_empty()).then(|| word.into())?);
-    "--bucket" "the name of an S3 bucket" => it.buckets.push(check_name(word).ok().map(|()| word.into())?);
-    "--health" PROBE => it.set_probe(ProbeKind::Health, word)?;
-    "--startup" PROBE => it.set_probe(ProbeKind::Startup, word)?;
-    "--liveness" PROBE => it.set_probe(ProbeKind::Liveness, word)?;
-    "--readiness" PROBE => it.set_probe(ProbeKind::Readiness, word)?;
+    "--bucket BUCKET" "allow this S3 bucket",
+        "the name of an S3 bucket" => it.buckets.push(check_name(word).ok().map(|()| word.into())?);
+    "--health PROBE" "check its health; PROBE is /PATH, tcp or exec:ARGUMENTS",
+        PROBE => it.set_probe(ProbeKind::Health, word)?;
+    "--startup PROBE" "wait for this probe before the others",
+        PROBE => it.set_probe(ProbeKind::Startup, word)?;
+    "--liveness PROBE" "end the program when this probe fails",
+        PROBE => it.set_probe(ProbeKind::Liveness, word)?;
+    "--readiness PROBE" "send it requests only while this probe passes",
+        PROBE => it.set_probe(ProbeKind::Readiness, word)?;
 };
 
 /// Options that can be changed after creation.
 const CHANGEABLE: &[OptionSpec<ContainerSettings>] = choices! { it, word;
-    "--memory" SIZE => it.memory_bytes = usize::try_from(parse_size(word)?).ok()?;
-    "--cpu" CPU_SHARE => it.cpu_percent = cpu_share(word.strip_suffix('%').unwrap_or(word).parse().ok()?)?;
-    "--disk" SIZE => it.disk_bytes = match word {
+    "--memory SIZE" "limit its memory, such as 16M",
+        SIZE => it.memory_bytes = usize::try_from(parse_size(word)?).ok()?;
+    "--cpu SHARE" "limit its share of a core, such as 50%",
+        CPU_SHARE => it.cpu_percent = cpu_share(word.strip_suffix('%').unwrap_or(word).parse().ok()?)?;
+    "--disk SIZE" "limit the size of its files",
+        SIZE => it.disk_bytes = match word {
         "none" => None,
         "0" => Some(0),
         _ => Some(parse_size(word)?),
     };
-    "--bandwidth" "bytes per second, such as 1M" =>
+    "--bandwidth SIZE" "limit its bytes per second",
+        "bytes per second, such as 1M" =>
         it.network_bytes_per_s = if word == "none" { None } else { Some(parse_size(word)?) };
-    "--restart" "never, on-failure or always" => it.restart = match word {
+    "--restart never|on-failure|always" "when to run it again",
+        "never, on-failure or always" => it.restart = match word {
         "no" | "false" => RestartPolicy::Never,
         "unless-stopped" => RestartPolicy::Always,
         _ => RestartPolicy::parse(word)?,
@@ -81,7 +103,8 @@ const CHANGEABLE: &[OptionSpec<ContainerSettings>] = choices! { it, word;
 };
 
 const PROJECT: &[OptionSpec<ContainerSettings>] = choices! { it, word;
-    "--project" "a file" => it.project = Some(word.into());
+    "--project FILE" "the Compose file that it belongs to",
+        "a file" => it.project = Some(word.into());
 };
 
 named_enum! {
@@ -189,6 +212,10 @@ impl ContainerOptions {
             Self::All => &[FIXED, CHANGEABLE, PROJECT],
             Self::Changeable => &[CHANGEABLE],
         }
+    }
+
+    pub fn specs(self) -> Vec<&'static OptionSpec<ContainerSettings>> {
+        self.tables().iter().copied().flatten().collect()
     }
 
     /// Returns the option names, including the `--` separator if the command accepts program arguments.

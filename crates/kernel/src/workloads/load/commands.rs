@@ -38,8 +38,8 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
             required("TENANT", TENANT),
             required("DEVICE", WORK),
             required("AMOUNT", ArgumentKind::Text),
-            required("SECONDS", SECONDS),
-            optional("TARGET", ArgumentKind::Text),
+            required("SECONDS", SECONDS).named("--seconds"),
+            optional("TARGET", ArgumentKind::Text).named("--target"),
         ]
             "generate load on a device for a tenant, and measure it", ADMINISTER, mutating(start);
         "load stop" [required("TENANT", TENANT)] "stop the load of a tenant",

@@ -29,12 +29,9 @@ const CORE: Argument = required(
         max: CORES_MAX as u64 - 1,
     },
 );
-const TASK_OPTIONS: Argument =
-    phrase(|arguments, offer| options::complete_options(arguments, TASK_SPECS, offer));
-const TIMING_OPTIONS: Argument =
-    phrase(|arguments, offer| options::complete_options(arguments, &[TIMING_SPECS], offer));
-const PROBE_OPTIONS: Argument =
-    phrase(|arguments, offer| options::complete_options(arguments, &[PROBE], offer));
+const TASK_OPTIONS: Argument = options_of!(TIMING_SPECS, PLACEMENT_OPTIONS);
+const TIMING_OPTIONS: Argument = options_of!(TIMING_SPECS);
+const PROBE_OPTIONS: Argument = options_of!(PROBE);
 const PERCENT: ArgumentKind = ArgumentKind::Number {
     min: 1,
     max: RESERVE_PERCENT_MAX,
@@ -47,15 +44,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const TIME: &str = "a time, such as 500us or 10ms";
 const DAY: Nanos = 86_400 * PERIOD_MAX;
 
-const fn phrase(expect: CompleteFn) -> Argument {
-    any_number_of("OPTION", ArgumentKind::Phrase(expect))
-}
-
 pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "rt",
     "run real-time tasks",
-    "Timing options: --policy fixed|rm|dm|edf|llf|share|cbs|sporadic (default cbs), --budget TIME, --period TIME (default 10ms), --deadline TIME, --priority N, --weight N, --hard, --firm, --soft. A task runs --container NAME, --vm NAME or the jobs of --tenant N, or is a --group or a --service. Otherwise it computes for --run TIME in each period, of which --hold TIME is under --lock N or in a --call SERVICE. --core N and --in GROUP place it.",
+    "A task runs a container, a virtual machine or the jobs of a tenant. Otherwise it computes for --run TIME in each period.",
     actions! {
         "status" [] "show how much of each core is reserved", READ_ONLY, read_only(reports::status);
         "tasks" [] "list the tasks with their latencies and misses", READ_ONLY, read_only(reports::tasks);
@@ -70,12 +63,12 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "reserve" [required("PERCENT", PERCENT)]
             "set how much of a core admission leaves to ordinary threads", ADMINISTER, mutating(reserve);
         "latency" [PROBE_OPTIONS]
-            "measure wake-up latency; options are --for TIME, --interval TIME, --core N and --load",
+            "measure wake-up latency",
             ADMINISTER, mutating(latency);
-        "bench" [optional("MILLISECONDS", MILLISECONDS), optional("TEST", ArgumentKind::Keyword(&THREAD_METRIC_TESTS))]
+        "bench" [optional("MILLISECONDS", MILLISECONDS).named("--milliseconds"), optional("TEST", ArgumentKind::Keyword(&THREAD_METRIC_TESTS))]
             "run the Thread-Metric tests", ADMINISTER, mutating(bench);
     },
-)];
+).with_examples(&["rt analyze --budget 2ms --period 10ms", "rt tasks"])];
 
 pub(super) fn parse_name(word: &str) -> Result<Name, &'static str> {
     let name = name::parse(word).filter(|_| !word.starts_with('-'));
@@ -248,29 +241,49 @@ fn time(word: &str) -> Option<Nanos> {
 
 /// Options that can be changed on an existing task.
 pub(super) const TIMING_SPECS: &[OptionSpec<TaskOptions>] = choices! { it, word;
-    "--policy" "fixed, rm, dm, edf, llf, share, cbs or sporadic" => it.spec.algorithm = SchedulingAlgorithm::parse(word)?;
-    "--budget" TIME => it.spec.budget = time(word)?;
-    "--period" TIME => it.spec.period = time(word)?;
-    "--deadline" TIME => it.deadline = Some(time(word)?);
-    "--priority" "1 to 99" => it.spec.priority = word.parse().ok().filter(|it| (1..=PRIORITY_MAX).contains(it))?;
-    "--weight" "1 to 1000" => it.spec.weight = word.parse().ok().filter(|it| (1..=1000).contains(it))?;
-    "--hard" "" => it.spec.strictness = Strictness::Hard;
-    "--firm" "" => it.spec.strictness = Strictness::Firm;
-    "--soft" "" => it.spec.strictness = Strictness::Soft;
-    "--run" "a time, or forever" => it.run = Some(if word == "forever" { NEVER } else { time(word)? });
+    "--policy POLICY" "fixed, rm, dm, edf, llf, share, cbs (default) or sporadic",
+        "fixed, rm, dm, edf, llf, share, cbs or sporadic" => it.spec.algorithm = SchedulingAlgorithm::parse(word)?;
+    "--budget TIME" "processor time in each period",
+        TIME => it.spec.budget = time(word)?;
+    "--period TIME" "by default 10ms",
+        TIME => it.spec.period = time(word)?;
+    "--deadline TIME" "by default the period",
+        TIME => it.deadline = Some(time(word)?);
+    "--priority NUMBER" "from 1 to 99, for fixed priorities",
+        "1 to 99" => it.spec.priority = word.parse().ok().filter(|it| (1..=PRIORITY_MAX).contains(it))?;
+    "--weight NUMBER" "from 1 to 1000, for the policy share",
+        "1 to 1000" => it.spec.weight = word.parse().ok().filter(|it| (1..=1000).contains(it))?;
+    "--hard" "its deadlines are hard",
+        "" => it.spec.strictness = Strictness::Hard;
+    "--firm" "its deadlines are firm",
+        "" => it.spec.strictness = Strictness::Firm;
+    "--soft" "its deadlines are soft",
+        "" => it.spec.strictness = Strictness::Soft;
+    "--run TIME" "compute for this time in each period, or forever",
+        "a time, or forever" => it.run = Some(if word == "forever" { NEVER } else { time(word)? });
 };
 
 pub(super) const PLACEMENT_OPTIONS: &[OptionSpec<TaskOptions>] = choices! { it, word;
-    "--core" "a number" => it.core = Some(word.parse().ok()?);
-    "--container" "a name" => it.set_work(RealTimeWork::Tenant, Some(Client::Container(name::parse(word)?)));
-    "--vm" "a name" => it.set_work(RealTimeWork::Tenant, Some(Client::Guest(name::parse(word)?)));
-    "--tenant" "0 to 63" => it.set_work(RealTimeWork::Tenant, Some(Client::Tenant(Tenant::parse(word).filter(|it| !it.is_leased())?)));
-    "--group" "" => it.set_work(RealTimeWork::Group, None);
-    "--service" "" => it.set_work(RealTimeWork::Service, None);
-    "--in" "a group" => it.group = Some(name::parse(word)?);
-    "--call" "a service" => it.service = Some(name::parse(word)?);
-    "--lock" "0 to 255" => it.spec.resource = Some(Resource::Lock(word.parse().ok()?));
-    "--hold" TIME => it.spec.hold = time(word)?;
+    "--core CORE" "the core to run on",
+        "a number" => it.core = Some(word.parse().ok()?);
+    "--container NAME" "run this container",
+        "a name" => it.set_work(RealTimeWork::Tenant, Some(Client::Container(name::parse(word)?)));
+    "--vm NAME" "run this virtual machine",
+        "a name" => it.set_work(RealTimeWork::Tenant, Some(Client::Guest(name::parse(word)?)));
+    "--tenant TENANT" "run the jobs of this tenant",
+        "0 to 63" => it.set_work(RealTimeWork::Tenant, Some(Client::Tenant(Tenant::parse(word).filter(|it| !it.is_leased())?)));
+    "--group" "be a group of other tasks",
+        "" => it.set_work(RealTimeWork::Group, None);
+    "--service" "be a service that other tasks call",
+        "" => it.set_work(RealTimeWork::Service, None);
+    "--in GROUP" "run inside this group",
+        "a group" => it.group = Some(name::parse(word)?);
+    "--call SERVICE" "call this service in each period",
+        "a service" => it.service = Some(name::parse(word)?);
+    "--lock NUMBER" "take this lock in each period",
+        "0 to 255" => it.spec.resource = Some(Resource::Lock(word.parse().ok()?));
+    "--hold TIME" "the time under the lock or in the call",
+        TIME => it.spec.hold = time(word)?;
 };
 
 pub(super) const TASK_SPECS: &[&[OptionSpec<TaskOptions>]] = &[TIMING_SPECS, PLACEMENT_OPTIONS];
@@ -329,8 +342,12 @@ pub(super) struct ProbeOptions {
 }
 
 pub(super) const PROBE: &[OptionSpec<ProbeOptions>] = choices! { it, word;
-    "--for" "a time of up to 24h" => it.span = time(word).filter(|it| *it <= DAY)?;
-    "--interval" "100us to 1s" => it.interval = time(word).filter(|it| (PERIOD_MIN..=PERIOD_MAX).contains(it))?;
-    "--core" "a number" => it.core = Some(word.parse().ok()?);
-    "--load" "" => it.has_load = true;
+    "--for TIME" "how long to measure",
+        "a time of up to 24h" => it.span = time(word).filter(|it| *it <= DAY)?;
+    "--interval TIME" "the time between wake-ups",
+        "100us to 1s" => it.interval = time(word).filter(|it| (PERIOD_MIN..=PERIOD_MAX).contains(it))?;
+    "--core CORE" "the core to run on",
+        "a number" => it.core = Some(word.parse().ok()?);
+    "--load" "keep the core busy meanwhile",
+        "" => it.has_load = true;
 };

@@ -48,7 +48,7 @@ pub(super) const COMMANDS: CommandTable = &[
                 ADMINISTER, mutating(overcommit);
             "run" [] "compress all pages now", ADMINISTER, mutating(run);
         },
-    ),
+    ).with_examples(&["compress level balanced", "compress policy time 120"]),
     extend_command(
         "mem",
         actions! {

@@ -26,33 +26,42 @@ use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
 use rayos_config::Configuration;
 
+pub(super) const RUN_OPTIONS: Argument = options_of!(OPTIONS, ContainerOptions::All.specs());
+
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",
     actions! {
-        "run" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
+        "run" [required("IMAGE", ArgumentKind::File), RUN_OPTIONS]
             "create a service, or update it one replica at a time", ADMINISTER_FROM_FILE, mutating(run);
-        "vm" [required("NAME", ArgumentKind::Text), any_number_of("OPTION", ArgumentKind::Phrase(offer_for_machine))]
+        "vm" [required("NAME", ArgumentKind::Text), options_of!(OPTIONS, vm::settings::OPTIONS)]
             "create or update a service of virtual machines", ADMINISTER_FROM_FILE, mutating(run);
         "apply" [required("FILE", ArgumentKind::File)]
             "create or update the services of a Compose file", ADMINISTER_FROM_FILE, mutating(apply);
         "scale" [SERVICE, required("REPLICAS", ArgumentKind::Number { min: 0, max: REPLICAS_MAX as u64 })]
             "change the number of replicas", ADMINISTER, mutating(scale);
         "rollback" [SERVICE] "go back to the version before the last update", ADMINISTER, mutating(rollback);
-        "remove" [SERVICE] "remove a service and stop its replicas", ADMINISTER, mutating(remove);
-        "policy" [required("STRATEGY", ArgumentKind::Keyword(&PlacementStrategy::NAMES)), optional("PERCENT", ArgumentKind::Number { min: 100, max: 1000 })]
+        "delete" [SERVICE] "delete a service and stop its replicas", ADMINISTER, mutating(remove);
+        "policy" [required("STRATEGY", ArgumentKind::Keyword(&PlacementStrategy::NAMES)), optional("PERCENT", ArgumentKind::Number { min: 100, max: 1000 }).named("--cpu-limit")]
             "set how nodes are filled, and how much of their CPU may be reserved", ADMINISTER, mutating(policy);
     },
 )];
 
 pub(super) const OPTIONS: &[OptionSpec<ServiceSpec>] = choices! { it, word;
-    "--replicas" "a number" => it.replicas = Some(word.parse::<u16>().ok()?.into());
-    "--group" "at most 32 letters, digits, - or _" => it.needs.group = name::parse(word)?.to_string();
-    "--placement" "spread, cluster, partition or anti-affinity" =>
+    "--replicas COUNT" "how many copies to keep running",
+        "a number" => it.replicas = Some(word.parse::<u16>().ok()?.into());
+    "--group NAME" "its placement group",
+        "at most 32 letters, digits, - or _" => it.needs.group = name::parse(word)?.to_string();
+    "--placement POLICY" "spread, cluster, partition or anti-affinity",
+        "spread, cluster, partition or anti-affinity" =>
         it.needs.placement = Placement::parse(word)?;
-    "--node" "the number of a node" => it.needs.node = Some(parse_node_id(word).ok()?);
-    "--priority" "a number from 0 to 255" => it.needs.priority = word.parse().ok()?;
-    "--gpus" "a number" => it.needs.resources.gpus = word.parse().ok()?;
-    "--exclusive" "true or false" => it.needs.is_exclusive = word.parse().ok()?;
+    "--node NODE" "run only on this node",
+        "the number of a node" => it.needs.node = Some(parse_node_id(word).ok()?);
+    "--priority NUMBER" "from 0 to 255; higher ones displace lower ones",
+        "a number from 0 to 255" => it.needs.priority = word.parse().ok()?;
+    "--gpus COUNT" "how many GPUs a replica needs",
+        "a number" => it.needs.resources.gpus = word.parse().ok()?;
+    "--exclusive" "never run a replica beside its replacement",
+        "true or false" => it.needs.is_exclusive = word.parse().ok()?;
 };
 const DEPLOY_KEYS: &str =
     "replicas, group, placement, node, priority, gpus or exclusive as a key of deploy";
@@ -61,22 +70,6 @@ const NAME_BYTES_MAX: usize = name::NAME_BYTES_MAX - 11;
 /// Default memory size, which is enough for a small Rust program with its 1 MiB stack.
 const DEFAULT_MEMORY_BYTES: usize = 2 << 20;
 const VOLUMES_STAY: &str = "volumes stay on their node; add --node NUMBER";
-
-pub(super) fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    if arguments.last().is_none_or(|last| !last.starts_with('-')) {
-        option_names()
-            .chain(ContainerOptions::All.names())
-            .for_each(offer);
-    }
-}
-
-fn offer_for_machine(_: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    vm::settings::OPTIONS
-        .iter()
-        .map(|option| option.name)
-        .chain(option_names())
-        .for_each(offer);
-}
 
 /// Refreshes and returns this node's view of the state.
 pub(super) fn refreshed_state(cx: &mut KernelContext) -> &ScheduleState {

@@ -1,7 +1,7 @@
 //! `schedule`: what runs where, and why.
 
 use super::Scheduler;
-use super::changes::{ServiceSpec, offer};
+use super::changes::{RUN_OPTIONS, ServiceSpec};
 use super::images::nodes_with_image;
 use super::placement::PlacementRequest;
 use super::state::{NodeNumber, Replica, ReplicaStatus, Resources, ScheduleState, Service};
@@ -18,20 +18,20 @@ pub(super) const SERVICE: Argument = required("SERVICE", ArgumentKind::Text);
 pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "schedule",
-    "keep containers running on the nodes of the cluster",
-    "run takes the options of containers run, and --replicas COUNT, --group NAME, --placement spread|cluster|partition|anti-affinity, --node NUMBER, --priority 0..255, --gpus COUNT and --exclusive. With --expose PORT, the service answers on port 8000 of every node, for the host NAME or NAME.mesh. vm takes the options of vm create instead of those of containers.",
+    "deploy services, and keep their replicas running in the cluster",
+    "IMAGE is as in help containers. To update a service, repeat run with the same --name and all its options. With --expose PORT, it answers on port 8000 of every node, for the host NAME or NAME.mesh.",
     actions! {
         "status" [] "list services", READ_ONLY, read_only(status);
         "containers" [] "list the containers of all services", READ_ONLY, read_only(containers);
         "nodes" [] "show what is reserved on each node", READ_ONLY, read_only(nodes);
         "resources" [] "show what each node has, and how much of it is reserved and used", READ_ONLY, read_only(resources);
-        "place" [any_number_of("OPTION", ArgumentKind::Phrase(offer))]
+        "place" [RUN_OPTIONS]
             "show which node would get a container with these options of run", READ_ONLY, read_only(place);
         "groups" [] "list placement groups", READ_ONLY, read_only(groups);
-        "why" [SERVICE] "show a service's problems, and which nodes could take a replica", READ_ONLY, read_only(why);
+        "show" [SERVICE] "show a service's problems, and which nodes could take a replica", READ_ONLY, read_only(why);
         "crashes" [SERVICE] "show the last output of failed containers and of a failed update", AUDIT, read_only(crashes);
     },
-)];
+).with_examples(&["schedule run web.wasm --name web --expose 80", "schedule scale web 3", "schedule run web2.wasm --name web --expose 80", "schedule show web", "schedule logs web --tail 10", "schedule rollback web", "schedule delete web"])];
 
 pub(super) fn service<'a>(
     call: &Call,

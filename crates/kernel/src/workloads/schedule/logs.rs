@@ -34,14 +34,14 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",
     actions! {
-        "logs" [SERVICE, any_number_of("OPTION", ArgumentKind::Text)]
-            "show what all replicas have printed, replaced ones too; --tail LINES says how much of each",
+        "logs" [SERVICE, options_of!(OPTIONS)]
+            "show what all replicas have printed, replaced ones too",
             AUDIT, read_only_async(logs);
     },
 )];
 
 const OPTIONS: &[OptionSpec<usize>] = choices! { it, word;
-    "--tail" "a number of lines" => *it = word.parse().ok()?;
+    "--tail LINES" "how many lines of each replica", "a number of lines" => *it = word.parse().ok()?;
 };
 
 #[derive(Serialize, Deserialize)]

@@ -29,7 +29,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
         "move" [required("CONTAINER", ArgumentKind::Text), NODE]
             "replace a container by a new one on another node", ADMINISTER, mutating(move_replica);
         "drain" [NODE] "move all scheduled containers off a node", ADMINISTER, mutating(drain);
-        "enable" [NODE] "place containers on a drained node again", ADMINISTER, mutating(enable);
+        "undrain" [NODE] "place containers on a drained node again", ADMINISTER, mutating(enable);
     },
 )];
 

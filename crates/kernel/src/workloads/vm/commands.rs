@@ -21,7 +21,6 @@ use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::channel;
-use rayos_base::options;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_platform::memory::guest::PAGE_BYTES;
@@ -42,18 +41,18 @@ pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "vm",
     "run virtual machines",
-    "Options of create: kernel=FILE and initrd=FILE on the exchange partition, mem=SIZE (8M to 3G, usually 128M), cpus=1..8, disk=VOLUME of storage, net=PORT to share a network port such as eth0, mac=ADDRESS, display=WIDTHxHEIGHT, zone=ZONE or parent=MACHINE (see scalability), 'cmdline=WORDS' for the kernel (usually console=ttyS0).",
+    "A virtual machine stays on its node unless you migrate it; schedule vm lets the cluster place it.",
     actions! {
         "list" [] "list virtual machines", READ_ONLY, read_only(list);
         "stats" [NAME] "show memory, exits and devices of a virtual machine", READ_ONLY, read_only(statistics);
-        "create" [NAME, any_number_of("OPTION", ArgumentKind::Phrase(offer))]
-            "describe a new virtual machine", ADMINISTER, mutating(create);
+        "create" [NAME, options_of!(OPTIONS)]
+            "create a virtual machine, without starting it", ADMINISTER, mutating(create);
         "import" [required("FILE", ArgumentKind::Text), VOLUME] "overwrite a volume with a raw disk image",
             ADMINISTER_FROM_FILE, mutating(import);
         "start" [NAME] "switch a virtual machine on", ADMINISTER_FROM_FILE, mutating(start);
-        "console" [NAME] "speak with a virtual machine over its serial line; Ctrl-] leaves",
+        "console" [NAME] "attach to the serial console; Ctrl-] leaves",
             ADMINISTER, mutating(console);
-        "logs" [NAME, optional("LINES", ArgumentKind::Number { min: 1, max: 10_000 })]
+        "logs" [NAME, optional("LINES", ArgumentKind::Number { min: 1, max: 10_000 }).named("--tail")]
             "show what a virtual machine has printed", AUDIT, read_only(logs);
         "type" [NAME, any_number_of("TEXT", ArgumentKind::Text)]
             "type a line at the console of a virtual machine", ADMINISTER, mutating(type_line);
@@ -63,7 +62,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
             ADMINISTER, mutating(display);
         "balloon" [NAME, required("SIZE", ArgumentKind::Text)] "ask a virtual machine to limit its memory to SIZE",
             ADMINISTER, mutating(balloon);
-        "clone" [NAME, required("NEW", ArgumentKind::Text), any_number_of("OPTION", ArgumentKind::Text)]
+        "clone" [NAME, required("NEW", ArgumentKind::Text), options_of!(snapshots::clone_options())]
             "start a copy of a running virtual machine", ADMINISTER, mutating(snapshots::clone);
         "snapshot" [NAME, VOLUME] "save a running virtual machine to a new volume",
             ADMINISTER_TO_FILE, mutating(snapshots::snapshot);
@@ -73,15 +72,11 @@ pub(super) const COMMANDS: CommandTable = &[command(
             "move a running virtual machine to another node", ADMINISTER, mutating(migration::migrate);
         "stop" [NAME] "press the power button of a virtual machine", ADMINISTER, mutating(stop);
         "kill" [NAME] "switch a virtual machine off without asking it", ADMINISTER, mutating(kill);
-        "delete" [NAME] "forget a virtual machine that is off", ADMINISTER, mutating(delete);
+        "delete" [NAME] "delete a virtual machine that is off", ADMINISTER, mutating(delete);
     },
-)];
+).with_examples(&["vm create linux --kernel vmlinuz --memory 256M", "vm list", "vm delete linux"])];
 
 const QCOW_SIGNATURE: &[u8] = b"QFI\xfb";
-
-fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    options::complete_unused_options(arguments, &[OPTIONS], offer);
-}
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![name state for_ns busy_ns memory_bytes exits ending];

@@ -22,17 +22,28 @@ const PROCESSORS_MAX: usize = 8;
 const COMMAND_LINE_DEFAULT: &str = "console=ttyS0";
 
 pub const OPTIONS: &[OptionSpec<VmSettings>] = choices! { it, word;
-    "kernel=" "a file" => it.kernel = word.into();
-    "initrd=" "a file" => it.initrd = word.into();
-    "mem=" "a size from 8M to 3G" => it.memory_bytes = parse_memory(word)?;
-    "cpus=" "1 to 8" => it.processors = word.parse().ok().filter(|it| (1..=PROCESSORS_MAX).contains(it))?;
-    "disk=" "a volume" => it.volume = word.into();
-    "net=" "a network port" => it.port = word.into();
-    "mac=" "a unicast MAC address" => it.mac = Some(parse_mac(word)?);
-    "display=" "WIDTHxHEIGHT, each from 64 to 2048" => it.display = Some(parse_display(word)?);
-    "zone=" "a zone" => it.parent = word.into();
-    "parent=" "a virtual machine" => it.parent = word.into();
-    "cmdline=" "at most 2047 bytes" => it.command_line = (word.len() <= COMMAND_LINE_MAX).then(|| word.into())?;
+    "--kernel FILE" as "kernel=" "the Linux kernel to boot",
+        "a file" => it.kernel = word.into();
+    "--initrd FILE" as "initrd=" "its initial RAM disk",
+        "a file" => it.initrd = word.into();
+    "--memory SIZE" as "mem=" "from 8M to 3G; by default 128M",
+        "a size from 8M to 3G" => it.memory_bytes = parse_memory(word)?;
+    "--cpus COUNT" as "cpus=" "from 1 to 8",
+        "1 to 8" => it.processors = word.parse().ok().filter(|it| (1..=PROCESSORS_MAX).contains(it))?;
+    "--disk VOLUME" as "disk=" "use a volume as its disk",
+        "a volume" => it.volume = word.into();
+    "--network NETWORK" as "net=" "a virtual network, or a card such as eth0",
+        "a network port" => it.port = word.into();
+    "--mac ADDRESS" as "mac=" "its MAC address",
+        "a unicast MAC address" => it.mac = Some(parse_mac(word)?);
+    "--display WIDTHxHEIGHT" as "display=" "give it a screen",
+        "WIDTHxHEIGHT, each from 64 to 2048" => it.display = Some(parse_display(word)?);
+    "--zone ZONE" as "zone=" "inherit the rules of a zone; see help scalability",
+        "a zone" => it.parent = word.into();
+    "--parent NAME" as "parent=" "inherit the rules of another virtual machine",
+        "a virtual machine" => it.parent = word.into();
+    "--cmdline TEXT" as "cmdline=" "the kernel's command line; by default console=ttyS0",
+        "at most 2047 bytes" => it.command_line = (word.len() <= COMMAND_LINE_MAX).then(|| word.into())?;
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -111,7 +122,7 @@ impl VmSettings {
         }
         if settings.kernel.is_empty() {
             return Err(Failure::malformed(format_args!(
-                "kernel=FILE is missing: a Linux kernel on the exchange partition"
+                "missing --kernel FILE, a Linux kernel on the exchange partition"
             )));
         }
         Ok(settings)

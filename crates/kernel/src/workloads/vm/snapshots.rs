@@ -47,6 +47,13 @@ async fn snapshot_disk(cx: &mut TaskContext, disk: &str, of: &str) -> Result<Vol
     disk_snapshot(of)
 }
 
+/// The options in which a clone may differ from its original.
+pub(super) fn clone_options() -> Vec<&'static options::OptionSpec<VmSettings>> {
+    let all = super::settings::OPTIONS.iter();
+    all.filter(|it| matches!(it.name, "mac=" | "net=" | "zone=" | "parent="))
+        .collect()
+}
+
 pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (claim, started_at) = (VmClaim::new(kernel, name_argument(call))?, kernel.now());
     let name = parse_name(call.text(1).unwrap_or_default())?;
@@ -58,10 +65,9 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
     settings.assign_mac(kernel.random_bytes());
     settings.set_parent(&claim.settings.name);
     for option in &call.arguments[2..] {
-        let may_differ =
-            ["mac=", "net=", "zone=", "parent="].contains(&options::split_option(option).0);
+        let may_differ = clone_options().iter().any(|it| option.starts_with(it.name));
         if !may_differ || settings.apply_option(option).is_err() {
-            return Err("a clone takes only valid mac=, net=, zone= and parent=".into());
+            return Err("a clone takes only valid --mac, --network, --zone and --parent".into());
         }
     }
     kernel.get_mut::<Guests>().check_new(&settings)?;

@@ -13,7 +13,6 @@ use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_base::options;
 use rayos_base::report::Report;
 use rayos_config::OptionMap;
 use rayos_drivers::limits::FORWARDING_CORES_MAX;
@@ -23,24 +22,14 @@ use rayos_socket::packet::Endpoint;
 const PORT: Argument = required("PORT", ArgumentKind::Text);
 const CLASSES: [&str; TrafficClass::ALL.len()] = names!(TrafficClass::ALL);
 const CLASS: Argument = required("CLASS", ArgumentKind::Keyword(&CLASSES));
-const SHAPE: Argument = any_number_of(
-    "OPTION",
-    ArgumentKind::Phrase(|arguments, offer| {
-        options::complete_options(arguments, &[SHAPE_OPTIONS], offer)
-    }),
-);
-const SHARE: Argument = any_number_of(
-    "OPTION",
-    ArgumentKind::Phrase(|arguments, offer| {
-        options::complete_options(arguments, &[SHARE_OPTIONS], offer)
-    }),
-);
+const SHAPE: Argument = options_of!(SHAPE_OPTIONS);
+const SHARE: Argument = options_of!(SHARE_OPTIONS);
 
 pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "netio",
     "show and shape the data path between ports",
-    "PORT is a card such as eth0, or NETWORK/PORT. Options of shape: --rate RATE, --scheduler priority, wfq, drr or fq-codel. Options of class: --rate RATE, --weight NUMBER.",
+    "PORT is a card such as eth0, or NETWORK/PORT.",
     actions! {
         "status" [] "show frames, decisions, copied bytes, and drops by reason", READ_ONLY, read_only(status);
         "packets" [] "show whose buffers are on their way", READ_ONLY, read_only(packets);
@@ -56,7 +45,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "cores" [] "show what the forwarding cores have done", READ_ONLY, read_only(cores);
         "bench" [] "measure the time and the copies that a packet takes", ADMINISTER, mutating(measure);
     },
-)];
+).with_examples(&["netio shape eth0 --scheduler fq-codel", "netio queues"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let fabric = fabric(cx);

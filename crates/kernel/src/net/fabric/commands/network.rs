@@ -32,24 +32,14 @@ const NUMBER: Argument = required(
     },
 );
 pub(super) const ON_OR_OFF: Argument = required("STATE", ArgumentKind::Keyword(&["on", "off"]));
-const PLAN: Argument = any_number_of(
-    "OPTION",
-    ArgumentKind::Phrase(|arguments, offer| {
-        options::complete_options(arguments, &[PLAN_OPTIONS], offer)
-    }),
-);
-const SETTINGS: Argument = any_number_of(
-    "OPTION",
-    ArgumentKind::Phrase(|arguments, offer| {
-        options::complete_options(arguments, &[PORT_OPTIONS], offer)
-    }),
-);
+const PLAN: Argument = options_of!(PLAN_OPTIONS);
+const SETTINGS: Argument = options_of!(PORT_OPTIONS);
 
 pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "network",
     "connect virtual machines and cards in virtual networks",
-    "network create web --nat is enough for most: machines with net=web get an address, a name, and a way out. Other options of create: --subnet PREFIX, --no-dhcp, --uplink CARD, --overlay VNI, --encrypt, --direct, --stp, --priority NUMBER, --ageing TIME, --limit RATE. Options of connect: --access VLAN, --trunk VLAN,VLAN, --native VLAN, --class CLASS, --limit RATE.",
+    "With --nat, workloads that join with --network get an address, a name, and a way out.",
     actions! {
         "list" [] "list the networks with their kind and state", READ_ONLY, read_only(tables::networks);
         "status" [] "show the networks and their ports", READ_ONLY, read_only(tables::status);
@@ -77,7 +67,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "peers remove" [NAME, ADDRESS] "remove such a peer", ADMINISTER, mutating(peer);
         "mirror" [NAME, ON_OR_OFF] "keep the newest frames for network capture", ADMINISTER, mutating(mirror);
     },
-)];
+).with_examples(&["network create web --nat", "network status", "network delete web"])];
 
 fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let ([name], mut spec) = (required_arguments(call), NetworkSpec::default());

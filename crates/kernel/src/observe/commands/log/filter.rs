@@ -8,15 +8,6 @@ use rayos_base::quantity::parse_duration;
 use rayos_base::span::TraceId;
 use rayos_base::time::{Duration, Instant};
 
-pub(super) const COMPLETIONS: &[&str] = &[
-    "level>=error",
-    "level>=warn",
-    "level=critical",
-    "level=info",
-    "source=net",
-    "since=10m",
-];
-
 /// A filter for log records. A record passes if it matches every clause that is set.
 #[derive(Debug, Default)]
 pub(super) struct LogFilter {
@@ -30,12 +21,17 @@ pub(super) struct LogFilter {
 }
 
 const LEVELS: &str = "critical, error, warn, info, debug or trace";
-const CLAUSES: &[OptionSpec<LogFilter>] = choices! { it, word;
-    "level=" LEVELS => it.level = Some(Level::parse(word)?);
-    "level>=" LEVELS => it.level_min = Some(Level::parse(word)?);
-    "source=" "a name" => it.source = Some(word.into());
-    "since=" "a number with a unit, such as 10m" => it.since = Some(parse_duration(word)?);
-    "trace=" "the id of a trace, as trace spans shows it" =>
+pub(super) const CLAUSES: &[OptionSpec<LogFilter>] = choices! { it, word;
+    "--level LEVEL" as "level=" "only this level",
+        LEVELS => it.level = Some(Level::parse(word)?);
+    "--min-level LEVEL" as "level>=" "this level and more severe ones",
+        LEVELS => it.level_min = Some(Level::parse(word)?);
+    "--source NAME" as "source=" "only this subsystem",
+        "a name" => it.source = Some(word.into());
+    "--since TIME" as "since=" "only the last TIME, such as 10m",
+        "a number with a unit, such as 10m" => it.since = Some(parse_duration(word)?);
+    "--trace ID" as "trace=" "only the records of this trace",
+        "the id of a trace, as trace spans shows it" =>
         it.trace = Some(TraceId::new(u128::from_str_radix(word, 16).ok()?.to_be_bytes())?);
 };
 

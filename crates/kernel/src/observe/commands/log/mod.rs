@@ -25,28 +25,26 @@ const NUMBER: ArgumentKind = ArgumentKind::Number {
     max: u64::MAX,
 };
 const FORMATS: &[&str] = &["json", "text"];
-const CLAUSES: ArgumentKind =
-    ArgumentKind::Phrase(|_, offer| filter::COMPLETIONS.iter().for_each(|word| offer(word)));
 
 pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "log",
     "show the kernel log and set what is logged",
-    "log warn error is short for log show warn error. CLAUSE is level=LEVEL, level>=LEVEL, source=NAME, since=10m or trace=ID; records must match all clauses. LEVELS is a level, levels of single sources, or both: warn,net=debug. The boot setting log=LEVELS applies until the disk has been read.",
+    "log warn error is short for log show warn error. LEVELS is a level, levels of single sources, or both: warn,net=debug. The boot setting log=LEVELS applies until the disk has been read.",
     actions! {
         "show" [any_number_of("LEVEL", ArgumentKind::Keyword(LEVELS))]
             "show all records, or those of some levels, oldest first", READ_ONLY, read_only(show);
-        "tail" [optional("COUNT", COUNT)] "show the newest records", READ_ONLY, read_only(tail);
-        "filter" [any_number_of("CLAUSE", CLAUSES)]
-            "show matching records, as in filter level>=warn since=10m", READ_ONLY, read_only(filter);
-        "export" [optional("FORMAT", ArgumentKind::Keyword(FORMATS)), optional("FROM", NUMBER)]
+        "tail" [optional("COUNT", COUNT).named("--count")] "show the newest records", READ_ONLY, read_only(tail);
+        "filter" [options_of!(filter::CLAUSES)]
+            "show matching records", READ_ONLY, read_only(filter);
+        "export" [optional("FORMAT", ArgumentKind::Keyword(FORMATS)).named("--format"), optional("FROM", NUMBER).named("--from")]
             "print each record as a line, from record number FROM on", READ_ONLY, read_only(export);
         "status" [] "show what is logged and what is left out", READ_ONLY, read_only(status);
         "panic" [] "show the report of the panic that ended the previous boot", AUDIT, read_only(panic);
         "level" [required("LEVELS", ArgumentKind::Text)]
             "set what is logged, as in level net=debug", ADMINISTER, mutating(level);
     },
-)];
+).with_examples(&["log tail --count 5", "log filter --min-level warn --since 10m", "log level info,net=debug"])];
 
 /// The number of records visited per batch. It is small because each batch locks the log and disables interrupts.
 const RECORDS_PER_BATCH: usize = 16;

@@ -24,13 +24,13 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "zones" [] "list zones", READ_ONLY, read_only(zones);
         "policies" [optional("NAME", ArgumentKind::Text)] "list all rules, or those that hold for a zone or machine", READ_ONLY, read_only(policies);
         "load" [] "show processor time and packet filtering of each machine", READ_ONLY, read_only(load);
-        "zone create" [NAME, optional("PARENT", ArgumentKind::Text)] "create a zone", ADMINISTER, mutating(create);
+        "zone create" [NAME, optional("PARENT", ArgumentKind::Text).named("--parent")] "create a zone", ADMINISTER, mutating(create);
         "zone delete" [NAME] "delete an empty zone", ADMINISTER, mutating(delete);
         "rule add" [NAME, any_number_of("RULE", ArgumentKind::Text)] "add a rule to a zone or machine", ADMINISTER, mutating(add);
         "rule remove" [NAME, required("NUMBER", ArgumentKind::Number { min: 1, max: 9999 })]
             "remove a rule of a zone or machine", ADMINISTER, mutating(remove);
     },
-)];
+).with_examples(&["scalability zone create lab", "scalability rule add lab deny GPU", "scalability policies lab"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let guests @ Guests { zones, .. } = cx.get();
