@@ -25,6 +25,9 @@ const PHASES: [(&str, Duration); 4] = [
     ("act", Duration::from_millis(2)),
 ];
 
+/// A longer phase is a stall. Overruns are no sign of overload: a healthy emulated machine has dozens per second.
+const STALL: Duration = Duration::from_millis(100);
+
 /// Everything that runs on one machine.
 pub struct Kernel {
     cx: ContextOwner,
@@ -168,6 +171,7 @@ impl Kernel {
     fn record_phase(&mut self, index: usize, start: Instant) -> Instant {
         let now = self.cx.now();
         let used = now.since(start);
+        self.cx.tick.stalls += u64::from(used > STALL);
         let phase = &mut self.cx.tick.phases[index];
         phase.longest = phase.longest.max(used);
         phase.recent.push(saturating_nanos(used));

@@ -4,7 +4,7 @@ use crate::catalog::{Catalog, CatalogEdit, decode, encode};
 use crate::chunk::{shard_of, stripe_from};
 use crate::error::ObjectStoreResult;
 use crate::map::ChunkExtent;
-use crate::node::ObjectNode;
+use crate::node::{ObjectNode, StorageHealth};
 use crate::objects::ObjectRecord;
 use crate::page::{MemtableEntry, field_name};
 use crate::peer::ChunkOperation;
@@ -32,7 +32,7 @@ impl ObjectNode {
             while let Ok(batch) = self.next_unconfirmed(after).await
                 && let Some((last, _)) = batch.last()
                 && self.state().is_leader
-                && self.health() == "healthy"
+                && self.health() == StorageHealth::Healthy
             {
                 after = last.clone();
                 let _ = self.confirm(batch).await;

@@ -141,6 +141,16 @@ named_enum! {
     }
 }
 
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum StorageHealth {
+        Healthy => "healthy",
+        Syncing => "syncing",
+        Degraded => "degraded",
+        Unavailable => "unavailable",
+    }
+}
+
 impl ObjectNode {
     pub const fn volumes(&self) -> VolumeClient<'_> {
         VolumeClient { node: self }
@@ -323,7 +333,7 @@ impl ObjectNode {
             .collect()
     }
 
-    pub fn health(&self) -> &'static str {
+    pub fn health(&self) -> StorageHealth {
         let map = self.map();
         let is_healthy = |shard| {
             self.replica_states(shard)
@@ -335,7 +345,7 @@ impl ObjectNode {
             .iter()
             .all(|shard| shard.is_quorum(&|it| self.is_writable(it)))
         {
-            "unavailable"
+            StorageHealth::Unavailable
         } else if map.shards.iter().any(|shard| {
             shard
                 .members
@@ -344,11 +354,11 @@ impl ObjectNode {
                 .count()
                 < map.replicas
         }) {
-            "degraded"
+            StorageHealth::Degraded
         } else if (0..DISTSTORE_SHARDS).all(is_healthy) && map.is_balanced() {
-            "healthy"
+            StorageHealth::Healthy
         } else {
-            "syncing"
+            StorageHealth::Syncing
         }
     }
 }

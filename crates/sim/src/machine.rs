@@ -257,11 +257,8 @@ fn inputs(boot: &BootView, settings: &Settings) -> BootInputs {
 
 fn missing(settings: &Settings) -> FixedVec<(&'static str, &'static str), 16> {
     let mut missing = FixedVec::new();
-    let mut lacks = vec![("hardware", "this machine is simulated")];
     if settings.screen_columns.is_none() {
-        lacks.push(("screen", "the simulated machine was made without one"));
-    }
-    for lack in lacks {
+        let lack = ("screen", "the simulated machine was made without one");
         let pushed = missing.push(lack).is_ok();
         rayos_base::invariant!(pushed, "a simulated machine lacks too much");
     }

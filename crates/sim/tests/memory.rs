@@ -308,7 +308,7 @@ impl Testbed {
                 self.disconnect(clients.swap_remove(below(clients.len())));
             }
         }
-        self.world.exec_ok(0, "status");
+        self.world.exec_ok(0, "status all");
         clients.into_iter().for_each(|it| self.disconnect(it));
     }
 }

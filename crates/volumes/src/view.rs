@@ -16,6 +16,7 @@ use rayos_base::time::Duration;
 pub struct PoolView {
     pub state: &'static str,
     pub failure: Option<PoolFailure>,
+    pub is_degraded: bool,
     /// The size without the area of the space map.
     pub size_bytes: u64,
     pub used_bytes: u64,
@@ -87,6 +88,7 @@ impl Volumes {
         PoolView {
             state,
             failure,
+            is_degraded: matches!(pool.phase, Phase::Ready) && pool.is_degraded(),
             size_bytes: bytes(u64::from(pool.counts.capacity())),
             used_bytes: bytes(u64::from(pool.counts.used())),
             free_bytes: bytes(u64::from(pool.counts.free())),

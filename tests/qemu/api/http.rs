@@ -218,7 +218,7 @@ fn requests_are_authorised_and_the_token_never_leaks() {
     let (_, listed) = server.guest.try_run("firewall list").unwrap();
     assert!(listed.contains("port 23"), "{listed}");
     for command in [
-        "status",
+        "status all",
         "log",
         "history",
         "api requests",

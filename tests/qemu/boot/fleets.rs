@@ -28,7 +28,7 @@ fn the_agent_survives_garbage_and_a_missing_disk_is_reported() {
         port,
     ];
     let mut guest = Guest::boot(&config.qemu_args(&devices)).unwrap();
-    let (_, status) = guest.try_run("status").unwrap();
+    let (_, status) = guest.try_run("status all").unwrap();
     assert!(status.contains("no disk has the label cidata"), "{status}");
 
     let mut stream = UnixStream::connect(socket).unwrap();

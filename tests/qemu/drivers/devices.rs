@@ -71,7 +71,7 @@ fn random_bytes_come_from_a_device_where_there_is_one() -> anyhow::Result<()> {
     let device = Device::new("entropy0", DeviceKind::Entropy);
     let mut guest = Guest::boot_plain(&config().with_device(device))?;
     poll::until("a seed from the device", SEEN_WITHIN, || {
-        let sources = guest.run("status")?.text("system", "entropy")?;
+        let sources = guest.run("status all")?.text("system", "entropy")?;
         Ok(sources.contains("virtio-rng").then_some(()))
     })?;
     guest.check_health()
@@ -84,7 +84,10 @@ fn keys_are_random_without_rdrand_and_without_an_entropy_device() -> anyhow::Res
             .processor("qemu64")
             .setting("ssh-key=SHA256:nSvhA8Wslkx/qD/7+tayhERc+UmQ0YsBqnKgNSxsdNg");
         let mut guest = Guest::boot_plain(&config)?;
-        assert_eq!(guest.run("status")?.text("system", "entropy")?, "jitter");
+        assert_eq!(
+            guest.run("status all")?.text("system", "entropy")?,
+            "jitter"
+        );
         poll::until("an SSH host key", SEEN_WITHIN, || {
             let report = guest.run("ssh status")?;
             Ok(report.fields("server")?.get("host_key").cloned())

@@ -135,7 +135,7 @@ fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> R
     }
     let mut guest = Guest::boot_plain(&config)?;
     guest.wait_for_output("log warn", "no virtio device at 0xfeb00400")?;
-    guest.wait_for_output("status", "10.0.2.15")?;
+    guest.wait_for_output("status all", "10.0.2.15")?;
     guest.format_first_disk()?;
     guest.run("put kept.txt from before")?;
     guest.run("device reset mmio0")?;

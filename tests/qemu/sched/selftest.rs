@@ -181,7 +181,7 @@ fn no_tick_of_an_idle_machine_is_over_its_budget() {
             let is_over = report.number("uptime", "uptime_ns")? >= after.as_nanos() as u64;
             Ok(is_over.then_some(()))
         })?;
-        let report = Report::query(&mut session, "status")?;
+        let report = Report::query(&mut session, "status all")?;
         let overruns = report.column("tick", "overruns")?;
         Ok::<_, anyhow::Error>(overruns.into_iter().cloned().collect::<Vec<_>>())
     };

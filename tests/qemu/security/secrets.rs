@@ -106,7 +106,7 @@ fn run_all_commands(session: &mut Session, transcript: &mut Transcript) {
         "history",
         "log trace",
         "no-such-command token=x",
-        "status | match token",
+        "status all | match token",
         "help tpm",
     ] {
         let answer = session.run_within(line, WITHIN).unwrap();

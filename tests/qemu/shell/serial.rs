@@ -66,7 +66,7 @@ impl Rig {
 
     /// The kernel's counts of received and dropped bytes on the serial line.
     fn counts(&mut self) -> anyhow::Result<(u64, u64)> {
-        let status = self.ask("status | json")?;
+        let status = self.ask("status all | json")?;
         // Warnings about a paste wait until the line is idle, and so may precede the answer.
         let answer = status.lines().find(|line| line.starts_with('{'));
         let report = Report::parse(answer.context("no answer")?)?;

@@ -76,7 +76,7 @@ fn files_are_there_after_a_power_cut() -> anyhow::Result<()> {
     let image = blank_image(&scratch, 4096)?;
     let mut guest = boot(&image, 512)?;
     guest.format_first_disk()?;
-    ensure!(guest.run("df")?.text("", "kind")? == "FAT32");
+    ensure!(guest.run("df")?.text("files", "kind")? == "FAT32");
     let large = noise(1);
     write_on_the_kernel(&mut guest, &large)?;
     drop(guest);
@@ -163,7 +163,7 @@ mod interop {
             guest = boot(&image, sector_bytes)?;
             guest.wait_for_file_system()?;
         }
-        ensure!(guest.run("df")?.text("", "kind")? == expected);
+        ensure!(guest.run("df")?.text("files", "kind")? == expected);
         let large = noise(1);
         write_on_the_kernel(&mut guest, &large)?;
         // Dropping the session kills QEMU; all writes have been acknowledged.

@@ -123,7 +123,7 @@ fn reconcile(
         state.difference(&seen),
         other.difference(&seen),
         state.difference(&read(guest)?),
-        guest.run("status")?,
+        guest.run("status all")?,
     );
     *state = other;
     Ok(())
@@ -145,7 +145,7 @@ fn check_integrity(guest: &mut Guest) -> anyhow::Result<()> {
         "the map contradicts itself"
     );
     // This number is missing if the exchange partition was too damaged to be repaired.
-    guest.run("df")?.number("", "reclaimed_bytes")?;
+    guest.run("df")?.number("files", "reclaimed_bytes")?;
     let report = guest.run("audit verify")?;
     let on_disk = report.fields("on disk")?;
     ensure!(on_disk["result"] == "the chain is intact", "{on_disk:?}");

@@ -55,7 +55,7 @@ mod interop {
                     .setting(&format!("config={value}")),
             )
         };
-        boot(&"0".repeat(64))?.wait_for_output("status", "SHA-256 differs")?;
+        boot(&"0".repeat(64))?.wait_for_output("status all", "SHA-256 differs")?;
         let mut guest = boot("stick")?;
         guest.wait_for_output("user", "bob")?;
         guest.format_first_disk()?;

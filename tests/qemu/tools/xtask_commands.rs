@@ -69,7 +69,7 @@ fn a_settings_file_is_passed_and_the_command_line_overrides_it() {
             settings.to_str().unwrap(),
             "--cmdline",
             "debug=1",
-            "status | match from=file",
+            "status all | match from=file",
             "debug panic",
         ]);
         assert_exit_code(&output, 3);
@@ -82,7 +82,7 @@ fn a_settings_file_is_passed_and_the_command_line_overrides_it() {
         "--no-devices",
         "--initrd",
         settings,
-        "status | match ramdisk",
+        "status all | match ramdisk",
     ]);
     assert_exit_code(&output, 0);
     assert!(output.stdout.contains("not valid UTF-8"), "{output:?}");

@@ -174,7 +174,7 @@ fn free_space(stats: &FatStats, report: &mut Report) {
     let used = free.map(|free| stats.total_bytes().saturating_sub(free));
     let reclaimed = stats.reclaimed.map(|clusters| stats.bytes(clusters));
     report
-        .fields("")
+        .fields("files")
         .text("label", stats.geometry.label())
         .text("kind", stats.geometry.kind.name())
         .count("total_bytes", stats.total_bytes())

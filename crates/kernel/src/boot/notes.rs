@@ -11,7 +11,7 @@ pub static LOG: Log = Log::new();
 pub static TRACE: TraceRing = TraceRing::new();
 pub static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
 
-/// Missing devices and features, each with the reason; shown by `status`.
+/// Missing devices and features, each with the reason; shown by `status all`.
 pub(super) type MissingDevices = Vec<(&'static str, &'static str), 16>;
 
 #[track_caller]
@@ -21,7 +21,7 @@ pub(super) fn log(level: Level, text: core::fmt::Arguments<'_>) {
 }
 
 pub(super) fn note_missing(missing: &mut MissingDevices, what: &'static str, reason: &'static str) {
-    // Log at info level: the banner and `status` already list what is missing, so a warning would print it twice.
+    // Log at info level: the banner already lists the faults, so a warning would print it twice.
     log(Level::Info, format_args!("{what} is missing: {reason}"));
     if missing.push((what, reason)).is_err() {
         log(

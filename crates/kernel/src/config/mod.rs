@@ -404,3 +404,15 @@ pub struct BootView {
     /// Devices and services that are missing, each with the reason.
     pub missing: Vec<(&'static str, &'static str), 16>,
 }
+
+impl BootView {
+    /// The entries of `missing` that deserve a warning. A server needs no local console, and `tpm=off` is a choice.
+    pub fn faults(&self) -> impl Iterator<Item = &(&'static str, &'static str)> {
+        self.missing.iter().filter(|(what, _)| match *what {
+            "keyboard" | "serial line" => false,
+            "screen" => self.framebuffer.is_some(),
+            "tpm" => self.config.is_tpm_used,
+            _ => true,
+        })
+    }
+}

@@ -4,7 +4,7 @@ use crate::shell::catalog::commands;
 use rayos_base::closest::closest_match;
 
 /// Command names of other systems, and their equivalents here.
-const EQUIVALENTS: [(&str, &str); 41] = [
+const EQUIVALENTS: [(&str, &str); 40] = [
     ("?", "help"),
     ("cls", "clear"),
     ("copy", "cp"),
@@ -32,7 +32,6 @@ const EQUIVALENTS: [(&str, &str); 41] = [
     ("nslookup", "net dns"),
     ("pfctl", "firewall"),
     ("ping", "net ping"),
-    ("ps", "threads"),
     ("quit", "poweroff"),
     ("ren", "mv"),
     ("route", "net routes"),
@@ -69,7 +68,7 @@ mod tests {
                 words.len() == 1 || command.actions.iter().any(|action| action.name == words[1]);
             assert!(has_action, "{ours}");
         }
-        assert_eq!(closest_command("ps"), Some("threads"));
+        assert_eq!(closest_command("dmesg"), Some("log"));
         assert_eq!(closest_command("staus"), Some("status"));
     }
 }

@@ -192,6 +192,12 @@ impl Storage {
         (0..DISKS_MAX).any(|disk| self.layouts.state(disk).partitions().is_some())
     }
 
+    /// The used and total bytes of the pool, if it is mounted.
+    pub(crate) fn pool_space(&self) -> Option<(u64, u64)> {
+        let pool = self.volumes.is_mounted().then(|| self.volumes.view())?;
+        Some((pool.used_bytes, pool.size_bytes))
+    }
+
     /// Whether the logs and the pool in use are encrypted. Files never are.
     pub fn is_encrypted(&self) -> bool {
         self.system_disk

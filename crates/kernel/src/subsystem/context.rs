@@ -209,7 +209,7 @@ impl KernelContext {
     /// Refreshes the device state in `snapshot`.
     pub fn refresh_snapshot(&mut self) {
         self.snapshot.refresh(&mut *self.machine);
-        // The virtio entropy device starts after the RNG. Reseed now, so that `status` lists the source without waiting
+        // The virtio entropy device starts after the RNG. Reseed now, so that `status all` lists the source without waiting
         // for the next key generation.
         if !self.rng.sources().contains(&SeedSource::Virtio)
             && let Some(seed) = self.machine.entropy(SeedSource::Virtio)

@@ -72,8 +72,8 @@ fn visit_machine(cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         ("ticks", "Rounds of the control loop.", Counter(tick.ticks)),
         (
             "ticks_slow",
-            "Phases of a tick that took longer than planned.",
-            Counter(tick.overrun_count()),
+            "Phases of a tick that took longer than 100 ms.",
+            Counter(tick.stalls),
         ),
         (
             "memory_total_bytes",

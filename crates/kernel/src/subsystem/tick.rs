@@ -7,6 +7,8 @@ use rayos_base::time::{Duration, Instant};
 #[derive(Clone, Debug, Default)]
 pub struct TickView {
     pub ticks: u64,
+    /// The number of phases that took long enough for clients to notice.
+    pub stalls: u64,
     /// When the first console was ready for a line.
     pub ready_at: Option<Instant>,
     pub phases: [PhaseView; 4],

@@ -163,7 +163,7 @@ fn sixteen_nodes_replace_a_dead_one_and_take_it_back() {
     };
     sim.crash(dead.into());
     sim.run_for(59_000);
-    assert_eq!(sim.node(0).health(), "degraded");
+    assert_eq!(sim.node(0).health().name(), "degraded");
     watch(&mut sim);
     let after = sim.node(0).map();
     assert!(

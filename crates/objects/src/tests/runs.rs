@@ -276,7 +276,7 @@ impl Run {
             self.sim.node(1).state().own.unscrubbed = ShardSet::ALL;
         }
         if !self.sim.run_until(120, Simulation::is_healthy) {
-            return Err(format!("it stays {}", self.sim.node(0).health()));
+            return Err(format!("it stays {}", self.sim.node(0).health().name()));
         }
         self.compare_replicas()?;
         for host in 0..self.sim.hosts.len() {

@@ -151,7 +151,7 @@ impl Simulation {
             .iter()
             .flat_map(|it| &it.engine)
             .map(|it| &it.node);
-        nodes.all(|it| it.state().own.unscrubbed.count() == 0 && it.health() == "healthy")
+        nodes.all(|it| it.state().own.unscrubbed.count() == 0 && it.health().name() == "healthy")
     }
 
     /// Boots a host. Its catalog may be older than before the boot, as happens while a real node replays its log.

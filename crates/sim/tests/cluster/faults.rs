@@ -157,8 +157,8 @@ fn a_node_that_boots_an_hour_ahead_and_leads_expires_nothing_and_raises_an_alert
         clocks.contains("36000") || clocks.contains("35999"),
         "{clocks}"
     );
-    assert!(world.exec_ok(0, "status").contains("clock-skew"));
-    assert!(!world.exec_ok(1, "status").contains("clock-skew"));
+    assert!(world.exec_ok(0, "status all").contains("clock-skew"));
+    assert!(!world.exec_ok(1, "status all").contains("clock-skew"));
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn an_entry_that_crashes_every_node_stops_only_the_store_and_can_be_skipped() {
         poison(&mut world, "a");
         for node in 0..nodes {
             assert_eq!(world.panic_count(node), 2);
-            for command in ["status", "log"] {
+            for command in ["status all", "log"] {
                 assert_contains(&world.exec_ok(node, command), "crashed this node twice");
             }
             assert!(redis(&mut world, node, "SET b 1").contains("has stopped"));
@@ -312,7 +312,7 @@ fn a_node_that_has_applied_a_skipped_entry_stops() {
     wait(&mut world, 7);
     skip(&mut world, 2);
     wait(&mut world, 5);
-    assert_contains(&world.exec_ok(2, "status"), "which the others skip");
+    assert_contains(&world.exec_ok(2, "status all"), "which the others skip");
     assert!(redis(&mut world, 2, "EXISTS a").contains("has stopped"));
     world.restart(2);
     wait(&mut world, 3);
@@ -329,7 +329,11 @@ fn a_notary_that_crashes_twice_stays_off() {
     });
     power_cycle(&mut world, &[0]);
     assert_eq!(world.panic_count(0), 2);
-    assert!(world.exec_ok(0, "status").contains("the notary crashed"));
+    assert!(
+        world
+            .exec_ok(0, "status all")
+            .contains("the notary crashed")
+    );
     assert_eq!(world.exec_ok(0, "kv set a 1"), "OK\n");
 }
 

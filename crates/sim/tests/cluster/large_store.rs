@@ -216,7 +216,7 @@ fn a_node_whose_snapshot_is_gone_says_so_and_serves_nothing() {
     wait(&mut world, 1);
     world.power_cycle(0);
     wait(&mut world, 3);
-    assert_contains(&world.exec(0, "status").text, "snapshot cannot be read");
+    assert_contains(&world.exec(0, "status all").text, "snapshot cannot be read");
     assert!(redis(&mut world, 0, "EXISTS key0").starts_with("-CLUSTERDOWN"));
 }
 

@@ -315,7 +315,11 @@ fn a_failed_order_is_shown_on_all_nodes_and_a_new_leader_keeps_the_back_off() {
     let add = "tls acme add web.test --directory https://10.77.0.1/nothing";
     world.exec_ok(1, add);
     world.run_for(Duration::from_secs(4));
-    assert!(world.exec_ok(1, "status").contains("web.test: status 404"));
+    assert!(
+        world
+            .exec_ok(1, "status all")
+            .contains("web.test: status 404")
+    );
     world.exec_ok(0, "raft transfer");
     let answer = get(&mut world, &mut peer, "/.well-known/acme-challenge/unknown");
     assert!(answer.starts_with("HTTP/1.1 404"), "{answer}");

@@ -1,4 +1,4 @@
-//! Exhausted limits are reported, and appear in `status` and `limits`.
+//! Exhausted limits are reported, and appear in `status all` and `limits`.
 
 use rayos_base::limits::{LINE_MAX, TRACE_EVENTS_MAX};
 use rayos_base::time::{Duration, Instant};
@@ -70,7 +70,7 @@ fn excess_configuration_problems_are_counted() {
         .map(|n| format!("w{n}"))
         .collect();
     let mut world = world(&words.join(" "));
-    let status = run(&mut world, b"status");
+    let status = run(&mut world, b"status all");
     assert!(status.text.contains("and 3 more"));
     assert_near(&mut world, "CONFIG_PROBLEMS_MAX");
 }
@@ -79,7 +79,7 @@ fn excess_configuration_problems_are_counted() {
 fn a_rejection_appears_in_the_log_and_in_status() {
     let mut world = world("");
     assert!(
-        !run(&mut world, b"status")
+        !run(&mut world, b"status all")
             .text
             .contains("limit was reached")
     );
@@ -89,7 +89,7 @@ fn a_rejection_appears_in_the_log_and_in_status() {
     let expected = "line: limit of 1024 reached, 1 refused; see limits";
     let log = run(&mut world, b"log warn").text;
     assert_eq!(log.matches(expected).count(), 1, "{log}");
-    let status = run(&mut world, b"status").text;
+    let status = run(&mut world, b"status all").text;
     let table = status.split("refused because a limit was reached:").nth(1);
     assert!(
         table.is_some_and(|table| table.contains("line ")),
@@ -97,9 +97,9 @@ fn a_rejection_appears_in_the_log_and_in_status() {
     );
 }
 
-/// Asserts that `status` lists `name` as near its limit, and that `limits` shows refusals for it.
+/// Asserts that `status all` lists `name` as near its limit, and that `limits` shows refusals for it.
 fn assert_near(world: &mut World, name: &str) {
-    let status = run(world, b"status");
+    let status = run(world, b"status all");
     let near = status.text.split("near their limit:").nth(1).unwrap();
     assert!(near.contains(name), "{near}");
     let limits = run(

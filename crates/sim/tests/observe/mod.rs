@@ -2,5 +2,6 @@
 
 mod capacity;
 mod measurements;
+mod status;
 mod syslog;
 mod threats;

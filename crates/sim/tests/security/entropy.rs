@@ -37,7 +37,7 @@ fn the_tpm_and_the_seed_of_the_last_boot_contribute() {
     });
     let sources = |world: &mut World| {
         world.run_for(Duration::from_secs(2));
-        let status = world.exec_ok(0, "status");
+        let status = world.exec_ok(0, "status all");
         let line = status
             .lines()
             .find(|line| line.starts_with("entropy"))

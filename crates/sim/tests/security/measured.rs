@@ -209,7 +209,7 @@ fn the_loop_sleeps_while_a_tpm_stalls_fails_or_is_done() {
 fn without_a_tpm_every_report_says_software_and_nothing_is_signed() {
     let mut rig = Rig::new(None, "");
     for line in [
-        "status",
+        "status all",
         "tpm status",
         "tpm pcrs",
         "tpm verify",

@@ -64,14 +64,22 @@ impl Rig {
 }
 
 #[test]
-fn the_greeting_says_once_what_is_missing_and_then_comes_the_prompt() {
+fn the_greeting_says_once_what_is_wrong_and_then_comes_the_prompt() {
     let rig = Rig::new("speed=9");
     assert_eq!(
         rig.text(SERIAL),
-        "RayOS 0.1.0 (simulated)\nmissing: hardware: this machine is simulated\n\
-         configuration: speed=9: unknown key\nrayos>"
+        "RayOS 0.1.0 (simulated)\nconfiguration: speed=9: unknown key\nrayos>"
     );
     assert!(rig.is_at_prompt(SERIAL) && rig.is_at_prompt(SCREEN));
+}
+
+#[test]
+fn the_greeting_does_not_warn_of_a_missing_screen() {
+    let mut world = World::with_command_line("");
+    world.run_for(Duration::from_millis(10));
+    let greeting = String::from_utf8(world.machine(0).serial.take_output()).unwrap();
+    assert_contains(&greeting, "RayOS");
+    assert!(!greeting.contains("missing"), "{greeting}");
 }
 
 #[test]
@@ -245,7 +253,7 @@ fn clear_leaves_nothing_but_the_prompt() {
 #[test]
 fn output_fits_the_screen() {
     let mut rig = Rig::new("");
-    rig.type_at(SCREEN, "limits; help; status\r");
+    rig.type_at(SCREEN, "limits; help; status all\r");
     let text = rig.text(SCREEN);
     assert!(text.lines().all(|line| line.chars().count() <= 100));
     // Long text wraps and is not truncated.

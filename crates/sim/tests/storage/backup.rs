@@ -235,12 +235,12 @@ fn a_schedule_keeps_the_newest_backups_and_warns_when_it_fails() {
     );
     world.run_for(Duration::from_secs(220));
     assert_eq!(ids(world, "local"), [3, 2]);
-    let status = run(world, 0, "status");
+    let status = run(world, 0, "status all");
     assert_contains(&status, "the backup to absent is overdue");
     assert_contains(&status, "the backup to broken failed");
     run(world, 0, "rm blocked; backup target remove absent");
     world.run_for(Duration::from_secs(70));
-    assert!(!run(world, 0, "status").contains("the backup to"));
+    assert!(!run(world, 0, "status all").contains("the backup to"));
 }
 
 #[test]

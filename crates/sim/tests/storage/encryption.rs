@@ -56,7 +56,7 @@ impl Node {
     #[track_caller]
     fn expect_locked(&mut self, reason: &str) {
         self.expect("storage status", "locked");
-        self.expect("status", reason);
+        self.expect("status all", reason);
         assert!(self.storage().has_system_disk() && !self.storage().is_preparing());
         assert!(!self.0.exec(0, "storage get data name").has_succeeded);
     }
@@ -141,7 +141,7 @@ fn with_a_changed_kernel_only_the_recovery_key_opens_the_disk() {
     node.expect(&format!("{unlock} again"), "unexpected argument");
     node.expect(&unlock, "unlocked");
     node.expect_open();
-    node.expect("status", "see storage seal");
+    node.expect("status all", "see storage seal");
     let digits = &unlock.split_once('=').unwrap().1[..8];
     node.expect("audit tail 30", "recovery-disk-key=(hidden)");
     for command in ["history", "audit tail 30", "log debug"] {
@@ -189,7 +189,7 @@ fn a_tpm_that_recovers_opens_the_disk_unless_a_command_came_first() {
         node.reboot(|_| {});
         assert!(node.storage().is_preparing());
         node.wait(21);
-        node.expect("status", "the TPM is missing or has failed");
+        node.expect("status all", "the TPM is missing or has failed");
         if is_first {
             node.0.exec_ok(0, "disk flush disk0");
         }

@@ -134,9 +134,9 @@ fn the_policy_binds_the_last_tenant_from_its_first_right_on() {
 fn a_sealed_secret_needs_its_disk_key_until_it_is_stored_again() {
     let mut node = Node::with_sealed_secret();
     node.expect("containers logs secret", "open-sesame");
-    assert!(!node.0.exec_ok(0, "status").contains("all zeros"));
+    assert!(!node.0.exec_ok(0, "status all").contains("all zeros"));
     node.boot_with_disk_key(0);
-    node.expect("status", "the disk key is all zeros");
+    node.expect("status all", "the disk key is all zeros");
     node.expect("containers inspect secret", "cannot decrypt the secret key");
     node.0.put_file(0, "key", b"new-value").unwrap();
     node.expect("containers secrets create key key", "in clear text");

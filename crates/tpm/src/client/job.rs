@@ -115,7 +115,7 @@ pub struct QuoteReport {
 /// Why a job failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TpmError {
-    #[error("no TPM available; see status")]
+    #[error("no TPM available; see status all")]
     Absent,
     #[error("{0}")]
     Fault(#[from] TpmFault),

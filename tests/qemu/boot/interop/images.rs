@@ -52,7 +52,7 @@ fn serves_both_shells(config: &QemuConfig) -> anyhow::Result<()> {
         .find(|line| !line.trim().is_empty());
     let line = line.context("version says nothing")?.to_string();
 
-    let status = session.run("status")?;
+    let status = session.run("status all")?;
     let online = status
         .output
         .lines()
@@ -205,7 +205,7 @@ impl EditedImage {
     fn reports_missing_config(&self) -> anyhow::Result<()> {
         let mut terminal = Terminal::from_line(self.boot()?);
         terminal.expect(PROMPT, BOOT_WITHIN)?;
-        terminal.send(b"status | match rayos.cfg\r", END_WITHIN)?;
+        terminal.send(b"status all | match rayos.cfg\r", END_WITHIN)?;
         terminal.expect("not found; using the defaults", END_WITHIN)?;
         Ok(())
     }

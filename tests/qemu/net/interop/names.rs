@@ -68,7 +68,7 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
     guest.expect_output("net dns host.lab.example", "192.0.2.7")?;
 
     guest.wait_for_output("date", "synchronized, authenticated")?;
-    ensure!(!guest.try_run("status")?.1.contains(KEY));
+    ensure!(!guest.try_run("status all")?.1.contains(KEY));
     guest.check_health()
 }
 

@@ -269,9 +269,9 @@ fn skip(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
     };
     let replica = replica.ok_or("this node has no replica of that shard; see shard list")?;
     replica.propose_skip(index)?;
-    report
-        .text("")
-        .line(format_args!("proposed to skip entry {index}; see status"));
+    report.text("").line(format_args!(
+        "proposed to skip entry {index}; see status all"
+    ));
     Ok(CommandOutcome::Done)
 }
 

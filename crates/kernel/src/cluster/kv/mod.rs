@@ -60,7 +60,7 @@ use rayos_base::span::TraceContext;
 use rayos_base::time::Instant;
 use rayos_base::token::Token;
 use rayos_peer::CLUSTER_GUESTS_MAX;
-use rayos_raft::{Member, RaftRole};
+use rayos_raft::{Member, MemberRole, RaftRole};
 use rayos_redis::clients::RedisClients;
 use rayos_redis::session::SessionContext;
 use rayos_redis::sharding::ShardId;
@@ -145,6 +145,24 @@ impl Database {
 
     pub fn has_leader(&self) -> bool {
         matches!(&self.stage, Stage::Running(it) if it.replica.raft.leader_node().is_some())
+    }
+
+    pub(crate) fn leader(&self) -> Option<u8> {
+        Some(self.running().ok()?.replica.raft.leader_node()?.0)
+    }
+
+    /// The node number and role of each member.
+    pub(crate) fn member_roles(&self) -> impl Iterator<Item = (u8, MemberRole)> {
+        let running = self.running().into_iter();
+        let members = running.flat_map(|it| it.replica.raft.membership().member_configs());
+        members.map(|it| (it.member.node.0, it.role))
+    }
+
+    /// The used and total bytes of the store, if it is running.
+    pub(crate) fn space(&self) -> Option<(u64, u64)> {
+        let running = self.running().ok()?;
+        let used = running.replicas().map(|(_, it)| it.state.data_bytes());
+        Some((used.sum(), running.bootstrap.quota()))
     }
 
     pub fn is_leader(&self) -> bool {

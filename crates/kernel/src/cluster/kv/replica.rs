@@ -196,7 +196,7 @@ impl Replica {
     pub fn propose_skip(&mut self, index: Index) -> Result<(), Failure> {
         self.scan_for_skips();
         if self.error != Some(ApplyError::EntryCrashed(index)) {
-            return Err("this node has not stopped at that entry; see status".into());
+            return Err("this node has not stopped at that entry; see status all".into());
         }
         // Avoid a duplicate: an uncommitted entry might already propose this skip.
         let view = self.raft.status();

@@ -87,7 +87,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let (node, map) = node(cx).map(|it| (it, it.map()))?;
     report
         .fields("diststore")
-        .text("state", node.health())
+        .text("state", node.health().name())
         .value("epoch", map.epoch)
         .value("replicas", map.replicas)
         .count("s3_port", s3::PORT.into());

@@ -188,7 +188,7 @@ impl SignalSampler {
         readings.add(
             Signal::SlowTicks,
             "",
-            events(cx.tick.overrun_count(), 3000, MINUTE_SAMPLES),
+            events(cx.tick.stalls, 120, MINUTE_SAMPLES),
         );
         readings.add(
             Signal::LateSamples,

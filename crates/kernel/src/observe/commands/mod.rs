@@ -1,6 +1,7 @@
 //! The commands of `observe`, and their command table rows.
 
 pub(crate) mod capture;
+mod df;
 pub(crate) mod limits;
 pub(crate) mod log;
 pub(crate) mod metrics;
@@ -18,4 +19,5 @@ pub(crate) const COMMANDS: &[CommandTable] = &[
     trace_ring::COMMANDS,
     tracing::COMMANDS,
     capture::COMMANDS,
+    df::COMMANDS,
 ];

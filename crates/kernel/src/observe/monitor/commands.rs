@@ -3,6 +3,7 @@
 use super::Monitor;
 use super::reading::AlertReading;
 use super::resources::{AlertConfig, OFF, SilenceConfig, boot_rules};
+use super::summary::AlertSummary;
 use super::watcher::{AlertPhase, RuleMetrics, RuleOrigin};
 use crate::config::alert_rule::AlertRule;
 use crate::subsystem::*;
@@ -95,7 +96,7 @@ fn status(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
 }
 
 fn alerts(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = columns![alert about state severity value rule for_ns acknowledged];
+    let columns = columns![alert about state severity value rule for_ns acknowledged summary];
     let mut table = report.table("alerts", columns);
     for (watch, series) in cx.get::<Monitor>().watcher.alerts() {
         let rule = &watch.rule;
@@ -104,10 +105,11 @@ fn alerts(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             AlertPhase::Pending { since } => ("pending", since, rule.severity, false),
             AlertPhase::Firing(it) => ("firing", &it.since, it.severity, it.is_acknowledged),
         };
+        let AlertSummary { text, see } = AlertSummary::new(rule, series);
         table.row(cells! {
             rule.name.as_str(), series.labels.as_str(), state, severity.name(),
             format_reading(series.reading).as_deref(), rule.text.as_str(), cx.now().since(*since),
-            is_acknowledged
+            is_acknowledged, format_args!("{text}; see {see}")
         });
     }
     Ok(())
@@ -250,7 +252,7 @@ fn webhook(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
     })
 }
 
-/// Adds the firing alerts to `status`, if there are any.
+/// Adds the firing alerts to `status all`, if there are any.
 pub(crate) fn add_firing_alerts(cx: &KernelContext, report: &mut Report) {
     let alerts = cx.get::<Monitor>().watcher.alerts();
     let columns = columns![alert about severity value for_ns];

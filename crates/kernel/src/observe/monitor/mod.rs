@@ -9,10 +9,12 @@ mod resources;
 mod shipped;
 mod sinks;
 mod subsystem;
+mod summary;
 mod watcher;
 
 pub(crate) use commands::add_firing_alerts;
 pub(crate) use subsystem::ENTRY;
+pub(crate) use summary::firing_alerts;
 
 use crate::subsystem::KernelContext;
 use alloc::collections::BTreeMap;

@@ -2,31 +2,58 @@
 
 use crate::config::alert_rule::AlertRule;
 
-/// The built-in rules, which `docs/guide/alerts.md` explains.
-const RULES: [&str; 19] = [
-    "memory-low memory_free_bytes < 5% of memory_total_bytes for 1m until 8% critical after 10m",
-    "heap-full heap_used_bytes > 90% of heap_total_bytes for 30s until 85% critical after 10m",
-    "disk-slow disk_latency > 200ms for 1m",
-    "disk-errors disk_errors > 0/s quiet 10m",
-    "packets-dropped interface_dropped_for_room > 1/s for 30s",
-    "ticks-slow ticks_slow > 5/s for 1m",
-    "table-full limit_refused > 0/s quiet 5m info",
-    "files-full files_free_bytes < 5% of files_total_bytes for 1m",
-    "store-full store_used_bytes > 90% of store_limit_bytes until 85%",
-    "store-stopped store_replicas_stopped > 0 critical",
-    "clock-skew store_clock_skew > 5s for 30s",
-    "node-lost cluster_nodes_gone > 0 for 15s quiet 10s",
-    "leader-lost raft_leader < 1 for 15s quiet 10s critical",
-    "traces-lost otlp_spans_dropped > 0/s quiet 10m",
-    "logs-lost syslog_dropped > 0/s quiet 10m",
-    "service-down schedule_replicas_ready < 1 for 1m quiet 10s critical",
-    "tpm-failed tpm_has_failed > 0 for 15s critical",
-    "audit-broken audit_is_broken > 0 critical",
-    "threat threat_alerts > 0/s quiet 10m info",
+/// The built-in rules, each with what is wrong and the command that shows more.
+#[rustfmt::skip]
+const RULES: [(&str, &str, &str); 19] = [
+    ("memory-low memory_free_bytes < 5% of memory_total_bytes for 1m until 8% critical after 10m",
+        "memory is almost used up", "mem"),
+    ("heap-full heap_used_bytes > 90% of heap_total_bytes for 30s until 85% critical after 10m",
+        "the kernel's heap is almost full", "mem"),
+    ("disk-slow disk_latency > 200ms for 1m",
+        "a disk responds slowly", "io"),
+    ("disk-errors disk_errors > 0/s quiet 10m",
+        "a disk reports errors and may need replacing", "log warn"),
+    ("packets-dropped interface_dropped_for_room > 1/s for 30s",
+        "packets arrive faster than this node reads them", "net interfaces"),
+    ("ticks-slow ticks_slow > 1/s for 1m",
+        "this node is overloaded and responds slowly", "threads"),
+    ("table-full limit_refused > 0/s quiet 5m info",
+        "a full table has refused something", "limits"),
+    ("files-full files_free_bytes < 5% of files_total_bytes for 1m",
+        "the exchange partition is almost full", "df"),
+    ("store-full store_used_bytes > 90% of store_limit_bytes until 85%",
+        "the store is almost full and will refuse writes", "df"),
+    ("store-stopped store_replicas_stopped > 0 critical",
+        "the store has stopped on this node", "status all"),
+    ("clock-skew store_clock_skew > 5s for 30s",
+        "this node's clock differs from the cluster's", "raft clocks"),
+    ("node-lost cluster_nodes_gone > 0 for 15s quiet 10s",
+        "a node does not answer", "cluster nodes"),
+    ("leader-lost raft_leader < 1 for 15s quiet 10s critical",
+        "the cluster has no leader and refuses writes", "cluster nodes"),
+    ("traces-lost otlp_spans_dropped > 0/s quiet 10m",
+        "traces do not reach the collector", "trace export"),
+    ("logs-lost syslog_dropped > 0/s quiet 10m",
+        "log records do not reach the syslog server", "log status"),
+    ("service-down schedule_replicas_ready < 1 for 1m quiet 10s critical",
+        "a service has no ready replica", "schedule status"),
+    ("tpm-failed tpm_has_failed > 0 for 15s critical",
+        "the TPM has failed; secrets may be unavailable", "tpm status"),
+    ("audit-broken audit_is_broken > 0 critical",
+        "the audit trail was modified", "audit verify"),
+    ("threat threat_alerts > 0/s quiet 10m info",
+        "a possible attack was detected", "threat events"),
 ];
 
 pub(super) fn rules() -> impl Iterator<Item = AlertRule> {
-    RULES.iter().filter_map(|rule| AlertRule::parse(rule).ok())
+    RULES.iter().filter_map(|it| AlertRule::parse(it.0).ok())
+}
+
+/// The sentence and command of a built-in rule. They still apply if the user has changed its threshold.
+pub(super) fn explain(rule: &AlertRule) -> Option<(&'static str, &'static str)> {
+    let head = [rule.name.as_str(), rule.measurement.as_str()];
+    let (_, text, see) = RULES.iter().find(|it| it.0.split(' ').take(2).eq(head))?;
+    Some((text, see))
 }
 
 #[cfg(test)]

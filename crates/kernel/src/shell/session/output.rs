@@ -250,7 +250,7 @@ impl ShellSession {
 pub(super) fn print_banner(boot: &BootView, output: &mut SessionOutput) {
     // Writing lines cannot fail: the output counts what does not fit.
     let _ = writeln!(output, "RayOS {VERSION} ({})", boot.path);
-    for (what, reason) in &boot.missing {
+    for (what, reason) in boot.faults() {
         let _ = writeln!(output, "missing: {what}: {reason}");
     }
     for problem in &boot.config.problems {

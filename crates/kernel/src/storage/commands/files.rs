@@ -105,13 +105,6 @@ pub(crate) const COMMANDS: CommandTable = &[
     ),
     command(
         Group::Storage,
-        "df",
-        "show the free space of the exchange partition",
-        "Reclaimed is what belonged to no file, as power cuts leave it, and was freed since the boot.",
-        &[sole_action(&[], DISK_READ, mutating(free_space))],
-    ),
-    command(
-        Group::Storage,
         "run",
         "run the commands in a file",
         "Empty lines and lines that begin with # are skipped. The script stops at the first line that fails. Scripts can run other scripts, up to four deep.",
@@ -157,10 +150,6 @@ fn make_directory(call: &Call, _: &mut KernelContext, _: &mut Report) -> Command
     submit(call, FileAction::MakeDirectory)
 }
 
-fn free_space(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    submit(call, FileAction::CountFree)
-}
-
 fn edit(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(call, FileAction::Edit)
 }
@@ -191,16 +180,24 @@ fn submit(call: &Call, action: FileAction) -> CommandResult {
 /// Returns a task that runs the request and streams its output.
 pub(crate) fn file_task(request: FileRequest, purpose: TaskPurpose) -> Task {
     Task::new(files::FILE_COMMAND_TIMEOUT, purpose, async move |mut cx| {
-        cx.wait_until(is_storage_ready).await;
-        let (notifier, mut notifications) = channel();
-        let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
-        loop {
-            notifications.recv().await?;
-            if cx.with(|kernel, report| files(kernel).poll_output(id, report)) {
-                return Ok(());
-            }
-        }
+        report_file_request(&mut cx, request).await
     })
+}
+
+/// Runs a request, and adds its output to the command's report.
+pub(crate) async fn report_file_request(
+    cx: &mut TaskContext,
+    request: FileRequest,
+) -> Result<(), Failure> {
+    cx.wait_until(is_storage_ready).await;
+    let (notifier, mut notifications) = channel();
+    let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
+    loop {
+        notifications.recv().await?;
+        if cx.with(|kernel, report| files(kernel).poll_output(id, report)) {
+            return Ok(());
+        }
+    }
 }
 
 /// The path that stands for the standard input of a command that reads a file.

@@ -3,6 +3,7 @@
 use super::Scheduler;
 use super::changes::{ServiceSpec, offer};
 use super::images::nodes_with_image;
+use super::overview::ServiceState;
 use super::placement::PlacementRequest;
 use super::state::{NodeNumber, Replica, ReplicaStatus, Resources, ScheduleState, Service};
 use crate::subsystem::*;
@@ -44,28 +45,28 @@ pub(super) fn service<'a>(
     Ok(found.ok_or(NO_SERVICE)?)
 }
 
-fn summary(state: &ScheduleState, name: &str, service: &Service) -> &'static str {
+pub(super) fn service_state(state: &ScheduleState, name: &str, service: &Service) -> ServiceState {
     let Some(rollout) = state.plan.rollouts.get(name) else {
-        return "pending";
+        return ServiceState::Pending;
     };
     let own = state.plan.staying_replicas(name);
     let any = |predicate: &dyn Fn(&Replica) -> bool| own.clone().any(predicate);
     let revision = service.template.revision;
     let rejected = rollout.rejected.as_ref();
     match service.replicas {
-        _ if any(&|it| state.crash_of(it).is_some()) => "failing",
-        wanted if own.clone().count() < wanted => "pending",
-        _ if rejected.is_some_and(|it| it.0 == revision) => "rolled back",
-        _ if any(&|it| it.revision != revision) => "updating",
-        _ if any(&|it| !state.is_current(it) || it.migration.is_some()) => "moving",
-        _ if any(&|it| !state.is_ready(it)) => "starting",
-        0 => "stopped",
-        _ => "running",
+        _ if any(&|it| state.crash_of(it).is_some()) => ServiceState::Failing,
+        wanted if own.clone().count() < wanted => ServiceState::Pending,
+        _ if rejected.is_some_and(|it| it.0 == revision) => ServiceState::RolledBack,
+        _ if any(&|it| it.revision != revision) => ServiceState::Updating,
+        _ if any(&|it| !state.is_current(it) || it.migration.is_some()) => ServiceState::Moving,
+        _ if any(&|it| !state.is_ready(it)) => ServiceState::Starting,
+        0 => ServiceState::Stopped,
+        _ => ServiceState::Running,
     }
 }
 
 /// Warns of problems on this node that may affect the output.
-fn warn(cx: &KernelContext, report: &mut Report) {
+pub(super) fn warn(cx: &KernelContext, report: &mut Report) {
     let Scheduler {
         state,
         leases,
@@ -108,7 +109,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             .filter(|it| it.revision == template.revision);
         table.row(cells! {
             name.as_str(), template.image.as_str(), service.replicas, updated.count(), ready,
-            summary(state, name, service)
+            service_state(state, name, service).name()
         });
     }
     warn(cx, report);
@@ -122,20 +123,28 @@ fn containers(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
+/// The state of a replica, and its problem if it has one.
+pub(super) fn replica_state<'a>(
+    state: &'a ScheduleState,
+    replica: &Replica,
+) -> (&'static str, &'a str) {
+    match state.status(replica) {
+        _ if replica.is_leaving() => ("stopping", ""),
+        _ if replica.migration.is_some() => ("migrating", ""),
+        None => ("assigned", ""),
+        Some(ReplicaStatus::Pulling) => ("pulling", "waiting for the image"),
+        Some(ReplicaStatus::Starting) => ("starting", ""),
+        Some(ReplicaStatus::Ready) => ("ready", ""),
+        Some(ReplicaStatus::Failed(why)) => ("failed", why.reason.as_str()),
+        Some(ReplicaStatus::Unready(why)) => ("not ready", why.as_str()),
+    }
+}
+
 fn list(state: &ScheduleState, mut replicas: Vec<&Replica>, report: &mut Report) {
     replicas.sort_by_key(|it| (&it.service, it.id));
     let mut table = report.table("containers", columns![name node image state problem]);
     for replica in replicas {
-        let (status, problem) = match state.status(replica) {
-            _ if replica.is_leaving() => ("stopping", ""),
-            _ if replica.migration.is_some() => ("migrating", ""),
-            None => ("assigned", ""),
-            Some(ReplicaStatus::Pulling) => ("pulling", "waiting for the image"),
-            Some(ReplicaStatus::Starting) => ("starting", ""),
-            Some(ReplicaStatus::Ready) => ("ready", ""),
-            Some(ReplicaStatus::Failed(why)) => ("failed", why.reason.as_str()),
-            Some(ReplicaStatus::Unready(why)) => ("not ready", why.as_str()),
-        };
+        let (status, problem) = replica_state(state, replica);
         let image = state.plan.template(replica).map(|it| it.image.as_str());
         table.row(cells! { replica.name().as_str(), replica.node, image, status, problem });
     }
@@ -282,7 +291,7 @@ fn why(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let needs = &template.needs;
     let mut fields = report.fields("service");
     fields
-        .text("state", summary(state, name, service))
+        .text("state", service_state(state, name, service).name())
         .value("memory_bytes", needs.resources.memory_bytes)
         .value(
             "cpu_ratio",

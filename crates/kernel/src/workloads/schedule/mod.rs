@@ -13,6 +13,7 @@ pub mod logs;
 mod machines;
 pub mod migrator;
 mod moves;
+pub(crate) mod overview;
 pub mod placement;
 pub mod planner;
 mod resource;

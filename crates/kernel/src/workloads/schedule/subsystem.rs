@@ -44,6 +44,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::logs::COMMANDS,
         super::changes::COMMANDS,
         super::moves::COMMANDS,
+        super::overview::COMMANDS,
     ],
     controllers: &[resource::CONTROLLER],
     limits: &[super::LIMITS],

@@ -67,6 +67,8 @@ pub(super) struct Guest {
     /// When the VM was last powered on or off.
     pub since: Instant,
     pub stop_reason: Text<128>,
+    /// Whether `stop_reason` is an error.
+    pub has_failed: bool,
 }
 
 impl Guest {
@@ -79,6 +81,7 @@ impl Guest {
             digest: None,
             since: now,
             stop_reason: Text::new(),
+            has_failed: false,
         }
     }
 
@@ -182,6 +185,7 @@ impl Guest {
 
     pub(super) fn record_stop(&mut self, cx: &KernelContext, level: Level, reason: &str) {
         (self.stop_reason, self.since) = (Text::truncated(reason), cx.now());
+        self.has_failed = level <= Level::Warn;
         (self.statistics.used_bytes, self.statistics.reserved_bytes) = (0, 0);
         cx.write_log(
             level,

@@ -91,6 +91,14 @@ pub struct GuestBehaviour<'a> {
     pub protocol_errors: u64,
 }
 
+pub(super) struct GuestSummary<'a> {
+    pub settings: &'a VmSettings,
+    pub state: &'static str,
+    pub is_running: bool,
+    pub has_failed: bool,
+    pub reserved_bytes: u64,
+}
+
 #[derive(Default)]
 pub struct Guests {
     all: Vec<Guest>,
@@ -130,6 +138,18 @@ impl Guests {
 
     fn running(&self) -> impl Iterator<Item = &RunningVm> {
         self.all.iter().filter_map(Guest::running)
+    }
+
+    /// The VMs that the scheduler does not manage.
+    pub(super) fn unscheduled(&self) -> impl Iterator<Item = GuestSummary<'_>> {
+        let own = self.all.iter().filter(|it| !it.settings.is_scheduled);
+        own.map(|it| GuestSummary {
+            settings: &it.settings,
+            state: it.state(),
+            is_running: it.running().is_some_and(|it| !it.is_suspended()),
+            has_failed: it.has_failed && it.check_off().is_ok(),
+            reserved_bytes: it.statistics.reserved_bytes as u64,
+        })
     }
 
     /// The tenant of a running VM.

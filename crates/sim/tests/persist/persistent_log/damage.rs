@@ -75,7 +75,7 @@ fn a_loss_is_reported_everywhere_and_shown_before_it_is_accepted() {
     }
     rig.crash();
     for line in [
-        "status",
+        "status all",
         "storage status",
         "storage volumes",
         "storage logs",
@@ -92,6 +92,6 @@ fn a_loss_is_reported_everywhere_and_shown_before_it_is_accepted() {
     let shown = rig.accept_loss("volumes");
     assert!(shown.contains("two") && !shown.contains("three"), "{shown}");
     assert_eq!(values(&mut rig), [false, false, false]);
-    assert!(!rig.run("status").text.contains("damaged"));
+    assert!(!rig.run("status all").text.contains("damaged"));
     assert!(!rig.run("storage accept-loss volumes").has_succeeded);
 }

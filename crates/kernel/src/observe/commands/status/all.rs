@@ -1,4 +1,4 @@
-//! `status`: the state of the system, missing devices, full tables.
+//! `status all`: the state of this node, missing devices, full tables.
 
 use crate::cluster::kv::Database;
 use crate::cluster::notary::Notary;
@@ -12,7 +12,8 @@ use crate::observe::monitor::add_firing_alerts;
 use crate::observe::rejections::LimitName;
 use crate::security::Security;
 use crate::storage::Storage;
-use crate::subsystem::*;
+use crate::subsystem::KernelContext;
+use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
 use rayos_base::report::Report;
@@ -21,18 +22,13 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_drivers::devices::entry::DeviceStatus;
 
-pub(crate) const COMMANDS: CommandTable = &[command(
-    Group::Observe,
-    "status",
-    "show the state of the system, missing devices and full tables",
-    "A table is near its limit when 80 % of it is or was in use, or when it was full.",
-    &[sole_action(&[], READ_ONLY, read_only(run))],
-)];
+/// Receives a name and a text about it.
+type Visitor<'a> = dyn FnMut(&str, core::fmt::Arguments<'_>) + 'a;
 
 /// The usage, in per cent, at which a table is reported as nearly full.
 const NEAR_PERCENT: u64 = 80;
 
-fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+pub(super) fn add_all(cx: &KernelContext, report: &mut Report) {
     add_system(cx, report);
     if let Some(panic) = &cx.boot_view().last_panic {
         panic.show(report);
@@ -45,7 +41,6 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
     add_problems(cx, report);
     add_phases(cx, report);
     add_near_limit(cx, report);
-    Ok(())
 }
 
 fn add_system(cx: &KernelContext, report: &mut Report) {
@@ -139,15 +134,18 @@ const fn mode_name(mode: ShellMode) -> &'static str {
 }
 
 fn add_warnings(cx: &KernelContext, report: &mut Report) {
-    let mut add = |see: &str, text: core::fmt::Arguments<'_>| {
+    visit_warnings(cx, &mut |see, text| {
         let mut table = report.continue_table("warnings", columns![see warning]);
         table.row(cells! { see, text });
-    };
-    cx.subsystems().for_each(|it| it.visit_warnings(&mut add));
+    });
+}
+
+pub(super) fn visit_warnings(cx: &KernelContext, visit: &mut Visitor<'_>) {
+    cx.subsystems().for_each(|it| it.visit_warnings(visit));
     for name in crate::cluster::objects::zero_access_keys(cx) {
         let text =
             format_args!("the secret of S3 key {name} is all zeros; revoke it and grant it again");
-        add("diststore keys", text);
+        visit("diststore keys", text);
     }
 }
 
@@ -162,38 +160,52 @@ fn add_missing(cx: &KernelContext, report: &mut Report) {
     {
         table.row(cells! { *what, *reason });
     }
-    let storage = cx.get::<Storage>();
+    let add: &mut Visitor<'_> = &mut |what, reason| {
+        table.row(cells! { what, reason });
+    };
+    visit_storage_faults(cx.get::<Storage>(), add);
+    visit_store_faults(cx, add);
+    visit_device_faults(cx, add);
+}
+
+pub(super) fn visit_storage_faults(storage: &Storage, visit: &mut Visitor<'_>) {
     crate::storage::commands::logs::visit_problems(storage, &mut |what, reason| {
-        table.row(cells! { what, reason });
+        visit(what, reason)
     });
-    storage.volumes.visit_problems(&mut |what, reason| {
-        table.row(cells! { what, reason });
-    });
+    storage
+        .volumes
+        .visit_problems(&mut |what, reason| visit(what, format_args!("{reason}")));
+}
+
+pub(super) fn visit_store_faults(cx: &KernelContext, visit: &mut Visitor<'_>) {
     for (shard, error) in cx.get::<Database>().stopped_replicas() {
         let reason = format_args!("shard {shard} has stopped: {error}");
-        table.row(cells! { "replicated data", reason });
+        visit("replicated data", reason);
     }
     if let Some(problem) = cx.get::<Notary>().unavailable_reason() {
-        table.row(cells! { "ledger", problem });
+        visit("ledger", format_args!("{problem}"));
     }
     if let Some(problem) = cx.get::<Database>().unavailable_reason() {
-        table.row(cells! { "replicated data", problem });
+        visit("replicated data", format_args!("{problem}"));
     }
+}
 
+pub(super) fn visit_device_faults(cx: &KernelContext, visit: &mut Visitor<'_>) {
+    let devices = cx.devices();
     for device in devices.devices.iter().filter(|device| device.needs_driver) {
-        let what = format_args!("{} {}", device.description, device.address);
-        table.row(cells! { what, device.reason.as_str() });
+        let what = format!("{} {}", device.description, device.address);
+        visit(&what, format_args!("{}", device.reason));
     }
     for unit in devices
         .units
         .iter()
         .filter(|unit| unit.state == DeviceStatus::Failed)
     {
-        let what = format_args!(
+        let what = format!(
             "{} {} port {}",
             unit.description, unit.controller, unit.port
         );
-        table.row(cells! { what, unit.reason.as_str() });
+        visit(&what, format_args!("{}", unit.reason));
     }
 }
 

@@ -1,0 +1,163 @@
+//! `status`: whether everything is all right, and what to type next.
+//!
+//! Invariant: the summary takes at most ten lines of 60 columns: three for the worst problem, one for each other field.
+
+mod all;
+mod problems;
+
+use crate::cluster::kv::Database;
+use crate::config::alert_rule::Severity;
+use crate::observe::monitor::firing_alerts;
+use crate::storage::Storage;
+use crate::subsystem::*;
+use crate::workloads::schedule::overview::{ClusterOverview, WorkloadKind};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use problems::Problem;
+use rayos_base::report::{Report, Table};
+
+pub(crate) const COMMANDS: CommandTable = &[command(
+    Group::Observe,
+    "status",
+    "show whether everything is all right, and what to do next",
+    "status problems lists every problem. status all shows this node in detail: missing devices, consoles, the control loop, and tables that are or were 80 % full.",
+    &[sole_action(
+        &[optional(
+            "VIEW",
+            ArgumentKind::Keyword(&["problems", "all"]),
+        )],
+        READ_ONLY,
+        read_only(run),
+    )],
+)];
+
+/// The columns that are left for a value on a narrow console.
+const VALUE_WIDTH: usize = 60 - "workloads  ".len();
+const PROBLEM_COLUMNS: &[&str] = columns![severity next problem];
+
+fn run(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    if call.text(0) == Some("all") {
+        all::add_all(cx, report);
+        return Ok(());
+    }
+    let cluster = ClusterOverview::new(cx);
+    let problems = problems::find(cx, &cluster);
+    if call.text(0) == Some("problems") {
+        add_problems(&problems, report.table("problems", PROBLEM_COLUMNS));
+    } else {
+        add_summary(cx, &cluster, &problems, report);
+        add_counts(cx, &cluster, report);
+        add_problems(&problems, report.data_table("problems", PROBLEM_COLUMNS));
+    }
+    Ok(())
+}
+
+fn add_summary(
+    cx: &KernelContext,
+    cluster: &ClusterOverview,
+    problems: &[Problem],
+    report: &mut Report,
+) {
+    let mut serious = problems.iter().filter(|it| it.severity > Severity::Info);
+    let worst = serious.next();
+    let mut fields = report.fields("");
+    fields.text("health", worst.map_or("ok", |it| it.severity.name()));
+    for (key, text) in [
+        ("nodes", nodes(cluster)),
+        ("workloads", workloads(cluster)),
+        ("storage", storage(cx)),
+        ("alerts", alerts(cx)),
+    ] {
+        fields.text(key, &truncate(&text, VALUE_WIDTH));
+    }
+    let Some(first) = problems.first() else {
+        fields.text(
+            "next",
+            if cluster.workloads.is_empty() {
+                "tour"
+            } else {
+                "ps"
+            },
+        );
+        return;
+    };
+    // Wrapping at spaces can spread two lines' worth of text over three.
+    let text = truncate(&first.text, 2 * VALUE_WIDTH);
+    fields.text(if worst.is_some() { "problem" } else { "note" }, &text);
+    if let more @ 1.. = serious.count() {
+        fields.value("also", format_args!("{more} more; see status problems"));
+    }
+    fields.text("next", &first.next);
+}
+
+fn nodes(cluster: &ClusterOverview) -> String {
+    let mut text = format!("{} of {} up", cluster.nodes_up(), cluster.nodes.len());
+    if let Some(own) = cluster.nodes.iter().find(|it| it.is_self) {
+        text += &format!("; this is node {}", own.number);
+        text.extend(own.address.map(|it| format!(" at {it}")));
+    }
+    text
+}
+
+fn workloads(cluster: &ClusterOverview) -> String {
+    let counts = [
+        (cluster.services.len(), "service"),
+        (cluster.running(WorkloadKind::Container), "container"),
+        (cluster.running(WorkloadKind::Vm), "VM"),
+    ];
+    let [services, containers, vms] =
+        counts.map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
+    format!("{services}; {containers} and {vms} running")
+}
+
+fn storage(cx: &KernelContext) -> String {
+    let storage = cx.get::<Storage>();
+    if storage.system_disk.layout().is_none() {
+        return "no disk in use".into();
+    }
+    let describe = |space: Option<(u64, u64)>| match space {
+        Some((used, total)) => format!("{} % full", used.saturating_mul(100) / total.max(1)),
+        None => "unavailable".into(),
+    };
+    let (pool, store) = (storage.pool_space(), cx.get::<Database>().space());
+    format!("pool {}, store {}", describe(pool), describe(store))
+}
+
+fn alerts(cx: &KernelContext) -> String {
+    let names = Vec::from_iter(firing_alerts(cx).map(|it| it.name));
+    match names.len() {
+        0 => "none".into(),
+        count => format!("{count} firing: {}", names.join(", ")),
+    }
+}
+
+/// Adds the numbers behind the summary, for scripts.
+fn add_counts(cx: &KernelContext, cluster: &ClusterOverview, report: &mut Report) {
+    let columns = columns![
+        nodes nodes_up services containers_running vms_running alerts_firing
+        pool_used_bytes pool_total_bytes store_used_bytes store_total_bytes
+    ];
+    let (pool_used, pool_total) = cx.get::<Storage>().pool_space().unzip();
+    let (store_used, store_total) = cx.get::<Database>().space().unzip();
+    report.data_table("counts", columns).row(cells! {
+        cluster.nodes.len(), cluster.nodes_up(), cluster.services.len(),
+        cluster.running(WorkloadKind::Container), cluster.running(WorkloadKind::Vm),
+        firing_alerts(cx).count(), pool_used, pool_total, store_used, store_total
+    });
+}
+
+fn add_problems(problems: &[Problem], mut table: Table<'_>) {
+    for it in problems {
+        table.row(cells! { it.severity.name(), it.next.as_str(), it.text.as_str() });
+    }
+}
+
+/// Shortens `text` to `width` columns. Characters that may take more than one column become `?`.
+fn truncate(text: &str, width: usize) -> String {
+    let mut text = text.replace(|it| !matches!(it, ' '..='~'), "?");
+    if text.len() > width {
+        text.replace_range(width - "...".len().., "...");
+    }
+    text
+}

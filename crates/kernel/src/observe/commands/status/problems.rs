@@ -1,0 +1,247 @@
+//! Finds what needs the operator's attention.
+
+use super::all::{visit_device_faults, visit_storage_faults, visit_store_faults, visit_warnings};
+use crate::cluster::Cluster;
+use crate::cluster::kv::Database;
+use crate::cluster::objects::ObjectStore;
+use crate::config::alert_rule::Severity::{self, Critical, Info, Warning};
+use crate::observe::Observer;
+use crate::observe::monitor::firing_alerts;
+use crate::observe::rejections::LimitName;
+use crate::storage::Storage;
+use crate::subsystem::KernelContext;
+use crate::workloads::schedule::overview::{ClusterOverview, ServiceState, WorkloadKind};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+use rayos_base::time::Duration;
+use rayos_objects::node::StorageHealth;
+use rayos_partition::{DiskContents, DiskState};
+use rayos_raft::MemberRole;
+
+/// How long a full table counts as a problem after it last refused something.
+const REJECTION_AGE_MAX: Duration = Duration::from_secs(300);
+
+pub(super) struct Problem {
+    /// `Info` is advice, and leaves the verdict at "ok".
+    pub severity: Severity,
+    pub text: String,
+    /// The command to type next. It never destroys data.
+    pub next: String,
+}
+
+/// Returns all problems, worst first. Among equals, causes come before their likely effects.
+pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem> {
+    let mut found = Problems(Vec::new());
+    found.check_disks(cx);
+    found.check_pool(cx.get::<Storage>());
+    found.check_nodes(cx, cluster);
+    found.check_replicated_data(cx);
+    found.check_workloads(cluster);
+    found.check_machine(cx);
+    visit_warnings(cx, &mut |see, text| {
+        found.add(Warning, format!("{text}"), see)
+    });
+    for alert in firing_alerts(cx) {
+        found.add(alert.severity, alert.summary.text, alert.summary.see);
+    }
+    found.0.sort_by_key(|it| Reverse(it.severity));
+    found.0
+}
+
+struct Problems(Vec<Problem>);
+
+impl Problems {
+    fn add(&mut self, severity: Severity, text: impl Into<String>, next: &str) {
+        let (text, next) = (text.into(), next.into());
+        self.0.push(Problem {
+            severity,
+            text,
+            next,
+        });
+    }
+
+    fn check_disks(&mut self, cx: &KernelContext) {
+        let storage = cx.get::<Storage>();
+        let is_diskless = storage.system_disk.layout().is_none();
+        let severity = if is_diskless { Critical } else { Warning };
+        let mut format_command = None;
+        for disk in &cx.snapshot.disks {
+            let name = disk.info.name;
+            let fault = match storage.layouts.state(disk.index) {
+                DiskState::Known(DiskContents::Locked { .. }) => "is locked; see storage unlock",
+                DiskState::Known(DiskContents::Damaged(_)) => "has a damaged partition table",
+                DiskState::Known(DiskContents::Unreadable(_)) => "cannot be read",
+                DiskState::Known(DiskContents::Blank) => {
+                    format_command.get_or_insert(format!("storage format {name}"));
+                    continue;
+                }
+                _ => continue,
+            };
+            self.add(severity, format!("{name} {fault}"), "storage status");
+        }
+        if is_diskless {
+            let next = format_command.as_deref().unwrap_or("storage status");
+            self.add(Info, "data and workloads need a formatted disk", next);
+        }
+    }
+
+    fn check_pool(&mut self, storage: &Storage) {
+        let next = "storage status";
+        visit_storage_faults(storage, &mut |what, reason| {
+            self.add(Critical, format!("{what}: {reason}"), next);
+        });
+        let pool = storage.volumes.view();
+        if pool.failure.is_some() {
+            self.add(Critical, "the pool has failed", next);
+        } else if pool.is_degraded {
+            self.add(
+                Warning,
+                "a disk of the pool is missing or out of date",
+                next,
+            );
+        }
+        if storage
+            .pool_space()
+            .is_some_and(|(used, total)| used > total / 10 * 9)
+        {
+            self.add(Warning, "the pool is almost full", "storage volumes");
+        }
+    }
+
+    fn check_nodes(&mut self, cx: &KernelContext, cluster: &ClusterOverview) {
+        let (next, database) = ("cluster nodes", cx.get::<Database>());
+        let voters = cluster
+            .nodes
+            .iter()
+            .filter(|it| it.role == Some(MemberRole::Voter));
+        let (all, up) = (voters.clone().count(), voters.filter(|it| it.is_up).count());
+        let lacks_quorum = all > 0 && up <= all / 2 && !database.has_leader();
+        if lacks_quorum {
+            let text = format!(
+                "no quorum: {up} of {all} voters up; start the others, or restore a backup on a new cluster"
+            );
+            self.add(Critical, text, next);
+        }
+        for node in cluster.nodes.iter().filter(|it| !it.is_up) {
+            let number = node.number;
+            let mut text = format!("node {number} is down");
+            // Only a leader can change the membership.
+            if node.role.is_some() && database.has_leader() {
+                text +=
+                    &format!("; start it, or replace it: raft remove {number}, then raft token");
+            }
+            self.add(Warning, text, next);
+        }
+        let config = &cx.boot_view().config.cluster;
+        if config.node.is_none() || database.is_member() != Some(false) {
+            return;
+        }
+        if cx.get::<Cluster>().transport().is_none() {
+            self.add(
+                Info,
+                "not in a cluster; to join one, run raft token on a member",
+                "help cluster",
+            );
+        } else if let Some(count) = config.bootstrap_nodes {
+            self.add(
+                Info,
+                format!("waiting for {count} founders with formatted disks"),
+                next,
+            );
+        } else {
+            self.add(
+                Info,
+                "no cluster yet; create it on one node only",
+                "raft found",
+            );
+        }
+    }
+
+    fn check_replicated_data(&mut self, cx: &KernelContext) {
+        visit_store_faults(cx, &mut |what, reason| {
+            self.add(Critical, format!("{what}: {reason}"), "status all");
+        });
+        let has_disk = cx.get::<Storage>().system_disk.layout().is_some();
+        if has_disk && cx.get::<Database>().check_running().is_err() {
+            self.add(Warning, "the store has not started", "raft status");
+        }
+        if let Some(health) = cx.get::<ObjectStore>().node().map(|it| it.health()) {
+            let severity = match health {
+                StorageHealth::Healthy => return,
+                StorageHealth::Syncing => Info,
+                StorageHealth::Degraded => Warning,
+                StorageHealth::Unavailable => Critical,
+            };
+            let text = format!("distributed storage is {}", health.name());
+            self.add(severity, text, "diststore status");
+        }
+    }
+
+    fn check_workloads(&mut self, cluster: &ClusterOverview) {
+        for service in &cluster.services {
+            let (name, ready, wanted) = (&service.name, service.ready, service.wanted);
+            let severity = match service.state {
+                ServiceState::Running | ServiceState::Stopped => continue,
+                _ if service.is_blocked && ready == 0 => Critical,
+                _ if service.is_blocked => Warning,
+                ServiceState::RolledBack => Warning,
+                _ => Info,
+            };
+            let state = service.state.name();
+            let text = format!("service {name} is {state}: {ready} of {wanted} replicas ready");
+            self.add(severity, text, &format!("schedule why {name}"));
+        }
+        // A failed replica has been reported with its service.
+        for it in cluster
+            .workloads
+            .iter()
+            .filter(|it| it.has_failed && it.service.is_none())
+        {
+            let next = match it.kind {
+                WorkloadKind::Container => "containers list",
+                WorkloadKind::Vm => "vm list",
+            };
+            self.add(
+                Warning,
+                format!("{} {} has failed", it.kind.name(), it.name),
+                next,
+            );
+        }
+    }
+
+    fn check_machine(&mut self, cx: &KernelContext) {
+        let (boot, next) = (cx.boot_view(), "status all");
+        if let Some(panic) = &boot.last_panic {
+            self.add(
+                Warning,
+                format!("the previous boot panicked: {}", panic.reason),
+                next,
+            );
+        }
+        for (what, reason) in boot.faults() {
+            self.add(Warning, format!("{what}: {reason}"), next);
+        }
+        for it in &boot.config.problems {
+            self.add(
+                Warning,
+                format!("boot setting {}: {}", it.word, it.reason),
+                next,
+            );
+        }
+        visit_device_faults(cx, &mut |what, reason| {
+            self.add(Warning, format!("{what}: {reason}"), "device list");
+        });
+        for it in cx.get::<Observer>().rejections.iter() {
+            if !it.usage.is_ring && cx.now().since(it.last_at) < REJECTION_AGE_MAX {
+                let (name, capacity) = (LimitName(it.usage.name), it.usage.capacity);
+                self.add(
+                    Warning,
+                    format!("{name}: limit of {capacity} reached"),
+                    it.detail_command(),
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! `ps` and `cluster nodes`: the nodes and their workloads, seen from here.
+//!
+//! Nodes report only their replicas, so what was started by hand on another node is not included.
+
+use super::Scheduler;
+use super::commands::{replica_state, service_state, warn};
+use super::state::{NodeNumber, ReplicaStatus, ScheduleState};
+use crate::cluster::Cluster;
+use crate::cluster::kv::Database;
+use crate::net::network::Network;
+use crate::subsystem::*;
+use crate::workloads::containers::{ContainerState, Containers};
+use crate::workloads::vm::Guests;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::IpAddr;
+use rayos_base::report::Report;
+use rayos_peer::PeerState;
+use rayos_raft::MemberRole;
+
+/// These need no capability, so users with limits can run them. They must not show options, environments or output.
+pub(super) const COMMANDS: CommandTable = &[
+    command(
+        Group::Workloads,
+        "ps",
+        "list containers and virtual machines",
+        "Lists the replicas of services on all nodes, and this node's own containers and virtual machines.",
+        &[sole_action(&[], READ_ONLY, read_only(list_workloads))],
+    ),
+    extend_command(
+        "cluster",
+        actions! {
+            "nodes" [] "list all nodes with their state, role and workloads", READ_ONLY, read_only(list_nodes);
+        },
+    ),
+];
+
+pub(crate) struct ClusterOverview {
+    pub nodes: Vec<NodeSummary>,
+    pub services: Vec<ServiceSummary>,
+    pub workloads: Vec<Workload>,
+}
+
+pub(crate) struct NodeSummary {
+    pub number: NodeNumber,
+    pub address: Option<IpAddr>,
+    /// `None` if the node is not a member of the Raft group.
+    pub role: Option<MemberRole>,
+    pub is_up: bool,
+    pub is_self: bool,
+}
+
+pub(crate) struct ServiceSummary {
+    pub name: String,
+    pub state: ServiceState,
+    pub wanted: usize,
+    pub ready: usize,
+    /// Whether a replica fits on no node, has crashed, or fails its probe.
+    pub is_blocked: bool,
+}
+
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum ServiceState {
+        Pending => "pending",
+        Failing => "failing",
+        RolledBack => "rolled back",
+        Updating => "updating",
+        Moving => "moving",
+        Starting => "starting",
+        Stopped => "stopped",
+        Running => "running",
+    }
+}
+
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum WorkloadKind {
+        Container => "container",
+        Vm => "vm",
+    }
+}
+
+pub(crate) struct Workload {
+    pub name: String,
+    pub kind: WorkloadKind,
+    pub service: Option<String>,
+    pub has_failed: bool,
+    is_running: bool,
+    node: NodeNumber,
+    state: &'static str,
+    image: Option<String>,
+    reserved_bytes: u64,
+}
+
+impl ClusterOverview {
+    pub(crate) fn new(cx: &KernelContext) -> Self {
+        let state = &cx.get::<Scheduler>().state;
+        // A standalone machine is node 1.
+        let own = cx.boot_view().config.cluster.node.unwrap_or(1);
+        let nodes = nodes(cx, own);
+        let mut workloads = replicas(state, &nodes);
+        workloads.extend(local_workloads(cx, own));
+        Self {
+            nodes,
+            services: services(state),
+            workloads,
+        }
+    }
+
+    pub(crate) fn nodes_up(&self) -> usize {
+        self.nodes.iter().filter(|it| it.is_up).count()
+    }
+
+    pub(crate) fn running(&self, kind: WorkloadKind) -> usize {
+        let all = self.workloads.iter();
+        all.filter(|it| it.kind == kind && it.is_running).count()
+    }
+}
+
+fn nodes(cx: &KernelContext, own: NodeNumber) -> Vec<NodeSummary> {
+    let members = BTreeMap::from_iter(cx.get::<Database>().member_roles());
+    let peers = BTreeMap::from_iter(cx.get::<Cluster>().peers().map(|it| (it.node, it)));
+    let numbers = BTreeSet::from_iter(members.keys().chain(peers.keys()).chain([&own]));
+    let own_network = cx.get::<Network>().stack().peer_network();
+    let all = numbers.into_iter().map(|&number| {
+        let (is_self, peer) = (number == own, peers.get(&number));
+        NodeSummary {
+            number,
+            address: match is_self {
+                true => own_network.map(|it| it.address),
+                false => peer.map(|it| it.address.address),
+            },
+            role: members.get(&number).copied(),
+            is_up: is_self || peer.is_some_and(|it| it.state == PeerState::Joined),
+            is_self,
+        }
+    });
+    all.collect()
+}
+
+fn services(state: &ScheduleState) -> Vec<ServiceSummary> {
+    let all = state.desired.services.iter().map(|(name, service)| {
+        let mut replicas = state.plan.staying_replicas(name);
+        let is_unplaced =
+            state.plan.rollouts.contains_key(name) && replicas.clone().count() < service.replicas;
+        let is_unwell = |it| {
+            matches!(
+                state.status(it),
+                Some(ReplicaStatus::Failed(_) | ReplicaStatus::Unready(_))
+            )
+        };
+        ServiceSummary {
+            name: name.clone(),
+            state: service_state(state, name, service),
+            wanted: service.replicas,
+            ready: state.ready_replicas(name).count(),
+            is_blocked: is_unplaced || replicas.any(is_unwell),
+        }
+    });
+    all.collect()
+}
+
+fn replicas(state: &ScheduleState, nodes: &[NodeSummary]) -> Vec<Workload> {
+    let mut replicas = Vec::from_iter(&state.plan.replicas);
+    replicas.sort_by_key(|it| (&it.service, it.id));
+    let all = replicas.into_iter().map(|it| {
+        // Without a quorum, a dead node's last report stays in the store.
+        let is_up = nodes
+            .iter()
+            .any(|node| node.number == it.node && node.is_up);
+        Workload {
+            name: it.name(),
+            kind: match it.needs.is_machine() {
+                true => WorkloadKind::Vm,
+                false => WorkloadKind::Container,
+            },
+            service: Some(it.service.clone()),
+            has_failed: state.crash_of(it).is_some(),
+            is_running: is_up && state.is_ready(it),
+            node: it.node,
+            state: if is_up {
+                replica_state(state, it).0
+            } else {
+                "node down"
+            },
+            image: state.plan.template(it).map(|it| it.image.clone()),
+            reserved_bytes: it.needs.resources.memory_bytes,
+        }
+    });
+    all.collect()
+}
+
+fn local_workloads(cx: &KernelContext, node: NodeNumber) -> impl Iterator<Item = Workload> {
+    let containers = cx.get::<Containers>().table.listed();
+    let containers = containers.filter(|it| !it.settings.is_scheduled);
+    let containers = containers.map(move |it| Workload {
+        name: it.settings.name.to_string(),
+        kind: WorkloadKind::Container,
+        service: None,
+        has_failed: match it.state {
+            ContainerState::Restarting => it.ended_as == Some(ContainerState::Failed),
+            state => state == ContainerState::Failed,
+        },
+        is_running: it.state == ContainerState::Running,
+        node,
+        state: it.state.name(),
+        image: Some(it.settings.image.to_string()),
+        reserved_bytes: it.reserved_bytes as u64,
+    });
+    let vms = cx.get::<Guests>().unscheduled().map(move |it| Workload {
+        name: it.settings.name.to_string(),
+        kind: WorkloadKind::Vm,
+        service: None,
+        has_failed: it.has_failed,
+        is_running: it.is_running,
+        node,
+        state: it.state,
+        image: Some(it.settings.kernel.clone()),
+        reserved_bytes: it.reserved_bytes,
+    });
+    containers.chain(vms)
+}
+
+fn list_workloads(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table("workloads", columns![name kind service node state image]);
+    for it in ClusterOverview::new(cx).workloads {
+        let service = it.service.unwrap_or_default();
+        table.row(cells! {
+            it.name.as_str(), it.kind.name(), service.as_str(), it.node, it.state, it.image.as_deref()
+        });
+    }
+    warn(cx, report);
+    Ok(())
+}
+
+fn list_nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let (cluster, schedule) = (ClusterOverview::new(cx), &cx.get::<Scheduler>().state);
+    let leader = cx.get::<Database>().leader();
+    let columns = columns![node address state role workloads reserved_memory_bytes local];
+    let mut table = report.table("nodes", columns);
+    for node in &cluster.nodes {
+        let state = match schedule.desired.drained.contains(&node.number) {
+            _ if !node.is_up => "down",
+            true if schedule.plan.replicas_on(node.number).next().is_some() => "draining",
+            true => "drained",
+            false => "up",
+        };
+        let role = match leader == Some(node.number) {
+            true => "leader",
+            false => node.role.map_or("none", |it| it.name()),
+        };
+        let address = node.address.map(|it| it.to_string());
+        let workloads = cluster.workloads.iter().filter(|it| it.node == node.number);
+        let reserved = workloads
+            .clone()
+            .map(|it| it.reserved_bytes)
+            .fold(0, u64::saturating_add);
+        let running = workloads.filter(|it| it.is_running).count();
+        table.row(cells! { node.number, address.as_deref(), state, role, running, reserved, node.is_self });
+    }
+    Ok(())
+}
