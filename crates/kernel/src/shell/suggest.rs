@@ -35,7 +35,6 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ("nft", "firewall"),
     ("nslookup", "net dns"),
     ("pfctl", "firewall"),
-    ("ps", "threads"),
     ("quit", "poweroff"),
     ("ren", "mv"),
     ("route", "net routes"),
@@ -132,7 +131,7 @@ mod tests {
         for (name, ours) in EQUIVALENTS {
             assert!(!is_known(name) && is_known(ours), "{name}");
         }
-        assert_eq!(closest_command("ps"), Some("threads"));
+        assert_eq!(closest_command("deploy"), Some("schedule run"));
         assert_eq!(closest_command("staus"), Some("status"));
     }
 }
