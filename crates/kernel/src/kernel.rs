@@ -6,6 +6,7 @@
 
 use crate::config::ShellMode;
 use crate::registry::REGISTRY;
+use crate::shell::catalog;
 use crate::shell::session::{RemoteSession, ShellSession};
 use crate::subsystem::{ContextOwner, KernelContext, Machine, PhaseView};
 use alloc::boxed::Box;
@@ -90,7 +91,9 @@ impl Kernel {
             (session, attachment)
         });
         let sessions = sessions.collect();
-        let mut cx = KernelContext::new(Box::new(machine), REGISTRY);
+        let mut cx = KernelContext::new(Box::new(machine), REGISTRY, || {
+            catalog::commands().collect()
+        });
         cx.tick.phases = PHASES.map(|(name, budget)| PhaseView {
             name,
             budget,

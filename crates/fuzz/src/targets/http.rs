@@ -2,6 +2,7 @@
 
 use crate::{Harness, accepted, messages, text};
 use rayos_base::span::TraceContext;
+use rayos_editor::parse::{ParsedLine, TokenBuffer};
 use rayos_http::{ChunkedDecoder, Url, client, find_head_end, parse_head, websocket};
 use rayos_kernel::api::line;
 use rayos_kernel::workloads::containers::handler::cgi;
@@ -33,7 +34,17 @@ pub const HARNESSES: &[(&str, Harness)] = &[
 fn request(input: &[u8]) -> Option<()> {
     let (bytes, body) = input.split_at(find_head_end(input, 0).ok()??);
     let head = parse_head(bytes).ok()?;
-    accepted(line::build(head.path.trim_start_matches('/'), body));
+    if let Ok(line) = line::build(head.path.trim_start_matches('/'), head.query, body)
+        && let Ok(parsed) = ParsedLine::parse(&line, &mut TokenBuffer::default())
+    {
+        // No request can smuggle in a second command or a filter.
+        assert_eq!(parsed.commands().len(), 1);
+        assert!(
+            parsed
+                .commands()
+                .all(|it| it.filters.is_empty() && it.format.is_none())
+        );
+    }
     accepted(cgi::request_variables(&head, bytes, None))
 }
 

@@ -1,9 +1,13 @@
-//! Builds a command line from the path and the body of a request.
+//! Builds a command line from the path, body and query of a request.
 //!
 //! Each word is quoted as a whole, so that no character in it can start another word, a filter or a command.
 
+use alloc::format;
 use rayos_base::fixed::Text;
 use rayos_base::limits::LINE_MAX;
+
+/// The query parameter that appends a word. All others are options.
+pub(super) const ARGUMENT_PARAMETER: &str = "arg";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ApiLineError {
@@ -12,36 +16,72 @@ pub enum ApiLineError {
     NotText,
     ControlCharacter,
     TooLong,
+    Query,
 }
 
 impl ApiLineError {
     pub const fn message(self) -> &'static str {
         match self {
-            Self::Escape => "a percent sign in the path must be followed by two hexadecimal digits",
+            Self::Escape => "a percent sign in the URL must be followed by two hexadecimal digits",
             Self::NotText => "the arguments are not UTF-8 text",
             Self::ControlCharacter => "an argument contains a control character",
             Self::TooLong => "the command is too long",
+            Self::Query => "a query parameter must be arg=WORD or OPTION=VALUE",
         }
     }
 }
 
 pub type ApiCommandLine = Text<LINE_MAX>;
 
-/// Builds the command from a path such as `net/ping/10.0.2.2`; each line of the body adds an argument.
-pub fn build(path: &str, body: &[u8]) -> Result<ApiCommandLine, ApiLineError> {
+/// Builds the command from a path such as `net/ping/10.0.2.2`; each line of the body adds an argument, and so
+/// does the query.
+pub fn build(path: &str, query: Option<&str>, body: &[u8]) -> Result<ApiCommandLine, ApiLineError> {
     let mut line = ApiCommandLine::new();
     let path = path.strip_suffix('/').unwrap_or(path);
     for part in path.split('/') {
-        let mut bytes = [0; LINE_MAX];
-        let length = percent_decode(part, &mut bytes)?;
-        let word = core::str::from_utf8(&bytes[..length]).map_err(|_| ApiLineError::NotText)?;
-        add_word(&mut line, word)?;
+        add_encoded_word(&mut line, part)?;
     }
     let body = core::str::from_utf8(body).map_err(|_| ApiLineError::NotText)?;
     for word in body.lines() {
         add_word(&mut line, word)?;
     }
+    if let Some(query) = query {
+        add_query(&mut line, &query.replace('+', " "))?;
+    }
     Ok(line)
+}
+
+/// Clients send parameters in any order, so options go after the arguments, but before `--`, which ends the options.
+fn add_query(line: &mut ApiCommandLine, query: &str) -> Result<(), ApiLineError> {
+    let pairs = query.split_terminator('&').map(|it| it.split_once('='));
+    let arguments = pairs
+        .clone()
+        .flatten()
+        .filter(|(name, _)| *name == ARGUMENT_PARAMETER);
+    let mut words = arguments.map(|(_, word)| word).peekable();
+    while let Some(word) = words.next_if(|word| *word != "--") {
+        add_encoded_word(line, word)?;
+    }
+    for pair in pairs {
+        match pair {
+            None | Some(("", _)) => return Err(ApiLineError::Query),
+            Some((ARGUMENT_PARAMETER, _) | (_, "false")) => {}
+            Some((name, value)) => {
+                add_encoded_word(line, &format!("--{name}"))?;
+                if value != "true" {
+                    add_encoded_word(line, value)?;
+                }
+            }
+        }
+    }
+    words.try_for_each(|word| add_encoded_word(line, word))
+}
+
+fn add_encoded_word(line: &mut ApiCommandLine, encoded: &str) -> Result<(), ApiLineError> {
+    let mut bytes = [0; LINE_MAX];
+    let length = percent_decode(encoded, &mut bytes)?;
+    let word = core::str::from_utf8(&bytes[..length]).map_err(|_| ApiLineError::NotText)?;
+    add_word(line, word)
 }
 
 /// Percent-decodes `part` (RFC 3986, 2.1) and returns the decoded length.
@@ -98,10 +138,11 @@ fn is_plain(word: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ApiLineError::{ControlCharacter, Escape, NotText, TooLong};
+    use ApiLineError::{ControlCharacter, Escape, NotText, Query, TooLong};
 
-    fn line(path: &str, body: &str) -> Result<std::string::String, ApiLineError> {
-        build(path, body.as_bytes()).map(|line| line.trim_end().into())
+    fn line(target: &str, body: &str) -> Result<std::string::String, ApiLineError> {
+        let (path, query) = target.split_once('?').unzip();
+        build(path.unwrap_or(target), query, body.as_bytes()).map(|line| line.trim_end().into())
     }
 
     #[test]
@@ -125,6 +166,27 @@ mod tests {
             Ok("echo '' x '--json' '|limit 1'".into())
         );
         assert_eq!(line("", ""), Ok("''".into()));
+    }
+
+    #[test]
+    fn a_query_adds_arguments_and_options() {
+        for (target, body, expected) in [
+            ("a?", "", "a"),
+            (
+                "a?arg=c+d&arg=%2B&arg=&arg=false",
+                "b",
+                "a b 'c d' + '' false",
+            ),
+            ("a?size=1G&arg=b&env=X=1", "", "a b '--size' 1G '--env' X=1"),
+            ("a?force=true&all=false", "", "a '--force'"),
+            ("a?arg=b&arg=--&arg=c&n=1", "", "a b '--n' 1 '--' c"),
+            ("a?%3Breboot=|b", "", "a '--;reboot' '|b'"),
+        ] {
+            assert_eq!(line(target, body), Ok(expected.into()));
+        }
+        assert_eq!(line("a?force", ""), Err(Query));
+        assert_eq!(line("a?=b", ""), Err(Query));
+        assert_eq!(line("a?b%0a=c", ""), Err(ControlCharacter));
     }
 
     #[test]

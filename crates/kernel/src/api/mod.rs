@@ -9,6 +9,7 @@ mod credentials;
 pub mod limits;
 pub mod line;
 mod live;
+mod openapi;
 mod origin;
 mod page;
 mod route;

@@ -25,6 +25,7 @@ pub(super) enum ApiRoute<'a> {
     Live,
     /// A WebSocket for commands.
     Terminal,
+    OpenApi,
     /// `*`: the server as a whole.
     Server,
     NotFound,
@@ -61,6 +62,7 @@ pub(super) fn find<'a>(
         },
         None if path == "/live" => ApiRoute::Live,
         None if path == "/terminal" => ApiRoute::Terminal,
+        None if path == "/openapi.json" => ApiRoute::OpenApi,
         None if path == "*" => ApiRoute::Server,
         None => ApiRoute::NotFound,
     }

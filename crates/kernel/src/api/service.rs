@@ -5,6 +5,7 @@
 use super::credentials::{ApiAccess, ApiAuthError, Credentials};
 use super::line::{self, ApiCommandLine};
 use super::live::LiveViews;
+use super::openapi;
 use super::origin::{self, OriginError};
 use super::route::{self, ApiRoute};
 use super::terminal::{FIRST_TERMINAL_JOB, WebTerminals};
@@ -13,8 +14,9 @@ use super::worker::{ApiWorker, WorkerOutcome};
 use crate::api::limits::{API_DENIALS_MAX, API_WORKERS_MAX};
 use crate::certificates::Certificates;
 use crate::config::HostNames;
-use crate::subsystem::{self, OCTET_STREAM};
+use crate::subsystem::{self, CatalogFn, OCTET_STREAM};
 use crate::workloads::containers::{MANIFEST_MEDIA_TYPE, SECRET_BYTES_MAX};
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use core::net::IpAddr;
@@ -94,6 +96,7 @@ pub struct Api {
     retry_at: Option<Instant>,
     /// Routes registered by subsystems.
     pages: Vec<&'static subsystem::CommandRoute>,
+    pub(super) catalog: Option<CatalogFn>,
     pub(super) workers: Vec<ApiWorker>,
     pub live: LiveViews,
     pub(super) terminals: WebTerminals,
@@ -289,8 +292,8 @@ impl Api {
             ApiAccess::Write
         };
         let caller = self.check_credentials(now, request, access)?;
-        if request.head.query.is_some() {
-            let message = "no query is expected; arguments are parts of the path";
+        if request.head.query.is_some() && !request.head.path.starts_with(route::COMMANDS_PATH) {
+            let message = "only commands below /api/v1/ take a query";
             return Err(reject(StatusCode::BAD_REQUEST, message));
         }
         Ok(Caller {
@@ -302,9 +305,24 @@ impl Api {
 
     fn command(&mut self, now: Instant, path: &str, request: &HttpRequest<'_>) -> ApiResult {
         let caller = self.caller_of(now, request)?;
+        // The response would repeat a misplaced token. No command that only reads has the option `--token`.
+        let mut parameters = request.head.query.unwrap_or_default().split('&');
+        if !caller.may_change && parameters.any(|it| it.starts_with("token=")) {
+            return Err(reject(StatusCode::BAD_REQUEST, TOKEN_MISSING));
+        }
         // The body of a GET is ignored (RFC 9110, 9.3.1).
         let body = if caller.may_change { request.body } else { &[] };
-        Ok(self.start_command(now, &line::build(path, body)?, caller, JSON_CONTENT_TYPE))
+        let line = line::build(path, request.head.query, body)?;
+        Ok(self.start_command(now, &line, caller, JSON_CONTENT_TYPE))
+    }
+
+    fn serve_openapi(&mut self, now: Instant, request: &HttpRequest<'_>) -> ApiResult {
+        self.caller_of(now, request)?;
+        let free = self.workers.iter().position(ApiWorker::is_free);
+        let index = free.ok_or(HttpAction::Wait)?;
+        let commands = self.catalog.map_or_else(Vec::new, |catalog| catalog());
+        self.workers[index].start_document(now, Box::new(openapi::document(commands)));
+        Ok(HttpAction::Job(index))
     }
 
     fn watch(&mut self, now: Instant, request: &HttpRequest<'_>) -> ApiResult {
@@ -395,6 +413,7 @@ impl Api {
             ApiRoute::Registry(path) => return self.serve_image(now, path, request),
             ApiRoute::Live => return self.watch(now, request),
             ApiRoute::Terminal => return self.start_terminal(now, request),
+            ApiRoute::OpenApi => return self.serve_openapi(now, request),
             ApiRoute::Server => {
                 HttpResponse::error(StatusCode::BAD_REQUEST, "only OPTIONS can be used with *")
             }
@@ -434,7 +453,7 @@ impl Api {
         let Some(index) = free.filter(|_| uploads + 1 < self.workers.len()) else {
             return Err(HttpAction::Wait);
         };
-        let line = line::build(&path, &[])?;
+        let line = line::build(&path, request.head.query, &[])?;
         // Do not buffer an unauthorised upload. The command still runs, so that the gate denies and records the
         // attempt.
         let is_buffered =
@@ -461,7 +480,7 @@ impl Api {
         {
             return Err(HttpAction::Wait);
         }
-        let line = line::build("containers/serve", path.as_bytes())?;
+        let line = line::build("containers/serve", None, path.as_bytes())?;
         let reply = self.start_command(now, &line, caller, JSON_CONTENT_TYPE);
         if let HttpAction::Job(index) = reply {
             self.workers[index].awaited_path = Some(path.into());

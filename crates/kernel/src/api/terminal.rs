@@ -272,7 +272,7 @@ impl Terminal {
             return Ok(());
         }
         let path = core::str::from_utf8(&message).map_err(|_| CloseCode::ProtocolError)?;
-        match line::build(path, &[]) {
+        match line::build(path, None, &[]) {
             Ok(line) => self.line = Some(line),
             Err(bad) => {
                 let error = HttpResponse::error(StatusCode::BAD_REQUEST, bad.message());

@@ -64,6 +64,7 @@ impl Web {
             config.hosts.clone(),
             routes,
         );
+        api.catalog = Some(cx.catalog);
         api.file_bytes_max = Containers::program_bytes_max(cx);
         Self {
             server: HttpServer::new(&PORTS),
@@ -141,6 +142,7 @@ impl Subsystem for Web {
             self.api.on_file_read(&path, bytes);
         }
         for worker in &mut self.api.workers {
+            worker.generate_document();
             if let Some(path) = worker.awaited_public_path()
                 && let Poll::Ready(file) = Certificates::poll_public_file(cx, path)
             {

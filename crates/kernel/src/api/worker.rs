@@ -32,6 +32,8 @@ const LINGER_TIME: Duration = Duration::from_millis(200);
 const PUBLIC_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of buffered bytes at which sending starts, even though the response is incomplete.
 const STREAM_BYTES: usize = API_ANSWER_BYTES / 2;
+/// How much of a document one step generates, so that ticks stay short.
+const DOCUMENT_STEP_BYTES: usize = 2048;
 
 /// Position in the session's framed output.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,6 +73,8 @@ pub(super) struct ApiWorker {
     attached: Option<(&'static str, VecDeque<u8>)>,
     /// The path of a file that is served without a command and without a token.
     pub public_path: Option<Box<str>>,
+    /// The rest of a JSON document that is served without a command.
+    document: Option<Box<dyn Iterator<Item = u8>>>,
     frame_state: FrameState,
     response: Box<Queue<u8, API_ANSWER_BYTES>>,
     end: Option<WorkerOutcome>,
@@ -98,6 +102,7 @@ impl ApiWorker {
             awaited_path: None,
             attached: None,
             public_path: None,
+            document: None,
             frame_state: FrameState::Outside,
             response: Box::default(),
             end: None,
@@ -190,6 +195,28 @@ impl ApiWorker {
         ));
     }
 
+    pub(super) fn start_document(&mut self, now: Instant, document: Box<dyn Iterator<Item = u8>>) {
+        (self.document, self.content_type, self.end) = (Some(document), JSON_CONTENT_TYPE, None);
+        self.busy_until = Some(now + COMMAND_TIMEOUT);
+    }
+
+    fn can_generate(&self) -> bool {
+        self.document.is_some()
+            && self.end.is_none()
+            && self.response.free_space() >= DOCUMENT_STEP_BYTES
+    }
+
+    pub(super) fn generate_document(&mut self) {
+        if self.can_generate()
+            && let Some(document) = &mut self.document
+        {
+            let bytes = Vec::from_iter(document.take(DOCUMENT_STEP_BYTES));
+            if self.response.push_partial(&bytes) < DOCUMENT_STEP_BYTES {
+                self.end = Some(WorkerOutcome::Verdict(Verdict::Succeeded));
+            }
+        }
+    }
+
     fn attachment(&self) -> Option<(&'static str, &[u8])> {
         let (content_type, file) = self.attached.as_ref()?;
         // The deque only shrinks from the front, so it stays contiguous.
@@ -243,7 +270,7 @@ impl ApiWorker {
         (self.file, self.file_left, self.upload) = (Vec::new(), 0, None);
         self.response.clear();
         (self.awaited_path, self.attached) = (None, None);
-        self.public_path = None;
+        (self.public_path, self.document) = (None, None);
         self.released = Some(now);
         was_running
     }
@@ -277,7 +304,10 @@ impl ApiWorker {
     }
 
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        if self.is_resetting || (self.is_busy() && self.unread > 0 && self.file_left == 0) {
+        if self.is_resetting
+            || self.can_generate()
+            || (self.is_busy() && self.unread > 0 && self.file_left == 0)
+        {
             return Some(now);
         }
         if self.awaited_public_path().is_some() {

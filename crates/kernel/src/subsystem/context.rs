@@ -52,6 +52,9 @@ const POWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many times to try seeding the RNG after device start-up. Each try measures jitter for a few ms.
 const SEED_ATTEMPTS: u32 = 100;
 
+/// Lists all commands. The shell, which is on a higher layer, merges their tables on the first call.
+pub type CatalogFn = fn() -> Vec<&'static super::Command>;
+
 pub struct KernelContext {
     pub machine: Box<dyn Machine>,
     pub rng: SystemRng,
@@ -74,6 +77,7 @@ pub struct KernelContext {
     pub polls_at: Option<Instant>,
     /// Remote sessions waiting to be started.
     pub logins: Vec<Login>,
+    pub catalog: CatalogFn,
     pub(super) background: Vec<(Task, Sender<Result<(), Failure>>)>,
     pub(super) collection_stats: Cell<CollectionStats>,
     registry: &'static [SubsystemEntry],
@@ -95,7 +99,11 @@ struct Slot {
 
 impl KernelContext {
     /// Creates the subsystems in registry order; each can use the earlier ones.
-    pub fn new(mut machine: Box<dyn Machine>, registry: &'static [SubsystemEntry]) -> Box<Self> {
+    pub fn new(
+        mut machine: Box<dyn Machine>,
+        registry: &'static [SubsystemEntry],
+        catalog: CatalogFn,
+    ) -> Box<Self> {
         let mut cx = Box::new(Self {
             rng: wait_for_entropy(&mut *machine),
             // A standalone machine is node 1.
@@ -112,6 +120,7 @@ impl KernelContext {
             is_unsaved: false,
             polls_at: None,
             logins: Vec::new(),
+            catalog,
             background: Vec::new(),
             collection_stats: Cell::default(),
             registry,

@@ -2,5 +2,6 @@
 
 mod http;
 pub mod lab;
+mod openapi;
 mod ssh;
 pub mod ssh_logins;

@@ -72,6 +72,9 @@ fn each_way_to_fail_has_its_status() {
         ("GET /api/v1/poweroff", 405),
         ("GET /api/v1/a%0ab", 400),
         ("GET /api/v1/a?b", 400),
+        ("GET /api/v1/mem?arg=1", 400),
+        ("GET /api/v1/mem?arg=status", 200),
+        ("GET /numbers?arg=1", 400),
         ("GET /api/v2/a", 404),
         ("GET /api/v1x", 404),
         ("DELETE /api/v1/mem", 405),
@@ -101,7 +104,14 @@ fn each_way_to_fail_has_its_status() {
 fn no_address_replaces_the_token() {
     let mut rig = Rig::with_access("correct-horse", false, |_, _| None);
     for from in ["127.0.0.1", "::1", "10.0.2.2", "fec0::2", "192.0.2.7"] {
-        for path in ["/api/v1/mem", "/numbers", "/metrics", "/live", "/v2/a"] {
+        for path in [
+            "/api/v1/mem",
+            "/numbers",
+            "/metrics",
+            "/live",
+            "/v2/a",
+            "/openapi.json",
+        ] {
             let response = rig.send_from(from.parse().unwrap(), &format!("GET {path}"), "", "");
             assert_eq!(status(&response), 401, "{from} {path}");
         }
