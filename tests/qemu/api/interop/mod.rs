@@ -1,3 +1,4 @@
-//! Tests of the SSH server with the OpenSSH client.
+//! Tests of the HTTP API and the SSH server with stock clients.
 
+mod openapi;
 mod ssh;
