@@ -36,6 +36,6 @@ call(run_command, "kv", body=file(b"set\npin\nhunter2"))
 assert "hunter2" in str(call(kv_get, "pin").report)
 call(upload_secret, "password", body=file(b"hunter2"))
 assert "alice" in str(call(run_command_with_file, "config", arg=["diff", "-"], body=file(b'version = 1\n[user.alice]\nrole = "reader"\n')).report)
-assert len(call(audit_tail, arg=[2]).report[0].rows) == 2
+assert len(call(audit_tail, count=2).report[0].rows) == 2
 assert "100" in call(trace_sampling, 101, status=400).error
 call(mem_status, token="wrong-token", status=401)

@@ -17,7 +17,7 @@ use rayos_base::limits::TENANTS_MAX;
 /// The document without the commands. Its last member is `paths`, which they extend.
 const BASE: &str = include_str!("openapi.json");
 
-const NEED_A_CONSOLE: &[&str] = &["watch", "edit", "run", "vm console"];
+const NEED_A_CONSOLE: &[&str] = &["watch", "edit", "run", "tour", "vm console"];
 /// These commands implement `/images/`, `/secrets/` and `/v2/`.
 const HAVE_OWN_PATH: &[&str] = &[
     "containers receive",
@@ -81,11 +81,32 @@ fn path_item(command: &Command, action: &Action) -> String {
     )
 }
 
-/// Maps arguments to parameters, and appends the required ones to `path`.
+/// Maps arguments to parameters, and appends the required positional ones to `path`.
 fn parameters(arguments: &[Argument], path: &mut String) -> Vec<String> {
     let (mut parameters, mut optional) = (Vec::new(), Vec::new());
     for argument in arguments {
-        if argument.is_required {
+        if let ArgumentKind::Options(table) = argument.kind {
+            for option in table() {
+                // Any option with a value may be repeated.
+                let schema = match option.value_name() {
+                    Some(_) => r#""type":"array","items":{"type":"string"}"#,
+                    None => r#""type":"boolean""#,
+                };
+                let schema = format!(
+                    r#"{{{schema},"description":{}}}"#,
+                    JsonString(option.summary)
+                );
+                parameters.push(parameter(&option.long_name()[2..], "query", false, &schema));
+            }
+            optional.push(argument);
+        } else if let Some(name) = argument.option.strip_prefix("--") {
+            parameters.push(parameter(
+                name,
+                "query",
+                argument.is_required,
+                &schema(argument.kind),
+            ));
+        } else if argument.is_required {
             let name = identifier(argument.name);
             *path += &format!("/{{{name}}}");
             parameters.push(parameter(&name, "path", true, &schema(argument.kind)));
@@ -129,6 +150,7 @@ fn schema(kind: ArgumentKind) -> String {
         }
         ArgumentKind::Number { min, max } => integer(min, max),
         ArgumentKind::Tenant { min } => integer(min as u64, TENANTS_MAX as u64 - 1),
+        ArgumentKind::Flag => r#"{"type":"boolean"}"#.into(),
         _ => r#"{"type":"string"}"#.into(),
     }
 }

@@ -14,18 +14,15 @@ const BYTES: ArgumentKind = ArgumentKind::Number {
     max: CLUSTER_MESSAGE_BYTES_MAX as u64,
 };
 
-pub(super) const COMMANDS: CommandTable = &[command(
-    Group::Cluster,
+pub(super) const COMMANDS: CommandTable = &[extend_command(
     "cluster",
-    "list, add, drain and remove nodes",
-    "To replace a dead node: cluster remove NODE, then cluster add, and type what it prints on the new machine, after storage format.",
     actions! {
         "status" [] "show this node and what it ignored", READ_ONLY, read_only(status);
         "peers" [] "show the other nodes with their round trips and messages", READ_ONLY, read_only(peers);
         "ping" [required("NODE", NODE), optional("BYTES", BYTES).named("--size")] "send a message to a node and measure the round trip",
             NET, mutating(ping);
     },
-).with_examples(&["cluster nodes", "cluster drain 3", "cluster remove 3"])];
+)];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let cluster = cx.get::<Cluster>();

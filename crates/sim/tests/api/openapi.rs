@@ -17,6 +17,7 @@ const LEFT_OUT: &[&str] = &[
     "watch",
     "edit",
     "run",
+    "tour",
     "vm console",
     "containers receive",
     "containers secrets receive",
@@ -48,10 +49,12 @@ fn every_action_that_works_over_http_is_one_operation() {
             let mut names = BTreeSet::new();
             for parameter in operation["parameters"].as_array().unwrap() {
                 let name = parameter["name"].as_str().unwrap();
-                assert!(names.insert(name), "{path} has {name} twice");
-                assert_eq!(
-                    parameter["in"] == "path",
-                    path.contains(&format!("{{{name}}}")),
+                assert!(
+                    names.insert((name, parameter["in"].as_str())),
+                    "{path} has {name} twice"
+                );
+                assert!(
+                    parameter["in"] != "path" || path.contains(&format!("{{{name}}}")),
                     "{path}"
                 );
             }

@@ -68,7 +68,7 @@ fn the_greeting_says_once_what_is_wrong_and_then_comes_the_prompt() {
     let rig = Rig::new("speed=9");
     assert_eq!(
         rig.text(SERIAL),
-        "RayOS 0.1.0 (simulated)\nconfiguration: speed=9: unknown key\nrayos>"
+        "RayOS 0.1.0 (simulated)\nconfiguration: speed=9: unknown key\nType status, tour or help to get started.\nrayos>"
     );
     assert!(rig.is_at_prompt(SERIAL) && rig.is_at_prompt(SCREEN));
 }

@@ -13,7 +13,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "show the free space for files, volumes and the store",
     "Reclaimed is what belonged to no file, as power cuts leave it, and was freed since the boot.",
     &[sole_action(&[], DISK_READ, mutating(run))],
-)];
+)
+.with_examples(&["df"])];
 
 fn run(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let request = file_request("", FileAction::CountFree)?;

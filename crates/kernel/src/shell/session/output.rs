@@ -261,6 +261,7 @@ pub(super) fn print_banner(boot: &BootView, output: &mut SessionOutput) {
         let more = boot.config.problems_dropped;
         let _ = writeln!(output, "configuration: {more} more problems");
     }
+    let _ = writeln!(output, "Type status, tour or help to get started.");
 }
 
 /// A cursor over the warnings and errors in the kernel log. `seen` is the number of the next record to check.

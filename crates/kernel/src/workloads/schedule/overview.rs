@@ -27,13 +27,16 @@ pub(super) const COMMANDS: CommandTable = &[
         "list containers and virtual machines",
         "Lists the replicas of services on all nodes, and this node's own containers and virtual machines.",
         &[sole_action(&[], READ_ONLY, read_only(list_workloads))],
-    ),
-    extend_command(
-        "cluster",
+    ).with_examples(&["ps | where node=1"]),
+    command(
+    Group::Cluster,
+    "cluster",
+    "list, add, drain and remove nodes",
+    "To replace a dead node: cluster remove NODE, then cluster add, and type what it prints on the new machine, after storage format.",
         actions! {
             "nodes" [] "list all nodes with their state, role and workloads", READ_ONLY, read_only(list_nodes);
         },
-    ),
+    ).with_examples(&["cluster nodes", "cluster drain 3", "cluster remove 3"]),
 ];
 
 pub(crate) struct ClusterOverview {

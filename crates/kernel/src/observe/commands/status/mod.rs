@@ -30,7 +30,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         READ_ONLY,
         read_only(run),
     )],
-)];
+).with_examples(&["status", "status problems"])];
 
 /// The columns that are left for a value on a narrow console.
 const VALUE_WIDTH: usize = 60 - "workloads  ".len();
