@@ -32,5 +32,6 @@ pub mod limits;
 pub mod line;
 pub mod pager;
 pub mod parse;
+pub mod plain_text;
 pub mod render;
 pub mod text_editor;

@@ -5,6 +5,7 @@ use rayos_base::time::Instant;
 use rayos_config::ConfigFile;
 use rayos_editor::keys::KeyDecoder;
 use rayos_editor::parse::{ParsedLine, TokenBuffer};
+use rayos_editor::plain_text::PlainTextFilter;
 use rayos_kernel::api::agent::{AGENT_REQUEST_BYTES_MAX, GuestAgent};
 use rayos_kernel::boot::cloud;
 use rayos_kernel::config::{Config, alert_rule};
@@ -50,6 +51,15 @@ pub const HARNESSES: &[(&str, Harness)] = &[
                 .commands()
                 .last(),
         )
+    }),
+    ("program-output", |it| {
+        let mut plain = PlainTextFilter::default();
+        for chunk in messages(it) {
+            let text = plain.filter(chunk);
+            assert!(text.len() <= chunk.len() * PlainTextFilter::EXPANSION_MAX);
+            assert!(text.chars().all(|it| it == '\n' || !it.is_control()));
+        }
+        Some(())
     }),
     ("backup-key", |it| {
         let mut keys = rayos_backup::KeyFile::default();

@@ -20,6 +20,7 @@ use alloc::vec::Vec;
 use rayos_base::fixed::{Queue, Text};
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
+use rayos_editor::plain_text::PlainTextFilter;
 use rayos_wasi::Mount;
 
 /// The initial delay before a restart. It doubles each time that the program ends soon after starting.
@@ -452,7 +453,7 @@ impl StdoutBuffer {
             .map_or(0, |(back, _)| self.total - back as u64)
     }
 
-    /// Visits the last `count` lines. Invalid UTF-8 becomes replacement characters.
+    /// Visits the last `count` lines, as plain text. Invalid UTF-8 becomes replacement characters.
     pub fn visit_lines(&self, count: usize, mut visit: impl FnMut(&str)) {
         let is_truncated = self.total > self.bytes.len() as u64;
         let bytes: Vec<u8> = self.bytes.iter().copied().collect();
@@ -463,7 +464,21 @@ impl StdoutBuffer {
         let whole = all.skip(is_first_left_out.into());
         let lines = whole.clone().count();
         for line in whole.skip(lines.saturating_sub(count)) {
-            visit(&String::from_utf8_lossy(line));
+            let line = String::from_utf8_lossy(line);
+            visit(&PlainTextFilter::default().filter(line.as_bytes()));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_lines_have_no_escape_sequences() {
+        let (mut output, mut lines) = (StdoutBuffer::default(), Vec::new());
+        output.append(b"[\x1b[32m OK \x1b[0m] up\r\n\xff\n");
+        output.visit_lines(2, |line| lines.push(String::from(line)));
+        assert_eq!(lines, ["[ OK ] up", "\u{fffd}"]);
     }
 }

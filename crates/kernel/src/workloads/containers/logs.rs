@@ -4,8 +4,8 @@ use super::Containers;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 use rayos_base::report::Report;
+use rayos_editor::plain_text::PlainTextFilter;
 
 const CTRL_C: u8 = 0x03;
 const DEFAULT_LINES: usize = 20;
@@ -40,6 +40,7 @@ fn logs(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
         return Ok(CommandOutcome::Attach(Box::new(Follower {
             name: container.settings.name.clone(),
             offset: lines.map_or(0, |lines| output.tail_offset(lines)),
+            plain: PlainTextFilter::default(),
         })));
     }
     let mut text = report.text("");
@@ -53,6 +54,7 @@ struct Follower {
     name: Name,
     /// Offset of the next output byte to show.
     offset: u64,
+    plain: PlainTextFilter,
 }
 
 impl Terminal for Follower {
@@ -63,27 +65,13 @@ impl Terminal for Follower {
         capacity: usize,
     ) -> Option<TerminalOutput> {
         let container = cx.get_mut::<Containers>().table.find(&self.name).ok()?;
-        // Read only half the capacity, because any byte may be a newline, which expands to two bytes.
-        let output = container.stdout.read_from(&mut self.offset, capacity / 2);
-        let is_over = !container.state.is_alive() && output.is_empty() && capacity > 1;
+        let count = capacity / PlainTextFilter::EXPANSION_MAX;
+        let output = container.stdout.read_from(&mut self.offset, count);
+        let is_over = !container.state.is_alive() && output.is_empty() && count > 0;
         let is_leaving = is_over || keys.contains(&CTRL_C);
         (!is_leaving).then(|| TerminalOutput {
             consumed: keys.len(),
-            output: for_terminal(&output),
+            output: self.plain.filter(&output).replace('\n', "\r\n").into(),
         })
     }
-}
-
-/// Strips control characters, so that a program cannot move the cursor and impersonate the shell.
-fn for_terminal(output: &[u8]) -> Vec<u8> {
-    let mut shown = Vec::with_capacity(output.len());
-    for byte in output {
-        match byte {
-            b'\n' => shown.extend(b"\r\n"),
-            b'\t' => shown.push(b'\t'),
-            byte if byte.is_ascii_control() => {}
-            byte => shown.push(*byte),
-        }
-    }
-    shown
 }

@@ -212,7 +212,7 @@ fn logs(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     let guest = cx.get::<Guests>().get(name_argument(call))?;
     let mut text = report.text("");
     guest.console_log.visit_lines(lines, |line| {
-        text.line(line.trim_end_matches('\r'));
+        text.line(line);
     });
     Ok(())
 }
