@@ -5,6 +5,7 @@ use alloc::format;
 use wasmparser::BinaryReader;
 
 const HEADER: &[u8] = b"\0asm\x01\0\0\0";
+const TRUNCATED: &str = "the WebAssembly module is truncated or damaged; copy it again";
 const DATA: u8 = 11;
 /// A module may exceed the limit on data segments if its file has at least this many bytes per segment. Go programs
 /// need this exception, because they can have 100,000 segments.
@@ -24,12 +25,14 @@ const COUNT_LIMITS: [(u8, u32, &str); 8] = [
 /// Rejects a module that declares too many items. The engine allocates memory for each item, and a few bytes are enough
 /// to declare millions.
 pub(super) fn check(bytes: &[u8]) -> Result<(), ProgramError> {
-    let rest = bytes.strip_prefix(HEADER);
-    let mut reader = BinaryReader::new(rest.ok_or("not a WebAssembly module")?, 0);
+    let rest = bytes
+        .strip_prefix(HEADER)
+        .ok_or_else(|| wrong_format(bytes))?;
+    let mut reader = BinaryReader::new(rest, 0);
     while let Ok(id) = &reader.read_u8() {
-        let size = reader.read_var_u32().map_err(|_| "a section has no size")?;
+        let size = reader.read_var_u32().map_err(|_| TRUNCATED)?;
         let section = reader.read_bytes(size as usize);
-        let section = section.map_err(|_| "a section is cut off")?;
+        let section = section.map_err(|_| TRUNCATED)?;
         if let Some((_, max, what)) = COUNT_LIMITS.iter().find(|(other, ..)| other == id)
             && let Ok(count) = BinaryReader::new(section, 0).read_var_u32()
             && count > *max
@@ -39,6 +42,19 @@ pub(super) fn check(bytes: &[u8]) -> Result<(), ProgramError> {
         }
     }
     Ok(())
+}
+
+const fn wrong_format(bytes: &[u8]) -> &'static str {
+    match bytes {
+        // The version is followed by the layer, which is 1 for a component.
+        [0, b'a', b's', b'm', _, _, 1, 0, ..] => {
+            "WebAssembly components (WASI 0.2 and later) are not supported; build the program for wasm32-wasip1"
+        }
+        [0x7f, b'E', b'L', b'F', ..] => {
+            "an ELF file, not a WebAssembly module; build the program for wasm32-wasip1, or run it in a virtual machine"
+        }
+        _ => "not a WebAssembly module; build the program for wasm32-wasip1",
+    }
 }
 
 #[cfg(test)]
@@ -55,6 +71,18 @@ mod tests {
         for cut in [&[3][..], &[3, 9, 1], &[3, 0x80]] {
             assert!(check(&module(cut)).is_err(), "{cut:?}");
         }
-        assert!(check(b"hello").is_err());
+    }
+
+    #[test]
+    fn other_formats_are_named_with_the_remedy() {
+        for (file, format) in [
+            (&b"\0asm\x0d\0\x01\0"[..], "WebAssembly components"),
+            (b"\x7fELF\x02", "an ELF file"),
+            (b"hello", "not a WebAssembly module"),
+        ] {
+            let error = check(file).expect_err("it is not a module");
+            assert!(error.starts_with(format), "{error}");
+            assert!(error.contains("wasm32-wasip1"), "{error}");
+        }
     }
 }
