@@ -324,9 +324,22 @@ pub enum FileError {
     /// The `FileId` is unknown, or its operation does not support this call.
     #[error("the file was given up")]
     NotOpen,
-    /// The contents exceed the reader's limit or the free memory.
-    #[error("the file is too large")]
-    TooLarge,
+    #[error("the file is too large; the limit is {0} bytes")]
+    TooLarge(usize),
+    #[error("not enough free memory to read the file; see mem")]
+    NoMemory,
+}
+
+/// Adds a chunk to a file that is read into memory, and that may have `max` bytes.
+pub fn append_chunk(contents: &mut Vec<u8>, chunk: &[u8], max: usize) -> Result<(), FileError> {
+    if contents.len() + chunk.len() > max {
+        return Err(FileError::TooLarge(max));
+    }
+    contents
+        .try_grow(chunk.len())
+        .or(Err(FileError::NoMemory))?;
+    contents.extend_from_slice(chunk);
+    Ok(())
 }
 
 impl From<FileError> for String {
@@ -405,11 +418,9 @@ impl FileTask {
                     Some(Err(error)) => break Err(error),
                     Some(Ok(chunk)) if chunk.is_empty() => return None,
                     Some(Ok(chunk)) => {
-                        let fits = contents.len() + chunk.len() <= *max;
-                        if !fits || contents.try_grow(chunk.len()).is_err() {
-                            break Err(FileError::TooLarge);
+                        if let Err(error) = append_chunk(contents, &chunk, *max) {
+                            break Err(error);
                         }
-                        contents.extend_from_slice(&chunk);
                     }
                 }
             },

@@ -22,7 +22,7 @@ mod partition;
 mod report;
 
 pub use client::{
-    FILE_COMMAND_TIMEOUT, FatMountError, FileAction, FileError, FileRequest, FileTask,
+    FILE_COMMAND_TIMEOUT, FatMountError, FileAction, FileError, FileRequest, FileTask, append_chunk,
 };
 pub use image::EmptyFatImage;
 

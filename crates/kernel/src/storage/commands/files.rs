@@ -6,7 +6,6 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::file_sink::FileSink;
-use rayos_base::heap::TryGrow;
 use rayos_base::oneshot::channel;
 use rayos_base::report::Report;
 use rayos_fat::files::{self, FileAction, FileRequest, Files};
@@ -213,28 +212,15 @@ pub(crate) async fn read_file(
     max: usize,
 ) -> Result<Vec<u8>, Failure> {
     let mut contents = Vec::new();
-    read_chunks(cx, path, &mut |chunk| {
-        let fits = contents.len() + chunk.len() <= max && contents.try_grow(chunk.len()).is_ok();
-        fits.then(|| contents.extend_from_slice(chunk))
+    stream_chunks(cx, path, async |_, chunk| {
+        files::append_chunk(&mut contents, chunk, max)
+            .map_err(|error| Failure::new(format_args!("{path}: {error}")))
     })
     .await?;
     Ok(contents)
 }
 
-/// Passes a file to `consume` in chunks. `consume` returns `None` if the file is too large.
-pub(crate) async fn read_chunks(
-    cx: &mut TaskContext,
-    path: &str,
-    consume: &mut dyn FnMut(&[u8]) -> Option<()>,
-) -> Result<(), Failure> {
-    let too_large = || Failure::new(format_args!("{path}: the file is too large"));
-    stream_chunks(cx, path, async |_, chunk| {
-        consume(chunk).ok_or_else(too_large)
-    })
-    .await
-}
-
-/// Like `read_chunks`, with an asynchronous callback.
+/// Passes a file to `consume` in chunks.
 pub(crate) async fn stream_chunks(
     cx: &mut TaskContext,
     path: &str,

@@ -74,3 +74,14 @@ fn a_service_from_an_export_gets_a_credential_on_blank_nodes() {
     new.exec_ok(2, "config apply all.toml");
     visit(&mut new, 1);
 }
+
+#[test]
+fn a_secret_that_is_too_large_is_refused_with_the_limit() {
+    let mut world = cluster();
+    world.put_file(2, "long", &[b'x'; 4097]).unwrap();
+    let refused = world.exec(2, "containers secrets create long long");
+    assert_contains(
+        &refused.text,
+        "long: the file is too large; the limit is 4096 bytes",
+    );
+}
