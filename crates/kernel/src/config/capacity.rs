@@ -4,9 +4,10 @@
 //! agree on them.
 
 use super::limits::{ROUTED_CONNECTIONS_MAX, TLS_BYTES_MAX};
-use super::values::parse_size;
 use core::ops::RangeInclusive;
 use rayos_base::limits::TCP_CONNECTIONS_MAX;
+use rayos_base::quantity::Quantity;
+use rayos_base::unit::Unit;
 use rayos_firewall::FlowLimits;
 use rayos_firewall::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
 use rayos_objects::S3_REQUESTS_MAX;
@@ -37,6 +38,18 @@ impl Capacity {
             Self::TenantFlows => FlowLimits::MIN.per_tenant..=FLOWS_TENANT_MAX,
             Self::RoutedConnections => 8192..=ROUTED_CONNECTIONS_MAX,
             Self::S3Requests => 16..=S3_REQUESTS_MAX,
+        }
+    }
+
+    /// Settings are parsed without a heap, so the text cannot be formatted.
+    const fn range_error(self) -> &'static str {
+        match self {
+            Self::TcpConnections => "must be from 256 to 49152",
+            Self::TlsBytes => "must be from 1M to 4G",
+            Self::Flows => "must be from 1024 to 64512",
+            Self::TenantFlows => "must be from 128 to 16384",
+            Self::RoutedConnections => "must be from 8192 to 65536",
+            Self::S3Requests => "must be from 16 to 256",
         }
     }
 
@@ -71,13 +84,10 @@ pub struct CapacitySettings([Option<usize>; Capacity::ALL.len()]);
 impl CapacitySettings {
     pub(super) fn set(&mut self, text: &str) -> Result<(), &'static str> {
         let (name, value) = text.split_once(':').ok_or("must be NAME:VALUE")?;
-        let capacity = Capacity::parse(name).ok_or("this limit is unknown or fixed")?;
-        let value = value.parse().or_else(|_| parse_size(value));
-        let value = value.or(Err("must be a number, or a size such as 64M"))? as usize;
-        if !capacity.range().contains(&value) {
-            return Err("outside the range of this limit");
-        }
-        self.0[capacity as usize] = Some(value);
+        let capacity =
+            Capacity::parse(name).ok_or("no such limit, or it cannot be set; see limits")?;
+        let value = parse_amount(value).filter(|it| capacity.range().contains(it));
+        self.0[capacity as usize] = Some(value.ok_or(capacity.range_error())?);
         Ok(())
     }
 
@@ -86,5 +96,34 @@ impl CapacitySettings {
         let default = capacity.default_for(memory).clamp(min, max);
         let affordable = capacity.affordable(memory).max(default);
         self.0[capacity as usize].map_or(default, |it| it.min(affordable))
+    }
+}
+
+fn parse_amount(text: &str) -> Option<usize> {
+    Some(Quantity::parse(text, Unit::Bytes)?.integer_part()? as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_out_of_range_is_refused_with_the_range() {
+        for capacity in Capacity::ALL {
+            let result = CapacitySettings::default().set(&std::format!("{}:0", capacity.name()));
+            let error = result.expect_err("no limit can be 0");
+            let (min, max) = capacity.range().into_inner();
+            assert!(
+                error.split(' ').filter_map(parse_amount).eq([min, max]),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_value_can_have_the_suffix_k() {
+        let mut settings = CapacitySettings::default();
+        assert_eq!(settings.set("TCP_CONNECTIONS_MAX:1K"), Ok(()));
+        assert_eq!(settings.value(Capacity::TcpConnections, 1 << 30), 1024);
     }
 }
