@@ -265,7 +265,7 @@ impl ContainerTable {
         found.ok_or(Self::UNKNOWN)
     }
 
-    fn get(&self, name: &str) -> Option<&Container> {
+    pub(super) fn get(&self, name: &str) -> Option<&Container> {
         self.listed().find(|it| it.settings.name == *name)
     }
 

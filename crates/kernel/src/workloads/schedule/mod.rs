@@ -15,6 +15,7 @@ pub mod migrator;
 mod moves;
 pub mod placement;
 pub mod planner;
+mod referral;
 mod resource;
 pub mod state;
 mod subsystem;

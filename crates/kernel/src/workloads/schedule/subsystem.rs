@@ -12,12 +12,14 @@ use super::state::{
     self, MigrationOutcome, NodeNumber, NodeReport, Plan, PlannedMigration, ScheduleReader,
     ScheduleState, address_of, port_of,
 };
-use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner};
+use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner, referral};
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, SystemResult, TableUpdate};
 use crate::net::directory::ServiceListings;
 use crate::net::network::Network;
-use crate::subsystem::{ConfigDisk, Failure, KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{
+    CommandRequest, ConfigDisk, Failure, KernelContext, Subsystem, SubsystemEntry,
+};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -432,6 +434,14 @@ impl Subsystem for Scheduler {
 
     fn is_idle(&self, _: &KernelContext) -> bool {
         !self.is_active && self.images.is_idle()
+    }
+
+    fn authorize(
+        &mut self,
+        cx: &mut KernelContext,
+        request: &CommandRequest<'_>,
+    ) -> Result<(), Failure> {
+        referral::refer(&self.state, cx, request).map_or(Ok(()), |error| Err(error.into()))
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

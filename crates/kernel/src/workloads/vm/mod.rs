@@ -114,6 +114,10 @@ pub struct Guests {
 impl Guests {
     const UNKNOWN: &str = "no virtual machine has that name; see vm list";
 
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.get(name).is_ok()
+    }
+
     fn get(&self, name: &str) -> Result<&Guest, &'static str> {
         self.all
             .iter()

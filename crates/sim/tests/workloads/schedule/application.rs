@@ -85,3 +85,37 @@ fn a_secret_that_is_too_large_is_refused_with_the_limit() {
         "long: the file is too large; the limit is 4096 bytes",
     );
 }
+
+#[test]
+fn commands_for_local_workloads_say_where_a_service_runs() {
+    let world = &mut cluster();
+    world.exec_ok(2, RUN);
+    world.exec_ok(2, "schedule vm guest kernel=vmlinuz mem=64");
+    visit(world, 1);
+    for (command, place, advice) in [
+        (
+            "containers logs -f app-1",
+            "app-1 runs on node 1",
+            "schedule logs app",
+        ),
+        (
+            "containers stop app",
+            "app-1 is on node 1",
+            "schedule scale app 0",
+        ),
+        (
+            "vm delete guest",
+            "guest is a service",
+            "schedule remove guest",
+        ),
+    ] {
+        let error = world.exec(2, command).text;
+        assert_contains(&error, place);
+        assert_contains(&error, advice);
+    }
+    world.exec_ok(0, "containers logs app-1");
+    // Other things may have the name of a service.
+    world.exec_ok(2, "containers secrets create app motto");
+    world.exec_ok(2, "containers create app.wasm");
+    world.exec_ok(2, "containers inspect app");
+}

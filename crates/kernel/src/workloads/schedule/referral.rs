@@ -1,0 +1,57 @@
+//! Says where a workload runs when `containers` or `vm` cannot find it here.
+
+use super::state::ScheduleState;
+use super::subsystem::node;
+use crate::subsystem::{CommandRequest, KernelContext};
+use crate::workloads::containers::Containers;
+use crate::workloads::vm::Guests;
+use alloc::format;
+use alloc::string::String;
+
+/// Returns the error for a command that names a service, or a replica on another node.
+pub(super) fn refer(
+    state: &ScheduleState,
+    cx: &KernelContext,
+    request: &CommandRequest<'_>,
+) -> Option<String> {
+    let name = missing_workload(cx, request)?;
+    let advice = |service: &str, is_machine: bool| match request.action.name {
+        "logs" if !is_machine => format!("schedule logs {service}"),
+        "stop" | "kill" => format!("schedule scale {service} 0"),
+        "remove" | "rm" | "delete" => format!("schedule remove {service}"),
+        "migrate" => format!("schedule migrate {name} NODE"),
+        _ => format!("schedule why {service}"),
+    };
+    if let Some(service) = state.desired.services.get(name) {
+        let example = state.plan.staying_replicas(name).next();
+        let example = example.map(|it| format!(" (replica {} is on node {})", it.name(), it.node));
+        return Some(format!(
+            "{name} is a service{}; use {}",
+            example.unwrap_or_default(),
+            advice(name, service.template.needs.is_machine())
+        ));
+    }
+    let mut remote = state.plan.replicas.iter().filter(|it| it.node != node(cx));
+    let replica = remote.find(|it| it.name() == name)?;
+    Some(format!(
+        "{name} runs on node {}; run this command there, or for its service: {}",
+        replica.node,
+        advice(&replica.service, replica.needs.is_machine())
+    ))
+}
+
+/// The name of the container or virtual machine that the command needs, if this node has none of that name.
+fn missing_workload<'a>(cx: &KernelContext, request: &CommandRequest<'a>) -> Option<&'a str> {
+    let action = request.action;
+    // An action of two words belongs to a collection, such as the secrets.
+    let needs_workload = action.arguments.first()?.name == "NAME"
+        && action.name != "create"
+        && !action.name.contains(' ');
+    let name = *request.arguments.iter().find(|it| !it.starts_with('-'))?;
+    let is_here = match request.command.name {
+        "containers" => cx.get::<Containers>().table.get(name).is_some(),
+        "vm" => cx.get::<Guests>().contains(name),
+        _ => return None,
+    };
+    (needs_workload && !is_here).then_some(name)
+}
