@@ -1,11 +1,11 @@
 //! Commands on volumes, from the shell.
 //!
-//! Limits: `VOLUME_ERRANDS_MAX` at the same time, a block of memory each.
+//! Limits: `VOLUME_COMMANDS_MAX` at the same time, a block of memory each.
 
 use crate::Volumes;
 use crate::changes::{ChangeId, VolumeChange};
 use crate::error::VolumeError;
-use crate::limits::VOLUME_ERRANDS_MAX;
+use crate::limits::VOLUME_COMMANDS_MAX;
 use crate::objects::{KeyListing, KeyOperation, KeyOutcome, VolumeKey};
 use crate::page::BLOCK_BYTES;
 use crate::request::{VolumeCaller, VolumeCompletion, VolumeOperation, VolumeRequest};
@@ -59,7 +59,7 @@ pub enum VolumeCommand {
 
 #[derive(Default)]
 pub(crate) struct VolumeCommands {
-    slots: Box<[Slot; VOLUME_ERRANDS_MAX]>,
+    slots: Box<[Slot; VOLUME_COMMANDS_MAX]>,
     high_water: usize,
     refused: u64,
     /// The slot of the command that has exclusive use of the object directory.
@@ -183,7 +183,7 @@ impl VolumeCommands {
 
     pub(crate) fn usage(&self) -> Usage {
         usage!(
-            VOLUME_ERRANDS_MAX, used: self.used(), high_water: self.high_water,
+            VOLUME_COMMANDS_MAX, used: self.used(), high_water: self.high_water,
             refused: self.refused
         )
     }
@@ -214,7 +214,7 @@ impl CompletedVolumeCommand {
 
 impl Volumes {
     pub fn can_start_command(&self) -> bool {
-        self.commands.used() < VOLUME_ERRANDS_MAX
+        self.commands.used() < VOLUME_COMMANDS_MAX
     }
 
     pub fn start_command(

@@ -38,5 +38,5 @@ limits! {
     /// Maximum length of an object's key, in bytes.
     VOLUME_KEY_MAX = 64;
     /// Maximum number of volume commands that can run at the same time.
-    VOLUME_ERRANDS_MAX = 8;
+    VOLUME_COMMANDS_MAX = 8;
 }

@@ -36,7 +36,6 @@ const HEADINGS: &[(&str, &str)] = &[
     ("fitting", "matching"),
     ("for_a_time", "temporary"),
     ("forgotten", "dropped"),
-    ("highest_bytes_per_s", "highest"),
     ("holds_now", "contents"),
     ("is_allowed", "allowed"),
     ("last_lie", "last_error"),
@@ -44,9 +43,7 @@ const HEADINGS: &[(&str, &str)] = &[
     ("lies", "protocol_errors"),
     ("lock_outs_refused", "lockouts_refused"),
     ("longest_ns", "max"),
-    ("lowest_bytes_per_s", "lowest"),
     ("mtu_bytes", "mtu"),
-    ("now_bytes_per_s", "now"),
     ("of_foreign_pages", "cross-origin"),
     ("on_its_way", "pending"),
     ("pushed_out", "evicted"),
@@ -58,7 +55,6 @@ const HEADINGS: &[(&str, &str)] = &[
     ("shortest_ns", "min"),
     ("shut_out", "rate_limited"),
     ("still_kept", "in_memory"),
-    ("value_bytes_per_s", "value"),
     ("with_findings", "failed"),
 ];
 
@@ -389,9 +385,10 @@ pub(crate) fn name_of_key(key: &str) -> &str {
     if let Some((_, heading)) = HEADINGS.iter().find(|(shipped, _)| *shipped == key) {
         return heading;
     }
-    let name = UNIT_SUFFIXES
-        .iter()
-        .find_map(|(suffix, _)| key.strip_suffix(suffix));
+    let mut suffixes = ["_bytes_per_s"]
+        .into_iter()
+        .chain(UNIT_SUFFIXES.iter().map(|it| it.0));
+    let name = suffixes.find_map(|suffix| key.strip_suffix(suffix));
     name.filter(|name| !name.is_empty()).unwrap_or(key)
 }
 
@@ -697,6 +694,7 @@ missing:
     fn a_heading_has_no_unit_and_no_underscores() {
         assert_eq!(std::format!("{}", Heading("heap_used_bytes")), "heap used");
         assert_eq!(std::format!("{}", Heading("packets_per_s")), "packets");
+        assert_eq!(std::format!("{}", Heading("rate_bytes_per_s")), "rate");
         assert_eq!(std::format!("{}", Heading("last_lie")), "last error");
     }
 }

@@ -4,9 +4,9 @@ limits! {
     /// The maximum number of disk reads that load generators can have in flight.
     LOAD_BUFFERS_MAX = 32;
     /// The maximum number of disk commands that run at the same time, one for each console.
-    DISK_ERRANDS_MAX = 4;
+    DISK_COMMANDS_MAX = 4;
     /// The maximum number of bytes that a disk command reads or writes. Eight sectors fill a screen.
-    DISK_ERRAND_BYTES = 4096;
+    DISK_COMMAND_BYTES = 4096;
     /// Maximum queue depth of a disk benchmark.
     MEASURE_DEPTH_MAX = 32;
     /// The maximum number of released DMA buffers kept for reuse. It is twice what all logs need.

@@ -1,11 +1,11 @@
 //! Runs raw disk commands; each ends when its disk request completes.
 //!
-//! Limits: `DISK_ERRANDS_MAX` at the same time, `DISK_ERRAND_BYTES` each.
+//! Limits: `DISK_COMMANDS_MAX` at the same time, `DISK_COMMAND_BYTES` each.
 //! Invariants: a buffer is owned by either the disk or its slot; a cancelled command keeps its slot until the disk has
 //! returned the buffer.
 
 use super::Storage;
-use crate::storage::limits::{DISK_ERRAND_BYTES, DISK_ERRANDS_MAX};
+use crate::storage::limits::{DISK_COMMAND_BYTES, DISK_COMMANDS_MAX};
 use crate::subsystem::TaskContext;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ use rayos_base::time::Instant;
 use rayos_block::{IoCompletion, IoError, IoMemory, IoRequest, SubmitIo};
 
 /// Maximum number of sectors that one command reads or writes.
-pub(crate) const SECTORS_MAX: u64 = (DISK_ERRAND_BYTES / SECTOR_BYTES) as u64;
+pub(crate) const SECTORS_MAX: u64 = (DISK_COMMAND_BYTES / SECTOR_BYTES) as u64;
 
 /// The bytes that were read or written, or the disk's error.
 pub(crate) type RawDiskResult = Result<Box<[u8]>, Failure>;
@@ -56,7 +56,7 @@ impl RawDiskRunner {
     pub const NO_MEMORY_MESSAGE: &str = "no memory for disk commands; give the machine more";
 
     pub fn new(memory: &mut dyn IoMemory) -> Self {
-        let buffers = (0..DISK_ERRANDS_MAX).filter_map(|_| memory.take_buffer(DISK_ERRAND_BYTES));
+        let buffers = (0..DISK_COMMANDS_MAX).filter_map(|_| memory.take_buffer(DISK_COMMAND_BYTES));
         let slots = buffers.map(|buffer| Slot {
             buffer: Some(buffer),
             running: None,
@@ -126,7 +126,7 @@ impl RawDiskRunner {
     pub fn usage(&self) -> Usage {
         let is_used = |slot: &&Slot| slot.running.is_some();
         usage!(
-            DISK_ERRANDS_MAX, used: self.slots.iter().filter(is_used).count(),
+            DISK_COMMANDS_MAX, used: self.slots.iter().filter(is_used).count(),
             high_water: self.high_water, refused: self.refused
         )
     }

@@ -6,7 +6,7 @@
 
 use crate::security::measured::log::KernelDigests;
 use crate::storage::Storage;
-use crate::storage::limits::DISK_ERRAND_BYTES;
+use crate::storage::limits::DISK_COMMAND_BYTES;
 use crate::storage::raw_runner::run_raw_request;
 use crate::subsystem::{KernelContext, TaskContext};
 use alloc::boxed::Box;
@@ -71,7 +71,7 @@ impl UpdateArea {
         self.flush(cx).await
     }
 
-    /// Writes at most `DISK_ERRAND_BYTES`, padding the last sector.
+    /// Writes at most `DISK_COMMAND_BYTES`, padding the last sector.
     pub(super) async fn write(
         self,
         cx: &mut TaskContext,
@@ -92,8 +92,8 @@ impl UpdateArea {
     ) -> Result<Digest, Failure> {
         let mut hasher = Hasher::default();
         let aligned = range.start - range.start % SECTOR_BYTES as u64;
-        for at in (aligned..range.end).step_by(DISK_ERRAND_BYTES) {
-            let count = DISK_ERRAND_BYTES.min((range.end - at) as usize);
+        for at in (aligned..range.end).step_by(DISK_COMMAND_BYTES) {
+            let count = DISK_COMMAND_BYTES.min((range.end - at) as usize);
             let bytes = self
                 .read(cx, first + at / SECTOR_BYTES as u64, count)
                 .await?;
@@ -108,7 +108,7 @@ impl UpdateArea {
         cx: &mut TaskContext,
         slot: &KernelSlot,
     ) -> Result<KernelDigests, Failure> {
-        let start = self.read(cx, slot.sector, DISK_ERRAND_BYTES).await?;
+        let start = self.read(cx, slot.sector, DISK_COMMAND_BYTES).await?;
         let segments = KernelSegments::parse(&start).filter(|it| it.data.end <= slot.package.bytes);
         let KernelSegments { code_bytes, data } =
             segments.ok_or("the update is not a RayOS kernel")?;

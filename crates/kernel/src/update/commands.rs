@@ -4,7 +4,7 @@ use super::Updates;
 use super::area::UpdateArea;
 use crate::encryption::sealing;
 use crate::storage::commands::files::{is_storage_ready, stream_chunks};
-use crate::storage::limits::DISK_ERRAND_BYTES;
+use crate::storage::limits::DISK_COMMAND_BYTES;
 use crate::subsystem::*;
 use alloc::rc::Rc;
 use alloc::string::String;
@@ -130,7 +130,7 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Updat
         if written + buffer.len() as u64 > package.bytes.min(UpdateArea::SLOT_BYTES) {
             return Err("the kernel is larger than its header says, or than a slot".into());
         }
-        while let count @ 1.. = DISK_ERRAND_BYTES.min((package.bytes - written) as usize)
+        while let count @ 1.. = DISK_COMMAND_BYTES.min((package.bytes - written) as usize)
             && buffer.len() >= count
         {
             area.write(cx, first + written / SECTOR_BYTES as u64, &buffer[..count])

@@ -63,7 +63,7 @@ pub fn measure_recovery(report: &mut Report, runs: u64) -> Result<(), String> {
         ("all", all),
         ("benign runs", compare_recovery(benign)?),
     ]);
-    let columns = columns![trouble runs failed_without failed_with attempts averted_ratio goal];
+    let columns = columns![fault runs failed_without failed_with attempts averted_ratio goal];
     let mut table = report.table(
         "recovery with recover=all; the goal is 90% averted",
         columns,

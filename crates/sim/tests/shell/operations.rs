@@ -2,7 +2,7 @@
 
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Duration;
-use rayos_kernel::storage::limits::DISK_ERRANDS_MAX;
+use rayos_kernel::storage::limits::DISK_COMMANDS_MAX;
 use rayos_sim::DiskMode;
 
 use super::interactive::{Rig, SCREEN, SERIAL};
@@ -103,7 +103,7 @@ fn two_sessions_wait_for_an_operation_each() {
 fn pending_commands_on_a_hung_disk_are_limited() {
     let mut rig = Rig::new("");
     rig.set_mode(DiskMode::Silent);
-    for _ in 0..DISK_ERRANDS_MAX {
+    for _ in 0..DISK_COMMANDS_MAX {
         rig.type_at(SERIAL, "disk read disk0 1\r");
         rig.type_at(SERIAL, "\x03");
     }
