@@ -108,7 +108,10 @@ impl<B: Backend> Repository<B> {
         for other in owners.iter().filter(|it| *it != owner) {
             let name = format!("locks/{other}");
             if now.abs_diff(self.read_value(&name).await?) < LOCK_STALE_SECS {
-                return Err(format!("another node holds {name}; try again later").into());
+                return Err(format!(
+                    "another node has locked the backups ({name}); try again later"
+                )
+                .into());
             }
             self.backend.remove(&name).await?;
         }
@@ -192,7 +195,9 @@ impl<B: Backend> Repository<B> {
         self.list_numbers(("backups", 10), String::new(), BACKUPS_MAX, &mut found)
             .await?;
         if found.len() >= BACKUPS_MAX {
-            return Err("there are too many backups at this location".into());
+            return Err(
+                format!("too many backups at this location; the limit is {BACKUPS_MAX}").into(),
+            );
         }
         Ok(found.into_iter().rev().flat_map(u64::try_from).collect())
     }
@@ -203,7 +208,9 @@ impl<B: Backend> Repository<B> {
 
     pub(crate) async fn commit(&mut self, manifest: &Manifest) -> Result<u64> {
         let newest = self.backups().await?.first().copied().unwrap_or(0);
-        let number = newest.checked_add(1).ok_or("no number is left")?;
+        let number = newest
+            .checked_add(1)
+            .ok_or("the backup numbers at this location are exhausted; use another location")?;
         self.confirm_lock().await?;
         let name = format!("backups/{number}");
         self.write(&name, postcard::to_allocvec(manifest)?).await?;

@@ -183,7 +183,7 @@ impl DhcpClient {
         self.inform = None;
         self.failures = self.failures.saturating_add(1);
         if self.failures >= FAILURES_MAX {
-            return self.fail("the servers refuse what they have offered", now);
+            return self.fail("the servers reject requests for their own offers", now);
         }
         State::Init {
             wake_at: Some(now + nak_backoff(self.failures)),

@@ -43,10 +43,10 @@ pub enum FatError {
     /// The directory can have no more entries.
     #[error("the directory is full; use another one")]
     DirectoryFull,
-    #[error("file too large; FAT files have less than 4 GiB")]
+    #[error("file too large; a FAT file must be smaller than 4 GiB")]
     FileTooLong,
     /// All candidate short names are taken.
-    #[error("too many names in this directory begin alike; choose one that begins differently")]
+    #[error("too many names in this directory have the same prefix; choose another name")]
     NoShortName,
     /// The name is not allowed for a new file or directory.
     #[error("{0}")]

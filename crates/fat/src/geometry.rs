@@ -112,7 +112,7 @@ impl FatGeometry {
             false => FatType::Fat16,
         };
         if clusters > kind.clusters_max() {
-            return invalid("it has more clusters than its tables can tell apart");
+            return invalid("it has more clusters than its tables can address");
         }
         // If the FAT is too small, only the clusters that it covers are used.
         let bits = table_sectors * SECTOR_BYTES as u64 * 8;
@@ -160,7 +160,7 @@ impl FatGeometry {
         if flags & 0x80 != 0 {
             let active = (flags & 0xf) as u8;
             if active >= self.tables {
-                return invalid("its active table is not there");
+                return invalid("its active table is missing");
             }
             self.table_first += self.table_sectors * u64::from(active);
             self.tables = 1;

@@ -28,7 +28,7 @@ pub enum FileNameError {
     #[error("{0:?} is not allowed in file names")]
     Character(char),
     /// The name begins with a space, or ends with a space or a dot.
-    #[error("file names do not begin with a space or end with a space or a dot")]
+    #[error("a file name cannot begin with a space or end with a space or a dot")]
     BadStartOrEnd,
     #[error("file name too long; up to {WRITTEN_UNITS_MAX} characters")]
     TooLong,

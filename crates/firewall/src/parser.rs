@@ -437,7 +437,7 @@ pub enum RuleParseError {
         "unexpected \"{0}\"; use in, out, a protocol, from, source-port, to, port, tenant, interface or at"
     )]
     Unknown(Excerpt),
-    #[error("unexpected \"{0}\"; the rule says this already")]
+    #[error("unexpected \"{0}\"; the rule already has this condition")]
     Duplicate(Excerpt),
     #[error(
         "invalid address \"{0}\"; use one like 10.0.2.15 or fd00::1, or a network like 10.0.0.0/8"
@@ -481,7 +481,7 @@ pub enum MissingRulePart {
     Tenant,
     #[error("missing interface number")]
     Interface,
-    #[error("missing rule number behind \"at\"; see firewall list")]
+    #[error("missing rule number after \"at\"; see firewall list")]
     Number,
     #[error("missing direction; use in or out")]
     Direction,

@@ -294,7 +294,7 @@ fn is_http_scheme(scheme: &str) -> bool {
 fn only_once<'a>(field: &mut Option<&'a [u8]>, value: &'a [u8]) -> Result<(), HttpError> {
     match field.replace(value) {
         None => Ok(()),
-        Some(_) => Err(malformed("a header is given twice that may be given once")),
+        Some(_) => Err(malformed("duplicate header")),
     }
 }
 

@@ -77,7 +77,7 @@ pub struct DiskLayouts {
 
 impl DiskLayouts {
     pub(crate) const BUSY: &str = "another disk is being formatted or identified; try again";
-    pub(crate) const NO_MEMORY: &str = "no memory for formatting disks; give the machine more";
+    pub(crate) const NO_MEMORY: &str = "no memory for formatting disks; add memory to the machine";
 
     pub fn new(seed: u64, memory: &mut dyn IoMemory) -> Self {
         let shared = Shared {

@@ -172,7 +172,7 @@ impl Default for BftConfig {
 /// Why an entry, a read or a membership change is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BftError {
-    #[error("{BFT_REQUESTS_MAX} entries of this node wait for the others; see bft consensus")]
+    #[error("{BFT_REQUESTS_MAX} entries of this node are waiting for a quorum; see bft consensus")]
     Full,
     #[error("an entry has at most {BFT_TEXT_BYTES_MAX} bytes")]
     TooLong,

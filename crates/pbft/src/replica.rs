@@ -98,7 +98,7 @@ counters! {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SafetyViolation {
     /// A quorum has signed a different state after this batch.
-    #[error("more members lie than the ledger can bear: others have signed another batch {0}")]
+    #[error("too many members are faulty: others have signed another batch {0}")]
     Fork(Sequence),
 }
 

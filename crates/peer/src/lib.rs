@@ -161,7 +161,7 @@ pub enum ClusterSendError {
     #[error("the node does not answer")]
     Unreachable,
     /// Too many messages are in flight; retry shortly.
-    #[error("too many messages are on their way; try again")]
+    #[error("too many messages are in flight; try again")]
     Full,
     #[error("the message is too long")]
     TooLong,

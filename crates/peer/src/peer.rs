@@ -337,9 +337,9 @@ impl fmt::Display for PeerNotice {
         let (node, address) = (self.node, self.address.address);
         match self.event {
             PeerEvent::Joined => write!(f, "node {node} at {address} has joined"),
-            PeerEvent::Gone => write!(f, "node {node} at {address} does not answer any more"),
+            PeerEvent::Gone => write!(f, "node {node} at {address} has stopped answering"),
             PeerEvent::Rejected(PeerRejection::KeyMismatch | PeerRejection::Removed) => {
-                write!(f, "node {node} at {address} has another cluster-key")
+                write!(f, "node {node} at {address} has a different cluster-key")
             }
             PeerEvent::Rejected(PeerRejection::VersionMismatch) => write!(
                 f,

@@ -60,7 +60,7 @@ pub struct BackendGroup {
     pub refused: u64,
 }
 
-pub(crate) const FULL: &str = "too many servers: 32 are possible; remove one";
+pub(crate) const FULL: &str = "too many servers (at most 32); remove one";
 pub const DUPLICATE: &str = "the server was already added; see lb show";
 pub const UNKNOWN: &str = "there is no such server; see lb show";
 

@@ -181,17 +181,23 @@ impl fmt::Display for LogPosition {
 impl fmt::Display for RaftError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader(Some(leader)) => write!(f, "node {leader} leads; ask it"),
+            Self::NotLeader(Some(leader)) => {
+                write!(f, "node {leader} is the leader; run the command there")
+            }
             Self::NotLeader(None) => f.write_str("no leader is known; try again"),
             Self::TransferInProgress => f.write_str("the leader is changing; try again"),
             Self::Full => f.write_str("the log is full; try again"),
             Self::TooLong => write!(f, "longer than {RAFT_ENTRY_BYTES_MAX} bytes"),
-            Self::ChangePending => f.write_str("the members are changing; try again"),
+            Self::ChangePending => {
+                f.write_str("another membership change is in progress; try again")
+            }
             Self::Change(error) => error.fmt(f),
             Self::Lagging(node) => write!(f, "node {node} has not caught up; try again"),
-            Self::NoSuccessor => f.write_str("no other voter can lead"),
+            Self::NoSuccessor => {
+                f.write_str("no other voter can become the leader; see raft nodes")
+            }
             Self::Unresponsive(node) => write!(f, "node {node} does not answer; see raft nodes"),
-            Self::NotEmpty => f.write_str("this disk belongs to a cluster already"),
+            Self::NotEmpty => f.write_str("this disk already belongs to a cluster"),
             Self::BadVoters => write!(f, "a cluster has 1 to {RAFT_VOTERS_MAX} voters"),
         }
     }

@@ -59,7 +59,7 @@ pub enum MembershipError {
     Full,
     #[error("node {0} is not a member")]
     Unknown(NodeId),
-    #[error("the cluster needs a voter")]
+    #[error("cannot remove the last voter of the cluster")]
     NoVoters,
     #[error("nothing to change")]
     Unchanged,

@@ -101,16 +101,16 @@ named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum ElectionReason {
         /// Contact with the leader timed out.
-        Timeout => "no leader was heard",
+        Timeout => "no heartbeat from a leader",
         /// Another node requested a vote.
         VoteRequested => "another node asked for a vote",
-        Transfer => "the leader gave the lead away",
+        Transfer => "leadership was transferred",
         /// This node was the leader and lost contact with the majority.
-        NoMajority => "no majority answered the leader",
+        NoMajority => "the leader lost its quorum",
         /// This node was the leader and was removed.
         Removed => "the leader was removed",
         /// A new leader appeared before this node noticed an election.
-        Unnoticed => "a later leader was heard",
+        Unnoticed => "found a leader with a higher term",
     }
 }
 

@@ -217,7 +217,7 @@ impl RealTimeSpec {
         )?;
         require(
             self.resource.is_some() == (self.hold > 0) && self.hold <= self.budget,
-            "--lock and --call go with a --hold within the budget",
+            "--lock and --call need a --hold within the budget",
         )
     }
 }

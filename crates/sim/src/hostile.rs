@@ -36,7 +36,7 @@ const ALL: &[(&str, &str, &str)] = &[
     ("deep-calls", "(drop (call $random (i32.const 0) (i32.const 0))) (call $main)", "call stack exhausted"),
     ("bad-list", "(call $exit (call $write (i32.const 1) (i32.const -4) (i32.const -1) (i32.const 0)))", "exit code 21"),
     ("bad-length", "(call $exit (call $random (i32.const 8) (i32.const -1)))", "exit code 21"),
-    ("early", ") (start $early) (func $early (call $exit (i32.const 0))", "before the program began"),
+    ("early", ") (start $early) (func $early (call $exit (i32.const 0))", "WASI before _start"),
     ("data", ") (data (i32.const 65535) \"ab\"", "out of bounds"),
 ];
 

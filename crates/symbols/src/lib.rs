@@ -309,7 +309,7 @@ impl fmt::Display for SymbolsError {
                 found_bytes,
             } => write!(
                 formatter,
-                "a symbol table wants {needed_bytes} bytes of the {found_bytes} in the section; \
+                "a symbol table needs {needed_bytes} bytes of the {found_bytes} in the section; \
                  build it again with cargo xtask"
             ),
         }

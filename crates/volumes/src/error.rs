@@ -1,6 +1,6 @@
 //! Volume errors, with advice for the user.
 
-use crate::limits::{VOLUME_KEY_MAX, VOLUME_NAME_MAX};
+use crate::limits::{VOLUME_KEY_MAX, VOLUME_NAME_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use crate::live::VolumeState;
 use crate::page::PageError;
 use crate::row::{RowError, VolumeName};
@@ -32,9 +32,9 @@ pub enum VolumeError {
         "invalid name; use up to {VOLUME_NAME_MAX} letters, digits, dots, dashes and underscores, beginning with a letter"
     )]
     BadName,
-    #[error("the pool has its maximum number of volumes; delete one first")]
+    #[error("too many volumes (at most {VOLUMES_MAX}); delete one first")]
     TooManyVolumes,
-    #[error("the pool has its maximum number of snapshots; delete one first")]
+    #[error("too many snapshots (at most {VOLUME_SNAPSHOTS_MAX}); delete one first")]
     TooManySnapshots,
     #[error("invalid size; a volume has 1 to {max_bytes} bytes")]
     TooLarge { max_bytes: u64 },
@@ -71,7 +71,7 @@ pub enum VolumeError {
     },
     #[error("distributed storage is not running; see diststore start")]
     NeedsCluster,
-    #[error("that is not possible with a distributed volume")]
+    #[error("this command does not support distributed volumes; see help diststore")]
     NotLocal,
     /// The cluster failed the request, for this reason.
     #[error("{0}")]
@@ -126,7 +126,7 @@ pub enum PoolFailure {
     #[error("the pool stopped: its log failed; see storage logs")]
     Journal,
     /// There is not enough memory for the pool's buffers.
-    #[error("not enough memory for the pool; give the machine more")]
+    #[error("not enough memory for the pool; add memory to the machine")]
     Memory,
     /// A page of the space map was lost while the space map was being rebuilt.
     #[error("the pool stopped: its disk does not return what was written; replace it")]
@@ -134,7 +134,7 @@ pub enum PoolFailure {
     #[error("{0}")]
     Row(RowError),
     /// The disk holds a different pool, or a different member of this pool.
-    #[error("the disk holds a different pool than its log")]
+    #[error("the disk's pool and its log do not belong together; see storage status")]
     WrongPool,
     /// No member disk is available.
     #[error("no disk of the pool responds; see disk list")]
@@ -146,7 +146,9 @@ impl VolumeError {
     pub const fn join_error_message(&self) -> &'static str {
         match self {
             Self::DiskTooSmall => "the disk is smaller than the pool; use a larger one",
-            Self::TooManyDisks => "the pool already has the maximum number of disks",
+            Self::TooManyDisks => {
+                "the pool already has the maximum number of disks; see VOLUME_REPLICAS_MAX in limits"
+            }
             _ => "no pool is in use; see storage status",
         }
     }

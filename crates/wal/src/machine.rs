@@ -723,7 +723,7 @@ pub enum LogError {
     Reading,
     #[error("the log partition is too small; use a larger disk")]
     RegionTooSmall,
-    #[error("not enough memory for the log; give the machine more")]
+    #[error("not enough memory for the log; add memory to the machine")]
     NoMemory,
     /// There is no log in the region.
     #[error("the disk has no log; see storage format")]

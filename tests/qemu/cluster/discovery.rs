@@ -48,7 +48,7 @@ fn nodes_find_each_other_and_a_wrong_key_is_named_on_both_sides() -> anyhow::Res
     let mut cluster = Cluster::boot(&plan)?;
     expect_all(&mut cluster, &[1, 2], "joined")?;
     for (at, of) in [(1, 3), (3, 1)] {
-        let line = format!("node {of} at 10.77.0.{of} has another cluster-key");
+        let line = format!("node {of} at 10.77.0.{of} has a different cluster-key");
         poll::until(&line, SEEN_WITHIN, || {
             let log = cluster.run(at, "log warn | where source=cluster")?;
             Ok(log.output.contains(&line).then_some(()))

@@ -177,10 +177,7 @@ fn non_text_bytes_do_no_harm() {
     rig.type_keys(b"echo a\xff\xfe\xc3(\xe2\x82 \xf0\x9f")
         .unwrap();
     let answer = rig.enter().unwrap();
-    assert!(
-        answer.starts_with("error: the line was damaged"),
-        "{answer:?}"
-    );
+    assert!(answer.starts_with("error: input was lost"), "{answer:?}");
     rig.type_keys(b"\x1b[999;999;999Z\x1b]0;title\x07\x1bP\x1b\\\x00\x0e\x0f")
         .unwrap();
     assert_eq!(rig.ask("echo caf\u{e9}").unwrap(), "caf\u{e9}");

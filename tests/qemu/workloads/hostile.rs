@@ -134,7 +134,7 @@ mod interop {
         }
         node.guest.try_run(&format!("containers stop {name}"))?;
         let ending = node.wait_for_exit(name)?;
-        ensure!(!ending.contains("error of RayOS"), "{name}");
+        ensure!(!ending.contains("bug in RayOS"), "{name}");
         Ok(["exited", "stopped"]
             .into_iter()
             .find(|it| *it == ending)

@@ -76,7 +76,7 @@ pub enum LineError {
     PasteTooLong,
     /// Bytes were lost in transit or are not valid text; U+FFFD marks the position.
     #[error(
-        "the line was damaged on its way here, see the {}; it was not run",
+        "input was lost or corrupted at the {}; the line was not run",
         char::REPLACEMENT_CHARACTER
     )]
     Damaged,

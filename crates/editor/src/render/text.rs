@@ -188,7 +188,7 @@ impl TextWriter<'_> {
             },
             ReportPart::End if report.is_truncated() => self
                 .out
-                .write_str("(cut: the answer did not fit its memory; narrow what is asked for)\n"),
+                .write_str("(output truncated; narrow it with a filter, such as match or where)\n"),
             ReportPart::End | ReportPart::Done => Ok(()),
         }
     }

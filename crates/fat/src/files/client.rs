@@ -319,10 +319,10 @@ pub enum FileError {
     #[error("too many file commands are running; try again later")]
     Busy,
     /// The data read so far is stale.
-    #[error("the file was changed meanwhile")]
+    #[error("the file changed during the transfer; try again")]
     Changed,
     /// The `FileId` is unknown, or its operation does not support this call.
-    #[error("the file was given up")]
+    #[error("the file is no longer open")]
     NotOpen,
     #[error("the file is too large; the limit is {0} bytes")]
     TooLarge(usize),
@@ -355,7 +355,7 @@ pub enum FatMountError {
     Fat(FatError),
     #[error("{0}")]
     Disk(IoError),
-    #[error("no memory for files; give the machine more")]
+    #[error("no memory for files; add memory to the machine")]
     NoMemory,
 }
 

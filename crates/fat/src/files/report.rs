@@ -141,7 +141,7 @@ fn text(operation: &FileOperation, report: &mut Report) -> Option<usize> {
 fn script(path: &str, bytes: &[u8], size: u64, report: &mut Report) {
     if bytes.len() as u64 != size {
         return report.fail(format_args!(
-            "{path}: script too long; it has {size} bytes, {} are the most",
+            "{path}: script too long: {size} bytes (at most {})",
             bytes.len()
         ));
     }

@@ -86,7 +86,7 @@ fn errors_quote_the_word_and_suggest_a_fix() {
         ),
         (
             "deny tcp udp",
-            "unexpected \"udp\"; the rule says this already",
+            "unexpected \"udp\"; the rule already has this condition",
         ),
         (
             "deny from 1.2.3",

@@ -93,7 +93,7 @@ impl Url {
         if split_scheme(location).is_some() {
             let next = Self::parse(location)?;
             return match self.is_https && !next.is_https {
-                true => Err("it leads from https to http"),
+                true => Err("a redirect from https to http is not allowed"),
                 false => Ok(next),
             };
         }

@@ -307,7 +307,7 @@ impl Connection {
             self.phase = Phase::Lingering;
         }
         if let Some(open) = self.exchange.span.take() {
-            let reason = format_args!("the connection was broken off");
+            let reason = format_args!("the connection was aborted");
             cx.spans.fail(cx.now, open, reason);
         }
         cx.streams.finish(self.stream);

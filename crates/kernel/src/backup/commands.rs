@@ -258,7 +258,7 @@ fn cancel(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
     let running = cx.get_mut::<Backups>().running.take();
     let (title, _) = running
         .filter(|it| !it.1.is_ready())
-        .ok_or("nothing is running")?;
+        .ok_or("no backup operation is running on this node")?;
     report.text("").line(format_args!("cancelled {title}"));
     Ok(CommandOutcome::Done)
 }

@@ -180,7 +180,7 @@ async fn check_blank(task: &mut TaskContext, options: &BackupOptions) -> Result 
             }
             _ => return Ok(()),
         };
-        Err(format!("{found}; add force to overwrite what the backup has too").into())
+        Err(format!("{found}; add force to overwrite existing data with the backup's").into())
     })
 }
 
@@ -224,7 +224,10 @@ pub(super) async fn restore(
             ArchiveEntry::Resource(key, json) => {
                 config_bytes += 1 + key.kind.len() + key.name.len() + json.len();
                 if config_bytes > CONFIG_BYTES_MAX {
-                    return Err("the backup's configuration is too large".into());
+                    return Err(format_args!(
+                        "the backup's configuration exceeds {CONFIG_BYTES_MAX} bytes"
+                    )
+                    .into());
                 }
                 resources.push((key, json));
             }

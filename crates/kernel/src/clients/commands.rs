@@ -102,7 +102,7 @@ fn fetch(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
     let file = match call.text(1) {
         None => None,
         Some(_) => {
-            let denied = "saving what is fetched needs DISK_W, which you may not use; see cap list";
+            let denied = "saving the download needs the capability DISK_W; see cap list";
             check_capability(Capability::DiskWrite, call.subject, kernel).ok_or(denied)?;
             let path = call.text(2).ok_or_else(|| call.missing_argument(2))?;
             Some(files::file_request(path, FileAction::Receive)?)

@@ -94,7 +94,7 @@ impl Cluster {
         let key = config.key.as_ref();
         let key = key.map(|key| sha256(&[b"rayos cluster", key.expose()]));
         if key.is_some() && node.is_none() {
-            let text = format_args!("this machine joins no cluster: cluster-key= needs node=");
+            let text = format_args!("this machine cannot join a cluster: cluster-key= needs node=");
             cx.write_log(Level::Error, "cluster", text);
         }
         let member = node.zip(key);
@@ -111,11 +111,11 @@ impl Cluster {
     /// Returns the node ID with which this machine would join a cluster, or the reason why it cannot join.
     pub fn node_id_for_join(&self) -> Result<u8, &'static str> {
         if self.join_client.is_some() {
-            return Err("this machine is joining a cluster already");
+            return Err("this machine is already joining a cluster");
         }
-        self.node.or(self.node_id()).ok_or(
-            "this machine has no number; boot it with node=NUMBER, one that no other node has",
-        )
+        self.node
+            .or(self.node_id())
+            .ok_or("this machine has no node number; boot it with an unused node=NUMBER")
     }
 
     /// Asks the node at `address` for the cluster key.

@@ -134,7 +134,7 @@ impl AlertRule {
                 let name = token.strip_prefix("severity=").unwrap_or(token);
                 let mut all = Severity::ALL.into_iter();
                 self.severity = all.find(|severity| severity.name() == name).ok_or(
-                    "behind the limit come for, until, quiet, info, warning, critical or critical after",
+                    "after the limit, expected for, until, quiet, info, warning, critical or critical after",
                 )?;
             }
         }
@@ -160,7 +160,9 @@ impl AlertThreshold {
         self.until = until;
         match is_same_kind && is_on_healthy_side && unit == self.unit {
             true => Ok(()),
-            false => Err("until needs a value like the limit, on its other side"),
+            false => {
+                Err("until needs a value in the limit's unit, on the side where the alert ends")
+            }
         }
     }
 }
@@ -190,7 +192,7 @@ fn parse_name(name: &str) -> Result<RuleName, &'static str> {
     let name = RuleName::truncated(name);
     match is_name && !name.is_truncated() {
         true => Ok(name),
-        false => Err("the name of a rule has up to 24 small letters, digits and hyphens"),
+        false => Err("a rule name has up to 24 lower-case letters, digits and hyphens"),
     }
 }
 
@@ -227,7 +229,7 @@ fn parse_bound(is_above: bool, tokens: &mut Tokens<'_>) -> Result<AlertThreshold
         Kind::PerSecond => ThresholdScale::PerSecond,
         Kind::Share => {
             let of = tokens.next_if_eq(&"of").and_then(|_| tokens.next());
-            let of = of.ok_or("a share needs the whole: 10% of MEASUREMENT")?;
+            let of = of.ok_or("a percentage needs a total, as in 10% of MEASUREMENT")?;
             ThresholdScale::FractionOf(parse_measurement(of)?.0)
         }
     };

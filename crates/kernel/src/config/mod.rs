@@ -375,7 +375,7 @@ impl Config {
     fn add_mmio(&mut self, value: &str) -> Result<(), &'static str> {
         let device = MmioLocation::parse(value)?;
         if self.mmio.iter().any(|it| it.address == device.address) {
-            return Err("this address was named before");
+            return Err("duplicate address");
         }
         let added = self.mmio.push(device);
         added.map_err(|_| "at most 16 devices can be named")

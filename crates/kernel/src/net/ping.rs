@@ -158,7 +158,7 @@ impl Network {
             sum_nanos: 0,
             sum_squares: 0,
         });
-        pushed.map_err(|Full| "too many pings run; wait until one has ended")
+        pushed.map_err(|Full| "too many pings are running; try again later")
     }
 }
 

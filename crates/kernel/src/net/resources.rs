@@ -66,9 +66,9 @@ fn parse_rules(config: &Configuration) -> Result<Vec<PortableRule>, ResourceErro
                 .at(index))
         };
         match parse_rule(text) {
-            _ if index == FIREWALL_RULES_MAX => {
-                error(&"the list of rules is full; remove one first")
-            }
+            _ if index == FIREWALL_RULES_MAX => error(&format_args!(
+                "too many rules (at most {FIREWALL_RULES_MAX}); remove one first"
+            )),
             Ok((rule, None)) => Ok(rule),
             Ok(_) => error(&"unexpected \"at\"; put the rule at its place in the list"),
             Err(why) => error(&why),

@@ -53,7 +53,7 @@ struct Slot {
 
 impl RawDiskRunner {
     pub const BUSY_MESSAGE: &str = "too many disk commands are running; try again later";
-    pub const NO_MEMORY_MESSAGE: &str = "no memory for disk commands; give the machine more";
+    pub const NO_MEMORY_MESSAGE: &str = "no memory for disk commands; add memory to the machine";
 
     pub fn new(memory: &mut dyn IoMemory) -> Self {
         let buffers = (0..DISK_COMMANDS_MAX).filter_map(|_| memory.take_buffer(DISK_COMMAND_BYTES));

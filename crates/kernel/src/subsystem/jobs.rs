@@ -83,7 +83,7 @@ impl KernelContext {
         });
         if let Err(Full) = started {
             self.jobs.refused += 1;
-            return Err("too many jobs wait for a core; try again");
+            return Err("too many jobs are waiting for a core; try again");
         }
         let (sender, receiver): (Sender<T>, _) = channel();
         let deliver = move |result: JobResult| {

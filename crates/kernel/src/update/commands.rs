@@ -19,7 +19,7 @@ use rayos_boot::{BootState, KernelSlot, TrialState, UpdatePackage};
 const TIMEOUT: Duration = Duration::from_secs(600);
 const NOT_AN_UPDATE: &str = "the file is not an update; make one with cargo xtask update";
 const NO_AREA: &str =
-    "this node was not installed on its disk, so it takes no updates; see install";
+    "this node was not installed on its disk, so it cannot be updated; see install";
 
 pub(super) const COMMANDS: CommandTable = &[command(
     Group::Machine,
@@ -128,7 +128,7 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Updat
             return Ok(());
         };
         if written + buffer.len() as u64 > package.bytes.min(UpdateArea::SLOT_BYTES) {
-            return Err("the kernel is larger than its header says, or than a slot".into());
+            return Err("the kernel exceeds the size in its header or the update slot; build the update again".into());
         }
         while let count @ 1.. = DISK_COMMAND_BYTES.min((package.bytes - written) as usize)
             && buffer.len() >= count

@@ -71,7 +71,7 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
             &mut cx,
             Level::Warn,
             state.new.package.name(),
-            "did not get ready and was rolled back",
+            "did not become ready and was rolled back",
         );
     }
     // This also covers a power cut right after an update was confirmed.

@@ -64,7 +64,7 @@ pub enum GptError {
     #[error("the partition table's {name} is {value}")]
     Field { name: &'static str, value: u64 },
     /// A checksum does not match.
-    #[error("the checksum of its {of} does not hold")]
+    #[error("checksum mismatch in its {of}")]
     Checksum { of: &'static str },
     /// There are more than `PARTITIONS_MAX` partitions.
     #[error("it has more than {PARTITIONS_MAX} partitions")]

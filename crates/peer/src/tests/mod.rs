@@ -91,7 +91,7 @@ fn a_wrong_key_is_logged_on_both_sides_and_blocks_messages() {
         assert_eq!(sim.state(of, at), None);
         assert_eq!(sim.send(at, of, 1), Err(ClusterSendError::UnknownNode));
         let node = of + 1;
-        let line = std::format!("node {node} at 10.77.0.{node} has another cluster-key");
+        let line = std::format!("node {node} at 10.77.0.{node} has a different cluster-key");
         let lines = sim.log_lines(at);
         assert_eq!(lines.iter().filter(|logged| **logged == line).count(), 1);
     }

@@ -56,7 +56,9 @@ pub fn load(
 ) -> Result<(Module, &'static Module), Error> {
     static TRAP: Once<Module> = Once::new();
     if code.digest() != *trusted {
-        return Err(Error::msg("the code is not the one that is trusted"));
+        return Err(Error::msg(
+            "the compiled code does not match the trusted SHA-256",
+        ));
     }
     let parts = code.bytes().split_last_chunk().and_then(|(both, length)| {
         let length = u32::from_le_bytes(*length) as usize;

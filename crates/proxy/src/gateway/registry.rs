@@ -32,7 +32,7 @@ const NO_SERVICE: MeshRejection = MeshRejection(
 );
 const LIMITED: MeshRejection = MeshRejection(
     StatusCode::TOO_MANY_REQUESTS,
-    "the service gets more requests than it may",
+    "the service's rate limit was exceeded",
 );
 
 pub const ROUTE_OPTIONS: &[OptionSpec<MeshRoute>] = choices! { route, word;

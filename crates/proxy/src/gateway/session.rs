@@ -225,7 +225,7 @@ impl Session {
     ) -> Option<SessionPoll> {
         const NO_INSTANCE: MeshRejection = MeshRejection(
             StatusCode::UNAVAILABLE,
-            "no instance of the service can answer",
+            "no instance of the service is available",
         );
         let now = cx.now;
         let service = self.service(cx.registry);
@@ -265,7 +265,7 @@ impl Session {
                 service.group.backend_mut(backend)?.on_connection_closed();
                 self.reject(MeshRejection(
                     StatusCode::UNAVAILABLE,
-                    "this node has no connection left",
+                    "this node has reached its connection limit",
                 ));
             }
         }

@@ -44,7 +44,7 @@ fn a_token_from_any_member_works_once_at_any_member() {
     assert!(counted.is_some_and(|line| line.ends_with('1')), "{status}");
     let refused = error_of(&mut world, 2, &join);
     assert!(
-        refused.contains("belongs to a cluster already"),
+        refused.contains("already belongs to a cluster"),
         "{refused}"
     );
 }
@@ -81,16 +81,8 @@ fn a_failed_join_reports_its_reason() {
             format!("raft join 10.77.0.1 {token}"),
             "wrong, used or expired",
         ),
-        (
-            2,
-            "raft join 10.77.0.1 secret".into(),
-            "this is not a token",
-        ),
-        (
-            2,
-            format!("raft join node1 {token}"),
-            "ADDRESS is that of a node",
-        ),
+        (2, "raft join 10.77.0.1 secret".into(), "invalid join token"),
+        (2, format!("raft join node1 {token}"), "invalid ADDRESS"),
         (2, "raft token".into(), "this machine is not in a cluster"),
     ] {
         let answer = error_of(&mut world, machine, &line);

@@ -47,7 +47,7 @@ fn nodes_that_are_paused_together_keep_their_leader_and_their_peers() {
     for node in 0..NODES {
         assert_eq!(field(&mut world, node, "raft", "term"), term);
         let log = world.exec_ok(node, "log");
-        assert!(!log.contains("does not answer"), "{log}");
+        assert!(!log.contains("stopped answering"), "{log}");
     }
 }
 

@@ -66,7 +66,7 @@ fn a_file_cannot_set_what_a_command_would_refuse() {
         ("[node.1.rt-task.a]\nbudget = '10ms'", "not schedulable"),
         ("[zone.a]\nparent = 'b'\n[zone.b]\nparent = 'a'", "no zone"),
         ("[zone.a]\nrules = ['allow ADMIN']", "invalid rule"),
-        ("[zone.a]\n[node.2.vm.a]\nkernel = 'k'", "has that name"),
+        ("[zone.a]\n[node.2.vm.a]\nkernel = 'k'", "already exists"),
     ] {
         assert_contains(&try_apply(&mut world, tables).text, error);
         assert_eq!(world.exec_ok(0, "config export"), "version = 1\n");

@@ -36,7 +36,7 @@ fn a_report_that_does_not_fit_is_cut_at_a_row_and_says_so() {
     let lines: Vec<&str> = answer.text.lines().collect();
     assert_eq!(
         lines.last(),
-        Some(&"(cut: the answer did not fit its memory; narrow what is asked for)")
+        Some(&"(output truncated; narrow it with a filter, such as match or where)")
     );
     assert!(
         lines[lines.len() - 2].ends_with("  7"),

@@ -132,7 +132,7 @@ fn a_line_that_lost_a_byte_is_refused() {
     rig.world.serial(0).set_loss_one_in(0);
     let text = rig.type_in("echo two\r");
     assert!(
-        text.contains("error: the line was damaged") && !text.contains("\ntwo"),
+        text.contains("error: input was lost") && !text.contains("\ntwo"),
         "{text}"
     );
 }

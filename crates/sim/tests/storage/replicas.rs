@@ -200,7 +200,7 @@ fn diverged_disks_are_never_mixed() {
     });
     rig.until("waits");
     let status = rig.ask_ok("storage status");
-    assert!(status.contains("used without each other"), "{status}");
+    assert!(status.contains("have diverged"), "{status}");
     assert!(!rig.0.exec(0, "storage degraded").has_succeeded);
 }
 

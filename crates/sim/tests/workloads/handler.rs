@@ -135,7 +135,7 @@ fn a_failure_costs_one_request_and_is_logged() {
     for (body, reason) in [
         ("!", "unreachable"),
         ("+", "larger than 1 MiB"),
-        ("=hello", "does not begin with headers"),
+        ("=hello", "does not begin with CGI headers"),
         ("=Status: 101\n\n", "no code from 200"),
     ] {
         assert_contains(&server.ask(&post(body)), "HTTP/1.1 502");

@@ -43,7 +43,7 @@ impl Node {
         let state = world.exec_ok(0, &format!("containers inspect {name} | json"));
         let state: serde_json::Value = serde_json::from_str(&state).unwrap();
         let ending = state["report"][0]["fields"]["ending"].as_str().unwrap();
-        assert!(!ending.contains("error of RayOS"), "{name}: {module:02x?}");
+        assert!(!ending.contains("bug in RayOS"), "{name}: {module:02x?}");
         let beginning: String = ending.chars().take(20).collect();
         let log = world.exec_ok(0, "log tail 5");
         assert!(
@@ -93,7 +93,7 @@ fn mutants_are_refused_or_end_with_a_reason() {
             Err(why) => {
                 // These errors would mean that validation panicked or that the node ran out of a resource.
                 let is_own_fault =
-                    ["could not be checked", "full", "disk", "job"].map(|it| why.contains(it));
+                    ["internal error", "full", "disk", "job"].map(|it| why.contains(it));
                 assert!(!is_own_fault.contains(&true), "{why}: {bytes:02x?}");
                 "refused"
             }

@@ -161,7 +161,7 @@ impl<'a> ResponsePacket<'a> {
         let bytes = reader.u32("parameter size")? as usize;
         let parameters = reader.bytes(bytes, "parameter size")?;
         let authorisation = AuthArea::parse_response(&mut reader)?;
-        reader.finish("bytes behind the answer")?;
+        reader.finish("trailing bytes in the answer")?;
         Ok(ResponseParts {
             handle,
             parameters,

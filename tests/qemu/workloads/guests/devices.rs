@@ -93,7 +93,7 @@ fn use_devices(node: &mut Node) -> Result<()> {
     )?;
     node.expect_error(
         "vm create none kernel=initrd mem=8; vm start none",
-        "no Linux kernel",
+        "not a Linux kernel",
     )
 }
 

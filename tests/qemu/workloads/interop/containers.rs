@@ -172,7 +172,7 @@ fn cached_code_is_measured_and_used_only_if_this_node_made_it() -> anyhow::Resul
         node.run_container("hello", name, "")?;
         ensure!(node.wait_for_exit(name)? == "exited");
         let (_, log) = node.guest.try_run("log | match compiler")?;
-        let is_logged = ["not from this node", " bytes"].map(|it| log.contains(it));
+        let is_logged = ["built by another node", " bytes"].map(|it| log.contains(it));
         ensure!(is_logged == [!is_cached; 2], "{log}");
         let (_, events) = node.guest.try_run("tpm log")?;
         ensure!(

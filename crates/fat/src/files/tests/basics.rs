@@ -255,10 +255,7 @@ fn texts_are_shown_whole_and_binary_files_as_bytes() {
     bench.receive("long", long.as_bytes()).unwrap();
     assert_eq!(bench.cat("long"), long.trim_end());
     let error = bench.run("long", FileAction::Script).unwrap_err();
-    assert_eq!(
-        error,
-        "long: script too long; it has 40000 bytes, 32768 are the most"
-    );
+    assert_eq!(error, "long: script too long: 40000 bytes (at most 32768)");
     // Output stops when the report is full.
     bench.receive("longer", long.repeat(4).as_bytes()).unwrap();
     let shown = bench.cat("longer");

@@ -102,7 +102,7 @@ fn every_error_has_a_clear_message() {
         (
             "a.",
             put(),
-            "a.: file names do not begin with a space or end with a space or a dot",
+            "a.: a file name cannot begin with a space or end with a space or a dot",
         ),
         ("/", put(), "is the root directory"),
         ("..", FileAction::List, "..: no such file or directory"),

@@ -569,8 +569,9 @@ impl SshClient {
             }
             SshCloseReason::Evicted => {
                 counters.displaced += 1;
-                self.connection
-                    .disconnect("another key needs a session, and yours has the most");
+                self.connection.disconnect(
+                    "disconnected to free a session for another key; yours had the most sessions",
+                );
             }
             SshCloseReason::KeyRemoved => self
                 .connection

@@ -81,7 +81,7 @@ impl AdminQueue {
         };
         if self.waiting.push(waiting).is_err() {
             self.refused += 1;
-            return Err("too many commands wait for the leader; try again");
+            return Err("too many commands are waiting for the leader; try again");
         }
         self.last_number += 1;
         Ok(())
@@ -105,7 +105,8 @@ impl AdminQueue {
         while let Some(oldest) = self.waiting.first()
             && now >= oldest.since + ADMIN_TIMEOUT
         {
-            let text = "the leader did not answer; see raft nodes whether it was done";
+            let text =
+                "the leader did not answer, so the outcome is unknown; check with raft nodes";
             self.complete(oldest.number, Err(text.into()));
         }
     }

@@ -238,7 +238,7 @@ fn transfer(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandR
                 .await;
             let leader = cx.with(|kernel, _| successor(kernel));
             let leader = leader.ok_or("no other node has taken over; see raft nodes")?;
-            cx.print_line(format_args!("node {leader} leads now"));
+            cx.print_line(format_args!("node {leader} is now the leader"));
             Ok(())
         },
     ))

@@ -172,10 +172,10 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let address: IpAddr = call
         .text(0)
         .and_then(|text| text.parse().ok())
-        .ok_or("ADDRESS is that of a node, such as 10.77.0.1; raft token shows it there")?;
+        .ok_or("invalid ADDRESS; expected a member's IP address, such as 10.77.0.1; raft token on a member shows it")?;
     let token = call.text(1).and_then(JoinToken::parse);
     let token =
-        token.ok_or("this is not a token; raft token shows one on a node of the cluster")?;
+        token.ok_or("invalid join token; get one with raft token on a member of the cluster")?;
     Ok(CommandOutcome::wait(JOIN_TIMEOUT, async move |mut cx| {
         cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
             .await;
@@ -184,7 +184,7 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
             if kernel.get::<Cluster>().node_id().is_some()
                 && kernel.get::<Database>().check_empty().is_err()
             {
-                return Err("this machine belongs to a cluster already; see cluster peers".into());
+                return Err("this machine already belongs to a cluster; see cluster peers".into());
             }
             kernel.get::<Cluster>().node_id_for_join()?;
             kernel.get::<Database>().check_empty()?;
@@ -214,12 +214,12 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 fn reason(outcome: JoinOutcome, address: IpAddr) -> Failure {
     match outcome {
         JoinOutcome::Rejected(PeerRejection::BadToken) => {
-            "the token is wrong, used or expired; raft token shows a new one on a node of the cluster".into()
+            "the token is wrong, used or expired; get a new one with raft token on a member of the cluster".into()
         }
         JoinOutcome::Rejected(PeerRejection::DuplicateNodeId) => {
-            "another node has the number of this machine; boot it with another node=NUMBER".into()
+            "this node's number is already in use in the cluster; boot with another node=NUMBER".into()
         }
-        JoinOutcome::Rejected(_) => Failure::new(format_args!("{address} has another version of RayOS")),
+        JoinOutcome::Rejected(_) => Failure::new(format_args!("{address} runs an incompatible version of RayOS; update the older node")),
         _ => Failure::new(format_args!(
             "no node of a cluster answers at {address}; it needs UDP port {CLUSTER_PORT}"
         )),

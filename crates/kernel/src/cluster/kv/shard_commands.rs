@@ -193,7 +193,8 @@ fn submit_admin(request: ShardAdminRequest) -> CommandResult {
             }
             if !cx.with(|kernel, _| is_done(kernel)) {
                 return Err(
-                    "not finished yet, the change goes on; see shard status and shard nodes".into(),
+                    "the change continues in the background; see shard status and shard nodes"
+                        .into(),
                 );
             }
             cx.print_line(format_args!("done"));

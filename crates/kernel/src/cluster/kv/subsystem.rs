@@ -168,7 +168,8 @@ impl Database {
             && log.view().counters.losses_accepted > 0
         {
             // This node may have lost a vote or an acknowledged entry, so it rejoins as a new node.
-            let text = format_args!("records were lost; this node gets all data anew");
+            let text =
+                format_args!("records were lost; this node will resynchronise from the leader");
             cx.write_log(Level::Warn, "raft", text);
             self.stage = Stage::Recovering(RecoveredReplicas::default());
             if let Some(credential) = &mut self.credential {

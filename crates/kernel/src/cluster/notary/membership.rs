@@ -89,7 +89,7 @@ fn admit(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let key = hex_array(call.text(1)).filter(is_usable);
     consent(Some(LedgerMemberChange::Admit(LedgerMember {
         node: call.number(0).unwrap_or_default() as u8,
-        key: key.ok_or("this is not a key; bft join on the new node shows it")?,
+        key: key.ok_or("invalid key; bft join on the new node shows it")?,
     })))
 }
 

@@ -382,7 +382,7 @@ impl RunningLedger {
             let reason = match bft.status().me {
                 Signer::NON_MEMBER => "this node was removed from the members meanwhile",
                 me if *number > bft.entry_count_of(me) => return !reply.is_closed(),
-                _ => "the entry is in the ledger, but this node was away and has no proof of it",
+                _ => "the entry is in the ledger, but this node was offline and has no certificate for it",
             };
             reply.send_replace(Err(reason));
             false

@@ -116,7 +116,7 @@ impl Notary {
         if log.view().counters.losses_accepted > 0 && replayed.key.is_some() {
             // A vote may have been lost, so this node must not vote again with the same key.
             let text =
-                format_args!("records were lost; this node takes no part in the ledger any more");
+                format_args!("records were lost; this node no longer takes part in the ledger");
             cx.write_log(Level::Error, "notary", text);
             replayed = NotaryReplay::default();
             // If the checkpoint fails, the log's status shows the error.

@@ -181,7 +181,7 @@ fn start(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let replicas = call.number(0).unwrap_or(3) as usize;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         if !start_storage(&mut cx, replicas).await? {
-            return Err("distributed storage was started already".into());
+            return Err("distributed storage is already running".into());
         }
         let nodes = cx.with(|kernel, _| node(kernel).map(|it| it.map().nodes.len()))?;
         cx.print_line(format_args!(

@@ -84,7 +84,7 @@ impl ClusterTraces {
     ) -> Result<(), &'static str> {
         if self.queries.is_full() {
             self.refused += 1;
-            return Err("too many traces are being looked for; try again");
+            return Err("too many trace queries are running; try again");
         }
         self.last_query += 1;
         let number = self.last_query;

@@ -270,7 +270,12 @@ async fn restart_service(cx: &mut TaskContext, index: usize, port: u16) -> Resul
         .await;
     cx.with(|kernel, _| kernel.restart_subsystem(index));
     let is_back = |kernel: &KernelContext| is_listening(kernel, port);
-    verify(cx, is_back, "it does not listen again; see the log").await
+    verify(
+        cx,
+        is_back,
+        "it is not listening after the restart; see log",
+    )
+    .await
 }
 
 async fn reset(

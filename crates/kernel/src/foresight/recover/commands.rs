@@ -202,6 +202,8 @@ fn undo(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult 
     if !cx.get_mut::<Containers>().lift_throttle(now) {
         return Err("nothing is throttled, degraded or shed".into());
     }
-    report.text("").line("containers are no longer restrained");
+    report
+        .text("")
+        .line("lifted the recovery limits on containers");
     Ok(CommandOutcome::Done)
 }

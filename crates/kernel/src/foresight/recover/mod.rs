@@ -363,7 +363,7 @@ impl Foresight {
                 cx.write_log(
                     Level::Info,
                     "recover",
-                    format_args!("containers are no longer restrained"),
+                    format_args!("lifted the recovery limits on containers"),
                 );
             }
             Some(RecoveryDecision::LiftRestrictions) | None => {}

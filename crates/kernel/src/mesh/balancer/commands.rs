@@ -115,7 +115,8 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     configure(call, cx, move |config, _| {
         if config.contains::<BalancerResource>(&name) {
             return Err(
-                "a load balancer has that name already; choose another, or delete it".into(),
+                "a load balancer with that name already exists; choose another, or delete it"
+                    .into(),
             );
         }
         config.put(&name, &balancer);

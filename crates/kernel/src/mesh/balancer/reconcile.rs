@@ -29,9 +29,9 @@ fn plan(config: &Configuration) -> (Vec<BalancerPlan>, Vec<ResourceError>) {
             Ok(_) if matches!(port, (22 | 80 | 443, false)) => {
                 errors.push(error("that port is reserved for SSH or the API").at("port"));
             }
-            Ok(_) if plans.len() == BALANCERS_MAX => errors.push(error(
-                "too many load balancers: 32 are possible; delete one",
-            )),
+            Ok(_) if plans.len() == BALANCERS_MAX => {
+                errors.push(error("too many load balancers (at most 32); delete one"))
+            }
             Ok(_) if plans.iter().any(|it| (it.port, it.settings.is_udp) == port) => {
                 errors.push(error("another load balancer has that port; see lb status").at("port"));
             }

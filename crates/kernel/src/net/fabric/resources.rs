@@ -27,7 +27,8 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum length of a name, which is the same as for interface names.
 const NAME_BYTES_MAX: usize = 15;
-pub(super) const NO_HOST: &str = "that address is no host of a network; see network list";
+pub(super) const NO_HOST: &str =
+    "that address is not a host address in any network; see network list";
 pub(super) const ALREADY_FORWARDED: &str = "that port is already forwarded; see network nat";
 pub(super) const TOO_MANY_PEERS: &str = "the overlay has too many peers; remove one";
 pub(super) const RATE: &str = "a rate such as 100mbit or 10MB/s, at least 8kbit; or none";
@@ -258,7 +259,7 @@ pub(super) fn plan_networks(config: &Configuration) -> (NetworkPlans<'_>, Vec<Re
             match peer.map(|it| it.spec.subnet.and(plan.spec.subnet)) {
                 None => Some(NO_NETWORK),
                 Some(None) => Some("only a network with a subnet can be routed"),
-                Some(_) => (other == name).then_some("they reach each other already"),
+                Some(_) => (other == name).then_some("a route between them already exists"),
             }
         });
         errors.extend(error.map(|it| config.error::<NetworkResource>(name, it).at("routes")));
@@ -325,7 +326,7 @@ impl NetworkPlan {
         } else if spec.has_nat && spec.subnet.is_none() {
             "nat needs a subnet, such as 10.88.0.0/24"
         } else if spec.is_direct && has_switch {
-            "--direct goes only with --uplink and --limit"
+            "--direct can be combined only with --uplink and --limit"
         } else if spec.is_encrypted && spec.vni.is_none() {
             CANNOT_ENCRYPT
         } else if spec.vni.is_some() && others.values().any(|it| it.spec.vni == spec.vni) {
@@ -333,7 +334,7 @@ impl NetworkPlan {
         } else if subnets.any(|it| overlap(&it.0, &it.1)) {
             SUBNET_IN_USE
         } else if !peers.is_empty() && spec.vni.is_none() {
-            "that network is no overlay"
+            "that network is not an overlay"
         } else if !peers.is_empty() && spec.is_encrypted {
             "the peers of an encrypted overlay are the nodes of the cluster"
         } else if peers.len() > OVERLAY_PEERS_MAX {
@@ -354,7 +355,7 @@ impl NetworkPlan {
             .flat_map(PortSettings::vlans);
         let is_gateway = |name: &str| name == "gateway" && self.spec.subnet.is_some();
         if !is_valid_label(&name.replace(['_', '.'], "-")) {
-            return Err("invalid name of a port; use that of a card or a virtual machine".into());
+            return Err("invalid port name; use the name of a card or a virtual machine".into());
         }
         if BTreeSet::from_iter(vlans).len() > VLANS_MAX {
             return Err("a network has at most 16 VLANs; see network vlans".into());

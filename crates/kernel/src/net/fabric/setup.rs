@@ -312,7 +312,8 @@ impl Network {
         ports: &[u16],
         timeout: Duration,
     ) -> Result<NetworkAttachment, &'static str> {
-        const NO_POOL: &str = "it gives out no addresses; create one with --nat or --subnet";
+        const NO_POOL: &str =
+            "it has no subnet to assign addresses from; create a network with --nat or --subnet";
         let fabric = self.fabric.as_deref_mut().ok_or(NO_NETWORK)?;
         let network = fabric.find(network)?;
         let switch = &mut fabric.switches[network];

@@ -215,7 +215,7 @@ impl Network {
                 index
             }
             Some(_) => {
-                return Err("the network has a port of that name already; see network ports");
+                return Err("the network already has a port with that name; see network ports");
             }
             None => fabric.add_port(network, PortKind::Workload, name)?,
         };

@@ -108,7 +108,7 @@ impl fmt::Display for NtpStatus {
             Self::NotSent(server) => write!(f, "{server} cannot be reached"),
             Self::NoReply(server) => write!(f, "{server} does not answer"),
             Self::Refused(server, NtpError::RateLimited) => {
-                write!(f, "{server} wants to be asked less often")
+                write!(f, "{server} is rate-limiting requests")
             }
             Self::Refused(server, NtpError::Denied) => write!(f, "{server} refuses to answer"),
             Self::Refused(server, NtpError::Unauthenticated) => {

@@ -51,7 +51,7 @@ fn syslog(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let word = String::from(call.text(0).unwrap_or_default());
     let answer = match or_off(SyslogTarget::parse)(&word)? {
         Some(target) => format!("new records are sent to {target}"),
-        None => "records are not sent any more".into(),
+        None => "stopped sending records".into(),
     };
     change_setting(call, cx, answer, move |it: &mut SyslogConfig| {
         it.server = Some(word)
@@ -79,7 +79,7 @@ fn export(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     };
     let answer = match or_off(parse_url)(&word)? {
         Some(url) => format!("new spans are sent to {url}"),
-        None => "spans are not sent any more".into(),
+        None => "stopped sending spans".into(),
     };
     change_setting(call, cx, answer, move |it: &mut OtlpConfig| {
         it.url = Some(word)

@@ -192,7 +192,7 @@ fn acknowledge(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
     let name = call.text(0).unwrap_or_default();
     check_known(name, cx)?;
     match cx.get_mut::<Monitor>().watcher.acknowledge(name) {
-        0 => Err(format_args!("{name} does not fire").into()),
+        0 => Err(format_args!("{name} is not firing").into()),
         count => {
             report
                 .text("")
@@ -214,7 +214,7 @@ fn silence(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
         check_known(&name, cx)?;
         if time == Duration::ZERO {
             config.remove::<SilenceConfig>(&name);
-            return Ok(format!("{name} is not silenced any more"));
+            return Ok(format!("{name} is no longer silenced"));
         }
         let now = cx
             .clock
@@ -243,7 +243,7 @@ fn webhook(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
     let word = String::from(call.text(0).unwrap_or_default());
     let answer = match or_off(Url::parse)(&word)? {
         Some(url) => format!("alerts are posted to {url}"),
-        None => "alerts are not posted any more".into(),
+        None => "stopped posting alerts".into(),
     };
     change_setting(call, cx, answer, move |it: &mut WebhookConfig| {
         it.url = Some(word)

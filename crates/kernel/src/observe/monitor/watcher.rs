@@ -576,7 +576,7 @@ impl RuleMetrics {
             let other = other.filter(|other| *other != unit)?;
             let (unit, other) = (describe(unit), describe(other));
             return Some(Text::format(format_args!(
-                "{name} {unit}, and {total} {other}: one is no share of the other"
+                "{name} {unit}, and {total} {other}: their units must match"
             )));
         }
         // The rate of a histogram is its number of events per second.
@@ -692,7 +692,7 @@ mod tests {
             ),
             (
                 "cpu_busy > 5% of free_bytes",
-                "cpu_busy is a time, and free_bytes is measured in bytes: one is no share of the other",
+                "cpu_busy is a time, and free_bytes is measured in bytes: their units must match",
             ),
         ] {
             assert_eq!(unit_mismatch(rule).as_deref(), Some(expected), "{rule}");

@@ -122,7 +122,7 @@ fn sampling(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
     let percent = call.number(0).unwrap_or_default();
     let max = cx.spans.sampler.traces_per_second();
     let answer = match percent {
-        0 => "requests are traced only if others ask for it".into(),
+        0 => "requests are traced only if the caller asks for it".into(),
         _ => format!("{percent} % of all requests are traced, at most {max} a second"),
     };
     change_setting(call, cx, answer, move |it: &mut TraceConfig| {
@@ -148,7 +148,7 @@ fn show(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
             let local = kernel.get::<Cluster>().local_spans(&kernel.spans, trace);
             gathered.spans.extend(local);
             if gathered.spans.is_empty() {
-                let text = format_args!("no node knows trace {trace}, or not any more");
+                let text = format_args!("no node knows trace {trace}; it may have expired");
                 return Err(text.into());
             }
             draw_timeline(trace, &gathered, report);

@@ -49,7 +49,7 @@ pub enum AnchorError {
 impl AnchorError {
     pub const fn reason(self) -> &'static str {
         match self {
-            Self::LogFull => "the event log is full; reboot to start a new one",
+            Self::LogFull => "the attestation log is full; reboot to start a new one",
             Self::Refused => "refused by the TPM; see tpm status",
             Self::TimedOut => "no answer from the TPM; see tpm status",
         }

@@ -428,7 +428,9 @@ pub enum MeasureError {
 impl MeasureError {
     pub const fn reason(self) -> &'static str {
         match self {
-            Self::LogFull => "the event log is full; reboot to measure anything more",
+            Self::LogFull => {
+                "the attestation log is full (see tpm status); reboot this node to start new compiled programs or virtual machines"
+            }
             Self::NoMemory => "no memory for the event log; see mem",
             Self::TooMany => "too many measurements are pending; try again",
         }

@@ -56,7 +56,7 @@ struct UserOptions {
 
 const OPTIONS: &[OptionSpec<UserOptions>] = choices! { it, word;
     "--role" "admin, operator or reader" => it.role = Some(Role::parse(word)?);
-    "--key-prefix" "the start of a key" => it.limits.get_or_insert_default().key_prefixes.push(word.into());
+    "--key-prefix" "a key prefix" => it.limits.get_or_insert_default().key_prefixes.push(word.into());
     "--bucket" "a bucket" => it.limits.get_or_insert_default().buckets.push(word.into());
     "--service" "a service" => it.limits.get_or_insert_default().services.push(word.into());
     "--no-limits" "" => it.limits = Some(User::default());

@@ -82,7 +82,10 @@ impl UserTable {
             return Err("a key prefix, bucket or service cannot be empty".into());
         }
         if self.credentials.len() + user.ssh_keys.len() + user.tokens.len() > USER_CREDENTIALS_MAX {
-            return Err("too many keys and tokens; remove one first".into());
+            return Err(format_args!(
+                "too many keys and tokens (at most {USER_CREDENTIALS_MAX}); remove one first"
+            )
+            .into());
         }
         let mut verifiers = Vec::new();
         for line in &user.ssh_keys {

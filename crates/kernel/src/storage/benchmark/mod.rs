@@ -120,7 +120,7 @@ struct TaskResult {
 
 impl DiskBenchmark {
     pub const BUSY_MESSAGE: &str = "a benchmark is already running; try again later";
-    pub const NO_MEMORY_MESSAGE: &str = "no memory for the benchmark; give the machine more";
+    pub const NO_MEMORY_MESSAGE: &str = "no memory for the benchmark; add memory to the machine";
     pub const TOO_SMALL_MESSAGE: &str = "the disk is too small; a benchmark needs 4 MiB";
     pub const BAD_DEPTH_MESSAGE: &str = "unsupported depth; omit DEPTH to run all supported depths";
     pub const IN_USE_MESSAGE: &str = "the disk is in use by RayOS; disk bench DISK measures reads";

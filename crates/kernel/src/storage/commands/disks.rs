@@ -86,7 +86,7 @@ fn note(state: &DiskState, keys: Option<&DiskKeys>, row: impl FnOnce(Value<'_>))
             row("encrypted; see storage unlock".into())
         }
         DiskState::Known(DiskContents::Unencrypted) => {
-            row("not used beside encrypted disks".into())
+            row("ignored: not encrypted, unlike the other disks".into())
         }
         _ => row("".into()),
     }
@@ -142,7 +142,7 @@ fn report_keys(keys: &DiskKeys, recovery: Option<RecoveryKey>, report: &mut Repo
         Some(key) => text
             .line("the recovery key is shown only now; keep this command in a safe place:")
             .line(format_args!("storage unlock {key}")),
-        None => text.line("the recovery key is that of the node's other disks"),
+        None => text.line("the recovery key is the same as for the node's other disks"),
     };
 }
 

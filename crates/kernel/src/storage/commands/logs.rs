@@ -65,7 +65,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
     Ok(())
 }
 
-const ONE_COPY: &str = "written once: an earlier version formatted this disk";
+const ONE_COPY: &str = "no second copy: an earlier version formatted this disk";
 
 pub(crate) fn all_logs(storage: &Storage) -> impl Iterator<Item = (&Log, &'static str)> {
     let of_volumes = storage.pool.logs().map(|log| (log, VOLUMES));

@@ -28,7 +28,7 @@ pub(crate) enum PoolProblem {
     #[error("every connected disk is out of date; connect the disk that has the newest data")]
     AllStale,
     #[error(
-        "two disks were used without each other and now differ; disconnect the one to give up and format it again"
+        "two mirrors were used separately and have diverged; disconnect the one to discard and format it again"
     )]
     Diverged,
 }

@@ -239,7 +239,7 @@ async fn wait_for(
 ) -> Result<(), String> {
     let check = |kernel: &mut KernelContext| match find(kernel, name) {
         Some(container) => container.outcome(kernel.now(), condition),
-        None => Some(Err("its container is gone".into())),
+        None => Some(Err("its container was removed".into())),
     };
     cx.poll_each_tick(check).await
 }
@@ -251,8 +251,9 @@ impl Container {
             State::Starting | State::Stopping if !self.is_waiting => None,
             State::Running if condition == DependencyCondition::Completed => None,
             State::Running if self.probes.is_ready() => self.is_initialised().then_some(Ok(())),
-            State::Running => (now.since(self.started) >= READY_TIMEOUT)
-                .then(|| Err("its probes did not pass within a minute".into())),
+            State::Running => (now.since(self.started) >= READY_TIMEOUT).then(|| {
+                Err("its probes did not pass within a minute; see containers health".into())
+            }),
             State::Created | State::Paused => Some(Err("it is not running".into())),
             _ if self.state == State::Exited || self.ended_as == Some(State::Exited) => {
                 Some(Ok(()))
@@ -289,7 +290,8 @@ fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let settings = &containers.table.named_by(call)?.settings;
     let arguments = call.arguments.get(1..).unwrap_or_default();
     let arguments = arguments.strip_prefix(&["--"]).unwrap_or(arguments);
-    let name = free_name(containers, &settings.name).ok_or("too many programs run there")?;
+    let name = free_name(containers, &settings.name)
+        .ok_or("too many exec commands are running in that container; try again later")?;
     let settings = settings.for_exec(name, arguments.iter().copied().map(String::from).collect());
     command_task(async move |mut cx| {
         let name = settings.name.clone();

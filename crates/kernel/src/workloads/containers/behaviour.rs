@@ -146,7 +146,7 @@ impl ContainerTable {
         let container = self.find(name)?;
         match is_stopped {
             true if container.settings.is_scheduled => {
-                return Err("the cluster would start it again; use schedule");
+                return Err("the cluster would restart it; use schedule scale to stop its service");
             }
             true => container.stop(now)?,
             false => container.start(now, None)?,

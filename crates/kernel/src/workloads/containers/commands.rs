@@ -388,7 +388,7 @@ fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     }
     let container = container(call, cx)?;
     if container.settings.is_scheduled {
-        return Err("the cluster manages this container; use schedule run".into());
+        return Err("this container is a replica; update its service with schedule run".into());
     }
     let is_later = container.state.is_alive() && arguments.contains(&"--memory");
     let mut settings = container.settings.clone();
@@ -396,11 +396,12 @@ fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let change = local(&ConfigChange::by_caller(call, cx));
     let mut edit = move |config: &mut Configuration, _: &KernelContext| {
         let resource = config.get::<ContainerResource>(&settings.name);
-        let mut resource = resource.ok_or("this container belongs to containers exec")?;
+        let mut resource =
+            resource.ok_or("cannot change the temporary container of an exec command")?;
         resource.run.options = ContainerResource::new(&settings, false)?.run.options;
         config.put(&settings.name, &resource);
         Ok(match is_later {
-            true => "the new memory limit counts from the program's next start".into(),
+            true => "the new memory limit takes effect when the container restarts".into(),
             false => format!("changed {}", settings.name),
         })
     };

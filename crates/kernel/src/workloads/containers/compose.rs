@@ -124,7 +124,7 @@ pub fn parse_for_cluster(text: &str) -> Result<Vec<(ContainerSettings, DeployOpt
     let deployed = |it: Service| match it.dependencies.is_empty() {
         true => it.settings(),
         false => Err(format!(
-            "service {}: the cluster does not support depends_on",
+            "service {}: the cluster does not support depends_on; remove it, or use containers apply",
             it.name
         )),
     };
@@ -157,7 +157,7 @@ fn on_event(
             "the file already has a service of that name"
         }
         (["services", _], YamlEvent::Key) if services.len() == CONTAINERS_MAX => {
-            "too many services"
+            &format!("too many services (at most {CONTAINERS_MAX})")
         }
         (&["services", name], YamlEvent::Key) => {
             let mut service = Service {
@@ -176,8 +176,10 @@ fn on_event(
         // These keys are ignored. They are accepted for compatibility with other tools.
         (["services" | "version" | "name" | "volumes", ..], _) => return Ok(()),
         (["secrets"] | ["secrets", _] | ["secrets", _, "external"], _) => return Ok(()),
-        (["secrets", ..], _) => "secrets are external; see containers secrets",
-        _ => "unknown key; the file begins with services:",
+        (["secrets", ..], _) => {
+            "a secret must be external: true; store it with containers secrets create"
+        }
+        _ => "unknown top-level key; expected services, volumes or secrets",
     };
     Err(error.into())
 }
@@ -185,7 +187,9 @@ fn on_event(
 impl Service {
     fn set(&mut self, key: &str, subkeys: &[&str], value: &str) -> Result<(), String> {
         if value.contains("${") {
-            return Err("variables such as ${NAME} are not supported".into());
+            return Err(
+                "variables such as ${NAME} are not supported; write the value instead".into(),
+            );
         }
         self.has_restart_policy |= key == "restart";
         match (key, subkeys) {

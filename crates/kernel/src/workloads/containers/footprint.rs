@@ -248,7 +248,9 @@ fn check_types(mut reader: BinaryReader<'_>) -> Result<(), ScanError> {
     const FUNCTION: u8 = 0x60;
     for _ in 0..reader.read_var_u32()? {
         if reader.read_u8()? != FUNCTION {
-            return Err(ScanError("only function types are supported".into()));
+            return Err(ScanError(
+                "the module uses WebAssembly GC types, which are not supported".into(),
+            ));
         }
         reader.read::<FuncType>()?;
     }

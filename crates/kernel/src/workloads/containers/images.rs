@@ -78,7 +78,7 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
         } else if digest_of(&image.sha256).is_none() {
             INVALID_DIGEST
         } else if index >= IMAGES_MAX {
-            "too many images; remove one"
+            &format!("too many images (at most {IMAGES_MAX}); see containers images prune")
         } else {
             continue;
         };
@@ -304,7 +304,10 @@ pub(super) async fn store_image(
             move || -> Result<_, String> {
                 let digest = sha256(&[&bytes]);
                 if expected.is_some_and(|expected| expected != digest) {
-                    return Err("the program does not match its digest".into());
+                    return Err(
+                        "the program does not match its SHA-256 digest; pull or upload it again"
+                            .into(),
+                    );
                 }
                 Program::validate(&bytes, budget_bytes)?;
                 Ok((digest, bytes))

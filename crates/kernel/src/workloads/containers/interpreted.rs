@@ -245,7 +245,7 @@ fn call(
     }));
     let Some(memory) = caller.data().memory else {
         return Err(Error::new(
-            "a function of WASI was called before the program began",
+            "the module calls WASI before _start, which is not supported",
         ));
     };
     let (bytes, host) = memory.data_and_store_mut(&mut caller);
@@ -347,7 +347,9 @@ impl Instance {
         let entry = self
             .instantiated
             .and_then(|it| it.get_func(&self.store, "_start"));
-        let entry = entry.ok_or_else(|| Error::new("the program exports no function _start"))?;
+        let entry = entry.ok_or_else(|| {
+            Error::new("the program exports no function _start; build it for wasm32-wasip1")
+        })?;
         self.store.set_fuel(SLICE_FUEL)?;
         entry
             .call_resumable(&mut self.store, &[], &mut [])

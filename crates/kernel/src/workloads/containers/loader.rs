@@ -34,7 +34,7 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a loading task. It is in effect unlimited, because compiling may take very long.
 pub(crate) const LOAD_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
-const CHECK_FAILED: &str = "the program could not be checked";
+const CHECK_FAILED: &str = "internal error while validating the program; see log";
 
 /// Loads the programs that containers are waiting for, one at a time.
 #[derive(Default)]
@@ -229,7 +229,7 @@ impl Load {
                 if let Some(key) = key {
                     let code = key
                         .verify(&bytes)
-                        .ok_or("not from this node and compiler")?;
+                        .ok_or("built by another node or compiler")?;
                     return Ok((Program::from_trusted_code(code)?, None));
                 }
                 let file = HashedBytes::new(&bytes);
@@ -260,7 +260,7 @@ impl Load {
     /// Logs a cache error; the program can run without cached code.
     fn warn(&self, cx: &mut TaskContext, why: &str) {
         let text = format_args!(
-            "kept code of {}: {why}",
+            "cached code of {}: {why}",
             Hex(&self.digest[..SHORT_DIGEST_BYTES])
         );
         cx.with(|kernel, _| kernel.write_log(Level::Warn, "compiler", text));

@@ -197,7 +197,8 @@ impl Containers {
         PROGRAM_BYTES_MAX.min((cx.memory().heap_bytes / PROGRAM_HEAP_DIVISOR / 4) as usize)
     }
 
-    const NO_IMAGE: &str = "no image has that name; see containers images";
+    const NO_IMAGE: &str =
+        "no such image; see containers images, or give a .wasm file or HOST/NAME:TAG";
 
     /// Memory still available to compiled or to interpreted programs.
     fn free_bytes(&self, is_compiled: bool) -> usize {
@@ -231,7 +232,10 @@ impl ContainerTable {
         self.check_pod(&settings)?;
         if self.listed().count() >= CONTAINERS_MAX {
             self.too_many += 1;
-            return Err("too many containers; remove one".into());
+            return Err(format_args!(
+                "too many containers on this node (at most {CONTAINERS_MAX}); remove one"
+            )
+            .into());
         }
         self.high_water = self.high_water.max(self.listed().count() + 1);
         let container = self.all.push_mut(Container::new(settings, now));
@@ -252,7 +256,7 @@ impl ContainerTable {
         cx.spare_heap_bytes().saturating_sub(loaded.values().sum()) / 4 * 3
     }
 
-    const UNKNOWN: &str = "no container has that name; see containers list";
+    const UNKNOWN: &str = "no such container on this node; see containers list";
 
     /// Returns the containers that users can see, which excludes those that run exec probes.
     pub(super) fn listed(&self) -> impl Iterator<Item = &Container> {
@@ -290,7 +294,7 @@ impl ContainerTable {
         match self.all.iter().any(has_name) {
             false => Ok(()),
             true => Err(Failure::new(format_args!(
-                "a container is already called {}; choose another --name, or remove it",
+                "there is already a container named {}; choose another --name, or remove it",
                 settings.name
             ))),
         }

@@ -45,7 +45,7 @@ pub(crate) const SLICE_TICKS: u64 = 2;
 const PAGE_BYTES: u64 = 64 << 10;
 /// The magic bytes at the start of compiled code.
 const MAGIC: &[u8] = b"\x7fELF";
-const LOST: &str = "out of memory: its compressed pages no longer fit into the node";
+const LOST: &str = "out of memory: its compressed pages no longer fit in the node's memory";
 
 static TRUSTED: Once<Vec<Digest>> = Once::new();
 /// The linkers for programs and for the compiler, each with its own engine.
@@ -326,7 +326,7 @@ fn poll_host_call(
     arguments: &WasiArguments,
 ) -> Poll<wasmtime::Result<i32>> {
     let Some(memory) = caller.data().memory else {
-        let early = "a function of WASI was called before the program began";
+        let early = "the module calls WASI before _start, which is not supported";
         return Poll::Ready(Err(Error::msg(early)));
     };
     let (bytes, host) = memory.data_and_store_mut(caller);
@@ -335,7 +335,9 @@ fn poll_host_call(
         return Poll::Ready(Err(Error::msg(LOST)));
     }
     let Some(wasi) = &mut shared.wasi else {
-        return Poll::Ready(Err(Error::msg("the program has lost its world")));
+        return Poll::Ready(Err(Error::msg(
+            "internal error: the program has no WASI state",
+        )));
     };
     match call_host(wasi, bytes, function, arguments) {
         Ok(errno) => Poll::Ready(Ok(errno)),

@@ -56,7 +56,7 @@ impl ContainerSettings {
             .listening_ports()
             .find(|port| other.listening_ports().any(|it| it == *port))
         {
-            return Some(format!("already listens at port {port}"));
+            return Some(format!("already listens on port {port}"));
         }
         let (name, path) = other.volumes.iter().find(|(name, path)| {
             self.volumes

@@ -289,11 +289,11 @@ pub(super) fn check<'a>(
     };
     if let Some((module, name)) = imports.find(|import| !is_known(import)) {
         return Err(format!(
-            "the program needs {module}.{name}, which does not exist here; build it for wasm32-wasip1"
+            "the program needs {module}.{name}, which RayOS does not provide; build it for wasm32-wasip1"
         ));
     }
     if !has_memory {
-        return Err("the program exports no memory".into());
+        return Err("the program exports no memory; build it for wasm32-wasip1".into());
     }
     if !has_entry {
         return Err("the program exports no function _start; build it for wasm32-wasip1".into());

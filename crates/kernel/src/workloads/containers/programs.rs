@@ -215,7 +215,7 @@ impl Containers {
             cx.with(|kernel, _| kernel.start_job(JobOptions::normal(CHECK_ESTIMATE), check))?;
         let bytes = checked
             .await?
-            .ok_or("the program does not match its digest")?;
+            .ok_or("the program does not match its SHA-256 digest; pull or upload it again")?;
         write(cx, digest, &bytes).await
     }
 }

@@ -127,12 +127,12 @@ impl ImageDownload {
             target = self.manifest(cx, reference, Some(digest)).await?;
         }
         let ManifestTarget::Module { digest, size } = target else {
-            return Err("nested indexes are not supported".into());
+            return Err("nested OCI image indexes are not supported".into());
         };
         let max_bytes = cx.with(|kernel, _| Containers::program_bytes_max(kernel));
         if size > max_bytes as u64 {
             return Err(Failure::new(format_args!(
-                "the program has {size} bytes; this node takes {max_bytes} at most"
+                "the program has {size} bytes; the limit on this node is {max_bytes}"
             )));
         }
         let url = format!("{}/blobs/sha256:{}", reference.base, Hex(&digest));
@@ -172,7 +172,7 @@ impl ImageDownload {
         accept: &str,
     ) -> Result<Vec<u8>, Failure> {
         let allowed = cx.with(|kernel, _| check_capability(Capability::Net, self.subject, kernel));
-        allowed.ok_or("fetching an image needs NET, which you may not use; see cap list")?;
+        allowed.ok_or("fetching an image needs the capability NET; see cap list")?;
         let refused = |reason| Failure::malformed(format_args!("\"{url}\": {reason}"));
         let url = Url::parse(url).map_err(refused)?;
         // Ignore the error, because the directory may exist already.

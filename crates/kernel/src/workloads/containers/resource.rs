@@ -102,7 +102,7 @@ impl RunOptions {
             .options
             .to_words(&[&option_keys(ContainerOptions::All.tables()), more])?;
         if words.len() > 2 * OPTIONS_MAX {
-            return Err(format!("too many options: {OPTIONS_MAX} are possible").into());
+            return Err(format!("too many options (at most {OPTIONS_MAX})").into());
         }
         words.extend(["--name", name, "--"].map(String::from));
         words.extend(self.args.iter().flatten().cloned());

@@ -68,7 +68,7 @@ impl Resource for Secret {
 fn find(config: &Configuration, name: &str) -> Result<Secret, ProgramError> {
     config
         .get(name)
-        .ok_or_else(|| format!("no secret is called {name}; see containers secrets"))
+        .ok_or_else(|| format!("no secret named {name}; see containers secrets"))
 }
 
 impl Secrets {
@@ -122,9 +122,10 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
         .keys()
         .nth(CONTAINER_SECRETS_MAX)
     {
-        Some(name) => {
-            Err(config.error::<Secret>(name, "no room for the secret; remove another one"))
-        }
+        Some(name) => Err(config.error::<Secret>(
+            name,
+            format_args!("too many secrets (at most {CONTAINER_SECRETS_MAX}); remove one"),
+        )),
         None => Ok(()),
     }
 }

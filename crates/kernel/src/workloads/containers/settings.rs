@@ -23,12 +23,11 @@ const DEFAULT_GROWTH_BYTES: usize = 4 << 20;
 const NAME: &str = "at most 32 letters, digits, - or _";
 const SIZE: &str = "a size, such as 16M";
 const CPU_SHARE: &str = "a share of one core, such as 50%";
-const PROBE: &str =
-    "/PATH, tcp or exec:ARGUMENTS, and maybe ,period=10s,timeout=5s,failures=3,delay=0s,port=80";
+const PROBE: &str = "/PATH, tcp or exec:ARGUMENTS, optionally followed by ,period=10s,timeout=5s,failures=3,delay=0s,port=80";
 
 const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--name" NAME => it.name = name::parse(word)?;
-    "--port" "a port of this node and maybe one of the container, such as 8081:80" => {
+    "--port" "PORT or NODE_PORT:CONTAINER_PORT, such as 8081:80" => {
         let word = word.strip_suffix("/tcp").unwrap_or(word);
         let (port, inner) = word.split_once(':').unwrap_or((word, word));
         it.ports.push(parse_port(port)?);
@@ -39,7 +38,7 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         word.split_once('=').filter(|(name, _)| !name.is_empty())?;
         it.environment.push(word.into());
     };
-    "--volume" "a folder and where the program finds it, such as data:/data" => {
+    "--volume" "a folder and its mount point, such as data:/data" => {
         let (name, path) = word.split_once(':')?;
         let name = name::parse(name)?;
         let is_known = it.volumes.iter().any(|it| it.0 == name || it.1 == path);
@@ -53,7 +52,7 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--tenant" "the number of a tenant, from 1 to 63" => it.tenant = Tenant::parse(word).filter(|it| !it.is_leased())?;
     "--expose" "another port of the container, such as 6379" => it.exposed.push(it.new_listener(word)?);
     "--connect" "a host and a port, such as db.example:5432" => it.destinations.push(AllowedDestination::parse(word)?);
-    "--key-prefix" "the start of keys in the store, such as shop:" =>
+    "--key-prefix" "a key prefix in the store, such as shop:" =>
         it.key_prefixes.push((!word.is_empty()).then(|| word.into())?);
     "--bucket" "the name of an S3 bucket" => it.buckets.push(check_name(word).ok().map(|()| word.into())?);
     "--health" PROBE => it.set_probe(ProbeKind::Health, word)?;
@@ -226,7 +225,7 @@ impl ContainerSettings {
         self.apply_options(options, ContainerOptions::All)?;
         if !self.secrets.is_empty() && self.volumes.iter().any(|it| it.1 == "/") {
             return Err(Failure::malformed(format_args!(
-                "a volume at / would hide the secrets"
+                "a volume at / would hide the secrets; mount it elsewhere, such as /data"
             )));
         }
         if self.is_handler && self.listening_ports().next().is_none() {
@@ -318,7 +317,7 @@ impl ContainerSettings {
         };
         if limit < min_bytes {
             return Err(format!(
-                "the program needs {} KiB of memory from the start; give it more with --memory",
+                "the program needs {} KiB of memory to start; raise --memory",
                 min_bytes.div_ceil(1 << 10)
             ));
         }

@@ -140,7 +140,7 @@ impl Containers {
                 Some(Err(_)) => {
                     container.instance = InstanceSlot::Empty;
                     self.volumes.reload(now, &container.mounts);
-                    let why = format_args!("the engine failed; this is an error of RayOS");
+                    let why = format_args!("the WebAssembly engine failed; this is a bug in RayOS");
                     container.on_program_ended(now, State::Failed, why);
                 }
             }

@@ -211,9 +211,9 @@ enum SyncError {
     Write(String, FileError),
     #[error("its files are in use")]
     InUse,
-    #[error("a folder is missing")]
+    #[error("a parent folder is missing")]
     NoParent,
-    #[error("its files need more memory than a volume has")]
+    #[error("its files exceed the memory limit of a volume")]
     NoMemory,
 }
 

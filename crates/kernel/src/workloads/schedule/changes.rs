@@ -60,7 +60,8 @@ const DEPLOY_KEYS: &str =
 const NAME_BYTES_MAX: usize = name::NAME_BYTES_MAX - 11;
 /// Default memory size, which is enough for a small Rust program with its 1 MiB stack.
 const DEFAULT_MEMORY_BYTES: usize = 2 << 20;
-const VOLUMES_STAY: &str = "volumes stay on their node; add --node NUMBER";
+const VOLUMES_STAY: &str =
+    "a service with a local volume must be pinned to a node; add --node NUMBER";
 
 pub(super) fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     if arguments.last().is_none_or(|last| !last.starts_with('-')) {
@@ -285,7 +286,7 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
         let mut earlier = rollout.flat_map(|it| it.stable.iter().chain(&it.previous));
         let template = earlier.find(|it| it.revision != service.template.revision);
         service.template = template
-            .ok_or("the service has no earlier version")?
+            .ok_or("the service has no earlier version to roll back to")?
             .clone();
         config.put(&name, &ServiceResource::new(&name, &service)?);
         Ok(format!("rolling back {name} to {}", service.template.image))
@@ -381,7 +382,7 @@ impl ServiceSpec {
         let mut options = own.iter().filter_map(|it| it.split('=').next());
         if let Some(other) = options.find(|it| it.starts_with('-') && deploy_key(it).is_none()) {
             return Err(Failure::malformed(format_args!(
-                "{} is no option of a virtual machine; see help schedule",
+                "{} is not an option of a virtual machine; see help schedule",
                 excerpt(other)
             )));
         }
@@ -455,11 +456,11 @@ impl ServiceSpec {
         let settings = &self.settings;
         let bytes: usize = self.template(0).options.iter().map(String::len).sum();
         let why = if settings.name.len() > NAME_BYTES_MAX || settings.name.contains('_') {
-            "invalid name of a service; use at most 21 letters, digits and -"
+            "invalid service name; use at most 21 letters, digits and -"
         } else if !settings.ports.is_empty() {
-            "replicas cannot share a port of the node; use --expose PORT, which the mesh reaches"
+            "replicas cannot share a port of the node; use --expose PORT to serve them through the mesh"
         } else if settings.network.is_some() {
-            "replicas have their addresses in the cluster's network; leave out --network"
+            "replicas always use the cluster network; leave out --network"
         } else if settings.pod.is_some() {
             "pods cannot be scheduled; use containers run"
         } else if settings.restart != RestartPolicy::Always {

@@ -193,7 +193,7 @@ fn explain_no_reports(state: &ScheduleState, report: &mut Report) {
     if state.reports.is_empty() {
         report
             .text("")
-            .line("nodes report once there is a service; see help schedule");
+            .line("nodes report their resources only once a service exists; see schedule run");
     }
 }
 

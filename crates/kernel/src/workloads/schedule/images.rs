@@ -267,7 +267,7 @@ impl Fetch {
             return Err("it is too large for this node's memory".into());
         }
         if self.tries >= TRIES_MAX {
-            return Err("no node sends it".into());
+            return Err("no other node has sent it; see cluster peers, or pull it again".into());
         }
         let request = encode(&Message::Request {
             digest,

@@ -67,7 +67,7 @@ impl Migrator {
             let planned = own.iter().find(|(_, it)| it.number == *number);
             if outcome.is_none() {
                 let why = planned.map_or_else(
-                    || Some("it was called off".into()),
+                    || Some("the migration was cancelled".into()),
                     |(replica, it)| abort_reason(node, state, replica, *it),
                 );
                 why.into_iter().for_each(|why| mover.cancel(why));
@@ -112,7 +112,7 @@ fn abort_reason(
     let other = replica.nodes().find(|it| *it != node)?;
     match state.migration_outcome(other, migration) {
         Some(MigrationOutcome::Kept(why) | MigrationOutcome::Missed(why)) => Some(why.clone()),
-        Some(_) => Some("it was lost on the way".into()),
+        Some(_) => Some("it was lost during the transfer".into()),
         None => state
             .gone
             .contains(&other)

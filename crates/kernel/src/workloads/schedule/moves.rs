@@ -54,8 +54,8 @@ fn replica<'a>(state: &'a ScheduleState, name: &str) -> Result<&'a Replica, Fail
     let mut named = staying.filter(|it| it.name() == name || it.service == name);
     match (named.next(), named.next()) {
         (Some(only), None) => Ok(only),
-        (None, _) => Err("no such container; see schedule containers".into()),
-        _ => Err("the service has several containers; see schedule containers".into()),
+        (None, _) => Err("no such service or replica; see schedule containers".into()),
+        _ => Err("the service has several replicas; name one from schedule containers".into()),
     }
 }
 
@@ -95,7 +95,7 @@ fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
                     Err(format!("cannot migrate {name} to node {node}: {why}").into())
                 }
                 MigrationResult::Replaced(why) => {
-                    Err(format!("{name} has not migrated, and is replaced: {why}").into())
+                    Err(format!("{name} could not migrate and is being replaced: {why}").into())
                 }
                 MigrationResult::Migrated { stats, broken } => {
                     let pause = stats.map(|it| {
@@ -262,7 +262,7 @@ pub async fn drain_this_node(cx: &mut TaskContext) -> Result<(), Failure> {
         .into());
     }
     cx.print_line(format_args!(
-        "drained node {node}; schedule enable {node} lets it take containers again"
+        "drained node {node}; schedule enable {node} makes it schedulable again"
     ));
     Ok(())
 }
@@ -275,7 +275,7 @@ fn enable(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         store(&mut cx, DesiredEntry::Drain(node).to_deletion()).await?;
         commit(&mut cx, &change, &mut |config, _| {
             config.update("", |it: &mut SchedulerResource| it.drained.remove(&node));
-            Ok(format!("node {node} takes containers"))
+            Ok(format!("node {node} is schedulable"))
         })
         .await
     })

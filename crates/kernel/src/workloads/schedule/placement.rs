@@ -16,13 +16,13 @@ const DISK: Dimension = |it| it.disk_bytes;
 /// The reason why a node cannot take a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum IneligibleReason {
-    #[error("the node does not report")]
+    #[error("the node is not responding")]
     Gone,
     #[error("the node is drained")]
     Drained,
     #[error("--node names another node")]
     Pinned,
-    #[error("--placement forbids it beside another container of its group")]
+    #[error("--placement forbids sharing a node with its group")]
     Group,
     #[error("too many containers")]
     Containers,

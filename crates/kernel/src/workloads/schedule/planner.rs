@@ -56,7 +56,7 @@ pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'s
     let report = state.reports.get(&replica.node);
     let rollout = state.plan.rollouts.get(&replica.service);
     Some(if replica.needs.node.is_some() {
-        "--node keeps it on its node"
+        "--node pins it to its node"
     } else if rollout.is_none_or(|it| it.target.revision != replica.revision)
         || state.desired.moves.contains_key(&replica.id)
     {
@@ -457,7 +457,9 @@ impl Planner {
             None if state.cluster_address(to).is_none() => {
                 "that node is not on the cluster network"
             }
-            None if !self.is_open(to, request) => "that node makes room for a higher priority",
+            None if !self.is_open(to, request) => {
+                "that node is reserved for a replica of higher priority"
+            }
             None => return request.rejection_on(state, to).map(|it| it.to_string()),
         };
         Some(why.into())

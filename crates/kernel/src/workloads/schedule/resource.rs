@@ -146,7 +146,7 @@ impl ServiceResource {
             {
                 true => ServiceSpec::parse_vm(name, &as_strs(&words)),
                 false => {
-                    Err("missing image; a virtual machine has a kernel instead, and no args".into())
+                    Err("missing image; for a virtual machine, set kernel and omit args".into())
                 }
             };
         };
@@ -194,7 +194,7 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
         let template = service.spec(name, config).map_err(error)?.template(0);
         total = total.saturating_add(service.replicas);
         let why = if index >= SCHEDULED_SERVICES_MAX {
-            format!("too many services: {SCHEDULED_SERVICES_MAX} are possible")
+            format!("too many services (at most {SCHEDULED_SERVICES_MAX})")
         } else if total > REPLICAS_MAX {
             format!("too many replicas: all services together can have {REPLICAS_MAX}")
         } else if template.is_served && service.replicas > SERVED_REPLICAS_MAX {
@@ -232,7 +232,8 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
         });
     }
     if bytes > bytes_max {
-        let why = "the services are too many or their options too long for this node's memory";
+        let why =
+            "not enough memory on this node for so many services and options; remove a service";
         errors.extend(
             services
                 .iter()

@@ -166,7 +166,8 @@ impl Scheduler {
             has_changed |= read == Some(true);
             if read.is_none() {
                 self.problem = Some(
-                    "another version of RayOS has written the schedule; update this node".into(),
+                    "the scheduler's state is from another version of RayOS; update this node"
+                        .into(),
                 );
             }
         }

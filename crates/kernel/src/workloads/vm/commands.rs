@@ -227,7 +227,7 @@ fn type_keys(cx: &mut KernelContext, name: &str, keys: &[u8]) -> Result<usize, F
 fn type_line(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let keys = call.arguments[1..].join(" ") + "\r";
     if type_keys(cx, name_argument(call), keys.as_bytes())? < keys.len() {
-        return Err("the machine has not read all that was typed before; try again".into());
+        return Err("the machine's console input buffer is full; try again".into());
     }
     Ok(CommandOutcome::Done)
 }
@@ -286,7 +286,7 @@ fn balloon(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
             })
             .await?;
         cx.print_line(format_args!(
-            "asked the guest; see vm stats {}",
+            "balloon request sent; see vm stats {}",
             claim.settings.name
         ));
         cx.print_line(format_args!("temporary: until the machine stops"));
@@ -304,7 +304,7 @@ fn stop(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
         });
         pressed
             .await?
-            .ok_or("the guest does not listen to its power button; see vm kill")?;
+            .ok_or("the guest does not handle the ACPI power button; use vm kill")?;
         wait_until_off(&mut cx, &claim.settings.name, "stopped").await
     }))
 }
@@ -327,7 +327,7 @@ async fn wait_until_off(cx: &mut TaskContext, name: &str, verb: &str) -> Result<
     poll_guests(cx, SLOW_POLL, |guests, kernel| {
         match guests.get(name)?.check_off() {
             Err(_) if kernel.now() >= until => {
-                Err("the machine is still on; see vm logs and vm kill".into())
+                Err("the guest has not shut down yet; see vm logs, or use vm kill".into())
             }
             off => Ok(off.ok()),
         }
@@ -370,7 +370,7 @@ pub(super) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) ->
     let volume = volumes::find(kernel, &name)?;
     let mut disks = kernel.get::<Guests>().running().flat_map(|it| &it.disk);
     if disks.any(|it| it.volume == volume.id) {
-        return Err("the volume is the disk of a running machine".into());
+        return Err("the volume is the disk of a running machine; stop the machine first".into());
     }
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         let bytes = check(&mut cx, &path, volume.blocks * BLOCK_BYTES as u64).await?;
@@ -422,7 +422,7 @@ async fn write(
 ) -> Result<(), Failure> {
     let (block, blocks) = (chunk * CHUNK_BLOCKS, (bytes.len() / BLOCK_BYTES) as u64);
     if block + blocks > volume.blocks {
-        return Err("the image has grown while it was copied".into());
+        return Err("the image grew while it was being copied; try again".into());
     }
     let request = VolumeTransfer {
         volume: volume.id,

@@ -31,7 +31,7 @@ use rayos_fat::files::{FileAction, FileError, Files};
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_volumes::{VolumeChange, VolumeOperation};
 
-pub(super) const MACHINE_OFF: &str = "the machine is off";
+pub(super) const MACHINE_OFF: &str = "the machine is off; see vm start";
 /// How long a VM must have run before it may reboot. A VM that tries to reboot sooner stays off.
 const REBOOT_UPTIME_MIN: Duration = Duration::from_secs(10);
 /// Estimated time to clear a VM's memory.
@@ -342,7 +342,7 @@ impl VmClaim {
         let guest = cx.get_mut::<Guests>().find(name)?;
         let running = guest.running_mut()?;
         if running.claim.strong_count() > 0 || running.has_migrated {
-            return Err("another command works on the machine; try again".into());
+            return Err("the machine is busy with another command; try again".into());
         }
         let mode = Rc::new(Cell::new(ClaimMode::Live));
         running.claim = Rc::downgrade(&mode);

@@ -51,7 +51,7 @@ const PAGE: usize = 4096;
 const ENTRY: usize = 0x200;
 
 const TOO_SMALL: &str = "not enough memory for the kernel and its RAM disk; increase mem=";
-const NO_KERNEL: &str = "the kernel file is no Linux kernel for x86_64 (bzImage)";
+const NO_KERNEL: &str = "the kernel file is not a Linux kernel for x86_64 (bzImage)";
 
 #[derive(Default)]
 pub struct LinuxLoader {

@@ -213,7 +213,7 @@ impl VmParts {
             || saved.chipset.apics.len() != count
             || !saved.chipset.devices.can_replace(&own.devices)
         {
-            return Err("the machine was saved with other processors or devices");
+            return Err("the machine was saved with a different CPU count or different devices");
         }
         let mut features = saved
             .features

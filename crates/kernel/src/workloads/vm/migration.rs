@@ -55,7 +55,7 @@ const CACHED_PAGES_MAX: usize = 4096;
 pub(super) fn bulk_streams(cx: &mut KernelContext) -> Result<&mut BulkStreams, &'static str> {
     cx.get_mut::<Cluster>()
         .bulk_streams()
-        .ok_or("this node is in no cluster; boot it with node= and cluster-key=")
+        .ok_or("this node is not in a cluster; boot it with node= and cluster-key=")
 }
 
 pub(crate) struct MigrationStats {
@@ -136,7 +136,7 @@ impl OutgoingMigration {
         let (claim, now) = (VmClaim::new(cx, name)?, cx.now());
         bulk_streams(cx)?;
         if !cx.get::<Cluster>().peers().any(|peer| peer.node == node) {
-            return Err("no other node has that number; see cluster".into());
+            return Err("no other node has that number; see cluster peers".into());
         }
         let guests = cx.get_mut::<Guests>();
         guests.check_childless(&claim.settings.name)?;

@@ -112,7 +112,7 @@ pub struct Guests {
 }
 
 impl Guests {
-    const UNKNOWN: &str = "no virtual machine has that name; see vm list";
+    const UNKNOWN: &str = "no such virtual machine on this node; see vm list";
 
     pub(super) fn contains(&self, name: &str) -> bool {
         self.get(name).is_ok()
@@ -155,7 +155,7 @@ impl Guests {
         self.check_unscheduled(&settings.parent)?;
         let mut all = self.all.iter().map(|it| &it.settings);
         if all.any(|it| it.mac == settings.mac && it.name != settings.name) {
-            return Err("another virtual machine has that hardware address".into());
+            return Err("another virtual machine has that MAC address".into());
         }
         Ok(())
     }
@@ -165,7 +165,10 @@ impl Guests {
         self.check_settings(settings)?;
         if self.all.len() == GUESTS_MAX {
             self.refused += 1;
-            return Err("too many virtual machines; delete one".into());
+            return Err(format_args!(
+                "too many virtual machines (at most {GUESTS_MAX}); delete one"
+            )
+            .into());
         }
         Ok(())
     }
@@ -302,7 +305,7 @@ impl Guests {
             core::mem::replace(&mut running.is_paused, is_paused),
             is_paused,
         ) {
-            (true, true) => return Err("the machine is paused already"),
+            (true, true) => return Err("the machine is already paused"),
             (false, false) => return Err("the machine is not paused"),
             _ => self.is_changed = true,
         }

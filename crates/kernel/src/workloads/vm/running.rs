@@ -37,7 +37,7 @@ const CHARGE_MIN: Duration = Duration::from_millis(2);
 /// If a guest on a shared core receives this many bytes in one tick, its next slice runs undisturbed. Otherwise, every
 /// further frame would pre-empt the guest.
 const STREAM_BYTES: usize = 16 << 10;
-const LOST: SliceOutcome = SliceOutcome::Failed("lost; this is an error of RayOS");
+const LOST: SliceOutcome = SliceOutcome::Failed("the virtual CPU failed; this is a bug in RayOS");
 
 /// A VM's resource usage since it started on this node.
 #[derive(Default)]

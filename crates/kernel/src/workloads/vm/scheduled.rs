@@ -127,7 +127,7 @@ impl Guests {
         match &mut self.expected {
             _ if !settings.is_scheduled => Ok(None),
             Some((name, has_arrived)) if *name == settings.name => Ok(Some(has_arrived)),
-            _ => Err("the scheduler has called the migration off"),
+            _ => Err("the scheduler cancelled the migration"),
         }
     }
 
@@ -135,7 +135,9 @@ impl Guests {
     /// it at any time.
     pub(super) fn check_unscheduled(&self, name: &str) -> Result<(), &'static str> {
         match self.get(name).is_ok_and(|it| it.settings.is_scheduled) {
-            true => Err("that machine belongs to the scheduler; see help schedule"),
+            true => Err(
+                "that machine belongs to the scheduler; use schedule migrate, or change its service",
+            ),
             false => Ok(()),
         }
     }

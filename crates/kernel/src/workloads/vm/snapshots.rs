@@ -34,7 +34,8 @@ const HAS_DIGEST: u32 = 1;
 fn disk_snapshot(of: &str) -> Result<VolumeName, Failure> {
     let name = VolumeName::format(format_args!("{of}-disk"));
     if name.is_truncated() {
-        Err("the name is too long".into())
+        let max = rayos_volumes::limits::VOLUME_NAME_MAX - "-disk".len();
+        Err(format_args!("the name is too long (at most {max} characters)").into())
     } else {
         Ok(name)
     }

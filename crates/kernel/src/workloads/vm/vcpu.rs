@@ -327,7 +327,7 @@ impl Vcpu {
         let (state, chips) = (self.inner.state(), &mut board.chipset);
         let instruction = mmio::decode(state, &board.memory);
         let instruction = instruction.ok_or(SliceOutcome::Failed(
-            "unsupported instruction outside of its memory",
+            "unsupported instruction for memory-mapped I/O",
         ))?;
         state.ip = state.ip.wrapping_add(instruction.length);
         let offset = address.wrapping_sub(io_apic::MMIO_ADDRESS);

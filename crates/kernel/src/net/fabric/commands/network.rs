@@ -85,7 +85,7 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let needs_subnet = spec.has_nat && spec.subnet.is_none();
     configure(call, cx, move |config, cx| {
         if config.contains::<NetworkResource>(&name) {
-            return Err("a network has that name already".into());
+            return Err("a network with that name already exists".into());
         }
         if needs_subnet {
             spec.subnet = choose_subnet(config, cx, spec.vni);
@@ -215,7 +215,7 @@ fn disconnect(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRes
             .filter(|it| it.network == name);
         match live_port(cx, &name, &port).map(|it| (it.kind, it.is_up)) {
             Some((PortKind::Gateway | PortKind::Tunnel, _)) => {
-                return Err("that port is part of the network".into());
+                return Err("cannot remove the gateway or tunnel port of a network".into());
             }
             Some((PortKind::Workload, true)) => {
                 return Err("its virtual machine is running; stop it first".into());
@@ -241,7 +241,7 @@ fn route(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
             adds,
             remove(&name, &other)? | remove(&other, &name).unwrap_or(false),
         ) {
-            (true, true) => Err("they reach each other already".into()),
+            (true, true) => Err("a route between them already exists".into()),
             (true, false) => {
                 NetworkResource::edit(config, &name, |it| it.routes.insert(other.clone()))?;
                 Ok(format!("routing between {name} and {other}"))

@@ -146,8 +146,9 @@ fn status(_: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure>
 
 fn panic(_: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
     let last = cx.boot_view().last_panic.as_ref();
-    let last = last
-        .ok_or("no panic of the previous boot is known; it is if the machine restarted at once")?;
+    let last = last.ok_or(
+        "no panic is recorded for the previous boot; the record does not survive a power-off",
+    )?;
     last.show(out);
     let mut lines = out.text("report");
     last.report.trim().lines().for_each(|line| {

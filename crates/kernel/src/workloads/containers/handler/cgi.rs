@@ -102,7 +102,7 @@ pub fn build_response(
     let Ok(httparse::Status::Complete((end, headers))) =
         httparse::parse_headers(output, &mut header_slots)
     else {
-        return Err("the output does not begin with headers and an empty line");
+        return Err("the program's output does not begin with CGI headers and an empty line");
     };
     let find = |name: &str| headers.iter().find(|it| it.name.eq_ignore_ascii_case(name));
     let status: &[u8] = match (find("status"), find("location")) {

@@ -54,7 +54,7 @@ const TOO_LARGE: HttpError = HttpError {
 };
 const BUSY: HttpError = HttpError {
     status: StatusCode::UNAVAILABLE,
-    message: "too much data of other requests is waiting; try again",
+    message: "the container's request queue is full; try again",
 };
 
 pub type HandlerClients = VecDeque<HandlerConnection>;

@@ -40,7 +40,7 @@ limits! {
     ZONE_BROADCASTS_MAX = 512;
 }
 
-pub(super) const NAME_TAKEN: &str = "a zone or virtual machine has that name already";
+pub(super) const NAME_TAKEN: &str = "a zone or virtual machine with that name already exists";
 const TOO_MANY_RULES: &str = "too many rules; remove one";
 /// The maximum number of VMs that receive rule changes in one tick.
 const DELIVERIES_MAX: usize = 8;
@@ -197,7 +197,7 @@ impl Guests {
         self.check_unused(&parse_name(name)?)?;
         if self.zones.all.len() == ZONES_MAX {
             self.zones.zones_refused += 1;
-            return Err("too many zones; delete one".into());
+            return Err(format_args!("too many zones (at most {ZONES_MAX}); delete one").into());
         }
         Ok(())
     }
@@ -310,7 +310,7 @@ impl Guests {
                     Level::Warn,
                     "vm",
                     format_args!(
-                        "{name} missed changes {first} to {last}; it has read all rules anew"
+                        "{name} missed changes {first} to {last}; it has reloaded all rules"
                     ),
                 );
             }
