@@ -45,7 +45,7 @@ crate::named_enum! {
     pub enum Outcome {
         Used => "used",
         NotOffered => "not offered",
-        Slower => "slower",
+        Slower => "unused (software is faster)",
         Wrong => "wrong answers",
     }
 }

@@ -4,7 +4,7 @@ use super::Updates;
 use super::area::UpdateArea;
 use crate::encryption::sealing;
 use crate::storage::commands::files::{is_storage_ready, stream_chunks};
-use crate::storage::limits::DISK_ERRAND_BYTES;
+use crate::storage::limits::DISK_COMMAND_BYTES;
 use crate::subsystem::*;
 use alloc::rc::Rc;
 use alloc::string::String;
@@ -19,7 +19,7 @@ use rayos_boot::{BootState, KernelSlot, TrialState, UpdatePackage};
 const TIMEOUT: Duration = Duration::from_secs(600);
 const NOT_AN_UPDATE: &str = "the file is not an update; make one with cargo xtask update";
 const NO_AREA: &str =
-    "this node was not installed on its disk, so it takes no updates; see install";
+    "this node was not installed on its disk, so it cannot be updated; see install";
 
 pub(super) const COMMANDS: CommandTable = &[command(
     Group::Machine,
@@ -128,9 +128,9 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Updat
             return Ok(());
         };
         if written + buffer.len() as u64 > package.bytes.min(UpdateArea::SLOT_BYTES) {
-            return Err("the kernel is larger than its header says, or than a slot".into());
+            return Err("the kernel exceeds the size in its header or the update slot; build the update again".into());
         }
-        while let count @ 1.. = DISK_ERRAND_BYTES.min((package.bytes - written) as usize)
+        while let count @ 1.. = DISK_COMMAND_BYTES.min((package.bytes - written) as usize)
             && buffer.len() >= count
         {
             area.write(cx, first + written / SECTOR_BYTES as u64, &buffer[..count])

@@ -16,7 +16,7 @@ use rayos_base::time::Duration;
 use rayos_fat::files::FileAction;
 use rayos_platform::memory::control::control;
 
-const FAULT: Argument = required("TROUBLE", ArgumentKind::Keyword(&["memory", "files"]));
+const FAULT: Argument = required("RESOURCE", ArgumentKind::Keyword(&["memory", "files"]));
 const SECONDS: Argument = required(
     "SECONDS",
     ArgumentKind::Number {

@@ -53,7 +53,7 @@ const OPTIONS: &[OptionSpec<UserOptions>] = choices! { it, word;
     "--role admin|operator|reader" "what the user may do",
         "admin, operator or reader" => it.role = Some(Role::parse(word)?);
     "--key-prefix PREFIX" "limit the user to these keys of the store; repeatable",
-        "the start of a key" => it.limits.get_or_insert_default().key_prefixes.push(word.into());
+        "a key prefix" => it.limits.get_or_insert_default().key_prefixes.push(word.into());
     "--bucket BUCKET" "limit the user to this bucket; repeatable",
         "a bucket" => it.limits.get_or_insert_default().buckets.push(word.into());
     "--service SERVICE" "limit the user to this service; repeatable",

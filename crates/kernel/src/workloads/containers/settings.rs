@@ -23,14 +23,13 @@ const DEFAULT_GROWTH_BYTES: usize = 4 << 20;
 const NAME: &str = "at most 32 letters, digits, - or _";
 const SIZE: &str = "a size, such as 16M";
 const CPU_SHARE: &str = "a share of one core, such as 50%";
-const PROBE: &str =
-    "/PATH, tcp or exec:ARGUMENTS, and maybe ,period=10s,timeout=5s,failures=3,delay=0s,port=80";
+const PROBE: &str = "/PATH, tcp or exec:ARGUMENTS, optionally followed by ,period=10s,timeout=5s,failures=3,delay=0s,port=80";
 
 const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--name NAME" "its name; by default that of the image",
         NAME => it.name = name::parse(word)?;
     "--port PORT[:INNER]" "publish a port on the node",
-        "a port of this node and maybe one of the container, such as 8081:80" => {
+        "PORT or NODE_PORT:CONTAINER_PORT, such as 8081:80" => {
         let word = word.strip_suffix("/tcp").unwrap_or(word);
         let (port, inner) = word.split_once(':').unwrap_or((word, word));
         it.ports.push(parse_port(port)?);
@@ -44,7 +43,7 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         it.environment.push(word.into());
     };
     "--volume FOLDER:PATH" "mount a folder of the node",
-        "a folder and where the program finds it, such as data:/data" => {
+        "a folder and its mount point, such as data:/data" => {
         let (name, path) = word.split_once(':')?;
         let name = name::parse(name)?;
         let is_known = it.volumes.iter().any(|it| it.0 == name || it.1 == path);
@@ -65,7 +64,7 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--connect HOST:PORT" "allow connections to this destination",
         "a host and a port, such as db.example:5432" => it.destinations.push(AllowedDestination::parse(word)?);
     "--key-prefix PREFIX" "allow these keys of the store",
-        "the start of keys in the store, such as shop:" =>
+        "a key prefix in the store, such as shop:" =>
         it.key_prefixes.push((!word.is_empty()).then(|| word.into())?);
     "--bucket BUCKET" "allow this S3 bucket",
         "the name of an S3 bucket" => it.buckets.push(check_name(word).ok().map(|()| word.into())?);
@@ -253,7 +252,7 @@ impl ContainerSettings {
         self.apply_options(options, ContainerOptions::All)?;
         if !self.secrets.is_empty() && self.volumes.iter().any(|it| it.1 == "/") {
             return Err(Failure::malformed(format_args!(
-                "a volume at / would hide the secrets"
+                "a volume at / would hide the secrets; mount it elsewhere, such as /data"
             )));
         }
         if self.is_handler && self.listening_ports().next().is_none() {
@@ -345,7 +344,7 @@ impl ContainerSettings {
         };
         if limit < min_bytes {
             return Err(format!(
-                "the program needs {} KiB of memory from the start; give it more with --memory",
+                "the program needs {} KiB of memory to start; raise --memory",
                 min_bytes.div_ceil(1 << 10)
             ));
         }

@@ -16,6 +16,7 @@ mod moves;
 pub(crate) mod overview;
 pub mod placement;
 pub mod planner;
+mod referral;
 mod resource;
 pub mod state;
 mod subsystem;
