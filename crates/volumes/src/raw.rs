@@ -1,10 +1,10 @@
-//! Access to the blocks of any kind of volume, for backups.
+//! Access to the blocks of any kind of volume, for backups and replicas.
 //!
 //! Limits: one request at a time, because they share a buffer.
 
 use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use crate::objects::KEYED_BLOCKS;
-use crate::tree::{TreeMiss, next_mapped};
+use crate::tree::{TreeMiss, seek_written};
 use crate::{
     BLOCK_BYTES, VolumeCaller, VolumeCompletion, VolumeError, VolumeId, VolumeOperation,
     VolumeRequest, Volumes,
@@ -41,25 +41,44 @@ impl Volumes {
     pub fn next_extent(&mut self, volume: VolumeId, from: u64) -> Result<Range<u64>, VolumeError> {
         self.pool.check_ready()?;
         let live = self.pool.live_of(volume).ok_or(VolumeError::NoVolume)?;
-        let (root, levels) = (live.tree.root, live.levels);
         let end = if live.kind.has_keys() {
             KEYED_BLOCKS
         } else {
             live.blocks
         };
-        let first = match next_mapped(&mut self.pool.cache, root, levels, from..end) {
-            Ok(first) => first,
-            // A read there retries the page, or reports the damage.
-            Err(TreeMiss::Bad(_, position, _)) => position.first.max(from),
+        let mut rest = from..end;
+        self.seek_written(volume, &mut rest, 0)?;
+        Ok(rest.start..end.min(rest.start + VOLUME_REQUEST_BLOCKS_MAX as u64))
+    }
+
+    /// The last durable transaction. Every later write has a higher generation, even after a power cut.
+    pub fn durable_generation(&self) -> u64 {
+        self.pool.commit.durable
+    }
+
+    /// Advances the start of `blocks` to the first block written after generation `since`, or to the end.
+    ///
+    /// Fails with `Busy` while a page of the map is being read; `blocks` then says where to resume.
+    pub fn seek_written(
+        &mut self,
+        volume: VolumeId,
+        blocks: &mut Range<u64>,
+        since: u64,
+    ) -> Result<(), VolumeError> {
+        self.pool.check_ready()?;
+        let live = self.pool.live_of(volume).ok_or(VolumeError::NoVolume)?;
+        let (root, levels) = (live.tree.root, live.levels);
+        match seek_written(&mut self.pool.cache, root, levels, blocks, since) {
+            // A read at a bad page retries it, or reports the damage.
+            Ok(()) | Err(TreeMiss::Bad(..)) => Ok(()),
             Err(miss) => {
                 if let TreeMiss::NotCached(pointer, position) = miss {
                     self.pool.fetch(pointer, position, IoPriority::DEFAULT);
                     self.has_more_work = true;
                 }
-                return Err(VolumeError::Busy);
+                Err(VolumeError::Busy)
             }
-        };
-        Ok(first..end.min(first + VOLUME_REQUEST_BLOCKS_MAX as u64))
+        }
     }
 
     /// Starts a read, a write of `data`, or a flush. The result is the contents of `blocks`.

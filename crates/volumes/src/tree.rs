@@ -87,28 +87,33 @@ pub(crate) fn look_up_run(
     Ok(())
 }
 
-/// Returns the first mapped block of a range, or a block at or beyond its end.
-pub(crate) fn next_mapped(
+/// Advances the start of `blocks` to the first block that was written after generation `since`, or until the range is
+/// empty. A miss keeps the progress.
+pub(crate) fn seek_written(
     cache: &mut MapCache,
     root: BlockPointer,
     levels: u8,
-    mut blocks: core::ops::Range<u64>,
-) -> Result<u64, TreeMiss> {
+    blocks: &mut core::ops::Range<u64>,
+    since: u64,
+) -> Result<(), TreeMiss> {
+    // No entry is newer than its page, so old subtrees are skipped unread.
+    let is_newer = |it: BlockPointer| !it.is_none() && it.birth > since;
     let (mut pointer, mut position) = (root, PagePosition::root(levels));
-    while !root.is_none() && !blocks.is_empty() {
+    while is_newer(root) && !blocks.is_empty() {
         let frame = cache.find(pointer, position)?;
         let mut indexes = position.index_of(blocks.start)..ENTRIES;
-        let found = indexes.find(|it| !cache.entry(frame, *it).is_none());
+        let found = indexes.find(|it| is_newer(cache.entry(frame, *it)));
         blocks.start = position
             .first_of(found.unwrap_or(ENTRIES))
             .max(blocks.start);
         (pointer, position) = match found {
-            Some(_) if position.level == 0 => return Ok(blocks.start),
+            Some(_) if position.level == 0 => return Ok(()),
             Some(index) => (cache.entry(frame, index), position.child(index)),
             None => (root, PagePosition::root(levels)),
         };
     }
-    Ok(blocks.end)
+    blocks.start = blocks.end;
+    Ok(())
 }
 
 impl TreeWriter<'_> {

@@ -19,6 +19,33 @@ fn reads_return_written_data_and_zeroes_elsewhere() {
 }
 
 #[test]
+fn a_seek_finds_the_blocks_written_after_a_generation_also_after_a_mount() {
+    let mut rig = Rig::with_db(1, 4096, 1 << 30);
+    // The discards make more pages new than the cache holds.
+    let old = || (0..120).map(|it| it * 252);
+    old().for_each(|it| rig.write("db", it, &[1, 2], false).unwrap());
+    assert_eq!(rig.flush("db"), Ok(()));
+    assert_eq!(rig.write("db", 1 << 29, &[3], false), Ok(()));
+    let since = rig.volumes.durable_generation();
+    for block in old() {
+        assert_eq!(
+            rig.execute("db", VolumeOperation::Discard, block, 1),
+            Ok(())
+        );
+    }
+    assert_eq!(rig.flush("db"), Ok(()));
+    let mut rig = rig.cut();
+    assert_eq!(rig.write("db", 253, &[4], false), Ok(()));
+    let (volume, mut rest) = (rig.volumes.volume_named("db").unwrap(), 0..1 << 30);
+    for expected in [Some(253), Some(1 << 29), None] {
+        while rig.volumes.seek_written(volume, &mut rest, since) == Err(VolumeError::Busy) {
+            rig.run_until_idle();
+        }
+        assert_eq!(rest.next(), expected);
+    }
+}
+
+#[test]
 fn a_snapshot_preserves_data_for_restore_and_clone() {
     let mut rig = Rig::with_db(3, 1024, 600);
     assert_eq!(rig.write("db", 5, &[7, 8], false), Ok(()));
