@@ -8,6 +8,7 @@
 //! o/BUCKET/KEY             an object, until it moves to a page
 //! i/END                    a page of objects on the disks; see `page`
 //! v/NODE                   the node's last boot with a kernel that can read pages
+//! c/NODE                   how far the node has compared the volumes; see `changes`
 //! u/BUCKET/ID/KEY          a multipart upload
 //! p/NUMBER/u/BUCKET/...    one of its parts
 //! w/NODE/ID                a lease: chunks that a node allocates its objects from

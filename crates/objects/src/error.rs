@@ -60,7 +60,7 @@ impl ObjectStoreError {
             Self::BadName => {
                 "invalid name; use 3 to 63 lower-case letters, digits, dots and dashes"
             }
-            Self::BadSize => "invalid size; a distributed volume has 1 byte to 64 GiB",
+            Self::BadSize => "invalid size; a distributed volume has 1 byte to 1 TiB",
             Self::BadPart => "a part is missing, or has another ETag or checksum",
             Self::S3(error) => error.text(),
             Self::TooFewNodes => "too few nodes would be left for the replicas; add one first",

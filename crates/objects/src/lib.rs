@@ -28,6 +28,7 @@ extern crate alloc;
 extern crate rayos_base;
 
 pub mod catalog;
+pub mod changes;
 pub mod chunk;
 mod compaction;
 mod confirm;

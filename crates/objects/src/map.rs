@@ -5,8 +5,8 @@
 //! old and the new members.
 
 use crate::DISTSTORE_SHARDS;
-use crate::chunk::{CHUNK_BYTES, CHUNK_COUNT, mix};
-use alloc::collections::BTreeMap;
+use crate::chunk::{CHUNK_BYTES, CHUNK_COUNT, mix, stripe_from};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -78,7 +78,7 @@ named_enum! {
 
 /// A node together with its disk. A node that gets a new disk counts as a different member, because it has lost the
 /// writes that it acknowledged.
-#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct ShardMember {
     pub node: u8,
     pub disk: u32,
@@ -114,6 +114,16 @@ impl ChunkExtent {
 
 impl ShardSet {
     pub const ALL: Self = Self([u128::MAX; _]);
+
+    pub(crate) fn from_fn(is_in: impl Fn(usize) -> bool) -> Self {
+        let mut set = Self::default();
+        (0..DISTSTORE_SHARDS).for_each(|it| set.set(it, is_in(it)));
+        set
+    }
+
+    pub(crate) fn iter(self) -> impl Iterator<Item = usize> {
+        (0..DISTSTORE_SHARDS).filter(move |it| self.contains(*it))
+    }
 
     pub(crate) const fn contains(&self, shard: usize) -> bool {
         self.0[shard / 128] >> (shard % 128) & 1 == 1
@@ -189,6 +199,18 @@ impl PlacementMap {
 
     pub(crate) fn volume(&self, id: u64) -> Option<ReplicatedVolume> {
         self.volumes.values().find(|it| it.id == id).copied()
+    }
+
+    pub(crate) fn has_volumes_in(&self, shard: usize) -> bool {
+        let mut volumes = self.volumes.values().map(|it| it.extent.chunks());
+        volumes.any(|it| stripe_from(shard, it.start).start < it.end)
+    }
+
+    pub(crate) fn holders_of(&self, shards: ShardSet) -> BTreeSet<ShardMember> {
+        shards
+            .iter()
+            .flat_map(|it| self.shards[it].holders())
+            .collect()
     }
 
     /// Whether the node was marked out or its disk replaced.

@@ -367,6 +367,7 @@ impl ObjectStoreEngine {
             boot,
             stale: ShardSet::ALL,
             stored: ShardSet::ALL,
+            lists_changes: true,
             ..ReplicaHeartbeat::default()
         };
         let tasks = LocalSet::default();
@@ -389,6 +390,7 @@ impl ObjectStoreEngine {
         node.spawn(ObjectNode::report_misses);
         node.spawn(async |node| Repairer { node }.maintain_shards().await);
         node.spawn(async |node| Repairer { node }.repair_damage().await);
+        node.spawn(async |node| Repairer { node }.make_checkpoints().await);
         node.spawn(ObjectNode::confirm_objects);
         node.spawn(ObjectNode::scan_objects);
         node.spawn(ObjectNode::compact);

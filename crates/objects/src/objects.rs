@@ -42,7 +42,7 @@ pub struct ObjectRecord {
 }
 
 /// Records written by older kernels lack trailing fields.
-fn default_if_absent<'a, D: Deserializer<'a>, T: Deserialize<'a> + Default>(
+pub(crate) fn default_if_absent<'a, D: Deserializer<'a>, T: Deserialize<'a> + Default>(
     record: D,
 ) -> Result<T, D::Error> {
     Ok(T::deserialize(record).unwrap_or_default())

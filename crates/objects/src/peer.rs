@@ -4,8 +4,10 @@
 //! messages, and the replicated log needs them. Long messages take a [`link`](rayos_peer::link) instead, if there is one.
 
 use crate::catalog::{decode, encode};
+use crate::changes::ChangeQuery;
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
 use crate::map::ShardSet;
+use crate::objects::default_if_absent;
 use crate::{DISTSTORE_SERVED_MAX, DISTSTORE_TRANSFERS_MAX};
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
@@ -52,6 +54,9 @@ pub struct ReplicaHeartbeat {
     pub has_users: bool,
     /// Shards with chunks that wait for repair.
     pub damaged: ShardSet,
+    /// Whether the node's kernel knows `ListChanges`.
+    #[serde(deserialize_with = "default_if_absent")]
+    pub lists_changes: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -84,6 +89,8 @@ pub enum ChunkOperation {
     },
     CatchUp(ShardSet),
     Scrub,
+    /// The data of the response is an encoded `ChangeList`.
+    ListChanges(ChangeQuery),
 }
 
 pub type ChunkResponse = Result<ChunkContents, ChunkError>;

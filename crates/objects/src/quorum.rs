@@ -22,7 +22,7 @@ use rayos_base::time::{Duration, Instant};
 
 /// How long a round waits for responses. A call ends sooner if the node that it was sent to falls silent.
 pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_AFTER: Duration = Duration::from_millis(50);
+pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// The number of concurrent transfers that even a small or slow node allows.
 const WINDOW_MIN: usize = 8;
 /// The spare heap that each transfer in the window needs. Reads, writes and other nodes' requests all hold chunks.
@@ -136,11 +136,9 @@ impl QuorumRound {
             .moving
             .is_some_and(|it| Some(it.to) != self.node.member());
         if is_one_silent || is_one_new {
-            self.node
-                .state()
-                .replica
-                .partly_compared
-                .set(self.shard, true);
+            let replica = &mut self.node.state().replica;
+            replica.partly_compared.set(self.shard, true);
+            replica.partial_comparisons += 1;
         }
     }
 

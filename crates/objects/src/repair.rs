@@ -1,19 +1,23 @@
 //! Brings this node's replicas up to date: new, stale and damaged ones.
 //!
-//! A new member compares every chunk with enough old members to intersect every majority. The comparison also makes
-//! those members reject writers that are unaware of the move. All other writers write to the new member directly. An
-//! old member that may have missed writes skips the objects that all replicas have acknowledged.
+//! A new member compares every written chunk with enough old members to intersect every majority. The comparison also
+//! makes those members reject writers that are unaware of the move. All other writers write to the new member directly.
+//! An old member that may have missed writes skips the objects that all replicas have acknowledged, and the chunks of
+//! volumes that no replica has written since its checkpoint.
 //!
 //! Replicas only pull data. An unacknowledged write may exist on a single replica, so a comparison that omitted a
 //! replica is repeated once all replicas are up.
 
+use crate::catalog::MAP_FIELD;
+use crate::changes::{Checkpoint, VolumeChanges, checkpoint_field};
 use crate::chunk::{CHUNK_BLOCKS, ChunkSpan};
 use crate::error::ObjectStoreResult;
-use crate::map::{PlacementMap, ReplicaMove, ShardMember};
+use crate::map::{PlacementMap, ReplicaMove, ShardMember, ShardPlacement, ShardSet};
 use crate::node::ObjectNode;
 use crate::peer::ChunkOperation;
 use crate::quorum::{QuorumRound, ROUND_TIMEOUT};
-use crate::space::{Coverage, SpaceMap};
+use crate::space::{ChunkSet, Coverage, SpaceMap};
+use alloc::rc::Rc;
 use alloc::vec::{self, Vec};
 use core::mem::take;
 use core::ops::Range;
@@ -22,15 +26,17 @@ use rayos_base::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Moves are committed in batches, because each new map restarts some requests.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(2);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
 /// Number of chunks that are copied concurrently.
 const COPIES: usize = 4;
-const TRIES: usize = 3;
+pub(crate) const TRIES: usize = 3;
 /// Maximum number of times the retry delay doubles while shards cannot be repaired.
 const BACKOFF_MAX: u32 = 4;
 
 /// Walks through the covered chunks of a shard, a stripe at a time.
 struct ShardCursor {
     coverage: Coverage,
+    changed: Rc<ChunkSet>,
     shard: usize,
     next_chunk: u64,
     /// The remaining ranges of the current stripe.
@@ -38,9 +44,10 @@ struct ShardCursor {
 }
 
 impl ShardCursor {
-    fn new(coverage: Coverage, shard: usize) -> Self {
+    fn new(coverage: Coverage, changes: &VolumeChanges, shard: usize) -> Self {
         Self {
             coverage,
+            changed: changes.chunks.clone(),
             shard,
             next_chunk: 0,
             ranges: vec::IntoIter::default(),
@@ -50,7 +57,8 @@ impl ShardCursor {
     async fn next(&mut self, node: &ObjectNode) -> ObjectStoreResult<Option<Range<u64>>> {
         if self.ranges.len() == 0 {
             let (coverage, shard, chunk) = (self.coverage, self.shard, self.next_chunk);
-            let find = move |space: &SpaceMap| space.next_stripe(coverage, shard, chunk);
+            let changed = self.changed.clone();
+            let find = move |space: &SpaceMap| space.next_stripe(coverage, &changed, shard, chunk);
             self.ranges = node.catalog.look_up_space(find).await?.into_iter();
         }
         Ok(self.ranges.next().inspect(|it| self.next_chunk = it.end))
@@ -71,7 +79,7 @@ impl Repairer {
             let (own, now_epoch) = (self.node.state().own, self.node.map().epoch);
             let has_work = own.stale.count() + own.unscrubbed.count() > 0
                 || epoch != now_epoch
-                || self.has_archived();
+                || self.archived_shards().count() > 0;
             if has_work && own.disk.is_some_and(|it| it.is_writable) {
                 (epoch, failures) = match self.visit_shards().await {
                     Some(true) => (now_epoch, 0),
@@ -83,12 +91,12 @@ impl Repairer {
         }
     }
 
-    /// Returns whether this node stores a shard that is not assigned to it. A late write or repair can cause this.
-    fn has_archived(&self) -> bool {
+    /// The shards that this node stores although they are not assigned to it. A late write or repair can cause this.
+    fn archived_shards(&self) -> ShardSet {
         let (map, stored) = (self.node.map(), self.node.state().own.stored);
-        let mut shards = map.shards.iter().enumerate();
-        shards
-            .any(|(index, shard)| stored.contains(index) && !shard.has_replica_on(self.node.number))
+        ShardSet::from_fn(|it| {
+            stored.contains(it) && !map.shards[it].has_replica_on(self.node.number)
+        })
     }
 
     /// Repeats the comparisons that omitted a replica, if all replicas are now up.
@@ -113,21 +121,37 @@ impl Repairer {
         self.node.state().own.syncing = before.stale;
         self.node.state().own.stale = Default::default();
         self.node.catalog.refresh().await.ok()?;
-        let (mut moved, mut commit_at, mut is_done) =
-            (Vec::new(), self.node.now() + COMMIT_INTERVAL, true);
+        let mut is_done = self.drop_shards(member).await.is_some();
+        let move_of = |index: usize| map.shards[index].moving.filter(|it| it.to == member);
+        let is_full = |index| move_of(index).is_some() || before.unscrubbed.contains(index);
+        let is_due = |index: usize| {
+            map.shards[index].has_replica_on(member.node)
+                && (is_full(index) || before.stale.contains(index))
+        };
+        let listed = ShardSet::from_fn(|it| is_due(it) && self.node.map().has_volumes_in(it));
+        let since = match listed.iter().any(is_full) {
+            true => Checkpoint::new(),
+            false => self.node.read_checkpoint().await,
+        };
+        let changes = self
+            .node
+            .list_changes(map.holders_of(listed), listed, &since)
+            .await;
+        let (mut moved, mut commit_at) = (Vec::new(), self.node.now() + COMMIT_INTERVAL);
         for (index, shard) in map.shards.iter().enumerate() {
-            let moving = shard.moving.filter(|it| it.to == member);
-            let scrubs = before.unscrubbed.contains(index);
-            let visited = match shard.has_replica_on(self.node.number) {
-                false => self.drop_shard(index).await.is_some(),
-                true if moving.is_some() || scrubs => {
-                    self.sync_shard(member, index, Coverage::Used, scrubs).await
+            let (moving, scrubs) = (move_of(index), before.unscrubbed.contains(index));
+            let coverage = if is_full(index) {
+                Coverage::Used
+            } else {
+                Coverage::Unconfirmed
+            };
+            let cursor = ShardCursor::new(coverage, &changes, index);
+            let visited = match is_due(index) {
+                true if listed.contains(index) && !self.accept_changes(&changes, index, shard) => {
+                    false
                 }
-                true if before.stale.contains(index) => {
-                    self.sync_shard(member, index, Coverage::Unconfirmed, false)
-                        .await
-                }
-                true => true,
+                true => self.sync_shard(member, cursor, scrubs).await,
+                false => true,
             };
             is_done &= visited;
             if visited {
@@ -145,41 +169,114 @@ impl Repairer {
         self.finish_moves(moved).await.map(|()| is_done)
     }
 
+    /// Returns whether enough replicas of a shard have listed their changes. Unless all have, it is partly compared.
+    fn accept_changes(
+        &self,
+        changes: &VolumeChanges,
+        index: usize,
+        shard: &ShardPlacement,
+    ) -> bool {
+        let has_listed = |it| changes.listed.contains_key(&it);
+        if !shard.holders().all(has_listed) {
+            self.node.state().replica.partly_compared.set(index, true);
+        }
+        self.node.member().is_some_and(has_listed) && shard.intersects_quorums(&has_listed)
+    }
+
     async fn finish_moves(&self, moved: Vec<(usize, ReplicaMove)>) -> Option<()> {
-        let edit = self.node.catalog.edit_map(move |map| {
-            for (index, moving) in &moved {
-                if map.shards[*index].moving == Some(*moving) {
-                    map.shards[*index].finish_move();
+        let edit = self.node.catalog.edit(move |edit| {
+            edit.change_map(&mut |edit, map| {
+                for (index, moving) in &moved {
+                    if map.shards[*index].moving == Some(*moving) {
+                        map.shards[*index].finish_move();
+                    }
                 }
+                if !moved.is_empty() {
+                    map.nodes
+                        .keys()
+                        .for_each(|it| edit.remove(&checkpoint_field(*it)));
+                }
+                Ok(())
+            })
+        });
+        edit.await.ok()
+    }
+
+    async fn drop_shards(&self, own: ShardMember) -> Option<()> {
+        let (epoch, shards) = (self.node.map().epoch, self.archived_shards());
+        if shards.count() == 0 {
+            return Some(());
+        }
+        let written = self
+            .node
+            .list_changes([own], shards, &Checkpoint::new())
+            .await;
+        written.listed.get(&own)?;
+        for shard in shards.iter() {
+            let is_away = |map: &PlacementMap| !map.shards[shard].has_replica_on(own.node);
+            let mut cursor = ShardCursor::new(Coverage::Used, &written, shard);
+            while let Some(stripe) = cursor.next(&self.node).await.ok()? {
+                self.node.replica().discard(stripe, &is_away).await?;
+            }
+            let may_be_back = self.node.map().epoch != epoch;
+            self.node.state().own.stored.set(shard, may_be_back);
+        }
+        Some(())
+    }
+
+    /// Errors are ignored, since the next iteration retries.
+    pub(crate) async fn make_checkpoints(self) {
+        loop {
+            self.node.tasks.sleep(CHECKPOINT_INTERVAL).await;
+            let map = self.node.map();
+            if !map.volumes.is_empty()
+                && !map.nodes.keys().any(|it| self.node.has_older_kernel(*it))
+                && self.node.health() == "healthy"
+            {
+                self.make_checkpoint(&map).await;
+            }
+        }
+    }
+
+    /// Compares the changes since the last checkpoint with all replicas. Gives up if the map changes.
+    async fn make_checkpoint(&self, map: &PlacementMap) -> Option<()> {
+        let (node, own, epoch) = (&self.node, self.node.member()?, map.epoch);
+        let shards = ShardSet::from_fn(|it| {
+            map.shards[it].has_replica_on(own.node) && map.has_volumes_in(it)
+        });
+        let (holders, since) = (map.holders_of(shards), node.read_checkpoint().await);
+        let changes = node.list_changes(holders.clone(), shards, &since).await;
+        if changes.chunks.is_empty() || changes.listed.len() < holders.len() {
+            return None;
+        }
+        let partial_comparisons = || node.state().replica.partial_comparisons;
+        for shard in shards.iter() {
+            while node.map().epoch == epoch {
+                let before = partial_comparisons();
+                let cursor = ShardCursor::new(Coverage::Unconfirmed, &changes, shard);
+                if self.sync_shard(own, cursor, false).await && partial_comparisons() == before {
+                    break;
+                }
+                node.tasks.sleep(CHECKPOINT_INTERVAL).await;
+            }
+        }
+        let edit = node.catalog.edit(move |edit| {
+            let map = edit.get_record::<PlacementMap>(MAP_FIELD)?;
+            if map.is_some_and(|it| it.epoch == epoch) {
+                edit.set(&checkpoint_field(own.node), &changes.listed);
             }
             Ok(())
         });
         edit.await.ok()
     }
 
-    async fn drop_shard(&self, shard: usize) -> Option<()> {
-        if self.node.state().own.stored.contains(shard) {
-            let is_assigned =
-                |map: &PlacementMap| map.shards[shard].has_replica_on(self.node.number);
-            let mut cursor = ShardCursor::new(Coverage::Used, shard);
-            while let Some(stripe) = cursor.next(&self.node).await.ok()? {
-                let replica = self.node.replica();
-                replica.discard(stripe, &|map| !is_assigned(map)).await?;
-            }
-            let is_back = is_assigned(&self.node.map());
-            self.node.state().own.stored.set(shard, is_back);
-        }
-        Some(())
-    }
-
     async fn sync_shard(
         &self,
         own: ShardMember,
-        shard: usize,
-        coverage: Coverage,
+        mut cursor: ShardCursor,
         checks_data: bool,
     ) -> bool {
-        let (mut is_whole, mut cursor) = (true, ShardCursor::new(coverage, shard));
+        let (mut is_whole, shard) = (true, cursor.shard);
         loop {
             let stripe = match cursor.next(&self.node).await {
                 Ok(Some(stripe)) => stripe,

@@ -3,8 +3,10 @@
 //! Invariants: Only durable data is returned. Once a request has accessed a chunk, no request from an older epoch may
 //! access that chunk. A damaged chunk serves no requests until it has been replaced.
 
+use crate::catalog::encode;
+use crate::changes::ChangeScan;
 use crate::chunk::{
-    CHUNK_BLOCKS, ChunkSpan, STORED_CHUNK_BLOCKS, StampedBlocks, is_stripe, shard_of,
+    CHUNK_BLOCKS, CHUNK_COUNT, ChunkSpan, STORED_CHUNK_BLOCKS, StampedBlocks, is_stripe, shard_of,
 };
 use crate::map::{PlacementMap, ShardSet};
 use crate::node::{ObjectNode, ReplicaIo, ReplicaIoKind, ReplicaIoSender};
@@ -35,6 +37,7 @@ struct Lock {
 #[derive(Default)]
 pub struct LocalReplicaState {
     pub disk_requests: VecDeque<(ReplicaIo, ReplicaIoSender)>,
+    pub scans: VecDeque<ChangeScan>,
     /// Damaged chunks, each with its earliest repair time.
     pub damaged: BTreeMap<u64, Instant>,
     pub served: LocalSemaphore<DISTSTORE_SERVED_MAX>,
@@ -42,6 +45,8 @@ pub struct LocalReplicaState {
     pub(crate) fence: Option<u64>,
     /// Shards that were compared without one of their replicas.
     pub(crate) partly_compared: ShardSet,
+    /// The number of rounds that have added to `partly_compared`.
+    pub(crate) partial_comparisons: u64,
     locks: Vec<(Range<u64>, Weak<()>)>,
 }
 
@@ -101,6 +106,16 @@ impl LocalReplica<'_> {
                     contents.digests.push(loaded.ok().map(|it| it.digest()));
                     self.node.state().counters.scrubbed += u64::from(checks_data);
                 }
+            }
+            ChunkOperation::ListChanges(query)
+                if !query.chunks.is_empty() && query.chunks.end <= CHUNK_COUNT =>
+            {
+                self.barrier(request.epoch).await?;
+                let (sender, receiver) = channel();
+                let scan = ChangeScan::new(request.disk, query, sender);
+                self.state().scans.push_back(scan);
+                let list = self.node.tasks.wait(receiver).await;
+                contents.blocks.data = encode(&list.ok_or(ChunkError::Unavailable)?).into();
             }
             ChunkOperation::CatchUp(shards) => self.node.state().own.stale.add(shards),
             ChunkOperation::Scrub => {
@@ -163,12 +178,30 @@ impl LocalReplica<'_> {
         };
         let locked = self.node.tasks.timeout(ROUND_TIMEOUT, is_free);
         locked.await.ok_or(ChunkError::Unavailable)?;
+        self.raise_fence(epoch).map(|()| Lock { _held: held, disk })
+    }
+
+    fn raise_fence(&self, epoch: u64) -> Result<(), ChunkError> {
         let mut state = self.state();
         let fence = state.fence.as_mut().ok_or(ChunkError::Unavailable)?;
         *fence = epoch.max(*fence);
         (epoch == *fence)
-            .then_some(Lock { _held: held, disk })
+            .then_some(())
             .ok_or(ChunkError::StaleEpoch)
+    }
+
+    /// Rejects older epochs, and waits for the requests in flight. A move must not miss a writer that is unaware of it.
+    async fn barrier(&self, epoch: u64) -> Result<(), ChunkError> {
+        self.raise_fence(epoch)?;
+        let locks = self.state().locks.clone();
+        let is_drained = || {
+            locks
+                .iter()
+                .all(|it| it.1.strong_count() == 0)
+                .then_some(())
+        };
+        let drained = self.node.tasks.timeout(ROUND_TIMEOUT, is_drained);
+        drained.await.ok_or(ChunkError::Unavailable)
     }
 
     async fn load_checked(

@@ -43,6 +43,21 @@ impl ChunkSet {
         self.0.insert(end, start);
     }
 
+    /// If there are more than `count_max` ranges, fills the smallest gaps until half as many are left.
+    pub(crate) fn coarsen(&mut self, count_max: usize) {
+        if self.0.len() > count_max {
+            let pairs = self.ranges_from(0).zip(self.ranges_from(0).skip(1));
+            let mut gaps: Vec<_> = pairs.map(|(left, right)| left.end..right.start).collect();
+            gaps.sort_unstable_by_key(|it| it.end - it.start);
+            gaps.truncate(self.0.len() - count_max / 2);
+            gaps.into_iter().for_each(|it| self.insert(it));
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn pop_first(&mut self) -> Option<Range<u64>> {
         self.0.pop_first().map(|(end, start)| start..end)
     }
@@ -171,12 +186,12 @@ impl Reservations {
     }
 }
 
-/// The chunks that a comparison of replicas covers.
+/// The chunks that a comparison of replicas covers, besides those of volumes.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Coverage {
-    /// Volumes, objects, parts, pages and leases.
+    /// Objects, parts, pages and leases.
     Used,
-    /// Volumes, and the objects, parts and pages that not every replica has acknowledged.
+    /// The objects, parts and pages that not every replica has acknowledged.
     Unconfirmed,
 }
 
@@ -420,11 +435,12 @@ impl SpaceMap {
         }
     }
 
-    /// Finds the first stripe of `shard`, from `chunk` on, that has covered chunks. Returns the ranges of these chunks,
-    /// or none at the end of the address space.
+    /// Finds the first stripe of `shard`, from `chunk` on, that has chunks of `coverage` or `changed`. Returns the ranges
+    /// of these chunks, or none at the end of the address space.
     pub(crate) fn next_stripe(
         &self,
         coverage: Coverage,
+        changed: &ChunkSet,
         shard: usize,
         mut chunk: u64,
     ) -> ObjectStoreResult<Vec<Range<u64>>> {
@@ -442,9 +458,10 @@ impl SpaceMap {
         loop {
             let stripe = stripe_from(shard, chunk);
             let others = || {
-                let extents = reservations.volumes.iter().chain(leases);
-                let paged = paged.ranges_from(stripe.start).take(stripe.clone().count());
-                extents.map(ChunkExtent::chunks).chain(paged)
+                let sets = [paged, changed].into_iter();
+                let ranges =
+                    sets.flat_map(|it| it.ranges_from(stripe.start).take(stripe.clone().count()));
+                leases.iter().map(ChunkExtent::chunks).chain(ranges)
             };
             let objects = || objects.extents_from(stripe.start).map(|it| it.0);
             let later = others().filter(|it| it.end > stripe.start && !it.is_empty());

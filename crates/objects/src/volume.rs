@@ -15,8 +15,8 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::oneshot::{Sender, channel};
 
-/// Maximum size of a volume. It is limited because repairs visit every chunk, even unwritten ones.
-const BYTES_MAX: u64 = 64 << 30;
+/// Maximum size of a volume. It is limited because a backup reads every chunk, even unwritten ones.
+const BYTES_MAX: u64 = 1 << 40;
 
 /// Writes that were acknowledged before they reached a majority.
 #[derive(Default)]

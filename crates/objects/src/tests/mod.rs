@@ -4,6 +4,7 @@ mod catalog_size;
 mod history;
 mod pages;
 mod puts;
+mod restarts;
 mod runs;
 pub(crate) mod simulation;
 

@@ -243,33 +243,6 @@ impl Run {
         }
     }
 
-    /// Checks that the replicas agree. Blocks left by an earlier owner of a chunk may differ.
-    fn compare_replicas(&mut self) -> Result<(), String> {
-        let map = self.sim.node(0).map();
-        let objects = self.sim.extents().map_err(|it| it.to_string())?.into_iter();
-        for extent in objects.chain(map.volumes.values().map(|it| it.extent)) {
-            for chunk in extent.chunks() {
-                let stamps = map.shards[shard_of(chunk)].members.iter().map(|it| {
-                    let header = self.sim.hosts[usize::from(it.node)]
-                        .blocks
-                        .get(&(chunk * STORED_CHUNK_BLOCKS));
-                    let stamps = header
-                        .and_then(|it| StampedBlocks::parse(it.as_ref()?))
-                        .unwrap_or_default()
-                        .stamps;
-                    stamps
-                        .into_iter()
-                        .filter(|it| it.epoch >= extent.epoch)
-                        .collect()
-                });
-                if stamps.collect::<BTreeSet<Vec<_>>>().len() > 1 {
-                    return Err(format!("the replicas of chunk {chunk} differ"));
-                }
-            }
-        }
-        Ok(())
-    }
-
     fn check_recovery(&mut self) -> Result<(), String> {
         self.sim.run_for(8000);
         if self.has_flipped {
@@ -278,7 +251,7 @@ impl Run {
         if !self.sim.run_until(120, Simulation::is_healthy) {
             return Err(format!("it stays {}", self.sim.node(0).health()));
         }
-        self.compare_replicas()?;
+        compare_replicas(&mut self.sim)?;
         for host in 0..self.sim.hosts.len() {
             let user = self.user(host);
             let read_all = async move |_| -> ObjectStoreResult<()> {
@@ -295,6 +268,33 @@ impl Run {
         }
         self.history.borrow().check()
     }
+}
+
+/// Checks that the replicas agree. Blocks left by an earlier owner of a chunk may differ.
+pub(crate) fn compare_replicas(sim: &mut Simulation) -> Result<(), String> {
+    let map = sim.node(0).map();
+    let objects = sim.extents().map_err(|it| it.to_string())?.into_iter();
+    for extent in objects.chain(map.volumes.values().map(|it| it.extent)) {
+        for chunk in extent.chunks() {
+            let stamps = map.shards[shard_of(chunk)].members.iter().map(|it| {
+                let header = sim.hosts[usize::from(it.node)]
+                    .blocks
+                    .get(&(chunk * STORED_CHUNK_BLOCKS));
+                let stamps = header
+                    .and_then(|it| StampedBlocks::parse(it.as_ref()?))
+                    .unwrap_or_default()
+                    .stamps;
+                stamps
+                    .into_iter()
+                    .filter(|it| it.epoch >= extent.epoch)
+                    .collect()
+            });
+            if stamps.collect::<BTreeSet<Vec<_>>>().len() > 1 {
+                return Err(format!("the replicas of chunk {chunk} differ"));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Runs one simulation, and returns the number of operations that were checked.

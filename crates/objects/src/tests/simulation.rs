@@ -5,6 +5,7 @@
 use crate::catalog::{
     CatalogChanges, CatalogSwap, CatalogTable, MAP_FIELD, decode, encode, records_with_prefix,
 };
+use crate::changes::ChangeScan;
 use crate::chunk::{BLOCK_BYTES, StampedBlocks};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkExtent, PlacementMap, ShardSet};
@@ -47,6 +48,10 @@ pub(crate) struct Host {
     pub blocks: BTreeMap<u64, Option<Vec<u8>>>,
     /// The disk contents that survive a power cut under `AnswersBeforeDurable`.
     flushed: BTreeMap<u64, Option<Vec<u8>>>,
+    /// The generation that wrote each block. Each write has its own.
+    births: BTreeMap<u64, u64>,
+    pub generation: u64,
+    pub has_older_kernel: bool,
     pub disk_reads: u64,
     pub is_full: bool,
     pub is_disk_stuck: bool,
@@ -73,6 +78,8 @@ pub(crate) struct Simulation {
     pub memtable_bytes_max: usize,
     /// The number of changes that were proposed, whether or not they took effect.
     pub swaps: u64,
+    /// The reads, writes, discards and seeks of all hosts.
+    pub disk_operations: u64,
     /// The most records and extents that one step of an engine has visited.
     pub step_visits_max: u64,
     pub catalog: CatalogTable,
@@ -109,6 +116,7 @@ impl Simulation {
             is_lossy: false,
             memtable_bytes_max: crate::DISTSTORE_MEMTABLE_BYTES,
             swaps: 0,
+            disk_operations: 0,
             step_visits_max: 0,
             catalog: CatalogTable::ordered_by_name(),
             log: Vec::new(),
@@ -189,6 +197,7 @@ impl Simulation {
     pub(crate) fn wipe(&mut self, host: usize) {
         self.crash(host);
         self.hosts[host].blocks.clear();
+        self.hosts[host].generation = 0;
         self.hosts[host].disk += u32::from(self.bug != Some(Bug::TrustsWipedDisk));
     }
 
@@ -252,6 +261,7 @@ impl Simulation {
         let node = self.node(host);
         let mut state = node.state();
         state.memtable_bytes_max = self.memtable_bytes_max;
+        state.own.lists_changes = !self.hosts[host].has_older_kernel;
         state.is_leader = self
             .hosts
             .iter()
@@ -294,6 +304,9 @@ impl Simulation {
             self.schedule(host, millis_max, move |sim| {
                 reply.send(sim.use_disk(host, request))
             });
+        }
+        for scan in take(&mut state.replica.scans) {
+            self.schedule(host, 2, move |sim| sim.scan_disk(host, scan));
         }
         for (swap, reply) in node.catalog.swaps.take() {
             self.swaps += u64::from(!swap.writes.is_empty());
@@ -388,6 +401,28 @@ impl Simulation {
         });
     }
 
+    fn scan_disk(&mut self, number: usize, mut scan: ChangeScan) {
+        let host = &self.hosts[number];
+        if scan.disk != host.disk || host.has_older_kernel {
+            return;
+        }
+        let result = scan.advance(host.generation, |blocks, since| {
+            // A page of the block map is not cached.
+            if self.prng.one_in(4) {
+                return Err(());
+            }
+            self.disk_operations += 1;
+            let mut mapped = host.blocks.range(blocks.clone()).map(|it| *it.0);
+            blocks.start = mapped
+                .find(|it| host.births[it] > since)
+                .unwrap_or(blocks.end);
+            Ok(())
+        });
+        if result.is_err() {
+            self.schedule(number, 2, move |sim| sim.scan_disk(number, scan));
+        }
+    }
+
     fn use_disk(
         &mut self,
         host: usize,
@@ -398,6 +433,7 @@ impl Simulation {
         }: ReplicaIo,
     ) -> Result<StampedBlocks, ChunkError> {
         let host = &mut self.hosts[host];
+        self.disk_operations += 1;
         if self.bug == Some(Bug::AnswersBeforeDurable) && self.prng.one_in(200) {
             host.flushed = host.blocks.clone();
         }
@@ -408,6 +444,9 @@ impl Simulation {
                 let mut bytes = vec![0xa5; blocks.clone().count() * BLOCK_BYTES];
                 chunk.emit(&mut bytes);
                 let bytes = bytes.chunks(BLOCK_BYTES).map(|it| Some(it.to_vec()));
+                host.generation += 1;
+                host.births
+                    .extend(blocks.clone().map(|it| (it, host.generation)));
                 host.blocks.extend(blocks.zip(bytes));
             }
             ReplicaIoKind::Discard => host.blocks.retain(|block, _| !blocks.contains(block)),

@@ -276,6 +276,7 @@ impl Running {
         }
         self.wants_tick = cx.with(|storage: &mut Storage, cx| {
             local.submit(&node, &mut storage.volumes, &mut *cx.machine)
+                | local.scan(&node, &mut storage.volumes)
                 | self.complete_requests(&mut storage.volumes)
         });
         self.transmit(cx);
@@ -590,6 +591,25 @@ impl ReplicaVolume {
             }
         }
         has_progress
+    }
+
+    /// Advances the oldest scan for changes; returns whether it has ended.
+    fn scan(&self, node: &ObjectNode, volumes: &mut Volumes) -> bool {
+        let scans = &mut node.state().replica.scans;
+        let Some(scan) = scans.front_mut() else {
+            return false;
+        };
+        if let Some((volume, _)) = self.volume.filter(|it| it.1 == scan.disk) {
+            let result = scan.advance(volumes.durable_generation(), |blocks, since| {
+                volumes.seek_written(volume, blocks, since)
+            });
+            if result == Err(VolumeError::Busy) {
+                return false;
+            }
+        }
+        scans.pop_front();
+        node.tasks.notify();
+        true
     }
 
     pub(crate) fn on_done(&mut self, VolumeCompletion { request, result }: VolumeCompletion) {
