@@ -2,15 +2,18 @@
 
 use super::user::NEVER;
 use super::{ConsoleSettings, Role, SecretHash, SshKey, User};
+use crate::security::Security;
 use crate::security::accounts::S3Key;
 use crate::security::resources::StandingCapabilities;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
+use rayos_base::capability::Capability;
 use rayos_base::digest::Hex;
 use rayos_base::options::{OptionSpec, complete_options, parse_options};
 use rayos_base::quantity::parse_duration;
 use rayos_base::report::Report;
+use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_config::Configuration;
 
@@ -30,6 +33,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "A reader sees the state, logs and stored data. An operator also changes workloads, virtual networks, data and the files in apps/. All else needs an admin. KEY is the line of a .pub file, or a fingerprint. A token lasts 30d unless TIME is given, which may be never. OPTION is --role admin|operator|reader, or a limit: --key-prefix PREFIX, --bucket BUCKET or --service SERVICE. Limits can be repeated. A user with limits can reach only what they list. With set, new limits replace all old ones, and --no-limits removes them. Example: user create alice --role operator --service web --key-prefix web/",
     actions! {
         "list" [] "list the users", AUDIT, read_only(list);
+        "whoami" [] "show your name and role", READ_ONLY, read_only(whoami);
         "create" [NAME, OPTION] "create a user, by default a reader", ADMINISTER, mutating(create);
         "set" [NAME, OPTION] "change a user's role or limits", ADMINISTER, mutating(set);
         "remove" [NAME] "remove a user and end their sessions", ADMINISTER, mutating(remove);
@@ -92,6 +96,28 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         table.row(cells! {
             name, user.role.name(), user.ssh_keys.len(), user.tokens.len(), &*prefixes, &*buckets, &*services
         });
+    }
+    Ok(())
+}
+
+fn whoami(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let name = match call.subject {
+        Subject::User(id) => id.name().to_string(),
+        other => other.to_string(),
+    };
+    let user = cx.get::<Security>().users.user(call.subject);
+    let held = cx.handlers.grants().held_capabilities(call.subject);
+    // Consoles and the credentials of the boot settings are not users; they get the role nearest to their capabilities.
+    let role = match user {
+        Some(user) => user.role.name(),
+        None if held.contains(Capability::Admin) => Role::Admin.name(),
+        None if held.contains(Capability::Audit) => Role::Reader.name(),
+        None => "none",
+    };
+    let mut fields = report.fields("user");
+    fields.text("name", &name).text("role", role);
+    if let Some(user) = user.filter(|it| it.is_limited()) {
+        fields.text("services", &user.services.join(","));
     }
     Ok(())
 }
