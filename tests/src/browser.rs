@@ -14,7 +14,12 @@ use crate::lab::server::Server;
 use crate::lab::{GUEST, Lab, shell};
 
 const INSTALLED_WITHIN: Duration = Duration::from_secs(600);
-const FILES: [&str; 3] = ["package.json", "package-lock.json", "look.mjs"];
+const FILES: [&str; 4] = [
+    "package.json",
+    "package-lock.json",
+    "look.mjs",
+    "operate.mjs",
+];
 
 /// A browser process, killed on drop.
 pub struct Browser {

@@ -3,14 +3,14 @@ import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { chromium } from "playwright-core";
+import { operate } from "./operate.mjs";
 
 const [, , executablePath, address, pictures] = process.argv;
 const WITHIN = { timeout: 180e3 };
-const FORMS = {
-  light: { viewport: { width: 1280, height: 860 }, colorScheme: "light" },
-  dark: { viewport: { width: 1280, height: 860 }, colorScheme: "dark" },
-  phone: { viewport: { width: 390, height: 844 }, colorScheme: "light", deviceScaleFactor: 2 },
-};
+const SIZES = { desktop: { width: 1280, height: 860 }, phone: { width: 390, height: 844 } };
+const FORMS = ["desktop-light", "phone-dark", ...process.env.RAYOS_LONG ? ["desktop-dark", "phone-light"] : []];
+// The page explains these itself: a missing token, and a command that has failed.
+const EXPECTED = /status of (401|409|429)/;
 // Chromium is not to ask its makers for anything.
 const args = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update",
   "--disable-sync", "--no-proxy-server"];
@@ -19,51 +19,77 @@ const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.mi
 const browser = await chromium.launch({ executablePath, args, ...WITHIN });
 const problems = [];
 
-async function open(form, path) {
-  const page = await (await browser.newContext({ ...form, bypassCSP: true })).newPage();
-  page.on("console", (message) => { if (["error", "warning"].includes(message.type())) problems.push(message.text()); });
-  page.on("pageerror", (error) => problems.push(error.stack));
-  await page.goto(address + "/#/" + path, WITHIN);
-  return page;
+const board = await browser.newPage({ baseURL: address, viewport: SIZES.desktop });
+let currentForm = FORMS[0];
+board.setDefaultTimeout(WITHIN.timeout);
+board.on("console", (message) => {
+  const isProblem = ["error", "warning"].includes(message.type()) && !EXPECTED.test(message.text());
+  if (isProblem) problems.push(`${message.text()} (${message.location().url})`);
+});
+board.on("pageerror", (error) => problems.push(error.stack));
+
+async function setForm(form) {
+  const [size, colorScheme] = form.split("-");
+  currentForm = form;
+  await board.setViewportSize(SIZES[size]);
+  await board.emulateMedia({ colorScheme });
 }
 
-const board = await open(FORMS.light, "");
-const curves = () => [...document.querySelectorAll(".curve")].map((curve) => curve.getAttribute("d")).join();
+async function open(path) {
+  await board.goto("/#/" + path);
+  await board.locator(`nav [aria-current][href="#/${path.split("/")[0]}"]`).waitFor();
+  await board.locator("[data-connection=live] h1").waitFor();
+}
+
+// Takes pictures, and checks that the page is accessible and no wider than the screen.
+async function audit(name) {
+  const before = currentForm;
+  if (!await board.evaluate(() => "axe" in window)) await board.evaluate(axe);
+  for (const form of FORMS) {
+    await setForm(form);
+    await board.screenshot({ path: `${pictures}/${name}-${form}.png`, fullPage: true, caret: "initial" });
+    const found = await board.evaluate(async () => {
+      const { violations } = await window.axe.run({ resultTypes: ["violations"], preload: false });
+      return violations.filter(({ impact }) => ["serious", "critical"].includes(impact))
+        .map(({ help, nodes }) => `${help}: ${nodes[0].html}`)
+        .concat(document.documentElement.scrollWidth > innerWidth ? ["too wide"] : []);
+    });
+    problems.push(...found.map((it) => `${name} ${form}: ${it}`));
+  }
+  await setForm(before);
+}
 
 const COMMANDS = {
-  // All charts have something to show, and go on.
+  // The charts have something to show, and go on.
   async moves() {
-    await board.waitForFunction(() => document.querySelectorAll(".chart").length > 4, null, WITHIN);
+    await open("metrics");
+    await board.locator(".chart").nth(4).waitFor();
     for (let times = 0; times < 3; times += 1) {
-      const before = await board.evaluate(curves);
-      await board.waitForFunction(`(${curves})() !== ${JSON.stringify(before)}`, null, WITHIN);
+      const curve = board.locator(".curve").first();
+      await curve.and(board.locator(`:not([d="${await curve.getAttribute("d")}"])`)).waitFor({ state: "attached" });
     }
   },
-  // The page no longer says that this node leads. The answer is when, in milliseconds since 1970.
+  // The overview says that this node is down. The answer is when, in milliseconds since 1970.
   async lost(node) {
-    const isSeen = (lost) => {
-      const leader = [...document.querySelectorAll(".node")].find((one) => one.querySelector(".badge")?.textContent === "leader");
-      return !leader?.textContent.startsWith("node " + lost);
-    };
-    await board.waitForFunction(isSeen, node, { ...WITHIN, polling: 20 });
+    await open("");
+    await board.getByRole("link", { name: `Node ${node} does not answer` }).first().waitFor();
     return Date.now();
   },
-  // Nothing serious is wrong for people who cannot see or point, and pictures for those who can.
-  async judge(path, picture = path || "dashboard") {
-    const found = [];
-    for (const [name, form] of Object.entries(FORMS)) {
-      const page = await open(form, path);
-      await page.waitForFunction(() => document.querySelector("#main").childElementCount, null, WITHIN);
-      await page.waitForFunction(() => document.querySelector("#live.live"), null, WITHIN);
-      if (!path) await page.waitForFunction(() => document.querySelector(".node"), null, WITHIN);
-      await page.screenshot({ path: `${pictures}/${picture}-${name}.png`, fullPage: true, ...WITHIN });
-      await page.evaluate(axe);
-      const { violations } = await page.evaluate(() => window.axe.run());
-      const serious = violations.filter(({ impact }) => ["serious", "critical"].includes(impact));
-      found.push(...serious.map(({ help, nodes }) => `${path} ${name}: ${help}: ${nodes[0].html}`));
-      await page.context().close();
+  async judge(path, picture = path.replace("/", "-") || "visitor") {
+    await open(path);
+    if (path === "profile") await board.locator("main :is(.card, .empty)").first().waitFor();
+    await audit(picture);
+  },
+  // Opens every page of the menu. A command that the node does not know becomes a problem.
+  async visit() {
+    await open("");
+    for (const path of await board.locator("nav a").evaluateAll((links) => links.map((it) => it.hash.slice(2)))) {
+      await (process.env.RAYOS_LONG ? COMMANDS.judge(path) : open(path));
     }
-    if (found.length) throw new Error(found.join("; "));
+  },
+  async operate(adminToken) {
+    await board.goto("/");
+    await operate({ page: board, setForm, audit, adminToken });
   },
   // The text of a page elsewhere, and what a WebSocket at its path /socket answers.
   async echo(url) {
@@ -94,7 +120,7 @@ const COMMANDS = {
     return reports;
   },
   async problems() {
-    return problems.splice(0).join("; ");
+    return [...new Set(problems.splice(0))].join("; ");
   },
 };
 

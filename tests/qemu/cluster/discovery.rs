@@ -138,10 +138,6 @@ mod interop {
 
     use super::*;
 
-    const PAGES: [&str; 3] = ["", "traces", "profile"];
-    const MORE_PAGES: [&str; 6] = [
-        "machine", "network", "services", "security", "log", "limits",
-    ];
     const METRICS_PORT: u16 = 9100;
     /// The number of times that each node is scraped. Scrapes are one second apart.
     const SCRAPES: f64 = 3.0;
@@ -167,13 +163,12 @@ mod interop {
         run(cluster, witness, "profile start --for 1s")?;
         let mut browser = Browser::open(cluster.host_port(witness, 80).context("no port")?)?;
         browser.run("moves")?;
-        let is_long = form::is_long_run();
-        let more = MORE_PAGES.into_iter().filter(|_| is_long);
-        for page in PAGES.into_iter().chain(more) {
+        browser.run("visit")?;
+        for page in ["traces", "profile", &format!("nodes/{witness}")] {
             browser.run(&format!("judge {page}"))?;
         }
         browser.run(&format!("judge traces/{trace} trace"))?;
-        let (scrapes, within) = match is_long {
+        let (scrapes, within) = match form::is_long_run() {
             true => (SCRAPES_LONG, Duration::from_secs(3000)),
             false => (SCRAPES, SEEN_WITHIN),
         };

@@ -1,4 +1,4 @@
-//! Static assets of the status page, with their ETags.
+//! Static assets of the dashboard, with their ETags.
 
 use rayos_http::{HttpResponse, StatusCode};
 
@@ -34,21 +34,29 @@ const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
-static ASSETS: [Asset; 14] = assets! {
+static ASSETS: [Asset; 22] = assets! {
     "/" HTML "index.html",
     "/page.css" CSS "page.css",
     "/favicon.ico" SVG "icon.svg",
-    "/main.js" SCRIPT "main.js",
-    "/dom.js" SCRIPT "dom.js",
-    "/ask.js" SCRIPT "ask.js",
-    "/live.js" SCRIPT "live.js",
-    "/board.js" SCRIPT "board.js",
-    "/cards.js" SCRIPT "cards.js",
+    "/actions.js" SCRIPT "actions.js",
+    "/api.js" SCRIPT "api.js",
     "/chart.js" SCRIPT "chart.js",
+    "/cluster.js" SCRIPT "cluster.js",
+    "/dom.js" SCRIPT "dom.js",
     "/flame.js" SCRIPT "flame.js",
+    "/layout.js" SCRIPT "layout.js",
+    "/live.js" SCRIPT "live.js",
+    "/login.js" SCRIPT "login.js",
+    "/logs.js" SCRIPT "logs.js",
+    "/main.js" SCRIPT "main.js",
+    "/metrics.js" SCRIPT "metrics.js",
     "/reports.js" SCRIPT "reports.js",
+    "/storage.js" SCRIPT "storage.js",
+    "/system.js" SCRIPT "system.js",
     "/terminal.js" SCRIPT "terminal.js",
     "/traces.js" SCRIPT "traces.js",
+    "/view.js" SCRIPT "view.js",
+    "/workloads.js" SCRIPT "workloads.js",
 };
 
 pub(super) fn find(path: &str) -> Option<&'static Asset> {
@@ -101,7 +109,7 @@ const fn etag(bytes: &[u8]) -> [u8; ETAG_BYTES] {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut at = 0;
     while at < bytes.len() {
-        hash = (hash ^ bytes[at] as u64).wrapping_mul(0x0100_0000_01b3);
+        hash = (hash ^ bytes[at] as u64).wrapping_mul(0x0128 * 10240_01b3);
         at += 1;
     }
     let mut text = [b'"'; ETAG_BYTES];
@@ -137,6 +145,7 @@ mod tests {
                 let is_known = find(&path).is_some() || path == "/api/v1";
                 assert!(is_known, "{} names {path}", asset.path);
             }
+            assert!(!text.contains("innerHTML"), "{}", asset.path);
             // Two kinds of external URL are allowed: the SVG namespace, which is never fetched, and links to other
             // nodes.
             let outside = text.replace("http://www.w3.org/2000/svg", "");
@@ -146,7 +155,7 @@ mod tests {
             }
         }
         assert!(HEADERS.contains("default-src 'none'") && !HEADERS.contains("unsafe"));
-        assert!(ASSETS.iter().map(|asset| asset.bytes.len()).sum::<usize>() < 100_000);
+        assert!(ASSETS.iter().map(|asset| asset.bytes.len()).sum::<usize>() < 128 * 1024);
     }
 
     #[test]

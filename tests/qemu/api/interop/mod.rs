@@ -1,3 +1,4 @@
-//! Tests of the SSH server with the OpenSSH client.
+//! Tests with real clients: Chromium and OpenSSH.
 
+mod dashboard;
 mod ssh;

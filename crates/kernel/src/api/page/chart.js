@@ -1,12 +1,12 @@
 // A chart of the last minutes or the last hour: an area, or lines, and a cursor for looking back.
-import { draw, make, setText } from "./dom.js";
+import { draw, make } from "./dom.js";
 
 const WIDTH = 600;
 const HEIGHT = 100;
 const POINTS = 300;
 
 // The next round number, so that the scale does not dance.
-export function ceiling(value, step) {
+function ceiling(value, step) {
   let unit = 1;
   while (value >= unit * step) unit *= step;
   const rest = value / unit;
@@ -49,38 +49,20 @@ function paths(points, most) {
   return { line, area };
 }
 
-// `lines` are names; `show` turns a value into text.
-export function chart(lines, show, { most, least = 0, step = 10 } = {}) {
-  const areas = lines.map((_, index) => draw("path", { class: "area s" + index }));
-  const curves = lines.map((_, index) => draw("path", { class: "curve s" + index }));
-  const cursor = draw("line", { class: "cursor", x1: -9, x2: -9, y1: 0, y2: HEIGHT });
-  const grid = [0, .5, 1].map((share) => draw("line",
-    { class: "grid", x1: 0, x2: WIDTH, y1: share * HEIGHT, y2: share * HEIGHT }));
-  const picture = draw("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img" },
-    grid, areas, curves, cursor);
-  const [top, start, end] = ["scale", "start", "end"].map((name) => make("span", { class: name }));
-  const element = make("div", { class: "chart" }, picture, top, start, end);
-  return {
-    element,
-    update(rows, picks, view) {
-      const drawn = picks.map((pick) => thin(rows, pick, view.from, view.to));
-      const highest = Math.max(least, ...drawn.flat().filter((value) => value != null));
-      const limit = most ? most() : ceiling(highest * 1.05, step);
-      drawn.forEach((points, index) => {
-        const { line, area } = paths(points, limit || 1);
-        curves[index].setAttribute("d", line);
-        areas[index].setAttribute("d", area);
-      });
-      setText(top, show(limit));
-      setText(start, view.clock(view.from));
-      setText(end, view.clock(view.to));
-      cursor.style.display = view.moment == null ? "none" : "";
-      const at = (view.moment - view.from) / (view.to - view.from) * WIDTH;
-      for (const end of ["x1", "x2"]) cursor.setAttribute(end, at);
-      picture.setAttribute("aria-label", lines.map((name, index) => {
-        const values = drawn[index].filter((value) => value != null);
-        return name + (values.length ? ` at most ${show(Math.max(...values))}` : " not measured");
-      }).join(", "));
-    },
-  };
+// `lines` maps names to functions that pick a value from a row. `range` has the times `from`, `to` and `cursor`, which
+// count from `epoch`.
+export function chart(rows, lines, range, format, { most, least = 1, step = 10 } = {}) {
+  const series = Object.values(lines).map((pick) => thin(rows, pick, range.from, range.to));
+  const highest = Math.max(0, ...series.flat());
+  const limit = most || ceiling(Math.max(least, highest) * 1.05, step);
+  const cursor = (range.cursor - range.from) / (range.to - range.from) * WIDTH;
+  const clock = (at) => new Date(range.epoch + at).toLocaleTimeString();
+  return make("div", { class: "chart" },
+    draw("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img", "aria-label": "at most " + format(highest) },
+      [0, HEIGHT / 2, HEIGHT].map((y) => draw("line", { class: "grid", x1: 0, x2: WIDTH, y1: y, y2: y })),
+      series.map((points) => paths(points, limit)).map(({ line, area }, index) =>
+        [draw("path", { class: "area s" + index, d: area }), draw("path", { class: "curve s" + index, d: line })]),
+      range.cursor != null && draw("line", { class: "cursor", x1: cursor, x2: cursor, y1: 0, y2: HEIGHT })),
+    make("span", { class: "scale" }, format(limit)),
+    make("span", { class: "start" }, clock(range.from)), make("span", { class: "end" }, clock(range.to)));
 }

@@ -1,14 +1,23 @@
 // Elements, and values as people read them.
 
 export const byId = (id) => document.getElementById(id);
+export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+const HANDLERS = ["onclick", "onchange", "oninput", "onsubmit", "onclose", "onpointermove", "onpointerleave"];
+
+const isPresent = (value) => value != null && value !== false;
+
+function setAttribute(element, name, value) {
+  // The content security policy forbids the attribute, but not the property.
+  if (name === "style") element.style.cssText = value;
+  else if (HANDLERS.includes(name)) element[name] = value;
+  else element.setAttribute(name, value === true ? "" : value);
+}
 
 // Every text becomes a text node, so nothing that a report says can become part of the page.
 function fill(element, attributes, children) {
-  for (const [name, value] of Object.entries(attributes || {})) {
-    if (value === true) element.setAttribute(name, "");
-    else if (value !== false && value != null) element.setAttribute(name, value);
-  }
-  for (const child of children.flat()) if (child != null) element.append(child);
+  for (const [name, value] of Object.entries(attributes)) if (isPresent(value)) setAttribute(element, name, value);
+  for (const child of children.flat(Infinity)) if (isPresent(child) && child !== "") element.append(child);
   return element;
 }
 
@@ -19,6 +28,35 @@ export const draw = (tag, attributes, ...children) =>
 // Changes what is there only where it differs: a reader's place and selection stay.
 export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
+}
+
+// Makes the children of `parent` equal to `children`. Elements with the same tag and `data-key` are reused, so they
+// keep the focus, typed text and scroll position.
+export function patch(parent, children) {
+  patchChildren(parent, make("div", {}, children));
+}
+
+function patchChildren(parent, model) {
+  const keyOf = (node) => node.nodeName + " " + node.dataset?.key;
+  const unused = Map.groupBy(parent.childNodes, keyOf);
+  const children = [...model.childNodes].map((next) => {
+    const old = unused.get(keyOf(next))?.shift();
+    if (old) patchNode(old, next);
+    return old ?? next;
+  });
+  for (const old of [...unused.values()].flat()) old.remove();
+  children.forEach((child, index) => {
+    if (parent.childNodes[index] !== child) parent.insertBefore(child, parent.childNodes[index] ?? null);
+  });
+}
+
+function patchNode(old, next) {
+  if (old instanceof Text) return setText(old, next.data);
+  for (const name of old.getAttributeNames()) if (!next.hasAttribute(name)) old.removeAttribute(name);
+  for (const { name, value } of next.attributes) if (old.getAttribute(name) !== value) setAttribute(old, name, value);
+  for (const name of HANDLERS) old[name] = next[name];
+  if (old.type === "range") old.value = next.value;
+  patchChildren(old, next);
 }
 
 // Two cells: a value and its bar.
@@ -35,7 +73,7 @@ export function scaled(value, units, step) {
   return value.toFixed(digits) + " " + units[index];
 }
 
-export function span(nanos) {
+export function duration(nanos) {
   const seconds = nanos / 1e9;
   if (seconds < 60) return nanos < 1000 ? nanos + " ns" : scaled(nanos / 1000, ["µs", "ms", "s"], 1000);
   const parts = [[86400, "d"], [3600, "h"], [60, "min"], [1, "s"]];

@@ -1,6 +1,8 @@
 // What keeps the cores busy: a profile as a flame graph, the parts of the kernel, and the hottest functions.
-import { ask, rowsOf, wantToken } from "./ask.js";
-import { byId, make, meterCells, percent, setText, span } from "./dom.js";
+import { linesOf, rowsOf, run } from "./api.js";
+import { byId, duration, make, meterCells, percent, setText, sleep } from "./dom.js";
+import { heading } from "./layout.js";
+import { user } from "./login.js";
 
 const SECONDS = 10;
 const ROW = 21;
@@ -198,12 +200,11 @@ function draw(element, lines) {
     spotsNode(sumsOf(root, (name) => name), root.total, pick));
 }
 
-const wait = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
-const titleOf = (it) => `${it.number}: ${it.kept_because}, ${span(it.lasted_ns)}, ${it.samples} samples`;
+const titleOf = (it) => `${it.number}: ${it.kept_because}, ${duration(it.lasted_ns)}, ${it.samples} samples`;
 
 // `isWanted` says whether anybody still looks at the page.
 export async function showFlame(number, isWanted) {
-  const status = await ask("profile/status");
+  const status = await run("profile status");
   if (!isWanted()) return;
   const profiles = rowsOf(status, "profiles");
   const chosen = profiles.find((it) => String(it.number) === number) || profiles.find((it) => it.samples);
@@ -214,25 +215,23 @@ export async function showFlame(number, isWanted) {
   const state = make("span", { role: "status", class: "hint" }, status.ok ? "" : status.error);
   const chart = make("div", {});
   start.addEventListener("click", () => takeProfile(start, state, isWanted));
-  byId("main").replaceChildren(make("div", { class: "tools" },
-    make("div", { class: "moment" }, profiles.length ? select : null, state), start), chart);
+  byId("main").replaceChildren(heading("Profile", null, state, profiles.length > 0 && select, user.role === "admin" && start), chart);
   if (!chosen) {
     chart.append(make("p", { class: "empty" }, "No profile yet. One shows which functions the cores spend their time in."));
     return;
   }
-  const answer = await ask("profile/flame/" + chosen.number);
+  const answer = await run(`profile flame ${chosen.number}`);
   if (!isWanted()) return;
-  if (answer.ok) draw(chart, answer.report.flatMap((block) => block.lines || []));
+  if (answer.ok) draw(chart, linesOf(answer));
   else setText(state, answer.error);
 }
 
 async function takeProfile(button, state, isWanted) {
   button.disabled = true;
-  const answer = await ask(`profile/start/--for/${SECONDS}s`, { method: "POST" }).catch(() => ({ error: "no answer from the node" }));
-  if (answer.status === 401) wantToken(true);
+  const answer = await run(`profile start --for ${SECONDS}s`, { method: "POST" });
   for (let left = SECONDS; answer.ok && left > 0 && isWanted(); left -= 1) {
     setText(state, `sampling for ${left} s`);
-    await wait(1000);
+    await sleep(1000);
   }
   button.disabled = false;
   if (!answer.ok) setText(state, answer.error);

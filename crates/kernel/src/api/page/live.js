@@ -1,5 +1,6 @@
 // The measurements of each second: the past first, then what is new, for as long as it takes.
-import { ask, field, request } from "./ask.js";
+import { NO_ANSWER, field, request, run } from "./api.js";
+import { sleep } from "./dom.js";
 
 const KEPT_MS = 3600e3;
 // The node says something each second.
@@ -15,9 +16,6 @@ export const live = { series: [], rows: [], boot: 0, state: "connecting", since:
 let changed = () => {};
 let stop = new AbortController();
 let isPaused = false;
-let isRefused = false;
-
-const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 // A node that is gone does not say so.
 function inTime(promise) {
@@ -52,6 +50,12 @@ function take(event, next) {
   next.rows.push({ at, took, values: values.map((value, index) => amount(next.series[index][2], value, took)) });
 }
 
+// If the token was revoked, any request leads to the login page.
+async function onRefused() {
+  await run("user whoami");
+  become("refused");
+}
+
 async function follow(response) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   const next = { series: [], rows: [] };
@@ -61,7 +65,7 @@ async function follow(response) {
     if (done) throw new Error("the node has ended the stream");
     const events = (rest + value).split("\n\n");
     rest = events.pop();
-    if (events[0]?.startsWith("event: refused")) return refuse();
+    if (events[0]?.startsWith("event: refused")) return onRefused();
     for (const event of events) take(event, next);
     const newest = next.rows.at(-1);
     if (!newest) continue;
@@ -75,7 +79,8 @@ async function follow(response) {
 
 // The newest values, as the command for people shows them.
 async function poll() {
-  const [answer, uptime] = await Promise.all([ask("observe/history"), ask("uptime")]);
+  const [answer, uptime] = await Promise.all([run("observe history"), run("uptime")]);
+  if (answer === NO_ANSWER) throw new Error(answer.error);
   if (!answer.ok || !uptime.ok) return;
   const at = field(uptime, "uptime_ns") / 1e6;
   if (at < live.rows.at(-1)?.at) live.rows = [];
@@ -98,40 +103,30 @@ async function poll() {
   become("polling");
 }
 
-// Asking again would change nothing before there is another token.
-function refuse() {
-  isRefused = true;
-  become("refused");
-}
-
 async function connect() {
   stop = new AbortController();
   const response = await inTime(request("/live", { signal: stop.signal }));
   if (response.ok) return follow(response);
-  if (response.status !== 503) return refuse();
+  if (response.status < 500) return become("refused");
   const until = Date.now() + 1000 * (response.headers.get("Retry-After") || 10);
   while (Date.now() < until) {
     await poll();
-    await pause(POLL_MS);
+    await sleep(POLL_MS);
   }
 }
 
-// Goes on for ever: whatever ends a connection, the next one begins.
+// Reconnects until the node refuses this user.
 export async function watch(onChange) {
   changed = onChange;
-  for (;;) {
+  while (live.state !== "refused") {
     try {
       await connect();
     } catch (error) {
       if (!isPaused) become("lost");
     }
-    await pause(RETRY_MS);
-    while (isPaused || isRefused) await pause(100);
+    await sleep(RETRY_MS);
+    while (isPaused) await sleep(100);
   }
-}
-
-export function retry() {
-  isRefused = false;
 }
 
 let hiding = 0;
@@ -141,8 +136,8 @@ document.addEventListener("visibilitychange", () => {
   if (document.hidden) hiding = setTimeout(() => { isPaused = true; stop.abort(); }, HIDDEN_MS);
 });
 
-// A machine of its own agrees with itself.
-export const isCluster = () => live.rows.length > 0 && sum("raft_members")?.(live.rows.at(-1)) > 1;
+export const latest = (name) => (live.rows.length ? sum(name)?.(live.rows.at(-1)) : null);
+export const isCluster = () => latest("raft_members") > 1;
 
 // A function from a row to the sum of a measurement; `null` when this node has none.
 export function sum(name, test = () => true) {

@@ -1,53 +1,84 @@
-// The page: which part of it is shown, and whether the node answers.
-import { onToken } from "./ask.js";
-import * as board from "./board.js";
-import { byId, make, setText } from "./dom.js";
+// The menu, the router, and the state of the connection.
+import { savedToken, switchUser } from "./api.js";
+import { alertsPage, nodePage, nodesPage, overviewPage } from "./cluster.js";
+import { byId, make, patch, setText } from "./dom.js";
 import { showFlame } from "./flame.js";
-import { live, retry, watch } from "./live.js";
-import { PAGES, showReports } from "./reports.js";
+import { heading } from "./layout.js";
+import { live, watch } from "./live.js";
+import { identify, loginLink, showLogin, user } from "./login.js";
+import { nodeCharts } from "./metrics.js";
+import { storagePage, volumePage } from "./storage.js";
+import { limitsPage, logPage, networkPage, securityPage, systemPage, trafficPage } from "./system.js";
 import { showTerminal } from "./terminal.js";
-import { showTraces } from "./traces.js";
+import { showTrace, tracesPage } from "./traces.js";
+import { render, setView } from "./view.js";
+import { containerPage, containersPage, machinePage, machinesPage, servicePage, servicesPage } from "./workloads.js";
 
-const REFRESH_MS = 3000;
-const STATES = {
-  connecting: "connecting", live: "live", lost: "no answer; trying again", refused: "not allowed",
-  polling: "every 2 s: other pages have all live views",
+const STATES = { connecting: "connecting", live: "live", lost: "offline", refused: "no live data", polling: "every 2 s" };
+
+// `list` is the view at #/PATH, and `detail` the one at #/PATH/NAME. Otherwise, `show` draws the page once.
+const MENU = {
+  Cluster: [
+    { path: "", title: "Overview", list: overviewPage },
+    { path: "nodes", title: "Nodes", list: nodesPage, detail: nodePage },
+    { path: "services", title: "Services", list: servicesPage, detail: servicePage },
+    { path: "vms", title: "Virtual machines", list: machinesPage, detail: machinePage },
+    { path: "storage", title: "Storage", list: storagePage, detail: volumePage },
+    { path: "alerts", title: "Alerts", list: alertsPage },
+  ],
+  "This node": [
+    { path: "containers", title: "Containers", list: containersPage, detail: containerPage },
+    { path: "metrics", title: "Metrics", list: () => [heading("Metrics"), nodeCharts()] },
+    { path: "log", title: "Log", list: logPage },
+    { path: "traffic", title: "Traffic", list: trafficPage },
+    { path: "traces", title: "Traces", list: tracesPage, show: showTrace },
+    { path: "profile", title: "Profile", show: showFlame },
+    { path: "system", title: "System", list: systemPage },
+    { path: "network", title: "Network", list: networkPage },
+    { path: "security", title: "Security", list: securityPage },
+    { path: "limits", title: "Limits", list: limitsPage },
+    { path: "terminal", title: "Terminal", show: showTerminal },
+  ],
 };
-const LINKS = [["", "Dashboard"], ["traces", "Traces"], ["profile", "Profile"], ...PAGES, ["terminal", "Terminal"]];
-// Pages that stay as they are until somebody wants something else.
-const STILL = { traces: showTraces, profile: showFlame };
+const PAGES = Object.values(MENU).flat();
 
-const here = () => decodeURIComponent(location.hash.replace(/^#\/?/, "")).split("/");
-let turn = 0;
-
-async function show() {
-  turn += 1;
-  const mine = turn;
-  const [name, ...words] = here();
-  const [path, title] = LINKS.find(([known]) => known === name) || LINKS[0];
-  byId("pages").replaceChildren(...LINKS.map(([known, text]) =>
-    make("a", { href: "#/" + known, "aria-current": known === path ? "page" : null }, text)));
-  document.title = path ? "RayOS: " + title.toLowerCase() : "RayOS";
-  board.hide();
-  if (!path) return board.show(byId("main"));
-  if (STILL[path]) return STILL[path](words[0] || "", () => mine === turn);
-  if (path === "terminal") return showTerminal(words.filter(Boolean));
-  const page = PAGES.find(([known]) => known === path);
-  while (mine === turn) {
-    // The state of the connection says what is wrong.
-    if (!document.hidden) await showReports(page, () => mine === turn).catch(() => {});
-    await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
-  }
+function showMenu(current) {
+  byId("menu").ariaExpanded = "false";
+  patch(byId("pages"), Object.entries(MENU).map(([group, pages]) => [make("p", {}, group), pages.map((page) =>
+    make("a", { href: "#/" + page.path, "aria-current": page === current && "page" }, page.title))]));
+  patch(byId("account"), !savedToken() ? ["read-only", loginLink()]
+    : [`${user.name} (${user.role})`, make("button", { onclick: () => switchUser(null) }, "Log out")]);
 }
 
-function showState() {
-  byId("live").className = "live " + live.state;
-  setText(byId("live-text"), STATES[live.state]);
-  board.update();
+function route() {
+  const { hash } = location;
+  const [, path, name = ""] = hash.split("/").map(decodeURIComponent);
+  const page = PAGES.find((it) => it.path === path) ?? PAGES[0];
+  const isLogin = path === "login" || !user.name;
+  document.title = (isLogin ? "Log in" : `${page.title} ${name}`) + " - RayOS";
+  document.querySelector("dialog")?.close();
+  byId("sidebar").hidden = isLogin;
+  byId("main").replaceChildren();
+  byId("main").focus({ preventScroll: true });
+  setView(null);
+  if (isLogin) return showLogin();
+  showMenu(page);
+  if (name && page.detail) setView(() => [make("a", { class: "back", href: "#/" + path }, "‹ " + page.title), page.detail(name)]);
+  else if (page.show && (name || !page.list)) page.show(name, () => location.hash === hash);
+  else setView(page.list);
 }
 
-window.addEventListener("hashchange", show);
-onToken(() => { retry(); show(); });
-show();
-watch(showState);
-setInterval(board.update, 1000);
+function showConnection() {
+  document.body.dataset.connection = live.state;
+  setText(byId("connection"), STATES[live.state]);
+  setText(byId("offline"), live.state !== "lost" ? ""
+    : `This node has not answered since ${new Date(live.since).toLocaleTimeString()}. The page shows its last known state.`);
+  render();
+}
+
+byId("menu").onclick = ({ target }) => { target.ariaExpanded = String(target.ariaExpanded !== "true"); };
+await identify();
+window.addEventListener("hashchange", route);
+if (user.name) watch(showConnection);
+setInterval(render, 1000);
+route();

@@ -1,9 +1,11 @@
 // A terminal: runs commands by the API and shows what they answer.
-import { ask, askOver, openSocket, wantToken } from "./ask.js";
+import { COMMAND_TIMEOUT_MS, NO_ANSWER, openSocket, run, runOnSocket } from "./api.js";
 import { byId, make } from "./dom.js";
-import { cardNode, fitTables } from "./reports.js";
+import { card, heading, link } from "./layout.js";
+import { reportBlocks } from "./reports.js";
 
 const ANSWERS_MAX = 20;
+const output = make("ol", { id: "answers", class: "answers", "aria-live": "polite" });
 const past = [];
 let place = 0;
 let socket = null;
@@ -11,56 +13,42 @@ let socket = null;
 let queue = Promise.resolve();
 let interrupt = new AbortController();
 
-// Words apart by blanks; quotation marks keep blanks in a word.
-const wordsOf = (line) => [...line.matchAll(/"([^"]*)"|'([^']*)'|(\S+)/g)].map((word) => word[1] ?? word[2] ?? word[3]);
-
 // Looking needs no token with api=open. What changes something is sent only when
 // the node says that looking is not enough.
-async function answerTo(words, interrupted) {
-  const signal = AbortSignal.any([interrupted, AbortSignal.timeout(65000)]);
-  const path = words.map(encodeURIComponent).join("/");
+async function answerTo(line, interrupted) {
+  const signal = AbortSignal.any([interrupted, AbortSignal.timeout(COMMAND_TIMEOUT_MS)]);
   if (socket?.readyState !== WebSocket.OPEN) socket = await openSocket();
-  if (socket) return askOver(socket, path, signal);
-  const look = await ask(path, { signal });
-  if (look.status !== 405) return look;
-  const answer = await ask(path, { method: "POST", signal });
-  if (answer.status === 401) wantToken(true);
-  return answer;
+  if (socket) return runOnSocket(socket, line, signal);
+  const answer = await run(line, { signal });
+  return answer.status === 405 ? run(line, { method: "POST", signal }) : answer;
 }
 
-async function run(line, output) {
-  const words = wordsOf(line);
-  if (!words.length) return;
+async function enter(line) {
   if (past.at(-1) !== line) past.push(line);
   place = past.length;
   const entry = make("li", {}, make("p", { class: "typed" }, line), make("p", { class: "empty" }, "..."));
   output.prepend(entry);
   while (output.childElementCount > ANSWERS_MAX) output.lastChild.remove();
   const { signal } = interrupt;
-  queue = queue.then(() => answerTo(words, signal))
-    .catch(() => ({ ok: false, error: signal.aborted ? "interrupted" : "no answer from the node" }));
+  queue = queue.then(() => answerTo(line, signal)).catch(() => NO_ANSWER);
   const answer = await queue;
-  entry.lastChild.replaceWith(cardNode(words.join("/"), "", answer));
-  if (words[0] === "help" || line === "help") entry.querySelectorAll("tbody td:first-child").forEach(linkCommand);
-  fitTables(entry);
+  entry.lastChild.replaceWith(card("", reportBlocks(signal.aborted && !answer.ok ? { error: "interrupted" } : answer)));
+  if (line === "help") entry.querySelectorAll("tbody td:first-child").forEach(linkCommand);
 }
 
 function linkCommand(cell) {
-  const name = cell.textContent;
-  cell.replaceChildren(make("a", { href: "#/terminal/help/" + encodeURIComponent(name) }, name));
+  cell.replaceChildren(link("terminal", "help " + cell.textContent, cell.textContent));
 }
 
-// `words` is a command from a link, which is run at once only if it is one that looks: links
-// can come from anywhere, so they are typed and not entered.
-export function showTerminal(words) {
-  const output = byId("answers") || make("ol", { id: "answers", class: "answers", "aria-live": "polite" });
+// `line` comes from a link. Links can come from anywhere, so it is typed but not entered.
+export function showTerminal(line) {
   const input = make("input", { id: "command", autocomplete: "off", autocapitalize: "off", spellcheck: "false",
-    placeholder: "help", value: words.join(" ") });
-  const form = make("form", { class: "ask" },
+    placeholder: "help", value: line });
+  const form = make("form", { class: "prompt" },
     make("label", { for: "command" }, "rayos>"), input, make("button", { type: "submit" }, "Run"));
   form.addEventListener("submit", (event) => {
     event.preventDefault();
-    run(input.value.trim() || "help", output);
+    enter(input.value.trim() || "help");
     input.value = "";
   });
   input.addEventListener("keydown", (event) => {
@@ -74,6 +62,6 @@ export function showTerminal(words) {
     place = Math.max(0, Math.min(past.length, place + step));
     input.value = past[place] || "";
   });
-  byId("main").replaceChildren(form, output);
+  byId("main").replaceChildren(heading("Terminal"), form, output);
   input.focus();
 }

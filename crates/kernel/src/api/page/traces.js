@@ -1,63 +1,41 @@
 // Traces: the latest, slowest and failed requests, and where the time of one of them went.
-import { ask, rowsOf } from "./ask.js";
-import { byId, count, make, meterCells, percent, span as time } from "./dom.js";
+import { rowsOf, run } from "./api.js";
+import { byId, count, duration as time, make, percent } from "./dom.js";
+import { card, chip, choice, gauge, heading, link, notFound, table } from "./layout.js";
+import { refresh, report, stateOf } from "./view.js";
 
-const ORDERS = [["latest", "Latest"], ["slowest", "Slowest"], ["failed", "Failed"]];
-const REQUESTS_MAX = 500;
-const REQUESTS_SHOWN = 25;
 const TICKS = 4;
 const COLOURS = 7;
 
-let order = ORDERS[0][0];
-
 // ---- The list ----------------------------------------------------------------------------
 
-function chosen(requests) {
-  const latest = [...requests].reverse();
-  if (order === "slowest") latest.sort((a, b) => b.duration_ns - a.duration_ns);
-  return latest.filter((request) => order !== "failed" || request.error).slice(0, REQUESTS_SHOWN);
+function requestsTable(order) {
+  // The list holds still, so that a row can be chosen.
+  const answer = report("trace spans 500", Infinity);
+  const requests = rowsOf(answer, "requests").reverse().filter((it) => order !== "Failed" || it.error);
+  if (order === "Slowest") requests.sort((a, b) => b.duration_ns - a.duration_ns);
+  const longest = Math.max(...requests.map((it) => it.duration_ns));
+  return table("requests", requests, [
+    ["request", (it) => [link("traces", it.trace, `${it.name} ${it.about}`), it.error && [" ", chip("failed"), " ", it.error]], "long"],
+    ["took", (it) => gauge(it.duration_ns / longest, time(it.duration_ns))],
+    ["at", (it) => it.time && new Date(it.time).toLocaleTimeString(), "number"],
+  ], answer.error);
 }
 
-const headNode = (names) => make("thead", {}, make("tr", {}, names.map((name, index) =>
-  (name ? make("th", { scope: "col", class: index ? "number" : null }, name) : make("td", { class: "track" })))));
-
-const linkTo = (trace, text) => make("a", { href: "#/traces/" + trace }, text);
-const clock = (text) => (text ? new Date(text).toLocaleTimeString() : "unknown");
-
-function requestsNode(requests) {
-  const shown = chosen(requests);
-  if (!shown.length) {
-    return make("p", { class: "empty" }, order === "failed" ? "No request has failed." : "No request was traced yet.");
-  }
-  const longest = Math.max(1, ...shown.map((request) => request.duration_ns));
-  return make("table", {}, headNode(["request", "took", "", "at"]), make("tbody", {}, shown.map((request) =>
-    make("tr", {}, make("td", {}, linkTo(request.trace, request.name), " ",
-      request.error ? make("span", { class: "chip bad", title: request.error }, "failed") : null),
-    meterCells(request.duration_ns / longest, time(request.duration_ns)),
-    make("td", { class: "number" }, clock(request.time))))));
-}
-
-// How long requests and their parts usually take; the slowest one that is kept is a link.
-function latencyNode(latencies) {
-  const rows = [...latencies].sort((a, b) => b.p99_ns - a.p99_ns).map((it) => make("tr", {}, make("td", {}, it.span),
-    ["p50_ns", "p99_ns"].map((key) => make("td", { class: "number" }, time(it[key]))),
-    make("td", { class: "number" }, it.slowest_kept ? linkTo(it.slowest_kept, time(it.longest_ns)) : time(it.longest_ns)),
-    make("td", { class: "number" }, count(it.count))));
-  return make("article", { class: "card traces" }, make("h2", {}, "Latency"),
-    make("table", {}, headNode(["part", "50 %", "99 %", "slowest", "times"]), make("tbody", {}, rows)));
-}
-
-function listNodes(requests, latencies) {
-  const list = make("article", { class: "card traces" });
-  const show = () => list.replaceChildren(requestsNode(requests));
-  const orders = ORDERS.map(([name, title]) => {
-    const input = make("input", { type: "radio", name: "order", checked: name === order });
-    input.addEventListener("change", () => { order = name; show(); });
-    return make("label", {}, input, make("span", {}, title));
-  });
-  show();
-  return [make("div", { class: "tools" }, make("fieldset", {}, make("legend", { class: "hidden" }, "requests"), orders)),
-    list, latencies.length ? latencyNode(latencies) : null].filter(Boolean);
+export function tracesPage() {
+  const state = stateOf("traces", { order: "Latest" });
+  const latencies = rowsOf(report("trace latency", Infinity), "latency").sort((a, b) => b.p99_ns - a.p99_ns);
+  return [
+    heading("Traces", null, make("button", { onclick: refresh }, "Refresh")),
+    card("Requests", requestsTable(state.order), choice(state, "order", ["Latest", "Slowest", "Failed"])),
+    card("Latency", table("latency", latencies, [
+      ["span", (it) => it.span],
+      ["50 %", (it) => time(it.p50_ns), "number"],
+      ["99 %", (it) => time(it.p99_ns), "number"],
+      ["slowest", (it) => (it.slowest_kept ? link("traces", it.slowest_kept, time(it.longest_ns)) : time(it.longest_ns)), "number"],
+      ["count", (it) => count(it.count), "number"],
+    ])),
+  ];
 }
 
 // ---- Spans -------------------------------------------------------------------------------
@@ -90,6 +68,8 @@ function ownTimes(span) {
 }
 
 const ownTime = (span) => ownTimes(span).reduce((sum, [from, to]) => sum + to - from, 0);
+const titleOf = (span) => [span.name, ...span.attributes.filter(([name]) => ["path", "url", "action"].includes(name))
+  .map(([, value]) => value)].join(" ");
 const placeOf = (span) => (span.node == null ? "this node" : "node " + span.node);
 const colourOf = (span) => "c" + (span.node || 0) % COLOURS;
 const tookOf = (span) => (span.duration_ns == null ? "not ended" : time(span.duration_ns));
@@ -125,7 +105,7 @@ function waterfall(spans, all, onLook) {
   }
 
   function row(span) {
-    const name = make("div", { class: "name" }, make("span", {}, span.name),
+    const name = make("div", { class: "name" }, make("span", {}, titleOf(span)),
       span.node !== span.above?.node ? make("span", { class: "badge" }, placeOf(span)) : null,
       span.error ? make("span", { class: "chip bad" }, "failed") : null);
     name.style.paddingLeft = 12 * span.depth + "px";
@@ -188,10 +168,8 @@ function traceNodes(rows) {
   const about = make("section", { class: "block" });
   const chart = waterfall(spans, all, (span) => about.replaceChildren(...aboutNodes(span)));
   return [
-    make("div", { class: "summary" }, make("div", { class: "health" }, make("div", {},
-      make("h2", {}, `${spans[0].name}: ${time(all.end_ns)}`),
-      make("p", {}, `${percent(ownTime(most) / all.end_ns)} of the time in ${most.name} on ${placeOf(most)}`))),
-    make("a", { href: "#/traces" }, "All requests")),
+    heading(`${titleOf(spans[0])}: ${time(all.end_ns)}`, null, link("traces", "", "All requests")),
+    make("p", {}, `${percent(ownTime(most) / all.end_ns)} of the time in ${most.name} on ${placeOf(most)}`),
     make("article", { class: "card" }, chart, about),
     make("p", { class: "hint" }, "Solid: at work itself. Light: waiting for the spans below. Click or Enter zooms, Esc goes back."),
   ];
@@ -200,11 +178,8 @@ function traceNodes(rows) {
 // ---- The page ----------------------------------------------------------------------------
 
 // `isWanted` says whether anybody still looks at the page.
-export async function showTraces(trace, isWanted) {
-  const paths = trace ? ["trace/show/" + trace] : ["trace/spans/" + REQUESTS_MAX, "trace/latency"];
-  const [answer, latency] = await Promise.all(paths.map((path) => ask(path)));
-  if (!isWanted()) return;
-  const nodes = !answer.ok ? [make("p", { class: "error" }, answer.error)]
-    : trace ? traceNodes(rowsOf(answer, "tree")) : listNodes(rowsOf(answer, "requests"), rowsOf(latency, "latency"));
-  byId("main").replaceChildren(...nodes);
+export async function showTrace(trace, isWanted) {
+  const answer = await run(`trace show ${trace}`);
+  const rows = rowsOf(answer, "tree");
+  if (isWanted()) byId("main").replaceChildren(...rows.length ? traceNodes(rows) : notFound("Trace", answer));
 }

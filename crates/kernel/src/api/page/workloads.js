@@ -1,0 +1,172 @@
+// Services of the cluster, and the containers and virtual machines of this node.
+import { button, change, confirmButton, dialogButton } from "./actions.js";
+import { field, fieldsOf, linesOf, rowsOf } from "./api.js";
+import { bytes, count, duration, make, percent, rate } from "./dom.js";
+import { card, chip, code, facts, gauge, heading, link, notFound, table } from "./layout.js";
+import { mayOperate, mayReadLogs } from "./login.js";
+import { consolePrompt, logCard } from "./logs.js";
+import { BYTES, sampledCharts } from "./metrics.js";
+import { reportCard, reportTable } from "./reports.js";
+import { report } from "./view.js";
+
+const COMPOSE_EXAMPLE = "services:\n  web:\n    image: web:1\n    expose: [80]\n    deploy:\n      replicas: 3";
+
+export const services = () => rowsOf(report("schedule status"), "services");
+export const replicas = () => rowsOf(report("schedule containers"), "containers");
+export const machines = () => rowsOf(report("vm list"), "virtual machines");
+export const containers = () => rowsOf(report("containers list"), "containers");
+
+// A replica is named SERVICE-NUMBER.
+export const serviceOf = (name) => (replicas().some((it) => it.name === name) ? name.replace(/-\d+$/, "") : null);
+
+function composeInputs() {
+  const text = make("textarea", { name: "text", rows: 10, required: true, spellcheck: "false", placeholder: COMPOSE_EXAMPLE });
+  const onchange = async (event) => { text.value = await event.target.files[0]?.text() ?? text.value; };
+  return [make("label", {}, "File", make("input", { type: "file", onchange })), make("label", {}, "Contents", text)];
+}
+
+export const applyButton = () => mayOperate() && dialogButton("Apply file", {
+  title: "Apply a Compose file", text: "Its services are created or updated. Other services stay.", inputs: composeInputs,
+  submit: ({ text }) => change("schedule apply -", { method: "PUT", body: text }),
+});
+
+export const servicesTable = () => table("services", services(), [
+  ["service", (it) => link("services", it.service)],
+  ["state", (it) => chip(it.state)],
+  ["ready", (it) => gauge(it.ready / it.replicas, `${it.ready} of ${it.replicas}`)],
+  ["image", (it) => it.image],
+], report("schedule status").error ?? ["No services yet. Apply a Compose file, or use ", code("schedule run IMAGE"), "."]);
+
+// Only the replicas on this node have pages of their own.
+function replicaLink({ name }) {
+  const isIn = (rows) => rows.some((it) => it.name === name);
+  return isIn(containers()) ? link("containers", name) : isIn(machines()) ? link("vms", name) : name;
+}
+
+export const replicasCard = (rows) => card("Replicas", table("replicas", rows, [
+  ["replica", replicaLink],
+  ["state", (it) => chip(it.state)],
+  ["node", (it) => link("nodes", it.node, "node " + it.node)],
+  ["image", (it) => it.image],
+  ["problem", (it) => it.problem, "long"],
+]));
+
+export const servicesPage = () =>
+  [heading("Services", null, applyButton()), card("", servicesTable()), replicasCard(replicas())];
+
+function serviceActions({ service: name, replicas: wanted }) {
+  const verb = wanted ? "Scale" : "Start";
+  return [
+    dialogButton(verb, {
+      title: `${verb} ${name}`, text: "The cluster starts or stops replicas until this many run.",
+      inputs: () => make("label", {}, "Replicas",
+        make("input", { name: "count", type: "number", min: 1, value: wanted || 1, required: true })),
+      submit: (form) => change(`schedule scale ${name} ${form.count}`),
+    }),
+    confirmButton("Roll back", `schedule rollback ${name}`, name, "The version before the last update replaces all replicas."),
+    wanted > 0 && confirmButton("Stop", `schedule scale ${name} 0`, name, "All replicas stop. The service keeps its settings."),
+    confirmButton("Delete", `schedule remove ${name}`, name, "All replicas stop, and the service's settings are deleted."),
+  ];
+}
+
+export function servicePage(name) {
+  const service = services().find((it) => it.service === name);
+  if (!service) return notFound(name, report("schedule status"));
+  const [details, mesh] = [report(`schedule why ${name}`), report("mesh status")];
+  const { memory_bytes: memory, rolled_back: rolledBack } = fieldsOf(details, "service");
+  const traffic = rowsOf(mesh, "services").find((it) => it.service === name);
+  const hasCrashed = ["failing", "rolled back"].includes(service.state) && mayReadLogs(name);
+  return [
+    heading(name, service.state, mayOperate(name) && serviceActions(service)),
+    facts({
+      image: service.image, ready: `${service.ready} of ${service.replicas}`, "up to date": service.updated,
+      "memory per replica": memory && bytes(memory), "rolled back": rolledBack,
+    }),
+    hasCrashed && card("Last failure",
+      make("pre", { class: "lines" }, linesOf(report(`schedule crashes ${name}`, Infinity)).join("\n"))),
+    service.state === "pending" && card("Which nodes could take a replica", reportTable(details, "nodes")),
+    replicasCard(rowsOf(details, "containers")),
+    logCard("Logs", `schedule logs ${name} --tail 100`, mayReadLogs(name)),
+    sampledCharts(mesh, [
+      { title: "Ready replicas", value: service.ready, format: count },
+      { title: "Requests at this node", total: traffic?.requests, format: rate },
+      { title: "Errors at this node", total: traffic?.errors, format: rate },
+    ]),
+  ];
+}
+
+export const instancesTable = (page, rows, whenEmpty) => table(page, rows, [
+  ["name", (it) => link(page, it.name)],
+  ["state", (it) => chip(it.state)],
+  ["for", (it) => duration(it.for_ns), "number"],
+  ["memory", (it) => it.memory_bytes != null && bytes(it.memory_bytes), "number"],
+  ["last exit", (it) => it.ending, "long"],
+], whenEmpty);
+
+const usageCharts = (answer, busyNs, memoryBytes) => sampledCharts(answer, [
+  { title: "Processor", total: busyNs / 1e9, format: percent, scale: { least: .9 } },
+  { title: "Memory", value: memoryBytes, format: bytes, scale: BYTES },
+]);
+
+export const containersPage = () => [
+  heading("Containers"),
+  card("On this node", instancesTable("containers", containers(),
+    report("containers list").error ?? ["None yet. Start one with ", code("containers run IMAGE"), "."])),
+  reportCard("Images", "containers images"),
+];
+
+function containerActions({ name, state }) {
+  if (!["running", "paused", "starting", "restarting"].includes(state)) {
+    return [button("Start", `containers start ${name}`),
+      confirmButton("Delete", `containers remove ${name}`, name, "Its settings and its output are deleted.")];
+  }
+  return [state === "paused" && button("Resume", `containers resume ${name}`),
+    confirmButton("Stop", `containers stop ${name}`, name, "Its program ends."),
+    confirmButton("Restart", `containers restart ${name}`, name, "Its program ends and runs again.")];
+}
+
+export function containerPage(name) {
+  const container = containers().find((it) => it.name === name);
+  if (!container) return notFound(name, report("containers list"));
+  const { image, engine, restarts, ports, ending } = container;
+  const service = serviceOf(name);
+  return [
+    // The scheduler would undo changes to a replica.
+    heading(name, container.state, mayOperate() && !service && containerActions(container)),
+    facts({ service: service && link("services", service), image, engine, restarts, ports, "last exit": ending }),
+    logCard("Logs", `containers logs ${name} --tail 200`, mayReadLogs()),
+    usageCharts(report("containers list"), container.busy_ns, container.memory_bytes),
+  ];
+}
+
+export const machinesPage = () => [
+  heading("Virtual machines"),
+  card("On this node", instancesTable("vms", machines(), report("vm list").error ?? ["None yet. See ", code("help vm"), "."])),
+  card("Scheduled in the cluster", reportTable(report("schedule nodes"), "virtual machines"), link("services", "", "Services")),
+];
+
+function machineActions({ name, state }) {
+  if (state === "off") {
+    return [button("Start", `vm start ${name}`),
+      confirmButton("Delete", `vm delete ${name}`, name, "Its settings are deleted. Its volume stays.")];
+  }
+  return [state === "paused" && button("Resume", `vm resume ${name}`),
+    confirmButton("Stop", `vm stop ${name}`, name, "This presses its power button, and waits up to 30 seconds."),
+    confirmButton("Power off", `vm kill ${name}`, name, "It stops at once, and loses what it has not saved.")];
+}
+
+export function machinePage(name) {
+  const machine = machines().find((it) => it.name === name);
+  if (!machine) return notFound(name, report("vm list"));
+  const [stats, service] = [report(`vm stats ${name}`), serviceOf(name)];
+  return [
+    heading(name, machine.state, mayOperate() && !service && machineActions(machine)),
+    facts({
+      service: service && link("services", service), memory: bytes(machine.memory_bytes),
+      [machine.state + " for"]: duration(machine.for_ns), options: field(stats, "options"), "last exit": machine.ending,
+    }),
+    logCard("Console", `vm logs ${name} 200`, mayOperate(), machine.state === "running" && consolePrompt(name)),
+    usageCharts(stats, field(stats, "busy_ns"), field(stats, "used_bytes")),
+    card("Devices", reportTable(stats, "devices")),
+  ];
+}
