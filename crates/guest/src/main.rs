@@ -1,6 +1,6 @@
 //! A minimal guest OS that exercises each device and reports the results.
 //!
-//! It answers pings and HTTP, and takes commands on the serial line; see `docs/guide/virtual-machines.md`.
+//! It answers pings and HTTP, and takes commands on the serial line; see `docs/contributing/testing.md`.
 
 #![no_std]
 #![no_main]

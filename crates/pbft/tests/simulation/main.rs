@@ -1,6 +1,6 @@
 //! Seeded simulation of `Bft` ledgers with Byzantine members.
 //!
-//! `docs/guide/notary.md` says what is checked and how to repeat a run.
+//! `docs/design/notary.md` says what is checked and how to repeat a run.
 
 mod bugs;
 mod checks;
