@@ -19,6 +19,7 @@ LINE            run LINE at this node
 ! delay MS      delay frames
 ! crash N       cut the power of node N
 ! restart N     start node N again
+! replace N     start node N with a blank disk
 @ 2s            wait; also 150ms
 ! quit          end all nodes
 ";
@@ -51,6 +52,7 @@ enum Directive<'a> {
     Delay(Duration),
     Crash(u8),
     Restart(u8),
+    Replace(u8),
     Wait(Duration),
     Help,
     Quit,
@@ -135,6 +137,7 @@ impl Console {
             }
             Directive::Crash(node) => self.cluster.crash(node)?,
             Directive::Restart(node) => self.cluster.start(&[node])?,
+            Directive::Replace(node) => self.cluster.replace(node)?,
             Directive::Wait(span) => std::thread::sleep(span),
             Directive::Help => show(HELP),
             Directive::Quit => return Ok(LineOutcome::Quit),
@@ -167,6 +170,7 @@ fn parse(line: &str) -> anyhow::Result<Option<Directive<'_>>> {
         )),
         "crash" => Directive::Crash(node(rest)?),
         "restart" => Directive::Restart(node(rest)?),
+        "replace" => Directive::Replace(node(rest)?),
         "help" => Directive::Help,
         "quit" => Directive::Quit,
         _ => bail!("unknown act \"! {text}\"; see ! help"),

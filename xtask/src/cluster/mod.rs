@@ -35,6 +35,10 @@ pub struct Options {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=32))]
     smp: u32,
 
+    /// Use blank disks and discard them at the end, instead of those of the last run
+    #[arg(long)]
+    fresh: bool,
+
     /// Give each node a TPM
     #[arg(long)]
     tpm: bool,
@@ -106,7 +110,7 @@ impl Options {
         plan.seed = self.seed;
         plan.has_tpm = self.tpm;
         plan.has_usual_ports = true;
-        plan.disks = Some(workspace::cache_root().join("cluster"));
+        plan.disks = (!self.fresh).then(|| workspace::cache_root().join("cluster"));
         plan
     }
 }

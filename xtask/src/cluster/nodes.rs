@@ -16,13 +16,14 @@ use crate::session::{Answer, Session};
 use crate::workspace::TempDir;
 
 /// (host, guest) port pairs of the first node; later nodes use the following host ports.
-const PORTS: [(u16, u16); 6] = [
+const PORTS: [(u16, u16); 7] = [
     (8081, 80),
     (6379, 6379),
     (8001, 8000),
     (8443, 8443),
     (9001, 9000),
     (9443, 9443),
+    (2221, 22),
 ];
 /// The time limit for booting all nodes. It is generous because the nodes share the host's cores.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
@@ -203,6 +204,14 @@ impl Cluster {
             .take()
             .map(drop)
             .with_context(|| format!("node {number} is off"))
+    }
+
+    /// Replaces a machine, running or not, by one with the same settings and a blank disk.
+    pub fn replace(&mut self, number: u8) -> anyhow::Result<()> {
+        let node = self.node(number)?;
+        node.session = None;
+        fs::File::create(&node.image).context("cannot erase the disk")?;
+        self.start(&[number])
     }
 
     /// The machine that a node is when it next starts.
