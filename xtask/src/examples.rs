@@ -1,21 +1,48 @@
-//! Builds WebAssembly programs, such as those in `examples`, for tests and benchmarks.
+//! `wasm`: builds WebAssembly programs, such as those in `examples`.
 //!
 //! Zig, which compiles C as well, and AssemblyScript are fetched into the target directory on first use.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 
+use crate::doctor::{self, Purpose};
+use crate::outcome::Outcome;
 use crate::toolchain::wasi::WasiToolchain;
+use crate::workspace::TempDir;
 use crate::{process, workspace};
 
 const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const ZIG: &str = "ziglang==0.15.2";
 const ASSEMBLYSCRIPT: &str = "assemblyscript@0.28.20";
 
-/// Compiles a source file of this repository to a WebAssembly module in `directory`.
+/// Compile one file of Rust, C, Zig or AssemblyScript to WebAssembly
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// The source, such as examples/web.rs
+    #[arg(value_name = "FILE")]
+    source: PathBuf,
+
+    /// Where to write the program
+    #[arg(short, long, value_name = "FILE")]
+    output: PathBuf,
+}
+
+pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
+    if options.source.extension().is_some_and(|it| it == "rs") {
+        doctor::ensure_installed(&[Purpose::Programs])?;
+    }
+    let scratch = TempDir::new()?;
+    let source = std::path::absolute(&options.source)?;
+    let module = build(&source.to_string_lossy(), scratch.path())?;
+    std::fs::copy(module, &options.output)
+        .with_context(|| format!("cannot write {}", options.output.display()))?;
+    Ok(Outcome::Success.into())
+}
+
+/// Compiles a source file, absolute or relative to the checkout, to a WebAssembly module in `directory`.
 pub fn build(source: &str, directory: &Path) -> anyhow::Result<PathBuf> {
     let name = source.rsplit('/').next().unwrap_or(source);
     let module = directory.join(format!("{}.wasm", name.replace('.', "-")));

@@ -1,5 +1,6 @@
 //! Build, boot and test RayOS; the benchmarks and the tests that boot the kernel use the same library.
 
+pub mod book;
 pub mod cluster;
 pub mod compile;
 pub mod deadline;

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use xtask::{
-    cluster, compile, delegate, demo, doctor, drill, exec, flash, fuzz, guest, image, kernel,
-    migratable, outcome, run, sim, suite,
+    book, cluster, compile, delegate, demo, doctor, drill, examples, exec, flash, fuzz, guest,
+    image, kernel, migratable, outcome, run, sim, suite,
 };
 
 #[derive(Parser)]
@@ -25,6 +25,7 @@ enum Task {
     Exec(exec::Options),
     Cluster(cluster::Options),
     Demo(demo::Options),
+    Wasm(examples::Options),
     Compile(compile::Options),
     Migratable(migratable::Options),
     /// Boot with a TPM and verify that the machine runs what was built
@@ -35,6 +36,8 @@ enum Task {
     Lint(delegate::ForwardedArgs),
     /// Run benchmarks against Linux or another kernel; print medians, spread and ratios
     Bench(delegate::ForwardedArgs),
+    /// Build the documentation as a book with search
+    Book,
     Doctor(doctor::Options),
     Sim(sim::Options),
     Drill(drill::Options),
@@ -57,10 +60,12 @@ fn main() -> ExitCode {
         Task::Fuzz(options) => fuzz::command(&options),
         Task::Lint(args) => delegate::run(delegate::LINT, args.arguments),
         Task::Bench(args) => delegate::run(delegate::BENCH, args.arguments),
+        Task::Book => book::command(),
         Task::Doctor(options) => doctor::command(&options),
         Task::Run(options) => run::command(&options),
         Task::Cluster(options) => cluster::command(&options),
         Task::Demo(options) => demo::command(&options),
+        Task::Wasm(options) => examples::command(&options),
         Task::Compile(options) => compile::command(&options),
         Task::Migratable(options) => migratable::command(&options),
         Task::Attest(args) => delegate::run(delegate::ATTEST, args.arguments),

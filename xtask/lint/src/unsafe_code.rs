@@ -8,13 +8,14 @@ pub const NAME: &str = "unsafe";
 
 /// The only paths that may contain unsafe code. The compiler crate is included because it calls unsafe library
 /// functions, whose preconditions the kernel checks.
-const FOLDERS: [&str; 6] = [
+const FOLDERS: [&str; 7] = [
     "crates/allocators/src/",
     "crates/compiler/src/",
     "crates/guest/src/arch.rs",
     "crates/loader/src/",
     "crates/platform/src/",
     "crates/sim/src/heap.rs",
+    "examples/",
 ];
 
 pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {

@@ -1,4 +1,4 @@
-//! Installs missing tools with rustup, apt-get and cargo.
+//! Installs missing tools with rustup, apt-get, cargo and micromamba.
 
 use std::process::Command;
 use std::time::Duration;
@@ -26,6 +26,7 @@ pub struct InstallPlan {
     rustup: Vec<(String, Vec<&'static str>)>,
     packages: Vec<&'static str>,
     crates: Vec<&'static str>,
+    conda: Vec<&'static str>,
     wants_linux_kernel: bool,
 }
 
@@ -40,6 +41,7 @@ impl InstallPlan {
                     plan.rustup.push((arguments, or_packages))
                 }
                 InstallMethod::Crate(name) => plan.crates.push(name),
+                InstallMethod::Conda(name) => plan.conda.push(name),
                 InstallMethod::LinuxKernel => plan.wants_linux_kernel = true,
                 InstallMethod::Advice(text) => {
                     bail!(UserError(format!("missing: {}; {text}", finding.need.name)))
@@ -94,6 +96,13 @@ impl InstallPlan {
             cargo.args(["install", "--locked", name]);
             let label = format!("installing {name}");
             progress::run(&label, &mut cargo, Deadline::after(INSTALL_TIMEOUT))?;
+        }
+        for name in &self.conda {
+            confirm(&format!("Fetch {name} from conda-forge?"))?;
+            let mut create = Command::new("micromamba");
+            create.args(["create", name, "-y", "-c", "conda-forge", "-p"]);
+            create.arg(workspace::cache_root().join(name));
+            process::checked_output(&mut create, INSTALL_TIMEOUT)?;
         }
         if self.wants_linux_kernel {
             linux::fetch_kernel()?;

@@ -2,7 +2,7 @@
 
 use super::remedy::{HostSystem, InstallMethod};
 use crate::toolchain::{self, CoreOrigin, SearchOutcome};
-use crate::{linux, process, qemu};
+use crate::{book, linux, process, qemu};
 use clap::ValueEnum;
 use std::path::PathBuf;
 use std::process::Command;
@@ -17,6 +17,7 @@ pub enum Purpose {
     Run,
     Images,
     Programs,
+    Book,
     HostTests,
     Tests,
     Interop,
@@ -155,10 +156,21 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     },
     RequiredTool {
         name: "Rust for WASI",
-        purposes: &[Purpose::Programs],
-        serves: "compiles the demo's shop and the nodes' compiler",
+        purposes: &[Purpose::Programs, Purpose::Interop],
+        serves: "compiles the examples and the nodes' compiler",
         probe: toolchain::wasi::available_version,
         remedy: HostSystem::wasi_toolchain,
+    },
+    RequiredTool {
+        name: "mdBook",
+        purposes: &[Purpose::Book, Purpose::Interop],
+        serves: "builds the documentation",
+        probe: || book::find_mdbook().map(|path| path.display().to_string()),
+        // Debian 12 has no package, and cargo takes minutes.
+        remedy: |_| match process::find_program("micromamba") {
+            Some(_) => InstallMethod::Conda("mdbook"),
+            None => InstallMethod::Crate("mdbook"),
+        },
     },
     program! {
         "QEMU" from "qemu-system-x86", Run | Tests | Benchmarks: "runs the kernel",

@@ -30,6 +30,8 @@ pub enum InstallMethod {
     Rustup(String, Vec<&'static str>),
     /// A program that `cargo install` builds.
     Crate(&'static str),
+    /// A package of conda-forge, which micromamba unpacks into the cache directory of that name.
+    Conda(&'static str),
     /// Downloaded by xtask itself into the target directory.
     LinuxKernel,
     /// Manual instructions.
@@ -141,7 +143,9 @@ impl InstallMethod {
             }
             InstallMethod::Rustup(arguments, _) => format!("rustup {arguments}"),
             InstallMethod::Crate(name) => format!("cargo install --locked {name}"),
-            InstallMethod::LinuxKernel => "cargo xtask doctor --install".to_string(),
+            InstallMethod::Conda(_) | InstallMethod::LinuxKernel => {
+                "cargo xtask doctor --install".to_string()
+            }
             InstallMethod::Advice(text) => text.to_string(),
         }
     }

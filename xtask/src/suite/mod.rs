@@ -81,10 +81,9 @@ impl Options {
 
     /// Installs the tools that machine tests and interop tests need.
     fn provide_tools(&self) -> anyhow::Result<()> {
-        doctor::ensure_installed(match (self.interop, self.long) {
-            (false, _) => &[Purpose::Tests],
-            (true, false) => &[Purpose::Tests, Purpose::Interop],
-            (true, true) => &[Purpose::Tests, Purpose::Interop, Purpose::Programs],
+        doctor::ensure_installed(match self.interop {
+            false => &[Purpose::Tests],
+            true => &[Purpose::Tests, Purpose::Interop],
         })
     }
 }

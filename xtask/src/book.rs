@@ -1,0 +1,26 @@
+//! `book`: builds the documentation with mdBook.
+
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+
+use anyhow::Context;
+
+use crate::doctor::{self, Purpose};
+use crate::examples::run_checked;
+use crate::outcome::Outcome;
+use crate::{process, workspace};
+
+pub fn command() -> anyhow::Result<ExitCode> {
+    doctor::ensure_installed(&[Purpose::Book])?;
+    let output = workspace::target_dir().join("book");
+    let mut build = Command::new(find_mdbook().context("mdbook is not on the PATH")?);
+    build.current_dir(workspace::root());
+    run_checked(build.args(["build", "--dest-dir"]).arg(&output))?;
+    println!("{}", output.join("index.html").display());
+    Ok(Outcome::Success.into())
+}
+
+pub fn find_mdbook() -> Option<PathBuf> {
+    let fetched = workspace::cache_root().join("mdbook/bin/mdbook");
+    process::find_program("mdbook").or(fetched.exists().then_some(fetched))
+}
