@@ -70,6 +70,21 @@ impl Document {
         }
     }
 
+    /// The anchors of the headings, as GitHub and mdBook derive them.
+    pub fn anchors(&self) -> Vec<String> {
+        let lines = self.prose_lines().into_iter();
+        let headings = lines.filter_map(|(_, line)| line.strip_prefix('#')?.split_once(' '));
+        let is_dropped = |it: char| !it.is_alphanumeric() && !" -_".contains(it);
+        headings
+            .map(|(_, title)| {
+                title
+                    .to_lowercase()
+                    .replace(is_dropped, "")
+                    .replace(' ', "-")
+            })
+            .collect()
+    }
+
     /// Every line outside of fenced blocks, with its number.
     pub fn prose_lines(&self) -> Vec<(usize, &str)> {
         let mut is_inside = false;

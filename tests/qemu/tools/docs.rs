@@ -1,5 +1,6 @@
 //! Checks the documentation: runs its commands, replays its sessions, and compares its tables with the code.
 
+mod clusters;
 mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,8 +48,15 @@ const NOT_RUN: &[(&str, &str)] = &[
     ),
 ];
 /// The prefixes of commands that need boot images, or programs that `cargo xtask test` does not require.
-const INTEROP: [&str; 3] = ["cargo xtask attest", "cargo xtask image", "mtype "];
-const LANGUAGES: [&str; 6] = ["sh", "console", "scenario", "text", "rust", "diff"];
+const INTEROP: [&str; 4] = [
+    "cargo xtask attest",
+    "cargo xtask book",
+    "cargo xtask image",
+    "mtype ",
+];
+const LANGUAGES: [&str; 7] = [
+    "sh", "console", "cluster", "scenario", "text", "rust", "diff",
+];
 /// Time limit for a documented command. It is long because `cargo xtask image` may have to build first.
 const COMMAND_WITHIN: Duration = Duration::from_secs(10 * 60);
 
@@ -93,15 +101,33 @@ fn link_targets_exist() {
                 .into_iter()
                 .filter(|target| !target.contains("://"))
             {
-                let file = target.split('#').next().unwrap();
-                let is_there = workspace::root().join(folder).join(file).exists();
-                if !file.is_empty() && !is_there {
+                let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+                let path = match file {
+                    "" => document.path.clone().into(),
+                    _ => folder.join(file),
+                };
+                let has_anchor = || Document::read(&path).anchors().contains(&anchor.into());
+                let is_there =
+                    workspace::root().join(&path).exists() && (anchor.is_empty() || has_anchor());
+                if !is_there {
                     problems.push(format!("{}:{number}: {target} is not there", document.path));
                 }
             }
         }
     }
     assert_no_problems(problems);
+}
+
+#[test]
+fn every_page_is_in_the_summary() {
+    let summary = Document::read("docs/SUMMARY.md").text;
+    let listed = book::link_targets(&summary);
+    let documents = book::documents();
+    let pages = documents
+        .iter()
+        .filter_map(|it| it.path.strip_prefix("docs/"));
+    let unlisted: Vec<&str> = pages.filter(|page| !listed.contains(page)).collect();
+    assert_eq!(unlisted, ["SUMMARY.md"]);
 }
 
 /// Files that the documentation names but that are not in the tree: they are on USB sticks, or relative to a folder
@@ -369,5 +395,15 @@ mod interop {
     #[test]
     fn commands_of_the_book_that_need_other_programs_succeed() {
         run_commands(true);
+    }
+
+    #[test]
+    fn the_tutorial_can_be_followed() -> anyhow::Result<()> {
+        clusters::follow("docs/tutorial.md")
+    }
+
+    #[test]
+    fn the_jobs_of_the_readme_can_be_followed() -> anyhow::Result<()> {
+        clusters::follow("README.md")
     }
 }

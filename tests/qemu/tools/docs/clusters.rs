@@ -1,0 +1,137 @@
+//! Follows the `cluster` blocks of a page, command by command.
+//!
+//! Each page gets a network namespace, so that the ports that it names are free.
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::{ChildStdout, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use rayos_sim::scenario::is_match;
+use rayos_tests::book::{CodeBlock, Document};
+use rayos_tests::{poll, xtask_binary};
+use xtask::deadline::Deadline;
+use xtask::namespace::Namespace;
+use xtask::process::{self, KillOnDrop};
+use xtask::workspace::{self, TempDir};
+
+use super::COMMAND_WITHIN;
+
+const CONDITION_WITHIN: Duration = Duration::from_secs(120);
+const HOST_PROMPT: &str = "$ ";
+
+pub fn follow(page: &str) -> anyhow::Result<()> {
+    let mut reader = Reader {
+        console: None,
+        namespace: Namespace::new()?,
+        directory: TempDir::new()?,
+    };
+    let directory = reader.directory.path();
+    std::fs::create_dir(directory.join("target"))?;
+    let examples = workspace::root().join("examples");
+    std::os::unix::fs::symlink(examples, directory.join("examples"))?;
+    for block in Document::read(page).blocks() {
+        if block.language == "cluster" {
+            reader.follow(&block).context(block.location)?;
+        }
+    }
+    ensure!(reader.console.is_some(), "{page} starts no cluster");
+    Ok(())
+}
+
+/// Returns the command of a line such as `node 1> status`.
+fn node_command(line: &str) -> Option<&str> {
+    Some(line.strip_prefix("node ")?.split_once("> ")?.1)
+}
+
+struct Reader {
+    console: Option<Console>,
+    namespace: Namespace,
+    directory: TempDir,
+}
+
+impl Reader {
+    fn follow(&mut self, block: &CodeBlock) -> anyhow::Result<()> {
+        let is_output = |line: &str| !line.starts_with(HOST_PROMPT) && node_command(line).is_none();
+        let mut steps = block.lines.chunk_by(|_, next| is_output(next)).peekable();
+        while let Some([line, shown @ ..]) = steps.next() {
+            let mut result = self.check(line, shown);
+            if result.is_err() && block.argument == "wait" && steps.peek().is_none() {
+                // After a timeout, the last attempt has the more useful error.
+                let _ = poll::until(line, CONDITION_WITHIN, || {
+                    result = self.check(line, shown);
+                    Ok(result.is_ok().then_some(()))
+                });
+            }
+            result.context(line.clone())?;
+        }
+        Ok(())
+    }
+
+    fn check(&mut self, line: &str, shown: &[String]) -> anyhow::Result<()> {
+        let output = match line.strip_prefix(HOST_PROMPT) {
+            Some(command) => self.run_on_host(command)?,
+            None => self.console.as_mut().context("no cluster")?.run(line)?,
+        };
+        let patterns: Vec<String> = shown.iter().map(|it| it.replace("...", "<any>")).collect();
+        let lines: Vec<&str> = output.lines().collect();
+        ensure!(shown.is_empty() || is_match(&patterns, &lines), "{output}");
+        Ok(())
+    }
+
+    fn run_on_host(&mut self, command: &str) -> anyhow::Result<String> {
+        // A nested cargo would wait for the build that runs this test.
+        let script = command.replace("cargo xtask", "exec \"$XTASK\"");
+        let mut shell = self.namespace.command("sh")?;
+        shell
+            .current_dir(self.directory.path())
+            .env("XTASK", xtask_binary::path()?)
+            .args(["-c", &script]);
+        if !command.starts_with("cargo xtask cluster") {
+            return process::checked_output(&mut shell, COMMAND_WITHIN);
+        }
+        shell.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut xtask = process::spawn_long_lived(shell)?;
+        let output = BufReader::new(xtask.0.stdout.take().context("no stdout")?);
+        self.console.insert(Console { xtask, output }).send("")
+    }
+}
+
+/// A running `cargo xtask cluster`, which echoes each line with its prompt.
+struct Console {
+    xtask: KillOnDrop,
+    output: BufReader<ChildStdout>,
+}
+
+impl Console {
+    fn run(&mut self, line: &str) -> anyhow::Result<String> {
+        let output = self.send(node_command(line).context("no prompt")?)?;
+        let has_failed = output.lines().any(|it| it.starts_with("error: "));
+        match output.strip_prefix(&format!("{line}\n")) {
+            Some(answer) if !has_failed => Ok(answer.to_string()),
+            _ => bail!("{output}"),
+        }
+    }
+
+    fn send(&mut self, command: &str) -> anyhow::Result<String> {
+        const END: &str = "# end of the answer";
+        let input = self.xtask.0.stdin.as_mut().context("no stdin")?;
+        writeln!(input, "{command}\n{END}")?;
+        let mut output = String::new();
+        for line in (&mut self.output).lines() {
+            match line? {
+                line if line.ends_with(END) => return Ok(output),
+                line => output.extend([line.as_str(), "\n"]),
+            }
+        }
+        bail!("the console has ended: {output}")
+    }
+}
+
+impl Drop for Console {
+    fn drop(&mut self) {
+        // xtask removes its disks at the end of its input, but not if it is killed.
+        self.xtask.0.stdin = None;
+        let _ = process::wait(&mut self.xtask.0, Deadline::after(CONDITION_WITHIN));
+    }
+}
