@@ -13,7 +13,7 @@ use crate::changes::{Checkpoint, VolumeChanges, checkpoint_field};
 use crate::chunk::{CHUNK_BLOCKS, ChunkSpan};
 use crate::error::ObjectStoreResult;
 use crate::map::{PlacementMap, ReplicaMove, ShardMember, ShardPlacement, ShardSet};
-use crate::node::ObjectNode;
+use crate::node::{ObjectNode, StorageHealth};
 use crate::peer::ChunkOperation;
 use crate::quorum::{QuorumRound, ROUND_TIMEOUT};
 use crate::space::{ChunkSet, Coverage, SpaceMap};
@@ -231,7 +231,7 @@ impl Repairer {
             let map = self.node.map();
             if !map.volumes.is_empty()
                 && !map.nodes.keys().any(|it| self.node.has_older_kernel(*it))
-                && self.node.health() == "healthy"
+                && self.node.health() == StorageHealth::Healthy
             {
                 self.make_checkpoint(&map).await;
             }
