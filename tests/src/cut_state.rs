@@ -13,10 +13,10 @@ pub fn read(guest: &mut Guest) -> anyhow::Result<StorageState> {
         state.files.insert(file, lines(&report)?);
     }
     for key in guest
-        .run(&format!("storage list {VOLUME}"))?
+        .run(&format!("storage keys list {VOLUME}"))?
         .text_column("keys", "key")?
     {
-        let report = guest.run(&format!("storage get {VOLUME} {key}"))?;
+        let report = guest.run(&format!("storage keys get {VOLUME} {key}"))?;
         let text = report.lines("value")?.join("\n");
         state.objects.insert(key, text);
     }

@@ -181,7 +181,7 @@ pub enum BftError {
     #[error("this node is not a member; see bft status")]
     NotMember,
     /// The entry's text is reserved, because it would be read as consent to a membership change.
-    #[error("this text is reserved for bft admit and bft remove")]
+    #[error("this text is reserved for bft add and bft remove")]
     Reserved,
     #[error("{BFT_READS_MAX} reads are already waiting; try again")]
     TooManyReads,

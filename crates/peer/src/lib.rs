@@ -151,7 +151,7 @@ pub struct TransportConfig {
 pub enum ClusterSendError {
     /// This machine is not in a cluster.
     #[error(
-        "this machine is not in a cluster; boot with node=NUMBER cluster-key=SECRET, or see raft join"
+        "this machine is not in a cluster; boot with node=NUMBER cluster-key=SECRET, or see cluster join"
     )]
     NoCluster,
     /// No node with that ID has been seen.

@@ -201,7 +201,7 @@ pub fn mesh_fields(config: &Configuration) -> (Vec<(String, String)>, Vec<Resour
             match check_name(name).and(option_text(&options, &[ROUTE_OPTIONS], &mut route)) {
                 Err(failure) => failure,
                 Ok(_) if index >= ROUTES_MAX => {
-                    "too many routes; remove one with mesh unroute".into()
+                    "too many routes; remove one with mesh routes remove".into()
                 }
                 Ok(_) if route.to.is_empty() => {
                     Failure::malformed(format_args!("missing --to SERVICE=SHARE"))

@@ -41,9 +41,9 @@ impl StorageOperation {
             StorageOperation::Append { file, text } => format!("append {file} {text}"),
             StorageOperation::Remove { file } => format!("rm {file}"),
             StorageOperation::PutObject { key, text } => {
-                format!("storage put {VOLUME} {key} {text}")
+                format!("storage keys put {VOLUME} {key} {text}")
             }
-            StorageOperation::RemoveObject { key } => format!("storage remove {VOLUME} {key}"),
+            StorageOperation::RemoveObject { key } => format!("storage keys delete {VOLUME} {key}"),
             StorageOperation::Snapshot { name } => format!("storage snapshot {VOLUME} {name}"),
             StorageOperation::Restore { name } => format!("storage restore {VOLUME} {name}"),
             StorageOperation::Delete { name } => format!("storage delete {name}"),

@@ -204,7 +204,7 @@ impl Testbed {
         ] {
             world.exec_ok(0, line);
         }
-        let granted = world.exec_ok(0, "diststore grant client");
+        let granted = world.exec_ok(0, "diststore keys create client");
         let exchanges = exchanges(granted.split_whitespace().last().unwrap());
         world.run_for(Duration::from_secs(5));
         let heap = world.machine(0).heap;

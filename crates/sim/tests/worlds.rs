@@ -23,7 +23,7 @@ fn transcripts() -> Vec<Vec<u8>> {
         "status\n",
         "cpu --json\n",
         "limits\n",
-        "uptime; trace-ring\n",
+        "uptime; trace ring\n",
     ] {
         for node in 0..3 {
             world.feed(node, line.as_bytes());

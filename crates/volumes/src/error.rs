@@ -80,7 +80,7 @@ pub enum VolumeError {
     Damaged { damage: VolumeDamage },
     #[error("{0}")]
     Io(IoError),
-    #[error("no such key; see storage list")]
+    #[error("no such key; see storage keys list")]
     NoObject,
     #[error("invalid key; a key has 1 to {VOLUME_KEY_MAX} bytes")]
     BadKey,

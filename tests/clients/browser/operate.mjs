@@ -153,6 +153,6 @@ export async function operate({ page, setForm, audit, adminToken }) {
   for (const command of ["schedule scale shop 1", "schedule drain 3", "schedule apply -", "vm start guest", "containers start job"]) {
     assert.equal((await post(command, reader)).status(), 403, command);
   }
-  await run("user remove rita");
+  await run("user delete rita");
   await user.see("h1", "Log in");
 }

@@ -65,7 +65,7 @@ fn nodes_find_each_other_and_a_wrong_key_is_named_on_both_sides() -> anyhow::Res
 /// Checks that a node obtains the cluster key with a join token, and stores the key.
 fn expect_joined_with_token(cluster: &mut Cluster, node: u8) -> anyhow::Result<()> {
     run(cluster, 2, "kv set greeting hello")?;
-    let line = run(cluster, 2, "raft token")?;
+    let line = run(cluster, 2, "raft add")?;
     run(cluster, node, line.trim())?;
     expect_state(cluster, 1, node, "joined")?;
     cluster.crash(node)?;

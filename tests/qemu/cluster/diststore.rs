@@ -44,7 +44,7 @@ impl Site {
         let start = format!("diststore start {}", plan.nodes.min(3));
         site.expect(1, &start, "started")?;
         site.secret =
-            site.ask(1, "diststore grant tester")?.lines("")?[1].replace("secret_key = ", "");
+            site.ask(1, "diststore keys create tester")?.lines("")?[1].replace("secret_key = ", "");
         site.expect_state(1, "healthy")?;
         Ok(site)
     }

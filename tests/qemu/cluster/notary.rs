@@ -188,7 +188,7 @@ impl Rig {
         }
         self.cluster.start(&[node])?;
         let join = self.suggested_command(node, "bft status", "bft join")?;
-        let admit = self.suggested_command(node, &join, "bft admit")?;
+        let admit = self.suggested_command(node, &join, "bft add")?;
         let others: Vec<u8> = self
             .cluster
             .node_numbers()

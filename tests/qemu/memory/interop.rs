@@ -64,7 +64,7 @@ fn expect_round(node: &mut ContainerNode, programs: u64, mebibytes: u64) -> Resu
 fn stop(node: &mut ContainerNode, number: u64) -> Result<()> {
     node.guest.run(&format!("containers stop p{number}"))?;
     node.guest
-        .run(&format!("containers remove p{number}"))
+        .run(&format!("containers delete p{number}"))
         .map(drop)
 }
 
@@ -116,7 +116,7 @@ fn overcommitted_containers_get_every_page_back() -> Result<()> {
     let ending = node.wait_for_exit("p0")?;
     ensure!(ending.starts_with("out of memory"), "{ending}");
     expect_stored(&mut node, |bytes| bytes == 0)?;
-    node.guest.run("containers remove p0")?;
+    node.guest.run("containers delete p0")?;
     start(&mut node, 0, 1, "0")?;
     expect_round(&mut node, 1, 1)?;
     ensure!(node.guest.run("mem")?.number("heap", "heap_refused")? == 0);

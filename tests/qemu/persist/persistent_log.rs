@@ -60,7 +60,7 @@ fn the_audit_trail_survives_kills_and_verifies_across_boots() -> anyhow::Result<
         let wanted = format!("to {number}000000 bytes/s");
         ensure!(is_ok && output.contains(&wanted), "{output}");
         guest.expect_output("audit verify", "on disk")?;
-        guest.expect_output("log-previous", "boot")?;
+        guest.expect_output("log previous", "boot")?;
         guest.check_health()?;
     }
     Ok(())
@@ -73,7 +73,7 @@ fn logging_resumes_when_the_disk_is_replugged() -> anyhow::Result<()> {
     let mut guest = boot(&image)?;
     guest.format("disk0")?;
     guest.run("storage create box object 1MB")?;
-    guest.run("storage put box key something")?;
+    guest.run("storage keys put box key something")?;
     for number in 1..=2 {
         guest.run(&format!("device quota set 64 network-out {number}MB"))?;
         wait_until_durable(&mut guest)?;
@@ -81,7 +81,7 @@ fn logging_resumes_when_the_disk_is_replugged() -> anyhow::Result<()> {
         guest.wait_for_output("storage logs", "no disk is in use")?;
         guest.run("echo without a disk")?;
         guest.plug(&Device::disk(&image))?;
-        guest.wait_for_output("storage get box key", "something")?;
+        guest.wait_for_output("storage keys get box key", "something")?;
         wait_until_durable(&mut guest)?;
     }
     guest.expect_output("audit verify", "on disk")?;

@@ -24,11 +24,11 @@ mod interop {
         guest.run(&add)?;
         guest.run("storage create notes object 1M")?;
         for value in ["first", "second", "third"] {
-            guest.run(&format!("storage put notes key {value}"))?;
+            guest.run(&format!("storage keys put notes key {value}"))?;
             guest.run("backup create far")?;
         }
         guest.expect_error("backup verify far --id 1", "no such backup")?;
         guest.run("backup restore far --id 2 force")?;
-        guest.expect_output("storage get notes key", "second")
+        guest.expect_output("storage keys get notes key", "second")
     }
 }

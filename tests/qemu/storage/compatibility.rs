@@ -28,7 +28,7 @@ fn an_old_disk_keeps_its_keys_files_volumes_rules_and_audit_trail() -> anyhow::R
         ("cat f.txt", "oldfile"),
         ("storage read db 5000 5", "hello"),
         ("storage snapshots", "\"mon\""),
-        ("storage get bag k", "v1"),
+        ("storage keys get bag k", "v1"),
         ("firewall list", "port 23"),
     ] {
         guest.wait_for_output(command, expected)?;

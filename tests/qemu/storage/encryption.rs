@@ -27,9 +27,9 @@ fn the_tpm_opens_the_disk_for_the_same_kernel_and_the_recovery_key_for_another()
     let key = guest.format_encrypted("disk0")?;
     guest.wait_for_output("storage status", "\"ready\"")?;
     guest.run("storage create data object 1M")?;
-    guest.run(&format!("storage put data name {MARKER}"))?;
+    guest.run(&format!("storage keys put data name {MARKER}"))?;
     drop(guest);
-    Guest::boot_plain(&config)?.wait_for_output("storage get data name", MARKER)?;
+    Guest::boot_plain(&config)?.wait_for_output("storage keys get data name", MARKER)?;
     ensure!(!String::from_utf8_lossy(&fs::read(&image)?).contains(MARKER));
 
     let mut kernel = fs::read(xtask::kernel::ensure_built(config.build)?)?;
@@ -49,6 +49,6 @@ fn the_tpm_opens_the_disk_for_the_same_kernel_and_the_recovery_key_for_another()
     let mut guest = Guest { session };
     guest.wait_for_output("log error", "disk0 is locked: Unseal")?;
     guest.run(&format!("storage unlock {key}"))?;
-    guest.wait_for_output("storage get data name", MARKER)?;
+    guest.wait_for_output("storage keys get data name", MARKER)?;
     guest.expect_output("storage seal", "sealed to the TPM")
 }

@@ -95,7 +95,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     guest.format("disk0")?;
     wait_for(&mut guest, "ready")?;
     guest.run("storage create bag object 1M")?;
-    guest.run(&format!("storage put bag old \"{OLD}\""))?;
+    guest.run(&format!("storage keys put bag old \"{OLD}\""))?;
     guest.format("disk1")?;
     poll::until("the second disk as a member", WITHIN, || {
         Ok(guest.try_run("storage join disk1")?.0.then_some(()))
@@ -108,7 +108,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     ensure!(corrupt(&second, OLD)? > 0, "the second disk was not filled");
     let mut guest = boot(&[&first, &second])?;
     wait_for(&mut guest, "ready").context("with a rotten block")?;
-    guest.expect_output("storage get bag old", OLD)?;
+    guest.expect_output("storage keys get bag old", OLD)?;
     scrub_until_clean(&mut guest)?;
     guest.check_health()?;
     drop(guest);
@@ -120,10 +120,13 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
 
     let mut guest = boot(&[&first])?;
     wait_for(&mut guest, "waits").context("without the second disk")?;
-    ensure!(!guest.try_run("storage get bag old")?.0, "it did not wait");
+    ensure!(
+        !guest.try_run("storage keys get bag old")?.0,
+        "it did not wait"
+    );
     guest.run("storage degraded")?;
     wait_for(&mut guest, "degraded")?;
-    guest.run(&format!("storage put bag new \"{NEW}\""))?;
+    guest.run(&format!("storage keys put bag new \"{NEW}\""))?;
     guest.check_health()?;
     drop(guest);
 
@@ -134,7 +137,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
 
     let mut guest = boot(&[&second, &first])?;
     wait_for(&mut guest, "ready").context("with both again")?;
-    guest.expect_output("storage get bag new", NEW)?;
+    guest.expect_output("storage keys get bag new", NEW)?;
     guest.check_health()?;
     drop(guest);
 
@@ -142,7 +145,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     wait_for(&mut guest, "waits").context("with the second disk alone")?;
     guest.run("storage degraded")?;
     wait_for(&mut guest, "degraded")?;
-    guest.expect_output("storage get bag old", OLD)?;
-    guest.expect_output("storage get bag new", NEW)?;
+    guest.expect_output("storage keys get bag old", OLD)?;
+    guest.expect_output("storage keys get bag new", NEW)?;
     guest.check_health()
 }

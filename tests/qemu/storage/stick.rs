@@ -59,11 +59,11 @@ mod interop {
         let mut guest = boot("stick")?;
         guest.wait_for_output("user", "bob")?;
         guest.format_first_disk()?;
-        guest.run("user remove bob")?;
+        guest.run("user delete bob")?;
         drop(guest);
         let mut guest = boot("stick")?;
         guest.wait_for_output("log", "boot.log on")?;
-        guest.expect_error("user remove bob", "bob")
+        guest.expect_error("user delete bob", "bob")
     }
 
     #[test]

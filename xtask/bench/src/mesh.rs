@@ -172,7 +172,7 @@ fn boot_rayos(config: QemuConfig) -> anyhow::Result<Guest> {
         &format!("lb create proxy {CONNECTIONS}"),
         &format!("lb add proxy {HOST}:9000"),
         &format!("mesh register backend {HOST}:9000"),
-        "mesh route all --to backend",
+        "mesh routes add all --to backend",
         "tls reload",
     ] {
         guest.run_rayos(line, COMMAND_TIMEOUT)?;

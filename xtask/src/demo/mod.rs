@@ -114,7 +114,7 @@ impl Demo {
         for service in SERVICES {
             self.run(&run_line(service))?;
         }
-        self.run("mesh route all --path / --host localhost --to shop")?;
+        self.run("mesh routes add all --path / --host localhost --to shop")?;
         self.wait_until("all services run", Self::is_converged)?;
         println!(
             "started {} containers of {} services in {:.1?}",

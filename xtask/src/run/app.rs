@@ -67,14 +67,14 @@ pub fn run(
     )?;
     // A persistent disk may still have the container from an earlier run.
     session.run(&format!("containers stop {NAME}"))?;
-    session.run(&format!("containers remove {NAME}"))?;
+    session.run(&format!("containers delete {NAME}"))?;
     ask(&mut session, &command)?;
     session.run_streaming(&format!("containers logs -f {NAME}"), &mut |chunk| {
         // Keep running if stdout is closed.
         let mut stdout = std::io::stdout().lock();
         let _ = stdout.write_all(chunk).and_then(|()| stdout.flush());
     })?;
-    let state = ask(&mut session, &format!("containers inspect {NAME} | json"))?;
+    let state = ask(&mut session, &format!("containers show {NAME} | json"))?;
     let state: Value = serde_json::from_str(&state)?;
     match state["report"][0]["fields"]["ending"].as_str() {
         Some("exited") => Ok(Outcome::Success),

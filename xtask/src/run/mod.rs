@@ -127,7 +127,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 fn with_guest(mut options: MachineOptions, directory: &Path) -> anyhow::Result<QemuConfig> {
     let commands = [
         "storage create guest block 256M",
-        "vm create guest kernel=vmlinuz initrd=initrd mem=192 disk=guest net=eth0 display=1024x768",
+        "vm create guest --kernel vmlinuz --initrd initrd --memory 192 --disk guest --network eth0 --display 1024x768",
     ];
     let disk = persistent_disk::lock_unused_image(&workspace::cache_root().join("guest-disks"))?;
     guest::make_disk(

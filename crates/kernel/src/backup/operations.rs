@@ -180,7 +180,7 @@ async fn check_blank(task: &mut TaskContext, options: &BackupOptions) -> Result 
             }
             _ => return Ok(()),
         };
-        Err(format!("{found}; add force to overwrite existing data with the backup's").into())
+        Err(format!("{found}; add --force to overwrite existing data with the backup's").into())
     })
 }
 

@@ -28,7 +28,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let cluster = cx.get::<Cluster>();
     let mut fields = report.fields("cluster");
     let Some(transport) = cluster.transport() else {
-        let advice = "none; boot with node=NUMBER cluster-key=SECRET, or see raft join";
+        let advice = "none; boot with node=NUMBER cluster-key=SECRET, or see cluster join";
         fields.text("node", advice);
         return Ok(());
     };

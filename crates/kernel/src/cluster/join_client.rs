@@ -1,4 +1,4 @@
-//! Requests the cluster key over UDP on behalf of `raft join`.
+//! Requests the cluster key over UDP on behalf of `cluster join`.
 
 use crate::net::network::Network;
 use crate::net::udp::UdpSocket;

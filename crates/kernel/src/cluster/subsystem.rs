@@ -75,7 +75,7 @@ pub struct Cluster {
 struct Member {
     transport: Box<ClusterTransport>,
     socket: UdpSocket,
-    /// The cluster key from `cluster-key=` or `raft join`.
+    /// The cluster key from `cluster-key=` or `cluster join`.
     given_key: Key,
     echoes: EchoService,
     traces: ClusterTraces,
@@ -143,7 +143,7 @@ impl Cluster {
         }
     }
 
-    /// Replaces the key of `cluster-key=` by one that `raft join` has obtained from `contact`.
+    /// Replaces the key of `cluster-key=` by one that `cluster join` has obtained from `contact`.
     pub fn replace_given_key(&mut self, key: Key, contact: IpAddr) {
         if let Some(member) = self.member.as_mut().filter(|it| it.given_key != key) {
             member.given_key = key;

@@ -62,7 +62,7 @@ fn an_s3_key_has_the_rights_of_its_user() {
     let lab = &mut boot();
     lab.run("diststore put hidden/first text");
     change(lab, "user create ann --role operator --bucket notes");
-    let key = &Key("laptop", change(lab, "diststore grant laptop ann"));
+    let key = &Key("laptop", change(lab, "diststore keys create laptop ann"));
     assert!(!lab.run("config export").contains(&key.1));
     expect_s3(lab, key, "GET", "/", "<Buckets><Bucket><Name>notes");
     for path in ["/hidden", "/hidden/first", "//hidden/first"] {
@@ -82,7 +82,7 @@ fn an_s3_key_has_the_rights_of_its_user() {
     assert!(!lab.socket(upload).may_recv());
     expect_s3(lab, key, "DELETE", "/notes/a", "AccessDenied");
     expect_s3(lab, key, "GET", "/notes/a", "200 OK");
-    change(lab, "user remove ann");
+    change(lab, "user delete ann");
     change(lab, "user create ann");
     expect_s3(lab, key, "GET", "/notes/a", "InvalidAccessKeyId");
 }
@@ -110,7 +110,7 @@ fn the_s3_keys_of_an_older_kernel_are_imported_once() {
         );
     };
     restart(lab, "200 OK");
-    change(lab, "diststore revoke old");
+    change(lab, "diststore keys delete old");
     restart(lab, "InvalidAccessKeyId");
 }
 
@@ -135,7 +135,7 @@ fn a_container_s_credential_is_limited_hidden_and_ends_with_it() {
         .as_ref()
         .unwrap();
     let key = &Key(credential.name.clone().leak(), credential.secret.clone());
-    for line in ["config export", "containers inspect web-1"] {
+    for line in ["config export", "containers show web-1"] {
         assert!(!lab.run(line).contains(&key.1));
     }
     let request = format!("AUTH {} {}\r\nINCR a:1\r\nGET b\r\n", key.0, key.1);
@@ -155,7 +155,7 @@ fn a_container_s_credential_is_limited_hidden_and_ends_with_it() {
         let output = lab.run(&format!("containers logs {name}"));
         assert_eq!(!output.trim().is_empty(), is_reached, "{target}: {output}");
     }
-    change(lab, "schedule remove web");
+    change(lab, "schedule delete web");
     lab.wait_ms(2000);
     assert!(!lab.socket(client).may_recv());
     expect_s3(lab, key, "GET", "/notes/a", "InvalidAccessKeyId");

@@ -38,8 +38,8 @@ fn chunks_take_tcp_when_they_can_and_datagrams_otherwise() {
     write(&mut lab, "restarted");
     assert_eq!(links(&mut lab), 2);
     lab.run("firewall add deny in tcp port 7077");
-    lab.run("firewall forget 10.77.0.2");
-    lab.run("firewall forget 10.77.0.3");
+    lab.run("firewall flows delete 10.77.0.2");
+    lab.run("firewall flows delete 10.77.0.3");
     write(&mut lab, "blocked");
     assert_eq!(links(&mut lab), 0);
     lab.run("firewall remove 1");
@@ -51,7 +51,7 @@ fn chunks_take_tcp_when_they_can_and_datagrams_otherwise() {
 fn a_stranger_cannot_take_the_place_of_a_node() {
     let mut lab = boot();
     lab.run("firewall add deny in tcp from 10.77.0.2 port 7077");
-    lab.run("firewall forget 10.77.0.2");
+    lab.run("firewall flows delete 10.77.0.2");
     write(&mut lab, "offered");
     for greeting in [
         "\x02\x08sixteen bytes...",

@@ -24,12 +24,12 @@ fn error_of(world: &mut World, machine: usize, line: &str) -> String {
 fn a_token_from_any_member_works_once_at_any_member() {
     let mut world = world();
     world.exec_ok(0, "kv set greeting hello");
-    let line = world.exec_ok(0, "raft token");
+    let line = world.exec_ok(0, "raft add");
     let token = line
         .trim()
-        .strip_prefix("raft join 10.77.0.1 ")
+        .strip_prefix("cluster join 10.77.0.1 ")
         .expect("the command");
-    let join = format!("raft join 10.77.0.2 {token}");
+    let join = format!("cluster join 10.77.0.2 {token}");
     assert_eq!(
         world.exec_ok(2, &join),
         "joined the cluster; see raft nodes\n"
@@ -52,7 +52,7 @@ fn a_token_from_any_member_works_once_at_any_member() {
 #[test]
 fn a_node_that_joined_stays_a_member_across_restarts() {
     let mut world = world();
-    let line = world.exec_ok(1, "raft token");
+    let line = world.exec_ok(1, "raft add");
     world.exec_ok(3, line.trim());
     world.exec_ok(0, "kv set greeting hello");
     world.exec_ok(3, "backup target add local backups");
@@ -73,28 +73,32 @@ fn a_failed_join_reports_its_reason() {
     for (machine, line, reason) in [
         (
             2,
-            format!("raft join 10.77.0.77 {token}"),
+            format!("cluster join 10.77.0.77 {token}"),
             "no node of a cluster answers",
         ),
         (
             2,
-            format!("raft join 10.77.0.1 {token}"),
+            format!("cluster join 10.77.0.1 {token}"),
             "wrong, used or expired",
         ),
-        (2, "raft join 10.77.0.1 secret".into(), "invalid join token"),
-        (2, format!("raft join node1 {token}"), "invalid ADDRESS"),
-        (2, "raft token".into(), "this machine is not in a cluster"),
+        (
+            2,
+            "cluster join 10.77.0.1 secret".into(),
+            "invalid join token",
+        ),
+        (2, format!("cluster join node1 {token}"), "invalid ADDRESS"),
+        (2, "raft add".into(), "this machine is not in a cluster"),
     ] {
         let answer = error_of(&mut world, machine, &line);
         assert!(answer.contains(reason), "{line}: {answer}");
     }
     // A revoked token.
-    let line = world.exec_ok(0, "raft token");
+    let line = world.exec_ok(0, "raft add");
     let tokens = world.exec_ok(1, "raft tokens");
     let id = tokens.lines().last().expect("one token");
     world.exec_ok(1, "backup target add local backups");
     world.exec_ok(1, "backup create local");
-    world.exec_ok(1, &format!("raft revoke {id}"));
+    world.exec_ok(1, &format!("raft tokens delete {id}"));
     // Neither a client nor a restore can make the revoked token valid again.
     world.exec_ok(1, "backup restore local force");
     world.exec_ok(1, &format!("kv set rayos:join:{id} good"));

@@ -36,7 +36,7 @@ fn replace_disk(world: &mut World, node: usize) {
 #[test]
 fn a_removed_leader_is_locked_out_until_it_gets_a_new_token() {
     let mut world = cluster(3);
-    let old_token = world.exec_ok(1, "raft token");
+    let old_token = world.exec_ok(1, "raft add");
     assert!(world.exec_ok(1, "raft remove 1").contains("was removed"));
     world.power_cycle(0);
     wait_for(&mut world, 0, "raft status", "was removed", 1);
@@ -50,7 +50,7 @@ fn a_removed_leader_is_locked_out_until_it_gets_a_new_token() {
     wait_for(&mut world, 0, "cluster peers", "joined", 0);
     // The joining node replays a keyring whose key is neither its boot setting nor the current one.
     world.exec_ok(2, "cluster rotate-key");
-    let token = world.exec_ok(1, "raft token");
+    let token = world.exec_ok(1, "raft add");
     world.exec_ok(0, token.trim());
     world.power_cycle(0);
     wait_for(&mut world, 0, "cluster keys", "node key", 2);

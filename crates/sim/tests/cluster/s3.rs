@@ -23,7 +23,7 @@ fn boot_with(change: fn(Settings) -> Settings) -> Lab {
 }
 
 fn grant(lab: &mut Lab, name: &'static str) -> Key {
-    let answer = lab.run(&format!("diststore grant {name}"));
+    let answer = lab.run(&format!("diststore keys create {name}"));
     Key(name, answer.split_whitespace().last().unwrap().into())
 }
 

@@ -20,7 +20,7 @@ fn a_watch_shows_what_the_clients_of_other_nodes_change() {
     for line in [
         "kv set greeting moin",
         "kv set other 1",
-        "kv del greeting",
+        "kv delete greeting",
         "kv set garden tree",
     ] {
         world.exec_ok(1, line);

@@ -61,7 +61,7 @@ impl Load {
         };
         let add = match port {
             MESH_PORT => {
-                load.command("mesh route all --path / --to web");
+                load.command("mesh routes add all --path / --to web");
                 "mesh register"
             }
             _ => {
@@ -176,7 +176,7 @@ fn the_mesh_answers_every_request_though_instances_die_and_leave() {
     load.run_for(Duration::from_secs(1));
     load.world.crash(2);
     load.run_for(Duration::from_secs(20));
-    load.command("mesh deregister web 10.77.0.4:80");
+    load.command("mesh remove web 10.77.0.4:80");
     load.run_for(Duration::from_secs(1));
     assert!(load.lost.is_empty(), "{} were lost", load.lost.len());
     let output = load.command("mesh show web");

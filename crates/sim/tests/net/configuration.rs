@@ -105,7 +105,7 @@ fn the_mesh_of_older_kernels_is_imported_once() {
     for expected in ["random", "north", "10 % to next", "/shop"] {
         assert!(shown.contains(expected), "{shown}");
     }
-    world.exec_ok(1, "mesh unroute shop");
+    world.exec_ok(1, "mesh routes remove shop");
     world.power_cycle(0);
     world.run_for(Duration::from_secs(5));
     let shown = world.exec_ok(0, "mesh instances; mesh routes");

@@ -83,7 +83,7 @@ fn nodes_trust_their_own_cluster_and_no_other() {
     for instance in ["10.77.0.2:80", "10.77.0.2:81", "10.77.0.3:80"] {
         world.exec_ok(0, &format!("mesh register web {instance}"));
     }
-    world.exec_ok(0, "mesh route all --to web");
+    world.exec_ok(0, "mesh routes add all --to web");
     world.run_for(Duration::from_secs(8));
     expect(
         &mut world,
@@ -100,7 +100,7 @@ fn nodes_trust_their_own_cluster_and_no_other() {
 fn a_service_that_asks_for_tls_gets_no_old_connection_without_it() {
     let (mut world, _) = cluster();
     world.exec_ok(0, "mesh register web 10.77.0.2:80");
-    world.exec_ok(0, "mesh route all --to web");
+    world.exec_ok(0, "mesh routes add all --to web");
     for (options, handshakes) in [("", 0), ("--tls cluster", 1), ("--tls cluster", 1)] {
         world.exec_ok(0, &format!("mesh set web --check none {options}"));
         expect_fetch(&mut world, "http://10.77.0.1:8000/", "status 200");
@@ -117,7 +117,7 @@ fn a_container_on_another_node_is_reached_with_mutual_tls() {
     world.run_for(SECOND);
     world.exec_ok(0, "mesh set web --tls cluster --check none");
     world.exec_ok(0, "mesh register web 10.77.0.2:8081");
-    world.exec_ok(0, "mesh route all --to web");
+    world.exec_ok(0, "mesh routes add all --to web");
     for _ in 0..2 {
         expect_fetch(&mut world, "http://10.77.0.1:8000/", "status 200");
     }
@@ -300,7 +300,7 @@ fn the_files_of_an_earlier_version_are_imported_once() {
         .put_file(0, "tls/authority.secret", &[b'1'; 64])
         .unwrap();
     expect(&mut world, "tls certificates", "web.test");
-    world.exec_ok(0, "tls remove web");
+    world.exec_ok(0, "tls delete web");
     world.power_cycle(0);
     assert!(!world.exec_ok(0, "tls certificates").contains("web.test"));
     assert_eq!(

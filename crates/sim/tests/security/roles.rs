@@ -11,14 +11,14 @@ use rayos_kernel::security::Security;
 use rayos_kernel::subsystem::*;
 
 const LIMITS: &str = "--service web --key-prefix web/ --bucket pics";
-const READER: &str = "kv get, kv scan, kv watch, diststore get, diststore list, containers logs, containers secrets, \
+const READER: &str = "kv get, kv list, kv watch, diststore get, diststore list, containers logs, containers secrets, \
     schedule logs, schedule crashes, threat status, threat events, threat baselines, config history";
 const OPERATOR: &str = "containers, schedule, vm, network, lb, mesh, kv, dtxn, diststore, storage, monitor, dhcp, ls, \
     df, net ping, net dns, net fetch, cluster ping";
 /// Includes the actions whose sample names a file outside `apps/`.
 const NOT_OPERATOR: &str = "containers apply, containers secrets create, schedule apply, schedule policy, vm import, \
     vm display, vm restore, network connect, network disconnect, network nat add, network nat remove, network mirror, \
-    network capture, kv restore, diststore start, diststore keys, diststore grant, diststore revoke, \
+    network capture, kv restore, diststore start, diststore keys, diststore keys create, diststore keys delete, \
     diststore rebalance, diststore drain, diststore undrain, storage format, storage accept-loss, storage join, \
     storage degraded, storage unlock, storage seal, monitor webhook";
 
@@ -43,13 +43,13 @@ const LINES: &[(&str, &str)] = &[
     ("cluster remove 3", ""),
     ("kv get web/a", "operator, limited, reader"),
     ("kv set web/a 1", "operator, limited"),
-    ("kv scan web/*", "operator, limited, reader"),
-    ("kv scan web*", "operator, reader"),
+    ("kv list web/*", "operator, limited, reader"),
+    ("kv list web*", "operator, reader"),
     ("diststore put pics/a 1", "operator, limited"),
     ("diststore list pics", "operator, reader"),
     ("schedule scale web 2", "operator, limited"),
     ("schedule scale web2 2", "operator"),
-    ("containers secrets remove web_db", "operator, limited"),
+    ("containers secrets delete web_db", "operator, limited"),
     (
         "schedule run web:2 --name web --secret web_db --key-prefix web/a -- -v",
         "operator, limited",

@@ -35,7 +35,7 @@ fn a_change_on_another_node_ends_exactly_the_sessions_that_it_concerns() {
     let settings = [1, 2]
         .map(|node| format!("node={node} cluster-key=a-key-0123456789abcdef0123456789abcdef"));
     let mut lab = Lab::boot(&[&settings[0], &settings[1]]);
-    lab.run("raft found");
+    lab.run("raft create");
     lab.wait_ms(8000);
     let root = create_user(&mut lab, "root", "--role admin", 1);
     lab.run("user console-login on");
@@ -43,11 +43,11 @@ fn a_change_on_another_node_ends_exactly_the_sessions_that_it_concerns() {
     lab.world.exec_ok(1, &root);
     let changes = [
         ("user create other", true, true),
-        ("user token revoke al ID", true, false),
+        ("user token delete al ID", true, false),
         ("user key remove al KEY", false, true),
         ("user set al --role reader", false, false),
         ("user set al --service web", false, false),
-        ("user remove al; user create al --role admin", false, false),
+        ("user delete al; user create al --role admin", false, false),
     ];
     for (change, keeps_key, keeps_token) in changes {
         lab.run(&root);
@@ -81,7 +81,7 @@ fn a_change_on_another_node_ends_exactly_the_sessions_that_it_concerns() {
             keeps_token,
             "{change}"
         );
-        lab.world.exec_ok(1, "user remove al");
+        lab.world.exec_ok(1, "user delete al");
     }
 }
 
@@ -112,13 +112,13 @@ fn capabilities_and_rules_name_users_and_a_successor_inherits_nothing() {
     expect_post(&mut lab, &token, "cap/standing/api/none", 200);
     lab.run("security rule add at 1 deny user-al * command:version");
     expect_post(&mut lab, &token, "version", 403);
-    lab.run("user remove al");
+    lab.run("user delete al");
     for name in ["bo", "al"] {
         let token = create_user(&mut lab, name, "", 1);
         expect_post(&mut lab, &token, "cap/standing/api/all", 403);
         expect_post(&mut lab, &token, "audit/tail", 403);
         assert_contains(&lab.run("audit filter subject=user-al"), "api none");
-        lab.run(&format!("user remove {name}"));
+        lab.run(&format!("user delete {name}"));
     }
     assert_contains(&lab.run("config history"), "user-al");
     lab.run("audit verify");
@@ -158,7 +158,7 @@ fn the_console_login_keeps_an_admin_and_survives_a_power_cut_and_an_export() {
     assert_contains(&lab.run(&token), "logged in as user-root");
     assert!(lab.world.now().since(failed_at) > Duration::from_millis(900));
     for line in [
-        "user remove root",
+        "user delete root",
         "user set root --role operator",
         "cap standing user-root AUDIT",
         "security rule add at 1 deny user-* * *",

@@ -61,7 +61,7 @@ fn sectors(world: &mut World, node: usize) -> impl Iterator<Item = (usize, &[u8]
 #[test]
 fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     const URL: &str = "http://10.77.0.9:9000/vault/prod";
-    const VIEW: &str = "kv get greeting; storage read disk 900G 16; storage get things a; storage get tree dir/b; \
+    const VIEW: &str = "kv get greeting; storage read disk 900G 16; storage keys get things a; storage keys get tree dir/b; \
         storage read shared 200K 16; diststore volumes; diststore list; diststore get notes/a; \
         containers images; containers secrets; sum data/deep/noise";
     let lan = Segment::new(0);
@@ -71,7 +71,7 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     let mut keys = run(
         world,
         3,
-        "diststore start 1; diststore put vault/a b; diststore grant backup",
+        "diststore start 1; diststore put vault/a b; diststore keys create backup",
     );
     world.put_file(0, "keys", keys.as_bytes()).unwrap();
     world
@@ -86,8 +86,8 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
         world,
         0,
         "kv set greeting MARKER1; storage create disk block 1000G; storage write disk 900G MARKER2; \
-        storage create things object 1M; storage put things a MARKER3; storage create tree file 1M; \
-        storage put tree dir/b MARKER4; storage create lent block 1M; storage qos lent 50 none; storage attach lent 2; \
+        storage create things object 1M; storage keys put things a MARKER3; storage create tree file 1M; \
+        storage keys put tree dir/b MARKER4; storage create lent block 1M; storage qos lent 50 none; storage attach lent 2; \
         diststore start; diststore put notes/a MARKER5; storage create shared distributed 256K; \
         storage write shared 200K MARKER6; diststore consistency shared causal; put password MARKER7; \
         containers secrets create password password; mkdir data; mkdir data/deep; \
@@ -96,7 +96,7 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     run(
         world,
         1,
-        "diststore attach shared; storage create own object 1M; storage put own a MARKER8",
+        "diststore attach shared; storage create own object 1M; storage keys put own a MARKER8",
     );
     let mut noise = vec![0; 1 << 20];
     Prng::new(1).fill(&mut noise);
@@ -144,15 +144,15 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     assert_eq!(run(world, 0, VIEW), before);
     let limited = "storage volumes | where tenant=2 | where requests_limit_per_s=50";
     assert_contains(&run(world, 0, limited), "attached");
-    assert_contains(&run(world, 1, "storage get own a"), "MARKER8");
+    assert_contains(&run(world, 1, "storage keys get own a"), "MARKER8");
     assert_eq!(redis(world, &[b"EXPIRETIME", b"long"]), b":2000000000\r\n");
     assert_eq!(redis(world, &[b"GET", b"long"])[8..70_008], noise[..70_000]);
 
-    assert_fails(world, &restore, "add force");
+    assert_fails(world, &restore, "add --force");
     run(
         world,
         0,
-        "diststore put notes/a other; storage put things a other; backup restore far force",
+        "diststore put notes/a other; storage keys put things a other; backup restore far force",
     );
     assert_eq!(run(world, 0, VIEW), before);
 }
@@ -196,7 +196,7 @@ fn a_power_cut_during_a_backup_or_a_restore_loses_no_backup() {
     run(
         world,
         0,
-        "kv set a b; storage create things object 1M; storage put things a saved",
+        "kv set a b; storage create things object 1M; storage keys put things a saved",
     );
     for line in ["backup create local", "backup restore local force"] {
         let start = world.machine(0).disks[0].mutation_count();
@@ -209,7 +209,11 @@ fn a_power_cut_during_a_backup_or_a_restore_loses_no_backup() {
             world.power_cycle(0);
             world.run_for(SECOND);
             assert_contains(
-                &run(world, 0, "backup restore local force; storage get things a"),
+                &run(
+                    world,
+                    0,
+                    "backup restore local force; storage keys get things a",
+                ),
                 "saved",
             );
         }
@@ -260,7 +264,7 @@ fn a_backup_has_the_keys_of_all_shards() {
     run(
         world,
         0,
-        "shard resize 1; kv del a; kv del b; kv del rayos:c; backup restore local",
+        "shard resize 1; kv delete a; kv delete b; kv delete rayos:c; backup restore local",
     );
     assert_eq!(
         run(world, 0, "kv get a; kv get b; kv get rayos:c"),

@@ -27,7 +27,7 @@ impl Node {
         self.wait(1);
         let key = self.0.encrypt_disk(0, command).expect("a recovery key");
         self.0.exec_ok(0, "storage create data object 1M");
-        self.0.exec_ok(0, "storage put data name treasure");
+        self.0.exec_ok(0, "storage keys put data name treasure");
         format!("storage unlock {key}")
     }
 
@@ -49,7 +49,7 @@ impl Node {
 
     #[track_caller]
     fn expect_open(&mut self) {
-        self.expect("storage get data name", "treasure");
+        self.expect("storage keys get data name", "treasure");
         assert!(self.storage().is_encrypted());
     }
 
@@ -58,7 +58,7 @@ impl Node {
         self.expect("storage status", "locked");
         self.expect("status all", reason);
         assert!(self.storage().has_system_disk() && !self.storage().is_preparing());
-        assert!(!self.0.exec(0, "storage get data name").has_succeeded);
+        assert!(!self.0.exec(0, "storage keys get data name").has_succeeded);
     }
 
     fn storage(&mut self) -> &Storage {
@@ -101,7 +101,7 @@ fn markers_are_on_a_plain_disk_but_not_on_an_encrypted_one() {
             "storage create blocks block 1M",
             "storage write blocks 0 marker-block",
             "storage create objects object 1M",
-            "storage put objects marker-name marker-object",
+            "storage keys put objects marker-name marker-object",
             "network create marker-net",
         ] {
             node.0.exec_ok(0, command);

@@ -89,8 +89,8 @@ impl Rig {
             let text = lines(&report).map(|line| format!("{line}\n")).collect();
             state.files.insert(file, text);
         }
-        for key in column(&self.ask(&format!("storage list {VOLUME}")), "key") {
-            let report = self.ask(&format!("storage get {VOLUME} {key}"));
+        for key in column(&self.ask(&format!("storage keys list {VOLUME}")), "key") {
+            let report = self.ask(&format!("storage keys get {VOLUME} {key}"));
             state.objects.insert(key, lines(&report).collect());
         }
         for name in column(&self.ask("storage snapshots"), "name") {
@@ -187,7 +187,7 @@ fn cut_with_containers(is_encrypted: bool) {
     );
     let page = later.ask("net fetch http://127.0.0.1:8081/").to_string();
     assert!(page.contains("hello"), "{page}");
-    let options = column(&later.ask("containers inspect done"), "value");
+    let options = column(&later.ask("containers show done"), "value");
     assert_eq!(options, ["done", "A=1", "100%", "on-failure"]);
     let counted = later.ask("containers exec count");
     assert_eq!(lines(&counted).collect::<Vec<_>>(), ["2"]);

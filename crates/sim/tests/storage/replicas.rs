@@ -24,7 +24,7 @@ impl Rig {
         rig.quiesce();
         rig.format("disk0");
         rig.ask_ok("storage create bag object 4M");
-        rig.ask_ok("storage put bag first \"of one disk\"");
+        rig.ask_ok("storage keys put bag first \"of one disk\"");
         rig.format("disk1");
         rig.ask_ok("storage join disk1");
         rig.until("ready");
@@ -77,7 +77,7 @@ impl Rig {
     }
 
     fn get(&mut self, key: &str) -> Option<String> {
-        let answer = self.0.exec(0, &format!("storage get bag {key}"));
+        let answer = self.0.exec(0, &format!("storage keys get bag {key}"));
         answer.has_succeeded.then_some(answer.text)
     }
 
@@ -103,7 +103,7 @@ fn put_random(
     for index in 0..puts {
         let key = format!("k{}", prng.below(KEYS));
         let value = format!("value-{}", prng.next_u64());
-        let line = format!("storage put bag {key} {value}");
+        let line = format!("storage keys put bag {key} {value}");
         if index + 1 == puts {
             let within = Duration::from_micros(prng.below(3000));
             return match rig.0.try_exec(0, &line, within) {
@@ -135,7 +135,7 @@ fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_see
         });
         // The pool must not start by itself: the missing disk was in sync when last seen, so it may hold newer data.
         rig.until("waits");
-        assert!(!rig.0.exec(0, "storage get bag first").has_succeeded);
+        assert!(!rig.0.exec(0, "storage keys get bag first").has_succeeded);
         rig.ask_ok("storage degraded");
         rig.until("degraded");
         rig.check(&expected, running.as_ref());
@@ -185,7 +185,7 @@ fn diverged_disks_are_never_mixed() {
     });
     rig.ask_ok("storage degraded");
     rig.until("degraded");
-    rig.ask_ok("storage put bag first \"of disk0\"");
+    rig.ask_ok("storage keys put bag first \"of disk0\"");
     rig.boot_with(|mut disks| {
         others.append(&mut disks);
         vec![others.remove(0)]
@@ -193,7 +193,7 @@ fn diverged_disks_are_never_mixed() {
     rig.until("waits");
     rig.ask_ok("storage degraded");
     rig.until("degraded");
-    rig.ask_ok("storage put bag first \"of disk1\"");
+    rig.ask_ok("storage keys put bag first \"of disk1\"");
     rig.boot_with(|mut disks| {
         disks.append(&mut others);
         disks
@@ -209,7 +209,7 @@ fn a_replugged_disk_is_resynchronised() {
     let mut rig = Rig::new(8);
     let disk = rig.0.machine(0).disks.pop().expect("there are two");
     rig.0.wake(0);
-    rig.ask_ok("storage put bag while-away \"written to one\"");
+    rig.ask_ok("storage keys put bag while-away \"written to one\"");
     rig.until("degraded");
     assert!(rig.ask_ok("storage volumes").contains("degraded"));
     rig.0.machine(0).disks.push(disk);
@@ -239,7 +239,7 @@ fn a_disk_that_dies_costs_nothing_that_was_acknowledged_for_any_seed() {
             let (key, value) = (format!("k{}", prng.below(KEYS)), prng.next_u64());
             if rig
                 .0
-                .exec(0, &format!("storage put bag {key} value-{value}"))
+                .exec(0, &format!("storage keys put bag {key} value-{value}"))
                 .has_succeeded
             {
                 expected.insert(key, format!("value-{value}"));
@@ -263,7 +263,7 @@ fn a_disk_that_dies_costs_nothing_that_was_acknowledged_for_any_seed() {
 fn corruption_on_one_disk_is_masked_and_repaired_by_a_scrub() {
     let mut rig = Rig::new(3);
     for key in 0..8 {
-        rig.ask_ok(&format!("storage put bag k{key} value-{key}"));
+        rig.ask_ok(&format!("storage keys put bag k{key} value-{key}"));
     }
     rig.quiesce();
     for rotten in [0, 1] {

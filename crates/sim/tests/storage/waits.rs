@@ -24,11 +24,11 @@ fn commands_right_after_a_format_or_boot_wait_for_the_pool() {
     world.run_for(Duration::from_secs(1));
     world.format_disk(0, "disk0");
     world.exec_ok(0, "storage create bag object 4M");
-    world.exec_ok(0, "storage put bag a first");
+    world.exec_ok(0, "storage keys put bag a first");
     for line in [
-        "storage put bag b second",
-        "storage get bag a",
-        "storage list bag",
+        "storage keys put bag b second",
+        "storage keys get bag a",
+        "storage keys list bag",
         "storage snapshot bag monday",
         "storage restore bag monday",
         "storage scrub",
@@ -37,7 +37,7 @@ fn commands_right_after_a_format_or_boot_wait_for_the_pool() {
         world.power_cycle(0);
         world.exec_ok(0, line);
     }
-    let listed = world.exec_ok(0, "storage list bag");
+    let listed = world.exec_ok(0, "storage keys list bag");
     assert!(listed.contains('a') && listed.contains('b'), "{listed}");
 }
 

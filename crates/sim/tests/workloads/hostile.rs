@@ -40,7 +40,7 @@ impl Node {
         }
         world.run_for(time);
         world.exec(0, &format!("containers stop {name}"));
-        let state = world.exec_ok(0, &format!("containers inspect {name} | json"));
+        let state = world.exec_ok(0, &format!("containers show {name} | json"));
         let state: serde_json::Value = serde_json::from_str(&state).unwrap();
         let ending = state["report"][0]["fields"]["ending"].as_str().unwrap();
         assert!(!ending.contains("bug in RayOS"), "{name}: {module:02x?}");
@@ -50,7 +50,7 @@ impl Node {
             log.contains(&format!("{name}: {beginning}")),
             "{ending}: {log}"
         );
-        world.exec_ok(0, &format!("containers remove {name}"));
+        world.exec_ok(0, &format!("containers delete {name}"));
         Ok(ending.to_string())
     }
 

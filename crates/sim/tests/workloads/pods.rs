@@ -99,9 +99,9 @@ fn a_pod_has_its_own_rights_and_the_next_one_inherits_none() {
             "cap grant tenant-64 GPU 1h; device quota set 64 network-out 1",
             "network-out",
         ),
-        ("containers pods remove shop", "removed"),
+        ("containers pods delete shop", "removed"),
         (
-            "containers run sleep -m 128K; containers inspect sleep",
+            "containers run sleep -m 128K; containers show sleep",
             "tenant 64",
         ),
         ("cap list | match tenant-64", "tenant-64 none none"),
@@ -137,7 +137,7 @@ fn a_sealed_secret_needs_its_disk_key_until_it_is_stored_again() {
     assert!(!node.0.exec_ok(0, "status all").contains("all zeros"));
     node.boot_with_disk_key(0);
     node.expect("status all", "the disk key is all zeros");
-    node.expect("containers inspect secret", "cannot decrypt the secret key");
+    node.expect("containers show secret", "cannot decrypt the secret key");
     node.0.put_file(0, "key", b"new-value").unwrap();
     node.expect("containers secrets create key key", "in clear text");
     node.expect("containers exec secret", "new-value");
@@ -179,9 +179,9 @@ fn a_service_starts_after_those_that_it_depends_on() {
     };
     node.apply(&file("hello\n  depends_on: [site]"), "cycle");
     node.apply(&file("trap"), "service site: depends on job: ");
-    node.expect("containers inspect site", "state created");
+    node.expect("containers show site", "state created");
     node.apply(&file("hello"), "replaced job started site");
-    node.expect("containers inspect job", "state exited");
+    node.expect("containers show job", "state exited");
     node.apply(&file("trap"), "service site: depends on job: ");
 }
 
@@ -191,7 +191,7 @@ fn the_back_off_of_a_container_that_cannot_start_stays_at_its_maximum() {
     node.0.exec(0, "schedule run sleep --memory 1K");
     // The restart delays are 1, 2, 4, 8, 16, 32 and 60 seconds.
     node.0.run_for(Duration::from_secs(150));
-    node.expect("containers inspect sleep-1", "restarts 7 ");
+    node.expect("containers show sleep-1", "restarts 7 ");
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn secrets_stay_encrypted_during_a_tpm_outage_and_work_again_after_it() {
         node.tpm().settings_mut().stalls_from = Some(node.tpm().command_count() + command);
         node.cut_power();
         node.0.run_for(Duration::from_secs(45));
-        node.expect("containers inspect secret", "see tpm status");
+        node.expect("containers show secret", "see tpm status");
         node.expect("monitor alerts", "tpm-failed firing");
         node.expect(
             &format!("containers run hello --name h{command} -m 128K"),

@@ -86,7 +86,7 @@ fn images_and_secrets_outlive_the_node_that_received_them() {
     );
     world.exec_ok(1, "containers run secret --secret key");
     assert_contains(
-        &world.exec(2, "containers secrets remove key").text,
+        &world.exec(2, "containers secrets delete key").text,
         "is used by",
     );
     world.run_for(SECOND);
@@ -110,8 +110,8 @@ fn workloads_wait_for_their_image_and_secret() {
         ),
     );
     let expect = |world: &mut World, container, replica| {
-        wait_for(world, 0, "containers inspect own", container);
-        wait_for(world, 0, "schedule why app", replica);
+        wait_for(world, 0, "containers show own", container);
+        wait_for(world, 0, "schedule show app", replica);
     };
     expect(
         &mut world,
@@ -150,8 +150,8 @@ fn a_file_replaces_only_what_it_changes() {
         )
     };
     apply(&mut world, &file(""));
-    wait_for(&mut world, 0, "containers inspect own", "cpu limit 50%");
-    assert_contains(&world.exec_ok(0, "containers inspect own"), "paused");
+    wait_for(&mut world, 0, "containers show own", "cpu limit 50%");
+    assert_contains(&world.exec_ok(0, "containers show own"), "paused");
     assert!(!world.exec_ok(0, "schedule containers").contains("web-2"));
     apply(&mut world, &file("env = 'A=1'\n"));
     wait_for(
@@ -256,7 +256,7 @@ fn an_upgrade_keeps_each_nodes_containers_and_secrets() {
         wait_for(&mut world, node, "containers", "done a:1 exited unknown");
     }
     wait_for(&mut world, 2, "ls images", &sum);
-    world.exec_ok(0, "containers remove done");
+    world.exec_ok(0, "containers delete done");
     world.put_file(2, "key", b"shared").unwrap();
     world.exec_ok(2, "containers secrets create key key");
     world.power_cycle(0);
@@ -307,9 +307,9 @@ fn an_upgrade_keeps_the_revisions_of_services_and_imports_them_once() {
     let plan: Plan = decode(plans.unwrap().iter().next().unwrap().1).unwrap().0;
     assert_eq!((plan.last_id, &plan.rollouts["web"].target), (2, &template));
     wait_for(&mut world, 0, "schedule nodes", "1 drained");
-    world.exec_ok(1, "schedule enable 1");
+    world.exec_ok(1, "schedule undrain 1");
     wait_for(&mut world, 0, "schedule nodes", "1 ready");
-    world.exec_ok(1, "schedule remove web");
+    world.exec_ok(1, "schedule delete web");
     (0..3).for_each(|node| world.power_cycle(node));
     world.run_for(Duration::from_secs(5));
     assert!(!world.exec_ok(0, "schedule").contains("web"));

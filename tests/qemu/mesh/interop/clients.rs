@@ -108,7 +108,7 @@ fn start_node(lab: &Lab) -> anyhow::Result<Guest> {
     }
     for (service, path) in [("grpc", "/Echo"), ("socket", "/socket"), ("node", "/")] {
         guest.run(&format!(
-            "mesh route {service} --host {GUEST} --path {path} --to {service}"
+            "mesh routes add {service} --host {GUEST} --path {path} --to {service}"
         ))?;
     }
     Ok(guest)

@@ -28,9 +28,9 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     for node in 1..=3 {
         nodes[0].expect("schedule nodes", &format!("[{node},{READY}"))?;
     }
-    nodes[0].expect("schedule why big", "not enough memory")?;
-    nodes[0].expect("schedule why odd", "absent: ")?;
-    nodes[0].run_all(&["schedule remove big", "schedule remove odd"])?;
+    nodes[0].expect("schedule show big", "not enough memory")?;
+    nodes[0].expect("schedule show odd", "absent: ")?;
+    nodes[0].run_all(&["schedule delete big", "schedule delete odd"])?;
     let second = (hosting_node(&mut nodes[0])? + 1) % 3;
     let mut client = Client::connect(&lab, 9)?;
     client.request_during_migration(
@@ -66,6 +66,6 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     println!("its replacement answers after {:?}", begun.elapsed());
     nodes[third].qmp().resume()?;
     nodes[third].expect_nothing_left()?;
-    nodes[last].run("schedule remove web")?;
+    nodes[last].run("schedule delete web")?;
     nodes[last].expect_nothing_left()
 }

@@ -119,7 +119,7 @@ fn preempted_programs_keep_their_registers_and_can_be_stopped() -> anyhow::Resul
                 )
             })?;
             node.guest.run(&format!("containers stop {name}"))?;
-            node.guest.run(&format!("containers remove {name}"))?;
+            node.guest.run(&format!("containers delete {name}"))?;
         }
         areas.extend(
             node.guest

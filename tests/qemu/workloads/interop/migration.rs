@@ -118,7 +118,7 @@ fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() 
             history.starts() == starts,
             "{engine}: it has lost its count"
         );
-        demo.run("schedule remove one")?;
+        demo.run("schedule delete one")?;
         wait_until_ready(demo, 0, 0)?;
     }
     demo.run(&format!("{} --exclusive", run("compiled")))?;
@@ -138,7 +138,7 @@ fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() 
 fn fail_its_node(demo: &mut Demo, is_crash: bool) -> anyhow::Result<()> {
     let node = wait_until_ready(demo, 1, 0)?;
     demo.wait_until("all nodes have the image", |demo| {
-        Ok(!demo.run("schedule why one | json")?.contains("false"))
+        Ok(!demo.run("schedule show one | json")?.contains("false"))
     })?;
     let began = Instant::now();
     demo.at = node % 3 + 1;
@@ -233,7 +233,7 @@ fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::
             "{engine}, {mebibytes} MiB, {count} requests: pauses {pauses:.0?}, slowest requests {waits:.0?}"
         );
         slowest = pauses.into_iter().fold(slowest, Duration::max);
-        demo.run("schedule remove one")?;
+        demo.run("schedule delete one")?;
         wait_until_ready(demo, 0, 0)?;
     }
     ensure!(

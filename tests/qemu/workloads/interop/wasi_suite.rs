@@ -81,7 +81,7 @@ fn run_test(node: &mut ContainerNode, test: &Path, name: &str) -> anyhow::Result
     }
     node.run_container(name, name, &options)?;
     let (ending, stdout) = (node.wait_for_exit(name)?, node.logs(name)?);
-    node.guest.run(&format!("containers remove {name}"))?;
+    node.guest.run(&format!("containers delete {name}"))?;
     let expected = match wanted["exit_code"].as_u64() {
         None | Some(0) => "exited".to_string(),
         Some(code) => format!("exit code {code}"),

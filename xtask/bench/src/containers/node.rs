@@ -146,7 +146,7 @@ impl Node {
         }
         for port in ports {
             self.execute(&format!("containers stop s{port}"))?;
-            self.execute(&format!("containers remove s{port}"))?;
+            self.execute(&format!("containers delete s{port}"))?;
         }
         Ok(())
     }
@@ -183,7 +183,7 @@ impl Node {
         };
         let output = self.execute(&format!("{command} {COREMARK_ARGUMENTS}"))?;
         if runtime == Runtime::RayOs {
-            self.execute("containers remove coremark")?;
+            self.execute("containers delete coremark")?;
         }
         let is_right = COREMARK_SUMS.map(|sum| output.contains(&format!(": {sum}")));
         ensure!(

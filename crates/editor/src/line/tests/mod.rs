@@ -23,7 +23,7 @@ pub(crate) struct TestCompleter;
 impl Complete for TestCompleter {
     fn candidates(&self, words_before: &[&str], _prefix: &str, out: &mut Candidates<'_>) {
         let known: &[&str] = match words_before {
-            [] => &["help", "status", "mem", "threads", "trace-ring", "echo"],
+            [] => &["help", "status", "mem", "threads", "trace ring", "echo"],
             ["mem"] => &["status", "pools"],
             ["echo"] => &["two words", "日本 語", "日本 人"],
             _ => &[],

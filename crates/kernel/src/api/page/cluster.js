@@ -117,7 +117,7 @@ function ownFacts() {
 }
 
 const drainButton = ({ node, plan }) => (plan.state?.startsWith("drain")
-  ? button("Undrain", `schedule enable ${node}`)
+  ? button("Undrain", `schedule undrain ${node}`)
   : confirmButton("Drain", `schedule drain ${node}`, "node " + node, "Its replicas move to other nodes, and it gets no new ones."));
 
 export function nodePage(number) {

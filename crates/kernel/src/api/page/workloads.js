@@ -65,14 +65,14 @@ function serviceActions({ service: name, replicas: wanted }) {
     }),
     confirmButton("Roll back", `schedule rollback ${name}`, name, "The version before the last update replaces all replicas."),
     wanted > 0 && confirmButton("Stop", `schedule scale ${name} 0`, name, "All replicas stop. The service keeps its settings."),
-    confirmButton("Delete", `schedule remove ${name}`, name, "All replicas stop, and the service's settings are deleted."),
+    confirmButton("Delete", `schedule delete ${name}`, name, "All replicas stop, and the service's settings are deleted."),
   ];
 }
 
 export function servicePage(name) {
   const service = services().find((it) => it.service === name);
   if (!service) return notFound(name, report("schedule status"));
-  const [details, mesh] = [report(`schedule why ${name}`), report("mesh status")];
+  const [details, mesh] = [report(`schedule show ${name}`), report("mesh status")];
   const { memory_bytes: memory, rolled_back: rolledBack } = fieldsOf(details, "service");
   const traffic = rowsOf(mesh, "services").find((it) => it.service === name);
   const hasCrashed = ["failing", "rolled back"].includes(service.state) && mayReadLogs(name);
@@ -118,7 +118,7 @@ export const containersPage = () => [
 function containerActions({ name, state }) {
   if (!["running", "paused", "starting", "restarting"].includes(state)) {
     return [button("Start", `containers start ${name}`),
-      confirmButton("Delete", `containers remove ${name}`, name, "Its settings and its output are deleted.")];
+      confirmButton("Delete", `containers delete ${name}`, name, "Its settings and its output are deleted.")];
   }
   return [state === "paused" && button("Resume", `containers resume ${name}`),
     confirmButton("Stop", `containers stop ${name}`, name, "Its program ends."),

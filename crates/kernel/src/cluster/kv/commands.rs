@@ -57,7 +57,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         Some(leader) => fields.value("leader", leader.0),
         None if replica.raft.is_log_empty() => fields.text(
             "leader",
-            "none; this node has no cluster yet, see raft found",
+            "none; this node has no cluster yet, see cluster create",
         ),
         None if view.role == RaftRole::Removed => fields.text(
             "leader",

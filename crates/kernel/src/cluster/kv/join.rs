@@ -1,4 +1,4 @@
-//! `raft token` and `raft join`: a machine joins without the cluster key.
+//! `cluster add` and `cluster join`: a machine joins without the cluster key.
 //!
 //! Valid tokens are stored in the system keyspace, so each can be consumed by only one machine.
 //!
@@ -127,7 +127,7 @@ fn token(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult 
                 .map(|it| it.join_token(id))
         });
         let token = token.ok_or(ClusterSendError::NoCluster)?;
-        cx.print_line(format_args!("raft join {own} {token}"));
+        cx.print_line(format_args!("cluster join {own} {token}"));
         Ok(())
     }))
 }
@@ -161,7 +161,7 @@ fn revoke(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let id = String::from(id.unwrap_or_default());
     Ok(CommandOutcome::wait(TOKEN_TIMEOUT, async move |mut cx| {
         if !update(&mut cx, consume_token(&id)).await? {
-            return Err("no such token; see raft tokens".into());
+            return Err("no such token; see cluster tokens".into());
         }
         cx.print_line(format_args!("revoked token {id}"));
         Ok(())
@@ -172,10 +172,10 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let address: IpAddr = call
         .text(0)
         .and_then(|text| text.parse().ok())
-        .ok_or("invalid ADDRESS; expected a member's IP address, such as 10.77.0.1; raft token on a member shows it")?;
+        .ok_or("invalid ADDRESS; expected a member's IP address, such as 10.77.0.1; cluster add on a member shows it")?;
     let token = call.text(1).and_then(JoinToken::parse);
     let token =
-        token.ok_or("invalid join token; get one with raft token on a member of the cluster")?;
+        token.ok_or("invalid join token; get one with cluster add on a member of the cluster")?;
     Ok(CommandOutcome::wait(JOIN_TIMEOUT, async move |mut cx| {
         cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
             .await;
@@ -214,7 +214,7 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 fn reason(outcome: JoinOutcome, address: IpAddr) -> Failure {
     match outcome {
         JoinOutcome::Rejected(PeerRejection::BadToken) => {
-            "the token is wrong, used or expired; get a new one with raft token on a member of the cluster".into()
+            "the token is wrong, used or expired; get a new one with cluster add on a member of the cluster".into()
         }
         JoinOutcome::Rejected(PeerRejection::DuplicateNodeId) => {
             "this node's number is already in use in the cluster; boot with another node=NUMBER".into()

@@ -220,7 +220,7 @@ fn rotate_key(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRes
                 return Err("the rotation is still pending; see cluster keys".into());
             }
             task.print_line(format_args!(
-                "replaced the cluster key; new machines join with raft token"
+                "replaced the cluster key; new machines join with cluster add"
             ));
             Ok(())
         },

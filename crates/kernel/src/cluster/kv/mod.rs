@@ -245,7 +245,7 @@ impl Database {
             .and_then(|it| it.shard_at_risk())
         {
             return Err(Failure::new(format_args!(
-                "shard {shard} would lose its majority; add force to do it anyway"
+                "shard {shard} would lose its majority; add --force to do it anyway"
             )));
         }
         let is_live = |member: Member| {
@@ -261,7 +261,7 @@ impl Database {
         }
         let left = raft.membership().voters().filter(|it| is_live(*it)).count();
         Err(Failure::new(format_args!(
-            "the store would stop on all nodes: {left} of {all} voters would be left; add force to do it anyway"
+            "the store would stop on all nodes: {left} of {all} voters would be left; add --force to do it anyway"
         )))
     }
 }

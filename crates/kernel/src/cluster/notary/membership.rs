@@ -42,7 +42,7 @@ pub(super) fn show_non_member(running: &RunningLedger, report: &mut Report) {
     let mut text = report.text("");
     text.line(format_args!("this node is not a member of ledger {name}"));
     text.line("to admit it, a quorum of the members must run:");
-    text.line(format_args!("bft admit {node} {}", Hex(&key)));
+    text.line(format_args!("bft add {node} {}", Hex(&key)));
 }
 
 pub(super) fn hex_array<const BYTES: usize>(text: Option<&str>) -> Option<[u8; BYTES]> {

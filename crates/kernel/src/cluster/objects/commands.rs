@@ -35,7 +35,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
     Group::Cluster,
     "diststore",
     "replicate volumes and objects over the nodes",
-    "storage create NAME --type distributed --size SIZE creates a volume. S3 clients use port 9000 of any node, or 9443 with TLS, and a key from diststore grant. Without --user, the key belongs to the user NAME if there is one, and otherwise may do everything.",
+    "storage create NAME --type distributed --size SIZE creates a volume. S3 clients use port 9000 of any node, or 9443 with TLS, and a key from diststore keys create. Without --user, the key belongs to the user NAME if there is one, and otherwise may do everything.",
     actions! {
         "status" [] "show the health of the replicas, and this node's counters", READ_ONLY, read_only(status);
         "start" [optional("REPLICAS", ArgumentKind::Number { min: 1, max: 3 }).named("--replicas")]

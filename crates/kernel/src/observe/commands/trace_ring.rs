@@ -1,4 +1,4 @@
-//! `trace-ring`: the latest events of all cores.
+//! `trace ring`: the latest events of all cores.
 
 use crate::subsystem::*;
 use rayos_base::limits::TRACE_EVENTS_MAX;

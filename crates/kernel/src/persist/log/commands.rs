@@ -1,4 +1,4 @@
-//! Commands for persisted logs: `log-previous` and parts of `audit`.
+//! Commands for persisted logs: `log previous` and parts of `audit`.
 
 use crate::persist::limits::CHRONICLE_SHOWN_MAX;
 use crate::persist::log::PersistentLog;

@@ -1,4 +1,4 @@
-//! `storage read`, `storage put` and other commands on volume contents.
+//! `storage read`, `storage keys put` and other commands on volume contents.
 
 use super::disk::text_too_long;
 use super::volumes::{VOLUME, name_argument, not_a_size, parse_size, submit};

@@ -1,7 +1,7 @@
 //! Imports the services and the policy that older kernels kept in a table.
 //!
 //! The table is left as it is, because those kernels plan from it until they are upgraded. Its drained nodes are not
-//! imported but honoured until `schedule enable`, because an old node drains itself for its upgrade.
+//! imported but honoured until `cluster undrain`, because an old node drains itself for its upgrade.
 
 use super::Scheduler;
 use super::changes::commit;

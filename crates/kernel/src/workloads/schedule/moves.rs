@@ -257,12 +257,12 @@ pub async fn drain_this_node(cx: &mut TaskContext) -> Result<(), Failure> {
     });
     if let Some(name) = stranded {
         return Err(format!(
-            "no other node has room for {name}; use force, or schedule enable {node}"
+            "no other node has room for {name}; use --force, or cluster undrain {node}"
         )
         .into());
     }
     cx.print_line(format_args!(
-        "drained node {node}; schedule enable {node} makes it schedulable again"
+        "drained node {node}; cluster undrain {node} makes it schedulable again"
     ));
     Ok(())
 }

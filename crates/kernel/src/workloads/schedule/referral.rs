@@ -18,9 +18,9 @@ pub(super) fn refer(
     let advice = |service: &str, is_machine: bool| match request.action.name {
         "logs" if !is_machine => format!("schedule logs {service}"),
         "stop" | "kill" => format!("schedule scale {service} 0"),
-        "delete" => format!("schedule remove {service}"),
+        "delete" => format!("schedule delete {service}"),
         "migrate" => format!("schedule migrate {name} NODE"),
-        _ => format!("schedule why {service}"),
+        _ => format!("schedule show {service}"),
     };
     if let Some(service) = state.desired.services.get(name) {
         let example = state.plan.staying_replicas(name).next();
@@ -44,8 +44,7 @@ pub(super) fn refer(
 fn missing_workload<'a>(cx: &KernelContext, request: &CommandRequest<'a>) -> Option<&'a str> {
     let action = request.action;
     // An action of two words belongs to a collection, such as the secrets.
-    let needs_workload = action.name != "create"
-        && !action.name.contains(' ');
+    let needs_workload = action.name != "create" && !action.name.contains(' ');
     let index = action.arguments.iter().position(|it| it.name == "NAME")?;
     let name = *request.arguments.get(index)?;
     let is_here = match request.command.name {

@@ -203,7 +203,7 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
             && has_exclusive_resource(&template.options)
             && service.replicas > 1
         {
-            "too many replicas: a machine with disk= or mac= can have 1".into()
+            "too many replicas: a machine with --disk or --mac can have 1".into()
         } else {
             continue;
         };

@@ -248,7 +248,7 @@ fn display(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
             guest
                 .settings
                 .display
-                .ok_or("the machine has no screen; create it with display=1024x768")?;
+                .ok_or("the machine has no screen; create it with --display 1024x768")?;
         }
         let display = cx
             .machine

@@ -50,7 +50,7 @@ const PAGE: usize = 4096;
 /// Offset of the 64-bit entry point.
 const ENTRY: usize = 0x200;
 
-const TOO_SMALL: &str = "not enough memory for the kernel and its RAM disk; increase mem=";
+const TOO_SMALL: &str = "not enough memory for the kernel and its RAM disk; increase --memory";
 const NO_KERNEL: &str = "the kernel file is not a Linux kernel for x86_64 (bzImage)";
 
 #[derive(Default)]

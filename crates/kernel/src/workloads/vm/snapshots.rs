@@ -270,7 +270,7 @@ async fn load(
                     if (saved.memory_bytes, &saved.volume)
                         != (settings.memory_bytes, &settings.volume)
                     {
-                        return Err("the machine was saved with another mem= or disk=".into());
+                        return Err("the machine was saved with another --memory or --disk".into());
                     }
                     let memory = GuestMemory::new(settings.memory_bytes)?;
                     parts = Some(cx.with(|kernel, _| VmParts::new(kernel, settings, memory))?);

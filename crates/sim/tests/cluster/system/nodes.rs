@@ -131,7 +131,7 @@ fn a_flood_of_writes_does_not_delay_the_control_plane() {
         }
         lab.wait(5);
         let start = lab.world.now();
-        lab.world.exec_ok(node, "raft token");
+        lab.world.exec_ok(node, "raft add");
         // A write that the leader drops is resent after a second.
         let elapsed = lab.world.now().since(start);
         assert!(elapsed < Duration::from_millis(500), "{elapsed:?}");

@@ -14,10 +14,10 @@ fn rig() -> Rig {
     let mut rig = Rig::new();
     for name in VOLUMES {
         rig.run(&format!("storage create {name} object 1M"));
-        rig.run(&format!("storage put {name} key first"));
+        rig.run(&format!("storage keys put {name} key first"));
     }
     for name in &VOLUMES[..2] {
-        rig.run(&format!("storage put {name} key second"));
+        rig.run(&format!("storage keys put {name} key second"));
     }
     rig.quiesce();
     rig
@@ -25,7 +25,7 @@ fn rig() -> Rig {
 
 fn values(rig: &mut Rig) -> [bool; 3] {
     VOLUMES.map(|name| {
-        let value = rig.run(&format!("storage get {name} key")).text;
+        let value = rig.run(&format!("storage keys get {name} key")).text;
         assert!(
             value.contains("first") || value.contains("second"),
             "{value}"
@@ -61,7 +61,7 @@ fn a_flipped_bit_in_the_volume_log_loses_nothing_and_is_logged() {
         rig.crash();
         assert_eq!(values(&mut rig), [true, true, false], "batch {round}");
     }
-    let log = rig.run("log-previous").text + &rig.run("log").text;
+    let log = rig.run("log previous").text + &rig.run("log").text;
     assert!(log.contains("volumes log on disk0: repaired"), "{log}");
 }
 
@@ -84,7 +84,7 @@ fn a_loss_is_reported_everywhere_and_shown_before_it_is_accepted() {
         let output = rig.run(line).text;
         assert!(output.contains("damaged"), "{line}: {output}");
     }
-    assert!(!rig.run("storage get three key").has_succeeded);
+    assert!(!rig.run("storage keys get three key").has_succeeded);
     assert!(
         !rig.run("storage accept-loss volumes 00000000")
             .has_succeeded

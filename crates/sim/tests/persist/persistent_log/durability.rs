@@ -45,11 +45,11 @@ fn messages_of_the_boot_before_are_shown() {
     let mut rig = Rig::new();
     rig.log("said before the cut");
     rig.crash();
-    assert_contains(&rig.run("log-previous").text, "said before the cut");
+    assert_contains(&rig.run("log previous").text, "said before the cut");
     assert!(!rig.run("log").text.contains("said before"));
     rig.log("said after it");
     rig.crash();
-    let answer = rig.run("log-previous").text;
+    let answer = rig.run("log previous").text;
     assert!(answer.contains("said after it"), "{answer}");
     assert!(!answer.contains("said before the cut"), "{answer}");
 }
@@ -99,7 +99,7 @@ fn without_a_disk_queries_report_that_nothing_is_persisted() {
     let mut rig = Rig(World::single(Settings::default()));
     rig.quiesce();
     assert_contains(&rig.run("audit earlier").text, "no disk is in use");
-    assert_contains(&rig.run("log-previous").text, "no disk is in use");
+    assert_contains(&rig.run("log previous").text, "no disk is in use");
     assert!(rig.run("audit verify").has_succeeded);
 }
 
@@ -108,17 +108,17 @@ fn commands_during_boot_wait_for_the_disk() {
     let mut rig = Rig::new();
     for line in [
         "storage create box object 1MB",
-        "storage put box key something",
+        "storage keys put box key something",
         "put note.txt something",
     ] {
         rig.run_ok(line);
     }
     rig.log("said long ago");
     for (line, wanted) in [
-        ("audit earlier 200", "storage put"),
-        ("log-previous", "said long ago"),
+        ("audit earlier 200", "storage keys put"),
+        ("log previous", "said long ago"),
         ("audit verify", "on disk"),
-        ("storage get box key", "something"),
+        ("storage keys get box key", "something"),
         ("cat note.txt", "something"),
     ] {
         rig.0.crash(0);

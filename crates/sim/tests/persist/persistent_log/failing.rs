@@ -16,7 +16,7 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
     let mut rig = Rig::new();
     for line in [
         "storage create box object 1MB",
-        "storage put box before acknowledged",
+        "storage keys put box before acknowledged",
         "device quota set 64 network-out 1MB",
     ] {
         rig.run_ok(line);
@@ -33,8 +33,8 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
         // Count the rows, excluding the heading.
         let all = logs.trim_end().lines().count() - 1;
         assert_eq!(count(&logs, " open "), all, "{logs}");
-        assert_contains(&rig.run("storage get box before").text, "acknowledged");
-        rig.run_ok(&format!("storage put box round-{round} goes-on"));
+        assert_contains(&rig.run("storage keys get box before").text, "acknowledged");
+        rig.run_ok(&format!("storage keys put box round-{round} goes-on"));
         assert_eq!(rig.field("audit status", "earlier boots"), "0");
         assert_eq!(rig.field("audit status", "entries missed"), "0");
         let verified = rig.run("audit verify");
@@ -52,8 +52,8 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
         assert_eq!(count(&earlier, &wanted), 1, "{earlier}");
     }
     assert_eq!(rig.field("audit status", "earlier boots"), "1");
-    assert_contains(&rig.run("storage get box round-3").text, "goes-on");
-    let previous = rig.run("log-previous").text;
+    assert_contains(&rig.run("storage keys get box round-3").text, "goes-on");
+    let previous = rig.run("log previous").text;
     assert_eq!(count(&previous, "said once"), 1, "{previous}");
     assert_eq!(count(&previous, "said behind"), 1, "{previous}");
 }
@@ -106,7 +106,7 @@ fn queries_during_log_recovery_wait_and_are_answered_in_full() {
     for (line, wanted) in [
         ("audit verify", "boots    2"),
         ("audit earlier 200", "storage format"),
-        ("log-previous", "said before"),
+        ("log previous", "said before"),
     ] {
         let mut rig = recovering();
         rig.0.feed(0, format!("{line}\n").as_bytes());
@@ -155,8 +155,8 @@ fn a_boot_that_logs_heavily_during_a_disk_failure_is_not_mistaken_for_an_earlier
     }
     rig.0.machine(0).disks[0].set_mode(DiskMode::Healthy);
     rig.0.run_for(Duration::from_secs(70));
-    let previous = rig.run("log-previous").text;
+    let previous = rig.run("log previous").text;
     assert_contains(&previous, "no records of an earlier boot");
     rig.crash();
-    assert_contains(&rig.run("log-previous").text, "said 599");
+    assert_contains(&rig.run("log previous").text, "said 599");
 }

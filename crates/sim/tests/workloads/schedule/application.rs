@@ -106,7 +106,7 @@ fn commands_for_local_workloads_say_where_a_service_runs() {
         (
             "vm delete guest",
             "guest is a service",
-            "schedule remove guest",
+            "schedule delete guest",
         ),
     ] {
         let error = world.exec(2, command).text;
@@ -117,5 +117,5 @@ fn commands_for_local_workloads_say_where_a_service_runs() {
     // Other things may have the name of a service.
     world.exec_ok(2, "containers secrets create app motto");
     world.exec_ok(2, "containers create app.wasm");
-    world.exec_ok(2, "containers inspect app");
+    world.exec_ok(2, "containers show app");
 }

@@ -116,7 +116,7 @@ fn the_control_plane_works_with_a_full_store() {
     let mut answers = (0..).map(|key| world.exec(other, &format!("kv set {key} {key:0150}")));
     assert_contains(&answers.find(|it| !it.has_succeeded).unwrap().text, "OOM");
     for line in [
-        "raft token",
+        "raft add",
         "mesh register web 10.77.0.2:80",
         "diststore start",
         "diststore put notes/monday milk",

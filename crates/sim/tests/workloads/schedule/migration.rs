@@ -247,7 +247,7 @@ fn poweroff_drains_its_node_if_the_others_have_capacity() {
         error.contains("no other node has room for one-1"),
         "{error}"
     );
-    let answer = world.exec_ok(0, "schedule enable 3; poweroff drain");
+    let answer = world.exec_ok(0, "schedule undrain 3; poweroff drain");
     assert!(answer.ends_with("powering off\n"), "{answer}");
     assert!(world.run_until(Duration::from_secs(2), |it| {
         !it.machine(0).power_actions.is_empty()

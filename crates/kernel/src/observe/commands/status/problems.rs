@@ -129,8 +129,9 @@ impl Problems {
             let mut text = format!("node {number} is down");
             // Only a leader can change the membership.
             if node.role.is_some() && database.has_leader() {
-                text +=
-                    &format!("; start it, or replace it: raft remove {number}, then raft token");
+                text += &format!(
+                    "; start it, or replace it: cluster remove {number}, then cluster add"
+                );
             }
             self.add(Warning, text, next);
         }
@@ -141,7 +142,7 @@ impl Problems {
         if cx.get::<Cluster>().transport().is_none() {
             self.add(
                 Info,
-                "not in a cluster; to join one, run raft token on a member",
+                "not in a cluster; to join one, run cluster add on a member",
                 "help cluster",
             );
         } else if let Some(count) = config.bootstrap_nodes {
@@ -154,7 +155,7 @@ impl Problems {
             self.add(
                 Info,
                 "no cluster yet; create it on one node only",
-                "raft found",
+                "cluster create",
             );
         }
     }
@@ -191,7 +192,7 @@ impl Problems {
             };
             let state = service.state.name();
             let text = format!("service {name} is {state}: {ready} of {wanted} replicas ready");
-            self.add(severity, text, &format!("schedule why {name}"));
+            self.add(severity, text, &format!("schedule show {name}"));
         }
         // A failed replica has been reported with its service.
         for it in cluster
