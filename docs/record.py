@@ -13,12 +13,12 @@ BUILD = "cargo xtask wasm examples/web.rs -o target/web.wasm"
 CLUSTER = 'cargo xtask cluster --fresh --cmdline "founders=3 token=my-secret"'
 # Each command is repeated until its output matches. Those with "$" run on the host.
 STEPS = [
-    ("raft nodes", r"(voter +(leads|follows).*){3}"),
+    ("cluster nodes", r"(up +(leader|voter).*){3}"),
     ("$ curl -so /dev/null --oauth2-bearer my-secret -T target/web.wasm localhost:8081/images/web:1", ""),
     ("schedule run web:1 --replicas 3 --expose 80 --handler cgi", ""),
-    ("schedule containers", r"(web:1 +ready.*){3}"),
+    ("ps", r"( ready.*){3}"),
     ("! crash 3", ""),
-    ("schedule containers", r"( [12] +web:1 +ready.*){3}"),
+    ("status", r"2 of 3 up.* 3 containers"),
     ("$ curl -H 'Host: web' localhost:8002", "hello"),
 ]
 COLUMN, ROW, MARGIN = 8.4, 19, 16

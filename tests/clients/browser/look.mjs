@@ -72,7 +72,7 @@ const COMMANDS = {
   // The overview says that this node is down. The answer is when, in milliseconds since 1970.
   async lost(node) {
     await open("");
-    await board.getByRole("link", { name: `Node ${node} does not answer` }).first().waitFor();
+    await board.getByRole("link", { name: `Node ${node} is down` }).first().waitFor();
     return Date.now();
   },
   async judge(path, picture = path.replace("/", "-") || "visitor") {

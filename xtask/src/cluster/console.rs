@@ -87,6 +87,13 @@ impl Console {
     ) -> anyhow::Result<LineOutcome> {
         let answer = self.cluster.run(node, line)?;
         show(&answer.output);
+        // QEMU ends when its guest resets.
+        if answer.ok && line.starts_with("reboot") && answer.output.ends_with("rebooting\n") {
+            self.cluster
+                .session(node)?
+                .wait_for_exit(Duration::from_secs(60))?;
+            self.cluster.start(&[node])?;
+        }
         Ok(match answer.ok {
             true => LineOutcome::Succeeded,
             false => LineOutcome::Failed,
@@ -146,6 +153,27 @@ impl Console {
     }
 }
 
+/// Breaks long lines at spaces, and aligns the rest with a table's last column. Nodes do not know this terminal's width.
+pub fn wrap(text: &str, columns: usize) -> String {
+    let mut wrapped = String::new();
+    for line in text.split_inclusive('\n') {
+        let last_column = line.trim_end().rfind("  ").map(|at| at + 2);
+        let indent = last_column.filter(|it| it + 20 <= columns).unwrap_or(0);
+        let mut used = 0;
+        for word in line.split_inclusive(' ') {
+            let width = word.trim_end().chars().count();
+            if width > 0 && used > indent && used + width > columns {
+                wrapped.truncate(wrapped.trim_end_matches(' ').len());
+                wrapped += &format!("\n{:indent$}", "");
+                used = indent;
+            }
+            wrapped += word;
+            used += width + 1;
+        }
+    }
+    wrapped
+}
+
 /// Parses a directive. Returns `None` if the line is meant for a node's shell.
 fn parse(line: &str) -> anyhow::Result<Option<Directive<'_>>> {
     if let Some(span) = line.strip_prefix('@') {
@@ -173,7 +201,7 @@ fn parse(line: &str) -> anyhow::Result<Option<Directive<'_>>> {
         "replace" => Directive::Replace(node(rest)?),
         "help" => Directive::Help,
         "quit" => Directive::Quit,
-        _ => bail!("unknown act \"! {text}\"; see ! help"),
+        _ => bail!("unknown directive \"! {text}\"; see ! help"),
     }))
 }
 
@@ -190,7 +218,7 @@ fn parse_cut(text: &str) -> anyhow::Result<Directive<'static>> {
 
 fn node(word: &str) -> anyhow::Result<u8> {
     let node = word.trim().parse().ok().filter(|node| *node > 0);
-    node.with_context(|| format!("\"{word}\" is no node; give its number"))
+    node.with_context(|| format!("\"{word}\" is not a node; give its number"))
 }
 
 fn parse_span(text: &str) -> anyhow::Result<Duration> {
@@ -206,6 +234,16 @@ fn parse_span(text: &str) -> anyhow::Result<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_lines_continue_in_the_last_column() {
+        let text = "run  create a service, or update it\nnode 1> ";
+        assert_eq!(
+            wrap(text, 25),
+            "run  create a service, or\n     update it\nnode 1> "
+        );
+        assert_eq!(wrap(text, usize::MAX), text);
+    }
 
     #[test]
     fn an_isolated_node_is_not_cut_from_itself() {

@@ -109,7 +109,7 @@ const fn etag(bytes: &[u8]) -> [u8; ETAG_BYTES] {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut at = 0;
     while at < bytes.len() {
-        hash = (hash ^ bytes[at] as u64).wrapping_mul(0x0128 * 10240_01b3);
+        hash = (hash ^ bytes[at] as u64).wrapping_mul(0x0100_0000_01b3);
         at += 1;
     }
     let mut text = [b'"'; ETAG_BYTES];

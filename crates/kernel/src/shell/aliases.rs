@@ -57,6 +57,7 @@ pub const HABITS: &[(&str, &str)] = &[
     ("vm show", "vm stats"),
     ("volumes", "storage volumes"),
     ("volumes", "storage"),
+    ("whoami", "user whoami"),
 ];
 
 /// Verbs that only read. One stands in for another whose arguments do not fit, as in `schedule status web`.

@@ -74,17 +74,17 @@ fn planted_bugs_are_found() {
     use Bug::*;
     // Each bug is paired with a seed known to expose it.
     for (bug, first) in [
-        (AnswersBeforeDurable, 0),
+        (AnswersBeforeDurable, 1),
         (CountsUnconfirmedWrites, 1),
-        (AcceptsOldEpochs, 4),
-        (TrustsWipedDisk, 26),
-        (SkipsWriteBack, 35),
-        (ReadsDamageAsHole, 6),
+        (AcceptsOldEpochs, 18),
+        (TrustsWipedDisk, 28),
+        (SkipsWriteBack, 37),
+        (ReadsDamageAsHole, 29),
         (SwapsBlindly, 0),
         (MovesWithoutCopying, 3),
-        (KeepsEpochOverReboot, 6),
+        (KeepsEpochOverReboot, 7),
         (NeverCatchesUp, 2),
-        (FlushesNothing, 30),
+        (FlushesNothing, 54),
         (ConfirmsEveryObject, 2),
     ] {
         let found =

@@ -106,6 +106,21 @@ fn a_checkpoint_does_not_pass_a_chunk_that_could_not_be_copied() {
 }
 
 #[test]
+fn a_move_waits_until_enough_replicas_have_listed_their_chunks() {
+    let mut sim = cluster(1, 3, 1 << 20);
+    sim.crash(2);
+    write(&mut sim, [0]);
+    sim.wipe(1);
+    sim.hosts[0].fails_scans = true;
+    [1, 2].into_iter().for_each(|it| sim.boot(it));
+    sim.run_for(10_000);
+    assert!(sim.node(1).map().shards[0].moving.is_some());
+    sim.hosts[0].fails_scans = false;
+    assert!(sim.run_until(20, Simulation::is_healthy));
+    assert!(sim.hosts[1].blocks == sim.hosts[0].blocks);
+}
+
+#[test]
 fn a_move_deletes_the_checkpoints() {
     let mut sim = cluster(1, 3, 1 << 30);
     write(&mut sim, [0]);
@@ -180,31 +195,42 @@ fn replicas_converge_after_faults_around_checkpoints_for_any_seed() {
     for seed in seeds(0..8) {
         let hosts = 3 + seed as usize % 2;
         let (mut sim, mut writes) = (cluster(seed, hosts, 64 << 20), Vec::new());
-        write(&mut sim, [1]);
+        let mut write_next = |sim: &Simulation| {
+            let chunk = 21 * writes.len() as u64;
+            writes.push((chunk, start_write(sim, chunk)));
+        };
         for _ in 0..4 {
+            // Leave writes that only host 0 has, and that only a checkpoint will notice.
+            sim.bug = Some(Bug::NeverCatchesUp);
+            sim.cuts.extend((1..hosts).map(|it| (0, it)));
+            (0..8).for_each(|_| write_next(&sim));
+            sim.run_for(100);
+            sim.crash(0);
+            sim.cuts.clear();
+            sim.boot(0);
             // An idle cluster uses its disks when a checkpoint begins.
             sim.run_for(20_000);
             let (before, deadline) = (sim.disk_operations, sim.now + Duration::from_secs(12));
             while sim.disk_operations == before && sim.now < deadline {
                 sim.run_for(5);
             }
-            for _ in 0..12 {
+            sim.bug = None;
+            for _ in 0..4 {
                 let [host, other] = [0; 2].map(|_| sim.prng.below(hosts as u64) as usize);
                 match sim.prng.below(24) {
-                    0..8 => sim.cuts.extend([(0, host)]),
-                    8 | 9 => sim.cuts.extend([(host, other)]),
-                    10..18 => sim.cuts.clear(),
+                    0..6 => sim.cuts.extend((1..hosts).map(|it| (0, it))),
+                    6..14 => sim.cuts.extend([(host, other)]),
+                    14..18 => sim.cuts.clear(),
                     18 if host > 0 => sim.crash(host),
                     19 if host == 1 => sim.wipe(host),
                     20 if host == 2 => sim.hosts[other].has_older_kernel ^= true,
                     _ => {}
                 }
-                let chunk = 21 * writes.len() as u64;
-                writes.push((chunk, start_write(&sim, chunk)));
+                write_next(&sim);
                 let millis = sim.prng.below(30);
                 sim.run_for(millis);
             }
-            let millis = 1 << sim.prng.below(14);
+            let millis = [10, 100, 8000, 8000][sim.prng.below(4) as usize];
             sim.run_for(millis);
             sim.cuts.clear();
             restart(&mut sim);

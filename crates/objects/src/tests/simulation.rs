@@ -52,6 +52,7 @@ pub(crate) struct Host {
     births: BTreeMap<u64, u64>,
     pub generation: u64,
     pub has_older_kernel: bool,
+    pub fails_scans: bool,
     pub disk_reads: u64,
     pub is_full: bool,
     pub is_disk_stuck: bool,
@@ -403,7 +404,7 @@ impl Simulation {
 
     fn scan_disk(&mut self, number: usize, mut scan: ChangeScan) {
         let host = &self.hosts[number];
-        if scan.disk != host.disk || host.has_older_kernel {
+        if scan.disk != host.disk || host.has_older_kernel || host.fails_scans {
             return;
         }
         let result = scan.advance(host.generation, |blocks, since| {

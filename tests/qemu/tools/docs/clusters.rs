@@ -53,10 +53,10 @@ struct Reader {
 impl Reader {
     fn follow(&mut self, block: &CodeBlock) -> anyhow::Result<()> {
         let is_output = |line: &str| !line.starts_with(HOST_PROMPT) && node_command(line).is_none();
-        let mut steps = block.lines.chunk_by(|_, next| is_output(next)).peekable();
+        let mut steps = block.lines.chunk_by(|_, next| is_output(next));
         while let Some([line, shown @ ..]) = steps.next() {
             let mut result = self.check(line, shown);
-            if result.is_err() && block.argument == "wait" && steps.peek().is_none() {
+            if result.is_err() && block.argument == "wait" && !shown.is_empty() {
                 // After a timeout, the last attempt has the more useful error.
                 let _ = poll::until(line, CONDITION_WITHIN, || {
                     result = self.check(line, shown);

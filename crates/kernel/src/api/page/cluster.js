@@ -14,9 +14,10 @@ import {
 } from "./workloads.js";
 
 const RARELY_MS = 30e3;
-const SERVICE_PROBLEMS = { failing: "is failing", pending: "has replicas that wait for a node", "rolled back": "was rolled back" };
-const POOL_PROBLEMS = {
-  degraded: "is degraded", damaged: "is damaged", "read-only": "is read-only", failed: "has failed", waits: "waits for a disk",
+// The page for a problem, by the first word of the command that `status` suggests.
+const PROBLEM_PAGES = {
+  cluster: "nodes", raft: "nodes", schedule: "services", containers: "containers", vm: "vms", storage: "storage",
+  diststore: "storage", monitor: "alerts",
 };
 
 const alerts = () => rowsOf(report("monitor alerts"), "alerts");
@@ -66,16 +67,10 @@ const nodesTable = () => table("nodes", nodes(), [
   ["reserved memory", reservedMemory],
 ]);
 
-// Returns `[tone, page, name, sentence]` for everything that needs attention, the worst first.
-function problems() {
-  return [
-    isCluster() && !latest("raft_leader") && ["bad", "nodes", "", "The cluster has no leader, so nothing can be changed"],
-    ...nodes().map((it) => it.isDown && ["bad", "nodes", it.node, `Node ${it.node} does not answer`]),
-    ...services().map(({ service, state }) => SERVICE_PROBLEMS[state]
-      && [state === "failing" ? "bad" : "warn", "services", service, `Service ${service} ${SERVICE_PROBLEMS[state]}`]),
-    POOL_PROBLEMS[pool().state] && ["bad", "storage", "", "The storage pool " + POOL_PROBLEMS[pool().state]],
-    ...firingAlerts().map((it) => [it.severity === "critical" ? "bad" : "warn", "alerts", "", sentence(it.summary)]),
-  ].filter(Boolean).sort(([a], [b]) => a.localeCompare(b));
+function problemItem({ severity, next, problem }) {
+  const [noun, verb, name] = next.split(" ");
+  const target = noun in PROBLEM_PAGES ? [PROBLEM_PAGES[noun], verb === "show" ? name : ""] : ["terminal", next];
+  return make("li", { class: severity === "critical" ? "bad" : "warn" }, link(...target, sentence(problem)));
 }
 
 const tile = (page, title, value, note) =>
@@ -84,14 +79,14 @@ const share = (rows, test) => (rows.length ? `${rows.filter(test).length} of ${r
 const isRunning = (it) => it.state === "running";
 
 export function overviewPage() {
-  const found = problems();
+  const status = report("status problems");
+  const found = rowsOf(status, "problems").filter((it) => it.severity !== "info");
   const { used_bytes: used, size_bytes: size } = pool();
   const standalone = containers().filter((it) => !serviceOf(it.name));
-  const isKnown = live.state !== "lost" && report("monitor alerts").ok && report("schedule status").ok;
+  const isKnown = live.state !== "lost" && status.ok;
   return [
     heading("Overview", !isKnown ? "unknown" : found.length ? null : "healthy", applyButton()),
-    found.length > 0 && make("ul", { class: "problems", "aria-label": "problems" },
-      found.map(([tone, ...target]) => make("li", { class: tone }, link(...target)))),
+    found.length > 0 && make("ul", { class: "problems", "aria-label": "problems" }, found.map(problemItem)),
     make("div", { class: "tiles" },
       tile("nodes", "Nodes", share(nodes(), (it) => !it.isDown), "up"),
       tile("services", "Services", share(services(), isRunning), "running"),

@@ -8,7 +8,6 @@ import { report, stateOf } from "./view.js";
 
 // Every read of a log is an entry in the audit trail, which a forgotten tab must not fill.
 const FOLLOW_MS = 300e3;
-const ESCAPE_SEQUENCE = /\x1b\[[0-?]*[ -/]*[@-~]/g;
 
 const logState = () => stateOf("log", { query: "", until: Date.now() + FOLLOW_MS });
 const follow = (isOn) => update(logState(), { until: isOn ? Date.now() + FOLLOW_MS : 0 });
@@ -18,7 +17,7 @@ export function logCard(title, command, isAllowed, prompt) {
   const state = logState();
   const isFollowing = Date.now() < state.until;
   const answer = isFollowing ? report(command) : report(command, Infinity);
-  const lines = linesOf(answer).map((line) => line.replace(ESCAPE_SEQUENCE, "")).filter((line) => matches(line, state.query));
+  const lines = linesOf(answer).filter((line) => matches(line, state.query));
   const text = answer.error ?? (lines.join("\n") || (state.query ? "No line matches." : "No output yet."));
   return card(title,
     [make("div", { class: "log", role: "region", tabindex: 0, "aria-label": title }, make("pre", {}, text)), prompt],

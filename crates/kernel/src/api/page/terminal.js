@@ -33,7 +33,7 @@ async function enter(line) {
   queue = queue.then(() => answerTo(line, signal)).catch(() => NO_ANSWER);
   const answer = await queue;
   entry.lastChild.replaceWith(card("", reportBlocks(signal.aborted && !answer.ok ? { error: "interrupted" } : answer)));
-  if (line === "help") entry.querySelectorAll("tbody td:first-child").forEach(linkCommand);
+  if (line === "help all") entry.querySelectorAll("tbody td:first-child").forEach(linkCommand);
 }
 
 function linkCommand(cell) {

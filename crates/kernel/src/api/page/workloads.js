@@ -165,7 +165,7 @@ export function machinePage(name) {
       service: service && link("services", service), memory: bytes(machine.memory_bytes),
       [machine.state + " for"]: duration(machine.for_ns), options: field(stats, "options"), "last exit": machine.ending,
     }),
-    logCard("Console", `vm logs ${name} 200`, mayOperate(), machine.state === "running" && consolePrompt(name)),
+    logCard("Console", `vm logs ${name} --tail 200`, mayOperate(), machine.state === "running" && consolePrompt(name)),
     usageCharts(stats, field(stats, "busy_ns"), field(stats, "used_bytes")),
     card("Devices", reportTable(stats, "devices")),
   ];

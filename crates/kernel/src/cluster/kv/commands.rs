@@ -238,6 +238,11 @@ fn transfer(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandR
                 .await;
             let leader = cx.with(|kernel, _| successor(kernel));
             let leader = leader.ok_or("no other node has taken over; see raft nodes")?;
+            if to.is_some_and(|it| it != leader) {
+                return Err(
+                    format_args!("node {leader} won the election instead; try again").into(),
+                );
+            }
             cx.print_line(format_args!("node {leader} is now the leader"));
             Ok(())
         },

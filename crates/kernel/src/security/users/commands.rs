@@ -110,7 +110,7 @@ fn whoami(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     // Consoles and the credentials of the boot settings are not users; they get the role nearest to their capabilities.
     let role = match user {
         Some(user) => user.role.name(),
-        None if held.contains(Capability::Admin) => Role::Admin.name(),
+        None if held.contains(Capability::Administer) => Role::Admin.name(),
         None if held.contains(Capability::Audit) => Role::Reader.name(),
         None => "none",
     };

@@ -5,6 +5,8 @@ use crate::storage::Storage;
 use crate::storage::pool::MountDecision;
 use crate::subsystem::*;
 use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_partition::{DiskContents, DiskState};
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "storage",
@@ -71,21 +73,37 @@ pub(crate) fn report_pool(storage: &Storage, report: &mut Report) {
     }
 }
 
-fn join(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let disk = disk_argument(call, cx)?;
-    let name = call.text(0).unwrap_or_default();
-    let storage = cx.get_mut::<Storage>();
+fn join(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let (disk, name) = (disk_argument(call, cx)?, call.excerpt(0));
+    Ok(CommandOutcome::wait(
+        Duration::from_secs(1),
+        async move |mut cx| {
+            // A disk that has just been formatted is still being read.
+            cx.wait_until(|kernel| {
+                let Storage { layouts, pool, .. } = kernel.get();
+                match layouts.state(disk) {
+                    DiskState::Known(DiskContents::Ours { .. }) => pool.has_read_log(disk),
+                    state => matches!(state, DiskState::Known(_)),
+                }
+            })
+            .await;
+            cx.with(|kernel, _| add_disk(kernel.get_mut(), disk, &name))?;
+            cx.print_line(format_args!(
+                "mirroring the pool to {name}; see storage status"
+            ));
+            Ok(())
+        },
+    ))
+}
+
+fn add_disk(storage: &mut Storage, disk: usize, name: &str) -> Result<(), Failure> {
     if storage.is_encrypted() && storage.layouts.unlocked_disks().all(|it| it != disk) {
         return Err(format_args!(
             "the pool is encrypted; first run storage format {name} --encrypt"
         )
         .into());
     }
-    storage.pool.add_disk(disk, &mut storage.volumes)?;
-    report.text("").line(format_args!(
-        "mirroring the pool to {name}; see storage status"
-    ));
-    Ok(CommandOutcome::Done)
+    Ok(storage.pool.add_disk(disk, &mut storage.volumes)?)
 }
 
 fn degraded(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {

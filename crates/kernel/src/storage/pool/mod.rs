@@ -315,6 +315,11 @@ impl DiskPool {
         Ok(())
     }
 
+    pub fn has_read_log(&self, disk: usize) -> bool {
+        let copy = self.copies.get(disk).and_then(Option::as_ref);
+        copy.is_some_and(|it| it.joined().is_some() || it.recovered().is_some())
+    }
+
     /// Adds a disk as a member.
     pub fn add_disk(&mut self, disk: usize, volumes: &mut Volumes) -> Result<(), &'static str> {
         let copy = self.copies.get_mut(disk).and_then(Option::as_mut);

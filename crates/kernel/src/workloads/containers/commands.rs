@@ -25,7 +25,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "containers",
     "run WebAssembly programs",
-    "IMAGE is a stored image, a .wasm file of ls, or HOST/NAME:TAG in a registry, built for wasm32-wasip1. The program's own arguments follow --. Containers stay on this node; for the cluster, see help schedule.",
+    "IMAGE is a stored image, a .wasm file of ls, or HOST/NAME:TAG in a registry, built for wasm32-wasip1. To upload one: curl --oauth2-bearer TOKEN -T FILE http://NODE/images/NAME. The program's own arguments follow --. Containers stay on this node; for the cluster, see help schedule.",
     actions! {
         "list" [] "list containers", READ_ONLY, read_only(list);
         "run" [required("IMAGE", ArgumentKind::File), options_of!(All.specs())]

@@ -214,6 +214,9 @@ fn show(replies: &[(NodeNumber, Option<Vec<ReplicaLog>>)], report: &mut Report) 
     all.sort_by_key(|(_, it)| (it.id, Reverse((it.is_alive, it.total_bytes))));
     all.dedup_by_key(|it| it.1.id);
     let mut text = report.text("");
+    if all.iter().all(|it| it.1.text.is_empty()) {
+        text.line("no replica has printed anything");
+    }
     for (node, log) in all {
         let ReplicaLog { service, id, .. } = log;
         let state = if log.is_alive { "" } else { ", ended" };

@@ -32,7 +32,7 @@ pub(super) const COMMANDS: CommandTable = &[
     Group::Cluster,
     "cluster",
     "list, add, drain and remove nodes",
-    "To replace a dead node: cluster remove NODE, then cluster add, and type what it prints on the new machine, after storage format.",
+    "To replace a dead node, boot a machine with the same node=NUMBER, and run storage format there. If it does not join by itself, type there what cluster add prints here. Use remove only for a node without a successor, or whose disk was stolen.",
         actions! {
             "nodes" [] "list all nodes with their state, role and workloads", READ_ONLY, read_only(list_nodes);
         },

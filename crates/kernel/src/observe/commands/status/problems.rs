@@ -129,9 +129,8 @@ impl Problems {
             let mut text = format!("node {number} is down");
             // Only a leader can change the membership.
             if node.role.is_some() && database.has_leader() {
-                text += &format!(
-                    "; start it, or replace it: cluster remove {number}, then cluster add"
-                );
+                text +=
+                    &format!("; start it, or a new machine with node={number}; see help cluster");
             }
             self.add(Warning, text, next);
         }

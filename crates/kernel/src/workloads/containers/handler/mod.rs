@@ -35,7 +35,7 @@ const BUFFERED_BYTES_MIN: usize = 16 << 10;
 
 const FAILED: HttpError = HttpError {
     status: StatusCode::BAD_GATEWAY,
-    message: "the program failed; see containers logs",
+    message: "the program failed; see schedule logs or containers logs",
 };
 const TIMED_OUT: HttpError = HttpError {
     status: StatusCode::GATEWAY_TIMEOUT,
