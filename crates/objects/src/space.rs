@@ -435,8 +435,8 @@ impl SpaceMap {
         }
     }
 
-    /// Finds the first stripe of `shard`, from `chunk` on, that has chunks of `coverage` or `changed`. Returns the ranges
-    /// of these chunks, or none at the end of the address space.
+    /// Finds the first stripe of `shard`, from `chunk` on, that has chunks of `coverage` or `changed`. Returns the
+    /// ranges of these chunks, or none at the end of the address space.
     pub(crate) fn next_stripe(
         &self,
         coverage: Coverage,

@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
+use rayos_kernel::shell::catalog;
 use rayos_sim::programs;
 use rayos_tests::report;
 use rayos_tests::xtask_binary::{self, call};
@@ -28,6 +29,19 @@ fn exec_prints_exactly_what_the_commands_print() {
     let output = exec(&["echo one", "echo two; echo three"]);
     assert_exit_code(&output, 0);
     assert_eq!(output.stdout, "one\ntwo\nthree\n");
+}
+
+/// The simulator runs the examples of all other commands.
+#[test]
+fn the_tour_and_the_examples_that_need_hardware_work() {
+    let commands = ["dhcp", "display", "mem", "profile"].map(|it| catalog::find(it).unwrap());
+    let tour = Vec::from_iter((1..=10).map(|stop| format!("tour {stop}")));
+    let examples = commands.iter().flat_map(|it| it.examples).copied();
+    let output = exec(&Vec::from_iter(
+        tour.iter().map(String::as_str).chain(examples),
+    ));
+    assert_exit_code(&output, 0);
+    assert!(!output.stdout.contains("error:"), "{}", output.stdout);
 }
 
 #[test]

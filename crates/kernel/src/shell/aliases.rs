@@ -17,6 +17,7 @@ pub const LISTED: &[(&str, &str)] = &[
     ("cluster tokens", "raft tokens"),
     ("cluster tokens delete", "raft tokens delete"),
     ("containers status", "containers list"),
+    ("monitor metrics", "observe metrics"),
     ("net qos", "netio queues"),
     ("netio stats", "netio status"),
     ("network networks", "network list"),

@@ -71,7 +71,8 @@ fn sort_into_slots<'a>(
             .position(is_named)
             .filter(|_| !name.is_empty())
         else {
-            if word.starts_with("--") {
+            // A mode such as `---r--r--` is a value.
+            if name.starts_with("--") && !name[1..].contains("--") {
                 return Err(usage.error(format_args!("unknown option \"{}\"", excerpt(name))));
             }
             bare.push(word);
@@ -99,6 +100,8 @@ fn sort_into_slots<'a>(
                 ArgumentKind::Flag => bare
                     .next_if_eq(&&argument.option[2..])
                     .map(|_| argument.option),
+                // A stray word must not become an output file.
+                ArgumentKind::File if !argument.is_positional() => None,
                 _ => bare.next(),
             };
         }

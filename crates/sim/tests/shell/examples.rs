@@ -8,6 +8,9 @@ use rayos_sim::{DiskSettings, Settings, TextScreen, World, programs};
 /// The commands whose examples need other nodes.
 const NEED_CLUSTER: [&str; 3] = ["cluster", "diststore", "shard"];
 
+/// The examples of these commands run in QEMU.
+const NEED_HARDWARE: [&str; 4] = ["dhcp", "display", "mem", "profile"];
+
 /// Boots a cluster whose first node has a spare disk and the files that the examples name.
 fn boot(nodes: u64) -> World {
     let lan = Segment::new(0);
@@ -16,7 +19,8 @@ fn boot(nodes: u64) -> World {
         seed: node,
         command_line: format!("shell=framed debug=1 ip=off node={node} founders={nodes} {key}"),
         segments: vec![Segment::new(node), lan.clone()],
-        disks: vec![DiskSettings::ssd(64), DiskSettings::ssd(64)],
+        memory_bytes: 512 << 20,
+        disks: vec![DiskSettings::ssd(256), DiskSettings::ssd(64)],
         ..Settings::default()
     });
     let mut world = World::with_formatted_disks(settings.collect(), Duration::from_secs(3));
@@ -34,6 +38,9 @@ fn every_command_has_examples_that_work() {
     let mut failures = Vec::new();
     for command in commands() {
         assert!(!command.examples.is_empty(), "{}", command.name);
+        if NEED_HARDWARE.contains(&command.name) {
+            continue;
+        }
         let mut world = boot(if NEED_CLUSTER.contains(&command.name) {
             3
         } else {

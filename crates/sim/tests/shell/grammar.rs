@@ -17,7 +17,7 @@ const VERBS: &str = "abort accept accept-loss ack add anchor append apply attach
     skip snapshot split start stop store suspend transfer trust type undo undrain unlock verify watch write zero";
 /// The settings of the form `NOUN SETTING VALUE`, and views that have to ask a device or another node.
 const NOUNS: &str = "auto balance balloon canary class consistency console console-login degraded depth display dns earlier \
-    file keys latency level limit mode overcommit policy previous qos reserve sampling standing store-password syslog \
+    file keys latency level limit mode overcommit pcrs policy previous qos quote reserve sampling standing store-password syslog \
     tenant tokens vm webhook";
 const OPPOSITES: [(&str, &str); 3] = [("create", "delete"), ("add", "remove"), ("grant", "revoke")];
 

@@ -158,7 +158,7 @@ fn an_update_that_fails_brings_the_old_service_back() {
         ("image: sleep\n  mem_limit: 1K", "--memory"),
         (
             "image: sleep\n  readinessProbe:\n   test: tcp",
-            "within a minute",
+            "within a minute; see containers health",
         ),
     ] {
         node.apply(&site(keys), &format!("{why}; rolled back"));

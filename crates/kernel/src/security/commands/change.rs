@@ -51,9 +51,9 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
             "move a rule to another position", ADMINISTER, mutating(move_rule);
         "context create" [
             required("NAME", ArgumentKind::Text),
-            required("LEVEL", LEVEL),
-            required("UID", ID),
-            required("GID", ID),
+            required("LEVEL", LEVEL).named("--level"),
+            required("UID", ID).named("--uid"),
+            required("GID", ID).named("--gid"),
             any_number_of("CAPABILITY", CAPABILITY),
         ]
             "create a context that may hold the given capabilities",

@@ -183,10 +183,13 @@ fn explain(topic: &[&str], report: &mut Report) -> Result<(), Failure> {
             )),
         _ => lines.line(format_args!("{}: {}", command.name, command.summary)),
     };
-    let takes_names = selected
+    let mut placeholders = selected
         .iter()
-        .any(|it| it.1.arguments.iter().any(Argument::is_positional));
-    if !command.details.is_empty() && (is_whole || takes_names) {
+        .flat_map(|it| it.1.arguments)
+        .map(|it| it.name);
+    let explains_arguments =
+        placeholders.any(|it| !["", "NAME", "FILE"].contains(&it) && command.details.contains(it));
+    if !command.details.is_empty() && (is_whole || explains_arguments) {
         lines.line(command.details);
     }
     for example in command.examples {

@@ -28,7 +28,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
 const STOPS: &[(&str, &[(&str, &str)])] = &[
     ("this node", &[
         ("RayOS is a kernel that is a cluster node. Start here when you want to know whether all is well.", "status"),
-        ("Every answer can be filtered, or written as JSON.", "uptime | json"),
+        ("Every answer can be filtered, or written as JSON with --json.", "version | match version"),
     ]),
     ("workloads", &[
         ("Containers are WebAssembly programs. To start one: containers run FILE.wasm", "containers list"),

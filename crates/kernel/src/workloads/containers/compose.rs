@@ -383,7 +383,7 @@ services:
         );
         assert!(error("services:\n\ta:").starts_with("line 2: indent"));
         assert!(error("hello").starts_with("line 1: a colon"));
-        assert!(error("apps:\n  a:").starts_with("line 1: unknown key"));
+        assert!(error("apps:\n  a:").starts_with("line 1: unknown top-level key"));
         assert!(error("services:\n  a:\n    ports: [80]").contains("image is missing"));
         assert!(error("services:\n  a:\n    image: x\n    ports: [no]").contains("invalid --port"));
     }

@@ -8,6 +8,7 @@ use super::state::{
     DesiredEntry, MigrationResult, NodeNumber, Replica, ScheduleState, UNKNOWN_CONNECTIONS,
 };
 use super::{Scheduler, subsystem};
+use crate::cluster::kv::Database;
 use crate::subsystem::*;
 use crate::workloads::containers::command_task;
 use alloc::format;
@@ -157,6 +158,17 @@ fn node(call: &Call, index: usize, state: &ScheduleState) -> Result<NodeNumber, 
     }
 }
 
+/// Like `node`, but also accepts a member without a report: nodes report only once a service exists.
+fn member(call: &Call, cx: &mut KernelContext) -> Result<NodeNumber, Failure> {
+    let is_named = |it: &NodeNumber| call.number(0) == Some((*it).into());
+    let member = cx
+        .get::<Database>()
+        .member_roles()
+        .map(|it| it.0)
+        .find(is_named);
+    node(call, 0, refreshed_state(cx)).or_else(|error| member.ok_or(error))
+}
+
 fn move_replica(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (state, name) = (refreshed_state(cx), call.text(0).unwrap_or_default());
     let replica = replica(state, name)?;
@@ -178,7 +190,7 @@ fn move_replica(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
 }
 
 fn drain(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let node = node(call, 0, refreshed_state(kernel))?;
+    let node = member(call, kernel)?;
     let change = ConfigChange::by_caller(call, kernel);
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
@@ -268,7 +280,7 @@ pub async fn drain_this_node(cx: &mut TaskContext) -> Result<(), Failure> {
 }
 
 fn enable(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let node = node(call, 0, refreshed_state(cx))?;
+    let node = member(call, cx)?;
     let change = ConfigChange::by_caller(call, cx);
     command_task(async move |mut cx| {
         // An older kernel may have drained the node.

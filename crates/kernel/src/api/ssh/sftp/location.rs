@@ -109,10 +109,12 @@ impl SftpLocation {
             }
             (Self::Blocks(..), SftpAccess::Read) => ("storage", "read"),
             (Self::Blocks(..), SftpAccess::Write) => ("storage", "write"),
-            (Self::Key(..), SftpAccess::List) => ("storage", "list"),
-            (Self::Key(..), SftpAccess::Read) => ("storage", "get"),
-            (Self::Key(..), SftpAccess::Write | SftpAccess::MakeDirectory) => ("storage", "put"),
-            (Self::Key(..), SftpAccess::Remove) => ("storage", "remove"),
+            (Self::Key(..), SftpAccess::List) => ("storage", "keys list"),
+            (Self::Key(..), SftpAccess::Read) => ("storage", "keys get"),
+            (Self::Key(..), SftpAccess::Write | SftpAccess::MakeDirectory) => {
+                ("storage", "keys put")
+            }
+            (Self::Key(..), SftpAccess::Remove) => ("storage", "keys delete"),
             (Self::Root | Self::Volumes, SftpAccess::Read | SftpAccess::Write) => {
                 return Err(FatError::IsADirectory.into());
             }
