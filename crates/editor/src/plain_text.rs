@@ -3,6 +3,7 @@
 //! Escape sequences (ECMA-48), control characters and invalid UTF-8 are dropped, so that a program cannot move the
 //! cursor and impersonate the shell. A newline ends any sequence, so an unfinished one hides at most one line.
 
+use alloc::borrow::ToOwned;
 use alloc::string::String;
 use alloc::vec::Vec;
 

@@ -81,7 +81,11 @@ fn type_line(world: &mut World, columns: usize, line: &str) -> String {
 
 #[test]
 fn help_and_the_tour_fit_narrow_and_wide_terminals() {
-    let mut world = World::with_command_line("");
+    let mut world = World::single(Settings {
+        command_line: String::new(),
+        segments: vec![Segment::new(0)],
+        ..Settings::default()
+    });
     for columns in [60, 80, 200] {
         let help = type_line(&mut world, columns, "help");
         assert!((10..=24).contains(&help.lines().count()), "{help}");
