@@ -187,10 +187,9 @@ fn a_burst_that_overflows_the_rings_stalls_no_flow() -> Result<()> {
         // The overload is intentional, so most datagrams are dropped.
         let _ = sender.send_to(&[0; 200], ("10.0.0.2", port));
     }
-    (5000..5000 + FLOWS).try_for_each(|port| {
-        site.wait_for_flow(port)?;
-        site.expect_flow(port)
-    })
+    // Datagrams may be dropped until the burst has left the queues of all cores, not only that of one flow.
+    (5000..5000 + FLOWS).try_for_each(|port| site.wait_for_flow(port))?;
+    site.expect_flows()
 }
 
 #[test]
