@@ -94,9 +94,7 @@ impl Kernel {
             (session, attachment)
         });
         let sessions = sessions.collect();
-        let mut cx = KernelContext::new(Box::new(machine), REGISTRY, || {
-            catalog::commands().collect()
-        });
+        let mut cx = KernelContext::new(Box::new(machine), REGISTRY, catalog::CATALOG);
         cx.tick.phases = PHASES.map(|(name, budget)| PhaseView {
             name,
             budget,

@@ -145,7 +145,7 @@ fn the_page_is_served_and_a_report_is_the_same_as_in_the_shell() {
     }
     server.watch(3).unwrap();
     for (command, path) in [
-        ("help", ""),
+        ("help all", ""),
         ("version", "/version"),
         ("net routes", "/net/routes"),
         ("dhcp leases", "/dhcp/leases"),

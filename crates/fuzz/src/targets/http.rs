@@ -5,6 +5,7 @@ use rayos_base::span::TraceContext;
 use rayos_editor::parse::{ParsedLine, TokenBuffer};
 use rayos_http::{ChunkedDecoder, Url, client, find_head_end, parse_head, websocket};
 use rayos_kernel::api::line;
+use rayos_kernel::shell::catalog::CATALOG;
 use rayos_kernel::workloads::containers::handler::cgi;
 use rayos_objects::s3;
 use rayos_proxy::gateway::message::{MeshRequest, MeshResponse};
@@ -34,7 +35,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
 fn request(input: &[u8]) -> Option<()> {
     let (bytes, body) = input.split_at(find_head_end(input, 0).ok()??);
     let head = parse_head(bytes).ok()?;
-    if let Ok(line) = line::build(head.path.trim_start_matches('/'), head.query, body)
+    let action = (CATALOG.find_action)(&["containers", "logs"]);
+    let query = head.query.map(|text| line::ApiQuery { text, action });
+    if let Ok(line) = line::build(head.path.trim_start_matches('/'), query, body)
         && let Ok(parsed) = ParsedLine::parse(&line, &mut TokenBuffer::default())
     {
         // No request can smuggle in a second command or a filter.

@@ -2,6 +2,7 @@
 //!
 //! Each word is quoted as a whole, so that no character in it can start another word, a filter or a command.
 
+use crate::subsystem::Action;
 use alloc::format;
 use rayos_base::fixed::Text;
 use rayos_base::limits::LINE_MAX;
@@ -26,16 +27,28 @@ impl ApiLineError {
             Self::NotText => "the arguments are not UTF-8 text",
             Self::ControlCharacter => "an argument contains a control character",
             Self::TooLong => "the command is too long",
-            Self::Query => "a query parameter must be arg=WORD or OPTION=VALUE",
+            Self::Query => {
+                "a query parameter must be arg=WORD, or an option of the command with its value; a flag takes true or false"
+            }
         }
     }
 }
 
 pub type ApiCommandLine = Text<LINE_MAX>;
 
+pub struct ApiQuery<'a> {
+    pub text: &'a str,
+    /// The action that the path names. Only its options are accepted, or `?_=1` would become data.
+    pub action: Option<&'a Action>,
+}
+
 /// Builds the command from a path such as `net/ping/10.0.2.2`; each line of the body adds an argument, and so
 /// does the query.
-pub fn build(path: &str, query: Option<&str>, body: &[u8]) -> Result<ApiCommandLine, ApiLineError> {
+pub fn build(
+    path: &str,
+    query: Option<ApiQuery<'_>>,
+    body: &[u8],
+) -> Result<ApiCommandLine, ApiLineError> {
     let mut line = ApiCommandLine::new();
     let path = path.strip_suffix('/').unwrap_or(path);
     for part in path.split('/') {
@@ -46,13 +59,17 @@ pub fn build(path: &str, query: Option<&str>, body: &[u8]) -> Result<ApiCommandL
         add_word(&mut line, word)?;
     }
     if let Some(query) = query {
-        add_query(&mut line, &query.replace('+', " "))?;
+        add_query(&mut line, &query.text.replace('+', " "), query.action)?;
     }
     Ok(line)
 }
 
 /// Clients send parameters in any order, so options go after the arguments, but before `--`, which ends the options.
-fn add_query(line: &mut ApiCommandLine, query: &str) -> Result<(), ApiLineError> {
+fn add_query(
+    line: &mut ApiCommandLine,
+    query: &str,
+    action: Option<&Action>,
+) -> Result<(), ApiLineError> {
     let pairs = query.split_terminator('&').map(|it| it.split_once('='));
     let arguments = pairs
         .clone()
@@ -63,15 +80,16 @@ fn add_query(line: &mut ApiCommandLine, query: &str) -> Result<(), ApiLineError>
         add_encoded_word(line, word)?;
     }
     for pair in pairs {
-        match pair {
-            None | Some(("", _)) => return Err(ApiLineError::Query),
-            Some((ARGUMENT_PARAMETER, _) | (_, "false")) => {}
-            Some((name, value)) => {
-                add_encoded_word(line, &format!("--{name}"))?;
-                if value != "true" {
-                    add_encoded_word(line, value)?;
-                }
+        let (name, value) = pair.ok_or(ApiLineError::Query)?;
+        let option = format!("--{name}");
+        match (action.and_then(|it| it.option_takes_value(&option)), value) {
+            _ if name == ARGUMENT_PARAMETER => {}
+            (Some(false), "false") => {}
+            (Some(false), "true") => add_word(line, &option)?,
+            (Some(true), _) => {
+                add_word(line, &option).and_then(|()| add_encoded_word(line, value))?
             }
+            _ => return Err(ApiLineError::Query),
         }
     }
     words.try_for_each(|word| add_encoded_word(line, word))
@@ -138,10 +156,24 @@ fn is_plain(word: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::subsystem::{ArgumentKind, READ_ONLY, flag, optional, read_only, sole_action};
     use ApiLineError::{ControlCharacter, Escape, NotText, Query, TooLong};
 
     fn line(target: &str, body: &str) -> Result<std::string::String, ApiLineError> {
         let (path, query) = target.split_once('?').unzip();
+        const ACTION: Action = sole_action(
+            &[
+                flag("--force"),
+                flag("--all"),
+                optional("N", ArgumentKind::Text).named("--n"),
+            ],
+            READ_ONLY,
+            read_only(|_, _, _| Ok(())),
+        );
+        let query = query.map(|text| ApiQuery {
+            text,
+            action: Some(&ACTION),
+        });
         build(path.unwrap_or(target), query, body.as_bytes()).map(|line| line.trim_end().into())
     }
 
@@ -177,16 +209,16 @@ mod tests {
                 "b",
                 "a b 'c d' + '' false",
             ),
-            ("a?size=1G&arg=b&env=X=1", "", "a b '--size' 1G '--env' X=1"),
+            ("a?n=false&arg=b&n=X=1", "", "a b '--n' false '--n' X=1"),
             ("a?force=true&all=false", "", "a '--force'"),
             ("a?arg=b&arg=--&arg=c&n=1", "", "a b '--n' 1 '--' c"),
-            ("a?%3Breboot=|b", "", "a '--;reboot' '|b'"),
+            ("a?n=|b", "", "a '--n' '|b'"),
         ] {
             assert_eq!(line(target, body), Ok(expected.into()));
         }
         assert_eq!(line("a?force", ""), Err(Query));
-        assert_eq!(line("a?=b", ""), Err(Query));
-        assert_eq!(line("a?b%0a=c", ""), Err(ControlCharacter));
+        assert_eq!(line("a?_=1", ""), Err(Query));
+        assert_eq!(line("a?n=%0a", ""), Err(ControlCharacter));
     }
 
     #[test]

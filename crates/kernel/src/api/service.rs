@@ -3,7 +3,7 @@
 //! Limits: `API_WORKERS_MAX` commands at a time; more requests wait for a worker.
 
 use super::credentials::{ApiAccess, ApiAuthError, Credentials};
-use super::line::{self, ApiCommandLine};
+use super::line::{self, ApiCommandLine, ApiQuery};
 use super::live::LiveViews;
 use super::openapi;
 use super::origin::{self, OriginError};
@@ -14,7 +14,7 @@ use super::worker::{ApiWorker, WorkerOutcome};
 use crate::api::limits::{API_DENIALS_MAX, API_WORKERS_MAX};
 use crate::certificates::Certificates;
 use crate::config::HostNames;
-use crate::subsystem::{self, CatalogFn, OCTET_STREAM};
+use crate::subsystem::{self, CommandCatalog, OCTET_STREAM};
 use crate::workloads::containers::{MANIFEST_MEDIA_TYPE, SECRET_BYTES_MAX};
 use alloc::boxed::Box;
 use alloc::format;
@@ -96,7 +96,7 @@ pub struct Api {
     retry_at: Option<Instant>,
     /// Routes registered by subsystems.
     pages: Vec<&'static subsystem::CommandRoute>,
-    pub(super) catalog: Option<CatalogFn>,
+    pub(super) catalog: Option<CommandCatalog>,
     pub(super) workers: Vec<ApiWorker>,
     pub live: LiveViews,
     pub(super) terminals: WebTerminals,
@@ -305,22 +305,26 @@ impl Api {
 
     fn command(&mut self, now: Instant, path: &str, request: &HttpRequest<'_>) -> ApiResult {
         let caller = self.caller_of(now, request)?;
-        // The response would repeat a misplaced token. No command that only reads has the option `--token`.
-        let mut parameters = request.head.query.unwrap_or_default().split('&');
-        if !caller.may_change && parameters.any(|it| it.starts_with("token=")) {
-            return Err(reject(StatusCode::BAD_REQUEST, TOKEN_MISSING));
-        }
         // The body of a GET is ignored (RFC 9110, 9.3.1).
         let body = if caller.may_change { request.body } else { &[] };
-        let line = line::build(path, request.head.query, body)?;
+        let line = line::build(path, self.query(path, request), body)?;
         Ok(self.start_command(now, &line, caller, JSON_CONTENT_TYPE))
+    }
+
+    fn query<'a>(&self, path: &str, request: &'a HttpRequest<'_>) -> Option<ApiQuery<'a>> {
+        Some(ApiQuery {
+            text: request.head.query?,
+            action: self
+                .catalog
+                .and_then(|it| (it.find_action)(&Vec::from_iter(path.split('/')))),
+        })
     }
 
     fn serve_openapi(&mut self, now: Instant, request: &HttpRequest<'_>) -> ApiResult {
         self.caller_of(now, request)?;
         let free = self.workers.iter().position(ApiWorker::is_free);
         let index = free.ok_or(HttpAction::Wait)?;
-        let commands = self.catalog.map_or_else(Vec::new, |catalog| catalog());
+        let commands = self.catalog.map_or_else(Vec::new, |it| (it.commands)());
         self.workers[index].start_document(now, Box::new(openapi::document(commands)));
         Ok(HttpAction::Job(index))
     }
@@ -453,7 +457,7 @@ impl Api {
         let Some(index) = free.filter(|_| uploads + 1 < self.workers.len()) else {
             return Err(HttpAction::Wait);
         };
-        let line = line::build(&path, request.head.query, &[])?;
+        let line = line::build(&path, self.query(&path, request), &[])?;
         // Do not buffer an unauthorised upload. The command still runs, so that the gate denies and records the
         // attempt.
         let is_buffered =

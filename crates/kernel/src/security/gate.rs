@@ -11,7 +11,7 @@ use rayos_base::capability::{
 };
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
-use rayos_policy::{Decision, DecisionReason, Effect, Name, Object, Verb};
+use rayos_policy::{Decision, DecisionReason, Effect, Name, Object, ObjectPattern, Verb};
 
 /// A command to authorise.
 pub struct GateRequest<'a> {
@@ -94,6 +94,31 @@ impl Security {
         result.map(drop)
     }
 
+    /// A renamed command keeps the strictest decision of its former names, unless an earlier rule denies its present
+    /// name or names it exactly. Otherwise an old `allow diststore.keys*` would extend to `diststore keys create`.
+    fn check_policy(&self, request: &GateRequest<'_>) -> Decision {
+        let check = |name: &Name| {
+            self.policy
+                .check(request.subject, request.verb(), &Object::command(name))
+        };
+        let precedence = |it: &Decision| match it.reason {
+            DecisionReason::Rule(index) => index + 1,
+            DecisionReason::Default => usize::MAX,
+            _ => 0,
+        };
+        let present = check(request.name);
+        let pattern = present
+            .rule
+            .map(|index| &self.policy.rules()[index].rule.object);
+        let is_binding = !present.is_allowed()
+            || matches!(pattern, Some(ObjectPattern::Of(_, it)) if !it.is_prefix);
+        let former = request.former_names.iter().map(check);
+        let strictest = former.min_by_key(|it| (it.is_allowed(), precedence(it)));
+        strictest
+            .filter(|it| !is_binding || precedence(it) <= precedence(&present))
+            .unwrap_or(present)
+    }
+
     fn decide(
         &mut self,
         now: Instant,
@@ -101,17 +126,7 @@ impl Security {
         request: &GateRequest<'_>,
     ) -> Result<Effect, GateDenial> {
         let (subject, verb) = (request.subject, request.verb());
-        let check = |name: &Name| self.policy.check(subject, verb, &Object::command(name));
-        // A label of any name binds. Otherwise the first rule that matches any name decides.
-        let precedence = |it: &Decision| match it.reason {
-            DecisionReason::Rule(index) => index + 1,
-            DecisionReason::Default => usize::MAX,
-            _ => 0,
-        };
-        let former = request.former_names.iter().map(check);
-        let decision = former.fold(check(request.name), |one, other| {
-            core::cmp::min_by_key(one, other, precedence)
-        });
+        let decision = self.check_policy(request);
         self.policy.record_decision(&decision);
         if !decision.is_allowed() {
             return Err(GateDenial::Policy {

@@ -30,7 +30,8 @@ pub const LISTED: &[(&str, &str)] = &[
 pub const HABITS: &[(&str, &str)] = &[
     ("?", "help"),
     ("alerts", "monitor alerts"),
-    ("alerts", "monitor"),
+    ("alerts ack", "monitor ack"),
+    ("alerts silence", "monitor silence"),
     ("cluster init", "raft create"),
     ("cluster list", "cluster nodes"),
     ("cluster members", "cluster nodes"),
@@ -49,6 +50,7 @@ pub const HABITS: &[(&str, &str)] = &[
     ("ping", "net ping"),
     ("pods", "containers pods"),
     ("schedule ps", "schedule containers"),
+    ("schedule update", "schedule set"),
     ("secrets", "containers secrets"),
     ("services", "schedule"),
     ("storage list", "storage volumes"),
@@ -71,6 +73,9 @@ const SYNONYMS: [&[&str]; 3] = [
     &["create", "add"],
 ];
 
+/// `node drain` passes through two aliases.
+const DEPTH_MAX: usize = 2;
+
 /// An action that a command line may mean.
 #[derive(Clone, Copy)]
 pub(super) struct Candidate {
@@ -85,7 +90,7 @@ pub(super) struct Candidate {
 /// Returns the actions whose names match most of `words`, the best one first.
 pub(super) fn candidates(words: &[&str]) -> Vec<Candidate> {
     let mut all = Vec::new();
-    collect(words, true, 2, &mut all);
+    collect(words, true, DEPTH_MAX, &mut all);
     let fewest = all.iter().map(|it| it.argument_count).min();
     all.retain(|it| Some(it.argument_count) == fewest);
     all.sort_by_key(|it| !it.is_exact);
@@ -109,10 +114,11 @@ fn collect(words: &[&str], is_exact: bool, depth: usize, all: &mut Vec<Candidate
             }));
         }
     }
+    let renamed = if depth == DEPTH_MAX { RENAMED } else { &[] };
     let Some(depth) = depth.checked_sub(1) else {
         return;
     };
-    for (table, takes_synonyms) in [(RENAMED, false), (LISTED, true), (HABITS, true)] {
+    for (table, takes_synonyms) in [(renamed, false), (LISTED, true), (HABITS, true)] {
         for (alias, target) in table {
             let (head, tail) = alias.split_once(' ').unwrap_or((alias, ""));
             if (head == *noun || is_same_noun(head, noun) && catalog::find(noun).is_none())
@@ -152,14 +158,17 @@ pub(super) fn expand_noun<'a>(words: &[&'a str]) -> Vec<&'a str> {
 /// Returns the words after `name`, and whether it was typed literally.
 fn strip_name<'w, 't>(name: &str, mut words: &'w [&'t str]) -> Option<(&'w [&'t str], bool)> {
     let mut is_literal = true;
-    for own in name.split_ascii_whitespace() {
+    let mut own_words = name.split_ascii_whitespace().peekable();
+    while let Some(own) = own_words.next() {
         let word = *words.split_off_first()?;
         let is_synonym = || {
             SYNONYMS
                 .iter()
                 .any(|it| it.contains(&own) && it.contains(&word))
         };
-        if !is_same_noun(own, word) && !is_synonym() {
+        // The last word may be a verb, whose plural reads like a list: `config rollbacks` must change nothing.
+        let is_plural_verb = own_words.peek().is_none() && word.len() > own.len();
+        if (!is_same_noun(own, word) || is_plural_verb) && !is_synonym() {
             return None;
         }
         is_literal &= own == word;

@@ -1,4 +1,4 @@
-//! Matches the words of a command line to the arguments that an action declares.
+//! Matches the words of a command line to an action's arguments.
 //!
 //! This happens before authorisation, so that a role's check and the handler see the same values.
 
@@ -28,24 +28,65 @@ pub(super) fn bind<'a>(usage: &UsageLine, words: &[&'a str]) -> Result<Vec<Cow<'
     let action = usage.action;
     let slots = match action.has_named_arguments() {
         true => sort_into_slots(usage, words)?,
-        false => words.iter().copied().map(Some).collect(),
+        false => names_first(usage, words).into_iter().map(Some).collect(),
+    };
+    let first_missing = || {
+        let mut all = action.arguments.iter().enumerate();
+        all.find(|(index, it)| it.is_required && !matches!(slots.get(*index), Some(Some(_))))
+            .map(|it| it.1)
     };
     for (index, word) in slots.iter().enumerate() {
         match (word, argument_at(action, index)) {
-            (Some(word), Some(argument)) => check_kind(argument, word)?,
+            (Some(word), Some(argument)) => check_kind(argument, word).map_err(|failure| {
+                // The word may have been meant for an option that is missing.
+                match first_missing().filter(|it| !it.is_positional() && !argument.is_positional())
+                {
+                    Some(_) => usage.error(format_args!("{}", failure.text)),
+                    None => failure,
+                }
+            })?,
             (Some(word), None) => {
                 return Err(usage.error(format_args!("unexpected argument \"{}\"", excerpt(word))));
             }
             (None, _) => {}
         }
     }
-    for (index, argument) in action.arguments.iter().enumerate() {
-        if argument.is_required && !matches!(slots.get(index), Some(Some(_))) {
-            return Err(usage.error(format_args!("missing {argument}")));
-        }
+    if let Some(argument) = first_missing() {
+        return Err(usage.error(format_args!("missing {argument}")));
     }
     let words = Vec::from_iter(slots.into_iter().map(Option::unwrap_or_default));
     Ok(respell_options(action, &words))
+}
+
+/// Moves the required arguments in front of the options that the handler parses.
+fn names_first<'a>(usage: &UsageLine, words: &[&'a str]) -> Vec<&'a str> {
+    let (table, mut words) = (usage.action.option_table(), words.to_vec());
+    // These follow Docker, for which the order matters.
+    if matches!(
+        (usage.command.name, usage.action.name),
+        ("containers", "run" | "create")
+    ) {
+        return words;
+    }
+    for index in 0..usage
+        .action
+        .arguments
+        .iter()
+        .filter(|it| it.is_required)
+        .count()
+    {
+        let mut at = index;
+        while let Some((name, attached)) = words.get(at).map(|it| split_value(it))
+            && let Some(option) = table.iter().find(|it| it.long_name() == name)
+        {
+            at += 1 + usize::from(option.value_name().is_some() && attached.is_none());
+        }
+        match words.get_mut(index..=at) {
+            Some(options_and_name) => options_and_name.rotate_right(1),
+            None => words.truncate(index),
+        }
+    }
+    words
 }
 
 /// Returns the argument at `index`, or else the last one if that may be repeated.

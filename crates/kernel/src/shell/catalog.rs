@@ -2,9 +2,14 @@
 
 use super::commands;
 use crate::registry::REGISTRY;
-use crate::subsystem::Command;
+use crate::subsystem::{Command, CommandCatalog};
 use alloc::vec::Vec;
 use spin::Once;
+
+pub const CATALOG: CommandCatalog = CommandCatalog {
+    commands: || commands().collect(),
+    find_action: |words| Some(super::invocation::candidates(words).first()?.action),
+};
 
 /// All commands, by group, in the order that `help` lists them.
 pub fn commands() -> impl Iterator<Item = &'static Command> + Clone {

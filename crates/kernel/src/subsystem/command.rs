@@ -271,6 +271,20 @@ impl Action {
         }
     }
 
+    /// Whether an option takes a value; `None` if the action has no such option.
+    pub fn option_takes_value(&self, option: &str) -> Option<bool> {
+        match self.arguments.iter().find(|it| it.option == option) {
+            Some(argument) => Some(!matches!(argument.kind, ArgumentKind::Flag)),
+            None => Some(
+                self.option_table()
+                    .iter()
+                    .find(|it| it.long_name() == option)?
+                    .value_name()
+                    .is_some(),
+            ),
+        }
+    }
+
     /// Displays the arguments that `is_shown` selects, each after a space, and options last.
     pub fn syntax(&self, is_shown: fn(&Argument) -> bool) -> impl fmt::Display {
         fmt::from_fn(move |f| {

@@ -52,8 +52,13 @@ const POWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many times to try seeding the RNG after device start-up. Each try measures jitter for a few ms.
 const SEED_ATTEMPTS: u32 = 100;
 
-/// Lists all commands. The shell, which is on a higher layer, merges their tables on the first call.
-pub type CatalogFn = fn() -> Vec<&'static super::Command>;
+/// The table of commands. It belongs to the shell, which is on a higher layer.
+#[derive(Clone, Copy)]
+pub struct CommandCatalog {
+    pub commands: fn() -> Vec<&'static super::Command>,
+    /// Finds the action that a line begins with.
+    pub find_action: fn(&[&str]) -> Option<&'static super::Action>,
+}
 
 pub struct KernelContext {
     pub machine: Box<dyn Machine>,
@@ -77,7 +82,7 @@ pub struct KernelContext {
     pub polls_at: Option<Instant>,
     /// Remote sessions waiting to be started.
     pub logins: Vec<Login>,
-    pub catalog: CatalogFn,
+    pub catalog: CommandCatalog,
     pub(super) background: Vec<(Task, Sender<Result<(), Failure>>)>,
     pub(super) collection_stats: Cell<CollectionStats>,
     registry: &'static [SubsystemEntry],
@@ -102,7 +107,7 @@ impl KernelContext {
     pub fn new(
         mut machine: Box<dyn Machine>,
         registry: &'static [SubsystemEntry],
-        catalog: CatalogFn,
+        catalog: CommandCatalog,
     ) -> Box<Self> {
         let mut cx = Box::new(Self {
             rng: wait_for_entropy(&mut *machine),

@@ -25,7 +25,7 @@ pub use configure::{
     CONFIGURE_TIMEOUT, ChangeError, ConfigChange, ConfigDisk, ConfigState, Controller, configure,
 };
 pub(crate) use configure::{CommitRequest, Unconfirmed};
-pub use context::{CatalogFn, KernelContext};
+pub use context::{CommandCatalog, KernelContext};
 pub use jobs::{JobSiteStats, Jobs};
 pub use login::{Login, Pipe, SharedPipe};
 pub use machine::Machine;

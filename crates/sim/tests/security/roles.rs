@@ -40,6 +40,8 @@ const LINES: &[(&str, &str)] = &[
     ("vm create a --kernel apps/a", "operator"),
     ("vm create a --kernel apps/a --initrd=tls/key.pem", ""),
     ("services vm a --kernel tls/key.pem", ""),
+    ("vm create --kernel tls/key.pem a", ""),
+    ("schedule set web --secret db", "operator"),
     ("cluster remove 3", ""),
     ("kv get web/a", "operator, limited, reader"),
     ("kv set web/a 1", "operator, limited"),

@@ -203,6 +203,8 @@ fn habits_and_former_spellings_work() {
         ("log warn", "log show: warn"),
         ("logs web --tail=5", "schedule logs: web|--tail|5"),
         ("mesh route add a --to b", "mesh routes add: a|--to|b"),
+        ("logs --tail 5 web", "schedule logs: web|--tail|5"),
+        ("volumes remove a", "storage delete: a"),
         ("echo a --help", "echo: a|--help"),
     ] {
         assert_eq!(meaning(line), expected, "{line}");
@@ -222,7 +224,12 @@ fn mistakes_are_explained_and_never_guessed_into_a_deletion() {
         ),
         ("storage create a --big", "unknown option \"--big\""),
         ("reboot --force=no", "--force takes no value"),
-        ("service update web", "did you mean \"schedule run\"?"),
+        ("config rollbacks", "did you mean \"rollback\"?"),
+        ("cluster drains 1", "did you mean \"drain\"?"),
+        ("alerts rm service-down", "unexpected argument"),
+        ("volume create a 1G", "--size SIZE"),
+        ("vm create --memory 1G", "missing NAME"),
+        ("service create web", "did you mean \"schedule run\"?"),
         ("backup target", "expected one of add, remove"),
     ] {
         assert_contains(&meaning(line), expected);
@@ -234,11 +241,22 @@ fn a_policy_binds_under_every_name_of_a_command() {
     for restriction in [
         "rule add at 1 deny operator * command:mem.forget",
         "rule add at 1 deny operator * command:mem.leaks.reset",
+        "rule add at 1 deny operator * command:mem*; security rule add at 1 allow operator * command:mem.leaks*",
     ] {
         let mut world = World::with_command_line("shell=framed");
         world.exec_ok(0, &format!("security {restriction}"));
         for line in ["mem forget", "mem leaks reset", "mem leak reset"] {
             assert_contains(&world.exec(0, line).text, "permission denied");
         }
+        world.exec_ok(
+            0,
+            "security rule add at 1 allow operator * command:mem.leaks.reset",
+        );
+        assert!(
+            !world
+                .exec(0, "mem forget")
+                .text
+                .contains("permission denied")
+        );
     }
 }

@@ -63,7 +63,7 @@ function serviceActions({ service: name, replicas: wanted }) {
         make("input", { name: "count", type: "number", min: 1, value: wanted || 1, required: true })),
       submit: (form) => change(`schedule scale ${name} ${form.count}`),
     }),
-    confirmButton("Roll back", `schedule rollback ${name}`, name, "The version before the last update replaces all replicas."),
+    confirmButton("Roll back", `schedule rollback ${name}`, name, "The version that ran before this one replaces all replicas. After a rollback, that is the newer one."),
     wanted > 0 && confirmButton("Stop", `schedule scale ${name} 0`, name, "All replicas stop. The service keeps its settings."),
     confirmButton("Delete", `schedule delete ${name}`, name, "All replicas stop, and the service's settings are deleted."),
   ];

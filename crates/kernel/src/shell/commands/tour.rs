@@ -37,9 +37,9 @@ const STOPS: &[(&str, &[(&str, &str)])] = &[
         ("Zones give many of them the same rules.", "scalability zones"),
     ]),
     ("the cluster", &[
-        ("Nodes agree on their data with Raft. To boot three: cargo xtask cluster", "raft nodes"),
+        ("Nodes agree on their data with Raft. To boot three: cargo xtask cluster", "cluster nodes"),
         ("Redis clients and kv use that data; transactions change several keys at once.", "dtxn list"),
-        ("Nodes that do not trust each other keep a ledger with PBFT.", "bft status | limit 4"),
+        ("Nodes that do not trust each other keep a ledger with PBFT.", "help bft append"),
     ]),
     ("storage", &[
         ("After storage format, a disk holds files, logs and volumes.", "storage status | match disk0"),
@@ -49,7 +49,7 @@ const STOPS: &[(&str, &[(&str, &str)])] = &[
     ("the network", &[
         ("The node gets its address by DHCP.", "dhcp leases"),
         ("It has its own TCP/IP stack.", "net ping 127.0.0.1 --count 1 | match loss"),
-        ("A firewall filters what comes in and goes out.", "firewall list"),
+        ("The firewall can tell what it would do with a packet.", "firewall test in tcp from 192.0.2.1 to 10.0.2.15 port 23"),
     ]),
     ("traffic to workloads", &[
         ("The mesh brings HTTP requests from port 8000 of any node to a service.", "mesh services"),
@@ -61,25 +61,25 @@ const STOPS: &[(&str, &[(&str, &str)])] = &[
         ("The boot is measured into a TPM, if there is one.", "tpm status | match registers"),
         ("A policy and capabilities decide who may do what.", "security policies | limit 3"),
         ("Visitors from the network hold no capability by default.", "cap list | match visitor"),
-        ("Commands go into a hash-chained audit trail.", "audit verify | limit 2"),
+        ("Commands go into a hash-chained audit trail.", "audit verify | match result"),
         ("Attacks are detected, and can be answered.", "threat events | limit 2"),
     ]),
     ("monitoring", &[
         ("The dashboard and Prometheus get their data over HTTP.", "observe dashboard"),
-        ("Rules turn measurements into alerts.", "monitor alerts"),
-        ("Requests are traced across nodes.", "trace status | limit 2"),
+        ("Rules turn measurements into alerts.", "monitor rules | match disk-slow"),
+        ("Requests are traced across nodes.", "trace status | match spans"),
         ("The kernel can profile itself: profile start", "profile status | match state"),
     ]),
     ("foresight", &[
         ("The node forecasts its use of resources.", "predict resources | limit 2"),
-        ("It warns of failures that it expects.", "health predict"),
-        ("It acts on such warnings only if you let it: recover auto safe", "recover history"),
+        ("It warns of failures that it expects.", "health status | limit 3"),
+        ("It acts on such warnings only if you let it: recover auto safe", "recover strategies | limit 1"),
     ]),
     ("the machine", &[
         ("Drivers serve devices to workloads, within quotas.", "device list | match virtio-net"),
         ("The heap grows and shrinks with its use.", "mem status | match free"),
-        ("Cold pages of workloads can be compressed.", "compress status | limit 1"),
-        ("Real-time tasks reserve a share of a core.", "rt tasks"),
+        ("Cold pages of workloads can be compressed.", "compress status | match level"),
+        ("Real-time tasks reserve a share of a core.", "rt status | match reserve"),
         ("Fast paths trade processor time for speed.", "optimize status | match yes"),
     ]),
 ];

@@ -40,7 +40,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     actions! {
         "secrets" [] "list secrets, without their values", AUDIT, read_only(list);
         "secrets create" [NAME, required("FILE", ArgumentKind::File)]
-            "store the contents of a file as a secret", ADMINISTER_FROM_FILE, mutating(create);
+            "store a file as a secret; put FILE TEXT writes one", ADMINISTER_FROM_FILE, mutating(create);
         "secrets receive" [NAME] "store the standard input or an HTTP upload as a secret", ADMINISTER, mutating(create);
         "secrets delete" [NAME] "delete a secret that no container uses", ADMINISTER, mutating(remove);
     },

@@ -1,7 +1,7 @@
 //! `schedule run`, `scale` and other commands that set the desired state.
 
 use super::commands::{NO_SERVICE, SERVICE};
-use super::resource::{SchedulerResource, ServiceResource};
+use super::resource::{SchedulerResource, ServiceResource, placement_keys};
 use super::state::{
     DESIRED_STATE, Placement, PlacementStrategy, Requirements, Resources, ScheduleState, Service,
     ServiceTemplate,
@@ -26,19 +26,30 @@ use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
 use rayos_config::Configuration;
 
-pub(super) const RUN_OPTIONS: Argument = options_of!(OPTIONS, ContainerOptions::All.specs());
+pub(super) const RUN_OPTIONS: Argument = options_of!(run_options());
+
+/// The options of a service of containers.
+pub(super) fn run_options() -> Vec<OptionSpec<()>> {
+    const LOCAL: [&str; 5] = ["--port", "--pod", "--network", "--restart", "--project"];
+    let all = ContainerOptions::All.specs().into_iter();
+    let shared = all.filter(|it| !LOCAL.contains(&it.name));
+    placement_keys()
+        .into_iter()
+        .chain(shared.map(OptionSpec::erased))
+        .collect()
+}
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",
     actions! {
         "run" [required("IMAGE", ArgumentKind::File), RUN_OPTIONS]
-            "create a service, or update it one replica at a time", ADMINISTER_FROM_FILE, mutating(run);
+            "create a service, or replace its image and all its options", ADMINISTER_FROM_FILE, mutating(run);
         "vm" [required("NAME", ArgumentKind::Text), options_of!(OPTIONS, vm::settings::OPTIONS)]
             "create or update a service of virtual machines", ADMINISTER_FROM_FILE, mutating(run);
         "apply" [required("FILE", ArgumentKind::File)]
             "create or update the services of a Compose file", ADMINISTER_FROM_FILE, mutating(apply);
         "scale" [SERVICE, required("REPLICAS", ArgumentKind::Number { min: 0, max: REPLICAS_MAX as u64 })]
-            "change the number of replicas", ADMINISTER, mutating(scale);
+            "change the number of replicas; 0 stops the service", ADMINISTER, mutating(scale);
         "rollback" [SERVICE] "go back to the version before the last update", ADMINISTER, mutating(rollback);
         "delete" [SERVICE] "delete a service and stop its replicas", ADMINISTER, mutating(remove);
         "policy" [required("STRATEGY", ArgumentKind::Keyword(&PlacementStrategy::NAMES)), optional("PERCENT", ArgumentKind::Number { min: 100, max: 1000 }).named("--cpu-limit")]
@@ -170,7 +181,7 @@ pub(crate) async fn apply_text(
     deploy(cx, subject, change, services.collect::<Result<_, _>>()?).await
 }
 
-async fn deploy(
+pub(super) async fn deploy(
     cx: &mut TaskContext,
     subject: Subject,
     change: &ConfigChange,
@@ -217,7 +228,7 @@ fn dropped_options(old: Option<&Service>, new: &Service) -> String {
 }
 
 /// Creates or updates a service, and returns a line of the answer.
-fn revise(
+pub(super) fn revise(
     config: &mut Configuration,
     state: &ScheduleState,
     spec: &ServiceSpec,

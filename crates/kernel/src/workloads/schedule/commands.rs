@@ -20,7 +20,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "schedule",
     "deploy services, and keep their replicas running in the cluster",
-    "IMAGE is as in help containers. To update a service, repeat run with the same --name and all its options. With --expose PORT, it answers on port 8000 of every node, for the host NAME or NAME.mesh.",
+    "IMAGE is as in help containers. An update replaces one replica at a time, and is rolled back if it fails. With --expose PORT, a service answers on port 8000 of every node, for the host NAME or NAME.mesh.",
     actions! {
         "status" [] "list services", READ_ONLY, read_only(status);
         "containers" [] "list the containers of all services", READ_ONLY, read_only(containers);
@@ -32,7 +32,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "show" [SERVICE] "show a service's problems, and which nodes could take a replica", READ_ONLY, read_only(why);
         "crashes" [SERVICE] "show the last output of failed containers and of a failed update", AUDIT, read_only(crashes);
     },
-).with_examples(&["schedule run web.wasm --name web --expose 80", "schedule scale web 3", "schedule run web2.wasm --name web --expose 80", "schedule show web", "schedule logs web --tail 10", "schedule rollback web", "schedule delete web"])];
+).with_examples(&["schedule run web.wasm --name web --expose 80", "schedule scale web 3", "schedule set web --image web2.wasm --env LANG=en", "schedule show web", "schedule logs web --tail 10", "schedule rollback web", "schedule delete web"])];
 
 pub(super) fn service<'a>(
     call: &Call,

@@ -4,6 +4,7 @@
 //! the plan and reports. The replicated store holds the plan, the reports and requests to move replicas (`state`).
 
 pub mod agent;
+mod amend;
 mod changes;
 mod commands;
 pub mod images;

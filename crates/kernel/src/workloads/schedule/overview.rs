@@ -32,7 +32,7 @@ pub(super) const COMMANDS: CommandTable = &[
     Group::Cluster,
     "cluster",
     "list, add, drain and remove nodes",
-    "To replace a dead node, boot a machine with the same node=NUMBER, and run storage format there. If it does not join by itself, type there what cluster add prints here. Use remove only for a node without a successor, or whose disk was stolen.",
+    "To replace a dead node, boot a machine with the same node=NUMBER, and run storage format disk0 there. If it does not join by itself, type there what cluster add prints here. Use remove only for a node without a successor, or whose disk was stolen.",
         actions! {
             "nodes" [] "list all nodes with their state, role and workloads", READ_ONLY, read_only(list_nodes);
         },
@@ -241,7 +241,7 @@ fn list_workloads(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(
 fn list_nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (cluster, schedule) = (ClusterOverview::new(cx), &cx.get::<Scheduler>().state);
     let leader = cx.get::<Database>().leader();
-    let columns = columns![node address state role workloads reserved_memory_bytes local];
+    let columns = columns![node address state role workloads reserved_bytes local];
     let mut table = report.table("nodes", columns);
     for node in &cluster.nodes {
         let state = match schedule.desired.drained.contains(&node.number) {

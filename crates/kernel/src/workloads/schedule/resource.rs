@@ -85,7 +85,7 @@ impl Resource for ServiceResource {
     const KIND: Kind = Kind::named("service");
 }
 
-fn placement_keys() -> Vec<OptionSpec<()>> {
+pub(super) fn placement_keys() -> Vec<OptionSpec<()>> {
     let mut keys = option_keys(&[OPTIONS]);
     // It has a value only in Compose files.
     keys.iter_mut()
@@ -134,7 +134,11 @@ impl ServiceResource {
         })
     }
 
-    fn spec(&self, name: &str, config: &Configuration) -> Result<ServiceSpec, Failure> {
+    pub(super) fn container_words(&self, name: &str) -> Result<Vec<String>, Failure> {
+        self.run.to_words(name, &placement_keys())
+    }
+
+    pub(super) fn spec(&self, name: &str, config: &Configuration) -> Result<ServiceSpec, Failure> {
         let Some(reference) = &self.run.image else {
             let words = self
                 .run
@@ -152,10 +156,7 @@ impl ServiceResource {
         };
         // A node's own image of that name must not count.
         let image = resolve_reference(&config.for_node(0), reference)?;
-        let mut spec = ServiceSpec::parse(
-            &image.name,
-            &as_strs(&self.run.to_words(name, &placement_keys())?),
-        )?;
+        let mut spec = ServiceSpec::parse(&image.name, &as_strs(&self.container_words(name)?))?;
         spec.settings.digest = image.digest;
         Ok(spec)
     }

@@ -45,6 +45,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::commands::COMMANDS,
         super::logs::COMMANDS,
         super::changes::COMMANDS,
+        super::amend::COMMANDS,
         super::moves::COMMANDS,
         super::overview::COMMANDS,
     ],

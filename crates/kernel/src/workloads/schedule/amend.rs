@@ -1,0 +1,120 @@
+//! Commands that show or change single options of a service.
+
+use super::changes::{ServiceSpec, commit, deploy, revise, run_options};
+use super::commands::{NO_SERVICE, SERVICE};
+use super::resource::ServiceResource;
+use crate::security::users::check_mount;
+use crate::subsystem::*;
+use crate::workloads::containers::{as_strs, command_task};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::digest::Hex;
+use rayos_base::options::{OptionSpec, parse_options};
+use rayos_base::report::Report;
+
+pub(super) const COMMANDS: CommandTable = &[extend_command(
+    "schedule",
+    actions! {
+        "set" [SERVICE, options_of!(set_options())] "update a service's image or some options, and keep the others",
+            ADMINISTER_FROM_FILE, mutating(|call, cx, _| set(call, cx, &call.arguments[1..]));
+        "restart" [SERVICE] "replace a service's replicas, one at a time", ADMINISTER, mutating(restart);
+        "options" [SERVICE] "show a service's image and options", AUDIT, read_only(options);
+    },
+)];
+
+const IMAGE: &[OptionSpec<()>] = choices! { _it, word;
+    "--image IMAGE" "the new program", "an image" => (!word.is_empty()).then_some(())?;
+};
+
+fn set_options() -> Vec<OptionSpec<()>> {
+    let others = run_options().into_iter().filter(|it| it.name != "--name");
+    IMAGE.iter().map(OptionSpec::erased).chain(others).collect()
+}
+
+/// Returns the service that a command names, and its options as they would be typed.
+fn current(call: &Call, cx: &KernelContext) -> Result<(ServiceSpec, Vec<String>), Failure> {
+    let (name, config) = (call.arguments[0], cx.config.current());
+    let resource: ServiceResource = config.get(name).ok_or(NO_SERVICE)?;
+    let spec = resource.spec(name, config)?;
+    if spec.needs.is_machine() {
+        return Err("the service runs virtual machines; see config export and schedule vm".into());
+    }
+    Ok((spec, resource.container_words(name)?))
+}
+
+/// Groups each option with its value. `--` and all that follows it are one group.
+fn group<'w, 't>(mut words: &'w [&'t str]) -> Vec<&'w [&'t str]> {
+    let next = || {
+        let count = match *words.first()? {
+            "--" => words.len(),
+            "--exclusive" => 1,
+            _ => words.len().min(2),
+        };
+        words.split_off(..count)
+    };
+    core::iter::from_fn(next).collect()
+}
+
+/// An option replaces those with the same key: of `--env`, only the same variable.
+fn key<'t>(option: &[&'t str]) -> (&'t str, Option<&'t str>) {
+    match *option {
+        [name @ "--env", variable] => (name, variable.split('=').next()),
+        _ => (option[0], None),
+    }
+}
+
+fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
+    if changes.is_empty() {
+        return Err(call.missing_argument(1));
+    }
+    let own = changes.split(|it| *it == "--").next().unwrap_or_default();
+    parse_options(own, &[&set_options()], &mut ())?;
+    let (old, words) = current(call, cx)?;
+    let (words, mut changes) = (as_strs(&words), group(changes));
+    let image = changes
+        .extract_if(.., |it| it[0] == "--image")
+        .last()
+        .map(|it| it[1]);
+    let mut merged = group(&words);
+    merged.retain(|old| changes.iter().all(|new| key(new) != key(old)));
+    merged.extend(changes);
+    merged.sort_by_key(|it| it[0] == "--");
+    let mut spec = ServiceSpec::parse(image.unwrap_or(&old.settings.image), &merged.concat())?;
+    let (subject, change) = (call.subject, ConfigChange::by_caller(call, cx));
+    if image.is_some() {
+        return command_task(async move |mut cx| {
+            deploy(&mut cx, subject, &change, Vec::from([spec])).await
+        });
+    }
+    // The image's name may meanwhile stand for another program.
+    spec.settings.digest = old.settings.digest;
+    for (folder, _) in &spec.settings.volumes {
+        check_mount(cx, subject, folder)?;
+    }
+    command_task(async move |mut cx| {
+        commit(&mut cx, &change, &mut |config, state| {
+            revise(config, state, &spec)
+        })
+        .await
+    })
+}
+
+/// Like `kubectl rollout restart`, this is an update that changes only a marker.
+fn restart(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let marker = format!("RAYOS_RESTART={}", Hex(&cx.random_bytes::<4>()));
+    set(call, cx, &["--env", &marker])
+}
+
+fn options(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let (spec, words) = current(call, cx)?;
+    let mut table = report.table("options", columns![option value]);
+    table.row(cells! { "--image", spec.settings.image.as_str() });
+    for option in group(&as_strs(&words))
+        .into_iter()
+        .filter(|it| **it != ["--"])
+    {
+        table.row(cells! { option[0], option[1..].join(" ").as_str() });
+    }
+    Ok(())
+}
