@@ -10,7 +10,7 @@ use anyhow::Context;
 const TRAP: u8 = 0xcc;
 const TRAPS: usize = 8;
 const ZEROS: usize = 1024;
-const HELP: &[u8] = b"show the state of the system, missing devices and full tables";
+const HELP: &[u8] = b"show whether everything is all right, and what to do next";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KernelSection {

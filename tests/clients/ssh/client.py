@@ -135,13 +135,13 @@ def terminals():
     terminal.type(b"watch 1 version\r", b"\x1b[J")
     terminal.type(b"\x03", b"rayos> ")
     # The pager's last line is in reverse video.
-    assert terminal.type(b"help\r", b"\x1b[7m").count(b"\n") <= 25
+    assert terminal.type(b"help all\r", b"\x1b[7m").count(b"\n") <= 25
     terminal.type(b"q", b"rayos> ")
     terminal.resize(500, 200)
     # ssh sends the new size before the keys that follow the next answer.
     terminal.type(b"echo sync\r", b"\nsync")
     terminal.type(b"", b"rayos> ")
-    shown = terminal.type(b"help\r", b"\nrayos> ")
+    shown = terminal.type(b"help all\r", b"\nrayos> ")
     assert b"\x1b[7m" not in shown and shown.count(b"\n") > 40, shown
     terminal.ends(b"exit\r", 0)
     watching = Terminal("node", "watch 1 version")

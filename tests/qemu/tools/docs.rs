@@ -325,6 +325,7 @@ fn the_documented_settings_match_the_parser() {
     let parser = Document::read("crates/kernel/src/config/mod.rs").text;
     let arms = parser
         .lines()
+        .take_while(|line| *line != "impl BootView {")
         .filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" => "))
         .filter(|(_, body)| body.starts_with("self.") || *body == "{");
     let known: BTreeSet<&str> = arms.map(|(key, _)| key).collect();

@@ -29,6 +29,8 @@ pub struct Console {
     pub cluster: Cluster,
     /// The node that receives shell lines.
     pub at: u8,
+    /// The node that was last told the width of this terminal, and that width.
+    width: Option<(u8, u16)>,
 }
 
 /// The result of a line.
@@ -60,7 +62,11 @@ enum Directive<'a> {
 
 impl Console {
     pub fn new(cluster: Cluster) -> Console {
-        Console { cluster, at: 1 }
+        Console {
+            cluster,
+            at: 1,
+            width: None,
+        }
     }
 
     /// Executes a line and shows its output.
@@ -85,6 +91,11 @@ impl Console {
         line: &str,
         show: &mut dyn FnMut(&str),
     ) -> anyhow::Result<LineOutcome> {
+        if let Ok(size) = rustix::termios::tcgetwinsize(std::io::stdout())
+            && self.width.replace((node, size.ws_col)) != self.width
+        {
+            self.cluster.run(node, &format!("width {}", size.ws_col))?;
+        }
         let answer = self.cluster.run(node, line)?;
         show(&answer.output);
         // QEMU ends when its guest resets.
@@ -93,6 +104,7 @@ impl Console {
                 .session(node)?
                 .wait_for_exit(Duration::from_secs(60))?;
             self.cluster.start(&[node])?;
+            self.width = None;
         }
         Ok(match answer.ok {
             true => LineOutcome::Succeeded,
@@ -105,6 +117,8 @@ impl Console {
         act: Directive<'_>,
         show: &mut dyn FnMut(&str),
     ) -> anyhow::Result<LineOutcome> {
+        // The directive may restart a node.
+        self.width = None;
         let switch = self.cluster.switch();
         let mut faults = switch.faults();
         match act {
@@ -144,34 +158,16 @@ impl Console {
             }
             Directive::Crash(node) => self.cluster.crash(node)?,
             Directive::Restart(node) => self.cluster.start(&[node])?,
-            Directive::Replace(node) => self.cluster.replace(node)?,
+            Directive::Replace(node) => {
+                self.cluster.replace(node)?;
+                show(&format!("started node {node} with a new disk\n"));
+            }
             Directive::Wait(span) => std::thread::sleep(span),
             Directive::Help => show(HELP),
             Directive::Quit => return Ok(LineOutcome::Quit),
         }
         Ok(LineOutcome::Succeeded)
     }
-}
-
-/// Breaks long lines at spaces, and aligns the rest with a table's last column. Nodes do not know this terminal's width.
-pub fn wrap(text: &str, columns: usize) -> String {
-    let mut wrapped = String::new();
-    for line in text.split_inclusive('\n') {
-        let last_column = line.trim_end().rfind("  ").map(|at| at + 2);
-        let indent = last_column.filter(|it| it + 20 <= columns).unwrap_or(0);
-        let mut used = 0;
-        for word in line.split_inclusive(' ') {
-            let width = word.trim_end().chars().count();
-            if width > 0 && used > indent && used + width > columns {
-                wrapped.truncate(wrapped.trim_end_matches(' ').len());
-                wrapped += &format!("\n{:indent$}", "");
-                used = indent;
-            }
-            wrapped += word;
-            used += width + 1;
-        }
-    }
-    wrapped
 }
 
 /// Parses a directive. Returns `None` if the line is meant for a node's shell.
@@ -234,16 +230,6 @@ fn parse_span(text: &str) -> anyhow::Result<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn long_lines_continue_in_the_last_column() {
-        let text = "run  create a service, or update it\nnode 1> ";
-        assert_eq!(
-            wrap(text, 25),
-            "run  create a service, or\n     update it\nnode 1> "
-        );
-        assert_eq!(wrap(text, usize::MAX), text);
-    }
 
     #[test]
     fn an_isolated_node_is_not_cut_from_itself() {

@@ -123,9 +123,6 @@ fn run_console(
 ) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::Success;
     let mut show = |text: &str| {
-        let size = rustix::termios::tcgetwinsize(io::stdout()).ok();
-        let columns = size.map(|it| it.ws_col.into()).filter(|it| *it > 0);
-        let text = console::wrap(text, columns.unwrap_or(usize::MAX));
         // A closed stdout is not an error.
         let _ = io::stdout()
             .write_all(text.as_bytes())

@@ -13,6 +13,7 @@ use rayos_base::verdict::Verdict;
 const EQUIVALENTS: &[(&str, &str)] = &[
     ("apply", "schedule apply"),
     ("cls", "clear"),
+    ("cluster reboot", "reboot"),
     ("copy", "cp"),
     ("curl", "net fetch"),
     ("del", "rm"),
@@ -42,6 +43,7 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ("scale", "schedule scale"),
     ("schedule create", "schedule run"),
     ("schedule deploy", "schedule run"),
+    ("schedule env", "schedule options"),
     ("schedule stop", "schedule scale SERVICE 0"),
     ("sha256sum", "sum"),
     ("shutdown", "poweroff"),

@@ -40,6 +40,8 @@ pub enum SessionAction {
     ClearScreen,
     /// Turns paging of long output on or off.
     Pager,
+    /// Sets the width of the output.
+    Width,
     /// Shows the command history.
     History,
     /// Ends a remote session.

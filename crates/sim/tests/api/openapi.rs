@@ -14,6 +14,7 @@ const LEFT_OUT: &[&str] = &[
     "exit",
     "history",
     "pager",
+    "width",
     "watch",
     "edit",
     "run",

@@ -49,6 +49,17 @@ pub(crate) const COMMANDS: CommandTable = &[
             ActionHandler::Session(SessionAction::Pager),
         )],
     ).with_examples(&["pager off"]),
+    command(
+        Group::Shell,
+        "width",
+        "set the width of a terminal that does not report it",
+        "",
+        &[sole_action(
+            &[required("COLUMNS", ArgumentKind::Number { min: 20, max: 1000 })],
+            READ_ONLY,
+            ActionHandler::Session(SessionAction::Width),
+        )],
+    ).with_examples(&["width 60"]),
 ];
 
 /// Lists the calling console's history, oldest first.

@@ -124,6 +124,8 @@ pub(crate) struct ShellSession {
     output: SessionOutput,
     /// Whether long reports are paged.
     is_paging: bool,
+    /// The width that applies while the terminal reports none.
+    width: Option<u16>,
     notices: LogNotices,
     /// Whether Ctrl-C was received while a line was running.
     is_interrupted: bool,
@@ -161,6 +163,7 @@ impl ShellSession {
             renderer: ReportRenderer::new(RenderMode::Json),
             output: SessionOutput::new(mode == ShellMode::Interactive),
             is_paging: true,
+            width: None,
             notices: LogNotices::default(),
             is_interrupted: false,
             has_started_line: false,
@@ -408,7 +411,8 @@ impl ShellSession {
         if let Some(internal_request) = self.internal_request.take() {
             return self.on_internal_response(internal_request);
         }
-        let columns = self.frontend.size().map(|size| size.columns);
+        self.width = execution.width.or(self.width);
+        let columns = self.frontend.size().map(|size| size.columns).or(self.width);
         let mode = match (execution.format, self.mode) {
             (Some(OutputFormat::Json), _) | (None, ShellMode::FramedJson) => RenderMode::Json,
             _ => RenderMode::Text { columns },
@@ -592,6 +596,7 @@ impl ShellSession {
         self.state = State::Disconnected;
         self.maybe_log_out();
         self.scripts.clear();
+        self.width = None;
         self.frontend.drop_pasted();
         (self.internal_request, self.edit, self.next_key) = (None, None, None);
         self.input.clear();

@@ -56,6 +56,7 @@ pub(super) struct CommandExecution {
     pub is_exiting: bool,
     /// The new pager setting, if changed.
     pub paging: Option<bool>,
+    pub width: Option<u16>,
     pub watch: Option<Duration>,
     /// The output format that the command requested.
     pub format: Option<OutputFormat>,
@@ -76,6 +77,7 @@ impl Default for CommandExecution {
             is_clearing: false,
             is_exiting: false,
             paging: None,
+            width: None,
             watch: None,
             format: None,
             on_failure: Verdict::Failed,
@@ -180,6 +182,11 @@ impl CommandInvocation<'_> {
                 match builtin {
                     SessionAction::ClearScreen => execution.is_clearing = true,
                     SessionAction::Pager => execution.paging = Some(call.text(0) == Some("on")),
+                    // The sessions of the API serve one client after another.
+                    SessionAction::Width if self.script_depth.is_none() => {
+                        return Err(unsupported("width needs a console"));
+                    }
+                    SessionAction::Width => execution.width = call.number(0).map(|it| it as u16),
                     SessionAction::Exit => execution.is_exiting = true,
                     SessionAction::History => session::history(self.history, report),
                 }

@@ -25,7 +25,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "status" [] "list services", READ_ONLY, read_only(status);
         "containers" [] "list the containers of all services", READ_ONLY, read_only(containers);
         "nodes" [] "show what is reserved on each node", READ_ONLY, read_only(nodes);
-        "resources" [] "show what each node has, and how much of it is reserved and used", READ_ONLY, read_only(resources);
+        "resources" [] "show the CPU, memory and disk that each node has, has reserved and uses", READ_ONLY, read_only(resources);
         "place" [RUN_OPTIONS]
             "show which node would get a container with these options of run", READ_ONLY, read_only(place);
         "groups" [] "list placement groups", READ_ONLY, read_only(groups);

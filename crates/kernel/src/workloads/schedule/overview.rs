@@ -15,12 +15,20 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
-use rayos_base::report::Report;
+use rayos_base::report::{Report, Value};
 use rayos_peer::PeerState;
 use rayos_raft::MemberRole;
 
 /// These need no capability, so users with limits can run them. They must not show options, environments or output.
 pub(super) const COMMANDS: CommandTable = &[
+    command(
+        Group::Workloads,
+        "top",
+        "show the CPU time and memory of this node's workloads",
+        "schedule resources shows the load of all nodes, and threads that of the kernel.",
+        &[sole_action(&[], READ_ONLY, read_only(top))],
+    )
+    .with_examples(&["top | sort memory desc"]),
     command(
         Group::Workloads,
         "ps",
@@ -52,6 +60,7 @@ pub(crate) struct NodeSummary {
     pub role: Option<MemberRole>,
     pub is_up: bool,
     pub is_self: bool,
+    pub is_drained: bool,
 }
 
 pub(crate) struct ServiceSummary {
@@ -138,6 +147,12 @@ fn nodes(cx: &KernelContext, own: NodeNumber) -> Vec<NodeSummary> {
             role: members.get(&number).copied(),
             is_up: is_self || peer.is_some_and(|it| it.state == PeerState::Joined),
             is_self,
+            is_drained: cx
+                .get::<Scheduler>()
+                .state
+                .desired
+                .drained
+                .contains(&number),
         }
     });
     all.collect()
@@ -212,17 +227,21 @@ fn local_workloads(cx: &KernelContext, node: NodeNumber) -> impl Iterator<Item =
         image: Some(it.settings.image.to_string()),
         reserved_bytes: it.reserved_bytes as u64,
     });
-    let vms = cx.get::<Guests>().unscheduled().map(move |it| Workload {
-        name: it.settings.name.to_string(),
-        kind: WorkloadKind::Vm,
-        service: None,
-        has_failed: it.has_failed,
-        is_running: it.is_running,
-        node,
-        state: it.state,
-        image: Some(it.settings.kernel.clone()),
-        reserved_bytes: it.reserved_bytes,
-    });
+    let vms = cx
+        .get::<Guests>()
+        .summaries()
+        .filter(|it| !it.settings.is_scheduled)
+        .map(move |it| Workload {
+            name: it.settings.name.to_string(),
+            kind: WorkloadKind::Vm,
+            service: None,
+            has_failed: it.has_failed,
+            is_running: it.is_running,
+            node,
+            state: it.state,
+            image: Some(it.settings.kernel.clone()),
+            reserved_bytes: it.reserved_bytes,
+        });
     containers.chain(vms)
 }
 
@@ -238,13 +257,40 @@ fn list_workloads(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(
     Ok(())
 }
 
+fn top(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let containers = cx
+        .get::<Containers>()
+        .table
+        .listed()
+        .filter(|it| it.state.is_alive());
+    let mut rows = Vec::from_iter(
+        containers.map(|it| (&it.settings.name, it.busy, Value::from(it.memory_bytes))),
+    );
+    let vms = cx
+        .get::<Guests>()
+        .summaries()
+        .filter(|it| it.reserved_bytes > 0);
+    rows.extend(vms.map(|it| (&it.settings.name, it.busy, it.used_bytes.into())));
+    rows.sort_by_key(|it| core::cmp::Reverse(it.1));
+    let mut table = report.table("this node", columns![name cpu_time_ns memory_bytes]);
+    for (name, busy, memory) in rows {
+        table.row(cells! { name.as_str(), busy, memory });
+    }
+    if cx.get::<Cluster>().peers().next().is_some() {
+        report
+            .text("")
+            .line("for the other nodes, see schedule resources");
+    }
+    Ok(())
+}
+
 fn list_nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (cluster, schedule) = (ClusterOverview::new(cx), &cx.get::<Scheduler>().state);
     let leader = cx.get::<Database>().leader();
     let columns = columns![node address state role workloads reserved_bytes local];
     let mut table = report.table("nodes", columns);
     for node in &cluster.nodes {
-        let state = match schedule.desired.drained.contains(&node.number) {
+        let state = match node.is_drained {
             _ if !node.is_up => "down",
             true if schedule.plan.replicas_on(node.number).next().is_some() => "draining",
             true => "drained",

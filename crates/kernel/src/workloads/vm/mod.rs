@@ -97,6 +97,8 @@ pub(super) struct GuestSummary<'a> {
     pub is_running: bool,
     pub has_failed: bool,
     pub reserved_bytes: u64,
+    pub used_bytes: usize,
+    pub busy: rayos_base::time::Duration,
 }
 
 #[derive(Default)]
@@ -144,15 +146,15 @@ impl Guests {
         self.all.iter().filter_map(Guest::running)
     }
 
-    /// The VMs that the scheduler does not manage.
-    pub(super) fn unscheduled(&self) -> impl Iterator<Item = GuestSummary<'_>> {
-        let own = self.all.iter().filter(|it| !it.settings.is_scheduled);
-        own.map(|it| GuestSummary {
+    pub(super) fn summaries(&self) -> impl Iterator<Item = GuestSummary<'_>> {
+        self.all.iter().map(|it| GuestSummary {
             settings: &it.settings,
             state: it.state(),
             is_running: it.running().is_some_and(|it| !it.is_suspended()),
             has_failed: it.has_failed && it.check_off().is_ok(),
             reserved_bytes: it.statistics.reserved_bytes as u64,
+            used_bytes: it.statistics.used_bytes,
+            busy: it.statistics.busy,
         })
     }
 

@@ -134,6 +134,14 @@ impl Problems {
             }
             self.add(Warning, text, next);
         }
+        for node in cluster.nodes.iter().filter(|it| it.is_up && it.is_drained) {
+            let number = node.number;
+            self.add(
+                Info,
+                format!("node {number} is drained"),
+                &format!("cluster undrain {number}"),
+            );
+        }
         let config = &cx.boot_view().config.cluster;
         if config.node.is_none() || database.is_member() != Some(false) {
             return;
