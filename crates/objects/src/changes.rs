@@ -45,7 +45,7 @@ pub struct ChangeQuery {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ChangeList {
+pub struct ChangeList {
     chunks: Vec<u64>,
     /// The chunk at which the next query continues.
     end: u64,

@@ -210,6 +210,18 @@ impl SpanRecorder {
         }
     }
 
+    /// Gives an attribute to an unsampled request that has just ended, if it was kept because it failed or was slow.
+    pub fn describe_if_kept(&mut self, open: &OpenSpan, name: &'static str, value: &str) {
+        if !open.context.is_sampled
+            && let Some(slot) = self.pool.ended.back()
+            && let (span, _) = &mut self.pool.spans[*slot as usize]
+            && span.context == open.context
+        {
+            // Such a span has no other attributes, so there is room.
+            let _ = span.attributes.push((name, value.into()));
+        }
+    }
+
     pub fn add_event(&mut self, now: Instant, open: &OpenSpan, name: &'static str) {
         if let Some(span) = self.pool.get_mut(open) {
             // Excess events are dropped; the first ones show how a problem began.

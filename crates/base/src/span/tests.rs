@@ -69,6 +69,10 @@ fn unsampled_requests_are_retained_only_if_failed_or_slow() {
     spans.end(at(30_000), slow);
     let failed = spans.begin_request(at(30_000), "GET", None);
     spans.fail(at(30_001), failed, format_args!("no"));
+    spans.describe_if_kept(&failed, "path", "/a");
+    spans.describe_if_kept(&slow, "path", "/b");
+    let (_, kept) = spans.ended_spans();
+    assert!(kept.map(|it| it.attributes.len()).eq([0, 1]));
     assert_eq!(
         names(&spans),
         [

@@ -51,6 +51,11 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(state::decode::<images::Message>(it))
     }),
     ("mesh", mesh),
+    ("diststore-changes", |it| {
+        catalog::decode::<rayos_objects::changes::ChangeList>(it)
+            .ok()
+            .map(drop)
+    }),
     ("diststore-catalog", diststore_catalog),
     ("diststore-page", |it| {
         let page = catalog::CatalogPage::parse(it.into())?;

@@ -309,6 +309,8 @@ impl Connection {
         if let Some(open) = self.exchange.span.take() {
             let reason = format_args!("the connection was aborted");
             cx.spans.fail(cx.now, open, reason);
+            cx.spans
+                .describe_if_kept(&open, "path", &self.exchange.path);
         }
         cx.streams.finish(self.stream);
         cx.streams.release(self.stream);
@@ -604,6 +606,7 @@ impl Connection {
                 5 => spans.fail(cx.now, open, format_args!("status {}", status.code())),
                 _ => spans.end(cx.now, open),
             }
+            spans.describe_if_kept(&open, "path", &exchange.path);
         }
         let took = cx.now.since(exchange.began);
         let counters = &mut *cx.counters;
