@@ -52,7 +52,7 @@ impl StoreUser {
                 .is_some_and(allows)
         };
         let (is_allowed, what) = match command.name {
-            _ if command.keys != KeySpec::None => (keys_of(args).all(allows), "keys"),
+            _ if !matches!(command.keys, KeySpec::None) => (keys_of(args).all(allows), "keys"),
             "keys" => (allows_pattern(args.at(1)), "keys"),
             "scan" => {
                 let options = args.after(2).zip(args.after(3)).step_by(2);

@@ -18,6 +18,7 @@
 //! The work limits affect the result of applying an entry, so changing one requires a new entry version.
 
 use crate::arguments::{Arguments, PREFIX_BYTES, push_arg};
+use crate::commands::find_command;
 use crate::error::RedisError;
 use crate::resp::{RespRequest, RespVersion};
 use crate::sharding::{keys_of, uses_all_keys};
@@ -29,9 +30,10 @@ use alloc::vec::Vec;
 use core::cell::Cell;
 use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 
-/// The current entry version. Raise it when a command is added or changes its behaviour. A node stops at an entry of an
-/// unknown version instead of diverging from the others.
-const VERSION: u8 = 5;
+/// The newest entry version. Raise it when a command is added or changes its effect, and mark that command with `since`.
+/// A node stops at an entry of an unknown version instead of diverging from the others. An entry has the lowest version
+/// that its commands allow, so a cluster keeps working while its nodes are updated.
+const VERSION: u8 = 6;
 /// The oldest entry version. Entries that need no newer feature use it, so that older nodes can apply them.
 const FIRST_VERSION: u8 = 1;
 pub(crate) const HEADER_BYTES: usize = 28;
@@ -272,11 +274,12 @@ impl EntryBuilder {
 
     /// Begins an entry whose first command is `request`, reusing the request's buffer.
     pub(crate) fn from_request(protocol: RespVersion, database: u8, request: RespRequest) -> Self {
-        let prefix = request.args().prefix();
+        let (prefix, version) = (request.args().prefix(), version_of(request.args()));
         let mut bytes = request.into_buffer();
         // The zeros between the header and the command encode an empty list of watched keys.
         let start = HEADER_BYTES + PREFIX_BYTES;
         bytes[..HEADER_BYTES].copy_from_slice(&Self::header(protocol, 0, database));
+        bytes[0] = version;
         bytes[start..FIRST_ARGS_OFFSET].copy_from_slice(prefix.as_flattened());
         Self {
             bytes,
@@ -292,7 +295,7 @@ impl EntryBuilder {
             RespVersion::Resp2 => header(flags, database),
             RespVersion::Resp3 => header(flags | RESP3, database),
         };
-        header[0] = VERSION;
+        header[0] = SYSTEM_VERSION;
         header
     }
 
@@ -320,6 +323,7 @@ impl EntryBuilder {
         let fits = self.is_empty() || self.bytes.len() + args.size() <= bytes_max;
         if fits {
             args.write_to(&mut self.bytes);
+            self.bytes[0] = self.bytes[0].max(version_of(args));
             self.commands += 1;
         }
         fits
@@ -382,6 +386,11 @@ impl EntryBuilder {
         self.bytes.drain(self.start..self.start + done);
         self.commands -= count.min(self.commands);
     }
+}
+
+/// The lowest version of an entry with this command.
+fn version_of(args: Arguments<'_>) -> u8 {
+    find_command(args.at(0)).map_or(SYSTEM_VERSION, |command| command.version)
 }
 
 /// A key that must not have changed when a transaction is executed.

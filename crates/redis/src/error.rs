@@ -1,10 +1,12 @@
 //! Command errors. The texts are those of Redis, since clients match on them.
 
 use crate::state::RestoreError;
+use alloc::boxed::Box;
+use core::fmt;
 
 pub type RedisResult<T = ()> = Result<T, RedisError>;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RedisError {
     #[error("ERR syntax error")]
     Syntax,
@@ -56,4 +58,17 @@ pub enum RedisError {
     /// A command-specific message, starting with its error code.
     #[error("{0}")]
     Other(&'static str),
+    /// Like `Other`, for a message that quotes the request. See `RedisError::format`.
+    #[error("{0}")]
+    Message(Box<str>),
+}
+
+impl RedisError {
+    /// Formats a message that may quote outside input. Line breaks would end the reply, so they become spaces.
+    pub(crate) fn format(message: fmt::Arguments<'_>) -> Self {
+        const BYTES_MAX: usize = 1024;
+        let text = alloc::fmt::format(message);
+        let text = &text[..text.floor_char_boundary(BYTES_MAX)];
+        Self::Message(text.replace(['\r', '\n'], " ").into())
+    }
 }

@@ -36,6 +36,7 @@ mod decimal;
 pub mod entry;
 pub mod error;
 pub mod glob;
+mod notify;
 mod number;
 pub mod resp;
 pub mod session;

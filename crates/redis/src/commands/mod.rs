@@ -24,6 +24,7 @@ mod strings;
 
 use crate::STORE_REPLY_BYTES_MAX;
 use crate::arguments::Arguments;
+use crate::entry::SYSTEM_VERSION;
 use crate::error::{RedisError, RedisResult};
 use crate::number::integer;
 use crate::resp::RespWriter;
@@ -48,13 +49,15 @@ pub enum RedisHandler {
 }
 
 /// Which arguments are keys.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub enum KeySpec {
     None,
     /// The index of the first key, the index of the last, and the step. A negative index counts from the end.
     At(i8, i8, i8),
     /// The index of the `numkeys` argument. The keys come directly after that argument.
     Counted(u8),
+    /// The keys depend on the options. The function returns the index of the first key, their number, and the step.
+    Parsed(fn(Arguments) -> (usize, usize, usize)),
 }
 
 /// Parameters of a blocking command.
@@ -90,6 +93,8 @@ pub struct RedisCommand {
     pub may_grow: bool,
     pub blocking: Option<BlockingSpec>,
     work: Work,
+    /// The entry version in which the command was added or last changed its effect.
+    pub(crate) version: u8,
     /// How the command differs from Redis.
     pub note: &'static str,
 }
@@ -109,6 +114,7 @@ const fn command(name: &'static str, arity: i8, keys: KeySpec, run: RedisHandler
         may_grow: false,
         blocking: None,
         work: Work::Constant,
+        version: SYSTEM_VERSION,
         note: "",
     }
 }
@@ -133,7 +139,21 @@ pub(crate) const fn local(name: &'static str, arity: i8, run: SessionFn) -> Redi
     command(name, arity, NO_KEY, RedisHandler::Session(run))
 }
 
+/// Sets the entry version of all `commands`.
+const fn since<const N: usize>(version: u8, mut commands: [RedisCommand; N]) -> [RedisCommand; N] {
+    let mut row = 0;
+    while row < N {
+        commands[row].version = version;
+        row += 1;
+    }
+    commands
+}
+
 impl RedisCommand {
+    const fn since(self, version: u8) -> Self {
+        Self { version, ..self }
+    }
+
     pub(crate) const fn note(self, note: &'static str) -> Self {
         Self { note, ..self }
     }
@@ -210,6 +230,10 @@ impl RedisCommand {
             KeySpec::Counted(at) => {
                 let count = integer(args.at(at.into())).unwrap_or(0);
                 (usize::from(at) + 1, count.max(0) as usize, 1)
+            }
+            KeySpec::Parsed(parse) => {
+                let (first, keys, step) = parse(args);
+                (first, keys * step, step)
             }
         };
         args.after(first).first(count).step_by(step)

@@ -86,7 +86,7 @@ impl<'a> RespWriter<'a> {
             false => result,
         };
         let dropped = core::mem::take(&mut self.is_dropped).then_some(RedisError::ReplyDropped);
-        if let Some(reason) = result.err().or(dropped) {
+        if let Some(reason) = result.as_ref().err().or(dropped.as_ref()) {
             if let Some(out) = &mut self.out {
                 out.truncate(self.start);
             }

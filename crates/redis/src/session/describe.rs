@@ -174,13 +174,13 @@ fn describe(command: &RedisCommand, reply: &mut RespWriter<'_>) {
     };
     let (first, last, step) = match command.keys {
         KeySpec::At(first, last, step) => (first, last, step),
-        KeySpec::None | KeySpec::Counted(_) => (0, 0, 0),
+        KeySpec::None | KeySpec::Counted(_) | KeySpec::Parsed(_) => (0, 0, 0),
     };
     let flags = [
         Some(kind),
         command.may_grow.then_some("denyoom"),
         command.blocking.map(|_| "blocking"),
-        matches!(command.keys, KeySpec::Counted(_)).then_some("movablekeys"),
+        matches!(command.keys, KeySpec::Counted(_) | KeySpec::Parsed(_)).then_some("movablekeys"),
     ];
     reply.begin_array(10);
     reply.bulk(command.name.as_bytes());

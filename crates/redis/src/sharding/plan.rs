@@ -26,7 +26,8 @@ pub fn keys_of(args: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
         .into_iter()
         .flat_map(move |command| {
             // In commands such as `ZUNIONSTORE`, the destination key comes before the `numkeys` argument.
-            let stores = command.keys == KeySpec::Counted(2) && command.blocking.is_none();
+            let stores =
+                matches!(command.keys, KeySpec::Counted(2)) && command.name.ends_with("store");
             stores
                 .then(|| args.at(1))
                 .into_iter()
@@ -37,7 +38,7 @@ pub fn keys_of(args: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
 /// Whether a command reads or writes all keys.
 pub fn uses_all_keys(args: Arguments<'_>) -> bool {
     commands::find_command(args.at(0))
-        .is_some_and(|it| it.keys == KeySpec::None && it.name != "publish")
+        .is_some_and(|it| matches!(it.keys, KeySpec::None) && it.name != "publish")
 }
 
 /// Whether the entry uses only keys that never leave the first shard.

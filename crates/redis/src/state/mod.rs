@@ -179,7 +179,7 @@ impl StoreState {
             }
             let command = command_of(args);
             let keys = &self.databases[usize::from(entry.database)];
-            let elements = command.map_or(0, |it| it.work(keys, args));
+            let elements = command.as_ref().map_or(0, |it| it.work(keys, args));
             reply.charge(elements);
             reply.begin();
             let result = if is_full && reply.weight() > TRANSACTION_WEIGHT_MAX {
@@ -223,7 +223,7 @@ impl StoreState {
             }
             let command = command_of(args);
             let keys = &self.databases[usize::from(entry.database)];
-            let elements = command.map_or(0, |it| it.work(keys, args));
+            let elements = command.as_ref().map_or(0, |it| it.work(keys, args));
             reply.charge(elements);
             reply.begin();
             budget.record(entry::request_work(args));

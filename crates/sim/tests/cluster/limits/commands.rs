@@ -37,7 +37,7 @@ fn no_command_multiplies_its_arguments_by_the_size_of_a_value() {
     let values = values.map(|value| encode(&value));
     let mut refused = Vec::new();
     for command in COMMAND_GROUPS.iter().flat_map(|group| group.commands) {
-        let values = &values[..if command.keys == KeySpec::None {
+        let values = &values[..if matches!(command.keys, KeySpec::None) {
             1
         } else {
             values.len()
