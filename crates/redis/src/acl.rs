@@ -4,6 +4,7 @@
 
 use crate::arguments::Arguments;
 use crate::commands::{KeySpec, RedisCommand, RedisHandler, is};
+use crate::notify::notified_prefix;
 use crate::sharding::keys_of;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -26,6 +27,14 @@ pub struct StoreUser {
     pub prefixes: Option<Vec<String>>,
 }
 
+/// All that a pattern matches starts with the bytes before its first special character.
+fn literal_start(pattern: &[u8]) -> &[u8] {
+    pattern
+        .split(|it| b"*?[\\".contains(it))
+        .next()
+        .unwrap_or_default()
+}
+
 impl StoreUser {
     /// Returns the error for a command that this user may not run.
     pub(crate) fn check(&self, command: &RedisCommand, args: Arguments<'_>) -> Result<(), String> {
@@ -36,7 +45,9 @@ impl StoreUser {
             )
         };
         if !self.can_write
-            && (matches!(command.run, RedisHandler::Write(_)) || command.name == "dtxn")
+            && (matches!(command.run, RedisHandler::Write(_))
+                || command.name == "dtxn"
+                || command.name == "config" && !is(args.at(1), "get"))
         {
             return Err(denied());
         }
@@ -44,13 +55,8 @@ impl StoreUser {
             return Ok(());
         };
         let allows = |name: &[u8]| prefixes.iter().any(|it| name.starts_with(it.as_bytes()));
-        // All that a pattern matches starts with the bytes before its first special character.
-        let allows_pattern = |pattern: &[u8]| {
-            pattern
-                .split(|it| b"*?[\\".contains(it))
-                .next()
-                .is_some_and(allows)
-        };
+        let allows_pattern = |pattern: &[u8]| allows(literal_start(pattern));
+        let allows_channel = |start: &[u8]| allows(notified_prefix(start).unwrap_or(start));
         let (is_allowed, what) = match command.name {
             _ if !matches!(command.keys, KeySpec::None) => (keys_of(args).all(allows), "keys"),
             "keys" => (allows_pattern(args.at(1)), "keys"),
@@ -60,8 +66,11 @@ impl StoreUser {
                 (pattern.is_some_and(|it| allows_pattern(it.1)), "keys")
             }
             "publish" => (allows(args.at(1)), "channels"),
-            "subscribe" => (args.after(1).all(allows), "channels"),
-            "psubscribe" => (args.after(1).all(allows_pattern), "channels"),
+            "subscribe" => (args.after(1).all(allows_channel), "channels"),
+            "psubscribe" => (
+                args.after(1).map(literal_start).all(allows_channel),
+                "channels",
+            ),
             // These neither show nor change keys, channels or other connections.
             "acl" | "auth" | "client" | "cluster" | "command" | "discard" | "echo" | "exec"
             | "hello" | "info" | "multi" | "ping" | "punsubscribe" | "quit" | "readonly"

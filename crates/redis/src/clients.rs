@@ -69,6 +69,7 @@ pub struct RedisClients {
     blocked: BTreeMap<Box<[u8]>, VecDeque<ClientId>>,
     /// The channel and the payload of each message to deliver.
     messages: Vec<[Box<[u8]>; 2]>,
+    message_bytes: usize,
     ready: Vec<ClientId>,
     /// Subscribers that have missed a message.
     overflowed: BTreeSet<ClientId>,
@@ -103,6 +104,7 @@ impl RedisClients {
             patterns: Subscribers::default(),
             blocked: BTreeMap::new(),
             messages: Vec::new(),
+            message_bytes: 0,
             ready: Vec::new(),
             overflowed: BTreeSet::new(),
             pattern_work_max: None,
@@ -139,6 +141,7 @@ impl RedisClients {
         for client in core::mem::take(&mut self.ready) {
             notify(client, RedisClientEvent::Ready);
         }
+        self.message_bytes = 0;
         let mut delivered = BTreeMap::<ClientId, usize>::new();
         // `publish` has already charged for matching the remaining patterns.
         let unlimited = WorkBudget::new(usize::MAX);
@@ -191,6 +194,11 @@ impl RedisClients {
         let share = STORE_WORK_BASE / self.patterns.0.len().max(1);
         let work_max = *self.pattern_work_max.get_or_insert(share);
         let mut receivers = self.channels.count(channel);
+        // A script or an eviction can publish far more than its entry holds.
+        let is_full = self.message_bytes > self.memory_max;
+        if is_full && let Some(topic) = self.channels.0.remove(channel) {
+            self.overflowed.extend(topic.clients);
+        }
         self.patterns.0.retain(|pattern, topic| {
             let budget = WorkBudget::new(work_max - topic.work);
             budget.record(VISIT_WORK);
@@ -198,13 +206,17 @@ impl RedisClients {
             topic.work += budget.spent();
             self.work += budget.spent();
             match result {
-                Ok(true) => receivers += topic.clients.len(),
+                Ok(true) if !is_full => receivers += topic.clients.len(),
                 Ok(false) => {}
-                Err(_) => self.overflowed.extend(&topic.clients),
+                _ => {
+                    self.overflowed.extend(&topic.clients);
+                    return false;
+                }
             }
-            result.is_ok()
+            true
         });
-        if receivers > 0 {
+        if receivers > 0 && !is_full {
+            self.message_bytes += 64 + channel.len() + payload.len();
             self.messages.push([channel.into(), payload.into()]);
         }
         receivers
@@ -231,6 +243,13 @@ impl RedisClients {
                 self.blocked.remove(&wait_key);
             }
         }
+    }
+
+    /// Wakes all clients that are blocked on a key of `database`.
+    pub(crate) fn wake_database(&mut self, database: u8) {
+        let keys = wait_key(database, b"")..wait_key(database + 1, b"");
+        let blocked = self.blocked.extract_if(keys, |_, _| true);
+        self.ready.extend(blocked.flat_map(|(_, clients)| clients));
     }
 
     /// Wakes up to `elements` clients that are blocked on `key`, oldest first.

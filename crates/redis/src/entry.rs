@@ -23,6 +23,7 @@ use crate::error::RedisError;
 use crate::resp::{RespRequest, RespVersion};
 use crate::sharding::{keys_of, uses_all_keys};
 use crate::state::system::SystemRequest;
+use crate::state::watch::ABSENT;
 use crate::{
     STORE_ENTRY_BYTES_MAX, STORE_PARTS_BYTES_MAX, STORE_WORK_BASE, STORE_WORK_MAX, STORE_WORK_SLICE,
 };
@@ -305,7 +306,12 @@ impl EntryBuilder {
         for watched in watched {
             push_arg(&mut args, &watched.key);
             let mut version = [watched.database; 9];
-            version[1..].copy_from_slice(&watched.version.to_le_bytes());
+            let number = if watched.version < ABSENT {
+                watched.version
+            } else {
+                0
+            };
+            version[1..].copy_from_slice(&number.to_le_bytes());
             push_arg(&mut args, &version);
         }
         Arguments::new(2 * watched.len(), &args).write_to(&mut bytes);
@@ -397,7 +403,7 @@ fn version_of(args: Arguments<'_>) -> u8 {
 pub struct WatchedKey {
     pub key: alloc::boxed::Box<[u8]>,
     pub database: u8,
-    /// The result of `StoreState::key_version` at the time of `WATCH`; 0 if the key did not exist.
+    /// The result of `StoreState::key_version` at the time of `WATCH`; 0 or a token if the key did not exist.
     pub version: u64,
 }
 

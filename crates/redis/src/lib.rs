@@ -81,6 +81,12 @@ limits! {
     STORE_WORK_SLICE = 1 << 25;
     /// The maximum number of expired keys that are deleted while one log entry is applied.
     STORE_EXPIRED_AN_ENTRY = 64;
+    /// The bytes that one log entry evicts after `maxmemory` has been lowered.
+    STORE_EVICTED_STEP_BYTES = 1 << 20;
+    /// The maximum number of keys whose reads a replica reports in one log entry, for LRU and LFU.
+    STORE_TOUCHED_KEYS_MAX = 4096;
+    /// The number of absent keys that a replica watches exactly. For earlier ones, any write may abort the transaction.
+    STORE_ABSENT_WATCHED_MAX = 4096;
     /// The maximum number of a cleared database's keys that are freed while one log entry is applied.
     STORE_FREED_AN_ENTRY = 1024;
 }

@@ -3,6 +3,7 @@
 use super::{KEY, RedisCommand, is, read, write};
 use crate::arguments::Arguments;
 use crate::error::{RedisError, RedisResult};
+use crate::notify::EventClass;
 use crate::number::{float, integer};
 use crate::resp::RespWriter;
 use crate::state::value::Item;
@@ -121,7 +122,12 @@ impl Conditions {
                 () if is(arg, "xx") => &mut conditions.has_one,
                 () if is(arg, "gt") => &mut conditions.is_later,
                 () if is(arg, "lt") => &mut conditions.is_earlier,
-                () => return Err(RedisError::Other("ERR Unsupported option")),
+                () => {
+                    return Err(RedisError::format(format_args!(
+                        "ERR Unsupported option {}",
+                        arg.escape_ascii()
+                    )));
+                }
             };
             *condition = true;
         }
@@ -161,9 +167,10 @@ fn expire(
     let old = to.as_read().item(key).map(|item| item.expires);
     let is_allowed = old.is_some_and(|old| conditions.allow(old, expiry_ms));
     if is_allowed && expiry_ms <= to.now as i64 {
-        to.remove(key);
+        to.delete(key);
     } else if is_allowed {
         to.set_expiry(key, expiry_ms as u64);
+        to.notify(EventClass::Generic, "expire", key);
     }
     reply.boolean(is_allowed);
     Ok(())
@@ -175,6 +182,7 @@ fn persist(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Re
     let has_expiry = item.is_some_and(|item| item.expires != Item::NEVER);
     if has_expiry {
         to.set_expiry(key, Item::NEVER);
+        to.notify(EventClass::Generic, "persist", key);
     }
     reply.boolean(has_expiry);
     Ok(())

@@ -6,6 +6,7 @@ use super::strings::{OVERFLOW, add_floats};
 use super::{KEY, RedisCommand, grow, len, read, write};
 use crate::arguments::Arguments;
 use crate::error::{RedisError, RedisResult};
+use crate::notify::EventClass;
 use crate::number::{float, integer};
 use crate::resp::RespWriter;
 use crate::state::legacy::DISTSTORE;
@@ -34,7 +35,9 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     read("hexists", 3, KEY, exists),
     read("hstrlen", 3, KEY, value_length),
     write("hdel", -3, KEY, |to, args, reply| {
-        change_each::<Hash>(to, args, reply, |hash, it| hash.remove(it).is_some())
+        change_each::<Hash>(to, args, reply, (EventClass::Hash, "hdel"), |hash, it| {
+            hash.remove(it).is_some()
+        })
     }),
     grow("hincrby", 4, KEY, add),
     grow("hincrbyfloat", 4, KEY, add_float),
@@ -92,12 +95,13 @@ fn set(to: &mut WriteContext, args: Arguments, name: &'static str) -> RedisResul
         }
         Ok(hash.len() - before)
     })
+    .inspect(|_| to.notify(EventClass::Hash, "hset", args.at(1)))
 }
 
 fn set_new(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let is_new = value(&to.as_read(), args)?.is_none();
     if is_new {
-        put(to, args, args.at(3).into())?;
+        put(to, args, args.at(3).into(), "hset")?;
     }
     reply.boolean(is_new);
     Ok(())
@@ -111,9 +115,11 @@ fn value<'a>(from: &ReadContext<'a>, args: Arguments) -> RedisResult<Option<&'a 
         .map(|value| &**value))
 }
 
-fn put(to: &mut WriteContext, args: Arguments, value: Box<[u8]>) -> RedisResult {
+fn put(to: &mut WriteContext, args: Arguments, value: Box<[u8]>, event: &str) -> RedisResult {
     let insert = |hash: &mut Hash| Ok(hash.insert(args.at(2), value));
-    to.change(args.at(1), insert).map(drop)
+    to.change(args.at(1), insert)?;
+    to.notify(EventClass::Hash, event, args.at(1));
+    Ok(())
 }
 
 fn get(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
@@ -166,7 +172,7 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
     let old = old.map_err(|_| RedisError::Other("ERR hash value is not an integer"))?;
     let sum = old.checked_add(amount).ok_or(OVERFLOW)?;
     let text = alloc::format!("{sum}").into_bytes();
-    put(to, args, text.into())?;
+    put(to, args, text.into(), "hincrby")?;
     reply.integer(sum);
     Ok(())
 }
@@ -181,7 +187,7 @@ fn add_float(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> 
         RedisError::Other("ERR hash value is not a float"),
     )?;
     reply.bulk(&sum);
-    put(to, args, sum.into())
+    put(to, args, sum.into(), "hincrbyfloat")
 }
 
 fn random(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {

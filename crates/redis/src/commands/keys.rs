@@ -5,11 +5,12 @@ use super::{ALL_KEYS, KEY, KeySpec, NO_KEY, RedisCommand, TWO_KEYS, is, read, wr
 use crate::arguments::Arguments;
 use crate::error::{RedisError, RedisResult};
 use crate::glob;
+use crate::notify::EventClass;
 use crate::number::integer;
 use crate::resp::RespWriter;
 use crate::state::table::QuotaSize;
 use crate::state::value::{Item, Value};
-use crate::state::{ReadContext, WriteContext};
+use crate::state::{ReadContext, WriteContext, config, eviction};
 use rayos_base::prng::Prng;
 
 pub(crate) const COMMANDS: &[RedisCommand] = &[
@@ -41,12 +42,18 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     write("flushdb", -1, NO_KEY, with!(flush, false)),
     write("flushall", -1, NO_KEY, with!(flush, true)),
     read("object", -2, KeySpec::At(2, 2, 1), object)
-        .note("`ENCODING`, `REFCOUNT` and `IDLETIME`, which is always 0"),
+        .note("`IDLETIME` and `FREQ` count uses only under an LRU or LFU policy"),
     read("memory", -2, KeySpec::At(2, 2, 1), memory).note("only `USAGE`"),
+    write("rayos.config", -4, NO_KEY, config::apply)
+        .since(6)
+        .note("is what `CONFIG SET` writes to the log"),
+    write("rayos.touch", 2, NO_KEY, eviction::touch)
+        .since(6)
+        .note("is how nodes report reads, for eviction"),
 ];
 
 fn delete(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    reply.unsigned_integer(args.after(1).filter(|key| to.remove(key).is_some()).count());
+    reply.unsigned_integer(args.after(1).filter(|key| to.delete(key)).count());
     Ok(())
 }
 
@@ -68,7 +75,11 @@ fn rename(to: &mut WriteContext, from: &[u8], name: &[u8]) -> RedisResult {
         to.check_hard_quota((name.len() - from.len()) as u64)?;
     }
     let item = to.remove(from).ok_or(RedisError::NoSuchKey)?;
-    to.put(name, item.value, item.expires);
+    to.put_item(name, item);
+    if from != name {
+        to.notify(EventClass::Generic, "rename_from", from);
+        to.notify(EventClass::Generic, "rename_to", name);
+    }
     Ok(())
 }
 
@@ -128,7 +139,10 @@ fn object(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisR
     match args.at(1) {
         arg if is(arg, "encoding") => reply.bulk(encoding(item).as_bytes()),
         arg if is(arg, "refcount") => reply.integer(1),
-        arg if is(arg, "idletime") => reply.integer(0),
+        arg if is(arg, "idletime") => {
+            reply.integer((item.access.idle_ms(from.now).unwrap_or(0) / 1000) as i64)
+        }
+        arg if is(arg, "freq") => reply.integer(item.access.frequency(from.now).into()),
         _ => {
             return Err(RedisError::Other(
                 "ERR unknown subcommand. Try OBJECT ENCODING.",

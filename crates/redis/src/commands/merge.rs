@@ -7,10 +7,11 @@ use super::{KeySpec, RedisCommand, grow, is, read};
 use crate::arguments::Arguments;
 use crate::entry::TREE_WORK;
 use crate::error::{RedisError, RedisResult};
+use crate::notify::EventClass;
 use crate::number::float;
 use crate::resp::RespWriter;
 use crate::state::sorted::SortedSet;
-use crate::state::value::{Item, Value, ValueVariant};
+use crate::state::value::{Value, ValueVariant};
 use crate::state::{ReadContext, WriteContext};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -179,6 +180,7 @@ fn store(
     }
     drop(editor);
     reply.unsigned_integer(result.len());
-    to.put(args.at(1), result.into_value(), Item::NEVER);
+    let event = ["zunionstore", "zinterstore", "zdiffstore"][operation as usize];
+    to.store(args.at(1), result.into_value(), EventClass::Sorted, event);
     Ok(())
 }

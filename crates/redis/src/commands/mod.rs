@@ -10,6 +10,7 @@ macro_rules! with {
 }
 
 mod backups;
+mod databases;
 mod expiry;
 mod hashes;
 mod keys;
@@ -26,6 +27,7 @@ use crate::STORE_REPLY_BYTES_MAX;
 use crate::arguments::Arguments;
 use crate::entry::SYSTEM_VERSION;
 use crate::error::{RedisError, RedisResult};
+use crate::notify::EventClass;
 use crate::number::integer;
 use crate::resp::RespWriter;
 use crate::session::{self, RedisSession, SessionCall};
@@ -251,6 +253,7 @@ pub static COMMAND_GROUPS: &[RedisCommandGroup] = GROUP_ROWS;
 const GROUP_ROWS: &[RedisCommandGroup] = &[
     group("Strings", strings::COMMANDS),
     group("Keys", keys::COMMANDS),
+    group("Databases", databases::COMMANDS),
     group("Expiry", expiry::COMMANDS),
     group("Hashes", hashes::COMMANDS),
     group("Lists", lists::COMMANDS),
@@ -346,10 +349,15 @@ fn change_each<T: ValueVariant>(
     to: &mut WriteContext,
     args: Arguments,
     reply: &mut RespWriter,
+    (class, event): (EventClass, &str),
     change: fn(&mut T, &[u8]) -> bool,
 ) -> RedisResult {
     let count = |value: &mut T| Ok(args.after(2).filter(|it| change(value, it)).count());
-    reply.unsigned_integer(to.change(args.at(1), count)?);
+    let count = to.change(args.at(1), count)?;
+    if count > 0 {
+        to.notify(class, event, args.at(1));
+    }
+    reply.unsigned_integer(count);
     Ok(())
 }
 

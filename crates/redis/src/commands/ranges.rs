@@ -6,10 +6,11 @@ use super::{KEY, RedisCommand, TWO_KEYS, grow, is, read, write};
 use crate::arguments::Arguments;
 use crate::entry::TREE_WORK;
 use crate::error::{RedisError, RedisResult};
+use crate::notify::EventClass;
 use crate::number::{float, integer, span};
 use crate::resp::RespWriter;
 use crate::state::sorted::SortedSet;
-use crate::state::value::{Item, ValueVariant};
+use crate::state::value::ValueVariant;
 use crate::state::{ReadContext, WriteContext};
 use core::ops::Range;
 
@@ -225,6 +226,10 @@ fn remove(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, by: By
         sorted.remove_range(ranks.clone());
         Ok(ranks.len())
     });
+    if let Ok(1..) = removed {
+        let event = ["zremrangebyrank", "zremrangebyscore", "zremrangebylex"][by as usize];
+        to.notify(EventClass::Sorted, event, args.at(1));
+    }
     reply.unsigned_integer(removed?);
     Ok(())
 }
@@ -248,6 +253,11 @@ fn store(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Redi
         }
     }
     reply.unsigned_integer(result.len());
-    to.put(args.at(1), result.into_value(), Item::NEVER);
+    to.store(
+        args.at(1),
+        result.into_value(),
+        EventClass::Sorted,
+        "zrangestore",
+    );
     Ok(())
 }

@@ -8,10 +8,11 @@ use super::{
 use crate::arguments::Arguments;
 use crate::entry::TREE_WORK;
 use crate::error::{RedisError, RedisResult};
+use crate::notify::EventClass;
 use crate::number::integer;
 use crate::resp::RespWriter;
 use crate::state::table::QuotaSize;
-use crate::state::value::{Item, Set, ValueVariant};
+use crate::state::value::{Set, ValueVariant};
 use crate::state::{ReadContext, WriteContext};
 use SetOperation::{Difference, Intersection, Union};
 use alloc::boxed::Box;
@@ -21,10 +22,14 @@ use rayos_base::prng::Prng;
 
 pub(crate) const COMMANDS: &[RedisCommand] = &[
     grow("sadd", -3, KEY, |to, args, reply| {
-        change_each::<Set>(to, args, reply, |set, it| set.insert(it, ()).is_none())
+        change_each::<Set>(to, args, reply, (EventClass::Set, "sadd"), |set, it| {
+            set.insert(it, ()).is_none()
+        })
     }),
     write("srem", -3, KEY, |to, args, reply| {
-        change_each::<Set>(to, args, reply, |set, it| set.remove(it).is_some())
+        change_each::<Set>(to, args, reply, (EventClass::Set, "srem"), |set, it| {
+            set.remove(it).is_some()
+        })
     }),
     read("sismember", 3, KEY, |from, args, reply| {
         let set = from.get::<Set>(args.at(1))?;
@@ -143,7 +148,8 @@ fn store(
         set.insert(member, ());
     }
     reply.unsigned_integer(set.len());
-    to.put(args.at(1), set.into_value(), Item::NEVER);
+    let event = ["sunionstore", "sinterstore", "sdiffstore"][operation as usize];
+    to.store(args.at(1), set.into_value(), EventClass::Set, event);
     Ok(())
 }
 
@@ -167,6 +173,7 @@ fn pop(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         3 => Some(positive(args.at(2))?),
         _ => return Err(RedisError::Syntax),
     };
+    let pops = count != Some(0) && to.contains(args.at(1));
     to.change(args.at(1), |set: &mut Set| {
         let Some(count) = count else {
             let member = set
@@ -187,7 +194,11 @@ fn pop(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
             set.remove(member);
         }
         Ok(())
-    })
+    })?;
+    if pops {
+        to.notify(EventClass::Set, "spop", args.at(1));
+    }
+    Ok(())
 }
 
 fn random(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
@@ -208,7 +219,10 @@ fn move_member(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -
     to.get::<Set>(target)?;
     if is_in && source != target {
         to.change(source, |set: &mut Set| Ok(set.remove(member)))?;
-        to.change(target, |set: &mut Set| Ok(set.insert(member, ())))?;
+        to.notify(EventClass::Set, "srem", source);
+        if to.change(target, |set: &mut Set| Ok(set.insert(member, ()).is_none()))? {
+            to.notify(EventClass::Set, "sadd", target);
+        }
     }
     reply.boolean(is_in);
     Ok(())

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::arguments::Arguments;
 use crate::error::{RedisError, RedisResult};
+use crate::notify::EventClass;
 use crate::number::{ShortestFloat, float};
 use crate::resp::RespWriter;
 use crate::state::sorted::SortedSet;
@@ -34,6 +35,9 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
                 .filter(|member| editor.set(member, None).is_some())
                 .count())
         });
+        if let Ok(1..) = removed {
+            to.notify(EventClass::Sorted, "zrem", args.at(1));
+        }
         reply.unsigned_integer(removed?);
         Ok(())
     })
@@ -148,15 +152,20 @@ fn increment(
     reply: &mut RespWriter,
 ) -> RedisResult {
     let (amount, member) = (float(pair.at(0))?, pair.at(1));
-    to.change(key, |sorted: &mut SortedSet| {
-        let new = conditions.apply(sorted.score(member), amount)?;
+    let has_changed = to.change(key, |sorted: &mut SortedSet| {
+        let old = sorted.score(member);
+        let new = conditions.apply(old, amount)?;
         new.map(|new| sorted.insert(member, new));
         match new {
             Some(score) => reply.double(score),
             None => reply.null(),
         }
-        Ok(())
-    })
+        Ok(new.is_some() && new != old)
+    })?;
+    if has_changed {
+        to.notify(EventClass::Sorted, "zincr", key);
+    }
+    Ok(())
 }
 
 fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
@@ -169,6 +178,7 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         return increment(to, args.at(1), pairs, &conditions, reply);
     }
     let budget = to.budget;
+    let mut has_changed = false;
     let changed = to.change(args.at(1), |sorted: &mut SortedSet| {
         let mut editor = sorted.edit(pairs.len() / 2, budget)?;
         let mut changed = 0;
@@ -176,12 +186,16 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
             let old = editor.score(member);
             if let Some(score) = conditions.apply(old, float(score)?)? {
                 editor.set(member, Some(score));
+                has_changed |= old != Some(score);
                 changed +=
                     usize::from(old.is_none() || conditions.counts_changes && old != Some(score));
             }
         }
         Ok(changed)
     });
+    if has_changed {
+        to.notify(EventClass::Sorted, "zadd", args.at(1));
+    }
     reply.unsigned_integer(changed?);
     Ok(())
 }
@@ -223,7 +237,7 @@ type Members = Vec<(Box<[u8]>, f64)>;
 
 /// Removes up to `count` members, but no more than a reply can hold.
 fn take(to: &mut WriteContext, key: &[u8], side: Side, count: usize) -> RedisResult<Members> {
-    to.change(key, |sorted: &mut SortedSet| {
+    let taken: Members = to.change(key, |sorted: &mut SortedSet| {
         let count = match side {
             Lowest => count_fitting(sorted.iter().take(count).map(|(member, _)| member)),
             Highest => count_fitting(sorted.iter().rev().take(count).map(|(member, _)| member)),
@@ -231,7 +245,15 @@ fn take(to: &mut WriteContext, key: &[u8], side: Side, count: usize) -> RedisRes
         Ok((0..count)
             .filter_map(|_| sorted.pop(side == Highest))
             .collect())
-    })
+    })?;
+    if !taken.is_empty() {
+        to.notify(
+            EventClass::Sorted,
+            ["zpopmin", "zpopmax"][side as usize],
+            key,
+        );
+    }
+    Ok(taken)
 }
 
 fn pop(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, side: Side) -> RedisResult {

@@ -5,6 +5,7 @@ use super::{ALL_KEYS, KEY, KeySpec, RedisCommand, grow, is, read, write};
 use crate::arguments::Arguments;
 use crate::entry::{BYTE_WORK, WorkBudget};
 use crate::error::{RedisError, RedisResult};
+use crate::notify::EventClass;
 use crate::number::{ShortestFloat, float, integer, span};
 use crate::resp::RespWriter;
 use crate::state::value::{Item, StringValue, ValueVariant};
@@ -106,7 +107,10 @@ fn set(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         .is_none_or(|must_exist| must_exist == old.is_some());
     if is_set {
         let expires = options.expires.or(old).unwrap_or(Item::NEVER);
-        to.put(key, StringValue::new(value).into_value(), expires);
+        put(to, key, value, expires);
+        if options.expires.is_some_and(|it| it != Item::NEVER) {
+            to.notify(EventClass::Generic, "expire", key);
+        }
     }
     match (options.returns_old, is_set) {
         (true, _) => {}
@@ -124,28 +128,21 @@ fn set_expiring(
     unit: ExpiryUnit,
 ) -> RedisResult {
     let expires = unit.parse_expiry(args.at(2), to.now, name)?;
-    to.put(
-        args.at(1),
-        StringValue::new(args.at(3)).into_value(),
-        expires,
-    );
+    put(to, args.at(1), args.at(3), expires);
+    to.notify(EventClass::Generic, "expire", args.at(1));
     reply.ok();
     Ok(())
 }
 
 fn get_set(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     reply.bulk_or_null(to.get::<StringValue>(args.at(1))?.map(StringValue::get));
-    to.put(
-        args.at(1),
-        StringValue::new(args.at(2)).into_value(),
-        Item::NEVER,
-    );
+    put(to, args.at(1), args.at(2), Item::NEVER);
     Ok(())
 }
 
 fn get_delete(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     reply.bulk_or_null(to.get::<StringValue>(args.at(1))?.map(StringValue::get));
-    to.remove(args.at(1));
+    to.delete(args.at(1));
     Ok(())
 }
 
@@ -170,6 +167,15 @@ fn get_expiring(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) 
         Some(None) => Item::NEVER,
         Some(Some((unit, value))) => unit.parse_expiry(value, to.now, "getex")?,
     };
+    if expires != Item::NEVER {
+        to.notify(EventClass::Generic, "expire", args.at(1));
+    } else if to
+        .as_read()
+        .item(args.at(1))
+        .is_some_and(|it| it.expires != expires)
+    {
+        to.notify(EventClass::Generic, "persist", args.at(1));
+    }
     to.set_expiry(args.at(1), expires);
     Ok(())
 }
@@ -187,9 +193,14 @@ fn get_many(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> Redi
     Ok(())
 }
 
+fn put(to: &mut WriteContext, key: &[u8], value: &[u8], expires: u64) {
+    to.put(key, StringValue::new(value).into_value(), expires);
+    to.notify(EventClass::String, "set", key);
+}
+
 fn put_all(to: &mut WriteContext, mut pairs: Arguments) {
     while let (Some(key), Some(value)) = (pairs.next(), pairs.next()) {
-        to.put(key, StringValue::new(value).into_value(), Item::NEVER);
+        put(to, key, value, Item::NEVER);
     }
 }
 
@@ -218,6 +229,7 @@ fn append(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Red
     let length = to.change(args.at(1), |value: &mut StringValue| {
         write_at(value, value.get().len(), args.at(2))
     })?;
+    to.notify(EventClass::String, "append", args.at(1));
     reply.unsigned_integer(length);
     Ok(())
 }
@@ -263,6 +275,7 @@ fn set_range(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> 
     }
     to.check_quota(at.min(STORE_STRING_BYTES_MAX))?;
     let length = to.change(key, |value: &mut StringValue| write_at(value, at, bytes))?;
+    to.notify(EventClass::String, "setrange", key);
     reply.unsigned_integer(length);
     Ok(())
 }
@@ -280,6 +293,7 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, amount: i
     let old = old.map_or(Ok(0), |old| integer(old.get()))?;
     let sum = old.checked_add(amount).ok_or(OVERFLOW)?;
     replace(to, args.at(1), alloc::format!("{sum}").as_bytes())?;
+    to.notify(EventClass::String, "incrby", args.at(1));
     reply.integer(sum);
     Ok(())
 }
@@ -290,6 +304,7 @@ fn add_float(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> 
         .map_or(&b"0"[..], StringValue::get);
     let sum = add_floats(to.budget, old, args.at(2), RedisError::NotFloat)?;
     replace(to, args.at(1), &sum)?;
+    to.notify(EventClass::String, "incrbyfloat", args.at(1));
     reply.bulk(&sum);
     Ok(())
 }

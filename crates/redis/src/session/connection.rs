@@ -31,7 +31,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     local("reset", 1, reset),
     local("client", -2, client).note("`ID`, `GETNAME`, `SETNAME`, `SETINFO`, `INFO`, `LIST` of this connection, `NO-EVICT`, `NO-TOUCH`"),
     local("command", -1, describe::command),
-    local("config", -2, describe::config).note("only `GET`, of a few settings"),
+    local("config", -2, super::config::config).note("a few [settings](#settings), for the whole cluster"),
     local("info", -1, describe::info),
     local("time", 1, time),
     local("wait", 3, |session, call| {

@@ -1,13 +1,12 @@
-//! Server introspection: `INFO`, `COMMAND` and `CONFIG GET`.
+//! Server introspection: `INFO` and `COMMAND`.
 
 use super::{RedisSession, SessionCall};
+use crate::STORE_DATABASES;
 use crate::arguments::Arguments;
 use crate::commands::{self, COMMAND_GROUPS, KeySpec, RedisCommand, RedisHandler, is};
 use crate::entry::VISIT_WORK;
 use crate::error::{RedisError, RedisResult};
 use crate::resp::RespWriter;
-use crate::{STORE_COMMAND_BYTES_MAX, STORE_DATABASES, glob};
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 
@@ -48,8 +47,9 @@ pub(crate) fn info(session: &mut RedisSession, call: SessionCall<'_>) -> RedisRe
         (
             "Memory",
             format!(
-                "used_memory:{used}\r\nmaxmemory:{}\r\nmaxmemory_policy:noeviction\r\n",
-                node.quota
+                "used_memory:{used}\r\nmaxmemory:{}\r\nmaxmemory_policy:{}\r\n",
+                node.state.config().cap(node.quota),
+                node.state.config().policy.name()
             ),
         ),
         ("Persistence", "loading:0\r\naof_enabled:1\r\n".to_string()),
@@ -81,40 +81,6 @@ pub(crate) fn info(session: &mut RedisSession, call: SessionCall<'_>) -> RedisRe
         text += &format!("{separator}# {title}\r\n{lines}");
     }
     session.reply().bulk(text.as_bytes());
-    Ok(())
-}
-
-pub(crate) fn config(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
-    if !is(call.args.at(1), "get") || call.args.len() < 3 {
-        return Err(RedisError::Other("ERR only CONFIG GET is possible"));
-    }
-    let settings = [
-        ("appendonly", "yes".to_string()),
-        ("databases", STORE_DATABASES.to_string()),
-        ("maxmemory", call.node.quota.to_string()),
-        ("maxmemory-policy", "noeviction".to_string()),
-        ("notify-keyspace-events", String::new()),
-        ("port", call.node.port.to_string()),
-        ("proto-max-bulk-len", STORE_COMMAND_BYTES_MAX.to_string()),
-        ("save", String::new()),
-        ("timeout", "0".to_string()),
-    ];
-    session.long_reply(call.clients, |reply, _, budget| {
-        let mut wanted = BTreeSet::new();
-        for pattern in call.args.after(2) {
-            let names = settings.iter().map(|(name, _)| name.as_bytes());
-            wanted.extend(glob::filter(&pattern.to_ascii_lowercase(), names, budget)?);
-        }
-        reply.begin_map(wanted.len());
-        for (name, value) in settings
-            .iter()
-            .filter(|(name, _)| wanted.contains(name.as_bytes()))
-        {
-            reply.bulk(name.as_bytes());
-            reply.bulk(value.as_bytes());
-        }
-        Ok(())
-    });
     Ok(())
 }
 

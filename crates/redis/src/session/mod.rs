@@ -4,12 +4,14 @@
 //! batch in flight; meanwhile further input stays in the socket.
 
 mod blocking;
+mod config;
 mod connection;
 mod describe;
 mod memory;
 mod routing;
 mod subscriptions;
 mod transaction;
+mod watch;
 
 pub(crate) use connection::COMMANDS as CONNECTION;
 pub use memory::UNAUTHENTICATED_BYTES_MAX;
@@ -169,6 +171,8 @@ pub struct RedisSession {
     watched: Vec<WatchedKey>,
     /// The number of bytes used by the watched keys.
     watched_bytes: usize,
+    /// Whether a key that was absent at `WATCH` has existed since.
+    has_watch_conflict: bool,
     awaited_bytes: usize,
     subscriptions: Subscriptions,
     /// This connection's share of `RedisClients::memory`.
@@ -271,8 +275,7 @@ impl RedisSession {
             return self.retry();
         }
         if batch.kind == BatchKind::Watch {
-            let database = self.database;
-            self.watch(|key| node.state.key_version(database, key, node.now_ms));
+            self.watch(|database, key| node.state.watch(database, key, node.now_ms));
             self.end_batch();
             return;
         }
@@ -348,6 +351,9 @@ impl RedisSession {
         let Some(batch) = &self.batch else { return };
         let is_one = batch.kind == BatchKind::Transaction;
         let replies = if is_one { 1 } else { batch.builder.len() };
+        if batch.kind == BatchKind::Watch {
+            self.on_watch_failed();
+        }
         for _ in 0..replies {
             self.reply().error(&failure.text());
         }
@@ -459,7 +465,10 @@ impl RedisSession {
             RedisHandler::Read(_) => BatchKind::Reads,
             RedisHandler::Write(_) => BatchKind::Writes,
             RedisHandler::Session(handler) => {
-                if self.batch.is_some() || self.is_throttled(command, node, clients) {
+                if self.batch.is_some()
+                    || self.is_throttled(command, node, clients)
+                    || self.maybe_recheck(command)
+                {
                     return false;
                 }
                 clients.counters.commands += 1;

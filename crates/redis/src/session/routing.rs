@@ -79,7 +79,7 @@ impl RedisSession {
         match served {
             RoutedReply::Versions(versions) => {
                 let mut versions = versions.into_iter();
-                self.watch(|_| versions.next().unwrap_or_default());
+                self.watch(|_, _| versions.next().unwrap_or_default());
                 self.end_batch();
             }
             RoutedReply::Replies(replies) => {

@@ -16,7 +16,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     local("discard", 1, discard),
     local("watch", -2, start_watch)
         .with_keys(KeySpec::At(1, -1, 1))
-        .note("a key that was created and deleted again counts as unchanged; a write that changes nothing, as a change"),
+        .note("a write that changes nothing may count as a change"),
     local("unwatch", 1, |session, _| {
         session.unwatch();
         session.reply().ok();
@@ -76,10 +76,14 @@ impl RedisSession {
     pub(super) fn unwatch(&mut self) {
         self.watched = Vec::new();
         self.watched_bytes = 0;
+        self.has_watch_conflict = false;
     }
 
     /// Remembers the versions of the keys that `WATCH` names.
-    pub(super) fn watch(&mut self, mut version: impl FnMut(&[u8]) -> u64) {
+    pub(super) fn watch(&mut self, mut version: impl FnMut(u8, &[u8]) -> u64) {
+        if self.transaction.is_some() {
+            return self.on_rechecked(version);
+        }
         let Some(args) = Self::first_command(self.batch.as_ref()) else {
             return;
         };
@@ -87,7 +91,7 @@ impl RedisSession {
         self.watched.extend(args.after(1).map(|key| WatchedKey {
             key: key.into(),
             database,
-            version: version(key),
+            version: version(database, key),
         }));
         self.reply().ok();
     }
@@ -108,12 +112,17 @@ fn multi(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
 fn exec(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
     let transaction = session.transaction.take();
     let transaction = transaction.ok_or(RedisError::Other("ERR EXEC without MULTI"))?;
+    let has_conflict = session.has_watch_conflict;
     let has_watched = !session.watched.is_empty();
     session.unwatch();
     if transaction.is_aborted {
         return Err(RedisError::Other(
             "EXECABORT Transaction discarded because of previous errors.",
         ));
+    }
+    if has_conflict {
+        session.reply().null_array();
+        return Ok(());
     }
     if transaction.builder.is_empty() && !has_watched {
         session.reply().begin_array(0);

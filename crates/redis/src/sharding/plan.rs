@@ -37,8 +37,10 @@ pub fn keys_of(args: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
 
 /// Whether a command reads or writes all keys.
 pub fn uses_all_keys(args: Arguments<'_>) -> bool {
-    commands::find_command(args.at(0))
-        .is_some_and(|it| matches!(it.keys, KeySpec::None) && it.name != "publish")
+    commands::find_command(args.at(0)).is_some_and(|it| {
+        matches!(it.keys, KeySpec::None)
+            && !["publish", "rayos.config", "rayos.touch"].contains(&it.name)
+    })
 }
 
 /// Whether the entry uses only keys that never leave the first shard.
@@ -216,7 +218,7 @@ impl<'a> TransactionPlan<'a> {
     /// Runs the commands on the gathered values, and adds the changes to the participants' work.
     pub fn run_gathered(&mut self, items: &[u8], stamp: EntryStamp) -> Option<()> {
         let (mut state, database) = (StoreState::migrated(), self.database);
-        state.load_items(database, items).ok()?;
+        state.load_items(database, items, &mut |_| {}).ok()?;
         let keys = core::mem::take(&mut self.gathered);
         let version = |state: &StoreState, key| state.key_version(database, key, stamp.now_ms);
         let before: Vec<_> = keys.iter().map(|key| version(&state, key)).collect();

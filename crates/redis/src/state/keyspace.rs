@@ -1,9 +1,11 @@
 //! One database: its keys, their expiry times, and snapshot state.
 
 use super::ChangedKeys;
+use super::eviction::AccessStamp;
 use super::snapshot::KeyspaceSnapshot;
 use super::table::{Table, key_hash};
 use super::value::{Item, Value, ValueVariant};
+use super::watch::AbsentKeys;
 use crate::error::RedisError;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -16,6 +18,9 @@ pub struct Keyspace {
     expiring: BTreeSet<(u64, u64)>,
     /// The number of changes so far, which is also the version of the most recently changed item.
     pub(super) changes: u64,
+    /// The change count at the last `SWAPDB`, which changes all keys without giving each a new version.
+    pub(super) swapped_at: u64,
+    pub(super) absent: AbsentKeys,
     pub(super) snapshot: Option<KeyspaceSnapshot>,
     /// The keys that have changed. They are tracked only while a `kv watch` is active.
     pub(super) changed_keys: Option<ChangedKeys>,
@@ -113,6 +118,7 @@ impl Keyspace {
             value,
             version,
             expires,
+            access: AccessStamp::default(),
         };
         self.insert(key, item);
     }
@@ -121,6 +127,10 @@ impl Keyspace {
     pub(super) fn insert(&mut self, key: &[u8], item: Item) {
         let expires = item.expires;
         let old = self.items.insert(key, item);
+        self.absent.forget(key);
+        if let Some(old) = old.as_ref().filter(|old| old.access.0 != 0) {
+            self.items.change(key, |item| item.access = old.access);
+        }
         self.reschedule(key, old.map_or(Item::NEVER, |old| old.expires), expires);
     }
 
@@ -150,6 +160,45 @@ impl Keyspace {
         }
     }
 
+    /// Changes a key's access stamp. Its version stays.
+    pub(super) fn touch(&mut self, key: &[u8], change: impl FnOnce(AccessStamp) -> AccessStamp) {
+        self.items.change(key, |item| {
+            if let Some(snapshot) = &mut self.snapshot {
+                snapshot.preserve_access(key, item);
+            }
+            item.access = change(item.access);
+        });
+    }
+
+    pub(super) fn find_hash(&self, hash: u64) -> Option<(u64, &[u8], &Item)> {
+        self.items.iter_from(hash).next().filter(|it| it.0 == hash)
+    }
+
+    /// The keys that expire, the earliest first.
+    pub(super) fn by_expiry(&self) -> impl Iterator<Item = (u64, &[u8], &Item)> {
+        self.expiring.iter().filter_map(|it| self.find_hash(it.1))
+    }
+
+    /// The version of a key that has expired but is not deleted yet.
+    pub(super) fn expired_version(&self, key: &[u8], now: u64) -> Option<u64> {
+        self.expiring.first().filter(|it| it.0 <= now)?;
+        Some(self.items.get(key).filter(|it| it.expires <= now)?.version)
+    }
+
+    /// Exchanges the keys of two databases. A running snapshot follows the keys.
+    pub(super) fn swap(&mut self, other: &mut Self) {
+        core::mem::swap(self, other);
+        core::mem::swap(&mut self.changed_keys, &mut other.changed_keys);
+        let version = self.changes.max(other.changes) + 1;
+        for keys in [self, other] {
+            (keys.changes, keys.swapped_at, keys.absent) =
+                (version, version, AbsentKeys::default());
+            keys.changed_keys
+                .iter_mut()
+                .for_each(|it| it.is_cleared = true);
+        }
+    }
+
     pub(crate) fn clear(&mut self) {
         if let Some(changed_keys) = &mut self.changed_keys {
             changed_keys.is_cleared = true;
@@ -169,10 +218,16 @@ impl Keyspace {
         self.items = other.items;
         self.expiring = other.expiring;
         self.changes = other.changes;
+        self.absent = other.absent;
     }
 
     /// Deletes at most `max` expired keys, and returns the number deleted.
-    pub(crate) fn expire(&mut self, now: u64, max: usize) -> usize {
+    pub(crate) fn expire(
+        &mut self,
+        now: u64,
+        max: usize,
+        on_expired: &mut dyn FnMut(&[u8]),
+    ) -> usize {
         let mut count = 0;
         while count < max
             && let Some(&(expires, hash)) =
@@ -186,6 +241,7 @@ impl Keyspace {
             let names: Vec<Box<[u8]>> = expired.map(|(_, name, _)| name.into()).collect();
             for name in &names {
                 self.remove(name);
+                on_expired(name);
             }
             self.expiring.remove(&(expires, hash));
             count += names.len().max(1);

@@ -26,10 +26,11 @@ const HASHES: [&[u8]; 5] = [
 ];
 
 impl StoreState {
-    /// Creates an empty state that counts as already migrated. Old entries must not be applied to it.
+    /// Creates an empty state for gathered values, which counts as migrated. Old entries must not be applied to it.
     pub(crate) fn migrated() -> Self {
         Self {
             is_migrated: true,
+            is_gathered: true,
             ..Self::default()
         }
     }

@@ -5,6 +5,8 @@
 //!
 //! Change tracking (`ChangedKeys`) is local to each node and is not replicated.
 
+pub(crate) mod config;
+pub(crate) mod eviction;
 mod keyspace;
 pub(crate) mod legacy;
 mod restore;
@@ -14,7 +16,9 @@ pub(crate) mod sorted;
 pub mod system;
 pub(crate) mod table;
 pub mod value;
+pub(crate) mod watch;
 
+pub use config::StoreConfig;
 pub use keyspace::Keyspace;
 pub use restore::{RestoreError, SnapshotLoader};
 pub use shard::ParticipantState;
@@ -27,7 +31,9 @@ use crate::entry::{
     self, EntryError, EntryStamp, PartialEntries, StoreEntry, WorkBudget, hard_quota,
 };
 use crate::error::RedisError;
+use crate::notify::EventClass;
 use crate::resp::{RespVersion, RespWriter};
+use crate::sharding::SlotBlockSet;
 use crate::{
     STORE_COLLECTION_BYTES, STORE_DATABASES, STORE_EXPIRED_AN_ENTRY, STORE_FREED_AN_ENTRY,
     STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX,
@@ -48,6 +54,12 @@ const TRANSACTION_WEIGHT_MAX: usize = 4 * STORE_REPLY_BYTES_MAX;
 pub struct StoreState {
     /// Whether the kernel's state has been moved from database 0 to the system keyspace (see `legacy.rs`).
     is_migrated: bool,
+    /// Whether this state only holds values that a coordinator has gathered from the shards.
+    is_gathered: bool,
+    config: StoreConfig,
+    eviction: eviction::Eviction,
+    /// The number of keys that this replica has expired since it was loaded.
+    expired_keys: u64,
     /// The clients' databases, then the system keyspace.
     databases: [Keyspace; STORE_DATABASES + 1],
     /// The latest timestamp of any applied entry. It never goes back, even if the next leader's clock is behind.
@@ -132,10 +144,13 @@ impl StoreState {
 
     fn admit(
         &mut self,
-        entry: StoreEntry<'_>,
+        mut entry: StoreEntry<'_>,
         clients: &mut RedisClients,
         out: Option<&mut Vec<u8>>,
     ) -> Result<EntryOutcome, EntryError> {
+        if !entry.is_system {
+            entry.stamp.quota = self.config.cap(entry.stamp.quota);
+        }
         match self.can_run(&entry) {
             true => self.apply_whole(entry, clients, out),
             false => Ok(EntryOutcome {
@@ -152,7 +167,7 @@ impl StoreState {
         out: Option<&mut Vec<u8>>,
     ) -> Result<EntryOutcome, EntryError> {
         self.clock = self.clock.max(entry.stamp.now_ms);
-        self.expire();
+        self.expire(clients);
         self.migrate_before(&entry);
         if entry.is_system {
             return Ok(EntryOutcome {
@@ -164,6 +179,10 @@ impl StoreState {
         let budget = WorkBudget::for_entry(entry.version, self.data_bytes());
         let mut reply =
             RespWriter::new(entry.protocol, out).with_buffer_limit(clients.write_reply_bytes_max());
+        self.pin(entry.watched.step_by(2));
+        if entry.commands.into_iter().next().is_none() {
+            self.evict_excess(entry.stamp.quota, entry.stamp.seed, &budget, clients);
+        }
         if entry.is_transaction {
             if !self.is_unchanged(entry.watched) {
                 reply.null_array();
@@ -176,6 +195,9 @@ impl StoreState {
             let is_full = reply.weight() > STORE_OUTPUT_BYTES_MAX;
             if (is_full || budget.ends_pipeline(entry.version)) && !entry.is_transaction {
                 break;
+            }
+            if !entry.is_transaction {
+                self.pin(core::iter::empty());
             }
             let command = command_of(args);
             let keys = &self.databases[usize::from(entry.database)];
@@ -231,6 +253,7 @@ impl StoreState {
             let result = command.and_then(|command| match command.run {
                 RedisHandler::Read(run) => {
                     self.check_legacy_read(args)?;
+                    self.record_read(entry.database, command, args);
                     run(&read_context, args, &mut reply)
                 }
                 RedisHandler::Write(_) | RedisHandler::Session(_) => {
@@ -257,6 +280,10 @@ impl StoreState {
         self.clock
     }
 
+    pub const fn expired_keys(&self) -> u64 {
+        self.expired_keys
+    }
+
     pub fn key_count(&self) -> usize {
         self.databases[..SYSTEM].iter().map(Keyspace::len).sum()
     }
@@ -265,7 +292,7 @@ impl StoreState {
     pub fn next_expiry(&self) -> Option<u64> {
         let keys = self.databases.iter().filter_map(Keyspace::next_expiry);
         keys.chain(self.pending_restore.as_ref().map(PendingRestore::expires))
-            .chain(self.needs_migration().then_some(0))
+            .chain((self.needs_migration() || self.exceeds_maxmemory()).then_some(0))
             .min()
     }
 
@@ -277,7 +304,8 @@ impl StoreState {
     pub fn key_version(&self, database: u8, key: &[u8], now_ms: u64) -> u64 {
         let keys = self.database(database);
         let item = keys.and_then(|keys| keys.get(key, now_ms.max(self.clock)));
-        item.map_or(0, |item| item.version)
+        item.zip(keys)
+            .map_or(0, |(item, keys)| item.version.max(keys.swapped_at))
     }
 
     fn is_unchanged(&self, watched: Arguments<'_>) -> bool {
@@ -293,12 +321,24 @@ impl StoreState {
         true
     }
 
-    fn expire(&mut self) {
+    fn expire(&mut self, clients: &mut RedisClients) {
         let now = self.clock;
         self.pending_restore.take_if(|it| it.expires() <= now);
         let mut left = STORE_EXPIRED_AN_ENTRY;
-        for keys in &mut self.databases {
-            left = left.saturating_sub(keys.expire(now, left));
+        for (keys, number) in self.databases.iter_mut().zip(0..) {
+            let mut on_expired = |key: &[u8]| {
+                if usize::from(number) != SYSTEM {
+                    self.expired_keys += 1;
+                    self.config.events.publish(
+                        clients,
+                        EventClass::Expired,
+                        "expired",
+                        number,
+                        key,
+                    );
+                }
+            };
+            left = left.saturating_sub(keys.expire(now, left, &mut on_expired));
             keys.free_cleared(STORE_FREED_AN_ENTRY);
         }
     }
@@ -314,51 +354,19 @@ impl StoreState {
     ) -> Result<(), RedisError> {
         let command = command_of(args)?;
         budget.charge(entry::request_work(args))?;
-        let before = self.data_bytes();
-        let needed = before + args.size() as u64;
-        if command.may_grow && needed > entry.stamp.quota {
-            return Err(RedisError::Full);
-        }
-        let key_bytes_max = (entry.stamp.quota / 8).max(STORE_COLLECTION_BYTES as u64);
-        if command.may_grow && before > key_bytes_max {
-            let keys = &self.databases[usize::from(entry.database)];
-            let mut items = command
-                .keys_of(args)
-                .filter_map(|key| keys.get(key, self.clock));
-            if items.any(|item| item.weight() as u64 > key_bytes_max) {
-                return Err(RedisError::LargeKey);
-            }
-        }
-        match command.run {
-            RedisHandler::Read(run) => run(
-                &self.read_context(entry.database, entry.stamp, index, budget),
-                args,
-                reply,
-            ),
-            RedisHandler::Write(run) => {
-                let mut write_context = WriteContext {
-                    now: self.clock,
-                    seed: entry.stamp.seed.wrapping_add(index as u64),
-                    quota: entry.stamp.quota,
-                    version: entry.version,
-                    database: entry.database,
-                    state: self,
-                    clients,
-                    budget,
-                };
-                if command.may_grow {
-                    write_context.check_hard_quota(entry::stored_bytes(args))?;
-                }
-                let result = run(&mut write_context, args, reply);
-                let after = self.data_bytes();
-                if after > before {
-                    budget.record((after - before) as usize);
-                    self.limit_cleared(entry.stamp.quota.saturating_sub(after));
-                }
-                result
-            }
-            RedisHandler::Session(_) => Err(RedisError::NotInTransaction),
-        }
+        let mut context = WriteContext {
+            now: self.clock,
+            seed: entry.stamp.seed.wrapping_add(index as u64),
+            quota: entry.stamp.quota,
+            version: entry.version,
+            database: entry.database,
+            state: self,
+            clients,
+            budget,
+        };
+        context.with_eviction(command, args, reply, |to, reply| {
+            to.run(command, args, reply)
+        })
     }
 
     /// Frees as much of the cleared tables as new data needs.
@@ -480,6 +488,42 @@ pub struct WriteContext<'a> {
 }
 
 impl WriteContext<'_> {
+    fn run(
+        &mut self,
+        command: &RedisCommand,
+        args: Arguments<'_>,
+        reply: &mut RespWriter<'_>,
+    ) -> Result<(), RedisError> {
+        let run = match command.run {
+            RedisHandler::Read(run) => return run(&self.as_read(), args, reply),
+            RedisHandler::Write(run) => run,
+            RedisHandler::Session(_) => return Err(RedisError::NotInTransaction),
+        };
+        let before = self.state.data_bytes();
+        if command.may_grow {
+            if before + args.size() as u64 > self.quota {
+                return Err(self.refuse(args.size() as u64));
+            }
+            let key_bytes_max = (self.quota / 8).max(STORE_COLLECTION_BYTES as u64);
+            let is_large = |key| {
+                self.as_read()
+                    .item(key)
+                    .is_some_and(|it| it.weight() as u64 > key_bytes_max)
+            };
+            if before > key_bytes_max && command.keys_of(args).any(is_large) {
+                return Err(RedisError::LargeKey);
+            }
+            self.check_hard_quota(entry::stored_bytes(args))?;
+        }
+        let result = run(self, args, reply);
+        let after = self.state.data_bytes();
+        if after > before {
+            self.budget.record((after - before) as usize);
+            self.state.limit_cleared(self.quota.saturating_sub(after));
+        }
+        result
+    }
+
     pub(crate) fn as_read(&self) -> ReadContext<'_> {
         ReadContext {
             keys: &self.state.databases[usize::from(self.database)],
@@ -500,13 +544,20 @@ impl WriteContext<'_> {
     /// Fails if adding `bytes` would exceed the quota.
     pub(crate) fn check_quota(&self, bytes: usize) -> Result<(), RedisError> {
         let is_enough = self.state.data_bytes().saturating_add(bytes as u64) <= self.quota;
-        is_enough.then_some(()).ok_or(RedisError::Full)
+        is_enough
+            .then_some(())
+            .ok_or_else(|| self.refuse(bytes as u64))
     }
 
     /// Like `check_quota`, but checks the hard quota, which is slightly higher.
     pub(crate) fn check_hard_quota(&self, bytes: u64) -> Result<(), RedisError> {
         let fits = self.state.data_bytes() + bytes <= hard_quota(self.version, self.quota);
-        fits.then_some(()).ok_or(RedisError::Full)
+        fits.then_some(()).ok_or_else(|| self.refuse(bytes))
+    }
+
+    fn refuse(&self, bytes: u64) -> RedisError {
+        self.state.eviction.refused_bytes.set(bytes.max(1));
+        RedisError::Full
     }
 
     /// Changes a value as `Keyspace::change` does, and wakes the clients that are blocked on the key.
@@ -516,21 +567,46 @@ impl WriteContext<'_> {
         act: impl FnOnce(&mut T) -> Result<R, RedisError>,
     ) -> Result<R, RedisError> {
         let now = self.now;
-        let result = self.keys().change(key, now, act);
+        let result = self.observe(key, |keys| keys.change(key, now, act));
         self.wake(key);
         result
     }
 
     /// Sets a value, replacing any existing one.
     pub(crate) fn put(&mut self, key: &[u8], value: Value, expires: u64) {
-        self.keys().put(key, value, expires);
+        self.observe(key, |keys| keys.put(key, value, expires));
         self.wake(key);
+    }
+
+    /// Stores an item that was removed elsewhere.
+    pub(crate) fn put_item(&mut self, key: &[u8], item: Item) {
+        self.remove(key);
+        self.put(key, item.value, item.expires);
+        self.keys().touch(key, |_| item.access);
+    }
+
+    /// Stores the result of a command such as `SUNIONSTORE`. An empty one deletes the key.
+    pub(crate) fn store(&mut self, key: &[u8], value: Value, class: EventClass, event: &str) {
+        if value.is_empty() {
+            self.delete(key);
+        } else {
+            self.put(key, value, Item::NEVER);
+            self.notify(class, event, key);
+        }
+    }
+
+    /// Removes a key and publishes `del`. Returns whether the key existed.
+    pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
+        let item = self.remove(key);
+        item.inspect(|_| self.notify(EventClass::Generic, "del", key))
+            .is_some()
     }
 
     /// Removes a key. Returns `None` if it was absent or expired.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
         let now = self.now;
-        self.keys().remove(key).filter(|item| item.expires > now)
+        self.observe(key, |keys| keys.remove(key))
+            .filter(|item| item.expires > now)
     }
 
     pub(crate) fn set_expiry(&mut self, key: &[u8], expires: u64) {
@@ -543,6 +619,44 @@ impl WriteContext<'_> {
             true => keys.clear(),
             false => legacy::clear(keys),
         }
+    }
+
+    pub(crate) fn swap_databases(&mut self, numbers: [u8; 2]) {
+        if let Ok([first, second]) = self
+            .state
+            .databases
+            .get_disjoint_mut(numbers.map(usize::from))
+        {
+            first.swap(second);
+            numbers
+                .iter()
+                .for_each(|it| self.clients.wake_database(*it));
+        }
+    }
+
+    pub(crate) const fn config(&self) -> &StoreConfig {
+        &self.state.config
+    }
+
+    pub(crate) fn has_other_shards(&self) -> bool {
+        let owned = self.state.shard.as_ref().map(|it| it.owned);
+        self.state.is_gathered || owned.is_some_and(|it| it != SlotBlockSet::ALL)
+    }
+
+    /// Runs `act`, which writes `key`, and publishes `expired` and `new` if they apply.
+    fn observe<R>(&mut self, key: &[u8], act: impl FnOnce(&mut Keyspace) -> R) -> R {
+        let (now, keys) = (self.now, self.keys());
+        let (expired, mut count) = (keys.expired_version(key, now), keys.len());
+        let result = act(keys);
+        if expired.is_some() && expired != keys.expired_version(key, now) {
+            count -= 1;
+            self.state.expired_keys += 1;
+            self.notify(EventClass::Expired, "expired", key);
+        }
+        if self.keys().len() > count {
+            self.notify(EventClass::New, "new", key);
+        }
+        result
     }
 
     fn keys(&mut self) -> &mut Keyspace {

@@ -2,6 +2,7 @@
 //!
 //! An uploaded backup is part of the replicated state, so all nodes replace their data at the same entry.
 
+use super::eviction::AccessStamp;
 use super::snapshot::{
     self, BACKUP_CHUNK, DATABASE, ELEMENT, END, HEADER_BYTES, KEY, LEGACY_VERSION, MAGIC, PART,
     SHARD, VERSION,
@@ -69,6 +70,8 @@ pub struct SnapshotLoader {
     database: usize,
     current: Option<Current>,
     shard: Vec<u8>,
+    /// The access stamp of the next key.
+    access: AccessStamp,
     /// The memory that a backup may use while the current data still exists. `None` when loading a snapshot.
     bytes_max: Option<u64>,
 }
@@ -204,6 +207,13 @@ impl SnapshotLoader {
                 pending.push(rest.0);
             }
             (SHARD, None) => self.shard.extend_from_slice(rest.0),
+            (snapshot::CONFIG, None) => {
+                self.state.config = postcard::from_bytes(rest.0).or(Err(RestoreError::Damaged))?
+            }
+            (snapshot::SWAP, None) => {
+                self.state.databases[self.database].swapped_at = rest.u64()?
+            }
+            (snapshot::ACCESS, None) => self.access = AccessStamp(rest.u64()?),
             (PART, None) => {
                 let node = rest.u32()?;
                 let client = rest.u64()?;
@@ -230,6 +240,7 @@ impl SnapshotLoader {
             value,
             expires: rest.u64()?,
             version: rest.u64()?,
+            access: core::mem::take(&mut self.access),
         };
         let missing = rest.u32()?;
         if missing == 0 {

@@ -8,6 +8,7 @@
 //!
 //! Invariant: at most one shard serves a block. Once a transfer has ended here, its steps have no effect.
 
+use super::eviction::AccessStamp;
 use super::snapshot::write_item;
 use super::table::QuotaSize;
 use super::{SnapshotLoader, StoreState};
@@ -17,6 +18,7 @@ use crate::entry::{
     self, BOUNDED_VERSION, EntryError, EntryStamp, SYSTEM_VERSION, StoreEntry, hard_quota,
     stored_bytes,
 };
+use crate::notify::EventClass;
 use crate::resp::RespReplies;
 use crate::sharding::{
     BLOCK_COUNT, Blob, ExportCursor, ShardDirectory, ShardId, ShardOperation, ShardResponse,
@@ -63,6 +65,14 @@ pub struct ParticipantState {
     is_all_locked: bool,
     /// For each node, the newest transaction that can no longer commit. This avoids keeping a record of each abort.
     fences: BTreeMap<u8, TransactionId>,
+}
+
+impl Shard {
+    /// Whether `key` is neither locked nor moving.
+    pub(super) fn can_change(&self, key: &[u8]) -> bool {
+        let is_locked = self.transactions.is_all_locked || self.transactions.locks.contains(key);
+        !is_locked && (!self.is_moving || block_of(key).is_none_or(|block| self.owned.has(block)))
+    }
 }
 
 impl ParticipantState {
@@ -178,7 +188,7 @@ impl StoreState {
         clients: &mut RedisClients,
         wants_replies: bool,
     ) -> Result<ShardResponse, EntryError> {
-        let (stamp, _) = entry::parse_part(entry)?;
+        let (mut stamp, _) = entry::parse_part(entry)?;
         self.clock = self.clock.max(stamp.now_ms);
         let operation = match ShardOperation::parse(entry)? {
             ShardOperation::Part {
@@ -199,6 +209,7 @@ impl StoreState {
             }
             operation => operation,
         };
+        stamp.quota = self.config.cap(stamp.quota);
         let work = match self.change(operation, stamp, clients)? {
             Break(response) => return Ok(response),
             Continue(work) => work,
@@ -227,7 +238,7 @@ impl StoreState {
         clients: &mut RedisClients,
     ) -> Result<ControlFlow<ShardResponse, ShardWork>, EntryError> {
         Ok(Break(match operation {
-            ShardOperation::Run(work) => match self.check(None, &work, stamp.quota)? {
+            ShardOperation::Run(work) => match self.check(None, &work, stamp, clients)? {
                 Some(rejection) => rejection,
                 None => return Ok(Continue(work)),
             },
@@ -236,7 +247,7 @@ impl StoreState {
                 primary,
                 work,
                 wants_items,
-            } => match self.check(Some(id), &work, stamp.quota)? {
+            } => match self.check(Some(id), &work, stamp, clients)? {
                 Some(rejection) => rejection,
                 None => self.prepare_work(id, primary, work, wants_items)?,
             },
@@ -247,7 +258,7 @@ impl StoreState {
                 finished,
             } => {
                 self.shard().transactions.forget(&finished);
-                match self.check(Some(id), &work, stamp.quota)? {
+                match self.check(Some(id), &work, stamp, clients)? {
                     Some(rejection) => rejection,
                     None if self.shard().transactions.try_commit(id, others) => {
                         return Ok(Continue(work));
@@ -346,7 +357,10 @@ impl StoreState {
         if let Some(out) = out.filter(|_| is_transaction) {
             out.drain(..out.len() - RespReplies::elements(out).0.len());
         }
-        self.load_items(database, &work.items.0)
+        let events = self.config.events;
+        self.load_items(database, &work.items.0, &mut |key| {
+            events.publish(clients, EventClass::Generic, "restore", database, key)
+        })
     }
 
     /// Serves a read-only operation.
@@ -384,7 +398,11 @@ impl StoreState {
                 {
                     return Ok(rejection);
                 }
-                let version = |key| self.key_version(entry.database, key, stamp.now_ms);
+                let version = |key| match entry.commands.into_iter().any(|it| it.at(0) == b"watch")
+                {
+                    true => self.watch(entry.database, key, stamp.now_ms),
+                    false => self.key_version(entry.database, key, stamp.now_ms),
+                };
                 ShardResponse::Inspected {
                     reply: read(work, STORE_REPLY_BYTES_MAX)?,
                     version: entry.keys().next().map_or(0, version),
@@ -403,10 +421,11 @@ impl StoreState {
 
     /// Returns the rejection if the work can neither run nor be prepared.
     pub(super) fn check(
-        &self,
+        &mut self,
         id: Option<TransactionId>,
         work: &ShardWork,
-        quota: u64,
+        stamp: EntryStamp,
+        clients: &mut RedisClients,
     ) -> Result<Option<ShardResponse>, EntryError> {
         let entry = StoreEntry::parse(&work.entry.0)?;
         let prepared = self.transactions().map(|it| &it.prepared);
@@ -430,6 +449,14 @@ impl StoreState {
             .chain([work])
             .map(|it| it.entry.0.len() + it.items.0.len())
             .sum();
+        let quota = match growth > 0 && self.config.policy.order().is_some() {
+            true => self.make_room_for(
+                &StoreEntry { stamp, ..entry },
+                growth.max(bytes as u64),
+                clients,
+            ),
+            false => stamp.quota,
+        };
         let is_full = self.data_bytes() + bytes as u64 > quota
             || self.data_bytes() + growth > hard_quota(entry.version, quota);
         Ok((growth > 0 && is_full).then_some(ShardResponse::Full))
@@ -471,7 +498,12 @@ impl StoreState {
     }
 
     /// Stores serialised keys and values, and gives them new versions.
-    pub fn load_items(&mut self, database: u8, items: &[u8]) -> Result<(), EntryError> {
+    pub fn load_items(
+        &mut self,
+        database: u8,
+        items: &[u8],
+        on_loaded: &mut dyn FnMut(&[u8]),
+    ) -> Result<(), EntryError> {
         if items.is_empty() {
             return Ok(());
         }
@@ -481,6 +513,12 @@ impl StoreState {
             .ok_or(EntryError::Malformed)?;
         for (key, item) in items.into_entries() {
             keys.put(&key, item.value, item.expires);
+            if self.config.policy.order().is_some() {
+                keys.touch(&key, |_| {
+                    AccessStamp::new(self.clock, AccessStamp::FIRST_COUNT)
+                });
+            }
+            on_loaded(&key);
         }
         Ok(())
     }
@@ -562,7 +600,7 @@ impl StoreState {
         for keys in &mut self.databases[..STORE_DATABASES] {
             keys.changes = keys.changes.max(chunk.version);
         }
-        self.load_items(chunk.database, &chunk.items.0)?;
+        self.load_items(chunk.database, &chunk.items.0, &mut |_| {})?;
         Ok(ShardResponse::Done)
     }
 
@@ -578,6 +616,7 @@ impl StoreState {
         if self.maybe_end(transfer) {
             for keys in &mut self.databases[..STORE_DATABASES] {
                 keys.remove_matching(&|key, _| transfer.blocks.has_key(key));
+                keys.absent = Default::default();
             }
         }
         ShardResponse::Done

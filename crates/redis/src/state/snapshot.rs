@@ -9,17 +9,22 @@
 //!   part                          an incomplete long entry: node, client, bytes (4 + 8 + ...)
 //!   backup chunk                  part of an incomplete upload: name, time, bytes (8 + 8 + ...)
 //!   shard                         part of the shard's state other than its keys, in `postcard`
+//!   settings                      those of `CONFIG SET`, in `postcard`
+//!   swap                          the database's changes at its last `SWAPDB` (8)
+//!   access                        the access stamp of the next key (8)
 //!   end                           CRC-32C of everything before
 //! ```
 //!
 //! Keys are written in table order. A key that changes before it is reached is written early, with its old value.
 
+use super::config::StoreConfig;
+use super::eviction::AccessStamp;
 use super::restore::{PendingRestore, RestoreError, split_record};
 use super::table::{Table, key_hash};
 use super::value::{Item, Value};
 use super::{Keyspace, StoreState};
 use crate::STORE_STRING_BYTES_MAX;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use rayos_base::crc32c;
 
@@ -41,8 +46,13 @@ pub(super) const END: u8 = 4;
 pub(super) const PART: u8 = 5;
 pub(super) const BACKUP_CHUNK: u8 = 6;
 pub(super) const SHARD: u8 = 7;
+pub(super) const CONFIG: u8 = 10;
+pub(super) const SWAP: u8 = 11;
+pub(super) const ACCESS: u8 = 12;
 
 const CHUNK_BYTES: usize = 16 * 1024;
+/// Bytes per entry of `old_access`.
+const OLD_ACCESS_BYTES: usize = 32;
 
 pub(super) trait Sink {
     fn write(&mut self, bytes: &[u8]);
@@ -104,20 +114,36 @@ impl Pending {
 /// A database's copy-on-write state for the running snapshot.
 #[derive(Default)]
 pub(crate) struct KeyspaceSnapshot {
+    /// The database's number when the snapshot began.
+    number: usize,
+    swapped_at: u64,
     /// The highest key version that the snapshot includes.
     until: u64,
     /// The hash that the snapshot has reached. All keys with a lower hash have been written.
     cursor: u64,
     /// Old values of keys that changed before the cursor reached them.
     early: Pending,
+    /// Old access stamps of keys that were used before the cursor reached them, by version.
+    old_access: BTreeMap<u64, AccessStamp>,
     /// The database's old table, if the database was cleared during the snapshot.
     pub(super) cleared: Option<Table<Item>>,
 }
 
 impl KeyspaceSnapshot {
+    fn is_pending(&self, key: &[u8], item: &Item) -> bool {
+        self.cleared.is_none() && item.version <= self.until && key_hash(key) >= self.cursor
+    }
+
     pub(crate) fn preserve(&mut self, key: &[u8], item: &Item) {
-        if self.cleared.is_none() && item.version <= self.until && key_hash(key) >= self.cursor {
+        if self.is_pending(key, item) {
+            write_access(&mut self.early, &self.old_access, item);
             write_item(&mut self.early, key, item);
+        }
+    }
+
+    pub(super) fn preserve_access(&mut self, key: &[u8], item: &Item) {
+        if self.is_pending(key, item) {
+            self.old_access.entry(item.version).or_insert(item.access);
         }
     }
 }
@@ -154,13 +180,19 @@ impl StoreState {
                 write_record(&mut ready, SHARD, &[part]);
             }
         }
+        if self.config != StoreConfig::default() {
+            let config = postcard::to_allocvec(&self.config).unwrap_or_default();
+            write_record(&mut ready, CONFIG, &[&config]);
+        }
         for ((node, client), bytes) in &self.parts.incomplete {
             let (node, client) = (node.to_le_bytes(), client.to_le_bytes());
             write_record(&mut ready, PART, &[&node, &client, bytes]);
         }
-        for keys in &mut self.databases {
+        for (number, keys) in self.databases.iter_mut().enumerate() {
             keys.end_snapshot();
             keys.snapshot = Some(KeyspaceSnapshot {
+                number,
+                swapped_at: keys.swapped_at,
                 until: keys.changes,
                 ..KeyspaceSnapshot::default()
             });
@@ -180,8 +212,11 @@ impl StoreState {
     /// The memory that the running snapshot holds: old values, and bytes that have not been returned yet.
     pub fn snapshot_memory_bytes(&self) -> u64 {
         let snapshots = self.databases.iter().flat_map(|keys| &keys.snapshot);
-        let old =
-            snapshots.map(|it| it.early.bytes + it.cleared.as_ref().map_or(0, Table::size_bytes));
+        let old = snapshots.map(|it| {
+            it.early.bytes
+                + OLD_ACCESS_BYTES * it.old_access.len()
+                + it.cleared.as_ref().map_or(0, Table::size_bytes)
+        });
         let ready = self.progress.as_ref().map_or(0, |it| it.ready.bytes);
         (old.sum::<usize>() + ready) as u64
     }
@@ -212,7 +247,12 @@ impl StoreState {
             progress.chunks_written += 1;
             return;
         }
-        let Some(keys) = self.databases.get_mut(progress.database) else {
+        let is_next = |it: &KeyspaceSnapshot| it.number == progress.database;
+        let index = self
+            .databases
+            .iter()
+            .position(|it| it.snapshot.as_ref().is_some_and(is_next));
+        let Some(keys) = self.databases.get_mut(index.unwrap_or(progress.database)) else {
             let checksum = ready
                 .chunks
                 .iter()
@@ -228,6 +268,9 @@ impl StoreState {
         if snapshot.cursor == 0 && snapshot.until > 0 {
             let number = [progress.database as u8];
             write_record(ready, DATABASE, &[&number, &snapshot.until.to_le_bytes()]);
+            if snapshot.swapped_at > 0 {
+                write_record(ready, SWAP, &[&snapshot.swapped_at.to_le_bytes()]);
+            }
         }
         ready.append(core::mem::take(&mut snapshot.early));
         let items = snapshot.cleared.as_ref().unwrap_or(&keys.items);
@@ -239,6 +282,7 @@ impl StoreState {
             }
             last = Some(hash);
             if item.version <= snapshot.until {
+                write_access(ready, &snapshot.old_access, item);
                 write_item(ready, name, item);
             }
         }
@@ -302,6 +346,13 @@ impl KeyExport {
         let mut rest = self.take_output();
         write_record(&mut rest, END, &[&self.checksum.to_le_bytes()]);
         rest
+    }
+}
+
+fn write_access(out: &mut Pending, old: &BTreeMap<u64, AccessStamp>, item: &Item) {
+    let AccessStamp(stamp) = *old.get(&item.version).unwrap_or(&item.access);
+    if stamp != 0 {
+        write_record(out, ACCESS, &[&stamp.to_le_bytes()]);
     }
 }
 

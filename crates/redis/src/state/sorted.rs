@@ -9,7 +9,7 @@ use alloc::collections::VecDeque;
 use core::cmp::Ordering;
 
 /// Each member is stored twice: `order` finds ranks by binary search, and `scores` finds a member's score.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct SortedSet {
     scores: Table<f64>,
     order: VecDeque<(f64, Box<[u8]>)>,

@@ -14,7 +14,7 @@ use core::ops::Bound;
 use rayos_base::prng::Prng;
 
 /// Width of a key hash. JavaScript clients store cursors in numbers, which are exact only up to 53 bits.
-const HASH_BITS: u32 = 48;
+pub(super) const HASH_BITS: u32 = 48;
 /// The largest table in which `pick` chooses a random index, so that all entries are equally likely.
 const COUNTED_MAX: usize = 1024;
 /// The number of candidates that `pick` considers in a large table.
@@ -48,7 +48,7 @@ pub(crate) fn key_hash(name: &[u8]) -> u64 {
     hash >> (64 - HASH_BITS)
 }
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Name {
     hash: u64,
     bytes: Box<[u8]>,
@@ -97,6 +97,7 @@ impl<'a> Borrow<dyn HashedKey + 'a> for Name {
     }
 }
 
+#[derive(Clone)]
 pub struct Table<V> {
     entries: BTreeMap<Name, V>,
     bytes: usize,

@@ -1,5 +1,6 @@
 //! The value types of the store.
 
+use super::eviction::AccessStamp;
 use super::sorted::SortedSet;
 use super::table::{QuotaSize, Table};
 use alloc::boxed::Box;
@@ -12,6 +13,7 @@ const ELEMENT_OVERHEAD: usize = 40;
 pub type Hash = Table<Box<[u8]>>;
 pub type Set = Table<()>;
 
+#[derive(Clone)]
 pub enum Value {
     Bytes(StringValue),
     Hash(Hash),
@@ -90,7 +92,7 @@ macro_rules! stored {
 stored!(StringValue => Bytes, Hash => Hash, List => List, Set => Set, SortedSet => Sorted);
 
 /// A Redis string, which may hold any bytes.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct StringValue(Vec<u8>);
 
 impl StringValue {
@@ -124,6 +126,7 @@ pub struct Item {
     pub version: u64,
     /// Expiry time in milliseconds since 1970, or `NEVER`.
     pub expires: u64,
+    pub(crate) access: AccessStamp,
 }
 
 impl Item {
@@ -156,7 +159,7 @@ pub(crate) enum ListEnd {
     Right,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct List {
     elements: VecDeque<Box<[u8]>>,
     bytes: usize,

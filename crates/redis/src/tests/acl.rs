@@ -122,3 +122,21 @@ fn a_reader_cannot_write_or_become_the_default_user() {
     rig.expect_prefix(client, "RESET\r\nGET a", "+RESET -NOAUTH");
     rig.expect_prefix(client, "HELLO 3 AUTH ann pw", "%7");
 }
+
+#[test]
+fn settings_and_notifications_need_rights() {
+    for (can_write, prefix, line, reply) in [
+        (true, None, "CONFIG SET maxmemory 0", "+OK"),
+        (false, None, "CONFIG SET maxmemory 0", "-NOPERM"),
+        (true, Some("a"), "CONFIG SET maxmemory 0", "-NOPERM"),
+        (true, Some("a"), "PSUBSCRIBE __keyspace@0__:a*", "*3"),
+        (true, Some("a"), "PSUBSCRIBE __keyspace@*__:a*", "-NOPERM"),
+        (true, Some("a"), "SUBSCRIBE __keyspace@0__:b:a", "-NOPERM"),
+        (true, Some("_"), "SUBSCRIBE __keyevent@0__:set", "-NOPERM"),
+        (true, Some("_"), "PSUBSCRIBE _*", "-NOPERM"),
+    ] {
+        let mut rig = Rig::new();
+        let client = log_in(&mut rig, can_write, prefix);
+        rig.expect_prefix(client, line, reply);
+    }
+}

@@ -44,8 +44,10 @@ macro_rules! node {
 mod acl;
 mod backups;
 mod book;
+mod eviction;
 mod hostile;
 mod interop;
+mod keyspace;
 mod requests;
 mod sessions;
 mod snapshots;

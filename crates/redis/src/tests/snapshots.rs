@@ -37,6 +37,9 @@ fn random_command(prng: &mut Prng) -> String {
         6 => format!("RENAME {key} {value}"),
         7 => format!("SELECT {}", key % 3),
         8 if value < 30 => "FLUSHDB".into(),
+        8 if value < 200 => format!("SWAPDB {} {}", key % 3, value % 4),
+        9 if value < 300 => format!("MOVE {key} {}", value % 3),
+        9 if value < 600 => format!("COPY h{key} {key} DB {} REPLACE", value % 3),
         _ => format!("HSET h{key} {value} {key}"),
     }
 }

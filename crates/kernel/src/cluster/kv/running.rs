@@ -45,6 +45,8 @@ use rayos_socket::stream::Streams;
 use rayos_wal::Log;
 
 const EXPIRE_PERIOD: Duration = Duration::from_millis(100);
+/// The minimum time between two reports of the keys that this node has read.
+const TOUCH_PERIOD: Duration = Duration::from_millis(100);
 /// The interval at which the store time is logged while the wall clocks are behind it. A restart sets the store time
 /// back by at most this much.
 const CLOCK_CHECKPOINT_MS: u64 = 5000;
@@ -71,6 +73,7 @@ pub(super) struct RunningStore {
     pub decode_errors: u64,
     /// The earliest time at which the leader may again propose deleting expired keys.
     next_expire_at: Instant,
+    next_touch_at: Instant,
     prng: Prng,
 }
 
@@ -135,6 +138,7 @@ impl RunningStore {
             follower_reads: BTreeMap::new(),
             decode_errors: 0,
             next_expire_at: Instant::ZERO,
+            next_touch_at: Instant::ZERO,
             prng,
         })
     }
@@ -151,6 +155,7 @@ impl RunningStore {
         self.expire_requests(info.now, cx.server, cx.spans);
         self.replica.step_down_if_stopped(info.now);
         self.expire_keys(info);
+        self.report_reads(info.now);
         self.forward_admin_requests(info.now, cluster);
         let slice_end = cx.clients.work_slice_end();
         for _ in 0..ROUNDS {
@@ -404,6 +409,10 @@ impl RunningStore {
         let deadlines = [
             self.next_clock_poll(),
             expiry,
+            self.replica
+                .state
+                .has_touched_keys()
+                .then_some(self.next_touch_at),
             self.replica.next_deadline(now),
             Some(self.bootstrap.next_deadline()),
             self.writes.next_deadline(has_leader),
@@ -575,6 +584,17 @@ impl RunningStore {
             let _ = self
                 .writes
                 .add(info.now, NO_CLIENT, &entry::expiry_entry(), None);
+        }
+    }
+
+    /// Proposes the keys that this node has read, so that all replicas count them for eviction.
+    fn report_reads(&mut self, now: Instant) {
+        if now >= self.next_touch_at
+            && let Some(entry) = self.replica.state.take_touch_entry()
+        {
+            self.next_touch_at = now + TOUCH_PERIOD;
+            // If the queue is full, these reads do not count.
+            let _ = self.writes.add(now, NO_CLIENT, &entry, None);
         }
     }
 

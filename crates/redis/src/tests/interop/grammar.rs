@@ -22,6 +22,9 @@ const FORMS: &[(&str, &str)] = &[
     ("del unlink exists touch", "*any"),
     ("type ttl pttl expiretime pexpiretime persist", "any"),
     ("rename renamenx", "any any"),
+    ("copy", "any any ?DB:0|DB:1|DB:16 ?REPLACE"),
+    ("move", "any index"),
+    ("swapdb", "index index"),
     ("keys", "pattern"),
     ("scan", "0 COUNT 10000 ?MATCH:pattern ?TYPE:kind"),
     ("dbsize", ""),
@@ -119,10 +122,12 @@ const FORMS: &[(&str, &str)] = &[
 ];
 
 /// The data commands that are not compared with Redis.
-const OTHERS: [(&str, &str); 5] = [
+const OTHERS: &[(&str, &str)] = &[
     ("randomkey", "answers by chance"),
     ("object", "tells how Redis stores a value"),
     ("memory", "tells how much that takes"),
+    ("rayos.config", "is not a command of Redis"),
+    ("rayos.touch", "is not a command of Redis"),
     ("rayos.hswap", "Redis does not have it"),
     ("rayos.restore", "is not a command of Redis"),
 ];

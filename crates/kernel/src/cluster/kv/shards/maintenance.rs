@@ -228,7 +228,7 @@ impl Shards {
         hub.on_report(self.config.me.node.0, report);
     }
 
-    /// On a leader, deletes expired keys and resolves transactions that their coordinator has abandoned.
+    /// On a leader, resolves abandoned transactions, deletes expired keys, and replicates settings and reads.
     fn clean_up(&mut self, tick: ShardTick, first: &Replica) {
         let (now, before) = (tick.now, core::mem::take(&mut self.unfinished));
         for (&shard, group) in &self.groups {
@@ -256,16 +256,18 @@ impl Shards {
                     others.clone(),
                 )));
             }
-            if shard != FIRST_SHARD
-                && replica
-                    .state
-                    .next_expiry()
-                    .is_some_and(|at| at <= tick.now_ms)
-            {
-                let (handle, work) = (
-                    self.handle.clone(),
-                    ShardWork::from_entry(&entry::expiry_entry()),
-                );
+            if shard == FIRST_SHARD {
+                continue;
+            }
+            let state = &replica.state;
+            let is_expiry_due = state.next_expiry().is_some_and(|at| at <= tick.now_ms);
+            let entries = [
+                is_expiry_due.then(entry::expiry_entry),
+                state.config_entry(&first.state),
+                state.take_touch_entry(),
+            ];
+            for entry in entries.iter().flatten() {
+                let (handle, work) = (self.handle.clone(), ShardWork::from_entry(entry));
                 self.tasks.spawn(Box::pin(async move {
                     drop(handle.call(shard, &ShardOperation::Run(work)).await)
                 }));

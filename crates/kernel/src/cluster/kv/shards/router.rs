@@ -187,9 +187,15 @@ impl SharedShardHub {
         args: Arguments<'_>,
     ) -> Result<Vec<u64>, BatchFailure> {
         let mut versions = Vec::new();
+        // For `watch`, the shard returns a token in place of version 0.
+        let name: &[u8] = if args.at(0).eq_ignore_ascii_case(b"watch") {
+            b"watch"
+        } else {
+            b"exists"
+        };
         for key in keys_of(args) {
             versions.push(
-                self.read_versioned(entry.protocol, entry.database, [b"exists", key], false)
+                self.read_versioned(entry.protocol, entry.database, [name, key], false)
                     .await?
                     .1,
             );

@@ -1,0 +1,70 @@
+//! `CONFIG GET` and `CONFIG SET`.
+
+use super::{Batch, BatchKind, Phase, RedisSession, SessionCall};
+use crate::entry::EntryBuilder;
+use crate::error::{RedisError, RedisResult};
+use crate::{STORE_COMMAND_BYTES_MAX, STORE_DATABASES, glob};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+pub(super) fn config(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    match (&*call.args.at(1).to_ascii_lowercase(), call.args.len()) {
+        (b"get", 3..) => get(session, call),
+        (b"set", 4..) => set(session, call),
+        (b"get", _) => Err(RedisError::Arity("config|get")),
+        (b"set", _) => Err(RedisError::Arity("config|set")),
+        // The settings are on disk already.
+        (b"rewrite", 2) => {
+            session.reply().ok();
+            Ok(())
+        }
+        _ => Err(RedisError::Other("ERR unknown subcommand. Try CONFIG GET.")),
+    }
+}
+
+fn get(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    let config = call.node.state.config();
+    let mut settings = BTreeMap::from(config.settings());
+    settings.extend([
+        ("appendonly", "yes".to_string()),
+        ("databases", STORE_DATABASES.to_string()),
+        ("maxmemory", config.cap(call.node.quota).to_string()),
+        ("port", call.node.port.to_string()),
+        ("proto-max-bulk-len", STORE_COMMAND_BYTES_MAX.to_string()),
+        ("save", String::new()),
+        ("timeout", "0".to_string()),
+    ]);
+    session.long_reply(call.clients, |reply, _, budget| {
+        let mut wanted = BTreeSet::new();
+        for pattern in call.args.after(2) {
+            let names = settings.keys().map(|name| name.as_bytes());
+            wanted.extend(glob::filter(&pattern.to_ascii_lowercase(), names, budget)?);
+        }
+        reply.begin_map(wanted.len());
+        for (name, value) in settings
+            .iter()
+            .filter(|it| wanted.contains(it.0.as_bytes()))
+        {
+            reply.bulk(name.as_bytes());
+            reply.bulk(value.as_bytes());
+        }
+        Ok(())
+    });
+    Ok(())
+}
+
+fn set(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    // Invalid settings stay out of the log, where a later version might accept them.
+    call.node.state.config().with(call.args.after(2))?;
+    let mut args: Vec<_> = call.args.collect();
+    args[0] = b"rayos.config";
+    let mut builder = EntryBuilder::new(session.protocol, session.database);
+    builder.push_args(&args);
+    session.batch = Some(Batch {
+        builder,
+        kind: BatchKind::Writes,
+    });
+    session.phase = Phase::Ready;
+    Ok(())
+}
