@@ -7,6 +7,7 @@ use super::{
 use crate::arguments::Arguments;
 use crate::entry::VISIT_WORK;
 use crate::error::{RedisError, RedisResult};
+use crate::notify::EventClass;
 use crate::number::{integer, span};
 use crate::resp::RespWriter;
 use crate::state::value::List;
@@ -62,6 +63,10 @@ fn end(arg: &[u8]) -> RedisResult<ListEnd> {
     }
 }
 
+/// The names of events, by `ListEnd`.
+const PUSHED: [&str; 2] = ["lpush", "rpush"];
+const POPPED: [&str; 2] = ["lpop", "rpop"];
+
 /// Resolves a possibly negative index; `None` if it is out of range.
 fn resolve_index(list: &List, index: i64) -> Option<usize> {
     let at = if index < 0 {
@@ -101,6 +106,7 @@ fn push(
         Ok(list.len())
     });
     reply.unsigned_integer(length?);
+    to.notify(EventClass::List, PUSHED[end as usize], args.at(1));
     Ok(())
 }
 
@@ -122,7 +128,11 @@ fn take(
             reply.bulk_or_null(list.pop(end).as_deref());
         }
         Ok(())
-    })
+    })?;
+    if count > 0 {
+        to.notify(EventClass::List, POPPED[end as usize], key);
+    }
+    Ok(())
 }
 
 fn pop(
@@ -143,6 +153,7 @@ fn pop(
         (true, Some(count)) => take(to, key, end, count, reply)?,
         (true, None) => {
             let element = to.change(key, |list: &mut List| Ok(list.pop(end)))?;
+            to.notify(EventClass::List, POPPED[end as usize], key);
             reply.bulk_or_null(element.as_deref());
         }
         (false, Some(_)) => reply.null_array(),
@@ -177,6 +188,7 @@ fn pop_first(
     for key in args.first(args.len() - 1).after(1) {
         if to.get::<List>(key)?.is_some() {
             let element = to.change(key, |list: &mut List| Ok(list.pop(end)))?;
+            to.notify(EventClass::List, POPPED[end as usize], key);
             reply.begin_array(2);
             reply.bulk(key);
             reply.bulk_or_null(element.as_deref());
@@ -214,6 +226,8 @@ fn move_element(
             Ok(())
         })?;
     }
+    to.notify(EventClass::List, PUSHED[into as usize], target);
+    to.notify(EventClass::List, POPPED[from as usize], source);
     Ok(())
 }
 
@@ -247,6 +261,7 @@ fn set(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         list.replace(at, args.at(3));
         Ok(())
     })?;
+    to.notify(EventClass::List, "lset", args.at(1));
     reply.ok();
     Ok(())
 }
@@ -269,6 +284,7 @@ fn insert(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Red
                 Ok(list.len())
             });
             reply.unsigned_integer(length?);
+            to.notify(EventClass::List, "linsert", args.at(1));
         }
     }
     Ok(())
@@ -294,12 +310,16 @@ fn remove(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Red
         });
         Ok(wanted as usize)
     });
+    if let Ok(1..) = removed {
+        to.notify(EventClass::List, "lrem", args.at(1));
+    }
     reply.unsigned_integer(removed?);
     Ok(())
 }
 
 fn trim(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (first, last) = (integer(args.at(2))?, integer(args.at(3))?);
+    let exists = to.contains(args.at(1));
     to.change(args.at(1), |list: &mut List| {
         let retained = span(first, last, list.len());
         for _ in retained.end..list.len() {
@@ -310,6 +330,9 @@ fn trim(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Redis
         }
         Ok(())
     })?;
+    if exists {
+        to.notify(EventClass::List, "ltrim", args.at(1));
+    }
     reply.ok();
     Ok(())
 }

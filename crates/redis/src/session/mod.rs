@@ -554,6 +554,9 @@ impl RedisSession {
         if let Some(user) = &self.user {
             user.check(command, args)?;
         }
+        if self.transaction.is_some() && node.state.is_full_for(args) {
+            return Err(alloc::format!("{}", crate::error::RedisError::Full));
+        }
         if self.protocol == RespVersion::Resp2
             && !self.subscriptions.is_empty()
             && !subscriptions::is_allowed(command)

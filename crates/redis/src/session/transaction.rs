@@ -109,7 +109,7 @@ fn multi(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
     Ok(())
 }
 
-fn exec(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
+fn exec(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     let transaction = session.transaction.take();
     let transaction = transaction.ok_or(RedisError::Other("ERR EXEC without MULTI"))?;
     let has_conflict = session.has_watch_conflict;
@@ -119,6 +119,16 @@ fn exec(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
         return Err(RedisError::Other(
             "EXECABORT Transaction discarded because of previous errors.",
         ));
+    }
+    if transaction
+        .builder
+        .commands()
+        .any(|it| call.node.state.is_full_for(it))
+    {
+        return Err(RedisError::format(format_args!(
+            "EXECABORT Transaction discarded because of: {}",
+            RedisError::Full
+        )));
     }
     if has_conflict {
         session.reply().null_array();

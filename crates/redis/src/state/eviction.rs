@@ -188,6 +188,16 @@ impl StoreState {
         }
     }
 
+    /// Whether this command would certainly be refused because of `maxmemory`.
+    pub(crate) fn is_full_for(&self, args: Arguments<'_>) -> bool {
+        let bytes_max = self.config.cap(u64::MAX);
+        bytes_max < u64::MAX
+            && self.config.policy.order().is_none()
+            && !self.is_split()
+            && self.data_bytes() + args.size() as u64 > bytes_max
+            && super::shard::may_grow(args)
+    }
+
     /// Whether `evict_excess` has work.
     pub(super) fn exceeds_maxmemory(&self) -> bool {
         let mut databases = self.databases[..SYSTEM].iter();

@@ -632,6 +632,6 @@ impl StoreState {
     }
 }
 
-fn may_grow(args: Arguments<'_>) -> bool {
+pub(super) fn may_grow(args: Arguments<'_>) -> bool {
     commands::find_command(args.at(0)).is_some_and(|it| it.may_grow)
 }

@@ -108,6 +108,7 @@ fn a_cache_keeps_its_hot_keys_and_its_replicas_agree() {
 fn a_write_is_refused_only_if_eviction_cannot_help() {
     for (policy, lines, reply) in [
         ("noeviction", "SET a 1", "-OOM"),
+        ("noeviction", "MULTI\r\nSET a 1\r\nEXEC", "-EXECABORT"),
         ("volatile-lru", "SET a 1", "-OOM"),
         ("allkeys-lru", "SETRANGE a 60000 x", "-OOM"),
         (
