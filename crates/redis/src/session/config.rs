@@ -15,10 +15,7 @@ pub(super) fn config(session: &mut RedisSession, call: SessionCall<'_>) -> Redis
         (b"get", _) => Err(RedisError::Arity("config|get")),
         (b"set", _) => Err(RedisError::Arity("config|set")),
         // The settings are on disk already.
-        (b"rewrite", 2) => {
-            session.reply().ok();
-            Ok(())
-        }
+        (b"rewrite", 2) => super::routing::accept(session, call),
         _ => Err(RedisError::Other("ERR unknown subcommand. Try CONFIG GET.")),
     }
 }

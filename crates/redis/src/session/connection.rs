@@ -34,6 +34,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     local("config", -2, super::config::config).note("a few [settings](#settings), for the whole cluster"),
     local("info", -1, describe::info),
     local("time", 1, time),
+local("save", 1, super::routing::accept).note("has no effect: what was answered is on disk"),
     local("wait", 3, |session, call| {
         integer(call.args.at(1)).and(integer(call.args.at(2)))?;
         session.reply().integer(call.node.replicas.into());

@@ -41,7 +41,7 @@ fn route(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     Ok(())
 }
 
-fn accept(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
+pub(super) fn accept(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
     session.reply().ok();
     Ok(())
 }

@@ -212,6 +212,34 @@ fn long_values_other_databases_cursors_and_expiry_survive_moves() {
 }
 
 #[test]
+fn later_shards_evict_by_their_reads_and_watch_absent_keys() {
+    let world = &cluster(3, 2);
+    let mut client = Client::new(world, 1);
+    client.text("CONFIG SET maxmemory 30k maxmemory-policy allkeys-lru");
+    world
+        .borrow_mut()
+        .request(ShardAdminRequest::Resize(4))
+        .unwrap();
+    let is_elsewhere = |key: &String| world.borrow().directory().owner_of(key.as_bytes()) > 1;
+    let hot = (0..100)
+        .map(|it| it.to_string())
+        .find(is_elsewhere)
+        .unwrap();
+    let watch = |key: &str| format!("WATCH {hot}\nSET {key} 1\nDEL {key}\nMULTI\nINCR {hot}\nEXEC");
+    assert_eq!(client.text(&watch(&hot)), "");
+    assert_eq!(client.text(&watch(&format!("{{{hot}}}"))), "1");
+    for round in 0..20 {
+        assert_eq!(client.text(&format!("GET {hot}")), "1");
+        world.borrow_mut().run_for_ms(300);
+        let writes: String = (0..20)
+            .map(|it| format!("SET {{{hot}}}{round}.{it} 1\n"))
+            .collect();
+        assert_eq!(client.text(&writes), "OK");
+    }
+    assert!(client.text("DBSIZE").parse::<u32>().unwrap() < 160);
+}
+
+#[test]
 fn a_full_node_refuses_a_transaction_as_a_whole() {
     let world = &cluster(3, 2);
     let mut client = Client::new(world, 0);
