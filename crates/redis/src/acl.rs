@@ -3,7 +3,7 @@
 //! A session checks a command before it is queued, routed or written to the log, so no later stage knows about users.
 
 use crate::arguments::Arguments;
-use crate::commands::{KeySpec, RedisCommand, RedisHandler, is};
+use crate::commands::{KeySpec, RedisCommand, RedisHandler, is, sort_pattern_option};
 use crate::notify::notified_prefix;
 use crate::sharding::keys_of;
 use alloc::collections::BTreeMap;
@@ -54,6 +54,11 @@ impl StoreUser {
         let Some(prefixes) = &self.prefixes else {
             return Ok(());
         };
+        if let Some(option) = sort_pattern_option(args) {
+            return Err(format!(
+                "ERR {option} option of SORT denied due to insufficient ACL permissions."
+            ));
+        }
         let allows = |name: &[u8]| prefixes.iter().any(|it| name.starts_with(it.as_bytes()));
         let allows_pattern = |pattern: &[u8]| allows(literal_start(pattern));
         let allows_channel = |start: &[u8]| allows(notified_prefix(start).unwrap_or(start));

@@ -1,5 +1,7 @@
 //! The arguments of one command, stored contiguously.
 
+use crate::error::{RedisError, RedisResult};
+
 pub(crate) const PREFIX_BYTES: usize = 8;
 
 /// An iterator over a command's arguments. Argument 0 of a whole command is its name.
@@ -56,6 +58,14 @@ impl<'a> Arguments<'a> {
             self.next();
         }
         self
+    }
+
+    /// Consumes the `N` operands of an option.
+    pub(crate) fn operands<const N: usize>(&mut self) -> RedisResult<[&'a [u8]; N]> {
+        match self.count >= N {
+            true => Ok(core::array::from_fn(|_| self.next().unwrap_or_default())),
+            false => Err(RedisError::Syntax),
+        }
     }
 
     /// The first `count` arguments.

@@ -71,7 +71,7 @@ pub(crate) const VISIT_WORK: usize = 8;
 /// The work units charged for tree lookups and inserts, per byte of quota that the members use.
 pub(crate) const TREE_WORK: usize = 4;
 /// Work charged for each argument, since any argument may be a key or a member that has to be looked up.
-const ARGUMENT_WORK: usize = 256;
+pub(crate) const ARGUMENT_WORK: usize = 256;
 
 /// Whether `entry` is a system entry, or a part of one.
 pub fn is_system_entry(entry: &[u8]) -> bool {

@@ -35,6 +35,7 @@ pub mod commands;
 mod decimal;
 pub mod entry;
 pub mod error;
+mod geohash;
 pub mod glob;
 mod notify;
 mod number;

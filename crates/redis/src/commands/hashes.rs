@@ -178,7 +178,9 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
 }
 
 fn add_float(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    float(args.at(3))?;
+    if float(args.at(3))?.is_infinite() {
+        return Err(RedisError::Other("ERR value is NaN or Infinity"));
+    }
     let old = value(&to.as_read(), args)?.unwrap_or(b"0");
     let sum = add_floats(
         to.budget,

@@ -24,7 +24,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     read("zinter", -3, SOURCES, with!(merge, Intersection)).visits(),
     read("zdiff", -3, SOURCES, with!(merge, Difference)).visits(),
     read("zintercard", -3, SOURCES, |from, args, reply| {
-        let (keys, options) = super::counted_keys(args.after(1))?;
+        let (keys, options) = source_keys(args, 1)?;
         let merge = Merge::of(from, keys)?;
         let limit = super::length_limit(options)?;
         let merged = merge.run(Intersection);
@@ -36,6 +36,17 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     grow("zinterstore", -4, STORE_KEYS, with!(store, Intersection)).visits(),
     grow("zdiffstore", -4, STORE_KEYS, with!(store, Difference)).visits(),
 ];
+
+/// Like `counted_keys`, for the `numkeys` argument at index `at`.
+fn source_keys(args: Arguments<'_>, at: usize) -> RedisResult<(Arguments<'_>, Arguments<'_>)> {
+    if let Ok(..=0) = crate::number::integer(args.at(at)) {
+        return Err(RedisError::format(format_args!(
+            "ERR at least 1 input key is needed for '{}' command",
+            args.at(0).to_ascii_lowercase().escape_ascii()
+        )));
+    }
+    super::counted_keys(args.after(at))
+}
 
 fn sum(one: f64, other: f64) -> f64 {
     nan_to_zero(one + other)
@@ -81,7 +92,7 @@ impl<'a> Merge<'a> {
         operation: SetOperation,
         is_stored: bool,
     ) -> RedisResult<Self> {
-        let (keys, mut options) = super::counted_keys(args)?;
+        let (keys, mut options) = source_keys(args, 1 + usize::from(is_stored))?;
         let mut merge = Self::of(from, keys)?;
         while let Some(option) = options.next() {
             let is_plain = operation == Difference;
@@ -153,7 +164,7 @@ fn merge(
     reply: &mut RespWriter,
     operation: SetOperation,
 ) -> RedisResult {
-    let merge = Merge::parse(from, args.after(1), operation, false)?;
+    let merge = Merge::parse(from, args, operation, false)?;
     let result = merge.run(operation);
     let write_score = merge.has_scores.then_some(RespWriter::double);
     reply.entries(result.len(), result.into_iter(), write_score);
@@ -166,7 +177,7 @@ fn store(
     reply: &mut RespWriter,
     operation: SetOperation,
 ) -> RedisResult {
-    let members = Merge::parse(&to.as_read(), args.after(2), operation, true)?.run(operation);
+    let members = Merge::parse(&to.as_read(), args, operation, true)?.run(operation);
     to.check_quota(
         members
             .iter()

@@ -10,16 +10,21 @@ macro_rules! with {
 }
 
 mod backups;
+mod bitmaps;
 mod databases;
 mod expiry;
+mod geo;
 mod hashes;
+mod hyperloglog;
 mod keys;
+mod lcs;
 mod lists;
 mod merge;
 mod messages;
 mod ranges;
 mod scan;
 mod sets;
+mod sort;
 mod sorted;
 mod strings;
 
@@ -35,6 +40,7 @@ use crate::state::value::ValueVariant;
 use crate::state::{Keyspace, ReadContext, WriteContext};
 
 pub(crate) use expiry::timeout;
+pub(crate) use sort::sort_pattern_option;
 
 /// The handler of a read command. Every handler gets all arguments, starting with the command's name.
 type Read = fn(&ReadContext, Arguments, &mut RespWriter) -> RedisResult;
@@ -252,6 +258,8 @@ pub static COMMAND_GROUPS: &[RedisCommandGroup] = GROUP_ROWS;
 
 const GROUP_ROWS: &[RedisCommandGroup] = &[
     group("Strings", strings::COMMANDS),
+    group("Bitmaps", bitmaps::COMMANDS),
+    group("HyperLogLogs", hyperloglog::COMMANDS),
     group("Keys", keys::COMMANDS),
     group("Databases", databases::COMMANDS),
     group("Expiry", expiry::COMMANDS),
@@ -261,6 +269,8 @@ const GROUP_ROWS: &[RedisCommandGroup] = &[
     group("Sorted sets", sorted::COMMANDS),
     group("Ranges of sorted sets", ranges::COMMANDS),
     group("Combinations of sorted sets", merge::COMMANDS),
+    group("Geospatial indexes", geo::COMMANDS),
+    group("Sorting", sort::COMMANDS),
     group("Transactions", session::TRANSACTIONS),
     group("Messages", messages::COMMANDS),
     group("Subscriptions", session::SUBSCRIPTIONS),
@@ -300,7 +310,9 @@ const fn slot(name: &[u8]) -> usize {
     let mut hash = 0_usize;
     let mut at = 0;
     while at < name.len() {
-        hash = hash.wrapping_mul(31) + name[at].to_ascii_lowercase() as usize;
+        hash = hash
+            .wrapping_mul(31)
+            .wrapping_add(name[at].to_ascii_lowercase() as usize);
         at += 1;
     }
     (hash ^ hash >> 10) % SLOTS
@@ -371,6 +383,11 @@ fn count_fitting<'a>(elements: impl Iterator<Item = &'a [u8]>) -> usize {
         bytes <= STORE_REPLY_BYTES_MAX
     });
     fitting.count()
+}
+
+/// For `KeySpec::Parsed`: the first argument, and the one at the index `target`.
+fn key_and_target(target: Option<usize>) -> (usize, usize, usize) {
+    target.map_or((1, 1, 1), |target| (1, 2, target - 1))
 }
 
 /// Splits `numkeys key... arg...` into keys and other arguments.

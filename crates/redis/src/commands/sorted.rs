@@ -168,7 +168,7 @@ fn increment(
     Ok(())
 }
 
-fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
+pub(super) fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let mut pairs = args.after(2);
     let conditions = Conditions::parse(&mut pairs)?;
     for score in pairs.step_by(2) {

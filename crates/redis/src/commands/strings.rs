@@ -52,6 +52,9 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     }),
     grow("incrbyfloat", 3, KEY, add_float)
         .note("adds decimal numbers exactly, where Redis rounds to 17 digits"),
+    read("lcs", -3, super::TWO_KEYS, super::lcs::lcs)
+        .since(6)
+        .note("the product of the two lengths is at most 33,554,432"),
 ];
 
 fn get(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
@@ -281,7 +284,7 @@ fn set_range(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> 
 }
 
 /// Sets a string and keeps its expiry.
-fn replace(to: &mut WriteContext, key: &[u8], text: &[u8]) -> RedisResult {
+pub(super) fn replace(to: &mut WriteContext, key: &[u8], text: &[u8]) -> RedisResult {
     to.change(key, |value: &mut StringValue| {
         *value = StringValue::new(text);
         Ok(())

@@ -6,7 +6,6 @@
 use super::system::SYSTEM;
 use super::value::{Hash, Item, Value};
 use super::{Keyspace, StoreState, WriteContext};
-use crate::arguments::Arguments;
 use crate::entry::{SYSTEM_VERSION, StoreEntry};
 use crate::error::RedisError;
 use alloc::vec::Vec;
@@ -89,7 +88,10 @@ impl StoreState {
     }
 
     /// Refuses a read of the kernel's old keys. Reads bypass the log, so they can arrive before the migration.
-    pub(super) fn check_legacy_read(&self, mut args: Arguments<'_>) -> Result<(), RedisError> {
+    pub(super) fn check_legacy_read<'a>(
+        &self,
+        mut args: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<(), RedisError> {
         match self.needs_migration() && args.any(|arg| HASHES.contains(&arg)) {
             true => Err(RedisError::Other("NOPERM No permissions to access a key")),
             false => Ok(()),

@@ -33,7 +33,6 @@ use crate::entry::{
 use crate::error::RedisError;
 use crate::notify::EventClass;
 use crate::resp::{RespVersion, RespWriter};
-use crate::sharding::SlotBlockSet;
 use crate::{
     STORE_COLLECTION_BYTES, STORE_DATABASES, STORE_EXPIRED_AN_ENTRY, STORE_FREED_AN_ENTRY,
     STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX,
@@ -407,6 +406,7 @@ impl StoreState {
         budget: &'a WorkBudget,
     ) -> ReadContext<'a> {
         ReadContext {
+            state: self,
             budget,
             keys: &self.databases[usize::from(database)],
             now: stamp.now_ms.max(self.clock),
@@ -449,6 +449,7 @@ fn command_of(args: Arguments<'_>) -> Result<&'static RedisCommand, RedisError> 
 
 /// Read access to the client's database, at the time of the command.
 pub struct ReadContext<'a> {
+    pub state: &'a StoreState,
     pub keys: &'a Keyspace,
     /// The current time, in milliseconds since 1970.
     pub now: u64,
@@ -526,6 +527,7 @@ impl WriteContext<'_> {
 
     pub(crate) fn as_read(&self) -> ReadContext<'_> {
         ReadContext {
+            state: self.state,
             keys: &self.state.databases[usize::from(self.database)],
             now: self.now,
             seed: self.seed,
@@ -639,8 +641,7 @@ impl WriteContext<'_> {
     }
 
     pub(crate) fn has_other_shards(&self) -> bool {
-        let owned = self.state.shard.as_ref().map(|it| it.owned);
-        self.state.is_gathered || owned.is_some_and(|it| it != SlotBlockSet::ALL)
+        self.state.has_other_shards()
     }
 
     /// Runs `act`, which writes `key`, and publishes `expired` and `new` if they apply.

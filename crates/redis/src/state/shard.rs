@@ -18,6 +18,7 @@ use crate::entry::{
     self, BOUNDED_VERSION, EntryError, EntryStamp, SYSTEM_VERSION, StoreEntry, hard_quota,
     stored_bytes,
 };
+use crate::error::{RedisError, RedisResult};
 use crate::notify::EventClass;
 use crate::resp::RespReplies;
 use crate::sharding::{
@@ -179,6 +180,26 @@ impl StoreState {
             .transactions
             .blocks(entry)
             .then_some(ShardResponse::Busy)
+    }
+
+    /// Checks a key that a pattern of `SORT` names, and that `can_run` has therefore not seen.
+    pub(crate) fn check_pattern_read(&self, key: &[u8]) -> RedisResult {
+        if self.has_other_shards() {
+            return Err(RedisError::Other(
+                "ERR BY and GET patterns of SORT are denied while the store is split",
+            ));
+        }
+        if self.transactions().is_some_and(|it| it.locks.contains(key)) {
+            return Err(RedisError::Other(
+                "TRYAGAIN A key of the pattern is locked by a transaction",
+            ));
+        }
+        self.check_legacy_read([key].into_iter())
+    }
+
+    pub(super) fn has_other_shards(&self) -> bool {
+        let owned = self.shard.as_ref().map(|it| it.owned);
+        self.is_gathered || owned.is_some_and(|it| it != SlotBlockSet::ALL)
     }
 
     /// Applies an entry that holds an operation. Only the responding node needs the commands' replies.

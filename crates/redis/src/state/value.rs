@@ -8,7 +8,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 /// Overhead per element, in bytes.
-const ELEMENT_OVERHEAD: usize = 40;
+pub(crate) const ELEMENT_OVERHEAD: usize = 40;
 
 pub type Hash = Table<Box<[u8]>>;
 pub type Set = Table<()>;

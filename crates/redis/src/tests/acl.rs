@@ -64,6 +64,10 @@ fn patterns_channels_and_transactions_stay_within_the_prefix() {
         "SCAN 0",
         "SCAN 0 MATCH a:* MATCH *",
         "SCAN 0 TYPE MATCH a:*",
+        "SORT a:1 STORE a:2 GET store STORE b",
+        "GEORADIUS a:1 0 0 1 m STORE a:2 STOREDIST b",
+        "GEORADIUSBYMEMBER a:1 store 1 m STORE b",
+        "BITOP OR b a:1",
         "RANDOMKEY",
         "DBSIZE",
         "WATCH a:1 b",
@@ -76,6 +80,8 @@ fn patterns_channels_and_transactions_stay_within_the_prefix() {
     ] {
         rig.expect_prefix(client, line, "-NOPERM");
     }
+    rig.expect_prefix(client, "SORT a:1 BY *", "-ERR BY option");
+    rig.expect_prefix(client, "SORT_RO a:1 GET # GET *", "-ERR GET option");
     rig.expect_prefix(
         client,
         "MULTI\r\nSET a:1 1\r\nSET b 1",

@@ -51,6 +51,7 @@ mod keyspace;
 mod requests;
 mod sessions;
 mod snapshots;
+mod types;
 
 impl Rig {
     pub(crate) fn new() -> Self {

@@ -19,6 +19,57 @@ const FORMS: &[(&str, &str)] = &[
     ("incrby decrby", "string int"),
     ("set", "number float"),
     ("incrbyfloat", "number float"),
+    (
+        "lcs",
+        "string string ?LEN ?IDX ?MINMATCHLEN:index ?WITHMATCHLEN",
+    ),
+    ("setbit", "bitmap offset 0|1|1|2"),
+    ("get", "bitmap"),
+    ("getbit", "bitmap|string offset"),
+    (
+        "bitcount",
+        "bitmap|string ?index:index|index:offset:BIT|index:index:BYTE",
+    ),
+    (
+        "bitpos",
+        "bitmap|string 0|1|index ?index|index:index|offset:index:BIT",
+    ),
+    ("bitop", "AND|OR|XOR|NOT bitmap *bitmap|string"),
+    (
+        "bitfield",
+        "bitmap ?OVERFLOW:SAT|OVERFLOW:FAIL *GET:field:offset|SET:field:offset:index|INCRBY:field:offset:int",
+    ),
+    ("bitfield_ro", "bitmap|string *GET:field:offset ?SET:u8:0:1"),
+    ("pfadd", "sketch *value|time"),
+    ("pfcount pfmerge", "sketch *sketch ?any"),
+    ("geoadd", "places ?NX|XX ?CH *longitude:latitude:member"),
+    ("geopos geohash zmscore", "places *member"),
+    ("geodist", "places member member ?unit"),
+    (
+        "geosearch",
+        "places FROMMEMBER:member|FROMLONLAT:longitude:latitude ASC|DESC BYRADIUS:length:unit|BYBOX:length:length:unit ?COUNT:index ?WITHDIST ?WITHCOORD",
+    ),
+    (
+        "geosearchstore",
+        "places places FROMMEMBER:member BYRADIUS:length:unit ?COUNT:index ?WITHHASH",
+    ),
+    (
+        "georadius georadius_ro",
+        "places longitude latitude length unit ASC DESC ?WITHHASH|STORE:places",
+    ),
+    (
+        "georadiusbymember georadiusbymember_ro",
+        "places member length unit COUNT:index ?WITHDIST|STOREDIST:distances",
+    ),
+    ("rpush", "digits *0|1|2|float"),
+    (
+        "sort sort_ro",
+        "digits|list|set|sorted ?ALPHA ?DESC ?LIMIT:index:index ?STORE:list",
+    ),
+    (
+        "sort",
+        "digits ?BY:number*|BY:ledger*->a|BY:none ?DESC *GET:#|GET:string*|GET:hash*->a ?STORE:list",
+    ),
     ("del unlink exists touch", "*any"),
     ("type ttl pttl expiretime pexpiretime persist", "any"),
     ("rename renamenx", "any any"),
@@ -153,6 +204,22 @@ fn random_arg(kind: &str, prng: &mut Prng) -> String {
         // Redis rounds sums of large numbers.
         "number" => of(&["number0", "number1"]),
         "ledger" => of(&["ledger0", "ledger1"]),
+        "bitmap" | "sketch" | "places" => kind.to_string() + &of(&["0", "0", "1"]),
+        "offset" => of(&["0", "1", "5", "7", "8", "13", "70", "#1", "#3", "-1"]),
+        "field" => of(&["u1", "i1", "u5", "i5", "u8", "i16", "u63", "i64", "u64"]),
+        // Redis does not define the order of points at the same distance.
+        "longitude" => std::format!(
+            "{}.{}",
+            of(&["13", "15", "-179", "179", "-60"]),
+            prng.below(1 << 30)
+        ),
+        "latitude" => std::format!(
+            "{}.{}",
+            of(&["37", "38", "-1", "1", "-50"]),
+            prng.below(1 << 30)
+        ),
+        "length" => of(&["0", "100", "300", "2000", "50000"]),
+        "unit" => of(&["m", "km", "KM", "mi", "ft"]),
         "value" => of(&[
             "",
             "0",
@@ -234,7 +301,7 @@ pub(crate) fn command(prng: &mut Prng, is_in_transaction: bool) -> Vec<String> {
         let names: Vec<&str> = names.split(' ').collect();
         let name = names[prng.below(names.len() as u64) as usize];
         let is_rare = name.starts_with("flush") && !prng.one_in(10);
-        let would_wait = name.starts_with('b') && !is_in_transaction;
+        let would_wait = name.starts_with('b') && !name.starts_with("bit") && !is_in_transaction;
         if is_rare || would_wait {
             continue;
         }

@@ -85,6 +85,13 @@ fn a_transaction_cannot_repeat_expensive_commands_without_limit() {
         (format!("SADD k {long}"), "SUNIONSTORE d k".into()),
         (format!("ZADD k 1 {long}"), "ZRANGESTORE d k 0 -1".into()),
         (format!("SET k {long}"), "INCRBYFLOAT k 1".into()),
+        (format!("SET k {long}"), "BITCOUNT k".into()),
+        (format!("SET k {long}"), "BITOP NOT d k".into()),
+        (format!("SADD k {long}"), "SORT k ALPHA STORE d".into()),
+        (
+            format!("GEOADD k {}", numbered("1 1 # ", 1000)),
+            "GEORADIUS k 1 1 1 km COUNT 1".into(),
+        ),
         (format!("SET k {long}"), "MGET k k k k k".into()),
         (
             format!("SADD k {}", numbered("# ", 1000)),

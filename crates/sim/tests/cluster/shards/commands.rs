@@ -48,7 +48,7 @@ fn replies_of_one_store(state: &mut StoreState, lines: &str) -> Vec<Reply> {
 /// Command templates. `n` stands for a number, `k` for any key, and other letters for a key of one data type.
 const SIMPLE: &str = "SET s n;GET k;INCR s;RPUSH l n n;LRANGE l 0 -1;SADD t n n;SMEMBERS t;ZADD z n n;ZRANGE z 0 -1 WITHSCORES;HSET h n n;HGETALL h;TYPE k;EXPIREAT k 9999999999;EXPIRETIME k";
 const CUT: &str = "MSET s n s n;MGET s k s;DEL k k;EXISTS k k k;DBSIZE";
-const GATHERED: &str = "MSET s n s;RENAME k k;RENAMENX s s;MSETNX s n s n;LMOVE l l LEFT RIGHT;RPOPLPUSH l l;LMPOP 2 l l LEFT;SMOVE t t n;SUNION t t;SINTERCARD 2 t t;SDIFFSTORE t t t;SUNIONSTORE t t t;ZUNIONSTORE z 2 z t;ZINTER 2 z z;ZDIFFSTORE z 1 z;ZRANGESTORE z z 0 1;ZMPOP 2 z z MIN";
+const GATHERED: &str = "MSET s n s;RENAME k k;RENAMENX s s;MSETNX s n s n;LMOVE l l LEFT RIGHT;RPOPLPUSH l l;LMPOP 2 l l LEFT;SMOVE t t n;SUNION t t;SINTERCARD 2 t t;SDIFFSTORE t t t;SUNIONSTORE t t t;ZUNIONSTORE z 2 z t;ZINTER 2 z z;ZDIFFSTORE z 1 z;ZRANGESTORE z z 0 1;ZMPOP 2 z z MIN;SORT t DESC STORE l;BITOP OR s s s;LCS s s";
 
 #[test]
 fn a_sharded_store_replies_like_an_unsharded_one() {
