@@ -1,0 +1,16 @@
+//! The libraries that Redis 7.0 gives to scripts.
+
+mod base;
+mod bit;
+mod buffer;
+mod cjson;
+mod cmsgpack;
+mod format;
+mod math;
+mod pattern;
+mod string;
+mod structs;
+mod table;
+
+pub use base::GLOBALS;
+pub(crate) use base::{GLOBALS_METATABLE, STRING_METATABLE};
