@@ -106,12 +106,13 @@ pub fn python_package_with_dependencies(package: &str) -> anyhow::Result<PathBuf
     install("pip", &["--no-compile", "--target"], package)
 }
 
+/// `package` may name several packages, separated by spaces.
 fn install(program: &str, options: &[&str], package: &str) -> anyhow::Result<PathBuf> {
-    workspace::cached_dir(&package.replace('/', "-"), |directory| {
+    workspace::cached_dir(&package.replace(['/', ' '], "-"), |directory| {
         eprintln!("+ {program} install {package}");
         let mut command = Command::new(program);
         command.arg("install").args(options).arg(directory);
-        run_checked(command.arg(package))
+        run_checked(command.args(package.split(' ')))
     })
 }
 

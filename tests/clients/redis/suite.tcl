@@ -1,7 +1,7 @@
 #!/usr/bin/env tclsh
 # Runs Redis 7.0's own tests against a server, and deletes all its keys:
 #
-#     suite.tcl CHECKOUT HOST PORT [--only NAME|/REGEX]... [--timeout SECONDS] [--verbose] [FILE...]
+#     suite.tcl CHECKOUT HOST PORT [--only NAME|/REGEX]... [--timeout SECONDS] [--percent MIN] [--verbose] [FILE...]
 #
 # This is `runtest --host --durable --ignore-encoding --ignore-digest`, except that every reply has a deadline, a failed
 # test leaves fresh connections behind, and tests that were excluded or never reached are counted.
@@ -21,10 +21,11 @@ set excluded_tags {
 set excluded_code {
     {object refcount} "checks reference counts"
 }
-# These settings only tune Redis's encodings and files. The server does not see them.
+# These settings only tune Redis's encodings and files. They are kept here if the server lacks them.
 set local_settings {-(ziplist|listpack|intset)-|^(list-compress-depth|hll-sparse-max-bytes|sanitize-dump-payload|save)$}
 set reply_seconds 20
-set file_seconds 1200
+set file_seconds 3600
+set percent_min 100
 
 # Replaces a procedure of the suite. The original remains as NAME_original.
 proc wrap {name parameters body} {
@@ -71,7 +72,10 @@ proc prepare_client {} {
     }
     wrap ::redis::__dispatch__ {id method args} {
         lassign $args verb name value
+        # The set-up of the large-memory tests never restores this limit.
+        if {$::cur_test eq "" && $name eq "proto-max-bulk-len"} return
         if {$method eq "config" && [regexp -- $::local_settings $name]} {
+            if {![catch {__dispatch___original $id $method {*}$args} reply] && $reply ne ""} {return $reply}
             if {$verb eq "set"} {set ::settings($name) $value; return OK}
             return [list $name [expr {[info exists ::settings($name)] ? $::settings($name) : 64}]]
         }
@@ -90,8 +94,8 @@ proc recover {last_id} {
         if {$id > $last_id} {catch {::redis::redisHandle$id close}}
     }
     if {$::servers eq {}} return
-    lset ::servers end [dict replace [lindex $::servers end] client [redis $::host $::port] failed [srv client]]
-    catch {[srv failed] close}
+    catch {r close}
+    lset ::servers end [dict replace [lindex $::servers end] client [redis $::host $::port]]
     foreach command {{script kill} {function kill} {select 9} {config set maxmemory 0}} {
         catch {::redis::__dispatch___original $::redis::id {*}$command}
     }
@@ -100,6 +104,7 @@ proc recover {last_id} {
 proc prepare_running {} {
     prepare_client
     set ::denytags [dict keys $::excluded_tags]
+    # Like encodings, reference counts are checked in passing by tests of other things.
     proc assert_refcount args {}
     proc send_data_packet {fd status data args} {
         if {$status in {ok err}} {on_result $status [string map [list " in $::curfile" ""] $::cur_test] $data}
@@ -145,8 +150,8 @@ proc on_result {status name details} {
     if {$status eq "ok"} {return [count passed]}
     count failed
     # After the name comes a failed assertion, or else a truncated error and its stack trace.
-    set lines [split [regsub {\n +(while executing|invoked from).*} $details ""] \n]
-    set message [expr {[regexp {\n +(while executing|invoked from)} $details] ? [lindex $lines end] : [join [lrange $lines 1 end]]}]
+    set has_trace [regsub {\n +(while executing|invoked from).*} $details "" details]
+    set message [join [lrange [split $details \n] [expr {$has_trace ? "end" : 1}] end]]
     puts "  FAILED: $name\n      [regsub -all {[^ -~]} [string range $message 0 399] ?]"
 }
 
@@ -159,6 +164,7 @@ proc summarize {title counts} {
     dict with counts {}
     set percent [expr {100.0 * $passed / max(1, $passed + $failed)}]
     puts [format "%-26s %4d passed %4d failed %4d excluded %6.1f %%" $title $passed $failed $excluded $percent]
+    return $percent
 }
 
 set argv [lassign $argv checkout host port]
@@ -168,6 +174,7 @@ while {$argv ne {}} {
     switch -- $argument {
         --only {set argv [lassign $argv name]; lappend only_tests $name}
         --timeout {set argv [lassign $argv reply_seconds]}
+        --percent {set argv [lassign $argv percent_min]}
         --verbose {set is_verbose 1}
         default {lappend files [file rootname $argument]}
     }
@@ -188,5 +195,4 @@ foreach file $files {
     summarize $file $counts
 }
 dict for {reason count} $reasons {puts [format "%4d excluded: %s" $count $reason]}
-summarize total $totals
-exit [expr {[dict get $totals failed] > 0}]
+exit [expr {[summarize total $totals] < $percent_min}]

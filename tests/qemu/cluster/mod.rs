@@ -4,6 +4,7 @@ mod administration;
 mod client;
 mod discovery;
 mod diststore;
+mod interop;
 mod large_store;
 mod many_clients;
 mod notary;

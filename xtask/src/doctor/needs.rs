@@ -271,6 +271,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         "Redis" from "redis-server", Interop | Benchmarks: "is asked the same as the store",
         version("redis-server", "--version", "v=")
     },
+    program! { "sidekiq" from "ruby-sidekiq", Interop: "runs a job queue on the store" },
     program! {
         "Prometheus" from "prometheus", Interop: "collects and checks what the kernel measures",
         version("prometheus", "--version", "version ")

@@ -15,6 +15,10 @@ const ACCOUNTS: u64 = 6;
 const PURSES: u64 = 3;
 /// Number of keys that are written only once. Every scan must find them.
 const RESTING: usize = 12;
+// Each script must be one word of a line, so they have neither spaces nor quotes.
+const CALL_SCRIPT: &str = "return(redis.call(ARGV[1],KEYS[1],unpack(ARGV,2)))";
+const SWAP_SCRIPT: &str =
+    "return(redis.call([[GET]],KEYS[1])or[[0]])==ARGV[1]and(redis.call([[SET]],KEYS[1],ARGV[2]))";
 
 pub trait Connection {
     /// Sends lines and returns the reply to the last one; `None` if the connection is lost.
@@ -35,13 +39,25 @@ struct Seen {
     violations: Vec<String>,
 }
 
-/// Odd keys are Redis lists; even keys are comma-separated strings.
+/// Even keys are comma-separated strings; odd keys are Redis lists and streams in turn. Scripts do some of the appends.
 fn command(step: &Step) -> String {
-    match step {
-        Step::Append(key, value) if key % 2 == 1 => format!("RPUSH {key}:list {value}\n"),
-        Step::Append(key, value) => format!("APPEND {key}:list ,{value}\n"),
-        Step::Read(key, _) if key % 2 == 1 => format!("LRANGE {key}:list 0 -1\n"),
-        Step::Read(key, _) => format!("GET {key}:list\n"),
+    match *step {
+        Step::Append(key, value) => {
+            let (name, args) = match key % 4 {
+                1 => ("RPUSH", format!("{value}")),
+                3 => ("XADD", format!("* value {value}")),
+                _ => ("APPEND", format!(",{value}")),
+            };
+            match value % 4 {
+                0 => format!("EVAL {CALL_SCRIPT} 1 {key}:list {name} {args}\n"),
+                _ => format!("{name} {key}:list {args}\n"),
+            }
+        }
+        Step::Read(key, _) => match key % 4 {
+            1 => format!("LRANGE {key}:list 0 -1\n"),
+            3 => format!("XRANGE {key}:list - +\n"),
+            _ => format!("GET {key}:list\n"),
+        },
     }
 }
 
@@ -180,32 +196,54 @@ impl Workload {
         )
     }
 
+    /// Like `ask_ok`, but `ERR` is a violation: a command that is always refused would be trivially linearizable.
+    async fn ask_valid(&self, connection: &mut impl Connection, line: &str) -> Option<Reply> {
+        match connection.ask(line).await? {
+            Reply::Error(text) if text.starts_with("ERR") => self.seen().violations.push(text),
+            Reply::Error(_) => {}
+            reply => return Some(reply),
+        }
+        None
+    }
+
+    /// Of three registers, one is a bit field, and one is swapped by a script instead of a transaction.
     async fn use_register(&self, connection: &mut impl Connection, kind: u64) -> Option<()> {
         self.seen().register_operations += 1;
         let register = self.seen().register_operations / OPERATIONS_A_REGISTER;
         let (called, key) = (self.tick(), format!("{register}:register"));
         let value = |reply: Reply| reply.text().parse().unwrap_or(0);
-        let (action, answer) = match kind {
+        let (get, set) = match register % 3 {
             0 => (
-                RegisterAction::Read,
-                Some(RegisterResult::Value(value(
-                    ask_ok(connection, &format!("GET {key}")).await?,
-                ))),
+                format!("BITFIELD_RO {key} GET u40 3"),
+                format!("BITFIELD {key} SET u40 3 {called}"),
             ),
-            1 => (
-                RegisterAction::Write(called),
-                ask_ok(connection, &format!("SET {key} {called}"))
-                    .await
-                    .map(|_| RegisterResult::Written),
-            ),
+            _ => (format!("GET {key}"), format!("SET {key} {called}")),
+        };
+        let (action, answer) = match kind {
+            0 => {
+                let read = value(self.ask_valid(connection, &get).await?);
+                (RegisterAction::Read, Some(RegisterResult::Value(read)))
+            }
+            1 => {
+                let reply = self.ask_valid(connection, &set).await;
+                (
+                    RegisterAction::Write(called),
+                    reply.map(|_| RegisterResult::Written),
+                )
+            }
+            _ if register % 3 == 1 => {
+                let old = value(ask_ok(connection, &get).await?);
+                let swap = format!("EVAL {SWAP_SCRIPT} 1 {key} {old} {called}");
+                let reply = self.ask_valid(connection, &swap).await;
+                (
+                    RegisterAction::Swap { old, new: called },
+                    reply.map(|it| RegisterResult::Swapped(it != Reply::Null)),
+                )
+            }
             _ => {
                 ask_ok(connection, &format!("WATCH {key}")).await?;
-                let old = value(ask_ok(connection, &format!("GET {key}")).await?);
-                let reply = ask_ok(
-                    connection,
-                    &format!("MULTI\nSET {key} {called}\nINCR swaps\nEXEC"),
-                )
-                .await;
+                let old = value(ask_ok(connection, &get).await?);
+                let reply = ask_ok(connection, &format!("MULTI\n{set}\nINCR swaps\nEXEC")).await;
                 if reply == Some(Reply::Null) {
                     return Some(());
                 }

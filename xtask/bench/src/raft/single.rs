@@ -19,12 +19,15 @@ use crate::linux_server;
 use crate::net::guest::{GUEST, PREFIX_LEN, TapGuest};
 use crate::runs::PARITY_METRICS;
 
-pub const METHOD_NOTE: &str = "One node: each guest has a network namespace of its own on this host with a tap, in which `redis-benchmark` runs with 50 connections, 5,000 keys and values of 3 bytes, and a raw image of its own, written once before. Redis has `appendonly yes` and `appendfsync always` on ext4. The guest that is not measured stands still.";
+pub const METHOD_NOTE: &str = "One node: each guest has a network namespace of its own on this host with a tap, in which `redis-benchmark` runs with 50 connections, 5,000 keys and values of 3 bytes, and a raw image of its own, written once before. Redis has `appendonly yes` and `appendfsync always` on ext4. `EVALSHA` runs a fixed-window rate limiter, and `XADD` appends to one stream of about 1,000 entries. The guest that is not measured stands still.";
 
 pub const PORT: u16 = 6379;
 const SERVER: &str = "/usr/bin/redis-server";
 const SERVE: &str = "/usr/bin/redis-server --bind 0.0.0.0 --protected-mode no --dir /data --save '' --appendonly yes --appendfsync always";
 const LOAD_TIMEOUT: Duration = Duration::from_secs(120);
+const RATE_LIMITER: &str = "local count = redis.call('INCR', KEYS[1])
+if count == 1 then redis.call('EXPIRE', KEYS[1], ARGV[1]) end
+return count <= tonumber(ARGV[2]) and 1 or 0";
 
 #[derive(Clone, Copy)]
 struct Load {
@@ -41,6 +44,8 @@ const LOADS: &[Load] = &[
     load("SET", 16, 100_000),
     load("GET", 16, 200_000),
     load("INCR", 16, 100_000),
+    load("EVALSHA", 1, 10_000),
+    load("XADD", 1, 10_000),
 ];
 
 const fn load(command: &'static str, pipeline: u32, requests: u32) -> Load {
@@ -115,12 +120,25 @@ pub fn redis_benchmark(
     pipeline: u32,
     requests: u32,
 ) -> anyhow::Result<Report> {
+    let address = ["-h", &GUEST.to_string(), "-p", &PORT.to_string()];
+    let test = match name {
+        "EVALSHA" => {
+            let mut load = namespace.command("redis-cli")?;
+            load.args(address)
+                .args(["-e", "SCRIPT", "LOAD", RATE_LIMITER]);
+            let digest = process::checked_output(&mut load, LOAD_TIMEOUT)?;
+            format!("EVALSHA {} 1 rate:__rand_int__ 3600 100", digest.trim())
+        }
+        "XADD" => "XADD events MAXLEN ~ 1000 * user __rand_int__".to_string(),
+        _ => format!("-t {}", name.to_lowercase()),
+    };
     let mut command = namespace.command("redis-benchmark")?;
     command
-        .args(["-h", &GUEST.to_string(), "-p", &PORT.to_string()])
-        .args(["-t", &name.to_lowercase(), "-r", "5000", "--csv"])
+        .args(address)
+        .args(["-r", "5000", "--csv"])
         .args(["-P", &pipeline.to_string()])
-        .args(["-n", &requests.to_string()]);
+        .args(["-n", &requests.to_string()])
+        .args(test.split(' '));
     let output = process::checked_output(&mut command, LOAD_TIMEOUT)?;
     parse(&output, name)
         .with_context(|| format!("redis-benchmark measured nothing: {}", output.trim()))
@@ -131,7 +149,7 @@ pub fn redis_benchmark(
 fn parse(text: &str, command: &str) -> Option<Report> {
     let line = text
         .lines()
-        .find(|line| line.contains(&format!("\"{command}\"")))?;
+        .find(|line| line.contains(&format!("\"{command}")))?;
     let cells: Vec<&str> = line.split(',').map(|cell| cell.trim_matches('"')).collect();
     let number = |index: usize| cells.get(index)?.parse::<f64>().ok();
     Some(Report {

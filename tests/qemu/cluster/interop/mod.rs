@@ -1,0 +1,41 @@
+//! The store with Redis's own tests, and with libraries that were written for Redis.
+
+mod queues;
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use rayos_tests::form;
+use rayos_tests::report::wait_for_lease;
+use xtask::cluster::{Cluster, ClusterConfig};
+use xtask::deadline::Deadline;
+use xtask::{process, workspace};
+
+use super::client::run;
+
+/// Waits until a node has caught up with the log, and returns the host's port for its store.
+fn wait_for_store(cluster: &mut Cluster, node: u8) -> anyhow::Result<u16> {
+    wait_for_lease(cluster.session(node)?)?;
+    run(cluster.session(node)?, "kv set ready yes")?;
+    cluster.host_port(node, 6379).context("no port")
+}
+
+#[test]
+fn a_node_passes_98_percent_of_the_redis_suite() -> anyhow::Result<()> {
+    let Some(checkout) = std::env::var_os("RAYOS_REDIS_SUITE") else {
+        form::record_skipped("RAYOS_REDIS_SUITE does not name a checkout of Redis 7.0");
+        return Ok(());
+    };
+    let mut plan = ClusterConfig::bootstrapped(1, "store=open");
+    plan.machine = plan.machine.memory_mib(1024);
+    let mut cluster = Cluster::boot(&plan)?;
+    let port = wait_for_store(&mut cluster, 1)?.to_string();
+    let mut suite =
+        process::bound_command(&workspace::root().join("tests/clients/redis/suite.tcl"));
+    suite
+        .arg(checkout)
+        .args(["127.0.0.1", &port, "--percent", "98"]);
+    let status = process::run(&mut suite, Deadline::after(Duration::from_secs(4 * 3600)))?;
+    ensure!(status.success(), "{}", process::describe_exit(status));
+    Ok(())
+}
