@@ -14,7 +14,7 @@ set excluded_tags {
     needs:debug "uses DEBUG"
     needs:pfdebug "uses PFDEBUG or PFSELFTEST"
     needs:repl "uses Redis's replication"
-    external:skip "starts its own redis-server"
+    external:skip "is tagged external:skip (mostly replicas, AOF and MIGRATE)"
     large-memory "needs gigabytes; runtest skips it too"
 }
 # For tests that inspect internals but have no tag.
@@ -132,6 +132,11 @@ proc evaluate {file prepare} {
         lassign {1 1 1 1} external durable ignoreencoding ignoredigest test_server_fd
         proc send_data_packet args {}
         proc run_solo {name code} {uplevel 1 $code}
+        # These tests are tagged external:skip, but most need only one ordinary server.
+        wrap start_server {options code} {
+            if {[string match *pubsubshard* $options] && ![string match *replicaof* [string tolower $code]]} {set options {}}
+            uplevel 1 [list start_server_original $options $code]
+        }
     }
     $child limit time -seconds [expr {[clock seconds] + $::file_seconds}]
     try {$child eval "$prepare; execute_test_file $file"} finally {interp delete $child}
