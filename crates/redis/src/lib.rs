@@ -61,6 +61,8 @@ limits! {
     STORE_STRING_BYTES_MAX = 1 << 20;
     /// The size at which a collection stops growing, unless an eighth of the quota is more. Snapshots copy it whole.
     STORE_COLLECTION_BYTES = 64 << 20;
+    /// The maximum length of the name of a consumer or a consumer group. It is compared for every pending entry.
+    STORE_STREAM_NAME_BYTES_MAX = 512;
     /// The size of the largest backup that is loaded in one step. Clients wait while a larger one is loaded.
     STORE_RESTORE_STEP_BYTES_MAX = 32 << 20;
     /// The maximum size of a reply in bytes. Read larger results in parts with `HSCAN` or `LRANGE`.

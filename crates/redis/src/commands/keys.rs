@@ -161,6 +161,7 @@ fn encoding(item: &Item) -> &'static str {
         Value::List(_) => "quicklist",
         Value::Hash(_) | Value::Set(_) => "hashtable",
         Value::Sorted(_) => "skiplist",
+        Value::Stream(_) => "stream",
     }
 }
 

@@ -13,6 +13,7 @@ mod restore;
 mod shard;
 mod snapshot;
 pub(crate) mod sorted;
+pub(crate) mod stream;
 pub mod system;
 pub(crate) mod table;
 pub mod value;

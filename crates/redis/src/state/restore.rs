@@ -8,6 +8,7 @@ use super::snapshot::{
     SHARD, VERSION,
 };
 use super::sorted::SortedSet;
+use super::stream::Stream;
 use super::system::SYSTEM;
 use super::table::{QuotaSize, Table};
 use super::value::{Hash, Item, List, ListEnd, Set, StringValue, Value, ValueVariant};
@@ -234,6 +235,7 @@ impl SnapshotLoader {
             [2] => List::default().into_value(),
             [3] => Set::default().into_value(),
             [4] => SortedSet::default().into_value(),
+            [5] => Stream::default().into_value(),
             _ => return Err(RestoreError::Damaged),
         };
         let item = Item {
@@ -286,6 +288,7 @@ fn read_element(value: &mut Value, mut rest: Reader<'_>) -> Option<()> {
             let score = f64::from_le_bytes(rest.array().ok()?);
             sorted.insert(rest.0, if score.is_nan() { return None } else { score });
         }
+        Value::Stream(stream) => stream.read_record(rest.0)?,
     }
     Some(())
 }

@@ -5,7 +5,8 @@
 //! records                         kind (1), length (4), contents
 //!   database                      number, changes (1 + 8); number 16 is the system keyspace
 //!   key                           kind of value, expiry, version, number of elements, name (1 + 8 + 8 + 4 + ...)
-//!   element                       its bytes, after the field's length and the field (hash) or the score (sorted set)
+//!   element                       its bytes, after the field's length and the field (hash) or the score (sorted set);
+//!                                 for a stream, see `stream::Record`
 //!   part                          an incomplete long entry: node, client, bytes (4 + 8 + ...)
 //!   backup chunk                  part of an incomplete upload: name, time, bytes (8 + 8 + ...)
 //!   shard                         part of the shard's state other than its keys, in `postcard`
@@ -357,13 +358,18 @@ fn write_access(out: &mut Pending, old: &BTreeMap<u64, AccessStamp>, item: &Item
 }
 
 pub(super) fn write_item(out: &mut impl Sink, name: &[u8], item: &Item) {
-    let elements = (item.value.len() as u32).to_le_bytes();
+    let elements = match &item.value {
+        Value::Stream(stream) => stream.record_count(),
+        value => value.len(),
+    };
+    let elements = (elements as u32).to_le_bytes();
     let kind = match item.value {
         Value::Bytes(_) => 0,
         Value::Hash(_) => 1,
         Value::List(_) => 2,
         Value::Set(_) => 3,
         Value::Sorted(_) => 4,
+        Value::Stream(_) => 5,
     };
     let [expires, version] = [item.expires, item.version].map(u64::to_le_bytes);
     write_record(out, KEY, &[&[kind], &expires, &version, &elements, name]);
@@ -378,6 +384,7 @@ pub(super) fn write_item(out: &mut impl Sink, name: &[u8], item: &Item) {
         Value::Sorted(sorted) => sorted.iter().for_each(|(member, score)| {
             element(&[&score.to_le_bytes(), member]);
         }),
+        Value::Stream(stream) => stream.write_records(element),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::eviction::AccessStamp;
 use super::sorted::SortedSet;
+use super::stream::Stream;
 use super::table::{QuotaSize, Table};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -20,6 +21,7 @@ pub enum Value {
     List(List),
     Set(Set),
     Sorted(Box<SortedSet>),
+    Stream(Box<Stream>),
 }
 
 impl Value {
@@ -31,6 +33,7 @@ impl Value {
             Self::List(_) => "list",
             Self::Set(_) => "set",
             Self::Sorted(_) => "zset",
+            Self::Stream(_) => "stream",
         }
     }
 
@@ -42,12 +45,13 @@ impl Value {
             Self::List(list) => list.len(),
             Self::Set(set) => set.len(),
             Self::Sorted(sorted) => sorted.len(),
+            Self::Stream(stream) => stream.len(),
         }
     }
 
-    /// Whether this is a collection without elements. An empty string is still a value.
+    /// Whether this is a collection without elements. An empty string or stream is still a value.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.len() == 0 && !matches!(self, Self::Stream(_))
     }
 
     fn bytes(&self) -> usize {
@@ -58,6 +62,7 @@ impl Value {
             Self::List(list) => 80 + list.size_bytes(),
             Self::Set(set) => 300 + set.size_bytes(),
             Self::Sorted(sorted) => 600 + sorted.size_bytes(),
+            Self::Stream(stream) => stream.size_bytes(),
         }
     }
 }
@@ -89,7 +94,7 @@ macro_rules! stored {
     };
 }
 
-stored!(StringValue => Bytes, Hash => Hash, List => List, Set => Set, SortedSet => Sorted);
+stored!(StringValue => Bytes, Hash => Hash, List => List, Set => Set, SortedSet => Sorted, Stream => Stream);
 
 /// A Redis string, which may hold any bytes.
 #[derive(Clone, Default)]
