@@ -5,9 +5,10 @@
 
 use crate::acl::StoreUsers;
 use crate::entry::{BYTE_WORK, VISIT_WORK, WorkBudget};
+use crate::waiters::Waiters;
 use crate::{STORE_CLIENTS_BYTES, STORE_OUTPUT_BYTES_MAX, STORE_WORK_BASE, STORE_WORK_SLICE, glob};
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::offenders::LoginThrottle;
@@ -29,7 +30,7 @@ pub enum RedisClientEvent<'a> {
     },
     /// The client has missed a message, for lack of memory or time, and must be disconnected.
     Overflow,
-    /// A key that the client is blocked on has elements.
+    /// A key that the client is blocked on has changed.
     Ready,
 }
 
@@ -65,12 +66,10 @@ counters! {
 pub struct RedisClients {
     pub channels: Subscribers,
     pub patterns: Subscribers,
-    /// Blocked clients by database and key, in arrival order.
-    blocked: BTreeMap<Box<[u8]>, VecDeque<ClientId>>,
+    pub(crate) waiters: Waiters,
     /// The channel and the payload of each message to deliver.
     messages: Vec<[Box<[u8]>; 2]>,
     message_bytes: usize,
-    ready: Vec<ClientId>,
     /// Subscribers that have missed a message.
     overflowed: BTreeSet<ClientId>,
     /// The most work that matching one pattern may take while the current entry is applied. The entry's first `PUBLISH`
@@ -102,10 +101,9 @@ impl RedisClients {
         Self {
             channels: Subscribers::default(),
             patterns: Subscribers::default(),
-            blocked: BTreeMap::new(),
+            waiters: Waiters::default(),
             messages: Vec::new(),
             message_bytes: 0,
-            ready: Vec::new(),
             overflowed: BTreeSet::new(),
             pattern_work_max: None,
             work: 0,
@@ -138,7 +136,7 @@ impl RedisClients {
 
     /// Delivers the events since the last call. Call it after every entry, before the next one.
     pub fn deliver_events(&mut self, notify: &mut dyn FnMut(ClientId, RedisClientEvent<'_>)) {
-        for client in core::mem::take(&mut self.ready) {
+        for client in self.waiters.take_woken() {
             notify(client, RedisClientEvent::Ready);
         }
         self.message_bytes = 0;
@@ -222,51 +220,9 @@ impl RedisClients {
         receivers
     }
 
-    pub(crate) fn has_blocked(&self) -> bool {
-        !self.blocked.is_empty()
+    pub(crate) const fn blocked(&self) -> usize {
+        self.waiters.count
     }
-
-    pub(crate) fn blocked(&self) -> usize {
-        self.blocked.values().map(VecDeque::len).sum()
-    }
-
-    pub fn block_on_key(&mut self, client: ClientId, database: u8, key: &[u8]) {
-        let blocked = self.blocked.entry(wait_key(database, key)).or_default();
-        blocked.push_back(client);
-    }
-
-    pub(crate) fn unblock(&mut self, client: ClientId, database: u8, key: &[u8]) {
-        let wait_key = wait_key(database, key);
-        if let Some(blocked) = self.blocked.get_mut(&wait_key) {
-            blocked.retain(|other| *other != client);
-            if blocked.is_empty() {
-                self.blocked.remove(&wait_key);
-            }
-        }
-    }
-
-    /// Wakes all clients that are blocked on a key of `database`.
-    pub(crate) fn wake_database(&mut self, database: u8) {
-        let keys = wait_key(database, b"")..wait_key(database + 1, b"");
-        let blocked = self.blocked.extract_if(keys, |_, _| true);
-        self.ready.extend(blocked.flat_map(|(_, clients)| clients));
-    }
-
-    /// Wakes up to `elements` clients that are blocked on `key`, oldest first.
-    pub(crate) fn wake(&mut self, database: u8, key: &[u8], elements: usize) {
-        let wait_key = wait_key(database, key);
-        if let Some(blocked) = self.blocked.get_mut(&wait_key) {
-            self.ready
-                .extend(blocked.drain(..elements.min(blocked.len())));
-            if blocked.is_empty() {
-                self.blocked.remove(&wait_key);
-            }
-        }
-    }
-}
-
-fn wait_key(database: u8, key: &[u8]) -> Box<[u8]> {
-    [&[database], key].concat().into()
 }
 
 /// Subscribers by channel or pattern.

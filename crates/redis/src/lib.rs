@@ -42,6 +42,7 @@ pub mod resp;
 pub mod session;
 pub mod sharding;
 pub mod state;
+mod waiters;
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,6 @@
 //! Commands on lists, including the blocking ones.
 
+use super::Blocking::{Move, MultiPop, Pop};
 use super::{
     KEY, KEYS_AND_TIMEOUT, KeySpec, RedisCommand, TWO_KEYS, at_least, count_fitting, grow, is, len,
     positive, read, timeout, write,
@@ -36,26 +37,26 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     write("lmpop", -4, KeySpec::Counted(1), |to, args, reply| {
         pop_many(to, args.after(1), reply)
     }),
-    write("blpop", -3, KEYS_AND_TIMEOUT, with!(pop_first, Left)).blocking(false, usize::MAX),
-    write("brpop", -3, KEYS_AND_TIMEOUT, with!(pop_first, Right)).blocking(false, usize::MAX),
+    write("blpop", -3, KEYS_AND_TIMEOUT, with!(pop_first, Left)).blocking(Pop("list")),
+    write("brpop", -3, KEYS_AND_TIMEOUT, with!(pop_first, Right)).blocking(Pop("list")),
     grow("blmove", 6, TWO_KEYS, |to, args, reply| {
         timeout(args.at(5))?;
         move_element(to, args, reply, end(args.at(3))?, end(args.at(4))?)
     })
-    .blocking(false, 1),
+    .blocking(Move),
     grow("brpoplpush", 4, TWO_KEYS, |to, args, reply| {
         timeout(args.at(3))?;
         move_element(to, args, reply, Right, Left)
     })
-    .blocking(false, 1),
+    .blocking(Move),
     write("blmpop", -5, KeySpec::Counted(2), |to, args, reply| {
         timeout(args.at(1))?;
         pop_many(to, args.after(2), reply)
     })
-    .blocking(true, usize::MAX),
+    .blocking(MultiPop("list")),
 ];
 
-fn end(arg: &[u8]) -> RedisResult<ListEnd> {
+pub(super) fn end(arg: &[u8]) -> RedisResult<ListEnd> {
     match () {
         () if is(arg, "left") => Ok(Left),
         () if is(arg, "right") => Ok(Right),

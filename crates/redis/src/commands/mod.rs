@@ -10,6 +10,7 @@ macro_rules! with {
 }
 
 mod backups;
+mod blocking;
 mod databases;
 mod expiry;
 mod hashes;
@@ -21,6 +22,7 @@ mod ranges;
 mod scan;
 mod sets;
 mod sorted;
+mod streams;
 mod strings;
 
 use crate::STORE_REPLY_BYTES_MAX;
@@ -34,6 +36,7 @@ use crate::session::{self, RedisSession, SessionCall};
 use crate::state::value::ValueVariant;
 use crate::state::{Keyspace, ReadContext, WriteContext};
 
+pub use blocking::Blocking;
 pub(crate) use expiry::timeout;
 
 /// The handler of a read command. Every handler gets all arguments, starting with the command's name.
@@ -62,15 +65,6 @@ pub enum KeySpec {
     Parsed(fn(Arguments) -> (usize, usize, usize)),
 }
 
-/// Parameters of a blocking command.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BlockingSpec {
-    /// Whether the timeout is the first argument rather than the last.
-    pub has_timeout_first: bool,
-    /// Number of keys that the command blocks on.
-    pub keys: usize,
-}
-
 /// How a command's cost grows with the number of elements in its keys.
 ///
 /// This estimate determines where pipelines are split, including when existing logs are replayed. The actual limit on
@@ -93,7 +87,7 @@ pub struct RedisCommand {
     pub run: RedisHandler,
     /// Whether the command may add data. Such commands are refused when memory is full.
     pub may_grow: bool,
-    pub blocking: Option<BlockingSpec>,
+    pub blocking: Option<Blocking>,
     work: Work,
     /// The entry version in which the command was added or last changed its effect.
     pub(crate) version: u8,
@@ -196,12 +190,9 @@ impl RedisCommand {
         }
     }
 
-    const fn blocking(self, has_timeout_first: bool, keys: usize) -> Self {
+    const fn blocking(self, syntax: Blocking) -> Self {
         Self {
-            blocking: Some(BlockingSpec {
-                has_timeout_first,
-                keys,
-            }),
+            blocking: Some(syntax),
             ..self
         }
     }
@@ -261,6 +252,7 @@ const GROUP_ROWS: &[RedisCommandGroup] = &[
     group("Sorted sets", sorted::COMMANDS),
     group("Ranges of sorted sets", ranges::COMMANDS),
     group("Combinations of sorted sets", merge::COMMANDS),
+    group("Streams", streams::COMMANDS),
     group("Transactions", session::TRANSACTIONS),
     group("Messages", messages::COMMANDS),
     group("Subscriptions", session::SUBSCRIPTIONS),

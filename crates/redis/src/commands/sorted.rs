@@ -1,5 +1,6 @@
 //! Commands on sorted sets, except ranges and set operations.
 
+use super::Blocking::{MultiPop, Pop};
 use super::scan::{Scan, reply_random};
 use super::{
     KEY, KEYS_AND_TIMEOUT, KeySpec, RedisCommand, count_fitting, grow, is, len, positive, read,
@@ -57,13 +58,13 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     write("zmpop", -4, KeySpec::Counted(1), |to, args, reply| {
         pop_many(to, args.after(1), reply)
     }),
-    write("bzpopmin", -3, KEYS_AND_TIMEOUT, with!(pop_first, Lowest)).blocking(false, usize::MAX),
-    write("bzpopmax", -3, KEYS_AND_TIMEOUT, with!(pop_first, Highest)).blocking(false, usize::MAX),
+    write("bzpopmin", -3, KEYS_AND_TIMEOUT, with!(pop_first, Lowest)).blocking(Pop("zset")),
+    write("bzpopmax", -3, KEYS_AND_TIMEOUT, with!(pop_first, Highest)).blocking(Pop("zset")),
     write("bzmpop", -5, KeySpec::Counted(2), |to, args, reply| {
         timeout(args.at(1))?;
         pop_many(to, args.after(2), reply)
     })
-    .blocking(true, usize::MAX),
+    .blocking(MultiPop("zset")),
     read("zrandmember", -2, KEY, random).visits(),
     read("zscan", -3, KEY, |from, args, reply| {
         let table = from.get::<SortedSet>(args.at(1))?.map(SortedSet::scores);

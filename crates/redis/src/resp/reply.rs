@@ -181,6 +181,18 @@ impl<'a> RespWriter<'a> {
         }
     }
 
+    /// Begins a map that is an array of pairs in RESP2. Each value follows a `nested_key`.
+    pub(crate) fn begin_nested_map(&mut self, pairs: usize) {
+        self.header(self.by_protocol(b'*', b'%'), pairs as i64);
+    }
+
+    pub(crate) fn nested_key(&mut self, key: &[u8]) {
+        if self.protocol == RespVersion::Resp2 {
+            self.begin_array(2);
+        }
+        self.bulk(key);
+    }
+
     /// Begins an out-of-band push message.
     pub(crate) fn push(&mut self, elements: usize) {
         self.header(self.by_protocol(b'*', b'>'), elements as i64);

@@ -114,10 +114,6 @@ pub enum BatchKind {
     Watch,
     /// One command that the router answers itself.
     Router,
-    /// One blocking command, with its deadline.
-    Pop {
-        until: Instant,
-    },
 }
 
 struct Batch {
@@ -173,6 +169,7 @@ pub struct RedisSession {
     watched_bytes: usize,
     /// Whether a key that was absent at `WATCH` has existed since.
     has_watch_conflict: bool,
+    wait: Option<Box<blocking::Wait>>,
     awaited_bytes: usize,
     subscriptions: Subscriptions,
     /// This connection's share of `RedisClients::memory`.
@@ -326,18 +323,13 @@ impl RedisSession {
         node: &SessionContext<'_>,
         clients: &mut RedisClients,
     ) {
+        if self.maybe_keep_waiting(node, clients) {
+            return;
+        }
         self.account(clients);
         let Some(batch) = &mut self.batch else { return };
         clients.counters.commands += executed.commands as u64;
         clients.counters.refused += executed.refused as u64;
-
-        if let BatchKind::Pop { .. } = batch.kind
-            && self.phase != Phase::Closing
-            && self.output.pop_null()
-        {
-            self.wait_again(node, clients);
-            return;
-        }
         batch.builder.remove_first(executed.commands);
         if batch.builder.is_empty() || batch.kind == BatchKind::Transaction {
             self.end_batch();
@@ -349,7 +341,7 @@ impl RedisSession {
     /// Fails the current batch.
     pub fn fail_batch(&mut self, failure: BatchFailure) {
         let Some(batch) = &self.batch else { return };
-        let is_one = batch.kind == BatchKind::Transaction;
+        let is_one = batch.kind == BatchKind::Transaction || self.wait.is_some();
         let replies = if is_one { 1 } else { batch.builder.len() };
         if batch.kind == BatchKind::Watch {
             self.on_watch_failed();
@@ -387,7 +379,7 @@ impl RedisSession {
 
     /// Releases the session's resources when the connection has ended.
     pub fn close(mut self, clients: &mut RedisClients) {
-        self.cancel_wait(clients);
+        self.leave_waiters(clients);
         self.unsubscribe_all(clients);
         clients.connected = clients.connected.saturating_sub(1);
         clients.memory = clients.memory.saturating_sub(self.accounted);
@@ -462,6 +454,12 @@ impl RedisSession {
             self.command = command.name;
         }
         let kind = match command.run {
+            // As in Redis, a read after a push sees blocked clients served: it follows their pops through the log.
+            RedisHandler::Read(_)
+                if clients.blocked() > 0 && self.is_being_popped(args.at(1), node, clients) =>
+            {
+                BatchKind::Writes
+            }
             RedisHandler::Read(_) => BatchKind::Reads,
             RedisHandler::Write(_) => BatchKind::Writes,
             RedisHandler::Session(handler) => {
@@ -484,13 +482,14 @@ impl RedisSession {
             }
         };
         let bytes_max = self.command_bytes_max(clients).min(STORE_ENTRY_BYTES_MAX);
-        match &mut self.batch {
-            None if command.blocking.is_some() => {
-                if let Err(reason) = self.start_pop(command, args, node, clients) {
-                    self.reject(&reason, clients);
-                }
-                true
+        if let Some(syntax) = command.blocking.filter(|it| it.applies_to(args)) {
+            let is_first = self.batch.is_none();
+            if is_first && let Err(reason) = self.start_wait(syntax, args, node, clients) {
+                self.reject(&reason, clients);
             }
+            return is_first;
+        }
+        match &mut self.batch {
             None => {
                 let request = core::mem::take(request);
                 let builder = EntryBuilder::from_request(self.protocol, self.database, request);
@@ -499,8 +498,7 @@ impl RedisSession {
             }
             // A read can join any batch, but a write cannot join a batch of reads, which bypasses the log.
             Some(batch) => {
-                let fits = command.blocking.is_none()
-                    && (batch.kind == BatchKind::Writes || kind == BatchKind::Reads);
+                let fits = batch.kind == BatchKind::Writes || kind == BatchKind::Reads;
                 fits && batch.builder.push(args, bytes_max)
             }
         }
@@ -654,13 +652,12 @@ impl Output {
         }
     }
 
-    /// Removes the latest reply if it is null.
-    pub(crate) fn pop_null(&mut self) -> bool {
-        let reply = self.bytes.get(self.start..).unwrap_or_default();
-        let is_null = [&b"*-1\r\n"[..], b"$-1\r\n", b"_\r\n"].contains(&reply);
-        if is_null {
-            self.bytes.truncate(self.start);
-        }
-        is_null
+    /// What was written since the last call of `buffer`.
+    fn latest(&self) -> &[u8] {
+        self.bytes.get(self.start..).unwrap_or_default()
+    }
+
+    fn take_latest(&mut self) -> Vec<u8> {
+        self.bytes.split_off(self.start.min(self.bytes.len()))
     }
 }

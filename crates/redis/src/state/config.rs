@@ -25,6 +25,8 @@ pub struct StoreConfig {
     pub(crate) events: EventFlags,
     pub slowlog_slower_than_us: i64,
     pub slowlog_len_max: usize,
+    /// The size of the batches that trimming with `~` removes.
+    pub(crate) stream_batch_entries: u64,
 }
 
 impl Default for StoreConfig {
@@ -36,6 +38,7 @@ impl Default for StoreConfig {
             events: EventFlags::default(),
             slowlog_slower_than_us: 10_000,
             slowlog_len_max: 128,
+            stream_batch_entries: 100,
         }
     }
 }
@@ -49,7 +52,7 @@ impl StoreConfig {
         }
     }
 
-    pub(crate) fn settings(&self) -> [(&'static str, String); 5] {
+    pub(crate) fn settings(&self) -> [(&'static str, String); 6] {
         [
             ("maxmemory", self.maxmemory.to_string()),
             ("maxmemory-policy", self.policy.name().into()),
@@ -59,6 +62,10 @@ impl StoreConfig {
                 self.slowlog_slower_than_us.to_string(),
             ),
             ("slowlog-max-len", self.slowlog_len_max.to_string()),
+            (
+                "stream-node-max-entries",
+                self.stream_batch_entries.to_string(),
+            ),
         ]
     }
 
@@ -108,6 +115,7 @@ impl StoreConfig {
                     .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?;
             }
             "slowlog-log-slower-than" => self.slowlog_slower_than_us = at_least(-1)?,
+            "stream-node-max-entries" => self.stream_batch_entries = at_least(1)? as u64,
             _ => self.slowlog_len_max = at_least(0)? as usize,
         }
         Ok(())

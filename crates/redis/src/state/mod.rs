@@ -606,6 +606,7 @@ impl WriteContext<'_> {
     /// Removes a key. Returns `None` if it was absent or expired.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
         let now = self.now;
+        self.clients.waiters.wake(self.database, key, || 0);
         self.observe(key, |keys| keys.remove(key))
             .filter(|item| item.expires > now)
     }
@@ -615,6 +616,7 @@ impl WriteContext<'_> {
     }
 
     pub(crate) fn clear_database(&mut self, number: usize) {
+        self.clients.waiters.wake_all();
         let keys = &mut self.state.databases[number];
         match self.state.is_migrated {
             true => keys.clear(),
@@ -629,9 +631,7 @@ impl WriteContext<'_> {
             .get_disjoint_mut(numbers.map(usize::from))
         {
             first.swap(second);
-            numbers
-                .iter()
-                .for_each(|it| self.clients.wake_database(*it));
+            self.clients.waiters.wake_all();
         }
     }
 
@@ -666,12 +666,8 @@ impl WriteContext<'_> {
 
     /// Wakes the clients that are blocked on `key`.
     fn wake(&mut self, key: &[u8]) {
-        if self.clients.has_blocked()
-            && let Some(item) = self.as_read().item(key)
-            && let Value::List(_) | Value::Sorted(_) = item.value
-        {
-            let elements = item.value.len();
-            self.clients.wake(self.database, key, elements);
-        }
+        let keys = &self.state.databases[usize::from(self.database)];
+        let elements = || keys.get(key, self.now).map_or(0, |it| it.value.len());
+        self.clients.waiters.wake(self.database, key, elements);
     }
 }

@@ -459,22 +459,8 @@ impl StoreState {
                 false => legacy::replace(database, restored),
             }
         }
-        self.wake_all(clients);
+        clients.waiters.wake_all();
         Ok(tables)
-    }
-
-    /// Wakes the clients that are blocked on any key.
-    fn wake_all(&self, clients: &mut RedisClients) {
-        if !clients.has_blocked() {
-            return;
-        }
-        for (number, keys) in self.databases[..SYSTEM].iter().enumerate() {
-            for (key, item) in keys.items().iter() {
-                if let Value::List(_) | Value::Sorted(_) = item.value {
-                    clients.wake(number as u8, key, item.value.len());
-                }
-            }
-        }
     }
 
     /// The upload called `name`, if exactly `at` bytes of it have arrived.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 /// The quota that each part uses besides its contents. It includes the first nodes of the part's trees.
 const STREAM_BYTES: usize = 640;
 const ENTRY_BYTES: usize = 96;
-const GROUP_BYTES: usize = 2560;
+pub(crate) const GROUP_BYTES: usize = 2560;
 pub(crate) const CONSUMER_BYTES: usize = 352;
 pub(crate) const PENDING_BYTES: usize = 160;
 
@@ -112,10 +112,9 @@ impl Stream {
         Ok(())
     }
 
-    pub(crate) fn remove(&mut self, id: EntryId) -> bool {
+    pub(crate) fn remove(&mut self, id: EntryId) {
         let fields = self.entries.remove(&id);
-        self.bytes -= fields.as_ref().map_or(0, |it| ENTRY_BYTES + it.0.len());
-        fields.is_some()
+        self.bytes -= fields.map_or(0, |it| ENTRY_BYTES + it.0.len());
     }
 
     pub(crate) const fn groups(&self) -> &BTreeMap<Box<[u8]>, ConsumerGroup> {
@@ -198,6 +197,12 @@ pub(crate) struct PendingEntry {
     pub deliveries: u64,
 }
 
+impl PendingEntry {
+    pub(crate) const fn idle_ms(&self, now: u64) -> u64 {
+        now.saturating_sub(self.delivered_ms)
+    }
+}
+
 #[derive(Clone, Default)]
 pub(crate) struct Consumer {
     pub seen_ms: u64,
@@ -223,6 +228,11 @@ impl ConsumerGroup {
 
     pub(crate) const fn consumers(&self) -> &BTreeMap<Arc<[u8]>, Consumer> {
         &self.consumers
+    }
+
+    /// How often an entry was delivered. One that is claimed by force starts at 1.
+    pub(crate) fn deliveries(&self, id: EntryId) -> u64 {
+        self.pending.get(&id).map_or(1, |it| it.deliveries)
     }
 
     /// Moves past `id`, the next entry of `stream`.

@@ -43,6 +43,7 @@ macro_rules! node {
 // These modules use the macro, so they must be declared after it.
 mod acl;
 mod backups;
+mod blocking;
 mod book;
 mod eviction;
 mod hostile;
@@ -51,6 +52,7 @@ mod keyspace;
 mod requests;
 mod sessions;
 mod snapshots;
+mod streams;
 
 impl Rig {
     pub(crate) fn new() -> Self {

@@ -154,7 +154,7 @@ fn blocked_clients_get_elements_in_arrival_order() {
     let (first, second, sender) = (rig.connect(), rig.connect(), rig.connect());
     assert_eq!(rig.ask(first, "BLPOP none queue 0"), "");
     assert_eq!(rig.ask(second, "BLMOVE queue done LEFT RIGHT 5"), "");
-    assert_eq!((rig.log.len(), rig.clients.blocked()), (0, 3));
+    assert_eq!((rig.log.len(), rig.clients.blocked()), (0, 2));
     assert_eq!(rig.ask(sender, "RPUSH queue a"), ":1");
     assert_eq!(super::readable(&rig.fetch(first)), "*2 $5 queue $1 a");
     assert_eq!(rig.ask(sender, "RPUSH queue b c"), ":2");
@@ -191,7 +191,7 @@ fn a_closing_client_passes_its_wake_up_to_the_next() {
     rig.ask(first, "BRPOP queue 0");
     rig.ask(second, "BRPOP queue 0");
     // The first client is woken, but disconnects before it can retry.
-    rig.clients.wake(0, b"queue", 1);
+    rig.clients.waiters.wake(0, b"queue", || 1);
     let session = rig.sessions.get_mut(&first).unwrap();
     rig.clients
         .deliver_events(&mut |_, event| session.on_event(event));

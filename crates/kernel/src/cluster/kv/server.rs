@@ -212,9 +212,12 @@ impl RedisServer {
                 self.close(now, id, streams, serving.clients, serving.spans);
             }
             if serving.clients.work >= slice_end {
-                return self.wake(id);
+                self.wake(id);
+                break;
             }
         }
+        // A client that has stopped waiting wakes the next.
+        self.deliver_events(serving.clients);
     }
 
     /// Picks a connection to evict if too many are unauthenticated. It is the oldest one from the address that has the
@@ -378,6 +381,7 @@ impl Connection {
         let session = &mut self.session;
         match &mut self.link {
             Link::Stream(stream) => {
+                session.close_if_abandoned(|| streams.state(*stream) != StreamState::Open);
                 let input = streams.readable(*stream);
                 let taken = session.step(input, serving.node, serving.clients);
                 streams.consume(*stream, taken);

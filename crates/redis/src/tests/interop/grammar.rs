@@ -6,7 +6,7 @@ use std::string::{String, ToString};
 use std::vec::Vec;
 
 /// Argument grammar. Upper case is literal, `?` is optional, `*` repeats, `a|b` is a choice, and `:` joins arguments.
-const FORMS: &[(&str, &str)] = &[
+pub(super) const FORMS: &[(&str, &str)] = &[
     ("get getdel strlen incr decr", "string"),
     ("set", "string value ?NX|XX ?GET ?EX:time|PX:time|KEEPTTL"),
     ("setnx getset append", "string value"),
@@ -121,6 +121,53 @@ const FORMS: &[(&str, &str)] = &[
     ("publish", "value value"),
 ];
 
+/// These take effect only in long sequences, so they have runs of their own. No reply may contain a time.
+pub(super) const STREAM_FORMS: &[(&str, &str)] = &[
+    ("xadd", "stream new-id *member:value"),
+    ("xadd", "stream new-id member value"),
+    (
+        "xadd",
+        "stream ?NOMKSTREAM ?MAXLEN:index|MINID:=:id|LIMIT:index id member value",
+    ),
+    ("xtrim", "stream MAXLEN:index|MINID:id ?LIMIT:index"),
+    ("xdel", "stream *id"),
+    ("xsetid", "stream id ?ENTRIESADDED:index ?MAXDELETEDID:id"),
+    ("xlen xlen type type del incr", "stream"),
+    (
+        "xrange xrevrange",
+        "stream id|-|+|(1 id|-|+|(2-1 ?COUNT:index",
+    ),
+    ("xread", "?COUNT:index STREAMS stream stream id|$ id"),
+    (
+        "xreadgroup",
+        "GROUP g|h a|b ?COUNT:index ?NOACK STREAMS stream >",
+    ),
+    (
+        "xreadgroup",
+        "GROUP g|h a|b ?COUNT:1 STREAMS stream stream id|> 0|>",
+    ),
+    (
+        "xgroup",
+        "CREATE stream g|h 0|id|$ ?MKSTREAM ?ENTRIESREAD:index",
+    ),
+    ("xgroup", "SETID stream g|h -|id|$ ?ENTRIESREAD:index"),
+    (
+        "xgroup",
+        "CREATECONSUMER:stream:g:a|DELCONSUMER:stream:g:a|DESTROY:stream:h",
+    ),
+    ("xack", "stream g|h *id"),
+    (
+        "xclaim",
+        "stream g|h a|b 0 *id ?FORCE ?JUSTID ?IDLE:index|RETRYCOUNT:index|LASTID:id",
+    ),
+    (
+        "xautoclaim",
+        "stream g|h a|b 0|0|9999999 -|id ?COUNT:index ?JUSTID",
+    ),
+    ("xpending", "stream g|h ?IDLE:9999999:id:+:index"),
+    ("xinfo", "GROUPS|STREAM stream"),
+];
+
 /// The data commands that are not compared with Redis.
 const OTHERS: &[(&str, &str)] = &[
     ("randomkey", "answers by chance"),
@@ -129,6 +176,7 @@ const OTHERS: &[(&str, &str)] = &[
     ("rayos.config", "is not a command of Redis"),
     ("rayos.touch", "is not a command of Redis"),
     ("rayos.hswap", "Redis does not have it"),
+    ("rayos.xpeek", "is internal"),
     ("rayos.restore", "is not a command of Redis"),
 ];
 
@@ -188,6 +236,11 @@ fn random_arg(kind: &str, prng: &mut Prng) -> String {
             "far" => (1_000_000 * (1 + prng.below(100_000))).to_string(),
             time => time.to_string(),
         },
+        "stream" => of(&["stream0", "stream0", "stream1"]),
+        "id" => of(&[
+            "0", "1", "1-1", "2", "2-1", "2-2", "2-3", "2-5", "2-8", "1-x",
+        ]),
+        "new-id" => of(&["1-*", "2-*"]),
         "moment" => of(&["4000000000", "5000000000000", "1", "x"]),
         "pattern" => of(&["*", "s*", "*1", "[a-c]*", "?", "h??h[^0]", "a", "\\a"]),
         "kind" => of(&["string", "hash", "list", "set", "zset", "none"]),
@@ -220,7 +273,11 @@ fn arguments(form: &str, prng: &mut Prng, args: &mut Vec<String>) {
     }
 }
 
-pub(crate) fn command(prng: &mut Prng, is_in_transaction: bool) -> Vec<String> {
+pub(crate) fn command(
+    forms: &[(&str, &str)],
+    prng: &mut Prng,
+    is_in_transaction: bool,
+) -> Vec<String> {
     if prng.one_in(if is_in_transaction { 5 } else { 25 }) {
         let name = match (is_in_transaction, prng.below(6)) {
             (false, _) => "MULTI",
@@ -230,7 +287,7 @@ pub(crate) fn command(prng: &mut Prng, is_in_transaction: bool) -> Vec<String> {
         return Vec::from([name.to_string()]);
     }
     loop {
-        let (names, form) = FORMS[prng.below(FORMS.len() as u64) as usize];
+        let (names, form) = forms[prng.below(forms.len() as u64) as usize];
         let names: Vec<&str> = names.split(' ').collect();
         let name = names[prng.below(names.len() as u64) as usize];
         let is_rare = name.starts_with("flush") && !prng.one_in(10);
@@ -240,6 +297,10 @@ pub(crate) fn command(prng: &mut Prng, is_in_transaction: bool) -> Vec<String> {
         }
         let mut args = Vec::from([name.to_uppercase()]);
         arguments(form, prng, &mut args);
+        // Redis checks the arity of a subcommand already when it is queued.
+        if is_in_transaction && matches!(name, "xgroup" | "xinfo") {
+            return args;
+        }
         // Without their count argument, some commands reply randomly.
         if prng.one_in(40) && !name.contains("rand") && name != "spop" {
             args.pop();
@@ -256,6 +317,7 @@ fn every_command_on_data_is_compared() {
     for command in commands.filter(|command| !matches!(command.run, RedisHandler::Session(_))) {
         let is_compared = FORMS
             .iter()
+            .chain(STREAM_FORMS)
             .any(|(names, _)| names.split(' ').any(|name| name == command.name));
         let is_excused = OTHERS.iter().any(|(name, _)| *name == command.name);
         assert!(is_compared != is_excused, "{}", command.name);

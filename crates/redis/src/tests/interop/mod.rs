@@ -110,9 +110,14 @@ fn compare(server: &Server, seed: u64) {
     pair.ask(&["FLUSHALL".into()]);
     // The commands since `MULTI`, whose replies come with `EXEC`.
     let mut queued = Vec::<String>::new();
+    let forms = if seed.is_multiple_of(5) {
+        grammar::STREAM_FORMS
+    } else {
+        grammar::FORMS
+    };
     let mut history = Vec::new();
     for _ in 0..COMMANDS {
-        let args = grammar::command(&mut prng, !queued.is_empty());
+        let args = grammar::command(forms, &mut prng, !queued.is_empty());
         let name = args[0].to_lowercase();
         let (ours, theirs) = pair.ask(&args);
         history.push(args.join(" "));

@@ -71,6 +71,11 @@ impl ParsedReply {
         if UNORDERED.contains(&command) {
             return self.sorted(command).is_equal(&other.sorted(command));
         }
+        if let (Self::Many(_, ours), Self::Many(_, theirs)) = (self, other)
+            && ours.get(2) == Some(&Self::Bytes(b"radix-tree-keys".into()))
+        {
+            return ours[..2] == theirs[..2] && ours[6..] == theirs[6..];
+        }
         let time = |reply: &Self| match reply {
             Self::Line(line) if TIMES.contains(&command) => {
                 line.strip_prefix(':')?.parse::<i64>().ok()

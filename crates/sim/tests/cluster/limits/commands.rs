@@ -20,6 +20,7 @@ fn no_command_multiplies_its_arguments_by_the_size_of_a_value() {
         format!("RPUSH k {long}"),
         format!("SADD k {long}"),
         format!("ZADD k 1 {long}"),
+        format!("XADD k 1 k {long}\nXGROUP CREATE k k 0"),
     ];
     let (keys, max) = (" k".repeat(COUNT), i64::MAX);
     let arguments = [
@@ -89,6 +90,10 @@ fn a_transaction_cannot_repeat_expensive_commands_without_limit() {
         (
             format!("SADD k {}", numbered("# ", 1000)),
             "SRANDMEMBER k -10000".into(),
+        ),
+        (
+            format!("XADD k 1 f {long}"),
+            "XREAD STREAMS k k k 0 0 x".into(),
         ),
         (String::new(), "SETRANGE k 1000000 x\nFLUSHALL".into()),
     ] {
@@ -180,6 +185,11 @@ fn data_cannot_outgrow_its_quota() {
         ),
         format!("ZADD z {}\n", numbered("# # ", 8200))
             + &numbered("ZRANGESTORE # z 0 -1\nZREMRANGEBYRANK # 1 -1\n", 30),
+        numbered("XADD s * f #\n", 2000)
+            + &numbered(
+                "XGROUP CREATE s # 0\nXREADGROUP GROUP # c STREAMS s >\n",
+                40,
+            ),
         format!("{fill}FLUSHALL\n").repeat(10),
     ] {
         let mut store = Store::new();

@@ -46,7 +46,7 @@ fn replies_of_one_store(state: &mut StoreState, lines: &str) -> Vec<Reply> {
 }
 
 /// Command templates. `n` stands for a number, `k` for any key, and other letters for a key of one data type.
-const SIMPLE: &str = "SET s n;GET k;INCR s;RPUSH l n n;LRANGE l 0 -1;SADD t n n;SMEMBERS t;ZADD z n n;ZRANGE z 0 -1 WITHSCORES;HSET h n n;HGETALL h;TYPE k;EXPIREAT k 9999999999;EXPIRETIME k";
+const SIMPLE: &str = "SET s n;GET k;INCR s;RPUSH l n n;LRANGE l 0 -1;SADD t n n;SMEMBERS t;ZADD z n n;ZRANGE z 0 -1 WITHSCORES;HSET h n n;HGETALL h;XADD x 1-* n n;XRANGE x - +;TYPE k;EXPIREAT k 9999999999;EXPIRETIME k";
 const CUT: &str = "MSET s n s n;MGET s k s;DEL k k;EXISTS k k k;DBSIZE";
 const GATHERED: &str = "MSET s n s;RENAME k k;RENAMENX s s;MSETNX s n s n;LMOVE l l LEFT RIGHT;RPOPLPUSH l l;LMPOP 2 l l LEFT;SMOVE t t n;SUNION t t;SINTERCARD 2 t t;SDIFFSTORE t t t;SUNIONSTORE t t t;ZUNIONSTORE z 2 z t;ZINTER 2 z z;ZDIFFSTORE z 1 z;ZRANGESTORE z z 0 1;ZMPOP 2 z z MIN";
 
@@ -245,6 +245,24 @@ fn a_client_waits_for_lists_of_several_shards() {
         finish(world, waiting.replies(1)).unwrap()[0].text(),
         "b,job"
     );
+}
+
+#[test]
+fn a_client_waits_for_streams_of_several_shards() {
+    let world = &cluster(5, 4);
+    let (waiting, mut writer) = (Client::new(world, 4), Client::new(world, 0));
+    writer.text("XADD b 1 f old");
+    writer.text("XGROUP CREATE b g 2");
+    for (command, id) in [
+        ("XREAD BLOCK 0 STREAMS a b $ $", 2),
+        ("XREADGROUP GROUP g c BLOCK 0 STREAMS b >", 3),
+    ] {
+        waiting.send(command);
+        world.borrow_mut().run_for_ms(500);
+        writer.text(&format!("XADD b {id} f new"));
+        let replies = finish(world, waiting.replies(1)).unwrap();
+        assert_eq!(replies[0].text(), format!("b,{id}-0,f,new"));
+    }
 }
 
 #[test]

@@ -44,7 +44,6 @@ impl SharedShardHub {
     ) -> Result<RoutedReply, BatchFailure> {
         let entry = &StoreEntry::parse(&request.entry).map_err(|_| BatchFailure::Unknown)?;
         let args = entry.commands.into_iter().next().unwrap_or_default();
-        let null = || reply(entry.protocol, |reply| reply.null_array());
         // Rare paths are boxed, so that the task of a plain request stays small.
         Ok(RoutedReply::Replies(match request.kind {
             BatchKind::Router if args.at(0).eq_ignore_ascii_case(b"cluster") => {
@@ -66,18 +65,11 @@ impl SharedShardHub {
                         replies.ok_or(BatchFailure::Unknown)?,
                     ]
                     .concat(),
-                    CommitOutcome::Conflict => null(),
+                    CommitOutcome::Conflict => reply(entry.protocol, |reply| reply.null_array()),
                     CommitOutcome::Refused(reason) => error_reply(&reason),
                 }
             }
-            // A blocked client polls often, so first check for data with a read. Unlike a pop, a read does not write to
-            // disk.
-            BatchKind::Pop { .. }
-                if Box::pin(self.versions(entry, args)).await?.iter().max() == Some(&0) =>
-            {
-                null()
-            }
-            BatchKind::Reads | BatchKind::Writes | BatchKind::Pop { .. } => {
+            BatchKind::Reads | BatchKind::Writes => {
                 let since = self.now();
                 loop {
                     match self.try_execute_prefix(request, entry, args).await? {
