@@ -36,6 +36,11 @@ fn literal_start(pattern: &[u8]) -> &[u8] {
 }
 
 impl StoreUser {
+    /// Whether the user may see and affect other clients and users.
+    pub(crate) const fn is_admin(&self) -> bool {
+        self.can_write && self.prefixes.is_none()
+    }
+
     /// Returns the error for a command that this user may not run.
     pub(crate) fn check(&self, command: &RedisCommand, args: Arguments<'_>) -> Result<(), String> {
         let denied = || {
@@ -45,10 +50,16 @@ impl StoreUser {
             )
         };
         if !self.can_write
-            && (matches!(command.run, RedisHandler::Write(_))
-                || command.name == "dtxn"
-                || command.name == "config" && !is(args.at(1), "get"))
+            && (matches!(command.run, RedisHandler::Write(_)) || command.name == "dtxn")
         {
+            return Err(denied());
+        }
+        let needs_admin = match command.name {
+            "acl" => !is(args.at(1), "whoami") && !is(args.at(1), "cat"),
+            "config" => !is(args.at(1), "get"),
+            name => name == "slowlog",
+        };
+        if needs_admin && !self.is_admin() {
             return Err(denied());
         }
         let Some(prefixes) = &self.prefixes else {
@@ -65,8 +76,8 @@ impl StoreUser {
                 let pattern = options.filter(|it| is(it.0, "match")).last();
                 (pattern.is_some_and(|it| allows_pattern(it.1)), "keys")
             }
-            "publish" => (allows(args.at(1)), "channels"),
-            "subscribe" => (args.after(1).all(allows_channel), "channels"),
+            "publish" | "spublish" => (allows(args.at(1)), "channels"),
+            "subscribe" | "ssubscribe" => (args.after(1).all(allows_channel), "channels"),
             "psubscribe" => (
                 args.after(1).map(literal_start).all(allows_channel),
                 "channels",
@@ -75,7 +86,7 @@ impl StoreUser {
             "acl" | "auth" | "client" | "cluster" | "command" | "discard" | "echo" | "exec"
             | "hello" | "info" | "multi" | "ping" | "punsubscribe" | "quit" | "readonly"
             | "readwrite" | "reset" | "role" | "select" | "time" | "unsubscribe" | "unwatch"
-            | "wait" => return Ok(()),
+            | "sunsubscribe" | "wait" => return Ok(()),
             _ => return Err(denied()),
         };
         is_allowed.then_some(()).ok_or_else(|| {

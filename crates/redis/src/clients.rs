@@ -5,10 +5,12 @@
 
 use crate::acl::StoreUsers;
 use crate::entry::{BYTE_WORK, VISIT_WORK, WorkBudget};
+use crate::session::{AclDenial, ClientInfo, SlowLog};
+use crate::stats::ServerStats;
 use crate::waiters::Waiters;
 use crate::{STORE_CLIENTS_BYTES, STORE_OUTPUT_BYTES_MAX, STORE_WORK_BASE, STORE_WORK_SLICE, glob};
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::offenders::LoginThrottle;
@@ -27,11 +29,16 @@ pub enum RedisClientEvent<'a> {
         pattern: Option<&'a [u8]>,
         channel: &'a [u8],
         payload: &'a [u8],
+        is_sharded: bool,
     },
     /// The client has missed a message, for lack of memory or time, and must be disconnected.
     Overflow,
     /// A key that the client is blocked on has changed.
     Ready,
+    /// Another client has sent `CLIENT KILL`.
+    Killed,
+    /// Another client has sent `CLIENT UNBLOCK`.
+    Unblocked { is_error: bool },
 }
 
 impl RedisClientEvent<'_> {
@@ -42,8 +49,9 @@ impl RedisClientEvent<'_> {
                 pattern,
                 channel,
                 payload,
+                ..
             } => 64 + pattern.map_or(0, <[u8]>::len) + channel.len() + payload.len(),
-            Self::Overflow | Self::Ready => 0,
+            _ => 0,
         }
     }
 }
@@ -66,9 +74,10 @@ counters! {
 pub struct RedisClients {
     pub channels: Subscribers,
     pub patterns: Subscribers,
+    pub shard_channels: Subscribers,
     pub(crate) waiters: Waiters,
-    /// The channel and the payload of each message to deliver.
-    messages: Vec<[Box<[u8]>; 2]>,
+    /// The channel and the payload of each message to deliver, and whether it is for a shard channel.
+    messages: Vec<([Box<[u8]>; 2], bool)>,
     message_bytes: usize,
     /// Subscribers that have missed a message.
     overflowed: BTreeSet<ClientId>,
@@ -83,7 +92,14 @@ pub struct RedisClients {
     pub users: Arc<StoreUsers>,
     /// Whether only named users can log in.
     pub is_default_user_disabled: bool,
-    pub connected: u64,
+    /// The connections that clients can list and kill.
+    pub connections: BTreeMap<ClientId, Box<ClientInfo>>,
+    /// Events from one session to another. If a session's step leaves any, call `deliver_events`.
+    pub signals: Vec<(ClientId, RedisClientEvent<'static>)>,
+    pub(crate) stats: ServerStats,
+    pub(crate) slow_log: SlowLog,
+    /// The newest comes first.
+    pub(crate) denials: VecDeque<AclDenial>,
     pub counters: Counters,
     /// The number of bytes that all connections hold together.
     pub memory: usize,
@@ -101,6 +117,7 @@ impl RedisClients {
         Self {
             channels: Subscribers::default(),
             patterns: Subscribers::default(),
+            shard_channels: Subscribers::default(),
             waiters: Waiters::default(),
             messages: Vec::new(),
             message_bytes: 0,
@@ -110,7 +127,11 @@ impl RedisClients {
             offenders: LoginThrottle::default(),
             users: Arc::default(),
             is_default_user_disabled: false,
-            connected: 0,
+            connections: BTreeMap::new(),
+            signals: Vec::new(),
+            stats: ServerStats::default(),
+            slow_log: SlowLog::default(),
+            denials: VecDeque::new(),
             counters: Counters::default(),
             memory: 0,
             memory_max,
@@ -140,12 +161,19 @@ impl RedisClients {
             notify(client, RedisClientEvent::Ready);
         }
         self.message_bytes = 0;
+        for (client, event) in self.signals.drain(..) {
+            notify(client, event);
+        }
         let mut delivered = BTreeMap::<ClientId, usize>::new();
         // `publish` has already charged for matching the remaining patterns.
         let unlimited = WorkBudget::new(usize::MAX);
-        for [channel, payload] in &core::mem::take(&mut self.messages) {
-            let direct = self.channels.0.get_mut(channel).map(|topic| (None, topic));
-            let patterns = self.patterns.0.iter_mut();
+        for ([channel, payload], is_sharded) in &core::mem::take(&mut self.messages) {
+            let channels = match is_sharded {
+                true => &mut self.shard_channels,
+                false => &mut self.channels,
+            };
+            let direct = channels.0.get_mut(channel).map(|topic| (None, topic));
+            let patterns = self.patterns.0.iter_mut().take_while(|_| !is_sharded);
             let matching = patterns
                 .filter(|(pattern, _)| glob::is_match(pattern, channel, &unlimited) == Ok(true))
                 .map(|(pattern, topic)| (Some(&**pattern), topic));
@@ -154,6 +182,7 @@ impl RedisClients {
                     pattern,
                     channel,
                     payload,
+                    is_sharded: *is_sharded,
                 };
                 // The work here is bounded: each delivery either uses up some of the clients' memory or removes a
                 // subscriber.
@@ -215,7 +244,22 @@ impl RedisClients {
         });
         if receivers > 0 && !is_full {
             self.message_bytes += 64 + channel.len() + payload.len();
-            self.messages.push([channel.into(), payload.into()]);
+            self.messages
+                .push(([channel.into(), payload.into()], false));
+        }
+        receivers
+    }
+
+    /// Like `publish`, for a shard channel. Patterns do not match those.
+    pub(crate) fn publish_sharded(&mut self, channel: &[u8], payload: &[u8]) -> usize {
+        let receivers = self.shard_channels.count(channel);
+        if self.message_bytes > self.memory_max
+            && let Some(topic) = self.shard_channels.0.remove(channel)
+        {
+            self.overflowed.extend(topic.clients);
+        } else if receivers > 0 {
+            self.message_bytes += 64 + channel.len() + payload.len();
+            self.messages.push(([channel.into(), payload.into()], true));
         }
         receivers
     }

@@ -24,6 +24,7 @@ use crate::resp::{RespRequest, RespVersion};
 use crate::sharding::{keys_of, uses_all_keys};
 use crate::state::system::SystemRequest;
 use crate::state::watch::ABSENT;
+use crate::stats::KeyLookups;
 use crate::{
     STORE_ENTRY_BYTES_MAX, STORE_PARTS_BYTES_MAX, STORE_WORK_BASE, STORE_WORK_MAX, STORE_WORK_SLICE,
 };
@@ -500,6 +501,7 @@ fn bytes_max(quota: u64) -> usize {
 pub struct WorkBudget {
     limit: usize,
     spent: Cell<usize>,
+    pub(crate) lookups: Cell<KeyLookups>,
 }
 
 impl Default for WorkBudget {
@@ -513,6 +515,7 @@ impl WorkBudget {
         Self {
             limit,
             spent: Cell::new(0),
+            lookups: Cell::new(KeyLookups { hits: 0, misses: 0 }),
         }
     }
 

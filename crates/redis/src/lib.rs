@@ -42,6 +42,7 @@ pub mod resp;
 pub mod session;
 pub mod sharding;
 pub mod state;
+pub mod stats;
 mod waiters;
 
 #[cfg(test)]

@@ -237,6 +237,11 @@ mod interop {
         expect("cluster keyslot {foo}bar", "12182")?;
         expect("mset foo one bar two", "OK")?;
         expect("get foo", "one")?;
+        let root = lab.scratch_dir().path().join("ca.pem");
+        std::fs::write(&root, node.run_within("tls authority", WITHIN)?.output)?;
+        let tls = format!("-p 6380 --tls --cacert {}", root.display());
+        expect(&format!("{tls} get foo"), "one")?;
+        expect(&format!("{tls} client list"), "laddr=10.77.0.2:6380")?;
         // Write more than the log's capacity to one shard while the other shards are idle.
         let mut client =
             lab.in_namespace(|| Ok(redis::Client::open("redis://10.77.0.2")?.get_connection()?))?;

@@ -16,13 +16,14 @@ use crate::session::{Answer, Session};
 use crate::workspace::TempDir;
 
 /// (host, guest) port pairs of the first node; later nodes use the following host ports.
-const PORTS: [(u16, u16); 7] = [
+const PORTS: [(u16, u16); 8] = [
     (8081, 80),
     (6379, 6379),
     (8001, 8000),
     (8443, 8443),
     (9001, 9000),
     (9443, 9443),
+    (6480, 6380),
     (2221, 22),
 ];
 /// The time limit for booting all nodes. It is generous because the nodes share the host's cores.

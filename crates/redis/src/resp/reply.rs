@@ -242,6 +242,11 @@ impl<'a> RespWriter<'a> {
         }
     }
 
+    /// Writes an array of bulk strings.
+    pub(crate) fn texts(&mut self, texts: impl Iterator<Item = impl AsRef<[u8]>>) {
+        self.array_of(|reply| texts.map(|text| reply.bulk(text.as_ref())).count());
+    }
+
     fn by_protocol<T>(&self, resp2: T, resp3: T) -> T {
         match self.protocol {
             RespVersion::Resp2 => resp2,
@@ -264,7 +269,8 @@ impl<'a> RespWriter<'a> {
         self.append(&[&[kind], sign, &digits[start..], b"\r\n"]);
     }
 
-    fn write(&mut self, parts: &[&[u8]]) {
+    /// Appends bytes that are already encoded.
+    pub(crate) fn write(&mut self, parts: &[&[u8]]) {
         self.weight += parts.iter().map(|part| part.len()).sum::<usize>();
         self.append(parts);
     }

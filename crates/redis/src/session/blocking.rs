@@ -51,6 +51,8 @@ pub(super) struct Wait {
     has_blocked: bool,
     /// Whether a move has just failed with `WRONGTYPE`. The next probe tells which of its keys was the cause.
     has_move_failed: bool,
+    /// Set by `CLIENT UNBLOCK id ERROR`.
+    is_timeout_error: bool,
 }
 
 impl Wait {
@@ -163,6 +165,7 @@ impl RedisSession {
             probed: Vec::new(),
             has_blocked: false,
             has_move_failed: false,
+            is_timeout_error: false,
         }));
         self.on_probed(&[], node, clients);
         Ok(())
@@ -254,7 +257,10 @@ impl RedisSession {
     fn sleep(&mut self, node: &SessionContext<'_>, clients: &mut RedisClients) {
         let Some(wait) = &mut self.wait else { return };
         if wait.until <= node.now {
-            self.reply().null_array();
+            match wait.is_timeout_error {
+                true => self.reject(&"UNBLOCKED client unblocked via CLIENT UNBLOCK", clients),
+                false => self.reply().null_array(),
+            }
             return self.end_wait(clients);
         }
         if !core::mem::replace(&mut wait.has_blocked, true) {
@@ -296,14 +302,31 @@ impl RedisSession {
 
     /// Closes a blocked session if its client `is_gone`, so that no element is popped for it. Call it before `step`.
     pub fn close_if_abandoned(&mut self, is_gone: impl FnOnce() -> bool) {
-        let has_blocked = self.wait.as_ref().is_some_and(|it| it.has_blocked);
-        if has_blocked && matches!(self.phase, Phase::Blocked { .. } | Phase::Ready) && is_gone() {
+        if self.has_blocked()
+            && matches!(self.phase, Phase::Blocked { .. } | Phase::Ready)
+            && is_gone()
+        {
             (self.batch, self.phase) = (None, Phase::Closing);
+        }
+    }
+
+    pub(super) fn has_blocked(&self) -> bool {
+        self.wait.as_ref().is_some_and(|it| it.has_blocked)
+    }
+
+    /// Makes the command time out now. An attempt in flight may still succeed.
+    pub(super) const fn unblock(&mut self, is_error: bool) {
+        if let Some(wait) = &mut self.wait {
+            (wait.until, wait.is_timeout_error) = (Instant::ZERO, is_error);
+        }
+        if let Phase::Blocked { is_woken, .. } = &mut self.phase {
+            *is_woken = true;
         }
     }
 
     fn end_wait(&mut self, clients: &mut RedisClients) {
         clients.counters.commands += 1;
+        self.record_unserved(clients);
         self.leave_waiters(clients);
         self.end_batch();
     }

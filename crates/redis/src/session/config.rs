@@ -14,6 +14,7 @@ pub(super) fn config(session: &mut RedisSession, call: SessionCall<'_>) -> Redis
         (b"set", 4..) => set(session, call),
         (b"get", _) => Err(RedisError::Arity("config|get")),
         (b"set", _) => Err(RedisError::Arity("config|set")),
+        (b"resetstat", 2) => super::info::reset_stats(session, call),
         // The settings are on disk already.
         (b"rewrite", 2) => {
             session.reply().ok();

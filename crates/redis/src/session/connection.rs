@@ -1,7 +1,7 @@
 //! Commands about the connection itself.
 
-use super::describe;
 use super::{Phase, RedisSession, SessionCall, SessionContext};
+use super::{client, describe, info, slowlog, users};
 use crate::STORE_DATABASES;
 use crate::acl::DEFAULT_USER;
 use crate::clients::RedisClients;
@@ -9,14 +9,12 @@ use crate::commands::{RedisCommand, is, local};
 use crate::error::{RedisError, RedisResult};
 use crate::number::integer;
 use crate::resp::RespVersion;
-use alloc::format;
-use alloc::string::String;
 use rayos_base::digest::sha256;
 
 pub(crate) const COMMANDS: &[RedisCommand] = &[
     local("auth", -2, auth),
     local("hello", -1, hello),
-    local("acl", -2, acl).note("only `WHOAMI`; see [Users](#users)"),
+    local("acl", -2, users::acl).note("`WHOAMI`, `USERS`, `LIST`, `GETUSER`, `CAT`, `DRYRUN`, `LOG`; see [Users](#users)"),
     local("ping", -1, ping),
     local("echo", 2, |session, call| {
         session.reply().bulk(call.args.at(1));
@@ -29,10 +27,11 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
         Ok(())
     }),
     local("reset", 1, reset),
-    local("client", -2, client).note("`ID`, `GETNAME`, `SETNAME`, `SETINFO`, `INFO`, `LIST` of this connection, `NO-EVICT`, `NO-TOUCH`"),
-    local("command", -1, describe::command),
+    local("client", -2, client::client).note("covers the connections of this node; no `PAUSE` or `TRACKING`; `NO-EVICT` and `NO-TOUCH` have no effect"),
+    local("command", -1, describe::command).note("`COUNT`, `GETKEYS`, `INFO`, `LIST`; `redis-cli` uses its own help in place of `DOCS`"),
     local("config", -2, super::config::config).note("a few [settings](#settings), for the whole cluster"),
-    local("info", -1, describe::info),
+    local("info", -1, info::info),
+    local("slowlog", -2, slowlog::slowlog).note("measures the time from request to reply; see [Monitoring](#monitoring)"),
     local("time", 1, time),
     local("wait", 3, |session, call| {
         integer(call.args.at(1)).and(integer(call.args.at(2)))?;
@@ -129,6 +128,9 @@ impl RedisSession {
         };
         let peer = self.peer.map(|peer| peer.ip());
         if !is_valid {
+            // An unknown name may be a password in the wrong place.
+            let shown = users::find_user(user, clients).map_or("(unknown)", |_| name);
+            self.log_denial(["auth", "AUTH", shown], node, clients);
             if let Some(peer) = peer {
                 clients
                     .offenders
@@ -173,16 +175,6 @@ fn auth(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     Ok(())
 }
 
-fn acl(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
-    if !is(call.args.at(1), "whoami") || call.args.len() > 2 {
-        return Err(RedisError::Other("ERR only ACL WHOAMI is possible"));
-    }
-    let user = session.user.clone();
-    let name = user.as_ref().map_or(DEFAULT_USER, |it| &it.name);
-    session.reply().bulk(name.as_bytes());
-    Ok(())
-}
-
 fn hello(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     let mut options = call.args.after(1);
     let protocol = match options.next().map(integer) {
@@ -214,7 +206,7 @@ fn hello(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
         ));
     }
     if let Some(name) = name {
-        set_name(session, name)?;
+        session.set_label(|it| &mut it.name, name, call.clients)?;
     }
     session.protocol = protocol;
     let id = session.id as i64;
@@ -271,7 +263,8 @@ fn reset(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     session.unwatch();
     session.database = 0;
     session.protocol = RespVersion::Resp2;
-    session.name = Default::default();
+    session.set_label(|it| &mut it.name, b"", call.clients)?;
+    (session.is_reply_off, session.output.is_muted) = (false, false);
     (session.is_authenticated, session.user) = (false, None);
     session.reply().status("RESET");
     Ok(())
@@ -283,61 +276,4 @@ fn time(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     reply.bulk_text(&(call.node.now_ms / 1000));
     reply.bulk_text(&(call.node.now_ms % 1000 * 1000));
     Ok(())
-}
-
-fn set_name(session: &mut RedisSession, name: &[u8]) -> RedisResult {
-    if name.len() > 512 {
-        return Err(RedisError::Other("ERR client names have at most 512 bytes"));
-    }
-    if !name.iter().all(u8::is_ascii_graphic) {
-        return Err(RedisError::Other(
-            "ERR Client names cannot contain spaces, newlines or special characters.",
-        ));
-    }
-    session.name = name.into();
-    Ok(())
-}
-
-fn client(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
-    let (action, id) = (call.args.at(1), session.id);
-    if is(action, "id") {
-        session.reply().integer(id as i64);
-    } else if is(action, "getname") {
-        let name = core::mem::take(&mut session.name);
-        session
-            .reply()
-            .bulk_or_null(Some(&*name).filter(|name| !name.is_empty()));
-        session.name = name;
-    } else if is(action, "setname") && call.args.len() == 3 {
-        set_name(session, call.args.at(2))?;
-        session.reply().ok();
-    } else if ["setinfo", "no-evict", "no-touch"]
-        .iter()
-        .any(|known| is(action, known))
-    {
-        session.reply().ok();
-    } else if is(action, "info") || is(action, "list") {
-        let text = list_entry(session);
-        session.reply().bulk(text.as_bytes());
-    } else {
-        return Err(RedisError::Other(
-            "ERR unknown subcommand or wrong number of arguments. Try CLIENT SETNAME.",
-        ));
-    }
-    Ok(())
-}
-
-/// Formats this client's line of `CLIENT LIST`.
-fn list_entry(session: &RedisSession) -> String {
-    let peer = session
-        .peer
-        .map_or("unknown:0".into(), |peer| format!("{peer}"));
-    let protocol = session.protocol as u8;
-    format!(
-        "id={} addr={peer} name={} db={} sub={} resp={protocol}\n",
-        session.id,
-        String::from_utf8_lossy(&session.name),
-        session.database,
-        session.subscriptions.len()
-    )
 }

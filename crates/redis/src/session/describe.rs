@@ -1,97 +1,80 @@
-//! Server introspection: `INFO` and `COMMAND`.
+//! `COMMAND`: describes the command table.
 
-use super::{RedisSession, SessionCall};
-use crate::STORE_DATABASES;
+use super::{RedisSession, SessionCall, unknown_subcommand};
 use crate::arguments::Arguments;
 use crate::commands::{self, COMMAND_GROUPS, KeySpec, RedisCommand, RedisHandler, is};
-use crate::entry::VISIT_WORK;
+use crate::entry::WorkBudget;
 use crate::error::{RedisError, RedisResult};
+use crate::glob;
 use crate::resp::RespWriter;
+use crate::sharding::keys_of;
 use alloc::format;
-use alloc::string::{String, ToString};
 
 /// The Redis version whose commands and errors are implemented. Clients check that it is recent enough.
 pub(crate) const VERSION: &str = "7.0.15";
 
-pub(crate) fn info(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
-    let (args, node, clients) = (call.args, call.node, call.clients);
-    let used = node.state.data_bytes();
-    let mut keyspace = String::new();
-    for number in 0..STORE_DATABASES as u8 {
-        if let Some(keys) = node.state.database(number).filter(|keys| !keys.is_empty()) {
-            let (keys, expiring) = (keys.len(), keys.expiring());
-            keyspace += &format!("db{number}:keys={keys},expires={expiring}\r\n");
-        }
-    }
-    let waiting = clients.blocked();
-    clients.work += VISIT_WORK * waiting;
-    let counters = clients.counters;
-    let redirects = node.state.directory().is_some_and(|it| it.redirects);
-    let sections = [
-        (
-            "Server",
-            format!(
-                "redis_version:{VERSION}\r\nredis_mode:standalone\r\nos:RayOS {}\r\narch_bits:64\r\ntcp_port:{}\r\nuptime_in_seconds:{}\r\n",
-                env!("CARGO_PKG_VERSION"),
-                node.port,
-                node.now.as_nanos() / 1_000_000_000
-            ),
-        ),
-        (
-            "Clients",
-            format!(
-                "connected_clients:{}\r\nblocked_clients:{}\r\n",
-                clients.connected, waiting
-            ),
-        ),
-        (
-            "Memory",
-            format!(
-                "used_memory:{used}\r\nmaxmemory:{}\r\nmaxmemory_policy:{}\r\n",
-                node.state.config().cap(node.quota),
-                node.state.config().policy.name()
-            ),
-        ),
-        ("Persistence", "loading:0\r\naof_enabled:1\r\n".to_string()),
-        (
-            "Stats",
-            format!(
-                "total_connections_received:{}\r\ntotal_commands_processed:{}\r\ntotal_error_replies:{}\r\nclient_connections_dropped:{}\r\n",
-                counters.connections, counters.commands, counters.refused, counters.dropped
-            ),
-        ),
-        (
-            "Replication",
-            format!("role:master\r\nrayos_node:{}\r\n", node.number),
-        ),
-        (
-            "Cluster",
-            format!("cluster_enabled:{}\r\n", u8::from(redirects)),
-        ),
-        ("Keyspace", keyspace),
-    ];
-    let is_all = ["all", "default", "everything"];
-    let is_wanted = |title: &str| {
-        let mut wanted = args.after(1);
-        args.len() == 1 || wanted.any(|arg| is(arg, title) || is_all.iter().any(|all| is(arg, all)))
+/// The ACL categories of command groups, each with words from the titles of its groups.
+const GROUP_CATEGORIES: [(&str, &[&str]); 14] = [
+    ("keyspace", &["Keys", "Expiry"]),
+    ("string", &["Strings"]),
+    ("hash", &["Hashes"]),
+    ("list", &["Lists"]),
+    ("set", &["Sets"]),
+    ("sortedset", &["Sorted sets", "sorted sets"]),
+    ("bitmap", &["Bitmaps"]),
+    ("hyperloglog", &["HyperLogLog"]),
+    ("geo", &["Geo"]),
+    ("stream", &["Streams"]),
+    ("pubsub", &["Messages", "Subscriptions"]),
+    ("transaction", &["Transactions"]),
+    ("scripting", &["Scripts", "Functions"]),
+    ("connection", &["Connection"]),
+];
+
+pub(super) fn all_categories() -> impl Iterator<Item = &'static str> {
+    let others = ["read", "write", "blocking", "admin"];
+    GROUP_CATEGORIES.iter().map(|it| it.0).chain(others)
+}
+
+fn categories(command: &RedisCommand) -> impl Iterator<Item = &'static str> + Clone {
+    let row = core::ptr::from_ref(command);
+    let group = COMMAND_GROUPS
+        .iter()
+        .find(|it| it.commands.as_ptr_range().contains(&row));
+    let is_in_title = |word: &&str| group.is_some_and(|it| it.title.contains(word));
+    let of_group = GROUP_CATEGORIES
+        .iter()
+        .find(|it| it.1.iter().any(is_in_title));
+    let access = match command.run {
+        _ if ["acl", "config", "slowlog"].contains(&command.name) => Some("admin"),
+        RedisHandler::Read(_) => Some("read"),
+        RedisHandler::Write(_) => Some("write"),
+        RedisHandler::Session(_) => None,
     };
-    let mut text = String::new();
-    for (title, lines) in sections.iter().filter(|(title, _)| is_wanted(title)) {
-        let separator = if text.is_empty() { "" } else { "\r\n" };
-        text += &format!("{separator}# {title}\r\n{lines}");
-    }
-    session.reply().bulk(text.as_bytes());
-    Ok(())
+    let blocking = command.blocking.map(|_| "blocking");
+    [access, of_group.map(|it| it.0), blocking]
+        .into_iter()
+        .flatten()
+}
+
+pub(super) fn commands_in(category: &[u8]) -> impl Iterator<Item = &'static str> {
+    let all = COMMAND_GROUPS.iter().flat_map(|group| group.commands);
+    all.filter(|command| categories(command).any(|it| is(category, it)))
+        .map(|command| command.name)
 }
 
 pub(crate) fn command(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
-    session.long_reply(call.clients, |reply, _, _| {
-        describe_commands(call.args, reply)
+    session.long_reply(call.clients, |reply, _, budget| {
+        describe_commands(call.args, reply, budget)
     });
     Ok(())
 }
 
-fn describe_commands(args: Arguments<'_>, reply: &mut RespWriter<'_>) -> RedisResult {
+fn describe_commands(
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+    budget: &WorkBudget,
+) -> RedisResult {
     let all = || COMMAND_GROUPS.iter().flat_map(|group| group.commands);
     let (action, names) = (args.at(1), args.after(2));
     if args.len() == 1 || (is(action, "info") && names.len() == 0) {
@@ -100,10 +83,20 @@ fn describe_commands(args: Arguments<'_>, reply: &mut RespWriter<'_>) -> RedisRe
     } else if is(action, "count") {
         reply.unsigned_integer(all().count());
     } else if is(action, "list") {
-        reply.begin_array(all().count());
-        all().for_each(|command| reply.bulk(command.name.as_bytes()));
-    } else if is(action, "docs") {
-        reply.begin_map(0);
+        let (all, value) = (
+            all().map(|it| it.name.as_bytes()),
+            names.at(2).to_ascii_lowercase(),
+        );
+        match &*names.at(1).to_ascii_lowercase() {
+            _ if names.len() == 0 => reply.texts(all),
+            _ if names.len() != 3 || !is(names.at(0), "filterby") => {
+                return Err(RedisError::Syntax);
+            }
+            b"aclcat" => reply.texts(commands_in(&value)),
+            b"pattern" => reply.texts(glob::filter(&value, all, budget)?.iter()),
+            b"module" => reply.begin_array(0),
+            _ => return Err(RedisError::Syntax),
+        }
     } else if is(action, "info") {
         reply.begin_array(names.len());
         for name in names {
@@ -120,14 +113,13 @@ fn describe_commands(args: Arguments<'_>, reply: &mut RespWriter<'_>) -> RedisRe
                 "ERR Invalid number of arguments specified for command",
             ));
         }
-        if command.keys_of(names).next().is_none() {
+        if keys_of(names).next().is_none() {
             return Err(RedisError::Other("ERR The command has no key arguments"));
         }
-        reply.array_of(|reply| command.keys_of(names).map(|key| reply.bulk(key)).count());
+        reply.texts(keys_of(names));
     } else {
-        return Err(RedisError::Other(
-            "ERR unknown subcommand or wrong number of arguments. Try COMMAND INFO.",
-        ));
+        // This includes `DOCS`: after an error, `redis-cli` uses its built-in help.
+        return Err(unknown_subcommand(args));
     }
     Ok(())
 }
@@ -140,10 +132,16 @@ fn describe(command: &RedisCommand, reply: &mut RespWriter<'_>) {
     };
     let (first, last, step) = match command.keys {
         KeySpec::At(first, last, step) => (first, last, step),
+        // Cluster clients route shard channels like keys.
+        _ if command.name == "spublish" => (1, 1, 1),
+        _ if ["ssubscribe", "sunsubscribe"].contains(&command.name) => (1, -1, 1),
+        KeySpec::Counted(2) if command.name.ends_with("store") => (1, 1, 1),
         KeySpec::None | KeySpec::Counted(_) | KeySpec::Parsed(_) => (0, 0, 0),
     };
+    let categories = categories(command);
     let flags = [
         Some(kind),
+        categories.clone().find(|it| *it == "pubsub"),
         command.may_grow.then_some("denyoom"),
         command.blocking.map(|_| "blocking"),
         matches!(command.keys, KeySpec::Counted(_) | KeySpec::Parsed(_)).then_some("movablekeys"),
@@ -156,7 +154,8 @@ fn describe(command: &RedisCommand, reply: &mut RespWriter<'_>) {
     for index in [first, last, step] {
         reply.integer(index.into());
     }
-    // Write empty arrays for the ACL categories, tips, key specifications and subcommands. Redis 7 clients expect these
-    // fields.
-    (0..4).for_each(|_| reply.begin_array(0));
+    reply.begin_set(categories.clone().count());
+    categories.for_each(|it| reply.status(&format!("@{it}")));
+    // Redis 7 clients expect tips, key specifications and subcommands.
+    (0..3).for_each(|_| reply.begin_array(0));
 }

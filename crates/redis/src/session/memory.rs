@@ -6,6 +6,7 @@
 //! are rejected, and clients that have stopped reading are dropped. Unauthenticated connections have a small separate
 //! allowance, and the server limits their number.
 
+use super::client::CLIENT_INFO_BYTES;
 use super::{Phase, RedisSession, SessionContext};
 use crate::clients::{GUARANTEED_BYTES, RedisClients};
 use crate::entry::{BYTE_WORK, WorkBudget};
@@ -63,7 +64,9 @@ impl RedisSession {
         reply.begin();
         let result = write(&mut reply, clients, &budget);
         clients.work += budget.spent() + BYTE_WORK * reply.reply_weight();
-        clients.counters.refused += u64::from(reply.end_reply(result).is_err());
+        if reply.end_reply(result).is_err() {
+            self.record_error(clients);
+        }
     }
 
     /// Checks that there is memory for more subscriptions, watched keys or awaited keys. These are long-lived, so they
@@ -86,7 +89,7 @@ impl RedisSession {
     pub(super) fn account(&mut self, clients: &mut RedisClients) {
         let parts = [
             size_of::<Self>(),
-            self.name.len(),
+            CLIENT_INFO_BYTES + self.label_bytes,
             self.parser.allocated_bytes(),
             self.held
                 .iter()

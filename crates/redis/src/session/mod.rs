@@ -4,27 +4,35 @@
 //! batch in flight; meanwhile further input stays in the socket.
 
 mod blocking;
+mod client;
 mod config;
 mod connection;
 mod describe;
+mod info;
 mod memory;
 mod routing;
+mod slowlog;
 mod subscriptions;
 mod transaction;
+mod users;
 mod watch;
 
+pub use client::ClientInfo;
 pub(crate) use connection::COMMANDS as CONNECTION;
 pub use memory::UNAUTHENTICATED_BYTES_MAX;
 pub(crate) use routing::COMMANDS as SHARDS;
 pub use routing::{RoutedBatch, RoutedReply};
+pub(crate) use slowlog::SlowLog;
 pub(crate) use subscriptions::COMMANDS as SUBSCRIPTIONS;
 pub(crate) use transaction::COMMANDS as TRANSACTIONS;
+pub(crate) use users::AclDenial;
 
 use crate::acl::StoreUser;
 use crate::arguments::Arguments;
 use crate::clients::{ClientId, RedisClients};
 use crate::commands::{self, RedisCommand, RedisHandler};
 use crate::entry::{BYTE_WORK, EntryBuilder, EntryStamp, StoreEntry, WatchedKey, request_work};
+use crate::error::RedisError;
 use crate::resp::{RespError, RespParser, RespRequest, RespVersion, RespWriter};
 use crate::state::{EntryOutcome, StoreState};
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_ENTRY_BYTES_MAX, STORE_OUTPUT_BYTES_MAX};
@@ -155,7 +163,17 @@ pub struct RedisSession {
     output: Output,
     protocol: RespVersion,
     database: u8,
-    name: Box<[u8]>,
+    /// The size of the names in the `ClientInfo`.
+    label_bytes: usize,
+    /// Whether the `ClientInfo` shows neither a blocked command nor a backlog of output.
+    is_info_settled: bool,
+    /// When the current request was parsed, or last stopped blocking.
+    started_at: Instant,
+    /// The latest failure and its number of replies, until the next step counts them.
+    failure: Option<(BatchFailure, u32)>,
+    /// Set by `CLIENT REPLY`.
+    is_reply_off: bool,
+    skips_reply: bool,
     /// Whether the client has sent the password or does not need one.
     pub is_authenticated: bool,
     /// `None` for the default user, who may do everything.
@@ -180,7 +198,8 @@ pub struct RedisSession {
 
 impl RedisSession {
     pub fn new(id: ClientId, clients: &mut RedisClients) -> Self {
-        clients.connected += 1;
+        clients.connections.insert(id, Box::default());
+        clients.stats.connections += 1;
         clients.counters.connections += 1;
         Self {
             id,
@@ -198,8 +217,14 @@ impl RedisSession {
         node: &SessionContext<'_>,
         clients: &mut RedisClients,
     ) -> usize {
-        let mut rest = input;
+        let (mut rest, mut is_active) = (input, false);
         self.node = node.number;
+        if let Phase::Open | Phase::Blocked { .. } = self.phase {
+            self.started_at = node.now;
+        }
+        if let Some((failure, replies)) = self.failure.take() {
+            (0..replies).for_each(|_| clients.stats.record_error(failure.text().as_bytes()));
+        }
         self.check_stalled(node, clients);
         self.check_waiting(node, clients);
         self.check_auth_deadline(node, clients);
@@ -216,12 +241,20 @@ impl RedisSession {
             let Some(mut next) = next else { break };
             let work = next.as_ref().map_or(0, |it| request_work(it.args()));
             let unsent = self.output.len();
-            if !self.dispatch(&mut next, node, clients) {
-                self.held = Some(next);
+            let skips_reply = core::mem::take(&mut self.skips_reply);
+            let is_muted = self.is_reply_off || skips_reply;
+            // The replies to a batch are all sent or all dropped.
+            if self.batch.is_none() {
+                self.output.is_muted = is_muted;
+            }
+            if self.output.is_muted != is_muted || !self.dispatch(&mut next, node, clients) {
+                (self.held, self.skips_reply) = (Some(next), skips_reply);
                 break;
             }
+            is_active = true;
             if let Ok(request) = next {
-                clients.work += work + BYTE_WORK * (self.output.len() - unsent);
+                clients.work +=
+                    work + BYTE_WORK * (self.output.len() - unsent + self.output.drop_muted());
                 self.parser.reuse(request);
             }
             self.check_auth_deadline(node, clients);
@@ -231,6 +264,7 @@ impl RedisSession {
             self.phase = Phase::Ready;
         }
         self.account(clients);
+        self.update_info(is_active, node, clients);
         input.len() - rest.len()
     }
 
@@ -327,6 +361,7 @@ impl RedisSession {
             return;
         }
         self.account(clients);
+        self.record_batch(executed, node, clients);
         let Some(batch) = &mut self.batch else { return };
         clients.counters.commands += executed.commands as u64;
         clients.counters.refused += executed.refused as u64;
@@ -346,6 +381,7 @@ impl RedisSession {
         if batch.kind == BatchKind::Watch {
             self.on_watch_failed();
         }
+        self.failure = Some((failure, replies as u32));
         for _ in 0..replies {
             self.reply().error(&failure.text());
         }
@@ -381,7 +417,7 @@ impl RedisSession {
     pub fn close(mut self, clients: &mut RedisClients) {
         self.leave_waiters(clients);
         self.unsubscribe_all(clients);
-        clients.connected = clients.connected.saturating_sub(1);
+        clients.connections.remove(&self.id);
         clients.memory = clients.memory.saturating_sub(self.accounted);
     }
 
@@ -437,6 +473,7 @@ impl RedisSession {
                 return false;
             }
             self.reject(&reason, clients);
+            self.record_rejection(args, node, clients);
             self.abort_transaction();
         }
         true
@@ -470,6 +507,7 @@ impl RedisSession {
                     return false;
                 }
                 clients.counters.commands += 1;
+                let refused = clients.counters.refused;
                 let call = SessionCall {
                     args,
                     node,
@@ -477,6 +515,14 @@ impl RedisSession {
                 };
                 if let Err(reason) = handler(self, call) {
                     self.reject(&reason, clients);
+                }
+                // A command that has become a batch is recorded when its reply arrives.
+                if let None | Some(BatchKind::Watch | BatchKind::Transaction) =
+                    self.batch.as_ref().map(|it| it.kind)
+                {
+                    let has_failed = clients.counters.refused > refused;
+                    clients.stats.record_call(command, 0, has_failed);
+                    self.log_if_slow([args].into_iter(), node, clients);
                 }
                 return true;
             }
@@ -520,8 +566,14 @@ impl RedisSession {
     }
 
     fn reject(&mut self, text: &dyn Display, clients: &mut RedisClients) {
-        clients.counters.refused += 1;
         self.reply().error(text);
+        self.record_error(clients);
+    }
+
+    /// Counts the latest reply as an error.
+    fn record_error(&self, clients: &mut RedisClients) {
+        clients.counters.refused += 1;
+        clients.stats.record_error(self.output.latest());
     }
 
     /// Looks up the request's command, and checks that this client may use it now.
@@ -577,6 +629,13 @@ pub(crate) fn is_http(args: Arguments<'_>) -> bool {
         .any(|it| first.eq_ignore_ascii_case(it))
 }
 
+fn unknown_subcommand(args: Arguments<'_>) -> RedisError {
+    RedisError::format(format_args!(
+        "ERR unknown subcommand or wrong number of arguments for '{}'",
+        args.at(1).escape_ascii()
+    ))
+}
+
 fn unknown(args: Arguments<'_>) -> String {
     /// The maximum number of bytes of an unknown command that the error quotes, as in Redis.
     const SHOWN_MAX: usize = 128;
@@ -605,6 +664,9 @@ pub(crate) struct Output {
     /// Where the latest reply begins.
     start: usize,
     has_progressed: bool,
+    /// Whether replies are dropped (`CLIENT REPLY`). The latest one is kept for the session to inspect, but never sent.
+    is_muted: bool,
+    is_latest_muted: bool,
 }
 
 impl Output {
@@ -613,13 +675,30 @@ impl Output {
     }
 
     pub(crate) fn unsent(&self) -> &[u8] {
-        self.bytes.get(self.sent..).unwrap_or_default()
+        let end = match self.is_latest_muted {
+            true => self.start,
+            false => self.bytes.len(),
+        };
+        self.bytes.get(self.sent..end).unwrap_or_default()
     }
 
     /// Starts a new reply, and returns the buffer to append it to.
     pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
-        self.start = self.bytes.len();
+        self.begin(self.is_muted)
+    }
+
+    fn begin(&mut self, is_muted: bool) -> &mut Vec<u8> {
+        self.drop_muted();
+        (self.start, self.is_latest_muted) = (self.bytes.len(), is_muted);
         &mut self.bytes
+    }
+
+    /// Removes the latest reply if it is muted. Returns the number of bytes removed.
+    fn drop_muted(&mut self) -> usize {
+        match core::mem::take(&mut self.is_latest_muted) {
+            true => self.bytes.drain(self.start..).len(),
+            false => 0,
+        }
     }
 
     /// Returns the number of bytes allocated for the buffer.
@@ -637,6 +716,7 @@ impl Output {
     }
 
     pub(crate) fn consume(&mut self, bytes: usize) {
+        self.drop_muted();
         self.has_progressed |= bytes > 0;
         self.sent = self.bytes.len().min(self.sent + bytes);
         if self.sent == self.bytes.len() {

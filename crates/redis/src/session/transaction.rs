@@ -34,6 +34,10 @@ pub(crate) struct Transaction {
 }
 
 impl Transaction {
+    pub(super) const fn len(&self) -> usize {
+        self.builder.len()
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.builder.allocated_bytes()
     }

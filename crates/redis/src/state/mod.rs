@@ -35,6 +35,7 @@ use crate::error::RedisError;
 use crate::notify::EventClass;
 use crate::resp::{RespVersion, RespWriter};
 use crate::sharding::SlotBlockSet;
+use crate::stats::KeyLookups;
 use crate::{
     STORE_COLLECTION_BYTES, STORE_DATABASES, STORE_EXPIRED_AN_ENTRY, STORE_FREED_AN_ENTRY,
     STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX,
@@ -92,6 +93,7 @@ pub struct EntryOutcome {
     pub is_deferred: bool,
     /// Units of work spent.
     pub work: usize,
+    pub lookups: KeyLookups,
 }
 
 /// Called with a changed key and its new value, if any. A key of `None` means all keys.
@@ -222,6 +224,7 @@ impl StoreState {
             executed.commands += 1;
         }
         executed.work = budget.spent();
+        executed.lookups = budget.lookups.get();
         clients.work += executed.work;
         Ok(executed)
     }
@@ -266,6 +269,7 @@ impl StoreState {
             executed.commands += 1;
         }
         executed.work = budget.spent();
+        executed.lookups = budget.lookups.get();
         Ok(executed)
     }
 
@@ -408,6 +412,7 @@ impl StoreState {
         budget: &'a WorkBudget,
     ) -> ReadContext<'a> {
         ReadContext {
+            counts_lookups: true,
             budget,
             keys: &self.databases[usize::from(database)],
             now: stamp.now_ms.max(self.clock),
@@ -450,6 +455,8 @@ fn command_of(args: Arguments<'_>) -> Result<&'static RedisCommand, RedisError> 
 
 /// Read access to the client's database, at the time of the command.
 pub struct ReadContext<'a> {
+    /// Whether keys count as hits and misses. Those of writes do not.
+    counts_lookups: bool,
     pub keys: &'a Keyspace,
     /// The current time, in milliseconds since 1970.
     pub now: u64,
@@ -460,7 +467,14 @@ pub struct ReadContext<'a> {
 
 impl<'a> ReadContext<'a> {
     pub(crate) fn item(&self, key: &[u8]) -> Option<&'a Item> {
-        self.keys.get(key, self.now)
+        let item = self.keys.get(key, self.now);
+        if self.counts_lookups {
+            self.budget.lookups.update(|it| KeyLookups {
+                hits: it.hits + u64::from(item.is_some()),
+                misses: it.misses + u64::from(item.is_none()),
+            });
+        }
+        item
     }
 
     /// Whether `KEYS` and similar commands list `item`.
@@ -496,7 +510,11 @@ impl WriteContext<'_> {
         reply: &mut RespWriter<'_>,
     ) -> Result<(), RedisError> {
         let run = match command.run {
-            RedisHandler::Read(run) => return run(&self.as_read(), args, reply),
+            RedisHandler::Read(run) => {
+                let mut from = self.as_read();
+                from.counts_lookups = true;
+                return run(&from, args, reply);
+            }
             RedisHandler::Write(run) => run,
             RedisHandler::Session(_) => return Err(RedisError::NotInTransaction),
         };
@@ -527,6 +545,7 @@ impl WriteContext<'_> {
 
     pub(crate) fn as_read(&self) -> ReadContext<'_> {
         ReadContext {
+            counts_lookups: false,
             keys: &self.state.databases[usize::from(self.database)],
             now: self.now,
             seed: self.seed,

@@ -7,7 +7,7 @@ use crate::commands::COMMAND_GROUPS;
 use rayos_base::digest::sha256;
 use std::sync::Arc;
 
-fn log_in(rig: &mut Rig, can_write: bool, prefix: Option<&str>) -> ClientId {
+pub(super) fn log_in(rig: &mut Rig, can_write: bool, prefix: Option<&str>) -> ClientId {
     let user = StoreUser {
         name: "ann".into(),
         password_sha256: sha256(&[b"pw"]),
@@ -30,7 +30,7 @@ fn no_command_reads_or_changes_a_key_outside_the_prefix() {
             rig.ask(admin, &(fill.replace('_', "x") + " hidden"));
             let version = rig.state.key_version(0, b"x", rig.now_ms);
             for form in forms.split('|').filter(|_| {
-                !["echo", "ping", "unsubscribe", "punsubscribe"].contains(&command.name)
+                !["echo", "ping"].contains(&command.name) && !command.name.ends_with("unsubscribe")
             }) {
                 rig.ask(admin, &format!("DEL a\r\n{} own", fill.replace('_', "a")));
                 let (client, line) = (
@@ -68,6 +68,7 @@ fn patterns_channels_and_transactions_stay_within_the_prefix() {
         "DBSIZE",
         "WATCH a:1 b",
         "PUBLISH b 1",
+        "SPUBLISH b 1",
         "SUBSCRIBE a:1 b",
         "PSUBSCRIBE *",
         "PUBSUB CHANNELS",

@@ -50,6 +50,7 @@ mod hostile;
 mod interop;
 mod keyspace;
 mod requests;
+mod server;
 mod sessions;
 mod snapshots;
 mod streams;

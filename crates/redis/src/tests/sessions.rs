@@ -233,7 +233,7 @@ fn partial_commands_do_not_starve_complete_ones() {
     for client in rig.sessions.keys().copied().collect::<std::vec::Vec<_>>() {
         rig.disconnect(client);
     }
-    assert_eq!((rig.clients.memory, rig.clients.connected), (0, 0));
+    assert_eq!((rig.clients.memory, rig.clients.connections.len()), (0, 0));
 }
 
 #[test]

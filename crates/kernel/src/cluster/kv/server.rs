@@ -23,6 +23,8 @@ use rayos_redis::session::{
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 pub(crate) const REDIS_PORT: u16 = 6379;
+/// Connections to this port are accepted from `REDIS_PORT` once their handshake is done.
+pub(super) const REDIS_TLS_PORT: u16 = 6380;
 /// The maximum number of connections accepted per step, so that new ones cannot starve established ones.
 const ACCEPTS_PER_STEP: usize = 256;
 /// The maximum number of unauthenticated connections; it is lower on small machines. A client whose first bytes already
@@ -71,9 +73,9 @@ enum Link {
     Local(Vec<u8>, Sender<Vec<u8>>),
 }
 
-/// Derives a connection's client ID, which is unique until the node restarts.
+/// Derives a connection's client ID, which is unique until the node restarts. As in Redis, it is never 0.
 const fn id_of(stream: StreamId) -> ClientId {
-    (stream.generation() as u64) << 20 | stream.slot() as u64
+    1 + ((stream.generation() as u64) << 20 | stream.slot() as u64)
 }
 
 /// The first client ID for local commands. It is higher than the ID of any connection.
@@ -107,6 +109,9 @@ impl RedisServer {
                 let peer = streams.remote(stream);
                 let peer = peer.map(|peer| SocketAddr::new(peer.address, peer.port));
                 self.add_connection(id_of(stream), peer, Link::Stream(stream), None, clients);
+                if let Some(info) = clients.connections.get_mut(&id_of(stream)) {
+                    info.local = streams.local(stream).map(|it| (it.address, it.port).into());
+                }
             }
         }
         while let Some(stream) = streams.next_event() {
@@ -129,6 +134,8 @@ impl RedisServer {
         self.local_commands += 1;
         let id = FIRST_LOCAL_ID + self.local_commands;
         self.add_connection(id, None, Link::Local(request, reply), cause, clients);
+        // Clients must not see or kill local commands.
+        clients.connections.remove(&id);
     }
 
     fn add_connection(
@@ -210,6 +217,9 @@ impl RedisServer {
                 }
                 let now = serving.node.now;
                 self.close(now, id, streams, serving.clients, serving.spans);
+            }
+            if !serving.clients.signals.is_empty() {
+                self.deliver_events(serving.clients);
             }
             if serving.clients.work >= slice_end {
                 self.wake(id);

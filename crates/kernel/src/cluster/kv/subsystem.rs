@@ -3,12 +3,13 @@
 use super::capacity::Capacity;
 use super::join::ClusterCredential;
 use super::running::{ReplyContext, RunningStore};
-use super::server::{REDIS_PORT, RedisServer};
+use super::server::{REDIS_PORT, REDIS_TLS_PORT, RedisServer};
 use super::shards::{self, RecoveredReplicas};
 use super::snapshot_volume::SnapshotVolume;
 use super::{Database, NodeInfo, Stage};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
+use crate::net::tls::TlsPort;
 use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
@@ -24,6 +25,7 @@ use rayos_base::pause::PauseCursor;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_redis::clients::RedisClients;
+use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
 use rayos_wal::{Log, LogArea, Lsn};
 
@@ -214,12 +216,13 @@ impl Database {
         self.logged_stops = stops;
     }
 
-    /// Opens the Redis port once the kernel accepts commands.
+    /// Opens the Redis ports once the kernel accepts commands.
     fn maybe_listen(&mut self, network: &mut Network, cx: &KernelContext) {
         if !self.is_listening && cx.accepts_commands() {
             self.is_listening = true;
             let opened = network.open_service(&mut self.ports, REDIS_PORT, IDLE_TIMEOUT);
-            if let Err(reason) = opened {
+            let tls = TlsPort::SharedWith(REDIS_PORT, Alpn::None);
+            if let Err(reason) = opened.and_then(|()| network.open_tls_port(REDIS_TLS_PORT, tls)) {
                 cx.write_log(Level::Error, "store", format_args!("{reason}"));
             }
         }

@@ -119,6 +119,7 @@ pub(super) const FORMS: &[(&str, &str)] = &[
     ),
     ("zdiffstore", "sorted 2 sorted sorted|set"),
     ("publish", "value value"),
+    ("spublish", "value value"),
 ];
 
 /// These take effect only in long sequences, so they have runs of their own. No reply may contain a time.

@@ -1,0 +1,115 @@
+//! `SLOWLOG`: the requests of this node's clients that waited long for their replies.
+
+use super::{RedisSession, SessionCall, SessionContext, unknown_subcommand};
+use crate::arguments::Arguments;
+use crate::clients::RedisClients;
+use crate::commands::is;
+use crate::error::{RedisError, RedisResult};
+use crate::number::integer;
+use crate::resp::{RespVersion, RespWriter};
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::vec::Vec;
+
+/// The log's memory, whatever `slowlog-max-len` says.
+const BYTES_MAX: usize = 128 * 1024;
+const ARGS_MAX: usize = 32;
+const ARG_BYTES_MAX: usize = 128;
+
+#[derive(Default)]
+pub(crate) struct SlowLog {
+    /// The newest entry comes first. Each is encoded as a reply, which is the same in both protocols.
+    entries: VecDeque<Vec<u8>>,
+    bytes: usize,
+    next_id: usize,
+}
+
+impl RedisSession {
+    /// Logs the first of `commands`, which were answered together just now, if that took too long.
+    pub(super) fn log_if_slow<'a>(
+        &self,
+        mut commands: impl Iterator<Item = Arguments<'a>>,
+        node: &SessionContext<'_>,
+        clients: &mut RedisClients,
+    ) {
+        let config = node.state.config();
+        let elapsed_us = (node.now.since(self.started_at).as_nanos() / 1000) as i64;
+        if !(0..=elapsed_us).contains(&config.slowlog_slower_than_us) {
+            return;
+        }
+        let (Some(args), Some(client)) = (commands.next(), clients.connections.get(&self.id))
+        else {
+            return;
+        };
+        let (log, mut entry) = (&mut clients.slow_log, Vec::with_capacity(256));
+        let mut out = RespWriter::new(RespVersion::Resp2, Some(&mut entry));
+        out.begin_array(6);
+        out.unsigned_integer(log.next_id);
+        out.integer((node.now_ms / 1000) as i64);
+        out.integer(elapsed_us);
+        write_args(args, &mut out);
+        out.bulk(client.address().as_bytes());
+        out.bulk(client.name.as_bytes());
+        log.next_id += 1;
+        log.bytes += entry.capacity();
+        log.entries.push_front(entry);
+        while log.bytes > BYTES_MAX || log.entries.len() > config.slowlog_len_max {
+            log.bytes -= log.entries.pop_back().map_or(0, |it| it.capacity());
+        }
+    }
+}
+
+/// The number of leading arguments that cannot be passwords.
+fn public_count(mut args: Arguments<'_>) -> usize {
+    let names_secret = |arg: &[u8]| arg.windows(4).any(|it| is(it, "pass") || is(it, "auth"));
+    match args.at(0) {
+        name if is(name, "acl") || is(name, "hello") => 2,
+        name if is(name, "auth") => 1,
+        name if is(name, "config") => args.position(names_secret).map_or(usize::MAX, |at| at + 1),
+        _ => usize::MAX,
+    }
+}
+
+fn write_args(args: Arguments<'_>, out: &mut RespWriter<'_>) {
+    let public_count = public_count(args);
+    out.begin_array(args.len().min(ARGS_MAX));
+    for (index, arg) in args.take(ARGS_MAX).enumerate() {
+        if index + 1 == ARGS_MAX && args.len() > ARGS_MAX {
+            out.bulk_text(&format_args!("... ({} more arguments)", args.len() - index));
+        } else if index >= public_count {
+            out.bulk(b"(redacted)");
+        } else if arg.len() > ARG_BYTES_MAX {
+            let rest = format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX);
+            out.bulk(&[&arg[..ARG_BYTES_MAX], rest.as_bytes()].concat());
+        } else {
+            out.bulk(arg);
+        }
+    }
+}
+
+pub(super) fn slowlog(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    const BAD_COUNT: &str = "ERR count should be greater than or equal to -1";
+    let (log, mut args) = (&mut call.clients.slow_log, call.args.after(2));
+    match (&*call.args.at(1).to_ascii_lowercase(), args.len()) {
+        (b"len", 0) => session.reply().unsigned_integer(log.entries.len()),
+        (b"reset", 0) => {
+            (log.entries, log.bytes) = Default::default();
+            session.reply().ok();
+        }
+        (b"get", 0 | 1) => {
+            let count = match args.next().map_or(Ok(10), integer) {
+                Ok(-1) => usize::MAX,
+                Ok(count @ 0..) => count as usize,
+                _ => return Err(RedisError::Other(BAD_COUNT)),
+            };
+            session.long_reply(call.clients, |reply, clients, _| {
+                let entries = clients.slow_log.entries.iter().take(count);
+                reply.begin_array(entries.len());
+                entries.for_each(|entry| reply.write(&[entry]));
+                Ok(())
+            });
+        }
+        _ => return Err(unknown_subcommand(call.args)),
+    }
+    Ok(())
+}
