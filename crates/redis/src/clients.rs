@@ -5,6 +5,9 @@
 
 use crate::acl::StoreUsers;
 use crate::entry::{BYTE_WORK, VISIT_WORK, WorkBudget};
+use crate::session::{AclDenial, ClientInfo, SlowLog};
+use crate::stats::ServerStats;
+use crate::waiters::Waiters;
 use crate::{STORE_CLIENTS_BYTES, STORE_OUTPUT_BYTES_MAX, STORE_WORK_BASE, STORE_WORK_SLICE, glob};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -26,11 +29,16 @@ pub enum RedisClientEvent<'a> {
         pattern: Option<&'a [u8]>,
         channel: &'a [u8],
         payload: &'a [u8],
+        is_sharded: bool,
     },
     /// The client has missed a message, for lack of memory or time, and must be disconnected.
     Overflow,
-    /// A key that the client is blocked on has elements.
+    /// A key that the client is blocked on has changed.
     Ready,
+    /// Another client has sent `CLIENT KILL`.
+    Killed,
+    /// Another client has sent `CLIENT UNBLOCK`.
+    Unblocked { is_error: bool },
 }
 
 impl RedisClientEvent<'_> {
@@ -41,8 +49,9 @@ impl RedisClientEvent<'_> {
                 pattern,
                 channel,
                 payload,
+                ..
             } => 64 + pattern.map_or(0, <[u8]>::len) + channel.len() + payload.len(),
-            Self::Overflow | Self::Ready => 0,
+            _ => 0,
         }
     }
 }
@@ -65,12 +74,11 @@ counters! {
 pub struct RedisClients {
     pub channels: Subscribers,
     pub patterns: Subscribers,
-    /// Blocked clients by database and key, in arrival order.
-    blocked: BTreeMap<Box<[u8]>, VecDeque<ClientId>>,
-    /// The channel and the payload of each message to deliver.
-    messages: Vec<[Box<[u8]>; 2]>,
+    pub shard_channels: Subscribers,
+    pub(crate) waiters: Waiters,
+    /// The channel and the payload of each message to deliver, and whether it is for a shard channel.
+    messages: Vec<([Box<[u8]>; 2], bool)>,
     message_bytes: usize,
-    ready: Vec<ClientId>,
     /// Subscribers that have missed a message.
     overflowed: BTreeSet<ClientId>,
     /// The most work that matching one pattern may take while the current entry is applied. The entry's first `PUBLISH`
@@ -84,7 +92,14 @@ pub struct RedisClients {
     pub users: Arc<StoreUsers>,
     /// Whether only named users can log in.
     pub is_default_user_disabled: bool,
-    pub connected: u64,
+    /// The connections that clients can list and kill.
+    pub connections: BTreeMap<ClientId, Box<ClientInfo>>,
+    /// Events from one session to another. If a session's step leaves any, call `deliver_events`.
+    pub signals: Vec<(ClientId, RedisClientEvent<'static>)>,
+    pub(crate) stats: ServerStats,
+    pub(crate) slow_log: SlowLog,
+    /// The newest comes first.
+    pub(crate) denials: VecDeque<AclDenial>,
     pub counters: Counters,
     /// The number of bytes that all connections hold together.
     pub memory: usize,
@@ -102,17 +117,21 @@ impl RedisClients {
         Self {
             channels: Subscribers::default(),
             patterns: Subscribers::default(),
-            blocked: BTreeMap::new(),
+            shard_channels: Subscribers::default(),
+            waiters: Waiters::default(),
             messages: Vec::new(),
             message_bytes: 0,
-            ready: Vec::new(),
             overflowed: BTreeSet::new(),
             pattern_work_max: None,
             work: 0,
             offenders: LoginThrottle::default(),
             users: Arc::default(),
             is_default_user_disabled: false,
-            connected: 0,
+            connections: BTreeMap::new(),
+            signals: Vec::new(),
+            stats: ServerStats::default(),
+            slow_log: SlowLog::default(),
+            denials: VecDeque::new(),
             counters: Counters::default(),
             memory: 0,
             memory_max,
@@ -138,16 +157,23 @@ impl RedisClients {
 
     /// Delivers the events since the last call. Call it after every entry, before the next one.
     pub fn deliver_events(&mut self, notify: &mut dyn FnMut(ClientId, RedisClientEvent<'_>)) {
-        for client in core::mem::take(&mut self.ready) {
+        for client in self.waiters.take_woken() {
             notify(client, RedisClientEvent::Ready);
         }
         self.message_bytes = 0;
+        for (client, event) in self.signals.drain(..) {
+            notify(client, event);
+        }
         let mut delivered = BTreeMap::<ClientId, usize>::new();
         // `publish` has already charged for matching the remaining patterns.
         let unlimited = WorkBudget::new(usize::MAX);
-        for [channel, payload] in &core::mem::take(&mut self.messages) {
-            let direct = self.channels.0.get_mut(channel).map(|topic| (None, topic));
-            let patterns = self.patterns.0.iter_mut();
+        for ([channel, payload], is_sharded) in &core::mem::take(&mut self.messages) {
+            let channels = match is_sharded {
+                true => &mut self.shard_channels,
+                false => &mut self.channels,
+            };
+            let direct = channels.0.get_mut(channel).map(|topic| (None, topic));
+            let patterns = self.patterns.0.iter_mut().take_while(|_| !is_sharded);
             let matching = patterns
                 .filter(|(pattern, _)| glob::is_match(pattern, channel, &unlimited) == Ok(true))
                 .map(|(pattern, topic)| (Some(&**pattern), topic));
@@ -156,6 +182,7 @@ impl RedisClients {
                     pattern,
                     channel,
                     payload,
+                    is_sharded: *is_sharded,
                 };
                 // The work here is bounded: each delivery either uses up some of the clients' memory or removes a
                 // subscriber.
@@ -217,56 +244,29 @@ impl RedisClients {
         });
         if receivers > 0 && !is_full {
             self.message_bytes += 64 + channel.len() + payload.len();
-            self.messages.push([channel.into(), payload.into()]);
+            self.messages
+                .push(([channel.into(), payload.into()], false));
         }
         receivers
     }
 
-    pub(crate) fn has_blocked(&self) -> bool {
-        !self.blocked.is_empty()
-    }
-
-    pub(crate) fn blocked(&self) -> usize {
-        self.blocked.values().map(VecDeque::len).sum()
-    }
-
-    pub fn block_on_key(&mut self, client: ClientId, database: u8, key: &[u8]) {
-        let blocked = self.blocked.entry(wait_key(database, key)).or_default();
-        blocked.push_back(client);
-    }
-
-    pub(crate) fn unblock(&mut self, client: ClientId, database: u8, key: &[u8]) {
-        let wait_key = wait_key(database, key);
-        if let Some(blocked) = self.blocked.get_mut(&wait_key) {
-            blocked.retain(|other| *other != client);
-            if blocked.is_empty() {
-                self.blocked.remove(&wait_key);
-            }
+    /// Like `publish`, for a shard channel. Patterns do not match those.
+    pub(crate) fn publish_sharded(&mut self, channel: &[u8], payload: &[u8]) -> usize {
+        let receivers = self.shard_channels.count(channel);
+        if self.message_bytes > self.memory_max
+            && let Some(topic) = self.shard_channels.0.remove(channel)
+        {
+            self.overflowed.extend(topic.clients);
+        } else if receivers > 0 {
+            self.message_bytes += 64 + channel.len() + payload.len();
+            self.messages.push(([channel.into(), payload.into()], true));
         }
+        receivers
     }
 
-    /// Wakes all clients that are blocked on a key of `database`.
-    pub(crate) fn wake_database(&mut self, database: u8) {
-        let keys = wait_key(database, b"")..wait_key(database + 1, b"");
-        let blocked = self.blocked.extract_if(keys, |_, _| true);
-        self.ready.extend(blocked.flat_map(|(_, clients)| clients));
+    pub(crate) const fn blocked(&self) -> usize {
+        self.waiters.count
     }
-
-    /// Wakes up to `elements` clients that are blocked on `key`, oldest first.
-    pub(crate) fn wake(&mut self, database: u8, key: &[u8], elements: usize) {
-        let wait_key = wait_key(database, key);
-        if let Some(blocked) = self.blocked.get_mut(&wait_key) {
-            self.ready
-                .extend(blocked.drain(..elements.min(blocked.len())));
-            if blocked.is_empty() {
-                self.blocked.remove(&wait_key);
-            }
-        }
-    }
-}
-
-fn wait_key(database: u8, key: &[u8]) -> Box<[u8]> {
-    [&[database], key].concat().into()
 }
 
 /// Subscribers by channel or pattern.

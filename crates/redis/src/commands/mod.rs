@@ -11,6 +11,7 @@ macro_rules! with {
 
 mod backups;
 mod bitmaps;
+mod blocking;
 mod databases;
 mod expiry;
 mod geo;
@@ -26,6 +27,7 @@ mod scan;
 mod sets;
 mod sort;
 mod sorted;
+mod streams;
 mod strings;
 
 use crate::STORE_REPLY_BYTES_MAX;
@@ -39,6 +41,7 @@ use crate::session::{self, RedisSession, SessionCall};
 use crate::state::value::ValueVariant;
 use crate::state::{Keyspace, ReadContext, WriteContext};
 
+pub use blocking::Blocking;
 pub(crate) use expiry::timeout;
 pub(crate) use sort::sort_pattern_option;
 
@@ -68,15 +71,6 @@ pub enum KeySpec {
     Parsed(fn(Arguments) -> (usize, usize, usize)),
 }
 
-/// Parameters of a blocking command.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BlockingSpec {
-    /// Whether the timeout is the first argument rather than the last.
-    pub has_timeout_first: bool,
-    /// Number of keys that the command blocks on.
-    pub keys: usize,
-}
-
 /// How a command's cost grows with the number of elements in its keys.
 ///
 /// This estimate determines where pipelines are split, including when existing logs are replayed. The actual limit on
@@ -99,7 +93,7 @@ pub struct RedisCommand {
     pub run: RedisHandler,
     /// Whether the command may add data. Such commands are refused when memory is full.
     pub may_grow: bool,
-    pub blocking: Option<BlockingSpec>,
+    pub blocking: Option<Blocking>,
     work: Work,
     /// The entry version in which the command was added or last changed its effect.
     pub(crate) version: u8,
@@ -202,12 +196,9 @@ impl RedisCommand {
         }
     }
 
-    const fn blocking(self, has_timeout_first: bool, keys: usize) -> Self {
+    const fn blocking(self, syntax: Blocking) -> Self {
         Self {
-            blocking: Some(BlockingSpec {
-                has_timeout_first,
-                keys,
-            }),
+            blocking: Some(syntax),
             ..self
         }
     }
@@ -271,6 +262,7 @@ const GROUP_ROWS: &[RedisCommandGroup] = &[
     group("Combinations of sorted sets", merge::COMMANDS),
     group("Geospatial indexes", geo::COMMANDS),
     group("Sorting", sort::COMMANDS),
+    group("Streams", streams::COMMANDS),
     group("Transactions", session::TRANSACTIONS),
     group("Messages", messages::COMMANDS),
     group("Subscriptions", session::SUBSCRIPTIONS),

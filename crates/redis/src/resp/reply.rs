@@ -181,6 +181,18 @@ impl<'a> RespWriter<'a> {
         }
     }
 
+    /// Begins a map that is an array of pairs in RESP2. Each value follows a `nested_key`.
+    pub(crate) fn begin_nested_map(&mut self, pairs: usize) {
+        self.header(self.by_protocol(b'*', b'%'), pairs as i64);
+    }
+
+    pub(crate) fn nested_key(&mut self, key: &[u8]) {
+        if self.protocol == RespVersion::Resp2 {
+            self.begin_array(2);
+        }
+        self.bulk(key);
+    }
+
     /// Begins an out-of-band push message.
     pub(crate) fn push(&mut self, elements: usize) {
         self.header(self.by_protocol(b'*', b'>'), elements as i64);
@@ -230,6 +242,11 @@ impl<'a> RespWriter<'a> {
         }
     }
 
+    /// Writes an array of bulk strings.
+    pub(crate) fn texts(&mut self, texts: impl Iterator<Item = impl AsRef<[u8]>>) {
+        self.array_of(|reply| texts.map(|text| reply.bulk(text.as_ref())).count());
+    }
+
     fn by_protocol<T>(&self, resp2: T, resp3: T) -> T {
         match self.protocol {
             RespVersion::Resp2 => resp2,
@@ -252,7 +269,8 @@ impl<'a> RespWriter<'a> {
         self.append(&[&[kind], sign, &digits[start..], b"\r\n"]);
     }
 
-    fn write(&mut self, parts: &[&[u8]]) {
+    /// Appends bytes that are already encoded.
+    pub(crate) fn write(&mut self, parts: &[&[u8]]) {
         self.weight += parts.iter().map(|part| part.len()).sum::<usize>();
         self.append(parts);
     }

@@ -13,6 +13,7 @@ mod restore;
 mod shard;
 mod snapshot;
 pub(crate) mod sorted;
+pub(crate) mod stream;
 pub mod system;
 pub(crate) mod table;
 pub mod value;
@@ -33,6 +34,7 @@ use crate::entry::{
 use crate::error::RedisError;
 use crate::notify::EventClass;
 use crate::resp::{RespVersion, RespWriter};
+use crate::stats::KeyLookups;
 use crate::{
     STORE_COLLECTION_BYTES, STORE_DATABASES, STORE_EXPIRED_AN_ENTRY, STORE_FREED_AN_ENTRY,
     STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX,
@@ -90,6 +92,7 @@ pub struct EntryOutcome {
     pub is_deferred: bool,
     /// Units of work spent.
     pub work: usize,
+    pub lookups: KeyLookups,
 }
 
 /// Called with a changed key and its new value, if any. A key of `None` means all keys.
@@ -220,6 +223,7 @@ impl StoreState {
             executed.commands += 1;
         }
         executed.work = budget.spent();
+        executed.lookups = budget.lookups.get();
         clients.work += executed.work;
         Ok(executed)
     }
@@ -264,6 +268,7 @@ impl StoreState {
             executed.commands += 1;
         }
         executed.work = budget.spent();
+        executed.lookups = budget.lookups.get();
         Ok(executed)
     }
 
@@ -407,6 +412,7 @@ impl StoreState {
     ) -> ReadContext<'a> {
         ReadContext {
             state: self,
+            counts_lookups: true,
             budget,
             keys: &self.databases[usize::from(database)],
             now: stamp.now_ms.max(self.clock),
@@ -450,6 +456,8 @@ fn command_of(args: Arguments<'_>) -> Result<&'static RedisCommand, RedisError> 
 /// Read access to the client's database, at the time of the command.
 pub struct ReadContext<'a> {
     pub state: &'a StoreState,
+    /// Whether keys count as hits and misses. Those of writes do not.
+    counts_lookups: bool,
     pub keys: &'a Keyspace,
     /// The current time, in milliseconds since 1970.
     pub now: u64,
@@ -460,7 +468,14 @@ pub struct ReadContext<'a> {
 
 impl<'a> ReadContext<'a> {
     pub(crate) fn item(&self, key: &[u8]) -> Option<&'a Item> {
-        self.keys.get(key, self.now)
+        let item = self.keys.get(key, self.now);
+        if self.counts_lookups {
+            self.budget.lookups.update(|it| KeyLookups {
+                hits: it.hits + u64::from(item.is_some()),
+                misses: it.misses + u64::from(item.is_none()),
+            });
+        }
+        item
     }
 
     /// Whether `KEYS` and similar commands list `item`.
@@ -496,7 +511,11 @@ impl WriteContext<'_> {
         reply: &mut RespWriter<'_>,
     ) -> Result<(), RedisError> {
         let run = match command.run {
-            RedisHandler::Read(run) => return run(&self.as_read(), args, reply),
+            RedisHandler::Read(run) => {
+                let mut from = self.as_read();
+                from.counts_lookups = true;
+                return run(&from, args, reply);
+            }
             RedisHandler::Write(run) => run,
             RedisHandler::Session(_) => return Err(RedisError::NotInTransaction),
         };
@@ -528,6 +547,7 @@ impl WriteContext<'_> {
     pub(crate) fn as_read(&self) -> ReadContext<'_> {
         ReadContext {
             state: self.state,
+            counts_lookups: false,
             keys: &self.state.databases[usize::from(self.database)],
             now: self.now,
             seed: self.seed,
@@ -607,6 +627,7 @@ impl WriteContext<'_> {
     /// Removes a key. Returns `None` if it was absent or expired.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
         let now = self.now;
+        self.clients.waiters.wake(self.database, key, || 0);
         self.observe(key, |keys| keys.remove(key))
             .filter(|item| item.expires > now)
     }
@@ -616,6 +637,7 @@ impl WriteContext<'_> {
     }
 
     pub(crate) fn clear_database(&mut self, number: usize) {
+        self.clients.waiters.wake_all();
         let keys = &mut self.state.databases[number];
         match self.state.is_migrated {
             true => keys.clear(),
@@ -630,9 +652,7 @@ impl WriteContext<'_> {
             .get_disjoint_mut(numbers.map(usize::from))
         {
             first.swap(second);
-            numbers
-                .iter()
-                .for_each(|it| self.clients.wake_database(*it));
+            self.clients.waiters.wake_all();
         }
     }
 
@@ -666,12 +686,8 @@ impl WriteContext<'_> {
 
     /// Wakes the clients that are blocked on `key`.
     fn wake(&mut self, key: &[u8]) {
-        if self.clients.has_blocked()
-            && let Some(item) = self.as_read().item(key)
-            && let Value::List(_) | Value::Sorted(_) = item.value
-        {
-            let elements = item.value.len();
-            self.clients.wake(self.database, key, elements);
-        }
+        let keys = &self.state.databases[usize::from(self.database)];
+        let elements = || keys.get(key, self.now).map_or(0, |it| it.value.len());
+        self.clients.waiters.wake(self.database, key, elements);
     }
 }

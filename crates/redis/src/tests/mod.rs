@@ -43,15 +43,18 @@ macro_rules! node {
 // These modules use the macro, so they must be declared after it.
 mod acl;
 mod backups;
+mod blocking;
 mod book;
 mod eviction;
 mod hostile;
 mod interop;
 mod keyspace;
 mod requests;
+mod server;
 mod sessions;
 mod snapshots;
 mod types;
+mod streams;
 
 impl Rig {
     pub(crate) fn new() -> Self {
