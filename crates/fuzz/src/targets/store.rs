@@ -7,13 +7,14 @@ use rayos_redis::clients::RedisClients;
 use rayos_redis::commands::{COMMAND_GROUPS, find_command};
 use rayos_redis::entry::{EntryStamp, write_stamp};
 use rayos_redis::session::{RedisSession, SessionAction, SessionContext};
-use rayos_redis::state::{SnapshotLoader, StoreState};
+use rayos_redis::state::{RdbConverter, SnapshotLoader, StoreState};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("commands", commands),
     ("resp", resp),
     ("entries", entries),
     ("snapshot", snapshot_records),
+    ("rdb", rdb),
 ];
 
 const QUOTA_BYTES: u64 = 4 << 20;
@@ -215,4 +216,20 @@ fn snapshot_records(input: &[u8]) -> Option<()> {
     }
     bytes.extend([&[4, 4, 0, 0, 0][..], &crc32c(&bytes).to_le_bytes()].concat());
     accepted(snapshot(&mut restore(&bytes)?))
+}
+
+/// Converts an RDB file, which arrives in messages, and dumps its key `k`. `RESTORE` uses the same decoder.
+fn rdb(input: &[u8]) -> Option<()> {
+    let (mut converter, mut backup) = (RdbConverter::new(0, QUOTA_BYTES), Vec::new());
+    converter.push(Some(b"REDIS"));
+    for message in messages(input).map(Some).chain([None]) {
+        converter.push(message);
+        while let Some(chunk) = converter.next_chunk(1 << 16).ok()? {
+            backup.extend(chunk);
+        }
+    }
+    let mut cluster = Cluster::new();
+    cluster.leader = restore(&backup).unwrap_or_else(|| panic!("the backup is invalid"));
+    cluster.send(0, b"DUMP k\r\n");
+    Some(())
 }

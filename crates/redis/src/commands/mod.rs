@@ -13,6 +13,7 @@ mod backups;
 mod bitmaps;
 mod blocking;
 mod databases;
+mod dump;
 mod expiry;
 mod geo;
 mod hashes;
@@ -268,6 +269,7 @@ const GROUP_ROWS: &[RedisCommandGroup] = &[
     group("Subscriptions", session::SUBSCRIPTIONS),
     group("Connection", session::CONNECTION),
     group("Shards", session::SHARDS),
+    group("Moving in", dump::COMMANDS),
     group("Backups", backups::COMMANDS),
 ];
 

@@ -85,7 +85,7 @@ impl EvictionPolicy {
 
     /// Whether `command` changes the access stamps of its keys.
     fn counts(self, command: &RedisCommand) -> bool {
-        const PEEKS: [&str; 8] = [
+        const PEEKS: [&str; 10] = [
             "exists",
             "type",
             "ttl",
@@ -94,6 +94,9 @@ impl EvictionPolicy {
             "pexpiretime",
             "object",
             "memory",
+            // These set the stamp themselves.
+            "restore",
+            "restore-asking",
         ];
         matches!(self.order(), Some(Lru | Lfu)) && !PEEKS.contains(&command.name)
     }
@@ -324,6 +327,13 @@ impl StoreState {
 }
 
 impl WriteContext<'_> {
+    /// Sets a key's access stamp, if the policy uses it.
+    pub(crate) fn set_access(&mut self, key: &[u8], stamp: AccessStamp) {
+        if matches!(self.state.config.policy.order(), Some(Lru | Lfu)) {
+            self.keys().touch(key, |_| stamp);
+        }
+    }
+
     /// Calls `run` to execute a command, evicts keys if it finds no room, and records the use of its keys.
     pub(super) fn with_eviction(
         &mut self,

@@ -9,6 +9,7 @@ pub(crate) mod config;
 pub(crate) mod eviction;
 mod keyspace;
 pub(crate) mod legacy;
+pub(crate) mod rdb;
 mod restore;
 mod shard;
 mod snapshot;
@@ -21,6 +22,7 @@ pub(crate) mod watch;
 
 pub use config::StoreConfig;
 pub use keyspace::Keyspace;
+pub use rdb::{RdbConverter, RdbFileError};
 pub use restore::{RestoreError, SnapshotLoader};
 pub use shard::ParticipantState;
 pub use snapshot::KeyExport;

@@ -70,9 +70,9 @@ impl Sink for Vec<u8> {
 /// They are kept in chunks because one value may be as large as the whole store. A single vector would need three times
 /// that size while growing, and could free no memory until it was empty.
 #[derive(Default)]
-struct Pending {
+pub(super) struct Pending {
     chunks: VecDeque<Vec<u8>>,
-    bytes: usize,
+    pub bytes: usize,
 }
 
 impl Sink for Pending {
@@ -97,7 +97,7 @@ impl Pending {
         self.bytes += other.bytes;
     }
 
-    fn take(&mut self, bytes_max: usize) -> Vec<u8> {
+    pub(super) fn take(&mut self, bytes_max: usize) -> Vec<u8> {
         let mut chunk = Vec::with_capacity(bytes_max.min(self.bytes));
         while chunk.len() < bytes_max
             && let Some(first) = self.chunks.front_mut()
@@ -388,7 +388,7 @@ pub(super) fn write_item(out: &mut impl Sink, name: &[u8], item: &Item) {
     }
 }
 
-fn write_record(out: &mut impl Sink, kind: u8, parts: &[&[u8]]) {
+pub(super) fn write_record(out: &mut impl Sink, kind: u8, parts: &[&[u8]]) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     out.write(&[kind]);
     out.write(&(length as u32).to_le_bytes());

@@ -72,6 +72,21 @@ impl SortedSet {
         old
     }
 
+    /// Like `insert`, but the set is unusable until `sort` is called.
+    pub(super) fn insert_unsorted(&mut self, member: &[u8], score: f64) -> Option<f64> {
+        self.scores.insert(member, score)
+    }
+
+    pub(super) fn sort(&mut self) {
+        let Self { scores, order } = self;
+        *order = VecDeque::with_capacity(scores.len());
+        order.extend(scores.iter().map(|(member, score)| (*score, member.into())));
+        // No score is NaN.
+        order
+            .make_contiguous()
+            .sort_unstable_by(|a, b| a.partial_cmp(b).unwrap_or(Ordering::Equal));
+    }
+
     /// Returns an editor for up to `count` changes. Fails if the budget does not cover their worst-case cost.
     pub(crate) fn edit<'a>(
         &'a mut self,
@@ -174,13 +189,7 @@ impl Drop for SortedSetEditor<'_> {
         self.budget.record(self.moved);
         if self.needs_sort {
             self.budget.record(self.sorted.sort_work());
-            let SortedSet { scores, order } = &mut *self.sorted;
-            *order = VecDeque::with_capacity(scores.len());
-            order.extend(scores.iter().map(|(member, score)| (*score, member.into())));
-            // No score is NaN.
-            order
-                .make_contiguous()
-                .sort_unstable_by(|a, b| a.partial_cmp(b).unwrap_or(Ordering::Equal));
+            self.sorted.sort();
         }
     }
 }

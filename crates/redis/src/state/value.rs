@@ -54,7 +54,7 @@ impl Value {
         self.len() == 0 && !matches!(self, Self::Stream(_))
     }
 
-    fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Bytes(bytes) => bytes.0.len() + bytes.0.len() / StringValue::RESERVE,
             // Each collection has a base cost for its initial capacity.

@@ -10,7 +10,7 @@ use std::vec::Vec;
 const CHUNK: usize = 1000;
 
 /// Uploads and restores a backup. Returns the last reply, or the first error.
-fn load(rig: &mut Rig, client: u64, backup: &[u8]) -> String {
+pub(super) fn load(rig: &mut Rig, client: u64, backup: &[u8]) -> String {
     for (index, chunk) in backup.chunks(CHUNK).enumerate() {
         let at = format!("{}", index * CHUNK);
         let reply = rig.call(client, &[b"RAYOS.RESTORE", b"7", at.as_bytes(), chunk]);

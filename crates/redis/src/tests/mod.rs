@@ -49,6 +49,7 @@ mod eviction;
 mod hostile;
 mod interop;
 mod keyspace;
+mod rdb;
 mod requests;
 mod server;
 mod sessions;

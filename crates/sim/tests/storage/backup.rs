@@ -291,6 +291,22 @@ fn a_file_of_kv_backup_can_still_be_restored() {
 }
 
 #[test]
+fn an_rdb_file_is_restored_unless_a_key_is_unsupported() {
+    let world = &mut single();
+    let good = b"REDIS0004\0\x01a\x01b\xfd\0\0\0\0\0\x03old\0\xff";
+    let bad = b"REDIS0010\0\x01a\x01c\x07\x01m";
+    world.put_file(0, "good.rdb", good).unwrap();
+    world.put_file(0, "bad.rdb", bad).unwrap();
+    assert_eq!(
+        run(world, 0, "kv restore good.rdb"),
+        "restored 1 key\nskipped expired or empty keys: 1\n"
+    );
+    let reason = "key \"m\" in database 0: values of modules are not supported";
+    assert_fails(world, "kv restore bad.rdb --force", reason);
+    assert_eq!(run(world, 0, "kv get a"), "b\n");
+}
+
+#[test]
 fn a_resource_that_cannot_be_put_in_force_is_restored_and_reported() {
     let world = &mut single();
     let cx = world.kernel(0).cx();

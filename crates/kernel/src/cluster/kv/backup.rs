@@ -19,7 +19,7 @@ use rayos_block::overwrite;
 use rayos_raft::Index;
 use rayos_redis::resp::{RespValue, encode_request};
 use rayos_redis::sharding::{ShardId, ShardOperation, ShardResponse, SlotBlockSet, SlotTransfer};
-use rayos_redis::state::{KeyExport, RestoreError};
+use rayos_redis::state::{KeyExport, RdbConverter, RestoreError};
 
 /// How much of a backup fits well into one log entry.
 pub(crate) const CHUNK_BYTES: usize = 32 * 1024;
@@ -33,7 +33,7 @@ const MOVING: &str = "keys are moving between shards; try again later";
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "kv",
     actions! {
-        "restore" [FILE, FORCE] "replace all keys by a backup file of an earlier version", ADMINISTER_FROM_FILE, mutating(restore);
+        "restore" [FILE, FORCE] "replace all keys by those of an RDB file from Redis, or of an old backup file", ADMINISTER_FROM_FILE, mutating(restore);
     },
 )];
 
@@ -230,9 +230,28 @@ fn restore(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
             )));
         }
         let mut upload = StoreUpload::new(&mut cx);
-        files::stream_chunks(&mut cx, &path, async |cx, it| upload.send(cx, it).await).await?;
+        let space = cx.with(|kernel, _| kernel.get::<Database>().space());
+        let (used, quota) = space.unwrap_or_default();
+        let mut rdb = RdbConverter::new(used, quota);
+        let mut send = async |cx: &mut TaskContext, input: Option<&[u8]>| {
+            rdb.push(input);
+            while let Some(chunk) = rdb.next_chunk(CHUNK_BYTES)? {
+                upload.send(cx, &chunk).await?;
+            }
+            Ok::<_, Failure>(())
+        };
+        files::stream_chunks(&mut cx, &path, async |cx, it| send(cx, Some(it)).await).await?;
+        send(&mut cx, None).await?;
         let keys = upload.finish(&mut cx).await?;
         cx.print_line(format_args!("restored {}", key_count(keys)));
+        for (what, count) in [
+            ("expired or empty keys", rdb.keys.saturating_sub(keys)),
+            ("function libraries", rdb.libraries),
+        ] {
+            if count > 0 {
+                cx.print_line(format_args!("skipped {what}: {count}"));
+            }
+        }
         Ok(())
     }))
 }

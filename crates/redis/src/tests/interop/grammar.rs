@@ -76,6 +76,11 @@ pub(super) const FORMS: &[(&str, &str)] = &[
     ("copy", "any any ?DB:0|DB:1|DB:16 ?REPLACE"),
     ("move", "any index"),
     ("swapdb", "index index"),
+    (
+        "restore restore-asking",
+        "string 0|-1|x|5000000000000 payload|payload|value ?REPLACE ?ABSTTL ?IDLETIME:index ?FREQ:int",
+    ),
+    ("dump", "missing"),
     ("keys", "pattern"),
     ("scan", "0 COUNT 10000 ?MATCH:pattern ?TYPE:kind"),
     ("dbsize", ""),
@@ -309,6 +314,8 @@ fn random_arg(kind: &str, prng: &mut Prng) -> String {
             "0", "1", "1-1", "2", "2-1", "2-2", "2-3", "2-5", "2-8", "1-x",
         ]),
         "new-id" => of(&["1-*", "2-*"]),
+        // A string whose checksum happens to be ASCII.
+        "payload" => of(&["\x00\x06v00235\n\x00?\x07&E\x04,w\x17"]),
         "moment" => of(&["4000000000", "5000000000000", "1", "x"]),
         "pattern" => of(&["*", "s*", "*1", "[a-c]*", "?", "h??h[^0]", "a", "\\a"]),
         "kind" => of(&["string", "hash", "list", "set", "zset", "none"]),

@@ -1,6 +1,7 @@
 //! Differential test against a real Redis server, with random commands.
 
 mod grammar;
+mod rdb;
 mod reply;
 
 use super::Rig;
@@ -24,8 +25,8 @@ struct Server {
 }
 
 impl Server {
-    fn start() -> Self {
-        let folder = std::env::temp_dir().join(std::format!("rayos-redis-{}", std::process::id()));
+    fn start(name: &str) -> Self {
+        let folder = std::env::temp_dir().join(std::format!("rayos-{name}-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
         let mut command = Command::new("redis-server");
         command.args([
@@ -78,6 +79,16 @@ struct Pair {
 }
 
 impl Pair {
+    fn new(server: &Server) -> Self {
+        let (rig, client) = Rig::connected();
+        Self {
+            rig,
+            client,
+            redis: server.connect(),
+            skew_ms: 0,
+        }
+    }
+
     /// Sends a command to both servers, and returns the replies of RayOS and Redis.
     fn ask(&mut self, args: &[String]) -> (ParsedReply, ParsedReply) {
         let args: Vec<_> = args.iter().map(String::as_bytes).collect();
@@ -97,14 +108,7 @@ impl Pair {
 
 fn compare(server: &Server, seed: u64) {
     let mut prng = Prng::new(seed);
-    let (rig, client) = Rig::connected();
-    let redis = server.connect();
-    let mut pair = Pair {
-        rig,
-        client,
-        redis,
-        skew_ms: 0,
-    };
+    let mut pair = Pair::new(server);
     let protocol = if seed.is_multiple_of(2) { "2" } else { "3" };
     pair.ask(&["HELLO".into(), protocol.into()]);
     pair.ask(&["FLUSHALL".into()]);
@@ -142,6 +146,6 @@ fn compare(server: &Server, seed: u64) {
 
 #[test]
 fn redis_answers_the_same_for_any_seed() {
-    let server = Server::start();
+    let server = Server::start("redis");
     seeds(0..500).for_each(|seed| compare(&server, seed));
 }
