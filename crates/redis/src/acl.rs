@@ -1,9 +1,11 @@
 //! Named users, and the commands and keys that each may use.
 //!
 //! A session checks a command before it is queued, routed or written to the log, so no later stage knows about users.
+//! Only a script takes the rights of its user into the log.
 
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, push_arg};
 use crate::commands::{KeySpec, RedisCommand, RedisHandler, is, sort_pattern_option};
+use crate::error::{RedisError, RedisResult};
 use crate::notify::notified_prefix;
 use crate::sharding::keys_of;
 use alloc::collections::BTreeMap;
@@ -41,6 +43,27 @@ impl StoreUser {
         self.can_write && self.prefixes.is_none()
     }
 
+    /// Encodes the arguments of a `RAYOS.AS` that runs a script with this user's rights.
+    pub(crate) fn wrap_script(&self, args: Arguments<'_>) -> Vec<u8> {
+        // Writing to a vector does not fail.
+        let rights = postcard::to_allocvec(&(self.can_write, &self.prefixes)).unwrap_or_default();
+        let mut encoded = Vec::new();
+        push_arg(&mut encoded, b"rayos.as");
+        push_arg(&mut encoded, &rights);
+        args.for_each(|arg| push_arg(&mut encoded, arg));
+        encoded
+    }
+
+    pub(crate) fn from_rights(rights: &[u8]) -> RedisResult<Self> {
+        let (can_write, prefixes) = postcard::from_bytes(rights).or(Err(RedisError::Syntax))?;
+        Ok(Self {
+            name: String::new(),
+            password_sha256: Digest::default(),
+            can_write,
+            prefixes,
+        })
+    }
+
     /// Returns the error for a command that this user may not run.
     pub(crate) fn check(&self, command: &RedisCommand, args: Arguments<'_>) -> Result<(), String> {
         let denied = || {
@@ -49,7 +72,10 @@ impl StoreUser {
                 command.name
             )
         };
+        // A script's commands are checked when it runs them.
+        let is_script = command.runs_script || command.name == "script";
         if !self.can_write
+            && !is_script
             && (matches!(command.run, RedisHandler::Write(_)) || command.name == "dtxn")
         {
             return Err(denied());
@@ -57,7 +83,8 @@ impl StoreUser {
         let needs_admin = match command.name {
             "acl" => !is(args.at(1), "whoami") && !is(args.at(1), "cat"),
             "config" => !is(args.at(1), "get"),
-            name => name == "slowlog",
+            "script" => is(args.at(1), "flush"),
+            name => name == "slowlog" || name == "function",
         };
         if needs_admin && !self.is_admin() {
             return Err(denied());
@@ -91,7 +118,7 @@ impl StoreUser {
             "acl" | "auth" | "client" | "cluster" | "command" | "discard" | "echo" | "exec"
             | "hello" | "info" | "multi" | "ping" | "punsubscribe" | "quit" | "readonly"
             | "readwrite" | "reset" | "role" | "select" | "time" | "unsubscribe" | "unwatch"
-            | "sunsubscribe" | "wait" => return Ok(()),
+            | "sunsubscribe" | "script" | "wait" => return Ok(()),
             _ => return Err(denied()),
         };
         is_allowed.then_some(()).ok_or_else(|| {

@@ -86,6 +86,8 @@ pub struct RedisClients {
     pattern_work_max: Option<usize>,
     /// Units of work that the store has done on this node.
     pub work: usize,
+    /// Whether a long script may pause its entry, because the caller knows `StoreState::resume`.
+    pub pauses_scripts: bool,
     /// Addresses that have sent wrong passwords.
     pub offenders: LoginThrottle,
     /// The named users. After a change, call `maybe_revoke` on every session.
@@ -124,6 +126,7 @@ impl RedisClients {
             overflowed: BTreeSet::new(),
             pattern_work_max: None,
             work: 0,
+            pauses_scripts: false,
             offenders: LoginThrottle::default(),
             users: Arc::default(),
             is_default_user_disabled: false,

@@ -182,6 +182,15 @@ pub struct StoreEntry<'a> {
 }
 
 impl<'a> StoreEntry<'a> {
+    /// This entry without its watched keys and commands.
+    pub(crate) fn header(&self) -> StoreEntry<'static> {
+        StoreEntry {
+            watched: Arguments::default(),
+            commands: EncodedCommands(&[]),
+            ..*self
+        }
+    }
+
     /// The watched keys and the keys that the commands use.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         self.watched
@@ -228,7 +237,7 @@ impl<'a> StoreEntry<'a> {
 
 /// An iterator over encoded commands.
 #[derive(Clone, Copy)]
-pub struct EncodedCommands<'a>(&'a [u8]);
+pub struct EncodedCommands<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Iterator for EncodedCommands<'a> {
     type Item = Arguments<'a>;

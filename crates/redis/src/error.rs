@@ -53,6 +53,8 @@ pub enum RedisError {
     /// The command is not allowed between `MULTI` and `EXEC`.
     #[error("ERR Command not allowed inside a transaction")]
     NotInTransaction,
+    #[error("CROSSSLOT Keys in request don't hash to the same slot")]
+    CrossSlot,
     #[error("ERR {0}")]
     Backup(RestoreError),
     /// A command-specific message, starting with its error code.

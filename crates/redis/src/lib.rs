@@ -40,6 +40,7 @@ pub mod glob;
 mod notify;
 mod number;
 pub mod resp;
+mod script;
 pub mod session;
 pub mod sharding;
 pub mod state;
@@ -84,6 +85,14 @@ limits! {
     STORE_WORK_MAX = 1 << 29;
     /// Units of work after which the store yields to other clients and to the rest of the kernel.
     STORE_WORK_SLICE = 1 << 25;
+    /// The maximum size of the source of a script or function library, in bytes.
+    STORE_SCRIPT_BYTES_MAX = 256 << 10;
+    /// The maximum memory of the cached scripts, and of the function libraries. It is at most a 16th of the quota.
+    STORE_SCRIPTS_BYTES_MAX = 8 << 20;
+    /// The fuel of a script, including its commands. A unit is about one Lua instruction.
+    STORE_SCRIPT_FUEL_MAX = 1 << 24;
+    /// The maximum heap of a running script. Its garbage is collected without a pause.
+    STORE_SCRIPT_MEMORY_MAX = 16 << 20;
     /// The maximum number of expired keys that are deleted while one log entry is applied.
     STORE_EXPIRED_AN_ENTRY = 64;
     /// The bytes that one log entry evicts after `maxmemory` has been lowered.

@@ -24,7 +24,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &since(
 const UNSPLIT: &str = "refused while the store is split";
 const SAME: RedisError = RedisError::Other("ERR source and destination objects are the same");
 
-fn database(number: i64) -> RedisResult<u8> {
+pub(crate) fn database(number: i64) -> RedisResult<u8> {
     let number = u8::try_from(number)
         .ok()
         .filter(|it| usize::from(*it) < STORE_DATABASES);

@@ -25,6 +25,7 @@ mod merge;
 mod messages;
 mod ranges;
 mod scan;
+mod scripts;
 mod sets;
 mod sort;
 mod sorted;
@@ -43,6 +44,7 @@ use crate::state::value::ValueVariant;
 use crate::state::{Keyspace, ReadContext, WriteContext};
 
 pub use blocking::Blocking;
+pub(crate) use databases::database;
 pub(crate) use expiry::timeout;
 pub(crate) use sort::sort_pattern_option;
 
@@ -94,6 +96,8 @@ pub struct RedisCommand {
     pub run: RedisHandler,
     /// Whether the command may add data. Such commands are refused when memory is full.
     pub may_grow: bool,
+    /// Whether the command starts a script, which may use keys that it does not declare.
+    pub runs_script: bool,
     pub blocking: Option<Blocking>,
     work: Work,
     /// The entry version in which the command was added or last changed its effect.
@@ -115,6 +119,7 @@ const fn command(name: &'static str, arity: i8, keys: KeySpec, run: RedisHandler
         keys,
         run,
         may_grow: false,
+        runs_script: false,
         blocking: None,
         work: Work::Constant,
         version: SYSTEM_VERSION,
@@ -153,7 +158,7 @@ const fn since<const N: usize>(version: u8, mut commands: [RedisCommand; N]) -> 
 }
 
 impl RedisCommand {
-    const fn since(self, version: u8) -> Self {
+    pub(crate) const fn since(self, version: u8) -> Self {
         Self { version, ..self }
     }
 
@@ -265,6 +270,7 @@ const GROUP_ROWS: &[RedisCommandGroup] = &[
     group("Sorting", sort::COMMANDS),
     group("Streams", streams::COMMANDS),
     group("Transactions", session::TRANSACTIONS),
+    group("Scripts", scripts::COMMANDS),
     group("Messages", messages::COMMANDS),
     group("Subscriptions", session::SUBSCRIPTIONS),
     group("Connection", session::CONNECTION),

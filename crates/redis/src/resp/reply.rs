@@ -55,6 +55,11 @@ impl<'a> RespWriter<'a> {
         self
     }
 
+    /// Continues after earlier replies of this weight.
+    pub(crate) const fn with_weight(self, weight: usize) -> Self {
+        Self { weight, ..self }
+    }
+
     pub(crate) const fn reply_weight(&self) -> usize {
         self.weight - self.start_weight
     }

@@ -1,6 +1,7 @@
 //! `CONFIG GET` and `CONFIG SET`.
 
-use super::{Batch, BatchKind, Phase, RedisSession, SessionCall};
+use super::{Batch, BatchKind, Phase, RedisSession, SessionCall, SessionContext};
+use crate::arguments::Arguments;
 use crate::entry::EntryBuilder;
 use crate::error::{RedisError, RedisResult};
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_DATABASES, glob};
@@ -52,13 +53,23 @@ fn get(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     Ok(())
 }
 
-fn set(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+/// Adds the command that stands for a `CONFIG SET` in the log.
+pub(super) fn push_settings(
+    builder: &mut EntryBuilder,
+    args: Arguments<'_>,
+    node: &SessionContext<'_>,
+) -> RedisResult {
     // Invalid settings stay out of the log, where a later version might accept them.
-    call.node.state.config().with(call.args.after(2))?;
-    let mut args: Vec<_> = call.args.collect();
+    node.state.config().with(args.after(2))?;
+    let mut args: Vec<_> = args.collect();
     args[0] = b"rayos.config";
-    let mut builder = EntryBuilder::new(session.protocol, session.database);
     builder.push_args(&args);
+    Ok(())
+}
+
+fn set(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
+    let mut builder = EntryBuilder::new(session.protocol, session.database);
+    push_settings(&mut builder, call.args, call.node)?;
     session.batch = Some(Batch {
         builder,
         kind: BatchKind::Writes,

@@ -2,13 +2,12 @@
 
 use super::{Phase, RedisSession, SessionCall, SessionContext};
 use super::{client, describe, info, slowlog, users};
-use crate::STORE_DATABASES;
 use crate::acl::DEFAULT_USER;
 use crate::clients::RedisClients;
-use crate::commands::{RedisCommand, is, local};
+use crate::commands::{RedisCommand, database, is, local};
 use crate::error::{RedisError, RedisResult};
 use crate::number::integer;
-use crate::resp::RespVersion;
+use crate::resp::{RespVersion, RespWriter};
 use rayos_base::digest::sha256;
 
 pub(crate) const COMMANDS: &[RedisCommand] = &[
@@ -20,7 +19,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
         session.reply().bulk(call.args.at(1));
         Ok(())
     }),
-    local("select", 2, select),
+    local("select", 2, select).since(6),
     local("quit", -1, |session, _| {
         session.reply().ok();
         session.phase = Phase::Closing;
@@ -49,26 +48,11 @@ local("save", 1, super::routing::accept).note("has no effect: what was answered 
         Ok(())
     })
     .note("every node is a master, because every node accepts writes"),
-    local("eval", -3, no_scripts).note(NO_SCRIPTS),
-    local("evalsha", -3, no_scripts).note(NO_SCRIPTS),
-    local("eval_ro", -3, no_scripts).note(NO_SCRIPTS),
-    local("evalsha_ro", -3, no_scripts).note(NO_SCRIPTS),
-    local("script", -2, no_scripts).note(NO_SCRIPTS),
-    local("fcall", -3, no_scripts).note(NO_SCRIPTS),
-    local("function", -2, no_scripts).note(NO_SCRIPTS),
 ];
-
-const NO_SCRIPTS: &str = "refused: there are no scripts";
 
 /// Whether `command` is allowed before `AUTH`.
 pub(crate) fn is_allowed_before_auth(command: &RedisCommand) -> bool {
     ["auth", "hello", "quit", "reset"].contains(&command.name)
-}
-
-fn no_scripts(_: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
-    Err(RedisError::Other(
-        "ERR scripts are not supported; use MULTI with WATCH, or SET with NX and PX for a lock",
-    ))
 }
 
 impl RedisSession {
@@ -248,12 +232,12 @@ fn ping(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     Ok(())
 }
 
+pub(crate) fn parse_database(arg: &[u8]) -> RedisResult<u8> {
+    database(integer(arg).or(Err(RedisError::Other("ERR invalid DB index")))?)
+}
+
 fn select(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
-    let number = integer(call.args.at(1)).map_err(|_| RedisError::Other("ERR invalid DB index"))?;
-    let database = u8::try_from(number).ok();
-    session.database = database
-        .filter(|database| usize::from(*database) < STORE_DATABASES)
-        .ok_or(RedisError::Other("ERR DB index is out of range"))?;
+    session.database = parse_database(call.args.at(1))?;
     session.reply().ok();
     Ok(())
 }
@@ -272,9 +256,12 @@ fn reset(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
 }
 
 fn time(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
-    let mut reply = session.reply();
-    reply.begin_array(2);
-    reply.bulk_text(&(call.node.now_ms / 1000));
-    reply.bulk_text(&(call.node.now_ms % 1000 * 1000));
+    write_time(call.node.now_ms, &mut session.reply());
     Ok(())
+}
+
+pub(crate) fn write_time(now_ms: u64, reply: &mut RespWriter<'_>) {
+    reply.begin_array(2);
+    reply.bulk_text(&(now_ms / 1000));
+    reply.bulk_text(&(now_ms % 1000 * 1000));
 }

@@ -142,6 +142,17 @@ fn memory(node: &SessionContext<'_>, clients: &RedisClients) -> String {
         ("maxmemory", &config.cap(node.quota)),
         ("maxmemory_human", &human(config.cap(node.quota))),
         ("maxmemory_policy", &config.policy.name()),
+        // A script's heap is freed when the script ends.
+        ("used_memory_lua", &0),
+        ("used_memory_scripts", &node.state.scripts().size_bytes()),
+        (
+            "number_of_cached_scripts",
+            &node.state.scripts().cached().len(),
+        ),
+        (
+            "number_of_functions",
+            &node.state.scripts().function_count(),
+        ),
         ("mem_clients_normal", &clients.memory),
     ])
 }

@@ -89,6 +89,7 @@ impl RedisSession {
     pub(super) fn account(&mut self, clients: &mut RedisClients) {
         let parts = [
             size_of::<Self>(),
+            self.deferred.allocated_bytes(),
             CLIENT_INFO_BYTES + self.label_bytes,
             self.parser.allocated_bytes(),
             self.held

@@ -18,7 +18,8 @@ mod users;
 mod watch;
 
 pub use client::ClientInfo;
-pub(crate) use connection::COMMANDS as CONNECTION;
+pub(crate) use connection::{COMMANDS as CONNECTION, parse_database, write_time};
+pub(crate) use describe::VERSION as REDIS_VERSION;
 pub use memory::UNAUTHENTICATED_BYTES_MAX;
 pub(crate) use routing::COMMANDS as SHARDS;
 pub use routing::{RoutedBatch, RoutedReply};
@@ -182,6 +183,8 @@ pub struct RedisSession {
     /// The client's password attempt is delayed until this time.
     throttled_until: Option<Instant>,
     transaction: Option<transaction::Transaction>,
+    /// The commands of the open or running transaction that only concern this connection.
+    deferred: transaction::DeferredCommands,
     watched: Vec<WatchedKey>,
     /// The number of bytes used by the watched keys.
     watched_bytes: usize,
@@ -366,7 +369,10 @@ impl RedisSession {
         clients.counters.commands += executed.commands as u64;
         clients.counters.refused += executed.refused as u64;
         batch.builder.remove_first(executed.commands);
-        if batch.builder.is_empty() || batch.kind == BatchKind::Transaction {
+        if batch.kind == BatchKind::Transaction {
+            self.run_deferred(node, clients);
+            self.end_batch();
+        } else if batch.builder.is_empty() {
             self.end_batch();
         } else {
             self.resume();
@@ -462,7 +468,7 @@ impl RedisSession {
         let args = request.args();
         let reason = match self.check(request, node, clients) {
             Ok(command) if self.transaction.is_some() && !transaction::is_direct(command) => self
-                .queue(command, args, clients)
+                .queue(command, args, node, clients)
                 .err()
                 .map(|reason| alloc::format!("{reason}")),
             Ok(command) => return self.start(command, request, node, clients),
@@ -535,7 +541,18 @@ impl RedisSession {
             }
             return is_first;
         }
+        let wrapped = self.with_rights(command, args);
+        let args = wrapped
+            .as_ref()
+            .map_or(args, |it| Arguments::new(2 + args.len(), it));
         match &mut self.batch {
+            None if wrapped.is_some() => {
+                let builder = EntryBuilder::new(self.protocol, self.database);
+                self.batch
+                    .insert(Batch { builder, kind })
+                    .builder
+                    .push(args, bytes_max)
+            }
             None => {
                 let request = core::mem::take(request);
                 let builder = EntryBuilder::from_request(self.protocol, self.database, request);
@@ -548,6 +565,15 @@ impl RedisSession {
                 fits && batch.builder.push(args, bytes_max)
             }
         }
+    }
+
+    /// For a script of a user with limits, encodes the command with two more arguments, which carry the limits.
+    fn with_rights(&self, command: &RedisCommand, args: Arguments<'_>) -> Option<Vec<u8>> {
+        let user = self
+            .user
+            .as_ref()
+            .filter(|it| command.runs_script && !it.is_admin())?;
+        Some(user.wrap_script(args))
     }
 
     fn begin(&mut self, kind: BatchKind, args: Arguments<'_>) {
@@ -629,7 +655,7 @@ pub(crate) fn is_http(args: Arguments<'_>) -> bool {
         .any(|it| first.eq_ignore_ascii_case(it))
 }
 
-fn unknown_subcommand(args: Arguments<'_>) -> RedisError {
+pub(crate) fn unknown_subcommand(args: Arguments<'_>) -> RedisError {
     RedisError::format(format_args!(
         "ERR unknown subcommand or wrong number of arguments for '{}'",
         args.at(1).escape_ascii()

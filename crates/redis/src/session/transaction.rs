@@ -1,13 +1,15 @@
 //! `MULTI`, `EXEC` and `WATCH`: a transaction is one log entry.
 
+use super::config::push_settings;
 use super::memory::NO_MEMORY;
-use super::{Batch, BatchKind, Phase, RedisSession, SessionCall};
-use crate::STORE_COMMAND_BYTES_MAX;
+use super::{Batch, BatchKind, Phase, RedisSession, SessionCall, SessionContext, parse_database};
 use crate::arguments::Arguments;
 use crate::clients::{GUARANTEED_BYTES, RedisClients};
-use crate::commands::{KeySpec, RedisCommand, RedisHandler, local};
-use crate::entry::{EntryBuilder, WatchedKey};
+use crate::commands::{KeySpec, RedisCommand, RedisHandler, find_command, is, local};
+use crate::entry::{BYTE_WORK, EntryBuilder, WatchedKey};
 use crate::error::{RedisError, RedisResult};
+use crate::resp::{RespReplies, head};
+use crate::{STORE_COMMAND_BYTES_MAX, STORE_OUTPUT_BYTES_MAX};
 use alloc::vec::Vec;
 
 pub(crate) const COMMANDS: &[RedisCommand] = &[
@@ -43,6 +45,25 @@ impl Transaction {
     }
 }
 
+/// Commands that the session runs itself once the transaction has been executed. Each follows the number of logged
+/// commands before it.
+#[derive(Default)]
+pub(super) struct DeferredCommands(Vec<u8>);
+
+impl DeferredCommands {
+    pub(super) const fn allocated_bytes(&self) -> usize {
+        self.0.capacity()
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (usize, Arguments<'_>)> {
+        let mut rest = &self.0[..];
+        core::iter::from_fn(move || {
+            let position = u32::from_le_bytes(*rest.split_off(..4)?.first_chunk()?);
+            Some((position as usize, Arguments::take(&mut rest)?))
+        })
+    }
+}
+
 /// Whether `command` runs immediately instead of being queued after `MULTI`.
 pub(crate) fn is_direct(command: &RedisCommand) -> bool {
     ["multi", "exec", "discard", "watch", "quit", "reset"].contains(&command.name)
@@ -53,22 +74,91 @@ impl RedisSession {
         &mut self,
         command: &RedisCommand,
         args: Arguments<'_>,
+        node: &SessionContext<'_>,
         clients: &RedisClients,
     ) -> RedisResult {
-        let transaction = invariant!(some self.transaction.as_mut(), "MULTI came first");
-        if matches!(command.run, RedisHandler::Session(_)) {
+        if ["auth", "hello", "cluster", "dtxn", "save"].contains(&command.name) {
             return Err(RedisError::NotInTransaction);
         }
-        if transaction.builder.as_bytes().len() + args.size()
-            > clients.free_bytes().max(GUARANTEED_BYTES)
-        {
+        let wrapped = self.with_rights(command, args);
+        let args = wrapped
+            .as_ref()
+            .map_or(args, |it| Arguments::new(2 + args.len(), it));
+        let builder = &mut invariant!(some self.transaction.as_mut(), "MULTI came first").builder;
+        let bytes = builder.as_bytes().len() + self.deferred.0.len() + args.size();
+        if bytes > clients.free_bytes().max(GUARANTEED_BYTES) {
             return Err(NO_MEMORY);
         }
-        if !transaction.builder.push(args, STORE_COMMAND_BYTES_MAX) {
+        if bytes > STORE_COMMAND_BYTES_MAX && !(builder.is_empty() && self.deferred.0.is_empty()) {
             return Err(RedisError::Other("ERR the transaction is too long"));
+        }
+        let is_setting = command.name == "config" && is(args.at(1), "set") && args.len() > 2;
+        match command.run {
+            _ if is_setting && push_settings(builder, args, node).is_ok() => {}
+            RedisHandler::Session(_) => {
+                self.deferred.0.extend((builder.len() as u32).to_le_bytes());
+                args.write_to(&mut self.deferred.0);
+                // This one also concerns the commands that follow it.
+                if command.name == "select" {
+                    builder.push(args, usize::MAX);
+                }
+            }
+            _ => _ = builder.push(args, usize::MAX),
         }
         self.reply().status("QUEUED");
         Ok(())
+    }
+
+    /// Runs the deferred commands if the latest reply is that of an executed transaction, and inserts their replies.
+    pub(super) fn run_deferred(&mut self, node: &SessionContext<'_>, clients: &mut RedisClients) {
+        let deferred = core::mem::take(&mut self.deferred);
+        if deferred.0.is_empty() || self.phase == Phase::Closing {
+            return;
+        }
+        let Some((b'*', count, _)) = head(self.output.latest()) else {
+            return;
+        };
+        let (logged, work_end) = (self.output.take_latest(), clients.work_slice_end());
+        let (mut replies, mut copied) = (RespReplies::elements(&logged), 0);
+        let added = deferred
+            .iter()
+            .filter(|it| !is(it.1.at(0), "select"))
+            .count();
+        self.reply().begin_array(count + added);
+        let bytes_max = self.output.len() + logged.len() + STORE_OUTPUT_BYTES_MAX;
+        for (position, args) in deferred.iter() {
+            self.output
+                .buffer()
+                .extend(replies.by_ref().take(position - copied).flatten());
+            copied = position;
+            let Some(
+                command @ RedisCommand {
+                    run: RedisHandler::Session(handler),
+                    ..
+                },
+            ) = find_command(args.at(0))
+            else {
+                continue;
+            };
+            self.command = command.name;
+            if command.name == "select" {
+                self.database = parse_database(args.at(1)).unwrap_or(self.database);
+            } else if self.output.len() > bytes_max || clients.work > work_end {
+                self.reject(&RedisError::LongTransaction, clients);
+            } else if let Err(reason) = handler(
+                self,
+                SessionCall {
+                    args,
+                    node,
+                    clients,
+                },
+            ) {
+                self.reject(&reason, clients);
+            }
+            clients.work += BYTE_WORK * self.output.latest().len();
+            self.account(clients);
+        }
+        self.output.buffer().extend_from_slice(replies.0);
     }
 
     pub(super) fn abort_transaction(&mut self) {
@@ -105,6 +195,7 @@ fn multi(session: &mut RedisSession, _: SessionCall<'_>) -> RedisResult {
     if session.transaction.is_some() {
         return Err(RedisError::Other("ERR MULTI calls can not be nested"));
     }
+    session.deferred = DeferredCommands::default();
     session.transaction = Some(Transaction {
         builder: EntryBuilder::transaction(session.protocol, session.database, &session.watched),
         is_aborted: false,
@@ -140,6 +231,7 @@ fn exec(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     }
     if transaction.builder.is_empty() && !has_watched {
         session.reply().begin_array(0);
+        session.run_deferred(call.node, call.clients);
         return Ok(());
     }
     session.batch = Some(Batch {

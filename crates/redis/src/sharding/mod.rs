@@ -15,5 +15,5 @@ pub use directory::{
 pub use operation::{
     Blob, ExportCursor, ShardOperation, ShardResponse, ShardWork, TransactionId, TransferChunk,
 };
-pub(crate) use plan::is_for_first_shard;
 pub use plan::{TransactionPlan, keys_of, shard_of, uses_all_keys};
+pub(crate) use plan::{is_for_first_shard, runs_script};

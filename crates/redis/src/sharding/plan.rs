@@ -43,6 +43,10 @@ pub fn uses_all_keys(args: Arguments<'_>) -> bool {
     })
 }
 
+pub(crate) fn runs_script(args: Arguments<'_>) -> bool {
+    commands::find_command(args.at(0)).is_some_and(|it| it.runs_script)
+}
+
 /// Whether the entry uses only keys that never leave the first shard.
 pub(crate) fn is_for_first_shard(entry: &StoreEntry<'_>) -> bool {
     entry.keys().all(|key| block_of(key).is_none()) && !entry.is_global()
@@ -147,6 +151,9 @@ impl<'a> TransactionPlan<'a> {
         args: Arguments<'a>,
         gathers: bool,
     ) -> Result<(ReplyMerge, Vec<ShardId>), RedisError> {
+        if gathers && runs_script(args) {
+            return Err(RedisError::CrossSlot);
+        }
         let directory = self.directory;
         let (join, shards) = if gathers && keys_of(args).next().is_some() {
             self.gathered.extend(keys_of(args));
@@ -172,6 +179,7 @@ impl<'a> TransactionPlan<'a> {
                 "keys" => ReplyMerge::Concatenate,
                 "scan" => ReplyMerge::Scan,
                 "randomkey" => ReplyMerge::Random,
+                "script" => ReplyMerge::Least,
                 "flushdb" | "flushall" => ReplyMerge::Same,
                 _ => {
                     return Err(RedisError::Other(
@@ -268,6 +276,8 @@ impl<'a> TransactionPlan<'a> {
 pub(crate) enum ReplyMerge {
     /// All replies are identical.
     Same,
+    /// The replies differ only in digits, of which the lowest counts: a script exists if all shards have it.
+    Least,
     Sum,
     Concatenate,
     Scan,
@@ -286,6 +296,9 @@ impl ReplyMerge {
         let mut reply = RespWriter::new(RespVersion::Resp2, Some(out));
         match self {
             Self::Same => out.extend_from_slice(first),
+            Self::Least => out.extend(
+                (0..first.len()).filter_map(|at| replies.iter().filter_map(|it| it.get(at)).min()),
+            ),
             Self::Sum => reply.unsigned_integer(sum()),
             Self::Concatenate => {
                 reply.begin_array(sum());

@@ -7,10 +7,12 @@
 
 pub(crate) mod config;
 pub(crate) mod eviction;
+mod execution;
 mod keyspace;
 pub(crate) mod legacy;
 pub(crate) mod rdb;
 mod restore;
+pub(crate) mod scripts;
 mod shard;
 mod snapshot;
 pub(crate) mod sorted;
@@ -39,7 +41,7 @@ use crate::resp::{RespVersion, RespWriter};
 use crate::stats::KeyLookups;
 use crate::{
     STORE_COLLECTION_BYTES, STORE_DATABASES, STORE_EXPIRED_AN_ENTRY, STORE_FREED_AN_ENTRY,
-    STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX,
+    STORE_OUTPUT_BYTES_MAX,
 };
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -48,10 +50,6 @@ use restore::{PendingRestore, RunningRestore};
 use system::{SYSTEM, SystemResult};
 use table::QuotaSize;
 use value::{Item, Value, ValueVariant};
-
-/// The limit on a transaction's reply size and work combined. A transaction cannot be split across entries, so its
-/// commands fail once the limit is exceeded.
-const TRANSACTION_WEIGHT_MAX: usize = 4 * STORE_REPLY_BYTES_MAX;
 
 #[derive(Default)]
 pub struct StoreState {
@@ -68,6 +66,8 @@ pub struct StoreState {
     /// The latest timestamp of any applied entry. It never goes back, even if the next leader's clock is behind.
     clock: u64,
     parts: PartialEntries,
+    scripts: scripts::Scripts,
+    paused: Option<Box<execution::PausedEntry>>,
     pending_restore: Option<PendingRestore>,
     running_restore: Option<Box<RunningRestore>>,
     /// The name of the last upload that was loaded in steps, and the result. It is not replicated.
@@ -179,55 +179,7 @@ impl StoreState {
                 ..EntryOutcome::default()
             });
         }
-        let mut executed = EntryOutcome::default();
-        let budget = WorkBudget::for_entry(entry.version, self.data_bytes());
-        let mut reply =
-            RespWriter::new(entry.protocol, out).with_buffer_limit(clients.write_reply_bytes_max());
-        self.pin(entry.watched.step_by(2));
-        if entry.commands.into_iter().next().is_none() {
-            self.evict_excess(entry.stamp.quota, entry.stamp.seed, &budget, clients);
-        }
-        if entry.is_transaction {
-            if !self.is_unchanged(entry.watched) {
-                reply.null_array();
-                executed.commands = entry.commands.count();
-                return Ok(executed);
-            }
-            reply.begin_array(entry.commands.count());
-        }
-        for args in entry.commands {
-            let is_full = reply.weight() > STORE_OUTPUT_BYTES_MAX;
-            if (is_full || budget.ends_pipeline(entry.version)) && !entry.is_transaction {
-                break;
-            }
-            if !entry.is_transaction {
-                self.pin(core::iter::empty());
-            }
-            let command = command_of(args);
-            let keys = &self.databases[usize::from(entry.database)];
-            let elements = command.as_ref().map_or(0, |it| it.work(keys, args));
-            reply.charge(elements);
-            reply.begin();
-            let result = if is_full && reply.weight() > TRANSACTION_WEIGHT_MAX {
-                Err(RedisError::LongTransaction)
-            } else {
-                self.execute(
-                    &entry,
-                    &budget,
-                    executed.commands,
-                    args,
-                    clients,
-                    &mut reply,
-                )
-            };
-            budget.record_command(elements, reply.reply_weight());
-            executed.refused += usize::from(reply.end_reply(result).is_err());
-            executed.commands += 1;
-        }
-        executed.work = budget.spent();
-        executed.lookups = budget.lookups.get();
-        clients.work += executed.work;
-        Ok(executed)
+        Ok(self.execute_entry(&entry, clients, out))
     }
 
     /// Serves read-only commands, each with a reply of at most `bytes_max`. The stamp's quota is ignored.
@@ -278,7 +230,7 @@ impl StoreState {
     pub fn data_bytes(&self) -> u64 {
         let data: usize = self.databases.iter().map(Keyspace::size_bytes).sum();
         let pending_restore = self.pending_restore.as_ref().map_or(0, |it| it.bytes);
-        (data + self.parts.bytes() + pending_restore) as u64
+        (data + self.parts.bytes() + self.scripts.size_bytes() + pending_restore) as u64
     }
 
     /// The latest timestamp of any applied entry.
@@ -347,32 +299,6 @@ impl StoreState {
             left = left.saturating_sub(keys.expire(now, left, &mut on_expired));
             keys.free_cleared(STORE_FREED_AN_ENTRY);
         }
-    }
-
-    fn execute(
-        &mut self,
-        entry: &StoreEntry<'_>,
-        budget: &WorkBudget,
-        index: usize,
-        args: Arguments<'_>,
-        clients: &mut RedisClients,
-        reply: &mut RespWriter<'_>,
-    ) -> Result<(), RedisError> {
-        let command = command_of(args)?;
-        budget.charge(entry::request_work(args))?;
-        let mut context = WriteContext {
-            now: self.clock,
-            seed: entry.stamp.seed.wrapping_add(index as u64),
-            quota: entry.stamp.quota,
-            version: entry.version,
-            database: entry.database,
-            state: self,
-            clients,
-            budget,
-        };
-        context.with_eviction(command, args, reply, |to, reply| {
-            to.run(command, args, reply)
-        })
     }
 
     /// Frees as much of the cleared tables as new data needs.
@@ -503,9 +429,22 @@ pub struct WriteContext<'a> {
     quota: u64,
     /// The entry's format version.
     version: u8,
+    protocol: RespVersion,
+    is_transaction: bool,
 }
 
 impl WriteContext<'_> {
+    fn execute(
+        &mut self,
+        command: &RedisCommand,
+        args: Arguments<'_>,
+        reply: &mut RespWriter<'_>,
+    ) -> Result<(), RedisError> {
+        self.with_eviction(command, args, reply, |to, reply| {
+            to.run(command, args, reply)
+        })
+    }
+
     fn run(
         &mut self,
         command: &RedisCommand,

@@ -195,8 +195,9 @@ impl SnapshotLoader {
                 }
             }
             (KEY, None) => self.read_key(rest)?,
-            // Restoring a backup skips incomplete uploads and shard state.
-            (PART | BACKUP_CHUNK | SHARD, None) if self.bytes_max.is_some() => {}
+            // Restoring a backup skips incomplete uploads, shard state and scripts.
+            (PART | BACKUP_CHUNK | SHARD | snapshot::SCRIPT | snapshot::LIBRARY, None)
+                if self.bytes_max.is_some() => {}
             (BACKUP_CHUNK, None) => {
                 let name = i64::from_le_bytes(rest.array()?);
                 let since = rest.u64()?;
@@ -208,6 +209,13 @@ impl SnapshotLoader {
                 pending.push(rest.0);
             }
             (SHARD, None) => self.shard.extend_from_slice(rest.0),
+            (snapshot::SCRIPT | snapshot::LIBRARY, None) => {
+                let restored = self
+                    .state
+                    .scripts
+                    .restore(rest.0, kind == snapshot::LIBRARY);
+                restored.or(Err(RestoreError::Damaged))?
+            }
             (snapshot::CONFIG, None) => {
                 self.state.config = postcard::from_bytes(rest.0).or(Err(RestoreError::Damaged))?
             }

@@ -24,6 +24,7 @@ use crate::resp::RespReplies;
 use crate::sharding::{
     BLOCK_COUNT, Blob, ExportCursor, ShardDirectory, ShardId, ShardOperation, ShardResponse,
     ShardWork, SlotBlockSet, SlotTransfer, TransactionId, TransferChunk, block_of, keys_of,
+    runs_script, slot_of, uses_all_keys,
 };
 use crate::{STORE_DATABASES, STORE_GATHERED_BYTES_MAX, STORE_REPLY_BYTES_MAX, commands};
 use alloc::boxed::Box;
@@ -89,6 +90,21 @@ impl ParticipantState {
                     && (entry.version >= SYSTEM_VERSION || block_of(key).is_some())
         };
         !self.prepared.is_empty() && (entry.keys().any(is_locked) || entry.is_global())
+    }
+
+    pub(super) fn blocks_command(&self, args: Arguments<'_>) -> bool {
+        !self.prepared.is_empty()
+            && (uses_all_keys(args) || keys_of(args).any(|key| self.locks.contains(key)))
+    }
+
+    /// Whether a script of `entry` could meet a lock. It may use any key, or in a split store any key of its slot.
+    fn blocks_scripts(&self, entry: &StoreEntry<'_>, is_split: bool) -> bool {
+        let mut scripts = entry.commands.filter(|args| runs_script(*args)).peekable();
+        if self.prepared.is_empty() || scripts.peek().is_none() {
+            return false;
+        }
+        let slots: BTreeSet<_> = scripts.flat_map(keys_of).map(slot_of).collect();
+        !is_split || self.locks.iter().any(|key| slots.contains(&slot_of(key)))
     }
 
     pub(super) fn has_locks_in(&self, blocks: &SlotBlockSet) -> bool {
@@ -176,9 +192,8 @@ impl StoreState {
         if !entry.keys().all(is_owned) || has_changed && entry.is_global() {
             return Some(ShardResponse::Moved);
         }
-        shard
-            .transactions
-            .blocks(entry)
+        let locks = &shard.transactions;
+        (locks.blocks(entry) || locks.blocks_scripts(entry, self.has_other_shards()))
             .then_some(ShardResponse::Busy)
     }
 
@@ -375,7 +390,8 @@ impl StoreState {
             ..entry
         };
         let _ = self.apply_whole(entry, clients, out.as_deref_mut())?;
-        if let Some(out) = out.filter(|_| is_transaction) {
+        let paused = self.paused.as_mut().and_then(|it| it.replies.as_mut());
+        if let Some(out) = paused.or(out).filter(|_| is_transaction) {
             out.drain(..out.len() - RespReplies::elements(out).0.len());
         }
         let events = self.config.events;

@@ -10,6 +10,7 @@
 //!   part                          an incomplete long entry: node, client, bytes (4 + 8 + ...)
 //!   backup chunk                  part of an incomplete upload: name, time, bytes (8 + 8 + ...)
 //!   shard                         part of the shard's state other than its keys, in `postcard`
+//!   script, library               its source
 //!   settings                      those of `CONFIG SET`, in `postcard`
 //!   swap                          the database's changes at its last `SWAPDB` (8)
 //!   access                        the access stamp of the next key (8)
@@ -47,6 +48,8 @@ pub(super) const END: u8 = 4;
 pub(super) const PART: u8 = 5;
 pub(super) const BACKUP_CHUNK: u8 = 6;
 pub(super) const SHARD: u8 = 7;
+pub(super) const SCRIPT: u8 = 8;
+pub(super) const LIBRARY: u8 = 9;
 pub(super) const CONFIG: u8 = 10;
 pub(super) const SWAP: u8 = 11;
 pub(super) const ACCESS: u8 = 12;
@@ -184,6 +187,12 @@ impl StoreState {
         if self.config != StoreConfig::default() {
             let config = postcard::to_allocvec(&self.config).unwrap_or_default();
             write_record(&mut ready, CONFIG, &[&config]);
+        }
+        for script in self.scripts.cached() {
+            write_record(&mut ready, SCRIPT, &[&script.source]);
+        }
+        for library in self.scripts.libraries().values() {
+            write_record(&mut ready, LIBRARY, &[&library.source]);
         }
         for ((node, client), bytes) in &self.parts.incomplete {
             let (node, client) = (node.to_le_bytes(), client.to_le_bytes());

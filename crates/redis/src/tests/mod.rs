@@ -54,8 +54,8 @@ mod requests;
 mod server;
 mod sessions;
 mod snapshots;
-mod types;
 mod streams;
+mod types;
 
 impl Rig {
     pub(crate) fn new() -> Self {

@@ -18,7 +18,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_raft::{Committed, EntryPayload, Index, Raft};
 use rayos_redis::clients::RedisClients;
 use rayos_redis::entry::{self, EntryError};
-use rayos_redis::sharding::ShardResponse;
+use rayos_redis::sharding::{Blob, ShardResponse};
 use rayos_redis::state::{EntryOutcome, RestoreError, StoreState};
 
 /// The first byte of an entry that tells replicas to skip another entry. The index to skip follows.
@@ -35,6 +35,8 @@ pub struct Replica {
     pub(super) dedup: DedupTable,
     /// Responses to the operations that this node has applied as leader.
     pub responses: Vec<(ProposalId, ShardResponse)>,
+    /// The shard operation whose script is paused, and whether this node has to respond to it.
+    paused_operation: Option<(ProposalId, bool)>,
     pub(super) writing: Option<SnapshotWrite>,
     pub(super) served_reads: u64,
     pub(super) loading: Option<Box<SnapshotLoad>>,
@@ -71,6 +73,10 @@ pub enum ApplyError {
 /// The result of applying one committed entry.
 pub enum ApplyOutcome {
     Executed(EntryOutcome),
+    /// A script needs more slices.
+    Paused,
+    /// The entry that was paused is done, with these replies.
+    Resumed(EntryOutcome, Vec<u8>),
     Nothing,
 }
 
@@ -80,6 +86,7 @@ impl Replica {
             raft,
             state: StoreState::default(),
             dedup: DedupTable::default(),
+            paused_operation: None,
             writing: None,
             served_reads: 0,
             loading: None,
@@ -122,6 +129,9 @@ impl Replica {
         replies: impl FnOnce(&ProposalId) -> Option<&'a mut Vec<u8>>,
     ) -> Option<ApplyOutcome> {
         self.scan_for_skips();
+        if self.state.is_paused() {
+            return Some(self.resume(clients));
+        }
         if self.state.is_restoring() {
             self.advance_restore(clients);
             return None;
@@ -153,6 +163,22 @@ impl Replica {
             }
         };
         outcome.map_err(|error| self.error = Some(error)).ok()
+    }
+
+    fn resume(&mut self, clients: &mut RedisClients) -> ApplyOutcome {
+        let entry = (self.raft.applied_index(), false);
+        let Some((executed, replies)) = self
+            .guarded(entry, &[], |it| it.state.resume(clients))
+            .flatten()
+        else {
+            return ApplyOutcome::Paused;
+        };
+        let Some((proposal, responds)) = self.paused_operation.take() else {
+            return ApplyOutcome::Resumed(executed, replies);
+        };
+        self.responses
+            .extend(responds.then_some((proposal, ShardResponse::Executed(Blob(replies)))));
+        ApplyOutcome::Nothing
     }
 
     fn advance_restore(&mut self, clients: &mut RedisClients) {
@@ -239,6 +265,10 @@ impl Replica {
                 true => self.state.apply_operation(entry, clients, is_leader)?,
                 false => ShardResponse::Duplicate,
             };
+            if self.state.is_paused() {
+                self.paused_operation = Some((proposal, is_leader));
+                return Ok(ApplyOutcome::Paused);
+            }
             self.responses
                 .extend(is_leader.then_some((proposal, response)));
             return Ok(ApplyOutcome::Nothing);
@@ -247,13 +277,20 @@ impl Replica {
             return Ok(ApplyOutcome::Nothing);
         }
         let executed = self.state.apply(entry, clients, replies(&proposal))?;
-        Ok(ApplyOutcome::Executed(executed))
+        Ok(if self.state.is_paused() {
+            ApplyOutcome::Paused
+        } else {
+            ApplyOutcome::Executed(executed)
+        })
     }
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let is_alone = self.is_leader() && self.raft.peers().next().is_none();
         let has_backlog = self.is_serving() && self.raft.has_unapplied() && !self.holds_too_much();
-        if has_backlog || self.state.is_restoring() && self.writing.is_none() {
+        if has_backlog
+            || self.state.is_paused()
+            || self.state.is_restoring() && self.writing.is_none()
+        {
             return Some(now);
         }
         // A leader without peers sends no heartbeats.

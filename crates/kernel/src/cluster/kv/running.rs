@@ -37,7 +37,7 @@ use rayos_peer::ClusterChannel;
 use rayos_raft::{
     LogPosition, Member, NodeId, Raft, RaftPeerStatus, RaftStartup, ReadState, ReadTicket,
 };
-use rayos_redis::clients::RedisClients;
+use rayos_redis::clients::{ClientId, RedisClients};
 use rayos_redis::entry::{self, EntryStamp};
 use rayos_redis::session::BatchFailure;
 use rayos_redis::sharding::{FIRST_SHARD, ShardId};
@@ -65,6 +65,8 @@ pub(super) struct RunningStore {
     pub sharding: Sharding,
     pub clock: StoreClock,
     reads: ReadQueue,
+    /// The client of this node whose script is paused.
+    paused_client: Option<ClientId>,
     /// The leader's latest progress report.
     progress: Option<ProgressReport>,
     /// The latest pending read index request of each follower.
@@ -134,6 +136,7 @@ impl RunningStore {
             write_spans: WriteSpans::default(),
             clock: StoreClock::default(),
             reads: ReadQueue::default(),
+            paused_client: None,
             progress: None,
             follower_reads: BTreeMap::new(),
             decode_errors: 0,
@@ -535,12 +538,26 @@ impl RunningStore {
                 client = writes.complete(proposal);
                 Some(cx.server.session(client?)?.reply_buffer())
             });
-            let Some(step) = step else { return };
+            let executed = match step {
+                None => return,
+                Some(ApplyOutcome::Paused) => {
+                    return self.paused_client = self.paused_client.or(client);
+                }
+                Some(ApplyOutcome::Nothing) => None,
+                Some(ApplyOutcome::Executed(executed)) => Some(executed),
+                Some(ApplyOutcome::Resumed(executed, replies)) => {
+                    client = self.paused_client.take();
+                    if let Some(session) = client.and_then(|it| cx.server.session(it)) {
+                        session.reply_buffer().extend(replies);
+                    }
+                    Some(executed)
+                }
+            };
             self.watches.on_executed(&mut replica.state);
-            if let (ApplyOutcome::Executed(executed), Some(request)) = (&step, request) {
+            if let Some((executed, request)) = executed.zip(request) {
                 self.system.on_applied(request, executed.system);
             }
-            if let (ApplyOutcome::Executed(executed), Some(client)) = (step, client) {
+            if let Some((executed, client)) = executed.zip(client) {
                 let node = info.session_context(&replica.state);
                 cx.server.complete(info.now, client, cx.spans, |session| {
                     session.on_executed(executed, &node, cx.clients);
@@ -551,7 +568,7 @@ impl RunningStore {
     }
 
     fn serve_reads(&mut self, info: &NodeInfo, cx: &mut ReplyContext<'_>) {
-        if !self.is_serving(info.now) {
+        if !self.is_serving(info.now) || self.replica.state.is_paused() {
             return;
         }
         let raft = &self.replica.raft;

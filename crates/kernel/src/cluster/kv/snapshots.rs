@@ -172,9 +172,9 @@ impl Replica {
 
     fn begin_snapshot(&mut self, now: Instant) {
         let latest = self.raft.status().snapshot.map_or(0, |it| it.at.index);
-        // A snapshot must not cover an entry that failed. It may cover a skipped entry only once the instruction to
-        // skip has been applied too.
-        let is_incomplete = !self.is_serving() || !self.skips.is_empty();
+        // A snapshot must not cover an entry that failed or is paused. It may cover a skipped entry only once the
+        // instruction to skip has been applied too.
+        let is_incomplete = !self.is_serving() || self.state.is_paused() || !self.skips.is_empty();
         if is_incomplete || self.raft.applied_index() <= latest || self.raft.is_saving_snapshot() {
             return;
         }
@@ -228,7 +228,7 @@ impl Replica {
         let Some(snapshot) = self.raft.unapplied_snapshot().cloned() else {
             return;
         };
-        if self.error.is_some() {
+        if self.error.is_some() || self.state.is_paused() {
             return;
         }
         let is_stale =

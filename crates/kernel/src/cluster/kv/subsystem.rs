@@ -115,6 +115,7 @@ impl Database {
             self.info.free_bytes = cx.machine.heap_free_bytes();
             self.clients =
                 RedisClients::new(self.info.memory_bytes as usize / CLIENT_MEMORY_DIVISOR);
+            self.clients.pauses_scripts = true;
             self.clients.is_default_user_disabled = self.info.denial.is_some();
         }
     }

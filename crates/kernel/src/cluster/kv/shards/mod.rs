@@ -602,7 +602,8 @@ impl ShardCallQueue {
         self.reads.retain_mut(|(ticket, entry)| {
             *ticket = ticket.or_else(|| *shared.get_or_insert_with(|| raft.begin_read(now).ok()));
             let state = ticket.map_or(ReadState::Aborted, |it| raft.read_state(it));
-            self.has_backlog |= state == ReadState::Ready && clients.work >= slice_end;
+            self.has_backlog |= state == ReadState::Ready
+                && (clients.work >= slice_end || replica.state.is_paused());
             if state == ReadState::Waiting || self.has_backlog {
                 return true;
             }
