@@ -212,7 +212,8 @@ impl Lua {
         mem::replace(&mut self.frame, caller)
     }
 
-    fn tail_call(&mut self, function: usize) -> Result<()> {
+    fn tail_call(&mut self, function: usize, top: usize) -> Result<()> {
+        self.top = top;
         if !self.stack[function].is_function() {
             self.insert_call_handler(function)?;
         }
@@ -329,10 +330,7 @@ impl Lua {
                 self.top = end_of(slot + 1);
                 self.enter(slot, Results::Count(c))?;
             }
-            Op::TailCall => {
-                self.top = end_of(slot + 1);
-                self.tail_call(slot)?;
-            }
+            Op::TailCall => self.tail_call(slot, end_of(slot + 1))?,
             Op::Return => {
                 let (values, frame) = (slot..end_of(slot), self.pop_frame());
                 self.deliver(values, frame.function, frame.results)?;
