@@ -43,7 +43,7 @@ mod vm;
 pub use bytecode::Chunk;
 pub use compiler::{COMPILE_FUEL_PER_BYTE, compile};
 pub use error::{LuaError, Result};
-pub use library::GLOBALS;
+use library::GLOBALS;
 pub use native::{Args, BoxFuture, Field, Library, Native};
 pub use number::{FLOAT_TEXT_FUEL, parse_number, write_general};
 pub use run::{Lua, Run, RunLimits, Step};

@@ -206,10 +206,6 @@ impl Lua {
         self.top
     }
 
-    pub fn truncate(&mut self, top: usize) {
-        self.top = self.top.min(top);
-    }
-
     /// Pushes the only result of a native function.
     pub fn ret(&mut self, value: impl Into<Value>) -> Result<usize> {
         self.push(value).map(|()| 1)

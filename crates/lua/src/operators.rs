@@ -2,6 +2,7 @@
 //!
 //! An operator stores its result in a stack slot, or starts the call of a metamethod whose result goes there.
 
+use crate::GLOBALS;
 use crate::bytecode::{Instruction, Op, Operand};
 use crate::library::{GLOBALS_METATABLE, STRING_METATABLE};
 use crate::{Lua, Result, Table, Value, vm::Results};
@@ -48,7 +49,7 @@ impl Lua {
     pub(crate) fn metatable(&mut self, value: Value) -> Result<Option<Table>> {
         match value {
             Value::Str(_) => self.library(&STRING_METATABLE).map(Some),
-            Value::Table(table) if table == self.library(self.globals)? => {
+            Value::Table(table) if table == self.library(&GLOBALS)? => {
                 self.library(&GLOBALS_METATABLE).map(Some)
             }
             Value::Table(table) => Ok(self.heap.tables[table.0].metatable),

@@ -112,7 +112,6 @@ pub struct Lua {
     pub(crate) pending: Option<PendingCall>,
     /// Stack slots in ascending order, each with the upvalue that refers to it.
     pub(crate) open_upvalues: Vec<(usize, usize)>,
-    pub(crate) globals: &'static Library,
     pub(crate) libraries: Vec<(&'static Library, Table)>,
     pub(crate) registry: Option<Table>,
     pub(crate) error_line: u32,
@@ -134,7 +133,6 @@ impl Lua {
             native_depth: 0,
             pending: None,
             open_upvalues: Vec::new(),
-            globals: &GLOBALS,
             libraries: Vec::new(),
             registry: None,
             error_line: 0,
@@ -216,14 +214,8 @@ impl Lua {
         self.main_of(0)
     }
 
-    /// Switches all functions to other globals. Each library keeps what `set_global` added to it.
-    pub fn reset_globals(&mut self, globals: &'static Library) -> Result<()> {
-        self.globals = globals;
-        self.library(globals).map(drop)
-    }
-
     pub fn set_global(&mut self, name: &str, value: impl Into<Value>) -> Result<()> {
-        let (globals, name) = (self.library(self.globals)?, self.string(name.as_bytes())?);
+        let (globals, name) = (self.library(&GLOBALS)?, self.string(name.as_bytes())?);
         self.store(globals, name, value.into())
     }
 }

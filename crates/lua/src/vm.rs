@@ -3,6 +3,7 @@
 //! Lua functions and metamethods have their frames on the heap. The dispatch loop is synchronous, and leaves pauses and
 //! asynchronous natives to its caller. Only natives that call back use more of the native stack.
 
+use crate::GLOBALS;
 use crate::bytecode::{ALL, Capture, FIRST_CONSTANT, Instruction, Op, Operand};
 use crate::heap::{Code, Upvalue};
 use crate::native::{Body, FutureBody};
@@ -359,12 +360,12 @@ impl Lua {
     }
 
     fn get_global(&mut self, slot: usize, name: Value) -> Result<()> {
-        let globals = self.library(self.globals)?;
+        let globals = self.library(&GLOBALS)?;
         self.get_index(slot, globals.into(), name, None)
     }
 
     fn set_global_variable(&mut self, name: Value, value: Value) -> Result<()> {
-        let globals = self.library(self.globals)?;
+        let globals = self.library(&GLOBALS)?;
         self.set(globals, name, value)
     }
 

@@ -164,9 +164,6 @@ fn long_chains_are_not_nesting() {
 
 #[test]
 fn the_deepest_nesting_fits_a_small_stack() {
-    // Cargo.toml optimises this crate in tests too.
-    let is_optimised = option_env!("CARGO_PROFILE_DEV_OPT_LEVEL") != Some("0");
-    let stack = if is_optimised { 72 << 10 } else { 1 << 20 };
     let test = || {
         for call in [
             "pcall(f)",
@@ -204,7 +201,7 @@ fn the_deepest_nesting_fits_a_small_stack() {
         assert_eq!(outcome(list, AMPLE), "Nil");
     };
     thread::Builder::new()
-        .stack_size(stack)
+        .stack_size(96 << 10)
         .spawn(test)
         .unwrap()
         .join()

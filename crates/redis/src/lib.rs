@@ -50,6 +50,8 @@ mod waiters;
 #[cfg(test)]
 mod tests;
 
+pub use rayos_lua::LIMITS as LUA_LIMITS;
+
 limits! {
     /// The number of databases available to `SELECT`. It matches the Redis default.
     STORE_DATABASES = 16;

@@ -20,6 +20,8 @@ set excluded_tags {
 # For tests that inspect internals but have no tag.
 set excluded_code {
     {object refcount} "checks reference counts"
+    {rdb_changes_since_last_save|migrate_cached_sockets} "checks internal counters"
+    {getrange hll 15} "checks the cache of a HyperLogLog"
 }
 # These settings only tune Redis's encodings and files. They are kept here if the server lacks them.
 set local_settings {-(ziplist|listpack|intset)-|^(list-compress-depth|hll-sparse-max-bytes|sanitize-dump-payload|save)$}

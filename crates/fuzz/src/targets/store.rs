@@ -6,6 +6,7 @@ use rayos_base::time::Instant;
 use rayos_redis::clients::RedisClients;
 use rayos_redis::commands::{COMMAND_GROUPS, find_command};
 use rayos_redis::entry::{EntryStamp, write_stamp};
+use rayos_redis::resp::encode_request;
 use rayos_redis::session::{RedisSession, SessionAction, SessionContext};
 use rayos_redis::state::{RdbConverter, SnapshotLoader, StoreState};
 
@@ -15,6 +16,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("entries", entries),
     ("snapshot", snapshot_records),
     ("rdb", rdb),
+    ("script", script),
 ];
 
 const QUOTA_BYTES: u64 = 4 << 20;
@@ -191,6 +193,17 @@ fn request(line: &str, free_bytes: &mut usize) -> Option<Vec<u8>> {
         pushed = push("1")?;
     }
     Some(format!("*{count}\r\n{body}").into())
+}
+
+/// The first message is a script, and the others are its arguments.
+fn script(input: &[u8]) -> Option<()> {
+    let (mut cluster, mut args) = (Cluster::new(), messages(input));
+    let start = [b"EVAL", args.next()?, b"0"];
+    cluster.send(
+        0,
+        &encode_request(&Vec::from_iter(start.into_iter().chain(args))),
+    );
+    cluster.finish()
 }
 
 fn resp(input: &[u8]) -> Option<()> {

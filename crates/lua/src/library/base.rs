@@ -8,7 +8,7 @@ use crate::{bytecode::ALL, compiler, number::is_space, table::identity};
 use alloc::{boxed::Box, format, string::String};
 
 /// The globals that a run starts with.
-pub static GLOBALS: Library = Library(&[
+pub(crate) static GLOBALS: Library = Library(&[
     Field::library("_G", &GLOBALS),
     Field::string("_VERSION", "Lua 5.1"),
     Field::function("assert", assert),

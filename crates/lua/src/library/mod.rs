@@ -12,5 +12,4 @@ mod string;
 mod structs;
 mod table;
 
-pub use base::GLOBALS;
-pub(crate) use base::{GLOBALS_METATABLE, STRING_METATABLE};
+pub(crate) use base::{GLOBALS, GLOBALS_METATABLE, STRING_METATABLE};

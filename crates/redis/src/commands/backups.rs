@@ -7,8 +7,9 @@ use crate::number::integer;
 use crate::resp::RespWriter;
 use crate::state::WriteContext;
 
-pub(crate) const COMMANDS: &[RedisCommand] =
-    &[write("rayos.restore", -3, NO_KEY, restore).note("is what a restore sends")];
+pub(crate) const COMMANDS: &[RedisCommand] = &[write("rayos.restore", -3, NO_KEY, restore)
+    .since(6)
+    .note("is what a restore sends")];
 
 /// Handles `RAYOS.RESTORE name offset [chunk]`. A call without a chunk completes the restore.
 fn restore(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {

@@ -310,6 +310,10 @@ impl RedisSession {
         }
     }
 
+    pub const fn is_in_blocking_command(&self) -> bool {
+        self.wait.is_some()
+    }
+
     pub(super) fn has_blocked(&self) -> bool {
         self.wait.as_ref().is_some_and(|it| it.has_blocked)
     }

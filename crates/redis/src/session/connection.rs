@@ -31,8 +31,9 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     local("config", -2, super::config::config).note("a few [settings](#settings), for the whole cluster"),
     local("info", -1, info::info),
     local("slowlog", -2, slowlog::slowlog).note("measures the time from request to reply; see [Monitoring](#monitoring)"),
+    local("shutdown", -1, |_, _| Err(RedisError::Other("ERR the store is part of the node; see poweroff in the RayOS shell"))).note("refused"),
     local("time", 1, time),
-local("save", 1, super::routing::accept).note("has no effect: what was answered is on disk"),
+    local("save", 1, super::routing::accept).note("has no effect: what was answered is on disk"),
     local("wait", 3, |session, call| {
         integer(call.args.at(1)).and(integer(call.args.at(2)))?;
         session.reply().integer(call.node.replicas.into());

@@ -77,7 +77,7 @@ impl RedisSession {
         node: &SessionContext<'_>,
         clients: &RedisClients,
     ) -> RedisResult {
-        if ["auth", "hello", "cluster", "dtxn", "save"].contains(&command.name) {
+        if ["auth", "hello", "cluster", "dtxn", "save", "shutdown"].contains(&command.name) {
             return Err(RedisError::NotInTransaction);
         }
         let wrapped = self.with_rights(command, args);

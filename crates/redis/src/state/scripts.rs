@@ -438,7 +438,9 @@ impl WriteContext<'_> {
         command: &RedisCommand,
         args: Arguments<'_>,
     ) -> RedisResult {
-        let may_block = command.blocking.is_some_and(|it| it.applies_to(args));
+        // Redis 7.0 lets `BLMPOP` and `BZMPOP` run, without blocking.
+        let may_block = command.blocking.is_some_and(|it| it.applies_to(args))
+            && !command.name.ends_with("mpop");
         if may_block && command.name.starts_with('x') {
             return Err(RedisError::format(format_args!(
                 "ERR {} command is not allowed with BLOCK option from scripts",

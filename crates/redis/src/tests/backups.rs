@@ -149,12 +149,12 @@ fn a_snapshot_taken_during_a_restore_leads_to_the_same_state() {
 }
 
 #[test]
-fn nodes_without_work_limits_stop_instead_of_diverging() {
+fn older_nodes_stop_at_a_restore_but_not_at_a_set() {
     let (mut rig, client) = Rig::connected();
     rig.ask(client, "SET a 1\r\nRAYOS.RESTORE 1 0");
     rig.ask(client, "SET a 1");
     let versions: Vec<u8> = rig.log.iter().map(|entry| entry[0]).collect();
-    assert_eq!(versions, [5, 5]);
+    assert_eq!(versions, [6, 5]);
 }
 
 #[test]

@@ -119,3 +119,11 @@ fn damaged_entries_and_backups_cause_no_panic() {
         let _ = restore(&bytes, 1000);
     }
 }
+
+#[test]
+fn a_name_whose_hash_overflows_is_an_unknown_command() {
+    assert!(
+        crate::commands::find_command(&[1, 15, 26, 0, 14, 11, 5, 22, 8, 11, 9, 16, 13, 97])
+            .is_none()
+    );
+}

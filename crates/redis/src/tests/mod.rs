@@ -20,6 +20,8 @@ pub(crate) struct Rig {
     pub now_ms: u64,
     pub quota: u64,
     pub password: Option<Token>,
+    /// How often scripts have paused.
+    pub pauses: usize,
     next: ClientId,
 }
 
@@ -51,6 +53,7 @@ mod interop;
 mod keyspace;
 mod rdb;
 mod requests;
+mod scripts;
 mod server;
 mod sessions;
 mod snapshots;
@@ -126,10 +129,19 @@ impl Rig {
                     quota: self.quota,
                 };
                 write_stamp(&mut entry, now).unwrap();
-                let executed =
-                    self.state
-                        .apply(&entry, &mut self.clients, Some(session.reply_buffer()));
-                session.on_executed(executed.unwrap(), node!(self), &mut self.clients);
+                self.clients.pauses_scripts = true;
+                let mut executed = self
+                    .state
+                    .apply(&entry, &mut self.clients, Some(session.reply_buffer()))
+                    .unwrap();
+                while self.state.is_paused() {
+                    self.pauses += 1;
+                    if let Some((outcome, replies)) = self.state.resume(&mut self.clients) {
+                        session.reply_buffer().extend(replies);
+                        executed = outcome;
+                    }
+                }
+                session.on_executed(executed, node!(self), &mut self.clients);
                 self.log.push(entry);
                 self.deliver();
             }

@@ -9,6 +9,7 @@ mod large_store;
 mod limits;
 mod pause;
 pub mod s3;
+mod scripts;
 mod shards;
 mod store;
 mod system;

@@ -364,7 +364,11 @@ impl Connection {
                     }
                     SessionAction::Write(entry) => {
                         let cause = Some(open.context());
-                        serving.writes.add(now, id, entry, cause).err()
+                        let result = serving.writes.add(now, id, entry, cause);
+                        if result.is_ok() && self.session.is_in_blocking_command() {
+                            serving.writes.mark_as_pop();
+                        }
+                        result.err()
                     }
                 };
                 match error {

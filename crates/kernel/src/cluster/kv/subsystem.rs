@@ -47,6 +47,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     limits: &[
         rayos_raft::LIMITS,
         rayos_redis::LIMITS,
+        rayos_redis::LUA_LIMITS,
         super::LIMITS,
         shards::LIMITS,
     ],

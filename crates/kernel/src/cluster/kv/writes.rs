@@ -18,6 +18,8 @@ use rayos_redis::session::BatchFailure;
 
 /// How long a request waits for a leader. It covers several elections, but is below clients' usual timeouts.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a blocking pop that has been sent waits for its result. If it gave up, the element could be lost.
+const POP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between resends. It matches the time after which the transport drops a message.
 pub(super) const RESEND_PERIOD: Duration = Duration::from_secs(1);
 
@@ -41,6 +43,7 @@ struct PendingWrite {
     times_sent: u32,
     /// Trace context, if the write is sampled.
     cause: Option<TraceContext>,
+    is_pop: bool,
 }
 
 /// A write that is due to be proposed or forwarded.
@@ -103,10 +106,29 @@ impl WriteQueue {
                 since: now,
                 sent: None,
                 times_sent: 0,
+                is_pop: false,
                 cause: cause.filter(|cause| cause.is_sampled),
             },
         );
         Ok(())
+    }
+
+    /// Marks the write that was just added as a blocking pop.
+    pub(super) fn mark_as_pop(&mut self) {
+        self.waiting
+            .entry(self.last_number)
+            .and_modify(|it| it.is_pop = true);
+    }
+
+    /// The earliest timeout, and the number of its write.
+    fn first_timeout(&self) -> Option<(Instant, u64)> {
+        let (number, oldest) = self.waiting.first_key_value()?;
+        let long = (oldest.since + POP_TIMEOUT, *number);
+        let short = self
+            .waiting
+            .iter()
+            .find(|(_, it)| !it.is_pop || it.times_sent == 0);
+        Some(short.map_or(long, |(number, it)| long.min((it.since + TIMEOUT, *number))))
     }
 
     /// The next write to send to the leader.
@@ -172,16 +194,16 @@ impl WriteQueue {
         }
     }
 
-    /// Removes the oldest write if it has timed out, and returns its client and the error. Also schedules due resends.
+    /// Removes a write that has timed out, and returns its client and the error. Also schedules due resends.
     pub(super) fn expire(&mut self, now: Instant) -> Option<(ClientId, BatchFailure)> {
-        let (number, oldest) = self.waiting.first_key_value()?;
-        if now < oldest.since + TIMEOUT {
+        let ((_, oldest), (end, number)) = (self.waiting.first_key_value()?, self.first_timeout()?);
+        if now < end {
             if oldest.sent.is_some_and(|(_, at)| now >= at + RESEND_PERIOD) {
                 self.sent_through = 0;
             }
             return None;
         }
-        let write = self.remove(*number)?;
+        let write = self.remove(number)?;
         let failure = match write.times_sent {
             0 => BatchFailure::NoLeader,
             _ => BatchFailure::Unknown,
@@ -192,7 +214,7 @@ impl WriteQueue {
     /// Returns the earlier of the next timeout and the next resend. Resends count only if there is a leader.
     pub(super) fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
         let (_, oldest) = self.waiting.first_key_value()?;
-        let end = oldest.since + TIMEOUT;
+        let (end, _) = self.first_timeout()?;
         let sent = oldest.sent.filter(|_| has_leader);
         Some(sent.map_or(end, |(_, at)| end.min(at + RESEND_PERIOD)))
     }
@@ -262,6 +284,26 @@ mod tests {
         assert_eq!(writes.expire(at(6000)), Some((4, BatchFailure::Unknown)));
         writes.add(at(6000), 3, b"c", None).unwrap();
         assert_eq!(writes.expire(at(9000)), Some((3, BatchFailure::NoLeader)));
+    }
+
+    #[test]
+    fn a_pop_that_was_sent_outlasts_a_long_election() {
+        let (mut writes, now) = (WriteQueue::new(ORIGIN, 100), Instant::ZERO);
+        for client in [1, 2] {
+            writes.add(now, client, b"pop", None).unwrap();
+            writes.mark_as_pop();
+        }
+        writes.next(now, leader(2, 1));
+        assert_eq!(
+            writes.expire(now + TIMEOUT),
+            Some((2, BatchFailure::NoLeader))
+        );
+        assert_eq!(writes.expire(now + TIMEOUT), None);
+        assert_eq!(writes.next_deadline(false), Some(now + POP_TIMEOUT));
+        assert_eq!(
+            writes.expire(now + POP_TIMEOUT),
+            Some((1, BatchFailure::Unknown))
+        );
     }
 
     #[test]

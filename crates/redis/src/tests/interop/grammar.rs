@@ -175,6 +175,12 @@ pub(super) const FORMS: &[(&str, &str)] = &[
     ),
     ("zdiffstore", "sorted 2 sorted sorted|set"),
     ("publish", "value value"),
+    ("ping echo", "value"),
+    ("eval eval_ro", "script 1|1|index string value"),
+    ("evalsha evalsha_ro", "digest 0"),
+    ("script", "LOAD:script|EXISTS:digest"),
+    ("function", "LOAD:library|LOAD:REPLACE:library|DELETE:l"),
+    ("fcall fcall_ro", "f 1 string value"),
     ("spublish", "value value"),
 ];
 
@@ -233,6 +239,7 @@ const OTHERS: &[(&str, &str)] = &[
     ("rayos.config", "is not a command of Redis"),
     ("rayos.touch", "is not a command of Redis"),
     ("rayos.hswap", "Redis does not have it"),
+    ("rayos.as", "is internal"),
     ("rayos.xpeek", "is internal"),
     ("rayos.restore", "is not a command of Redis"),
 ];
@@ -316,6 +323,20 @@ fn random_arg(kind: &str, prng: &mut Prng) -> String {
         "new-id" => of(&["1-*", "2-*"]),
         // A string whose checksum happens to be ASCII.
         "payload" => of(&["\x00\x06v00235\n\x00?\x07&E\x04,w\x17"]),
+        "script" => of(&[
+            "return 1",
+            "return {KEYS, ARGV, 1.9, true, false, {ok = 'a'}, {err = 'b c'}, {double = 0.5}, nil, 1}",
+            "redis.setresp(3) return {true, false, {map = {a = {set = {b = 1}}}}, redis.call('hgetall', 'none')}",
+            "return redis.call('incrby', KEYS[1], tonumber(ARGV[1]))",
+            "return cjson.encode {cmsgpack.unpack(cmsgpack.pack(ARGV)), redis.sha1hex(ARGV[1] or '')}",
+            "\nreturn ARGV[1] + 1",
+            "return redis.error_reply(ARGV[1] or 'A b')",
+            "return (",
+        ]),
+        "digest" => of(&["e0e1f9fabfc9d4800c877a703b823ac0578ff8db"]),
+        "library" => of(&[
+            "#!lua name=l\nredis.register_function('f', function(k, a) return redis.call('append', k[1], a[1]) end)",
+        ]),
         "moment" => of(&["4000000000", "5000000000000", "1", "x"]),
         "pattern" => of(&["*", "s*", "*1", "[a-c]*", "?", "h??h[^0]", "a", "\\a"]),
         "kind" => of(&["string", "hash", "list", "set", "zset", "none"]),
@@ -372,8 +393,8 @@ pub(crate) fn command(
         }
         let mut args = Vec::from([name.to_uppercase()]);
         arguments(form, prng, &mut args);
-        // Redis checks the arity of a subcommand already when it is queued.
-        if is_in_transaction && matches!(name, "xgroup" | "xinfo") {
+        // Redis checks the arity of a subcommand already when it is queued, or called by a script.
+        if matches!(name, "xgroup" | "xinfo" | "script" | "function") {
             return args;
         }
         // Without their count argument, some commands reply randomly.

@@ -112,6 +112,8 @@ fn compare(server: &Server, seed: u64) {
     let protocol = if seed.is_multiple_of(2) { "2" } else { "3" };
     pair.ask(&["HELLO".into(), protocol.into()]);
     pair.ask(&["FLUSHALL".into()]);
+    pair.ask(&["SCRIPT".into(), "FLUSH".into()]);
+    pair.ask(&["FUNCTION".into(), "FLUSH".into()]);
     // The commands since `MULTI`, whose replies come with `EXEC`.
     let mut queued = Vec::<String>::new();
     let forms = if seed.is_multiple_of(5) {
@@ -121,8 +123,14 @@ fn compare(server: &Server, seed: u64) {
     };
     let mut history = Vec::new();
     for _ in 0..COMMANDS {
-        let args = grammar::command(forms, &mut prng, !queued.is_empty());
+        let mut args = grammar::command(forms, &mut prng, !queued.is_empty());
         let name = args[0].to_lowercase();
+        if prng.one_in(8) && !["multi", "exec", "discard", "ping"].contains(&&*name) {
+            args.splice(
+                ..0,
+                ["EVAL", "return redis.pcall(unpack(ARGV))", "0"].map(String::from),
+            );
+        }
         let (ours, theirs) = pair.ask(&args);
         history.push(args.join(" "));
         let is_same = match name.as_str() {

@@ -276,6 +276,30 @@ fn a_client_waits_for_lists_of_several_shards() {
 }
 
 #[test]
+fn a_script_is_loaded_on_all_shards_and_stays_within_its_slot() {
+    let world = &cluster(3, 4);
+    let mut client = Client::new(world, 1);
+    // The search takes more than one slice.
+    let digest =
+        client.text("SCRIPT LOAD string.rep(1,1e5):find([[%a]])return(redis.call(unpack(ARGV)))");
+    for (lines, expected) in [
+        ("EVALSHA # 1 a INCR {a}1", "1"),
+        (
+            "MULTI;INCR a;EVALSHA # 1 a INCR a;EVALSHA # 1 b INCR b;PING;EXEC",
+            "1,2,1,PONG",
+        ),
+        ("SCRIPT EXISTS # 0", "1,0"),
+        ("EVALSHA # 2 a b INCR a", "CROSSSLOT"),
+        ("EVALSHA # 1 a INCR b", "ERR Script attempted"),
+        ("EVALSHA # 0 FLUSHALL", "ERR Script attempted"),
+        ("SCRIPT FLUSH;EVALSHA # 1 b INCR b", "NOSCRIPT"),
+    ] {
+        let reply = client.text(&lines.replace('#', &digest).replace(';', "\n"));
+        assert!(reply.starts_with(expected), "{lines}: {reply}");
+    }
+}
+
+#[test]
 fn a_client_waits_for_streams_of_several_shards() {
     let world = &cluster(5, 4);
     let (waiting, mut writer) = (Client::new(world, 4), Client::new(world, 0));

@@ -136,6 +136,7 @@ impl Node {
             ..
         } = self;
         first.raft.step(moment.now, moment.durable);
+        clients.pauses_scripts = true;
         while first.apply_next(clients, |_| None).is_some() {}
         shards.step(moment, first, clients);
         let (node, mut has_output) = (

@@ -1,0 +1,84 @@
+//! Scripts on whole nodes. Tabs stand for the spaces in a script, because spaces separate a line's arguments.
+
+use super::faults::{cluster_with, database, redis, send, wait};
+use crate::assert_contains;
+use rayos_base::prng::Prng;
+use rayos_base::seeds::seeds;
+use rayos_base::time::Duration;
+
+/// Statements whose effects depend on time, chance, addresses, the order of tables or the collector.
+const STATEMENTS: &[&str] = &[
+    "t[math.random(50)] = math.random()",
+    "t[tostring({})], t[call('time')[2]] = collectgarbage('count'), 0 / 0",
+    "t[{}], t[function() end] = math.sin(#t), call('publish', 'c', 1)",
+    "for k, v in pairs(t) do call('rpush', 'list', tostring(k), tostring(v)) end",
+    "call('sadd', 'set', math.random(9), math.random(99), #t)",
+    "t.popped, t.key = call('spop', 'set'), call('randomkey')",
+    "call('xadd', 'stream', 'maxlen', 9, '*', 't', cmsgpack.pack(t))",
+    "call('set', math.random(9), select(2, pcall(cjson.encode, t)), 'px', math.random(2000))",
+    "call('set', 'keys', table.concat(call('keys', '*')))",
+    "for i = 1, 5000 do t[i % 7] = i .. math.random(9) end",
+    "if math.random(9) == 1 then call('incr', 'list') end",
+];
+/// The reply to a script comes from the replica of the node that was asked.
+const DIGEST: &str = "local d = '' for _, key in ipairs(call('keys', '*')) do d = redis.sha1hex(d .. key .. call('dump', key)) end return d";
+
+fn word(source: &str) -> String {
+    format!("local t, call = {{}}, redis.call {source}").replace(' ', "\t")
+}
+
+#[test]
+fn replicas_that_ran_random_scripts_have_equal_digests_for_any_seed() {
+    for seed in seeds(0..3) {
+        let (world, mut prng) = (&mut cluster_with(3, |_, _| {}), Prng::new(seed));
+        let loaded = redis(world, 0, &format!("SCRIPT LOAD {}", word(DIGEST)));
+        let mut executed = 0;
+        for round in 0..60 {
+            let statements =
+                [(); 8].map(|()| STATEMENTS[prng.below(STATEMENTS.len() as u64) as usize]);
+            let line = format!("EVAL {} 0", word(&statements.join("; ")));
+            executed += usize::from(redis(world, round % 3, &line) == "$-1");
+            if round % 20 == 19 {
+                let leader = (0..3).find(|node| database(world, *node).is_leader());
+                world.power_cycle(leader.unwrap());
+                wait(world, 3);
+            }
+        }
+        let digests =
+            [0, 1, 2].map(|node| redis(world, node, &format!("EVALSHA {} 0", &loaded[5..])));
+        assert!(
+            executed > 40 && digests[0].starts_with("$40"),
+            "{executed} {digests:?}"
+        );
+        assert!(digests.iter().all(|it| *it == digests[0]), "{digests:?}");
+    }
+}
+
+#[test]
+fn nodes_keep_running_during_an_endless_script_and_nobody_sees_it_half_done() {
+    for shards in [1, 2] {
+        let world = &mut cluster_with(3, |_, _| {});
+        if shards > 1 {
+            world.exec_ok(0, "shard resize 2");
+            wait(world, 5);
+        }
+        let script = word("for i = 1, 1e9 do call('set', KEYS[1], i) end");
+        let (reply, mut reads) = (send(world, 1, &format!("EVAL {script} 1 k")), Vec::new());
+        // The condition is checked between the ticks of the nodes.
+        world.run_until(Duration::from_secs(10), |world| {
+            if reads.len() < 300 {
+                reads.push(send(world, reads.len() % 3, "GET k"));
+            }
+            reply.is_ready()
+        });
+        assert!(reads.len() > 100, "{}", reads.len());
+        wait(world, 1);
+        let text = |reply: Vec<u8>| String::from_utf8(reply).unwrap();
+        assert_contains(&text(reply.try_recv().unwrap().unwrap()), "too much work");
+        let last = redis(world, 0, "GET k");
+        for read in reads {
+            let value = text(read.try_recv().unwrap().unwrap());
+            assert!(["$-1", &last].contains(&value.trim_end()), "{value}");
+        }
+    }
+}
