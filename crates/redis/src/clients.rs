@@ -88,6 +88,8 @@ pub struct RedisClients {
     pub work: usize,
     /// Whether a long script may pause its entry, because the caller knows `StoreState::resume`.
     pub pauses_scripts: bool,
+    /// Set while a script runs that has used a quarter of its limit. The caller resets it.
+    pub has_long_script: bool,
     /// Addresses that have sent wrong passwords.
     pub offenders: LoginThrottle,
     /// The named users. After a change, call `maybe_revoke` on every session.
@@ -127,6 +129,7 @@ impl RedisClients {
             pattern_work_max: None,
             work: 0,
             pauses_scripts: false,
+            has_long_script: false,
             offenders: LoginThrottle::default(),
             users: Arc::default(),
             is_default_user_disabled: false,

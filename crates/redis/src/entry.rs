@@ -18,7 +18,7 @@
 //! The work limits affect the result of applying an entry, so changing one requires a new entry version.
 
 use crate::arguments::{Arguments, PREFIX_BYTES, push_arg};
-use crate::commands::find_command;
+use crate::commands::{find_command, is};
 use crate::error::RedisError;
 use crate::resp::{RespRequest, RespVersion};
 use crate::sharding::{keys_of, uses_all_keys};
@@ -206,6 +206,13 @@ impl<'a> StoreEntry<'a> {
     /// Whether any command operates on all keys.
     pub(crate) fn is_global(&self) -> bool {
         self.commands.into_iter().any(uses_all_keys)
+    }
+
+    /// Whether the entry conflicts with every lock. `SCRIPT` goes to all shards, but uses no key.
+    pub(crate) fn locks_all_keys(&self) -> bool {
+        self.commands
+            .into_iter()
+            .any(|args| uses_all_keys(args) && !is(args.at(0), "script"))
     }
 
     pub fn parse(bytes: &'a [u8]) -> Result<Self, EntryError> {

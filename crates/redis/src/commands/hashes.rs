@@ -178,16 +178,15 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
 }
 
 fn add_float(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    if float(args.at(3))?.is_infinite() {
-        return Err(RedisError::Other("ERR value is NaN or Infinity"));
-    }
-    let old = value(&to.as_read(), args)?.unwrap_or(b"0");
-    let sum = add_floats(
-        to.budget,
-        old,
-        args.at(3),
-        RedisError::Other("ERR hash value is not a float"),
-    )?;
+    let is_infinite = float(args.at(3))?.is_infinite();
+    let sum = value(&to.as_read(), args).and_then(|old| {
+        let not_float = RedisError::Other("ERR hash value is not a float");
+        add_floats(to.budget, old.unwrap_or(b"0"), args.at(3), not_float)
+    });
+    let sum = sum.map_err(|error| match is_infinite {
+        true => error.reword(format_args!("ERR value is NaN or Infinity")),
+        false => error,
+    })?;
     reply.bulk(&sum);
     put(to, args, sum.into(), "hincrbyfloat")
 }

@@ -97,8 +97,12 @@ impl<'a> RespWriter<'a> {
             }
             let mut error = RespWriter::new(self.protocol, self.out.as_deref_mut());
             error.error(&reason);
-            if result.is_err() {
-                self.weight = self.start_weight + error.weight;
+            match result {
+                Err(RedisError::Reworded(_, length)) => {
+                    self.weight = self.start_weight + length + "-\r\n".len()
+                }
+                Err(_) => self.weight = self.start_weight + error.weight,
+                Ok(()) => {}
             }
         }
         result

@@ -65,6 +65,8 @@ pub(crate) struct Script {
     pub flags: Option<ScriptFlags>,
     /// The functions that a library registers.
     pub functions: Vec<(Box<[u8]>, ScriptFlags)>,
+    /// The fuel for loading a library. It counts as size, which bounds the time to load a snapshot.
+    load_fuel: usize,
 }
 
 /// One call of a script or a function.
@@ -134,6 +136,7 @@ impl Script {
                 .map_err(|it| quote("Error compiling script (new function)", it.as_bytes()))?,
             flags: names.map(|_| flags),
             functions: Vec::new(),
+            load_fuel: 0,
         })
     }
 
@@ -170,13 +173,17 @@ impl Script {
                 source: source.into(),
                 chunk,
                 flags: None,
+                load_fuel: run.fuel_used() as usize,
                 functions,
             },
         ))
     }
 
     pub(crate) fn size_bytes(&self) -> usize {
-        SCRIPT_OVERHEAD * (1 + self.functions.len()) + self.source.len() + self.chunk.size()
+        SCRIPT_OVERHEAD * (1 + self.functions.len())
+            + self.source.len()
+            + self.chunk.size()
+            + self.load_fuel
     }
 
     pub(crate) fn start(&self, call: &ScriptCall<'_>) -> ScriptRun {

@@ -3,7 +3,8 @@
 //! The replicated state does not track blocked clients. A session *probes* its keys with reads, and *attempts* the
 //! command only if one has data. So waiting writes nothing to the log, and each element goes to one client of any node.
 //!
-//! Probes read this node's replica, unless the store is split. The first probe of a stream is linearizable: it resolves `$`.
+//! Probes read this node's replica, unless the store is split or a script is half done.
+//! The first probe of a stream is linearizable: it resolves `$`.
 
 use super::{Batch, BatchKind, Phase, RedisSession, SessionContext};
 use crate::arguments::Arguments;
@@ -201,7 +202,10 @@ impl RedisSession {
         while wait.is_probing() {
             let (mut batch, mut replies) = (new_batch(BatchKind::Reads), Vec::new());
             wait.push_probes(&mut batch.builder);
-            if node.state.is_split() || wait.syntax == Blocking::Stream && !wait.has_blocked {
+            if node.state.is_split()
+                || node.state.is_paused()
+                || wait.syntax == Blocking::Stream && !wait.has_blocked
+            {
                 return Ok(Some(batch));
             }
             let stamp = EntryStamp {

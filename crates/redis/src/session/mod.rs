@@ -281,6 +281,12 @@ impl RedisSession {
         self.phase == Phase::Ready && self.output.len() <= STORE_OUTPUT_BYTES_MAX
     }
 
+    /// Whether a batch with a script is ready to be taken.
+    pub fn has_script_ready(&self) -> bool {
+        let batch = self.batch.as_ref().filter(|_| self.has_action());
+        batch.is_some_and(|it| it.builder.commands().any(crate::sharding::runs_script))
+    }
+
     /// Takes the action that the session is waiting for. Each action is returned only once.
     pub fn take_action(&mut self) -> Option<SessionAction<'_>> {
         if !self.has_action() {

@@ -197,6 +197,7 @@ impl StoreState {
         bytes_max < u64::MAX
             && self.config.policy.order().is_none()
             && !self.is_split()
+            && !self.is_paused()
             && self.data_bytes() + args.size() as u64 > bytes_max
             && super::shard::may_grow(args)
     }

@@ -72,11 +72,6 @@ fn location(key: &[u8]) -> Option<usize> {
     block_of(key).map(|_| slot_of(key))
 }
 
-/// The limit on the cache, and separately on the libraries.
-fn scripts_bytes_max(quota: u64) -> usize {
-    (quota as usize / 16).clamp(STORE_SCRIPT_BYTES_MAX, STORE_SCRIPTS_BYTES_MAX)
-}
-
 impl Scripts {
     pub(crate) const fn size_bytes(&self) -> usize {
         self.cached_bytes + self.library_bytes
@@ -169,6 +164,12 @@ impl WriteContext<'_> {
         &mut self.state.scripts
     }
 
+    /// The limit on the cache, and separately on the libraries. Each shard of a node has a cache of its own.
+    fn scripts_bytes_max(&self) -> usize {
+        let share = self.quota as usize / if self.has_other_shards() { 64 } else { 16 };
+        share.clamp(STORE_SCRIPT_BYTES_MAX, STORE_SCRIPTS_BYTES_MAX)
+    }
+
     fn charge_compilation(&self, source: &[u8]) -> RedisResult {
         self.budget
             .charge(FUEL_WORK * COMPILE_FUEL_PER_BYTE * source.len())
@@ -176,13 +177,15 @@ impl WriteContext<'_> {
 
     /// Adds a script to the cache. This works in a full store too, where a script may be needed to delete keys.
     pub(crate) fn load_script(&mut self, source: &[u8]) -> RedisResult<ScriptDigest> {
-        let (digest, bytes_max) = (script_digest(source), scripts_bytes_max(self.quota));
+        let (digest, bytes_max) = (script_digest(source), self.scripts_bytes_max());
         if self.scripts().touch(&digest).is_none() {
             self.charge_compilation(source)?;
             let script = Script::compile(source)?;
             self.scripts()
                 .shrink_cache(bytes_max.checked_sub(script.size_bytes()).ok_or(
-                    RedisError::Other("OOM the script is larger than a 16th of 'maxmemory'"),
+                    RedisError::Other(
+                        "OOM the script is too large for the cache, which grows with 'maxmemory'",
+                    ),
                 )?);
             self.scripts().insert(digest, script);
         }
@@ -221,7 +224,7 @@ impl WriteContext<'_> {
         let growth = library
             .size_bytes()
             .saturating_sub(old.map_or(0, Script::size_bytes));
-        if scripts.library_bytes + growth > scripts_bytes_max(self.quota) {
+        if scripts.library_bytes + growth > self.scripts_bytes_max() {
             return Err(RedisError::Other(
                 "OOM the function libraries are too large; see FUNCTION DELETE",
             ));
@@ -347,6 +350,7 @@ impl WriteContext<'_> {
                 Step::Done(result) => output = Some(result),
             }
         }
+        self.clients.has_long_script |= script.run.fuel_used() > STORE_SCRIPT_FUEL_MAX as u64 / 4;
         // Many short scripts must end the node's slice as soon as one long script does.
         self.clients.work +=
             (self.budget.spent() - start).min(SLICE_WORK) * (STORE_WORK_SLICE / SLICE_WORK);

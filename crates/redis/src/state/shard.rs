@@ -89,7 +89,7 @@ impl ParticipantState {
                 || self.is_all_locked
                     && (entry.version >= SYSTEM_VERSION || block_of(key).is_some())
         };
-        !self.prepared.is_empty() && (entry.keys().any(is_locked) || entry.is_global())
+        !self.prepared.is_empty() && (entry.keys().any(is_locked) || entry.locks_all_keys())
     }
 
     pub(super) fn blocks_command(&self, args: Arguments<'_>) -> bool {
@@ -117,7 +117,7 @@ impl ParticipantState {
         for key in entry.keys() {
             self.locks.remove(key);
         }
-        self.is_all_locked &= !entry.is_global();
+        self.is_all_locked &= !entry.locks_all_keys();
         Some(work)
     }
 
@@ -519,7 +519,7 @@ impl StoreState {
         }
         let (clock, transactions) = (self.clock, &mut self.shard().transactions);
         transactions.locks.extend(entry.keys().map(Vec::from));
-        transactions.is_all_locked |= entry.is_global();
+        transactions.is_all_locked |= entry.locks_all_keys();
         transactions.prepared.insert(id, (primary, work));
         Ok(ShardResponse::Prepared { items, clock })
     }

@@ -18,7 +18,7 @@ const STATEMENTS: &[&str] = &[
     "call('set', math.random(9), select(2, pcall(cjson.encode, t)), 'px', math.random(2000))",
     "call('set', 'keys', table.concat(call('keys', '*')))",
     "for i = 1, 5000 do t[i % 7] = i .. math.random(9) end",
-    "if math.random(9) == 1 then call('incr', 'list') end",
+    "if math.random(9) == 1 then error('stop') end",
 ];
 /// The reply to a script comes from the replica of the node that was asked.
 const DIGEST: &str = "local d = '' for _, key in ipairs(call('keys', '*')) do d = redis.sha1hex(d .. key .. call('dump', key)) end return d";
@@ -38,6 +38,10 @@ fn replicas_that_ran_random_scripts_have_equal_digests_for_any_seed() {
                 [(); 8].map(|()| STATEMENTS[prng.below(STATEMENTS.len() as u64) as usize]);
             let line = format!("EVAL {} 0", word(&statements.join("; ")));
             executed += usize::from(redis(world, round % 3, &line) == "$-1");
+            assert_contains(
+                &redis(world, 0, &format!("SCRIPT EXISTS {}", &loaded[5..])),
+                ":1",
+            );
             if round % 20 == 19 {
                 let leader = (0..3).find(|node| database(world, *node).is_leader());
                 world.power_cycle(leader.unwrap());
@@ -81,4 +85,16 @@ fn nodes_keep_running_during_an_endless_script_and_nobody_sees_it_half_done() {
             assert!(["$-1", &last].contains(&value.trim_end()), "{value}");
         }
     }
+}
+
+#[test]
+fn a_write_does_not_wait_for_a_crowd_of_endless_scripts() {
+    let world = &mut cluster_with(1, |_, _| {});
+    let line = format!("EVAL {} 0", word("call('incr', 'n') while true do end"));
+    assert_contains(&redis(world, 0, &line), "too much work");
+    let crowd = [(); 5].map(|()| send(world, 0, &line));
+    assert_eq!(redis(world, 0, "INCR n"), ":3");
+    wait(world, 2);
+    assert!(crowd.iter().all(|it| it.is_ready()));
+    assert_eq!(redis(world, 0, "INCR n"), ":8");
 }

@@ -16,6 +16,7 @@ use rayos_base::crash_guard::CrashGuard;
 use rayos_base::failure::Failure;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{Committed, EntryPayload, Index, Raft};
+use rayos_redis::STORE_WORK_SLICE;
 use rayos_redis::clients::RedisClients;
 use rayos_redis::entry::{self, EntryError};
 use rayos_redis::sharding::{Blob, ShardResponse};
@@ -39,6 +40,8 @@ pub struct Replica {
     paused_operation: Option<(ProposalId, bool)>,
     pub(super) writing: Option<SnapshotWrite>,
     pub(super) served_reads: u64,
+    /// The work since the last snapshot began, which a reboot would repeat.
+    pub(super) replay_work: usize,
     pub(super) loading: Option<Box<SnapshotLoad>>,
     /// The backup in progress.
     pub backup: Option<Backup>,
@@ -89,6 +92,7 @@ impl Replica {
             paused_operation: None,
             writing: None,
             served_reads: 0,
+            replay_work: 0,
             loading: None,
             responses: Vec::new(),
             backup: None,
@@ -130,7 +134,7 @@ impl Replica {
     ) -> Option<ApplyOutcome> {
         self.scan_for_skips();
         if self.state.is_paused() {
-            return Some(self.resume(clients));
+            return (!self.holds_too_much()).then(|| self.resume(clients));
         }
         if self.state.is_restoring() {
             self.advance_restore(clients);
@@ -140,7 +144,7 @@ impl Replica {
             return None;
         }
         let committed = self.raft.next_committed()?;
-        let index = self.raft.applied_index();
+        let (index, work) = (self.raft.applied_index(), clients.work);
         let outcome = match committed {
             Committed::Entry(_, EntryPayload::Data(data)) => match skip_target(&data) {
                 Some(target) if self.skips.remove(&target) => Ok(ApplyOutcome::Nothing),
@@ -162,10 +166,12 @@ impl Replica {
                 self.finish_loading().map(|()| ApplyOutcome::Nothing)
             }
         };
+        self.replay_work += clients.work - work;
         outcome.map_err(|error| self.error = Some(error)).ok()
     }
 
     fn resume(&mut self, clients: &mut RedisClients) -> ApplyOutcome {
+        self.replay_work += STORE_WORK_SLICE;
         let entry = (self.raft.applied_index(), false);
         let Some((executed, replies)) = self
             .guarded(entry, &[], |it| it.state.resume(clients))
@@ -286,11 +292,10 @@ impl Replica {
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let is_alone = self.is_leader() && self.raft.peers().next().is_none();
-        let has_backlog = self.is_serving() && self.raft.has_unapplied() && !self.holds_too_much();
-        if has_backlog
-            || self.state.is_paused()
-            || self.state.is_restoring() && self.writing.is_none()
-        {
+        let has_backlog = (self.state.is_paused()
+            || self.is_serving() && self.raft.has_unapplied())
+            && !self.holds_too_much();
+        if has_backlog || self.state.is_restoring() && self.writing.is_none() {
             return Some(now);
         }
         // A leader without peers sends no heartbeats.

@@ -4,6 +4,7 @@
 //! Limits: TCP's connections, of which `UNAUTHENTICATED_MAX` may be unauthenticated.
 
 use super::reads::ReadQueue;
+use super::script_gate::ScriptGate;
 use super::sharding::Sharding;
 use super::writes::WriteQueue;
 use alloc::boxed::Box;
@@ -52,6 +53,7 @@ pub(super) struct RedisServer {
     /// The source address and login deadline of each unauthenticated connection.
     unauthenticated: BTreeMap<ClientId, (IpAddr, Instant)>,
     local_commands: u64,
+    script_gate: ScriptGate,
     /// Time from parsing a command to executing it.
     pub latency: Histogram,
 }
@@ -184,11 +186,16 @@ impl RedisServer {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.timers.first().map(|(at, _)| *at)
+        let timer = self.timers.first().map(|(at, _)| *at);
+        timer
+            .into_iter()
+            .chain(self.script_gate.next_deadline())
+            .min()
     }
 
     /// Runs the ready clients until the work slice is used up.
     pub(super) fn step(&mut self, streams: &mut dyn Streams, serving: &mut ServeContext<'_>) {
+        self.advance_script_gate(serving);
         let slice_end = serving.clients.work_slice_end();
         for _ in 0..self.ready.len() {
             let id = invariant!(some self.ready.pop_front(), "only this loop takes clients");
@@ -196,7 +203,8 @@ impl RedisServer {
                 continue;
             };
             connection.is_ready = false;
-            let is_finished = connection.advance(id, streams, serving, slice_end);
+            let is_finished =
+                connection.advance(id, streams, serving, &mut self.script_gate, slice_end);
             let deadline = connection.session.next_deadline();
             if connection.deadline != deadline {
                 let before = core::mem::replace(&mut connection.deadline, deadline);
@@ -230,6 +238,23 @@ impl RedisServer {
         self.deliver_events(serving.clients);
     }
 
+    fn advance_script_gate(&mut self, serving: &mut ServeContext<'_>) {
+        let SessionContext { now, state, .. } = *serving.node;
+        if core::mem::take(&mut serving.clients.has_long_script) {
+            self.script_gate.on_long_script(now);
+        }
+        let is_busy = |id| {
+            state.is_paused()
+                || self
+                    .connections
+                    .get(&id)
+                    .is_some_and(|it| it.pending.is_some())
+        };
+        for id in self.script_gate.advance(now, is_busy) {
+            self.wake(id);
+        }
+    }
+
     /// Picks a connection to evict if too many are unauthenticated. It is the oldest one from the address that has the
     /// most unauthenticated connections.
     fn evict(&self, clients: &mut RedisClients) -> Option<ClientId> {
@@ -259,6 +284,7 @@ impl RedisServer {
             return;
         };
         self.unauthenticated.remove(&id);
+        self.script_gate.remove(id);
         if let Some(at) = connection.deadline {
             self.timers.remove(&(at, id));
         }
@@ -342,13 +368,16 @@ impl Connection {
         id: ClientId,
         streams: &mut dyn Streams,
         serving: &mut ServeContext<'_>,
+        script_gate: &mut ScriptGate,
         slice_end: usize,
     ) -> bool {
         loop {
             let taken = self.read(streams, serving);
             let mut is_refused = false;
             let (now, (command, count)) = (serving.node.now, self.session.batch_summary());
-            if let Some(request) = self
+            if !script_gate.admits(id, || self.session.has_script_ready()) {
+                // The gate wakes the client when it is its turn.
+            } else if let Some(request) = self
                 .session
                 .take_routed_batch(serving.node, serving.clients)
             {
@@ -428,6 +457,7 @@ impl Connection {
                 // A half-closed connection still gets its outstanding replies.
                 StreamState::Ended => {
                     self.pending.is_none()
+                        && !self.session.has_script_ready()
                         && output.is_empty()
                         && streams.readable(*stream).is_empty()
                 }

@@ -116,7 +116,10 @@ impl Replica {
             // The backup may hold the space that the snapshot lacks, and compaction cannot wait.
             self.backup = None;
         }
-        let is_due = self.backup_needs_snapshot() || self.raft.is_snapshot_due() || needs_space;
+        let is_due = self.backup_needs_snapshot()
+            || self.raft.is_snapshot_due()
+            || needs_space
+            || self.is_replay_long();
         if self.writing.is_none() && is_due {
             self.begin_snapshot(now);
         }
@@ -138,6 +141,14 @@ impl Replica {
         let is_log_full = log_used_percent >= LOG_FULL_PERCENT && self.awaits_file(now);
         self.raft
             .set_throttled(is_log_full || lead > THROTTLE_PERCENT);
+    }
+
+    /// Whether replaying the log would take much longer than a snapshot. A script does much work in few bytes.
+    fn is_replay_long(&self) -> bool {
+        const SLICES_MIN: u64 = 1024;
+        const DATA_BYTES_PER_SLICE: u64 = 16 << 10;
+        let slices = (self.replay_work / rayos_redis::STORE_WORK_SLICE) as u64;
+        slices > SLICES_MIN && slices > self.state.data_bytes() / DATA_BYTES_PER_SLICE
     }
 
     /// Whether the log cannot be shortened until a snapshot file has been loaded or written.
@@ -189,6 +200,7 @@ impl Replica {
             return self.raft.abandon_snapshot(now, builder);
         }
         self.state.begin_snapshot();
+        self.replay_work = 0;
         self.writing = Some(SnapshotWrite {
             builder,
             data_bytes,

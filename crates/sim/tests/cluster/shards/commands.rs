@@ -215,7 +215,11 @@ fn long_values_other_databases_cursors_and_expiry_survive_moves() {
 fn later_shards_evict_by_their_reads_and_watch_absent_keys() {
     let world = &cluster(3, 2);
     let mut client = Client::new(world, 1);
-    client.text("CONFIG SET maxmemory 30k maxmemory-policy allkeys-lru");
+    // This world serves only what goes through the router, hence the key.
+    assert_eq!(
+        client.text("MULTI\nCONFIG SET maxmemory 30k maxmemory-policy allkeys-lru\nDEL a\nEXEC"),
+        "OK,0"
+    );
     world
         .borrow_mut()
         .request(ShardAdminRequest::Resize(4))
@@ -291,7 +295,7 @@ fn a_script_is_loaded_on_all_shards_and_stays_within_its_slot() {
         ("SCRIPT EXISTS # 0", "1,0"),
         ("EVALSHA # 2 a b INCR a", "CROSSSLOT"),
         ("EVALSHA # 1 a INCR b", "ERR Script attempted"),
-        ("EVALSHA # 0 FLUSHALL", "ERR Script attempted"),
+        ("EVALSHA # 1 a FLUSHALL", "ERR Script attempted"),
         ("SCRIPT FLUSH;EVALSHA # 1 b INCR b", "NOSCRIPT"),
     ] {
         let reply = client.text(&lines.replace('#', &digest).replace(';', "\n"));
