@@ -45,13 +45,16 @@ impl StoreUser {
 
     /// Encodes the arguments of a `RAYOS.AS` that runs a script with this user's rights.
     pub(crate) fn wrap_script(&self, args: Arguments<'_>) -> Vec<u8> {
-        // Writing to a vector does not fail.
-        let rights = postcard::to_allocvec(&(self.can_write, &self.prefixes)).unwrap_or_default();
         let mut encoded = Vec::new();
         push_arg(&mut encoded, b"rayos.as");
-        push_arg(&mut encoded, &rights);
+        push_arg(&mut encoded, &self.rights());
         args.for_each(|arg| push_arg(&mut encoded, arg));
         encoded
+    }
+
+    pub(crate) fn rights(&self) -> Vec<u8> {
+        // Writing to a vector does not fail.
+        postcard::to_allocvec(&(self.can_write, &self.prefixes)).unwrap_or_default()
     }
 
     pub(crate) fn from_rights(rights: &[u8]) -> RedisResult<Self> {

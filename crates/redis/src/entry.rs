@@ -291,8 +291,13 @@ impl EntryBuilder {
     }
 
     /// Begins an entry whose first command is `request`, reusing the request's buffer.
-    pub(crate) fn from_request(protocol: RespVersion, database: u8, request: RespRequest) -> Self {
-        let (prefix, version) = (request.args().prefix(), version_of(request.args()));
+    pub(crate) fn from_request(
+        protocol: RespVersion,
+        database: u8,
+        request: RespRequest,
+        version: u8,
+    ) -> Self {
+        let prefix = request.args().prefix();
         let mut bytes = request.into_buffer();
         // The zeros between the header and the command encode an empty list of watched keys.
         let start = HEADER_BYTES + PREFIX_BYTES;

@@ -55,6 +55,8 @@ pub enum RedisError {
     NotInTransaction,
     #[error("CROSSSLOT Keys in request don't hash to the same slot")]
     CrossSlot,
+    #[error("ERR Write commands are not allowed from read-only scripts.")]
+    ReadOnlyScript,
     #[error("ERR {0}")]
     Backup(RestoreError),
     /// A command-specific message, starting with its error code.

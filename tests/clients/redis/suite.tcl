@@ -98,13 +98,23 @@ proc recover {last_id} {
     if {$::servers eq {}} return
     catch {r close}
     lset ::servers end [dict replace [lindex $::servers end] client [redis $::host $::port]]
-    foreach command {{script kill} {function kill} {select 9} {config set maxmemory 0}} {
+    foreach command {{script kill} {function kill} {select 9} {config set maxmemory 0 lua-time-limit 5000}} {
         catch {::redis::__dispatch___original $::redis::id {*}$command}
     }
 }
 
 proc prepare_running {} {
     prepare_client
+    # The tests assume that they share the server's clock. Without NTP, a guest's is up to a second behind.
+    set client [redis $::host $::port]
+    lassign [$client time] seconds micros
+    $client close
+    set ::skew_us [expr {$seconds * 1000000 + $micros - [clock microseconds]}]
+    wrap clock args {
+        set units {seconds 1000000 milliseconds 1000}
+        if {![dict exists $units $args]} {return [clock_original {*}$args]}
+        expr {([clock_original microseconds] + $::skew_us) / [dict get $units $args]}
+    }
     set ::denytags [dict keys $::excluded_tags]
     # Like encodings, reference counts are checked in passing by tests of other things.
     proc assert_refcount args {}

@@ -326,7 +326,13 @@ pub fn find_command(name: &[u8]) -> Option<&'static RedisCommand> {
     let mut at = slot(name);
     while let Some((group, row)) = INDEX[at] {
         let command = &COMMAND_GROUPS[usize::from(group)].commands[usize::from(row)];
-        if command.name.as_bytes().eq_ignore_ascii_case(name) {
+        if command.name.len() == name.len()
+            && command
+                .name
+                .bytes()
+                .zip(name)
+                .all(|(a, b)| a == b.to_ascii_lowercase())
+        {
             return Some(command);
         }
         at = (at + 1) % SLOTS;

@@ -60,6 +60,10 @@ impl<'a> RespWriter<'a> {
         Self { weight, ..self }
     }
 
+    pub(crate) const fn has_client(&self) -> bool {
+        self.out.is_some()
+    }
+
     pub(crate) const fn reply_weight(&self) -> usize {
         self.weight - self.start_weight
     }

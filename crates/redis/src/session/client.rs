@@ -48,10 +48,6 @@ pub struct ClientInfo {
 }
 
 impl ClientInfo {
-    pub(super) fn address(&self) -> String {
-        address_text(self.peer)
-    }
-
     fn user_name(&self) -> &str {
         self.user.as_ref().map_or(DEFAULT_USER, |it| &it.name)
     }
@@ -74,7 +70,7 @@ impl ClientInfo {
             "id={id} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={sub} psub={psub} ssub={ssub} \
              multi={} qbuf=0 qbuf-free=0 argv-mem=0 obl=0 oll=0 omem={} tot-mem={} cmd={} user={} redir=-1 resp={} \
              lib-name={} lib-ver={}\n",
-            self.address(),
+            address_text(self.peer),
             address_text(self.local),
             self.name,
             self.connected_at.map_or(0, seconds),
@@ -94,7 +90,7 @@ impl ClientInfo {
     }
 }
 
-fn address_text(address: Option<SocketAddr>) -> String {
+pub(super) fn address_text(address: Option<SocketAddr>) -> String {
     address.map_or_else(|| "unknown:0".into(), |it| it.to_string())
 }
 

@@ -32,6 +32,15 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     local("info", -1, info::info),
     local("slowlog", -2, slowlog::slowlog).note("measures the time from request to reply; see [Monitoring](#monitoring)"),
     local("shutdown", -1, |_, _| Err(RedisError::Other("ERR the store is part of the node; see poweroff in the RayOS shell"))).note("refused"),
+    local("latency", -2, |session, call| {
+        match &*call.args.at(1).to_ascii_lowercase() {
+            b"latest" | b"history" => session.reply().begin_array(0),
+            b"histogram" => session.reply().begin_map(0),
+            _ => return Err(super::unknown_subcommand(call.args)),
+        }
+        Ok(())
+    })
+    .note("has no events, as in Redis with its monitor off"),
     local("time", 1, time),
     local("save", 1, super::routing::accept).note("has no effect: what was answered is on disk"),
     local("wait", 3, |session, call| {

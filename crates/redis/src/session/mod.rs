@@ -220,6 +220,9 @@ impl RedisSession {
         node: &SessionContext<'_>,
         clients: &mut RedisClients,
     ) -> usize {
+        if self.phase == Phase::Submitted && self.output.len() == 0 && self.is_info_settled {
+            return 0;
+        }
         let (mut rest, mut is_active) = (input, false);
         self.node = node.number;
         if let Phase::Open | Phase::Blocked { .. } = self.phase {
@@ -231,12 +234,12 @@ impl RedisSession {
         self.check_stalled(node, clients);
         self.check_waiting(node, clients);
         self.check_auth_deadline(node, clients);
-        self.account(clients);
         let slice_end = clients.work_slice_end();
-        while self.phase == Phase::Open
-            && self.output.len() <= self.output_bytes_max(clients)
-            && clients.work < slice_end
-        {
+        while self.phase == Phase::Open && (!rest.is_empty() || self.held.is_some()) {
+            self.account(clients);
+            if self.output.len() > self.output_bytes_max(clients) || clients.work >= slice_end {
+                break;
+            }
             let next = self.held.take().or_else(|| {
                 let bytes_max = self.command_bytes_max(clients);
                 self.parser.feed(&mut rest, bytes_max).transpose()
@@ -261,7 +264,6 @@ impl RedisSession {
                 self.parser.reuse(request);
             }
             self.check_auth_deadline(node, clients);
-            self.account(clients);
         }
         if self.phase == Phase::Open && self.batch.is_some() {
             self.phase = Phase::Ready;
@@ -561,7 +563,12 @@ impl RedisSession {
             }
             None => {
                 let request = core::mem::take(request);
-                let builder = EntryBuilder::from_request(self.protocol, self.database, request);
+                let builder = EntryBuilder::from_request(
+                    self.protocol,
+                    self.database,
+                    request,
+                    command.version,
+                );
                 self.batch = Some(Batch { builder, kind });
                 true
             }
@@ -635,6 +642,16 @@ impl RedisSession {
             .map_err(|error| alloc::format!("{error}"))?;
         if let Some(user) = &self.user {
             user.check(command, args)?;
+        }
+        // The shell waits, and so does `SCRIPT KILL`, whose reply then says that the script has ended.
+        if node.state.is_busy(node.now)
+            && self.peer.is_some()
+            && !matches!(command.run, RedisHandler::Session(_))
+            && command.name != "script"
+        {
+            return Err(
+                "BUSY Redis is busy running a script. It ends at its limit on work.".into(),
+            );
         }
         if self.transaction.is_some() && node.state.is_full_for(args) {
             return Err(alloc::format!("{}", crate::error::RedisError::Full));

@@ -1,15 +1,17 @@
 //! `SLOWLOG`: the requests of this node's clients that waited long for their replies.
 
+use super::client::address_text;
 use super::{RedisSession, SessionCall, SessionContext, unknown_subcommand};
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, push_arg};
 use crate::clients::RedisClients;
 use crate::commands::is;
 use crate::error::{RedisError, RedisResult};
 use crate::number::integer;
-use crate::resp::{RespVersion, RespWriter};
+use crate::resp::RespWriter;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
+use core::net::SocketAddr;
 
 /// The log's memory, whatever `slowlog-max-len` says.
 const BYTES_MAX: usize = 128 * 1024;
@@ -18,10 +20,38 @@ const ARG_BYTES_MAX: usize = 128;
 
 #[derive(Default)]
 pub(crate) struct SlowLog {
-    /// The newest entry comes first. Each is encoded as a reply, which is the same in both protocols.
-    entries: VecDeque<Vec<u8>>,
+    /// The newest entry comes first.
+    entries: VecDeque<SlowRequest>,
     bytes: usize,
     next_id: usize,
+}
+
+/// Under load every request is slow, so an entry is formatted only when it is shown.
+struct SlowRequest {
+    id: usize,
+    at_ms: u64,
+    elapsed_us: i64,
+    peer: Option<SocketAddr>,
+    /// The client's name, then `count` shortened arguments.
+    texts: Vec<u8>,
+    count: usize,
+}
+
+impl SlowRequest {
+    const fn size_bytes(&self) -> usize {
+        size_of::<Self>() + self.texts.capacity()
+    }
+
+    fn write(&self, reply: &mut RespWriter<'_>) {
+        let texts = Arguments::new(1 + self.count, &self.texts);
+        reply.begin_array(6);
+        reply.unsigned_integer(self.id);
+        reply.integer((self.at_ms / 1000) as i64);
+        reply.integer(self.elapsed_us);
+        reply.texts(texts.after(1));
+        reply.bulk(address_text(self.peer).as_bytes());
+        reply.bulk(texts.at(0));
+    }
 }
 
 impl RedisSession {
@@ -41,20 +71,22 @@ impl RedisSession {
         else {
             return;
         };
-        let (log, mut entry) = (&mut clients.slow_log, Vec::with_capacity(256));
-        let mut out = RespWriter::new(RespVersion::Resp2, Some(&mut entry));
-        out.begin_array(6);
-        out.unsigned_integer(log.next_id);
-        out.integer((node.now_ms / 1000) as i64);
-        out.integer(elapsed_us);
-        write_args(args, &mut out);
-        out.bulk(client.address().as_bytes());
-        out.bulk(client.name.as_bytes());
+        let (log, mut texts) = (&mut clients.slow_log, Vec::with_capacity(128));
+        push_arg(&mut texts, client.name.as_bytes());
+        push_shortened(args, &mut texts);
+        let entry = SlowRequest {
+            id: log.next_id,
+            at_ms: node.now_ms,
+            elapsed_us,
+            peer: self.peer,
+            texts,
+            count: args.len().min(ARGS_MAX),
+        };
         log.next_id += 1;
-        log.bytes += entry.capacity();
+        log.bytes += entry.size_bytes();
         log.entries.push_front(entry);
         while log.bytes > BYTES_MAX || log.entries.len() > config.slowlog_len_max {
-            log.bytes -= log.entries.pop_back().map_or(0, |it| it.capacity());
+            log.bytes -= log.entries.pop_back().map_or(0, |it| it.size_bytes());
         }
     }
 }
@@ -70,19 +102,21 @@ fn public_count(mut args: Arguments<'_>) -> usize {
     }
 }
 
-fn write_args(args: Arguments<'_>, out: &mut RespWriter<'_>) {
+fn push_shortened(args: Arguments<'_>, out: &mut Vec<u8>) {
     let public_count = public_count(args);
-    out.begin_array(args.len().min(ARGS_MAX));
     for (index, arg) in args.take(ARGS_MAX).enumerate() {
         if index + 1 == ARGS_MAX && args.len() > ARGS_MAX {
-            out.bulk_text(&format_args!("... ({} more arguments)", args.len() - index));
+            push_arg(
+                out,
+                format!("... ({} more arguments)", args.len() - index).as_bytes(),
+            );
         } else if index >= public_count {
-            out.bulk(b"(redacted)");
+            push_arg(out, b"(redacted)");
         } else if arg.len() > ARG_BYTES_MAX {
             let rest = format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX);
-            out.bulk(&[&arg[..ARG_BYTES_MAX], rest.as_bytes()].concat());
+            push_arg(out, &[&arg[..ARG_BYTES_MAX], rest.as_bytes()].concat());
         } else {
-            out.bulk(arg);
+            push_arg(out, arg);
         }
     }
 }
@@ -105,7 +139,7 @@ pub(super) fn slowlog(session: &mut RedisSession, call: SessionCall<'_>) -> Redi
             session.long_reply(call.clients, |reply, clients, _| {
                 let entries = clients.slow_log.entries.iter().take(count);
                 reply.begin_array(entries.len());
-                entries.for_each(|entry| reply.write(&[entry]));
+                entries.for_each(|entry| entry.write(reply));
                 Ok(())
             });
         }

@@ -27,6 +27,8 @@ pub struct StoreConfig {
     pub slowlog_len_max: usize,
     /// The size of the batches that trimming with `~` removes.
     pub(crate) stream_batch_entries: u64,
+    /// How long a script may run before other clients get `BUSY`.
+    pub(super) busy_after_ms: u64,
 }
 
 impl Default for StoreConfig {
@@ -39,6 +41,7 @@ impl Default for StoreConfig {
             slowlog_slower_than_us: 10_000,
             slowlog_len_max: 128,
             stream_batch_entries: 100,
+            busy_after_ms: 5000,
         }
     }
 }
@@ -52,8 +55,9 @@ impl StoreConfig {
         }
     }
 
-    pub(crate) fn settings(&self) -> [(&'static str, String); 6] {
+    pub(crate) fn settings(&self) -> [(&'static str, String); 7] {
         [
+            ("lua-time-limit", self.busy_after_ms.to_string()),
             ("maxmemory", self.maxmemory.to_string()),
             ("maxmemory-policy", self.policy.name().into()),
             ("notify-keyspace-events", self.events.letters()),
@@ -115,6 +119,7 @@ impl StoreConfig {
                     .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?;
             }
             "slowlog-log-slower-than" => self.slowlog_slower_than_us = at_least(-1)?,
+            "lua-time-limit" => self.busy_after_ms = at_least(0)? as u64,
             "stream-node-max-entries" => self.stream_batch_entries = at_least(1)? as u64,
             _ => self.slowlog_len_max = at_least(0)? as usize,
         }

@@ -205,7 +205,8 @@ impl StoreState {
     /// Whether `evict_excess` has work.
     pub(super) fn exceeds_maxmemory(&self) -> bool {
         let mut databases = self.databases[..SYSTEM].iter();
-        databases.any(|it| self.config.policy.has_candidates(it))
+        self.config.policy.order().is_some()
+            && databases.any(|it| self.config.policy.has_candidates(it))
             && self.data_bytes() > self.config.cap(u64::MAX)
     }
 

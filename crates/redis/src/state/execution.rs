@@ -14,7 +14,9 @@ use crate::session::parse_database;
 use crate::{STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX, STORE_WORK_SLICE};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::cell::OnceCell;
 use core::task::{Poll, ready};
+use rayos_base::time::Instant;
 
 /// The limit on a transaction's reply size and work combined. A transaction cannot be split across entries, so its
 /// commands fail once the limit is exceeded.
@@ -35,6 +37,8 @@ pub(super) struct PausedEntry {
     /// The replies so far, if this node needs them.
     pub replies: Option<Vec<u8>>,
     reply_weight: usize,
+    /// When a client of this node first found the entry paused. The entry's own time is old if the log is replayed.
+    noticed_at: OnceCell<Instant>,
 }
 
 impl StoreState {
@@ -78,6 +82,7 @@ impl StoreState {
                 progress,
                 commands: entry.commands.0.into(),
                 reply_weight: reply.weight(),
+                noticed_at: OnceCell::new(),
                 // A message for a subscriber must not end up inside these replies.
                 replies: out.map(|it| it.split_off(start)),
             }));
@@ -90,6 +95,15 @@ impl StoreState {
         self.paused.is_some()
     }
 
+    /// Whether a script has kept this node's clients waiting for longer than `lua-time-limit`.
+    pub(crate) fn is_busy(&self, now: Instant) -> bool {
+        self.paused.as_ref().is_some_and(|paused| {
+            let waited_ms =
+                now.since(*paused.noticed_at.get_or_init(|| now)).as_nanos() / 1_000_000;
+            (1..=waited_ms).contains(&self.config.busy_after_ms)
+        })
+    }
+
     /// Runs the next slice of the paused entry. After the last one, returns its outcome and all its replies.
     pub fn resume(&mut self, clients: &mut RedisClients) -> Option<(EntryOutcome, Vec<u8>)> {
         let mut paused = self.paused.take()?;
@@ -100,6 +114,7 @@ impl StoreState {
             commands,
             replies,
             reply_weight,
+            ..
         } = &mut *paused;
         let bytes_max = clients
             .write_reply_bytes_max()

@@ -228,7 +228,12 @@ impl StoreState {
 
     /// Size of the data in bytes, computed identically on all nodes.
     pub fn data_bytes(&self) -> u64 {
-        let data: usize = self.databases.iter().map(Keyspace::size_bytes).sum();
+        let data: usize = self
+            .databases
+            .iter()
+            .filter(|it| !it.is_empty())
+            .map(Keyspace::size_bytes)
+            .sum();
         let pending_restore = self.pending_restore.as_ref().map_or(0, |it| it.bytes);
         (data + self.parts.bytes() + self.scripts.size_bytes() + pending_restore) as u64
     }
@@ -284,6 +289,9 @@ impl StoreState {
         self.pending_restore.take_if(|it| it.expires() <= now);
         let mut left = STORE_EXPIRED_AN_ENTRY;
         for (keys, number) in self.databases.iter_mut().zip(0..) {
+            if keys.expiring() == 0 && keys.cleared.is_empty() {
+                continue;
+            }
             let mut on_expired = |key: &[u8]| {
                 if usize::from(number) != SYSTEM {
                     self.expired_keys += 1;

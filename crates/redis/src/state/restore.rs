@@ -216,6 +216,11 @@ impl SnapshotLoader {
                     .restore(rest.0, kind == snapshot::LIBRARY);
                 restored.or(Err(RestoreError::Damaged))?
             }
+            (snapshot::PENALTY, None) => self
+                .state
+                .scripts
+                .penalties
+                .push((rest.u64()?, rest.u64()?)),
             (snapshot::CONFIG, None) => {
                 self.state.config = postcard::from_bytes(rest.0).or(Err(RestoreError::Damaged))?
             }

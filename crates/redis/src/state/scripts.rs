@@ -2,6 +2,7 @@
 //!
 //! The cache is replicated, including the order of use, so `EVALSHA` has the same result on every replica.
 
+use super::table::key_hash;
 use super::{StoreState, WriteContext};
 use crate::acl::StoreUser;
 use crate::arguments::Arguments;
@@ -31,6 +32,10 @@ pub(super) const SLICE_WORK: usize = 1 << 20;
 /// The memory that a script gets even in a full store, and in a shard, of which a node may run many at once.
 const MEMORY_MIN: u64 = 4 << 20;
 
+/// How long a script is refused after it has run out of fuel, and how many such scripts are remembered.
+const PENALTY_MS: u64 = 5000;
+const PENALTIES_MAX: usize = 64;
+
 #[derive(Default)]
 pub(crate) struct Scripts {
     /// Each script with the number of its last use.
@@ -42,6 +47,8 @@ pub(crate) struct Scripts {
     /// Each function's library.
     functions: BTreeMap<Box<[u8]>, Box<[u8]>>,
     library_bytes: usize,
+    /// The `identity` of each script that is refused, and until when.
+    pub(super) penalties: Vec<(u64, u64)>,
     pub(super) running: Option<Box<RunningScript>>,
 }
 
@@ -58,6 +65,8 @@ pub(crate) struct ScriptCaller {
 
 pub(super) struct RunningScript {
     run: ScriptRun,
+    /// A hash of its name and its rights, so that one user cannot have it refused for others.
+    identity: u64,
     caller: ScriptCaller,
     /// The `location` of its declared keys, in a split store.
     location: Option<Option<usize>>,
@@ -65,6 +74,8 @@ pub(super) struct RunningScript {
     prng: Prng,
     /// Whether it may exceed the quota a little. It may after its first write, so that it does not fail half done.
     has_margin: bool,
+    /// The error of the latest command. If the script fails now, its session counts that error instead.
+    uncounted_error: Option<Vec<u8>>,
 }
 
 /// A key's slot, or `None` for the keys that never leave the first shard.
@@ -307,6 +318,14 @@ impl WriteContext<'_> {
             seed: prng.next_u64(),
             limits,
         });
+        let rights = caller.user.iter().map(StoreUser::rights);
+        let identity = rights.fold(key_hash(name), |hash, it| hash ^ key_hash(&it));
+        scripts.penalties.retain(|it| it.1 > self.now);
+        if scripts.penalties.iter().any(|it| it.0 == identity) {
+            return Err(RedisError::Other(
+                "BUSY This script was just stopped for doing too much work. Try again in 5 seconds.",
+            ));
+        }
         match flags {
             Some(flags) if flags.is_read_only => caller.is_read_only = true,
             Some(_) if caller.is_read_only => {
@@ -320,11 +339,13 @@ impl WriteContext<'_> {
         let (database, has_margin) = (self.database, flags.is_some_and(|it| it.allows_oom));
         self.scripts().running = Some(Box::new(RunningScript {
             run,
+            identity,
             caller,
             location,
             database,
             prng,
             has_margin,
+            uncounted_error: None,
         }));
         Ok(())
     }
@@ -346,7 +367,9 @@ impl WriteContext<'_> {
                 .record(FUEL_WORK * (script.run.fuel_used() - before) as usize);
             match step {
                 Step::Paused => break,
-                Step::Request(request) => self.serve_request(&mut script, &request),
+                Step::Request(request) => {
+                    self.serve_request(&mut script, &request, reply.has_client())
+                }
                 Step::Done(result) => output = Some(result),
             }
         }
@@ -354,11 +377,19 @@ impl WriteContext<'_> {
         // Many short scripts must end the node's slice as soon as one long script does.
         self.clients.work +=
             (self.budget.spent() - start).min(SLICE_WORK) * (STORE_WORK_SLICE / SLICE_WORK);
+        if output.is_some() && script.run.fuel_used() >= STORE_SCRIPT_FUEL_MAX as u64 {
+            let penalties = &mut self.state.scripts.penalties;
+            penalties.insert(0, (script.identity, self.now.saturating_add(PENALTY_MS)));
+            penalties.truncate(PENALTIES_MAX);
+        }
         match output.transpose()?.as_deref() {
             Some([b'-', text @ .., _, _]) => {
                 Err(RedisError::Message(String::from_utf8_lossy(text).into())).into()
             }
             Some(bytes) => {
+                script
+                    .uncounted_error
+                    .inspect(|it| self.clients.stats.record_error(it));
                 reply.write(&[bytes]);
                 Poll::Ready(Ok(()))
             }
@@ -369,7 +400,7 @@ impl WriteContext<'_> {
         }
     }
 
-    fn serve_request(&mut self, script: &mut RunningScript, request: &[u8]) {
+    fn serve_request(&mut self, script: &mut RunningScript, request: &[u8], is_counted: bool) {
         let request = invariant!(some ScriptRequest::parse(request), "`redis.call` has encoded it");
         let (before, quota, mut response) = (self.budget.spent(), self.quota, Vec::new());
         let mut reply = RespWriter::new(request.protocol, Some(&mut response));
@@ -381,8 +412,24 @@ impl WriteContext<'_> {
         let result = self.run_for_script(script, &request, &mut reply);
         self.quota = quota;
         self.budget.record(BYTE_WORK * reply.reply_weight());
-        // An error is in the response.
-        let _ = reply.end_reply(result);
+        let result = reply.end_reply(result);
+        if is_counted
+            && !request.is_dry_run
+            && let Some(command) = find_command(request.args.at(0))
+        {
+            let (stats, error) = (
+                &mut self.clients.stats,
+                result.is_err().then(|| response.clone()),
+            );
+            core::mem::replace(&mut script.uncounted_error, error)
+                .inspect(|it| stats.record_error(it));
+            match result {
+                Err(RedisError::Full | RedisError::ReadOnlyScript) => {
+                    stats.of(command).rejected += 1
+                }
+                _ => stats.record_call(command, 0, result.is_err()),
+            }
+        }
         script.run.respond(
             response,
             ((self.budget.spent() - before) / FUEL_WORK) as u64,
@@ -460,9 +507,7 @@ impl WriteContext<'_> {
             ));
         }
         if script.caller.is_read_only && matches!(command.run, RedisHandler::Write(_)) {
-            return Err(RedisError::Other(
-                "ERR Write commands are not allowed from read-only scripts.",
-            ));
+            return Err(RedisError::ReadOnlyScript);
         }
         let Some(shard) = &self.state.shard else {
             return Ok(());

@@ -11,6 +11,7 @@
 //!   backup chunk                  part of an incomplete upload: name, time, bytes (8 + 8 + ...)
 //!   shard                         part of the shard's state other than its keys, in `postcard`
 //!   script, library               its source
+//!   penalty                       a script that is refused, and until when (8 + 8)
 //!   settings                      those of `CONFIG SET`, in `postcard`
 //!   swap                          the database's changes at its last `SWAPDB` (8)
 //!   access                        the access stamp of the next key (8)
@@ -53,6 +54,7 @@ pub(super) const LIBRARY: u8 = 9;
 pub(super) const CONFIG: u8 = 10;
 pub(super) const SWAP: u8 = 11;
 pub(super) const ACCESS: u8 = 12;
+pub(super) const PENALTY: u8 = 13;
 
 const CHUNK_BYTES: usize = 16 * 1024;
 /// Bytes per entry of `old_access`.
@@ -190,6 +192,13 @@ impl StoreState {
         }
         for script in self.scripts.cached() {
             write_record(&mut ready, SCRIPT, &[&script.source]);
+        }
+        for (script, until) in &self.scripts.penalties {
+            write_record(
+                &mut ready,
+                PENALTY,
+                &[&script.to_le_bytes(), &until.to_le_bytes()],
+            );
         }
         for library in self.scripts.libraries().values() {
             write_record(&mut ready, LIBRARY, &[&library.source]);

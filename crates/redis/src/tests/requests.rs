@@ -74,7 +74,7 @@ fn a_request_becomes_an_entry_without_a_copy() {
         let mut copied = EntryBuilder::new(RespVersion::Resp3, 7);
         copied.push(request.args(), usize::MAX);
         let value = request.args().at(2).as_ptr();
-        let entry = EntryBuilder::from_request(RespVersion::Resp3, 7, request);
+        let entry = EntryBuilder::from_request(RespVersion::Resp3, 7, request, 5);
         assert_eq!(entry.as_bytes(), copied.as_bytes());
         assert_eq!(entry.commands().next().unwrap().at(2).as_ptr(), value);
     }

@@ -4,7 +4,10 @@ use super::Rig;
 use super::acl::log_in;
 use super::snapshots::{replay, restore, snapshot};
 use crate::clients::ClientId;
+use crate::entry::EntryBuilder;
+use crate::resp::RespVersion;
 use crate::script::script_digest;
+use crate::session::SessionAction;
 use crate::state::StoreState;
 use std::format;
 use std::string::String;
@@ -70,6 +73,25 @@ fn an_endless_script_fails_and_no_slice_is_long() {
         );
         assert!(rig.pauses >= pauses_min, "{source}: {}", rig.pauses);
     }
+}
+
+#[test]
+fn a_script_that_was_stopped_is_refused_for_a_while_but_not_for_other_users() {
+    let (mut rig, client) = Rig::connected();
+    let (other, line) = (
+        log_in(&mut rig, true, Some("a")),
+        "EVAL 'while ARGV[1] do end' 0",
+    );
+    rig.expect_prefix(
+        other,
+        &format!("{line} loop"),
+        "-ERR the script does too much",
+    );
+    rig.state = restore(&snapshot(&mut rig.state, 4096), 100).unwrap();
+    rig.expect_prefix(other, line, "-BUSY");
+    assert_eq!(rig.ask(client, line), "$-1");
+    rig.now_ms += 5000;
+    assert_eq!(rig.ask(other, line), "$-1");
 }
 
 #[test]
@@ -226,4 +248,41 @@ fn commands_on_the_connection_run_in_a_transaction_only_if_it_does() {
         let replies = rig.ask(client, &lines.replace(';', "\r\n"));
         assert!(replies.ends_with(end), "{lines}: {replies}");
     }
+}
+
+#[test]
+fn a_paused_script_hides_its_changes_and_makes_clients_busy_after_the_limit() {
+    let (mut rig, client) = Rig::connected();
+    let others = [(); 2].map(|()| rig.connect());
+    rig.ask(client, "RPUSH q a\r\nCONFIG SET lua-time-limit 50");
+    let mut builder = EntryBuilder::new(RespVersion::Resp2, 0);
+    builder.push_args(&[b"EVAL", b"redis.call('del', 'q') while true do end", b"0"]);
+    let _ = rig
+        .state
+        .apply(builder.as_bytes(), &mut rig.clients, None)
+        .unwrap();
+    for (other, is_busy) in others.into_iter().zip([false, true]) {
+        let session = rig.sessions.get_mut(&other).unwrap();
+        session.peer = Some(([10, 0, 0, 1], 1).into());
+        session.step(b"BLPOP q 1\r\n", node!(rig), &mut rig.clients);
+        assert_eq!(session.output().starts_with(b"-BUSY"), is_busy);
+        assert_eq!(session.take_action() == Some(SessionAction::Read), !is_busy);
+        rig.now_ms += 50;
+    }
+}
+
+#[test]
+fn info_counts_the_commands_of_scripts_and_each_error_once() {
+    let (mut rig, client) = Rig::connected();
+    rig.eval(
+        client,
+        "redis.call('set', 'a', 'x') redis.pcall('incr', 'a') redis.call('incr', 'a')",
+    );
+    let info = rig.ask(client, "INFO all");
+    assert!(
+        ["set:calls=1", "incr:calls=2", "ERR:count=2"]
+            .iter()
+            .all(|it| info.contains(it)),
+        "{info}"
+    );
 }

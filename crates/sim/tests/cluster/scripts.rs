@@ -60,18 +60,22 @@ fn replicas_that_ran_random_scripts_have_equal_digests_for_any_seed() {
 
 #[test]
 fn nodes_keep_running_during_an_endless_script_and_nobody_sees_it_half_done() {
-    for shards in [1, 2] {
+    // The two keys are in different halves of the slots.
+    for (is_split, key) in [(false, "a"), (true, "a"), (true, "b")] {
         let world = &mut cluster_with(3, |_, _| {});
-        if shards > 1 {
-            world.exec_ok(0, "shard resize 2");
+        if is_split {
+            world.exec_ok(0, "shard split 0");
             wait(world, 5);
         }
         let script = word("for i = 1, 1e9 do call('set', KEYS[1], i) end");
-        let (reply, mut reads) = (send(world, 1, &format!("EVAL {script} 1 k")), Vec::new());
+        let (reply, mut reads) = (
+            send(world, 1, &format!("EVAL {script} 1 {key}")),
+            Vec::new(),
+        );
         // The condition is checked between the ticks of the nodes.
         world.run_until(Duration::from_secs(10), |world| {
             if reads.len() < 300 {
-                reads.push(send(world, reads.len() % 3, "GET k"));
+                reads.push(send(world, reads.len() % 3, &format!("GET {key}")));
             }
             reply.is_ready()
         });
@@ -79,7 +83,7 @@ fn nodes_keep_running_during_an_endless_script_and_nobody_sees_it_half_done() {
         wait(world, 1);
         let text = |reply: Vec<u8>| String::from_utf8(reply).unwrap();
         assert_contains(&text(reply.try_recv().unwrap().unwrap()), "too much work");
-        let last = redis(world, 0, "GET k");
+        let last = redis(world, 0, &format!("GET {key}"));
         for read in reads {
             let value = text(read.try_recv().unwrap().unwrap());
             assert!(["$-1", &last].contains(&value.trim_end()), "{value}");
@@ -90,9 +94,14 @@ fn nodes_keep_running_during_an_endless_script_and_nobody_sees_it_half_done() {
 #[test]
 fn a_write_does_not_wait_for_a_crowd_of_endless_scripts() {
     let world = &mut cluster_with(1, |_, _| {});
-    let line = format!("EVAL {} 0", word("call('incr', 'n') while true do end"));
-    assert_contains(&redis(world, 0, &line), "too much work");
-    let crowd = [(); 5].map(|()| send(world, 0, &line));
+    let line = |number| {
+        format!(
+            "EVAL {}--{number} 0",
+            word("call('incr', 'n') while true do end")
+        )
+    };
+    assert_contains(&redis(world, 0, &line(0)), "too much work");
+    let crowd = [1, 2, 3, 4, 5].map(|number| send(world, 0, &line(number)));
     assert_eq!(redis(world, 0, "INCR n"), ":3");
     wait(world, 2);
     assert!(crowd.iter().all(|it| it.is_ready()));

@@ -11,6 +11,7 @@ use super::snapshots::{SnapshotLoad, SnapshotWrite};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use core::cell::OnceCell;
 use rayos_base::codec::DecodeError;
 use rayos_base::crash_guard::CrashGuard;
 use rayos_base::failure::Failure;
@@ -29,6 +30,8 @@ const SKIP: u8 = 2;
 /// How often a stopped replica gives up leadership. If all replicas have stopped, one of them must lead for long enough
 /// to accept `raft skip`.
 const STEP_DOWN_PERIOD: Duration = Duration::from_secs(60);
+/// The longest wait between two slices of a script.
+const SCRIPT_REST_MAX: Duration = Duration::from_millis(5);
 
 pub struct Replica {
     pub raft: Raft,
@@ -38,6 +41,9 @@ pub struct Replica {
     pub responses: Vec<(ProposalId, ShardResponse)>,
     /// The shard operation whose script is paused, and whether this node has to respond to it.
     paused_operation: Option<(ProposalId, bool)>,
+    /// When the latest entry or slice of a script began, and when the next slice may.
+    slice_began: Instant,
+    resume_at: OnceCell<Instant>,
     pub(super) writing: Option<SnapshotWrite>,
     pub(super) served_reads: u64,
     /// The work since the last snapshot began, which a reboot would repeat.
@@ -90,6 +96,8 @@ impl Replica {
             state: StoreState::default(),
             dedup: DedupTable::default(),
             paused_operation: None,
+            slice_began: Instant::ZERO,
+            resume_at: OnceCell::new(),
             writing: None,
             served_reads: 0,
             replay_work: 0,
@@ -129,10 +137,15 @@ impl Replica {
     /// Applies the next committed entry or snapshot. `replies` returns the output buffer of the waiting client, if any.
     pub fn apply_next<'a>(
         &mut self,
+        now: Instant,
         clients: &mut RedisClients,
         replies: impl FnOnce(&ProposalId) -> Option<&'a mut Vec<u8>>,
     ) -> Option<ApplyOutcome> {
         self.scan_for_skips();
+        if self.resume_at.get().is_some_and(|at| now < *at) {
+            return None;
+        }
+        (self.slice_began, self.resume_at) = (now, OnceCell::new());
         if self.state.is_paused() {
             return (!self.holds_too_much()).then(|| self.resume(clients));
         }
@@ -292,9 +305,16 @@ impl Replica {
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let is_alone = self.is_leader() && self.raft.peers().next().is_none();
-        let has_backlog = (self.state.is_paused()
-            || self.is_serving() && self.raft.has_unapplied())
-            && !self.holds_too_much();
+        if self.state.is_paused() && !self.holds_too_much() {
+            // On one core, containers and jobs run only while the control loop sleeps.
+            let rest = Duration::from_nanos(now.since(self.slice_began).as_nanos() / 4);
+            return Some(
+                *self
+                    .resume_at
+                    .get_or_init(|| now + rest.min(SCRIPT_REST_MAX)),
+            );
+        }
+        let has_backlog = self.is_serving() && self.raft.has_unapplied() && !self.holds_too_much();
         if has_backlog || self.state.is_restoring() && self.writing.is_none() {
             return Some(now);
         }
@@ -389,7 +409,7 @@ mod tests {
     fn an_entry_of_a_newer_version_prevents_snapshots() {
         let mut replica = with_entry(&[9]);
         while replica
-            .apply_next(&mut RedisClients::default(), |_| None)
+            .apply_next(Instant::ZERO, &mut RedisClients::default(), |_| None)
             .is_some()
         {}
         let newer = ApplyError::Decode(DecodeError::NewerVersion(9));

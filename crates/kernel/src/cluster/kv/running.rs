@@ -533,7 +533,7 @@ impl RunningStore {
         while cx.clients.work < slice_end {
             let (replica, writes) = (&mut self.replica, &mut self.writes);
             let (mut client, mut request) = (None, None);
-            let step = replica.apply_next(cx.clients, |proposal| {
+            let step = replica.apply_next(info.now, cx.clients, |proposal| {
                 request = self.system.writes.complete(proposal);
                 client = writes.complete(proposal);
                 Some(cx.server.session(client?)?.reply_buffer())
@@ -624,7 +624,12 @@ impl RunningStore {
     ) {
         let stopped = self.replica.error.map(|_| BatchFailure::Stopped);
         for client in self.reads.expire(now) {
-            let failure = stopped.unwrap_or(BatchFailure::NoLeader);
+            let overloaded = self
+                .replica
+                .state
+                .is_paused()
+                .then_some(BatchFailure::Overloaded);
+            let failure = stopped.or(overloaded).unwrap_or(BatchFailure::NoLeader);
             server.fail(now, client, spans, failure);
             self.system.fail(client, failure);
         }

@@ -3,6 +3,7 @@
 //! Otherwise many clients with an endless script would fill the log faster than it is applied, and all other requests
 //! would time out behind them.
 
+use super::writes::NO_CLIENT;
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
@@ -23,6 +24,8 @@ pub(super) struct ScriptGate {
 impl ScriptGate {
     pub(super) fn on_long_script(&mut self, now: Instant) {
         self.until = Some(now + HOLD);
+        // The script may be that of another node's client.
+        self.admitted.get_or_insert(NO_CLIENT);
     }
 
     /// Returns whether the client may submit its batch, and queues it if not.

@@ -137,7 +137,7 @@ impl Node {
         } = self;
         first.raft.step(moment.now, moment.durable);
         clients.pauses_scripts = true;
-        while first.apply_next(clients, |_| None).is_some() {}
+        while first.apply_next(moment.now, clients, |_| None).is_some() {}
         shards.step(moment, first, clients);
         let (node, mut has_output) = (
             session_context(&first.state, moment.now, moment.now_ms),

@@ -338,7 +338,7 @@ impl Shards {
                 replica.raft.step(now, tick.durable);
                 while *shard >= apply_from
                     && clients.work < slice_end
-                    && replica.apply_next(clients, |_| None).is_some()
+                    && replica.apply_next(now, clients, |_| None).is_some()
                 {
                     if clients.work >= slice_end {
                         self.apply_from = shard.wrapping_add(1);
@@ -540,11 +540,13 @@ impl ShardGroup {
         }
         let replica = self.replica.as_ref()?;
         let at = replica.next_deadline(now)?;
-        Some(if replica.is_leader() && at > now {
-            align_to_heartbeat(at)
-        } else {
-            at
-        })
+        Some(
+            if replica.is_leader() && at > now && !replica.state.is_paused() {
+                align_to_heartbeat(at)
+            } else {
+                at
+            },
+        )
     }
 }
 
@@ -602,9 +604,8 @@ impl ShardCallQueue {
         self.reads.retain_mut(|(ticket, entry)| {
             *ticket = ticket.or_else(|| *shared.get_or_insert_with(|| raft.begin_read(now).ok()));
             let state = ticket.map_or(ReadState::Aborted, |it| raft.read_state(it));
-            self.has_backlog |= state == ReadState::Ready
-                && (clients.work >= slice_end || replica.state.is_paused());
-            if state == ReadState::Waiting || self.has_backlog {
+            self.has_backlog |= state == ReadState::Ready && clients.work >= slice_end;
+            if state == ReadState::Waiting || self.has_backlog || replica.state.is_paused() {
                 return true;
             }
             if state == ReadState::Ready
