@@ -1,4 +1,4 @@
-//! Run-time errors, with the positions and variable names that Lua 5.1 gives them.
+//! Run-time errors, with positions and variable names as in Lua 5.1.
 
 use crate::bytecode::Operand;
 use crate::{Args, Lua, Value, vm::Frame};

@@ -1,4 +1,4 @@
-//! The heap: arenas of objects, the accounting of fuel and memory, and a mark-and-sweep collector.
+//! The heap: arenas, fuel and memory accounting, and garbage collection.
 //!
 //! Sizes are written as numbers, not `size_of`, because nodes that run different builds must agree on them.
 

@@ -1,4 +1,6 @@
-//! Native functions and static libraries. A native function pushes its results and returns their count.
+//! Native functions and static libraries.
+//!
+//! A native function pushes its results and returns their count.
 
 use crate::heap::{Code, Upvalue, VALUE_BYTES};
 use crate::{Lua, Result, Str, Table, Value};

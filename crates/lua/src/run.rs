@@ -197,10 +197,11 @@ impl Lua {
         if !self.states.iter().any(|state| state.is::<T>()) {
             self.states.push(Box::new(T::default()));
         }
-        self.states
+        let state = self
+            .states
             .iter_mut()
-            .find_map(|state| state.downcast_mut())
-            .expect("it was just added")
+            .find_map(|state| state.downcast_mut());
+        invariant!(some state, "it was just added")
     }
 
     /// A table that scripts cannot reach and that is never collected.

@@ -1,4 +1,4 @@
-//! Tables, without metamethods: an array for the keys from 1, and a hash table in insertion order for the rest.
+//! Tables: an array for the keys from 1, and a hash table in insertion order.
 //!
 //! The hash function is fixed, so a script can make keys collide. It pays for every probe.
 //! Invariant: the key that follows the array has no value in the hash table.

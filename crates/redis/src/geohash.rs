@@ -1,4 +1,4 @@
-//! Points on the earth as scores of a sorted set, and the scores that cover an area.
+//! Geohashes: points as scores, and the scores that cover an area.
 //!
 //! A score interleaves the bits of a column (longitude, odd bits) and a row (latitude, even bits) of a grid.
 

@@ -1,4 +1,4 @@
-//! Keyspace notifications.
+//! Tells subscribers about changes to keys (`notify-keyspace-events`).
 //!
 //! Every replica notifies its own subscribers while it applies an entry. That never affects the entry's result.
 

@@ -1,4 +1,6 @@
-//! Statistics on the commands of this node's clients, for `INFO`. They are not replicated.
+//! Statistics on the commands of this node's clients, for `INFO`.
+//!
+//! They are not replicated.
 
 use crate::commands::{COMMAND_GROUPS, RedisCommand};
 use alloc::collections::BTreeMap;

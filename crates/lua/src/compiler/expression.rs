@@ -262,7 +262,7 @@ impl Compiler<'_> {
         let line = self.cursor.line;
         let mut expression = if self.accept("(")? {
             let inner = self.expression()?;
-            self.expect_closing(")", "(", line)?;
+            self.require_closing(")", "(", line)?;
             Expression::Value(self.operand(inner)?)
         } else if let Token::Name(_) = self.cursor.token {
             self.variable()?
@@ -295,7 +295,7 @@ impl Compiler<'_> {
     fn subscript(&mut self) -> Parsed<Operand> {
         self.advance()?;
         let key = self.read_operand(0)?;
-        self.expect("]").map(|()| key)
+        self.require("]").map(|()| key)
     }
 
     /// Pushes a method and its object.
@@ -321,7 +321,7 @@ impl Compiler<'_> {
             Token::Symbol("(") => {
                 self.advance()?;
                 let last = (!self.is(")")).then(|| self.list()).transpose()?;
-                self.expect_closing(")", "(", line)?;
+                self.require_closing(")", "(", line)?;
                 last
             }
             _ => return Err(self.error_near("function arguments expected")),
@@ -358,7 +358,7 @@ impl Compiler<'_> {
                 };
             }
         }
-        self.expect_closing("}", "{", line)?;
+        self.require_closing("}", "{", line)?;
         if waiting > 0 {
             self.emit(Op::SetList, table, waiting, stored);
         }
@@ -374,7 +374,7 @@ impl Compiler<'_> {
         } else {
             return self.expression().map(Some);
         };
-        self.expect("=")?;
+        self.require("=")?;
         let value = self.read_operand(0)?;
         self.emit(Op::SetIndex, table, key, value);
         Ok(None)

@@ -1,4 +1,6 @@
-//! Tokens (Lua 5.1 manual, section 2.1). Names and literals become constants of the chunk as they are read.
+//! Tokens (Lua 5.1 manual, section 2.1).
+//!
+//! Names and literals become constants of the chunk as they are read.
 
 use super::{Compiler, Parsed, SyntaxError, excerpt};
 use crate::{bytecode::Operand, number::is_space, parse_number};
@@ -220,12 +222,12 @@ impl<'a> Compiler<'a> {
         }
     }
 
-    pub(super) fn expect(&mut self, symbol: &str) -> Parsed<()> {
-        self.expect_closing(symbol, "", self.cursor.line)
+    pub(super) fn require(&mut self, symbol: &str) -> Parsed<()> {
+        self.require_closing(symbol, "", self.cursor.line)
     }
 
     #[inline(never)]
-    pub(super) fn expect_closing(&mut self, symbol: &str, opening: &str, line: u32) -> Parsed<()> {
+    pub(super) fn require_closing(&mut self, symbol: &str, opening: &str, line: u32) -> Parsed<()> {
         if self.is(symbol) {
             self.advance()
         } else if line == self.cursor.line {

@@ -1,4 +1,4 @@
-//! The compiler: one pass from source text to instructions, without a syntax tree.
+//! The compiler: one pass from source text to instructions.
 //!
 //! A function's local variables are its first registers. Temporary values form a stack above them, which is empty
 //! between statements. This file keeps track of constants, registers and scopes.
@@ -284,7 +284,7 @@ impl Compiler<'_> {
         let closure = self.emit(Op::Closure, 0, 0, 0);
         self.open_function(is_method, line)?;
         self.statements()?;
-        self.expect_closing("end", "function", line)?;
+        self.require_closing("end", "function", line)?;
         self.instruction(closure).b = self.close_function();
         self.land(closure);
         Ok(Expression::Result(closure))
@@ -300,7 +300,7 @@ impl Compiler<'_> {
             self.reserve(1)?;
             self.declare(name)?;
         }
-        self.expect("(")?;
+        self.require("(")?;
         let mut has_more = !self.is(")");
         while has_more {
             match self.cursor.token {
@@ -312,7 +312,7 @@ impl Compiler<'_> {
             has_more = !self.function.prototype.is_vararg && self.accept(",")?;
         }
         self.function.prototype.parameters = self.function.locals.len();
-        self.expect(")")
+        self.require(")")
     }
 
     /// Returns the index of the prototype.

@@ -52,7 +52,7 @@ impl Compiler<'_> {
         self.advance()?;
         rest(self)?;
         match keyword {
-            "do" | "if" | "while" | "for" => self.expect_closing("end", keyword, line),
+            "do" | "if" | "while" | "for" => self.require_closing("end", keyword, line),
             _ => Ok(()),
         }
     }
@@ -62,7 +62,7 @@ impl Compiler<'_> {
         let condition = self.read_operand(0)?;
         self.release(condition);
         let skip = self.emit(Op::JumpUnless, 0, condition, 0);
-        self.expect(keyword)?;
+        self.require(keyword)?;
         self.block().map(|()| skip)
     }
 
@@ -117,7 +117,7 @@ impl Compiler<'_> {
     fn repeat_loop(&mut self) -> Parsed<()> {
         let (line, start, first_local) = (self.cursor.previous_line, self.pc(), self.local_count());
         self.statements()?;
-        self.expect_closing("until", "repeat", line)?;
+        self.require_closing("until", "repeat", line)?;
         let condition = self.read_operand(0)?;
         self.close_scope(first_local);
         self.emit(Op::JumpUnless, 0, condition, start);
@@ -139,7 +139,7 @@ impl Compiler<'_> {
         let is_numeric = names.len() == 1 && self.accept("=")?;
         let last = if is_numeric {
             self.read_and_push(0)?;
-            self.expect(",")?;
+            self.require(",")?;
             self.read_and_push(0)?;
             if self.accept(",")? {
                 self.expression()?
@@ -149,12 +149,12 @@ impl Compiler<'_> {
         } else if names.len() == 1 && !self.is("in") {
             return Err(self.error_near("'=' or 'in' expected"));
         } else {
-            self.expect("in")?;
+            self.require("in")?;
             line = self.cursor.line;
             self.list()?
         };
         self.push_until(last, state + 3)?;
-        self.expect("do")?;
+        self.require("do")?;
         self.reserve(names.len() as u32)?;
         for &name in [NIL; 3].iter().chain(&names) {
             self.declare(name)?;
@@ -240,7 +240,7 @@ impl Compiler<'_> {
             targets.push(target);
             target = self.suffixed()?;
         }
-        self.expect("=")?;
+        self.require("=")?;
         let (first, mut last) = (self.function.free, self.expression()?);
         if self.accept(",")? {
             self.push(last)?;

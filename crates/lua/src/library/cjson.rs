@@ -1,4 +1,6 @@
-//! The `cjson` library: JSON (RFC 8259) as Lua CJSON 2.1 maps it. Settings last for one run.
+//! The `cjson` library: JSON (RFC 8259) as Lua CJSON 2.1 maps it.
+//!
+//! Settings last for one run.
 
 use alloc::{boxed::Box, string::ToString, vec::Vec};
 use core::ops::RangeInclusive;

@@ -1,4 +1,4 @@
-//! The `cmsgpack` library: MessagePack without the `bin` and `ext` families, as in Redis.
+//! The `cmsgpack` library: MessagePack without `bin` and `ext`.
 
 use alloc::{boxed::Box, vec::Vec};
 

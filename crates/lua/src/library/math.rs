@@ -1,4 +1,6 @@
-//! The `math` library (manual, 5.6). `libm` gives the same results on every machine.
+//! The `math` library (manual, 5.6).
+//!
+//! `libm` gives the same results on every machine.
 
 use core::f64::consts::PI;
 

@@ -1,4 +1,4 @@
-//! Lua patterns (manual, 5.4.1): a backtracking matcher that can pause after any step.
+//! Lua patterns (manual, 5.4.1): a backtracking matcher that can pause.
 //!
 //! A step looks at one pattern item and one byte of the subject, or compares one back reference.
 //! As in Lua, a malformed item is an error only when a match reaches it, and a zero byte ends the pattern.

@@ -1,4 +1,4 @@
-//! The `struct` library: packs values as C structures, with the sizes of x86-64.
+//! The `struct` library: packs values as C structures on x86-64.
 
 use alloc::{boxed::Box, vec::Vec};
 

@@ -1,4 +1,4 @@
-//! The `table` library (manual, 5.5), and the traversal that the encoders share.
+//! The `table` library (manual, 5.5), and traversal for the encoders.
 
 use alloc::{boxed::Box, vec::Vec};
 use core::ops::RangeInclusive;

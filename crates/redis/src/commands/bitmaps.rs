@@ -1,4 +1,6 @@
-//! Strings as bitmaps and as arrays of integers. Bit 0 is the highest bit of the first byte.
+//! Strings as bitmaps and as arrays of integers.
+//!
+//! Bit 0 is the highest bit of the first byte.
 
 use super::{KEY, KeySpec, RedisCommand, grow, is, read, since};
 use crate::STORE_STRING_BYTES_MAX;

@@ -1,4 +1,4 @@
-//! HyperLogLogs: strings in the format of Redis, so that they can move between the two.
+//! HyperLogLogs, stored as strings in the format of Redis.
 //!
 //! ```text
 //! "HYLL", encoding, 3 unused bytes, cached count (8 bytes; its highest bit marks it as stale)

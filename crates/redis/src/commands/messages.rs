@@ -1,4 +1,4 @@
-//! `PUBLISH` and `SPUBLISH`: send a message to subscribers on all nodes, in log order.
+//! `PUBLISH` and `SPUBLISH`: messages for all nodes, in log order.
 
 use super::{NO_KEY, RedisCommand, write};
 use crate::glob;

@@ -1,4 +1,4 @@
-//! `EVAL`, `FCALL`, and the commands that manage scripts and function libraries.
+//! `EVAL`, `FCALL`, `SCRIPT` and `FUNCTION`.
 
 use super::{KeySpec, NO_KEY, RedisCommand, is, since, write};
 use crate::acl::StoreUser;

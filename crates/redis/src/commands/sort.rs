@@ -1,4 +1,4 @@
-//! `SORT`, whose `BY` and `GET` patterns read keys that its arguments do not name.
+//! `SORT`, whose patterns read keys that its arguments do not name.
 
 use super::{KEY, KeySpec, RedisCommand, grow, is, key_and_target, read, since};
 use crate::arguments::Arguments;

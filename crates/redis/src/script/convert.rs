@@ -1,4 +1,6 @@
-//! Converts between replies and Lua values, as "Redis Lua API reference" says under "Data type conversion".
+//! Converts between replies and Lua values.
+//!
+//! See "Data type conversion" in the Redis Lua API reference.
 
 use super::library::LibraryState;
 use crate::STORE_REPLY_BYTES_MAX;

@@ -1,4 +1,6 @@
-//! Lua scripts as Redis runs them. This module knows nothing of the data: `state/scripts.rs` executes their commands.
+//! Lua scripts as Redis runs them.
+//!
+//! This module knows nothing of the data: `state/scripts.rs` executes their commands.
 //!
 //! Every replica runs every script, each time on a new heap. So a change to what the interpreter computes or charges
 //! needs a new entry version.

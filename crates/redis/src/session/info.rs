@@ -1,4 +1,6 @@
-//! `INFO`, and the recording of its statistics. A field of Redis is left out if there is no true figure for it.
+//! `INFO`, and the recording of its statistics.
+//!
+//! A field of Redis is left out if there is no true figure for it.
 
 use super::describe::VERSION;
 use super::{BatchKind, RedisSession, SessionCall, SessionContext};

@@ -1,4 +1,4 @@
-//! `SLOWLOG`: the requests of this node's clients that waited long for their replies.
+//! `SLOWLOG`: requests that waited long for their replies.
 
 use super::client::address_text;
 use super::{RedisSession, SessionCall, SessionContext, unknown_subcommand};

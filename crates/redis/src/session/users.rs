@@ -1,4 +1,6 @@
-//! `ACL`: shows RayOS's users in the terms of Redis, and what they were denied. Only the shell changes users.
+//! `ACL`: RayOS's users in the terms of Redis, and what they were denied.
+//!
+//! Only the shell changes users.
 
 use super::describe::{all_categories, commands_in};
 use super::{RedisSession, SessionCall, SessionContext, unknown_subcommand};

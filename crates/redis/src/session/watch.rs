@@ -1,4 +1,6 @@
-//! Before `EXEC`, checks that the keys which were absent at `WATCH` have stayed absent (see `state/watch.rs`).
+//! Checks before `EXEC` that absent watched keys have stayed absent.
+//!
+//! See `state/watch.rs`.
 
 use super::{Batch, BatchKind, Phase, RedisSession};
 use crate::commands::RedisCommand;

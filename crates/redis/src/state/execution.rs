@@ -1,4 +1,6 @@
-//! Executes the commands of an entry. A script can pause that, so that the node keeps sending heartbeats.
+//! Executes the commands of an entry.
+//!
+//! A script can pause that, so that the node keeps sending heartbeats.
 //!
 //! Invariant: where an entry pauses has no effect on its result. While it is paused, the caller must not apply another
 //! entry, serve reads, or begin a snapshot.

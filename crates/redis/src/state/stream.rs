@@ -1,4 +1,4 @@
-//! A stream: entries in the order of their IDs, and the consumer groups that read them.
+//! A stream: entries ordered by ID, and the groups that read them.
 //!
 //! Invariants: no entry is above `last_id`; a pending entry is listed by its group and by exactly one consumer.
 

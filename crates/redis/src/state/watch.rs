@@ -1,4 +1,4 @@
-//! Notices that a key which was absent at `WATCH` has been created and deleted again.
+//! Notices that an absent watched key was created and deleted again.
 //!
 //! An absent key has no version. The replica that serves the `WATCH` hands out a token instead, and forgets it when the
 //! key is created. `EXEC` asks again before it proposes the transaction, whose entry then requires that the key is

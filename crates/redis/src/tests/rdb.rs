@@ -1,4 +1,4 @@
-//! Tests RDB input that Redis 7.0 does not write: that of other versions, and damaged or hostile input.
+//! Tests RDB input from other versions, and damaged or hostile input.
 
 use super::Rig;
 use super::backups::load;

@@ -1,4 +1,4 @@
-//! What the comparison with Redis cannot show about scripts: limits, rights, pauses and replicas.
+//! Tests the limits, rights, pauses and replication of scripts.
 
 use super::Rig;
 use super::acl::log_in;

@@ -1,4 +1,4 @@
-//! What the comparison with Redis does not show about bitmaps, HyperLogLogs, geospatial indexes and `SORT`.
+//! Tests bitmaps, HyperLogLogs, geospatial indexes and `SORT`.
 
 use super::Rig;
 use crate::entry::EntryBuilder;

@@ -1,4 +1,6 @@
-//! Converts an RDB file into a backup while it arrives. It holds one key at a time.
+//! Converts an RDB file into a backup while it arrives.
+//!
+//! It holds one key at a time.
 //!
 //! The backup's end is written only after the file's checksum has matched, so a damaged file restores nothing.
 

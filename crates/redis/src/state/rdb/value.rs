@@ -1,4 +1,6 @@
-//! Values in RDB. They are decoded in steps, so that a large one need not arrive at once.
+//! Values in RDB.
+//!
+//! They are decoded in steps, so that a large one need not arrive at once.
 
 use super::encoding::PackFormat::{self, Intset, Listpack, Ziplist};
 use super::encoding::{Pack, RdbReader, RdbWriter};
