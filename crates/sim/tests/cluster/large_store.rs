@@ -12,7 +12,7 @@ const MIB: u64 = 1 << 20;
 const TICK_BYTES_MAX: u64 = 512 << 10;
 
 /// The heap of these nodes has 256 MiB.
-fn cluster(nodes: usize, disk_mebibytes: u64, settings: &str) -> World {
+pub(super) fn cluster(nodes: usize, disk_mebibytes: u64, settings: &str) -> World {
     cluster_with(nodes, |_, it| {
         it.memory_bytes = 2 << 30;
         it.disks = vec![DiskSettings::ssd(disk_mebibytes)];

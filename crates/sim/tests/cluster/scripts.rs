@@ -30,7 +30,10 @@ fn word(source: &str) -> String {
 #[test]
 fn replicas_that_ran_random_scripts_have_equal_digests_for_any_seed() {
     for seed in seeds(0..3) {
-        let (world, mut prng) = (&mut cluster_with(3, |_, _| {}), Prng::new(seed));
+        let (world, mut prng) = (
+            &mut super::large_store::cluster(3, 256, ""),
+            Prng::new(seed),
+        );
         let loaded = redis(world, 0, &format!("SCRIPT LOAD {}", word(DIGEST)));
         let mut executed = 0;
         for round in 0..60 {
