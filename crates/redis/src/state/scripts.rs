@@ -408,7 +408,6 @@ impl WriteContext<'_> {
         if script.has_margin && self.config().policy.order().is_none() {
             self.quota = quota.saturating_add((quota / 16).clamp(64 << 10, 4 << 20));
         }
-        self.budget.record(request_work(request.args));
         let result = self.run_for_script(script, &request, &mut reply);
         self.quota = quota;
         self.budget.record(BYTE_WORK * reply.reply_weight());
@@ -451,6 +450,10 @@ impl WriteContext<'_> {
         command.check_arity(args.len()).or(Err(RedisError::Other(
             "ERR Wrong number of args calling Redis command from script",
         )))?;
+        // Commands such as `TIME` look nothing up, and `redis.call` has charged for copying their arguments.
+        if !matches!(command.run, RedisHandler::Session(_)) || args.len() > 2 {
+            self.budget.record(request_work(args));
+        }
         let permission = script
             .caller
             .user
