@@ -13,6 +13,7 @@ use rayos_tests::{poll, xtask_binary};
 use xtask::deadline::Deadline;
 use xtask::namespace::Namespace;
 use xtask::process::{self, KillOnDrop};
+use xtask::toolchain::wasi::WasiToolchain;
 use xtask::workspace::{self, TempDir};
 
 use super::COMMAND_WITHIN;
@@ -21,6 +22,8 @@ const CONDITION_WITHIN: Duration = Duration::from_secs(120);
 const HOST_PROMPT: &str = "$ ";
 
 pub fn follow(page: &str) -> anyhow::Result<()> {
+    // This may download crates, which is impossible inside the namespace.
+    WasiToolchain::prepare()?;
     let mut reader = Reader {
         console: None,
         namespace: Namespace::new()?,
