@@ -1,4 +1,4 @@
-//! Compiles a WebAssembly module to the machine code that RayOS runs.
+//! Compiles a WebAssembly module or component to machine code for RayOS.
 //!
 //! The compiler runs both on the host and as a container on a node, with identical output: the module's code, the code
 //! of `TRAP`, and the length of the `TRAP` code as a little-endian `u32`.
@@ -22,6 +22,9 @@ const FEATURES: [&str; 5] = [
 /// because the program might not contain a trap itself.
 const TRAP: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x0a\x05\x01\x03\0\0\x0b";
 
+/// Where the header says whether a file is a module (0) or a component (1).
+const LAYER_OFFSET: usize = 6;
+
 fn main() -> anyhow::Result<()> {
     let files: Vec<_> = env::args_os().skip(1).collect();
     let [module, output] = files.as_slice() else {
@@ -29,7 +32,10 @@ fn main() -> anyhow::Result<()> {
     };
     let bytes = fs::read(module).with_context(|| format!("cannot read {}", module.display()))?;
     let engine = engine()?;
-    let mut code = engine.precompile_module(&bytes)?;
+    let mut code = match bytes.get(LAYER_OFFSET) {
+        Some(1) => engine.precompile_component(&bytes)?,
+        _ => engine.precompile_module(&bytes)?,
+    };
     let trap = engine.precompile_module(TRAP)?;
     code.extend(&trap);
     code.extend((trap.len() as u32).to_le_bytes());

@@ -75,7 +75,19 @@ pub enum WasiStop {
     Exit(u32),
 }
 
-pub type WasiResult = Result<(), WasiStop>;
+pub type WasiResult<T = ()> = Result<T, WasiStop>;
+
+/// How a time slice has ended.
+#[derive(Debug)]
+pub enum SliceOutcome {
+    Preempted,
+    /// Blocked until the deadline, or until the WASI context changes.
+    Blocked(Option<Instant>),
+    Exited(u32),
+    /// Trapped on an out-of-bounds access or a stack overflow.
+    MemoryTrap(String),
+    Failed(String),
+}
 
 impl From<Errno> for WasiStop {
     fn from(errno: Errno) -> Self {

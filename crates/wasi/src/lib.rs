@@ -43,6 +43,8 @@ mod mounts;
 mod names;
 mod path;
 mod poll;
+#[cfg(feature = "preview2")]
+pub mod preview2;
 mod process;
 mod sockets;
 mod streams;
@@ -51,7 +53,7 @@ mod tree;
 
 pub use connections::{DialState, HostLookup, WasiConnection, WasiConnections};
 pub use context::SavedWasiContext;
-pub use context::{WasiConfig, WasiContext, WasiResult, WasiStop};
+pub use context::{SliceOutcome, WasiConfig, WasiContext, WasiResult, WasiStop};
 pub use descriptor::DescriptorTable;
 pub use errno::Errno;
 pub use guest::HostCall;

@@ -17,7 +17,8 @@ use alloc::vec::Vec;
 #[cfg(not(target_os = "none"))]
 use rayos_base::digest::Hex;
 use rayos_base::digest::{Digest, HashedBytes};
-use rayos_base::time::{Duration, Instant};
+use rayos_base::time::Duration;
+pub use rayos_wasi::SliceOutcome;
 use rayos_wasi::{
     HostCall, HostFunction, IMPORT_MODULE, IMPORTS, WasiArguments, WasiContext, WasiStop,
 };
@@ -68,18 +69,6 @@ pub(super) trait EngineInstance: Send {
     fn run(&mut self) -> SliceOutcome;
     /// Ends the instance, and moves its WASI context to a fresh one.
     fn renew(self: Box<Self>) -> Box<dyn EngineInstance>;
-}
-
-/// How a slice has ended.
-#[derive(Debug)]
-pub enum SliceOutcome {
-    Preempted,
-    /// Blocked until the deadline, or until the WASI context changes.
-    Blocked(Option<Instant>),
-    Exited(u32),
-    /// Trapped on an out-of-bounds access or a stack overflow.
-    MemoryTrap(ProgramError),
-    Failed(ProgramError),
 }
 
 impl Program {

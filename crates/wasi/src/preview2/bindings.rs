@@ -1,0 +1,23 @@
+//! The generated traits and types of the standard interfaces.
+
+include!(concat!(env!("OUT_DIR"), "/bindgen_wasi.rs"));
+
+bindgen_wasi! {
+    inline: "
+        package rayos:host;
+        world imports {
+            include wasi:cli/imports@0.2.12;
+            import wasi:http/outgoing-handler@0.2.12;
+        }",
+    world: "rayos:host/imports",
+    imports: { default: trappable },
+    trappable_error_type: {
+        "wasi:io/streams.stream-error" => super::io::StreamError,
+    },
+    with: {
+        "wasi:io/error.error": super::io::IoError,
+        "wasi:io/poll.pollable": super::io::Pollable,
+        "wasi:io/streams.input-stream": super::io::DynInputStream,
+        "wasi:io/streams.output-stream": super::io::DynOutputStream,
+    },
+}

@@ -1,0 +1,61 @@
+//! The memory limit that all instances of a container share.
+
+use alloc::sync::Arc;
+use core::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use wasmtime::{Error, Result};
+
+pub struct MemoryBudget {
+    bytes_max: usize,
+    /// Only one core runs a container at a time, so updates do not race.
+    used_bytes: AtomicUsize,
+}
+
+impl MemoryBudget {
+    pub fn new(bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            bytes_max,
+            used_bytes: AtomicUsize::new(0),
+        })
+    }
+
+    pub fn used_bytes(&self) -> usize {
+        self.used_bytes.load(Relaxed)
+    }
+
+    pub fn free_bytes(&self) -> usize {
+        self.bytes_max - self.used_bytes()
+    }
+
+    pub fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation> {
+        let mut reservation = Reservation {
+            budget: self.clone(),
+            bytes: 0,
+        };
+        reservation.grow(bytes).map(|()| reservation)
+    }
+}
+
+/// A part of the budget, which is returned on drop.
+pub struct Reservation {
+    budget: Arc<MemoryBudget>,
+    bytes: usize,
+}
+
+impl Reservation {
+    pub fn grow(&mut self, bytes: usize) -> Result<()> {
+        if bytes > self.budget.free_bytes() {
+            return Err(Error::msg(OUT_OF_MEMORY));
+        }
+        self.budget.used_bytes.fetch_add(bytes, Relaxed);
+        self.bytes += bytes;
+        Ok(())
+    }
+}
+
+pub const OUT_OF_MEMORY: &str = "out of memory; give the container more --memory";
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.budget.used_bytes.fetch_sub(self.bytes, Relaxed);
+    }
+}
