@@ -11,8 +11,8 @@ limits! {
     STACK_SLOTS_MAX = THREADS_MAX + 5 * CORES_MAX;
     /// Maximum size of the heap, which grows on demand while the machine has free memory.
     HEAP_BYTES_MAX = 64 << 30;
-    /// The maximum number of program memory areas. Each container needs three: memory, stack and code.
-    PROGRAM_AREAS_MAX = 512;
+    /// The maximum number of program memory areas. An instance needs a memory and a stack, and an image its code.
+    PROGRAM_AREAS_MAX = 1536;
     /// The maximum length of a thread's name in bytes.
     THREAD_NAME_MAX = 24;
     /// The maximum number of ranges in the memory map, after adjacent ranges have been merged.

@@ -11,8 +11,10 @@ use super::context::{self, ThreadContext};
 use super::traps::TrapFrame;
 use super::vector_registers::SavedVectorRegisters;
 use super::{apic, backtrace, core_local, wasmtime_hooks};
+use crate::memory::programs;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::ops::Range;
 use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::*};
 use spin::Mutex;
@@ -49,6 +51,8 @@ pub(super) struct FiberControl {
     stack: Range<u64>,
     text: CodeRanges,
     body: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+    /// The addresses of the linear memories that the body has created.
+    memories: Mutex<Vec<u64>>,
     /// The tick at which the time slice ends.
     deadline: AtomicU64,
     is_cancelled: AtomicBool,
@@ -74,6 +78,7 @@ impl Fiber {
             stack: start as u64..end as u64,
             text,
             body: Mutex::new(Some(body)),
+            memories: Mutex::default(),
             deadline: AtomicU64::new(0),
             is_cancelled: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
@@ -84,6 +89,11 @@ impl Fiber {
             control,
             _stack: stack,
         }
+    }
+
+    /// Whether the program has to be ended because its memory is damaged.
+    pub fn has_lost_pages(&self) -> bool {
+        !self.control.has_ended.load(Relaxed) && self.control.has_lost_pages()
     }
 
     /// Runs the fiber until it ends, suspends itself or has used up `ticks`.
@@ -131,6 +141,15 @@ pub(super) fn with_current<T>(f: impl FnOnce(&FiberControl) -> T) -> Option<T> {
     unsafe { (core_local::thread_word() as *const FiberControl).as_ref() }.map(f)
 }
 
+pub(crate) fn add_memory(start: u64) {
+    with_current(|control| control.memories.lock().push(start));
+}
+
+/// [`Fiber::has_lost_pages`] for the running fiber.
+pub fn has_lost_pages() -> bool {
+    with_current(FiberControl::has_lost_pages) == Some(true)
+}
+
 /// Ends the running fiber's time slice. The call returns when the fiber's next slice begins.
 pub fn suspend() -> Result<(), Cancelled> {
     let should_continue = with_current(|control| {
@@ -172,6 +191,13 @@ pub(super) fn maybe_preempt(frame: &mut TrapFrame) {
 }
 
 impl FiberControl {
+    fn has_lost_pages(&self) -> bool {
+        self.memories
+            .lock()
+            .iter()
+            .any(|it| programs::has_lost_pages(*it))
+    }
+
     /// Sets a breakpoint at the address where the kernel returns to the program. A wrong address is harmless, because
     /// the next tick tries again.
     fn break_at_return(&self, frame: &TrapFrame) {

@@ -9,6 +9,7 @@ use super::MemoryError;
 use super::address_space::translate;
 use super::layout::PAGE_BYTES;
 use super::programs::{extend, has_lost_pages, release, reserve, sync_tlb, unmap};
+use crate::arch::fiber;
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use rayos_base::fixed::Vec;
@@ -110,10 +111,16 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         let Self(area, spares) = *self;
-        if area.mapped > SPARE_BYTES_MAX
-            || has_lost_pages(area.start)
-            || spares.with(|spares| spares.push(area)).is_err()
-        {
+        let surplus = match area.mapped > SPARE_BYTES_MAX || has_lost_pages(area.start) {
+            true => Some(area),
+            // Replace the oldest, which may have a size that no program needs any more.
+            false => spares.with(|spares| {
+                let oldest = (spares.len() == SPARES_MAX).then(|| spares.remove(0));
+                let _ = spares.push(area);
+                oldest.flatten()
+            }),
+        };
+        if let Some(area) = surplus {
             release(area.start - area.guard);
         }
     }
@@ -147,7 +154,9 @@ unsafe impl MemoryCreator for LinearMemoryCreator {
     ) -> Result<Box<dyn LinearMemory>, String> {
         let capacity = reserved.unwrap_or(bytes) as u64;
         let lease = Lease::new(&MEMORIES, bytes as u64, capacity, guard as u64, true);
-        Ok(Box::new(lease.map_err(|error| error.to_string())?))
+        let lease = lease.map_err(|error| error.to_string())?;
+        fiber::add_memory(lease.0.start);
+        Ok(Box::new(lease))
     }
 }
 

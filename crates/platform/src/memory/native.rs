@@ -10,10 +10,11 @@ use core::ptr::null_mut;
 use raw_cpuid::CpuId;
 use rayos_base::digest::{Digest, HashedBytes};
 use spin::Once;
-use wasmtime::{Config, Engine, Error, Module};
+use wasmtime::component::Component;
+use wasmtime::{Config, Engine, Error, Module, Precompiled};
 
-/// A program may use half of its stack; the rest is for kernel functions and interrupts.
-const WASM_STACK_DIVISOR: usize = 2;
+/// The part of a program's stack that is left for kernel functions and interrupts.
+const KERNEL_STACK_BYTES: usize = 128 << 10;
 
 /// Creates an engine for programs whose stack size is `stack_bytes`. The settings match those of `crates/compiler`.
 pub fn new_engine(stack_bytes: usize) -> Result<Engine, Error> {
@@ -22,7 +23,7 @@ pub fn new_engine(stack_bytes: usize) -> Result<Engine, Error> {
         .memory_init_cow(false)
         .debug_symbols(false)
         .wasm_backtrace_max_frames(None)
-        .max_wasm_stack(stack_bytes / WASM_STACK_DIVISOR)
+        .max_wasm_stack(stack_bytes - KERNEL_STACK_BYTES)
         .with_host_memory(Arc::new(LinearMemoryCreator));
     // SAFETY: no function that programs call takes or returns a floating-point number, and the features come from
     // CPUID.
@@ -46,30 +47,51 @@ fn has_feature(name: &str) -> Option<bool> {
     }
 }
 
-/// Loads `code` if its digest equals `trusted`. The digest `trusted` must come from the output of a trusted compiler.
-///
-/// Returns the program and the trap module that the compiler appends to it. The trap module is loaded only once.
-pub fn load(
-    engine: &Engine,
-    code: HashedBytes<'_>,
-    trusted: &Digest,
-) -> Result<(Module, &'static Module), Error> {
-    static TRAP: Once<Module> = Once::new();
-    if code.digest() != *trusted {
-        return Err(Error::msg(
-            "the compiled code does not match the trusted SHA-256",
-        ));
+/// The output of a trusted compiler: a module or a component, and the trap module that the compiler appends to it.
+pub struct TrustedCode<'a> {
+    program: &'a [u8],
+    trap: &'a [u8],
+}
+
+impl<'a> TrustedCode<'a> {
+    /// Accepts `code` if its digest equals `trusted`, which must come from the output of a trusted compiler.
+    pub fn new(code: HashedBytes<'a>, trusted: &Digest) -> Result<Self, Error> {
+        if code.digest() != *trusted {
+            return Err(Error::msg(
+                "the compiled code does not match the trusted SHA-256",
+            ));
+        }
+        let parts = code.bytes().split_last_chunk().and_then(|(both, length)| {
+            let length = u32::from_le_bytes(*length) as usize;
+            both.split_at_checked(both.len().checked_sub(length)?)
+                .filter(|_| length > 0)
+        });
+        let (program, trap) = parts.ok_or_else(|| {
+            Error::msg("the code is for another version of RayOS; compile it again")
+        })?;
+        Ok(Self { program, trap })
     }
-    let parts = code.bytes().split_last_chunk().and_then(|(both, length)| {
-        let length = u32::from_le_bytes(*length) as usize;
-        both.split_at_checked(both.len().checked_sub(length)?)
-            .filter(|_| length > 0)
-    });
-    let (program, trap) = parts
-        .ok_or_else(|| Error::msg("the code is for another version of RayOS; compile it again"))?;
-    // SAFETY: the code is the unmodified output of a trusted compiler.
-    let module = |bytes| unsafe { Module::deserialize(engine, bytes) };
-    Ok((module(program)?, TRAP.try_call_once(|| module(trap))?))
+
+    pub fn is_component(&self) -> bool {
+        Engine::detect_precompiled(self.program) == Some(Precompiled::Component)
+    }
+
+    pub fn load_module(&self, engine: &Engine) -> Result<Module, Error> {
+        // SAFETY: the code is the unmodified output of a trusted compiler.
+        unsafe { Module::deserialize(engine, self.program) }
+    }
+
+    pub fn load_component(&self, engine: &Engine) -> Result<Component, Error> {
+        // SAFETY: as above.
+        unsafe { Component::deserialize(engine, self.program) }
+    }
+
+    /// Returns the trap module, which is loaded only once.
+    pub fn load_trap(&self, engine: &Engine) -> Result<&'static Module, Error> {
+        static TRAP: Once<Module> = Once::new();
+        // SAFETY: as above.
+        TRAP.try_call_once(|| unsafe { Module::deserialize(engine, self.trap) })
+    }
 }
 
 const WRITABLE: u32 = 2;

@@ -135,7 +135,7 @@ pub(super) fn mark_lost(address: u64) {
 }
 
 /// Whether the area has lost pages. If so, its program must be terminated and its output discarded.
-pub fn has_lost_pages(address: u64) -> bool {
+pub(crate) fn has_lost_pages(address: u64) -> bool {
     HAS_LOST.load(SeqCst)
         && AREAS.with(|areas| areas.lost.iter().any(|area| area.contains(&address)))
 }
@@ -196,6 +196,11 @@ pub fn sync_tlb() {
             tlb::flush_all();
         }
     });
+}
+
+/// Whether less than half of the areas are in use. The other half is enough for one instance in every container.
+pub fn has_spare_areas() -> bool {
+    AREAS.with(|areas| areas.list.len() < PROGRAM_AREAS_MAX / 2)
 }
 
 pub(super) fn usage() -> Usage {

@@ -33,7 +33,7 @@ pub struct Host {
     /// Whether the last attempt to grow failed, which probably is the cause of a following trap.
     pub was_denied_memory: bool,
     state: Arc<Mutex<TaskState>>,
-    platform: Arc<dyn Platform>,
+    pub platform: Arc<dyn Platform>,
     memory: Reservation,
 }
 

@@ -17,6 +17,10 @@ use wasmtime::{Error, Result, Store, Trap};
 pub trait Platform: Send + Sync {
     /// Creates a fiber, which starts when it is first resumed.
     fn spawn(&self, body: Box<dyn FnOnce() + Send>) -> Result<Box<dyn Fiber>>;
+    /// Whether a container that has an instance may start another without taking what other containers need.
+    fn has_capacity(&self) -> bool {
+        true
+    }
     /// The size of a fiber's stack.
     fn stack_bytes(&self) -> usize;
     /// Returns from the current fiber's `resume`. Fails if the fiber is being dropped.
@@ -88,7 +92,7 @@ impl Runtime {
                 let instance = instance_pre.instantiate(&mut store);
                 let result = instance.and_then(|instance| entry(&mut store, instance));
                 let host = store.data();
-                let outcome = match (result, host.exit_code) {
+                let outcome = match (host.platform.check().and(result), host.exit_code) {
                     (Ok(code), _) | (_, Some(code)) => SliceOutcome::Exited(code),
                     _ if host.was_denied_memory => SliceOutcome::Failed(OUT_OF_MEMORY.into()),
                     (Err(error), _) => failure(&error),

@@ -94,6 +94,12 @@ fn config() -> Config {
 impl Program {
     pub(super) fn new(bytes: &[u8], budget_bytes: usize) -> Result<Self, ProgramError> {
         sections::check(bytes)?;
+        if sections::is_component(bytes) {
+            return Err(
+                "components need a compiler, and this node has none; see the boot setting compiler"
+                    .into(),
+            );
+        }
         let footprint = Footprint::estimate(bytes, budget_bytes)?;
         let parse = |engine| Module::new(&engine, bytes).map_err(|error| error.to_string());
         let mut module = parse(engine())?;

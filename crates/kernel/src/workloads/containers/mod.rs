@@ -11,6 +11,8 @@ mod behaviour;
 mod commands;
 #[cfg(target_os = "none")]
 mod compiler;
+#[cfg(target_os = "none")]
+mod component;
 pub mod compose;
 pub(crate) mod container;
 mod credential;

@@ -3,12 +3,12 @@
 //! A program runs in a fiber, so it can be suspended anywhere. A slice ends with an interrupt from `slices`, or when a
 //! host call blocks; that call is retried later.
 
-use super::compiler;
 use super::migration::native::WasmtimeState;
 use super::program::{
     EngineInstance, EngineModule, ProgramError, SliceOutcome, TABLE_ELEMENTS_MAX, TABLES_MAX,
     call_host, check,
 };
+use super::{compiler, component};
 use super::{sections, slices};
 use alloc::boxed::Box;
 use alloc::format;
@@ -21,9 +21,10 @@ use rayos_base::digest::{Digest, HashedBytes, Hex};
 use rayos_platform::arch::fiber::{self, CodeRanges, Fiber};
 use rayos_platform::memory::free_bytes;
 use rayos_platform::memory::instances::allocate_stack;
-use rayos_platform::memory::native::{load, new_engine};
+use rayos_platform::memory::native::{TrustedCode, new_engine};
 use rayos_platform::memory::paging::is_compression_enabled;
-use rayos_platform::memory::programs::{has_lost_pages, sync_tlb};
+use rayos_platform::memory::programs::sync_tlb;
+use rayos_wasi::preview2::failure;
 use rayos_wasi::transit::{self, EngineMigration, InstanceState};
 use rayos_wasi::{
     HostFunction, IMPORT_MODULE, IMPORTS, PROC_EXIT, WasiArguments, WasiContext, WasiStop,
@@ -31,7 +32,7 @@ use rayos_wasi::{
 use spin::{Mutex, Once};
 use wasmtime::{
     AsContextMut, Caller, Engine, Error, FuncType, InstancePre, Linker, Memory, Module,
-    ResourceLimiter, Store, Trap, Val, ValType,
+    ModuleFunction, ResourceLimiter, Store, Val, ValType,
 };
 
 /// Fiber stack size; half is available for the program's own call frames.
@@ -42,10 +43,11 @@ const COMPILER_STACK_BYTES: usize = 2 << 20;
 /// enough.
 pub(crate) const SLICE_TICKS: u64 = 2;
 /// WebAssembly page size.
-const PAGE_BYTES: u64 = 64 << 10;
+pub(super) const PAGE_BYTES: u64 = 64 << 10;
 /// The magic bytes at the start of compiled code.
 const MAGIC: &[u8] = b"\x7fELF";
-const LOST: &str = "out of memory: its compressed pages no longer fit in the node's memory";
+pub(super) const LOST: &str =
+    "out of memory: its compressed pages no longer fit in the node's memory";
 
 static TRUSTED: Once<Vec<Digest>> = Once::new();
 /// The linkers for programs and for the compiler, each with its own engine.
@@ -87,7 +89,6 @@ struct Shared {
     stop: Option<WasiStop>,
     /// Set once the entry point has returned.
     result: Option<wasmtime::Result<()>>,
-    memory_start: u64,
     memory_bytes: usize,
 }
 
@@ -99,12 +100,12 @@ struct HostState {
 }
 
 /// A program, with its machine code if it was just compiled.
-type WithCode = (Program, Option<Vec<u8>>);
+type WithCode = (Arc<dyn EngineModule>, Option<Vec<u8>>);
 
 impl Program {
     /// Loads a WebAssembly module or trusted machine code. Returns `None` if compilation is needed but there is no
     /// compiler.
-    pub(crate) fn new(file: HashedBytes<'_>) -> Option<Result<WithCode, ProgramError>> {
+    pub(super) fn new(file: HashedBytes<'_>) -> Option<Result<WithCode, ProgramError>> {
         Some(match sections::check(file.bytes()) {
             _ if file.bytes().starts_with(MAGIC) => {
                 trusted(file).and_then(|it| Ok((Self::from_trusted_code(it)?, None)))
@@ -119,32 +120,37 @@ impl Program {
         })
     }
 
-    pub(crate) fn from_trusted_code(code: HashedBytes<'_>) -> Result<Self, ProgramError> {
-        let program = Self::load(&LINKER, STACK_BYTES, code, &code.digest());
-        program.map_err(|error| error.to_string())
+    pub(super) fn from_trusted_code(
+        code: HashedBytes<'_>,
+    ) -> Result<Arc<dyn EngineModule>, ProgramError> {
+        let digest = code.digest();
+        let load = |code: TrustedCode<'_>| -> wasmtime::Result<Arc<dyn EngineModule>> {
+            Ok(match code.is_component() {
+                true => Arc::new(component::Program::load(&code, digest)?),
+                false => Arc::new(Self::load(&LINKER, STACK_BYTES, &code, &digest)?),
+            })
+        };
+        prepare(code, &digest)
+            .and_then(load)
+            .map_err(|error| error.to_string())
     }
 
     /// Loads the compiler itself.
     pub(crate) fn load_compiler(code: &[u8], digest: &Digest) -> Result<Self, ProgramError> {
-        let program = Self::load(
-            &COMPILER_LINKER,
-            COMPILER_STACK_BYTES,
-            HashedBytes::new(code),
-            digest,
-        );
-        program.map_err(|error| error.to_string())
+        prepare(HashedBytes::new(code), digest)
+            .and_then(|code| Self::load(&COMPILER_LINKER, COMPILER_STACK_BYTES, &code, digest))
+            .map_err(|error| error.to_string())
     }
 
     fn load(
         shared: &Once<Linker<HostState>>,
         stack_bytes: usize,
-        code: HashedBytes<'_>,
+        code: &TrustedCode<'_>,
         digest: &Digest,
     ) -> wasmtime::Result<Self> {
-        slices::start_timer().map_err(|error| Error::msg(error.to_string()))?;
         let linker = shared.try_call_once(|| linker(&new_engine(stack_bytes)?))?;
-        sync_tlb();
-        let (module, trap) = load(linker.engine(), code, digest)?;
+        let module = code.load_module(linker.engine())?;
+        let trap = code.load_trap(linker.engine())?;
         check(
             module
                 .imports()
@@ -162,8 +168,8 @@ impl Program {
         Ok(Self {
             instance_pre: linker.instantiate_pre(&module)?,
             text: CodeRanges {
-                functions: functions_of(&module),
-                trap: functions_of(trap),
+                functions: function_range(module.text(), module.functions()),
+                trap: function_range(trap.text(), trap.functions()),
             },
             stack_bytes,
             digest: *digest,
@@ -172,10 +178,20 @@ impl Program {
     }
 }
 
-/// Address range of the module's functions. They are contiguous, and precede the engine's trampolines.
-fn functions_of(module: &Module) -> Range<u64> {
-    let start = module.text().as_ptr() as u64;
-    let ends = module.functions().map(|it| (it.offset + it.len) as u64);
+/// Makes this core ready to load code.
+fn prepare<'a>(code: HashedBytes<'a>, trusted: &Digest) -> wasmtime::Result<TrustedCode<'a>> {
+    slices::start_timer().map_err(|error| Error::msg(error.to_string()))?;
+    sync_tlb();
+    TrustedCode::new(code, trusted)
+}
+
+/// Address range of a program's functions. They are contiguous, and precede the engine's trampolines.
+pub(super) fn function_range(
+    text: &[u8],
+    functions: impl Iterator<Item = ModuleFunction>,
+) -> Range<u64> {
+    let start = text.as_ptr() as u64;
+    let ends = functions.map(|it| (it.offset + it.len) as u64);
     start..start + ends.max().unwrap_or(0)
 }
 
@@ -233,11 +249,6 @@ fn call(instance_pre: InstancePre<HostState>, host: HostState) -> wasmtime::Resu
     store.limiter(|host| host);
     let instance = instance_pre.instantiate(&mut store)?;
     store.data_mut().memory = instance.get_memory(&mut store, "memory");
-    let start = store
-        .data()
-        .memory
-        .map_or(0, |it| it.data_ptr(&store) as u64);
-    store.data().shared.lock().memory_start = start;
     let entry = instance.get_typed_func::<(), ()>(&mut store, "_start")?;
     store.data_mut().instance = Some(instance);
     loop {
@@ -246,7 +257,7 @@ fn call(instance_pre: InstancePre<HostState>, host: HostState) -> wasmtime::Resu
             fiber::suspend().map_err(|_| Error::msg("the program was stopped"))?;
         }
         let result = entry.call(&mut store, ());
-        if has_lost_pages(start) {
+        if fiber::has_lost_pages() {
             return Err(Error::msg(LOST));
         }
         result?;
@@ -271,7 +282,7 @@ fn with_transit(
         return Ok(false);
     };
     let result = hook(&mut transit, &mut WasmtimeState(instance, &mut store));
-    if has_lost_pages(store.as_context().data().shared.lock().memory_start) {
+    if fiber::has_lost_pages() {
         return Err(Error::msg(LOST));
     }
     if let Some(wasi) = &mut store.as_context().data().shared.lock().wasi {
@@ -331,7 +342,7 @@ fn poll_host_call(
     };
     let (bytes, host) = memory.data_and_store_mut(caller);
     let shared = &mut *host.shared.lock();
-    if has_lost_pages(shared.memory_start) {
+    if fiber::has_lost_pages() {
         return Poll::Ready(Err(Error::msg(LOST)));
     }
     let Some(wasi) = &mut shared.wasi else {
@@ -421,31 +432,18 @@ impl EngineInstance for Instance {
         slices::begin_slice();
         call.resume(SLICE_TICKS);
         slices::end_slice();
-        let (wasi, stop, result, has_lost) = {
+        let (wasi, stop, result) = {
             let shared = &mut *self.shared.lock();
-            (
-                shared.wasi.take(),
-                shared.stop.take(),
-                shared.result.take(),
-                has_lost_pages(shared.memory_start),
-            )
+            (shared.wasi.take(), shared.stop.take(), shared.result.take())
         };
         self.wasi = wasi;
         let outcome = match (result, stop) {
-            (None, _) if has_lost => SliceOutcome::Failed(LOST.into()),
+            (None, _) if call.has_lost_pages() => SliceOutcome::Failed(LOST.into()),
             (None, Some(WasiStop::Blocked(until))) => return SliceOutcome::Blocked(until),
             (None, _) => return SliceOutcome::Preempted,
             (Some(Ok(())), _) => SliceOutcome::Exited(0),
             (Some(Err(_)), Some(WasiStop::Exit(code))) => SliceOutcome::Exited(code),
-            (Some(Err(error)), _) => {
-                let message = error.root_cause().to_string();
-                match error.downcast_ref::<Trap>() {
-                    Some(
-                        Trap::MemoryOutOfBounds | Trap::TableOutOfBounds | Trap::StackOverflow,
-                    ) => SliceOutcome::MemoryTrap(message),
-                    _ => SliceOutcome::Failed(message),
-                }
-            }
+            (Some(Err(error)), _) => failure(&error),
         };
         self.call = None;
         outcome

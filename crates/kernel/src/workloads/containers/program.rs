@@ -54,6 +54,13 @@ pub(super) trait EngineModule: Send + Sync {
     fn footprint(&self) -> Footprint {
         Footprint::default()
     }
+    fn is_component(&self) -> bool {
+        false
+    }
+    /// Whether the program exports `wasi:http/incoming-handler`.
+    fn is_http_handler(&self) -> bool {
+        false
+    }
     fn exports(&self, name: &str) -> bool;
     fn start(
         &self,
@@ -100,7 +107,7 @@ impl Program {
         };
         #[cfg(target_os = "none")]
         match native::Program::new(file) {
-            Some(Ok((program, code))) => return Ok((Self(Arc::new(program)), code)),
+            Some(Ok((program, code))) => return Ok((Self(program), code)),
             // A program that is too large for the compiler can still run in the interpreter.
             Some(Err(error)) => return interpret().map_err(|_: ProgramError| error),
             None => {}
@@ -111,7 +118,7 @@ impl Program {
     /// Loads code that is known to come from the trusted compiler.
     pub(super) fn from_trusted_code(code: HashedBytes<'_>) -> Result<Self, ProgramError> {
         #[cfg(target_os = "none")]
-        return Ok(Self(Arc::new(native::Program::from_trusted_code(code)?)));
+        return Ok(Self(native::Program::from_trusted_code(code)?));
         #[cfg(not(target_os = "none"))]
         Err(format!("{} cannot run here", Hex(&code.digest())))
     }
@@ -134,7 +141,16 @@ impl Program {
         self.0.code()
     }
 
-    /// Initial size of the linear memory.
+    pub fn is_component(&self) -> bool {
+        self.0.is_component()
+    }
+
+    /// Whether the program is a component that gets an instance for each HTTP request.
+    pub fn is_http_handler(&self) -> bool {
+        self.0.is_http_handler()
+    }
+
+    /// The memory that an instance needs to start.
     pub fn initial_memory_bytes(&self) -> usize {
         self.0.memory_bytes()
     }
@@ -162,6 +178,9 @@ impl Program {
         wasi: WasiContext,
         memory_bytes: usize,
     ) -> Result<Instance, ProgramError> {
+        if self.is_component() {
+            return Err("--handler is for modules; a wasi:http component needs only a port".into());
+        }
         let spare = memory_bytes.saturating_sub(self.initial_memory_bytes());
         let buffers = HttpHandler::buffer_budget(spare);
         let handler = HttpHandler::new(

@@ -1,10 +1,11 @@
-//! Checks a module's declaration counts before memory is allocated for it.
+//! Checks a program's declaration counts before memory is allocated for it.
 
 use super::program::ProgramError;
 use alloc::format;
 use wasmparser::BinaryReader;
 
 const HEADER: &[u8] = b"\0asm\x01\0\0\0";
+const COMPONENT_HEADER: &[u8] = b"\0asm\x0d\0\x01\0";
 const TRUNCATED: &str = "the WebAssembly module is truncated or damaged; copy it again";
 const DATA: u8 = 11;
 /// A module may exceed the limit on data segments if its file has at least this many bytes per segment. Go programs
@@ -22,18 +23,25 @@ const COUNT_LIMITS: [(u8, u32, &str); 8] = [
     (DATA, 50_000, "data segments"),
 ];
 
-/// Rejects a module that declares too many items. The engine allocates memory for each item, and a few bytes are enough
-/// to declare millions.
+pub(super) fn is_component(bytes: &[u8]) -> bool {
+    bytes.starts_with(COMPONENT_HEADER)
+}
+
+/// Rejects a program that is cut off or declares too many items. The engine allocates memory for each item, and a few
+/// bytes are enough to declare millions.
 pub(super) fn check(bytes: &[u8]) -> Result<(), ProgramError> {
     let rest = bytes
         .strip_prefix(HEADER)
-        .ok_or_else(|| wrong_format(bytes))?;
+        .or(bytes.strip_prefix(COMPONENT_HEADER));
+    let rest = rest.ok_or_else(|| wrong_format(bytes))?;
     let mut reader = BinaryReader::new(rest, 0);
     while let Ok(id) = &reader.read_u8() {
         let size = reader.read_var_u32().map_err(|_| TRUNCATED)?;
         let section = reader.read_bytes(size as usize);
         let section = section.map_err(|_| TRUNCATED)?;
-        if let Some((_, max, what)) = COUNT_LIMITS.iter().find(|(other, ..)| other == id)
+        // A component can multiply its items by instantiation, so the compiler limits the result instead.
+        if !is_component(bytes)
+            && let Some((_, max, what)) = COUNT_LIMITS.iter().find(|(other, ..)| other == id)
             && let Ok(count) = BinaryReader::new(section, 0).read_var_u32()
             && count > *max
             && (*id != DATA || count as usize > bytes.len() / BYTES_PER_SEGMENT)
@@ -46,10 +54,6 @@ pub(super) fn check(bytes: &[u8]) -> Result<(), ProgramError> {
 
 const fn wrong_format(bytes: &[u8]) -> &'static str {
     match bytes {
-        // The version is followed by the layer, which is 1 for a component.
-        [0, b'a', b's', b'm', _, _, 1, 0, ..] => {
-            "WebAssembly components (WASI 0.2 and later) are not supported; build the program for wasm32-wasip1"
-        }
         [0x7f, b'E', b'L', b'F', ..] => {
             "an ELF file, not a WebAssembly module; build the program for wasm32-wasip1, or run it in a virtual machine"
         }
@@ -76,8 +80,7 @@ mod tests {
     #[test]
     fn other_formats_are_named_with_the_remedy() {
         for (file, format) in [
-            (&b"\0asm\x0d\0\x01\0"[..], "WebAssembly components"),
-            (b"\x7fELF\x02", "an ELF file"),
+            (&b"\x7fELF\x02"[..], "an ELF file"),
             (b"hello", "not a WebAssembly module"),
         ] {
             let error = check(file).expect_err("it is not a module");
