@@ -19,57 +19,109 @@ const OPTION_TYPE: (u32, u32) = (0, 1);
 const OPTION_ERROR: (u32, u32) = (0, 2);
 const HOST_BYTES_MAX: u32 = 256;
 
+impl WasiContext {
+    pub(crate) fn resolve(&mut self, host: &str) -> WasiResult<IpAddr> {
+        let host = host.to_ascii_lowercase();
+        let local = (host == "localhost").then_some(Ipv4Addr::LOCALHOST.into());
+        if let Some(address) = host.parse().ok().or(local) {
+            return Ok(address);
+        }
+        let lookup = &mut self.connections.lookup;
+        if let HostLookup::Done(requested, address) = core::mem::take(lookup)
+            && requested == host
+        {
+            return Ok(address.ok_or(Errno::NoEntry)?);
+        }
+        *lookup = HostLookup::Requested(host);
+        Err(WasiStop::Blocked(None))
+    }
+
+    pub(crate) fn open_socket(&mut self) -> Result<u32, Errno> {
+        let slot = self.connections.open_unconnected();
+        let slot = slot.ok_or(Errno::TooManyOpen)?;
+        let added = self.add_socket(slot);
+        added.inspect_err(|_| self.connections.remove(slot))
+    }
+
+    /// Starts to connect on the first call, and blocks until the attempt has succeeded or failed.
+    pub(crate) fn connect(&mut self, fd: u32, to: Endpoint) -> WasiResult {
+        let slot = self.slot(fd)?;
+        let connection = self.connections.get(slot)?;
+        if connection.dial == DialState::Unconnected {
+            (connection.dial, connection.is_outgoing) = (DialState::Requested, true);
+            self.connections.dialed.push_back((slot, to));
+        }
+        self.finish_connect(fd)
+    }
+
+    pub(crate) fn finish_connect(&mut self, fd: u32) -> WasiResult {
+        let connection = self.connection(fd)?;
+        match connection.dial {
+            DialState::Done | DialState::Refused => Ok(connection.error.map_or(Ok(()), Err)?),
+            _ => Err(WasiStop::Blocked(None)),
+        }
+    }
+
+    /// Returns a descriptor for the oldest client that waits at a port.
+    pub(crate) fn accept(&mut self, port_index: usize) -> WasiResult<u32> {
+        let slot = self.connections.waiting[port_index].front();
+        let fd = self.add_socket(*slot.ok_or(WasiStop::Blocked(None))?)?;
+        self.connections.waiting[port_index].pop_front();
+        Ok(fd)
+    }
+
+    pub(crate) fn connection(&mut self, fd: u32) -> Result<&mut WasiConnection, Errno> {
+        self.connections.get(self.slot(fd)?)
+    }
+
+    fn slot(&self, fd: u32) -> Result<usize, Errno> {
+        match self.descriptors.get(fd)?.target {
+            DescriptorTarget::Connection(slot) => Ok(slot),
+            _ => Err(Errno::NotSocket),
+        }
+    }
+
+    fn add_socket(&mut self, slot: usize) -> Result<u32, Errno> {
+        let descriptor = FileDescriptor::new(DescriptorTarget::Connection(slot), FdFlags::empty());
+        self.descriptors.add(descriptor)
+    }
+}
+
 pub(crate) fn sock_open(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     if !matches!((call.int(0), call.int(1)), (INET4 | INET6, STREAM)) {
         return Err(Errno::NotSupported.into());
     }
-    let slot = wasi
-        .connections
-        .open_unconnected()
-        .ok_or(Errno::TooManyOpen)?;
-    let descriptor = FileDescriptor::new(DescriptorTarget::Connection(slot), FdFlags::empty());
-    let added = wasi.descriptors.add(descriptor);
-    let number = added.inspect_err(|_| wasi.connections.remove(slot))?;
-    Ok(call.write_u32(call.int(2), number)?)
-}
-
-pub(crate) fn socket(
-    wasi: &mut WasiContext,
-    fd: u32,
-) -> Result<(usize, &mut WasiConnection), Errno> {
-    match wasi.descriptors.get(fd)?.target {
-        DescriptorTarget::Connection(slot) => Ok((slot, wasi.connections.get(slot)?)),
-        _ => Err(Errno::NotSocket),
-    }
+    Ok(call.write_u32(call.int(2), wasi.open_socket()?)?)
 }
 
 pub(crate) fn sock_connect(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let flags = wasi.descriptors.get(call.int(0))?.flags;
-    let (slot, connection) = socket(wasi, call.int(0))?;
-    match connection.dial {
-        DialState::Done | DialState::Refused => return Ok(connection.error.map_or(Ok(()), Err)?),
-        DialState::Requested | DialState::Connecting => {}
-        DialState::Unconnected => {
-            let at = call.int(1);
-            let bytes = call.bytes(call.read_u32(at)?, call.read_u32(at.saturating_add(4))?)?;
-            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-            let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
-            let to = Endpoint {
-                address: address.map_err(|_| Errno::Invalid)?,
-                port: u16::try_from(call.int(2)).map_err(|_| Errno::Invalid)?,
-            };
-            (connection.dial, connection.is_outgoing) = (DialState::Requested, true);
-            wasi.connections.dialed.push_back((slot, to));
+    let fd = call.int(0);
+    let flags = wasi.descriptors.get(fd)?.flags;
+    let result = match wasi.connection(fd)?.dial {
+        DialState::Unconnected => wasi.connect(fd, destination(call)?),
+        _ => wasi.finish_connect(fd),
+    };
+    match result {
+        Err(WasiStop::Blocked(_)) if flags.contains(FdFlags::NON_BLOCKING) => {
+            Err(Errno::InProgress.into())
         }
+        result => result,
     }
-    Err(match flags.contains(FdFlags::NON_BLOCKING) {
-        true => Errno::InProgress.into(),
-        false => WasiStop::Blocked(None),
+}
+
+fn destination(call: &HostCall) -> Result<Endpoint, Errno> {
+    let at = call.int(1);
+    let bytes = call.bytes(call.read_u32(at)?, call.read_u32(at.saturating_add(4))?)?;
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+    Ok(Endpoint {
+        address: address.map_err(|_| Errno::Invalid)?,
+        port: u16::try_from(call.int(2)).map_err(|_| Errno::Invalid)?,
     })
 }
 
 pub(crate) fn sock_getsockopt(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let (_, connection) = socket(wasi, call.int(0))?;
+    let connection = wasi.connection(call.int(0))?;
     let value = match (call.int(1), call.int(2)) {
         OPTION_TYPE => STREAM,
         OPTION_ERROR => connection.error.map_or(0, |errno| errno as u32),
@@ -90,7 +142,7 @@ pub(crate) fn sock_getaddrinfo(wasi: &mut WasiContext, call: &mut HostCall) -> W
         "https" => 443,
         number => number.parse().unwrap_or(0),
     };
-    let (family, octets) = match resolve(wasi, host)? {
+    let (family, octets) = match wasi.resolve(host)? {
         IpAddr::V4(address) => (INET4 as u8, Vec::from(address.octets())),
         IpAddr::V6(address) => (INET6 as u8, Vec::from(address.octets())),
     };
@@ -106,20 +158,4 @@ pub(crate) fn sock_getaddrinfo(wasi: &mut WasiContext, call: &mut HostCall) -> W
     call.write_u32(address.saturating_add(4), data.len() as u32)?;
     call.write_bytes(call.read_u32(address.saturating_add(8))?, &data)?;
     Ok(call.write_u32(call.int(7), 1)?)
-}
-
-fn resolve(wasi: &mut WasiContext, host: &str) -> Result<IpAddr, WasiStop> {
-    let host = host.to_ascii_lowercase();
-    let local = (host == "localhost").then_some(Ipv4Addr::LOCALHOST.into());
-    if let Some(address) = host.parse().ok().or(local) {
-        return Ok(address);
-    }
-    let lookup = &mut wasi.connections.lookup;
-    if let HostLookup::Done(requested, address) = core::mem::take(lookup)
-        && requested == host
-    {
-        return Ok(address.ok_or(Errno::NoEntry)?);
-    }
-    *lookup = HostLookup::Requested(host);
-    Err(WasiStop::Blocked(None))
 }

@@ -4,7 +4,6 @@ use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::{DescriptorTarget, FdFlags, FileDescriptor};
 use crate::errno::Errno;
 use crate::guest::{HostCall, copy_prefix};
-use crate::sockets::socket;
 
 const RECV_PEEK: u32 = 1;
 const SHUTDOWN_WRITE: u32 = 2;
@@ -91,19 +90,17 @@ pub(crate) fn sock_accept(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRe
     let DescriptorTarget::Listener(port) = descriptor.target else {
         return Err(Errno::NotSocket.into());
     };
-    let Some(index) = wasi.connections.waiting[port].front().copied() else {
-        return Err(wait(descriptor));
+    let number = match wasi.accept(port) {
+        Err(WasiStop::Blocked(_)) => return Err(wait(descriptor)),
+        result => result?,
     };
-    let flags = FdFlags::from_bits_truncate(call.int(1) as u16);
-    let accepted = FileDescriptor::new(DescriptorTarget::Connection(index), flags);
-    let number = wasi.descriptors.add(accepted)?;
-    wasi.connections.waiting[port].pop_front();
+    wasi.descriptors.get_mut(number)?.flags = FdFlags::from_bits_truncate(call.int(1) as u16);
     Ok(call.write_u32(call.int(2), number)?)
 }
 
 pub(crate) fn sock_recv(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let descriptor = wasi.descriptors.get(call.int(0))?;
-    let (_, connection) = socket(wasi, call.int(0))?;
+    let connection = wasi.connection(call.int(0))?;
     let count = match call.int(3) & RECV_PEEK != 0 {
         false => read(wasi, call)?,
         true if !connection.is_readable() => return Err(wait(descriptor)),
@@ -121,13 +118,13 @@ pub(crate) fn sock_recv(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
 }
 
 pub(crate) fn sock_send(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    socket(wasi, call.int(0))?;
+    wasi.connection(call.int(0))?;
     let count = write(wasi, call)?;
     Ok(call.write_u32(call.int(4), count)?)
 }
 
 pub(crate) fn sock_shutdown(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let (_, connection) = socket(wasi, call.int(0))?;
+    let connection = wasi.connection(call.int(0))?;
     connection.is_finished |= call.int(1) & SHUTDOWN_WRITE != 0;
     Ok(())
 }
