@@ -2,6 +2,7 @@
 //!
 //! Limits: `CONNECTIONS_MAX` clients and `SLOTS` connections at a time, with `WINDOW_BYTES` each way.
 
+use crate::context::{WasiResult, WasiStop};
 use crate::errno::Errno;
 use crate::guest::copy_prefix;
 use alloc::boxed::Box;
@@ -10,6 +11,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::fixed::Queue;
+use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 use serde::{Deserialize, Serialize};
 
@@ -19,13 +21,22 @@ pub(crate) const WINDOW_BYTES: usize = 8_192;
 /// Total connection slots. Clients cannot take the last few, so that a busy program still receives its probes and can
 /// reach its backends.
 const SLOTS: usize = CONNECTIONS_MAX + 8;
+/// How long an answer is kept for the other instances that wait for it.
+const ANSWER_TTL: Duration = Duration::from_secs(1);
+/// An answer that nobody has fetched this long after the request is stale.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct WasiConnections {
+    /// The number under which the program knows each port.
+    pub ports: Vec<u16>,
     /// The accept queue of each port, oldest first.
     pub waiting: Vec<VecDeque<usize>>,
     /// Pending connect requests: slot and destination.
     pub dialed: VecDeque<(usize, Endpoint)>,
     pub lookup: HostLookup,
+    lookup_deadline: Instant,
+    /// Recent lookups, oldest first: host, address and expiry.
+    pub(crate) answers: VecDeque<(String, Option<IpAddr>, Instant)>,
     pub(crate) slots: [Option<Box<WasiConnection>>; SLOTS],
 }
 
@@ -59,6 +70,8 @@ pub struct WasiConnection {
     pub is_outgoing: bool,
     /// The client's address and the node's port, if the connection came over the network.
     pub endpoints: Option<(IpAddr, u16)>,
+    /// The local and the remote end, unless the connection is within the pod.
+    pub addresses: Option<(Endpoint, Endpoint)>,
     /// Whether the peer has finished sending.
     pub is_ended: bool,
     /// Whether the peer is gone, so that nothing more can be sent.
@@ -75,11 +88,37 @@ pub struct WasiConnection {
 impl WasiConnections {
     pub(crate) fn new(ports: usize) -> Self {
         Self {
+            ports: Vec::new(),
             waiting: (0..ports).map(|_| VecDeque::new()).collect(),
             dialed: VecDeque::new(),
             lookup: HostLookup::Idle,
+            lookup_deadline: Instant::ZERO,
+            answers: VecDeque::new(),
             slots: [const { None }; SLOTS],
         }
+    }
+
+    /// The kernel resolves one name at a time. Any caller collects the answer, so an abandoned lookup blocks no other.
+    pub(crate) fn look_up(&mut self, host: String, now: Instant) -> WasiResult<IpAddr> {
+        self.answers.retain(|(.., expiry)| now < *expiry);
+        match core::mem::take(&mut self.lookup) {
+            HostLookup::Done(name, address) if now < self.lookup_deadline => {
+                if self.answers.len() == SLOTS {
+                    self.answers.pop_front();
+                }
+                self.answers.push_back((name, address, now + ANSWER_TTL));
+            }
+            HostLookup::Done(..) => {}
+            unfinished => self.lookup = unfinished,
+        }
+        if let Some((_, address, _)) = self.answers.iter().find(|(name, ..)| *name == host) {
+            return Ok(address.ok_or(Errno::NoEntry)?);
+        }
+        if matches!(self.lookup, HostLookup::Idle) {
+            self.lookup = HostLookup::Requested(host);
+            self.lookup_deadline = now + LOOKUP_TIMEOUT;
+        }
+        Err(WasiStop::Blocked(None))
     }
 
     /// Allocates a slot for an incoming connection on this port, if one is free.

@@ -55,15 +55,15 @@ pub struct WasiContext {
     pub clock_reads: u64,
     random: Csprng,
     /// The number of bytes that the current `random_get` call has filled so far.
-    random_filled: usize,
+    pub(crate) random_filled: usize,
     /// The migration state, or `None` if the program is not migrating.
     pub transit: Option<Box<EngineMigration>>,
     /// Added to the node's time, so that the program's clock is continuous across a migration.
     pub(crate) clock_offset_ns: u64,
     /// When the blocked call began, by the program's clock.
     pub waits_since: Option<Instant>,
-    /// The write-back failure count when the current call began to wait for the disk.
-    failures_before: Option<u64>,
+    /// The write-back failure count when the current call of preview 1 began to wait for the disk.
+    pub(crate) failures_before: Option<u64>,
 }
 
 /// Why a host call did not return success.
@@ -197,16 +197,16 @@ impl WasiContext {
         time.map_or(now.as_nanos(), |time| time.as_nanos())
     }
 
-    /// Fills `bytes` with random data; a large request takes several slices.
-    pub(crate) fn fill_random(&mut self, bytes: &mut [u8]) -> WasiResult {
-        let filled = core::mem::take(&mut self.random_filled);
+    /// Fills `bytes` with random data. A large request takes several slices, between which the caller keeps `progress`.
+    pub(crate) fn fill_random(&mut self, bytes: &mut [u8], progress: &mut usize) -> WasiResult {
+        let filled = core::mem::take(progress);
         let rest = bytes.get_mut(filled..).unwrap_or_default();
         let count = rest.len().min(RANDOM_BYTES_PER_SLICE);
         self.random.fill(&mut rest[..count]);
         if count == rest.len() {
             return Ok(());
         }
-        self.random_filled = filled + count;
+        *progress = filled + count;
         Err(WasiStop::Blocked(Some(self.now())))
     }
 
@@ -217,18 +217,19 @@ impl WasiContext {
         (self.waits_since, self.failures_before, self.random_filled) = (None, None, 0);
     }
 
-    /// Blocks until the changes to a file or directory of a volume are on disk.
-    pub(crate) fn sync(&mut self, node: InodeId) -> WasiResult {
+    /// Blocks until the changes to a file or directory of a volume are on disk. The caller keeps `failures_before`
+    /// while it waits.
+    pub(crate) fn sync(&mut self, node: InodeId, failures_before: &mut Option<u64>) -> WasiResult {
         let tree = self.files.tree_mut(node)?;
         let failures = tree
             .writeback
             .as_ref()
             .map_or(0, |writeback| writeback.failures);
-        let before = *self.failures_before.get_or_insert(failures);
+        let before = *failures_before.get_or_insert(failures);
         let Some(result) = tree.sync(node, before) else {
             return Err(WasiStop::Blocked(None));
         };
-        self.failures_before = None;
+        *failures_before = None;
         Ok(result?)
     }
 
@@ -337,14 +338,14 @@ impl CgiExchange {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{HostCall, WasiArguments, WasiConfig, WasiStop, poll};
+    use crate::{HostCall, HostLookup, WasiArguments, WasiConfig, WasiStop, poll};
 
     fn context_at(nanos: u64) -> WasiContext {
         WasiContext::new(WasiConfig {
             arguments: Vec::new(),
             environment: Vec::new(),
             ports: 0,
-            file_bytes: 0,
+            file_bytes: 1_000,
             mounts: Vec::new(),
             seed: [0; 32],
             clock: Box::new(move || Instant::from_nanos(nanos)),
@@ -353,12 +354,55 @@ mod tests {
     }
 
     #[test]
+    fn snapshot_0_has_its_own_whence_filestat_and_subscription() {
+        let mut wasi = context_at(0);
+        let mut call = |memory: &mut [u8], name, arguments: &[u64]| {
+            let (_, import) = crate::imports()
+                .find(|it| (it.0, it.1.name) == ("wasi_unstable", name))
+                .unwrap();
+            let arguments = WasiArguments::new(arguments.iter().copied());
+            (import.function)(&mut wasi, &mut HostCall::new(memory, &arguments))
+        };
+        let mut memory = [b'f'; 56];
+        call(&mut memory, "path_open", &[3, 0, 0, 1, 1, !0, 0, 0, 8]).unwrap();
+        call(&mut memory, "fd_filestat_set_size", &[4, 50]).unwrap();
+        call(&mut memory, "path_filestat_get", &[3, 0, 0, 1, 0]).unwrap();
+        assert_eq!(memory[16..25], [4, 0, 0, 0, 1, 0, 0, 0, 50]);
+        for (whence, offset) in [(1, 53), (0, 56), (2, 3)] {
+            call(&mut memory, "fd_seek", &[4, 3, whence, 0]).unwrap();
+            assert_eq!(memory[0], offset);
+        }
+        let mut timers = [0; 2 * 56];
+        (timers[32], timers[56 + 32]) = (90, 70);
+        let blocked = WasiStop::Blocked(Some(Instant::from_nanos(70)));
+        assert_eq!(
+            call(&mut timers, "poll_oneoff", &[0, 0, 2, 0]),
+            Err(blocked)
+        );
+    }
+
+    #[test]
+    fn concurrent_and_abandoned_lookups_do_not_disturb_each_other() {
+        let (mut wasi, address) = (context_at(0), IpAddr::from([10, 0, 0, 1]));
+        let blocked = Err(WasiStop::Blocked(None));
+        for (host, answer) in [("abandoned", None), ("a", Some(address)), ("b", None)] {
+            assert_eq!([host, "b"].map(|it| wasi.resolve(it)), [blocked; 2]);
+            assert!(matches!(&wasi.connections.lookup, HostLookup::Requested(it) if it == host));
+            wasi.connections.lookup = HostLookup::Done(host.into(), answer);
+        }
+        assert_eq!(["a", "A"].map(|it| wasi.resolve(it)), [Ok(address); 2]);
+        assert_eq!(wasi.resolve("b"), Err(Errno::NoEntry.into()));
+        wasi.clock = context_at(2_000_000_000).clock;
+        assert_eq!(wasi.resolve("a"), blocked);
+    }
+
+    #[test]
     fn clock_and_sleep_continue_on_a_node_that_booted_later() {
         let mut memory = [0; 128];
         memory[24] = 100;
         let call = WasiArguments::new([0, 64, 1, 96].into_iter());
         let mut wait = |wasi: &mut WasiContext| {
-            poll::poll_oneoff(wasi, &mut HostCall::new(&mut memory, &call))
+            poll::poll_oneoff::<1>(wasi, &mut HostCall::new(&mut memory, &call))
         };
         let until = |nanos| Err(WasiStop::Blocked(Some(Instant::from_nanos(nanos))));
         let (mut source, mut destination) = (context_at(9_000), context_at(5));

@@ -3,11 +3,10 @@
 use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::{DescriptorTarget, FdFlags};
 use crate::errno::Errno;
+use crate::filesystem::FileType;
 use crate::guest::{HostCall, copy_prefix};
-use crate::mounts::MountTable;
-use crate::tree::{Inode, InodeContent, InodeId, InodeTimes};
+use crate::tree::InodeId;
 
-const STAT_BYTES: usize = 64;
 const ENTRY_BYTES: usize = 24;
 
 const CHARACTER_DEVICE: u8 = 2;
@@ -31,7 +30,7 @@ const SET_MODIFIED_NOW: u32 = 8;
 pub(crate) fn fd_close(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let descriptor = wasi.descriptors.get(call.int(0))?;
     let synced = match descriptor.target {
-        DescriptorTarget::File { node, .. } if descriptor.can_write => wasi.sync(node),
+        DescriptorTarget::File { node, .. } if descriptor.can_write => sync(wasi, node),
         _ => Ok(()),
     };
     if let Err(WasiStop::Blocked(_)) = synced {
@@ -85,25 +84,8 @@ pub(crate) fn fd_fdstat_set_flags(wasi: &mut WasiContext, call: &mut HostCall) -
     Ok(())
 }
 
-/// The node and offset of a descriptor that refers to a file.
-fn file(wasi: &WasiContext, number: u32) -> Result<(InodeId, u64), Errno> {
-    match wasi.descriptors.get(number)?.target {
-        DescriptorTarget::File { node, offset } => Ok((node, offset)),
-        DescriptorTarget::Directory { .. } => Err(Errno::IsDirectory),
-        _ => Err(Errno::NotSeekable),
-    }
-}
-
-fn writable_file(wasi: &WasiContext, number: u32) -> Result<InodeId, Errno> {
-    let (node, _) = file(wasi, number)?;
-    match wasi.descriptors.get(number)?.can_write {
-        true => Ok(node),
-        false => Err(Errno::BadDescriptor),
-    }
-}
-
 pub(crate) fn fd_advise(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    file(wasi, call.int(0))?;
+    wasi.file(call.int(0))?;
     match call.int(3) {
         0..=5 => Ok(()),
         _ => Err(Errno::Invalid.into()),
@@ -112,82 +94,88 @@ pub(crate) fn fd_advise(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResu
 
 pub(crate) fn fd_sync(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
     let descriptor = wasi.descriptors.get(call.int(0))?;
-    wasi.sync(descriptor.target.node().ok_or(Errno::Invalid)?)
+    sync(wasi, descriptor.target.node().ok_or(Errno::Invalid)?)
+}
+
+fn sync(wasi: &mut WasiContext, node: InodeId) -> WasiResult {
+    let mut failures_before = wasi.failures_before;
+    let result = wasi.sync(node, &mut failures_before);
+    wasi.failures_before = failures_before;
+    result
 }
 
 pub(crate) fn fd_allocate(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let node = writable_file(wasi, call.int(0))?;
+    let node = wasi.writable_file(call.int(0))?;
     let end = call.long(1).checked_add(call.long(2));
     let end = end.ok_or(Errno::FileTooBig)?;
     if call.long(2) == 0 {
         return Err(Errno::Invalid.into());
     }
-    if end > wasi.files.node(node)?.size() {
-        let now = wasi.wall_time_ns();
-        wasi.files.set_size(node, end, now)?;
+    if end > wasi.stat(node)?.size {
+        wasi.set_size(node, end)?;
     }
     Ok(())
 }
 
 pub(crate) fn fd_filestat_set_size(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let node = writable_file(wasi, call.int(0))?;
-    let now = wasi.wall_time_ns();
-    Ok(wasi.files.set_size(node, call.long(1), now)?)
+    let node = wasi.writable_file(call.int(0))?;
+    wasi.set_size(node, call.long(1))
 }
 
-pub(crate) fn fd_filestat_get(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let target = wasi.descriptors.get(call.int(0))?.target;
-    match target.node() {
-        Some(node) => Ok(write_stat(&wasi.files, node, call, call.int(1))?),
-        None => {
-            let mut bytes = [0; STAT_BYTES];
-            bytes[16] = match target {
-                DescriptorTarget::Input | DescriptorTarget::Output | DescriptorTarget::Response => {
-                    CHARACTER_DEVICE
-                }
-                _ => SOCKET,
-            };
-            Ok(call.write_bytes(call.int(1), &bytes)?)
-        }
-    }
-}
-
-pub(crate) fn write_stat(
-    files: &MountTable,
-    id: InodeId,
+pub(crate) fn fd_filestat_get<const SNAPSHOT: u8>(
+    wasi: &mut WasiContext,
     call: &mut HostCall,
-    at: u32,
-) -> Result<(), Errno> {
-    let node = files.node(id)?;
-    let times = &node.times;
-    let mut bytes = [0; STAT_BYTES];
-    let numbers = [
+) -> WasiResult {
+    let of_kind = |kind| [0, 0, u64::from(kind), 0, 0, 0, 0, 0];
+    let fields = match wasi.descriptors.get(call.int(0))?.target {
+        DescriptorTarget::File { node, .. } | DescriptorTarget::Directory { node, .. } => {
+            filestat(wasi, node)?
+        }
+        DescriptorTarget::Listener(_) | DescriptorTarget::Connection(_) => of_kind(SOCKET),
+        _ => of_kind(CHARACTER_DEVICE),
+    };
+    write_filestat::<SNAPSHOT>(fields, call, call.int(1))
+}
+
+pub(crate) fn filestat(wasi: &WasiContext, id: InodeId) -> WasiResult<[u64; 8]> {
+    let stat = wasi.stat(id)?;
+    Ok([
         u64::from(id.tree()) + 1,
         id.number(),
-        u64::from(kind(node)),
-        u64::from(node.link_count),
-        node.size(),
-        times.accessed,
-        times.modified,
-        times.changed,
-    ];
-    for (field, number) in bytes.chunks_exact_mut(8).zip(numbers) {
-        field.copy_from_slice(&number.to_le_bytes());
-    }
-    call.write_bytes(at, &bytes)
+        u64::from(kind(stat.file_type)),
+        u64::from(stat.link_count),
+        stat.size,
+        stat.times.accessed,
+        stat.times.modified,
+        stat.times.changed,
+    ])
 }
 
-const fn kind(node: &Inode) -> u8 {
-    match node.content {
-        InodeContent::File(_) => REGULAR_FILE,
-        InodeContent::Directory(_) => DIRECTORY,
-        InodeContent::Link(_) => SYMBOLIC_LINK,
+pub(crate) fn write_filestat<const SNAPSHOT: u8>(
+    mut fields: [u64; 8],
+    call: &mut HostCall,
+    at: u32,
+) -> WasiResult {
+    let mut count = fields.len();
+    if SNAPSHOT == 0 {
+        // The link count has 32 bits, and shares a word with the type.
+        fields[2] |= fields[3] << 32;
+        fields.copy_within(4.., 3);
+        count -= 1;
+    }
+    Ok(call.write_bytes(at, fields.map(u64::to_le_bytes)[..count].as_flattened())?)
+}
+
+const fn kind(file_type: FileType) -> u8 {
+    match file_type {
+        FileType::File => REGULAR_FILE,
+        FileType::Directory => DIRECTORY,
+        FileType::Link => SYMBOLIC_LINK,
     }
 }
 
 pub(crate) fn fd_filestat_set_times(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let target = wasi.descriptors.get(call.int(0))?.target;
-    let node = target.node().ok_or(Errno::BadDescriptor)?;
+    let node = wasi.inode(call.int(0))?;
     set_times(wasi, node, call.long(1), call.long(2), call.int(3))
 }
 
@@ -203,44 +191,38 @@ pub(crate) fn set_times(
         return Err(Errno::Invalid.into());
     }
     let now = wasi.wall_time_ns();
-    let old = wasi.files.node(node)?.times;
-    let choose = |set, set_now, new, old| match which {
-        _ if which & set != 0 => new,
-        _ if which & set_now != 0 => now,
-        _ => old,
+    let choose = |set, set_now, new| match which {
+        _ if which & set != 0 => Some(new),
+        _ => (which & set_now != 0).then_some(now),
     };
-    wasi.files.node_mut(node)?.times = InodeTimes {
-        accessed: choose(SET_ACCESSED, SET_ACCESSED_NOW, accessed, old.accessed),
-        modified: choose(SET_MODIFIED, SET_MODIFIED_NOW, modified, old.modified),
-        changed: now,
-    };
-    Ok(())
+    let accessed = choose(SET_ACCESSED, SET_ACCESSED_NOW, accessed);
+    let modified = choose(SET_MODIFIED, SET_MODIFIED_NOW, modified);
+    wasi.set_times(node, accessed, modified)
 }
 
 pub(crate) fn fd_pread(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let (node, _) = file(wasi, call.int(0))?;
-    if !wasi.descriptors.get(call.int(0))?.can_read {
-        return Err(Errno::BadDescriptor.into());
-    }
+    let node = wasi.readable_file(call.int(0))?;
     let mut offset = call.long(3);
-    let count = call.for_each_iovec(|into| wasi.files.read(node, &mut offset, into))?;
+    let count = call.for_each_iovec(|into| wasi.read_at(node, &mut offset, into))?;
     Ok(call.write_u32(call.int(4), count)?)
 }
 
 pub(crate) fn fd_pwrite(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let node = writable_file(wasi, call.int(0))?;
+    let node = wasi.writable_file(call.int(0))?;
     let mut offset = call.long(3);
-    let now = wasi.wall_time_ns();
-    let count = call.for_each_iovec(|it| wasi.files.write(node, &mut offset, it, now))?;
+    let count = call.for_each_iovec(|it| wasi.write_at(node, &mut offset, it))?;
     Ok(call.write_u32(call.int(4), count)?)
 }
 
-pub(crate) fn fd_seek(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let (node, offset) = file(wasi, call.int(0))?;
-    let start = match call.int(2) {
-        0 => 0,
-        1 => offset,
-        2 => wasi.files.node(node)?.size(),
+pub(crate) fn fd_seek<const SNAPSHOT: u8>(
+    wasi: &mut WasiContext,
+    call: &mut HostCall,
+) -> WasiResult {
+    let (node, offset) = wasi.file(call.int(0))?;
+    let start = match (SNAPSHOT, call.int(2)) {
+        (1, 0) | (0, 2) => 0,
+        (1, 1) | (0, 0) => offset,
+        (1, 2) | (0, 1) => wasi.stat(node)?.size,
         _ => return Err(Errno::Invalid.into()),
     };
     let offset = start.checked_add_signed(call.long(1) as i64);
@@ -251,7 +233,7 @@ pub(crate) fn fd_seek(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult
 }
 
 pub(crate) fn fd_tell(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let (_, offset) = file(wasi, call.int(0))?;
+    let (_, offset) = wasi.file(call.int(0))?;
     Ok(call.write_u64(call.int(1), offset)?)
 }
 
@@ -272,7 +254,7 @@ pub(crate) fn fd_readdir(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRes
         entry[..8].copy_from_slice(&(index as u64 + 1).to_le_bytes());
         entry[8..16].copy_from_slice(&id.number().to_le_bytes());
         entry[16..20].copy_from_slice(&(name.len() as u32).to_le_bytes());
-        entry[20] = kind(wasi.files.node(id)?);
+        entry[20] = kind(wasi.stat(id)?.file_type);
         used += copy_prefix(&entry, &mut buffer[used..]);
         used += copy_prefix(name.as_bytes(), &mut buffer[used..]);
         if used == buffer.len() {

@@ -38,6 +38,7 @@ mod context;
 mod descriptor;
 mod errno;
 mod files;
+mod filesystem;
 mod guest;
 mod mounts;
 mod names;
@@ -60,8 +61,6 @@ pub use guest::HostCall;
 pub use mounts::{Mount, MountTable};
 pub use tree::{FileTree, InodeContent, InodeId, WritebackState};
 
-/// The module under which programs import these functions.
-pub const IMPORT_MODULE: &str = "wasi_snapshot_preview1";
 const ARGUMENTS_MAX: usize = 9;
 
 /// The raw arguments of a host call.
@@ -95,6 +94,25 @@ macro_rules! imports {
     };
 }
 
+/// All host functions, each with the module from which programs import it.
+pub fn imports() -> impl Iterator<Item = (&'static str, &'static WasiImport)> {
+    IMPORTS.iter().flat_map(|import| {
+        let old = SNAPSHOT_0.iter().find(|it| it.name == import.name);
+        [
+            ("wasi_snapshot_preview1", import),
+            ("wasi_unstable", old.unwrap_or(import)),
+        ]
+    })
+}
+
+/// The functions that differ in the predecessor of preview 1.
+const SNAPSHOT_0: &[WasiImport] = imports! {
+    "fd_filestat_get" "ii" files::fd_filestat_get::<0>;
+    "fd_seek" "iIii" files::fd_seek::<0>;
+    "path_filestat_get" "iiiii" names::path_filestat_get::<0>;
+    "poll_oneoff" "iiii" poll::poll_oneoff::<0>;
+};
+
 pub const IMPORTS: &[WasiImport] = imports! {
     "args_get" "ii" process::args_get;
     "args_sizes_get" "ii" process::args_sizes_get;
@@ -109,7 +127,7 @@ pub const IMPORTS: &[WasiImport] = imports! {
     "fd_fdstat_get" "ii" files::fd_fdstat_get;
     "fd_fdstat_set_flags" "ii" files::fd_fdstat_set_flags;
     "fd_fdstat_set_rights" "iII" process::not_supported;
-    "fd_filestat_get" "ii" files::fd_filestat_get;
+    "fd_filestat_get" "ii" files::fd_filestat_get::<1>;
     "fd_filestat_set_size" "iI" files::fd_filestat_set_size;
     "fd_filestat_set_times" "iIIi" files::fd_filestat_set_times;
     "fd_pread" "iiiIi" files::fd_pread;
@@ -119,12 +137,12 @@ pub const IMPORTS: &[WasiImport] = imports! {
     "fd_read" "iiii" streams::fd_read;
     "fd_readdir" "iiiIi" files::fd_readdir;
     "fd_renumber" "ii" files::fd_renumber;
-    "fd_seek" "iIii" files::fd_seek;
+    "fd_seek" "iIii" files::fd_seek::<1>;
     "fd_sync" "i" files::fd_sync;
     "fd_tell" "ii" files::fd_tell;
     "fd_write" "iiii" streams::fd_write;
     "path_create_directory" "iii" names::path_create_directory;
-    "path_filestat_get" "iiiii" names::path_filestat_get;
+    "path_filestat_get" "iiiii" names::path_filestat_get::<1>;
     "path_filestat_set_times" "iiiiIIi" names::path_filestat_set_times;
     "path_link" "iiiiiii" names::path_link;
     "path_open" "iiiiiIIii" names::path_open;
@@ -133,7 +151,7 @@ pub const IMPORTS: &[WasiImport] = imports! {
     "path_rename" "iiiiii" names::path_rename;
     "path_symlink" "iiiii" names::path_symlink;
     "path_unlink_file" "iii" names::path_unlink_file;
-    "poll_oneoff" "iiii" poll::poll_oneoff;
+    "poll_oneoff" "iiii" poll::poll_oneoff::<1>;
     "proc_exit" "i" process::proc_exit;
     "proc_raise" "i" process::not_supported;
     "random_get" "ii" process::random_get;

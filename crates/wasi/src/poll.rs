@@ -31,20 +31,31 @@ enum State {
     Pending(Option<Instant>),
 }
 
-pub(crate) fn poll_oneoff(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
+pub(crate) fn poll_oneoff<const SNAPSHOT: u8>(
+    wasi: &mut WasiContext,
+    call: &mut HostCall,
+) -> WasiResult {
     let (subscriptions, events, count) = (call.int(0), call.int(1), call.int(2));
     if count == 0 || count > SUBSCRIPTIONS_MAX {
         return Err(Errno::Invalid.into());
     }
+    // In snapshot 0, a clock's subscription starts with an identifier.
+    let extra_bytes = if SNAPSHOT == 0 { 8 } else { 0 };
     let now = wasi.monotonic();
     let since = *wasi.waits_since.get_or_insert(now);
     let mut until: Option<Instant> = None;
     let mut ready = 0;
     for index in 0..count {
-        let subscription = subscriptions.saturating_add(index * SUBSCRIPTION_BYTES);
+        let subscription = subscriptions.saturating_add(index * (SUBSCRIPTION_BYTES + extra_bytes));
         let tag = call.bytes(subscription.saturating_add(8), 1)?[0];
         let state = match tag {
-            CLOCK => clock(wasi, call, subscription, since, now)?,
+            CLOCK => clock(
+                wasi,
+                call,
+                subscription.saturating_add(extra_bytes),
+                since,
+                now,
+            )?,
             READ | WRITE => {
                 let number = call.read_u32(subscription.saturating_add(16))?;
                 descriptor(wasi, number, tag == READ).unwrap_or_else(|errno| {

@@ -62,7 +62,10 @@ pub(crate) fn clock_time_get(wasi: &mut WasiContext, call: &mut HostCall) -> Was
 }
 
 pub(crate) fn random_get(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    wasi.fill_random(call.bytes_mut(call.int(0), call.int(1))?)
+    let mut progress = wasi.random_filled;
+    let result = wasi.fill_random(call.bytes_mut(call.int(0), call.int(1))?, &mut progress);
+    wasi.random_filled = progress;
+    result
 }
 
 pub(crate) fn proc_exit(_: &mut WasiContext, call: &mut HostCall) -> WasiResult {

@@ -1,8 +1,8 @@
-//! Outgoing TCP connections, by WasmEdge's socket extension of preview 1.
+//! TCP connections, and WasmEdge's socket extension of preview 1.
 //!
 //! These functions only record requests; the kernel handles them between slices.
 
-use crate::connections::{DialState, HostLookup, WasiConnection};
+use crate::connections::{DialState, WasiConnection};
 use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::{DescriptorTarget, FdFlags, FileDescriptor};
 use crate::errno::Errno;
@@ -17,23 +17,19 @@ const STREAM: u32 = 2;
 /// Socket options, as `(level, name)`.
 const OPTION_TYPE: (u32, u32) = (0, 1);
 const OPTION_ERROR: (u32, u32) = (0, 2);
-const HOST_BYTES_MAX: u32 = 256;
+pub(crate) const HOST_BYTES_MAX: u32 = 256;
 
 impl WasiContext {
     pub(crate) fn resolve(&mut self, host: &str) -> WasiResult<IpAddr> {
+        if host.len() > HOST_BYTES_MAX as usize {
+            return Err(Errno::Invalid.into());
+        }
         let host = host.to_ascii_lowercase();
         let local = (host == "localhost").then_some(Ipv4Addr::LOCALHOST.into());
         if let Some(address) = host.parse().ok().or(local) {
             return Ok(address);
         }
-        let lookup = &mut self.connections.lookup;
-        if let HostLookup::Done(requested, address) = core::mem::take(lookup)
-            && requested == host
-        {
-            return Ok(address.ok_or(Errno::NoEntry)?);
-        }
-        *lookup = HostLookup::Requested(host);
-        Err(WasiStop::Blocked(None))
+        self.connections.look_up(host, self.now())
     }
 
     pub(crate) fn open_socket(&mut self) -> Result<u32, Errno> {
@@ -142,6 +138,8 @@ pub(crate) fn sock_getaddrinfo(wasi: &mut WasiContext, call: &mut HostCall) -> W
         "https" => 443,
         number => number.parse().unwrap_or(0),
     };
+    // A module has one lookup at a time, so it has already seen these.
+    wasi.connections.answers.clear();
     let (family, octets) = match wasi.resolve(host)? {
         IpAddr::V4(address) => (INET4 as u8, Vec::from(address.octets())),
         IpAddr::V6(address) => (INET6 as u8, Vec::from(address.octets())),

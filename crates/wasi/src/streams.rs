@@ -18,7 +18,7 @@ fn read(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
     match descriptor.target {
         DescriptorTarget::Directory { .. } => Err(Errno::IsDirectory.into()),
         _ if !descriptor.can_read => Err(Errno::BadDescriptor.into()),
-        DescriptorTarget::Input => Ok(call.for_each_iovec(|into| Ok(wasi.exchange.read(into)))?),
+        DescriptorTarget::Input => call.for_each_iovec(|into| Ok(wasi.exchange.read(into))),
         DescriptorTarget::Output | DescriptorTarget::Response | DescriptorTarget::Listener(_) => {
             Err(Errno::BadDescriptor.into())
         }
@@ -27,10 +27,10 @@ fn read(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
             if !connection.is_readable() {
                 return Err(wait(descriptor));
             }
-            Ok(call.for_each_iovec(|into| Ok(connection.read(into)))?)
+            call.for_each_iovec(|into| Ok(connection.read(into)))
         }
         DescriptorTarget::File { node, mut offset } => {
-            let count = call.for_each_iovec(|into| wasi.files.read(node, &mut offset, into))?;
+            let count = call.for_each_iovec(|into| wasi.read_at(node, &mut offset, into))?;
             wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
             Ok(count)
         }
@@ -48,7 +48,9 @@ fn write(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
         DescriptorTarget::Directory { .. } => Err(Errno::IsDirectory.into()),
         _ if !descriptor.can_write => Err(Errno::BadDescriptor.into()),
         DescriptorTarget::Input | DescriptorTarget::Listener(_) => Err(Errno::BadDescriptor.into()),
-        DescriptorTarget::Response => Ok(call.for_each_iovec(|bytes| wasi.exchange.write(bytes))?),
+        DescriptorTarget::Response => {
+            call.for_each_iovec(|bytes| Ok(wasi.exchange.write(bytes)?))
+        }
         DescriptorTarget::Output => {
             let count = call.for_each_iovec(|bytes| Ok(wasi.output.push_partial(bytes)))?;
             match count {
@@ -64,14 +66,13 @@ fn write(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
             if connection.sent.free_space() == 0 {
                 return Err(wait(descriptor));
             }
-            Ok(call.for_each_iovec(|bytes| Ok(connection.sent.push_partial(bytes)))?)
+            call.for_each_iovec(|bytes| Ok(connection.sent.push_partial(bytes)))
         }
         DescriptorTarget::File { node, mut offset } => {
             if descriptor.flags.contains(FdFlags::APPEND) {
-                offset = wasi.files.node(node)?.size();
+                offset = wasi.stat(node)?.size;
             }
-            let now = wasi.wall_time_ns();
-            let count = call.for_each_iovec(|it| wasi.files.write(node, &mut offset, it, now))?;
+            let count = call.for_each_iovec(|it| wasi.write_at(node, &mut offset, it))?;
             wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
             Ok(count)
         }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 /// The number of bytes of overhead that each node counts towards the size limit.
 const NODE_BYTES: usize = 256;
-const NAME_BYTES_MAX: usize = 255;
+pub(crate) const NAME_BYTES_MAX: usize = 255;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InodeId {

@@ -13,8 +13,14 @@ bindgen_wasi! {
     imports: { default: trappable },
     trappable_error_type: {
         "wasi:io/streams.stream-error" => super::io::StreamError,
+        "wasi:filesystem/types.error-code" => super::errors::FileError,
+        "wasi:sockets/network.error-code" => super::errors::SocketError,
     },
     with: {
+        "wasi:filesystem/types.descriptor": super::filesystem::Descriptor,
+        "wasi:filesystem/types.directory-entry-stream": super::filesystem::DirectoryStream,
+        "wasi:sockets/ip-name-lookup.resolve-address-stream": super::network::Lookup,
+        "wasi:sockets/tcp.tcp-socket": super::tcp::TcpSocket,
         "wasi:io/error.error": super::io::IoError,
         "wasi:io/poll.pollable": super::io::Pollable,
         "wasi:io/streams.input-stream": super::io::DynInputStream,

@@ -13,7 +13,7 @@ use rayos_base::time::Instant;
 use wasmtime::component::{HasSelf, Linker, Resource, ResourceTable, ResourceTableError};
 use wasmtime::{Error, Result};
 
-const CHUNK_BYTES_MAX: usize = 64 << 10;
+pub const CHUNK_BYTES_MAX: usize = 64 << 10;
 const POLLABLES_MAX: usize = 1024;
 
 pub fn add_to_linker(linker: &mut Linker<Host>) -> Result<()> {

@@ -8,9 +8,15 @@
 
 mod bindings;
 mod budget;
+mod cli;
+mod connection;
+mod errors;
+mod filesystem;
 mod host;
 mod io;
+mod network;
 mod task;
+mod tcp;
 
 pub use task::{Fiber, Platform, failure};
 
@@ -29,6 +35,9 @@ pub struct ComponentLinker(Linker<Host>);
 impl ComponentLinker {
     pub fn new(engine: &Engine) -> Result<Self> {
         let mut linker = Linker::new(engine);
+        cli::add_to_linker(&mut linker)?;
+        filesystem::add_to_linker(&mut linker)?;
+        network::add_to_linker(&mut linker)?;
         io::add_to_linker(&mut linker)?;
         Ok(Self(linker))
     }

@@ -14,9 +14,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::heap;
 use rayos_wasi::transit::{self, EngineMigration, InstanceState};
-use rayos_wasi::{
-    HostFunction, IMPORT_MODULE, IMPORTS, PROC_EXIT, WasiArguments, WasiContext, WasiStop,
-};
+use rayos_wasi::{HostFunction, PROC_EXIT, WasiArguments, WasiContext, WasiStop};
 use wasmi::errors::{ErrorKind, InstantiationError, LimiterError, TableError};
 use wasmi::{
     Caller, Config, Engine, Error, ExternType, FuncType, Linker, Memory, Module, ResourceLimiter,
@@ -117,7 +115,7 @@ impl Program {
             matches!(module.get_export("memory"), Some(ExternType::Memory(_))),
             matches!(module.get_export("_start"), Some(ExternType::Func(_))),
         )?;
-        let linker = Arc::new(linker(module.engine()).map_err(|error| error.to_string())?);
+        let linker = Arc::new(linker(&module).map_err(|error| error.to_string())?);
         Ok(Self {
             linker,
             module,
@@ -217,9 +215,11 @@ fn instance(program: Program, wasi: WasiContext, limits: Limits) -> Box<dyn Engi
     })
 }
 
-fn linker(engine: &Engine) -> Result<Linker<HostState>, Error> {
-    let mut linker = Linker::new(engine);
-    for import in IMPORTS {
+fn linker(program: &Module) -> Result<Linker<HostState>, Error> {
+    let mut linker = Linker::new(program.engine());
+    // Each program has a linker of its own, so unused versions of WASI would cost heap.
+    let is_used = |module: &str| program.imports().any(|it| it.module() == module);
+    for (module, import) in rayos_wasi::imports().filter(|it| is_used(it.0)) {
         let function = import.function;
         let kinds = import.arguments.chars().map(|letter| match letter {
             'I' => ValType::I64,
@@ -227,12 +227,9 @@ fn linker(engine: &Engine) -> Result<Linker<HostState>, Error> {
         });
         let result = (import.name != PROC_EXIT).then_some(ValType::I32);
         let kind = FuncType::new(kinds.collect::<Vec<_>>(), result);
-        linker.func_new(
-            IMPORT_MODULE,
-            import.name,
-            kind,
-            move |caller, inputs, outputs| call(caller, function, inputs, outputs),
-        )?;
+        linker.func_new(module, import.name, kind, move |caller, inputs, outputs| {
+            call(caller, function, inputs, outputs)
+        })?;
     }
     Ok(linker)
 }

@@ -125,6 +125,8 @@ impl ConnectionLinks {
                         if let Ok(connection) = connections.get(slot) {
                             connection.endpoints =
                                 streams.remote(stream).map(|it| (it.address, port));
+                            connection.addresses =
+                                streams.local(stream).zip(streams.remote(stream));
                         }
                         self.streams.push(Link { slot, stream, port });
                     }
@@ -238,6 +240,7 @@ impl Link {
         let state = streams.state(id);
         if connection.dial == DialState::Connecting && state != StreamState::Connecting {
             connection.dial = DialState::Done;
+            connection.addresses = streams.local(id).zip(streams.remote(id));
             connection.error = (state == StreamState::Closed).then_some(Errno::ConnectionRefused);
         }
         let has_ended = matches!(state, StreamState::Ended | StreamState::Closed);

@@ -26,9 +26,7 @@ use rayos_platform::memory::paging::is_compression_enabled;
 use rayos_platform::memory::programs::sync_tlb;
 use rayos_wasi::preview2::failure;
 use rayos_wasi::transit::{self, EngineMigration, InstanceState};
-use rayos_wasi::{
-    HostFunction, IMPORT_MODULE, IMPORTS, PROC_EXIT, WasiArguments, WasiContext, WasiStop,
-};
+use rayos_wasi::{HostFunction, PROC_EXIT, WasiArguments, WasiContext, WasiStop};
 use spin::{Mutex, Once};
 use wasmtime::{
     AsContextMut, Caller, Engine, Error, FuncType, InstancePre, Linker, Memory, Module,
@@ -293,7 +291,7 @@ fn with_transit(
 
 fn linker(engine: &Engine) -> wasmtime::Result<Linker<HostState>> {
     let mut linker = Linker::new(engine);
-    for import in IMPORTS {
+    for (module, import) in rayos_wasi::imports() {
         let function = import.function;
         let kinds = import.arguments.chars().map(|letter| match letter {
             'I' => ValType::I64,
@@ -302,7 +300,7 @@ fn linker(engine: &Engine) -> wasmtime::Result<Linker<HostState>> {
         let result = (import.name != PROC_EXIT).then_some(ValType::I32);
         let kind = FuncType::new(engine, kinds, result);
         linker.func_new(
-            IMPORT_MODULE,
+            module,
             import.name,
             kind,
             move |mut caller, inputs, outputs| {

@@ -19,9 +19,7 @@ use rayos_base::digest::Hex;
 use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::time::Duration;
 pub use rayos_wasi::SliceOutcome;
-use rayos_wasi::{
-    HostCall, HostFunction, IMPORT_MODULE, IMPORTS, WasiArguments, WasiContext, WasiStop,
-};
+use rayos_wasi::{HostCall, HostFunction, WasiArguments, WasiContext, WasiStop};
 
 /// Approximate length of a slice.
 pub(super) const SLICE: Duration = Duration::from_millis(2);
@@ -293,7 +291,7 @@ pub(super) fn check<'a>(
     has_entry: bool,
 ) -> Result<(), ProgramError> {
     let is_known = |(module, name): &(&str, &str)| {
-        *module == IMPORT_MODULE && IMPORTS.iter().any(|import| import.name == *name)
+        rayos_wasi::imports().any(|(from, import)| from == *module && import.name == *name)
     };
     if let Some((module, name)) = imports.find(|import| !is_known(import)) {
         return Err(format!(

@@ -361,6 +361,7 @@ fn instance(
         clock: cx.machine.clock_handle(),
         wall: cx.clock,
     });
+    wasi.connections.ports = settings.listening_ports().collect();
     secrets.inject(cx.config.current(), &settings.secrets, &mut wasi)?;
     let instance = match settings.is_handler {
         true => program.instantiate_http_handler(wasi, container.memory_bytes_max()),
