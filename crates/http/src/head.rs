@@ -149,32 +149,16 @@ fn build_head<'a>(
     target: &'a str,
     head: &MessageHead<'_, 'a>,
 ) -> Result<RequestHead<'a>, HttpError> {
-    let is_version_1_1 = head.is_version_1_1;
     let method = Method::parse(method).ok_or(http_error(
         StatusCode::NOT_IMPLEMENTED,
         "unknown method; use GET or POST",
     ))?;
-    let mut request = RequestHead {
-        method,
-        keeps_alive: head.keeps_alive(),
-        is_version_1_1,
-        ..RequestHead::default()
-    };
-    let mut has_trace = false;
-    for header in head.headers {
-        request.add_header(header, &mut has_trace)?;
-    }
-    let has_host = request.host.is_some();
-    request.set_target(target)?;
-    if is_version_1_1 && !has_host {
-        return Err(malformed("the Host header is missing"));
-    }
+    let mut request = RequestHead::new(method, target, head)?;
     request.framing = framing(method, head)?;
-    request.expects_continue &= is_version_1_1;
     Ok(request)
 }
 
-fn from_httparse(error: httparse::Error) -> HttpError {
+pub(crate) fn from_httparse(error: httparse::Error) -> HttpError {
     match error {
         httparse::Error::TooManyHeaders => http_error(
             StatusCode::HEADERS_TOO_LARGE,
@@ -187,6 +171,32 @@ fn from_httparse(error: httparse::Error) -> HttpError {
 }
 
 impl<'a> RequestHead<'a> {
+    /// Validates everything except the framing.
+    pub(crate) fn new(
+        method: Method,
+        target: &'a str,
+        head: &MessageHead<'_, 'a>,
+    ) -> Result<Self, HttpError> {
+        let is_version_1_1 = head.is_version_1_1;
+        let mut request = Self {
+            method,
+            keeps_alive: head.keeps_alive(),
+            is_version_1_1,
+            ..Self::default()
+        };
+        let mut has_trace = false;
+        for header in head.headers {
+            request.add_header(header, &mut has_trace)?;
+        }
+        let has_host = request.host.is_some();
+        request.set_target(target)?;
+        if is_version_1_1 && !has_host {
+            return Err(malformed("the Host header is missing"));
+        }
+        request.expects_continue &= is_version_1_1;
+        Ok(request)
+    }
+
     fn set_target(&mut self, text: &'a str) -> Result<(), HttpError> {
         if text == "*" && self.method == Method::Options {
             self.path = text;
@@ -282,7 +292,7 @@ fn framing(method: Method, head: &MessageHead<'_, '_>) -> Result<Framing, HttpEr
 }
 
 /// Whether `word` is a token as defined in RFC 9110, 5.6.2.
-pub(crate) fn is_token(word: &[u8]) -> bool {
+pub fn is_token(word: &[u8]) -> bool {
     let is_valid = |byte: &u8| byte.is_ascii_alphanumeric() || b"-!#$%&'*+.^_`|~".contains(byte);
     !word.is_empty() && word.iter().all(is_valid)
 }
@@ -299,7 +309,7 @@ fn only_once<'a>(field: &mut Option<&'a [u8]>, value: &'a [u8]) -> Result<(), Ht
 }
 
 /// Whether `text` is a host name or address with an optional port. An empty `text` is also valid (RFC 9112, 3.2).
-fn is_authority(text: &str) -> bool {
+pub fn is_authority(text: &str) -> bool {
     text.bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]%".contains(&byte))
 }

@@ -180,6 +180,10 @@ macro_rules! status_codes {
         impl StatusCode {
             $(pub const $name: Self = Self($code);)+
 
+            pub(crate) fn known(code: u16) -> Option<Self> {
+                [$($code),+].contains(&code).then_some(Self(code))
+            }
+
             /// The status line, including CRLF.
             pub const fn line(self) -> &'static str {
                 match self.0 {

@@ -13,6 +13,7 @@ use core::net::IpAddr;
 use rayos_base::fixed::Queue;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
+use rayos_socket::stream::TlsMode;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of concurrent clients. A single-threaded program could not serve more of them well.
@@ -83,6 +84,10 @@ pub struct WasiConnection {
     pub dial: DialState,
     /// Why connecting failed.
     pub error: Option<Errno>,
+    /// How the kernel protects an outgoing connection. Only components use TLS, and they do not migrate.
+    pub tls_mode: TlsMode,
+    /// The stream's error message, if it has ended with one.
+    pub failure: Option<&'static str>,
 }
 
 impl WasiConnections {

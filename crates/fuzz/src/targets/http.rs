@@ -1,8 +1,10 @@
 //! Fuzzes HTTP/1 parsing in the API, client, mesh, S3 and request handlers.
 
 use crate::{Harness, accepted, messages, text};
+use rayos_base::fixed::Queue;
 use rayos_base::span::TraceContext;
 use rayos_editor::parse::{ParsedLine, TokenBuffer};
+use rayos_http::message::HeadReader;
 use rayos_http::{ChunkedDecoder, Url, client, find_head_end, parse_head, websocket};
 use rayos_kernel::api::line;
 use rayos_kernel::shell::catalog::CATALOG;
@@ -14,6 +16,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("request", request),
     ("response", |it| accepted(client::response::parse(it).ok()?)),
     ("chunked", chunked),
+    ("message", message),
     ("websocket", |it| {
         accepted(websocket::WebSocketFrame::parse(it, 1024).ok()?)
     }),
@@ -65,6 +68,28 @@ fn chunked(input: &[u8]) -> Option<()> {
     let whole = decode(usize::MAX);
     assert_eq!(whole, decode(1));
     accepted(whole)
+}
+
+/// Reads a component's request or response, which arrives in small pieces.
+fn message(input: &[u8]) -> Option<()> {
+    let (mut head, mut body) = (HeadReader::default(), None);
+    let mut queue = Queue::<u8, 32>::new();
+    for piece in input.chunks(32) {
+        queue.push_partial(piece);
+        if body.is_none() {
+            body = match input.starts_with(b"HTTP/") {
+                true => head
+                    .read_response(&mut queue, false)
+                    .ok()?
+                    .map(|it| it.body),
+                false => head.read_request(&mut queue).ok()?.map(|it| it.body),
+            };
+        }
+        if let Some(body) = &mut body {
+            body.read(&mut queue, &mut Vec::new()).ok()?;
+        }
+    }
+    accepted(body?.trailers().ok())
 }
 
 fn mesh_request(input: &[u8]) -> Option<()> {

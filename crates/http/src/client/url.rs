@@ -72,7 +72,7 @@ impl Url {
         }
     }
 
-    pub(crate) fn tls_mode(&self) -> TlsMode {
+    pub fn tls_mode(&self) -> TlsMode {
         match &self.host {
             _ if !self.is_https => TlsMode::None,
             Host::Address(address) => TlsMode::Tls(address.to_string().into()),

@@ -149,11 +149,22 @@ impl Network {
         services: &ServicePorts,
         work: impl FnOnce(&mut dyn Streams),
     ) {
+        self.with_streams_from(now, None, services, work);
+    }
+
+    /// Like `with_open_streams`, but `work` can open connections from `source`.
+    pub fn with_streams_from(
+        &mut self,
+        now: Instant,
+        source: Option<IpAddr>,
+        services: &ServicePorts,
+        work: impl FnOnce(&mut dyn Streams),
+    ) {
         let plain = TcpStreams {
             now,
             tcp: &mut self.tcp,
             ports: services,
-            source_of: &mut |_| None,
+            source_of: &mut |_| source,
         };
         work(&mut TlsStreams::new(plain, &mut self.tls));
     }

@@ -8,6 +8,7 @@ pub struct MemoryBudget {
     bytes_max: usize,
     /// Only one core runs a container at a time, so updates do not race.
     used_bytes: AtomicUsize,
+    peak_bytes: AtomicUsize,
 }
 
 impl MemoryBudget {
@@ -15,11 +16,22 @@ impl MemoryBudget {
         Arc::new(Self {
             bytes_max,
             used_bytes: AtomicUsize::new(0),
+            peak_bytes: AtomicUsize::new(0),
         })
     }
 
     pub fn used_bytes(&self) -> usize {
         self.used_bytes.load(Relaxed)
+    }
+
+    pub fn peak_bytes(&self) -> usize {
+        self.peak_bytes.load(Relaxed)
+    }
+
+    /// Lowers the peak to the current use, and returns that.
+    pub fn reset_peak(&self) -> usize {
+        self.peak_bytes.store(self.used_bytes(), Relaxed);
+        self.used_bytes()
     }
 
     pub fn free_bytes(&self) -> usize {
@@ -42,11 +54,16 @@ pub struct Reservation {
 }
 
 impl Reservation {
+    pub fn grow_to(&mut self, bytes: usize) -> Result<()> {
+        self.grow(bytes.saturating_sub(self.bytes))
+    }
+
     pub fn grow(&mut self, bytes: usize) -> Result<()> {
         if bytes > self.budget.free_bytes() {
             return Err(Error::msg(OUT_OF_MEMORY));
         }
-        self.budget.used_bytes.fetch_add(bytes, Relaxed);
+        let before = self.budget.used_bytes.fetch_add(bytes, Relaxed);
+        self.budget.peak_bytes.fetch_max(before + bytes, Relaxed);
         self.bytes += bytes;
         Ok(())
     }

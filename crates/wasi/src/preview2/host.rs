@@ -4,6 +4,7 @@
 //! count against the container's memory.
 
 use super::budget::{MemoryBudget, Reservation};
+use super::http::client::HttpClient;
 use super::task::{Platform, Runtime, TaskState};
 use crate::{Errno, SliceOutcome, WasiContext, WasiResult, WasiStop};
 use alloc::sync::Arc;
@@ -28,6 +29,7 @@ pub struct Host {
     pub table: ResourceTable,
     pub budget: Arc<MemoryBudget>,
     pub closed: ClosedDescriptors,
+    pub http: HttpClient,
     /// Set before the trap with which `wasi:cli/exit` unwinds.
     pub exit_code: Option<u32>,
     /// Whether the last attempt to grow failed, which probably is the cause of a following trap.
@@ -45,6 +47,7 @@ impl Host {
             table,
             budget: runtime.budget.clone(),
             closed: runtime.closed.clone(),
+            http: HttpClient::default(),
             exit_code: None,
             was_denied_memory: false,
             state,
@@ -71,6 +74,7 @@ impl Host {
         let wasi = state.wasi.as_deref_mut();
         let wasi = wasi.ok_or_else(|| Error::msg("the program was stopped"))?;
         self.closed.close_all(wasi);
+        self.http.step(wasi, &self.closed, &self.budget);
         Ok(f(&mut self.table, wasi))
     }
 
@@ -98,6 +102,7 @@ impl Host {
                 .with(|_, wasi| wasi.count_failure(errno))
                 .map(|()| Some(errno)),
             WasiStop::Blocked(until) => {
+                let until = until.into_iter().chain(self.http.deadline).min();
                 self.state.lock().outcome = Some(SliceOutcome::Blocked(until));
                 self.platform.suspend().map(|()| None)
             }

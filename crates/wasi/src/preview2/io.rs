@@ -2,6 +2,7 @@
 //!
 //! Limits: a call moves at most `CHUNK_BYTES_MAX`, and polls at most `POLLABLES_MAX`.
 
+use super::bindings::wasi::http::types::ErrorCode;
 use super::bindings::wasi::io::{error, poll, streams};
 use super::host::Host;
 use crate::{Errno, WasiContext, WasiResult, WasiStop};
@@ -50,11 +51,12 @@ impl<T: Ready + ?Sized> Ready for Box<T> {
     }
 }
 
-pub struct IoError(pub Errno);
+pub struct IoError(pub Errno, pub Option<ErrorCode>);
 
 pub enum StreamError {
     Closed,
     Failed(Errno),
+    Http(ErrorCode),
     Trap(Error),
 }
 
@@ -161,7 +163,10 @@ impl error::Host for Host {}
 
 impl error::HostError for Host {
     fn to_debug_string(&mut self, error: Resource<IoError>) -> Result<String> {
-        Ok(format!("{:?}", self.table.get(&error)?.0))
+        Ok(match self.table.get(&error)? {
+            IoError(_, Some(code)) => format!("{code:?}"),
+            IoError(errno, None) => format!("{errno:?}"),
+        })
     }
 
     fn drop(&mut self, error: Resource<IoError>) -> Result<()> {
@@ -215,7 +220,10 @@ impl streams::Host for Host {
         match error {
             StreamError::Closed => Ok(streams::StreamError::Closed),
             StreamError::Failed(errno) => Ok(streams::StreamError::LastOperationFailed(
-                self.table.push(IoError(errno))?,
+                self.table.push(IoError(errno, None))?,
+            )),
+            StreamError::Http(code) => Ok(streams::StreamError::LastOperationFailed(
+                self.table.push(IoError(Errno::Io, Some(code)))?,
             )),
             StreamError::Trap(error) => Err(error),
         }

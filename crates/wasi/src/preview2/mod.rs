@@ -13,6 +13,7 @@ mod connection;
 mod errors;
 mod filesystem;
 mod host;
+mod http;
 mod io;
 mod network;
 mod task;
@@ -24,6 +25,7 @@ use crate::{SliceOutcome, WasiContext};
 use alloc::string::String;
 use alloc::sync::Arc;
 use host::Host;
+use http::server::ProxyServer;
 use rayos_base::time::Duration;
 use task::{Runtime, Task};
 use wasmtime::component::{Component, ComponentExportIndex, InstancePre, Linker};
@@ -38,6 +40,7 @@ impl ComponentLinker {
         cli::add_to_linker(&mut linker)?;
         filesystem::add_to_linker(&mut linker)?;
         network::add_to_linker(&mut linker)?;
+        http::add_to_linker(&mut linker)?;
         io::add_to_linker(&mut linker)?;
         Ok(Self(linker))
     }
@@ -89,6 +92,9 @@ impl LinkedComponent {
         let has_ports = !wasi.connections.waiting.is_empty();
         let runtime = Runtime::new(self.instance_pre.clone(), wasi, platform, memory_bytes_max);
         let world = match (self.handle.filter(|_| has_ports), self.run) {
+            (Some(handle), _) => {
+                World::Proxy(ProxyServer::new(self.instance_pre.component(), handle))
+            }
             (_, Some(run)) => World::Command(runtime.spawn(move |store, instance| {
                 let run = instance.get_typed_func::<(), (Result<(), ()>,)>(&mut *store, run)?;
                 Ok(run.call(store, ())?.0.is_err().into())
@@ -107,6 +113,7 @@ pub struct RunningComponent {
 
 enum World {
     Command(Task),
+    Proxy(ProxyServer),
 }
 
 impl RunningComponent {
@@ -121,6 +128,7 @@ impl RunningComponent {
     /// Runs until all instances are blocked, or for about `slice`.
     pub fn run(&mut self, slice: Duration) -> SliceOutcome {
         match &mut self.world {
+            World::Proxy(server) => server.run(&mut self.runtime, slice),
             World::Command(task) => self.runtime.resume(task),
         }
     }

@@ -245,7 +245,9 @@ impl Link {
         }
         let has_ended = matches!(state, StreamState::Ended | StreamState::Closed);
         connection.is_ended |= has_ended && streams.readable(id).is_empty();
-        connection.is_broken |= state == StreamState::Closed;
+        if state == StreamState::Closed {
+            (connection.is_broken, connection.failure) = (true, streams.failure(id));
+        }
         if connection.is_finished && connection.sent.is_empty() {
             streams.finish(id);
         }

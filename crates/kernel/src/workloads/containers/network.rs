@@ -17,10 +17,9 @@ use core::net::IpAddr;
 use rayos_base::evidence::{Suspect, SuspectAction, fingerprint};
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
-use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::{ConnectError, StreamId};
+use rayos_socket::stream::{Alpn, ConnectError, StreamId, Streams, TlsMode};
 use rayos_tcp::{ServicePorts, TcpStreams};
 use rayos_wasi::{DialState, Errno, HostLookup, WasiConnections};
 
@@ -220,13 +219,16 @@ impl ContainerNetwork {
             while let Some((slot, to)) = all[index].take_dialed(now) {
                 let port = to.port;
                 let is_for_node = all[index].settings.is_node_service(to);
+                let connection = all[index].connections().and_then(|it| it.get(slot).ok());
+                let tls_mode = connection.map(|it| it.tls_mode.clone()).unwrap_or_default();
                 let dial = match to.address.is_loopback() && !is_for_node {
+                    true if tls_mode != TlsMode::None => Err(Errno::NotSupported),
                     true => Self::open_pipe(all, index, port).map(|pipe| {
                         all[index].links.pipes.push((slot, pipe));
                         DialState::Done
                     }),
                     false => self
-                        .open_stream(&mut all[index], counters, to, cx)
+                        .open_stream(&mut all[index], counters, to, &tls_mode, cx)
                         .map(|stream| {
                             all[index].links.streams.push(Link { slot, stream, port });
                             DialState::Connecting
@@ -259,6 +261,7 @@ impl ContainerNetwork {
         from: &mut Container,
         counters: &mut Counters,
         to: Endpoint,
+        tls_mode: &TlsMode,
         cx: &mut KernelContext,
     ) -> Result<StreamId, Errno> {
         let now = cx.now();
@@ -294,14 +297,14 @@ impl ContainerNetwork {
         let mut opened = Err(ConnectError::Full);
         let source = own_address.or_else(|| from.floating_source(to.address, cx));
         cx.with(|network: &mut Network, cx| {
-            if let Some(source) = source {
-                let stream = network.tcp_mut().connect(now, Tenant::KERNEL, source, to);
-                return opened = stream.map_err(|_| ConnectError::Full);
+            let mut connect = |streams: &mut dyn Streams| {
+                opened = streams.connect_with(to, tls_mode, Alpn::Http1);
+            };
+            if source.is_some() {
+                return network.with_streams_from(now, source, &self.ports, connect);
             }
             let outside = (&mut cx.machine as _, &mut *cx.handlers);
-            network.with_sockets(now, outside, &self.ports, |streams, _| {
-                opened = streams.connect(to)
-            });
+            network.with_sockets(now, outside, &self.ports, |streams, _| connect(streams));
         });
         opened.map_err(|error| match error {
             ConnectError::Full => Errno::TooManyOpen,

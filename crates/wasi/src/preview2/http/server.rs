@@ -1,0 +1,620 @@
+//! The server of an HTTP handler: a new instance answers each request.
+//!
+//! Limits: `INSTANCES_MAX`, as far as they fit into the container's memory, and the timeouts beside it.
+
+use super::body::{Body, BodyReceiver, BodySender};
+use super::fields::Headers;
+use super::messages::{IncomingRequest, Response};
+use super::{ErrorCode, Shared, share, types};
+use crate::preview2::host::{Host, OwnedFd};
+use crate::preview2::task::{Runtime, Task};
+use crate::{Errno, SliceOutcome, WasiConnection, WasiContext};
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use core::mem::take;
+use rayos_base::fixed::Text;
+use rayos_base::time::{Duration, Instant};
+use rayos_http::message::{
+    Fields, FlushOutcome, HeadReader, MessageOptions, MessageWriter, ReceivedRequest,
+};
+use rayos_http::{DateHeader, HttpError, StatusCode};
+use wasmtime::component::{Component, ComponentExportIndex, Resource};
+use wasmtime::{Error, Result};
+
+const INSTANCES_MAX: usize = 32;
+/// For a client to send a head, or to close its connection.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// For a request to get an instance, and then to make progress.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// A client that has finished sending has probably left, but it may still be reading.
+const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(2);
+/// For an instance to end after its response.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time that a slow client earns with each byte.
+const BYTE_MS: u64 = 4;
+/// While all connection slots are taken, a connection of this age makes way for another.
+const CROWDED_KEEP_ALIVE: Duration = Duration::from_millis(250);
+/// How long one large instance limits the concurrency of those that follow.
+const PEAK_LIFETIME: Duration = Duration::from_secs(10);
+const WASM_PAGE_BYTES: usize = 64 << 10;
+
+const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
+const CLIENT_GONE: &str = "the client closed the connection";
+const LATE_FAILURE: &str = "instance failed after its response";
+const FAILED: HttpError = HttpError {
+    status: StatusCode::BAD_GATEWAY,
+    message: "the program failed; see schedule logs or containers logs",
+};
+const BUSY: HttpError = HttpError {
+    status: StatusCode::UNAVAILABLE,
+    message: "the container has no room for another instance",
+};
+const TIMED_OUT: HttpError = HttpError {
+    status: StatusCode::GATEWAY_TIMEOUT,
+    message: "the program or the client made no progress",
+};
+
+pub struct ProxyServer {
+    handle: ComponentExportIndex,
+    /// Served round-robin.
+    jobs: VecDeque<Job>,
+    estimate: MemoryEstimate,
+    date: DateHeader,
+}
+
+enum Job {
+    Client(Client, Stage),
+    /// An instance that has sent its response, and its deadline.
+    Background(Handler, Instant),
+}
+
+struct Client {
+    fd: Arc<OwnedFd>,
+    accepted_at: Instant,
+    deadline: Instant,
+}
+
+enum Stage {
+    Head(HeadReader),
+    Queued(ReceivedRequest),
+    Active(Exchange),
+    /// The response is complete, but the request's body may not be.
+    Answered {
+        exchange: Exchange,
+        keeps_alive: bool,
+    },
+    /// The server sends an error page.
+    Refusing(MessageWriter),
+    /// Waits for the client to close, because closing with unread input resets the connection (RFC 9112, 9.6).
+    Closing,
+}
+
+struct Exchange {
+    /// `None` once the instance has ended.
+    handler: Option<Handler>,
+    request_body: Shared<BodyReceiver>,
+    response: ResponseOutparam,
+}
+
+struct Handler {
+    task: Task,
+    used_bytes: usize,
+    peak_bytes: usize,
+}
+
+pub type ResponseOutparam = Shared<ResponseSlot>;
+
+pub struct ResponseSlot {
+    options: MessageOptions,
+    date: Text<40>,
+    sender: Option<Shared<BodySender>>,
+    failure: Option<String>,
+}
+
+/// Predicts the memory of an instance from the peaks of those that have succeeded.
+#[derive(Default)]
+struct MemoryEstimate {
+    /// The largest size seen so far. It applies until an instance has succeeded.
+    initial_bytes: usize,
+    smallest_bytes: Option<usize>,
+    recent_bytes: usize,
+    recent_until: Instant,
+}
+
+impl MemoryEstimate {
+    fn bytes(&self, now: Instant) -> usize {
+        match self.smallest_bytes {
+            None => self.initial_bytes.saturating_add(self.initial_bytes / 4),
+            Some(_) if now < self.recent_until => self.recent_bytes,
+            Some(bytes) => bytes,
+        }
+    }
+
+    fn on_success(&mut self, now: Instant, peak_bytes: usize) {
+        self.smallest_bytes = Some(self.smallest_bytes.unwrap_or(usize::MAX).min(peak_bytes));
+        if peak_bytes >= self.recent_bytes || now >= self.recent_until {
+            (self.recent_bytes, self.recent_until) = (peak_bytes, now + PEAK_LIFETIME);
+        }
+    }
+}
+
+/// One pass over all jobs.
+struct Round<'a> {
+    runtime: &'a mut Runtime,
+    /// Updated whenever an instance has run.
+    now: Instant,
+    wake_at: Option<Instant>,
+    /// Whether a request or an instance has ended, so that another may start.
+    has_progress: bool,
+    is_preempted: bool,
+}
+
+impl Round<'_> {
+    fn wake_by(&mut self, deadline: Instant) {
+        self.wake_at = Some(self.wake_at.map_or(deadline, |it| it.min(deadline)));
+    }
+
+    fn connection(&mut self, client: &Client) -> Result<&mut WasiConnection, Errno> {
+        self.runtime.wasi_mut().connection(client.fd.number)
+    }
+
+    fn log(&mut self, what: &str, why: &str) {
+        let line = format!("{what}: {why}\n");
+        self.runtime.wasi_mut().output.push_partial(line.as_bytes());
+    }
+
+    fn on_failure(&mut self, why: &str) {
+        self.runtime.wasi_mut().exchange.failed += 1;
+        self.has_progress = true;
+        self.log("request failed", why);
+    }
+}
+
+impl ProxyServer {
+    pub fn new(component: &Component, handle: ComponentExportIndex) -> Self {
+        let pages = component
+            .resources_required()
+            .and_then(|it| it.max_initial_memory_size);
+        let initial_bytes = WASM_PAGE_BYTES.saturating_mul(pages.unwrap_or(0) as usize);
+        Self {
+            handle,
+            jobs: VecDeque::new(),
+            estimate: MemoryEstimate {
+                initial_bytes,
+                ..Default::default()
+            },
+            date: DateHeader::default(),
+        }
+    }
+
+    pub fn run(&mut self, runtime: &mut Runtime, slice: Duration) -> SliceOutcome {
+        let now = runtime.wasi_mut().now();
+        self.date.refresh(now, &runtime.wasi_mut().wall);
+        for port in 0..runtime.wasi_mut().connections.waiting.len() {
+            while let Ok(fd) = runtime.wasi_mut().accept(port) {
+                let client = Client {
+                    fd: runtime.closed.own(fd),
+                    accepted_at: now,
+                    deadline: now + CLIENT_TIMEOUT,
+                };
+                self.jobs
+                    .push_back(Job::Client(client, Stage::Head(HeadReader::default())));
+            }
+        }
+        let mut round = Round {
+            runtime,
+            now,
+            wake_at: None,
+            has_progress: true,
+            is_preempted: false,
+        };
+        let outcome = self.run_rounds(&mut round, slice);
+        runtime.close_descriptors();
+        outcome
+    }
+
+    fn run_rounds(&mut self, round: &mut Round, slice: Duration) -> SliceOutcome {
+        let end = round.now + slice;
+        while take(&mut round.has_progress) {
+            round.wake_at = None;
+            for _ in 0..self.jobs.len() {
+                let began = round.now;
+                let job = self.jobs.pop_front().and_then(|job| self.step(job, round));
+                self.jobs.extend(job);
+                // Polling blocked instances does not end a slice, or a slow machine would never become idle.
+                let has_worked = round.has_progress || round.now.since(began).doubled(3) >= slice;
+                if round.is_preempted || (has_worked && round.now >= end) {
+                    return SliceOutcome::Preempted;
+                }
+            }
+        }
+        SliceOutcome::Blocked(round.wake_at)
+    }
+
+    fn step(&mut self, job: Job, round: &mut Round) -> Option<Job> {
+        match job {
+            Job::Client(mut client, stage) => {
+                let Ok(stage) = self.serve(&mut client, stage, round) else {
+                    // Otherwise a client that never reads would keep its slot.
+                    round.connection(&client).ok()?.is_broken = true;
+                    return None;
+                };
+                round.wake_by(client.deadline);
+                Some(Job::Client(client, stage))
+            }
+            Job::Background(handler, deadline) => {
+                let handler = self.resume_answered(handler, deadline, round)?;
+                Some(Job::Background(handler, deadline))
+            }
+        }
+    }
+
+    /// Returns the next stage, or an error if the connection is over. Runs at most one instance, once.
+    fn serve(
+        &mut self,
+        client: &mut Client,
+        stage: Stage,
+        round: &mut Round,
+    ) -> Result<Stage, Errno> {
+        let now = round.now;
+        let connection = round.connection(client)?;
+        let is_late = now >= client.deadline;
+        match stage {
+            Stage::Active(exchange) => self.respond(client, exchange, round),
+            Stage::Answered {
+                mut exchange,
+                keeps_alive,
+            } => {
+                exchange.handler = exchange
+                    .handler
+                    .and_then(|it| self.resume_answered(it, client.deadline, round));
+                Ok(self.end_exchange(client, exchange, keeps_alive, round))
+            }
+            _ if connection.is_broken => Err(Errno::BrokenPipe),
+            Stage::Head(mut reader) => match reader.read_request(&mut connection.received) {
+                Ok(Some(request)) => {
+                    client.deadline = now + PROGRESS_TIMEOUT;
+                    self.serve(client, Stage::Queued(request), round)
+                }
+                Ok(None) if is_late || connection.is_ended => {
+                    self.serve(client, Stage::Closing, round)
+                }
+                Ok(None) => Ok(Stage::Head(reader)),
+                Err(error) => {
+                    round.runtime.wasi_mut().exchange.failed += 1;
+                    Ok(self.refuse(client, error, MessageOptions::default(), round))
+                }
+            },
+            Stage::Queued(request) if is_late => {
+                round.on_failure(BUSY.message);
+                Ok(self.refuse(client, BUSY, request.response_options, round))
+            }
+            Stage::Queued(request) => {
+                if connection.sent.free_space() < CONTINUE.len() || !self.has_room(round) {
+                    return Ok(Stage::Queued(request));
+                }
+                if request.expects_continue {
+                    round.connection(client)?.sent.push_partial(CONTINUE);
+                }
+                client.deadline = now + PROGRESS_TIMEOUT;
+                let exchange = self.spawn(client, request, round);
+                self.respond(client, exchange, round)
+            }
+            _ if is_late => Err(Errno::BrokenPipe),
+            Stage::Refusing(mut writer) => match writer.flush(&mut connection.sent) {
+                FlushOutcome::Blocked => Ok(Stage::Refusing(writer)),
+                _ => self.serve(client, Stage::Closing, round),
+            },
+            Stage::Closing if connection.is_ended && connection.sent.is_empty() => {
+                Err(Errno::BrokenPipe)
+            }
+            Stage::Closing => {
+                connection.received.clear();
+                connection.is_finished = true;
+                Ok(Stage::Closing)
+            }
+        }
+    }
+
+    /// Whether another instance fits, even if those that run grow as expected.
+    fn has_room(&self, round: &mut Round) -> bool {
+        let estimate = self.estimate.bytes(round.now);
+        let (mut is_alone, mut count, mut needed_bytes) = (true, 0, estimate);
+        for job in &self.jobs {
+            let handler = match job {
+                Job::Client(_, Stage::Active(exchange) | Stage::Answered { exchange, .. }) => {
+                    exchange.handler.as_ref()
+                }
+                Job::Background(handler, _) => Some(handler),
+                Job::Client(..) => continue,
+            };
+            is_alone = false;
+            count += usize::from(handler.is_some());
+            let growth = handler.map_or(0, |it| estimate.saturating_sub(it.used_bytes));
+            needed_bytes = needed_bytes.saturating_add(growth);
+        }
+        let has_room = is_alone
+            || (count < INSTANCES_MAX
+                && round.runtime.platform.has_capacity()
+                && needed_bytes <= round.runtime.budget.free_bytes());
+        if !has_room && round.now < self.estimate.recent_until {
+            round.wake_by(self.estimate.recent_until);
+        }
+        has_room
+    }
+
+    fn spawn(&self, client: &Client, request: ReceivedRequest, round: &mut Round) -> Exchange {
+        let mut options = request.response_options;
+        options.keeps_alive &= round.now < client.accepted_at + CROWDED_KEEP_ALIVE
+            || round.runtime.wasi_mut().connections.has_free_slot();
+        let response = share(ResponseSlot {
+            options,
+            date: Text::format(format_args!("{}", self.date.as_str())),
+            sender: None,
+            failure: None,
+        });
+        let request_body = BodyReceiver::new(&client.fd, request.body, None);
+        let request = IncomingRequest {
+            method: request.method,
+            path_with_query: request.path_with_query,
+            authority: request.authority,
+            headers: request.headers,
+            body: Some(Body::new(request_body.clone())),
+        };
+        let (handle, outparam) = (self.handle, response.clone());
+        let others_bytes = round.runtime.budget.used_bytes();
+        let task = round.runtime.spawn(move |store, instance| {
+            let host = store.data_mut();
+            host.http.inherit_trace(&request.headers);
+            let arguments = (host.table.push(request)?, host.table.push(outparam)?);
+            let handle = instance.get_typed_func::<_, ()>(&mut *store, handle)?;
+            handle.call(store, arguments).map(|()| 0)
+        });
+        let used_bytes = round
+            .runtime
+            .budget
+            .used_bytes()
+            .saturating_sub(others_bytes);
+        Exchange {
+            handler: Some(Handler {
+                task,
+                used_bytes,
+                peak_bytes: 0,
+            }),
+            request_body,
+            response,
+        }
+    }
+
+    /// Returns the instance unless it has ended, or why it has failed.
+    fn resume(
+        &mut self,
+        mut handler: Handler,
+        round: &mut Round,
+    ) -> Result<Option<Handler>, String> {
+        let others_bytes = round
+            .runtime
+            .budget
+            .reset_peak()
+            .saturating_sub(handler.used_bytes);
+        let outcome = round.runtime.resume(&mut handler.task);
+        round.now = round.runtime.wasi_mut().now();
+        let budget = &round.runtime.budget;
+        handler.used_bytes = budget.used_bytes().saturating_sub(others_bytes);
+        handler.peak_bytes = handler.peak_bytes.max(budget.peak_bytes() - others_bytes);
+        self.estimate.initial_bytes = self.estimate.initial_bytes.max(handler.used_bytes);
+        round.has_progress |=
+            !matches!(outcome, SliceOutcome::Preempted | SliceOutcome::Blocked(_));
+        match outcome {
+            SliceOutcome::Preempted => round.is_preempted = true,
+            SliceOutcome::Blocked(until) => until.into_iter().for_each(|it| round.wake_by(it)),
+            SliceOutcome::Exited(0) => {
+                self.estimate.on_success(round.now, handler.peak_bytes);
+                return Ok(None);
+            }
+            SliceOutcome::Exited(code) => return Err(format!("exit code {code}")),
+            SliceOutcome::MemoryTrap(why) | SliceOutcome::Failed(why) => return Err(why),
+        }
+        Ok(Some(handler))
+    }
+
+    fn resume_answered(
+        &mut self,
+        handler: Handler,
+        deadline: Instant,
+        round: &mut Round,
+    ) -> Option<Handler> {
+        round.wake_by(deadline);
+        let result = match round.now < deadline {
+            true => self.resume(handler, round),
+            false => Err(format!("still running after {BACKGROUND_TIMEOUT}")),
+        };
+        round.has_progress |= result.is_err();
+        result.map_err(|why| round.log(LATE_FAILURE, &why)).ok()?
+    }
+
+    /// Runs the instance, and sends what it has written.
+    fn respond(
+        &mut self,
+        client: &mut Client,
+        mut exchange: Exchange,
+        round: &mut Round,
+    ) -> Result<Stage, Errno> {
+        let connection = round.connection(client)?;
+        if connection.is_broken {
+            round.on_failure(CLIENT_GONE);
+            return Err(Errno::BrokenPipe);
+        }
+        let (queued_bytes, is_half_closed) = (connection.sent.len(), connection.is_ended);
+        exchange.flush(connection);
+        match exchange.handler.take().map(|it| self.resume(it, round)) {
+            Some(Ok(handler)) => exchange.handler = handler,
+            Some(Err(why)) => exchange.response.lock().failure = Some(why),
+            None => {}
+        }
+        let connection = round.connection(client)?;
+        let flushed = exchange.flush(connection);
+        let sent_bytes = connection.sent.len().saturating_sub(queued_bytes);
+        let moved_bytes = sent_bytes + take(&mut exchange.request_body.lock().received_bytes);
+        // A program may stream at any rate, but a client has to keep up.
+        let earned = match flushed {
+            Some(FlushOutcome::Drained) if sent_bytes > 0 => PROGRESS_TIMEOUT,
+            _ => Duration::from_millis(moved_bytes as u64 * BYTE_MS),
+        };
+        let timeout = if is_half_closed {
+            HALF_CLOSED_TIMEOUT
+        } else {
+            PROGRESS_TIMEOUT
+        };
+        client.deadline = (client.deadline + earned).min(round.now + timeout);
+        let (error, why) = match flushed {
+            Some(FlushOutcome::Complete { keeps_alive }) => {
+                round.runtime.wasi_mut().exchange.answered += 1;
+                if let Some(why) = &exchange.response.lock().failure {
+                    round.log(LATE_FAILURE, why);
+                }
+                client.deadline = round.now + BACKGROUND_TIMEOUT;
+                return Ok(self.end_exchange(client, exchange, keeps_alive, round));
+            }
+            Some(FlushOutcome::Truncated) => (
+                FAILED,
+                "the body was not finished, or does not match Content-Length",
+            ),
+            None if exchange.handler.is_none() => (FAILED, "the program set no response"),
+            _ if round.now < client.deadline => return Ok(Stage::Active(exchange)),
+            _ if is_half_closed => (TIMED_OUT, CLIENT_GONE),
+            _ => (TIMED_OUT, TIMED_OUT.message),
+        };
+        let response = exchange.response.lock();
+        round.on_failure(response.failure.as_deref().unwrap_or(why));
+        client.deadline = round.now + CLIENT_TIMEOUT;
+        Ok(match flushed {
+            Some(_) => Stage::Closing,
+            None => self.refuse(client, error, response.options, round),
+        })
+    }
+
+    /// Frees the connection for the next request, once the body of this one has left it.
+    fn end_exchange(
+        &mut self,
+        client: &mut Client,
+        exchange: Exchange,
+        keeps_alive: bool,
+        round: &mut Round,
+    ) -> Stage {
+        let wasi = round.runtime.wasi_mut();
+        if let Ok(connection) = wasi.connection(client.fd.number) {
+            connection.is_finished = !keeps_alive;
+        }
+        let is_intact = match exchange.drain_request(wasi) {
+            None if round.now < client.deadline => {
+                return Stage::Answered {
+                    exchange,
+                    keeps_alive,
+                };
+            }
+            is_intact => is_intact == Some(true),
+        };
+        self.jobs.extend(
+            exchange
+                .handler
+                .map(|it| Job::Background(it, client.deadline)),
+        );
+        (client.deadline, round.has_progress) = (round.now + CLIENT_TIMEOUT, true);
+        match keeps_alive && is_intact {
+            true => Stage::Head(HeadReader::default()),
+            false => Stage::Closing,
+        }
+    }
+
+    fn refuse(
+        &self,
+        client: &mut Client,
+        error: HttpError,
+        mut options: MessageOptions,
+        round: &mut Round,
+    ) -> Stage {
+        options.keeps_alive = false;
+        let (mut headers, page) = (Fields::default(), [error.message, "\n"].concat());
+        let mut writer = MessageWriter::new(Some(page.len() as u64));
+        // The field is valid, and the length is right.
+        let _ = headers.append("Content-Type", b"text/plain");
+        let _ = writer.write(page.as_bytes());
+        writer.start_response(error.status.code(), &headers, self.date.as_str(), options);
+        (client.deadline, round.has_progress) = (round.now + CLIENT_TIMEOUT, true);
+        Stage::Refusing(writer)
+    }
+}
+
+impl Exchange {
+    /// Returns `None` if there is no response yet.
+    fn flush(&self, connection: &mut WasiConnection) -> Option<FlushOutcome> {
+        let response = self.response.lock();
+        let writer = &mut response.sender.as_ref()?.lock().writer;
+        if self.handler.is_none() {
+            // JavaScript's runtime returns without finishing the empty body of its error response.
+            if response.failure.is_none() && writer.written_bytes() == 0 {
+                let _ = writer.finish(Fields::default());
+            }
+            writer.abort();
+        }
+        Some(writer.flush(&mut connection.sent))
+    }
+
+    /// Returns whether the request's body was intact, or `None` until it has ended.
+    fn drain_request(&self, wasi: &mut WasiContext) -> Option<bool> {
+        let mut body = self.request_body.lock();
+        match self.handler {
+            Some(_) => body.fill(wasi).ok()?,
+            None => body.skip(wasi).ok()?,
+        }
+        (body.is_done() || body.error.is_some()).then(|| body.is_done())
+    }
+}
+
+impl types::HostResponseOutparam for Host {
+    fn set(
+        &mut self,
+        this: Resource<ResponseOutparam>,
+        response: Result<Response, ErrorCode>,
+    ) -> Result<()> {
+        // The code can contain text of any length.
+        let response = response.map_err(|code| {
+            let code = Text::<256>::format(format_args!("{code:?}"));
+            Error::msg(format!("the program answered with {code}"))
+        })?;
+        let response = self.with(|table, _| table.delete(response))??;
+        let (status, message) = (response.status, response.message);
+        if status < 200 || !message.has_valid_length {
+            return Err(Error::msg(
+                "the response has an invalid status or Content-Length",
+            ));
+        }
+        let slot = self.table.delete(this)?;
+        let mut slot = slot.lock();
+        let headers = &message.headers.fields;
+        message
+            .sender
+            .lock()
+            .writer
+            .start_response(status, headers, &slot.date, slot.options);
+        slot.sender = Some(message.into_sender()?);
+        Ok(())
+    }
+
+    /// Unstable, and therefore not linked.
+    fn send_informational(
+        &mut self,
+        _: Resource<ResponseOutparam>,
+        _: u16,
+        _: Headers,
+    ) -> Result<Result<(), ErrorCode>> {
+        Ok(Err(ErrorCode::InternalError(None)))
+    }
+
+    fn drop(&mut self, this: Resource<ResponseOutparam>) -> Result<()> {
+        self.delete(this)
+    }
+}
