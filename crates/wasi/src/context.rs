@@ -19,6 +19,7 @@ use crate::tree::{FileTree, InodeId};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::entropy::Csprng;
@@ -40,6 +41,9 @@ pub struct WasiContext {
     pub arguments: Vec<String>,
     /// Environment variables, in the form `A=1`.
     pub environment: Vec<String>,
+    /// Names and values for `wasi:config`. The files in `/run/secrets` are copies, which the program can change.
+    pub secrets: Vec<(String, Vec<u8>)>,
+    pub store: Option<Arc<StoreAccess>>,
     pub clock: Clock,
     pub wall: WallClock,
     pub output: Box<Queue<u8, OUTPUT_BYTES>>,
@@ -64,6 +68,14 @@ pub struct WasiContext {
     pub waits_since: Option<Instant>,
     /// The write-back failure count when the current call of preview 1 began to wait for the disk.
     pub(crate) failures_before: Option<u64>,
+}
+
+/// How `wasi:keyvalue` logs in to the store.
+pub struct StoreAccess {
+    pub endpoint: Endpoint,
+    pub user: String,
+    pub password: String,
+    pub key_prefixes: Vec<String>,
 }
 
 /// Why a host call did not return success.
@@ -136,6 +148,8 @@ impl WasiContext {
         let mut wasi = Self {
             arguments: config.arguments,
             environment: config.environment,
+            secrets: Vec::new(),
+            store: None,
             clock: config.clock,
             wall: config.wall,
             output: Box::default(),

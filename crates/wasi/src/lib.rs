@@ -47,18 +47,20 @@ mod poll;
 #[cfg(feature = "preview2")]
 pub mod preview2;
 mod process;
+mod resp;
 mod sockets;
 mod streams;
 pub mod transit;
 mod tree;
 
 pub use connections::{DialState, HostLookup, WasiConnection, WasiConnections};
-pub use context::SavedWasiContext;
+pub use context::{SavedWasiContext, StoreAccess};
 pub use context::{SliceOutcome, WasiConfig, WasiContext, WasiResult, WasiStop};
 pub use descriptor::DescriptorTable;
 pub use errno::Errno;
 pub use guest::HostCall;
 pub use mounts::{Mount, MountTable};
+pub use resp::ReplyDecoder;
 pub use tree::{FileTree, InodeContent, InodeId, WritebackState};
 
 const ARGUMENTS_MAX: usize = 9;

@@ -17,11 +17,19 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("snapshot", snapshot_records),
     ("rdb", rdb),
     ("script", script),
+    ("reply", reply),
 ];
 
 const QUOTA_BYTES: u64 = 4 << 20;
 /// Maximum total size of an input's requests, after repetitions are expanded.
 const EXPANDED_BYTES_MAX: usize = 2 << 20;
+
+/// A reply to `wasi:keyvalue`, in pieces.
+fn reply(input: &[u8]) -> Option<()> {
+    let mut decoder = rayos_wasi::ReplyDecoder::EMPTY;
+    let is_complete = messages(input).try_fold(false, |_, bytes| decoder.push(bytes))?;
+    is_complete.then_some(())
+}
 
 /// A leader with two clients, and a follower that applies the same log.
 struct Cluster {

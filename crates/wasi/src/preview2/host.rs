@@ -5,6 +5,7 @@
 
 use super::budget::{MemoryBudget, Reservation};
 use super::http::client::HttpClient;
+use super::store_client::StorePool;
 use super::task::{Platform, Runtime, TaskState};
 use crate::{Errno, SliceOutcome, WasiContext, WasiResult, WasiStop};
 use alloc::sync::Arc;
@@ -30,6 +31,9 @@ pub struct Host {
     pub budget: Arc<MemoryBudget>,
     pub closed: ClosedDescriptors,
     pub http: HttpClient,
+    pub store_pool: Arc<Mutex<StorePool>>,
+    /// Covers the store's last reply, which is on the heap for as long as the program's `realloc` takes.
+    pub query_memory: Option<Reservation>,
     /// Set before the trap with which `wasi:cli/exit` unwinds.
     pub exit_code: Option<u32>,
     /// Whether the last attempt to grow failed, which probably is the cause of a following trap.
@@ -48,6 +52,8 @@ impl Host {
             budget: runtime.budget.clone(),
             closed: runtime.closed.clone(),
             http: HttpClient::default(),
+            store_pool: runtime.store_pool.clone(),
+            query_memory: None,
             exit_code: None,
             was_denied_memory: false,
             state,

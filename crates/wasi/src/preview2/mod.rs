@@ -16,6 +16,9 @@ mod host;
 mod http;
 mod io;
 mod network;
+mod config;
+mod keyvalue;
+mod store_client;
 mod task;
 mod tcp;
 
@@ -41,6 +44,8 @@ impl ComponentLinker {
         filesystem::add_to_linker(&mut linker)?;
         network::add_to_linker(&mut linker)?;
         http::add_to_linker(&mut linker)?;
+        config::add_to_linker(&mut linker)?;
+        keyvalue::add_to_linker(&mut linker)?;
         io::add_to_linker(&mut linker)?;
         Ok(Self(linker))
     }

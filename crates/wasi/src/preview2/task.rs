@@ -4,6 +4,7 @@
 
 use super::budget::{MemoryBudget, OUT_OF_MEMORY};
 use super::host::{ClosedDescriptors, Host};
+use super::store_client::StorePool;
 use crate::{SliceOutcome, WasiContext};
 use alloc::boxed::Box;
 use alloc::string::ToString;
@@ -56,6 +57,7 @@ pub struct Runtime {
     pub platform: Arc<dyn Platform>,
     pub budget: Arc<MemoryBudget>,
     pub closed: ClosedDescriptors,
+    pub store_pool: Arc<Mutex<StorePool>>,
 }
 
 impl Runtime {
@@ -71,6 +73,7 @@ impl Runtime {
             platform,
             budget: MemoryBudget::new(memory_bytes_max),
             closed: ClosedDescriptors::default(),
+            store_pool: Arc::default(),
         }
     }
 

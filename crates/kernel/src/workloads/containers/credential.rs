@@ -12,11 +12,13 @@ use crate::subsystem::KernelContext;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::digest::{Hex, sha256};
 use rayos_objects::s3;
 use rayos_socket::packet::Endpoint;
+use rayos_wasi::StoreAccess;
 
 /// The address of `store` and `s3`. It is the same on every node, so a program may cache it across a migration.
 const NODE_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
@@ -87,6 +89,19 @@ impl Container {
         self.credential = Some(credential.clone());
         cx.get_mut::<Security>().accounts.register(credential);
         variables
+    }
+
+    pub(super) fn store_access(&self) -> Option<Arc<StoreAccess>> {
+        let credential = self.credential.as_ref()?;
+        Some(Arc::new(StoreAccess {
+            endpoint: Endpoint {
+                address: self.settings.resolve_node_service("store")?,
+                port: REDIS_PORT,
+            },
+            user: credential.name.clone(),
+            password: credential.secret.clone(),
+            key_prefixes: credential.key_prefixes.clone(),
+        }))
     }
 
     /// Takes over the credential that a migrating program has in its memory.

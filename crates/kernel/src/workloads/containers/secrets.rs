@@ -17,7 +17,7 @@ use crate::workloads::schedule::all_services;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::report::Report;
@@ -106,7 +106,9 @@ impl Secrets {
         let run = create(InodeId::ROOT, "run", empty())?;
         let folder = create(run, "secrets", empty())?;
         for name in names {
-            create(folder, name, InodeContent::File(self.get(config, name)?))?;
+            let value = self.get(config, name)?;
+            create(folder, name, InodeContent::File(value.clone()))?;
+            wasi.secrets.push((name.to_string(), value));
         }
         Ok(())
     }

@@ -362,6 +362,7 @@ fn instance(
         wall: cx.clock,
     });
     wasi.connections.ports = settings.listening_ports().collect();
+    wasi.store = container.store_access();
     secrets.inject(cx.config.current(), &settings.secrets, &mut wasi)?;
     let instance = match settings.is_handler {
         true => program.instantiate_http_handler(wasi, container.memory_bytes_max()),
