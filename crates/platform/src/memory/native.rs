@@ -72,6 +72,10 @@ impl<'a> TrustedCode<'a> {
         Ok(Self { program, trap })
     }
 
+    pub const fn program(&self) -> &[u8] {
+        self.program
+    }
+
     pub fn is_component(&self) -> bool {
         Engine::detect_precompiled(self.program) == Some(Precompiled::Component)
     }

@@ -10,6 +10,7 @@ use super::task::{Platform, Runtime, TaskState};
 use crate::{Errno, SliceOutcome, WasiContext, WasiResult, WasiStop};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use rayos_base::heap::can_allocate;
 use spin::Mutex;
 use wasmtime::component::ResourceTable;
 use wasmtime::{Engine, Error, ResourceLimiter, Result, Store};
@@ -45,6 +46,8 @@ pub struct Host {
 
 impl Host {
     pub fn new(runtime: &Runtime, state: Arc<Mutex<TaskState>>) -> Result<Self> {
+        let heap_bytes = runtime.platform.heap_bytes();
+        wasmtime::ensure!(can_allocate(heap_bytes), "the node is out of memory");
         let mut table = ResourceTable::new();
         table.set_max_capacity(RESOURCES_MAX);
         Ok(Self {
@@ -58,7 +61,7 @@ impl Host {
             was_denied_memory: false,
             state,
             platform: runtime.platform.clone(),
-            memory: runtime.budget.reserve(runtime.platform.stack_bytes())?,
+            memory: runtime.budget.reserve(runtime.platform.stack_bytes() + heap_bytes)?,
         })
     }
 
@@ -142,7 +145,8 @@ impl ResourceLimiter for Host {
         maximum: Option<usize>,
     ) -> Result<bool> {
         let maximum = maximum.unwrap_or(usize::MAX).min(TABLE_ELEMENTS_MAX);
-        Ok(desired <= maximum && self.try_grow((desired - current) * size_of::<usize>()))
+        // A table is on the heap, in a vector that doubles.
+        Ok(desired <= maximum && can_allocate(2 * desired * size_of::<usize>()) && self.try_grow((desired - current) * size_of::<usize>()))
     }
 
     fn memories(&self) -> usize {

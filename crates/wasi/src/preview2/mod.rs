@@ -12,16 +12,18 @@ mod cli;
 mod connection;
 mod errors;
 mod filesystem;
+mod config;
+mod footprint;
 mod host;
 mod http;
 mod io;
 mod network;
-mod config;
 mod keyvalue;
 mod store_client;
 mod task;
 mod tcp;
 
+pub use footprint::instance_heap_bytes;
 pub use task::{Fiber, Platform, failure};
 
 use crate::{SliceOutcome, WasiContext};

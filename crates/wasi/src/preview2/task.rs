@@ -24,6 +24,8 @@ pub trait Platform: Send + Sync {
     }
     /// The size of a fiber's stack.
     fn stack_bytes(&self) -> usize;
+    /// The program's [`instance_heap_bytes`](super::instance_heap_bytes).
+    fn heap_bytes(&self) -> usize;
     /// Returns from the current fiber's `resume`. Fails if the fiber is being dropped.
     fn suspend(&self) -> Result<()>;
     /// Fails if the current fiber must have no further effect, because its memory is damaged.

@@ -12,7 +12,7 @@ use rayos_platform::memory::instances::allocate_stack;
 use rayos_platform::memory::native::{TrustedCode, new_engine};
 use rayos_platform::memory::programs::{has_spare_areas, sync_tlb};
 use rayos_wasi::WasiContext;
-use rayos_wasi::preview2::{ComponentLinker, Fiber, LinkedComponent, Platform, RunningComponent};
+use rayos_wasi::preview2::{instance_heap_bytes, ComponentLinker, Fiber, LinkedComponent, Platform, RunningComponent};
 use spin::Once;
 use wasmtime::{Engine, Error, Result};
 
@@ -32,6 +32,7 @@ impl Program {
         static LINKER: Once<ComponentLinker> = Once::new();
         let engine = ENGINE.try_call_once(|| new_engine(STACK_BYTES))?;
         let linker = LINKER.try_call_once(|| ComponentLinker::new(engine))?;
+        let heap_bytes = instance_heap_bytes(code.program())?;
         let (component, trap) = (code.load_component(engine)?, code.load_trap(engine)?);
         let pages = component
             .resources_required()
@@ -39,12 +40,12 @@ impl Program {
         let memory_bytes = pages.unwrap_or(0).saturating_mul(PAGE_BYTES) as usize;
         Ok(Self {
             linked: linker.link(&component)?,
-            platform: Arc::new(KernelPlatform(CodeRanges {
+            platform: Arc::new(KernelPlatform { code: CodeRanges {
                 functions: function_range(component.text(), component.functions()),
                 trap: function_range(trap.text(), trap.functions()),
-            })),
+}, heap_bytes }),
             digest,
-            memory_bytes: memory_bytes.saturating_add(STACK_BYTES),
+            memory_bytes: memory_bytes.saturating_add(STACK_BYTES + heap_bytes),
         })
     }
 }
@@ -105,14 +106,14 @@ impl EngineInstance for RunningComponent {
     }
 }
 
-struct KernelPlatform(CodeRanges);
+struct KernelPlatform { code: CodeRanges, heap_bytes: usize }
 
 impl Platform for KernelPlatform {
     fn spawn(&self, body: Box<dyn FnOnce() + Send>) -> Result<Box<dyn Fiber>> {
         let stack = allocate_stack(STACK_BYTES).map_err(|error| Error::msg(error.to_string()))?;
         Ok(Box::new(KernelFiber(fiber::Fiber::new(
             stack,
-            self.0.clone(),
+            self.code.clone(),
             body,
         ))))
     }
@@ -124,6 +125,8 @@ impl Platform for KernelPlatform {
     fn stack_bytes(&self) -> usize {
         STACK_BYTES
     }
+
+    fn heap_bytes(&self) -> usize { self.heap_bytes }
 
     fn suspend(&self) -> Result<()> {
         fiber::suspend().map_err(|_| Error::msg("the program was stopped"))
