@@ -2,6 +2,7 @@
 
 mod containers;
 mod core_suite;
+mod isolation;
 mod migration;
 mod registry;
 mod schedule;
