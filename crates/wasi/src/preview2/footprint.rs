@@ -34,14 +34,20 @@ pub fn instance_heap_bytes(code: &[u8]) -> Result<usize> {
         + component.num_runtime_component_instances as usize * RECORD_BYTES;
     let mut data_bytes = 0;
     for initializer in &component.initializers {
-        if let GlobalInitializer::InstantiateModule(InstantiateModule::Static(index, _), _) = initializer {
+        if let GlobalInitializer::InstantiateModule(InstantiateModule::Static(index, _), _) =
+            initializer
+        {
             let module = &artifacts.static_modules[*index].module;
             // A segment itself takes as much as two elements.
             let elements = module.passive_elements.values().map(|it| it.1 as usize + 2);
             heap_bytes += RECORD_BYTES
                 + VMOffsets::new(HostPtr, module).size_of_vmctx() as usize
                 + elements.sum::<usize>() * size_of::<ValRaw>();
-            data_bytes += module.runtime_data.values().map(|it| it.len()).sum::<usize>();
+            data_bytes += module
+                .runtime_data
+                .values()
+                .map(|it| it.len())
+                .sum::<usize>();
         }
         ensure!(
             heap_bytes <= HEAP_BYTES_MAX && data_bytes <= COPIES_MAX * code.len(),

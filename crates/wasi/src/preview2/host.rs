@@ -61,7 +61,9 @@ impl Host {
             was_denied_memory: false,
             state,
             platform: runtime.platform.clone(),
-            memory: runtime.budget.reserve(runtime.platform.stack_bytes() + heap_bytes)?,
+            memory: runtime
+                .budget
+                .reserve(runtime.platform.stack_bytes() + heap_bytes)?,
         })
     }
 
@@ -146,7 +148,9 @@ impl ResourceLimiter for Host {
     ) -> Result<bool> {
         let maximum = maximum.unwrap_or(usize::MAX).min(TABLE_ELEMENTS_MAX);
         // A table is on the heap, in a vector that doubles.
-        Ok(desired <= maximum && can_allocate(2 * desired * size_of::<usize>()) && self.try_grow((desired - current) * size_of::<usize>()))
+        Ok(desired <= maximum
+            && can_allocate(2 * desired * size_of::<usize>())
+            && self.try_grow((desired - current) * size_of::<usize>()))
     }
 
     fn memories(&self) -> usize {

@@ -72,7 +72,8 @@ impl Request {
     pub fn key(mut self, prefix: &str, key: impl AsRef<[u8]>) -> Self {
         if self.encoded.len() <= REQUEST_BYTES_MAX {
             let head = format!("${}\r\n{prefix}", prefix.len() + key.as_ref().len());
-            self.encoded.extend([head.as_bytes(), key.as_ref(), b"\r\n"].concat());
+            self.encoded
+                .extend([head.as_bytes(), key.as_ref(), b"\r\n"].concat());
             self.count += 1;
         }
         self
@@ -157,7 +158,9 @@ impl Host {
                 Ok(bytes)
             })?;
             if bytes.is_empty() {
-                return Err("the store closed the connection; a write may have been executed".into());
+                return Err(
+                    "the store closed the connection; a write may have been executed".into(),
+                );
             }
             if !can_allocate(2 * REQUEST_BYTES_MAX) {
                 return Err("the node is out of memory".into());

@@ -12,7 +12,9 @@ use rayos_platform::memory::instances::allocate_stack;
 use rayos_platform::memory::native::{TrustedCode, new_engine};
 use rayos_platform::memory::programs::{has_spare_areas, sync_tlb};
 use rayos_wasi::WasiContext;
-use rayos_wasi::preview2::{instance_heap_bytes, ComponentLinker, Fiber, LinkedComponent, Platform, RunningComponent};
+use rayos_wasi::preview2::{
+    ComponentLinker, Fiber, LinkedComponent, Platform, RunningComponent, instance_heap_bytes,
+};
 use spin::Once;
 use wasmtime::{Engine, Error, Result};
 
@@ -40,10 +42,13 @@ impl Program {
         let memory_bytes = pages.unwrap_or(0).saturating_mul(PAGE_BYTES) as usize;
         Ok(Self {
             linked: linker.link(&component)?,
-            platform: Arc::new(KernelPlatform { code: CodeRanges {
-                functions: function_range(component.text(), component.functions()),
-                trap: function_range(trap.text(), trap.functions()),
-}, heap_bytes }),
+            platform: Arc::new(KernelPlatform {
+                code: CodeRanges {
+                    functions: function_range(component.text(), component.functions()),
+                    trap: function_range(trap.text(), trap.functions()),
+                },
+                heap_bytes,
+            }),
             digest,
             memory_bytes: memory_bytes.saturating_add(STACK_BYTES + heap_bytes),
         })
@@ -106,7 +111,10 @@ impl EngineInstance for RunningComponent {
     }
 }
 
-struct KernelPlatform { code: CodeRanges, heap_bytes: usize }
+struct KernelPlatform {
+    code: CodeRanges,
+    heap_bytes: usize,
+}
 
 impl Platform for KernelPlatform {
     fn spawn(&self, body: Box<dyn FnOnce() + Send>) -> Result<Box<dyn Fiber>> {
@@ -126,7 +134,9 @@ impl Platform for KernelPlatform {
         STACK_BYTES
     }
 
-    fn heap_bytes(&self) -> usize { self.heap_bytes }
+    fn heap_bytes(&self) -> usize {
+        self.heap_bytes
+    }
 
     fn suspend(&self) -> Result<()> {
         fiber::suspend().map_err(|_| Error::msg("the program was stopped"))
