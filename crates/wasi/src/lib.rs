@@ -1,6 +1,7 @@
-//! WASI preview 1: the host functions for WebAssembly programs.
+//! WASI: the host functions for WebAssembly programs.
 //!
-//! Independent of the engine: each function in [`IMPORTS`] takes the program's [`WasiContext`] and a [`HostCall`],
+//! The module `preview2` serves components, on Wasmtime. Preview 1, for modules, is independent of the engine:
+//! each function in [`IMPORTS`] takes the program's [`WasiContext`] and a [`HostCall`],
 //! and returns a [`WasiResult`]. A function that blocks returns [`WasiStop::Blocked`] and is called again.
 //!
 //! # Example
@@ -63,6 +64,8 @@ pub use mounts::{Mount, MountTable};
 pub use resp::ReplyDecoder;
 pub use tree::{FileTree, InodeContent, InodeId, WritebackState};
 
+/// The heap that the arguments of one call of a component may take. Lists can overlap, so its memory is no bound.
+pub const ARGUMENT_BYTES_MAX: usize = 4 << 20;
 const ARGUMENTS_MAX: usize = 9;
 
 /// The raw arguments of a host call.

@@ -2,6 +2,7 @@
 
 use alloc::sync::Arc;
 use core::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use rayos_base::heap::can_allocate;
 use wasmtime::{Error, Result};
 
 pub struct MemoryBudget {
@@ -58,7 +59,17 @@ impl Reservation {
         self.grow(bytes.saturating_sub(self.bytes))
     }
 
+    /// Charges memory on the kernel's heap, which may have less room than the container.
     pub fn grow(&mut self, bytes: usize) -> Result<()> {
+        wasmtime::ensure!(
+            bytes == 0 || can_allocate(bytes),
+            "the node is out of memory"
+        );
+        self.grow_pages(bytes)
+    }
+
+    /// Charges a linear memory or a stack.
+    pub fn grow_pages(&mut self, bytes: usize) -> Result<()> {
         if bytes > self.budget.free_bytes() {
             return Err(Error::msg(OUT_OF_MEMORY));
         }

@@ -14,7 +14,6 @@ use crate::{WasiContext, WasiResult, WasiStop};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::heap::TryGrow;
 use rayos_base::time::Duration;
 use wasmtime::component::{HasSelf, Linker, Resource};
 use wasmtime::{Error, Result};
@@ -214,12 +213,8 @@ impl random::Host for Host {
         if length > RANDOM_BYTES_MAX {
             return Err(Error::msg("too many random bytes for one call"));
         }
-        let _memory = self.budget.reserve(length as usize)?;
-        let mut bytes = Vec::new();
-        bytes
-            .try_grow(length as usize)
-            .map_err(|_| Error::msg("the node is out of memory"))?;
-        bytes.resize(length as usize, 0);
+        self.charge_result(length as usize)?;
+        let mut bytes = alloc::vec![0; length as usize];
         self.fill_random(&mut bytes).map(|()| bytes)
     }
 

@@ -35,6 +35,9 @@ pub fn add_to_linker(linker: &mut Linker<Host>) -> Result<()> {
         })?;
         interface.func_wrap("get-all", |mut store, ()| {
             let all = store.data_mut().with(|_, wasi| get_all(wasi))?;
+            store
+                .data_mut()
+                .charge_result(all.iter().map(|it| it.0.len() + it.1.len()).sum())?;
             Ok((Ok::<_, ConfigError>(all),))
         })?;
     }

@@ -7,7 +7,7 @@ use super::budget::{MemoryBudget, Reservation};
 use super::http::client::HttpClient;
 use super::store_client::StorePool;
 use super::task::{Platform, Runtime, TaskState};
-use crate::{Errno, SliceOutcome, WasiContext, WasiResult, WasiStop};
+use crate::{ARGUMENT_BYTES_MAX, Errno, SliceOutcome, WasiContext, WasiResult, WasiStop};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::heap::can_allocate;
@@ -19,8 +19,6 @@ use wasmtime::{Engine, Error, ResourceLimiter, Result, Store};
 const RESOURCES_MAX: usize = 2048;
 /// Handles, including those of the resources that the component defines itself.
 const HANDLES_MAX: usize = 2 * RESOURCES_MAX;
-/// The heap that the arguments of one call may take. Lists can overlap, so the program's memory is no bound.
-const ARGUMENT_BYTES_MAX: usize = 4 << 20;
 const MEMORIES_MAX: usize = 4;
 /// Python has a core instance for each native extension.
 const INSTANCES_MAX: usize = 256;
@@ -33,8 +31,8 @@ pub struct Host {
     pub closed: ClosedDescriptors,
     pub http: HttpClient,
     pub store_pool: Arc<Mutex<StorePool>>,
-    /// Covers the store's last reply, which is on the heap for as long as the program's `realloc` takes.
-    pub query_memory: Option<Reservation>,
+    /// Covers the last large result, which is on the heap for as long as the program's `realloc` takes.
+    pub result_memory: Option<Reservation>,
     /// Set before the trap with which `wasi:cli/exit` unwinds.
     pub exit_code: Option<u32>,
     /// Whether the last attempt to grow failed, which probably is the cause of a following trap.
@@ -46,8 +44,8 @@ pub struct Host {
 
 impl Host {
     pub fn new(runtime: &Runtime, state: Arc<Mutex<TaskState>>) -> Result<Self> {
-        let heap_bytes = runtime.platform.heap_bytes();
-        wasmtime::ensure!(can_allocate(heap_bytes), "the node is out of memory");
+        let mut memory = runtime.budget.reserve(runtime.platform.heap_bytes())?;
+        memory.grow_pages(runtime.platform.stack_bytes())?;
         let mut table = ResourceTable::new();
         table.set_max_capacity(RESOURCES_MAX);
         Ok(Self {
@@ -56,14 +54,12 @@ impl Host {
             closed: runtime.closed.clone(),
             http: HttpClient::default(),
             store_pool: runtime.store_pool.clone(),
-            query_memory: None,
+            result_memory: None,
             exit_code: None,
             was_denied_memory: false,
             state,
             platform: runtime.platform.clone(),
-            memory: runtime
-                .budget
-                .reserve(runtime.platform.stack_bytes() + heap_bytes)?,
+            memory,
         })
     }
 
@@ -124,8 +120,15 @@ impl Host {
         }
     }
 
+    /// Charges a result until the next large one.
+    pub fn charge_result(&mut self, bytes: usize) -> Result<()> {
+        self.result_memory = None;
+        self.result_memory = Some(self.budget.reserve(bytes)?);
+        Ok(())
+    }
+
     fn try_grow(&mut self, bytes: usize) -> bool {
-        self.was_denied_memory = self.memory.grow(bytes).is_err();
+        self.was_denied_memory = self.memory.grow_pages(bytes).is_err();
         !self.was_denied_memory
     }
 }

@@ -202,11 +202,12 @@ fn read_cas(host: &mut Host, key: String) -> StoreResult<Resource<Cas>> {
     Ok(host.table.push(Cas {
         key,
         current: values.pop().flatten(),
-        _memory: host.query_memory.take(),
+        _memory: host.result_memory.take(),
     })?)
 }
 
 fn current(host: &mut Host, (cas,): (Resource<Cas>,)) -> StoreResult<Value> {
+    host.charge_result(host.table.get(&cas)?.current.as_ref().map_or(0, Vec::len))?;
     Ok(host.table.get(&cas)?.current.clone())
 }
 

@@ -91,7 +91,7 @@ impl Host {
         if request.encoded.len() > REQUEST_BYTES_MAX {
             return Err("the keys and values of one call exceed 1 MiB".into());
         }
-        self.query_memory = None;
+        self.result_memory = None;
         // The caller still has the arguments.
         let bytes = 2 * request.encoded.len() + request.count * ELEMENT_BYTES;
         let mut memory = self.budget.reserve(bytes)?;
@@ -106,7 +106,7 @@ impl Host {
         }
         let reply = self.round_trip(fd.number, request, deadline, &mut memory)?;
         self.store_pool.lock().idle.push(fd);
-        self.query_memory = Some(memory);
+        self.result_memory = Some(memory);
         values(reply)
     }
 

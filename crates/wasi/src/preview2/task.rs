@@ -19,9 +19,7 @@ pub trait Platform: Send + Sync {
     /// Creates a fiber, which starts when it is first resumed.
     fn spawn(&self, body: Box<dyn FnOnce() + Send>) -> Result<Box<dyn Fiber>>;
     /// Whether a container that has an instance may start another without taking what other containers need.
-    fn has_capacity(&self) -> bool {
-        true
-    }
+    fn has_capacity(&self) -> bool;
     /// The size of a fiber's stack.
     fn stack_bytes(&self) -> usize;
     /// The program's [`instance_heap_bytes`](super::instance_heap_bytes).

@@ -91,6 +91,15 @@ impl Container {
         variables
     }
 
+    /// Whether the container has network connections, other than those that a handler keeps open to the store.
+    pub fn has_connections(&self) -> bool {
+        let is_handler = self.program.as_ref().is_some_and(|it| it.is_http_handler());
+        self.links
+            .streams
+            .iter()
+            .any(|it| !is_handler || it.port != REDIS_PORT)
+    }
+
     pub(super) fn store_access(&self) -> Option<Arc<StoreAccess>> {
         let credential = self.credential.as_ref()?;
         Some(Arc::new(StoreAccess {

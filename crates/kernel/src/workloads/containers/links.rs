@@ -64,11 +64,6 @@ impl ConnectionLinks {
         Some(near)
     }
 
-    /// Whether there are no network connections.
-    pub const fn is_idle(&self) -> bool {
-        self.streams.is_empty()
-    }
-
     /// Moves data on all connections. Returns whether the program should be woken.
     pub fn transfer_all(
         &mut self,

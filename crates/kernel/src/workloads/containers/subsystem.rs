@@ -24,7 +24,7 @@ use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
-use rayos_wasi::{WasiConfig, WasiContext};
+use rayos_wasi::{ARGUMENT_BYTES_MAX, WasiConfig, WasiContext};
 
 /// The maximum size of a program's private files. They do not count towards the program's memory limit.
 const FILE_BYTES: usize = 1 << 20;
@@ -461,7 +461,11 @@ impl Subsystem for Containers {
     }
 
     fn reserved_bytes(&self) -> u64 {
-        self.free_bytes(false) as u64
+        // Wasmtime copies the arguments of a component's calls without asking whether the heap has room.
+        let mut alive = self.table.all.iter().filter(|it| it.state.is_alive());
+        let has_component = alive.any(|it| it.program.as_ref().is_some_and(Program::is_component));
+        self.free_bytes(false)
+            .max(usize::from(has_component) * 2 * ARGUMENT_BYTES_MAX) as u64
     }
 
     fn visit_usages(&self, cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

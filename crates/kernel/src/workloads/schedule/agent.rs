@@ -241,7 +241,7 @@ impl Started {
                     Some(it.local.address) == container.address && it.send_queue_bytes > 0
                 });
                 drained
-                    >= if container.links.is_idle() && !is_sending {
+                    >= if !container.has_connections() && !is_sending {
                         DRAIN_MIN
                     } else {
                         DRAIN_MAX
