@@ -1,13 +1,16 @@
 //! `wasm`: builds WebAssembly programs, such as those in `examples`.
 //!
-//! Zig, which compiles C as well, and AssemblyScript are fetched into the target directory on first use.
+//! The compilers of all languages but Rust are fetched into the target directory on first use. Zig compiles C as well.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
+use serde_json::Value;
 
+use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::outcome::Outcome;
 use crate::toolchain::wasi::WasiToolchain;
@@ -17,12 +20,17 @@ use crate::{process, workspace};
 const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const ZIG: &str = "ziglang==0.15.2";
 const ASSEMBLYSCRIPT: &str = "assemblyscript@0.28.20";
+const COMPONENTIZE_PY: &str = "componentize-py==0.25.1";
+const JCO: &str = "@bytecodealliance/jco@1.42.0";
+const JCO_WASI: &str = "0.2.10";
+/// The version of the files in `wasi_wit`.
+const WASI: &str = "0.2.12";
 
-/// Compile one file of Rust, C, Zig or AssemblyScript to WebAssembly
+/// Compile Rust, C, Zig, AssemblyScript, Python or JavaScript to WebAssembly
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// The source, such as examples/web.rs
-    #[arg(value_name = "FILE")]
+    /// A source file, such as examples/web.rs, or the directory of a Rust crate
+    #[arg(value_name = "PATH")]
     source: PathBuf,
 
     /// Where to write the program
@@ -31,21 +39,35 @@ pub struct Options {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
-    if options.source.extension().is_some_and(|it| it == "rs") {
-        doctor::ensure_installed(&[Purpose::Programs])?;
-    }
     let scratch = TempDir::new()?;
-    let source = std::path::absolute(&options.source)?;
-    let module = build(&source.to_string_lossy(), scratch.path())?;
-    std::fs::copy(module, &options.output)
+    let module = install_and_build(&options.source, scratch.path())?;
+    fs::copy(module, &options.output)
         .with_context(|| format!("cannot write {}", options.output.display()))?;
     Ok(Outcome::Success.into())
 }
 
-/// Compiles a source file, absolute or relative to the checkout, to a WebAssembly module in `directory`.
+/// Like `build`, for a path that the user gave. It first offers to install missing tools.
+pub fn install_and_build(source: &Path, directory: &Path) -> anyhow::Result<PathBuf> {
+    let source =
+        fs::canonicalize(source).with_context(|| format!("cannot find {}", source.display()))?;
+    doctor::ensure_installed(match source.extension().and_then(|it| it.to_str()) {
+        _ if source.is_dir() => &[Purpose::Programs],
+        Some("rs") => &[Purpose::Programs],
+        Some("py") => &[Purpose::Python],
+        Some("js" | "ts") => &[Purpose::Javascript],
+        _ => &[],
+    })?;
+    build(&source.to_string_lossy(), directory)
+}
+
+/// Compiles a source file or a crate, absolute or relative to the checkout, to a WebAssembly program in `directory`.
 pub fn build(source: &str, directory: &Path) -> anyhow::Result<PathBuf> {
-    let name = source.rsplit('/').next().unwrap_or(source);
+    let path = workspace::root().join(source);
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
     let module = directory.join(format!("{}.wasm", name.replace('.', "-")));
+    if path.join("Cargo.toml").exists() {
+        return build_crate(&path, &module).map(|()| module);
+    }
     let output = module.display().to_string();
     let mut command = match source.rsplit('.').next() {
         Some("c") => c_compiler()?,
@@ -54,6 +76,8 @@ pub fn build(source: &str, directory: &Path) -> anyhow::Result<PathBuf> {
             "build-exe -target wasm32-wasi -OReleaseSmall --stack 65536",
         ),
         Some("ts") => tool(assemblyscript()?, "--runtime stub --use abort="),
+        Some("js") => jco()?,
+        Some("py") => return build_python(&path, &module).map(|()| module),
         Some("rs") => tool(
             WasiToolchain::prepare()?.rustc(),
             "--edition 2024 -O -Cstrip=symbols -Clink-arg=-zstack-size=65536",
@@ -66,6 +90,83 @@ pub fn build(source: &str, directory: &Path) -> anyhow::Result<PathBuf> {
     };
     run_checked(command.arg(source).current_dir(workspace::root()))?;
     Ok(module)
+}
+
+fn build_crate(directory: &Path, output: &Path) -> anyhow::Result<()> {
+    let mut cargo = WasiToolchain::cargo_build_component()?;
+    cargo
+        .current_dir(directory)
+        .args(["--message-format=json-render-diagnostics", "--target-dir"])
+        .arg(workspace::cache_root().join("components"));
+    let messages = process::output(&mut cargo, Deadline::after(TIMEOUT))?;
+    ensure!(messages.success, "{}", messages.stderr.trim());
+    let programs: Vec<String> = messages
+        .stdout
+        .lines()
+        .filter_map(|line| serde_json::from_str::<Value>(line).ok())
+        .filter(|it| {
+            it["manifest_path"]
+                .as_str()
+                .is_some_and(|it| Path::new(it).starts_with(directory))
+        })
+        .filter_map(|mut it| serde_json::from_value::<Vec<String>>(it["filenames"].take()).ok())
+        .flatten()
+        .filter(|file| file.ends_with(".wasm"))
+        .collect();
+    let [program] = &programs[..] else {
+        bail!(
+            "{} must have exactly one binary or cdylib",
+            directory.display()
+        );
+    };
+    Ok(fs::copy(program, output).map(drop)?)
+}
+
+fn build_python(source: &Path, output: &Path) -> anyhow::Result<()> {
+    // componentize-py looks for a class that is named after the world's export.
+    let world = match fs::read_to_string(source)?.contains("IncomingHandler") {
+        true => "wasi:http/proxy",
+        false => "wasi:cli/command",
+    };
+    let package = install_python_package(COMPONENTIZE_PY)?;
+    let mut command = Command::new(package.join("bin/componentize-py"));
+    command
+        .env("PYTHONPATH", package)
+        .arg("-d")
+        .arg(wasi_wit()?);
+    command.args(["-w", world, "componentize", "-p"]);
+    command.args(source.parent()).args(source.file_stem());
+    run_checked(command.arg("-o").arg(output))
+}
+
+fn jco() -> anyhow::Result<Command> {
+    // The fetch event works only if the world has exactly the version of jco's engine.
+    let wit = workspace::cached_dir(&format!("wit-{JCO_WASI}"), |copy| {
+        let original = wasi_wit()?;
+        fs::create_dir(copy.join("deps"))?;
+        for file in workspace::files_below(&original) {
+            let text = fs::read_to_string(&file)?.replace(WASI, JCO_WASI);
+            fs::write(copy.join(file.strip_prefix(&original)?), text)?;
+        }
+        Ok(())
+    })?;
+    let mut jco = Command::new(install_npm_package(JCO)?.join("node_modules/.bin/jco"));
+    jco.args(["componentize", "-n", "wasi:http/proxy", "--wit"])
+        .arg(wit);
+    Ok(jco)
+}
+
+/// The directory with WASI's WIT files, which come with the `wasip2` crate.
+fn wasi_wit() -> anyhow::Result<PathBuf> {
+    let options = "metadata --format-version=1 --manifest-path examples/http-echo/Cargo.toml";
+    let metadata = process::checked_output(&mut tool(workspace::cargo(), options), TIMEOUT)?;
+    let metadata: Value = serde_json::from_str(&metadata)?;
+    let mut packages = metadata["packages"].as_array().into_iter().flatten();
+    let manifest = packages
+        .find(|package| package["name"] == "wasip2")
+        .and_then(|package| package["manifest_path"].as_str())
+        .context("cargo does not list the crate wasip2")?;
+    Ok(Path::new(manifest).with_file_name("wit"))
 }
 
 pub fn c_compiler() -> anyhow::Result<Command> {

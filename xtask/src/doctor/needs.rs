@@ -17,6 +17,8 @@ pub enum Purpose {
     Run,
     Images,
     Programs,
+    Python,
+    Javascript,
     Book,
     HostTests,
     Tests,
@@ -281,7 +283,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         version("chromium", "--version", "Chromium ")
     },
     program! {
-        "npm" from "npm", Interop: "installs what drives Chromium, and an S3 client",
+        "npm" from "npm", Javascript | Interop: "installs jco, what drives Chromium, and an S3 client",
         version("npm", "--version", "")
     },
     program! {
@@ -304,7 +306,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     },
     python! { "zeroconf" from "python3-zeroconf": "is an independent peer in multicast DNS" },
     program! {
-        "pip" from "python3-pip", Interop | Benchmarks: "fetches aioquic and S3 clients for tests, and Zig and Wasmtime for a benchmark",
+        "pip" from "python3-pip", Python | Interop | Benchmarks: "fetches componentize-py, Zig, clients for tests, and Wasmtime",
         version("pip", "--version", "pip ")
     },
     program! { "wrk" from "wrk", Interop | Benchmarks: "asks web servers as fast as they answer" },

@@ -103,7 +103,8 @@ impl HostSystem {
 
     pub fn wasi_toolchain(&self) -> InstallMethod {
         let packages = [DEBIAN_TOOLCHAIN, &["wasi-libc"]].concat();
-        self.target(toolchain::wasi::TARGET, &packages)
+        let targets = [toolchain::wasi::TARGET, toolchain::wasi::COMPONENT_TARGET];
+        self.target(&targets.join(" "), &packages)
     }
 
     /// How to add a compilation target: with rustup, or with `packages` if Debian's compiler is used.

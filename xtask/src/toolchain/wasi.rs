@@ -1,4 +1,4 @@
-//! Compiles Rust for WASI preview 1.
+//! Compiles Rust for WASI.
 //!
 //! If rustup cannot add the target, Debian's compiler builds the standard library from source once, and links with
 //! Debian's `wasi-libc`.
@@ -17,6 +17,7 @@ use crate::outcome::UserError;
 use crate::workspace::{self, TempDir};
 
 pub const TARGET: &str = "wasm32-wasip1";
+pub const COMPONENT_TARGET: &str = "wasm32-wasip2";
 const LIBC: &str = "/usr/lib/wasm32-wasi";
 const MISSING: &str = "Rust for WASI is missing; run `rustup target add wasm32-wasip1`, or on Debian \
     `cargo xtask doctor --install`";
@@ -30,13 +31,18 @@ pub struct WasiToolchain {
 
 /// The compiler's version, if the prerequisites of `WasiToolchain::prepare` are installed.
 pub fn available_version() -> Option<String> {
-    let compiler = installed().or_else(|| Some(debians()?.0))?;
+    let compiler = installed(TARGET).or_else(|| Some(debians()?.0))?;
     Some(short(&compiler.version).to_string())
 }
 
-fn installed() -> Option<Compiler> {
+/// Whether components get the standard library for WASI 0.2, which `std::net` needs.
+pub fn has_component_target() -> bool {
+    installed(COMPONENT_TARGET).is_some()
+}
+
+fn installed(target: &str) -> Option<Compiler> {
     let active = active_compiler().ok();
-    active.filter(|it| libraries(&it.sysroot).is_dir())
+    active.filter(|it| libraries(&it.sysroot, target).is_dir())
 }
 
 /// Debian's compiler and the linker to use with it, if both are installed.
@@ -48,13 +54,13 @@ fn debians() -> Option<(Compiler, PathBuf)> {
     (linker.exists() && Path::new(LIBC).is_dir()).then_some((compiler, linker))
 }
 
-fn libraries(sysroot: &Path) -> PathBuf {
-    sysroot.join("lib/rustlib").join(TARGET).join("lib")
+fn libraries(sysroot: &Path, target: &str) -> PathBuf {
+    sysroot.join("lib/rustlib").join(target).join("lib")
 }
 
 impl WasiToolchain {
     pub fn prepare() -> anyhow::Result<Self> {
-        if let Some(compiler) = installed() {
+        if let Some(compiler) = installed(TARGET) {
             return Ok(Self {
                 compiler,
                 environment: Environment::Active,
@@ -91,6 +97,28 @@ impl WasiToolchain {
         cargo
     }
 
+    /// Builds a component. Without the target for that, the linker adapts the standard library of preview 1.
+    pub fn cargo_build_component() -> anyhow::Result<Command> {
+        if let Some(compiler) = installed(COMPONENT_TARGET) {
+            let mut cargo = Command::new(compiler.cargo);
+            clean(&mut cargo);
+            cargo.args(["build", "--release", "--target", COMPONENT_TARGET]);
+            return Ok(cargo);
+        }
+        eprintln!("warning: binaries and std::net need `rustup target add {COMPONENT_TARGET}`");
+        let mut wasi = Self::prepare()?;
+        for option in &mut wasi.options {
+            *option = option.replace("-Clinker=", "-Clink-arg=--wasm-ld-path=");
+        }
+        wasi.options.push("-Clinker=wasm-component-ld".into());
+        let mut cargo = wasi.cargo_build();
+        // The library that `build_library` makes has no bitcode.
+        cargo.env("CARGO_PROFILE_RELEASE_LTO", "false");
+        // In an adapted binary, Debian's C library finds no directories.
+        cargo.arg("--lib");
+        Ok(cargo)
+    }
+
     fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         clean(&mut command);
@@ -111,7 +139,7 @@ impl WasiToolchain {
             .env("RUSTC_BOOTSTRAP", "1");
         run_checked(cargo.args(["-Zbuild-std=std,panic_abort", "--target-dir", "."]))?;
 
-        let libraries = libraries(sysroot);
+        let libraries = libraries(sysroot, TARGET);
         let built = scratch.path().join(TARGET).join("release/deps");
         copy_files(&built, &libraries)?;
         copy_files(Path::new(LIBC), &libraries.join("self-contained"))

@@ -1,5 +1,6 @@
 //! Containers that need the compiler of `crates/compiler` or outside programs.
 
+mod components;
 mod containers;
 mod core_suite;
 mod isolation;
