@@ -69,8 +69,11 @@ impl Task {
 impl Drop for Task {
     fn drop(&mut self) {
         let mut status = status();
-        status.retain(|(label, _)| *label != self.label);
-        draw(&status);
+        // If the task was never shown, the line may hold a node's prompt.
+        if let Some(index) = status.iter().position(|(label, _)| *label == self.label) {
+            status.remove(index);
+            draw(&status);
+        }
     }
 }
 

@@ -38,8 +38,9 @@ pub fn read_message(mut reader: impl BufRead) -> anyhow::Result<(String, Vec<u8>
         }
     }
     anyhow::ensure!(head.ends_with("\r\n\r\n"), "the peer hung up");
-    let mut body = vec![0; length];
-    reader.read_exact(&mut body)?;
+    let mut body = Vec::new();
+    reader.take(length).read_to_end(&mut body)?;
+    anyhow::ensure!(body.len() as u64 == length, "the peer hung up");
     Ok((head, body))
 }
 

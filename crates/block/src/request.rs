@@ -69,7 +69,7 @@ pub enum IoOwner {
     Bench(Option<OverwritePermit>),
     /// The updater, which writes kernel images and the boot state.
     Update,
-    /// The writer of the file `boot.log` on the boot stick.
+    /// Files of the boot partition, such as `boot.log`.
     BootLog,
 }
 

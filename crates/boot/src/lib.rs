@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod checksum;
+mod code_signature;
 pub mod fat;
 pub mod handover;
 mod load;
@@ -15,6 +16,7 @@ pub mod pxe;
 mod segments;
 mod state;
 
+pub use code_signature::CodeSignature;
 pub use load::{Firmware, LoadError, Payload, load};
 pub use manifest::Manifest;
 pub use package::UpdatePackage;
@@ -23,6 +25,7 @@ pub use state::{BootState, KernelSlot, TrialState};
 
 pub const KERNEL_FILE: &str = "rayos.elf";
 pub const CONFIG_FILE: &str = "rayos.cfg";
+pub const COMPILER_FILE: &str = "compiler.bin";
 /// Some editors of Windows begin a file with this character.
 pub const BYTE_ORDER_MARK: char = '\u{feff}';
 

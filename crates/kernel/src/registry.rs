@@ -1,7 +1,7 @@
 //! All subsystems in execution order; each may use those before it.
 
 use crate::subsystem::SubsystemEntry;
-use crate::workloads::{compiler, containers, load, real_time, reclaim, schedule, vm};
+use crate::workloads::{containers, load, real_time, reclaim, schedule, vm};
 use crate::{
     api, certificates, clients, cluster, mesh, net, observe, persist, security, storage, system,
     threats, update,
@@ -13,7 +13,6 @@ pub static REGISTRY: &[SubsystemEntry] = &[
     crate::encryption::ENTRY,
     net::ENTRY,
     load::ENTRY,
-    compiler::ENTRY,
     clients::ENTRY,
     cluster::ENTRY,
     containers::ENTRY,

@@ -15,7 +15,8 @@ use rayos_base::report::Report;
 use rayos_block::region::DiskRegion;
 use rayos_fat::{Sector, rescale_boot_sector};
 
-const EFI_SYSTEM: Guid = Guid::new(0xc12a_7328, 0xf81f, 0x11d2, 0xba4b, 0x00a0_c93e_c93b);
+pub(crate) const EFI_SYSTEM: Guid =
+    Guid::new(0xc12a_7328, 0xf81f, 0x11d2, 0xba4b, 0x00a0_c93e_c93b);
 const BIOS_BOOT: Guid = Guid::new(0x2168_6148, 0x6449, 0x6e6f, 0x744e, 0x6565_6445_4649);
 pub const UPDATE_SLOT_SECTORS: u64 = (40 << 20) / SECTOR_BYTES as u64;
 /// The offsets of the volume label in a FAT16 and a FAT32 boot sector.
@@ -141,6 +142,11 @@ impl BootImage {
             disk,
             first: PARTITION_AT + image,
             sectors: 2 * UPDATE_SLOT_SECTORS,
+        });
+        layout.boot = Some(DiskRegion {
+            disk,
+            first: PARTITION_AT + self.stage_sectors,
+            sectors: self.region.sectors - self.stage_sectors,
         });
         Ok(layout)
     }

@@ -116,6 +116,15 @@ impl DiskLayouts {
         })
     }
 
+    /// Returns the boot partitions of the disks on which RayOS is installed, and then that of a boot image.
+    pub fn boot_volumes(&self) -> impl Iterator<Item = DiskRegion> {
+        let installed = self.states().filter_map(|state| match state {
+            DiskState::Known(DiskContents::Ours { layout, .. }) => layout.boot,
+            _ => None,
+        });
+        installed.chain(self.find_boot_volume(|_| true))
+    }
+
     fn states(&self) -> impl Iterator<Item = DiskState> {
         self.shared.disks.iter().map(Cell::get)
     }

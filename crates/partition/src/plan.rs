@@ -2,6 +2,7 @@
 
 use crate::encryption::KEYS_SECTORS;
 use crate::gpt::{BACKUP_SECTORS, GptPartition, Guid, PartitionTable};
+use crate::install::EFI_SYSTEM;
 use alloc::boxed::Box;
 use alloc::vec;
 use rayos_base::disk::SECTOR_BYTES;
@@ -47,6 +48,8 @@ pub struct DiskLayout {
     pub pool: DiskRegion,
     /// The two slots for kernel updates. Only a disk on which RayOS is installed has them.
     pub updates: Option<DiskRegion>,
+    /// The boot partition of such a disk.
+    pub boot: Option<DiskRegion>,
     /// The key slots, if `log` and `pool` are encrypted.
     pub keys: Option<DiskRegion>,
 }
@@ -86,6 +89,7 @@ impl DiskLayout {
             log: region(log_first, log),
             pool: region(pool_first, pool),
             updates: None,
+            boot: None,
             keys: None,
         })
     }
@@ -123,6 +127,7 @@ impl DiskLayout {
             log: region(table.find_by_kind(log)?),
             pool: region(table.find_by_kind(pool)?),
             updates: table.find_by_kind(UPDATES).map(region),
+            boot: table.find_by_kind(EFI_SYSTEM).map(region),
             keys: keys.map(region),
         })
     }

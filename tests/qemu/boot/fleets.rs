@@ -129,7 +129,8 @@ mod interop {
         let directory = lab.scratch_dir().path();
         seed(&lab, "iso");
         let kernel = kernel::ensure_built(BuildProfile::Release).unwrap();
-        image::build_qcow2(&kernel, "", &directory.join("node7.qcow2")).unwrap();
+        let files = image::BootFiles::new(&kernel, "").unwrap();
+        image::build_qcow2(files, &directory.join("node7.qcow2")).unwrap();
         let domain = example(&lab, "libvirt.xml");
         let text = fs::read_to_string(&domain)
             .unwrap()

@@ -220,7 +220,12 @@ fn run_with_a_program_shows_what_it_prints_and_how_it_ends() {
     let program = scratch.path().join("hello.wasm");
     std::fs::write(&program, programs::compile("hello").unwrap()).unwrap();
     let program = program.to_str().unwrap();
-    let output = call(&["run", "--app", program, "--", "a word"], "", CALL_WITHIN).unwrap();
+    let output = call(
+        &["run", "--no-compiler", "--app", program, "--", "a word"],
+        "",
+        CALL_WITHIN,
+    )
+    .unwrap();
     assert_exit_code(&output, 1);
     assert_eq!(output.stdout, "hello from a container\n");
     assert_eq!(output.stderr, "error: exit code 1\n");

@@ -96,7 +96,14 @@ impl Console {
         {
             self.cluster.run(node, &format!("width {}", size.ws_col))?;
         }
-        let answer = self.cluster.run(node, line)?;
+        // A container may have to wait until the compiler is built.
+        let answer = match line.contains("containers ") && !line.contains(" logs ") {
+            true => self
+                .cluster
+                .session(node)?
+                .run_within(line, crate::compile::BUILD_TIMEOUT)?,
+            false => self.cluster.run(node, line)?,
+        };
         show(&answer.output);
         // QEMU ends when its guest resets.
         if answer.ok && line.starts_with("reboot") && answer.output.ends_with("rebooting\n") {

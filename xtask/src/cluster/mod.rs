@@ -15,6 +15,7 @@ pub use console::{Console, LineOutcome};
 pub use nodes::{Cluster, ClusterConfig, format_disk};
 pub use switch::{Counters, NetworkFaults, Switch};
 
+use crate::compile::service::ServiceOptions;
 use crate::doctor::{self, Purpose};
 use crate::kernel::BuildProfile;
 use crate::outcome::Outcome;
@@ -46,6 +47,9 @@ pub struct Options {
     /// Kernel settings of every node, as in 'log=debug'
     #[arg(long, value_name = "SETTINGS", default_value = "")]
     cmdline: String,
+
+    #[command(flatten)]
+    compiler: ServiceOptions,
 
     /// Frames between nodes that are lost, in percent
     #[arg(long, value_name = "P", default_value_t = 0.0)]
@@ -87,7 +91,9 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         }
         None => Box::new(io::stdin().lock()),
     };
-    let cluster = Cluster::boot(&options.plan())?;
+    let mut plan = options.plan();
+    plan.machine = options.compiler.attach(plan.machine)?;
+    let cluster = Cluster::boot(&plan)?;
     eprint!("{cluster}");
     let is_interactive = options.script.is_none() && io::stdin().is_terminal();
     run_console(Console::new(cluster), input, is_interactive).map(ExitCode::from)

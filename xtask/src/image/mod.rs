@@ -13,7 +13,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use rayos_boot::{CONFIG_FILE, KERNEL_FILE};
+use rayos_boot::{COMPILER_FILE, CONFIG_FILE, KERNEL_FILE};
 
 pub use self::build::{build_loaders, stripped_kernel};
 
@@ -21,7 +21,7 @@ use self::disk::Node;
 use crate::kernel::{self, BuildProfile};
 use crate::outcome::{Outcome, UserError};
 use crate::workspace::TempDir;
-use crate::{process, workspace};
+use crate::{compile, process, workspace};
 
 const TOOL_TIMEOUT: Duration = Duration::from_secs(120);
 const UEFI_LOADER_FILE: &str = "bootx64.efi";
@@ -46,7 +46,7 @@ pub struct Options {
 }
 
 // What `image` and `flash` put into an image.
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Clone, Debug)]
 pub struct ContentOptions {
     /// Settings for rayos.cfg, as in 'keymap=de log=debug'
     #[arg(long, value_name = "SETTINGS", default_value = "")]
@@ -55,6 +55,10 @@ pub struct ContentOptions {
     /// Sign for Secure Boot with this PEM file of an RSA key and its certificate; it is created if it does not exist
     #[arg(long, value_name = "KEY")]
     pub sign: Option<PathBuf>,
+
+    /// Leave out the compiler for the programs of containers, whose first build takes some minutes
+    #[arg(long)]
+    no_compiler: bool,
 }
 
 impl ContentOptions {
@@ -67,6 +71,11 @@ impl ContentOptions {
             .transpose()?;
         let mut files =
             BootFiles::new(&kernel::ensure_built(BuildProfile::Release)?, &self.cmdline)?;
+        if !self.no_compiler {
+            let compiler = compile::build_node_compiler()
+                .context("cannot build the compiler; --no-compiler leaves it out")?;
+            files.add_compiler(fs::read(compiler.path)?);
+        }
         if let Some(key) = key {
             key.sign(&mut files)?;
         }
@@ -75,14 +84,12 @@ impl ContentOptions {
 }
 
 pub fn command(options: &Options) -> Result<ExitCode> {
-    let (contents, target) = (&options.contents, workspace::target_dir());
+    let (mut contents, target) = (options.contents.clone(), workspace::target_dir());
+    // The kernel cannot read files from these media.
+    contents.no_compiler |= options.iso || options.pxe;
     let outputs = if options.qcow2 {
         let file = target.join("rayos.qcow2");
-        build_qcow2(
-            &kernel::ensure_built(BuildProfile::Release)?,
-            &contents.cmdline,
-            &file,
-        )?;
+        build_qcow2(contents.build()?, &file)?;
         vec![file]
     } else if options.iso {
         vec![contents.build()?.write_iso(&target)?]
@@ -114,6 +121,7 @@ pub struct BootFiles {
     bios_loader: Vec<u8>,
     /// The certificate of a signed loader, in the DER form that firmware enrols.
     certificate: Option<Vec<u8>>,
+    compiler: Option<Vec<u8>>,
 }
 
 impl BootFiles {
@@ -127,7 +135,19 @@ impl BootFiles {
             uefi_loader: loaders.uefi,
             bios_loader: loaders.bios,
             certificate: None,
+            compiler: None,
         })
+    }
+
+    pub fn add_compiler(&mut self, code: Vec<u8>) {
+        self.add_default(&compile::trust_setting("compiler", &code));
+        self.compiler = Some(code);
+    }
+
+    /// Adds a setting before those of the user, which override it.
+    fn add_default(&mut self, setting: &str) {
+        self.config
+            .insert_str(config::DEFAULT.len(), &format!("{setting}\n"));
     }
 
     fn volume(&self) -> Vec<u8> {
@@ -145,6 +165,11 @@ impl BootFiles {
             self.certificate
                 .as_deref()
                 .map(|it| Node::File("rayos.cer", it)),
+        );
+        root.extend(
+            self.compiler
+                .as_deref()
+                .map(|it| Node::File(COMPILER_FILE, it)),
         );
         disk::fat_volume(&root)
     }
@@ -194,13 +219,12 @@ pub fn build_for_boot(firmware: Firmware, kernel: &Path, settings: &str) -> Resu
 }
 
 /// Builds a BIOS image for cloud use. The image reads its settings from a NoCloud disk and runs a guest agent.
-pub fn build_qcow2(kernel: &Path, settings: &str, file: &Path) -> Result<()> {
+pub fn build_qcow2(mut files: BootFiles, file: &Path) -> Result<()> {
     let mut convert = tool("qemu-img convert -c -f raw -O qcow2")?;
-    let raw = build_for_boot(
-        Firmware::Bios,
-        kernel,
-        &format!("cloud=nocloud agent=on {settings}"),
-    )?;
+    files.add_default("agent=on");
+    files.add_default("cloud=nocloud");
+    let scratch = TempDir::new()?;
+    let raw = files.write_disk(Firmware::Bios, scratch.path())?;
     process::checked_output(convert.arg(raw).arg(file), TOOL_TIMEOUT).map(drop)
 }
 

@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
 use crate::compile;
+use crate::compile::service::ServiceOptions;
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::kernel;
@@ -31,6 +32,7 @@ const NAME: &str = "app";
 /// Runs a program to completion, forwarding `ports` to it from this host.
 pub fn run(
     options: &MachineOptions,
+    compiler: &ServiceOptions,
     program: &Path,
     ports: &[u16],
     arguments: &[String],
@@ -46,7 +48,7 @@ pub fn run(
     options.disk = options
         .disk
         .or(blank.as_ref().map(|disk| disk.image.clone()));
-    let mut config = options.machine_with_devices()?;
+    let mut config = compiler.attach(options.machine_with_devices()?)?;
     if bytes.starts_with(NATIVE) {
         config = config.setting(&compile::trust_setting("native", &bytes));
     }
@@ -115,7 +117,8 @@ fn blank_disk() -> anyhow::Result<persistent_disk::PersistentDisk> {
 
 /// Runs a command that must succeed, and returns its output.
 fn ask(session: &mut Session, line: &str) -> anyhow::Result<String> {
-    let answer = session.run(line)?;
+    // The node may have to wait until the compiler is built.
+    let answer = session.run_within(line, compile::BUILD_TIMEOUT)?;
     let reason = answer.output.trim().trim_start_matches("error: ");
     ensure!(answer.ok, "{reason}");
     Ok(answer.output)

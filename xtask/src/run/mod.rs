@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
+use crate::compile::service::ServiceOptions;
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::kernel::{self, BuildProfile};
@@ -31,6 +32,9 @@ const DEBUGGER_PORT: u16 = 1234;
 pub struct Options {
     #[command(flatten)]
     config: MachineOptions,
+
+    #[command(flatten)]
+    compiler: ServiceOptions,
 
     /// Wait for a debugger before the first instruction
     #[arg(long)]
@@ -65,7 +69,14 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     doctor::ensure_installed(&[Purpose::Run])?;
     if let Some(program) = &options.app {
         let (ports, arguments) = (&options.forward, &options.arguments);
-        return Ok(app::run(&options.config, program, ports, arguments)?.into());
+        return Ok(app::run(
+            &options.config,
+            &options.compiler,
+            program,
+            ports,
+            arguments,
+        )?
+        .into());
     }
     let mut config = match &options.guest {
         Some(directory) => with_guest(options.config.clone(), directory)?,
@@ -73,7 +84,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     }
     .allow_reboot();
     if forward::user_network_backend(&config).is_some() {
-        config = config.without_api_auth();
+        config = options.compiler.attach(config.without_api_auth())?;
     }
     if let Some(file) = &options.ssh {
         config = config.setting(&ssh::authorized_key_setting(file.as_deref())?);

@@ -14,6 +14,7 @@ use alloc::string::String;
 use core::net::IpAddr;
 use rayos_base::file_sink::{FileId, SinkError};
 use rayos_base::fixed::{Text, Vec};
+use rayos_base::heap::TryGrow;
 use rayos_base::time::{Duration, Instant};
 use rayos_dns::{DnsError, HostLookup};
 use rayos_socket::packet::Endpoint;
@@ -23,6 +24,7 @@ const NO_ROUTE: &str = "network is unreachable";
 const CONNECT_TIMED_OUT: &str = "connection timed out";
 const TRUNCATED_HEAD: &str = "the server closed the connection in the middle of its answer";
 const LONG_HEAD: &str = "the headers of the server's answer are too long";
+const NO_MEMORY: FetchError = FetchError::Broken("not enough memory for the server's answer");
 const REDIRECTS_MAX: usize = 5;
 /// Time to wait for a server that sends nothing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -279,9 +281,10 @@ impl Fetch {
             return Ok(false);
         };
         let stream = *stream;
-        let written = request.write(stream, cx.streams);
+        let body = self.post_body.as_ref().map_or(&[][..], |it| &it.body);
+        let written = request.write(body, stream, cx.streams);
         // A server that responds early does not want the rest of the request.
-        let is_over = request.is_sent() || !cx.streams.readable(stream).is_empty();
+        let is_over = request.is_sent(body) || !cx.streams.readable(stream).is_empty();
         if is_over {
             self.phase = Phase::Head(stream);
         } else if written == 0 && cx.streams.state(stream) != StreamState::Open {
@@ -354,6 +357,11 @@ impl Fetch {
         self.summary.retry_after = head.retry_after;
         self.summary.head_bytes = length as u64;
         self.has_preview = self.kept_bytes_max.is_some() || self.file.is_none() && head.is_text();
+        if let (Some(max), BodyFraming::Length(bytes)) = (self.kept_bytes_max, &head.end) {
+            self.preview
+                .try_grow_exact(max.min(*bytes as usize))
+                .or(Err(NO_MEMORY))?;
+        }
         self.phase = Phase::Body(stream, head.end);
         Ok(true)
     }
@@ -426,6 +434,7 @@ impl Fetch {
         let body = &arrived[framing_bytes..][..data];
         if self.has_preview {
             let space = self.kept_bytes_max.unwrap_or(HTTP_FETCH_SHOWN_BYTES) - self.preview.len();
+            self.preview.try_grow(data.min(space)).or(Err(NO_MEMORY))?;
             self.preview.extend_from_slice(&body[..data.min(space)]);
         }
         if let Some(file) = self.file {

@@ -12,7 +12,7 @@ pub struct PostBody {
 }
 
 pub(crate) struct OutgoingRequest {
-    bytes: Vec<u8>,
+    head: Vec<u8>,
     sent: usize,
 }
 
@@ -34,19 +34,30 @@ impl OutgoingRequest {
             head += &format!("Content-Type: {content_type}\r\nContent-Length: {length}\r\n");
         }
         head.push_str("\r\n");
-        let mut bytes = head.into_bytes();
-        bytes.extend(post_body.iter().flat_map(|post_body| &post_body.body));
-        Self { bytes, sent: 0 }
+        Self {
+            head: head.into_bytes(),
+            sent: 0,
+        }
     }
 
     /// Writes as much as the stream accepts. Returns the number of bytes written.
-    pub(crate) fn write(&mut self, stream: StreamId, streams: &mut dyn Streams) -> usize {
-        let count = streams.write(stream, &self.bytes[self.sent..]);
-        self.sent += count;
-        count
+    pub(crate) fn write(
+        &mut self,
+        body: &[u8],
+        stream: StreamId,
+        streams: &mut dyn Streams,
+    ) -> usize {
+        let before = self.sent;
+        if self.sent < self.head.len() {
+            self.sent += streams.write(stream, &self.head[self.sent..]);
+        }
+        if self.sent >= self.head.len() && !self.is_sent(body) {
+            self.sent += streams.write(stream, &body[self.sent - self.head.len()..]);
+        }
+        self.sent - before
     }
 
-    pub(crate) const fn is_sent(&self) -> bool {
-        self.sent == self.bytes.len()
+    pub(crate) const fn is_sent(&self, body: &[u8]) -> bool {
+        self.sent == self.head.len() + body.len()
     }
 }

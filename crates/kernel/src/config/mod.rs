@@ -8,7 +8,7 @@ use crate::config::limits::{
 };
 use alert_rule::{AlertRule, RuleLine};
 use capacity::CapacitySettings;
-use core::net::{IpAddr, Ipv4Addr};
+use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use foresight::{ForesightSettings, ReservePolicy, StrategySet};
 use rayos_base::digest::Digest;
 use rayos_base::evidence::ThreatMode;
@@ -156,6 +156,7 @@ pub struct Config {
     pub otlp: Option<Text<URL_BYTES_MAX>>,
     /// The SHA-256 of the compiler that is trusted to generate machine code for the kernel.
     pub compiler: Option<Digest>,
+    pub compile_service: Option<CompileService>,
     pub update_key: Option<[u8; 32]>,
     pub first_boot: Option<FirstBootFile>,
     /// The digests of the precompiled programs that containers may run.
@@ -224,6 +225,7 @@ impl Default for Config {
             syslog: None,
             otlp: None,
             compiler: None,
+            compile_service: None,
             update_key: None,
             first_boot: None,
             native: Vec::new(),
@@ -286,6 +288,11 @@ impl Config {
         }
     }
 
+    /// Whether the programs of containers are meant to run as machine code.
+    pub const fn has_compiler(&self) -> bool {
+        self.compiler.is_some() || self.compile_service.is_some()
+    }
+
     fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
         match key {
             "debug" => self.is_debug = parse_switch(value)?,
@@ -340,6 +347,7 @@ impl Config {
             "update-key" => self.update_key = Some(parse_digest(value)?),
             "config" => self.first_boot = Some(FirstBootFile::parse(value)?),
             "compiler" => self.compiler = Some(parse_digest(value)?),
+            "compile-service" => self.compile_service = Some(CompileService::parse(value)?),
             "native" => self.native = parse_digests(value)?,
             "optimize" => self.optimize = parse_level(value)?,
             "observe" => self.set_observed(value)?,
@@ -384,6 +392,24 @@ impl Config {
     fn add_alert(&mut self, value: &str) -> Result<(), &'static str> {
         let added = self.alerts.push(AlertRule::parse(value)?.to_line());
         added.map_err(|_| "at most 8 alerts can be set; add others in the shell")
+    }
+}
+
+/// A server that compiles programs, and the public key of its signatures.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CompileService {
+    pub address: SocketAddr,
+    pub key: [u8; 32],
+}
+
+impl CompileService {
+    fn parse(value: &str) -> Result<Self, &'static str> {
+        const INVALID: &str = "must be ADDRESS:PORT,KEY with a key of 64 hexadecimal digits";
+        let (address, key) = value.split_once(',').ok_or(INVALID)?;
+        Ok(Self {
+            address: address.parse().or(Err(INVALID))?,
+            key: parse_digest(key).or(Err(INVALID))?,
+        })
     }
 }
 

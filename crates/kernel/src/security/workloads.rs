@@ -150,11 +150,16 @@ impl Security {
     }
 
     /// Measures code before it first becomes part of the kernel. If this fails, the code must not run.
-    pub fn measure_program(&mut self, now: Instant, code: &Digest) -> Result<(), &'static str> {
+    pub fn measure_program(
+        &mut self,
+        now: Instant,
+        kind: &str,
+        code: &Digest,
+    ) -> Result<(), &'static str> {
         if self.programs.contains(code) {
             return Ok(());
         }
-        let what = format_args!("code sha256={}", Hex(code));
+        let what = format_args!("{kind} sha256={}", Hex(code));
         let measurement = Measurement::for_launch(Subject::KERNEL, what);
         let measured = self.measured.measure(now, measurement);
         measured.map_err(|error| error.reason())?;

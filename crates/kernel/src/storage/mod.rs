@@ -4,6 +4,7 @@
 //! (`rayos_block`).
 
 pub(crate) mod benchmark;
+pub(crate) mod boot_volume;
 mod buffer_pool;
 pub(crate) mod commands;
 pub mod limits;

@@ -117,7 +117,7 @@ fn is_text(byte: &u8) -> bool {
 type Search<T> = fn(&mut FatVolume<'_>) -> Result<T, FatAbort>;
 
 /// Runs a search on the boot volume. It starts over after each sector that it had to wait for.
-pub(super) async fn read_volume<T: Default>(
+async fn read_volume<T: Default>(
     cx: &mut TaskContext,
     volume: DiskRegion,
     find: Search<T>,

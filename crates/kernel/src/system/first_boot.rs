@@ -2,21 +2,17 @@
 //!
 //! Invariant: a cluster takes such a file once, so a node that boots from an old stick cannot bring back a removed user.
 
-use super::boot_log;
 use crate::config::FirstBootFile;
-use crate::storage::Storage;
+use crate::storage::{Storage, boot_volume};
 use crate::subsystem::*;
-use alloc::string::ToString;
-use alloc::vec::Vec;
 use rayos_base::digest::sha256;
 use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
 use rayos_config::{ConfigFile, Kind, PendingRevision, Resource, Schema};
-use rayos_fat::{DirectoryWalk, FatAbort, FatReader, FatVolume};
 use serde::{Deserialize, Serialize};
 
 const FILE_NAME: &str = "rayos.toml";
-const FILE_BYTES_MAX: u32 = 256 << 10;
+const FILE_BYTES_MAX: usize = 256 << 10;
 
 pub(super) const CONTROLLER: Controller = Controller::passive(&[Schema::of::<Applied>()]);
 
@@ -39,7 +35,7 @@ pub(super) fn maybe_start(cx: &mut KernelContext) -> Option<Receiver<Result<(), 
         if task.with(|cx, _| cx.config.current().contains::<Applied>("")) {
             return Ok(());
         }
-        let bytes = boot_log::read_volume(&mut task, volume, read).await?;
+        let bytes = boot_volume::read_file(&mut task, volume, FILE_NAME, FILE_BYTES_MAX).await?;
         let bytes = bytes.ok_or("the boot partition has no such file of at most 256 KiB")?;
         if matches!(source, FirstBootFile::Pinned(digest) if digest != sha256(&[&bytes])) {
             return Err("its SHA-256 differs from the setting config".into());
@@ -49,20 +45,6 @@ pub(super) fn maybe_start(cx: &mut KernelContext) -> Option<Receiver<Result<(), 
         }
         task.with(|cx, _| apply(cx, str::from_utf8(&bytes)?))
     }))
-}
-
-fn read(fat: &mut FatVolume<'_>) -> Result<Option<Vec<u8>>, FatAbort> {
-    let mut walk = DirectoryWalk::new(fat.geometry.root_cluster());
-    while let Some(entry) = walk.next_entry(fat)? {
-        if entry.name.to_string().eq_ignore_ascii_case(FILE_NAME) && entry.size <= FILE_BYTES_MAX {
-            let (mut reader, mut bytes) = (FatReader::new(entry.first, entry.size), Vec::new());
-            while !reader.is_done() {
-                reader.read_chunk(fat, &mut |chunk| bytes.extend(chunk))?;
-            }
-            return Ok(Some(bytes));
-        }
-    }
-    Ok(None)
 }
 
 fn apply(cx: &mut KernelContext, text: &str) -> Result<(), Failure> {

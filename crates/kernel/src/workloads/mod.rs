@@ -1,6 +1,5 @@
 //! Containers, virtual machines and other work of tenants.
 
-pub(crate) mod compiler;
 pub mod containers;
 pub(crate) mod limits;
 pub mod load;

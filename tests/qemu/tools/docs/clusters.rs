@@ -24,6 +24,7 @@ const HOST_PROMPT: &str = "$ ";
 pub fn follow(page: &str) -> anyhow::Result<()> {
     // This may download crates, which is impossible inside the namespace.
     WasiToolchain::prepare()?;
+    xtask::compile::host_compiler()?;
     let mut reader = Reader {
         console: None,
         namespace: Namespace::new()?,

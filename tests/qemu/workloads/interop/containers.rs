@@ -136,7 +136,7 @@ fn preempted_programs_keep_their_registers_and_can_be_stopped() -> anyhow::Resul
 }
 
 /// Builds a stub compiler that emits `code` for every module. The real compiler takes minutes to build.
-fn stand_in_compiler(code: &[u8]) -> anyhow::Result<Vec<u8>> {
+pub(super) fn stand_in_compiler(code: &[u8]) -> anyhow::Result<Vec<u8>> {
     let data: String = code.iter().map(|byte| format!("\\{byte:02x}")).collect();
     let length = code.len();
     Ok(wat::parse_str(format!(

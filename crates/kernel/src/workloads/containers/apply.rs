@@ -5,7 +5,7 @@
 use super::Containers;
 use super::commands::{
     confirm, create_container, discard_container, resolve_image, run_container, start_container,
-    wait_for_program, wait_until_ended,
+    wait_for_program, wait_for_start, wait_until_ended,
 };
 use super::compose::{self, Dependencies, DependencyCondition};
 use super::container::{Container, State};
@@ -295,7 +295,8 @@ fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let settings = settings.for_exec(name, arguments.iter().copied().map(String::from).collect());
     command_task(async move |mut cx| {
         let name = settings.name.clone();
-        run_container(&mut cx, settings)?.await??;
+        let started = run_container(&mut cx, settings)?;
+        wait_for_start(&mut cx, &name, started).await?;
         wait_until_ended(&mut cx, &name).await;
         let (state, exit_reason) = cx.with(|kernel, report| {
             let containers = kernel.get_mut::<Containers>();

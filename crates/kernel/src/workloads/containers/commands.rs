@@ -1,6 +1,7 @@
 //! `containers`: commands to run and inspect WebAssembly programs.
 
 use super::Containers;
+use super::container::Container;
 use super::images::{self, Image, command_task, parse_name, stem};
 use super::program::{Program, ProgramError};
 use super::pull::{ImageDownload, ImageReference};
@@ -51,13 +52,18 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     ];
     let now = cx.now();
     let mut table = report.table("containers", columns);
-    for container in cx.get::<Containers>().table.listed() {
+    let containers = cx.get::<Containers>();
+    for container in containers.table.listed() {
+        let state = match containers.loader.is_compiling(container) {
+            true => "compiling",
+            false => container.state.name(),
+        };
         let settings = &container.settings;
         let ports = settings.published_ports().collect::<Vec<_>>().join(" ");
         table.row(cells! {
             settings.name.as_str(),
             settings.image.as_str(),
-            container.state.name(),
+            state,
             container.program.as_ref().map(Program::engine_name),
             now.since(container.started),
             container.busy,
@@ -96,7 +102,7 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
         let resource = ContainerResource::new(&settings, false)?;
         let started = run_container(&mut cx, settings.clone())?;
         let result = match edit(&mut cx, &change, &|config| config.put(name, &resource)).await {
-            Ok(()) => started.await?.map_err(Failure::from),
+            Ok(()) => wait_for_start(&mut cx, name, started).await,
             failed => failed,
         };
         if result.is_err() {
@@ -344,6 +350,21 @@ pub(super) async fn start_container(
         table.find(name)?.start(now, Some(reply))
     })?;
     edit(cx, change, &|config| set_stopped(config, name, false)).await?;
+    wait_for_start(cx, name, started).await
+}
+
+/// Waits for the result of a start. Compiling does not count towards the command's timeout.
+pub(super) async fn wait_for_start(
+    cx: &mut TaskContext,
+    name: &str,
+    started: Receiver<Result<(), ProgramError>>,
+) -> Result<(), Failure> {
+    cx.poll_each_tick(|kernel| {
+        let container = kernel.get::<Containers>().table.get(name);
+        let is_loading = container.is_some_and(Container::is_awaiting_program);
+        (!is_loading || !kernel.boot_view().config.has_compiler()).then_some(())
+    })
+    .await;
     Ok(started.await??)
 }
 

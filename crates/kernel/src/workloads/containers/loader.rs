@@ -1,18 +1,25 @@
 //! Loads a program from disk and validates it on a worker core.
 //!
+//! Machine code comes from the first source that has it: the cache, the compile service, the node's own compiler.
+//! Without any, the module is interpreted.
+//!
 //! Compiled code is cached next to the module, with a tag that binds it to this node, the compiler and the module.
 
 use super::container::Container;
 use super::disk_key::{DiskKey, DiskKeyLookup};
 use super::images::{SHORT_DIGEST_BYTES, code_path_of, path_of};
-use super::program::{Program, ProgramError};
-use super::{ContainerTable, Containers};
+use super::program::{Program, ProgramError, install_compiler};
+use super::{ContainerTable, Containers, compile_service, sections};
 use crate::security::Security;
-use crate::storage::Storage;
 use crate::storage::commands::files;
+use crate::storage::{Storage, boot_volume};
 use crate::subsystem::{KernelContext, TaskContext};
-use crate::workloads::compiler::Compiler;
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::cell::Cell;
+use core::fmt;
 use rayos_base::digest::{Digest, HashedBytes, Hex};
 use rayos_base::failure::Failure;
 use rayos_base::heap::TryGrow;
@@ -20,8 +27,10 @@ use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
+use rayos_boot::COMPILER_FILE;
 use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, FileError, FileTask};
+use spin::Mutex;
 
 /// Maximum program size; a web server in Go is about 10 MiB.
 pub(super) const PROGRAM_BYTES_MAX: usize = 32 << 20;
@@ -34,38 +43,76 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a loading task. It is in effect unlimited, because compiling may take very long.
 pub(crate) const LOAD_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
+pub(super) const FOREIGN_CODE: &str = "built by another node or compiler";
 const CHECK_FAILED: &str = "internal error while validating the program; see log";
 
-/// Loads the programs that containers are waiting for, one at a time.
+/// The most concurrent loads. Each may hold a module, its code and one of the node's HTTP fetches.
+const LOADS_MAX: usize = 3;
+/// The compiler stays in memory, so it is loaded only if it takes at most this share of the spare heap.
+const COMPILER_HEAP_DIVISOR: usize = 8;
+
+/// Loads the programs that containers are waiting for: one at a time, unless the others are being compiled.
 #[derive(Default)]
-pub(super) struct ProgramLoader(Option<RunningLoad>);
+pub(super) struct ProgramLoader {
+    loads: Vec<RunningLoad>,
+    is_compiler_installed: bool,
+}
 
 struct RunningLoad {
     digest: Digest,
+    stage: Rc<Cell<LoadStage>>,
     result: Receiver<Result<Program, ProgramError>>,
     _task: Receiver<Result<(), Failure>>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LoadStage {
+    Reading,
+    Compiling,
+}
+
 impl ProgramLoader {
     pub(super) const fn is_idle(&self) -> bool {
-        self.0.is_none()
+        self.loads.is_empty()
     }
 
-    /// Returns whether a load has finished or a new one can start. A load starts only once the disk key, the compiler
-    /// and the saved networks are ready.
+    pub(super) fn stage(&self, digest: &Digest) -> Option<LoadStage> {
+        let load = self.loads.iter().find(|it| it.digest == *digest)?;
+        Some(load.stage.get())
+    }
+
+    pub(super) fn is_compiling(&self, container: &Container) -> bool {
+        let stage = self.stage(&container.settings.digest);
+        container.is_awaiting_program() && stage.is_some_and(|it| it != LoadStage::Reading)
+    }
+
+    /// Returns whether a load has finished or a new one can start.
     pub(super) fn is_due(
         &self,
         table: &ContainerTable,
         key: &DiskKeyLookup,
         cx: &KernelContext,
     ) -> bool {
-        if let Some(load) = &self.0 {
-            return load.result.is_ready();
-        }
-        table.all.iter().any(Container::is_awaiting_program)
-            && cx.machine.are_devices_started()
-            && !key.is_pending()
-            && cx.get::<Compiler>().is_done()
+        self.loads.iter().any(|it| it.result.is_ready()) || self.next(table, key, cx).is_some()
+    }
+
+    /// Returns a program that can be loaded now. A load starts only once the disk key and the saved networks are ready.
+    fn next(
+        &self,
+        table: &ContainerTable,
+        key: &DiskKeyLookup,
+        cx: &KernelContext,
+    ) -> Option<Digest> {
+        let waiting = table.all.iter().filter(|it| it.is_awaiting_program());
+        let digest = waiting
+            .map(|it| it.settings.digest)
+            .find(|it| self.stage(it).is_none())?;
+        let has_room = self.loads.len() < LOADS_MAX
+            && self
+                .loads
+                .iter()
+                .all(|it| it.stage.get() != LoadStage::Reading);
+        (has_room && cx.machine.are_devices_started() && !key.is_pending()).then_some(digest)
     }
 
     pub(super) fn step(
@@ -74,46 +121,46 @@ impl ProgramLoader {
         key: &DiskKeyLookup,
         cx: &mut KernelContext,
     ) {
-        if !self.is_due(table, key, cx) {
-            return;
-        }
         let now = cx.now();
-        if let Some(load) = self.0.take() {
+        if let Some(index) = self.loads.iter().position(|it| it.result.is_ready()) {
+            let load = self.loads.remove(index);
             let result = load.result.try_recv().and_then(Result::ok);
             let mut result = result.unwrap_or_else(|| Err(CHECK_FAILED.into()));
             if let Ok(Some(code)) = result.as_ref().map(Program::code_digest) {
-                let measured = cx.get_mut::<Security>().measure_program(now, &code);
+                let measured = cx.get_mut::<Security>().measure_program(now, "code", &code);
                 result = measured.map_err(ProgramError::from).and(result);
             }
             table.on_loaded(now, load.digest, &result);
-        } else if let Some(first) = table.all.iter().find(|it| it.is_awaiting_program()) {
-            let digest = first.settings.digest;
+        } else if let Some(digest) = self.next(table, key, cx) {
             let mut users = table.all.iter().filter(|it| it.settings.digest == digest);
             if let Some(program) = users.find_map(|it| it.program.clone()) {
                 return table.on_loaded(now, digest, &Ok(program));
             }
-            // Compiled code is not cached for scheduled containers, which move between nodes.
-            let key = key.key().unwrap_or_default();
-            let key = key.filter(|_| !first.settings.is_scheduled);
-            let both = key.zip(cx.boot_view().config.compiler);
+            let stage = Rc::new(Cell::new(LoadStage::Reading));
             let load = Load {
                 digest,
-                disk_deadline: now + DISK_TIMEOUT,
-                budget_bytes: table.load_budget_bytes(cx),
-                key: both
-                    .map(|(key, compiler)| key.derive(b"code").derive(&compiler).derive(&digest)),
+                stage: stage.clone(),
+                key: Self::cache_key(key, &digest, cx),
             };
             let (sender, result) = channel();
             let _task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
                 sender.send(load.run(&mut cx).await);
                 Ok(())
             });
-            self.0 = Some(RunningLoad {
+            self.loads.push(RunningLoad {
                 digest,
+                stage,
                 result,
                 _task,
             });
         }
+    }
+
+    /// Returns the key that authenticates a module's cached code. A compile service has a cache of its own.
+    fn cache_key(key: &DiskKeyLookup, module: &Digest, cx: &KernelContext) -> Option<DiskKey> {
+        let compiler = cx.boot_view().config.compiler?;
+        let key = key.key().unwrap_or_default()?;
+        Some(key.derive(b"code").derive(&compiler).derive(module))
     }
 }
 
@@ -133,142 +180,225 @@ impl ContainerTable {
 
 struct Load {
     digest: Digest,
-    disk_deadline: Instant,
-    /// Heap budget for the program's file and for the interpreter's translation of it.
-    budget_bytes: usize,
+    stage: Rc<Cell<LoadStage>>,
     /// The key that authenticates cached code, if code is cached.
     key: Option<DiskKey>,
 }
 
-/// A program, and any new code to cache.
-type CheckResult = Result<(Program, Option<Vec<u8>>), ProgramError>;
-
 impl Load {
     async fn run(&self, cx: &mut TaskContext) -> Result<Program, ProgramError> {
-        if self.key.is_some()
-            && let Ok(cached) = self.read_and_check(cx, self.key).await
-        {
-            match cached {
-                Ok((program, _)) => return Ok(program),
-                Err(why) => self.warn(cx, &why),
+        if let Some(program) = self.load_cached(cx).await {
+            return Ok(program);
+        }
+        let (service, compiler) = cx.with(|kernel, _| {
+            let config = &kernel.boot_view().config;
+            (config.compile_service, config.compiler)
+        });
+        let mut problem = None;
+        if let Some(service) = service {
+            let module = self.read_module(cx).await?;
+            // The code of a module with too many declarations would exhaust the heap, too.
+            let check = self.verified(module, |file| Ok(sections::check(file.bytes()).is_ok()));
+            if let (true, module) = run_job(cx, check).await? {
+                self.stage.set(LoadStage::Compiling);
+                match compile_service::compile(cx, service, self.digest, module).await {
+                    Ok(program) => return Ok(program),
+                    Err(why) => problem = Some(format!("compile service: {}", why.text)),
+                }
             }
         }
-        let (program, code) = self.read_and_check(cx, None).await??;
-        if let Some(file) = code.and_then(|code| self.tag(cx, &program, code))
-            && let Err(why) = files::write_file(cx, &code_path_of(&self.digest), &file).await
-        {
-            self.warn(cx, &why.text);
+        if let Some(compiler) = compiler {
+            let installed = load_compiler(cx, compiler).await;
+            problem = installed.err().map(|why| format!("{COMPILER_FILE}: {why}"));
+            self.stage.set(LoadStage::Compiling);
+        }
+        let result = self.load_module(cx).await;
+        let Some(problem) = problem else {
+            return result;
+        };
+        self.log(cx, Level::Warn, format_args!("not compiled: {problem}"));
+        result.map_err(|error| format!("{problem}; {error}"))
+    }
+
+    async fn load_cached(&self, cx: &mut TaskContext) -> Option<Program> {
+        let key = self.key?;
+        let file = read_cached(cx, &self.digest).await.ok()?;
+        let load = move || Program::from_trusted_code(key.verify(&file).ok_or(FOREIGN_CODE)?);
+        let result = run_job(cx, load).await;
+        result
+            .inspect_err(|why| self.log(cx, Level::Warn, format_args!("cached code: {why}")))
+            .ok()
+    }
+
+    /// Compiles the module if the compiler is installed, and otherwise gives it to the interpreter.
+    async fn load_module(&self, cx: &mut TaskContext) -> Result<Program, ProgramError> {
+        let budget_bytes =
+            cx.with(|kernel, _| kernel.get::<Containers>().table.load_budget_bytes(kernel));
+        let module = self.read_module(cx).await?;
+        let spare_bytes = cx.with(|kernel, _| kernel.spare_heap_bytes());
+        let budget_bytes = budget_bytes.saturating_sub(module.len()).min(spare_bytes);
+        let load = self.verified(module, move |file| Program::load(file, budget_bytes));
+        let ((program, code), _) = run_job(cx, load).await?;
+        if let Some(code) = code {
+            self.log(
+                cx,
+                Level::Info,
+                format_args!("compiled to {} bytes", code.len()),
+            );
+            self.cache(cx, &program, code).await;
         }
         Ok(program)
     }
 
-    /// Loads the cached code if `key` is given, and otherwise the module. Fails if the file cannot be read.
-    async fn read_and_check(
-        &self,
-        cx: &mut TaskContext,
-        key: Option<DiskKey>,
-    ) -> Result<CheckResult, ProgramError> {
-        loop {
-            let open = |kernel: &mut KernelContext| self.open(kernel, key.is_some());
-            let file = cx.retry(RETRY_INTERVAL, self.disk_deadline, open).await?;
-            let bytes = match run_file_task(cx, file).await {
-                Err(FileError::Fat(FatError::NotFound)) if key.is_none() => {
-                    // If somebody has deleted the file, this fetches it again.
-                    cx.with(|kernel, _| {
-                        kernel
-                            .get_mut::<Containers>()
-                            .programs
-                            .stored
-                            .remove(&self.digest)
-                    });
-                    return Err("the image has not reached this node; try again, or pull it".into());
-                }
-                bytes => bytes?,
-            };
-            match cx.with(|kernel, _| self.check(kernel, key, bytes)) {
-                Some(checked) => {
-                    return Ok(checked.await.unwrap_or_else(|_| Err(CHECK_FAILED.into())));
-                }
-                None => cx.sleep(RETRY_INTERVAL).await,
+    async fn read_module(&self, cx: &mut TaskContext) -> Result<Vec<u8>, ProgramError> {
+        match read_file(cx, &path_of(&self.digest), PROGRAM_BYTES_MAX).await? {
+            Some(module) => Ok(module),
+            None => {
+                // If somebody has deleted the file, this fetches it again.
+                cx.with(|kernel, _| {
+                    kernel
+                        .get_mut::<Containers>()
+                        .programs
+                        .stored
+                        .remove(&self.digest)
+                });
+                Err("the image has not reached this node; try again, or pull it".into())
             }
         }
     }
 
-    fn open(&self, cx: &mut KernelContext, is_cache: bool) -> Result<FileTask, ProgramError> {
-        let (path, max_bytes) = match is_cache {
-            true => (code_path_of(&self.digest), cx.spare_heap_bytes() / 2),
-            false => (path_of(&self.digest), PROGRAM_BYTES_MAX),
-        };
-        let storage = cx.get_mut::<Storage>();
-        match storage.is_preparing() {
-            true => Err("the disk is not ready".into()),
-            false => Ok(FileTask::read(
-                &mut storage.files,
-                &path,
-                FileAction::Send,
-                max_bytes,
-            )?),
+    /// Returns a job that runs `work` if the module matches its digest, and gives the module back.
+    fn verified<T, W>(
+        &self,
+        module: Vec<u8>,
+        work: W,
+    ) -> impl FnOnce() -> Result<(T, Vec<u8>), ProgramError> + use<T, W>
+    where
+        W: FnOnce(HashedBytes<'_>) -> Result<T, ProgramError>,
+    {
+        let digest = self.digest;
+        move || {
+            let file = HashedBytes::new(&module);
+            match file.digest() == digest {
+                true => Ok((work(file)?, module)),
+                false => Err("the image is damaged on the disk; pull it again".into()),
+            }
         }
     }
 
-    /// Starts a job that validates the program. Returns `None` if the job queue is full.
-    fn check(
-        &self,
-        cx: &mut KernelContext,
-        key: Option<DiskKey>,
-        bytes: Vec<u8>,
-    ) -> Option<Receiver<CheckResult>> {
-        let digest = self.digest;
-        let budget_bytes = self
-            .budget_bytes
-            .saturating_sub(bytes.len())
-            .min(cx.spare_heap_bytes());
-        let checked = cx.start_job(
-            JobOptions::long_running(CHECK_ESTIMATE),
-            move || -> CheckResult {
-                if let Some(key) = key {
-                    let code = key
-                        .verify(&bytes)
-                        .ok_or("built by another node or compiler")?;
-                    return Ok((Program::from_trusted_code(code)?, None));
-                }
-                let file = HashedBytes::new(&bytes);
-                match file.digest() == digest {
-                    true => Program::load(file, budget_bytes),
-                    false => Err("the image is damaged on the disk; pull it again".into()),
-                }
-            },
-        );
-        checked.ok()
+    /// Writes the code and its tag to the disk. The program can run even if that fails.
+    async fn cache(&self, cx: &mut TaskContext, program: &Program, mut code: Vec<u8>) {
+        let tag = self
+            .key
+            .zip(program.code_digest())
+            .map(|(key, digest)| key.tag(&digest));
+        if let Some(tag) = tag
+            && code.try_grow_exact(tag.len()).is_ok()
+        {
+            code.extend(tag);
+            Containers::make_room(cx, code.len()).await;
+            if let Err(why) = files::write_file(cx, &code_path_of(&self.digest), &code).await {
+                self.log(cx, Level::Warn, format_args!("not cached: {}", why.text));
+            }
+        }
     }
 
-    /// Logs that the program was compiled. Returns the code with an authentication tag appended, or `None` if it cannot
-    /// be cached.
-    fn tag(&self, cx: &mut TaskContext, program: &Program, mut code: Vec<u8>) -> Option<Vec<u8>> {
-        let text = format_args!(
-            "compiled {} to {} bytes",
-            Hex(&self.digest[..SHORT_DIGEST_BYTES]),
-            code.len()
-        );
-        cx.with(|kernel, _| kernel.write_log(Level::Info, "compiler", text));
-        let tag = self.key?.tag(&program.code_digest()?);
-        code.try_grow_exact(tag.len()).ok()?;
-        code.extend(tag);
-        Some(code)
-    }
-
-    /// Logs a cache error; the program can run without cached code.
-    fn warn(&self, cx: &mut TaskContext, why: &str) {
-        let text = format_args!(
-            "cached code of {}: {why}",
-            Hex(&self.digest[..SHORT_DIGEST_BYTES])
-        );
-        cx.with(|kernel, _| kernel.write_log(Level::Warn, "compiler", text));
+    fn log(&self, cx: &mut TaskContext, level: Level, text: fmt::Arguments<'_>) {
+        let text = format_args!("{}: {text}", Hex(&self.digest[..SHORT_DIGEST_BYTES]));
+        cx.with(|kernel, _| kernel.write_log(level, "compiler", text));
     }
 }
 
+/// Installs the compiler from the first partition that has the trusted one.
+async fn load_compiler(cx: &mut TaskContext, trusted: Digest) -> Result<(), ProgramError> {
+    if cx.with(|kernel, _| kernel.get::<Containers>().loader.is_compiler_installed) {
+        return Ok(());
+    }
+    let bytes_max = cx.with(|kernel, _| kernel.spare_heap_bytes() / COMPILER_HEAP_DIVISOR);
+    let volumes: Vec<_> =
+        cx.with(|kernel, _| kernel.get::<Storage>().layouts.boot_volumes().collect());
+    let mut result = Err("not found, or too large for this node's memory".into());
+    for volume in volumes.into_iter().map(Some).chain([None]) {
+        let file = match volume {
+            Some(volume) => boot_volume::read_file(cx, volume, COMPILER_FILE, bytes_max)
+                .await
+                .map_err(|it| it.text),
+            None => read_file(cx, COMPILER_FILE, bytes_max).await,
+        };
+        result = match file {
+            Ok(Some(code)) => run_job(cx, move || install_compiler(&code, &trusted)).await,
+            Ok(None) => continue,
+            Err(error) => Err(error),
+        };
+        if result.is_ok() {
+            cx.with(|kernel, _| kernel.get_mut::<Containers>().loader.is_compiler_installed = true);
+            break;
+        }
+    }
+    result
+}
+
+/// The size limit for machine code, of which the engine makes a copy.
+pub(super) fn code_bytes_max(cx: &KernelContext) -> usize {
+    cx.spare_heap_bytes() / 2
+}
+
+pub(super) async fn read_cached(
+    cx: &mut TaskContext,
+    module: &Digest,
+) -> Result<Vec<u8>, ProgramError> {
+    let bytes_max = cx.with(|kernel, _| code_bytes_max(kernel));
+    let file = read_file(cx, &code_path_of(module), bytes_max).await?;
+    Ok(file.ok_or("not cached")?)
+}
+
+/// Reads a file of the exchange partition, if it exists.
+async fn read_file(
+    cx: &mut TaskContext,
+    path: &str,
+    bytes_max: usize,
+) -> Result<Option<Vec<u8>>, ProgramError> {
+    let deadline = cx.with(|kernel, _| kernel.now() + DISK_TIMEOUT);
+    let open = |kernel: &mut KernelContext| -> Result<_, ProgramError> {
+        let storage = kernel.get_mut::<Storage>();
+        if storage.is_preparing() {
+            return Err("the disk is not ready".into());
+        }
+        Ok(FileTask::read(
+            &mut storage.files,
+            path,
+            FileAction::Send,
+            bytes_max,
+        )?)
+    };
+    let file = cx.retry(RETRY_INTERVAL, deadline, open).await?;
+    match run_file_task(cx, file).await {
+        Err(FileError::Fat(FatError::NotFound)) => Ok(None),
+        bytes => Ok(Some(bytes?)),
+    }
+}
+
+/// Runs a long job, as soon as the queue has room for it.
+pub(super) async fn run_job<T: Send + 'static>(
+    cx: &mut TaskContext,
+    work: impl FnOnce() -> Result<T, ProgramError> + Send + 'static,
+) -> Result<T, ProgramError> {
+    // A full queue drops the job, which must not take its input along.
+    let work = Arc::new(Mutex::new(Some(work)));
+    let start = |kernel: &mut KernelContext| {
+        let work = work.clone();
+        kernel.start_job(JobOptions::long_running(CHECK_ESTIMATE), move || {
+            let work = work.lock().take()?;
+            Some(work())
+        })
+    };
+    let deadline = cx.with(|kernel, _| kernel.now() + LOAD_TIMEOUT);
+    let job = cx.retry(RETRY_INTERVAL, deadline, start).await?;
+    job.await.ok().flatten().ok_or(CHECK_FAILED)?
+}
+
 /// Runs a file operation to its end.
-pub(crate) async fn run_file_task(
+pub(super) async fn run_file_task(
     cx: &mut TaskContext,
     mut file: FileTask,
 ) -> Result<Vec<u8>, FileError> {

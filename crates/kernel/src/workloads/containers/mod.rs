@@ -9,6 +9,7 @@
 mod apply;
 mod behaviour;
 mod commands;
+mod compile_service;
 #[cfg(target_os = "none")]
 mod compiler;
 #[cfg(target_os = "none")]
@@ -52,7 +53,7 @@ pub(super) use self::container::{Container, State as ContainerState};
 pub(super) use self::images::{
     ImageResource, command_task, configured_digests, path_of as image_path, resolve_reference,
 };
-pub(super) use self::loader::{LOAD_TIMEOUT, run_file_task};
+pub(super) use self::loader::LOAD_TIMEOUT;
 pub(super) use self::resource::{RunOptions, as_strs, option_keys};
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(super) use self::settings::{ContainerSettings, RestartPolicy};
@@ -79,14 +80,7 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &[
-        "Security",
-        "Storage",
-        "Network",
-        "Compiler",
-        "NetClients",
-        "Cluster",
-    ],
+    uses: &["Security", "Storage", "Network", "NetClients", "Cluster"],
     commands: &[
         commands::COMMANDS,
         logs::COMMANDS,
@@ -181,6 +175,7 @@ pub struct MemoryBudget {
 
 impl Containers {
     fn new(cx: &KernelContext) -> Self {
+        program::trust_digests(&cx.boot_view().config.native);
         let memory = cx.memory();
         Self {
             volumes: ContainerVolumes::new((memory.heap_bytes / VOLUME_HEAP_DIVISOR) as usize),

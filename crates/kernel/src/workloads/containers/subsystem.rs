@@ -385,7 +385,8 @@ impl Subsystem for Containers {
         self.import_legacy_log(cx);
         self.programs.step(cx);
         cx.is_unsaved |= core::mem::take(&mut self.table.is_dirty);
-        if self.secrets.has_sealed || cx.boot_view().config.compiler.is_some() {
+        let has_programs = self.programs.needed().next().is_some();
+        if self.secrets.has_sealed || has_programs && cx.boot_view().config.compiler.is_some() {
             self.secrets.key.begin(cx);
         }
         self.secrets.key.step(cx);

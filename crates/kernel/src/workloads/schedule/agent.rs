@@ -336,7 +336,7 @@ impl ResourceGauge {
     /// Returns the node's capacity, less what is reserved for predicted growth. A degraded node offers no container
     /// slots.
     pub fn capacity(&self, cx: &KernelContext) -> Resources {
-        let is_compiled = cx.boot_view().config.compiler.is_some();
+        let is_compiled = cx.boot_view().config.has_compiler();
         let (containers, memory_bytes) = cx.get::<Containers>().schedulable_capacity(is_compiled);
         let throttle = &cx.get::<Containers>().throttle;
         let rounded = |reserve: u64, step: u64| (reserve + step / 2) / step * step;
