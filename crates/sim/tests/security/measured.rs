@@ -247,7 +247,7 @@ fn thousands_of_programs_are_measured_and_only_a_full_log_blocks_launches() {
         let cx = rig.0.kernel(0).cx();
         let (now, code) = (cx.now(), sha256(&[&number.to_le_bytes()]));
         cx.get_mut::<Security>()
-            .measure_program(now, &code)
+            .measure_program(now, "code", &code)
             .is_err()
     });
     assert!(refused > Some(6_000), "{refused:?}");

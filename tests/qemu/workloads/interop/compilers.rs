@@ -1,18 +1,30 @@
 //! Nodes get machine code without any step by the user.
 
 use std::net::{Ipv4Addr, TcpListener};
+use std::time::Duration;
 use std::{fs, thread};
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use rayos_sim::hostile;
 use rayos_tests::lab::blank_image;
+use rayos_tests::lab::containers::compile_module;
 use rayos_tests::lab::guest::Guest;
+use rayos_tests::{form, poll};
+use xtask::cluster::{Cluster, ClusterConfig};
 use xtask::compile::{self, service};
+use xtask::deadline::Deadline;
+use xtask::image::{BootFiles, Firmware};
 use xtask::qemu::devices::Device;
-use xtask::qemu::{Boot, QemuConfig};
+use xtask::qemu::{Boot, BootMedium, BootSource, Machine, QemuConfig};
+use xtask::serve_once::serve_once;
+use xtask::session::{SerialLine, Session};
 use xtask::workspace::TempDir;
 
+use super::containers::stand_in_compiler;
 use crate::storage::files::fetch;
+
+const WITHIN: Duration = Duration::from_secs(180);
+const LONG: &str = "it boots several machines; `cargo xtask test --interop --long` runs it";
 
 #[test]
 fn code_of_the_compile_service_runs_only_with_the_right_signature() -> Result<()> {
@@ -41,6 +53,84 @@ fn code_of_the_compile_service_runs_only_with_the_right_signature() -> Result<()
         guest.run("containers run hello.wasm")?;
         guest.expect_output("containers", engine)?;
         guest.expect_output(command, evidence)?;
+    }
+    Ok(())
+}
+
+/// Returns a module, and a compiler that can compile only that.
+fn module_and_compiler(scratch: &TempDir) -> Result<(Vec<u8>, Vec<u8>)> {
+    let module = rayos_sim::programs::compile("cgi").map_err(anyhow::Error::msg)?;
+    let code = fs::read(compile_module(scratch, "hello", &module)?.path)?;
+    let compiler = compile_module(scratch, "compiler", &stand_in_compiler(&code)?)?;
+    Ok((module, fs::read(compiler.path)?))
+}
+
+#[test]
+fn the_compiler_of_a_stick_works_after_an_installation() -> Result<()> {
+    if form::skip_unless_long(LONG) {
+        return Ok(());
+    }
+    let scratch = TempDir::new()?;
+    let (module, compiler) = module_and_compiler(&scratch)?;
+    let pc = QemuConfig::new(Boot::Bios)
+        .medium(BootMedium::UsbStorage)
+        .with_device(Device::user_network());
+    let mut files = BootFiles::new(&xtask::kernel::ensure_built(pc.build)?, "shell=framed-json")?;
+    files.add_compiler(compiler);
+    let stick = BootSource::Image(files.write_disk(Firmware::Bios, scratch.path())?);
+    let disk = Device::disk(blank_image(&scratch, 512)?);
+    let boot = |disk: Device, source: &BootSource| -> Result<Guest> {
+        let machine = Machine::start(
+            &pc.clone().with_device(disk),
+            source,
+            Deadline::after(WITHIN),
+        )?;
+        let mut session = Session::from_line(SerialLine::from_machine(machine)?);
+        session.wait_until_ready(WITHIN)?;
+        Ok(Guest { session })
+    };
+    let mut guest = boot(disk.clone(), &stick)?;
+    let plan = guest.wait_for_output("install disk0", "run: ")?;
+    let command = plan
+        .split("run: ")
+        .nth(1)
+        .and_then(|it| it.split('"').next());
+    guest.run(command.context("no command")?)?;
+    drop(guest);
+    let mut guest = boot(disk.with_property("bootindex=1"), &BootSource::Installed)?;
+    guest.wait_for_file_system()?;
+    fetch(&mut guest, "hello.wasm", &module)?;
+    guest.run("containers run hello.wasm")?;
+    guest.expect_output("containers", "native")
+}
+
+#[test]
+fn nodes_run_the_code_that_a_peer_has_compiled() -> Result<()> {
+    if form::skip_unless_long(LONG) {
+        return Ok(());
+    }
+    let (module, compiler) = module_and_compiler(&TempDir::new()?)?;
+    let setting = compile::trust_setting("compiler", &compiler);
+    let plan = ClusterConfig::bootstrapped(3, &setting).with_node_setting(3, "peer-code=off");
+    let mut cluster = Cluster::boot(&plan)?;
+    let mut run = |node: u8, line: &str| {
+        poll::until(line, WITHIN, || {
+            let answer = cluster.run(node, line)?;
+            Ok(answer.ok.then_some(answer.output))
+        })
+    };
+    // Only node 2 gets the compiler's file.
+    run(2, "ls")?;
+    for (name, bytes) in [("compiler.bin", compiler), ("hello.wasm", module)] {
+        let (port, _) = serve_once(bytes)?;
+        run(2, &format!("net fetch http://10.0.2.2:{port}/ -o {name}"))?;
+    }
+    run(2, "kv set has quorum")?;
+    run(2, "containers pull hello.wasm")?;
+    for (node, engine) in [(2, "native"), (1, "native"), (3, "interpreter")] {
+        run(node, "containers run hello")?;
+        let list = run(node, "containers")?;
+        ensure!(list.contains(engine), "node {node}: {list}");
     }
     Ok(())
 }

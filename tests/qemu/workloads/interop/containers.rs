@@ -143,7 +143,7 @@ pub(super) fn stand_in_compiler(code: &[u8]) -> anyhow::Result<Vec<u8>> {
         r#"(module
       (import "wasi_snapshot_preview1" "path_open" (func $open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
       (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
-      (memory (export "memory") 1)
+      (memory (export "memory") 4)
       (data (i32.const 0) "\10\00\00\00........code{data}")
       (func (export "_start")
         (i32.store (i32.const 4) (i32.const {length}))

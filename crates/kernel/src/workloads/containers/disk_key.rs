@@ -24,6 +24,10 @@ use sha2::Sha256;
 pub(super) struct DiskKey(Digest);
 
 impl DiskKey {
+    pub(super) fn random(cx: &mut KernelContext) -> Self {
+        Self(cx.random_bytes())
+    }
+
     /// Whether the key is all zeros. An earlier version stored such a key in the TPM when it had no entropy.
     pub(super) fn is_zero(self) -> bool {
         self.0 == [0; DIGEST_BYTES]
@@ -144,7 +148,7 @@ impl DiskKeyLookup {
             },
             Some(Err(error)) if error.is_transient() => Self::Unavailable,
             Some(Err(TpmError::NotStored { .. })) if new.is_none() => {
-                let key = DiskKey(cx.random_bytes());
+                let key = DiskKey::random(cx);
                 Self::send_request(cx, Some(key))
             }
             Some(Err(error)) => {

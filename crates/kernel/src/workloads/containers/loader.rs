@@ -1,7 +1,7 @@
 //! Loads a program from disk and validates it on a worker core.
 //!
-//! Machine code comes from the first source that has it: the cache, the compile service, the node's own compiler.
-//! Without any, the module is interpreted.
+//! Machine code comes from the first source that has it: the cache, the compile service, a peer, the node's own
+//! compiler. Without any, the module is interpreted.
 //!
 //! Compiled code is cached next to the module, with a tag that binds it to this node, the compiler and the module.
 
@@ -9,7 +9,7 @@ use super::container::Container;
 use super::disk_key::{DiskKey, DiskKeyLookup};
 use super::images::{SHORT_DIGEST_BYTES, code_path_of, path_of};
 use super::program::{Program, ProgramError, install_compiler};
-use super::{ContainerTable, Containers, compile_service, sections};
+use super::{ContainerTable, Containers, compile_service, peer_code, sections};
 use crate::security::Security;
 use crate::storage::commands::files;
 use crate::storage::{Storage, boot_volume};
@@ -43,7 +43,7 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a loading task. It is in effect unlimited, because compiling may take very long.
 pub(crate) const LOAD_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
-pub(super) const FOREIGN_CODE: &str = "built by another node or compiler";
+pub(super) const FOREIGN_CODE: &str = "built by another node or compiler, or without a disk key";
 const CHECK_FAILED: &str = "internal error while validating the program; see log";
 
 /// The most concurrent loads. Each may hold a module, its code and one of the node's HTTP fetches.
@@ -56,6 +56,8 @@ const COMPILER_HEAP_DIVISOR: usize = 8;
 pub(super) struct ProgramLoader {
     loads: Vec<RunningLoad>,
     is_compiler_installed: bool,
+    /// Stands in for a missing disk key until the next boot, so that peers can be served from the cache.
+    boot_key: Option<DiskKey>,
 }
 
 struct RunningLoad {
@@ -68,6 +70,7 @@ struct RunningLoad {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LoadStage {
     Reading,
+    AskingPeers,
     Compiling,
 }
 
@@ -140,7 +143,7 @@ impl ProgramLoader {
             let load = Load {
                 digest,
                 stage: stage.clone(),
-                key: Self::cache_key(key, &digest, cx),
+                key: self.cache_key(key, &digest, cx),
             };
             let (sender, result) = channel();
             let _task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
@@ -157,9 +160,15 @@ impl ProgramLoader {
     }
 
     /// Returns the key that authenticates a module's cached code. A compile service has a cache of its own.
-    fn cache_key(key: &DiskKeyLookup, module: &Digest, cx: &KernelContext) -> Option<DiskKey> {
+    pub(super) fn cache_key(
+        &mut self,
+        key: &DiskKeyLookup,
+        module: &Digest,
+        cx: &mut KernelContext,
+    ) -> Option<DiskKey> {
         let compiler = cx.boot_view().config.compiler?;
-        let key = key.key().unwrap_or_default()?;
+        let key = key.key().unwrap_or_default();
+        let key = key.unwrap_or_else(|| *self.boot_key.get_or_insert_with(|| DiskKey::random(cx)));
         Some(key.derive(b"code").derive(&compiler).derive(module))
     }
 }
@@ -208,6 +217,10 @@ impl Load {
             }
         }
         if let Some(compiler) = compiler {
+            if let Some(program) = self.load_from_peers(cx, compiler).await {
+                return Ok(program);
+            }
+            self.stage.set(LoadStage::Reading);
             let installed = load_compiler(cx, compiler).await;
             problem = installed.err().map(|why| format!("{COMPILER_FILE}: {why}"));
             self.stage.set(LoadStage::Compiling);
@@ -228,6 +241,21 @@ impl Load {
         result
             .inspect_err(|why| self.log(cx, Level::Warn, format_args!("cached code: {why}")))
             .ok()
+    }
+
+    async fn load_from_peers(&self, cx: &mut TaskContext, compiler: Digest) -> Option<Program> {
+        if !cx.with(|kernel, _| kernel.boot_view().config.accepts_peer_code) {
+            return None;
+        }
+        self.stage.set(LoadStage::AskingPeers);
+        let (node, program, code) = peer_code::fetch(cx, compiler, self.digest).await?;
+        self.log(
+            cx,
+            Level::Info,
+            format_args!("got the code from node {node}"),
+        );
+        self.cache(cx, &program, code).await;
+        Some(program)
     }
 
     /// Compiles the module if the compiler is installed, and otherwise gives it to the interpreter.
@@ -300,6 +328,7 @@ impl Load {
             if let Err(why) = files::write_file(cx, &code_path_of(&self.digest), &code).await {
                 self.log(cx, Level::Warn, format_args!("not cached: {}", why.text));
             }
+            cx.with(|kernel, _| peer_code::on_cached(kernel));
         }
     }
 

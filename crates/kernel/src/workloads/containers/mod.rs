@@ -31,6 +31,7 @@ pub mod migration;
 #[cfg(target_os = "none")]
 mod native;
 mod network;
+mod peer_code;
 mod pods;
 mod probe;
 pub mod program;
@@ -54,6 +55,7 @@ pub(super) use self::images::{
     ImageResource, command_task, configured_digests, path_of as image_path, resolve_reference,
 };
 pub(super) use self::loader::LOAD_TIMEOUT;
+pub use self::peer_code::CodeMessage;
 pub(super) use self::resource::{RunOptions, as_strs, option_keys};
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(super) use self::settings::{ContainerSettings, RestartPolicy};
@@ -141,6 +143,7 @@ pub struct Containers {
     pub served: Vec<(String, Vec<u8>)>,
     volumes: ContainerVolumes,
     loader: ProgramLoader,
+    peer_code: peer_code::PeerCode,
     legacy: legacy::LegacyLog,
     pub(super) migration: migration::MigrationSlot,
     slices: subsystem::SliceScheduler,

@@ -9,7 +9,9 @@ use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::{Containers, LOAD_TIMEOUT, configured_digests, image_path};
+use crate::workloads::containers::{
+    CodeMessage, Containers, LOAD_TIMEOUT, configured_digests, image_path,
+};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -24,7 +26,7 @@ use rayos_peer::ClusterChannel;
 use serde::{Deserialize, Serialize};
 
 /// Size of each transferred part of an image. It is small enough not to delay the leader's heartbeats.
-const PART_BYTES: usize = 16 << 10;
+pub(crate) const PART_BYTES: usize = 16 << 10;
 const RESEND_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum consecutive unanswered requests.
 const TRIES_MAX: usize = 40;
@@ -46,6 +48,7 @@ pub enum Message {
     },
     /// Logs share this channel, because older kernels ignore an unknown message on it.
     Logs(LogMessage),
+    Code(CodeMessage),
 }
 
 #[derive(Default)]
@@ -184,6 +187,10 @@ impl ImageReplicator {
         let (message, part) = decode(message)?;
         match message {
             Message::Logs(message) => return logs.on_message(from, message, cx),
+            Message::Code(message) => {
+                return cx
+                    .with(|it: &mut Containers, cx| it.on_code_message(from, message, part, cx));
+            }
             Message::Request { digest, .. }
                 if self.offer.is_none() && cx.get::<Containers>().programs.contains(&digest) =>
             {
