@@ -37,6 +37,8 @@ const LOG_BOUNDS: (u64, u64) = (4 * MEBIBYTE, 512 * MEBIBYTE);
 /// longer that log is, the less often the store is rewritten. Other logs would only take longer to read at boot.
 const EXTENSION_SHARE: u64 = 32;
 const EXTENSION_BOUNDS: (u64, u64) = (256 * MEBIBYTE, 32 * 1024 * MEBIBYTE);
+/// On a large disk, the exchange partition also gets 1/32, for large images. The limit keeps its table quick to scan.
+const LARGE_EXCHANGE_MAX: u64 = 4096 * MEBIBYTE;
 const POOL_MIN: u64 = 8 * MEBIBYTE;
 
 /// The partitions of a formatted disk.
@@ -69,7 +71,8 @@ impl DiskLayout {
             small if small < EXTENSION_BOUNDS.0 => 0,
             share => share.min(EXTENSION_BOUNDS.1),
         };
-        let (exchange, log) = (of(EXCHANGE_BOUNDS), of(LOG_BOUNDS) + extension);
+        let exchange = of(EXCHANGE_BOUNDS).max(extension.min(LARGE_EXCHANGE_MAX));
+        let log = of(LOG_BOUNDS) + extension;
         let min = ALIGNMENT + EXCHANGE_BOUNDS.0 + LOG_BOUNDS.0 + POOL_MIN + BACKUP_SECTORS;
         let too_small = DiskTooSmall { sectors, min };
         let log_first = ALIGNMENT + exchange;
@@ -291,12 +294,13 @@ mod tests {
     }
 
     #[test]
-    fn only_the_log_of_the_store_grows_with_a_large_disk() {
+    fn the_exchange_partition_and_the_log_of_the_store_grow_with_a_large_disk() {
         let mut layout = DiskLayout::plan(0, 200 * 1024 * MEBIBYTE).unwrap();
         let sizes = |layout: &DiskLayout| {
             [LogArea::AUDIT, LogArea::STORE].map(|it| layout.log_area(&it).sectors / MEBIBYTE)
         };
         assert_eq!(sizes(&layout), [128, 6400]);
+        assert_eq!(layout.exchange.sectors, LARGE_EXCHANGE_MAX);
         let store = layout.log_area(&LogArea::STORE);
         assert_eq!(store.first + store.sectors, layout.pool.first);
         // Earlier versions formatted the disk like this.

@@ -189,6 +189,11 @@ impl Files {
         Some(outcome)
     }
 
+    /// Returns the size of the file that is being read, or 0 until it has been found.
+    pub fn size(&mut self, id: FileId) -> usize {
+        self.operation(id).map_or(0, |it| it.size as usize)
+    }
+
     /// Returns the bytes read since the last call, or `None` at the end of the file. The vector may be empty. The
     /// caller is notified when more bytes are ready.
     pub fn read(&mut self, id: FileId) -> Option<Result<Vec<u8>, FileError>> {
@@ -330,15 +335,26 @@ pub enum FileError {
     NoMemory,
 }
 
-/// Adds a chunk to a file that is read into memory, and that may have `max` bytes.
-pub fn append_chunk(contents: &mut Vec<u8>, chunk: &[u8], max: usize) -> Result<(), FileError> {
-    if contents.len() + chunk.len() > max {
+/// Adds a chunk to a file that is read into memory, and that may have `max` bytes. `size` is the size of the whole
+/// file, or 0 if that is unknown. With it, the file is allocated once and never copied.
+pub fn append_chunk(
+    contents: &mut Vec<u8>,
+    chunk: Vec<u8>,
+    size: usize,
+    max: usize,
+) -> Result<(), FileError> {
+    let size = size.max(contents.len() + chunk.len());
+    if size > max {
         return Err(FileError::TooLarge(max));
     }
+    if size == chunk.len() {
+        *contents = chunk;
+        return Ok(());
+    }
     contents
-        .try_grow(chunk.len())
+        .try_grow(size - contents.len())
         .or(Err(FileError::NoMemory))?;
-    contents.extend_from_slice(chunk);
+    contents.extend_from_slice(&chunk);
     Ok(())
 }
 
@@ -405,6 +421,12 @@ impl FileTask {
         receiver
     }
 
+    /// Returns what has been read so far, or what is to be written.
+    pub fn contents(&self) -> &[u8] {
+        let (Kind::Read(bytes, _) | Kind::Write(bytes, _)) = &self.kind;
+        bytes
+    }
+
     pub fn abort(self, files: &mut Files) {
         files.cancel(self.id);
     }
@@ -418,7 +440,8 @@ impl FileTask {
                     Some(Err(error)) => break Err(error),
                     Some(Ok(chunk)) if chunk.is_empty() => return None,
                     Some(Ok(chunk)) => {
-                        if let Err(error) = append_chunk(contents, &chunk, *max) {
+                        if let Err(error) = append_chunk(contents, chunk, files.size(self.id), *max)
+                        {
                             break Err(error);
                         }
                     }

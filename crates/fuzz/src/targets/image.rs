@@ -4,6 +4,7 @@ use crate::{Harness, accepted, messages, text};
 use rayos_base::virtual_processor::VcpuState;
 use rayos_kernel::workloads::containers::program::Program;
 use rayos_kernel::workloads::containers::pull;
+use rayos_kernel::workloads::containers::sizing::ProgramShape;
 use rayos_kernel::workloads::vm::linux::LinuxLoader;
 use rayos_kernel::workloads::vm::mmio;
 use rayos_platform::memory::guest::GuestMemory;
@@ -17,6 +18,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("bzimage", bzimage),
     ("instruction", instruction),
     ("oci-challenge", |it| accepted(pull::token_url(text(it)?))),
+    ("wasm-shape", |it| {
+        accepted(ProgramShape::parse(it)?.default_memory_bytes())
+    }),
 ];
 
 fn bzimage(input: &[u8]) -> Option<()> {

@@ -15,7 +15,9 @@ use crate::api::limits::{API_DENIALS_MAX, API_WORKERS_MAX};
 use crate::certificates::Certificates;
 use crate::config::HostNames;
 use crate::subsystem::{self, CommandCatalog, OCTET_STREAM};
-use crate::workloads::containers::{MANIFEST_MEDIA_TYPE, SECRET_BYTES_MAX};
+use crate::workloads::containers::{
+    Containers, IMAGE_TIMEOUT, MANIFEST_MEDIA_TYPE, SECRET_BYTES_MAX,
+};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
@@ -53,14 +55,14 @@ const LIVE_VIEWS_FULL: &str =
 const EVENTS: &str = "text/event-stream";
 /// The lowest job id used for live views. Lower ids belong to workers.
 const FIRST_WATCHER: HttpJobId = API_WORKERS_MAX;
-const TIMED_OUT: &[u8] =
-    b"{\"command\":\"\",\"ok\":false,\"error\":\"the command timed out after 60 s\"}\n";
+const TIMED_OUT: &[u8] = b"{\"command\":\"\",\"ok\":false,\"error\":\"the command timed out\"}\n";
 const UPLOAD_STALLED: &[u8] =
     b"{\"command\":\"\",\"ok\":false,\"error\":\"no data of the file arrived for 60 s\"}\n";
 
 const NO_FILE: &str = "no file came with the request; use curl -T FILE";
-const TOO_LONG: &str =
-    "the file is larger than 8 MiB, or than 1/64 of the node's memory; give the node more memory";
+const INPUT_BYTES_MAX: usize = 32 << 20;
+const INPUT_TOO_LONG: &str =
+    "the file is larger than 32 MiB, or than 1/8 of the node's memory; use scp";
 const NO_MEMORY: &str = "no memory for the file; try again later";
 const SECRET_TOO_LONG: &str = "the secret is larger than 4 KiB";
 
@@ -440,13 +442,21 @@ impl Api {
         let with_name =
             |command: &str| format!("containers/{command}/{}", name.replace('/', "%2F"));
         let (path, bytes_max, too_long) = match upload {
-            UploadKind::Image => (with_name("receive"), self.file_bytes_max, TOO_LONG),
+            UploadKind::Image => (
+                with_name("receive"),
+                self.file_bytes_max,
+                Containers::TOO_LARGE,
+            ),
             UploadKind::Secret => (
                 with_name("secrets/receive"),
                 SECRET_BYTES_MAX,
                 SECRET_TOO_LONG,
             ),
-            UploadKind::Input => (name.into(), self.file_bytes_max, TOO_LONG),
+            UploadKind::Input => (
+                name.into(),
+                self.file_bytes_max.min(INPUT_BYTES_MAX),
+                INPUT_TOO_LONG,
+            ),
         };
         if length > bytes_max {
             return Err(reject(StatusCode::CONTENT_TOO_LARGE, too_long));
@@ -462,7 +472,8 @@ impl Api {
         // attempt.
         let is_buffered =
             upload != UploadKind::Image || self.may_store_images || caller.credential.is_some();
-        if !self.workers[index].start_upload(length, is_buffered) {
+        let timeout = (upload == UploadKind::Image).then_some(IMAGE_TIMEOUT);
+        if !self.workers[index].start_upload(length, is_buffered, timeout) {
             return Err(reject(StatusCode::UNAVAILABLE, NO_MEMORY));
         }
         Ok(self.start_command(now, &line, caller, JSON_CONTENT_TYPE))

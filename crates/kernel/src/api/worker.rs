@@ -64,6 +64,8 @@ pub(super) struct ApiWorker {
     /// arrived.
     file: Vec<u8>,
     file_left: usize,
+    /// Replaces `COMMAND_TIMEOUT` once the file is complete.
+    file_timeout: Option<Duration>,
     /// The complete file, as the standard input of the command.
     pub upload: Option<SharedPipe>,
     /// The path of a file that the command is to read.
@@ -98,6 +100,7 @@ impl ApiWorker {
             unread: 0,
             file: Vec::new(),
             file_left: 0,
+            file_timeout: None,
             upload: None,
             awaited_path: None,
             attached: None,
@@ -145,8 +148,13 @@ impl ApiWorker {
     }
 
     /// Prepares to buffer or discard an upload of `length` bytes. Returns false if out of memory.
-    pub(super) fn start_upload(&mut self, length: usize, is_buffered: bool) -> bool {
-        self.file = Vec::new();
+    pub(super) fn start_upload(
+        &mut self,
+        length: usize,
+        is_buffered: bool,
+        timeout: Option<Duration>,
+    ) -> bool {
+        (self.file, self.file_timeout) = (Vec::new(), timeout);
         let has_memory = !is_buffered || self.file.try_grow_exact(length).is_ok();
         self.file_left = if has_memory { length } else { 0 };
         has_memory
@@ -164,6 +172,7 @@ impl ApiWorker {
         }
         self.file_left -= count;
         if self.file_left == 0 && !self.file.is_empty() {
+            self.busy_until = Some(now + self.file_timeout.unwrap_or(COMMAND_TIMEOUT));
             let mut pipe = self.upload.insert(SharedPipe::default()).borrow_mut();
             (pipe.input, pipe.has_input_ended) = (core::mem::take(&mut self.file).into(), true);
         }

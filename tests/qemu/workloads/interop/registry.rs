@@ -145,6 +145,13 @@ fn pull(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     expect(guest, "exec dial registry.test 5000", "200 OK")?;
     expect(guest, &format!("pull {image}:all"), &stored)?;
     expect(guest, &format!("pull {image}@{pinned}"), &stored)?;
+    push_image(
+        lab,
+        "old",
+        "application/vnd.module.wasm.content.layer.v1+wasm",
+        module,
+    )?;
+    expect(guest, &format!("pull {image}:old team/dial:all"), &stored)?;
     expect(guest, &format!("pull {image}:2"), "404")?;
     expect(guest, &format!("pull {image}:linux"), "not a WebAssembly")?;
     expect(guest, &format!("pull {image}:deep"), "invalid manifest")?;

@@ -209,8 +209,8 @@ pub(crate) async fn read_file(
     max: usize,
 ) -> Result<Vec<u8>, Failure> {
     let mut contents = Vec::new();
-    stream_chunks(cx, path, async |_, chunk| {
-        files::append_chunk(&mut contents, chunk, max)
+    stream_with_size(cx, path, async |_, chunk, size| {
+        files::append_chunk(&mut contents, chunk, size, max)
             .map_err(|error| Failure::new(format_args!("{path}: {error}")))
     })
     .await?;
@@ -223,9 +223,18 @@ pub(crate) async fn stream_chunks(
     path: &str,
     mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
+    stream_with_size(cx, path, async |cx, chunk, _| consume(cx, &chunk).await).await
+}
+
+/// Passes each chunk to `consume` with the size of the whole file, or with 0 if that is unknown.
+pub(crate) async fn stream_with_size(
+    cx: &mut TaskContext,
+    path: &str,
+    mut consume: impl AsyncFnMut(&mut TaskContext, Vec<u8>, usize) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     if path == STDIN {
         while let Some(bytes) = cx.read_stdin().await? {
-            consume(cx, &bytes).await?;
+            consume(cx, bytes, 0).await?;
         }
         return Ok(());
     }
@@ -240,7 +249,8 @@ pub(crate) async fn stream_chunks(
             return Ok(());
         };
         let chunk = chunk.map_err(|error| about(&error))?;
-        consume(cx, &chunk).await?;
+        let size = cx.with(|kernel, _| files(kernel).size(id));
+        consume(cx, chunk, size).await?;
     }
 }
 

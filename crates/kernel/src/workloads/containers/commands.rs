@@ -88,7 +88,7 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
     let (image, arguments) = super::docker::split_image(call.arguments)
         .ok_or("missing IMAGE; every option but -d takes a value")?;
     let mut settings = ContainerSettings::parse(image, &arguments)?;
-    command_task(async move |mut cx| {
+    images::image_task(async move |mut cx| {
         cx.wait_until(files::is_storage_ready).await;
         cx.with(|kernel, _| kernel.get::<Containers>().table.check_name(&settings))?;
         resolve_image(&mut cx, subject, &change, &mut settings).await?;

@@ -2,9 +2,10 @@
 //!
 //! Limits: `IMAGES_MAX` names.
 
-use super::loader::{CHECK_ESTIMATE, PROGRAM_BYTES_MAX};
+use super::loader::CHECK_ESTIMATE;
 use super::program::Program;
 use super::resource::{ContainerResource, all_containers, remove_everywhere};
+use super::sizing::ProgramShape;
 use super::{Containers, programs};
 use crate::security::Security;
 use crate::storage::commands::files;
@@ -13,6 +14,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::num::NonZeroU32;
 use rayos_base::digest::{Digest, Hex, parse_hex, sha256};
 use rayos_base::fixed::Text;
 use rayos_base::job::JobOptions;
@@ -21,14 +23,15 @@ use rayos_base::report::{Report, Value};
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_config::{Configuration, Kind, Resource, ResourceError};
+use rayos_fat::files::{FileError, append_chunk};
 use rayos_policy::{Object, Verb};
 use serde::{Deserialize, Serialize};
 
-/// The timeout of an image command. It is long enough for a large program on a slow disk.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of a command that may transfer a large image, or wait for the compiler.
+pub const IMAGE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Number of digest bytes shown, which is enough to tell programs apart.
 pub(super) const SHORT_DIGEST_BYTES: usize = 6;
-const SMALL_BYTES: usize = 64 << 10;
 const IMAGE: Argument = required("IMAGE", ArgumentKind::Text);
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
@@ -65,6 +68,9 @@ pub struct Image {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ImageResource {
     pub sha256: String,
+    /// The default memory limit of services. Small modules have none.
+    #[serde(rename = "memory-mib", skip_serializing_if = "Option::is_none")]
+    pub memory_mib: Option<NonZeroU32>,
 }
 
 impl Resource for ImageResource {
@@ -103,6 +109,14 @@ fn all(config: &Configuration) -> impl Iterator<Item = Image> {
         .of_kind(ImageResource::KIND)
         .into_keys()
         .filter_map(|name| find(config, name))
+}
+
+/// Returns the memory limit that the cluster's images suggest for a program.
+pub(crate) fn default_memory_bytes(config: &Configuration, digest: Digest) -> Option<usize> {
+    let config = config.for_node(0);
+    let images = config.all::<ImageResource>().map(|it| it.1);
+    let mut images = images.filter(|it| digest_of(&it.sha256) == Some(digest));
+    images.find_map(|it| Some((it.memory_mib?.get() as usize) << 20))
 }
 
 /// Returns a reference that keeps its program if the name is given to another one.
@@ -164,11 +178,18 @@ pub(super) fn code_path_of(digest: &Digest) -> String {
     format!("{FOLDER}/{}.code", Hex(digest))
 }
 
-/// Continues a command as a task, with a timeout that is long enough for reading or writing images.
+/// Continues a command as a task.
 pub(crate) fn command_task(
     work: impl AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
 ) -> CommandResult {
     Ok(CommandOutcome::wait(COMMAND_TIMEOUT, work))
+}
+
+/// Like `command_task`, with `IMAGE_TIMEOUT`.
+pub(crate) fn image_task(
+    work: impl AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
+) -> CommandResult {
+    Ok(CommandOutcome::wait(IMAGE_TIMEOUT, work))
 }
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -245,12 +266,17 @@ pub(super) async fn remove_unused(
     Ok(())
 }
 
-/// Reads a program file. Fails if the file is too large to validate with the free memory.
 pub(super) async fn read_program(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
-    // Validation needs several times the program's size; small programs are always allowed.
-    let free = cx.with(|kernel, _| kernel.get::<Containers>().free_bytes(false));
-    let max_bytes = PROGRAM_BYTES_MAX.min(free / 4).max(SMALL_BYTES);
-    files::read_file(cx, path, max_bytes).await
+    let bytes_max = cx.with(|kernel, _| Containers::program_bytes_max(kernel));
+    let mut bytes = Vec::new();
+    files::stream_with_size(cx, path, async |_, chunk, size| {
+        append_chunk(&mut bytes, chunk, size, bytes_max).map_err(|error| match error {
+            FileError::TooLarge(_) => Containers::TOO_LARGE.into(),
+            error => Failure::new(format_args!("{path}: {error}")),
+        })
+    })
+    .await?;
+    Ok(bytes)
 }
 
 impl Containers {
@@ -274,9 +300,8 @@ impl Containers {
 fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = canonical_name(call.text(0).unwrap_or_default())?;
     let change = ConfigChange::by_caller(call, kernel);
-    command_task(async move |mut cx| {
-        let bytes_max = cx.with(|kernel, _| Containers::program_bytes_max(kernel));
-        let bytes = files::read_file(&mut cx, files::STDIN, bytes_max).await?;
+    image_task(async move |mut cx| {
+        let bytes = read_program(&mut cx, files::STDIN).await?;
         let image = store_image(&mut cx, &change, name, bytes, None).await?;
         report_stored(&mut cx, &image);
         Ok(())
@@ -310,12 +335,15 @@ pub(super) async fn store_image(
                     );
                 }
                 Program::validate(&bytes, budget_bytes)?;
-                Ok((digest, bytes))
+                Ok((digest, ProgramShape::parse(&bytes), bytes))
             },
         )
     })?;
     let checked = checked.await?;
-    let (digest, bytes) = checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
+    let (digest, shape, bytes) =
+        checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
+    let memory_bytes = shape.and_then(|it| it.default_memory_bytes());
+    let memory_mib = memory_bytes.and_then(|it| NonZeroU32::new((it >> 20).try_into().ok()?));
     Containers::make_room(cx, bytes.len()).await;
     programs::write(cx, digest, &bytes).await?;
     let (image, sha256) = (Image { name, digest }, format!("{}", Hex(&digest)));
@@ -325,6 +353,7 @@ pub(super) async fn store_image(
             &image.name,
             &ImageResource {
                 sha256: sha256.clone(),
+                memory_mib,
             },
         );
         Ok(String::new())

@@ -32,8 +32,8 @@ use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, FileError, FileTask};
 use spin::Mutex;
 
-/// Maximum program size; a web server in Go is about 10 MiB.
-pub(super) const PROGRAM_BYTES_MAX: usize = 32 << 20;
+/// Maximum program size on any node.
+pub(super) const PROGRAM_BYTES_MAX: usize = 1 << 30;
 /// Estimated time to validate a program.
 pub(super) const CHECK_ESTIMATE: Duration = Duration::from_millis(5);
 /// Retry interval while the disk, the file system or all cores are busy.

@@ -42,6 +42,7 @@ mod scheduled;
 mod secrets;
 mod sections;
 mod settings;
+pub mod sizing;
 #[cfg(target_os = "none")]
 mod slices;
 mod subsystem;
@@ -51,8 +52,10 @@ mod volumes;
 
 pub(super) use self::commands::resolve_image;
 pub(super) use self::container::{Container, State as ContainerState};
+pub use self::images::IMAGE_TIMEOUT;
 pub(super) use self::images::{
-    ImageResource, command_task, configured_digests, path_of as image_path, resolve_reference,
+    ImageResource, command_task, configured_digests, default_memory_bytes, image_task,
+    path_of as image_path, resolve_reference,
 };
 pub(super) use self::loader::LOAD_TIMEOUT;
 pub use self::peer_code::CodeMessage;
@@ -108,8 +111,11 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 const PROGRAM_HEAP_DIVISOR: u64 = 4;
 /// A volume may use at most 1/32 of the heap. This counts as program memory.
 const VOLUME_HEAP_DIVISOR: u64 = 32;
-/// A quarter of the memory that is free at boot is left for devices and other users.
+/// A quarter of the memory that is free at boot is left for devices and other users, up to `RESERVE_BYTES_MAX`.
 const RESERVE_DIVISOR: u64 = 4;
+const RESERVE_BYTES_MAX: u64 = 128 << 20;
+/// A program's file may take 1/8 of the memory, because loading it also needs room for its machine code.
+const PROGRAM_FILE_DIVISOR: u64 = 8;
 
 counters! {
     /// Container life cycle and request counters.
@@ -180,21 +186,24 @@ impl Containers {
     fn new(cx: &KernelContext) -> Self {
         program::trust_digests(&cx.boot_view().config.native);
         let memory = cx.memory();
+        let reserve = RESERVE_BYTES_MAX.min(memory.free_bytes / RESERVE_DIVISOR);
         Self {
             volumes: ContainerVolumes::new((memory.heap_bytes / VOLUME_HEAP_DIVISOR) as usize),
             memory: MemoryBudget {
                 interpreted_bytes: (memory.heap_bytes / PROGRAM_HEAP_DIVISOR) as usize,
-                compiled_bytes: (memory.free_bytes - memory.free_bytes / RESERVE_DIVISOR) as usize,
+                compiled_bytes: (memory.free_bytes - reserve) as usize,
                 overcommit_percent: 100,
             },
             ..Self::default()
         }
     }
 
-    /// Returns the maximum size of a program file. Validating a program needs several times its size in memory.
+    /// Returns the maximum size of a program file.
     pub fn program_bytes_max(cx: &KernelContext) -> usize {
-        PROGRAM_BYTES_MAX.min((cx.memory().heap_bytes / PROGRAM_HEAP_DIVISOR / 4) as usize)
+        PROGRAM_BYTES_MAX.min((cx.memory().total_bytes / PROGRAM_FILE_DIVISOR) as usize)
     }
+
+    pub const TOO_LARGE: &str = "the program is larger than 1/8 of the node's memory, or than 1 GiB; strip it, or give the node more memory";
 
     const NO_IMAGE: &str =
         "no such image; see containers images, or give a .wasm file or HOST/NAME:TAG";

@@ -21,6 +21,8 @@ use rayos_fat::files::{FileAction, FileError, FileTask, listing};
 
 /// How long an unused program is kept, so that `config rollback` finds it.
 const RETENTION: Duration = Duration::from_secs(3600);
+/// Hashing a larger program in an ordinary job would hold up the slices of containers.
+const QUICK_HASH_BYTES_MAX: usize = 1 << 20;
 const LISTING_BYTES_MAX: usize = 1 << 20;
 const LISTING_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -45,7 +47,7 @@ impl ProgramFiles {
         self.stored.contains_key(digest)
     }
 
-    pub(super) fn size(&self, digest: &Digest) -> Option<u64> {
+    pub(crate) fn size(&self, digest: &Digest) -> Option<u64> {
         self.stored.get(digest).map(|it| it.0)
     }
 
@@ -189,8 +191,7 @@ impl Containers {
     }
 
     pub async fn load_program(cx: &mut TaskContext, digest: &Digest) -> Result<Vec<u8>, Failure> {
-        let bytes_max = cx.with(|kernel, _| Self::program_bytes_max(kernel));
-        files::read_file(cx, &path_of(digest), bytes_max).await
+        images::read_program(cx, &path_of(digest)).await
     }
 
     /// Deletes unused programs if a new one would leave little room for volumes and downloads.
@@ -210,9 +211,12 @@ impl Containers {
         digest: Digest,
         bytes: Vec<u8>,
     ) -> Result<(), Failure> {
+        let options = match bytes.len() > QUICK_HASH_BYTES_MAX {
+            true => JobOptions::long_running(CHECK_ESTIMATE),
+            false => JobOptions::normal(CHECK_ESTIMATE),
+        };
         let check = move || (sha256(&[&bytes]) == digest).then_some(bytes);
-        let checked =
-            cx.with(|kernel, _| kernel.start_job(JobOptions::normal(CHECK_ESTIMATE), check))?;
+        let checked = cx.with(|kernel, _| kernel.start_job(options, check))?;
         let bytes = checked
             .await?
             .ok_or("the program does not match its SHA-256 digest; pull or upload it again")?;

@@ -3,11 +3,11 @@
 use super::Containers;
 use super::commands::is_program_file;
 use super::images::{
-    self, FOLDER, Image, ImageName, canonical_name, command_task, parse_name, path_of,
+    self, FOLDER, Image, ImageName, canonical_name, command_task, image_task, parse_name, path_of,
     read_program, report_stored, stem, store_image,
 };
 use crate::clients::commands::{check_capability, fetch_url};
-use crate::clients::{FETCH_TIMEOUT, report};
+use crate::clients::report;
 use crate::storage::commands::files;
 use crate::subsystem::TaskContext;
 use crate::subsystem::*;
@@ -98,7 +98,7 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
         headers,
         login,
     };
-    Ok(CommandOutcome::wait(FETCH_TIMEOUT, async move |mut cx| {
+    image_task(async move |mut cx| {
         let image = if let Some(reference) = reference {
             download.pull(&mut cx, &reference).await?
         } else {
@@ -110,7 +110,7 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
         };
         report_stored(&mut cx, &image);
         Ok(())
-    }))
+    })
 }
 
 impl ImageDownload {
@@ -129,9 +129,7 @@ impl ImageDownload {
         };
         let max_bytes = cx.with(|kernel, _| Containers::program_bytes_max(kernel));
         if size > max_bytes as u64 {
-            return Err(Failure::new(format_args!(
-                "the program has {size} bytes; the limit on this node is {max_bytes}"
-            )));
+            return Err(Containers::TOO_LARGE.into());
         }
         let url = format!("{}/blobs/sha256:{}", reference.base, Hex(&digest));
         let bytes = self.fetch(cx, &url, "").await?;
@@ -426,6 +424,27 @@ mod tests {
             "a.b/c?d",
         ] {
             assert_eq!(base(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn the_layouts_of_wkg_wash_and_wasm_to_oci_are_understood() {
+        let (digest, size) = ([7; 32], 9);
+        for (config, layer) in [
+            ("vnd.wasm.config.v0+json", "wasm"),
+            ("vnd.wasm.config.v1+json", "vnd.wasm.content.layer.v1+wasm"),
+            (
+                "vnd.wasmcloud.actor.archive.config",
+                "vnd.module.wasm.content.layer.v1+wasm",
+            ),
+        ] {
+            let text = manifest_of(&digest, size)
+                .replace("/wasm", &format!("/{layer}"))
+                .replace("vnd.oci.empty.v1+json", config);
+            assert_eq!(
+                parse_manifest(text.as_bytes()),
+                Ok(ManifestTarget::Module { digest, size })
+            );
         }
     }
 

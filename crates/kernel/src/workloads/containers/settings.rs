@@ -334,11 +334,18 @@ impl ContainerSettings {
         }
     }
 
-    /// Chooses the memory limit for a program that initially needs `min_bytes`.
-    pub fn memory_limit(&self, min_bytes: usize, free: usize) -> Result<usize, String> {
+    /// Chooses the memory limit for a program that initially needs `min_bytes`. `suggested` raises the default, up to
+    /// half of what is free.
+    pub fn memory_limit(
+        &self,
+        min_bytes: usize,
+        suggested: usize,
+        free: usize,
+    ) -> Result<usize, String> {
         let limit = match self.memory_bytes {
             0 => min_bytes
                 .saturating_add(DEFAULT_GROWTH_BYTES)
+                .max(suggested.min(free / 2))
                 .min(free.max(min_bytes)),
             bytes => bytes,
         };
@@ -540,9 +547,13 @@ mod tests {
     fn a_program_gets_the_memory_that_it_needs_and_some_more() {
         let plain = ContainerSettings::parse("hello:1", &[]).expect("there is nothing wrong");
         assert_eq!(plain.name.as_str(), "hello");
-        assert_eq!(plain.memory_limit(1 << 20, 9 << 20), Ok(5 << 20));
-        assert_eq!(plain.memory_limit(1 << 20, 3 << 20), Ok(3 << 20));
-        assert!(plain.memory_limit(6 << 20, 5 << 20).is_err());
+        assert_eq!(plain.memory_limit(1 << 20, 0, 9 << 20), Ok(5 << 20));
+        assert_eq!(
+            plain.memory_limit(1 << 20, 20 << 20, 30 << 20),
+            Ok(15 << 20)
+        );
+        assert_eq!(plain.memory_limit(1 << 20, 0, 3 << 20), Ok(3 << 20));
+        assert!(plain.memory_limit(6 << 20, 0, 5 << 20).is_err());
     }
 
     #[test]

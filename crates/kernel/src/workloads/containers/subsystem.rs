@@ -5,6 +5,7 @@ use super::links::LinkIo;
 use super::network::ContainerNetwork;
 use super::program::{Instance, Program, ProgramError, SLICE, end_slices, set_alone};
 use super::secrets::{self, Secret, Secrets};
+use super::sizing::ProgramShape;
 use super::volumes::ContainerVolumes;
 use super::{CONTAINERS_MAX, Containers, images};
 use crate::net::network::Network;
@@ -105,7 +106,14 @@ impl Containers {
         let min_bytes = program
             .footprint()
             .required_limit(program.initial_memory_bytes());
-        container.reserved_bytes = settings.memory_limit(min_bytes, free)?;
+        let shape = ProgramShape {
+            size_bytes: self.programs.size(&settings.digest).unwrap_or(0) as usize,
+            initial_memory_bytes: min_bytes,
+            is_component: program.is_component(),
+            is_http_handler: program.is_http_handler(),
+        };
+        let suggested = shape.default_memory_bytes().unwrap_or(0);
+        container.reserved_bytes = settings.memory_limit(min_bytes, suggested, free)?;
         self.throttle.admit(container, cx)?;
         let in_heap = if program.is_compiled() {
             0

@@ -5,7 +5,7 @@ use super::commands::{NO_SERVICE, SERVICE};
 use super::resource::ServiceResource;
 use crate::security::users::check_mount;
 use crate::subsystem::*;
-use crate::workloads::containers::{as_strs, command_task};
+use crate::workloads::containers::{as_strs, command_task, image_task};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -83,7 +83,7 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     let mut spec = ServiceSpec::parse(image.unwrap_or(&old.settings.image), &merged.concat())?;
     let (subject, change) = (call.subject, ConfigChange::by_caller(call, cx));
     if image.is_some() {
-        return command_task(async move |mut cx| {
+        return image_task(async move |mut cx| {
             deploy(&mut cx, subject, &change, Vec::from([spec])).await
         });
     }

@@ -11,7 +11,7 @@ use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::containers::{
-    self, ContainerOptions, ContainerSettings, RestartPolicy, command_task, compose,
+    self, ContainerOptions, ContainerSettings, RestartPolicy, command_task, compose, image_task,
 };
 use crate::workloads::{name, vm};
 use alloc::boxed::Box;
@@ -142,13 +142,13 @@ fn run(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     };
     let services = Vec::from([parse(call.text(0).unwrap_or_default(), options)?]);
     let (subject, change) = (call.subject, ConfigChange::by_caller(call, cx));
-    command_task(async move |mut cx| deploy(&mut cx, subject, &change, services).await)
+    image_task(async move |mut cx| deploy(&mut cx, subject, &change, services).await)
 }
 
 fn apply(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let change = ConfigChange::by_caller(call, cx);
     let (subject, path) = (call.subject, String::from(call.text(0).unwrap_or_default()));
-    command_task(async move |mut cx| {
+    image_task(async move |mut cx| {
         let bytes = files::read_file(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
         apply_text(
             &mut cx,
@@ -207,6 +207,9 @@ pub(super) async fn deploy(
         }
     }
     commit(cx, change, &mut |config, state| {
+        services
+            .iter_mut()
+            .for_each(|it| it.adopt_image_memory(config));
         services
             .iter()
             .map(|it| revise(config, state, it))
@@ -351,6 +354,7 @@ pub(super) struct ServiceSpec {
     pub needs: Requirements,
     /// The options of `vm create`. A virtual machine uses only the name and the image from `settings`.
     machine: Option<Vec<String>>,
+    has_default_memory: bool,
 }
 
 impl ServiceSpec {
@@ -411,7 +415,8 @@ impl ServiceSpec {
         mut settings: ContainerSettings,
         options: &[(String, String)],
     ) -> Result<Self, Failure> {
-        if settings.memory_bytes == 0 {
+        let has_default_memory = settings.memory_bytes == 0;
+        if has_default_memory {
             settings.memory_bytes = DEFAULT_MEMORY_BYTES;
         }
         let resources = Resources {
@@ -437,6 +442,7 @@ impl ServiceSpec {
             replicas: None,
             needs,
             machine: None,
+            has_default_memory,
         };
         for (option, value) in options {
             spec.set(option, value).map_err(|expected| {
@@ -448,6 +454,18 @@ impl ServiceSpec {
             })?;
         }
         spec.validated()
+    }
+
+    /// Takes the memory limit from the image, unless the user has given one.
+    pub(super) fn adopt_image_memory(&mut self, config: &Configuration) {
+        if self.has_default_memory
+            && let Some(bytes) = containers::default_memory_bytes(config, self.settings.digest)
+        {
+            (
+                self.settings.memory_bytes,
+                self.needs.resources.memory_bytes,
+            ) = (bytes, bytes as u64);
+        }
     }
 
     fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {

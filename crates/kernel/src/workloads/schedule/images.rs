@@ -30,6 +30,8 @@ pub(crate) const PART_BYTES: usize = 16 << 10;
 const RESEND_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum consecutive unanswered requests.
 const TRIES_MAX: usize = 40;
+/// A node that has dropped its offer must read the file again up to the requested part. Each try allows for this much.
+const REREAD_BYTES_PER_TRY: usize = 256 << 10;
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// A served image is dropped from memory after this long without a request.
 const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -204,14 +206,24 @@ impl ImageReplicator {
                 self.offer = Some((digest, Offer::Reading(work.ok()?)));
             }
             Message::Request { digest, offset }
-                if let Some((offered, Offer::Cached(end, bytes))) = &mut self.offer
+                if let Some((offered, offer)) = &mut self.offer
                     && digest == *offered =>
             {
-                *end = now + OFFER_TIMEOUT;
+                let (bytes, size) = match offer {
+                    // Reading a large image takes longer than the other node waits.
+                    Offer::Reading(work) => {
+                        let size = cx.get::<Containers>().programs.size(&digest)?;
+                        (work.contents(), size as usize)
+                    }
+                    Offer::Cached(end, bytes) => {
+                        *end = now + OFFER_TIMEOUT;
+                        (&bytes[..], bytes.len())
+                    }
+                };
                 let mut response = encode(&Message::Part {
                     digest,
                     offset,
-                    size: bytes.len(),
+                    size,
                 });
                 response.extend(bytes.get(offset..)?.chunks(PART_BYTES).next()?);
                 return Some(response);
@@ -268,12 +280,13 @@ impl Fetch {
             return Ok(false);
         }
         let size = self.size.unwrap_or(0);
-        if size > Containers::program_bytes_max(cx)
-            || self.bytes.try_grow_exact(size - self.bytes.len()).is_err()
-        {
-            return Err("it is too large for this node's memory".into());
+        if size > self.bytes.capacity() && size > Containers::program_bytes_max(cx) {
+            return Err(Containers::TOO_LARGE.into());
         }
-        if self.tries >= TRIES_MAX {
+        if self.bytes.try_grow_exact(size - self.bytes.len()).is_err() {
+            return Err("not enough free memory; see mem".into());
+        }
+        if self.tries >= TRIES_MAX + self.bytes.len() / REREAD_BYTES_PER_TRY {
             return Err("no other node has sent it; see cluster peers, or pull it again".into());
         }
         let request = encode(&Message::Request {

@@ -158,6 +158,7 @@ impl ServiceResource {
         let image = resolve_reference(&config.for_node(0), reference)?;
         let mut spec = ServiceSpec::parse(&image.name, &as_strs(&self.container_words(name)?))?;
         spec.settings.digest = image.digest;
+        spec.adopt_image_memory(config);
         Ok(spec)
     }
 }
