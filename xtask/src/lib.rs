@@ -6,6 +6,7 @@ pub mod compile;
 pub mod deadline;
 pub mod delegate;
 pub mod demo;
+pub mod deploy;
 pub mod doctor;
 pub mod drill;
 pub mod examples;

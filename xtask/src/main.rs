@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use xtask::{
-    book, cluster, compile, delegate, demo, doctor, drill, examples, exec, flash, fuzz, guest,
-    image, kernel, migratable, outcome, run, sim, suite,
+    book, cluster, compile, delegate, demo, deploy, doctor, drill, examples, exec, flash, fuzz,
+    guest, image, kernel, migratable, outcome, run, sim, suite,
 };
 
 #[derive(Parser)]
@@ -25,6 +25,7 @@ enum Task {
     Exec(exec::Options),
     Cluster(cluster::Options),
     Demo(demo::Options),
+    Deploy(deploy::Options),
     Wasm(examples::Options),
     Compile(compile::Options),
     Migratable(migratable::Options),
@@ -65,6 +66,7 @@ fn main() -> ExitCode {
         Task::Run(options) => run::command(&options),
         Task::Cluster(options) => cluster::command(&options),
         Task::Demo(options) => demo::command(&options),
+        Task::Deploy(options) => deploy::command(&options),
         Task::Wasm(options) => examples::command(&options),
         Task::Compile(options) => compile::command(&options),
         Task::Migratable(options) => migratable::command(&options),

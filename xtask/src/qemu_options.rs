@@ -21,9 +21,9 @@ pub struct MachineOptions {
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=255))]
     pub smp: u32,
 
-    /// Memory in MiB
-    #[arg(long, value_name = "MIB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(16..))]
-    pub mem: u32,
+    /// Memory in MiB; the default is 256, or what the program of --app needs
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(16..))]
+    pub mem: Option<u32>,
 
     /// Kernel settings, as in 'keymap=de log=debug'
     #[arg(long, value_name = "SETTINGS", default_value = "")]
@@ -98,7 +98,7 @@ impl MachineOptions {
     pub fn bare_machine(&self) -> QemuConfig {
         let mut config = QemuConfig::new(self.boot)
             .cores(self.smp)
-            .memory_mib(self.mem)
+            .memory_mib(self.mem.unwrap_or(256))
             .platform(self.machine);
         config.initrd = self.initrd.clone();
         config.build = match self.release {
@@ -129,7 +129,7 @@ impl MachineOptions {
         }
         let disk = match &self.disk {
             Some(path) if !path.exists() => anyhow::bail!(
-                "there is no {0}; make an empty disk with: truncate -s 64M {0}",
+                "there is no {0}; make an empty disk with: truncate -s 4G {0}",
                 path.display()
             ),
             Some(path) => path.clone(),

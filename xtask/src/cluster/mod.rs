@@ -16,6 +16,7 @@ pub use nodes::{Cluster, ClusterConfig, format_disk};
 pub use switch::{Counters, NetworkFaults, Switch};
 
 use crate::compile::service::ServiceOptions;
+use crate::deploy::local::{self, Announcement};
 use crate::doctor::{self, Purpose};
 use crate::kernel::BuildProfile;
 use crate::outcome::Outcome;
@@ -93,7 +94,12 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     };
     let mut plan = options.plan();
     plan.machine = options.compiler.attach(plan.machine)?;
+    plan.machine = local::with_api_access(plan.machine, plan.has_tpm)?;
     let cluster = Cluster::boot(&plan)?;
+    let ports = cluster
+        .node_numbers()
+        .filter_map(|it| cluster.host_port(it, 80));
+    let _announcement = Announcement::new(&plan.machine, ports)?;
     eprint!("{cluster}");
     let is_interactive = options.script.is_none() && io::stdin().is_terminal();
     run_console(Console::new(cluster), input, is_interactive).map(ExitCode::from)
@@ -106,7 +112,7 @@ impl Options {
         if !self.release {
             plan.machine.build = BuildProfile::Quick;
         }
-        plan.machine = plan.machine.setting(&self.cmdline).without_api_auth();
+        plan.machine = plan.machine.setting(&self.cmdline);
         plan.faults = NetworkFaults {
             lost_percent: self.loss,
             doubled_percent: self.double,

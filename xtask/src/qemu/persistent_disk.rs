@@ -7,8 +7,8 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use rustix::fs::{FlockOperation, flock};
 
-/// The size of a new disk image, which is a sparse file. It is large enough for experiments.
-const IMAGE_BYTES: u64 = 64 << 20;
+/// The size of a new disk image, which is a sparse file. An eighth of it holds images and their machine code.
+const IMAGE_BYTES: u64 = 4 << 30;
 /// Maximum number of images. It exceeds the number of machines that anyone runs at once on one host.
 const IMAGES_MAX: u32 = 64;
 
@@ -29,7 +29,9 @@ pub fn lock_unused_image(directory: &Path) -> anyhow::Result<PersistentDisk> {
         );
     };
     let image = directory.join(format!("disk{number}.img"));
-    make(&image, IMAGE_BYTES)?;
+    if !image.exists() {
+        make(&image, IMAGE_BYTES)?;
+    }
     Ok(PersistentDisk { image, lock })
 }
 

@@ -23,7 +23,11 @@ use crate::workspace;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Poll interval while the disk is not ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-const DISK_BYTES: u64 = 64 << 20;
+/// The time to store or compile a large program under emulation.
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The machine's size for an empty program, and what each MiB of a program adds.
+const MEMORY_MIB: (u32, u32) = (512, 16);
+const DISK_MIB: (u64, u64) = (1024, 128);
 /// Magic number of compiled programs.
 const NATIVE: &[u8] = b"\x7fELF";
 /// Name of the image and its container.
@@ -39,11 +43,15 @@ pub fn run(
 ) -> anyhow::Result<Outcome> {
     let bytes = fs::read(program).with_context(|| format!("cannot read {}", program.display()))?;
     let command = command_line(ports, arguments)?;
-    // Use a blank disk unless the user gave one.
+    let size_mib = u32::try_from(bytes.len() >> 20)?;
     let mut options = options.clone();
+    options
+        .mem
+        .get_or_insert(MEMORY_MIB.0 + MEMORY_MIB.1 * size_mib);
+    // Use a blank disk unless the user gave one.
     let blank = match &options.disk {
         Some(_) => None,
-        None => Some(blank_disk()?),
+        None => Some(blank_disk(DISK_MIB.0 + DISK_MIB.1 * u64::from(size_mib))?),
     };
     options.disk = options
         .disk
@@ -109,16 +117,15 @@ fn command_line(ports: &[u16], arguments: &[String]) -> anyhow::Result<String> {
     Ok(line)
 }
 
-fn blank_disk() -> anyhow::Result<persistent_disk::PersistentDisk> {
+fn blank_disk(mib: u64) -> anyhow::Result<persistent_disk::PersistentDisk> {
     let disk = persistent_disk::lock_unused_image(&workspace::cache_root().join("app-disks"))?;
-    File::create(&disk.image)?.set_len(DISK_BYTES)?;
+    File::create(&disk.image)?.set_len(mib << 20)?;
     Ok(disk)
 }
 
 /// Runs a command that must succeed, and returns its output.
 fn ask(session: &mut Session, line: &str) -> anyhow::Result<String> {
-    // The node may have to wait until the compiler is built.
-    let answer = session.run_within(line, compile::BUILD_TIMEOUT)?;
+    let answer = session.run_within(line, PROGRAM_TIMEOUT)?;
     let reason = answer.output.trim().trim_start_matches("error: ");
     ensure!(answer.ok, "{reason}");
     Ok(answer.output)

@@ -13,6 +13,7 @@ use anyhow::{Context, bail};
 
 use crate::compile::service::ServiceOptions;
 use crate::deadline::Deadline;
+use crate::deploy::local::{self, Announcement};
 use crate::doctor::{self, Purpose};
 use crate::kernel::{self, BuildProfile};
 use crate::outcome::UserError;
@@ -84,7 +85,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     }
     .allow_reboot();
     if forward::user_network_backend(&config).is_some() {
-        config = options.compiler.attach(config.without_api_auth())?;
+        config = local::with_api_access(config, options.config.tpm.is_some())?;
+        config = options.compiler.attach(config)?;
     }
     if let Some(file) = &options.ssh {
         config = config.setting(&ssh::authorized_key_setting(file.as_deref())?);
@@ -111,6 +113,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let payload = BootSource::prepare(&config, &kernel)?;
     let mut machine = Machine::start(&config, &payload, Deadline::after(START_TIMEOUT))?;
     let mut forwards = forward::open(&mut machine, &config)?;
+    let api = forwards.iter().filter(|it| it.guest_port == 80);
+    let _announcement = Announcement::new(&config, api.map(|it| it.host_port))?;
     for port in &options.forward {
         let forward = forward::open_preferred(&mut machine, &config, *port, *port)?;
         forwards.push(forward);
@@ -148,7 +152,7 @@ fn with_guest(mut options: MachineOptions, directory: &Path) -> anyhow::Result<Q
         options.bare_machine().build,
         &commands,
     )?;
-    (options.disk, options.mem) = (Some(disk.image), options.mem.max(512));
+    (options.disk, options.mem) = (Some(disk.image), options.mem.max(Some(512)));
     let mut config = options.machine_with_devices()?;
     config.held.push(disk.lock);
     eprintln!("try: vm start guest; vm console guest");
