@@ -65,7 +65,7 @@ impl ContainerNode {
         change: impl FnOnce(QemuConfig) -> QemuConfig,
     ) -> anyhow::Result<ContainerNode> {
         let lab = Lab::new()?;
-        let disk = super::blank_image(lab.scratch_dir(), 256)?;
+        let disk = super::blank_image(lab.scratch_dir(), 512)?;
         let config = lab
             .machine()
             .memory_mib(512)

@@ -70,6 +70,8 @@ pub struct Cluster {
     node_key: Option<(Key, u64)>,
     /// Whether the disk has been read. Until then the node is silent, because `cluster-key=` may be a retired key.
     is_started: bool,
+    /// Whether the notary has found that its ledger makes no promise about members that lie.
+    pub trusts_members: bool,
 }
 
 struct Member {
@@ -105,6 +107,7 @@ impl Cluster {
             keyring: ClusterKeyring::default(),
             node_key: None,
             is_started: false,
+            trusts_members: false,
         }
     }
 

@@ -157,8 +157,8 @@ pub struct Config {
     /// The SHA-256 of the compiler that is trusted to generate machine code for the kernel.
     pub compiler: Option<Digest>,
     pub compile_service: Option<CompileService>,
-    /// Whether other nodes with the same compiler are trusted to supply machine code.
-    pub accepts_peer_code: bool,
+    /// Whether other nodes with the same compiler are trusted to supply machine code. `None` leaves it to the notary.
+    pub accepts_peer_code: Option<bool>,
     pub update_key: Option<[u8; 32]>,
     pub first_boot: Option<FirstBootFile>,
     /// The digests of the precompiled programs that containers may run.
@@ -228,7 +228,7 @@ impl Default for Config {
             otlp: None,
             compiler: None,
             compile_service: None,
-            accepts_peer_code: true,
+            accepts_peer_code: None,
             update_key: None,
             first_boot: None,
             native: Vec::new(),
@@ -351,7 +351,7 @@ impl Config {
             "config" => self.first_boot = Some(FirstBootFile::parse(value)?),
             "compiler" => self.compiler = Some(parse_digest(value)?),
             "compile-service" => self.compile_service = Some(CompileService::parse(value)?),
-            "peer-code" => self.accepts_peer_code = parse_on_off(value)?,
+            "peer-code" => self.accepts_peer_code = Some(parse_on_off(value)?),
             "native" => self.native = parse_digests(value)?,
             "optimize" => self.optimize = parse_level(value)?,
             "observe" => self.set_observed(value)?,

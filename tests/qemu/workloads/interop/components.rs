@@ -133,13 +133,9 @@ fn the_example_of_each_language_serves() -> anyhow::Result<()> {
         let component = examples::build(&format!("examples/{source}"), scratch.path())?;
         let code = compile::program(&component, &scratch.path().join("example.native"))?;
         let mut node = ContainerNode::boot_with_config("native", &[code.path], |config| {
-            config.memory_mib(2048).setting(&code.setting)
+            config.memory_mib(1024).setting(&code.setting)
         })?;
-        node.run_container(
-            "example",
-            "example",
-            &format!("--port {PORT}:8080 --memory 128M"),
-        )?;
+        node.run_container("example", "example", &format!("--port {PORT}:8080"))?;
         assert_eq!(node.curl(PORT, "/a", options)?, page);
         node.guest.check_health()?;
     }

@@ -301,6 +301,16 @@ impl Subsystem for Notary {
                 cx.write_log(Level::Error, "notary", format_args!("{CRASHED}"));
             }
         }
+        let members = match &self.stage {
+            Stage::Running(running) => Some(running.members().list().len()),
+            Stage::Bootstrapping(..) => Some(self.founders.unwrap_or(0).into()),
+            _ => None,
+        };
+        // PBFT needs 3f + 1 members to tolerate f that lie.
+        let trusts_members = members.is_some_and(|count| count < 4);
+        if cx.get::<Cluster>().trusts_members != trusts_members {
+            cx.get_mut::<Cluster>().trusts_members = trusts_members;
+        }
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {

@@ -323,6 +323,7 @@ pub(super) async fn store_image(
 ) -> Result<Image, Failure> {
     let checked = cx.with(|kernel, _| {
         let budget_bytes = kernel.get::<Containers>().table.load_budget_bytes(kernel);
+        let has_compiler = kernel.boot_view().config.has_compiler();
         // Long jobs run one at a time, so two validations never use the same free memory at once.
         kernel.start_job(
             JobOptions::long_running(CHECK_ESTIMATE),
@@ -334,7 +335,9 @@ pub(super) async fn store_image(
                             .into(),
                     );
                 }
-                Program::validate(&bytes, budget_bytes)?;
+                if !(has_compiler && Program::can_be_compiled(&bytes)) {
+                    Program::validate(&bytes, budget_bytes)?;
+                }
                 Ok((digest, ProgramShape::parse(&bytes), bytes))
             },
         )

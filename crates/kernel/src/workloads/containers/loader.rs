@@ -10,6 +10,7 @@ use super::disk_key::{DiskKey, DiskKeyLookup};
 use super::images::{SHORT_DIGEST_BYTES, code_path_of, path_of};
 use super::program::{Program, ProgramError, install_compiler};
 use super::{ContainerTable, Containers, compile_service, peer_code, sections};
+use crate::cluster::Cluster;
 use crate::security::Security;
 use crate::storage::commands::files;
 use crate::storage::{Storage, boot_volume};
@@ -244,7 +245,12 @@ impl Load {
     }
 
     async fn load_from_peers(&self, cx: &mut TaskContext, compiler: Digest) -> Option<Program> {
-        if !cx.with(|kernel, _| kernel.boot_view().config.accepts_peer_code) {
+        // Whoever supplies code can read the notary's key.
+        let is_accepted = cx.with(|kernel, _| {
+            let setting = kernel.boot_view().config.accepts_peer_code;
+            setting.unwrap_or(kernel.get::<Cluster>().trusts_members)
+        });
+        if !is_accepted {
             return None;
         }
         self.stage.set(LoadStage::AskingPeers);

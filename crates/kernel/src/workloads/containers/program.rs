@@ -77,11 +77,16 @@ pub(super) trait EngineInstance: Send {
 }
 
 impl Program {
-    /// Validates a program. The interpreter gets at most `budget_bytes` of the heap.
+    /// Validates a program for a node without a compiler. The interpreter gets at most `budget_bytes` of the heap.
     pub fn validate(bytes: &[u8], budget_bytes: usize) -> Result<(), ProgramError> {
         let interpreted = interpreted::Program::new(bytes, budget_bytes).map(drop);
-        // If the interpreter rejects the program, try the compiler, which supports more features.
+        // It may be machine code.
         interpreted.or_else(|_| Self::load(HashedBytes::new(bytes), budget_bytes).map(drop))
+    }
+
+    /// Whether the file is a complete module or component. A compiler checks the rest when the program first starts.
+    pub(super) fn can_be_compiled(bytes: &[u8]) -> bool {
+        super::sections::check(bytes).is_ok()
     }
 
     /// Loads a program in a host build, with the heap budget of a small node.

@@ -7,15 +7,16 @@ use wasmparser::BinaryReader;
 const HEADER: &[u8] = b"\0asm\x01\0\0\0";
 const COMPONENT_HEADER: &[u8] = b"\0asm\x0d\0\x01\0";
 const TRUNCATED: &str = "the WebAssembly module is truncated or damaged; copy it again";
+const FUNCTIONS: u8 = 3;
 const DATA: u8 = 11;
-/// A module may exceed the limit on data segments if its file has at least this many bytes per segment. Go programs
-/// need this exception, because they can have 100,000 segments.
-const BYTES_PER_SEGMENT: usize = 32;
+/// A module may exceed the limits on functions and data segments if its file has at least this many bytes for each. Go
+/// programs can have 100,000 segments.
+const BYTES_PER_ITEM: usize = 32;
 /// Section ID, maximum declaration count and name. Ordinary programs stay far below these limits.
 const COUNT_LIMITS: [(u8, u32, &str); 8] = [
     (1, 10_000, "types"),
     (2, 1_000, "imports"),
-    (3, 50_000, "functions"),
+    (FUNCTIONS, 50_000, "functions"),
     (4, 100, "tables"),
     (6, 10_000, "globals"),
     (7, 1_000, "exports"),
@@ -44,7 +45,7 @@ pub(super) fn check(bytes: &[u8]) -> Result<(), ProgramError> {
             && let Some((_, max, what)) = COUNT_LIMITS.iter().find(|(other, ..)| other == id)
             && let Ok(count) = BinaryReader::new(section, 0).read_var_u32()
             && count > *max
-            && (*id != DATA || count as usize > bytes.len() / BYTES_PER_SEGMENT)
+            && (!matches!(*id, FUNCTIONS | DATA) || count as usize > bytes.len() / BYTES_PER_ITEM)
         {
             return Err(format!("too many {what}: {count}; the limit is {max}"));
         }
