@@ -86,6 +86,8 @@ pub struct WasiConnection {
     pub error: Option<Errno>,
     /// How the kernel protects an outgoing connection. Only components use TLS, and they do not migrate.
     pub tls_mode: TlsMode,
+    /// When the kernel resets the connection, if the program has closed it and it still exists.
+    pub reset_at: Option<Instant>,
     /// The stream's error message, if it has ended with one.
     pub failure: Option<&'static str>,
 }

@@ -18,6 +18,8 @@ const RECORD_BYTES: usize = 512;
 const DECODED_RATIO: usize = 32;
 /// How often the size of the file may be copied into memories, which cannot be preempted.
 const COPIES_MAX: usize = 4;
+/// The destructor of one type can be the `resource.drop` of another, and nothing in such a chain checks the stack.
+const RESOURCE_TYPES_MAX: usize = 256;
 
 /// Takes the compiler's output. Call it before loading, which assumes that the heap has room for the metadata.
 pub fn instance_heap_bytes(code: &[u8]) -> Result<usize> {
@@ -30,6 +32,10 @@ pub fn instance_heap_bytes(code: &[u8]) -> Result<usize> {
     );
     let artifacts: ComponentArtifacts = postcard::from_bytes(metadata)?;
     let component = &artifacts.info.component;
+    ensure!(
+        component.defined_resource_instances.len() <= RESOURCE_TYPES_MAX,
+        "the component defines more than {RESOURCE_TYPES_MAX} resource types"
+    );
     let mut heap_bytes = VMComponentOffsets::new(HostPtr, component).size_of_vmctx() as usize
         + component.num_runtime_component_instances as usize * RECORD_BYTES;
     let mut data_bytes = 0;

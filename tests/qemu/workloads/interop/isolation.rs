@@ -101,7 +101,10 @@ fn nested(depth: usize, first: &str, level: &str, import: &str) -> String {
 fn cases() -> Vec<(&'static str, &'static str, String)> {
     let function = r#"(import "wasi:random/random@0.2.0" (instance (export "get-random-u64" (func (result INNER)))))"#;
     let (leaf, level) = (r#"(instance (export "f" (func)))"#, r#"(instance (export "a" (instance (type INNER))))"#);
+    let link = |it: u32| format!("(core func $d{it} (canon resource.drop $r{it})) (type $r{} (resource (rep i32) (dtor $d{it})))", it + 1);
+    let chain = format!("(type $r0 (resource (rep i32))) {}", String::from_iter((0..256).map(link)));
     vec![
+        ("drop-chain", "resource types", command(&chain, "", "", "")),
         ("huge-type", "import", nested(16, "u8", "(tuple INNER INNER)", function)),
         ("deep-type", "import", nested(90, leaf, level, r#"(import "deep" (instance (type INNER)))"#)),
         ("overlap", "too much data", running(OVERLAP)),

@@ -1,7 +1,7 @@
 //! Containers that need the compiler of `crates/compiler` or outside programs.
 
-mod components;
 mod compilers;
+mod components;
 mod containers;
 mod core_suite;
 mod isolation;

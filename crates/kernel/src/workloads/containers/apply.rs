@@ -48,7 +48,7 @@ struct Update {
 pub(super) fn apply(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path: Box<str> = call.text(0).unwrap_or_default().into();
     let (subject, change) = (call.subject, ConfigChange::by_caller(call, cx));
-    command_task(async move |mut cx| {
+    super::image_task(async move |mut cx| {
         let bytes = files::read_file(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
         let with_path = |why: &str| Failure::new(format_args!("{path}: {why}"));
         let text = String::from_utf8(bytes).map_err(|_| with_path("not a text file"))?;
@@ -58,12 +58,20 @@ pub(super) fn apply(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Comm
         }
         let mut services = compose::parse(&text).map_err(|why| with_path(&why))?;
         let project = path.trim_start_matches('/').to_ascii_lowercase();
-        // Check that all images and secrets exist before stopping anything.
+        // Check that all images and secrets exist, and compile the programs, before stopping anything.
+        let mut preloaded = Vec::new();
         for (service, _) in &mut services {
             service.project = Some(project.clone());
             cx.with(|kernel, _| check_service(kernel, service))?;
             resolve_image(&mut cx, subject, &change, service).await?;
             wait_for_program(&mut cx, service).await;
+            if cx.with(|kernel, _| kernel.boot_view().config.has_compiler()) {
+                let program = super::loader::preload(&mut cx, service.digest).await;
+                preloaded.push(
+                    program
+                        .map_err(|why| with_path(&format!("service {}: {why}", service.name)))?,
+                );
+            }
         }
         let mut update = cx.with(|kernel, _| Update::new(kernel.get(), change, &project, services));
         let mut failures = update.perform(&mut cx).await;

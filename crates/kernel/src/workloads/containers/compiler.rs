@@ -10,6 +10,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
+use rayos_base::heap::TryGrow;
 use rayos_base::time::Instant;
 use rayos_base::wall_clock::WallClock;
 use rayos_wasi::{InodeContent, InodeId, WasiConfig, WasiContext};
@@ -49,7 +50,11 @@ fn run(compiler: &Program, module: &[u8]) -> Result<Vec<u8>, ProgramError> {
         clock: Box::new(|| Instant::ZERO),
         wall: WallClock::default(),
     });
-    let content = InodeContent::File(module.into());
+    let mut copy = Vec::new();
+    copy.try_grow_exact(module.len())
+        .map_err(|_| "not enough memory to compile the program; see mem")?;
+    copy.extend_from_slice(module);
+    let content = InodeContent::File(copy);
     let written = wasi.files.create(InodeId::ROOT, MODULE_NAME, content, 0);
     written.map_err(|_| "the module is too large for the compiler")?;
     let mut instance = compiler.start(wasi, MEMORY_BYTES_MAX)?;

@@ -1,6 +1,6 @@
 //! Runs compiled components on the kernel's fibers.
 
-use super::native::{LOST, PAGE_BYTES, SLICE_TICKS, function_range};
+use super::native::{LARGE_STACK_BYTES, LOST, PAGE_BYTES, SLICE_TICKS, function_range};
 use super::program::{EngineInstance, EngineModule, ProgramError, SliceOutcome};
 use super::slices;
 use alloc::boxed::Box;
@@ -18,9 +18,6 @@ use rayos_wasi::preview2::{
 use spin::Once;
 use wasmtime::{Engine, Error, Result};
 
-/// Leaves programs the 512 KiB that they have in other runtimes, and that interpreters count on.
-const STACK_BYTES: usize = 640 << 10;
-
 pub(super) struct Program {
     linked: LinkedComponent,
     platform: Arc<KernelPlatform>,
@@ -32,7 +29,7 @@ impl Program {
     pub(super) fn load(code: &TrustedCode<'_>, digest: Digest) -> Result<Self> {
         static ENGINE: Once<Engine> = Once::new();
         static LINKER: Once<ComponentLinker> = Once::new();
-        let engine = ENGINE.try_call_once(|| new_engine(STACK_BYTES))?;
+        let engine = ENGINE.try_call_once(|| new_engine(LARGE_STACK_BYTES))?;
         let linker = LINKER.try_call_once(|| ComponentLinker::new(engine))?;
         let heap_bytes = instance_heap_bytes(code.program())?;
         let (component, trap) = (code.load_component(engine)?, code.load_trap(engine)?);
@@ -50,7 +47,7 @@ impl Program {
                 heap_bytes,
             }),
             digest,
-            memory_bytes: memory_bytes.saturating_add(STACK_BYTES + heap_bytes),
+            memory_bytes: memory_bytes.saturating_add(LARGE_STACK_BYTES + heap_bytes),
         })
     }
 }
@@ -118,7 +115,8 @@ struct KernelPlatform {
 
 impl Platform for KernelPlatform {
     fn spawn(&self, body: Box<dyn FnOnce() + Send>) -> Result<Box<dyn Fiber>> {
-        let stack = allocate_stack(STACK_BYTES).map_err(|error| Error::msg(error.to_string()))?;
+        let stack =
+            allocate_stack(LARGE_STACK_BYTES).map_err(|error| Error::msg(error.to_string()))?;
         Ok(Box::new(KernelFiber(fiber::Fiber::new(
             stack,
             self.code.clone(),
@@ -131,7 +129,7 @@ impl Platform for KernelPlatform {
     }
 
     fn stack_bytes(&self) -> usize {
-        STACK_BYTES
+        LARGE_STACK_BYTES
     }
 
     fn heap_bytes(&self) -> usize {

@@ -71,6 +71,9 @@ struct Pause;
 
 impl wasmi::errors::HostError for Pause {}
 
+pub(super) const NO_COMPONENTS: &str =
+    "components need a compiler, and this node has none; see the boot setting compiler";
+
 /// Creates a wasmi engine with the limits that apply to containers.
 pub fn engine() -> Engine {
     Engine::new(&config())
@@ -93,10 +96,7 @@ impl Program {
     pub(super) fn new(bytes: &[u8], budget_bytes: usize) -> Result<Self, ProgramError> {
         sections::check(bytes)?;
         if sections::is_component(bytes) {
-            return Err(
-                "components need a compiler, and this node has none; see the boot setting compiler"
-                    .into(),
-            );
+            return Err(NO_COMPONENTS.into());
         }
         let footprint = Footprint::estimate(bytes, budget_bytes)?;
         let parse = |engine| Module::new(&engine, bytes).map_err(|error| error.to_string());

@@ -10,13 +10,16 @@ use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use rayos_base::tenant::Tenant;
-use rayos_base::time::Instant;
+use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use rayos_wasi::{DialState, Errno, WasiConnection, WasiConnections};
 
 /// Maximum number of pipes waiting for a connection slot.
 const BACKLOG_MAX: usize = 32;
+
+/// How long a server may take to read the rest of a closed connection, which occupies a slot until then.
+const LINGER: Duration = Duration::from_secs(60);
 
 const PIPE_BYTES: usize = 8 << 10;
 
@@ -91,8 +94,16 @@ impl ConnectionLinks {
                 Err(TrafficForbidden) => io.streams.abort(link.stream),
             }
             has_changed |= link.sync_state(connection, io.streams);
-            if connection.is_fully_closed() {
-                io.streams.finish(link.stream);
+            if connection.is_closed && connection.is_outgoing {
+                connection.reset_at.get_or_insert(io.now + LINGER);
+            }
+            let is_reset =
+                connection.is_closed && connection.reset_at.is_some_and(|at| at <= io.now);
+            if is_reset || connection.is_fully_closed() {
+                match is_reset {
+                    true => io.streams.abort(link.stream),
+                    false => io.streams.finish(link.stream),
+                }
                 io.streams.release(link.stream);
                 connections.remove(link.slot);
                 return false;

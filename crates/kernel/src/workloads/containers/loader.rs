@@ -16,10 +16,10 @@ use crate::storage::commands::files;
 use crate::storage::{Storage, boot_volume};
 use crate::subsystem::{KernelContext, TaskContext};
 use alloc::format;
-use alloc::rc::Rc;
+use alloc::rc::{Rc, Weak};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::cell::Cell;
+use core::cell::{Cell, OnceCell};
 use core::fmt;
 use rayos_base::digest::{Digest, HashedBytes, Hex};
 use rayos_base::failure::Failure;
@@ -56,9 +56,35 @@ const COMPILER_HEAP_DIVISOR: usize = 8;
 #[derive(Default)]
 pub(super) struct ProgramLoader {
     loads: Vec<RunningLoad>,
+    preloads: Vec<Weak<Preload>>,
     is_compiler_installed: bool,
     /// Stands in for a missing disk key until the next boot, so that peers can be served from the cache.
     boot_key: Option<DiskKey>,
+}
+
+/// Keeps a program loaded for a container that does not exist yet.
+pub(super) struct Preload {
+    digest: Digest,
+    result: OnceCell<Result<Program, ProgramError>>,
+}
+
+pub(super) async fn preload(
+    cx: &mut TaskContext,
+    digest: Digest,
+) -> Result<Rc<Preload>, ProgramError> {
+    let preload = Rc::new(Preload {
+        digest,
+        result: OnceCell::new(),
+    });
+    cx.with(|kernel, _| {
+        kernel
+            .get_mut::<Containers>()
+            .loader
+            .preloads
+            .push(Rc::downgrade(&preload))
+    });
+    cx.poll_each_tick(|_| preload.result.get().cloned()).await?;
+    Ok(preload)
 }
 
 struct RunningLoad {
@@ -77,7 +103,25 @@ pub(super) enum LoadStage {
 
 impl ProgramLoader {
     pub(super) const fn is_idle(&self) -> bool {
-        self.loads.is_empty()
+        self.loads.is_empty() && self.preloads.is_empty()
+    }
+
+    fn preloads(&self) -> impl Iterator<Item = Rc<Preload>> {
+        self.preloads.iter().filter_map(Weak::upgrade)
+    }
+
+    fn deliver(
+        &self,
+        table: &mut ContainerTable,
+        digest: Digest,
+        result: &Result<Program, ProgramError>,
+        cx: &mut KernelContext,
+    ) {
+        table.on_loaded(cx.now(), digest, result);
+        for preload in self.preloads().filter(|it| it.digest == digest) {
+            preload.result.get_or_init(|| result.clone());
+            cx.wake_all();
+        }
     }
 
     pub(super) fn stage(&self, digest: &Digest) -> Option<LoadStage> {
@@ -108,8 +152,10 @@ impl ProgramLoader {
         cx: &KernelContext,
     ) -> Option<Digest> {
         let waiting = table.all.iter().filter(|it| it.is_awaiting_program());
+        let wanted = self.preloads().filter(|it| it.result.get().is_none());
         let digest = waiting
             .map(|it| it.settings.digest)
+            .chain(wanted.map(|it| it.digest))
             .find(|it| self.stage(it).is_none())?;
         let has_room = self.loads.len() < LOADS_MAX
             && self
@@ -126,6 +172,7 @@ impl ProgramLoader {
         cx: &mut KernelContext,
     ) {
         let now = cx.now();
+        self.preloads.retain(|it| it.strong_count() > 0);
         if let Some(index) = self.loads.iter().position(|it| it.result.is_ready()) {
             let load = self.loads.remove(index);
             let result = load.result.try_recv().and_then(Result::ok);
@@ -134,11 +181,15 @@ impl ProgramLoader {
                 let measured = cx.get_mut::<Security>().measure_program(now, "code", &code);
                 result = measured.map_err(ProgramError::from).and(result);
             }
-            table.on_loaded(now, load.digest, &result);
+            self.deliver(table, load.digest, &result, cx);
         } else if let Some(digest) = self.next(table, key, cx) {
             let mut users = table.all.iter().filter(|it| it.settings.digest == digest);
-            if let Some(program) = users.find_map(|it| it.program.clone()) {
-                return table.on_loaded(now, digest, &Ok(program));
+            let preloaded = self
+                .preloads()
+                .filter(|it| it.digest == digest)
+                .find_map(|it| it.result.get()?.clone().ok());
+            if let Some(program) = users.find_map(|it| it.program.clone()).or(preloaded) {
+                return self.deliver(table, digest, &Ok(program), cx);
             }
             let stage = Rc::new(Cell::new(LoadStage::Reading));
             let load = Load {
@@ -231,7 +282,10 @@ impl Load {
             return result;
         };
         self.log(cx, Level::Warn, format_args!("not compiled: {problem}"));
-        result.map_err(|error| format!("{problem}; {error}"))
+        result.map_err(|error| match error.as_str() {
+            super::interpreted::NO_COMPONENTS => problem,
+            _ => format!("{problem}; {error}"),
+        })
     }
 
     async fn load_cached(&self, cx: &mut TaskContext) -> Option<Program> {

@@ -35,6 +35,9 @@ use wasmtime::{
 
 /// Fiber stack size; half is available for the program's own call frames.
 const STACK_BYTES: usize = 256 << 10;
+/// For components and large modules. It leaves them the 512 KiB that interpreters are used to from other runtimes.
+pub(super) const LARGE_STACK_BYTES: usize = 640 << 10;
+const LARGE_CODE_BYTES: usize = 1 << 20;
 /// The compiler's stack size. It is larger because the compiler has large functions and deep call chains.
 const COMPILER_STACK_BYTES: usize = 2 << 20;
 /// The length of a slice, in ticks of the slice timer. The first tick may arrive immediately, so one would not be
@@ -48,8 +51,9 @@ pub(super) const LOST: &str =
     "out of memory: its compressed pages no longer fit in the node's memory";
 
 static TRUSTED: Once<Vec<Digest>> = Once::new();
-/// The linkers for programs and for the compiler, each with its own engine.
+/// The linkers for the sizes of stack, each with its own engine.
 static LINKER: Once<Linker<HostState>> = Once::new();
+static LARGE_LINKER: Once<Linker<HostState>> = Once::new();
 static COMPILER_LINKER: Once<Linker<HostState>> = Once::new();
 
 /// Allows precompiled programs to run if they have one of these digests.
@@ -125,6 +129,12 @@ impl Program {
         let load = |code: TrustedCode<'_>| -> wasmtime::Result<Arc<dyn EngineModule>> {
             Ok(match code.is_component() {
                 true => Arc::new(component::Program::load(&code, digest)?),
+                false if code.program().len() >= LARGE_CODE_BYTES => Arc::new(Self::load(
+                    &LARGE_LINKER,
+                    LARGE_STACK_BYTES,
+                    &code,
+                    &digest,
+                )?),
                 false => Arc::new(Self::load(&LINKER, STACK_BYTES, &code, &digest)?),
             })
         };
@@ -222,7 +232,7 @@ impl EngineModule for Program {
         wasi: WasiContext,
         memory_bytes_max: usize,
     ) -> Result<Box<dyn EngineInstance>, ProgramError> {
-        let (min_bytes, free) = ((self.memory_bytes + STACK_BYTES) as u64, free_bytes());
+        let (min_bytes, free) = ((self.memory_bytes + self.stack_bytes) as u64, free_bytes());
         if min_bytes > free && !is_compression_enabled() {
             return Err(format!(
                 "the program needs {} MiB, and {} MiB are free; give the node more memory",

@@ -8,7 +8,7 @@ use crate::clients::NetClients;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -25,6 +25,8 @@ use rayos_wasi::{DialState, Errno, HostLookup, WasiConnections};
 
 /// Delay after a denial, so that a program cannot flood the log and the audit trail.
 const PENALTY: Duration = Duration::from_secs(1);
+
+const REPLACED_ANSWERS_MAX: usize = 32;
 
 /// How long a connection may wait for its first byte.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -63,6 +65,8 @@ pub struct OutgoingState {
     lookup: Option<(String, Receiver<Result<IpAddr, rayos_dns::DnsError>>)>,
     /// The address most recently returned to the program for each allowed host name.
     pub(super) resolved: BTreeMap<String, IpAddr>,
+    /// Earlier answers, newest first, which concurrent requests may still use.
+    replaced: VecDeque<(String, IpAddr)>,
     held_until: Option<Instant>,
 }
 
@@ -124,9 +128,13 @@ impl Container {
         let address = receiver.try_recv()?.ok().and_then(Result::ok);
         let (host, _) = self.outgoing.lookup.take()?;
         let is_listed = self.settings.destinations.iter().any(|it| it.host == host);
-        self.outgoing
-            .resolved
-            .extend(address.filter(|_| is_listed).map(|it| (host.clone(), it)));
+        if let Some(address) = address.filter(|_| is_listed)
+            && let Some(old) = self.outgoing.resolved.insert(host.clone(), address)
+            && old != address
+        {
+            self.outgoing.replaced.push_front((host.clone(), old));
+            self.outgoing.replaced.truncate(REPLACED_ANSWERS_MAX);
+        }
         self.connections()?.lookup = HostLookup::Done(host, address);
         self.due = Some(now);
         Some(())
@@ -268,7 +276,9 @@ impl ContainerNetwork {
         let (settings, outgoing) = (&from.settings, &from.outgoing);
         let is_listed = settings.destinations.iter().any(|it| {
             let address = it.address().or(outgoing.resolved.get(&it.host).copied());
-            (address, it.port) == (Some(to.address), to.port)
+            let is_earlier = |old: &(String, IpAddr)| old.0 == it.host && old.1 == to.address;
+            it.port == to.port
+                && (address == Some(to.address) || outgoing.replaced.iter().any(is_earlier))
         });
         let network_address = from
             .attachment

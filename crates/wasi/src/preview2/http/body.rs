@@ -6,7 +6,7 @@
 use super::fields::Headers;
 use super::{ErrorCode, Once, Shared, share, types};
 use crate::connections::WINDOW_BYTES;
-use crate::preview2::budget::{OUT_OF_MEMORY, Reservation};
+use crate::preview2::budget::Reservation;
 use crate::preview2::host::{Host, OwnedFd};
 use crate::preview2::io::{DynInputStream, DynOutputStream, InputStream, OutputStream};
 use crate::preview2::io::{Pollable, Ready, StreamError, StreamResult};
@@ -15,12 +15,11 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem::{replace, take};
-use rayos_base::heap::can_allocate;
 use rayos_base::time::{Duration, Instant};
 use rayos_http::BodyFraming;
 use rayos_http::message::{BodyReader, Fields, LengthMismatch, MessageWriter};
+use wasmtime::Result;
 use wasmtime::component::Resource;
-use wasmtime::{Error, Result};
 
 const BUFFER_BYTES: usize = 2 * WINDOW_BYTES;
 
@@ -32,8 +31,9 @@ pub struct BodyReceiver {
     reader: BodyReader,
     data: Vec<u8>,
     pub error: Option<ErrorCode>,
-    /// The server resets this count when it extends its deadline.
-    pub received_bytes: usize,
+    received_bytes: usize,
+    /// Whether the program found no data when it last asked.
+    is_starved: bool,
     timeout: Option<Duration>,
     deadline: Option<Instant>,
 }
@@ -46,6 +46,7 @@ impl BodyReceiver {
             data: Vec::new(),
             error: None,
             received_bytes: 0,
+            is_starved: false,
             timeout,
             deadline: None,
         })
@@ -56,13 +57,19 @@ impl BodyReceiver {
         self.reader.framing.is_done()
     }
 
+    /// Returns the bytes received since the last call, and whether the program waits for more.
+    pub fn take_progress(&mut self) -> (usize, bool) {
+        (take(&mut self.received_bytes), self.is_starved)
+    }
+
     /// Blocks until there is data, or the body has ended or failed.
     pub fn fill(&mut self, wasi: &mut WasiContext) -> WasiResult {
         let is_waiting = |it: &Self| it.data.is_empty() && it.error.is_none() && !it.is_done();
         if is_waiting(self) {
             self.error = self.receive(wasi).err();
         }
-        if is_waiting(self) {
+        self.is_starved = is_waiting(self);
+        if self.is_starved {
             return Err(WasiStop::Blocked(self.deadline));
         }
         if self.data.is_empty() && !self.reader.has_trailers() {
@@ -190,10 +197,6 @@ impl OutputStream for Shared<BodySender> {
         let this = &mut *self.lock();
         this.buffer_memory
             .grow_to(this.writer.buffered_bytes() + bytes.len())?;
-        // The container's memory can be larger than the heap.
-        if !can_allocate(bytes.len()) {
-            return Err(Error::msg(OUT_OF_MEMORY).into());
-        }
         this.writer
             .write(bytes)
             .map_err(|it| StreamError::Http(this.on_mismatch(it)))

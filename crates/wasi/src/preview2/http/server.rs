@@ -73,6 +73,8 @@ enum Job {
 struct Client {
     fd: Arc<OwnedFd>,
     accepted_at: Instant,
+    /// Until then, the client may take its time to read the end of a response.
+    flush_deadline: Instant,
     deadline: Instant,
 }
 
@@ -146,7 +148,7 @@ struct Round<'a> {
     /// Updated whenever an instance has run.
     now: Instant,
     wake_at: Option<Instant>,
-    /// Whether a request or an instance has ended, so that another may start.
+    /// Whether a request has started or ended, so that another may start.
     has_progress: bool,
     is_preempted: bool,
 }
@@ -197,6 +199,7 @@ impl ProxyServer {
                 let client = Client {
                     fd: runtime.closed.own(fd),
                     accepted_at: now,
+                    flush_deadline: now,
                     deadline: now + CLIENT_TIMEOUT,
                 };
                 self.jobs
@@ -237,6 +240,7 @@ impl ProxyServer {
         match job {
             Job::Client(mut client, stage) => {
                 let Ok(stage) = self.serve(&mut client, stage, round) else {
+                    round.has_progress = true;
                     // Otherwise a client that never reads would keep its slot.
                     round.connection(&client).ok()?.is_broken = true;
                     return None;
@@ -260,6 +264,9 @@ impl ProxyServer {
     ) -> Result<Stage, Errno> {
         let now = round.now;
         let connection = round.connection(client)?;
+        if !connection.sent.is_empty() && now < client.flush_deadline {
+            client.deadline = client.deadline.max(now + CLIENT_TIMEOUT);
+        }
         let is_late = now >= client.deadline;
         match stage {
             Stage::Active(exchange) => self.respond(client, exchange, round),
@@ -273,6 +280,13 @@ impl ProxyServer {
                 Ok(self.end_exchange(client, exchange, keeps_alive, round))
             }
             _ if connection.is_broken => Err(Errno::BrokenPipe),
+            // A request enters the queue only if `CONTINUE` fits, so that it cannot hold up those behind it.
+            Stage::Head(_) if !is_late && connection.sent.free_space() < CONTINUE.len() => {
+                Ok(stage)
+            }
+            Stage::Head(_) if connection.sent.free_space() < CONTINUE.len() => {
+                Err(Errno::BrokenPipe)
+            }
             Stage::Head(mut reader) => match reader.read_request(&mut connection.received) {
                 Ok(Some(request)) => {
                     client.deadline = now + PROGRESS_TIMEOUT;
@@ -292,9 +306,10 @@ impl ProxyServer {
                 Ok(self.refuse(client, BUSY, request.response_options, round))
             }
             Stage::Queued(request) => {
-                if connection.sent.free_space() < CONTINUE.len() || !self.has_room(round) {
+                if self.queued().any(|it| it.deadline < client.deadline) || !self.has_room(round) {
                     return Ok(Stage::Queued(request));
                 }
+                round.has_progress = true;
                 if request.expects_continue {
                     round.connection(client)?.sent.push_partial(CONTINUE);
                 }
@@ -316,6 +331,14 @@ impl ProxyServer {
                 Ok(Stage::Closing)
             }
         }
+    }
+
+    /// The clients that wait for an instance. They get one in the order of their deadlines.
+    fn queued(&self) -> impl Iterator<Item = &Client> {
+        self.jobs.iter().filter_map(|job| match job {
+            Job::Client(client, Stage::Queued(_)) => Some(client),
+            _ => None,
+        })
     }
 
     /// Whether another instance fits, even if those that run grow as expected.
@@ -457,16 +480,18 @@ impl ProxyServer {
         let connection = round.connection(client)?;
         let flushed = exchange.flush(connection);
         let sent_bytes = connection.sent.len().saturating_sub(queued_bytes);
-        let moved_bytes = sent_bytes + take(&mut exchange.request_body.lock().received_bytes);
+        let (received_bytes, is_starved) = exchange.request_body.lock().take_progress();
+        let moved_bytes = sent_bytes + received_bytes;
         // A program may stream at any rate, but a client has to keep up.
-        let earned = match flushed {
-            Some(FlushOutcome::Drained) if sent_bytes > 0 => PROGRESS_TIMEOUT,
-            _ => Duration::from_millis(moved_bytes as u64 * BYTE_MS),
+        let earned = match is_starved || flushed == Some(FlushOutcome::Blocked) || moved_bytes == 0
+        {
+            true => Duration::from_millis(moved_bytes as u64 * BYTE_MS),
+            false => PROGRESS_TIMEOUT,
         };
-        let timeout = if is_half_closed {
-            HALF_CLOSED_TIMEOUT
-        } else {
-            PROGRESS_TIMEOUT
+        let timeout = match is_starved && self.queued().next().is_some() {
+            _ if is_half_closed => HALF_CLOSED_TIMEOUT,
+            true => CLIENT_TIMEOUT,
+            false => PROGRESS_TIMEOUT,
         };
         client.deadline = (client.deadline + earned).min(round.now + timeout);
         let (error, why) = match flushed {
@@ -476,6 +501,7 @@ impl ProxyServer {
                     round.log(LATE_FAILURE, why);
                 }
                 client.deadline = round.now + BACKGROUND_TIMEOUT;
+                client.flush_deadline = round.now + PROGRESS_TIMEOUT;
                 return Ok(self.end_exchange(client, exchange, keeps_alive, round));
             }
             Some(FlushOutcome::Truncated) => (
@@ -489,11 +515,12 @@ impl ProxyServer {
         };
         let response = exchange.response.lock();
         round.on_failure(response.failure.as_deref().unwrap_or(why));
-        client.deadline = round.now + CLIENT_TIMEOUT;
-        Ok(match flushed {
-            Some(_) => Stage::Closing,
-            None => self.refuse(client, error, response.options, round),
-        })
+        if flushed.is_none() {
+            return Ok(self.refuse(client, error, response.options, round));
+        }
+        // A FIN would look like the end of a body without a length.
+        round.connection(client)?.reset_at = Some(Instant::ZERO);
+        Err(Errno::BrokenPipe)
     }
 
     /// Frees the connection for the next request, once the body of this one has left it.
