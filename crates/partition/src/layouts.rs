@@ -588,6 +588,7 @@ pub struct FormatOutcome {
     result: Result<FormatStage>,
 }
 
+#[expect(clippy::large_enum_variant, reason = "one for each format")]
 enum FormatStage {
     /// Nothing was written. The fields hold the planned layout, the disk's current contents and the confirmation code.
     Planned(DiskLayout, DiskContents, u32),

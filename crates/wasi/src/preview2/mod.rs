@@ -3,8 +3,10 @@
 //! Each instance runs on a fiber of the [`Platform`], so host functions are synchronous: one that has to wait suspends
 //! the fiber. Files and connections are those of preview 1, in the container's [`WasiContext`].
 
-// The bindings re-export the types of resources, which therefore have to be `pub`.
-#![allow(unreachable_pub)]
+#![allow(
+    unreachable_pub,
+    reason = "the bindings re-export the types of resources"
+)]
 
 mod bindings;
 mod budget;

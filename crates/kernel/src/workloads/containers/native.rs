@@ -29,8 +29,8 @@ use rayos_wasi::transit::{self, EngineMigration, InstanceState};
 use rayos_wasi::{HostFunction, PROC_EXIT, WasiArguments, WasiContext, WasiStop};
 use spin::{Mutex, Once};
 use wasmtime::{
-    AsContextMut, Caller, Engine, Error, FuncType, InstancePre, Linker, Memory, Module,
-    ModuleFunction, ResourceLimiter, Store, Val, ValType,
+    AsContextMut, Caller, Engine, Error, FuncType, InstancePre, Linker, Memory, ModuleFunction,
+    ResourceLimiter, Store, Val, ValType,
 };
 
 /// Fiber stack size; half is available for the program's own call frames.
@@ -107,7 +107,7 @@ type WithCode = (Arc<dyn EngineModule>, Option<Vec<u8>>);
 impl Program {
     /// Loads a WebAssembly module or trusted machine code. Returns `None` if compilation is needed but there is no
     /// compiler.
-    pub(super) fn new(file: HashedBytes<'_>) -> Option<Result<WithCode, ProgramError>> {
+    pub(super) fn from_file(file: HashedBytes<'_>) -> Option<Result<WithCode, ProgramError>> {
         Some(match sections::check(file.bytes()) {
             _ if file.bytes().starts_with(MAGIC) => {
                 trusted(file).and_then(|it| Ok((Self::from_trusted_code(it)?, None)))

@@ -109,7 +109,7 @@ impl Program {
             ))
         };
         #[cfg(target_os = "none")]
-        match native::Program::new(file) {
+        match native::Program::from_file(file) {
             Some(Ok((program, code))) => return Ok((Self(program), code)),
             // A program that is too large for the compiler can still run in the interpreter.
             Some(Err(error)) => return interpret().map_err(|_: ProgramError| error),
