@@ -158,15 +158,23 @@ fn jco() -> anyhow::Result<Command> {
 
 /// The directory with WASI's WIT files, which come with the `wasip2` crate.
 fn wasi_wit() -> anyhow::Result<PathBuf> {
-    let options = "metadata --format-version=1 --manifest-path examples/http-echo/Cargo.toml";
-    let metadata = process::checked_output(&mut tool(workspace::cargo(), options), TIMEOUT)?;
+    Ok(dependency_directory("examples/http-echo/Cargo.toml".as_ref(), "wasip2")?.join("wit"))
+}
+
+/// Downloads the dependencies in a manifest, and returns the sources of one.
+pub fn dependency_directory(manifest: &Path, name: &str) -> anyhow::Result<PathBuf> {
+    let mut cargo = tool(
+        workspace::cargo(),
+        "metadata --format-version=1 --manifest-path",
+    );
+    let metadata = process::checked_output(cargo.arg(manifest), TIMEOUT)?;
     let metadata: Value = serde_json::from_str(&metadata)?;
     let mut packages = metadata["packages"].as_array().into_iter().flatten();
     let manifest = packages
-        .find(|package| package["name"] == "wasip2")
+        .find(|package| package["name"] == name)
         .and_then(|package| package["manifest_path"].as_str())
-        .context("cargo does not list the crate wasip2")?;
-    Ok(Path::new(manifest).with_file_name("wit"))
+        .with_context(|| format!("cargo does not list the crate {name}"))?;
+    Ok(Path::new(manifest).with_file_name(""))
 }
 
 pub fn c_compiler() -> anyhow::Result<Command> {

@@ -146,6 +146,10 @@ impl Volumes {
         Ok(id)
     }
 
+    pub fn can_submit_change(&self) -> bool {
+        self.changes.pending.len() < VOLUME_CHANGES_MAX
+    }
+
     /// Takes the result of a change; `None` while it is in progress.
     pub fn poll_change(&mut self, id: ChangeId) -> Option<Result<(), VolumeError>> {
         let pending = &mut self.changes.pending;
@@ -247,6 +251,12 @@ impl VolumeChange {
         let check_event = |name, event| pool.check_event(name, event, distributed);
         if pool.lost_pages > 0 && !matches!(self, VolumeChange::Delete { .. }) {
             return Err(VolumeError::ReadOnly);
+        }
+        if let Self::Delete { name: volume }
+        | Self::Restore { volume, .. }
+        | Self::Attach { volume, .. } = self
+        {
+            pool.check_name_unlocked(volume)?;
         }
         match self {
             VolumeChange::Create { name, bytes, .. } => {

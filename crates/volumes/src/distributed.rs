@@ -11,10 +11,16 @@ use crate::{
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
-use rayos_base::oneshot::Sender;
+use rayos_base::oneshot::{Receiver, Sender, channel};
 
 /// Slot number shared by all distributed volumes; no local volume has it.
 pub(crate) const SLOT: usize = VOLUMES_MAX;
+
+impl VolumeId {
+    pub const fn is_distributed(self) -> bool {
+        self.slot == SLOT
+    }
+}
 
 pub struct DistributedVolume {
     pub name: VolumeName,
@@ -24,10 +30,18 @@ pub struct DistributedVolume {
     pub is_attached: bool,
 }
 
-/// A request to create a volume of size `bytes`, or to delete the volume if `bytes` is `None`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum DistributedAction {
+    /// Creates a volume of this many bytes.
+    Create(u64),
+    /// Makes this node its writer.
+    Attach,
+    Delete,
+}
+
 pub struct DistributedChange {
     pub name: VolumeName,
-    pub bytes: Option<u64>,
+    pub action: DistributedAction,
     pub reply: Sender<Result<(), Failure>>,
 }
 
@@ -89,10 +103,31 @@ impl Volumes {
             .filter(|it| !self.pool.table.is_taken(&it.name))
     }
 
+    pub fn change_distributed(
+        &mut self,
+        name: VolumeName,
+        action: DistributedAction,
+    ) -> Result<Receiver<Result<(), Failure>>, VolumeError> {
+        self.distributed
+            .volumes
+            .as_ref()
+            .ok_or(VolumeError::NeedsCluster)?;
+        self.volume_named(&name)
+            .map_or(Ok(()), |it| self.pool.check_unlocked(it))?;
+        let (reply, receiver) = channel();
+        self.distributed.changes.push(DistributedChange {
+            name,
+            action,
+            reply,
+        });
+        Ok(receiver)
+    }
+
     /// Handles a request completed by the cluster.
     pub fn on_distributed_done(&mut self, done: VolumeCompletion) {
         match done.request.caller {
             VolumeCaller::Command => self.on_command_io(done),
+            VolumeCaller::Files => self.files_done.push(done),
             _ => self.distributed.done.push_back(done),
         }
     }

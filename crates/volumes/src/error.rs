@@ -61,6 +61,8 @@ pub enum VolumeError {
     AttachedTo { name: VolumeName, tenant: Tenant },
     #[error("volume {name} is not attached")]
     NotAttached { name: VolumeName },
+    #[error("a container uses the volume; stop it first")]
+    Locked,
     /// A snapshot can be restored only into its source volume.
     #[error("the snapshot belongs to another volume; clone it instead")]
     ForeignSnapshot,

@@ -50,6 +50,7 @@ mod error;
 mod journal;
 pub mod limits;
 mod live;
+mod lock;
 mod members;
 mod mount;
 mod objects;
@@ -72,7 +73,9 @@ mod walk;
 
 pub use changes::{ChangeId, VolumeChange};
 pub use commands::VolumeCommand;
-pub use distributed::{DistributedChange, DistributedVolume, DistributedVolumes};
+pub use distributed::{
+    DistributedAction, DistributedChange, DistributedVolume, DistributedVolumes,
+};
 pub use error::{DamageKind, PoolFailure, VolumeDamage, VolumeError};
 pub use journal::{Journal, JournalError, Lsn};
 pub use live::VolumeCounters;
@@ -122,6 +125,8 @@ pub struct Volumes {
     pub distributed: DistributedVolumes,
     /// Completed requests of `VolumeCaller::Store`.
     pub store_done: Vec<VolumeCompletion>,
+    /// Completed requests of `VolumeCaller::Files`.
+    pub files_done: Vec<VolumeCompletion>,
     pool: BlockPool,
     mount: MountProgress,
     changes: ChangeQueue,
@@ -146,6 +151,7 @@ struct BlockPool {
     counts: RefCounts,
     /// The volumes, by slot. A deleted volume stays until its requests have ended.
     live: Vec<Option<LiveVolume>>,
+    locked: Vec<VolumeId>,
     open: OpenTransaction,
     commit: CommittingTransaction,
     reaper: Reaper,
@@ -217,6 +223,7 @@ impl Volumes {
             cache: MapCache::new(),
             counts: RefCounts::default(),
             live: Vec::new(),
+            locked: Vec::new(),
             open: OpenTransaction::new(),
             commit: CommittingTransaction::default(),
             reaper: Reaper::default(),
@@ -238,6 +245,7 @@ impl Volumes {
         Self {
             distributed: DistributedVolumes::default(),
             store_done: Vec::new(),
+            files_done: Vec::new(),
             pool,
             mount: MountProgress::default(),
             changes: ChangeQueue::default(),
@@ -335,6 +343,7 @@ impl Volumes {
                 VolumeCaller::Objects => self.on_object_io(done),
                 VolumeCaller::Backup => self.raw.on_done(done),
                 VolumeCaller::Store => self.store_done.push(done),
+                VolumeCaller::Files => self.files_done.push(done),
                 VolumeCaller::Replica => self.distributed.replica_done.push(done),
                 _ => self.on_command_io(done),
             }
@@ -479,6 +488,7 @@ impl BlockPool {
         self.lost_blocks = Ring::new();
         self.lost_pages = 0;
         self.live.clear();
+        self.locked.clear();
     }
 
     /// Returns an error unless the pool accepts requests.

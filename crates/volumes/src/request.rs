@@ -22,7 +22,7 @@ pub struct VolumeId {
 }
 
 /// Identifies who submitted a request. It is returned with the result.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum VolumeCaller {
     Command,
     /// The directory of an object volume.
@@ -30,6 +30,7 @@ pub enum VolumeCaller {
     /// A tenant to which the volume is attached.
     Tenant(Tenant),
     /// Another kernel component.
+    #[default]
     Kernel,
     /// Distributed storage, for the replicas on this node.
     Replica,
@@ -37,6 +38,8 @@ pub enum VolumeCaller {
     Backup,
     /// The replicated store, for its snapshots. It may use the reserved blocks, and an attached volume.
     Store,
+    /// The file system of a container's volume, which has locked it.
+    Files,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,7 +56,7 @@ pub enum VolumeOperation {
 }
 
 impl VolumeOperation {
-    pub(crate) const fn is_change(self) -> bool {
+    pub const fn is_change(self) -> bool {
         matches!(self, Self::Write { .. } | Self::Discard)
     }
 }

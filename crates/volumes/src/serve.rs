@@ -46,6 +46,10 @@ impl Volumes {
             crate::distributed::SLOT => self.distributed.check(&request),
             _ => self.pool.check_request(&request),
         };
+        let checked = match request.operation.is_change() && request.caller != VolumeCaller::Files {
+            true => checked.and(self.pool.check_unlocked(request.volume)),
+            false => checked,
+        };
         if let Err(error) = checked {
             return Err((error, request));
         }
@@ -64,6 +68,12 @@ impl Volumes {
     /// Keeps this many free blocks for writes of `VolumeCaller::Store`.
     pub const fn reserve_for_store(&mut self, blocks: u64) {
         self.pool.store_reserve = blocks;
+    }
+
+    /// The free blocks that are not reserved.
+    pub fn writable_blocks(&self) -> u64 {
+        let free = self.pool.counts.free().saturating_sub(self.pool.reserve());
+        u64::from(free).saturating_sub(self.pool.store_reserve)
     }
 
     /// Number of further requests that can be accepted.
@@ -256,6 +266,7 @@ impl VolumeRequests {
                 | VolumeCaller::Replica
                 | VolumeCaller::Backup
                 | VolumeCaller::Store
+                | VolumeCaller::Files
         );
         let done = VolumeCompletion { request, result };
         let is_queued = match is_internal {

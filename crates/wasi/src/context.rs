@@ -58,16 +58,16 @@ pub struct WasiContext {
     /// often.
     pub clock_reads: u64,
     random: Csprng,
-    /// The number of bytes that the current `random_get` call has filled so far.
-    pub(crate) random_filled: usize,
+    /// The number of bytes that the blocked call of preview 1 has transferred so far.
+    pub(crate) transferred: usize,
     /// The migration state, or `None` if the program is not migrating.
     pub transit: Option<Box<EngineMigration>>,
     /// Added to the node's time, so that the program's clock is continuous across a migration.
     pub(crate) clock_offset_ns: u64,
     /// When the blocked call began, by the program's clock.
     pub waits_since: Option<Instant>,
-    /// The write-back failure count when the current call of preview 1 began to wait for the disk.
-    pub(crate) failures_before: Option<u64>,
+    /// The version of a file tree that the blocked call of preview 1 is syncing.
+    pub(crate) sync_version: Option<u64>,
 }
 
 /// How `wasi:keyvalue` logs in to the store.
@@ -161,11 +161,11 @@ impl WasiContext {
             clock_reads: 0,
             bad_buffers: 0,
             random: Csprng::new(config.seed),
-            random_filled: 0,
+            transferred: 0,
             transit: None,
             clock_offset_ns: 0,
             waits_since: None,
-            failures_before: None,
+            sync_version: None,
         };
         // The root exists, so this cannot fail.
         let _ = wasi.files.own.hold(InodeId::ROOT);
@@ -228,23 +228,7 @@ impl WasiContext {
     pub fn reset_descriptors(&mut self, descriptors: DescriptorTable) {
         let left = core::mem::replace(&mut self.descriptors, descriptors);
         left.iter().for_each(|it| self.on_closed(it));
-        (self.waits_since, self.failures_before, self.random_filled) = (None, None, 0);
-    }
-
-    /// Blocks until the changes to a file or directory of a volume are on disk. The caller keeps `failures_before`
-    /// while it waits.
-    pub(crate) fn sync(&mut self, node: InodeId, failures_before: &mut Option<u64>) -> WasiResult {
-        let tree = self.files.tree_mut(node)?;
-        let failures = tree
-            .writeback
-            .as_ref()
-            .map_or(0, |writeback| writeback.failures);
-        let before = *failures_before.get_or_insert(failures);
-        let Some(result) = tree.sync(node, before) else {
-            return Err(WasiStop::Blocked(None));
-        };
-        *failures_before = None;
-        Ok(result?)
+        (self.waits_since, self.sync_version, self.transferred) = (None, None, 0);
     }
 
     /// Releases the resources of a closed or replaced descriptor.

@@ -29,6 +29,11 @@ impl FileDescriptor {
         }
     }
 
+    /// Whether each write waits for the disk.
+    pub(crate) fn is_synced(self) -> bool {
+        self.flags.intersects(FdFlags::SYNC | FdFlags::DATA_SYNC)
+    }
+
     pub(crate) const fn directory(self) -> Result<InodeId, Errno> {
         match self.target {
             DescriptorTarget::Directory { node, .. } => Ok(node),

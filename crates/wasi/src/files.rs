@@ -6,8 +6,11 @@ use crate::errno::Errno;
 use crate::filesystem::FileType;
 use crate::guest::{HostCall, copy_prefix};
 use crate::tree::InodeId;
+use core::mem::take;
 
 const ENTRY_BYTES: usize = 24;
+/// A host call cannot be preempted, so a transfer on a volume ends the slice after this many bytes.
+const BYTES_PER_SLICE: usize = 4 << 20;
 
 const CHARACTER_DEVICE: u8 = 2;
 const DIRECTORY: u8 = 3;
@@ -26,19 +29,10 @@ const SET_ACCESSED_NOW: u32 = 2;
 const SET_MODIFIED: u32 = 4;
 const SET_MODIFIED_NOW: u32 = 8;
 
-/// Closes a descriptor; a writable file of a volume is synced first.
 pub(crate) fn fd_close(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let descriptor = wasi.descriptors.get(call.int(0))?;
-    let synced = match descriptor.target {
-        DescriptorTarget::File { node, .. } if descriptor.can_write => sync(wasi, node),
-        _ => Ok(()),
-    };
-    if let Err(WasiStop::Blocked(_)) = synced {
-        return synced;
-    }
     let closed = wasi.descriptors.remove(call.int(0))?;
     wasi.on_closed(closed);
-    synced
+    Ok(())
 }
 
 pub(crate) fn fd_renumber(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
@@ -98,9 +92,9 @@ pub(crate) fn fd_sync(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult
 }
 
 fn sync(wasi: &mut WasiContext, node: InodeId) -> WasiResult {
-    let mut failures_before = wasi.failures_before;
-    let result = wasi.sync(node, &mut failures_before);
-    wasi.failures_before = failures_before;
+    let mut version = wasi.sync_version;
+    let result = wasi.sync(node, &mut version);
+    wasi.sync_version = version;
     result
 }
 
@@ -201,17 +195,72 @@ pub(crate) fn set_times(
 }
 
 pub(crate) fn fd_pread(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let node = wasi.readable_file(call.int(0))?;
-    let mut offset = call.long(3);
-    let count = call.for_each_iovec(|into| wasi.read_at(node, &mut offset, into))?;
+    let count = read_file(wasi, call, call.long(3))?;
     Ok(call.write_u32(call.int(4), count)?)
 }
 
 pub(crate) fn fd_pwrite(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let node = wasi.writable_file(call.int(0))?;
-    let mut offset = call.long(3);
-    let count = call.for_each_iovec(|it| wasi.write_at(node, &mut offset, it))?;
+    let count = write_file(wasi, call, Some(call.long(3)))?;
     Ok(call.write_u32(call.int(4), count)?)
+}
+
+pub(crate) fn read_file(
+    wasi: &mut WasiContext,
+    call: &mut HostCall,
+    offset: u64,
+) -> WasiResult<u32> {
+    let node = wasi.readable_file(call.int(0))?;
+    transfer(wasi, call, node, |wasi, done, into| {
+        wasi.read_at(node, offset + done, into)
+    })?;
+    Ok(take(&mut wasi.transferred) as u32)
+}
+
+/// Writes at `offset`, or appends if that is `None`.
+pub(crate) fn write_file(
+    wasi: &mut WasiContext,
+    call: &mut HostCall,
+    offset: Option<u64>,
+) -> WasiResult<u32> {
+    let node = wasi.writable_file(call.int(0))?;
+    if wasi.sync_version.is_none() {
+        transfer(wasi, call, node, |wasi, done, bytes| {
+            wasi.write_at(node, offset.map(|it| it + done), bytes)
+        })?;
+    }
+    if wasi.descriptors.get(call.int(0))?.is_synced() {
+        sync(wasi, node)?;
+    }
+    Ok(take(&mut wasi.transferred) as u32)
+}
+
+/// Transfers all buffers of a call, however often it blocks: programs take a short count for the end of the file or of
+/// the disk. The count is in `wasi.transferred`.
+fn transfer(
+    wasi: &mut WasiContext,
+    call: &mut HostCall,
+    node: InodeId,
+    mut step: impl FnMut(&mut WasiContext, u64, &mut [u8]) -> WasiResult<usize>,
+) -> WasiResult {
+    let (mut position, pause_at) = (0, wasi.transferred + BYTES_PER_SLICE);
+    let result = call.for_each_iovec(|buffer| {
+        let length = buffer.len().min(i32::MAX as usize - position);
+        while let Some(rest @ [_, ..]) = buffer.get_mut(wasi.transferred - position..length) {
+            if node.tree() > 0 && wasi.transferred >= pause_at {
+                return Err(WasiStop::Blocked(Some(wasi.now())));
+            }
+            match step(wasi, wasi.transferred as u64, rest)? {
+                0 => return Ok(0),
+                count => wasi.transferred += count,
+            }
+        }
+        position += length;
+        Ok(length)
+    });
+    match result {
+        Err(WasiStop::Failed(_)) if wasi.transferred > 0 => Ok(()),
+        result => result.map(drop),
+    }
 }
 
 pub(crate) fn fd_seek<const SNAPSHOT: u8>(

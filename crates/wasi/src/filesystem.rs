@@ -3,7 +3,7 @@
 use crate::context::{WasiContext, WasiResult};
 use crate::descriptor::{DescriptorTarget, FdFlags, FileDescriptor};
 use crate::errno::Errno;
-use crate::path::{ResolvedPath, find};
+use crate::path::{PATH_BYTES_MAX, ResolvedPath, find};
 use crate::tree::{InodeContent, InodeId, InodeTimes};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -71,35 +71,45 @@ impl WasiContext {
         can_write.then_some(node).ok_or(Errno::BadDescriptor)
     }
 
-    /// Reads from the offset `at`, and advances it.
     pub(crate) fn read_at(
-        &self,
+        &mut self,
         node: InodeId,
-        at: &mut u64,
+        offset: u64,
         into: &mut [u8],
     ) -> WasiResult<usize> {
-        Ok(self.files.read(node, at, into)?)
+        self.files.tree_mut(node)?.read(node, offset, into)
     }
 
-    /// Writes all `bytes` at the offset `at`, and advances it.
+    /// Writes at `offset`, or appends if that is `None`.
     pub(crate) fn write_at(
         &mut self,
         node: InodeId,
-        at: &mut u64,
+        offset: Option<u64>,
         bytes: &[u8],
     ) -> WasiResult<usize> {
-        Ok(self.files.write(node, at, bytes, self.wall_time_ns())?)
+        let (now, tree) = (self.wall_time_ns(), self.files.tree_mut(node)?);
+        tree.write(node, offset.unwrap_or(tree.node(node)?.size()), bytes, now)
     }
 
     pub(crate) fn set_size(&mut self, node: InodeId, size: u64) -> WasiResult {
-        Ok(self.files.set_size(node, size, self.wall_time_ns())?)
+        let now = self.wall_time_ns();
+        self.files.tree_mut(node)?.set_size(node, size, now)
+    }
+
+    /// Blocks until the changes to a node are durable. The caller keeps `version` meanwhile, so that later changes do
+    /// not prolong the wait.
+    pub(crate) fn sync(&mut self, node: InodeId, version: &mut Option<u64>) -> WasiResult {
+        let tree = self.files.tree_mut(node)?;
+        tree.sync(*version.get_or_insert(tree.node(node)?.version))?;
+        *version = None;
+        Ok(())
     }
 
     pub(crate) fn stat(&self, node: InodeId) -> WasiResult<FileStat> {
         let node = self.files.node(node)?;
         Ok(FileStat {
             file_type: match node.content {
-                InodeContent::File(_) => FileType::File,
+                InodeContent::File(_) | InodeContent::Mapped(_) => FileType::File,
                 InodeContent::Directory(_) => FileType::Directory,
                 InodeContent::Link(_) => FileType::Link,
             },
@@ -115,13 +125,10 @@ impl WasiContext {
         accessed: Option<u64>,
         modified: Option<u64>,
     ) -> WasiResult {
-        let old = self.files.node(node)?.times;
-        self.files.node_mut(node)?.times = InodeTimes {
-            accessed: accessed.unwrap_or(old.accessed),
-            modified: modified.unwrap_or(old.modified),
-            changed: self.wall_time_ns(),
-        };
-        Ok(())
+        let now = self.wall_time_ns();
+        self.files
+            .tree_mut(node)?
+            .set_times(node, accessed, modified, now)
     }
 
     fn find(&self, (fd, path): PathAt, follow_links: bool) -> WasiResult<ResolvedPath> {
@@ -157,17 +164,13 @@ impl WasiContext {
         if node.tree() != new.directory.tree() {
             return Err(Errno::CrossDevice.into());
         }
-        // A volume's file system has no hard links.
-        if self.files.tree_mut(node)?.writeback.is_some() {
-            return Err(Errno::NotSupported.into());
-        }
         let name = new.new_name()?;
         if new.is_directory_wanted {
             return Err(Errno::NoEntry.into());
         }
         let now = self.wall_time_ns();
         let tree = self.files.tree_mut(node)?;
-        Ok(tree.link(new.directory, name, node, now)?)
+        tree.link(new.directory, name, node, now)
     }
 
     pub(crate) fn open(&mut self, path: PathAt, options: OpenOptions) -> WasiResult<u32> {
@@ -201,12 +204,12 @@ impl WasiContext {
                 node,
                 is_preopened: false,
             },
-            InodeContent::File(_) if has(OpenFlags::DIRECTORY) => {
+            _ if has(OpenFlags::DIRECTORY) => {
                 return Err(Errno::NotDirectory.into());
             }
-            InodeContent::File(_) => DescriptorTarget::File { node, offset: 0 },
+            _ => DescriptorTarget::File { node, offset: 0 },
         };
-        if has(OpenFlags::TRUNCATE) {
+        if has(OpenFlags::TRUNCATE) && lookup.node.is_some() {
             self.set_size(node, 0)?;
         }
         let number = self.descriptors.add(FileDescriptor {
@@ -235,7 +238,7 @@ impl WasiContext {
             return Err(Errno::Invalid.into());
         }
         let now = self.wall_time_ns();
-        Ok(self.files.unlink(lookup.directory, &lookup.name, now)?)
+        self.files.unlink(lookup.directory, &lookup.name, now)
     }
 
     pub(crate) fn unlink_file(&mut self, path: PathAt) -> WasiResult {
@@ -247,13 +250,19 @@ impl WasiContext {
             return Err(Errno::NotDirectory.into());
         }
         let now = self.wall_time_ns();
-        Ok(self.files.unlink(lookup.directory, &lookup.name, now)?)
+        self.files.unlink(lookup.directory, &lookup.name, now)
     }
 
     pub(crate) fn symlink(&mut self, target: &str, path: PathAt) -> WasiResult {
         let lookup = self.find(path, false)?;
         if target.starts_with('/') {
             return Err(Errno::NotPermitted.into());
+        }
+        if target.len() > PATH_BYTES_MAX {
+            return Err(Errno::NameTooLong.into());
+        }
+        if target.contains('\0') {
+            return Err(Errno::Invalid.into());
         }
         let (name, content) = (lookup.new_name()?, InodeContent::Link(target.into()));
         if lookup.is_directory_wanted {
@@ -281,10 +290,7 @@ impl WasiContext {
             return Err(Errno::Invalid.into());
         }
         let now = self.wall_time_ns();
-        if let Some(replaced) = new.node {
-            if replaced == node {
-                return Ok(());
-            }
+        if let Some(replaced) = new.node.filter(|it| *it != node) {
             let is_other_directory = self.files.node(replaced)?.is_directory();
             match (is_directory, is_other_directory) {
                 (true, false) => return Err(Errno::NotDirectory.into()),
@@ -292,12 +298,11 @@ impl WasiContext {
                 (true, true) if !self.files.entries(replaced)?.is_empty() => {
                     return Err(Errno::NotEmpty.into());
                 }
-                _ => self.files.unlink(new.directory, &new.name, now)?,
+                _ => {}
             }
         }
         let tree = self.files.tree_mut(node)?;
-        tree.link(new.directory, &new.name, node, now)?;
-        Ok(tree.unlink(old.directory, &old.name, now)?)
+        tree.rename((old.directory, &old.name), (new.directory, &new.name), now)
     }
 
     /// Whether `other` is `directory` or a descendant of it.

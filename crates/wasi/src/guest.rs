@@ -1,7 +1,7 @@
 //! Bounds-checked access to a host call's arguments and the caller's memory.
 
 use crate::errno::Errno;
-use crate::{WasiArguments, WasiResult, WasiStop};
+use crate::{WasiArguments, WasiResult};
 
 /// The arguments of a host call, and the linear memory that they point into.
 pub struct HostCall<'a> {
@@ -81,11 +81,7 @@ impl<'a> HostCall<'a> {
         for index in 0..self.int(2).min(IOVECS_MAX) {
             let iovec = self.read_u64(self.int(1).saturating_add(index * IOVEC_BYTES))?;
             let bytes = self.bytes_mut(iovec as u32, (iovec >> 32) as u32)?;
-            let count = match transfer(bytes) {
-                // A blocked call is repeated, which would transfer the earlier buffers twice.
-                Err(WasiStop::Blocked(_)) if total > 0 => break,
-                result => result?,
-            };
+            let count = transfer(bytes)?;
             total = total.saturating_add(count as u32);
             if count < bytes.len() {
                 break;

@@ -53,6 +53,7 @@ mod sockets;
 mod streams;
 pub mod transit;
 mod tree;
+pub mod volume;
 
 pub use connections::{DialState, HostLookup, WasiConnection, WasiConnections};
 pub use context::{SavedWasiContext, StoreAccess};
@@ -62,7 +63,7 @@ pub use errno::Errno;
 pub use guest::HostCall;
 pub use mounts::{Mount, MountTable};
 pub use resp::ReplyDecoder;
-pub use tree::{FileTree, InodeContent, InodeId, WritebackState};
+pub use tree::{FileTree, InodeContent, InodeId};
 
 /// The heap that the arguments of one call of a component may take. Lists can overlap, so its memory is no bound.
 pub const ARGUMENT_BYTES_MAX: usize = 4 << 20;

@@ -1,5 +1,6 @@
 //! A program's mount table: its private files and its volumes.
 
+use crate::context::WasiResult;
 use crate::errno::Errno;
 use crate::tree::{FileTree, Inode, InodeContent, InodeId};
 use alloc::boxed::Box;
@@ -21,7 +22,7 @@ pub struct MountTable {
     pub bytes_max: usize,
     pub mounts: Vec<Mount>,
     /// The trees of the mounted volumes. They are lent to the program for one time slice at a time.
-    lent: Vec<(u8, Box<FileTree>)>,
+    lent: Vec<FileTree>,
 }
 
 impl MountTable {
@@ -35,11 +36,11 @@ impl MountTable {
     }
 
     /// Gives the program exclusive use of a volume's tree for one slice.
-    pub fn lend_volume(&mut self, number: u8, tree: Box<FileTree>) {
-        self.lent.push((number, tree));
+    pub fn lend_volume(&mut self, tree: FileTree) {
+        self.lent.push(tree);
     }
 
-    pub fn take_volumes(&mut self) -> impl Iterator<Item = (u8, Box<FileTree>)> {
+    pub fn take_volumes(&mut self) -> impl Iterator<Item = FileTree> {
         self.lent.drain(..)
     }
 
@@ -51,18 +52,15 @@ impl MountTable {
     }
 
     fn tree(&self, id: InodeId) -> Result<&FileTree, Errno> {
-        if id.tree() == 0 {
-            return Ok(&self.own);
-        }
-        let mut lent = self.lent.iter();
-        let found = lent.find(|(number, _)| *number == id.tree());
-        found.map(|(_, tree)| &**tree).ok_or(Errno::BadDescriptor)
+        let mut trees = self.lent.iter().chain([&self.own]);
+        trees
+            .find(|it| it.number() == id.tree())
+            .ok_or(Errno::BadDescriptor)
     }
 
     pub(crate) fn tree_mut(&mut self, id: InodeId) -> Result<&mut FileTree, Errno> {
-        let lent = self.lent.iter_mut().map(|(_, tree)| &mut **tree);
         let (mut found, mut allowance) = (None, self.bytes_max);
-        for tree in lent.chain([&mut self.own]) {
+        for tree in self.lent.iter_mut().chain([&mut self.own]) {
             match tree.number() == id.tree() {
                 true => found = Some(tree),
                 false => allowance = allowance.saturating_sub(tree.used_bytes()),
@@ -91,12 +89,12 @@ impl MountTable {
         name: &str,
         content: InodeContent,
         now: u64,
-    ) -> Result<InodeId, Errno> {
+    ) -> WasiResult<InodeId> {
         self.tree_mut(directory)?
             .create(directory, name, content, now)
     }
 
-    pub(crate) fn unlink(&mut self, directory: InodeId, name: &str, now: u64) -> Result<(), Errno> {
+    pub(crate) fn unlink(&mut self, directory: InodeId, name: &str, now: u64) -> WasiResult {
         self.tree_mut(directory)?.unlink(directory, name, now)
     }
 
@@ -104,29 +102,5 @@ impl MountTable {
         if let Ok(tree) = self.tree_mut(id) {
             tree.release(id);
         }
-    }
-
-    /// Reads from the offset `at`, and advances it.
-    pub fn read(&self, id: InodeId, at: &mut u64, into: &mut [u8]) -> Result<usize, Errno> {
-        let count = self.tree(id)?.read(id, *at, into)?;
-        *at += count as u64;
-        Ok(count)
-    }
-
-    /// Writes at the offset `at`, and advances it.
-    pub fn write(
-        &mut self,
-        id: InodeId,
-        at: &mut u64,
-        data: &[u8],
-        now: u64,
-    ) -> Result<usize, Errno> {
-        self.tree_mut(id)?.write(id, *at, data, now)?;
-        *at += data.len() as u64;
-        Ok(data.len())
-    }
-
-    pub(crate) fn set_size(&mut self, id: InodeId, size: u64, now: u64) -> Result<(), Errno> {
-        self.tree_mut(id)?.set_size(id, size, now)
     }
 }

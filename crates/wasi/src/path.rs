@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 /// The maximum number of symbolic links to follow. A longer chain is treated as a loop.
 const LINKS_MAX: usize = 32;
-const PATH_BYTES_MAX: usize = 4_096;
+pub(crate) const PATH_BYTES_MAX: usize = 4_096;
 
 pub(crate) struct ResolvedPath {
     pub directory: InodeId,
@@ -78,7 +78,9 @@ pub(crate) fn find(
                 push(target, &mut parts)?;
             }
             Some(InodeContent::Directory(_)) if !is_last => ancestors.extend(node),
-            Some(InodeContent::File(_)) if !is_last || is_directory_wanted => {
+            Some(InodeContent::File(_) | InodeContent::Mapped(_))
+                if !is_last || is_directory_wanted =>
+            {
                 return Err(Errno::NotDirectory);
             }
             None if !is_last => return Err(Errno::NoEntry),

@@ -62,9 +62,9 @@ pub(crate) fn clock_time_get(wasi: &mut WasiContext, call: &mut HostCall) -> Was
 }
 
 pub(crate) fn random_get(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let mut progress = wasi.random_filled;
+    let mut progress = wasi.transferred;
     let result = wasi.fill_random(call.bytes_mut(call.int(0), call.int(1))?, &mut progress);
-    wasi.random_filled = progress;
+    wasi.transferred = progress;
     result
 }
 

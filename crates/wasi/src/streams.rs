@@ -3,6 +3,7 @@
 use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::{DescriptorTarget, FdFlags, FileDescriptor};
 use crate::errno::Errno;
+use crate::files::{read_file, write_file};
 use crate::guest::{HostCall, copy_prefix};
 
 const RECV_PEEK: u32 = 1;
@@ -29,8 +30,9 @@ fn read(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
             }
             call.for_each_iovec(|into| Ok(connection.read(into)))
         }
-        DescriptorTarget::File { node, mut offset } => {
-            let count = call.for_each_iovec(|into| wasi.read_at(node, &mut offset, into))?;
+        DescriptorTarget::File { node, offset } => {
+            let count = read_file(wasi, call, offset)?;
+            let offset = offset + u64::from(count);
             wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
             Ok(count)
         }
@@ -68,11 +70,10 @@ fn write(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
             }
             call.for_each_iovec(|bytes| Ok(connection.sent.push_partial(bytes)))
         }
-        DescriptorTarget::File { node, mut offset } => {
-            if descriptor.flags.contains(FdFlags::APPEND) {
-                offset = wasi.stat(node)?.size;
-            }
-            let count = call.for_each_iovec(|it| wasi.write_at(node, &mut offset, it))?;
+        DescriptorTarget::File { node, offset } => {
+            let offset = Some(offset).filter(|_| !descriptor.flags.contains(FdFlags::APPEND));
+            let count = write_file(wasi, call, offset)?;
+            let offset = offset.map_or(wasi.stat(node)?.size, |it| it + u64::from(count));
             wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
             Ok(count)
         }

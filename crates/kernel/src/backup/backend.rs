@@ -2,8 +2,7 @@
 
 use super::BackupTarget;
 use crate::clients::NetClients;
-use crate::storage::Storage;
-use crate::storage::commands::files::is_storage_ready;
+use crate::storage::commands::files::access_file;
 use crate::subsystem::{Failure, TaskContext};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -15,11 +14,11 @@ use rayos_base::digest::{Digest, sha256};
 use rayos_base::job::JobOptions;
 use rayos_base::time::Duration;
 use rayos_fat::FatError;
-use rayos_fat::files::{FileAction, FileError, FileTask, listing};
+use rayos_fat::files::{FileAction, listing};
 use rayos_http::{Fetch, PostBody};
 use rayos_objects::s3::S3Client;
 
-/// How often a request or a file operation is tried. The pause between requests starts at a second and doubles.
+/// How often a request is tried. The pause starts at a second and doubles.
 const ATTEMPTS: u32 = 5;
 /// A chunk in its plain, encrypted and transmitted forms, and the IDs of stored chunks.
 const MEMORY_BYTES_MIN: usize = 3 << 20;
@@ -63,45 +62,6 @@ pub(super) async fn open(
     }
     let task = task.clone();
     Repository::open(TargetBackend { task, location }, key).await
-}
-
-/// Runs a file operation, and returns what it has read; `None` if the file or its directory does not exist.
-pub(super) async fn access_file(
-    task: &mut TaskContext,
-    path: &str,
-    action: FileAction,
-    mut input: Vec<u8>,
-) -> Result<Option<Vec<u8>>> {
-    for _ in 0..ATTEMPTS {
-        task.wait_until(|cx| is_storage_ready(cx) && cx.get::<Storage>().files.has_free_slot())
-            .await;
-        let is_read = matches!(action, FileAction::List | FileAction::Send);
-        let (mut ready, mut operation) = task.with(|cx, _| {
-            let bytes_max = cx.spare_heap_bytes();
-            let files = &mut cx.get_mut::<Storage>().files;
-            let operation = match is_read {
-                true => FileTask::read(files, path, action.clone(), bytes_max),
-                false => FileTask::write(files, path, action.clone(), core::mem::take(&mut input)),
-            };
-            operation.map(|it| (it.subscribe(files), it))
-        })?;
-        loop {
-            ready.recv().await?;
-            return match task.with(|cx, _| operation.step(&mut cx.get_mut::<Storage>().files)) {
-                None => continue,
-                Some(Ok(bytes)) => Ok(Some(bytes)),
-                Some(Err(FileError::Changed)) if is_read => break,
-                Some(Err(FileError::Fat(FatError::NotFound))) => Ok(None),
-                Some(Err(FileError::Fat(FatError::Exists)))
-                    if action == FileAction::MakeDirectory =>
-                {
-                    Ok(Some(Vec::new()))
-                }
-                Some(Err(error)) => Err(format!("{path}: {error}").into()),
-            };
-        }
-    }
-    Err(format!("{path}: {}", FileError::Changed).into())
 }
 
 /// Writes a file, and creates the directories above it.

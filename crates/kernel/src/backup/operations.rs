@@ -6,6 +6,7 @@ use super::{BackupTarget, volumes};
 use crate::cluster::kv::backup as store;
 use crate::cluster::objects::{self, ObjectStore, catalog_of};
 use crate::storage::Storage;
+use crate::storage::commands::files::access_file;
 use crate::subsystem::{ChangeError, ConfigChange, KernelContext, TaskContext};
 use crate::workloads::containers::Containers;
 use alloc::collections::BTreeMap;
@@ -205,7 +206,7 @@ pub(super) async fn restore(
         match entry {
             ArchiveEntry::Volume(volume) => volumes::restore(task, volume, &mut archive).await?,
             ArchiveEntry::Directory(path) => {
-                backend::access_file(task, &path, FileAction::MakeDirectory, Vec::new()).await?;
+                access_file(task, &path, FileAction::MakeDirectory, Vec::new()).await?;
             }
             ArchiveEntry::File(path) => {
                 backend::write_file(task, &path, archive.read(usize::MAX).await?).await?

@@ -1,9 +1,9 @@
-//! Saves and restores this node's volumes, and those of its containers.
+//! Saves and restores this node's volumes, and their containers' directories.
 
-use super::backend::access_file;
 use super::operations::{Reader, Writer};
 use crate::cluster::objects::{ObjectStore, volume_name};
 use crate::storage::Storage;
+use crate::storage::commands::files::access_file;
 use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;

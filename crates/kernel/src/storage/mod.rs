@@ -14,6 +14,7 @@ pub(crate) mod raw_runner;
 mod state;
 mod subsystem;
 mod system_disk;
+pub(crate) mod volume_client;
 
 pub use state::Storage;
 pub use subsystem::ENTRY;

@@ -230,3 +230,52 @@ fn a_service_without_ready_replicas_raises_an_alert_unless_it_is_scaled_to_zero(
     node.0.run_for(Duration::from_secs(30));
     assert!(!node.0.exec_ok(0, "monitor alerts").contains("service-down"));
 }
+
+#[test]
+fn a_volume_is_populated_once_and_has_snapshots_and_backups() {
+    let mut node = Node::new("", None);
+    let noise = Vec::from_iter((0..700_001_u32).map(|it| (it % 251) as u8));
+    node.expect("mkdir data; mkdir data/deep; put data/count 4", "wrote");
+    node.0.put_file(0, "data/deep/noise", &noise).unwrap();
+    let sum = rayos_base::digest::Hex(&rayos_base::digest::sha256(&[&noise])).to_string();
+    for (line, part) in [
+        ("containers volumes show data", "no such volume"),
+        ("containers create count -v data:/data -m 128K", "created"),
+        ("containers exec count", "5"),
+        (
+            "rm data/deep/noise; containers run sleep -v data:/data -m 128K",
+            "started",
+        ),
+        ("containers volumes", "count sleep"),
+        ("storage snapshot fs.data five; containers exec count", "6"),
+        ("storage restore fs.data five", "a container uses"),
+        ("storage delete fs.data", "a container uses"),
+        ("storage write fs.data 0 x", "a container uses"),
+        (
+            "backup target add local backups; backup create local",
+            "created",
+        ),
+        (
+            "containers stop sleep; storage restore fs.data five",
+            "restored",
+        ),
+        ("containers exec count", "6"),
+        (
+            "storage write fs.data 0 x; containers exec count",
+            "it holds other data",
+        ),
+        (
+            "storage delete five; backup restore local --force",
+            "restored",
+        ),
+        ("containers exec count", "7"),
+        (
+            "containers volumes export data out; sum out/deep/noise",
+            &sum,
+        ),
+        ("containers volumes export data out", "already exists"),
+        ("containers volumes import data none", "no such directory"),
+    ] {
+        node.expect(line, part);
+    }
+}

@@ -14,7 +14,7 @@ use super::io::{DynInputStream, DynOutputStream, InputStream, OutputStream};
 use crate::descriptor::{DescriptorTarget, FdFlags};
 use crate::filesystem::{FileType, OpenFlags, OpenOptions};
 use crate::tree::NAME_BYTES_MAX;
-use crate::{Errno, InodeId, WasiContext, WasiResult, WasiStop};
+use crate::{Errno, InodeId, WasiContext, WasiResult};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -49,6 +49,8 @@ struct FileStream {
     file: Descriptor,
     offset: u64,
     is_appending: bool,
+    /// Set while a write with `O_SYNC` waits for the disk.
+    sync_version: Option<u64>,
 }
 
 impl Host {
@@ -66,6 +68,7 @@ impl Host {
             file: self.table.get(file)?.clone(),
             offset: offset.unwrap_or(0),
             is_appending: offset.is_none(),
+            sync_version: None,
         }))
     }
 
@@ -128,8 +131,8 @@ impl types::HostDescriptor for Host {
     }
 
     fn sync(&mut self, file: File) -> FileResult {
-        let mut failures = None;
-        self.with_fd(&file, |wasi, fd| wasi.sync(wasi.inode(fd)?, &mut failures))
+        let mut version = None;
+        self.with_fd(&file, |wasi, fd| wasi.sync(wasi.inode(fd)?, &mut version))
     }
 
     fn sync_data(&mut self, file: File) -> FileResult {
@@ -183,10 +186,18 @@ impl types::HostDescriptor for Host {
         self.with_fd(&file, |wasi, fd| read(wasi, fd, &mut at, length as usize))
     }
 
-    fn write(&mut self, file: File, bytes: Vec<u8>, mut at: u64) -> FileResult<u64> {
-        self.with_fd(&file, |wasi, fd| {
-            Ok(wasi.write_at(wasi.writable_file(fd)?, &mut at, &bytes)? as u64)
-        })
+    fn write(&mut self, file: File, bytes: Vec<u8>, at: u64) -> FileResult<u64> {
+        let _memory = self
+            .budget
+            .reserve(bytes.len().saturating_sub(CHUNK_BYTES_MAX))?;
+        let mut stream = self.file_stream(&file, Some(at))?;
+        for chunk in bytes.chunks(CHUNK_BYTES_MAX) {
+            match self.block_on(|_, wasi| stream.write_chunk(wasi, chunk))? {
+                Err(_) if stream.offset > at => break,
+                result => result?,
+            }
+        }
+        Ok(stream.offset - at)
     }
 
     fn read_directory(&mut self, file: File) -> FileResult<Resource<DirectoryStream>> {
@@ -239,15 +250,17 @@ impl types::HostDescriptor for Host {
         open_flags: types::OpenFlags,
         flags: DescriptorFlags,
     ) -> FileResult<File> {
-        if flags
-            .intersects(DescriptorFlags::FILE_INTEGRITY_SYNC | DescriptorFlags::DATA_INTEGRITY_SYNC)
-        {
-            return Err(Errno::NotSupported.into());
-        }
+        let is_synced = flags.intersects(
+            DescriptorFlags::FILE_INTEGRITY_SYNC | DescriptorFlags::DATA_INTEGRITY_SYNC,
+        );
         let options = OpenOptions {
             // The bits are those of preview 1.
             open_flags: OpenFlags::from_bits_truncate(open_flags.as_array()[0]),
-            flags: FdFlags::empty(),
+            flags: if is_synced {
+                FdFlags::SYNC
+            } else {
+                FdFlags::empty()
+            },
             follow_links: follows(path_flags),
             can_read: flags.contains(DescriptorFlags::READ),
             can_write: flags.contains(DescriptorFlags::WRITE),
@@ -298,10 +311,7 @@ impl types::HostDescriptor for Host {
         })
     }
 
-    /// Waits for the disk, as `fd_close` does, but has no way to report a failure.
     fn drop(&mut self, file: File) -> Result<()> {
-        let (fd, mut failures) = (self.table.get(&file)?.fd, None);
-        let _ = self.block_on(|_, wasi| wasi.sync(wasi.writable_file(fd)?, &mut failures))?;
         self.delete(file)
     }
 }
@@ -337,7 +347,7 @@ impl Ready for FileStream {
 
 impl InputStream for FileStream {
     fn read(&mut self, wasi: &mut WasiContext, bytes_max: usize) -> StreamResult<Vec<u8>> {
-        match read(wasi, self.file.fd, &mut self.offset, bytes_max).map_err(errno)? {
+        match read(wasi, self.file.fd, &mut self.offset, bytes_max)? {
             (bytes, true) if bytes.is_empty() => Err(StreamError::Closed),
             (bytes, _) => Ok(bytes),
         }
@@ -350,29 +360,35 @@ impl OutputStream for FileStream {
     }
 
     fn write(&mut self, wasi: &mut WasiContext, bytes: &[u8]) -> StreamResult<()> {
-        let node = wasi.writable_file(self.file.fd)?;
-        if self.is_appending {
-            self.offset = wasi.stat(node).map_err(errno)?.size;
-        }
-        wasi.write_at(node, &mut self.offset, bytes)
-            .map_err(errno)?;
-        Ok(())
+        Ok(self.write_chunk(wasi, bytes)?)
     }
 }
 
-/// Files are in memory, so reads and writes never block.
-const fn errno(stop: WasiStop) -> Errno {
-    match stop {
-        WasiStop::Failed(errno) => errno,
-        _ => Errno::Io,
+impl FileStream {
+    fn write_chunk(&mut self, wasi: &mut WasiContext, bytes: &[u8]) -> WasiResult {
+        let node = wasi.writable_file(self.file.fd)?;
+        if self.sync_version.is_none() {
+            let offset = Some(self.offset).filter(|_| !self.is_appending);
+            self.offset += wasi.write_at(node, offset, bytes)? as u64;
+        }
+        match wasi.descriptors.get(self.file.fd)?.is_synced() {
+            true => wasi.sync(node, &mut self.sync_version),
+            false => Ok(()),
+        }
     }
 }
 
 /// Also returns whether the end of the file cut the read short.
-fn read(wasi: &WasiContext, fd: u32, at: &mut u64, length: usize) -> WasiResult<(Vec<u8>, bool)> {
+fn read(
+    wasi: &mut WasiContext,
+    fd: u32,
+    at: &mut u64,
+    length: usize,
+) -> WasiResult<(Vec<u8>, bool)> {
     let length = length.min(CHUNK_BYTES_MAX);
     let mut bytes = vec![0; length];
-    let count = wasi.read_at(wasi.readable_file(fd)?, at, &mut bytes)?;
+    let count = wasi.read_at(wasi.readable_file(fd)?, *at, &mut bytes)?;
+    *at += count as u64;
     bytes.truncate(count);
     Ok((bytes, count < length))
 }

@@ -14,7 +14,7 @@ use rayos_base::time::Instant;
 use wasmtime::component::{HasSelf, Linker, Resource, ResourceTable, ResourceTableError};
 use wasmtime::{Error, Result};
 
-pub const CHUNK_BYTES_MAX: usize = 64 << 10;
+pub const CHUNK_BYTES_MAX: usize = crate::volume::TRANSFER_BYTES_MAX;
 const POLLABLES_MAX: usize = 1024;
 
 pub fn add_to_linker(linker: &mut Linker<Host>) -> Result<()> {
@@ -55,6 +55,8 @@ pub struct IoError(pub Errno, pub Option<ErrorCode>);
 
 pub enum StreamError {
     Closed,
+    /// As in POSIX, a file is always ready, and its calls wait for the disk.
+    Blocked,
     Failed(Errno),
     Http(ErrorCode),
     Trap(Error),
@@ -65,6 +67,15 @@ pub type StreamResult<T> = Result<T, StreamError>;
 impl From<Errno> for StreamError {
     fn from(errno: Errno) -> Self {
         Self::Failed(errno)
+    }
+}
+
+impl From<WasiStop> for StreamError {
+    fn from(stop: WasiStop) -> Self {
+        match stop {
+            WasiStop::Failed(errno) => Self::Failed(errno),
+            _ => Self::Blocked,
+        }
     }
 }
 
@@ -130,9 +141,19 @@ impl Host {
             .map(drop)
     }
 
+    fn transfer<T>(
+        &mut self,
+        mut f: impl FnMut(&mut ResourceTable, &mut WasiContext) -> StreamResult<T>,
+    ) -> StreamResult<T> {
+        self.block_on(|table, wasi| match f(table, wasi) {
+            Err(StreamError::Blocked) => Err(WasiStop::Blocked(None)),
+            result => Ok(result),
+        })??
+    }
+
     fn try_read(&mut self, stream: &Input, length: u64) -> StreamResult<Vec<u8>> {
         let length = CHUNK_BYTES_MAX.min(length as usize);
-        self.with(|table, wasi| table.get_mut(stream)?.read(wasi, length))?
+        self.transfer(|table, wasi| table.get_mut(stream)?.read(wasi, length))
     }
 
     fn capacity(&mut self, stream: &Output) -> StreamResult<usize> {
@@ -145,7 +166,7 @@ impl Host {
         loop {
             let (chunk, rest) = bytes.split_at(self.capacity(stream)?.min(bytes.len()));
             if !chunk.is_empty() {
-                self.with(|table, wasi| table.get_mut(stream)?.write(wasi, chunk))??;
+                self.transfer(|table, wasi| table.get_mut(stream)?.write(wasi, chunk))?;
             }
             if rest.is_empty() {
                 return Ok(());
@@ -219,6 +240,7 @@ impl streams::Host for Host {
     fn convert_stream_error(&mut self, error: StreamError) -> Result<streams::StreamError> {
         match error {
             StreamError::Closed => Ok(streams::StreamError::Closed),
+            StreamError::Blocked => self.convert_stream_error(Errno::Again.into()),
             StreamError::Failed(errno) => Ok(streams::StreamError::LastOperationFailed(
                 self.table.push(IoError(errno, None))?,
             )),

@@ -41,7 +41,7 @@ fn components_serve_http_and_use_sockets_and_volumes() -> anyhow::Result<()> {
     node.guest.check_health()
 }
 
-fn send(node: &ContainerNode, port: u16, request: &str) -> anyhow::Result<TcpStream> {
+pub(super) fn send(node: &ContainerNode, port: u16, request: &str) -> anyhow::Result<TcpStream> {
     let connect = || Ok(TcpStream::connect_timeout(&(GUEST, port).into(), TIMEOUT)?);
     let mut stream = node.lab.in_namespace(connect)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
@@ -89,7 +89,8 @@ fn a_command_relays_and_saves_a_reply(node: &mut ContainerNode) -> anyhow::Resul
     send(node, RELAY_PORT, request)?.read_to_string(&mut reply)?;
     ensure!(reply.contains("hello"), "{reply}{}", node.logs("relay")?);
     assert_eq!(node.wait_for_exit("relay")?, "exited");
-    node.guest.expect_output("cat data/reply", "hello")?;
+    node.guest.run("containers volumes export data out")?;
+    node.guest.expect_output("cat out/reply", "hello")?;
     Ok(())
 }
 

@@ -8,5 +8,6 @@ mod isolation;
 mod migration;
 mod registry;
 mod schedule;
+mod sqlite;
 mod wasi_suite;
 mod web_servers;

@@ -51,9 +51,6 @@ fn volume(node: &mut ContainerNode, root: &Path, name: &str) -> anyhow::Result<S
         !it.file_name()
             .is_some_and(|it| it.as_encoded_bytes().starts_with(b"."))
     });
-    if paths.is_empty() {
-        return Ok(String::new());
-    }
     node.guest.run(&format!("mkdir {name}"))?;
     for path in paths {
         let to = Path::new(name).join(path.strip_prefix(root)?);

@@ -42,9 +42,9 @@ use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, CLUSTER_SHORT_MESSAGES, ClusterChann
 use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
 use rayos_volumes::{
-    DamageKind, DistributedChange, DistributedVolume, VolumeCaller, VolumeChange, VolumeCompletion,
-    VolumeError, VolumeId, VolumeKind, VolumeName, VolumeOperation, VolumeRequest, VolumeState,
-    Volumes,
+    DamageKind, DistributedAction, DistributedChange, DistributedVolume, VolumeCaller,
+    VolumeChange, VolumeCompletion, VolumeError, VolumeId, VolumeKind, VolumeName, VolumeOperation,
+    VolumeRequest, VolumeState, Volumes,
 };
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
@@ -319,11 +319,19 @@ impl Running {
             let receiver = start_request(node, &request);
             self.requests.push((request, receiver));
         }
-        for DistributedChange { name, bytes, reply } in distributed.changes.drain(..) {
+        for DistributedChange {
+            name,
+            action,
+            reply,
+        } in distributed.changes.drain(..)
+        {
             node.spawn(async move |node| {
-                let result = match bytes {
-                    Some(bytes) => node.volumes().create(name.to_string(), bytes).await,
-                    None => node.volumes().delete(name.to_string()).await,
+                let result = match action {
+                    DistributedAction::Create(bytes) => {
+                        node.volumes().create(name.to_string(), bytes).await
+                    }
+                    DistributedAction::Attach => node.volumes().attach(name.to_string()).await,
+                    DistributedAction::Delete => node.volumes().delete(name.to_string()).await,
                 };
                 reply.send(result.map_err(Failure::from));
             });

@@ -42,6 +42,8 @@ const OPERATOR: &[Permission] = &[
     ("containers", "run, create, show, exec, start, stop, restart, pause, resume, set, delete", Unlimited),
     ("containers", "pods start, pods stop, pods delete, pull, serve, images delete, images prune", Unlimited),
     ("containers", "receive, secrets receive, secrets delete", ServicePart),
+    ("containers", "volumes show", Unlimited),
+    ("containers", "volumes import, volumes export", Files(&[1])),
     ("containers", "apply", Input(0)),
     ("containers", "secrets create", Input(1)),
     ("vm", "start, stop, kill, delete, pause, resume, balloon, snapshot, migrate, console, type, logs", Unlimited),

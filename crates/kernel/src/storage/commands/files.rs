@@ -3,12 +3,17 @@
 use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::file_sink::FileSink;
 use rayos_base::oneshot::channel;
 use rayos_base::report::Report;
-use rayos_fat::files::{self, FileAction, FileRequest, Files};
+use rayos_fat::FatError;
+use rayos_fat::files::{self, FileAction, FileError, FileRequest, FileTask, Files};
+
+/// How often a file that changes is read again.
+const ATTEMPTS: u32 = 5;
 
 const FILE: Argument = required("FILE", ArgumentKind::File);
 const TEXT: Argument = any_number_of("TEXT", ArgumentKind::Text);
@@ -254,6 +259,45 @@ pub(crate) async fn stream_with_size(
     }
 }
 
+/// Runs a file operation, and returns what it has read; `None` if the file or its directory does not exist.
+pub(crate) async fn access_file(
+    task: &mut TaskContext,
+    path: &str,
+    action: FileAction,
+    mut input: Vec<u8>,
+) -> Result<Option<Vec<u8>>, Failure> {
+    for _ in 0..ATTEMPTS {
+        task.wait_until(|cx| is_storage_ready(cx) && cx.get::<Storage>().files.has_free_slot())
+            .await;
+        let is_read = matches!(action, FileAction::List | FileAction::Send);
+        let (mut ready, mut operation) = task.with(|cx, _| {
+            let bytes_max = cx.spare_heap_bytes();
+            let files = &mut cx.get_mut::<Storage>().files;
+            let operation = match is_read {
+                true => FileTask::read(files, path, action.clone(), bytes_max),
+                false => FileTask::write(files, path, action.clone(), core::mem::take(&mut input)),
+            };
+            operation.map(|it| (it.subscribe(files), it))
+        })?;
+        loop {
+            ready.recv().await?;
+            return match task.with(|cx, _| operation.step(&mut cx.get_mut::<Storage>().files)) {
+                None => continue,
+                Some(Ok(bytes)) => Ok(Some(bytes)),
+                Some(Err(FileError::Changed)) if is_read => break,
+                Some(Err(FileError::Fat(FatError::NotFound))) => Ok(None),
+                Some(Err(FileError::Fat(FatError::Exists)))
+                    if action == FileAction::MakeDirectory =>
+                {
+                    Ok(Some(Vec::new()))
+                }
+                Some(Err(error)) => Err(format!("{path}: {error}").into()),
+            };
+        }
+    }
+    Err(format!("{path}: {}", FileError::Changed).into())
+}
+
 /// Writes a file. An existing file is kept until the new one is durable.
 pub(crate) async fn write_file(
     cx: &mut TaskContext,
@@ -276,18 +320,35 @@ async fn execute(
     cx: &mut TaskContext,
     path: &str,
     action: FileAction,
-    mut rest: &[u8],
+    mut bytes: &[u8],
+) -> Result<(), Failure> {
+    write_chunks(cx, path, action, async |_| Ok(core::mem::take(&mut bytes))).await
+}
+
+/// Writes what `produce` returns, up to its first empty chunk.
+pub(crate) async fn write_chunks<Chunk: AsRef<[u8]>>(
+    cx: &mut TaskContext,
+    path: &str,
+    action: FileAction,
+    mut produce: impl AsyncFnMut(&mut TaskContext) -> Result<Chunk, Failure>,
 ) -> Result<(), Failure> {
     let request = file_request(path, action)?;
     cx.wait_until(is_storage_ready).await;
     let (notifier, mut notifications) = channel();
     let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
+    let (mut chunk, mut taken) = (produce(cx).await?, 0);
     loop {
         notifications.recv().await?;
+        while !chunk.as_ref().is_empty() {
+            taken += cx.with(|kernel, _| files(kernel).write(id, &chunk.as_ref()[taken..]));
+            if taken < chunk.as_ref().len() {
+                break;
+            }
+            (chunk, taken) = (produce(cx).await?, 0);
+        }
         let outcome = cx.with(|kernel, _| {
             let files = files(kernel);
-            rest = &rest[files.write(id, rest)..];
-            if rest.is_empty() {
+            if chunk.as_ref().is_empty() {
                 files.end(id);
             }
             files.outcome(id)

@@ -4,13 +4,12 @@ use super::pool::PoolProblem;
 use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::boxed::Box;
-use rayos_base::oneshot::channel;
 use rayos_base::quantity::Quantity;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::unit::Unit;
 use rayos_volumes::{
-    BLOCK_BYTES, DistributedChange, ScrubMode, VolumeChange, VolumeCommand, VolumeError,
+    BLOCK_BYTES, DistributedAction, ScrubMode, VolumeChange, VolumeCommand, VolumeError,
     VolumeKind, VolumeLimits, VolumeName, Volumes, commands, is_valid_name,
 };
 
@@ -243,17 +242,9 @@ fn change_distributed(
     name: VolumeName,
     bytes: Option<u64>,
 ) -> CommandResult {
-    let distributed = &mut kernel.get_mut::<Storage>().volumes.distributed;
-    let (reply, receiver) = channel();
-    distributed
-        .volumes
-        .as_ref()
-        .ok_or(VolumeError::NeedsCluster)?;
-    distributed.changes.push(DistributedChange {
-        name: name.clone(),
-        bytes,
-        reply,
-    });
+    let action = bytes.map_or(DistributedAction::Delete, DistributedAction::Create);
+    let volumes = &mut kernel.get_mut::<Storage>().volumes;
+    let receiver = volumes.change_distributed(name.clone(), action)?;
     Ok(CommandOutcome::wait(
         commands::TIMEOUT,
         async move |mut cx| {

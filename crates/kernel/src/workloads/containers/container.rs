@@ -9,6 +9,7 @@ use super::probe::{ProbeResult, Probes};
 use super::program::{Instance, Program, ProgramError, SliceOutcome};
 use super::settings::{ContainerSettings, RestartPolicy};
 use super::tenants::{RightsSnapshot, TenantLease};
+use super::volumes::VolumeHandle;
 use crate::net::fabric::NetworkAttachment;
 use crate::security::accounts::WorkloadCredential;
 use crate::workloads::name::Name;
@@ -21,7 +22,6 @@ use rayos_base::fixed::{Queue, Text};
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_editor::plain_text::PlainTextFilter;
-use rayos_wasi::Mount;
 
 /// The initial delay before a restart. It doubles each time that the program ends soon after starting.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -117,8 +117,8 @@ pub struct Container {
     pub memory_bytes: usize,
     /// The memory reserved for the container. While the container is alive, this equals its memory limit.
     pub reserved_bytes: usize,
-    /// Mounted volumes, while there is an instance.
-    pub mounts: Vec<Mount>,
+    /// Its volumes, from its start until its last changes are durable.
+    pub mounts: Vec<VolumeHandle>,
     /// Whether the container is waiting for a volume that another program is using.
     pub lacks_volume: bool,
     /// The volumes of the container and of its pod, as they were when the container started.
@@ -226,7 +226,7 @@ impl Container {
         self.has_unreported_exit = true;
         self.memory_bytes = 0;
         self.due = None;
-        (self.starter, self.is_waiting) = (None, false);
+        (self.starter, self.is_waiting, self.lacks_volume) = (None, false, false);
         self.probes.cancel();
         (self.checked, self.is_provisional, self.is_shed) = (None, false, false);
         let should_restart = match self.settings.restart {
@@ -290,7 +290,7 @@ impl Container {
             Ok(instance) => {
                 self.instance = InstanceSlot::Idle(instance);
                 (self.state, self.started, self.due) = (State::Running, now, Some(now));
-                (self.has_run, self.lacks_volume) = (true, false);
+                self.has_run = true;
                 self.probes = Probes::new(now, &self.settings.probes);
                 self.outgoing = OutgoingState::default();
                 self.apply_bandwidth_limit();
@@ -381,6 +381,7 @@ impl Container {
     pub fn next_deadline(&self) -> Option<Instant> {
         // Pipes, and clean-up after an exit, are handled in the next tick.
         if self.links.has_pipe_activity
+            || self.has_mounts_to_close()
             || (matches!(self.instance, InstanceSlot::Idle(_))
                 && !matches!(self.state, State::Running | State::Paused))
         {

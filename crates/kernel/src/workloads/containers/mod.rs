@@ -94,6 +94,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         apply::COMMANDS,
         pods::COMMANDS,
         secrets::COMMANDS,
+        volumes::commands::COMMANDS,
     ],
     limits: &[
         LIMITS,
@@ -109,8 +110,6 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 /// Programs may use at most 1/4 of the heap.
 const PROGRAM_HEAP_DIVISOR: u64 = 4;
-/// A volume may use at most 1/32 of the heap. This counts as program memory.
-const VOLUME_HEAP_DIVISOR: u64 = 32;
 /// A quarter of the memory that is free at boot is left for devices and other users, up to `RESERVE_BYTES_MAX`.
 const RESERVE_DIVISOR: u64 = 4;
 const RESERVE_BYTES_MAX: u64 = 128 << 20;
@@ -188,7 +187,7 @@ impl Containers {
         let memory = cx.memory();
         let reserve = RESERVE_BYTES_MAX.min(memory.free_bytes / RESERVE_DIVISOR);
         Self {
-            volumes: ContainerVolumes::new((memory.heap_bytes / VOLUME_HEAP_DIVISOR) as usize),
+            volumes: ContainerVolumes::new(memory.heap_bytes as usize),
             memory: MemoryBudget {
                 interpreted_bytes: (memory.heap_bytes / PROGRAM_HEAP_DIVISOR) as usize,
                 compiled_bytes: (memory.free_bytes - reserve) as usize,
@@ -293,7 +292,7 @@ impl ContainerTable {
             .all
             .iter()
             .filter(|it| it.settings.name.as_str() == name);
-        all.all(|it| !it.state.is_alive() && !it.has_unreported_exit)
+        all.all(|it| !it.state.is_alive() && !it.has_unreported_exit && it.mounts.is_empty())
     }
 
     /// Fails if the name is taken.

@@ -42,8 +42,8 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         word.split_once('=').filter(|(name, _)| !name.is_empty())?;
         it.environment.push(word.into());
     };
-    "--volume FOLDER:PATH" "mount a folder of the node",
-        "a folder and its mount point, such as data:/data" => {
+    "--volume NAME:PATH" "mount a volume, which is created if necessary",
+        "a name and its mount point, such as data:/data" => {
         let (name, path) = word.split_once(':')?;
         let name = name::parse(name)?;
         let is_known = it.volumes.iter().any(|it| it.0 == name || it.1 == path);
@@ -150,6 +150,8 @@ pub struct ContainerSettings {
     pub environment: Vec<String>,
     /// Volume names and their mount paths.
     pub volumes: Vec<(Name, String)>,
+    /// Whether the volumes follow a service from node to node.
+    pub has_distributed_volumes: bool,
     pub secrets: Vec<Name>,
     /// The container's probes, at most one of each kind.
     pub probes: Vec<ProbeSettings>,
@@ -186,6 +188,7 @@ impl Default for ContainerSettings {
             is_handler: false,
             environment: Vec::new(),
             volumes: Vec::new(),
+            has_distributed_volumes: false,
             secrets: Vec::new(),
             probes: Vec::new(),
             arguments: Vec::new(),

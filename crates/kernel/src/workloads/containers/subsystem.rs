@@ -6,14 +6,11 @@ use super::network::ContainerNetwork;
 use super::program::{Instance, Program, ProgramError, SLICE, end_slices, set_alone};
 use super::secrets::{self, Secret, Secrets};
 use super::sizing::ProgramShape;
-use super::volumes::ContainerVolumes;
-use super::{CONTAINERS_MAX, Containers, images};
+use super::{CONTAINERS_MAX, Containers, images, volumes};
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::accounts::generate_secret;
-use crate::storage::Storage;
 use crate::subsystem::{KernelContext, SavedSettings, Subsystem};
-use crate::workloads::name::Name;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::ToString;
@@ -81,7 +78,7 @@ impl Containers {
         }
     }
 
-    /// Reserves memory, creates the instance and opens the ports. Returns `None` while volumes are loading.
+    /// Reserves memory, creates the instance and opens the ports. Returns `None` while volumes are being mounted.
     fn prepare(
         &mut self,
         index: usize,
@@ -94,11 +91,10 @@ impl Containers {
             table.all[index].check_rights(cx)?;
         }
         let container = &mut table.all[index];
-        let Some(mounts) = self.volumes.open_all(cx.now(), &container.volumes)? else {
+        if !self.volumes.open_all(container, cx)? {
             container.due = None;
             return Ok(None);
-        };
-        container.mounts = mounts;
+        }
         let program = container.program.clone().ok_or("its program is missing")?;
         let free = self.free_bytes(program.is_compiled()) + self.table.all[index].reserved_bytes;
         let container = &mut self.table.all[index];
@@ -137,7 +133,7 @@ impl Containers {
             match receiver.try_recv() {
                 None => continue,
                 Some(Ok(mut slice)) => {
-                    self.volumes.take_back(slice.instance.wasi_mut());
+                    volumes::take_back(&container.mounts, slice.instance.wasi_mut());
                     let exchange = &mut slice.instance.wasi_mut().exchange;
                     self.counters.requests_answered += core::mem::take(&mut exchange.answered);
                     self.counters.requests_failed += core::mem::take(&mut exchange.failed);
@@ -147,7 +143,7 @@ impl Containers {
                 }
                 Some(Err(_)) => {
                     container.instance = InstanceSlot::Empty;
-                    self.volumes.reload(now, &container.mounts);
+                    volumes::abandon(&container.mounts);
                     let why = format_args!("the WebAssembly engine failed; this is a bug in RayOS");
                     container.on_program_ended(now, State::Failed, why);
                 }
@@ -159,12 +155,7 @@ impl Containers {
 
 impl ContainerNetwork {
     /// Serves the connections of all containers that are between slices.
-    fn exchange(
-        &self,
-        all: &mut [Container],
-        volumes: &mut ContainerVolumes,
-        cx: &mut KernelContext,
-    ) {
+    fn exchange(&self, all: &mut [Container], cx: &mut KernelContext) {
         let now = cx.now();
         cx.with(|network: &mut Network, cx| {
             all.iter_mut()
@@ -192,7 +183,7 @@ impl ContainerNetwork {
                         }
                         InstanceSlot::Idle(instance) => {
                             links.close_all(Some(instance), streams);
-                            volumes.release(instance.wasi_mut());
+                            volumes::release(&container.mounts, instance.wasi_mut());
                             container.instance = InstanceSlot::Empty;
                         }
                         InstanceSlot::Empty => links.close_all(None, streams),
@@ -214,12 +205,7 @@ pub(super) struct SliceScheduler {
 
 impl SliceScheduler {
     /// Starts a slice for each container that is due.
-    fn start_slices(
-        &mut self,
-        all: &mut [Container],
-        volumes: &mut ContainerVolumes,
-        cx: &mut KernelContext,
-    ) {
+    fn start_slices(&mut self, all: &mut [Container], cx: &mut KernelContext) {
         let now = cx.now();
         // Rotate the order, so that no container can monopolise a shared volume.
         let count = all.len();
@@ -236,7 +222,7 @@ impl SliceScheduler {
                 container.due = Some(now + JOB_RETRY_INTERVAL);
                 continue;
             }
-            container.lacks_volume = !volumes.lend(instance.wasi_mut());
+            container.lacks_volume = !volumes::lend(&container.mounts, instance.wasi_mut());
             if container.lacks_volume {
                 container.instance = InstanceSlot::Idle(instance);
                 continue;
@@ -285,29 +271,6 @@ impl SliceScheduler {
 }
 
 impl Containers {
-    /// Loads and writes back volumes, and wakes the programs waiting for them.
-    fn step_volumes(&mut self, cx: &mut KernelContext) {
-        let now = cx.now();
-        let (all, volumes) = (&self.table.all, &mut self.volumes);
-        let is_used = |name: &Name| {
-            let mut alive = all.iter().filter(|it| it.state.is_alive());
-            alive.any(|it| it.volumes.iter().any(|(used, _)| used == name))
-        };
-        let has_changed = cx.with(|storage: &mut Storage, cx| {
-            volumes.step(now, &mut storage.files, is_used, &mut |name, why| {
-                let text = format_args!("volume {name}: {why}");
-                cx.write_log(Level::Warn, "containers", text);
-            })
-        });
-        if has_changed {
-            let users = self.table.all.iter_mut();
-            users
-                .filter(|it| !it.volumes.is_empty())
-                .filter(|it| matches!(it.state, State::Starting | State::Running))
-                .for_each(|it| it.due = Some(now));
-        }
-    }
-
     /// Logs exits, and closes the ports of containers that will not restart.
     fn report_exits(&mut self, cx: &mut KernelContext) {
         for container in self
@@ -364,7 +327,7 @@ fn instance(
         } else {
             FILE_BYTES
         },
-        mounts: container.mounts.clone(),
+        mounts: container.mount_points(),
         seed: cx.random_bytes(),
         clock: cx.machine.clock_handle(),
         wall: cx.clock,
@@ -400,20 +363,19 @@ impl Subsystem for Containers {
         self.secrets.key.step(cx);
         self.leases.release_unused(cx);
         self.take_slices(cx.now(), &mut cx.evidence);
-        self.step_volumes(cx);
+        self.volumes.step(&mut self.table.all, cx);
         if self.is_idle(cx) {
             return;
         }
         self.update_waiting(cx);
         let table = &mut self.table;
         self.counters.probes_failed += table.step_probes(cx.now());
-        self.network.exchange(&mut table.all, &mut self.volumes, cx);
+        self.network.exchange(&mut table.all, cx);
         self.network.dial(&mut table.all, &mut self.counters, cx);
         self.loader.step(table, &self.secrets.key, cx);
         self.start_programs(cx);
         self.migration.step(&mut self.table, cx);
-        self.slices
-            .start_slices(&mut self.table.all, &mut self.volumes, cx);
+        self.slices.start_slices(&mut self.table.all, cx);
         let is_reconcile_due = self.table.is_reconcile_due();
         self.report_exits(cx);
         self.table.collect_probes();
@@ -458,7 +420,10 @@ impl Subsystem for Containers {
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
-        self.table.all.is_empty() && self.migration.is_empty() && self.loader.is_idle()
+        self.table.all.is_empty()
+            && self.migration.is_empty()
+            && self.loader.is_idle()
+            && self.volumes.is_idle()
     }
 
     fn is_quiesced(&self, _: &KernelContext) -> bool {

@@ -120,6 +120,7 @@ impl ContainerAgent {
         let started =
             ContainerSettings::parse(&template.image, &options).and_then(|mut settings| {
                 (settings.name, settings.digest) = (Name::truncated(&name), template.digest);
+                settings.has_distributed_volumes = replica.needs.node.is_none();
                 if !settings.exposed.is_empty() {
                     settings.inner_ports.push(settings.exposed.remove(0));
                     settings.ports.push(port_of(replica.id));
@@ -364,12 +365,12 @@ fn hardware(cx: &KernelContext) -> Resources {
         .iter()
         .filter(|it| it.is_display() && it.state != DeviceStatus::Gone);
     let link = cx.boot_view().config.cluster.link_mbit_per_s;
-    let files = cx.get::<Storage>().files.stats();
+    let pool_bytes = cx.get::<Storage>().volumes.view().size_bytes;
     Resources {
         cpu_percent: 100 * cores as u64,
         gpus: gpus.count() as u64,
         network_bytes_per_s: link.map_or(u64::MAX, |it| u64::from(it) * 125_000),
-        disk_bytes: files.and_then(|it| it.free_bytes()).unwrap_or(0),
+        disk_bytes: pool_bytes,
         ..Resources::NONE
     }
 }

@@ -8,6 +8,7 @@ use super::state::{
 };
 use super::{REPLICAS_MAX, SERVICE_OPTIONS_BYTES_MAX, Scheduler, legacy};
 use crate::cluster::kv::{self, Database, TableUpdate};
+use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::containers::{
@@ -23,6 +24,7 @@ use rayos_base::membership::parse_node_id;
 use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
+use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
 use rayos_config::Configuration;
 
@@ -80,6 +82,8 @@ const DEPLOY_KEYS: &str =
 const NAME_BYTES_MAX: usize = name::NAME_BYTES_MAX - 11;
 /// Default memory size, which is enough for a small Rust program with its 1 MiB stack.
 const DEFAULT_MEMORY_BYTES: usize = 2 << 20;
+const NO_DISTSTORE: &str =
+    "a volume that follows its service needs diststore start; for a local one, add --node NUMBER";
 const VOLUMES_STAY: &str =
     "a service with a local volume must be pinned to a node; add --node NUMBER";
 
@@ -189,6 +193,22 @@ pub(super) async fn deploy(
 ) -> Result<(), Failure> {
     cx.wait_until(files::is_storage_ready).await;
     cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
+    let has_diststore = |kernel: &KernelContext| {
+        kernel
+            .get::<Storage>()
+            .volumes
+            .distributed
+            .volumes
+            .is_some()
+    };
+    if services.iter().any(ServiceSpec::has_distributed_volumes) {
+        // A new cluster map takes a moment to reach the volumes.
+        let deadline = cx.with(|kernel, _| kernel.now()) + Duration::from_secs(1);
+        let check =
+            |kernel: &mut KernelContext| has_diststore(kernel).then_some(()).ok_or(NO_DISTSTORE);
+        cx.retry(Duration::from_millis(100), deadline, check)
+            .await?;
+    }
     // Nothing is changed unless all the images are available.
     for ServiceSpec { settings, .. } in services.iter_mut().filter(|it| !it.needs.is_machine()) {
         if let Err(failure) = containers::resolve_image(cx, subject, change, settings).await {
@@ -241,6 +261,16 @@ pub(super) fn revise(
         config.get::<ServiceResource>(name),
         state.desired.services.get(name),
     );
+    // Otherwise the service would come up with a new, empty volume.
+    if let Some(Ok(old)) = old.as_ref().map(|it| it.spec(name, config))
+        && old.needs.node != spec.needs.node
+        && let Some(volume) = spec.common_volume(&old)
+    {
+        return Err(format!(
+            "volume {volume} would stay behind; keep --node as it was, or name another volume"
+        )
+        .into());
+    }
     let replicas = spec
         .replicas
         .or(old.as_ref().map(|it| it.replicas))
@@ -453,7 +483,24 @@ impl ServiceSpec {
                 ))
             })?;
         }
+        spec.needs.is_exclusive |= spec.has_distributed_volumes();
         spec.validated()
+    }
+
+    pub(super) const fn has_distributed_volumes(&self) -> bool {
+        !self.settings.volumes.is_empty() && self.needs.node.is_none()
+    }
+
+    /// Returns a volume that both services name.
+    pub(super) fn common_volume(&self, other: &Self) -> Option<&str> {
+        let mut names = self.settings.volumes.iter().map(|it| it.0.as_str());
+        names.find(|name| {
+            other
+                .settings
+                .volumes
+                .iter()
+                .any(|it| it.0.as_str() == *name)
+        })
     }
 
     /// Takes the memory limit from the image, unless the user has given one.
@@ -487,8 +534,6 @@ impl ServiceSpec {
             "pods cannot be scheduled; use containers run"
         } else if settings.restart != RestartPolicy::Always {
             "replicas are always restarted; leave out --restart"
-        } else if !settings.volumes.is_empty() && self.needs.node.is_none() {
-            VOLUMES_STAY
         } else if bytes > SERVICE_OPTIONS_BYTES_MAX {
             "the options are longer than 2048 bytes"
         } else {

@@ -190,10 +190,20 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
             config.error::<SchedulerResource>("", "invalid cpu-percent; expected 100 to 1000")
         );
     }
-    let mut total = 0_usize;
+    let (mut total, mut with_volumes) = (0_usize, Vec::<ServiceSpec>::new());
     for (index, (name, service)) in config.all::<ServiceResource>().enumerate() {
         let error = |why: Failure| config.error::<ServiceResource>(name, why);
-        let template = service.spec(name, config).map_err(error)?.template(0);
+        let spec = service.spec(name, config).map_err(error)?;
+        let (template, is_distributed) = (spec.template(0), spec.has_distributed_volumes());
+        let mut rivals = with_volumes
+            .iter()
+            .filter(|it| is_distributed || it.has_distributed_volumes());
+        if let Some(volume) = rivals.find_map(|it| spec.common_volume(it)) {
+            return Err(error(
+                format!("services can share the volume {volume} only with --node").into(),
+            ));
+        }
+        with_volumes.extend(Some(spec).filter(|it| !it.settings.volumes.is_empty()));
         total = total.saturating_add(service.replicas);
         let why = if index >= SCHEDULED_SERVICES_MAX {
             format!("too many services (at most {SCHEDULED_SERVICES_MAX})")
@@ -206,6 +216,8 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
             && service.replicas > 1
         {
             "too many replicas: a machine with --disk or --mac can have 1".into()
+        } else if is_distributed && service.replicas > 1 {
+            "too many replicas: a service with --volume and without --node can have 1".into()
         } else {
             continue;
         };

@@ -7,10 +7,12 @@ use super::guest::{
 use super::resources::VmConfig;
 use super::settings::{OPTIONS, VmSettings, parse_size};
 use super::vcpu::{EXIT_REASONS, SliceOutcome};
-use super::volumes::{self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, WRITE};
 use super::zones::NAME_TAKEN;
 use super::{Guests, migration, snapshots};
 use crate::storage::commands::files::stream_chunks;
+use crate::storage::volume_client::{
+    self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, WRITE,
+};
 use crate::subsystem::*;
 use crate::subsystem::{Call, CommandOutcome, CommandResult, KernelContext, TaskContext};
 use crate::workloads::name::Name;
@@ -362,7 +364,7 @@ fn report_done(verb: &str, call: &Call, report: &mut Report) -> CommandResult {
 
 pub(super) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let [path, name] = [0, 1].map(|it| String::from(call.text(it).unwrap_or_default()));
-    let volume = volumes::find(kernel, &name)?;
+    let volume = volume_client::find(kernel, &name)?;
     let mut disks = kernel.get::<Guests>().running().flat_map(|it| &it.disk);
     if disks.any(|it| it.volume == volume.id) {
         return Err("the volume is the disk of a running machine; stop the machine first".into());

@@ -8,10 +8,10 @@ use super::machine::{VmBoard, VmParts};
 use super::running::{ClaimMode, RunningVm, VmStatistics};
 use super::settings::VmSettings;
 use super::vcpu::SliceOutcome;
-use super::volumes::{SizedVolume, VmVolumeClient, VolumeChunk, VolumeTransfer};
 use super::{Guests, acpi};
 use crate::storage::Storage;
 use crate::storage::commands::files::{file_request, is_storage_ready};
+use crate::storage::volume_client::{SizedVolume, VolumeChunk, VolumeClient, VolumeTransfer};
 use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::containers::container::StdoutBuffer;
 use alloc::boxed::Box;
@@ -131,7 +131,7 @@ impl Guest {
     pub(super) fn step(
         &mut self,
         cx: &mut KernelContext,
-        volume_client: &mut VmVolumeClient,
+        volume_client: &mut VolumeClient,
     ) -> Option<AfterStop> {
         if let GuestPhase::On(running) = &mut self.phase {
             running.step(

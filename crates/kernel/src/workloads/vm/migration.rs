@@ -21,13 +21,13 @@ use super::records::{
 use super::resources::VmConfig;
 use super::settings::VmSettings;
 use super::vcpu::SLICE;
-use super::volumes::{
-    self, CHUNK_BLOCKS, SizedVolume, VolumeTransfer, VolumeTransferResult, WRITE,
-};
 use super::zones::parse_rules;
 use super::{Guests, scheduled};
 use crate::cluster::Cluster;
 use crate::net::vm_nics::VmFrame;
+use crate::storage::volume_client::{
+    self, CHUNK_BLOCKS, SizedVolume, VolumeTransfer, VolumeTransferResult, WRITE,
+};
 use crate::subsystem::{
     Call, CommandOutcome, CommandResult, ConfigChange, KernelContext, TaskContext,
 };
@@ -466,7 +466,7 @@ impl IncomingMigration {
                 .ok_or(STATE_DAMAGED)?,
             (VmRecordKind::Disk, Stage::Copying(machine)) => {
                 let transfer = VolumeTransfer::for_chunk(
-                    volumes::find(cx, &machine.1.volume)?,
+                    volume_client::find(cx, &machine.1.volume)?,
                     WRITE,
                     number.into(),
                 );
@@ -540,7 +540,7 @@ impl IncomingMigration {
         let parts = VmParts::new(cx, &settings, GuestMemory::new(settings.memory_bytes)?)?;
         if !settings.volume.is_empty() {
             let bytes = manifest.disk_blocks.saturating_mul(BLOCK_BYTES as u64);
-            let creation = volumes::creation(&settings.volume, bytes);
+            let creation = volume_client::creation(&settings.volume, bytes);
             self.volume = Some(VolumeName::truncated(&settings.volume));
             self.creation = Some(guests.volume_client.submit_change(cx, creation));
         }
@@ -552,7 +552,7 @@ impl IncomingMigration {
         if let Some(name) = &self.volume
             && !core::mem::replace(&mut self.is_flushed, true)
         {
-            let flush = VolumeTransfer::flush(volumes::find(cx, name)?.id);
+            let flush = VolumeTransfer::flush(volume_client::find(cx, name)?.id);
             self.transfer = Some(guests.volume_client.submit(cx, flush, |_| {}));
         }
         Ok(())

@@ -26,7 +26,6 @@ pub mod serial;
 pub mod settings;
 mod snapshots;
 mod vcpu;
-mod volumes;
 mod zones;
 
 use self::devices::disk::GuestDisk;
@@ -35,10 +34,10 @@ use self::machine::VmParts;
 use self::running::RunningVm;
 use self::screen::VmScreen;
 use self::settings::VmSettings;
-use self::volumes::VmVolumeClient;
 use self::zones::Zones;
 use crate::net::vm_nics::VM_QUEUE_BYTES_MAX;
 use crate::security::Security;
+use crate::storage::volume_client::{self, VolumeClient};
 use crate::subsystem::{
     CommandRequest, ConfigChange, KernelContext, SavedSettings, Subsystem, SubsystemEntry,
 };
@@ -105,7 +104,7 @@ pub(super) struct GuestSummary<'a> {
 pub struct Guests {
     all: Vec<Guest>,
     zones: Zones,
-    volume_client: VmVolumeClient,
+    volume_client: VolumeClient,
     screen: VmScreen,
     /// Whether the machines that were on before this boot have been started.
     is_restored: bool,
@@ -223,7 +222,7 @@ impl Guests {
         if settings.volume.is_empty() {
             return Ok(None);
         }
-        let volume = volumes::find(cx, &settings.volume)?;
+        let volume = volume_client::find(cx, &settings.volume)?;
         let disk = GuestDisk::new(volume.id, volume.blocks);
         match self
             .running()

@@ -10,11 +10,11 @@ use super::devices::{self, VmAccount, entropy};
 use super::machine::{VirtualMachine, VmParts};
 use super::settings::VmSettings;
 use super::vcpu::{ExitCounts, SLICE, SliceOutcome, Vcpu};
-use super::volumes::VmVolumeClient;
 use super::zones::{VmPolicy, ZoneSubscription};
 use crate::handlers::Resource;
 use crate::net::network::Network;
 use crate::security::Security;
+use crate::storage::volume_client::VolumeClient;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::StdoutBuffer;
 use alloc::boxed::Box;
@@ -204,7 +204,7 @@ impl RunningVm {
     pub(super) fn step(
         &mut self,
         cx: &mut KernelContext,
-        volume_client: &mut VmVolumeClient,
+        volume_client: &mut VolumeClient,
         console_log: &mut StdoutBuffer,
         statistics: &mut VmStatistics,
     ) {
@@ -267,7 +267,7 @@ impl RunningVm {
     fn serve(
         &mut self,
         cx: &mut KernelContext,
-        volume_client: &mut VmVolumeClient,
+        volume_client: &mut VolumeClient,
         console_log: &mut StdoutBuffer,
         statistics: &mut VmStatistics,
     ) {

@@ -11,8 +11,8 @@ use super::records::{
 };
 use super::resources::VmConfig;
 use super::settings::{VmSettings, parse_name};
-use super::volumes::{self, CHUNK_BYTES, VolumeTransfer, WRITE};
 use crate::storage::commands::files::is_storage_ready;
+use crate::storage::volume_client::{self, CHUNK_BYTES, VolumeTransfer, WRITE};
 use crate::subsystem::{
     Call, CommandOutcome, CommandResult, ConfigChange, KernelContext, TaskContext,
 };
@@ -143,7 +143,7 @@ pub(super) fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) 
         // Size the volume for the worst case: only written blocks take up space in the pool.
         let bytes = (claim.settings.memory_bytes / 64 * 65 + RECORD_BYTES_MAX + CHUNK_BYTES)
             .next_multiple_of(CHUNK_BYTES) as u64;
-        change_volumes(&mut cx, volumes::creation(&name, bytes)).await?;
+        change_volumes(&mut cx, volume_client::creation(&name, bytes)).await?;
         if let Err(failure) = save(&mut cx, &claim, &name).await {
             return change_volumes(&mut cx, VolumeChange::Delete { name })
                 .await
@@ -158,7 +158,7 @@ pub(super) fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) 
 }
 
 async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), Failure> {
-    let volume = cx.with(|kernel, _| volumes::find(kernel, name))?;
+    let volume = cx.with(|kernel, _| volume_client::find(kernel, name))?;
     let saved = claim.suspend(cx).await?;
     let mut records = VmRecordBuffer::with_manifest(&VmManifest {
         options: claim.settings.options.clone(),
@@ -252,13 +252,13 @@ async fn load(
     name: &str,
 ) -> Result<(VmParts, Digest), Failure> {
     const NO_SNAPSHOT: &str = "the volume holds no complete snapshot of a machine";
-    let volume = cx.with(|kernel, _| volumes::find(kernel, name))?;
+    let volume = cx.with(|kernel, _| volume_client::find(kernel, name))?;
     let (mut records, mut hasher, mut parts) = (
         VmRecordBuffer::default(),
         Hasher::default(),
         None::<VmParts>,
     );
-    for index in 0..volume.blocks.div_ceil(volumes::CHUNK_BLOCKS) {
+    for index in 0..volume.blocks.div_ceil(volume_client::CHUNK_BLOCKS) {
         let chunk = read_chunk(cx, volume, index).await?;
         hasher.update(chunk.bytes());
         records.feed(chunk.bytes());

@@ -6,11 +6,11 @@ use super::virtio::DescriptorChain;
 use super::{AdmittedOperation, BATCH_CHAINS, VmAccount, VmDenial, VmDeviceKind};
 use crate::handlers::Operation;
 use crate::storage::Storage;
+use crate::storage::volume_client::{
+    CHUNK_BLOCKS, CHUNK_BYTES, VolumeClient, VolumeTransfer, VolumeTransferResult, WRITE,
+};
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::machine::VmBoard;
-use crate::workloads::vm::volumes::{
-    CHUNK_BLOCKS, CHUNK_BYTES, VmVolumeClient, VolumeTransfer, VolumeTransferResult, WRITE,
-};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use rayos_base::oneshot::Receiver;
@@ -134,7 +134,7 @@ impl GuestDisk {
         cx: &mut KernelContext,
         account: &mut VmAccount,
         board: &mut VmBoard,
-        volume_client: &mut VmVolumeClient,
+        volume_client: &mut VolumeClient,
     ) {
         board
             .chipset

@@ -1,4 +1,4 @@
-//! Volume I/O for VM disks and snapshots.
+//! Volume I/O for virtual machines, and for the file systems of containers.
 //!
 //! Limits: `BUFFERS` concurrent requests; further ones wait at their source.
 
@@ -8,6 +8,7 @@ use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
+use core::ops::Range;
 use rayos_base::buffer::Buffer;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, Sender, channel};
@@ -20,9 +21,9 @@ use rayos_volumes::{
 
 const BUFFERS: usize = 32;
 /// Maximum size of a request.
-pub(super) const CHUNK_BLOCKS: u64 = VOLUME_REQUEST_BLOCKS_MAX as u64;
-pub(super) const CHUNK_BYTES: usize = VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES;
-pub(super) const WRITE: VolumeOperation = VolumeOperation::Write { is_synced: false };
+pub(crate) const CHUNK_BLOCKS: u64 = VOLUME_REQUEST_BLOCKS_MAX as u64;
+pub(crate) const CHUNK_BYTES: usize = VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES;
+pub(crate) const WRITE: VolumeOperation = VolumeOperation::Write { is_synced: false };
 
 #[derive(Clone, Copy)]
 pub struct SizedVolume {
@@ -39,13 +40,17 @@ pub struct VolumeTransfer {
 }
 
 impl VolumeTransfer {
-    pub const fn flush(volume: VolumeId) -> Self {
+    pub const fn new(volume: VolumeId, operation: VolumeOperation, blocks: &Range<u64>) -> Self {
         Self {
             volume,
-            operation: VolumeOperation::Flush,
-            block: 0,
-            blocks: 0,
+            operation,
+            block: blocks.start,
+            blocks: blocks.end - blocks.start,
         }
+    }
+
+    pub const fn flush(volume: VolumeId) -> Self {
+        Self::new(volume, VolumeOperation::Flush, &(0..0))
     }
 
     /// Creates the transfer for chunk `number`. The last chunk of a volume may be short.
@@ -60,7 +65,7 @@ impl VolumeTransfer {
     }
 }
 
-pub(super) type VolumeTransferResult = Result<VolumeChunk, VolumeError>;
+pub(crate) type VolumeTransferResult = Result<VolumeChunk, VolumeError>;
 
 /// The data of a request; dropping it returns the buffer to the pool.
 pub struct VolumeChunk {
@@ -83,7 +88,9 @@ impl Drop for VolumeChunk {
 }
 
 #[derive(Default)]
-pub struct VmVolumeClient {
+pub struct VolumeClient {
+    /// `Kernel` or `Files`. There is one client for each.
+    caller: VolumeCaller,
     free: Rc<RefCell<Vec<Buffer>>>,
     /// The number of buffers allocated so far. Buffers are allocated on demand and never freed.
     buffers: usize,
@@ -94,7 +101,18 @@ pub struct VmVolumeClient {
     pub has_submitted: bool,
 }
 
-impl VmVolumeClient {
+impl VolumeClient {
+    pub fn new(caller: VolumeCaller) -> Self {
+        Self {
+            caller,
+            ..Self::default()
+        }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.pending.is_empty() && self.changes.is_empty()
+    }
+
     pub fn has_capacity(&mut self, cx: &mut KernelContext) -> bool {
         let mut free = self.free.borrow_mut();
         if free.is_empty() && self.buffers < BUFFERS {
@@ -122,8 +140,11 @@ impl VmVolumeClient {
         fill: impl FnOnce(&mut [u8]),
     ) -> Receiver<VolumeTransferResult> {
         let (operation, blocks) = (transfer.operation, transfer.blocks);
-        let mut data = self.free.borrow_mut().pop_if(|_| blocks > 0);
-        if let Some(buffer) = data.as_mut().filter(|_| operation == WRITE) {
+        let mut data = self
+            .free
+            .borrow_mut()
+            .pop_if(|_| blocks > 0 && operation != VolumeOperation::Discard);
+        if let Some(buffer) = data.as_mut().filter(|_| operation.is_change()) {
             fill(&mut buffer.bytes_mut()[..blocks as usize * BLOCK_BYTES]);
         }
         let ((sender, receiver), number) = (channel(), self.next_number);
@@ -131,7 +152,7 @@ impl VmVolumeClient {
         self.pending.insert(number, sender);
         let request = VolumeRequest {
             volume: transfer.volume,
-            caller: VolumeCaller::Kernel,
+            caller: self.caller,
             tag: number,
             operation,
             block: transfer.block,
@@ -163,14 +184,17 @@ impl VmVolumeClient {
         receiver
     }
 
-    /// Collects completions. This is the kernel's only consumer of this completion queue.
+    /// Collects completions.
     pub fn step(&mut self, cx: &mut KernelContext) {
         self.has_submitted = false;
-        if self.pending.is_empty() && self.changes.is_empty() {
+        if self.is_idle() {
             return;
         }
         let volumes = &mut cx.get_mut::<Storage>().volumes;
-        while let Some(done) = volumes.next_completion() {
+        while let Some(done) = match self.caller {
+            VolumeCaller::Files => volumes.files_done.pop(),
+            _ => volumes.next_completion(),
+        } {
             self.on_done(done);
         }
         self.changes.retain(|(id, sender)| {
@@ -193,7 +217,7 @@ impl VmVolumeClient {
 }
 
 /// Looks up a volume by name, and returns its ID and size in blocks.
-pub(super) fn find(cx: &KernelContext, name: &str) -> Result<SizedVolume, Failure> {
+pub(crate) fn find(cx: &KernelContext, name: &str) -> Result<SizedVolume, Failure> {
     let volumes = &cx.get::<Storage>().volumes;
     if volumes
         .find_distributed(name)
@@ -213,7 +237,7 @@ pub(super) fn find(cx: &KernelContext, name: &str) -> Result<SizedVolume, Failur
 }
 
 /// The change that creates a block volume.
-pub(super) fn creation(name: &str, bytes: u64) -> VolumeChange {
+pub(crate) fn creation(name: &str, bytes: u64) -> VolumeChange {
     let (name, kind) = (VolumeName::truncated(name), VolumeKind::Block);
     VolumeChange::Create { name, kind, bytes }
 }

@@ -1,0 +1,126 @@
+//! `containers volumes`: lists volumes and their files, and copies them.
+
+use super::copy::TreeAccess;
+use super::mount::{PREFIX, TIMEOUT, VolumeLocation};
+use crate::storage::Storage;
+use crate::subsystem::*;
+use crate::workloads::containers::Containers;
+use crate::workloads::name;
+use crate::workloads::schedule::all_services;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::report::Report;
+use rayos_wasi::InodeContent;
+
+const VOLUME: Argument = required("VOLUME", ArgumentKind::Text);
+const DIRECTORY: Argument = required("DIRECTORY", ArgumentKind::File);
+const FILES_SHOWN_MAX: usize = 200;
+
+pub(crate) const COMMANDS: CommandTable = &[extend_command(
+    "containers",
+    actions! {
+        "volumes" [] "list volumes; the storage command knows them as fs.NAME", READ_ONLY, read_only(list);
+        "volumes show" [VOLUME, optional("PATH", ArgumentKind::Text)]
+            "list the files in a directory of a volume", DISK_READ, mutating(show);
+        "volumes import" [VOLUME, DIRECTORY]
+            "copy the files of a directory of ls into a volume", ADMINISTER_TO_FILE, mutating(import);
+        "volumes export" [VOLUME, DIRECTORY]
+            "copy the files of a volume into a new directory of ls", ADMINISTER_TO_FILE, mutating(export);
+    },
+)];
+
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let containers = cx.get::<Containers>().table.listed().map(|it| &it.settings);
+    let services = Vec::from_iter(all_services(cx.config.current()));
+    let users = Vec::from_iter(containers.filter(|it| !it.is_scheduled).chain(&services));
+    let mut table = report.table("volumes", columns![volume location used_bytes used_by]);
+    let mut add = |name: &str, location: &str, used_bytes: Option<u64>| {
+        if let Some(name) = name.strip_prefix(PREFIX) {
+            let users = users
+                .iter()
+                .filter(|it| it.volumes.iter().any(|it| it.0.as_str() == name));
+            let users = Vec::from_iter(users.map(|it| it.name.as_str()));
+            table.row(cells! { name, location, used_bytes, users.join(" ").as_str() });
+        }
+    };
+    let volumes = &cx.get::<Storage>().volumes;
+    volumes.visit_volumes(&mut |it| add(it.name, "local", Some(it.referenced_bytes)));
+    let distributed = volumes.distributed.volumes.iter().flatten();
+    distributed.for_each(|it| add(&it.name, "distributed", None));
+    Ok(())
+}
+
+/// Mounts the volume of a command, and runs `work` with the command's path.
+fn with_volume(
+    call: &Call,
+    cx: &mut KernelContext,
+    work: impl AsyncFnOnce(&mut TaskContext, &TreeAccess, &str) -> Result<(), Failure> + 'static,
+) -> CommandResult {
+    let name = call
+        .text(0)
+        .and_then(name::parse)
+        .ok_or("no such volume; see containers volumes")?;
+    let path = String::from(call.text(1).unwrap_or_default().trim_end_matches('/'));
+    // A blank volume is populated from the directory of its name.
+    crate::security::users::check_mount(cx, call.subject, &name)?;
+    let handle =
+        cx.with(|it: &mut Containers, cx| it.volumes.open(&name, VolumeLocation::Any, cx))?;
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        cx.poll_each_tick(|_| Some(handle.poll_ready()).filter(|it| *it != Ok(false)))
+            .await?;
+        work(&mut cx, &TreeAccess::new(&handle.volume), &path).await
+    }))
+}
+
+fn show(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    with_volume(call, cx, async |cx, access, path| {
+        let mut rows = Vec::new();
+        let count = access.run(cx, path, |tree, _| {
+            let entries = tree.entries(tree.lookup(path)?)?;
+            for (name, id) in entries.iter().take(FILES_SHOWN_MAX) {
+                let node = tree.node(*id)?;
+                let (size, kind) = match node.content {
+                    InodeContent::Directory(_) => (None, "directory"),
+                    InodeContent::Link(_) => (None, "link"),
+                    _ => (Some(node.size()), "file"),
+                };
+                rows.push((name.replace(char::is_control, "?"), size, kind));
+            }
+            Ok(entries.len())
+        });
+        let hidden = count.await? - rows.len();
+        cx.with_report(|report| {
+            let mut table = report.table("files", columns![name size_bytes kind]);
+            for (name, size, kind) in rows {
+                table.row(cells! { name.as_str(), size, kind });
+            }
+        });
+        if hidden > 0 {
+            cx.print_line(format_args!("and {hidden} more"));
+        }
+        Ok(())
+    })
+}
+
+fn import(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    with_volume(call, cx, async |cx, access, path| {
+        let count = access.import(cx, path).await?;
+        let count = count.ok_or_else(|| format!("{path}: no such directory"))?;
+        let version = access.run(cx, "", |tree, _| Ok(tree.version())).await?;
+        access.run(cx, "", |tree, _| tree.sync(version)).await?;
+        cx.print_line(format_args!("files copied: {count}"));
+        Ok(())
+    })
+}
+
+fn export(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    with_volume(call, cx, async |cx, access, path| {
+        let (count, links) = access.export(cx, path).await?;
+        cx.print_line(format_args!("files copied: {count}"));
+        if links > 0 {
+            cx.print_line(format_args!("symbolic links left out: {links}"));
+        }
+        Ok(())
+    })
+}

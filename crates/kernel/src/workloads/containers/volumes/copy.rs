@@ -1,0 +1,224 @@
+//! Copies files between a volume and the exchange partition.
+//!
+//! Programs may change the volume meanwhile, so every step resolves its path again.
+
+use super::{OpenVolume, SharedVolume};
+use crate::storage::Storage;
+use crate::storage::commands::files::{access_file, stream_chunks, write_chunks};
+use crate::subsystem::{Failure, TaskContext};
+use alloc::collections::BTreeMap;
+use alloc::rc::{Rc, Weak};
+use alloc::string::String;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+use core::cell::RefCell;
+use core::ops::Bound::{Excluded, Unbounded};
+use rayos_fat::files::{FileAction, listing};
+use rayos_wasi::{Errno, FileTree, InodeContent, WasiResult, WasiStop};
+
+/// A damaged FAT can have directories that contain themselves.
+const PATH_BYTES_MAX: usize = 4096;
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// A task's access to a volume. It does not keep the volume mounted.
+pub(super) struct TreeAccess(Weak<RefCell<OpenVolume>>);
+
+fn join(directory: &str, name: &str) -> Result<String, Failure> {
+    let path = Some(format!("{directory}/{name}")).filter(|it| it.len() <= PATH_BYTES_MAX);
+    Ok(path.ok_or("a path is longer than 4096 bytes")?)
+}
+
+async fn wait_for_slot(cx: &mut TaskContext) {
+    cx.poll_each_tick(|it| it.get::<Storage>().files.has_free_slot().then_some(()))
+        .await;
+}
+
+impl TreeAccess {
+    pub(super) fn new(volume: &SharedVolume) -> Self {
+        Self(Rc::downgrade(volume))
+    }
+
+    pub(super) fn volume(&self) -> Result<SharedVolume, Failure> {
+        let volume = self.0.upgrade().ok_or("the volume was unmounted")?;
+        let failure = volume.borrow().failure.clone();
+        Ok(failure.map_or(Ok(volume), Err)?)
+    }
+
+    /// Repeats `operation`, which also gets the time of day, until it does not block.
+    pub(super) async fn run<T>(
+        &self,
+        cx: &mut TaskContext,
+        path: &str,
+        mut operation: impl FnMut(&mut FileTree, u64) -> WasiResult<T>,
+    ) -> Result<T, Failure> {
+        let mut attempt = |now| {
+            let volume = self.volume()?;
+            let mut volume = volume.borrow_mut();
+            volume.is_claimed = volume.tree().is_none();
+            let why = match volume.tree().map(|tree| operation(tree, now)) {
+                Some(Ok(value)) => return Ok(Some(value)),
+                Some(Err(WasiStop::Failed(errno))) => match errno {
+                    Errno::NoEntry => "no such file or directory",
+                    Errno::NotDirectory => "not a directory",
+                    Errno::IsDirectory => "not a file",
+                    Errno::NameTooLong => "the name is too long",
+                    Errno::NoSpace => "the volume or the pool is full",
+                    _ => "the data is damaged; see storage status",
+                },
+                _ => return Ok(None),
+            };
+            Err(format!("/{}: {why}", path.trim_start_matches('/')).into())
+        };
+        cx.poll_each_tick(|it| {
+            attempt(it.clock.at(it.now()).map_or(0, |it| it.as_nanos())).transpose()
+        })
+        .await
+    }
+
+    /// Copies a directory's contents into the volume. Returns the number of files, or `None` if it does not exist.
+    pub(super) async fn import(
+        &self,
+        cx: &mut TaskContext,
+        source: &str,
+    ) -> Result<Option<u64>, Failure> {
+        let (mut pending, mut count) = (vec![String::new()], 0);
+        while let Some(directory) = pending.pop() {
+            // With the slash, a file of that name does not count as its own listing.
+            let Some(rows) = access_file(
+                cx,
+                &format!("{source}{directory}/"),
+                FileAction::List,
+                Vec::new(),
+            )
+            .await?
+            else {
+                return Ok(None);
+            };
+            for row in listing::parse_rows(&rows) {
+                let path = join(&directory, row.name)?;
+                let create = |tree: &mut FileTree, now| {
+                    let content = match (tree.lookup(&path), row.is_directory) {
+                        (Ok(id), true) => return Ok(tree.entries(id).map(drop)?),
+                        (Ok(id), false) => return tree.set_size(id, 0, now),
+                        (Err(_), true) => InodeContent::Directory(BTreeMap::new()),
+                        (Err(_), false) => InodeContent::File(Vec::new()),
+                    };
+                    tree.create(tree.lookup(&directory)?, row.name, content, now)
+                        .map(drop)
+                };
+                self.run(cx, &path, create).await?;
+                if row.is_directory {
+                    pending.push(path);
+                } else {
+                    self.import_file(cx, &format!("{source}{path}"), &path)
+                        .await?;
+                    count += 1;
+                }
+            }
+        }
+        Ok(Some(count))
+    }
+
+    async fn import_file(
+        &self,
+        cx: &mut TaskContext,
+        source: &str,
+        path: &str,
+    ) -> Result<(), Failure> {
+        let mut offset = 0;
+        wait_for_slot(cx).await;
+        stream_chunks(cx, source, async |cx, bytes| {
+            for chunk in bytes.chunks(CHUNK_BYTES) {
+                offset += self
+                    .run(cx, path, |tree, now| {
+                        tree.write(tree.lookup(path)?, offset, chunk, now)
+                    })
+                    .await? as u64;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Copies the volume's contents into a directory. Returns the number of files, and of links that were left out.
+    pub(super) async fn export(
+        &self,
+        cx: &mut TaskContext,
+        target: &str,
+    ) -> Result<(u64, u64), Failure> {
+        // The directory being copied, and its last entry. Names are sorted, so that is all the state of the walk.
+        let (mut directory, mut last_name) = (String::new(), String::new());
+        let (mut files, mut links) = (0, 0);
+        create_directory(cx, target).await?;
+        loop {
+            let next = self.run(cx, &directory, |tree, _| {
+                let rest = (Excluded(&*last_name), Unbounded);
+                for (name, id) in tree
+                    .entries(tree.lookup(&directory)?)?
+                    .range::<str, _>(rest)
+                {
+                    match tree.node(*id)? {
+                        node if matches!(node.content, InodeContent::Link(_)) => links += 1,
+                        node => return Ok(Some((String::from(&**name), node.is_directory()))),
+                    }
+                }
+                Ok(None)
+            });
+            let Some((name, is_directory)) = next.await? else {
+                match directory.rsplit_once('/') {
+                    Some((parent, name)) => (directory, last_name) = (parent.into(), name.into()),
+                    None => return Ok((files, links)),
+                }
+                continue;
+            };
+            let path = join(&directory, &name)?;
+            // A program chooses the name, and FAT must not read it as a path.
+            let checked = rayos_fat::LongName::parse(&name).and_then(|it| it.check_creatable());
+            checked.map_err(|why| format!("{}: {why}", path.escape_debug()))?;
+            if is_directory {
+                create_directory(cx, &format!("{target}{path}")).await?;
+                (directory, last_name) = (path, String::new());
+            } else {
+                self.export_file(cx, &path, &format!("{target}{path}"))
+                    .await?;
+                (files, last_name) = (files + 1, name);
+            }
+        }
+    }
+
+    async fn export_file(
+        &self,
+        cx: &mut TaskContext,
+        path: &str,
+        target: &str,
+    ) -> Result<(), Failure> {
+        // FAT ignores case, so two files of the volume can have the same name there.
+        if access_file(cx, target, FileAction::List, Vec::new())
+            .await?
+            .is_some()
+        {
+            return Err(format!("{target}: already exists").into());
+        }
+        let mut offset = 0;
+        wait_for_slot(cx).await;
+        write_chunks(cx, target, FileAction::Receive, async |cx| {
+            let mut chunk = vec![0; CHUNK_BYTES];
+            let count = self
+                .run(cx, path, |tree, _| {
+                    tree.read(tree.lookup(path)?, offset, &mut chunk)
+                })
+                .await?;
+            offset += count as u64;
+            chunk.truncate(count);
+            Ok(chunk)
+        })
+        .await
+    }
+}
+
+async fn create_directory(cx: &mut TaskContext, path: &str) -> Result<(), Failure> {
+    let created = access_file(cx, path, FileAction::MakeDirectory, Vec::new()).await?;
+    Ok(created
+        .map(drop)
+        .ok_or_else(|| format!("{path}: no such file or directory"))?)
+}

@@ -1,0 +1,448 @@
+//! The volumes of containers: file systems on the pool, or on the cluster.
+//!
+//! A volume is mounted while a container or a command has a handle to it. Its file tree is lent to one program at a
+//! time. A failed write ends the mount and its containers, so that no program goes on with data that the disk lacks.
+//!
+//! Limits: `CONTAINER_VOLUMES_MAX`. They share fixed parts of the heap for their caches and their trees.
+
+pub(super) mod commands;
+mod copy;
+mod mount;
+
+use super::container::{Container, InstanceSlot, State};
+use crate::storage::Storage;
+use crate::storage::volume_client::{VolumeClient, VolumeTransfer, VolumeTransferResult, WRITE};
+use crate::subsystem::{Failure, KernelContext};
+use crate::workloads::name::Name;
+use crate::workloads::schedule::all_services;
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cell::RefCell;
+use core::mem::take;
+use mount::VolumeLocation;
+use rayos_base::log::Level;
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Receiver;
+use rayos_base::time::Instant;
+use rayos_volumes::{VolumeCaller, VolumeError, VolumeId, VolumeOperation};
+use rayos_wasi::volume::{
+    BlockOperation, BlockRequest, CACHE_BYTES_MIN, FileVolume, PAGE_BYTES, VolumeBudget,
+};
+use rayos_wasi::{FileTree, Mount, WasiContext};
+
+limits! {
+    /// The maximum number of volumes that containers use at once. A node with less than 4 GiB has fewer.
+    CONTAINER_VOLUMES_MAX = 128;
+}
+
+const VOLUMES_MIN: usize = 8;
+const CACHE_HEAP_DIVISOR: usize = 16;
+const TREE_HEAP_DIVISOR: usize = 8;
+/// Half of the client's buffers, so that a volume that hangs leaves some to the others.
+const REQUESTS_MAX: usize = 16;
+/// The size of a distributed volume without `--disk`.
+const DISTRIBUTED_BYTES: u64 = 1 << 30;
+
+type SharedVolume = Rc<RefCell<OpenVolume>>;
+
+#[derive(Default)]
+pub(super) struct ContainerVolumes {
+    open: Vec<SharedVolume>,
+    client: VolumeClient,
+    heap_bytes: usize,
+}
+
+#[derive(Default)]
+struct OpenVolume {
+    name: Name,
+    /// The number of its file tree.
+    number: u8,
+    /// The task that mounts and populates it.
+    mounting: Option<Receiver<Result<(), Failure>>>,
+    /// Set once the volume is locked.
+    id: Option<VolumeId>,
+    files: Option<FileVolume>,
+    requests: Vec<(BlockRequest, Receiver<VolumeTransferResult>)>,
+    failure: Option<String>,
+    /// Whether blocked programs may continue in this tick.
+    has_progress: bool,
+    /// Whether a command waits for the tree, and whether this tick is its turn.
+    is_claimed: bool,
+    is_withheld: bool,
+}
+
+/// Keeps a volume mounted.
+pub struct VolumeHandle {
+    volume: SharedVolume,
+    is_closing: bool,
+    /// The version of the tree that must be durable before the handle is dropped.
+    last_version: Option<u64>,
+}
+
+impl VolumeHandle {
+    /// Returns whether the volume is mounted yet.
+    fn poll_ready(&self) -> Result<bool, String> {
+        let volume = self.volume.borrow();
+        volume
+            .failure
+            .clone()
+            .map_or(Ok(volume.mounting.is_none()), Err)
+    }
+
+    /// Returns whether there is nothing more to wait for.
+    fn poll_close(&mut self) -> bool {
+        self.is_closing = true;
+        if self.poll_ready() != Ok(true) {
+            return true;
+        }
+        let mut volume = self.volume.borrow_mut();
+        let is_synced = volume.tree().is_some_and(|tree| {
+            tree.sync(*self.last_version.get_or_insert(tree.version()))
+                .is_ok()
+        });
+        // The last user also waits for the discards, so that the next command finds the volume unmounted.
+        is_synced && (Rc::strong_count(&self.volume) > 2 || volume.is_saved())
+    }
+}
+
+impl super::Containers {
+    /// Returns the names of the volumes of this node's containers and of all services. Directories of these names
+    /// hold their initial files.
+    pub fn volume_directories(cx: &KernelContext) -> BTreeSet<String> {
+        let containers = cx.get::<Self>().table.all.iter();
+        let own = containers.flat_map(|it| it.settings.volumes.clone());
+        let volumes = own.chain(all_services(cx.config.current()).flat_map(|it| it.volumes));
+        volumes.map(|it| it.0.as_str().into()).collect()
+    }
+
+    /// Returns a volume that is mounted.
+    pub fn open_volume(&self) -> Option<Name> {
+        Some(self.volumes.open.first()?.borrow().name.clone())
+    }
+}
+
+impl ContainerVolumes {
+    pub(super) fn new(heap_bytes: usize) -> Self {
+        Self {
+            open: Vec::new(),
+            client: VolumeClient::new(VolumeCaller::Files),
+            heap_bytes,
+        }
+    }
+
+    const fn cache_bytes(&self) -> usize {
+        self.heap_bytes / CACHE_HEAP_DIVISOR
+    }
+
+    fn tree_bytes(&self) -> usize {
+        self.open.iter().map(|it| it.borrow().tree_bytes()).sum()
+    }
+
+    fn spare_tree_bytes(&self) -> usize {
+        (self.heap_bytes / TREE_HEAP_DIVISOR).saturating_sub(self.tree_bytes())
+    }
+
+    /// The heap that interpreted programs must leave to volumes.
+    pub(super) fn reserved_bytes(&self) -> usize {
+        self.open.len().min(1) * self.cache_bytes() + self.tree_bytes()
+    }
+
+    fn count_max(&self) -> usize {
+        (self.cache_bytes() / CACHE_BYTES_MIN).clamp(VOLUMES_MIN, CONTAINER_VOLUMES_MAX)
+    }
+
+    fn open(
+        &mut self,
+        name: &Name,
+        location: VolumeLocation,
+        cx: &mut KernelContext,
+    ) -> Result<VolumeHandle, String> {
+        let volume = match self.open.iter().find(|it| it.borrow().name == *name) {
+            Some(volume) => volume.clone(),
+            None => {
+                let is_free =
+                    |number: &u8| self.open.iter().all(|it| it.borrow().number != *number);
+                let number = (1..=self.count_max() as u8).find(is_free);
+                let volume = Rc::new(RefCell::new(OpenVolume {
+                    name: name.clone(),
+                    number: number.ok_or("too many volumes are in use; stop a container")?,
+                    ..OpenVolume::default()
+                }));
+                let mounting = mount::start(cx, &volume, location);
+                volume.borrow_mut().mounting = Some(mounting);
+                self.open.push_mut(volume).clone()
+            }
+        };
+        Ok(VolumeHandle {
+            volume,
+            is_closing: false,
+            last_version: None,
+        })
+    }
+
+    /// Opens a container's volumes. Returns whether all are mounted.
+    pub(super) fn open_all(
+        &mut self,
+        container: &mut Container,
+        cx: &mut KernelContext,
+    ) -> Result<bool, String> {
+        let settings = &container.settings;
+        let location = match settings.has_distributed_volumes {
+            true => VolumeLocation::Cluster(settings.disk_bytes.unwrap_or(DISTRIBUTED_BYTES)),
+            false => VolumeLocation::Pool,
+        };
+        container.check_mounts()?;
+        let handles = container
+            .volumes
+            .iter()
+            .map(|it| self.open(&it.0, location, cx));
+        container.mounts = handles.collect::<Result<_, _>>()?;
+        container.mounts.iter().try_fold(true, |is_ready, handle| {
+            let volume = handle.volume.borrow();
+            let checked = volume.id.map_or(Ok(()), |id| location.check(id));
+            checked.map_err(|why| format!("volume {}: {why}", volume.name))?;
+            Ok(handle.poll_ready()? && is_ready)
+        })
+    }
+
+    /// Does the volumes' I/O, wakes their programs, and unmounts those that are no longer used.
+    pub(super) fn step(&mut self, containers: &mut [Container], cx: &mut KernelContext) {
+        self.client.step(cx);
+        if !self.open.is_empty() {
+            let (count, spare_bytes) = (self.open.len(), self.spare_tree_bytes());
+            let pool_blocks = cx.get::<Storage>().volumes.writable_blocks() / count as u64;
+            self.open.rotate_left(1);
+            for volume in &self.open {
+                let mut volume = volume.borrow_mut();
+                let budget = VolumeBudget {
+                    cache_bytes: self.cache_bytes() / count,
+                    // A volume gets half of what the others leave, so that there is always room for another.
+                    memory_bytes: usize::midpoint(spare_bytes, volume.tree_bytes()),
+                    pool_blocks: volume
+                        .id
+                        .filter(|it| !it.is_distributed())
+                        .map(|_| pool_blocks),
+                };
+                if let Err(why) = volume.step(budget, &mut self.client, cx) {
+                    let text = format!("volume {}: {}", volume.name, why.text);
+                    cx.write_log(Level::Warn, "containers", format_args!("{text}"));
+                    (volume.failure, volume.mounting) = (Some(text), None);
+                }
+            }
+        }
+        for container in containers.iter_mut().filter(|it| !it.mounts.is_empty()) {
+            container.step_mounts(cx.now());
+        }
+        for volume in self.open.extract_if(.., |it| can_unmount(it)) {
+            if let Some(id) = volume.borrow().id {
+                cx.get_mut::<Storage>().volumes.unlock(id);
+            }
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        if self.client.has_submitted || self.open.iter().any(can_unmount) {
+            return Some(Instant::ZERO);
+        }
+        self.open
+            .iter()
+            .filter_map(|it| it.borrow().next_deadline())
+            .min()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.open.is_empty() && self.client.is_idle()
+    }
+
+    /// Starts the commits before a shutdown.
+    pub(super) fn flush(&mut self) {
+        for volume in &self.open {
+            let _ = volume.borrow_mut().tree().map(|it| it.sync(it.version()));
+        }
+    }
+
+    pub(super) fn are_saved(&self) -> bool {
+        self.open.iter().all(|it| it.borrow().is_saved())
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        Usage {
+            capacity: self.count_max() as u64,
+            ..usage!(CONTAINER_VOLUMES_MAX, used: self.open.len())
+        }
+    }
+}
+
+/// A new mount must not overlap with the writes of the old one.
+fn can_unmount(shared: &SharedVolume) -> bool {
+    let volume = shared.borrow();
+    match volume.failure {
+        Some(_) => volume.requests.is_empty(),
+        None if Rc::strong_count(shared) > 1 => false,
+        None => volume.is_saved() || (volume.mounting.is_some() && volume.requests.is_empty()),
+    }
+}
+
+impl OpenVolume {
+    fn tree(&mut self) -> Option<&mut FileTree> {
+        self.files.as_mut()?.tree.as_mut()
+    }
+
+    fn tree_bytes(&self) -> usize {
+        self.files.as_ref().map_or(0, FileVolume::memory_bytes)
+    }
+
+    fn is_saved(&self) -> bool {
+        self.files.as_ref().is_none_or(FileVolume::is_saved)
+    }
+
+    fn step(
+        &mut self,
+        budget: VolumeBudget,
+        client: &mut VolumeClient,
+        cx: &mut KernelContext,
+    ) -> Result<(), Failure> {
+        if self.failure.is_some() {
+            self.requests.retain(|it| !it.1.is_ready());
+            return Ok(());
+        }
+        if let Some(result) = self.mounting.as_ref().and_then(Receiver::try_recv) {
+            self.mounting = None;
+            result??;
+        }
+        self.is_withheld = self.tree().is_some() && take(&mut self.is_claimed);
+        let (Some(files), Some(volume)) = (&mut self.files, self.id) else {
+            return Ok(());
+        };
+        cx.get::<Storage>().volumes.check_lock(volume)?;
+        for (request, receiver) in self.requests.extract_if(.., |it| it.1.is_ready()) {
+            match receiver
+                .try_recv()
+                .and_then(Result::ok)
+                .unwrap_or(Err(VolumeError::Gone))
+            {
+                Err(VolumeError::Damaged { .. }) if request.operation == BlockOperation::Read => {
+                    files.on_unreadable(request.blocks);
+                }
+                result => files.on_done(request, result?.bytes()),
+            }
+        }
+        self.has_progress = files.step(cx.now(), budget)?;
+        while self.requests.len() < REQUESTS_MAX
+            && client.has_capacity(cx)
+            && let Some(request) = files.next_request()
+        {
+            let operation = match request.operation {
+                BlockOperation::Read => VolumeOperation::Read,
+                BlockOperation::Write => WRITE,
+                BlockOperation::SyncedWrite => VolumeOperation::Write { is_synced: true },
+                BlockOperation::Discard => VolumeOperation::Discard,
+                BlockOperation::Flush => VolumeOperation::Flush,
+            };
+            let transfer = VolumeTransfer::new(volume, operation, &request.blocks);
+            let receiver = client.submit(cx, transfer, |buffer| {
+                let blocks = buffer.chunks_mut(PAGE_BYTES).zip(&request.pages);
+                blocks.for_each(|(block, page)| block.copy_from_slice(&**page));
+            });
+            self.requests.push((request, receiver));
+        }
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        if self.failure.is_some() {
+            None
+        } else if self.is_withheld || self.mounting.as_ref().is_some_and(Receiver::is_ready) {
+            Some(Instant::ZERO)
+        } else {
+            self.files.as_ref()?.next_deadline()
+        }
+    }
+}
+
+impl Container {
+    pub(super) fn mount_points(&self) -> Vec<Mount> {
+        let numbers = self.mounts.iter().map(|it| it.volume.borrow().number);
+        let paths = self.volumes.iter().map(|it| it.1.clone());
+        numbers
+            .zip(paths)
+            .map(|(number, path)| Mount { number, path })
+            .collect()
+    }
+
+    fn check_mounts(&self) -> Result<(), String> {
+        self.mounts
+            .iter()
+            .try_for_each(|it| it.poll_ready().map(drop))
+    }
+
+    fn needs_mounts(&self) -> bool {
+        self.state == State::Starting || !matches!(self.instance, InstanceSlot::Empty)
+    }
+
+    pub(super) fn has_mounts_to_close(&self) -> bool {
+        !self.needs_mounts() && self.mounts.iter().any(|it| !it.is_closing)
+    }
+
+    fn step_mounts(&mut self, now: Instant) {
+        let is_between_slices = matches!(
+            (self.state, &self.instance),
+            (State::Running | State::Paused, InstanceSlot::Idle(_))
+        );
+        if !self.needs_mounts() {
+            self.mounts.retain_mut(|it| !it.poll_close());
+        } else if is_between_slices && let Err(why) = self.check_mounts() {
+            self.on_program_ended(now, State::Failed, format_args!("{why}"));
+        } else if is_between_slices && self.mounts.iter().any(|it| it.volume.borrow().has_progress)
+        {
+            self.due = Some(now);
+        }
+    }
+}
+
+/// Lends a program its volumes for one slice. Returns `false` if any is unavailable.
+pub(super) fn lend(mounts: &[VolumeHandle], wasi: &mut WasiContext) -> bool {
+    let volumes = || mounts.iter().map(|it| it.volume.borrow_mut());
+    if volumes().any(|mut it| it.is_withheld || it.tree().is_none()) {
+        return false;
+    }
+    for tree in volumes().filter_map(|mut it| it.files.as_mut()?.tree.take()) {
+        wasi.files.lend_volume(tree);
+    }
+    true
+}
+
+pub(super) fn take_back(mounts: &[VolumeHandle], wasi: &mut WasiContext) {
+    for (handle, tree) in mounts.iter().zip(wasi.files.take_volumes()) {
+        if let Some(files) = &mut handle.volume.borrow_mut().files {
+            files.tree = Some(tree);
+        }
+    }
+}
+
+/// Releases the inodes that a program left open when it ended.
+pub(super) fn release(mounts: &[VolumeHandle], wasi: &WasiContext) {
+    for handle in mounts {
+        let OpenVolume { files, number, .. } = &mut *handle.volume.borrow_mut();
+        if let Some(files) = files {
+            files.released.extend(
+                wasi.descriptors
+                    .open_inodes()
+                    .filter(|it| it.tree() == *number),
+            );
+        }
+    }
+}
+
+/// Ends the mounts whose trees were lost with a program's instance.
+pub(super) fn abandon(mounts: &[VolumeHandle]) {
+    for mut volume in mounts.iter().map(|it| it.volume.borrow_mut()) {
+        volume.failure = Some(format!(
+            "volume {}: the WebAssembly engine failed",
+            volume.name
+        ));
+    }
+}

@@ -1,0 +1,169 @@
+//! Finds or creates a container's volume, and mounts it.
+
+use super::SharedVolume;
+use super::copy::TreeAccess;
+use crate::storage::Storage;
+use crate::storage::commands::files::is_storage_ready;
+use crate::storage::volume_client::{self, SizedVolume, VolumeTransfer};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::Containers;
+use alloc::format;
+use rayos_base::job::JobOptions;
+use rayos_base::oneshot::Receiver;
+use rayos_base::time::Duration;
+use rayos_volumes::limits::VOLUME_NAME_MAX;
+use rayos_volumes::{DistributedAction, VolumeError, VolumeId, VolumeName, VolumeOperation};
+use rayos_wasi::volume::{FileVolume, VolumeMount, volume_bytes_for};
+
+/// Keeps `--volume` away from the disks of machines and from the volumes of the system.
+pub(super) const PREFIX: &str = "fs.";
+/// For each step of a mount or a copy.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
+/// A local volume is sparse, and larger than the pool, so that it can be restored to a larger one and fill it.
+const POOL_MULTIPLE: u64 = 4;
+const LOCAL_BYTES_MIN: u64 = 60 << 30;
+const LOCAL_BYTES_MAX: u64 = 15 << 40;
+
+#[derive(Clone, Copy)]
+pub(super) enum VolumeLocation {
+    Pool,
+    /// A distributed volume, which this node takes over. A new one has room for this many bytes.
+    Cluster(u64),
+    /// Wherever it exists.
+    Any,
+}
+
+impl VolumeLocation {
+    pub(super) const fn check(self, id: VolumeId) -> Result<(), &'static str> {
+        match (self, id.is_distributed()) {
+            (Self::Pool, true) => {
+                Err("it is distributed, so only a service without --node can use it")
+            }
+            (Self::Cluster(_), false) => {
+                Err("this node has a local volume of that name; add --node, or choose another name")
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+pub(super) fn start(
+    cx: &mut KernelContext,
+    volume: &SharedVolume,
+    location: VolumeLocation,
+) -> Receiver<Result<(), Failure>> {
+    let (name, number) = (volume.borrow().name.clone(), volume.borrow().number);
+    let access = TreeAccess::new(volume);
+    cx.start_task(TIMEOUT, async move |mut cx| {
+        let found = find_or_create(&mut cx, &format!("{PREFIX}{name}"), location).await?;
+        cx.with(|kernel, _| kernel.get_mut::<Storage>().volumes.lock(found.id));
+        access.volume()?.borrow_mut().id = Some(found.id);
+        let files = replay(&mut cx, found, number).await?;
+        let is_populated = files.is_populated();
+        access.volume()?.borrow_mut().files = Some(files);
+        if is_populated {
+            return Ok(());
+        }
+        // If this is interrupted, the next mount starts again.
+        access.import(&mut cx, &name).await?;
+        access
+            .volume()?
+            .borrow_mut()
+            .files
+            .iter_mut()
+            .for_each(FileVolume::set_populated);
+        access
+            .run(&mut cx, "", |tree, now| {
+                tree.set_times(tree.root(), Some(now), Some(now), now)
+            })
+            .await?;
+        access
+            .run(&mut cx, "", |tree, _| tree.sync(tree.version()))
+            .await
+    })
+}
+
+async fn find_or_create(
+    cx: &mut TaskContext,
+    name: &str,
+    location: VolumeLocation,
+) -> Result<SizedVolume, Failure> {
+    if name.len() > VOLUME_NAME_MAX {
+        return Err(format!(
+            "its name is longer than {} characters",
+            VOLUME_NAME_MAX - PREFIX.len()
+        )
+        .into());
+    }
+    let look_up = |kernel: &KernelContext| kernel.get::<Storage>().volumes.volume_named(name);
+    cx.wait_until(|kernel| {
+        let has_cluster = kernel
+            .get::<Storage>()
+            .volumes
+            .distributed
+            .volumes
+            .is_some();
+        is_storage_ready(kernel) && (has_cluster || !matches!(location, VolumeLocation::Cluster(_)))
+    })
+    .await;
+    let found = cx
+        .poll_each_tick(|it| Some(look_up(it)).filter(|it| *it != Err(VolumeError::Mounting)))
+        .await;
+    found.as_ref().map_or(Ok(()), |id| location.check(*id))?;
+    match (found, location) {
+        (Err(VolumeError::NoVolume), VolumeLocation::Pool) => {
+            let created = cx.poll_each_tick(|kernel| {
+                let volumes =
+                    Some(&kernel.get::<Storage>().volumes).filter(|it| it.can_submit_change())?;
+                let bytes = (volumes.view().size_bytes * POOL_MULTIPLE)
+                    .clamp(LOCAL_BYTES_MIN, LOCAL_BYTES_MAX);
+                let change = volume_client::creation(name, bytes);
+                Some(kernel.with(|it: &mut Containers, kernel| {
+                    it.volumes.client.submit_change(kernel, change)
+                }))
+            });
+            created.await.await??;
+        }
+        (found @ (Ok(_) | Err(VolumeError::NoVolume)), VolumeLocation::Cluster(bytes)) => {
+            let action = found.map_or(DistributedAction::Create(volume_bytes_for(bytes)), |_| {
+                DistributedAction::Attach
+            });
+            let changed = cx.with(|kernel, _| {
+                kernel
+                    .get_mut::<Storage>()
+                    .volumes
+                    .change_distributed(VolumeName::truncated(name), action)
+            });
+            changed?.await??;
+            cx.wait_until(|it| volume_client::find(it, name).is_ok())
+                .await;
+        }
+        (found, _) => found.map(drop)?,
+    }
+    cx.with(|kernel, _| volume_client::find(kernel, name))
+}
+
+async fn replay(
+    cx: &mut TaskContext,
+    volume: SizedVolume,
+    number: u8,
+) -> Result<FileVolume, Failure> {
+    let memory_bytes = cx.with(|kernel, _| kernel.get::<Containers>().volumes.spare_tree_bytes());
+    let mut mount = VolumeMount::new(number, volume.blocks, memory_bytes)?;
+    while let Some(blocks) = mount.next_read() {
+        let transfer = VolumeTransfer::new(volume.id, VolumeOperation::Read, &blocks);
+        let submit = |it: &mut Containers, kernel: &mut KernelContext| {
+            let client = &mut it.volumes.client;
+            client
+                .has_capacity(kernel)
+                .then(|| client.submit(kernel, transfer, |_| {}))
+        };
+        let read = cx.poll_each_tick(|kernel| kernel.with(submit)).await;
+        mount.on_read(read.await??.bytes())?;
+    }
+    cx.wait_until(|it| it.jobs.has_capacity()).await;
+    let options = JobOptions::normal(Duration::from_millis(1));
+    Ok(cx
+        .with(|kernel, _| kernel.start_job(options, || mount.finish()))?
+        .await??)
+}

@@ -1,0 +1,73 @@
+//! SQLite on a volume, through power cuts.
+
+use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{fs, thread};
+
+use anyhow::{Context, ensure};
+use rayos_tests::form;
+use rayos_tests::lab::containers::ContainerNode;
+use xtask::examples;
+use xtask::workspace::{self, TempDir};
+
+use super::components::send;
+
+const PORT: u16 = 7000;
+/// Each takes a page of 4 KiB.
+const ROWS: u64 = 50_000;
+/// This crate has SQLite's amalgamation.
+const MANIFEST: &str = "package.name = 'sources'\nlib.path = 'none'\ndependencies.libsqlite3-sys = '=0.35.0'\n[workspace]";
+
+fn build(scratch: &TempDir) -> anyhow::Result<PathBuf> {
+    let [manifest, module] = ["Cargo.toml", "sqlite.wasm"].map(|it| scratch.path().join(it));
+    fs::write(&manifest, MANIFEST)?;
+    let mut cc = examples::c_compiler()?;
+    cc.current_dir(examples::dependency_directory(&manifest, "libsqlite3-sys")?.join("sqlite3"));
+    cc.arg(workspace::root().join("tests/programs/sqlite.c"));
+    examples::run_checked(cc.args(["sqlite3.c", "-I.", "-o"]).arg(&module))?;
+    Ok(module)
+}
+
+#[test]
+fn a_database_of_200_mb_keeps_every_commit_through_20_power_cuts() -> anyhow::Result<()> {
+    if form::skip_unless_long("it checks 200 MB twenty times; `--interop --long` runs it") {
+        return Ok(());
+    }
+    let scratch = TempDir::new()?;
+    let mut node = ContainerNode::boot("native", &[build(&scratch)?])?;
+    node.run_container(
+        "sqlite",
+        "db",
+        &format!("--port {PORT} --volume db:/data --memory 16M"),
+    )?;
+    let mut committed = 0;
+    for cuts in 0..=20 {
+        let stream = send(&node, PORT, "\n")?;
+        let mut lines = BufReader::new(stream.try_clone()?)
+            .lines()
+            .map_while(Result::ok);
+        let mut next = || lines.next().context("the program does not answer");
+        assert_eq!([next()?, next()?], ["ok", "1"], "after {cuts} cuts");
+        let mut rows = || next().and_then(|it| it.parse::<u64>().context(it));
+        let found = rows()?;
+        println!("after {cuts} cuts: {found} rows, {committed} acknowledged");
+        ensure!(found >= committed, "committed rows are lost");
+        while committed < ROWS.max(found + 200) {
+            committed = rows()?;
+        }
+        // Move the cut through the phases of a transaction.
+        thread::sleep(Duration::from_millis(cuts * 7));
+        node.cut_power()?;
+        stream.set_nonblocking(true)?;
+        while let Ok(count) = rows() {
+            committed = committed.max(count);
+        }
+        node.guest.run("containers start db")?;
+    }
+    let files = node
+        .guest
+        .run("containers volumes show db | where name=db")?;
+    ensure!(files.column("files", "size_bytes")?[0].as_u64() > Some(200_000_000));
+    node.guest.check_health()
+}
