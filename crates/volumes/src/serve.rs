@@ -466,8 +466,12 @@ impl RunningRequest {
     /// Whether a write fits without using the reserve for map pages.
     pub(crate) fn has_blocks(&self, pool: &BlockPool) -> bool {
         let request = &self.request;
-        // Deleting a key from a full pool still needs a directory write.
-        let is_directory = request.caller == VolumeCaller::Objects && request.block < VALUES_AT;
+        // Deleting a key or a file from a full pool still needs a write to the directory or the log.
+        let is_directory = match request.caller {
+            VolumeCaller::Objects => request.block < VALUES_AT,
+            VolumeCaller::Files => request.operation == VolumeOperation::Write { is_synced: true },
+            _ => false,
+        };
         let reserve = match is_directory {
             true => PAGES_PER_CHANGE as u32,
             false => pool.reserve(),

@@ -105,6 +105,10 @@ pub(crate) fn fd_allocate(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRe
     if call.long(2) == 0 {
         return Err(Errno::Invalid.into());
     }
+    // A copy-on-write pool cannot promise that a later write will fit.
+    if node.tree() > 0 {
+        return Err(Errno::NotSupported.into());
+    }
     if end > wasi.stat(node)?.size {
         wasi.set_size(node, end)?;
     }

@@ -194,7 +194,7 @@ impl FileTree {
 
     /// Blocks until a volume can log a change.
     fn reserve(&mut self) -> WasiResult {
-        self.backing.as_mut().map_or(Ok(()), |it| it.reserve(0))
+        self.backing.as_mut().map_or(Ok(()), |it| it.reserve_log())
     }
 
     /// Checks that there can be a new entry, and `bytes` more.

@@ -19,7 +19,7 @@ use rayos_volumes::{
     VolumeKind, VolumeName, VolumeOperation, VolumeRequest,
 };
 
-const BUFFERS: usize = 32;
+pub(crate) const BUFFERS: usize = 32;
 /// Maximum size of a request.
 pub(crate) const CHUNK_BLOCKS: u64 = VOLUME_REQUEST_BLOCKS_MAX as u64;
 pub(crate) const CHUNK_BYTES: usize = VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES;

@@ -16,7 +16,7 @@ pub(crate) const TRANSFER_BYTES_MAX: usize = 64 << 10;
 /// The memory of an extent, and of the free range that may follow it.
 pub(super) const EXTENT_BYTES: usize = 96;
 pub(super) const FILE_BYTES_MAX: u64 = i64::MAX as u64;
-/// Room in the pool for one operation and two frames of the log, and for the pool's maps.
+/// Room in the pool for one operation, two frames of the log, and the pool's maps.
 const CHANGE_BLOCKS: u64 = 96;
 /// Files stop growing earlier, so that a program can still roll back and delete.
 const GROWTH_BLOCKS: u64 = 4 * CHANGE_BLOCKS;
@@ -84,10 +84,19 @@ impl Backing {
         self.headroom_blocks.saturating_sub(pending as u64)
     }
 
-    /// Blocks until the open transaction has room for an operation.
+    /// Blocks until the open transaction has room for a change that adds nothing. That works even in a full pool.
+    pub(crate) const fn reserve_log(&mut self) -> WasiResult {
+        match self.transaction.is_full() {
+            true => Err(self.wait_for_commit()),
+            false => Ok(()),
+        }
+    }
+
+    /// Blocks until there is also room for pages, of which `new_blocks` need a block.
     pub(crate) fn reserve(&mut self, new_blocks: u64) -> WasiResult {
         let dirty = self.cache.dirty.len();
-        if self.transaction.is_full() || dirty >= DIRTY_PAGES_MAX.min(self.cache.capacity / 4) {
+        self.reserve_log()?;
+        if dirty >= DIRTY_PAGES_MAX.min(self.cache.capacity / 4) {
             return Err(self.wait_for_commit());
         }
         let needed = if new_blocks > 0 {
@@ -202,8 +211,9 @@ impl Backing {
         if size > FILE_BYTES_MAX {
             return Err(Errno::FileTooBig.into());
         }
-        self.reserve(0)?;
+        self.reserve_log()?;
         if size > file.size {
+            self.reserve(0)?;
             self.zero_tail(file)?;
         } else {
             let pages = size.div_ceil(PAGE);

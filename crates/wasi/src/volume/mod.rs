@@ -23,7 +23,7 @@ use crate::tree::{FileTree, InodeId};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::mem::take;
+use core::mem::{replace, take};
 use core::ops::Range;
 use log::Log;
 use rayos_base::invariant;
@@ -212,7 +212,7 @@ impl FileVolume {
 
     fn seal(&mut self, can_discard: bool) -> Option<Commit> {
         let tree = self.tree.as_mut()?;
-        self.sealed_version = tree.version();
+        let is_first = replace(&mut self.sealed_version, tree.version()) == 0;
         let changes = take(&mut backing_of(tree).transaction);
         let (position, frame) = self.log.append(tree, changes, self.is_populated)?;
         let (backing, mut requests) = (backing_of(tree), VecDeque::new());
@@ -235,12 +235,14 @@ impl FileVolume {
             pages: pages_of(&frame).collect(),
         });
         let freed = take(&mut backing.freed);
-        if can_discard && !freed.is_empty() {
-            requests.extend(
-                freed
-                    .iter()
-                    .map(|it| BlockRequest::new(BlockOperation::Discard, it.clone())),
-            );
+        if can_discard && (is_first || !freed.is_empty()) {
+            // A power cut may have left data in any free block.
+            let unused = backing
+                .free
+                .ranges()
+                .take_while(|_| is_first)
+                .chain(freed.iter().cloned());
+            requests.extend(unused.map(|it| BlockRequest::new(BlockOperation::Discard, it)));
             // The pool counts blocks as free only after its own commit.
             requests.extend(
                 backing

@@ -78,6 +78,10 @@ impl FreeBlocks {
         self.ranges.insert(start, end);
     }
 
+    pub(super) fn ranges(&self) -> impl Iterator<Item = Range<u64>> {
+        self.ranges.iter().map(|(start, end)| *start..*end)
+    }
+
     /// Returns `false` unless all the blocks were free.
     pub(super) fn remove(&mut self, blocks: Range<u64>) -> bool {
         let around = self.ranges.range(..=blocks.start).next_back();

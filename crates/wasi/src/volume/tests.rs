@@ -295,3 +295,19 @@ fn foreign_data_and_forged_logs_are_refused_or_harmless() {
     }
     assert!(refused > original.len());
 }
+
+#[test]
+fn a_deleted_file_that_was_open_at_a_power_cut_leaves_the_pool() {
+    let mut rig = Rig::new(4096);
+    let id = rig.create("a").unwrap();
+    rig.run(|it| it.write(id, 0, &[7; 10 * PAGE_BYTES], 1))
+        .unwrap();
+    rig.tree().hold(id).unwrap();
+    rig.run(|it| it.unlink(it.root(), "a", 1)).unwrap();
+    rig.sync();
+    let mut rig = rig.after_power_cut();
+    rig.create("b").unwrap();
+    rig.sync();
+    while rig.step() {}
+    assert_eq!(Vec::from_iter(rig.disk.into_keys()), [0, 1]);
+}

@@ -176,13 +176,16 @@ impl User {
     }
 }
 
+pub fn is_system_folder(name: &str) -> bool {
+    SYSTEM_FOLDERS
+        .iter()
+        .any(|it| it.eq_ignore_ascii_case(name))
+}
+
 /// Checks a container's volume. The gate cannot, because the name may come from a Compose file.
 pub fn check_mount(cx: &KernelContext, by: Subject, folder: &str) -> Result<(), Failure> {
-    let is_system = SYSTEM_FOLDERS
-        .iter()
-        .any(|it| it.eq_ignore_ascii_case(folder));
     let held = cx.handlers.grants().held_capabilities(by);
-    if is_system && !held.contains(Capability::DiskWrite) {
+    if is_system_folder(folder) && !held.contains(Capability::DiskWrite) {
         let text = format_args!("permission denied: {folder} is a folder of the system");
         return Err(Failure::with_verdict(Verdict::Forbidden, text));
     }

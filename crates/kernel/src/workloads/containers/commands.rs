@@ -362,7 +362,10 @@ pub(super) async fn wait_for_start(
     cx.poll_each_tick(|kernel| {
         let container = kernel.get::<Containers>().table.get(name);
         let is_loading = container.is_some_and(Container::is_awaiting_program);
-        (!is_loading || !kernel.boot_view().config.has_compiler()).then_some(())
+        let is_mounting =
+            container.is_some_and(|it| it.starter.is_some() && !it.settings.volumes.is_empty());
+        let is_slow = is_mounting || (is_loading && kernel.boot_view().config.has_compiler());
+        (!is_slow).then_some(())
     })
     .await;
     Ok(started.await??)
@@ -389,10 +392,17 @@ pub(super) async fn stop_container(cx: &mut TaskContext, name: &str) {
     wait_until_ended(cx, name).await;
 }
 
-/// Waits until the program has ended.
+/// Waits until the program has ended, and its changes to volumes are durable.
 pub(super) async fn wait_until_ended(cx: &mut TaskContext, name: &str) {
-    cx.poll_each_tick(|it| it.get::<Containers>().table.has_ended(name).then_some(()))
-        .await;
+    cx.poll_each_tick(|kernel| {
+        let table = &kernel.get::<Containers>().table;
+        let mut all = table
+            .all
+            .iter()
+            .filter(|it| it.settings.name.as_str() == name);
+        (table.has_ended(name) && all.all(|it| it.mounts.is_empty())).then_some(())
+    })
+    .await;
 }
 
 fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {

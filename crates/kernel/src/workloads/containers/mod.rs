@@ -292,7 +292,7 @@ impl ContainerTable {
             .all
             .iter()
             .filter(|it| it.settings.name.as_str() == name);
-        all.all(|it| !it.state.is_alive() && !it.has_unreported_exit && it.mounts.is_empty())
+        all.all(|it| !it.state.is_alive() && !it.has_unreported_exit)
     }
 
     /// Fails if the name is taken.

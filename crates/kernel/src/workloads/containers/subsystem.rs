@@ -431,7 +431,7 @@ impl Subsystem for Containers {
     }
 
     fn quiesce(&mut self) {
-        self.volumes.flush();
+        self.volumes.freeze();
     }
 
     fn reserved_bytes(&self) -> u64 {

@@ -81,7 +81,10 @@ impl ContainerAgent {
             let status = status(now, container);
             // Only a container that has ended before this round is removed in it.
             let log = (!container.state.is_alive()).then(|| ReplicaLog::of(container));
-            let is_removed = started.should_remove(now, action, container, tcp)
+            // Its successor must not take over its volumes before its last changes are durable.
+            let is_syncing = !container.state.is_alive() && !container.mounts.is_empty();
+            let is_removed = !is_syncing
+                && started.should_remove(now, action, container, tcp)
                 && containers.table.maybe_stop_and_remove(now, &started.name);
             if !is_removed {
                 statuses.insert(*id, status);

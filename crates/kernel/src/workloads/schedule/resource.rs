@@ -184,6 +184,15 @@ pub(crate) fn all_services(config: &Configuration) -> impl Iterator<Item = Conta
         .filter_map(|(name, it)| Some(it.spec(name, config).ok()?.settings))
 }
 
+/// The same for the services that have replicas.
+pub(crate) fn running_services(config: &Configuration) -> impl Iterator<Item = ContainerSettings> {
+    all_services(config).filter(|it| {
+        config
+            .get::<ServiceResource>(&it.name)
+            .is_some_and(|it| it.replicas > 0)
+    })
+}
+
 fn check(config: &Configuration) -> Result<(), ResourceError> {
     if !(100..=1000).contains(&config.singleton::<SchedulerResource>().cpu_percent) {
         return Err(

@@ -62,8 +62,6 @@ fn with_volume(
         .and_then(name::parse)
         .ok_or("no such volume; see containers volumes")?;
     let path = String::from(call.text(1).unwrap_or_default().trim_end_matches('/'));
-    // A blank volume is populated from the directory of its name.
-    crate::security::users::check_mount(cx, call.subject, &name)?;
     let handle =
         cx.with(|it: &mut Containers, cx| it.volumes.open(&name, VolumeLocation::Any, cx))?;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
@@ -107,8 +105,7 @@ fn import(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     with_volume(call, cx, async |cx, access, path| {
         let count = access.import(cx, path).await?;
         let count = count.ok_or_else(|| format!("{path}: no such directory"))?;
-        let version = access.run(cx, "", |tree, _| Ok(tree.version())).await?;
-        access.run(cx, "", |tree, _| tree.sync(version)).await?;
+        access.sync(cx).await?;
         cx.print_line(format_args!("files copied: {count}"));
         Ok(())
     })

@@ -75,6 +75,11 @@ impl TreeAccess {
         .await
     }
 
+    pub(super) async fn sync(&self, cx: &mut TaskContext) -> Result<(), Failure> {
+        let version = self.run(cx, "", |tree, _| Ok(tree.version())).await?;
+        self.run(cx, "", |tree, _| tree.sync(version)).await
+    }
+
     /// Copies a directory's contents into the volume. Returns the number of files, or `None` if it does not exist.
     pub(super) async fn import(
         &self,

@@ -11,10 +11,12 @@ mod mount;
 
 use super::container::{Container, InstanceSlot, State};
 use crate::storage::Storage;
-use crate::storage::volume_client::{VolumeClient, VolumeTransfer, VolumeTransferResult, WRITE};
+use crate::storage::volume_client::{
+    BUFFERS, VolumeClient, VolumeTransfer, VolumeTransferResult, WRITE,
+};
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::name::Name;
-use crate::workloads::schedule::all_services;
+use crate::workloads::schedule::{all_services, running_services};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::rc::Rc;
@@ -41,8 +43,8 @@ limits! {
 const VOLUMES_MIN: usize = 8;
 const CACHE_HEAP_DIVISOR: usize = 16;
 const TREE_HEAP_DIVISOR: usize = 8;
-/// Half of the client's buffers, so that a volume that hangs leaves some to the others.
-const REQUESTS_MAX: usize = 16;
+/// What a volume's tree may take, however large the others are.
+const TREE_BYTES_MIN: usize = 512 << 10;
 /// The size of a distributed volume without `--disk`.
 const DISTRIBUTED_BYTES: u64 = 1 << 30;
 
@@ -72,6 +74,7 @@ struct OpenVolume {
     /// Whether a command waits for the tree, and whether this tick is its turn.
     is_claimed: bool,
     is_withheld: bool,
+    is_frozen: bool,
 }
 
 /// Keeps a volume mounted.
@@ -118,9 +121,16 @@ impl super::Containers {
         volumes.map(|it| it.0.as_str().into()).collect()
     }
 
-    /// Returns a volume that is mounted.
-    pub fn open_volume(&self) -> Option<Name> {
-        Some(self.volumes.open.first()?.borrow().name.clone())
+    /// Returns a volume that is mounted or may be at any moment, on this node or on any.
+    pub fn volume_in_use(cx: &KernelContext, is_local: bool) -> Option<Name> {
+        let Self { table, volumes, .. } = cx.get();
+        let alive = table.all.iter().filter(|it| it.state.is_alive());
+        let services = running_services(cx.config.current()).filter(|_| !is_local);
+        let wanted = alive
+            .flat_map(|it| it.settings.volumes.clone())
+            .chain(services.flat_map(|it| it.volumes));
+        let mounted = volumes.open.iter().map(|it| it.borrow().name.clone());
+        mounted.chain(wanted.map(|it| it.0)).next()
     }
 }
 
@@ -142,7 +152,9 @@ impl ContainerVolumes {
     }
 
     fn spare_tree_bytes(&self) -> usize {
-        (self.heap_bytes / TREE_HEAP_DIVISOR).saturating_sub(self.tree_bytes())
+        (self.heap_bytes / TREE_HEAP_DIVISOR)
+            .saturating_sub(self.tree_bytes())
+            .max(TREE_BYTES_MIN)
     }
 
     /// The heap that interpreted programs must leave to volumes.
@@ -226,7 +238,9 @@ impl ContainerVolumes {
                         .filter(|it| !it.is_distributed())
                         .map(|_| pool_blocks),
                 };
-                if let Err(why) = volume.step(budget, &mut self.client, cx) {
+                // Volumes that hang must leave buffers to the others.
+                let requests_max = (BUFFERS / (count + 1)).max(1);
+                if let Err(why) = volume.step(budget, requests_max, &mut self.client, cx) {
                     let text = format!("volume {}: {}", volume.name, why.text);
                     cx.write_log(Level::Warn, "containers", format_args!("{text}"));
                     (volume.failure, volume.mounting) = (Some(text), None);
@@ -257,10 +271,11 @@ impl ContainerVolumes {
         self.open.is_empty() && self.client.is_idle()
     }
 
-    /// Starts the commits before a shutdown.
-    pub(super) fn flush(&mut self) {
-        for volume in &self.open {
-            let _ = volume.borrow_mut().tree().map(|it| it.sync(it.version()));
+    /// Stops the programs that use volumes, and commits their changes, before a shutdown.
+    pub(super) fn freeze(&mut self) {
+        for mut volume in self.open.iter().map(|it| it.borrow_mut()) {
+            volume.is_frozen = true;
+            volume.request_commit();
         }
     }
 
@@ -295,6 +310,10 @@ impl OpenVolume {
         self.files.as_ref().map_or(0, FileVolume::memory_bytes)
     }
 
+    fn request_commit(&mut self) {
+        let _ = self.tree().map(|it| it.sync(it.version()));
+    }
+
     fn is_saved(&self) -> bool {
         self.files.as_ref().is_none_or(FileVolume::is_saved)
     }
@@ -302,6 +321,7 @@ impl OpenVolume {
     fn step(
         &mut self,
         budget: VolumeBudget,
+        requests_max: usize,
         client: &mut VolumeClient,
         cx: &mut KernelContext,
     ) -> Result<(), Failure> {
@@ -312,6 +332,9 @@ impl OpenVolume {
         if let Some(result) = self.mounting.as_ref().and_then(Receiver::try_recv) {
             self.mounting = None;
             result??;
+        }
+        if self.is_frozen {
+            self.request_commit();
         }
         self.is_withheld = self.tree().is_some() && take(&mut self.is_claimed);
         let (Some(files), Some(volume)) = (&mut self.files, self.id) else {
@@ -331,7 +354,7 @@ impl OpenVolume {
             }
         }
         self.has_progress = files.step(cx.now(), budget)?;
-        while self.requests.len() < REQUESTS_MAX
+        while self.requests.len() < requests_max
             && client.has_capacity(cx)
             && let Some(request) = files.next_request()
         {
@@ -406,7 +429,7 @@ impl Container {
 /// Lends a program its volumes for one slice. Returns `false` if any is unavailable.
 pub(super) fn lend(mounts: &[VolumeHandle], wasi: &mut WasiContext) -> bool {
     let volumes = || mounts.iter().map(|it| it.volume.borrow_mut());
-    if volumes().any(|mut it| it.is_withheld || it.tree().is_none()) {
+    if volumes().any(|mut it| it.is_withheld || it.is_frozen || it.tree().is_none()) {
         return false;
     }
     for tree in volumes().filter_map(|mut it| it.files.as_mut()?.tree.take()) {

@@ -2,6 +2,7 @@
 
 use super::SharedVolume;
 use super::copy::TreeAccess;
+use crate::security::users::is_system_folder;
 use crate::storage::Storage;
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::volume_client::{self, SizedVolume, VolumeTransfer};
@@ -17,8 +18,8 @@ use rayos_wasi::volume::{FileVolume, VolumeMount, volume_bytes_for};
 
 /// Keeps `--volume` away from the disks of machines and from the volumes of the system.
 pub(super) const PREFIX: &str = "fs.";
-/// For each step of a mount or a copy.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
+/// Long enough to copy a full exchange partition from a slow stick.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// A local volume is sparse, and larger than the pool, so that it can be restored to a larger one and fill it.
 const POOL_MULTIPLE: u64 = 4;
 const LOCAL_BYTES_MIN: u64 = 60 << 30;
@@ -61,26 +62,37 @@ pub(super) fn start(
         let files = replay(&mut cx, found, number).await?;
         let is_populated = files.is_populated();
         access.volume()?.borrow_mut().files = Some(files);
+        // Commands must be able to read from a pool that is read-only.
+        if is_populated && matches!(location, VolumeLocation::Any) && !found.id.is_distributed() {
+            return Ok(());
+        }
+        // This replaces the frame that another node may have left on a minority, before its blocks are reused.
+        commit(&mut cx, &access).await?;
         if is_populated {
             return Ok(());
         }
-        // If this is interrupted, the next mount starts again.
-        access.import(&mut cx, &name).await?;
+        // If this is interrupted, the next mount starts again. Operators can read any volume, but not these folders.
+        if !is_system_folder(&name) {
+            access.import(&mut cx, &name).await?;
+        }
         access
             .volume()?
             .borrow_mut()
             .files
             .iter_mut()
             .for_each(FileVolume::set_populated);
-        access
-            .run(&mut cx, "", |tree, now| {
-                tree.set_times(tree.root(), Some(now), Some(now), now)
-            })
-            .await?;
-        access
-            .run(&mut cx, "", |tree, _| tree.sync(tree.version()))
-            .await
+        commit(&mut cx, &access).await
     })
+}
+
+/// Writes a frame to the log, even if nothing has changed.
+async fn commit(cx: &mut TaskContext, access: &TreeAccess) -> Result<(), Failure> {
+    access
+        .run(cx, "", |tree, now| {
+            tree.set_times(tree.root(), Some(now), None, now)
+        })
+        .await?;
+    access.sync(cx).await
 }
 
 async fn find_or_create(
