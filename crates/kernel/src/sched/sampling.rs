@@ -92,9 +92,6 @@ fn take(core: usize, now: Instant, at: Option<u64>, frame_pointer: u64, stack_po
 
 /// Collects the call stack, innermost first.
 fn walk(frames: &mut [u32], at: Option<u64>, frame_pointer: u64, stack_pointer: u64) -> usize {
-    let Some(end) = stacks::stack_top_of(stack_pointer) else {
-        return 0;
-    };
     let mut count = 0;
     let mut add = |address| {
         if let (Some(slot), Some(frame)) = (frames.get_mut(count), compress_address(address)) {
@@ -103,6 +100,10 @@ fn walk(frames: &mut [u32], at: Option<u64>, frame_pointer: u64, stack_pointer: 
         }
     };
     at.into_iter().for_each(&mut add);
+    // On the stack of a compiled program, only the innermost function is known.
+    let Some(end) = stacks::stack_top_of(stack_pointer) else {
+        return count;
+    };
     // Assembly code may use `rbp` for something else, so check that each frame lies above the previous one.
     let above = Cell::new(stack_pointer);
     let is_readable = |frame: u64, bytes: u64| {
