@@ -55,6 +55,10 @@ pub struct Options {
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=5))]
     shift: u8,
 
+    /// Measure only the rows whose load contains this text
+    #[arg(long, value_name = "TEXT", conflicts_with = "record")]
+    only: Option<String>,
+
     /// Print one JSON document
     #[arg(long)]
     json: bool,
@@ -104,7 +108,7 @@ enum Name {
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     doctor::ensure_installed(&[Purpose::Benchmarks])?;
-    let bench = match options.name {
+    let mut bench = match options.name {
         Name::Allocators => return memory::allocators::command(),
         Name::Boot => boot::bench()?,
         Name::Compress => memory::bench()?,
@@ -123,6 +127,10 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Rt => real_time::bench(options.seconds, options.shift)?,
         Name::Work => work::bench(options.against.as_deref().unwrap_or_default())?,
     };
+    if let Some(text) = &options.only {
+        bench.comparisons.retain(|it| it.conditions.contains(text));
+        anyhow::ensure!(!bench.comparisons.is_empty(), "no load contains {text:?}");
+    }
     let results = bench.run(options.runs)?;
     if options.json {
         println!("{}", results.as_json());

@@ -6,7 +6,7 @@
 
 use std::fs::{self, File};
 use std::io::{BufReader, Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::OpenOptionsExt;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
@@ -59,10 +59,21 @@ impl ServiceOptions {
     }
 }
 
-/// The boot setting for a service on this host.
+/// Starts the service for machines that reach `listener` directly, and returns their boot setting.
+pub fn start(listener: TcpListener) -> Result<String> {
+    let (address, secret) = (listener.local_addr()?, secret()?);
+    thread::spawn(move || serve(&listener, secret));
+    Ok(setting_at(address, &secret))
+}
+
+/// The boot setting for a service on this host, as QEMU's user network sees it.
 pub fn setting(port: u16, secret: &[u8; 32]) -> String {
+    setting_at(([10, 0, 2, 2], port).into(), secret)
+}
+
+fn setting_at(address: SocketAddr, secret: &[u8; 32]) -> String {
     let key = SigningKey::from_bytes(secret).verifying_key();
-    format!("compile-service=10.0.2.2:{port},{}", hex(key.as_bytes()))
+    format!("compile-service={address},{}", hex(key.as_bytes()))
 }
 
 /// Returns the checkout's key, which is kept with the default disks and TPMs.

@@ -23,7 +23,7 @@ use node::{Node, Runtime};
 
 const FIRST_PORT: u16 = 20_000;
 const MANY: u16 = 128;
-/// The number of cold starts per run. The median time is reported.
+/// The number of starts per run. The median time is reported.
 const STARTS: usize = 5;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 const PAGE: &[u8] = b"\r\n\r\nhello from /first\n";
@@ -49,7 +49,9 @@ pub fn bench() -> anyhow::Result<Bench> {
         "",
     )?));
     let linux = Rc::new(RefCell::new(Node::boot_linux(&modules)?));
-    let [rayos, wasmtime, native] = [
+    let [component, serve, rayos, wasmtime, native] = [
+        ("RayOS", Runtime::RayOsComponent, rayos.clone()),
+        ("wasmtime serve", Runtime::WasmtimeServe, linux.clone()),
         ("RayOS", Runtime::RayOs, rayos),
         ("Wasmtime", Runtime::Wasmtime, linux.clone()),
         ("native", Runtime::Native, linux),
@@ -62,6 +64,40 @@ pub fn bench() -> anyhow::Result<Bench> {
             bytes_each: Cell::default(),
         })
     });
+    let mut comparisons = compare_components(&component, &serve);
+    comparisons.extend(compare_modules(rayos, wasmtime, native));
+    let mut notes = vec![format!(
+        "Programs are compiled beforehand; RayOS fetches the code from xtask's compile service. RayOS, `wasmtime serve` ({}) and Wasmtime (the library of {}, in a minimal server for modules) start an instance for each request; the native server calls a function. `wrk` asks over {HTTP_CONNECTIONS} connections that stay. A start lasts from the typed command to the first answer.",
+        programs::WASMTIME_CLI,
+        programs::WASMTIME_PACKAGE
+    )];
+    if programs::coremark_dir().is_none() {
+        notes.push("CoreMark was not run: RAYOS_COREMARK names no folder with its sources.".into());
+    }
+    Ok(Bench {
+        name: "containers",
+        notes,
+        comparisons,
+    })
+}
+
+fn compare_components(ours: &Rc<System>, peer: &Rc<System>) -> Vec<Comparison> {
+    let compare = |load: &str, measure: Measure, unit, promise| Comparison {
+        conditions: format!("component, {load}"),
+        ours: contender(ours.clone(), Some(measure), Rc::default()),
+        peer: contender(peer.clone(), Some(measure), Rc::default()),
+        unit,
+        promise,
+    };
+    let (time, rate) = (Unit::Time, Unit::PerSecond("requests"));
+    vec![
+        compare("cold start", cold_start, time, RatioTarget::AtMost(0.2)),
+        compare("further start", further_start, time, RatioTarget::Nothing),
+        compare("HTTP handler", requests, rate, RatioTarget::AtLeast(2.0)),
+    ]
+}
+
+fn compare_modules(rayos: Rc<System>, wasmtime: Rc<System>, native: Rc<System>) -> Vec<Comparison> {
     let mut comparisons = Vec::new();
     let mut add = |conditions: &str, measure: Measure, unit, promise| {
         // RayOS is measured once per run, and that result is compared with each peer.
@@ -95,10 +131,6 @@ pub fn bench() -> anyhow::Result<Bench> {
         Unit::Bytes,
         RatioTarget::Nothing,
     );
-    let mut notes = vec![format!(
-        "Modules are compiled beforehand. RayOS and Wasmtime (the library of {}, in a minimal server) start an instance for each request; the native server calls a function. `wrk` asks over {HTTP_CONNECTIONS} connections that stay. A start lasts from the typed command to the first answer.",
-        programs::WASMTIME_PACKAGE
-    )];
     if programs::coremark_dir().is_some() {
         let measure: Measure = |system, node, _| node.coremark(system.runtime);
         add(
@@ -107,14 +139,8 @@ pub fn bench() -> anyhow::Result<Bench> {
             Unit::PerSecond("iterations"),
             RatioTarget::AtLeast(0.95),
         );
-    } else {
-        notes.push("CoreMark was not run: RAYOS_COREMARK names no folder with its sources.".into());
     }
-    Ok(Bench {
-        name: "containers",
-        notes,
-        comparisons,
-    })
+    comparisons
 }
 
 /// Creates a contender. Without `measure`, it reports the `latest` value measured by another contender.
@@ -144,17 +170,29 @@ fn contender(
 }
 
 fn cold_start(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
+    median_of_starts(|_| {
+        let time = start(system, node, namespace, FIRST_PORT)?;
+        node.stop_servers().map(|()| time)
+    })
+}
+
+/// Starts servers while another one keeps the program's code in memory.
+fn further_start(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
+    start(system, node, namespace, FIRST_PORT)?;
+    median_of_starts(|number| start(system, node, namespace, FIRST_PORT + number))
+}
+
+fn median_of_starts(mut start: impl FnMut(u16) -> anyhow::Result<f64>) -> anyhow::Result<f64> {
     let mut times = [0.0; STARTS];
-    for time in &mut times {
-        *time = start(system, node, namespace)?;
-        node.stop_servers()?;
+    for (number, time) in (1..).zip(&mut times) {
+        *time = start(number)?;
     }
     times.sort_by(f64::total_cmp);
     Ok(times[STARTS / 2])
 }
 
 fn requests(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
-    start(system, node, namespace)?;
+    start(system, node, namespace, FIRST_PORT)?;
     Ok(measure_http(namespace, GUEST, FIRST_PORT)?.per_second)
 }
 
@@ -178,10 +216,15 @@ fn bytes_each(system: &System, _: &mut Node, _: &Namespace) -> anyhow::Result<f6
 }
 
 /// Starts a server, and returns the seconds until its first response.
-fn start(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
+fn start(
+    system: &System,
+    node: &mut Node,
+    namespace: &Namespace,
+    port: u16,
+) -> anyhow::Result<f64> {
     let begun = Instant::now();
-    node.start_server(system.runtime, FIRST_PORT)?;
-    let answered = namespace.run_inside(|| first_answer(FIRST_PORT))??;
+    node.start_server(system.runtime, port)?;
+    let answered = namespace.run_inside(|| first_answer(port))??;
     Ok((answered - begun).as_secs_f64())
 }
 

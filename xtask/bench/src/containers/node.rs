@@ -1,10 +1,11 @@
 //! A RayOS or Linux guest that runs the benchmark's programs.
 
 use std::fs;
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use xtask::compile;
 use xtask::examples::run_checked;
 use xtask::namespace::Namespace;
@@ -13,7 +14,7 @@ use xtask::qemu::devices::Device;
 use super::programs;
 use crate::disk::image::Image;
 use crate::guest::{Guest, table};
-use crate::net::guest::{GUEST, PREFIX_LEN, create_network, machine_config};
+use crate::net::guest::{GUEST, HOST, PREFIX_LEN, create_network, machine_config};
 use crate::net::linux_guest::{self, READY_MARKER};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -29,14 +30,18 @@ const COREMARK_SUMS: [&str; 3] = ["0xe714", "0x1fd7", "0x8e3a"];
 const SHELL: &str = r#"/bin/busybox --install -s /bin
 stty -echo
 mkfifo /ready
-for module in /*.wasm; do wasmtime compile $module $module.code; done
+for module in /*.wasm; do embedder compile $module $module.code; done
+serve() { exec wasmtime serve -Scli --allow-precompiled --addr 0.0.0.0:$1 /hello.wasm.code; }
 echo 'services run'
 while read -r line; do eval "$line"; echo '<done>'; done"#;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Runtime {
     RayOs,
+    RayOsComponent,
+    /// Wasmtime's library in a server of ours, because `wasmtime serve` runs no modules.
     Wasmtime,
+    WasmtimeServe,
     Native,
 }
 
@@ -62,10 +67,11 @@ impl Node {
     ) -> anyhow::Result<(Node, Namespace)> {
         let namespace = create_network()?;
         let image = Image::create_in_cache("containers.img", disk_mib)?;
-        let mut codes = Vec::new();
+        // This fills the service's cache, so that no start waits for the compiler.
         for (_, module) in modules {
-            codes.push(compile::program(module, &module.with_extension("native"))?);
+            compile::program(module, &module.with_extension("native"))?;
         }
+        let listener = namespace.run_inside(|| TcpListener::bind((HOST, 0)))??;
         // Set a token only if modules must be uploaded, because a token also restricts access to the store.
         let token = modules
             .first()
@@ -73,11 +79,11 @@ impl Node {
         let config = machine_config(&namespace)
             .memory_mib(memory_mib)
             .setting(&format!("ip={GUEST}/{PREFIX_LEN} {token} {settings}"))
-            .setting(&compile::trust_setting_for_all(&codes))
+            .setting(&compile::service::start(listener)?)
             .with_device(Device::disk(image.path()));
         let mut guest = Guest::boot_rayos(config)?;
         guest.format_disk()?;
-        for ((name, _), code) in modules.iter().zip(&codes) {
+        for (name, module) in modules {
             let mut curl = namespace.command("curl")?;
             curl.args([
                 "-fsS",
@@ -87,7 +93,7 @@ impl Node {
                 "5",
                 "--retry-all-errors",
             ]);
-            curl.args(["--oauth2-bearer", TOKEN, "-T"]).arg(&code.path);
+            curl.args(["--oauth2-bearer", TOKEN, "-T"]).arg(module);
             run_checked(curl.arg(format!("http://{GUEST}/images/{name}")))?;
         }
         Ok((Node::new_paused(guest, Some(image))?, namespace))
@@ -131,7 +137,11 @@ impl Node {
                 "containers run handler --name s{port} --port {port} --handler cgi --memory 1M"
             ),
             Runtime::Native => format!("native {port} >/ready & read said </ready"),
-            _ => format!("wasmtime serve /handler.wasm.code {port} >/ready & read said </ready"),
+            Runtime::RayOsComponent => format!("containers run hello --name s{port} --port {port}"),
+            Runtime::WasmtimeServe => format!("serve {port} 2>/ready & read said </ready"),
+            Runtime::Wasmtime => {
+                format!("embedder serve /handler.wasm.code {port} >/ready & read said </ready")
+            }
         })?;
         self.ports.push(port);
         Ok(())
@@ -140,14 +150,21 @@ impl Node {
     pub fn stop_servers(&mut self) -> anyhow::Result<()> {
         let ports = std::mem::take(&mut self.ports);
         if !self.guest.is_rayos() {
-            let line =
-                "while pidof wasmtime native >/dev/null; do killall -q -9 wasmtime native; done";
+            let line = "while pidof wasmtime embedder native >/dev/null; do killall -q -9 wasmtime embedder native; done";
             return self.execute(line).map(drop);
         }
+        let compiled = self.ensure_compiled();
         for port in ports {
             self.execute(&format!("containers stop s{port}"))?;
             self.execute(&format!("containers delete s{port}"))?;
         }
+        compiled
+    }
+
+    /// A node whose compile service fails falls back to the interpreter, which must not be measured.
+    fn ensure_compiled(&mut self) -> anyhow::Result<()> {
+        let list = self.execute("containers")?;
+        ensure!(!list.contains("interpreter"), "not compiled: {list}");
         Ok(())
     }
 
@@ -176,10 +193,12 @@ impl Node {
             Runtime::RayOs => {
                 // `exec` waits for the output, but requires an existing container.
                 self.execute("containers run coremark -- 0 0 0x66 1")?;
+                self.ensure_compiled()?;
                 "containers exec coremark --"
             }
-            Runtime::Wasmtime => "wasmtime run /coremark.wasm.code",
+            Runtime::Wasmtime => "embedder run /coremark.wasm.code",
             Runtime::Native => "coremark",
+            _ => bail!("CoreMark is not a component"),
         };
         let output = self.execute(&format!("{command} {COREMARK_ARGUMENTS}"))?;
         if runtime == Runtime::RayOs {

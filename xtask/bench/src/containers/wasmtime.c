@@ -1,8 +1,7 @@
-// Wasmtime's library with its own WASI, used as its command line uses it:
-//   wasmtime compile MODULE CODE
-//   wasmtime run CODE ARGUMENT...
-//   wasmtime serve CODE PORT       a new instance for each request, from the pooling allocator
-// With EPOCHS in the environment, code can be interrupted, as that of RayOS can.
+// Wasmtime's library with its own WASI. It also compiles for `wasmtime serve`, which is built without Cranelift.
+//   embedder compile PROGRAM CODE
+//   embedder run CODE ARGUMENT...
+//   embedder serve CODE PORT       a new instance of a CGI module for each request, from the pooling allocator
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -21,6 +20,7 @@ void wasmtime_pooling_allocation_config_total_gc_heaps_set(void *, uint32_t);
 void wasmtime_pooling_allocation_config_linear_memory_keep_resident_set(void *, size_t);
 void wasmtime_pooling_allocation_config_table_keep_resident_set(void *, size_t);
 void *wasmtime_module_new(void *, const char *, size_t, void **), *wasmtime_module_serialize(void *, bytes *);
+void *wasmtime_component_new(void *, const char *, size_t, void **), *wasmtime_component_serialize(void *, bytes *);
 void *wasmtime_module_deserialize_file(void *, const char *, void **);
 void *wasmtime_linker_new(void *), *wasmtime_linker_define_wasi(void *);
 void *wasmtime_linker_instantiate_pre(void *, void *, void **);
@@ -73,11 +73,13 @@ const char *handle(const char *path) {
 
 static int compile(FILE *from, FILE *to) {
     static char text[1 << 20];
-    void *module;
+    void *program;
     bytes code;
     if (!from || !to) return 1;
-    check(wasmtime_module_new(engine, text, fread(text, 1, sizeof text, from), &module));
-    check(wasmtime_module_serialize(module, &code));
+    size_t size = fread(text, 1, sizeof text, from);
+    bool is_component = text[6] == 1;
+    check((is_component ? wasmtime_component_new : wasmtime_module_new)(engine, text, size, &program));
+    check((is_component ? wasmtime_component_serialize : wasmtime_module_serialize)(program, &code));
     return fwrite(code.data, code.size, 1, to) != 1;
 }
 
