@@ -52,7 +52,6 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("kernel-segments", |it| {
         accepted(rayos_boot::KernelSegments::parse(it))
     }),
-    ("file-volume", file_volume),
 ];
 
 const SECTORS: u64 = 1 << 17;
@@ -206,17 +205,4 @@ fn boot_volume(input: &[u8]) -> Option<()> {
     let mut config = vec![0; file.bytes.min(1 << 16)];
     file.read(read, &mut config).ok()?;
     accepted(rayos_boot::setting(&config, "boot"))
-}
-
-/// The input is the body of the first frame in the log of a container's volume.
-fn file_volume(body: &[u8]) -> Option<()> {
-    let checked = [&(body.len() as u32).to_le_bytes()[..], &[0; 8], body].concat();
-    let frame = [b"RayOSfs1", &crc32c(&checked).to_le_bytes()[..], &checked].concat();
-    let mut mount = rayos_wasi::volume::VolumeMount::new(1, 4096, 1 << 20).ok()?;
-    while let Some(blocks) = mount.next_read() {
-        mount
-            .on_read(if blocks.start == 0 { &frame } else { &[] })
-            .ok()?;
-    }
-    accepted(mount.finish())
 }

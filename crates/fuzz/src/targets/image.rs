@@ -1,6 +1,7 @@
-//! Fuzzes container and VM images, and the monitor's instruction emulator.
+//! Fuzzes the images and volumes of workloads, and the instruction emulator.
 
 use crate::{Harness, accepted, messages, text};
+use rayos_base::crc32c::crc32c;
 use rayos_base::virtual_processor::VcpuState;
 use rayos_kernel::workloads::containers::program::Program;
 use rayos_kernel::workloads::containers::pull;
@@ -21,6 +22,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("wasm-shape", |it| {
         accepted(ProgramShape::parse(it)?.default_memory_bytes())
     }),
+    ("file-volume", file_volume),
 ];
 
 fn bzimage(input: &[u8]) -> Option<()> {
@@ -44,4 +46,17 @@ fn instruction(input: &[u8]) -> Option<()> {
         ..VcpuState::default()
     };
     accepted(mmio::decode(&state, &memory))
+}
+
+/// The input is the body of the first frame in the log of a container's volume.
+fn file_volume(body: &[u8]) -> Option<()> {
+    let checked = [&(body.len() as u32).to_le_bytes()[..], &[0; 8], body].concat();
+    let frame = [b"RayOSfs1", &crc32c(&checked).to_le_bytes()[..], &checked].concat();
+    let mut mount = rayos_wasi::volume::VolumeMount::new(1, 4096, 1 << 20).ok()?;
+    while let Some(blocks) = mount.next_read() {
+        mount
+            .on_read(if blocks.start == 0 { &frame } else { &[] })
+            .ok()?;
+    }
+    accepted(mount.finish())
 }

@@ -168,7 +168,7 @@ async fn check_blank(task: &mut TaskContext, options: &BackupOptions) -> Result 
         _ => false,
     };
     task.with(|cx, _| {
-        if let Some(name) = Containers::volume_in_use(cx, options.is_local) {
+        if let Some(name) = cx.get::<Containers>().volume_in_use(cx, options.is_local) {
             return Err(format!(
                 "volume {name} is in use; stop its containers, and scale its service to 0"
             )

@@ -20,7 +20,8 @@ const NOT_OPERATOR: &str = "containers apply, containers secrets create, schedul
     vm display, vm restore, network connect, network disconnect, network nat add, network nat remove, network mirror, \
     network capture, kv restore, diststore start, diststore keys, diststore keys create, diststore keys delete, \
     diststore rebalance, diststore drain, diststore undrain, storage format, storage accept-loss, storage join, \
-    storage degraded, storage unlock, storage seal, monitor webhook";
+    storage degraded, storage unlock, storage seal, monitor webhook, containers volumes import, \
+    containers volumes export";
 
 /// Lines whose arguments decide, with the users other than the admin who may run them.
 const LINES: &[(&str, &str)] = &[
@@ -28,6 +29,7 @@ const LINES: &[(&str, &str)] = &[
     ("cat apps/../tls/key.pem", ""),
     ("schedule apply -", "operator"),
     ("cat -", ""),
+    ("containers volumes import a apps/a", "operator"),
     ("cat apps2/a", ""),
     ("cp apps/a apps/b", "operator"),
     ("cp tls/key.pem apps/a", ""),

@@ -257,7 +257,7 @@ fn a_volume_is_populated_once_and_has_snapshots_and_backups() {
         ),
         (
             "containers stop sleep; storage restore fs.data five",
-            "restored",
+            "rolled",
         ),
         ("containers exec count", "6"),
         (

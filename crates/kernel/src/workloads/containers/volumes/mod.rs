@@ -122,14 +122,13 @@ impl super::Containers {
     }
 
     /// Returns a volume that is mounted or may be at any moment, on this node or on any.
-    pub fn volume_in_use(cx: &KernelContext, is_local: bool) -> Option<Name> {
-        let Self { table, volumes, .. } = cx.get();
-        let alive = table.all.iter().filter(|it| it.state.is_alive());
+    pub fn volume_in_use(&self, cx: &KernelContext, is_local: bool) -> Option<Name> {
+        let alive = self.table.all.iter().filter(|it| it.state.is_alive());
         let services = running_services(cx.config.current()).filter(|_| !is_local);
         let wanted = alive
             .flat_map(|it| it.settings.volumes.clone())
             .chain(services.flat_map(|it| it.volumes));
-        let mounted = volumes.open.iter().map(|it| it.borrow().name.clone());
+        let mounted = self.volumes.open.iter().map(|it| it.borrow().name.clone());
         mounted.chain(wanted.map(|it| it.0)).next()
     }
 }
