@@ -1,5 +1,6 @@
 //! A lab node with container images, for either engine.
 
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -64,7 +65,25 @@ impl ContainerNode {
         files: &[PathBuf],
         change: impl FnOnce(QemuConfig) -> QemuConfig,
     ) -> anyhow::Result<ContainerNode> {
+        ContainerNode::boot_in(Lab::new()?, engine, files, change)
+    }
+
+    /// Boots a node that gets machine code from the compile service.
+    pub fn boot_with_service(programs: &[PathBuf]) -> anyhow::Result<ContainerNode> {
+        // No command should wait for this build.
+        compile::host_compiler()?;
         let lab = Lab::new()?;
+        let setting =
+            compile::service::start(lab.in_namespace(|| Ok(TcpListener::bind((HOST, 0))?))?)?;
+        ContainerNode::boot_in(lab, "native", programs, |config| config.setting(&setting))
+    }
+
+    fn boot_in(
+        lab: Lab,
+        engine: &'static str,
+        files: &[PathBuf],
+        change: impl FnOnce(QemuConfig) -> QemuConfig,
+    ) -> anyhow::Result<ContainerNode> {
         let disk = super::blank_image(lab.scratch_dir(), 512)?;
         let config = lab
             .machine()

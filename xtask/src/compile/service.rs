@@ -97,6 +97,7 @@ pub fn serve(listener: &TcpListener, secret: [u8; 32]) {
 }
 
 fn answer(mut stream: TcpStream, secret: [u8; 32]) -> Result<()> {
+    stream.set_nodelay(true)?;
     let (head, module) = read_message(BufReader::new(&stream))?;
     // Unlike a POST, a web page cannot send this to another origin.
     ensure!(head.starts_with("PUT "));

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use rayos_sim::programs;
-use rayos_tests::lab::containers::{ContainerNode, TIMEOUT, compile_module};
+use rayos_tests::lab::containers::{ContainerNode, TIMEOUT};
 use rayos_tests::poll;
 use xtask::workspace::TempDir;
 
@@ -130,10 +130,11 @@ fn cases() -> Vec<(&'static str, &'static str, String)> {
 fn boot(mut programs: Vec<(&str, Vec<u8>)>) -> anyhow::Result<ContainerNode> {
     let scratch = TempDir::new()?;
     programs.push(("cgi", programs::compile("cgi").map_err(anyhow::Error::msg)?));
-    let codes = programs
-        .iter()
-        .map(|it| compile_module(&scratch, it.0, &it.1));
-    ContainerNode::boot_compiled(&codes.collect::<Result<Vec<_>, _>>()?)
+    let mut files = Vec::new();
+    for (name, bytes) in programs {
+        std::fs::write(files.push_mut(scratch.path().join(name)), bytes)?;
+    }
+    ContainerNode::boot_with_service(&files)
 }
 
 fn check_neighbour(node: &ContainerNode) -> anyhow::Result<()> {
