@@ -130,12 +130,7 @@ impl Backing {
             return Ok(0);
         }
         let block_of = |page| file.blocks_from(page).map(|it| it.start);
-        // Read ahead if the access seems to be sequential.
-        let previous = (offset / PAGE).checked_sub(1).and_then(block_of);
-        let is_sequential = previous.is_some_and(|it| self.cache.contains(it));
-        let window = (self.cache.capacity as u64 / 8).min(2 * REQUEST_BLOCKS_MAX);
-        let ahead = file.blocks_from(offset / PAGE).filter(|_| is_sequential);
-        let ahead = ahead.map_or(0..0, |it| it.start..it.end.min(it.start + window));
+        let ahead = self.read_ahead(file, offset / PAGE).unwrap_or(0..0);
         self.cache
             .load(split(offset, count).filter_map(|it| block_of(it.0)), ahead)?;
         for (page, in_page, in_buffer) in split(offset, count) {
@@ -145,6 +140,23 @@ impl Backing {
             }
         }
         Ok(count)
+    }
+
+    /// The blocks that a scan through `page` needs next. SQLite also scans backwards.
+    fn read_ahead(&self, file: &MappedFile, page: u64) -> Option<Range<u64>> {
+        let (block, (_, extent)) = (
+            file.blocks_from(page)?.start,
+            file.extents.range(..=page).next_back()?,
+        );
+        let window = (self.cache.capacity as u64 / 8).min(2 * REQUEST_BLOCKS_MAX);
+        let are_cached = |mut blocks: Range<u64>| blocks.all(|it| self.cache.contains(it));
+        // The log comes before all data, so these subtractions cannot overflow.
+        if are_cached(block - 2..block) {
+            Some(block..extent.end.min(block + window))
+        } else {
+            are_cached(block + 1..block + 3)
+                .then(|| extent.start.max(block + 1 - window)..block + 1)
+        }
     }
 
     pub(crate) fn write(

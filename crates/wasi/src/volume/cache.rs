@@ -56,7 +56,7 @@ impl PageCache {
             return Ok(());
         }
         if self.loading.len() < self.capacity / 4 {
-            needed.chain(ahead).for_each(|it| self.request(it));
+            ahead.chain(needed).for_each(|it| self.request(it));
         }
         Err(WasiStop::Blocked(None))
     }

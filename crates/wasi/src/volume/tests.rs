@@ -257,15 +257,15 @@ fn files_that_grow_together_have_few_extents() {
 fn a_damaged_block_fails_only_its_own_reads() {
     let mut rig = Rig::new(1 << 16);
     let id = rig.create("a").unwrap();
-    rig.run(|it| it.write(id, 0, &[7; 4 * PAGE_BYTES], 1))
+    rig.run(|it| it.write(id, 0, &[7; 5 * PAGE_BYTES], 1))
         .unwrap();
     rig.sync();
     let mut rig = Rig {
         damaged: rig.disk.keys().last().unwrap() - 1,
         ..rig.after_power_cut()
     };
-    let results = [0, 1, 2, 3].map(|page| rig.run(|it| it.read(id, page * PAGE, &mut [0])));
-    assert_eq!(results, [Ok(1), Ok(1), Err(Errno::Io.into()), Ok(1)]);
+    let results = [0, 1, 2, 3, 4].map(|page| rig.run(|it| it.read(id, page * PAGE, &mut [0])));
+    assert_eq!(results, [Ok(1), Ok(1), Ok(1), Err(Errno::Io.into()), Ok(1)]);
 }
 
 #[test]
@@ -310,4 +310,23 @@ fn a_deleted_file_that_was_open_at_a_power_cut_leaves_the_pool() {
     rig.sync();
     while rig.step() {}
     assert_eq!(Vec::from_iter(rig.disk.into_keys()), [0, 1]);
+}
+
+#[test]
+fn a_scan_in_either_direction_rarely_waits() {
+    let mut rig = Rig::new(4096);
+    let id = rig.create("a").unwrap();
+    for page in 0..1000 {
+        rig.run(|it| it.write(id, page * PAGE, b"x", 1)).unwrap();
+    }
+    rig.sync();
+    for start in [0_u64, 999] {
+        let (mut rig, mut waits) = (rig.after_power_cut(), 0);
+        for page in (0..1000).map(|it| start.abs_diff(it)) {
+            let read = |tree: &mut FileTree| tree.read(id, page * PAGE, &mut [0]);
+            waits += usize::from(read(rig.tree()).is_err());
+            assert_eq!(rig.run(read), Ok(1));
+        }
+        assert!(waits < 100, "{waits}");
+    }
 }

@@ -44,6 +44,7 @@ fn a_database_of_200_mb_keeps_every_commit_through_20_power_cuts() -> anyhow::Re
     let mut committed = 0;
     for cuts in 0..=20 {
         let stream = send(&node, PORT, "\n")?;
+        stream.set_read_timeout(Some(Duration::from_secs(600)))?;
         let mut lines = BufReader::new(stream.try_clone()?)
             .lines()
             .map_while(Result::ok);
