@@ -1,9 +1,9 @@
 //! SQLite on a volume, through power cuts.
 
+use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::time::Duration;
-use std::{fs, thread};
 
 use anyhow::{Context, ensure};
 use rayos_tests::form;
@@ -58,7 +58,9 @@ fn a_database_of_200_mb_keeps_every_commit_through_20_power_cuts() -> anyhow::Re
             committed = rows()?;
         }
         // Move the cut through the phases of a transaction.
-        thread::sleep(Duration::from_millis(cuts * 7));
+        for _ in 0..cuts {
+            ensure!(node.container_field("db", "state")? == "running");
+        }
         node.cut_power()?;
         stream.set_nonblocking(true)?;
         while let Ok(count) = rows() {
