@@ -330,3 +330,43 @@ fn a_scan_in_either_direction_rarely_waits() {
         assert!(waits < 100, "{waits}");
     }
 }
+
+#[test]
+fn a_torn_frame_is_ignored() {
+    let mut rig = Rig::new(4096);
+    rig.create("a").unwrap();
+    rig.sync();
+    let before = listing(rig.tree());
+    for number in 0..40 {
+        rig.create(&format!("{number:0>250}")).unwrap();
+    }
+    rig.sync();
+    for lost in 1..=3 {
+        let mut disk = rig.disk.clone();
+        disk.remove(&lost).unwrap();
+        assert_eq!(listing(Rig::mount(disk, 4096).unwrap().tree()), before);
+    }
+}
+
+#[test]
+fn a_late_read_does_not_undo_a_write() {
+    let mut cache = cache::PageCache::default();
+    cache.capacity = 8;
+    cache.load([5].into_iter(), 0..0).unwrap_err();
+    cache.modify(5)[0] = 2;
+    cache.on_read(5, Some(Arc::new([1; PAGE_BYTES])));
+    assert_eq!(cache.get(5).unwrap()[0], 2);
+}
+
+#[test]
+fn a_page_is_not_evicted_while_it_is_being_written() {
+    let mut cache = cache::PageCache::default();
+    cache.modify(5);
+    cache.dirty.clear();
+    let in_flight = cache.get(5).cloned();
+    cache.trim();
+    assert!(cache.contains(5));
+    drop(in_flight);
+    cache.trim();
+    assert!(!cache.contains(5));
+}
