@@ -1,8 +1,10 @@
-// Keeps a database in /data. It reports a check of it to its first client, and then every commit.
+// Keeps a database in /data. Its first client gets the results of a check, and then the progress of each commit.
 
+#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 #include "sqlite3.h"
 
@@ -23,6 +25,11 @@ static void run(const char *sql) {
 int main(void) {
     struct sockaddr_storage peer;
     client = accept(3, (struct sockaddr *)&peer, &(socklen_t){sizeof peer});
+    // A journal gets its magic number only during a commit.
+    char magic = 0;
+    int journal = open("/data/db-journal", O_RDONLY);
+    dprintf(client, read(journal, &magic, 1) == 1 && magic ? "hot journal\n" : "clean\n");
+    close(journal);
     // WASI has no locks. SQLite's substitute is a directory, which a power cut would leave behind.
     sqlite3_open_v2("/data/db", &db, SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE, "unix-none");
     // With FULL, the deletion of the journal, which is the commit, is not synced.
@@ -39,6 +46,6 @@ int main(void) {
         for (int i = 0; i < 10; i++) {
             run("UPDATE t SET hits = hits + 10 WHERE id = (SELECT 1 + abs(random()) % max(id) FROM t)");
         }
-        run("COMMIT; SELECT max(id) FROM t");
+        run("SELECT 'committing'; COMMIT; SELECT max(id) FROM t");
     }
 }

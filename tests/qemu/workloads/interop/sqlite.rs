@@ -16,7 +16,7 @@ use super::components::send;
 const PORT: u16 = 7000;
 /// Each takes a page of 4 KiB.
 const ROWS: u64 = 50_000;
-/// This crate has SQLite's amalgamation.
+/// A manifest that fetches SQLite's sources, which `libsqlite3-sys` bundles.
 const MANIFEST: &str = "package.name = 'sources'\nlib.path = 'none'\ndependencies.libsqlite3-sys = '=0.35.0'\n[workspace]";
 
 fn build(scratch: &TempDir) -> anyhow::Result<PathBuf> {
@@ -41,7 +41,7 @@ fn a_database_of_200_mb_keeps_every_commit_through_20_power_cuts() -> anyhow::Re
         "db",
         &format!("--port {PORT} --volume db:/data --memory 16M"),
     )?;
-    let mut committed = 0;
+    let (mut committed, mut rollbacks) = (0, 0);
     for cuts in 0..=20 {
         let stream = send(&node, PORT, "\n")?;
         stream.set_read_timeout(Some(Duration::from_secs(600)))?;
@@ -49,25 +49,29 @@ fn a_database_of_200_mb_keeps_every_commit_through_20_power_cuts() -> anyhow::Re
             .lines()
             .map_while(Result::ok);
         let mut next = || lines.next().context("the program does not answer");
+        let journal = next()?;
+        rollbacks += usize::from(journal == "hot journal");
         assert_eq!([next()?, next()?], ["ok", "1"], "after {cuts} cuts");
-        let mut rows = || next().and_then(|it| it.parse::<u64>().context(it));
-        let found = rows()?;
-        println!("after {cuts} cuts: {found} rows, {committed} acknowledged");
+        let found: u64 = next()?.parse()?;
+        println!("after {cuts} cuts: {journal}, {found} rows, {committed} acknowledged");
         ensure!(found >= committed, "committed rows are lost");
-        while committed < ROWS.max(found + 200) {
-            committed = rows()?;
+        loop {
+            assert_eq!(next()?, "committing");
+            if committed >= ROWS.max(found + 200) {
+                break;
+            }
+            committed = next()?.parse()?;
         }
-        // Move the cut through the phases of a transaction.
-        for _ in 0..cuts {
+        // Each command delays the cut further into the commit.
+        for _ in 0..2 * cuts {
             ensure!(node.container_field("db", "state")? == "running");
         }
         node.cut_power()?;
         stream.set_nonblocking(true)?;
-        while let Ok(count) = rows() {
-            committed = committed.max(count);
-        }
+        committed = lines.flat_map(|it| it.parse()).fold(committed, u64::max);
         node.guest.run("containers start db")?;
     }
+    ensure!(rollbacks > 0, "no cut has interrupted a commit");
     let files = node
         .guest
         .run("containers volumes show db | where name=db")?;
