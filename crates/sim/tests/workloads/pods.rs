@@ -262,7 +262,7 @@ fn a_volume_is_populated_once_and_has_snapshots_and_backups() {
         ("containers exec count", "6"),
         (
             "storage write fs.data 0 x; containers exec count",
-            "it holds other data",
+            "unknown file system",
         ),
         (
             "storage delete five; backup restore local --force",

@@ -92,7 +92,8 @@ impl Backing {
         }
     }
 
-    /// Blocks until there is also room for pages, of which `new_blocks` need a block.
+    /// Blocks until the log and the cache have room for a write that allocates `new_blocks`. Fails if the volume or
+    /// the pool is full.
     pub(crate) fn reserve(&mut self, new_blocks: u64) -> WasiResult {
         let dirty = self.cache.dirty.len();
         self.reserve_log()?;

@@ -23,7 +23,7 @@ const RECORD_BYTES: usize = 48;
 const TRANSACTION_BYTES: usize = 20 << 10;
 /// Leaves room for the longest record.
 const BODY_BYTES: usize = (REQUEST_BLOCKS_MAX as usize - 2) * PAGE_BYTES;
-/// A shorter log is not worth a checkpoint.
+/// The minimum length of the log before a checkpoint starts.
 const CHECKPOINT_BLOCKS_MIN: u64 = 64;
 
 /// A new state, so that applying it twice does no harm.

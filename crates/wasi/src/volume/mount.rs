@@ -25,11 +25,11 @@ const FRAME_HEAP_BYTES: usize = 1 << 20;
 pub enum MountError {
     #[error("it is too small for files; the minimum is 16 MiB")]
     TooSmall,
-    #[error("it holds other data, or files in the format of a later kernel")]
+    #[error("unknown file system; update the kernel, or choose another volume")]
     UnknownFormat,
     #[error("its file system is damaged; restore a snapshot or a backup")]
     Damaged,
-    #[error("it has more files than fit into this node's memory")]
+    #[error("not enough memory for its files; stop other containers with volumes, or add memory")]
     NoMemory,
 }
 

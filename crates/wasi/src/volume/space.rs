@@ -27,7 +27,7 @@ impl MappedFile {
         Some(blocks.start + (page - first)..blocks.end).filter(|it| !it.is_empty())
     }
 
-    /// Gives a hole a block. Returns the extent that now ends with it.
+    /// Allocates a block for an unmapped page. Returns the first page and the blocks of its extent.
     pub(super) fn allocate(
         &mut self,
         page: u64,

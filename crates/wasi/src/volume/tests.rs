@@ -43,7 +43,7 @@ impl Rig {
         Self::mount(Disk::new(), blocks).unwrap()
     }
 
-    /// Of the writes in flight, any blocks may have arrived.
+    /// Mounts a copy of the disk that has a random subset of the blocks in flight.
     fn after_power_cut(&mut self) -> Self {
         let mut disk = self.disk.clone();
         let blocks = self

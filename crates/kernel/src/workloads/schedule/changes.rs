@@ -82,8 +82,7 @@ const DEPLOY_KEYS: &str =
 const NAME_BYTES_MAX: usize = name::NAME_BYTES_MAX - 11;
 /// Default memory size, which is enough for a small Rust program with its 1 MiB stack.
 const DEFAULT_MEMORY_BYTES: usize = 2 << 20;
-const NO_DISTSTORE: &str =
-    "a volume that follows its service needs diststore start; for a local one, add --node NUMBER";
+const NO_DISTSTORE: &str = "--volume needs distributed storage; run diststore start, or add --node NUMBER for a local volume";
 const VOLUMES_STAY: &str =
     "a service with a local volume must be pinned to a node; add --node NUMBER";
 
@@ -202,7 +201,7 @@ pub(super) async fn deploy(
             .is_some()
     };
     if services.iter().any(ServiceSpec::has_distributed_volumes) {
-        // A new cluster map takes a moment to reach the volumes.
+        // `diststore start` can return before the storage subsystem has the list of volumes.
         let deadline = cx.with(|kernel, _| kernel.now()) + Duration::from_secs(1);
         let check =
             |kernel: &mut KernelContext| has_diststore(kernel).then_some(()).ok_or(NO_DISTSTORE);
@@ -267,7 +266,7 @@ pub(super) fn revise(
         && let Some(volume) = spec.common_volume(&old)
     {
         return Err(format!(
-            "volume {volume} would stay behind; keep --node as it was, or name another volume"
+            "cannot change --node of a service with the volume {volume}; keep it, or use a new volume"
         )
         .into());
     }

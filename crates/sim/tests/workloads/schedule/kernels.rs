@@ -142,12 +142,12 @@ fn a_volume_follows_its_service() {
     world
         .put_file(0, "web.wasm", &programs::compile("web").unwrap())
         .unwrap();
-    assert_contains(&world.exec(0, RUN).text, "needs diststore start");
+    assert_contains(&world.exec(0, RUN).text, "run diststore start");
     world.exec_ok(0, "diststore start");
     world.exec_ok(0, RUN);
     for (line, error) in [
         ("schedule scale one 2", "can have 1"),
-        ("schedule set one --node 1", "would stay behind"),
+        ("schedule set one --node 1", "cannot change --node"),
         (&RUN.replace("one", "two"), "only with --node"),
     ] {
         assert_contains(&world.exec(0, line).text, error);

@@ -37,9 +37,9 @@ pub(super) enum VolumeLocation {
 impl VolumeLocation {
     pub(super) const fn check(self, id: VolumeId) -> Result<(), &'static str> {
         match (self, id.is_distributed()) {
-            (Self::Pool, true) => {
-                Err("it is distributed, so only a service without --node can use it")
-            }
+            (Self::Pool, true) => Err(
+                "cannot mount a distributed volume locally; use schedule run without --node, or choose another name",
+            ),
             (Self::Cluster(_), false) => {
                 Err("this node has a local volume of that name; add --node, or choose another name")
             }
