@@ -1,0 +1,110 @@
+//! What a node and the init of a Linux container tell each other.
+//!
+//! Both listen on vsock port [`PORT`]. Whoever opens a stream sends one request, and the other side answers with
+//! [`Event`]s. A message is its length as a little-endian `u32`, followed by its postcard encoding. The node does not
+//! trust the guest.
+//!
+//! ```
+//! use rayos_oci::{Event, decode, encode};
+//!
+//! let bytes = encode(&Event::Exited(3));
+//! assert_eq!(decode::<Event>(&bytes[..2]), Ok(None));
+//! assert_eq!(decode(&bytes), Ok(Some((Event::Exited(3), bytes.len()))));
+//! ```
+
+#![no_std]
+
+extern crate alloc;
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::{IpAddr, SocketAddr};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// Change this whenever a message changes.
+pub const VERSION: u32 = 1;
+pub const PORT: u32 = 1;
+/// The longest message that a guest may send, with its length.
+pub const MESSAGE_BYTES_MAX: usize = 8 << 10;
+/// A runtime file has this signature, the kernel's length as a little-endian `u32`, the kernel, and the initramfs.
+pub const RUNTIME_SIGNATURE: &[u8; 8] = b"RAYLINUX";
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GuestRequest {
+    /// The init is listening. This is not answered.
+    Ready { version: u32 },
+    /// After `Started`, the stream carries a TCP connection.
+    Connect(SocketAddr),
+    /// Answered by `Resolved`.
+    Resolve(String),
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HostRequest {
+    /// Formats the first disk and applies the layers, whose bytes follow. `Exited(0)` means that the disk is unmounted.
+    Unpack { layer_sizes: Vec<u64> },
+    /// Starts the container's first process. `Exited` is sent once the volumes are unmounted.
+    Start(ContainerSpec),
+    /// Runs another process with the first one's user, directory and environment. Closing the stream kills it.
+    Exec(Vec<String>),
+    /// Sends the stop signal, and SIGKILL after the grace period. This is not answered.
+    Stop { grace_seconds: u64 },
+    /// `Started` is sent once a process listens at the port. The stream then carries the connection.
+    Connect { port: u16, client: Option<IpAddr> },
+    /// Sets the wall clock, in nanoseconds since 1970. This is not answered.
+    SetTime(u64),
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Event {
+    Started,
+    /// Standard output and standard error.
+    Output(Vec<u8>),
+    /// The exit code, or 128 plus the signal.
+    Exited(u8),
+    Resolved(Option<IpAddr>),
+    /// Ends any stream, with a message for the user.
+    Failed(String),
+}
+
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ContainerSpec {
+    pub hostname: String,
+    pub arguments: Vec<String>,
+    /// `NAME=VALUE`; later entries override earlier ones.
+    pub environment: Vec<String>,
+    /// `USER[:GROUP]`, as names or numbers. Empty means root.
+    pub user: String,
+    /// Empty means `/`.
+    pub working_directory: String,
+    /// A name or a number. Empty means SIGTERM.
+    pub stop_signal: String,
+    /// The mount points of the disks that follow the root disk.
+    pub volumes: Vec<String>,
+    /// The files of `/run/secrets`.
+    pub secrets: Vec<(String, Vec<u8>)>,
+    /// Whether a connection to a loopback port at which nothing listens goes to the node.
+    pub is_in_pod: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct InvalidMessage;
+
+pub fn encode(message: &impl Serialize) -> Vec<u8> {
+    let body = postcard::to_allocvec(message).unwrap_or_default();
+    [&(body.len() as u32).to_le_bytes(), &body[..]].concat()
+}
+
+/// Returns the guest's message at the start of `bytes` and its length, once it is complete.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<Option<(T, usize)>, InvalidMessage> {
+    let Some(header) = bytes.first_chunk() else {
+        return Ok(None);
+    };
+    let end = header.len() + u32::from_le_bytes(*header) as usize;
+    match bytes.get(header.len()..end) {
+        _ if end > MESSAGE_BYTES_MAX => Err(InvalidMessage),
+        None => Ok(None),
+        Some(body) => postcard::from_bytes(body).map_or(Err(InvalidMessage), |it| Ok(Some((it, end)))),
+    }
+}
