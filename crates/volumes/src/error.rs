@@ -78,6 +78,9 @@ pub enum VolumeError {
     /// The cluster failed the request, for this reason.
     #[error("{0}")]
     Distributed(&'static str),
+    /// Too few nodes answered in time; the request may be repeated.
+    #[error("{0}")]
+    Unreachable(&'static str),
     #[error("{damage}")]
     Damaged { damage: VolumeDamage },
     #[error("{0}")]

@@ -152,6 +152,7 @@ struct BlockPool {
     /// The volumes, by slot. A deleted volume stays until its requests have ended.
     live: Vec<Option<LiveVolume>>,
     locked: Vec<VolumeId>,
+    unmounts: u64,
     open: OpenTransaction,
     commit: CommittingTransaction,
     reaper: Reaper,
@@ -224,6 +225,7 @@ impl Volumes {
             counts: RefCounts::default(),
             live: Vec::new(),
             locked: Vec::new(),
+            unmounts: 0,
             open: OpenTransaction::new(),
             commit: CommittingTransaction::default(),
             reaper: Reaper::default(),
@@ -489,6 +491,7 @@ impl BlockPool {
         self.lost_pages = 0;
         self.live.clear();
         self.locked.clear();
+        self.unmounts += 1;
     }
 
     /// Returns an error unless the pool accepts requests.

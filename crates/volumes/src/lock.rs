@@ -14,6 +14,11 @@ impl Volumes {
         self.pool.locked.retain(|it| *it != volume);
     }
 
+    /// How often the pool has been unmounted.
+    pub const fn unmounts(&self) -> u64 {
+        self.pool.unmounts
+    }
+
     /// Fails if the volume may no longer be as the holder of the lock has left it.
     pub fn check_lock(&self, volume: VolumeId) -> Result<(), VolumeError> {
         match self.distributed.get(volume) {

@@ -358,9 +358,12 @@ impl Running {
             if let (Ok(read), Some(buffer)) = (&result, &mut request.data) {
                 buffer.bytes_mut()[..read.len()].copy_from_slice(read);
             }
-            let result = result
-                .map(drop)
-                .map_err(|it| VolumeError::Distributed(it.text()));
+            let result = result.map(drop).map_err(|it| match it {
+                ObjectStoreError::NoQuorum | ObjectStoreError::NoCatalog => {
+                    VolumeError::Unreachable(it.text())
+                }
+                _ => VolumeError::Distributed(it.text()),
+            });
             volumes.on_distributed_done(VolumeCompletion { request, result });
         }
         self.requests.len() < before

@@ -118,7 +118,8 @@ fn dsdt(devices: &[VmDeviceKind]) -> Vec<u8> {
     code.extend(
         devices
             .iter()
-            .flat_map(|kind| virtio_device(*kind as usize)),
+            .zip(devices::FIRST_PIN..)
+            .flat_map(|(kind, pin)| virtio_device(*kind as usize, pin)),
     );
     code.extend(power_button());
     code.extend(bytes(&Name::new(Path::new("_S5_"), &off)));
@@ -151,10 +152,10 @@ fn power_button() -> Vec<u8> {
     ))
 }
 
-fn virtio_device(index: usize) -> Vec<u8> {
+fn virtio_device(index: usize, pin: usize) -> Vec<u8> {
     let address = devices::BASE_ADDRESS + index as u64 * devices::REGISTER_BLOCK_BYTES;
     let registers = Memory32Fixed::new(true, address as u32, devices::REGISTER_BLOCK_BYTES as u32);
-    let (name, pin) = (alloc::format!("VIO{index}"), devices::FIRST_PIN + index);
+    let name = alloc::format!("VIO{index:X}");
     device(&name, &VIRTIO, index as u8, &registers, pin)
 }
 

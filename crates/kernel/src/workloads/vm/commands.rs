@@ -365,8 +365,8 @@ fn report_done(verb: &str, call: &Call, report: &mut Report) -> CommandResult {
 pub(super) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let [path, name] = [0, 1].map(|it| String::from(call.text(it).unwrap_or_default()));
     let volume = volume_client::find(kernel, &name)?;
-    let mut disks = kernel.get::<Guests>().running().flat_map(|it| &it.disk);
-    if disks.any(|it| it.volume == volume.id) {
+    let mut disks = kernel.get::<Guests>().running().flat_map(|it| &it.disks);
+    if disks.any(|it| it.volume.id == volume.id) {
         return Err("the volume is the disk of a running machine; stop the machine first".into());
     }
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {

@@ -1,40 +1,40 @@
 //! The guest's I/O APIC, which routes device interrupts to vectors.
 
 use super::apic::ApicMessage;
+use super::devices::{DEVICE_COUNT, FIRST_PIN};
 use serde::{Deserialize, Serialize};
 
 /// The standard base address.
 pub const MMIO_ADDRESS: u64 = 0xfec0_0000;
 pub const MMIO_BYTES: u64 = 0x1000;
-/// The number of interrupt pins. Linux reads each pin several times at boot, so there are only as many as the serial
-/// port and the devices need.
-pub const PIN_COUNT: usize = 12;
+const PINS_MAX: usize = FIRST_PIN + DEVICE_COUNT;
 
 const SELECT: u64 = 0;
 const WINDOW: u64 = 0x10;
-const VERSION: u32 = 0x11 | (PIN_COUNT as u32 - 1) << 16;
+const VERSION: u32 = 0x11;
 const MASKED: u64 = 1 << 16;
 
 #[derive(Serialize, Deserialize)]
 pub struct IoApic {
     selected: u32,
-    pins: [u64; PIN_COUNT],
-}
-
-impl Default for IoApic {
-    fn default() -> Self {
-        Self {
-            selected: 0,
-            pins: [MASKED; PIN_COUNT],
-        }
-    }
+    last_pin: u8,
+    pins: [u64; PINS_MAX],
 }
 
 impl IoApic {
+    /// Linux reads each pin several times at boot, so it is told only of those that the machine's devices need.
+    pub const fn new(device_count: usize) -> Self {
+        Self {
+            selected: 0,
+            last_pin: (FIRST_PIN + device_count - 1) as u8,
+            pins: [MASKED; PINS_MAX],
+        }
+    }
+
     pub fn read(&self, offset: u64) -> u32 {
         match (offset, self.selected) {
             (SELECT, selected) => selected,
-            (WINDOW, 1) => VERSION,
+            (WINDOW, 1) => VERSION | u32::from(self.last_pin) << 16,
             (WINDOW, _) => self
                 .entry()
                 .map_or(0, |(pin, shift)| (self.pins[pin] >> shift) as u32),
@@ -59,7 +59,7 @@ impl IoApic {
     fn entry(&self) -> Option<(usize, u32)> {
         let half = self.selected.checked_sub(0x10)?;
         let pin = half as usize / 2;
-        (pin < PIN_COUNT).then_some((pin, half % 2 * 32))
+        (pin < PINS_MAX).then_some((pin, half % 2 * 32))
     }
 
     /// The message for an interrupt on `pin`, unless the pin is masked.
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn a_pin_has_the_vector_that_the_guest_gives_it() {
-        let mut io_apic = IoApic::default();
+        let mut io_apic = IoApic::new(3);
         assert_eq!(io_apic.message_for(4), None);
         for (selected, value) in [(0x18, 0x0000_0024), (0x19, 0x0100_0000), (0xff, 1)] {
             io_apic.write(SELECT, selected);
@@ -85,7 +85,7 @@ mod tests {
         io_apic.write(SELECT, 0x19);
         assert_eq!(io_apic.read(WINDOW), 0x0100_0000);
         io_apic.write(SELECT, 1);
-        assert_eq!(io_apic.read(WINDOW) >> 16, PIN_COUNT as u32 - 1);
-        assert_eq!(io_apic.message_for(PIN_COUNT), None);
+        assert_eq!(io_apic.read(WINDOW) >> 16, 7);
+        assert_eq!(io_apic.message_for(PINS_MAX), None);
     }
 }

@@ -112,7 +112,13 @@ impl VmBoard {
             memory,
             chipset: VmChipset {
                 apics,
-                io_apic: IoApic::default(),
+                io_apic: IoApic::new(
+                    devices
+                        .transports
+                        .iter()
+                        .filter(|it| it.device_id != 0)
+                        .count(),
+                ),
                 serial: GuestUart::default(),
                 devices,
                 hz,
@@ -149,15 +155,19 @@ impl VmBoard {
     /// Delivers device interrupts on unmasked pins. Returns whether another vCPU may now need a core.
     pub fn deliver_interrupts(&mut self, from: Option<usize>) -> bool {
         let mut needs_core = false;
-        for pin in serial::INTERRUPT_PIN..devices::FIRST_PIN + devices::DEVICE_COUNT {
-            let Some(signal) = self.chipset.io_apic.message_for(pin) else {
+        if let Some(signal) = self.chipset.io_apic.message_for(serial::INTERRUPT_PIN) {
+            needs_core |= self.chipset.serial.take_interrupt() && self.send_interrupt(from, signal);
+        }
+        let mut pin = devices::FIRST_PIN;
+        for index in 0..devices::DEVICE_COUNT {
+            let transport = &mut self.chipset.devices.transports[index];
+            if transport.device_id == 0 {
                 continue;
-            };
-            let is_raised = match pin.checked_sub(devices::FIRST_PIN) {
-                Some(index) => self.chipset.devices.transports[index].take_interrupt(),
-                None => self.chipset.serial.take_interrupt(),
-            };
-            needs_core |= is_raised && self.send_interrupt(from, signal);
+            }
+            if let Some(signal) = self.chipset.io_apic.message_for(pin) {
+                needs_core |= transport.take_interrupt() && self.send_interrupt(from, signal);
+            }
+            pin += 1;
         }
         needs_core
     }

@@ -140,10 +140,8 @@ impl OutgoingMigration {
         }
         let guests = cx.get_mut::<Guests>();
         guests.check_childless(&claim.settings.name)?;
-        let disk = claim.running(guests)?.disk.as_ref().map(|it| SizedVolume {
-            id: it.volume,
-            blocks: it.blocks,
-        });
+        claim.settings.check_single_disk()?;
+        let disk = claim.running(guests)?.disks.first().map(|it| it.volume);
         let unsent = VmRecordBuffer::with_manifest(&manifest(
             guests,
             &claim,
@@ -215,7 +213,11 @@ impl OutgoingMigration {
             let dirty = self
                 .claim
                 .with_board(cx, |running, _, _| {
-                    running.disk.as_mut()?.dirty_chunks.replace(BTreeSet::new())
+                    running
+                        .disks
+                        .first_mut()?
+                        .dirty_chunks
+                        .replace(BTreeSet::new())
                 })
                 .await?;
             let all = 0..if is_first {

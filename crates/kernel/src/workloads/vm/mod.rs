@@ -213,25 +213,28 @@ impl Guests {
         self.is_changed = true;
     }
 
-    /// Opens a VM's disk. Fails if another VM is using the disk, because sharing would corrupt the data.
-    fn open_disk(
+    /// Opens a VM's disks. Fails if a volume is already in use, because sharing would corrupt the data.
+    fn open_disks(
         &self,
         cx: &KernelContext,
         settings: &VmSettings,
-    ) -> Result<Option<GuestDisk>, Failure> {
-        if settings.volume.is_empty() {
-            return Ok(None);
+    ) -> Result<Vec<GuestDisk>, Failure> {
+        let (mut disks, count) = (Vec::new(), settings.volumes().count());
+        if count > devices::DISKS.len() {
+            return Err(format_args!("too many disks (at most {})", devices::DISKS.len()).into());
         }
-        let volume = volume_client::find(cx, &settings.volume)?;
-        let disk = GuestDisk::new(volume.id, volume.blocks);
-        match self
-            .running()
-            .flat_map(|it| &it.disk)
-            .any(|it| it.volume == disk.volume)
-        {
-            true => Err("another virtual machine uses that volume".into()),
-            false => Ok(Some(disk)),
+        for name in settings.volumes() {
+            let volume = volume_client::find(cx, name)?;
+            let is_same = |it: &GuestDisk| it.volume.id == volume.id;
+            if self.running().flat_map(|it| &it.disks).any(is_same) {
+                return Err("another virtual machine uses that volume".into());
+            }
+            if disks.iter().any(is_same) {
+                return Err(format_args!("volume {name} is given twice").into());
+            }
+            disks.push(GuestDisk::new(cx, volume, disks.len(), count));
         }
+        Ok(disks)
     }
 
     /// Records `digest` as the VM's launch measurement, and starts the VM under the rules of its zone.
@@ -245,7 +248,7 @@ impl Guests {
     ) -> Result<&mut RunningVm, Failure> {
         let (now, guest) = (cx.now(), self.get(name)?);
         guest.check_off()?;
-        let disk = self.open_disk(cx, &guest.settings)?;
+        let disks = self.open_disks(cx, &guest.settings)?;
         let on = self
             .all
             .iter()
@@ -262,7 +265,7 @@ impl Guests {
         }
         cx.get_mut::<Security>()
             .measure_vm(now, by, name, &digest)?;
-        let mut running = RunningVm::new(cx, &guest.settings, parts, disk)?;
+        let mut running = RunningVm::new(cx, &guest.settings, parts, disks)?;
         running.try_apply_policy(cx, self.policy_of(name));
         running.subscription.seen = self.zones.changes;
         self.is_changed = true;
@@ -434,7 +437,7 @@ impl Subsystem for Guests {
             return Ok(());
         };
         let mut on = self.all.iter().filter(|it| it.running().is_some());
-        match on.find(|it| it.settings.volume == **volume) {
+        match on.find(|it| it.settings.volumes().any(|it| *it == **volume)) {
             Some(it) => Err(Failure::new(format_args!(
                 "virtual machine {} uses that volume; stop it first",
                 it.settings.name

@@ -1,7 +1,7 @@
 //! A running VM: schedules its vCPUs and serves its devices.
 
 use super::devices::console::GuestConsole;
-use super::devices::disk::GuestDisk;
+use super::devices::disk::{self, GuestDisk};
 use super::devices::gpu::GpuResourceQuota;
 use super::devices::keyboard::KeyQueue;
 use super::devices::network_card::{GuestFilterStats, GuestLink};
@@ -73,7 +73,7 @@ pub(super) struct RunningVm {
     pub keys: KeyQueue,
     gpu_quota: GpuResourceQuota,
     pub link: Option<GuestLink>,
-    pub disk: Option<GuestDisk>,
+    pub disks: Vec<GuestDisk>,
     pub policy: VmPolicy,
     pub subscription: ZoneSubscription,
     /// The VM has used up its CPU share until this time.
@@ -93,7 +93,7 @@ impl RunningVm {
         cx: &mut KernelContext,
         settings: &VmSettings,
         parts: VmParts,
-        mut disk: Option<GuestDisk>,
+        disks: Vec<GuestDisk>,
     ) -> Result<Box<Self>, &'static str> {
         let VmParts {
             mut board,
@@ -104,10 +104,14 @@ impl RunningVm {
         let link = link
             .transpose()
             .inspect_err(|_| Security::release_tenant(cx, tenant))?;
-        board.chipset.devices.disk_blocks = disk.as_ref().map_or(0, |it| it.blocks);
+        for disk in &disks {
+            disk.attach(settings, &mut board.chipset.devices);
+        }
+        // The sizes of its volumes bound a machine, unless a rule sets a quota.
+        cx.handlers
+            .set_quota(now, tenant, Resource::BlockSpace, None);
         board.chipset.devices.has_work = true;
         let shares_core = processors.iter().any(|it| it.shares_core);
-        disk.iter_mut().for_each(|it| it.shares_core = shares_core);
         let processors = processors
             .into_iter()
             .map(|it| VcpuSlot::Idle(it, SliceOutcome::Expired, now));
@@ -122,7 +126,7 @@ impl RunningVm {
             keys: KeyQueue::default(),
             gpu_quota: GpuResourceQuota::default(),
             link,
-            disk,
+            disks,
             policy: VmPolicy::default(),
             subscription: ZoneSubscription::default(),
             throttled_until: now,
@@ -153,7 +157,10 @@ impl RunningVm {
         }
         for (index, resource) in Resource::ALL.into_iter().enumerate() {
             if policy.quotas[index] != self.policy.quotas[index] {
-                let limit = policy.quotas[index].unwrap_or(resource.default_limit(tenant));
+                let default = resource
+                    .default_limit(tenant)
+                    .filter(|_| resource != Resource::BlockSpace);
+                let limit = policy.quotas[index].unwrap_or(default);
                 cx.handlers.set_quota(now, tenant, resource, limit);
             }
         }
@@ -182,7 +189,7 @@ impl RunningVm {
 
     /// Whether nothing can currently modify the VM's memory or disk.
     pub(super) fn is_quiescent(&self) -> bool {
-        self.job_count() == 0 && self.disk.as_ref().is_none_or(GuestDisk::is_idle)
+        self.job_count() == 0 && self.disks.iter().all(GuestDisk::is_idle)
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -216,11 +223,11 @@ impl RunningVm {
             self.account.schedule_retry(now);
         }
         self.collect_slices(now, statistics);
-        if let Some(disk) = &mut self.disk {
+        for disk in &mut self.disks {
             disk.dirty_chunks
                 .take_if(|_| self.claim.strong_count() == 0);
             if self.stop_reason.is_some() {
-                disk.drop_completions(cx, &self.account);
+                disk.drop_requests(cx, &self.account);
             }
         }
         if self.devices_due(cx.get()).is_some_and(|due| due <= now) || self.is_finished() {
@@ -289,12 +296,14 @@ impl RunningVm {
         if let Some(link) = &mut self.link {
             link.serve(cx, account, board);
         }
-        if let Some(disk) = &mut self.disk {
-            disk.complete_requests(cx, account, board);
-            if !is_suspended {
-                disk.submit_requests(cx, account, board, volume_client);
-            }
-        }
+        disk::serve(
+            &mut self.disks,
+            cx,
+            account,
+            board,
+            volume_client,
+            is_suspended,
+        );
         // Keep the final output of a stopping VM.
         if !is_suspended || self.stop_reason.is_some() {
             self.console.serve(cx, account, board, console_log);
@@ -330,7 +339,7 @@ impl RunningVm {
 
     fn devices_due(&self, network: &Network) -> Option<Instant> {
         let needs_service = self.machine.needs_service.load(SeqCst)
-            || self.disk.as_ref().is_some_and(GuestDisk::has_completions)
+            || self.disks.iter().any(GuestDisk::has_completions)
             || self
                 .link
                 .as_ref()

@@ -1,6 +1,7 @@
 //! The settings of a VM, such as `mem=128M kernel=vmlinuz`.
 
 use super::devices::VmDeviceKind;
+use super::devices::disk_request::SECTOR_BYTES;
 use super::devices::gpu::SIDE_PIXELS_MAX;
 use super::linux::COMMAND_LINE_MAX;
 use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
@@ -14,6 +15,7 @@ use rayos_base::options::{self, OptionSpec};
 use rayos_base::quantity::Quantity;
 use rayos_base::unit::Unit;
 use rayos_platform::memory::guest::{BYTES_MAX, PAGE_BYTES};
+use rayos_volumes::BLOCK_BYTES;
 
 const MEMORY_DEFAULT: usize = 128 << 20;
 const MEMORY_MIN: usize = 8 << 20;
@@ -32,6 +34,8 @@ pub const OPTIONS: &[OptionSpec<VmSettings>] = choices! { it, word;
         "1 to 8" => it.processors = word.parse().ok().filter(|it| (1..=PROCESSORS_MAX).contains(it))?;
     "--disk VOLUME" as "disk=" "use a volume as its disk",
         "a volume" => it.volume = word.into();
+    "--sector-size BYTES" as "sector=" "512 or 4096; by default 4096 with --kernel",
+        "512 or 4096" => it.sector_bytes = Some(word.parse().ok().filter(|it| [SECTOR_BYTES, BLOCK_BYTES].contains(it))?);
     "--network NETWORK" as "net=" "a virtual network, or a card such as eth0",
         "a network port" => it.port = word.into();
     "--mac ADDRESS" as "mac=" "its MAC address",
@@ -55,6 +59,10 @@ pub struct VmSettings {
     pub memory_bytes: usize,
     /// The volume that backs the disk; empty if there is none.
     pub volume: String,
+    /// The logical sector size of that disk, if it is not the default.
+    pub sector_bytes: Option<usize>,
+    /// The volumes of up to four further disks. No option sets them.
+    pub data_volumes: Vec<String>,
     /// The NIC that the VM shares; empty if it has no network.
     pub port: String,
     pub command_line: String,
@@ -128,12 +136,36 @@ impl VmSettings {
         Ok(settings)
     }
 
+    /// The volumes of all disks, from `/dev/vda` on.
+    pub fn volumes(&self) -> impl Iterator<Item = &String> {
+        let first = Some(&self.volume).filter(|it| !it.is_empty());
+        first.into_iter().chain(&self.data_volumes)
+    }
+
+    /// A partition table counts in sectors, so the default must never change. A BIOS boots only from 512-byte sectors.
+    pub const fn sector_bytes_of(&self, disk: usize) -> usize {
+        match (disk, self.sector_bytes) {
+            (0, Some(bytes)) => bytes,
+            (0, None) if !self.kernel.is_empty() => BLOCK_BYTES,
+            _ => SECTOR_BYTES,
+        }
+    }
+
+    /// Clones, snapshots and migrations copy only the first disk.
+    pub const fn check_single_disk(&self) -> Result<(), &'static str> {
+        match self.data_volumes.is_empty() {
+            true => Ok(()),
+            false => Err("a machine with several disks cannot be copied or moved"),
+        }
+    }
+
     pub fn devices(&self) -> Vec<VmDeviceKind> {
         let has = |kind: &VmDeviceKind| match kind {
             VmDeviceKind::Network => !self.port.is_empty(),
-            VmDeviceKind::Disk => !self.volume.is_empty(),
             VmDeviceKind::Gpu | VmDeviceKind::Keyboard => self.display.is_some(),
-            VmDeviceKind::Console | VmDeviceKind::Entropy | VmDeviceKind::Balloon => true,
+            _ => kind
+                .disk_index()
+                .is_none_or(|it| it < self.volumes().count()),
         };
         VmDeviceKind::ALL.into_iter().filter(has).collect()
     }
@@ -203,6 +235,7 @@ mod tests {
             "disk",
             "speed=9",
             "cpus=0",
+            "sector=1024",
             "mac=01:00:00:00:00:01",
             "display=9999x64",
             "mem=99999999999999999",

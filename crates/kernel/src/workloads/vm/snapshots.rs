@@ -57,6 +57,7 @@ pub(super) fn clone_options() -> Vec<&'static options::OptionSpec<VmSettings>> {
 
 pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (claim, started_at) = (VmClaim::new(kernel, name_argument(call))?, kernel.now());
+    claim.settings.check_single_disk()?;
     let name = parse_name(call.text(1).unwrap_or_default())?;
     let mut settings = VmSettings {
         name: name.clone(),
@@ -138,6 +139,7 @@ impl Guests {
 
 pub(super) fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let claim = VmClaim::new(kernel, name_argument(call))?;
+    claim.settings.check_single_disk()?;
     let name = parse_name(call.text(1).unwrap_or_default())?;
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         // Size the volume for the worst case: only written blocks take up space in the pool.
@@ -219,10 +221,10 @@ pub(super) fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
         cx.wait_until(is_storage_ready).await;
         let (parts, digest) = load(&mut cx, &settings, &name).await?;
         // Roll the disk back too, so that it matches the guest's caches.
-        if with_guests(&mut cx, |guests, kernel| {
-            guests.open_disk(kernel, &settings)
+        if !with_guests(&mut cx, |guests, kernel| {
+            guests.open_disks(kernel, &settings)
         })?
-        .is_some()
+        .is_empty()
         {
             change_volumes(
                 &mut cx,

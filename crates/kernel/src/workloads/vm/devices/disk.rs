@@ -1,232 +1,220 @@
-//! The guest's disk (virtio 1.2, 5.2), on a volume of the node.
+//! The guest's disks (virtio 1.2, 5.2), each on a volume.
 //!
-//! Data is copied once, because the guest must not be able to change it while the volume checksums it.
+//! Invariants: changes to one block run one after the other; a write completes only after the volume has completed it,
+//! so a later flush covers it.
 
-use super::virtio::DescriptorChain;
-use super::{AdmittedOperation, BATCH_CHAINS, VmAccount, VmDenial, VmDeviceKind};
-use crate::handlers::Operation;
+use super::disk_request::{self, RequestPart};
+use super::{AdmittedOperation, BATCH_CHAINS, DISKS, VmAccount, VmDenial, VmDevices};
+use crate::handlers::limits::BLOCK_TENANT_REQUESTS_MAX;
 use crate::storage::Storage;
 use crate::storage::volume_client::{
-    CHUNK_BLOCKS, CHUNK_BYTES, VolumeClient, VolumeTransfer, VolumeTransferResult, WRITE,
+    CHUNK_BLOCKS, SizedVolume, VolumeChunk, VolumeClient, VolumeTransferResult,
 };
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::machine::VmBoard;
+use crate::workloads::vm::settings::VmSettings;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use rayos_base::oneshot::Receiver;
-use rayos_platform::memory::guest::GuestMemory;
-use rayos_volumes::{BLOCK_BYTES, BLOCK_SECTORS, VolumeId, VolumeOperation};
+use rayos_base::time::{Duration, Instant};
+use rayos_volumes::{VolumeError, VolumeOperation};
 
-/// The virtio features that the disk offers: `SIZE_MAX`, `SEG_MAX`, `BLK_SIZE` and `FLUSH`.
-pub const FEATURES: u64 = 1 << 1 | 1 << 2 | 1 << 6 | 1 << 9;
-const HEADER_BYTES: usize = 16;
-/// The maximum number of volume requests that a VM may have in flight.
-const PENDING_MAX: usize = 8;
+/// The maximum number of transfers that a disk has in flight.
+const WINDOW_MAX: usize = 8;
+/// How long a disk waits before it tries a busy or unreachable volume again.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-const STATUS_OK: u8 = 0;
-const STATUS_IOERR: u8 = 1;
-const STATUS_UNSUPP: u8 = 2;
+type SubmittedTransfer = (AdmittedOperation, Receiver<VolumeTransferResult>);
 
-pub const fn config_space(blocks: u64) -> [u32; 6] {
-    let (sectors, block) = (blocks * BLOCK_SECTORS, BLOCK_BYTES as u32);
-    [
-        sectors as u32,
-        (sectors >> 32) as u32,
-        block,
-        CHUNK_BLOCKS as u32,
-        0,
-        block,
-    ]
-}
-
-pub struct GuestDisk {
-    pub volume: VolumeId,
-    pub blocks: u64,
-    /// Chunks written during a migration.
+pub(crate) struct GuestDisk {
+    pub volume: SizedVolume,
+    /// Chunks changed during a migration.
     pub dirty_chunks: Option<BTreeSet<u64>>,
-    /// Whether the guest shares a core with the control loop. If so, each guest interrupt costs one tick of the loop.
-    pub shares_core: bool,
-    pending: Vec<Pending>,
+    index: usize,
+    /// How many of `parts` may be in flight: the disk's share of the tenant's requests.
+    window: usize,
+    /// The unfinished parts, oldest first.
+    parts: Vec<(RequestPart, Option<SubmittedTransfer>)>,
+    retry_at: Instant,
+    /// `Volumes::unmounts` when the disk was opened.
+    unmounts: u64,
 }
 
-struct Pending {
-    chain: DescriptorChain,
-    resets: u64,
-    transfer: VolumeTransfer,
-    admitted: AdmittedOperation,
-    completion: Receiver<VolumeTransferResult>,
+/// Serves the disks of a machine. A suspended machine only finishes the requests that it has begun.
+pub(crate) fn serve(
+    disks: &mut [GuestDisk],
+    cx: &mut KernelContext,
+    account: &mut VmAccount,
+    board: &mut VmBoard,
+    client: &mut VolumeClient,
+    is_suspended: bool,
+) {
+    for disk in &mut *disks {
+        disk.collect_transfers(cx, account, board);
+        if !is_suspended {
+            disk.accept_requests(cx, account, board);
+        }
+    }
+    let mut holds_quota = disks.iter().any(|it| it.in_flight().next().is_some());
+    for disk in disks.iter_mut().filter(|it| !it.is_idle()) {
+        disk.submit_transfers(cx, account, board, client, &mut holds_quota);
+    }
 }
 
 impl GuestDisk {
-    pub const fn new(volume: VolumeId, blocks: u64) -> Self {
+    /// Creates disk number `index` of `count`.
+    pub(crate) fn new(cx: &KernelContext, volume: SizedVolume, index: usize, count: usize) -> Self {
         Self {
             volume,
-            blocks,
             dirty_chunks: None,
-            shares_core: false,
-            pending: Vec::new(),
+            index,
+            window: WINDOW_MAX.min(BLOCK_TENANT_REQUESTS_MAX / count),
+            parts: Vec::new(),
+            retry_at: Instant::ZERO,
+            unmounts: cx.get::<Storage>().volumes.unmounts(),
         }
     }
 
-    pub const fn is_idle(&self) -> bool {
-        self.pending.is_empty()
+    /// Describes the volume to the guest.
+    pub(crate) fn attach(&self, settings: &VmSettings, devices: &mut VmDevices) {
+        devices.disk_configs[self.index] =
+            disk_request::config_space(self.volume.blocks, settings.sector_bytes_of(self.index));
+        if !self.volume.id.is_distributed() {
+            devices.transport(DISKS[self.index]).device_features |= disk_request::DISCARD;
+        }
     }
 
-    /// Whether completions are ready. On a shared core, the chunks of one long transfer are completed together.
-    pub fn has_completions(&self) -> bool {
-        let completed = self
-            .pending
-            .iter()
-            .filter(|it| it.completion.is_ready())
-            .count();
-        let continues =
-            |[one, next]: &[Pending; 2]| one.transfer.block + CHUNK_BLOCKS == next.transfer.block;
-        completed > 0
-            && (completed == self.pending.len()
-                || !self.shares_core
-                || !self.pending.array_windows().all(continues))
+    pub(crate) const fn is_idle(&self) -> bool {
+        self.parts.is_empty()
     }
 
-    /// Passes completed requests back to the guest.
-    pub fn complete_requests(
+    fn in_flight(&self) -> impl Iterator<Item = &SubmittedTransfer> {
+        self.parts.iter().take(self.window).flat_map(|it| &it.1)
+    }
+
+    pub(crate) fn has_completions(&self) -> bool {
+        self.in_flight().any(|it| it.1.is_ready())
+    }
+
+    fn accept_requests(
         &mut self,
-        cx: &mut KernelContext,
-        account: &VmAccount,
-        board: &mut VmBoard,
-    ) {
-        if !self.has_completions() {
-            return;
-        }
-        for pending in self.pending.extract_if(.., |it| it.completion.is_ready()) {
-            let Pending {
-                chain, transfer, ..
-            } = pending;
-            account.release(cx, pending.admitted);
-            let done = pending
-                .completion
-                .try_recv()
-                .and_then(Result::ok)
-                .and_then(Result::ok);
-            if let Some(dirty_chunks) = self
-                .dirty_chunks
-                .as_mut()
-                .filter(|_| transfer.operation == WRITE && done.is_some())
-            {
-                dirty_chunks.extend(
-                    [transfer.block, transfer.block + transfer.blocks - 1]
-                        .map(|block| block / CHUNK_BLOCKS),
-                );
-            }
-            if pending.resets != board.chipset.devices.transport(VmDeviceKind::Disk).resets {
-                continue;
-            }
-            let is_done = done.is_some_and(|chunk| {
-                transfer.operation != VolumeOperation::Read
-                    || chain.write(&mut board.memory, 0, chunk.bytes()) == chunk.bytes().len()
-            });
-            complete(board, chain, if is_done { STATUS_OK } else { STATUS_IOERR });
-        }
-    }
-
-    /// Submits the guest's requests to the volume.
-    pub fn submit_requests(
-        &mut self,
-        cx: &mut KernelContext,
+        cx: &KernelContext,
         account: &mut VmAccount,
         board: &mut VmBoard,
-        volume_client: &mut VolumeClient,
     ) {
-        board
-            .chipset
-            .devices
-            .transport(VmDeviceKind::Disk)
-            .set_notification(0, &mut board.memory, true);
+        let transport = board.chipset.devices.transport(DISKS[self.index]);
+        let memory = &mut board.memory;
+        transport.set_notification(0, memory, true);
         for _ in 0..BATCH_CHAINS {
-            let transport = board.chipset.devices.transport(VmDeviceKind::Disk);
-            if self.pending.len() == PENDING_MAX {
+            if self.parts.len() >= self.window {
                 return;
             }
-            let Some(chain) = transport.pop_available(0, &board.memory) else {
+            let Some(chain) = transport.pop_available(0, memory) else {
                 return;
             };
-            let Some((transfer, operation)) = self.parse(&board.memory, &chain) else {
-                complete(board, chain, STATUS_UNSUPP);
-                continue;
-            };
-            if !volume_client.has_capacity(cx) {
-                transport.put_back(0, 1);
-                break;
-            }
-            match account.admit(cx, operation) {
-                Ok(admitted) => {
-                    let priority = cx.get::<Storage>().queues.default_priority(account.tenant);
-                    let completion = volume_client.submit_with(priority, cx, transfer, |data| {
-                        chain.read_into(&board.memory, HEADER_BYTES, data)
-                    });
-                    self.pending.push(Pending {
-                        chain,
-                        resets: transport.resets,
-                        transfer,
-                        admitted,
-                        completion,
-                    });
+            for part in RequestPart::split(chain, (self.index, self.volume), transport, memory) {
+                if part.operation == VolumeOperation::Discard && self.dirty_chunks.is_some() {
+                    // A discard is a hint, and a migration would have to send the whole range again.
+                    part.on_transferred(Some(&[]), transport, memory);
+                } else {
+                    self.parts.push((part, None));
                 }
-                Err(VmDenial::Refused) if self.is_idle() => complete(board, chain, STATUS_IOERR),
-                // Quota may become available when another request completes.
-                Err(_) => return transport.put_back(0, 1),
             }
         }
         account.retry_soon(cx);
     }
 
-    /// Parses a request; `None` if it is unsupported.
-    pub fn parse(
-        &self,
-        memory: &GuestMemory,
-        chain: &DescriptorChain,
-    ) -> Option<(VolumeTransfer, Operation)> {
-        let header = u128::from_le_bytes(chain.read(memory, 0, HEADER_BYTES).try_into().ok()?);
-        let (writable, sector) = (chain.writable_len().checked_sub(1)?, (header >> 64) as u64);
-        let (operation, length) = match header as u32 {
-            0 => (VolumeOperation::Read, writable),
-            1 => (WRITE, chain.readable_len() - HEADER_BYTES),
-            4 => return Some((VolumeTransfer::flush(self.volume), Operation::BlockFlush)),
-            _ => return None,
-        };
-        let is_valid = length.is_multiple_of(BLOCK_BYTES)
-            && length <= CHUNK_BYTES
-            && sector.is_multiple_of(BLOCK_SECTORS);
-        let (block, blocks) = (sector / BLOCK_SECTORS, (length / BLOCK_BYTES) as u64);
-        let sectors = blocks * BLOCK_SECTORS;
-        let charged = match operation {
-            VolumeOperation::Read => Operation::BlockRead { sector, sectors },
-            _ => Operation::BlockWrite { sector, sectors },
-        };
-        is_valid.then_some((
-            VolumeTransfer {
-                volume: self.volume,
-                operation,
-                block,
-                blocks,
-            },
-            charged,
-        ))
+    fn submit_transfers(
+        &mut self,
+        cx: &mut KernelContext,
+        account: &mut VmAccount,
+        board: &mut VmBoard,
+        client: &mut VolumeClient,
+        holds_quota: &mut bool,
+    ) {
+        if cx.now() < self.retry_at {
+            return account.schedule_retry(self.retry_at);
+        }
+        let storage = cx.get::<Storage>();
+        let priority = storage.queues.default_priority(account.tenant);
+        // An unmount may have lost completed writes, so no later flush may succeed.
+        let is_lost =
+            !self.volume.id.is_distributed() && storage.volumes.unmounts() != self.unmounts;
+        for at in 0..self.parts.len().min(self.window) {
+            let ((part, submitted), earlier) = (&self.parts[at], &self.parts[..at]);
+            if submitted.is_some() || earlier.iter().any(|it| it.0.conflicts_with(part)) {
+                continue;
+            }
+            if !client.has_capacity(cx) {
+                return account.retry_soon(cx);
+            }
+            match (!is_lost).then(|| account.admit(cx, part.charge())) {
+                Some(Ok(admitted)) => {
+                    let transfer = part.next_transfer(self.volume.id);
+                    let fill = |blocks: &mut [u8]| part.fill(&board.memory, blocks);
+                    let completion = client.submit_with(priority, cx, transfer, fill);
+                    (self.parts[at].1, *holds_quota) = (Some((admitted, completion)), true);
+                }
+                // Quota may become available when another transfer completes.
+                Some(Err(denial)) if denial == VmDenial::Throttled || *holds_quota => return,
+                _ => {
+                    let transport = board.chipset.devices.transport(DISKS[self.index]);
+                    let (part, _) = self.parts.remove(at);
+                    part.on_transferred(None, transport, &mut board.memory);
+                    return account.retry_soon(cx);
+                }
+            }
+        }
     }
 
-    /// Discards completions while the VM shuts down.
-    pub fn drop_completions(&mut self, cx: &mut KernelContext, account: &VmAccount) {
-        let completed = self.pending.extract_if(.., |it| it.completion.is_ready());
-        completed.for_each(|pending| account.release(cx, pending.admitted));
+    fn collect_transfers(
+        &mut self,
+        cx: &mut KernelContext,
+        account: &VmAccount,
+        board: &mut VmBoard,
+    ) {
+        let transport = board.chipset.devices.transport(DISKS[self.index]);
+        let parts = core::mem::take(&mut self.parts).into_iter();
+        let unfinished = parts.filter_map(|(part, mut submitted)| {
+            let Some((admitted, completion)) = submitted.take_if(|it| it.1.is_ready()) else {
+                return Some((part, submitted));
+            };
+            account.release(cx, admitted);
+            if let Some(dirty) = self
+                .dirty_chunks
+                .as_mut()
+                .filter(|_| part.operation.is_change())
+            {
+                let blocks = part.blocks();
+                dirty.extend(blocks.start / CHUNK_BLOCKS..blocks.end.div_ceil(CHUNK_BLOCKS));
+            }
+            let chunk = match completion.try_recv().and_then(Result::ok) {
+                Some(Err(
+                    VolumeError::Busy | VolumeError::Mounting | VolumeError::Unreachable(_),
+                )) => {
+                    self.retry_at = cx.now() + RETRY_DELAY;
+                    return Some((part, None));
+                }
+                result => result.and_then(Result::ok),
+            };
+            let blocks = chunk.as_ref().map(VolumeChunk::bytes);
+            Some((
+                part.on_transferred(blocks, transport, &mut board.memory)?,
+                None,
+            ))
+        });
+        self.parts = unfinished.collect();
+        self.parts
+            .retain(|(part, submitted)| submitted.is_some() || !part.is_cancelled(transport));
     }
-}
 
-/// Completes a request; the status goes in the chain's last byte.
-fn complete(board: &mut VmBoard, chain: DescriptorChain, status: u8) {
-    let writable = chain.writable_len();
-    chain.write(&mut board.memory, writable.saturating_sub(1), &[status]);
-    board
-        .chipset
-        .devices
-        .transport(VmDeviceKind::Disk)
-        .add_used(0, &mut board.memory, &[(chain, writable)]);
+    /// Forgets all that is not in flight, while the VM shuts down.
+    pub(crate) fn drop_requests(&mut self, cx: &mut KernelContext, account: &VmAccount) {
+        self.parts.retain_mut(|(_, submitted)| {
+            if let Some((admitted, _)) = submitted.take_if(|it| it.1.is_ready()) {
+                account.release(cx, admitted);
+            }
+            submitted.is_some()
+        });
+    }
 }

@@ -5,7 +5,8 @@
 
 pub(crate) mod balloon;
 pub(crate) mod console;
-pub mod disk;
+pub(crate) mod disk;
+pub mod disk_request;
 pub(crate) mod entropy;
 pub mod gpu;
 pub(crate) mod keyboard;
@@ -31,7 +32,12 @@ use serde::{Deserialize, Serialize};
 pub const BASE_ADDRESS: u64 = 0xfeb0_0000;
 pub const REGISTER_BLOCK_BYTES: u64 = 0x200;
 pub const DEVICE_COUNT: usize = VmDeviceKind::ALL.len();
+/// The devices that a machine has take consecutive pins, from this one.
 pub const FIRST_PIN: usize = 5;
+pub const DISKS: [VmDeviceKind; 5] = {
+    use VmDeviceKind::*;
+    [Disk, Disk1, Disk2, Disk3, Disk4]
+};
 const NOTIFY: u64 = 0x50;
 const STATUS: u64 = 0x70;
 const CONFIGURATION: u64 = 0x100;
@@ -52,15 +58,25 @@ named_enum! {
         Balloon => "balloon",
         Gpu => "gpu",
         Keyboard => "keyboard",
+        Disk1 => "disk1",
+        Disk2 => "disk2",
+        Disk3 => "disk3",
+        Disk4 => "disk4",
     }
 }
 
 impl VmDeviceKind {
+    pub fn disk_index(self) -> Option<usize> {
+        DISKS.iter().position(|it| *it == self)
+    }
+
     /// The virtio device ID and feature bits.
     pub const fn id_and_features(self) -> (u32, u64) {
         match self {
             Self::Network => (1, network_card::FEATURES),
-            Self::Disk => (2, disk::FEATURES),
+            Self::Disk | Self::Disk1 | Self::Disk2 | Self::Disk3 | Self::Disk4 => {
+                (2, disk_request::FEATURES)
+            }
             Self::Console => (3, 0),
             Self::Entropy => (4, 0),
             Self::Balloon => (5, balloon::FEATURES),
@@ -74,7 +90,8 @@ impl VmDeviceKind {
 pub struct VmDevices {
     pub transports: [GuestTransport; DEVICE_COUNT],
     pub card: NetworkCard,
-    pub disk_blocks: u64,
+    #[serde(skip)]
+    disk_configs: [[u32; 12]; DISKS.len()],
     pub balloon: Balloon,
     pub gpu: GuestGpu,
     keyboard_select: [u8; 2],
@@ -123,13 +140,14 @@ impl VmDevices {
         let of = |bytes: &[u8]| read_little_endian(bytes.get(at as usize..).unwrap_or_default());
         match kind {
             VmDeviceKind::Network => of(&self.card.mac),
-            VmDeviceKind::Disk => of(&bytes_of(&disk::config_space(self.disk_blocks))),
             VmDeviceKind::Balloon => {
                 of(&bytes_of(&[self.balloon.target_pages, self.balloon.pages]))
             }
             VmDeviceKind::Gpu => of(&bytes_of(&gpu::CONFIGURATION)),
             VmDeviceKind::Keyboard => of(&keyboard::configuration(self.keyboard_select)),
-            VmDeviceKind::Console | VmDeviceKind::Entropy => 0,
+            _ => kind
+                .disk_index()
+                .map_or(0, |it| of(&bytes_of(&self.disk_configs[it]))),
         }
     }
 
@@ -156,9 +174,10 @@ impl VmDevices {
     /// Does a bounded amount of the work that does not need the control loop.
     pub fn process(&mut self, memory: &mut GuestMemory) {
         if self.needs_service {
-            // Turn notifications off: the control loop is about to serve the disk and will see new requests.
-            self.transport(VmDeviceKind::Disk)
-                .set_notification(0, memory, false);
+            // Turn notifications off: the control loop is about to serve the disks and will see new requests.
+            for disk in DISKS {
+                self.transport(disk).set_notification(0, memory, false);
+            }
         }
         if self.has_work {
             let before = (self.card.sent.len(), self.card.can_receive());

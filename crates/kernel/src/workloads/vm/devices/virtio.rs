@@ -5,6 +5,7 @@
 //! The queues are split virtqueues (virtio 1.2, 2.7). Invariant: whatever a guest writes into the rings, only its own
 //! memory is accessed, each descriptor is read once, and every walk of a queue terminates.
 
+use super::{VmDeviceKind, disk_request};
 use alloc::vec::Vec;
 use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
@@ -16,10 +17,9 @@ const NEEDS_RESET: u32 = 64;
 const BUFFERS_USED: u32 = 1;
 const CONFIGURATION_CHANGED: u32 = 2;
 
-/// The maximum number of descriptors in a queue. It is enough for all the requests that a disk can have in flight, even
-/// at their maximum length.
+/// The maximum number of descriptors in a queue.
 pub const QUEUE_SIZE: u16 = 512;
-/// Maximum number of descriptors per chain. The longest disk request has 34.
+/// Maximum number of descriptors per chain, except for disks.
 const CHAIN_LENGTH_MAX: usize = 40;
 
 const DESCRIPTORS: usize = 0;
@@ -36,7 +36,7 @@ pub struct RequestCounts {
 pub struct GuestTransport {
     /// The virtio device ID; 0 if the VM does not have the device.
     pub device_id: u32,
-    device_features: u64,
+    pub device_features: u64,
     pub driver_features: u64,
     /// `DeviceFeaturesSel` and `DriverFeaturesSel`.
     feature_select: (u32, u32),
@@ -124,7 +124,11 @@ impl GuestTransport {
         if !self.queues[queue].is_ready || self.queues[queue].is_empty(memory) {
             return None;
         }
-        let chain = self.queues[queue].pop_available(memory);
+        let length_max = match self.device_id == VmDeviceKind::Disk.id_and_features().0 {
+            true => disk_request::SEGMENTS_MAX + 2,
+            false => CHAIN_LENGTH_MAX,
+        };
+        let chain = self.queues[queue].pop_available(memory, length_max);
         if chain.is_none() {
             self.on_error(queue);
         }
@@ -223,7 +227,11 @@ impl GuestVirtqueue {
     }
 
     /// Pops the next chain from a non-empty queue; `None` if it is malformed.
-    pub fn pop_available(&mut self, memory: &GuestMemory) -> Option<DescriptorChain> {
+    fn pop_available(
+        &mut self,
+        memory: &GuestMemory,
+        length_max: usize,
+    ) -> Option<DescriptorChain> {
         const HAS_NEXT: u16 = 1;
         const IS_WRITABLE: u16 = 2;
         if memory
@@ -237,7 +245,7 @@ impl GuestVirtqueue {
         let head = memory.load_u16(self.at(AVAILABLE, 4 + 2 * slot))?;
         self.next_available = self.next_available.wrapping_add(1);
         let (mut descriptors, mut index) = (Vec::new(), head);
-        while index < self.size && descriptors.len() < CHAIN_LENGTH_MAX {
+        while index < self.size && descriptors.len() < length_max {
             let entry = u128::from_le_bytes(
                 memory.read_array(self.at(DESCRIPTORS, 16 * u64::from(index)))?,
             );
@@ -286,6 +294,7 @@ impl DescriptorChain {
                 skip -= skipped;
                 (address + skipped as u64, length - skipped)
             })
+            .filter(|(_, length)| *length > 0)
     }
 
     /// Total length of the device-readable buffers.
@@ -302,6 +311,9 @@ impl DescriptorChain {
             let (now, later) = into.split_at_mut(length.min(into.len()));
             memory.read(address, now);
             into = later;
+            if into.is_empty() {
+                break;
+            }
         }
     }
 
@@ -317,7 +329,7 @@ impl DescriptorChain {
         let mut written = 0;
         for (address, length) in self.buffers(true, skip) {
             let end = bytes.len().min(written + length);
-            if memory.write(address, &bytes[written..end]).is_none() {
+            if end == written || memory.write(address, &bytes[written..end]).is_none() {
                 break;
             }
             written = end;
