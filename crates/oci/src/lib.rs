@@ -105,6 +105,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<Option<(T, usize)>, I
     match bytes.get(header.len()..end) {
         _ if end > MESSAGE_BYTES_MAX => Err(InvalidMessage),
         None => Ok(None),
-        Some(body) => postcard::from_bytes(body).map_or(Err(InvalidMessage), |it| Ok(Some((it, end)))),
+        Some(body) => {
+            postcard::from_bytes(body).map_or(Err(InvalidMessage), |it| Ok(Some((it, end))))
+        }
     }
 }

@@ -21,7 +21,7 @@ pub(crate) const CONNECTIONS_MAX: usize = 32;
 pub(crate) const WINDOW_BYTES: usize = 8_192;
 /// Total connection slots. Clients cannot take the last few, so that a busy program still receives its probes and can
 /// reach its backends.
-const SLOTS: usize = CONNECTIONS_MAX + 8;
+const SLOTS: usize = CONNECTIONS_MAX + CONNECTIONS_MAX / 4;
 /// How long an answer is kept for the other instances that wait for it.
 const ANSWER_TTL: Duration = Duration::from_secs(1);
 /// An answer that nobody has fetched this long after the request is stale.
@@ -38,7 +38,8 @@ pub struct WasiConnections {
     lookup_deadline: Instant,
     /// Recent lookups, oldest first: host, address and expiry.
     pub(crate) answers: VecDeque<(String, Option<IpAddr>, Instant)>,
-    pub(crate) slots: [Option<Box<WasiConnection>>; SLOTS],
+    pub(crate) slots: Vec<Option<Box<WasiConnection>>>,
+    clients_max: usize,
 }
 
 /// The state of the program's host name lookup.
@@ -101,12 +102,28 @@ impl WasiConnections {
             lookup: HostLookup::Idle,
             lookup_deadline: Instant::ZERO,
             answers: VecDeque::new(),
-            slots: [const { None }; SLOTS],
+            slots: [const { None }; SLOTS].into(),
+            clients_max: CONNECTIONS_MAX,
         }
     }
 
+    /// Makes room for `count` clients, and a connection to a backend for each.
+    pub fn allow_clients(&mut self, count: usize) {
+        self.clients_max = count;
+        self.slots.resize_with(2 * count, || None);
+    }
+
+    /// Asks the kernel for a connection, and returns its slot.
+    pub fn dial(&mut self, to: Endpoint) -> Option<usize> {
+        let slot = self.slots.iter().rposition(Option::is_none)?;
+        let connection = self.slots[slot].insert(Box::default());
+        (connection.dial, connection.is_outgoing) = (DialState::Requested, true);
+        self.dialed.push_back((slot, to));
+        Some(slot)
+    }
+
     /// The kernel resolves one name at a time. Any caller collects the answer, so an abandoned lookup blocks no other.
-    pub(crate) fn look_up(&mut self, host: String, now: Instant) -> WasiResult<IpAddr> {
+    pub fn look_up(&mut self, host: String, now: Instant) -> WasiResult<IpAddr> {
         self.answers.retain(|(.., expiry)| now < *expiry);
         match core::mem::take(&mut self.lookup) {
             HostLookup::Done(name, address) if now < self.lookup_deadline => {
@@ -146,7 +163,7 @@ impl WasiConnections {
 
     /// Whether a slot is free for another client.
     pub fn has_free_slot(&self) -> bool {
-        self.slots[..CONNECTIONS_MAX].iter().any(Option::is_none)
+        self.slots[..self.clients_max].iter().any(Option::is_none)
     }
 
     pub fn get(&mut self, index: usize) -> Result<&mut WasiConnection, Errno> {
@@ -156,7 +173,7 @@ impl WasiConnections {
     }
 
     /// Closes the program's side of a connection.
-    pub(crate) fn close(&mut self, index: usize) {
+    pub fn close(&mut self, index: usize) {
         if let Ok(connection) = self.get(index) {
             connection.is_closed = true;
             // The kernel has not opened a connection in these states, so the slot can be freed at once.

@@ -3,9 +3,11 @@
 use crate::{Harness, accepted, messages, text};
 use rayos_base::crc32c::crc32c;
 use rayos_base::virtual_processor::VcpuState;
+use rayos_kernel::workloads::containers::linux::image::ImageProcess;
 use rayos_kernel::workloads::containers::program::Program;
 use rayos_kernel::workloads::containers::pull;
 use rayos_kernel::workloads::containers::sizing::ProgramShape;
+use rayos_kernel::workloads::vm::devices::vsock::Vsock;
 use rayos_kernel::workloads::vm::linux::LinuxLoader;
 use rayos_kernel::workloads::vm::mmio;
 use rayos_platform::memory::guest::GuestMemory;
@@ -23,6 +25,8 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(ProgramShape::parse(it)?.default_memory_bytes())
     }),
     ("file-volume", file_volume),
+    ("oci-config", |it| accepted(ImageProcess::parse(it))),
+    ("vsock", vsock),
 ];
 
 fn bzimage(input: &[u8]) -> Option<()> {
@@ -59,4 +63,27 @@ fn file_volume(body: &[u8]) -> Option<()> {
             .ok()?;
     }
     accepted(mount.finish())
+}
+
+/// Each message is a packet of a guest, whose streams carry the events of its init.
+fn vsock(input: &[u8]) -> Option<()> {
+    let vsock = Vsock::default();
+    let mut streams = vec![vsock.connect(1)];
+    for packet in messages(input) {
+        vsock.on_packet(packet)?;
+        streams.extend(vsock.accept());
+        streams.retain(|stream| {
+            stream.read(|it| {
+                rayos_oci::decode::<rayos_oci::Event>(it)
+                    .iter()
+                    .flatten()
+                    .map(|it| it.1)
+                    .sum()
+            });
+            stream.write(packet);
+            !(stream.is_at_eof() && stream.finish())
+        });
+        while vsock.next_packet(64).is_some() {}
+    }
+    Some(())
 }

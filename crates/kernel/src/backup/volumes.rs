@@ -31,6 +31,7 @@ pub(super) fn list(cx: &KernelContext) -> Vec<LocalVolume> {
     cx.get::<Storage>().volumes.visit_volumes(&mut |it| {
         let is_own = Some(it.name) == replicas.as_ref()
             || TEMPORARY.contains(&it.name.as_str())
+            || crate::workloads::vm::sandbox::Sandbox::is_root_disk(it.name)
             || it.name.starts_with(crate::cluster::kv::VOLUME_PREFIX);
         found.extend(it.kind.filter(|_| !is_own).map(|kind| LocalVolume {
             name: it.name.as_str().into(),

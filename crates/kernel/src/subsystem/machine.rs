@@ -133,9 +133,9 @@ pub trait Machine: Any {
         Err("virtual machines do not run in the simulator")
     }
 
-    /// Whether the machine can create vCPUs.
-    fn supports_vms(&self) -> bool {
-        false
+    /// Fails if the machine cannot create vCPUs.
+    fn check_virtualization(&self) -> Result<(), &'static str> {
+        Err("this machine cannot run virtual machines")
     }
     /// The sampling profiler; `None` if the cores are simulated.
     fn profiler(&self) -> Option<&dyn Profiler> {

@@ -15,11 +15,11 @@ const INSPECTED_BYTES: usize = 96;
 /// A container's behaviour counters, summed over all its runs.
 #[derive(Default)]
 pub struct BehaviourCounters {
-    cpu_time: Duration,
+    pub(super) cpu_time: Duration,
     clock_reads: u64,
     slice_ended: Instant,
     /// A CPU limit imposed by the threat monitor, in percent of a core. The container's own limit also applies.
-    cpu_cap: Option<u64>,
+    pub(super) cpu_cap: Option<u64>,
 }
 
 /// Traffic that a container has sent on outgoing connections.

@@ -1,10 +1,10 @@
-//! `containers`: commands to run and inspect WebAssembly programs.
+//! `containers`: commands to run and inspect containers.
 
 use super::Containers;
 use super::container::Container;
 use super::images::{self, Image, command_task, parse_name, stem};
 use super::program::{Program, ProgramError};
-use super::pull::{ImageDownload, ImageReference};
+use super::pull::{ImageReference, RegistryClient};
 use super::resource::ContainerResource;
 use super::settings::ContainerOptions::{All, Changeable};
 use super::settings::ContainerSettings;
@@ -25,8 +25,8 @@ const NAME: Argument = required("NAME", ArgumentKind::Text);
 pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "containers",
-    "run WebAssembly programs",
-    "IMAGE is a stored image, a .wasm file of ls, or HOST/NAME:TAG in a registry, built for wasm32-wasip1. To upload one: curl --oauth2-bearer TOKEN -T FILE http://NODE/images/NAME. The program's own arguments follow --. Containers stay on this node; for the cluster, see help schedule.",
+    "run WebAssembly programs and Linux images",
+    "IMAGE is a stored image, a .wasm file of ls, or [HOST/]NAME:TAG in a registry. To upload a .wasm file: curl --oauth2-bearer TOKEN -T FILE http://NODE/images/NAME. The program's own arguments follow --. Containers stay on this node; for the cluster, see help schedule.",
     actions! {
         "list" [] "list containers", READ_ONLY, read_only(list);
         "run" [required("IMAGE", ArgumentKind::File), options_of!(All.specs())]
@@ -204,15 +204,14 @@ async fn image_of(
         return Ok(image);
     }
     if !is_program_file(argument) {
-        let reference = ImageReference::parse(argument).ok_or(Containers::NO_IMAGE)?;
-        let download = ImageDownload {
-            subject,
-            change: change.clone(),
-            name: images::canonical_name(&reference.name)?,
-            headers: String::new(),
-            login: None,
-        };
-        return download.pull(cx, &reference).await;
+        let reference = cx
+            .with(|kernel, _| ImageReference::resolve(kernel, argument))
+            .ok_or(Containers::NO_IMAGE)?;
+        let name = images::canonical_name(&reference.name)?;
+        return cx
+            .with(|kernel, _| RegistryClient::new(kernel, subject, None))?
+            .pull(cx, change, name, &reference)
+            .await;
     }
     let bytes = images::read_program(cx, argument).await?;
     let name = parse_name(stem(argument)).or_else(|| parse_name(container));
@@ -353,7 +352,7 @@ pub(super) async fn start_container(
     wait_for_start(cx, name, started).await
 }
 
-/// Waits for the result of a start. Compiling does not count towards the command's timeout.
+/// Waits for the result of a start. Compiling and booting do not count towards the command's timeout.
 pub(super) async fn wait_for_start(
     cx: &mut TaskContext,
     name: &str,
@@ -362,10 +361,10 @@ pub(super) async fn wait_for_start(
     cx.poll_each_tick(|kernel| {
         let container = kernel.get::<Containers>().table.get(name);
         let is_loading = container.is_some_and(Container::is_awaiting_program);
-        let is_mounting =
-            container.is_some_and(|it| it.starter.is_some() && !it.settings.volumes.is_empty());
-        let is_slow = is_mounting || (is_loading && kernel.boot_view().config.has_compiler());
-        (!is_slow).then_some(())
+        let is_mounting = container.is_some_and(|it| {
+            it.starter.is_some() && (it.is_linux() || !it.settings.volumes.is_empty())
+        });
+        (!is_mounting && !is_loading).then_some(())
     })
     .await;
     Ok(started.await??)

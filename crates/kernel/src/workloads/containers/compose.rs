@@ -4,6 +4,7 @@
 //! so nothing is silently ignored.
 
 use super::CONTAINERS_MAX;
+use super::docker::{quote_word, split_words};
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -29,7 +30,7 @@ pub enum DependencyCondition {
     Completed,
 }
 
-const KNOWN_KEYS: &str = "image, command, ports, expose, connect, environment, volumes, secrets, pod, networks, tenant, restart, \
+const KNOWN_KEYS: &str = "image, entrypoint, command, user, working_dir, ports, expose, connect, environment, volumes, secrets, pod, networks, tenant, restart, \
     key_prefixes, buckets, \
     depends_on, handler, mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
 
@@ -59,7 +60,10 @@ impl ProbeKeys {
         let (name, unit) = match keys {
             ["test"] | ["httpGet", "path"] | ["exec", "command"] => {
                 self.action = match (keys, value) {
-                    _ if self.action.starts_with("exec:") => format!("{} {value}", self.action),
+                    _ if self.action.starts_with("exec:") => {
+                        format!("{} {}", self.action, quote_word(value))
+                    }
+                    (["test"], "CMD-SHELL") => "exec:/bin/sh -c".into(),
                     (["test"], "CMD") => "exec:".into(),
                     (["exec", _], _) => format!("exec:{value}"),
                     _ => value.into(),
@@ -171,7 +175,17 @@ fn on_event(
         }
         (["services", _, key, subkeys @ ..], YamlEvent::Scalar(value)) => {
             let service = services.last_mut().ok_or("a service is missing")?;
-            return service.set(key, subkeys, value);
+            // `$$` stands for a dollar sign.
+            if value.replace("$$", "").contains("${") {
+                return Err(
+                    "variables such as ${NAME} are not supported; write the value instead".into(),
+                );
+            }
+            let mut value = value.replace("$$", "$");
+            if matches!(*key, "command" | "entrypoint") && keys.len() < path.len() {
+                value = quote_word(&value);
+            }
+            return service.set(key, subkeys, &value);
         }
         // These keys are ignored. They are accepted for compatibility with other tools.
         (["services" | "version" | "name" | "volumes", ..], _) => return Ok(()),
@@ -186,19 +200,17 @@ fn on_event(
 
 impl Service {
     fn set(&mut self, key: &str, subkeys: &[&str], value: &str) -> Result<(), String> {
-        if value.contains("${") {
-            return Err(
-                "variables such as ${NAME} are not supported; write the value instead".into(),
-            );
-        }
         self.has_restart_policy |= key == "restart";
         match (key, subkeys) {
             ("image", []) => self.settings.image = value.into(),
             ("deploy", [_, ..]) => self.deploy.push((subkeys.join("."), value.into())),
-            ("command", []) => self
-                .settings
-                .arguments
-                .extend(value.split(' ').map(String::from)),
+            ("command", []) => self.settings.arguments.extend(split_words(value)),
+            ("entrypoint", []) => {
+                let start = self.settings.entrypoint.take().map(|it| it + " ");
+                self.set_option("--entrypoint", &(start.unwrap_or_default() + value));
+            }
+            ("user", []) => self.set_option("--user", value),
+            ("working_dir", []) => self.set_option("--workdir", value),
             ("environment", [name]) => self.set_option("--env", &format!("{name}={value}")),
             ("depends_on", [] | [_, "condition"]) => {
                 let dependency = match (subkeys, value) {

@@ -4,6 +4,7 @@
 
 use super::behaviour::BehaviourCounters;
 use super::links::ConnectionLinks;
+use super::linux::LinuxState;
 use super::network::OutgoingState;
 use super::probe::{ProbeResult, Probes};
 use super::program::{Instance, Program, ProgramError, SliceOutcome};
@@ -46,7 +47,7 @@ named_enum! {
         Starting => "starting",
         Running => "running",
         Paused => "paused",
-        /// Waiting for a worker core to return the instance.
+        /// Waiting for a worker core to return the instance, or for a Linux process to exit.
         Stopping => "stopping",
         Stopped => "stopped",
         /// The program exited by itself.
@@ -92,6 +93,7 @@ pub struct Container {
     pub program: Option<Program>,
     pub state: State,
     pub instance: InstanceSlot,
+    pub(super) linux: LinuxState,
     pub links: ConnectionLinks,
     /// The address of a container that the cluster has scheduled. The container keeps it when moving to another node.
     pub address: Option<core::net::IpAddr>,
@@ -222,7 +224,7 @@ impl Container {
     pub fn on_program_ended(&mut self, now: Instant, state: State, why: core::fmt::Arguments<'_>) {
         self.exit_reason = Text::format(why);
         self.ended_as = Some(state);
-        self.credential = None;
+        (self.credential, self.linux) = (None, LinuxState::None);
         self.has_unreported_exit = true;
         self.memory_bytes = 0;
         self.due = None;
@@ -320,7 +322,9 @@ impl Container {
 
     pub fn stop(&mut self, now: Instant) -> Result<(), &'static str> {
         match (self.state, &self.instance) {
-            (State::Running | State::Paused, InstanceSlot::OnWorker(_)) => {
+            (State::Running | State::Paused, slot)
+                if matches!(slot, InstanceSlot::OnWorker(_)) || self.linux.maybe_signal(now) =>
+            {
                 self.state = State::Stopping
             }
             (State::Starting | State::Running | State::Paused | State::Restarting, _) => {
@@ -330,6 +334,12 @@ impl Container {
             _ => return Err("the container is not running"),
         }
         Ok(())
+    }
+
+    /// Whether the program can use its connections. A Linux process keeps them while it shuts down.
+    pub(super) const fn is_serving(&self) -> bool {
+        matches!(self.state, State::Running | State::Paused)
+            || matches!(self.linux, LinuxState::Running(_))
     }
 
     pub fn pause(&mut self) -> Result<(), &'static str> {
@@ -358,7 +368,7 @@ impl Container {
     /// Returns whether the program has finished starting up. That is assumed once it has blocked or has used
     /// `STARTUP_CPU_TIME`.
     pub fn is_initialised(&self) -> bool {
-        self.has_waited || self.burst >= STARTUP_CPU_TIME
+        self.has_waited || self.is_linux() || self.burst >= STARTUP_CPU_TIME
     }
 
     fn next_slice(&self) -> Option<Instant> {
@@ -370,7 +380,11 @@ impl Container {
         let is_due =
             self.state == State::Running && self.next_slice().is_some_and(|due| due <= now);
         match core::mem::replace(&mut self.instance, InstanceSlot::Empty) {
-            InstanceSlot::Idle(instance) if is_due => Some(instance),
+            InstanceSlot::Idle(instance)
+                if is_due && !matches!(self.linux, LinuxState::Running(_)) =>
+            {
+                Some(instance)
+            }
             instance => {
                 self.instance = instance;
                 None
@@ -382,15 +396,18 @@ impl Container {
         // Pipes, and clean-up after an exit, are handled in the next tick.
         if self.links.has_pipe_activity
             || self.has_mounts_to_close()
-            || (matches!(self.instance, InstanceSlot::Idle(_))
-                && !matches!(self.state, State::Running | State::Paused))
+            || (matches!(self.instance, InstanceSlot::Idle(_)) && !self.is_serving())
         {
             return Some(Instant::ZERO);
         }
         match (self.state, &self.instance) {
             (_, InstanceSlot::OnWorker(receiver)) => receiver.is_ready().then_some(Instant::ZERO),
             _ if self.lacks_volume || self.is_waiting => None,
-            (State::Starting, _) => self.due.filter(|_| self.program.is_some()),
+            (State::Starting, _) => self
+                .due
+                .filter(|_| self.program.is_some())
+                .or(self.linux.next_deadline()),
+            (State::Stopping, _) => self.due.or(self.linux.next_deadline()),
             (State::Running, _) => {
                 let deadlines = [
                     self.next_slice(),

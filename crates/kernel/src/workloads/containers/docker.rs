@@ -1,5 +1,7 @@
 //! Docker's spellings of options and durations.
 
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::quantity::parse_duration;
 use rayos_base::time::Duration;
@@ -29,9 +31,48 @@ pub(super) fn native_name(option: &str) -> &str {
         "-p" | "--publish" => "--port",
         "-e" => "--env",
         "-v" => "--volume",
+        "-u" => "--user",
+        "-w" => "--workdir",
         "-m" => "--memory",
         "--cpus" => "--cpu",
         other => other,
+    }
+}
+
+/// Returns a predicate for `str::split` that ignores separators in single or double quotes.
+pub(super) fn unquoted(is_separator: fn(char) -> bool) -> impl FnMut(char) -> bool {
+    let mut quote = None;
+    move |it| !toggle_quote(&mut quote, it) && quote.is_none() && is_separator(it)
+}
+
+/// Returns whether the character opens or closes a quotation.
+fn toggle_quote(quote: &mut Option<char>, character: char) -> bool {
+    let is_quote = quote.map_or(matches!(character, '"' | '\''), |it| it == character);
+    *quote = quote.xor(is_quote.then_some(character));
+    is_quote
+}
+
+/// Splits a command at blanks and removes its quotes, as a shell does. There are no escapes.
+pub(super) fn split_words(text: &str) -> Vec<String> {
+    let (words, mut quote) = (
+        text.split(unquoted(char::is_whitespace))
+            .filter(|it| !it.is_empty()),
+        None,
+    );
+    words
+        .map(|word| {
+            word.chars()
+                .filter(|it| !toggle_quote(&mut quote, *it))
+                .collect()
+        })
+        .collect()
+}
+
+/// Quotes a word for `split_words` and for a probe, if necessary.
+pub(super) fn quote_word(word: &str) -> String {
+    match word.is_empty() || word.contains(|it: char| it.is_whitespace() || "\"',".contains(it)) {
+        true => format!("'{}'", word.replace('\'', r#"'"'"'"#)),
+        false => word.into(),
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Limits: `IMAGES_MAX` names.
 
+use super::linux::image::{RUNTIME_IMAGE, unpacked_bytes};
 use super::loader::CHECK_ESTIMATE;
 use super::program::Program;
 use super::resource::{ContainerResource, all_containers, remove_everywhere};
@@ -199,7 +200,8 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         let digest = Hex(&image.digest[..SHORT_DIGEST_BYTES]);
         let users: Vec<&str> = containers.table.users(image.digest).collect();
         table.row(cells! {
-            image.name.as_str(), Value::Format(format_args!("{digest}")), containers.programs.size(&image.digest),
+            image.name.as_str(), Value::Format(format_args!("{digest}")),
+            unpacked_bytes(cx, &image.digest).or(containers.programs.size(&image.digest)),
             users.join(" ").as_str()
         });
     }
@@ -244,7 +246,7 @@ pub(super) fn unused(config: &Configuration, cx: &KernelContext) -> Vec<Image> {
     let mut used = cx.get::<Containers>().programs.scheduled.clone();
     used.extend(all_containers(config).iter().map(|it| it.digest));
     all(config)
-        .filter(|it| !used.contains(&it.digest))
+        .filter(|it| !used.contains(&it.digest) && it.name != *RUNTIME_IMAGE)
         .collect()
 }
 
@@ -335,7 +337,9 @@ pub(super) async fn store_image(
                             .into(),
                     );
                 }
-                if !(has_compiler && Program::can_be_compiled(&bytes)) {
+                if !(bytes.starts_with(rayos_oci::RUNTIME_SIGNATURE)
+                    || has_compiler && Program::can_be_compiled(&bytes))
+                {
                     Program::validate(&bytes, budget_bytes)?;
                 }
                 Ok((digest, ProgramShape::parse(&bytes), bytes))
@@ -346,10 +350,21 @@ pub(super) async fn store_image(
     let (digest, shape, bytes) =
         checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
     let memory_bytes = shape.and_then(|it| it.default_memory_bytes());
+    commit_image(cx, change, Image { name, digest }, &bytes, memory_bytes).await
+}
+
+/// Writes a valid program to the disk, and gives it its name.
+pub(super) async fn commit_image(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    image: Image,
+    bytes: &[u8],
+    memory_bytes: Option<usize>,
+) -> Result<Image, Failure> {
     let memory_mib = memory_bytes.and_then(|it| NonZeroU32::new((it >> 20).try_into().ok()?));
     Containers::make_room(cx, bytes.len()).await;
-    programs::write(cx, digest, &bytes).await?;
-    let (image, sha256) = (Image { name, digest }, format!("{}", Hex(&digest)));
+    programs::write(cx, image.digest, bytes).await?;
+    let sha256 = format!("{}", Hex(&image.digest));
     let mut edit = |config: &mut Configuration, _: &KernelContext| {
         remove_everywhere(config, ImageResource::KIND, &image.name);
         config.put(

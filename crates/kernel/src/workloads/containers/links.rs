@@ -153,12 +153,11 @@ impl ConnectionLinks {
             has_changed = true;
         }
         self.pipes.retain(|(slot, pipe)| {
-            if !connections.waiting.iter().any(|it| it.contains(slot)) {
-                has_changed |= pipe.accept();
-            }
+            let is_waiting = connections.waiting.iter().any(|it| it.contains(slot));
             let Ok(connection) = connections.get(*slot) else {
                 return false;
             };
+            has_changed |= !is_waiting && connection.reset_at.is_none() && pipe.accept();
             has_changed |= pipe.transfer(connection);
             let is_over = connection.is_fully_closed();
             if is_over {

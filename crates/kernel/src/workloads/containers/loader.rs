@@ -8,6 +8,7 @@
 use super::container::Container;
 use super::disk_key::{DiskKey, DiskKeyLookup};
 use super::images::{SHORT_DIGEST_BYTES, code_path_of, path_of};
+use super::linux::image::LinuxImage;
 use super::program::{Program, ProgramError, install_compiler};
 use super::{ContainerTable, Containers, compile_service, peer_code, sections};
 use crate::cluster::Cluster;
@@ -248,6 +249,13 @@ struct Load {
 
 impl Load {
     async fn run(&self, cx: &mut TaskContext) -> Result<Program, ProgramError> {
+        let size = cx.with(|kernel, _| kernel.get::<Containers>().programs.size(&self.digest));
+        if size.is_none_or(|it| it <= LinuxImage::FILE_BYTES_MAX)
+            && let Some(image) = LinuxImage::decode(&self.read_module(cx).await?)
+                .filter(|it| it.digest() == self.digest)
+        {
+            return Ok(Program::from_linux_image(image));
+        }
         if let Some(program) = self.load_cached(cx).await {
             return Ok(program);
         }

@@ -1,4 +1,4 @@
-//! Containers: isolated WebAssembly programs.
+//! Containers: isolated WebAssembly programs, and Linux images.
 //!
 //! A program runs in time slices, as jobs on worker cores. Between slices, its instance returns to this subsystem,
 //! which serves the program's output and connections. A program can reach only what its own WASI context holds.
@@ -25,6 +25,7 @@ mod images;
 mod interpreted;
 mod legacy;
 mod links;
+pub mod linux;
 mod loader;
 mod logs;
 pub mod migration;
@@ -85,7 +86,14 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Storage", "Network", "NetClients", "Cluster"],
+    uses: &[
+        "Security",
+        "Storage",
+        "Network",
+        "NetClients",
+        "Cluster",
+        "Guests",
+    ],
     commands: &[
         commands::COMMANDS,
         logs::COMMANDS,
@@ -148,6 +156,8 @@ pub struct Containers {
     pub served: Vec<(String, Vec<u8>)>,
     volumes: ContainerVolumes,
     loader: ProgramLoader,
+    /// Held by the task that unpacks a Linux image.
+    unpacking: alloc::rc::Weak<()>,
     peer_code: peer_code::PeerCode,
     legacy: legacy::LegacyLog,
     pub(super) migration: migration::MigrationSlot,

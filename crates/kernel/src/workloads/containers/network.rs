@@ -1,9 +1,9 @@
 //! A container's network access: its ports and outgoing connections.
 
-use super::Counters;
 use super::container::{Container, InstanceSlot, State};
 use super::links::{Link, Pipe};
 use super::program::ProgramError;
+use super::{ContainerSettings, Counters};
 use crate::clients::NetClients;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
@@ -13,7 +13,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::evidence::{Suspect, SuspectAction, fingerprint};
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
@@ -26,6 +26,10 @@ use rayos_wasi::{DialState, Errno, HostLookup, WasiConnections};
 /// Delay after a denial, so that a program cannot flood the log and the audit trail.
 const PENALTY: Duration = Duration::from_secs(1);
 
+/// A scheduled service has this address plus its position among a container's destinations, wherever its replicas are.
+/// The range is not routed (RFC 2544).
+const SERVICE_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
+const LINUX_BACKLOG: usize = 128;
 const REPLACED_ANSWERS_MAX: usize = 32;
 
 /// How long a connection may wait for its first byte.
@@ -83,9 +87,16 @@ pub(super) struct ContainerNetwork {
     pub ports: ServicePorts,
 }
 
+impl ContainerSettings {
+    fn service_addresses(&self) -> impl Iterator<Item = (IpAddr, &String)> {
+        let addresses = (SERVICE_ADDRESSES..).map(IpAddr::V4);
+        addresses.zip(self.destinations.iter().map(|it| &it.host))
+    }
+}
+
 impl Container {
     fn connections(&mut self) -> Option<&mut WasiConnections> {
-        let is_running = self.state == State::Running;
+        let is_running = self.is_serving() && self.state != State::Paused;
         let instance = self.instance().filter(|_| is_running)?;
         Some(&mut instance.wasi_mut().connections)
     }
@@ -115,7 +126,15 @@ impl Container {
             let is_allowed = self.settings.destinations.iter().any(|it| it.host == host);
             // A host in the virtual network must not shadow a name that an operator has allowed.
             let neighbour = neighbour.filter(|_| !is_allowed);
-            if let Some(address) = self.settings.resolve_node_service(&host).or(neighbour) {
+            let service = self.settings.service_addresses().find(|it| {
+                *it.1 == host && cx.get::<Network>().directory.listings().contains_key(&host)
+            });
+            if let Some(address) = self
+                .settings
+                .resolve_node_service(&host)
+                .or(neighbour)
+                .or(service.map(|it| it.0))
+            {
                 sender.send(Ok(address));
             } else if is_allowed && let Some(name) = rayos_dns::DomainName::parse(&host) {
                 // On failure the sender is dropped, which ends the lookup.
@@ -164,7 +183,12 @@ impl Container {
             .enumerate()
             .filter(|_| !self.has_ports)
         {
-            if let Err(reason) = network.open_service(ports, *port, FIRST_BYTE_TIMEOUT) {
+            // In protocols such as MySQL's and SMTP, the server speaks first.
+            let opened = match self.is_linux() {
+                true => network.open_port(ports, *port, LINUX_BACKLOG),
+                false => network.open_service(ports, *port, FIRST_BYTE_TIMEOUT),
+            };
+            if let Err(reason) = opened {
                 settings.ports[..index]
                     .iter()
                     .for_each(|it| network.close_service(ports, *it));
@@ -286,6 +310,19 @@ impl ContainerNetwork {
             .filter(|it| cx.get::<Network>().is_neighbour(it, to))
             .map(|it| it.address.into());
         let own_address = from.node_service_source(to).or(network_address);
+        let service = settings
+            .service_addresses()
+            .find(|it| it.0 == to.address && is_listed);
+        let random = usize::from_le_bytes(cx.random_bytes());
+        let to = match service.and_then(|it| cx.get::<Network>().directory.listings().get(it.1)) {
+            Some(replicas) => {
+                replicas[random
+                    .checked_rem(replicas.len())
+                    .ok_or(Errno::ConnectionRefused)?]
+                .0
+            }
+            None => to,
+        };
         let allowed = match is_listed || own_address.is_some() {
             true => from.check_destination(cx, to),
             false => Err(format!("connection denied; allow it with --connect {to}")),

@@ -6,7 +6,7 @@
 
 use super::ContainerTable;
 use super::container::{Container, InstanceSlot, State};
-use super::docker::parse_go_duration;
+use super::docker::{parse_go_duration, split_words, unquoted};
 use super::links::Pipe;
 use alloc::format;
 use alloc::string::String;
@@ -286,16 +286,13 @@ pub struct ProbeSettings {
 
 impl ProbeSettings {
     pub fn parse(kind: ProbeKind, text: &str) -> Option<Self> {
-        let mut parts = text.split(',');
+        let mut parts = text.split(unquoted(|it| it == ','));
         let action = match parts.next()? {
             "tcp" => ProbeAction::Tcp,
             path if path.starts_with('/') && !path.contains(char::is_whitespace) => {
                 ProbeAction::Http(path.into())
             }
-            other => {
-                let arguments = other.strip_prefix("exec:")?.split_whitespace();
-                ProbeAction::Exec(arguments.map(String::from).collect())
-            }
+            other => ProbeAction::Exec(split_words(other.strip_prefix("exec:")?)),
         };
         let mut settings = Self {
             kind,

@@ -7,6 +7,7 @@ use super::handler::HttpHandler;
 use super::interpreted;
 /// Exported for the WebAssembly specification tests.
 pub use super::interpreted::engine as interpreter;
+use super::linux::image::LinuxImage;
 #[cfg(target_os = "none")]
 use super::native;
 use alloc::boxed::Box;
@@ -58,6 +59,9 @@ pub(super) trait EngineModule: Send + Sync {
     /// Whether the program exports `wasi:http/incoming-handler`.
     fn is_http_handler(&self) -> bool {
         false
+    }
+    fn linux_image(&self) -> Option<&LinuxImage> {
+        None
     }
     fn exports(&self, name: &str) -> bool;
     fn start(
@@ -126,9 +130,18 @@ impl Program {
         Err(format!("{} cannot run here", Hex(&code.digest())))
     }
 
+    pub(super) fn from_linux_image(image: LinuxImage) -> Self {
+        Self(Arc::new(image))
+    }
+
+    pub(super) fn linux_image(&self) -> Option<&LinuxImage> {
+        self.0.linux_image()
+    }
+
     /// Name of the engine that runs the program.
     pub fn engine_name(&self) -> &'static str {
         match self.is_compiled() {
+            _ if self.linux_image().is_some() => "linux",
             true => "native",
             false => "interpreter",
         }
@@ -136,7 +149,7 @@ impl Program {
 
     /// Whether the program is compiled. Compiled programs use dedicated pages; interpreted ones use the heap.
     pub fn is_compiled(&self) -> bool {
-        self.code_digest().is_some()
+        self.linux_image().is_some() || self.code_digest().is_some()
     }
 
     /// The digest of the program's machine code, if the program was compiled.

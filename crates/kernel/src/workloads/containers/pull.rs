@@ -6,6 +6,10 @@ use super::images::{
     self, FOLDER, Image, ImageName, canonical_name, command_task, image_task, parse_name, path_of,
     read_program, report_stored, stem, store_image,
 };
+use super::linux::{
+    self,
+    image::{ImageProcess, LinuxImage},
+};
 use crate::clients::commands::{check_capability, fetch_url};
 use crate::clients::report;
 use crate::storage::commands::files;
@@ -21,9 +25,11 @@ use rayos_base::failure::Failure;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
+use rayos_config::{Configuration, Kind, Resource, ResourceError};
 use rayos_fat::files::FileAction;
 use rayos_http::Url;
 use rayos_http::websocket::encode_base64;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 const SECRET: Argument = optional("SECRET", ArgumentKind::Text);
@@ -34,6 +40,9 @@ pub const COMMANDS: CommandTable = &[extend_command(
         "pull" [required("SOURCE", ArgumentKind::File), optional("IMAGE", ArgumentKind::Text), SECRET.named("--token"), SECRET.named("--login")]
             "store a program from a registry, another node, a URL or a file as an image",
             ADMINISTER_FROM_FILE, mutating(pull);
+        "registry" [] "show the registry for images that name no host", READ_ONLY, read_only(show_registry);
+        "registry set" [required("HOST", ArgumentKind::Text)]
+            "choose the registry for images that name no host", ADMINISTER, mutating(set_registry);
         "serve" [required("PATH", ArgumentKind::Text)]
             "answer a request of another node for a manifest or a program", AUDIT, read_only_async(serve);
     },
@@ -41,8 +50,12 @@ pub const COMMANDS: CommandTable = &[extend_command(
 
 pub const MANIFEST_MEDIA_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 pub const INDEX_MEDIA_TYPE: &str = "application/vnd.oci.image.index.v1+json";
-/// Maximum size of a manifest. The manifest of a single-layer artefact is under 1 KiB.
-pub const MANIFEST_BYTES_MAX: usize = 16 << 10;
+const DOCKER_MEDIA_TYPES: &str = "application/vnd.docker.distribution.manifest.v2+json, application/vnd.docker.distribution.manifest.list.v2+json";
+/// Maximum size of a manifest, an index or an image's configuration.
+pub const MANIFEST_BYTES_MAX: usize = 128 << 10;
+/// Docker cannot build more layers either.
+const LAYERS_MAX: usize = 128;
+const DOCKER_HUB: &str = "docker.io";
 /// The placeholder that OCI uses as the config blob of an artefact without configuration.
 pub const EMPTY_CONFIG: &[u8] = b"{}";
 /// Media types of WebAssembly layers: the CNCF type, and those used by older tools.
@@ -51,132 +64,246 @@ const LAYERS: [&str; 3] = [
     "application/vnd.wasm.content.layer.v1+wasm",
     "application/vnd.module.wasm.content.layer.v1+wasm",
 ];
-const NO_MODULE: &str =
-    "the image is not a WebAssembly artefact: it has no layer of type application/wasm";
+const NO_PROGRAM: &str = "the image is neither for WebAssembly nor for linux/amd64";
+
+/// The registry for images that name no host.
+#[derive(PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct DefaultRegistry {
+    host: String,
+}
+
+impl Resource for DefaultRegistry {
+    const KIND: Kind = Kind::singleton("registry");
+}
+
+impl Default for DefaultRegistry {
+    fn default() -> Self {
+        Self {
+            host: DOCKER_HUB.into(),
+        }
+    }
+}
+
+impl DefaultRegistry {
+    pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
+        let example = ImageReference::parse(&format!("{}/a", config.singleton::<Self>().host));
+        let url = example.and_then(|it| Url::parse(&it.base).ok());
+        url.map(drop).ok_or_else(|| {
+            config.error::<Self>(
+                "",
+                "invalid host; expected one such as registry.example:5000",
+            )
+        })
+    }
+}
+
+fn show_registry(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    report.fields("registry").text(
+        "host",
+        &cx.config.current().singleton::<DefaultRegistry>().host,
+    );
+    Ok(())
+}
+
+fn set_registry(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let registry = DefaultRegistry {
+        host: call.arguments[0].into(),
+    };
+    configure(call, cx, move |config, _| {
+        config.put("", &registry);
+        Ok(format!("images without a host come from {}", registry.host))
+    })
+}
+
+/// The name of the secret that a registry needs.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum RegistrySecret {
+    Token(String),
+    Login(String),
+}
 
 /// Fetches the parts of one image.
-pub struct ImageDownload {
-    pub subject: Subject,
-    pub change: ConfigChange,
-    pub name: ImageName,
+pub(super) struct RegistryClient {
+    subject: Subject,
+    secret: Option<RegistrySecret>,
     /// Header lines of each request.
-    pub headers: String,
+    headers: String,
     /// The header line that carries the password, to be sent if the server asks for one.
-    pub login: Option<String>,
+    login: Option<String>,
 }
 
 fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let secrets = &kernel.get::<Containers>().secrets;
-    let (headers, login) = match (call.text(2), call.text(3)) {
-        (Some(name), None) => {
-            let line = bearer_header(secrets.get(kernel.config.current(), name)?.trim_ascii());
-            let line =
-                line.ok_or("the secret is not a token: it has spaces or unprintable characters")?;
-            (line, None)
-        }
-        (None, Some(name)) => {
-            let line = basic_auth_header(secrets.get(kernel.config.current(), name)?.trim_ascii());
-            (
-                String::new(),
-                Some(line.ok_or("the secret is not USER:PASSWORD")?),
-            )
-        }
-        (None, None) => (String::new(), None),
+    let secret = match (call.text(2), call.text(3)) {
+        (Some(name), None) => Some(RegistrySecret::Token(name.into())),
+        (None, login) => login.map(|name| RegistrySecret::Login(name.into())),
         _ => {
             return Err(Failure::malformed(format_args!(
                 "give --token or --login, not both"
             )));
         }
     };
-    let (source, name) = (Box::<str>::from(call.arguments[0]), call.text(1));
-    let reference = ImageReference::parse(&source).filter(|_| !is_program_file(&source));
-    let default_name = reference.as_ref().map_or(stem(&source), |it| &it.name);
-    let mut download = ImageDownload {
-        subject: call.subject,
-        change: ConfigChange::by_caller(call, kernel),
-        name: canonical_name(name.unwrap_or(default_name))?,
-        headers,
-        login,
+    let mut client = RegistryClient::new(kernel, call.subject, secret.as_ref())?;
+    let source = Box::<str>::from(call.arguments[0]);
+    // Without a host or a tag, the source is a file.
+    let reference = match source.contains(':') {
+        true => ImageReference::resolve(kernel, &source),
+        false => ImageReference::parse(&source),
     };
+    let reference = reference.filter(|_| !is_program_file(&source));
+    let default_name = reference.as_ref().map_or(stem(&source), |it| &it.name);
+    let name = canonical_name(call.text(1).unwrap_or(default_name))?;
+    let change = ConfigChange::by_caller(call, kernel);
     image_task(async move |mut cx| {
         let image = if let Some(reference) = reference {
-            download.pull(&mut cx, &reference).await?
+            client.pull(&mut cx, &change, name, &reference).await?
         } else {
             let bytes = match source.contains("://") {
-                true => download.fetch(&mut cx, &source, "").await?,
+                true => client.fetch(&mut cx, &name, &source, "").await?,
                 false => read_program(&mut cx, &source).await?,
             };
-            store_image(&mut cx, &download.change, download.name, bytes, None).await?
+            store_image(&mut cx, &change, name, bytes, None).await?
         };
         report_stored(&mut cx, &image);
         Ok(())
     })
 }
 
-impl ImageDownload {
-    /// Downloads and stores an artefact's module, verifying all digests.
-    pub async fn pull(
+impl RegistryClient {
+    pub(super) fn new(
+        cx: &KernelContext,
+        subject: Subject,
+        secret: Option<&RegistrySecret>,
+    ) -> Result<Self, Failure> {
+        let value = |name| {
+            cx.get::<Containers>()
+                .secrets
+                .get(cx.config.current(), name)
+        };
+        let (mut headers, mut login) = (String::new(), None);
+        match secret {
+            Some(RegistrySecret::Token(name)) => {
+                headers = bearer_header(value(name)?.trim_ascii())
+                    .ok_or("the secret is not a token: it has spaces or unprintable characters")?;
+            }
+            Some(RegistrySecret::Login(name)) => {
+                login = Some(
+                    basic_auth_header(value(name)?.trim_ascii())
+                        .ok_or("the secret is not USER:PASSWORD")?,
+                );
+            }
+            None => {}
+        }
+        Ok(Self {
+            subject,
+            secret: secret.cloned(),
+            headers,
+            login,
+        })
+    }
+
+    /// Downloads and stores an image, verifying all digests.
+    pub(super) async fn pull(
         mut self,
         cx: &mut TaskContext,
+        change: &ConfigChange,
+        name: ImageName,
         reference: &ImageReference,
     ) -> Result<Image, Failure> {
-        let mut target = self.manifest(cx, reference, reference.digest).await?;
+        let mut target = self
+            .manifest(cx, &name, reference, reference.digest)
+            .await?;
         if let ManifestTarget::Manifest(digest) = target {
-            target = self.manifest(cx, reference, Some(digest)).await?;
+            target = self.manifest(cx, &name, reference, Some(digest)).await?;
         }
-        let ManifestTarget::Module { digest, size } = target else {
-            return Err("nested OCI image indexes are not supported".into());
-        };
-        let max_bytes = cx.with(|kernel, _| Containers::program_bytes_max(kernel));
-        if size > max_bytes as u64 {
-            return Err(Containers::TOO_LARGE.into());
+        match target {
+            ManifestTarget::Manifest(_) => Err("nested OCI image indexes are not supported".into()),
+            ManifestTarget::Module(blob) => {
+                if blob.size as usize > cx.with(|kernel, _| Containers::program_bytes_max(kernel)) {
+                    return Err(Containers::TOO_LARGE.into());
+                }
+                let bytes = self
+                    .fetch(cx, &name, &blob.url(&reference.base), "")
+                    .await?;
+                store_image(cx, change, name, bytes, Some(blob.digest)).await
+            }
+            ManifestTarget::Linux { config, layers } => {
+                let bytes = self
+                    .fetch(cx, &name, &config.url(&reference.base), "")
+                    .await?;
+                check_document("image's configuration", &bytes, Some(config.digest))?;
+                let linux = LinuxImage {
+                    repository: reference.base.clone(),
+                    secret: self.secret,
+                    layers,
+                    process: ImageProcess::parse(&bytes)?,
+                };
+                let (file, image) = (
+                    linux.encode(),
+                    Image {
+                        name,
+                        digest: linux.digest(),
+                    },
+                );
+                if file.len() as u64 > LinuxImage::FILE_BYTES_MAX {
+                    return Err("the image's command and environment are too long".into());
+                }
+                linux.unpack(cx).await?;
+                images::commit_image(cx, change, image, &file, Some(linux::MEMORY_BYTES_DEFAULT))
+                    .await
+            }
         }
-        let url = format!("{}/blobs/sha256:{}", reference.base, Hex(&digest));
-        let bytes = self.fetch(cx, &url, "").await?;
-        store_image(cx, &self.change, self.name, bytes, Some(digest)).await
     }
 
     async fn manifest(
         &mut self,
         cx: &mut TaskContext,
+        name: &str,
         reference: &ImageReference,
         digest: Option<Digest>,
     ) -> Result<ManifestTarget, Failure> {
         let version = digest.map_or(reference.tag.clone(), |it| format!("sha256:{}", Hex(&it)));
         let url = format!("{}/manifests/{version}", reference.base);
-        let bytes = self
-            .fetch(
-                cx,
-                &url,
-                &format!("Accept: {MANIFEST_MEDIA_TYPE}, {INDEX_MEDIA_TYPE}\r\n"),
-            )
-            .await?;
-        if bytes.len() > MANIFEST_BYTES_MAX {
-            return Err("the manifest is larger than 16 KiB".into());
-        }
-        if digest.is_some_and(|digest| digest != sha256(&[&bytes])) {
-            return Err("the manifest does not match its digest".into());
-        }
+        let accept =
+            format!("Accept: {MANIFEST_MEDIA_TYPE}, {INDEX_MEDIA_TYPE}, {DOCKER_MEDIA_TYPES}\r\n");
+        let bytes = self.fetch(cx, name, &url, &accept).await;
+        let bytes = bytes.map_err(|why| format!("cannot pull {}: {}", reference.name, why.text))?;
+        check_document("manifest", &bytes, digest)?;
         Ok(parse_manifest(&bytes)?)
     }
 
-    /// Downloads a response body. It is written to a file first, so that a server cannot exhaust the node's memory.
+    /// Downloads a part of the image `name`. It goes to a file first, so that a server cannot exhaust the memory.
     async fn fetch(
+        &mut self,
+        cx: &mut TaskContext,
+        name: &str,
+        url: &str,
+        accept: &str,
+    ) -> Result<Vec<u8>, Failure> {
+        let part = format!("{FOLDER}/{}.part", name.replace(['/', ':'], "-"));
+        self.save(cx, url, accept, &part).await?;
+        let bytes = read_program(cx, &part).await;
+        let _ = files::run_file_action(cx, &part, FileAction::Remove).await;
+        bytes
+    }
+
+    /// Downloads a response body to a file of the image folder.
+    pub(super) async fn save(
         &mut self,
         cx: &mut TaskContext,
         url: &str,
         accept: &str,
-    ) -> Result<Vec<u8>, Failure> {
+        path: &str,
+    ) -> Result<(), Failure> {
         let allowed = cx.with(|kernel, _| check_capability(Capability::Net, self.subject, kernel));
         allowed.ok_or("fetching an image needs the capability NET; see cap list")?;
         let refused = |reason| Failure::malformed(format_args!("\"{url}\": {reason}"));
         let url = Url::parse(url).map_err(refused)?;
         // Ignore the error, because the directory may exist already.
         let _ = files::run_file_action(cx, FOLDER, FileAction::MakeDirectory).await;
-        let part = format!("{FOLDER}/{}.part", self.name.replace(['/', ':'], "-"));
         let mut has_logged_in = false;
         let fetched = loop {
-            let request = Some(files::file_request(&part, FileAction::Receive)?);
+            let request = Some(files::file_request(path, FileAction::Receive)?);
             let fetched = fetch_url(
                 cx,
                 url.clone(),
@@ -192,12 +319,23 @@ impl ImageDownload {
                 None => break fetched,
             }
         };
-        if let Some(Err(error)) = fetched.result() {
-            return Err(report::failure(error, &fetched).into());
+        match fetched.result() {
+            Some(Err(error)) => Err(report::failure(error, &fetched).into()),
+            _ => Ok(()),
         }
-        let bytes = read_program(cx, &part).await;
-        let _ = files::run_file_action(cx, &part, FileAction::Remove).await;
-        bytes
+    }
+}
+
+fn check_document(what: &str, bytes: &[u8], digest: Option<Digest>) -> Result<(), String> {
+    if bytes.len() > MANIFEST_BYTES_MAX {
+        Err(format!(
+            "the {what} is larger than {} KiB",
+            MANIFEST_BYTES_MAX >> 10
+        ))
+    } else if digest.is_some_and(|digest| digest != sha256(&[bytes])) {
+        Err(format!("the {what} does not match its digest"))
+    } else {
+        Ok(())
     }
 }
 
@@ -251,10 +389,36 @@ pub struct ImageReference {
 #[derive(PartialEq, Eq, Debug)]
 pub enum ManifestTarget {
     Manifest(Digest),
-    Module { digest: Digest, size: u64 },
+    Module(Blob),
+    Linux { config: Blob, layers: Vec<Blob> },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Blob {
+    pub digest: Digest,
+    /// It must fit into a FAT file.
+    pub size: u32,
+}
+
+impl Blob {
+    pub(super) fn url(&self, repository: &str) -> String {
+        format!("{repository}/blobs/sha256:{}", Hex(&self.digest))
+    }
 }
 
 impl ImageReference {
+    /// Like `parse`, with the default registry for a name without a host.
+    pub(super) fn resolve(cx: &KernelContext, text: &str) -> Option<Self> {
+        Self::parse(text).or_else(|| {
+            let host = cx.config.current().singleton::<DefaultRegistry>().host;
+            let name = parse_name(text.split('@').next()?)?.as_str().into();
+            Some(Self {
+                name,
+                ..Self::parse(&format!("{host}/{text}"))?
+            })
+        })
+    }
+
     /// Parses a reference. As in Docker, the first component is a host only if it contains a dot or a colon.
     pub fn parse(text: &str) -> Option<Self> {
         let (host, rest) = text.split_once('/')?;
@@ -274,8 +438,15 @@ impl ImageReference {
             None | Some(443) => "https",
             Some(_) => "http",
         };
+        let base = match host {
+            DOCKER_HUB if repository.contains('/') => {
+                format!("https://registry-1.{host}/v2/{repository}")
+            }
+            DOCKER_HUB => format!("https://registry-1.{host}/v2/library/{repository}"),
+            _ => format!("{scheme}://{host}/v2/{repository}"),
+        };
         Some(Self {
-            base: format!("{scheme}://{host}/v2/{repository}"),
+            base,
             name: name.as_str().into(),
             tag: tag.into(),
             digest,
@@ -297,19 +468,40 @@ pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
             .and_then(parse_digest)
             .ok_or(INVALID)
     };
+    let blob = |entry: &Value| {
+        let size = entry["size"].as_u64().ok_or(INVALID)?.try_into();
+        Ok(Blob {
+            digest: digest(entry)?,
+            size: size.map_err(|_| "the image has a layer that is larger than 4 GiB")?,
+        })
+    };
     if let Some(entries) = manifest["manifests"].as_array() {
-        let entry = entries
-            .iter()
-            .find(|it| it["platform"]["architecture"] == "wasm");
-        return digest(entry.ok_or(NO_MODULE)?).map(ManifestTarget::Manifest);
+        let find =
+            |is_wanted: fn(&Value) -> bool| entries.iter().find(|it| is_wanted(&it["platform"]));
+        let entry = find(|it| it["architecture"] == "wasm")
+            .or_else(|| find(|it| it["architecture"] == "amd64" && it["os"] == "linux"));
+        return digest(entry.ok_or(NO_PROGRAM)?).map(ManifestTarget::Manifest);
     }
-    let mut layers = manifest["layers"].as_array().ok_or(INVALID)?.iter();
-    let layer = layers.find(|it| LAYERS.iter().any(|kind| it["mediaType"] == *kind));
-    let layer = layer.ok_or(NO_MODULE)?;
-    Ok(ManifestTarget::Module {
-        digest: digest(layer)?,
-        size: layer["size"].as_u64().ok_or(INVALID)?,
-    })
+    let layers = manifest["layers"].as_array().ok_or(INVALID)?;
+    if let Some(layer) = layers
+        .iter()
+        .find(|it| LAYERS.iter().any(|kind| it["mediaType"] == *kind))
+    {
+        return blob(layer).map(ManifestTarget::Module);
+    }
+    let is_archive = |it: &Value| {
+        it["mediaType"]
+            .as_str()
+            .is_some_and(|it| it.contains(".tar"))
+    };
+    match layers.len() {
+        _ if layers.is_empty() || !layers.iter().all(is_archive) => Err(NO_PROGRAM),
+        ..=LAYERS_MAX => Ok(ManifestTarget::Linux {
+            config: blob(&manifest["config"])?,
+            layers: layers.iter().map(blob).collect::<Result<_, _>>()?,
+        }),
+        _ => Err("the image has more than 128 layers"),
+    }
 }
 
 /// The manifest under which this node serves an image.
@@ -415,6 +607,10 @@ mod tests {
             Some("https://a.example/v2/b/c")
         );
         assert_eq!(base("a:5000/b").as_deref(), Some("http://a:5000/v2/b"));
+        assert_eq!(
+            base("docker.io/nginx:1.27").as_deref(),
+            Some("https://registry-1.docker.io/v2/library/nginx")
+        );
         for other in [
             "hello:1",
             "team/hello",
@@ -429,7 +625,7 @@ mod tests {
 
     #[test]
     fn the_layouts_of_wkg_wash_and_wasm_to_oci_are_understood() {
-        let (digest, size) = ([7; 32], 9);
+        let (digest, size) = ([7; 32], 9_u32);
         for (config, layer) in [
             ("vnd.wasm.config.v0+json", "wasm"),
             ("vnd.wasm.config.v1+json", "vnd.wasm.content.layer.v1+wasm"),
@@ -438,23 +634,23 @@ mod tests {
                 "vnd.module.wasm.content.layer.v1+wasm",
             ),
         ] {
-            let text = manifest_of(&digest, size)
+            let text = manifest_of(&digest, size.into())
                 .replace("/wasm", &format!("/{layer}"))
                 .replace("vnd.oci.empty.v1+json", config);
             assert_eq!(
                 parse_manifest(text.as_bytes()),
-                Ok(ManifestTarget::Module { digest, size })
+                Ok(ManifestTarget::Module(Blob { digest, size }))
             );
         }
     }
 
     #[test]
     fn a_broken_manifest_is_an_error() {
-        let (digest, size) = ([7; 32], 9);
-        let text = manifest_of(&digest, size);
+        let (digest, size) = ([7; 32], 9_u32);
+        let text = manifest_of(&digest, size.into());
         assert_eq!(
             parse_manifest(text.as_bytes()),
-            Ok(ManifestTarget::Module { digest, size })
+            Ok(ManifestTarget::Module(Blob { digest, size }))
         );
         let deep = "[".repeat(MANIFEST_BYTES_MAX);
         for bad in [

@@ -4,6 +4,7 @@
 
 use super::container::{Container, State};
 use super::images::{self, ImageResource};
+use super::pull::DefaultRegistry;
 use super::secrets::{self, Secret};
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
 use super::{ContainerTable, Containers};
@@ -23,6 +24,7 @@ pub(super) const CONTROLLER: Controller = Controller {
         Schema::of::<ContainerResource>(),
         Schema::of::<ImageResource>(),
         Schema::of::<Secret>(),
+        Schema::of::<DefaultRegistry>(),
     ],
     check,
     apply: |config, cx| cx.with(|it: &mut Containers, cx| it.follow(cx.now(), config)),
@@ -167,6 +169,7 @@ pub(super) fn remove_everywhere(config: &mut Configuration, kind: Kind, name: &s
 fn check(config: &Configuration) -> Result<(), ResourceError> {
     images::check(config)?;
     secrets::check(config)?;
+    DefaultRegistry::check(config)?;
     let mut table = ContainerTable::default();
     for (name, resource) in config.all::<ContainerResource>() {
         let added = resource

@@ -50,6 +50,17 @@ impl ContainerTable {
         self.get(name).filter(|it| it.settings.is_scheduled)
     }
 
+    /// Ends a Linux container without a grace period. Other programs never have one.
+    pub fn kill(&mut self, now: Instant, name: &str) {
+        if let Some(container) = self
+            .find(name)
+            .ok()
+            .filter(|it| it.is_linux() && it.is_serving())
+        {
+            container.on_program_ended(now, State::Stopped, format_args!("killed"));
+        }
+    }
+
     /// Stops the container, and removes it once it has ended. Returns whether it was removed.
     pub fn maybe_stop_and_remove(&mut self, now: Instant, name: &str) -> bool {
         // Ignore the error, because the container may be stopping already.

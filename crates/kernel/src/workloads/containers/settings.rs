@@ -42,6 +42,12 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         word.split_once('=').filter(|(name, _)| !name.is_empty())?;
         it.environment.push(word.into());
     };
+    "--entrypoint COMMAND" "replace the entry point and the command of a Linux image",
+    "a command" => it.entrypoint = Some(word.into());
+    "--user USER[:GROUP]" "run a Linux image as this user",
+    "a user" => it.user = Some(word.into());
+    "--workdir PATH" "run a Linux image in this directory",
+    "an absolute path" => it.working_directory = Some(word.starts_with('/').then(|| word.into())?);
     "--volume NAME:PATH" "mount a volume, which is created if necessary",
         "a name and its mount point, such as data:/data" => {
         let (name, path) = word.split_once(':')?;
@@ -156,6 +162,9 @@ pub struct ContainerSettings {
     /// The container's probes, at most one of each kind.
     pub probes: Vec<ProbeSettings>,
     pub arguments: Vec<String>,
+    pub entrypoint: Option<String>,
+    pub user: Option<String>,
+    pub working_directory: Option<String>,
     /// Memory limit; 0 selects the default.
     pub memory_bytes: usize,
     /// CPU limit, in percent of one core.
@@ -192,6 +201,9 @@ impl Default for ContainerSettings {
             secrets: Vec::new(),
             probes: Vec::new(),
             arguments: Vec::new(),
+            entrypoint: None,
+            user: None,
+            working_directory: None,
             memory_bytes: 0,
             cpu_percent: 100,
             disk_bytes: None,
@@ -277,6 +289,18 @@ impl ContainerSettings {
     /// Returns the ports that the program listens on, in the order of their file descriptors.
     pub fn listening_ports(&self) -> impl Iterator<Item = u16> {
         self.inner_ports.iter().chain(&self.exposed).copied()
+    }
+
+    /// Returns the options that override a Linux image's configuration, with their values.
+    pub(super) fn linux_options(&self) -> impl Iterator<Item = (&str, String)> {
+        let options = [
+            ("--entrypoint", &self.entrypoint),
+            ("--user", &self.user),
+            ("--workdir", &self.working_directory),
+        ];
+        options
+            .into_iter()
+            .filter_map(|(option, value)| Some((option, value.clone()?)))
     }
 
     /// The values of `--port`.
@@ -453,6 +477,7 @@ impl ContainerSettings {
         for probe in &self.probes {
             add(&format!("--{}", probe.kind), probe.text.clone());
         }
+        self.linux_options().for_each(|it| add(it.0, it.1));
         if self.is_handler {
             add("--handler", "cgi".into());
         }

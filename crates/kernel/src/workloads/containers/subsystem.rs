@@ -2,6 +2,7 @@
 
 use super::container::{Container, InstanceSlot, SliceResult, State};
 use super::links::LinkIo;
+use super::linux::{self, LinuxState};
 use super::network::ContainerNetwork;
 use super::program::{Instance, Program, ProgramError, SLICE, end_slices, set_alone};
 use super::secrets::{self, Secret, Secrets};
@@ -78,20 +79,23 @@ impl Containers {
         }
     }
 
-    /// Reserves memory, creates the instance and opens the ports. Returns `None` while volumes are being mounted.
+    /// Reserves memory, creates the instance and opens the ports. Returns `None` while it mounts or boots.
     fn prepare(
         &mut self,
         index: usize,
         cx: &mut KernelContext,
     ) -> Result<Option<Box<Instance>>, ProgramError> {
         let table = &mut self.table;
+        if let starting @ LinuxState::Starting { .. } = &mut table.all[index].linux {
+            return starting.poll_start();
+        }
         if table.all[index].checked.is_none() {
             table.all[index].volumes = table.volumes_of(&table.all[index].settings);
             self.leases.assign_tenant(&mut table.all, index, cx)?;
             table.all[index].check_rights(cx)?;
         }
         let container = &mut table.all[index];
-        if !self.volumes.open_all(container, cx)? {
+        if !container.is_linux() && !self.volumes.open_all(container, cx)? {
             container.due = None;
             return Ok(None);
         }
@@ -108,8 +112,19 @@ impl Containers {
             is_component: program.is_component(),
             is_http_handler: program.is_http_handler(),
         };
-        let suggested = shape.default_memory_bytes().unwrap_or(0);
-        container.reserved_bytes = settings.memory_limit(min_bytes, suggested, free)?;
+        container.reserved_bytes = match program.linux_image() {
+            None if settings.linux_options().next().is_some() => {
+                return Err("--entrypoint, --user and --workdir are for Linux images".into());
+            }
+            None => {
+                settings.memory_limit(min_bytes, shape.default_memory_bytes().unwrap_or(0), free)?
+            }
+            Some(_) if settings.is_handler => {
+                return Err("--handler is for WebAssembly modules".into());
+            }
+            Some(_) if settings.parent.is_some() => 0,
+            Some(_) => settings.memory_limit(min_bytes, linux::MEMORY_BYTES_DEFAULT, free)?,
+        };
         self.throttle.admit(container, cx)?;
         let in_heap = if program.is_compiled() {
             0
@@ -121,7 +136,10 @@ impl Containers {
         }
         let instance = instance(cx, container, &program, &self.secrets)?;
         container.open_ports(cx.now(), cx.get_mut(), &mut self.network.ports)?;
-        Ok(Some(instance))
+        match program.linux_image() {
+            Some(image) => self.table.start_linux(index, image, instance, cx),
+            None => Ok(Some(instance)),
+        }
     }
 
     /// Collects finished slices from the worker cores.
@@ -163,14 +181,13 @@ impl ContainerNetwork {
             let handlers = &mut *cx.handlers;
             network.with_open_streams(now, &self.ports, |streams| {
                 for container in all {
-                    let links = &mut container.links;
+                    let (is_serving, links) = (container.is_serving(), &mut container.links);
                     match &mut container.instance {
                         InstanceSlot::OnWorker(_) => links.has_pipe_activity = false,
-                        InstanceSlot::Idle(instance)
-                            if matches!(container.state, State::Running | State::Paused) =>
-                        {
+                        InstanceSlot::Idle(instance) if is_serving => {
                             // New clients wait until the container is ready.
-                            let is_accepting = container.probes.is_ready();
+                            let is_accepting =
+                                container.probes.is_ready() && container.state != State::Stopping;
                             let ports = &container.settings.ports;
                             let mut io = LinkIo {
                                 now,
@@ -313,7 +330,7 @@ fn instance(
     let settings = &container.settings;
     environment.extend(settings.variables());
     let ports = settings.listening_ports().count();
-    if ports > 0 {
+    if ports > 0 && !container.is_linux() {
         environment.push(format!("LISTEN_FDS={ports}"));
     }
     let mut arguments = Vec::from([settings.owner().to_string()]);
@@ -370,8 +387,11 @@ impl Subsystem for Containers {
         self.update_waiting(cx);
         let table = &mut self.table;
         self.counters.probes_failed += table.step_probes(cx.now());
+        table.step_linux(self.throttle.halvings, cx);
         self.network.exchange(&mut table.all, cx);
         self.network.dial(&mut table.all, &mut self.counters, cx);
+        // A second pass saves each request a tick.
+        table.step_linux(self.throttle.halvings, cx);
         self.loader.step(table, &self.secrets.key, cx);
         self.start_programs(cx);
         self.migration.step(&mut self.table, cx);

@@ -66,7 +66,12 @@ impl ContainerTable {
         self.listed().filter(has_program).map(|it| ProgramUsage {
             name: &it.settings.name,
             started: it.started,
-            memory_bytes: it.memory_bytes as u64,
+            // Linux fills its memory with caches, which must not be taken for a leak.
+            memory_bytes: if it.is_linux() {
+                0
+            } else {
+                it.memory_bytes as u64
+            },
             limit_bytes: it.memory_bytes_max() as u64,
             busy: it.busy,
             is_computing: it.state == State::Running && it.is_cpu_bound(),

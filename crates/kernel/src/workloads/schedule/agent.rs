@@ -87,6 +87,10 @@ impl ContainerAgent {
                 && started.should_remove(now, action, container, tcp)
                 && containers.table.maybe_stop_and_remove(now, &started.name);
             if !is_removed {
+                // Without a lease, its successor may start at any moment.
+                if action == ReplicaAction::Stop && !leases.is_held(now) {
+                    containers.table.kill(now, &started.name);
+                }
                 statuses.insert(*id, status);
             } else if let Some(log) = log.flatten() {
                 self.logs.keep(log);
@@ -334,7 +338,8 @@ impl ResourceGauge {
         self.hardware = hardware(cx);
         let available = cx.memory().free_bytes + cx.get::<Guests>().scheduled_memory_bytes();
         let steps = (available / MACHINE_STEP_BYTES).saturating_sub(1);
-        self.machine_bytes = steps * MACHINE_STEP_BYTES * u64::from(cx.machine.supports_vms());
+        self.machine_bytes =
+            steps * MACHINE_STEP_BYTES * u64::from(cx.machine.check_virtualization().is_ok());
     }
 
     /// Returns the node's capacity, less what is reserved for predicted growth. A degraded node offers no container

@@ -162,6 +162,12 @@ impl Guest {
     fn end(&mut self, cx: &mut KernelContext, running: RunningVm) {
         let (level, reason, after_stop) = match running.stop_reason {
             _ if running.has_migrated => (Level::Info, "moved to another node", AfterStop::Remove),
+            Some(SliceOutcome::Reset) if self.settings.is_sandbox => {
+                (Level::Warn, "crashed", AfterStop::Off)
+            }
+            Some(SliceOutcome::Killed) if self.settings.is_sandbox => {
+                (Level::Debug, "killed", AfterStop::Off)
+            }
             Some(SliceOutcome::Reset) if cx.now() >= self.since + REBOOT_UPTIME_MIN => {
                 (Level::Info, "rebooted", AfterStop::Restart)
             }
@@ -344,6 +350,9 @@ pub(super) struct VmClaim {
 impl VmClaim {
     pub(super) fn new(cx: &mut KernelContext, name: &str) -> Result<Self, Failure> {
         let guest = cx.get_mut::<Guests>().find(name)?;
+        if guest.settings.is_sandbox {
+            return Err(super::sandbox::OF_CONTAINER.into());
+        }
         let running = guest.running_mut()?;
         if running.claim.strong_count() > 0 || running.has_migrated {
             return Err("the machine is busy with another command; try again".into());

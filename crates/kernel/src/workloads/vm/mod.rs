@@ -20,6 +20,7 @@ pub mod mmio;
 pub mod records;
 mod resources;
 mod running;
+pub mod sandbox;
 pub(crate) mod scheduled;
 mod screen;
 pub mod serial;
@@ -104,6 +105,7 @@ pub(super) struct GuestSummary<'a> {
 pub struct Guests {
     all: Vec<Guest>,
     zones: Zones,
+    sandboxes: sandbox::Sandboxes,
     volume_client: VolumeClient,
     screen: VmScreen,
     /// Whether the machines that were on before this boot have been started.
@@ -146,15 +148,18 @@ impl Guests {
     }
 
     pub(super) fn summaries(&self) -> impl Iterator<Item = GuestSummary<'_>> {
-        self.all.iter().map(|it| GuestSummary {
-            settings: &it.settings,
-            state: it.state(),
-            is_running: it.running().is_some_and(|it| !it.is_suspended()),
-            has_failed: it.has_failed && it.check_off().is_ok(),
-            reserved_bytes: it.statistics.reserved_bytes as u64,
-            used_bytes: it.statistics.used_bytes,
-            busy: it.statistics.busy,
-        })
+        self.all
+            .iter()
+            .filter(|it| !it.settings.is_sandbox)
+            .map(|it| GuestSummary {
+                settings: &it.settings,
+                state: it.state(),
+                is_running: it.running().is_some_and(|it| !it.is_suspended()),
+                has_failed: it.has_failed && it.check_off().is_ok(),
+                reserved_bytes: it.statistics.reserved_bytes as u64,
+                used_bytes: it.statistics.used_bytes,
+                busy: it.statistics.busy,
+            })
     }
 
     /// The tenant of a running VM.
@@ -315,7 +320,7 @@ impl Guests {
             let devices = it.statistics.devices.iter();
             Some(GuestBehaviour {
                 name: &it.settings.name,
-                program: it.digest.as_ref()?,
+                program: it.digest.as_ref().filter(|_| !it.settings.is_sandbox)?,
                 is_running: it.running().is_some_and(|running| !running.is_paused),
                 exits: it.statistics.exits.iter().sum(),
                 protocol_errors: devices.map(|it| it.protocol_errors).sum(),
@@ -325,6 +330,9 @@ impl Guests {
 
     pub fn set_paused(&mut self, name: &str, is_paused: bool) -> Result<(), &'static str> {
         let running = self.find(name)?.running_mut()?;
+        if running.vsock.is_some() {
+            return Err(sandbox::OF_CONTAINER);
+        }
         match (
             core::mem::replace(&mut running.is_paused, is_paused),
             is_paused,
@@ -361,6 +369,7 @@ impl Subsystem for Guests {
         self.waiting.drain(..).for_each(|(_, reply)| reply.send(()));
         self.volume_client.step(cx);
         self.step_streams(cx);
+        self.step_sandboxes(cx);
         if !self.all.is_empty() {
             self.step_launch(cx);
             self.deliver_rule_changes(cx);
@@ -406,6 +415,7 @@ impl Subsystem for Guests {
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         let is_due = self.volume_client.has_submitted
             || self.is_broadcast_due()
+            || self.dropped_sandbox().is_some()
             || self.next_launch().is_some_and(|(_, it)| it.is_new());
         let own = [
             is_due.then_some(Instant::ZERO),
@@ -421,7 +431,10 @@ impl Subsystem for Guests {
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
-        self.all.is_empty() && self.incoming.is_empty()
+        self.all.is_empty()
+            && self.incoming.is_empty()
+            && self.sandboxes.is_empty()
+            && self.volume_client.is_idle()
     }
 
     /// Refuses to delete or restore a volume that a VM is using. The VM would lose its disk or be left with stale

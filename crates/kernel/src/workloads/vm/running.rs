@@ -6,6 +6,7 @@ use super::devices::gpu::GpuResourceQuota;
 use super::devices::keyboard::KeyQueue;
 use super::devices::network_card::{GuestFilterStats, GuestLink};
 use super::devices::virtio::RequestCounts;
+use super::devices::vsock::Vsock;
 use super::devices::{self, VmAccount, entropy};
 use super::machine::{VirtualMachine, VmParts};
 use super::settings::VmSettings;
@@ -75,6 +76,7 @@ pub(super) struct RunningVm {
     pub link: Option<GuestLink>,
     pub disks: Vec<GuestDisk>,
     pub policy: VmPolicy,
+    pub vsock: Option<Vsock>,
     pub subscription: ZoneSubscription,
     /// The VM has used up its CPU share until this time.
     throttled_until: Instant,
@@ -128,6 +130,7 @@ impl RunningVm {
             link,
             disks,
             policy: VmPolicy::default(),
+            vsock: None,
             subscription: ZoneSubscription::default(),
             throttled_until: now,
             shares_core,
@@ -311,6 +314,9 @@ impl RunningVm {
             self.gpu_quota.serve(cx, account, board);
             entropy::serve(cx, account, board);
         }
+        if let Some(vsock) = &self.vsock {
+            vsock.serve(cx, account, board);
+        }
         board.deliver_interrupts(None);
         let devices = &board.chipset.devices;
         (statistics.used_bytes, statistics.reserved_bytes) =
@@ -339,6 +345,7 @@ impl RunningVm {
 
     fn devices_due(&self, network: &Network) -> Option<Instant> {
         let needs_service = self.machine.needs_service.load(SeqCst)
+            || self.vsock.as_ref().is_some_and(Vsock::has_packets)
             || self.disks.iter().any(GuestDisk::has_completions)
             || self
                 .link

@@ -103,10 +103,9 @@ impl Guests {
 
     /// The memory that the scheduler's machines have reserved.
     pub fn scheduled_memory_bytes(&self) -> u64 {
-        let own = self
-            .all
-            .iter()
-            .filter(|it| it.settings.is_scheduled && it.check_off().is_err());
+        let own = self.all.iter().filter(|it| {
+            it.settings.is_scheduled && !it.settings.is_sandbox && it.check_off().is_err()
+        });
         own.map(|it| it.settings.memory_bytes as u64).sum()
     }
 
@@ -135,6 +134,7 @@ impl Guests {
     /// it at any time.
     pub(super) fn check_unscheduled(&self, name: &str) -> Result<(), &'static str> {
         match self.get(name).is_ok_and(|it| it.settings.is_scheduled) {
+            true if self.get(name)?.settings.is_sandbox => Err(super::sandbox::OF_CONTAINER),
             true => Err(
                 "that machine belongs to the scheduler; use schedule migrate, or change its service",
             ),

@@ -73,6 +73,8 @@ pub struct VmSettings {
     pub parent: String,
     /// Whether the scheduler starts, migrates and deletes the VM.
     pub is_scheduled: bool,
+    /// Whether the VM runs a Linux container. It counts as scheduled, too.
+    pub is_sandbox: bool,
     /// The options from which `parse` rebuilds these settings. They are sorted, so that equal settings compare equal.
     pub options: Vec<String>,
 }
@@ -163,6 +165,8 @@ impl VmSettings {
         let has = |kind: &VmDeviceKind| match kind {
             VmDeviceKind::Network => !self.port.is_empty(),
             VmDeviceKind::Gpu | VmDeviceKind::Keyboard => self.display.is_some(),
+            VmDeviceKind::Vsock => self.is_sandbox,
+            VmDeviceKind::Console | VmDeviceKind::Balloon => !self.is_sandbox,
             _ => kind
                 .disk_index()
                 .is_none_or(|it| it < self.volumes().count()),

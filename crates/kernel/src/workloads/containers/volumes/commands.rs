@@ -1,7 +1,7 @@
 //! `containers volumes`: lists volumes and their files, and copies them.
 
 use super::copy::TreeAccess;
-use super::mount::{PREFIX, TIMEOUT, VolumeLocation};
+use super::mount::{LINUX_PREFIX, PREFIX, TIMEOUT, VolumeLocation};
 use crate::storage::Storage;
 use crate::subsystem::*;
 use crate::workloads::containers::Containers;
@@ -20,7 +20,7 @@ const FILES_SHOWN_MAX: usize = 200;
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
-        "volumes" [] "list volumes; the storage command knows them as fs.NAME", READ_ONLY, read_only(list);
+        "volumes" [] "list volumes; the storage command knows them as fs.NAME or ext4.NAME", READ_ONLY, read_only(list);
         "volumes show" [VOLUME, optional("PATH", ArgumentKind::Text)]
             "list the files in a directory of a volume", DISK_READ, mutating(show);
         "volumes import" [VOLUME, DIRECTORY]
@@ -36,7 +36,10 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let users = Vec::from_iter(containers.filter(|it| !it.is_scheduled).chain(&services));
     let mut table = report.table("volumes", columns![volume location used_bytes used_by]);
     let mut add = |name: &str, location: &str, used_bytes: Option<u64>| {
-        if let Some(name) = name.strip_prefix(PREFIX) {
+        if let Some(name) = name
+            .strip_prefix(PREFIX)
+            .or(name.strip_prefix(LINUX_PREFIX))
+        {
             let users = users
                 .iter()
                 .filter(|it| it.volumes.iter().any(|it| it.0.as_str() == name));
@@ -62,6 +65,15 @@ fn with_volume(
         .and_then(name::parse)
         .ok_or("no such volume; see containers volumes")?;
     let path = String::from(call.text(1).unwrap_or_default().trim_end_matches('/'));
+    let exists = |prefix| {
+        cx.get::<Storage>()
+            .volumes
+            .volume_named(&format!("{prefix}{name}"))
+            .is_ok()
+    };
+    if exists(LINUX_PREFIX) && !exists(PREFIX) {
+        return Err("only a Linux container can read that volume; use containers exec".into());
+    }
     let handle =
         cx.with(|it: &mut Containers, cx| it.volumes.open(&name, VolumeLocation::Any, cx))?;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {

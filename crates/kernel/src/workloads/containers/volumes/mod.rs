@@ -25,6 +25,7 @@ use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::mem::take;
 use mount::VolumeLocation;
+pub(super) use mount::prepare_disk;
 use rayos_base::log::Level;
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Receiver;
@@ -200,11 +201,7 @@ impl ContainerVolumes {
         container: &mut Container,
         cx: &mut KernelContext,
     ) -> Result<bool, String> {
-        let settings = &container.settings;
-        let location = match settings.has_distributed_volumes {
-            true => VolumeLocation::Cluster(settings.disk_bytes.unwrap_or(DISTRIBUTED_BYTES)),
-            false => VolumeLocation::Pool,
-        };
+        let location = VolumeLocation::of(&container.settings);
         container.check_mounts()?;
         let handles = container
             .volumes

@@ -7,8 +7,9 @@ use crate::storage::Storage;
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::volume_client::{self, SizedVolume, VolumeTransfer};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::Containers;
+use crate::workloads::containers::{ContainerSettings, Containers};
 use alloc::format;
+use alloc::string::String;
 use rayos_base::job::JobOptions;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::Duration;
@@ -18,11 +19,15 @@ use rayos_wasi::volume::{FileVolume, VolumeMount, volume_bytes_for};
 
 /// Keeps `--volume` away from the disks of machines and from the volumes of the system.
 pub(super) const PREFIX: &str = "fs.";
+/// The same for Linux containers, whose volumes have another format.
+pub(super) const LINUX_PREFIX: &str = "ext4.";
 /// Long enough to copy a full exchange partition from a slow stick.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// A local volume is sparse, and larger than the pool, so that it can be restored to a larger one and fill it.
 const POOL_MULTIPLE: u64 = 4;
 const LOCAL_BYTES_MIN: u64 = 60 << 30;
+/// The journal of ext4 takes a quarter of this.
+const LINUX_BYTES_MIN: u64 = 64 << 20;
 const LOCAL_BYTES_MAX: u64 = 15 << 40;
 
 #[derive(Clone, Copy)]
@@ -35,6 +40,13 @@ pub(super) enum VolumeLocation {
 }
 
 impl VolumeLocation {
+    pub(super) fn of(settings: &ContainerSettings) -> Self {
+        match settings.has_distributed_volumes {
+            true => Self::Cluster(settings.disk_bytes.unwrap_or(super::DISTRIBUTED_BYTES)),
+            false => Self::Pool,
+        }
+    }
+
     pub(super) const fn check(self, id: VolumeId) -> Result<(), &'static str> {
         match (self, id.is_distributed()) {
             (Self::Pool, true) => Err(
@@ -56,7 +68,8 @@ pub(super) fn start(
     let (name, number) = (volume.borrow().name.clone(), volume.borrow().number);
     let access = TreeAccess::new(volume);
     cx.start_task(TIMEOUT, async move |mut cx| {
-        let found = find_or_create(&mut cx, &format!("{PREFIX}{name}"), location).await?;
+        let size = |pool: u64| (pool * POOL_MULTIPLE).clamp(LOCAL_BYTES_MIN, LOCAL_BYTES_MAX);
+        let found = find_or_create(&mut cx, PREFIX, &name, location, size).await?;
         cx.with(|kernel, _| kernel.get_mut::<Storage>().volumes.lock(found.id));
         access.volume()?.borrow_mut().id = Some(found.id);
         let files = replay(&mut cx, found, number).await?;
@@ -95,15 +108,38 @@ async fn commit(cx: &mut TaskContext, access: &TreeAccess) -> Result<(), Failure
     access.sync(cx).await
 }
 
-async fn find_or_create(
+/// Finds or creates the volume of a Linux container, and returns its name in the pool.
+pub(crate) async fn prepare_disk(
     cx: &mut TaskContext,
     name: &str,
+    settings: &ContainerSettings,
+) -> Result<String, Failure> {
+    if settings.disk_bytes.is_some_and(|it| it < LINUX_BYTES_MIN) {
+        return Err("--disk must be at least 64M".into());
+    }
+    let size = |pool: u64| {
+        settings
+            .disk_bytes
+            .unwrap_or(pool)
+            .clamp(LINUX_BYTES_MIN, LOCAL_BYTES_MAX)
+    };
+    find_or_create(cx, LINUX_PREFIX, name, VolumeLocation::of(settings), size).await?;
+    Ok(format!("{LINUX_PREFIX}{name}"))
+}
+
+/// `local_bytes` computes the size of a new local volume from that of the pool.
+async fn find_or_create(
+    cx: &mut TaskContext,
+    prefix: &str,
+    name: &str,
     location: VolumeLocation,
+    local_bytes: impl Fn(u64) -> u64,
 ) -> Result<SizedVolume, Failure> {
+    let name = &*format!("{prefix}{name}");
     if name.len() > VOLUME_NAME_MAX {
         return Err(format!(
             "its name is longer than {} characters",
-            VOLUME_NAME_MAX - PREFIX.len()
+            VOLUME_NAME_MAX - prefix.len()
         )
         .into());
     }
@@ -127,8 +163,7 @@ async fn find_or_create(
             let created = cx.poll_each_tick(|kernel| {
                 let volumes =
                     Some(&kernel.get::<Storage>().volumes).filter(|it| it.can_submit_change())?;
-                let bytes = (volumes.view().size_bytes * POOL_MULTIPLE)
-                    .clamp(LOCAL_BYTES_MIN, LOCAL_BYTES_MAX);
+                let bytes = local_bytes(volumes.view().size_bytes);
                 let change = volume_client::creation(name, bytes);
                 Some(kernel.with(|it: &mut Containers, kernel| {
                     it.volumes.client.submit_change(kernel, change)

@@ -13,6 +13,7 @@ pub(crate) mod keyboard;
 pub(crate) mod network_card;
 mod packet;
 pub mod virtio;
+pub mod vsock;
 
 use self::balloon::Balloon;
 use self::gpu::GuestGpu;
@@ -62,6 +63,7 @@ named_enum! {
         Disk2 => "disk2",
         Disk3 => "disk3",
         Disk4 => "disk4",
+        Vsock => "vsock",
     }
 }
 
@@ -82,6 +84,7 @@ impl VmDeviceKind {
             Self::Balloon => (5, balloon::FEATURES),
             Self::Gpu => (16, 0),
             Self::Keyboard => (18, 0),
+            Self::Vsock => (19, 0),
         }
     }
 }
@@ -143,6 +146,7 @@ impl VmDevices {
             VmDeviceKind::Balloon => {
                 of(&bytes_of(&[self.balloon.target_pages, self.balloon.pages]))
             }
+            VmDeviceKind::Vsock => of(&vsock::GUEST_CID.to_le_bytes()),
             VmDeviceKind::Gpu => of(&bytes_of(&gpu::CONFIGURATION)),
             VmDeviceKind::Keyboard => of(&keyboard::configuration(self.keyboard_select)),
             _ => kind

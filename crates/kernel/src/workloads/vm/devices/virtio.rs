@@ -44,7 +44,7 @@ pub struct GuestTransport {
     status: u32,
     interrupt: u32,
     is_asserted: bool,
-    queues: [GuestVirtqueue; 2],
+    queues: [GuestVirtqueue; 3],
     /// The number of times that the device has been reset. Requests made before a reset are never completed.
     #[serde(skip)]
     pub resets: u64,

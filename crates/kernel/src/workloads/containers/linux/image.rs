@@ -1,0 +1,326 @@
+//! Linux images: what the cluster stores of one, and how a node unpacks it.
+//!
+//! The program file of a Linux image only describes it. Each node fetches the layers from the registry, and a sandbox
+//! unpacks them, so the kernel never parses an archive.
+//!
+//! Invariant: an image's snapshot exists only if all layers have matched their digests.
+
+use super::{Init, MEMORY_BYTES_MIN, SandboxLimits};
+use crate::storage::commands::files;
+use crate::storage::{Storage, volume_client};
+use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
+use crate::workloads::containers::images::{self, FOLDER};
+use crate::workloads::containers::program::{
+    EngineInstance, EngineModule, ProgramError, SliceOutcome,
+};
+use crate::workloads::containers::pull::{Blob, RegistryClient, RegistrySecret};
+use crate::workloads::containers::{ContainerSettings, Containers, docker};
+use crate::workloads::support_files;
+use crate::workloads::vm::devices::vsock::VsockStream;
+use crate::workloads::vm::sandbox::change_pool;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::digest::{Digest, Hasher, Hex, sha256};
+use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
+use rayos_fat::files::FileAction;
+use rayos_oci::{ContainerSpec, Event, HostRequest};
+use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeName};
+use rayos_wasi::WasiContext;
+use serde::{Deserialize, Serialize};
+
+/// The image that holds the guest's kernel and init.
+pub const RUNTIME_IMAGE: &str = "linux-runtime:latest";
+const SIGNATURE: &[u8] = b"RAYOCI01";
+const UNPACK_MEMORY_BYTES: usize = 128 << 20;
+/// The root disk is sparse. It has this size, plus `EXPANSION` times that of the compressed layers.
+const ROOT_BYTES: u64 = 16 << 30;
+const EXPANSION: u64 = 4;
+/// Unpacking fails rather than take the last part of the pool from its other users.
+const POOL_RESERVE_DIVISOR: u64 = 16;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct LinuxImage {
+    /// The repository's URL.
+    pub repository: String,
+    pub secret: Option<RegistrySecret>,
+    pub layers: Vec<Blob>,
+    pub process: ImageProcess,
+}
+
+/// The execution parameters of an image's configuration (OCI image specification, config.md).
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ImageProcess {
+    entrypoint: Option<Vec<String>>,
+    cmd: Option<Vec<String>>,
+    env: Option<Vec<String>>,
+    user: Option<String>,
+    working_dir: Option<String>,
+    stop_signal: Option<String>,
+}
+
+impl ImageProcess {
+    pub fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
+        #[derive(Deserialize)]
+        struct ImageConfig {
+            os: String,
+            architecture: String,
+            config: Option<ImageProcess>,
+        }
+        let image: ImageConfig =
+            serde_json::from_slice(bytes).map_err(|_| "the image's configuration is invalid")?;
+        match (&*image.os, &*image.architecture) {
+            ("linux", "amd64") => Ok(image.config.unwrap_or_default()),
+            _ => Err("the image is for another platform; a node runs linux/amd64 and WebAssembly"),
+        }
+    }
+
+    /// Combines the image's parameters with the container's, as Docker does.
+    pub(super) fn into_spec(self, settings: &ContainerSettings) -> ContainerSpec {
+        let (mut arguments, command) = match &settings.entrypoint {
+            Some(text) => (docker::split_words(text), None),
+            None => (self.entrypoint.unwrap_or_default(), self.cmd),
+        };
+        arguments.extend(
+            command
+                .filter(|_| settings.arguments.is_empty())
+                .unwrap_or_else(|| settings.arguments.clone()),
+        );
+        ContainerSpec {
+            hostname: settings.name.as_str().into(),
+            arguments,
+            environment: self.env.unwrap_or_default(),
+            user: settings.user.clone().or(self.user).unwrap_or_default(),
+            working_directory: settings
+                .working_directory
+                .clone()
+                .or(self.working_dir)
+                .unwrap_or_default(),
+            stop_signal: self.stop_signal.unwrap_or_default(),
+            volumes: settings.volumes.iter().map(|it| it.1.clone()).collect(),
+            secrets: Vec::new(),
+            is_in_pod: settings.pod.is_some(),
+        }
+    }
+}
+
+/// The name of the snapshot that holds the files of the image with this digest.
+pub fn snapshot_of(digest: &Digest) -> VolumeName {
+    VolumeName::format(format_args!("image.{}", Hex(&digest[..13])))
+}
+
+/// The space that an image takes in the pool, if it is unpacked.
+pub fn unpacked_bytes(cx: &KernelContext, digest: &Digest) -> Option<u64> {
+    let (name, mut bytes) = (snapshot_of(digest), None);
+    cx.get::<Storage>().volumes.visit_snapshots(&mut |it| {
+        bytes = bytes.or((*it.name == name).then_some(it.referenced_bytes));
+    });
+    bytes
+}
+
+/// Returns the runtime's path and digest, after storing it as an image if the cluster has none.
+pub(super) async fn runtime(cx: &mut TaskContext) -> Result<(String, Digest), Failure> {
+    let image = match cx.with(|cx, _| images::find(cx.config.current(), RUNTIME_IMAGE)) {
+        Some(image) => image,
+        None => {
+            let bytes = support_files::read(cx, images::stem(RUNTIME_IMAGE)).await?;
+            let (change, name) = (
+                ConfigChange::by_kernel("containers pull"),
+                images::canonical_name(RUNTIME_IMAGE)?,
+            );
+            images::store_image(cx, &change, name, bytes, None).await?
+        }
+    };
+    let deadline = cx.with(|cx, _| cx.now() + super::INIT_TIMEOUT);
+    cx.poll_each_tick(
+        |cx| match cx.get::<Containers>().programs.contains(&image.digest) {
+            true => Some(Ok((images::path_of(&image.digest), image.digest))),
+            false => (cx.now() >= deadline)
+                .then(|| Err("the image linux-runtime has not reached this node; pull it".into())),
+        },
+    )
+    .await
+}
+
+impl LinuxImage {
+    pub const FILE_BYTES_MAX: u64 = 32 << 10;
+
+    pub fn decode(file: &[u8]) -> Option<Self> {
+        postcard::from_bytes(file.strip_prefix(SIGNATURE)?).ok()
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        [SIGNATURE, &postcard::to_allocvec(self).unwrap_or_default()].concat()
+    }
+
+    pub fn digest(&self) -> Digest {
+        sha256(&[&self.encode()])
+    }
+
+    /// Makes sure that the image's snapshot exists. A node unpacks one image at a time.
+    pub async fn unpack(&self, cx: &mut TaskContext) -> Result<(), Failure> {
+        let (digest, turn) = (self.digest(), Rc::new(()));
+        cx.with(|cx, _| cx.machine.check_virtualization())?;
+        let is_unpacked = cx.poll_each_tick(|cx| {
+            let found = cx.get::<Storage>().volumes.volume_named("");
+            if found == Err(rayos_volumes::VolumeError::Mounting) {
+                return None;
+            } else if unpacked_bytes(cx, &digest).is_some() {
+                return Some(true);
+            }
+            let holder = &mut cx.get_mut::<Containers>().unpacking;
+            (holder.strong_count() == 0)
+                .then(|| *holder = Rc::downgrade(&turn))
+                .map(|()| false)
+        });
+        if is_unpacked.await {
+            return Ok(());
+        }
+        let mut registry =
+            cx.with(|cx, _| RegistryClient::new(cx, Subject::KERNEL, self.secret.as_ref()))?;
+        let limits = SandboxLimits {
+            tenant: Tenant::KERNEL,
+            cpu_percent: 100,
+            is_paused: false,
+        };
+        let mut init = cx.with(|cx, _| Init::new(cx, "unpack", limits));
+        init.pool_reserve_blocks = cx.with(|cx, _| cx.get::<Storage>().volumes.view().size_bytes)
+            / BLOCK_BYTES as u64
+            / POOL_RESERVE_DIVISOR;
+        let layer_sizes = Vec::from_iter(self.layers.iter().map(|it| u64::from(it.size)));
+        let (volume, bytes) = (
+            init.sandbox.root.clone(),
+            ROOT_BYTES + EXPANSION * layer_sizes.iter().sum::<u64>(),
+        );
+        change_pool(
+            cx,
+            volume_client::creation(&volume, bytes.next_multiple_of(1 << 20)),
+        )
+        .await?;
+        init.boot(cx, UNPACK_MEMORY_BYTES, Vec::new()).await?;
+        let stream = init.request(&HostRequest::Unpack { layer_sizes });
+        let path = format!("{FOLDER}/layer.part");
+        for (number, layer) in (1..)
+            .zip(&self.layers)
+            .take_while(|_| !stream.is_peer_finished())
+        {
+            let mut result = registry
+                .save(cx, &layer.url(&self.repository), "", &path)
+                .await;
+            if result.is_ok() {
+                result = send_layer(cx, &init, &stream, &path, layer).await;
+            }
+            // The file does not exist if the download has failed.
+            let _ = files::run_file_action(cx, &path, FileAction::Remove).await;
+            result.map_err(|why| format!("layer {number}: {}", why.text))?;
+        }
+        init.expect_event(cx, &stream, Event::Exited(0)).await?;
+        change_pool(
+            cx,
+            VolumeChange::Snapshot {
+                volume,
+                name: snapshot_of(&digest),
+            },
+        )
+        .await
+    }
+}
+
+/// This reads the whole layer even if the guest refuses it, because a wrong digest is the better explanation.
+async fn send_layer(
+    cx: &mut TaskContext,
+    init: &Init,
+    stream: &VsockStream,
+    path: &str,
+    layer: &Blob,
+) -> Result<(), Failure> {
+    let (mut hasher, mut size) = (Hasher::default(), 0);
+    files::stream_chunks(cx, path, async |cx, mut chunk| {
+        hasher.update(chunk);
+        size += chunk.len();
+        let write = || {
+            chunk = &chunk[stream.write(chunk)..];
+            Ok(
+                (chunk.is_empty() || stream.is_peer_finished() || size > layer.size as usize)
+                    .then_some(()),
+            )
+        };
+        init.wait(cx, write).await
+    })
+    .await?;
+    match (hasher.finish(), size) == (layer.digest, layer.size as usize) {
+        true => Ok(()),
+        false => Err("it does not match the size and the SHA-256 digest in the manifest".into()),
+    }
+}
+
+impl EngineModule for LinuxImage {
+    fn memory_bytes(&self) -> usize {
+        MEMORY_BYTES_MIN
+    }
+
+    fn linux_image(&self) -> Option<&Self> {
+        Some(self)
+    }
+
+    fn code(&self) -> Option<Digest> {
+        Some(self.digest())
+    }
+
+    fn exports(&self, _: &str) -> bool {
+        false
+    }
+
+    fn start(&self, wasi: WasiContext, _: usize) -> Result<Box<dyn EngineInstance>, ProgramError> {
+        Ok(Box::new(LinuxInstance(wasi)))
+    }
+}
+
+/// Holds the container's connections. Its program runs in the sandbox, not in slices.
+struct LinuxInstance(WasiContext);
+
+impl EngineInstance for LinuxInstance {
+    fn wasi_mut(&mut self) -> &mut WasiContext {
+        &mut self.0
+    }
+
+    fn memory_bytes(&self) -> usize {
+        0
+    }
+
+    fn run(&mut self) -> SliceOutcome {
+        SliceOutcome::Blocked(None)
+    }
+
+    fn renew(self: Box<Self>) -> Box<dyn EngineInstance> {
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_replace_the_command_and_an_entry_point_replaces_both() {
+        let config = r#"{"os":"linux","architecture":"amd64","config":{"Entrypoint":["e"],"Cmd":["c"],"Env":null}}"#;
+        let arguments = |options: &[&str]| {
+            let settings = ContainerSettings::parse("a", options).unwrap();
+            ImageProcess::parse(config.as_bytes())
+                .unwrap()
+                .into_spec(&settings)
+                .arguments
+        };
+        assert_eq!(arguments(&[]), ["e", "c"]);
+        assert_eq!(arguments(&["--", "x"]), ["e", "x"]);
+        assert_eq!(
+            arguments(&["--entrypoint", "sh -c 'a b'"]),
+            ["sh", "-c", "a b"]
+        );
+        assert!(ImageProcess::parse(config.replace("amd64", "arm64").as_bytes()).is_err());
+    }
+}

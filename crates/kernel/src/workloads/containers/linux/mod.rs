@@ -1,0 +1,396 @@
+//! Linux containers: each runs in a sandbox, a small virtual machine.
+//!
+//! The sandbox has no network card. Its init, `crates/init`, takes requests over vsock, and is not trusted.
+
+pub mod image;
+mod relay;
+
+use self::image::LinuxImage;
+use self::relay::ConnectionRelay;
+use super::container::{Container, InstanceSlot, State};
+use super::program::{Instance, ProgramError};
+use super::{ContainerSettings, ContainerTable, LOAD_TIMEOUT, volumes};
+use crate::storage::Storage;
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::vm::Guests;
+use crate::workloads::vm::devices::vsock::VsockStream;
+use crate::workloads::vm::sandbox::{Sandbox, SandboxLimits, SandboxOptions, change_pool};
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::mem::{replace, take};
+use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::time::{Duration, Instant};
+use rayos_editor::plain_text::PlainTextFilter;
+use rayos_oci::{ContainerSpec, Event, GuestRequest, HostRequest, PORT, VERSION, decode, encode};
+use rayos_volumes::VolumeChange;
+use serde::de::DeserializeOwned;
+
+/// The memory limit includes the guest's kernel, which needs this much to boot.
+const MEMORY_BYTES_MIN: usize = 96 << 20;
+pub(super) const MEMORY_BYTES_DEFAULT: usize = 256 << 20;
+/// A container may have one client for each MiB of its memory, because their buffers are on the node's heap.
+const CLIENTS_MAX: usize = 1024;
+const VOLUMES_MAX: usize = 4;
+/// How long the init may make no progress. Filling a new volume or replaying a journal can be slow.
+const INIT_TIMEOUT: Duration = Duration::from_secs(600);
+/// The time between the stop signal and SIGKILL, as in Docker.
+const GRACE_SECONDS: u64 = 10;
+/// After this time the machine is killed, even if it has not unmounted its volumes.
+const STOP_TIMEOUT: Duration = Duration::from_secs(GRACE_SECONDS + 30);
+const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
+const PROTOCOL_ERROR: &str = "its virtual machine sent an invalid message";
+
+/// The init of a sandbox.
+struct Init {
+    sandbox: Rc<Sandbox>,
+    limits: SandboxLimits,
+    /// Waiting fails if the pool has less room than this.
+    pool_reserve_blocks: u64,
+}
+
+#[derive(Default)]
+pub(super) enum LinuxState {
+    #[default]
+    None,
+    Starting {
+        instance: Box<Instance>,
+        process: Receiver<LinuxProcess>,
+        task: Receiver<Result<(), Failure>>,
+    },
+    Running(Box<LinuxProcess>),
+}
+
+pub(super) struct LinuxProcess {
+    events: VsockStream,
+    /// `None` for an `exec` command or a probe, which runs in the sandbox of its parent.
+    init: Option<Init>,
+    relay: ConnectionRelay,
+    busy: Duration,
+    /// The last `Stop` or `SetTime`, whose stream must stay open until it is delivered, and when it was sent.
+    notice: Option<(VsockStream, Instant)>,
+    kill_at: Option<Instant>,
+}
+
+/// Takes the next message from a stream.
+fn receive<T: DeserializeOwned>(stream: &VsockStream) -> Result<Option<T>, &'static str> {
+    let mut decoded = Ok(None);
+    stream.read(|bytes| {
+        decoded = decode(bytes);
+        decoded.iter().flatten().map(|it| it.1).sum()
+    });
+    match decoded.map_err(|_| PROTOCOL_ERROR)? {
+        None if stream.is_peer_finished() => Err("the container's init has ended"),
+        message => Ok(message.map(|it| it.0)),
+    }
+}
+
+/// Takes the next event, unless it is a failure.
+fn next_event(stream: &VsockStream) -> Result<Option<Event>, Failure> {
+    match receive(stream)? {
+        Some(Event::Failed(why)) => Err(PlainTextFilter::default()
+            .filter(why.as_bytes())
+            .replace('\n', " ")
+            .into()),
+        event => Ok(event),
+    }
+}
+
+impl Init {
+    fn new(cx: &mut KernelContext, owner: &str, limits: SandboxLimits) -> Self {
+        Self {
+            sandbox: Sandbox::new(cx, owner),
+            limits,
+            pool_reserve_blocks: 0,
+        }
+    }
+
+    async fn boot(
+        &self,
+        cx: &mut TaskContext,
+        memory_bytes: usize,
+        volumes: Vec<String>,
+    ) -> Result<(), Failure> {
+        let runtime = image::runtime(cx).await?;
+        self.sandbox
+            .boot(
+                cx,
+                SandboxOptions {
+                    runtime,
+                    memory_bytes,
+                    volumes,
+                },
+            )
+            .await?;
+        let stream = self.wait(cx, || Ok(self.sandbox.vsock.accept())).await?;
+        match self.wait(cx, || Ok(receive(&stream)?)).await? {
+            GuestRequest::Ready { version: VERSION } => Ok(()),
+            _ => Err("the image linux-runtime is for another version of RayOS; replace it".into()),
+        }
+    }
+
+    fn request(&self, request: &HostRequest) -> VsockStream {
+        let stream = self.sandbox.vsock.connect(PORT);
+        stream.write_all(&encode(request));
+        stream
+    }
+
+    /// Calls `poll` in every tick until it has a result, or the machine ends.
+    async fn wait<T>(
+        &self,
+        cx: &mut TaskContext,
+        mut poll: impl FnMut() -> Result<Option<T>, Failure>,
+    ) -> Result<T, Failure> {
+        let deadline = cx.with(|cx, _| cx.now() + INIT_TIMEOUT);
+        let mut attempt = |cx: &mut KernelContext| {
+            self.sandbox.supervise(cx, self.limits)?;
+            if cx.get::<Storage>().volumes.writable_blocks() < self.pool_reserve_blocks {
+                return Err("the pool has no room for the image; see storage status".into());
+            } else if cx.now() >= deadline {
+                return Err("its virtual machine does not answer".into());
+            }
+            poll()
+        };
+        cx.poll_each_tick(|cx| attempt(cx).transpose()).await
+    }
+
+    async fn expect_event(
+        &self,
+        cx: &mut TaskContext,
+        stream: &VsockStream,
+        expected: Event,
+    ) -> Result<(), Failure> {
+        let event = self.wait(cx, || next_event(stream)).await?;
+        Ok((event == expected).then_some(()).ok_or(PROTOCOL_ERROR)?)
+    }
+}
+
+impl LinuxProcess {
+    fn new(events: VsockStream, init: Option<Init>) -> Self {
+        Self {
+            events,
+            init,
+            relay: ConnectionRelay::default(),
+            busy: Duration::ZERO,
+            notice: None,
+            kill_at: None,
+        }
+    }
+
+    async fn start(
+        cx: &mut TaskContext,
+        image: LinuxImage,
+        settings: ContainerSettings,
+        spec: ContainerSpec,
+        limits: SandboxLimits,
+    ) -> Result<Self, Failure> {
+        image.unpack(cx).await?;
+        let mut disks = Vec::new();
+        for (name, _) in &settings.volumes {
+            let disk = volumes::prepare_disk(cx, name, &settings).await;
+            disks.push(disk.map_err(|why| format!("volume {name}: {}", why.text))?);
+        }
+        let init = cx.with(|cx, _| Init::new(cx, &settings.name, limits));
+        let (snapshot, name) = (
+            image::snapshot_of(&settings.digest),
+            init.sandbox.root.clone(),
+        );
+        change_pool(cx, VolumeChange::Clone { snapshot, name }).await?;
+        init.boot(cx, settings.memory_bytes, disks).await?;
+        let events = init.request(&HostRequest::Start(spec));
+        init.expect_event(cx, &events, Event::Started).await?;
+        Ok(Self::new(events, Some(init)))
+    }
+}
+
+impl LinuxState {
+    /// Sends the stop signal, if there is a process that takes one.
+    pub(super) fn maybe_signal(&mut self, now: Instant) -> bool {
+        let Self::Running(process) = self else {
+            return false;
+        };
+        let request = HostRequest::Stop {
+            grace_seconds: GRACE_SECONDS,
+        };
+        process.notice = process.init.as_ref().map(|it| (it.request(&request), now));
+        process.kill_at = Some(now + STOP_TIMEOUT);
+        process.init.is_some()
+    }
+
+    /// Returns the instance once the process has started.
+    pub(super) fn poll_start(&mut self) -> Result<Option<Box<Instance>>, ProgramError> {
+        match take(self) {
+            Self::Starting {
+                instance,
+                process,
+                task,
+            } if task.is_ready() => {
+                let result = task.try_recv().and_then(Result::ok);
+                result.transpose().map_err(|it| it.text)?;
+                let process = process.try_recv().and_then(Result::ok);
+                *self = Self::Running(Box::new(process.ok_or("the start was cancelled")?));
+                Ok(Some(instance))
+            }
+            other => {
+                *self = other;
+                Ok(None)
+            }
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        match self {
+            Self::None => None,
+            Self::Starting { task, .. } => task.is_ready().then_some(Instant::ZERO),
+            Self::Running(process) => process.kill_at,
+        }
+    }
+}
+
+impl ContainerTable {
+    /// Starts the process of a container. Returns the instance, unless `LinuxState::poll_start` will.
+    pub(super) fn start_linux(
+        &mut self,
+        index: usize,
+        image: &LinuxImage,
+        mut instance: Box<Instance>,
+        cx: &mut KernelContext,
+    ) -> Result<Option<Box<Instance>>, ProgramError> {
+        let mut settings = self.all[index].settings.clone();
+        if let Some(parent) = &settings.parent {
+            let init = self.get(parent).and_then(|it| match (&it.linux, it.state) {
+                (LinuxState::Running(process), State::Running) => process.init.as_ref(),
+                _ => None,
+            });
+            let events = init
+                .ok_or("the container is not running")?
+                .request(&HostRequest::Exec(settings.arguments));
+            self.all[index].linux = LinuxState::Running(Box::new(LinuxProcess::new(events, None)));
+            return Ok(Some(instance));
+        }
+        if settings.volumes.len() > VOLUMES_MAX {
+            return Err(format!(
+                "too many volumes (a Linux container has at most {VOLUMES_MAX})"
+            ));
+        }
+        let (container, wasi) = (&mut self.all[index], instance.wasi_mut());
+        settings.memory_bytes = container.reserved_bytes;
+        wasi.connections
+            .allow_clients(CLIENTS_MAX.min(settings.memory_bytes >> 20));
+        let mut spec = image.process.clone().into_spec(&settings);
+        spec.environment.append(&mut wasi.environment);
+        spec.secrets = take(&mut wasi.secrets);
+        let (image, limits, (sender, process)) =
+            (image.clone(), container.sandbox_limits(0), channel());
+        let task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
+            LinuxProcess::start(&mut cx, image, settings, spec, limits)
+                .await
+                .map(|it| sender.send(it))
+        });
+        (container.linux, container.due) = (
+            LinuxState::Starting {
+                instance,
+                process,
+                task,
+            },
+            None,
+        );
+        Ok(None)
+    }
+
+    /// Serves the Linux containers that run. The CPU shares are halved `halvings` times.
+    pub(super) fn step_linux(&mut self, halvings: u32, cx: &mut KernelContext) {
+        for container in self
+            .all
+            .iter_mut()
+            .filter(|it| matches!(it.linux, LinuxState::Running(_)))
+        {
+            let (state, why) = match container.step_linux(halvings, cx) {
+                Ok(None) => continue,
+                // The container keeps its state, so that its restart policy applies at the next boot.
+                _ if cx.get::<Guests>().is_shutting_down()
+                    && container.state != State::Stopping =>
+                {
+                    container.linux = LinuxState::None;
+                    continue;
+                }
+                Ok(Some(0)) => (State::Exited, "exited".into()),
+                Ok(Some(code)) => (State::Failed, format!("exit code {code}")),
+                Err(failure) => (State::Failed, failure.text),
+            };
+            match container.state {
+                State::Stopping => container.on_program_ended(
+                    cx.now(),
+                    State::Stopped,
+                    format_args!("stopped: {why}"),
+                ),
+                _ => container.on_program_ended(cx.now(), state, format_args!("{why}")),
+            }
+        }
+    }
+}
+
+impl Container {
+    pub(super) fn is_linux(&self) -> bool {
+        self.program
+            .as_ref()
+            .is_some_and(|it| it.linux_image().is_some())
+    }
+
+    fn sandbox_limits(&self, halvings: u32) -> SandboxLimits {
+        SandboxLimits {
+            tenant: self.tenant(),
+            cpu_percent: (self.settings.cpu_percent >> halvings)
+                .clamp(1, self.behaviour.cpu_cap.unwrap_or(100)),
+            is_paused: self.state == State::Paused,
+        }
+    }
+
+    /// Returns the exit code once the process has ended.
+    fn step_linux(&mut self, halvings: u32, cx: &mut KernelContext) -> Result<Option<u8>, Failure> {
+        self.end_if_rights_lost(cx);
+        let (now, limits) = (cx.now(), self.sandbox_limits(halvings));
+        let (LinuxState::Running(process), InstanceSlot::Idle(instance)) =
+            (&mut self.linux, &mut self.instance)
+        else {
+            return Ok(None);
+        };
+        let is_due = self.due.take().is_some();
+        if let Some(init) = process
+            .init
+            .as_ref()
+            .filter(|it| it.sandbox.vsock.take_activity() || is_due)
+        {
+            self.due = process
+                .relay
+                .step(now, init, &mut instance.wasi_mut().connections)
+                .then_some(now);
+        }
+        while let Some(event) = next_event(&process.events)? {
+            match event {
+                Event::Output(bytes) => self.stdout.append(&bytes),
+                Event::Exited(code) => return Ok(Some(code)),
+                _ => {}
+            }
+        }
+        let Some(init) = &process.init else {
+            return Ok(None);
+        };
+        let (busy, memory_bytes) = init.sandbox.supervise(cx, limits)?;
+        let elapsed = busy.saturating_sub(replace(&mut process.busy, busy));
+        (self.busy, self.memory_bytes) = (self.busy.saturating_add(elapsed), memory_bytes);
+        self.behaviour.cpu_time = self.busy;
+        if process.kill_at.is_some_and(|at| now >= at) {
+            return Err("killed, because its virtual machine did not answer".into());
+        }
+        if self.state == State::Running
+            && now >= process.notice.as_ref().map_or(self.started, |it| it.1) + CLOCK_INTERVAL
+            && let Some(time) = cx.clock.at(now)
+        {
+            process.notice = Some((init.request(&HostRequest::SetTime(time.as_nanos())), now));
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,160 @@
+//! Carries a Linux container's connections and name lookups over vsock.
+//!
+//! The relay uses the connection table as a WebAssembly program does, so the node treats both alike.
+
+use super::{Init, receive};
+use crate::workloads::vm::devices::vsock::VsockStream;
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::Ipv4Addr;
+use rayos_base::time::Instant;
+use rayos_oci::{Event, GuestRequest, HostRequest, encode};
+use rayos_socket::packet::Endpoint;
+use rayos_wasi::{DialState, WasiConnection, WasiConnections, WasiStop};
+
+/// The most streams of the guest that have no connection slot.
+const REQUESTS_MAX: usize = 32;
+
+#[derive(Default)]
+pub(super) struct ConnectionRelay {
+    streams: Vec<(VsockStream, RelayState)>,
+    /// The slots that are `Accepting`.
+    accepting: BTreeSet<usize>,
+}
+
+#[derive(PartialEq)]
+enum RelayState {
+    AwaitingRequest,
+    Resolving(String),
+    /// The last answer is on its way.
+    Answered,
+    Dialing(usize),
+    /// The connection stays in its accept queue until a process has it, which is what a TCP probe waits for.
+    Accepting(usize),
+    Open(usize),
+    Closed,
+}
+
+impl ConnectionRelay {
+    /// Returns whether anything has changed.
+    pub(super) fn step(
+        &mut self,
+        now: Instant,
+        init: &Init,
+        connections: &mut WasiConnections,
+    ) -> bool {
+        use RelayState::{Accepting, Answered, AwaitingRequest, Closed, Resolving};
+        for index in 0..connections.waiting.len() {
+            let waiting = connections.waiting[index].iter().copied();
+            for slot in Vec::from_iter(waiting.filter(|it| self.accepting.insert(*it))) {
+                let client = connections
+                    .get(slot)
+                    .ok()
+                    .and_then(|it| Some(it.endpoints?.0));
+                // The others come from the pod and from probes.
+                let client = client.or(Some(Ipv4Addr::LOCALHOST.into()));
+                let port = connections.ports[index];
+                self.streams.push((
+                    init.request(&HostRequest::Connect { port, client }),
+                    Accepting(slot),
+                ));
+            }
+        }
+        let requests = self
+            .streams
+            .iter()
+            .filter(|it| matches!(it.1, AwaitingRequest | Resolving(_) | Answered));
+        let accepted = (requests.count()..REQUESTS_MAX).map_while(|_| init.sandbox.vsock.accept());
+        self.streams
+            .extend(accepted.map(|it| (it, AwaitingRequest)));
+        let mut has_changed = false;
+        self.streams.retain_mut(|(stream, state)| {
+            while let Some(next) = state.step(now, stream, connections, &mut has_changed) {
+                if let Accepting(slot) = core::mem::replace(state, next) {
+                    self.accepting.remove(&slot);
+                    connections
+                        .waiting
+                        .iter_mut()
+                        .for_each(|it| it.retain(|it| *it != slot));
+                }
+                has_changed = true;
+            }
+            *state != Closed
+        });
+        has_changed
+    }
+}
+
+impl RelayState {
+    /// Returns the next state, if it is another.
+    fn step(
+        &self,
+        now: Instant,
+        stream: &VsockStream,
+        connections: &mut WasiConnections,
+        has_moved: &mut bool,
+    ) -> Option<Self> {
+        let answer = |event: Event, next| {
+            stream.write_all(&encode(&event));
+            Some(next)
+        };
+        let slot = match *self {
+            Self::Closed => return None,
+            Self::Answered => return stream.finish().then_some(Self::Closed),
+            Self::AwaitingRequest => {
+                return Some(match receive(stream).transpose()? {
+                    Ok(GuestRequest::Resolve(host)) => Self::Resolving(host.to_ascii_lowercase()),
+                    Ok(GuestRequest::Connect(to)) => {
+                        let to = Endpoint {
+                            address: to.ip().to_canonical(),
+                            port: to.port(),
+                        };
+                        connections.dial(to).map_or(Self::Closed, Self::Dialing)
+                    }
+                    _ => Self::Closed,
+                });
+            }
+            Self::Resolving(ref host) => {
+                return match connections.look_up(host.clone(), now) {
+                    Err(WasiStop::Blocked(_)) => None,
+                    address => answer(Event::Resolved(address.ok()), Self::Answered),
+                };
+            }
+            Self::Dialing(slot) | Self::Accepting(slot) | Self::Open(slot) => slot,
+        };
+        let Ok(connection) = connections.get(slot) else {
+            return Some(Self::Closed);
+        };
+        match self {
+            Self::Dialing(_) if connection.error.is_none() && !stream.is_broken() => {
+                (connection.dial == DialState::Done).then_some(())?;
+                return answer(Event::Started, Self::Open(slot));
+            }
+            Self::Accepting(_) => match receive(stream) {
+                Ok(Some(Event::Started)) => return Some(Self::Open(slot)),
+                Ok(None) if !connection.is_broken => return None,
+                _ => connection.reset_at = Some(now),
+            },
+            Self::Open(_) => transfer(stream, connection, has_moved).then_some(())?,
+            _ => connection.reset_at = Some(now),
+        }
+        connections.close(slot);
+        Some(Self::Closed)
+    }
+}
+
+/// Moves bytes both ways, and returns whether the connection is over.
+fn transfer(stream: &VsockStream, connection: &mut WasiConnection, has_moved: &mut bool) -> bool {
+    while let count @ 1.. = stream.write(connection.received.front_slice()) {
+        connection.received.skip(count);
+        *has_moved = true;
+    }
+    *has_moved |= 0 < stream.read(|bytes| match connection.is_broken {
+        true => bytes.len(),
+        false => connection.sent.push_partial(bytes),
+    });
+    *has_moved |= stream.is_at_eof() && !core::mem::replace(&mut connection.is_finished, true);
+    let is_delivered = connection.is_ended && connection.received.is_empty() && stream.finish();
+    (is_delivered || stream.is_broken()) && (connection.is_finished || connection.is_broken)
+}

@@ -1,0 +1,400 @@
+//! Stream sockets between a guest and the node (virtio 1.2, 5.10).
+//!
+//! Limits: `BUFFER_BYTES` each way for a stream, and `BACKLOG_MAX` streams that the node has not accepted.
+
+use super::{VmAccount, VmDeviceKind, bytes_of, words_of};
+use crate::subsystem::KernelContext;
+use crate::workloads::vm::machine::VmBoard;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::cell::RefCell;
+use core::mem::{replace, take};
+
+pub const GUEST_CID: u32 = 3;
+const HOST_CID: u32 = 2;
+const RECEIVE: usize = 0;
+const SEND: usize = 1;
+const HEADER_BYTES: usize = 44;
+const BUFFER_BYTES: usize = 32 << 10;
+const BACKLOG_MAX: usize = 64;
+/// Packets served in one tick, in each direction.
+const BATCH_PACKETS: usize = 32;
+const FIRST_EPHEMERAL_PORT: u32 = 1 << 30;
+
+const TYPE_STREAM: u32 = 1;
+const OP_REQUEST: u32 = 1;
+const OP_RESPONSE: u32 = 2;
+const OP_RST: u32 = 3;
+const OP_SHUTDOWN: u32 = 4;
+const OP_RW: u32 = 5;
+const OP_CREDIT_UPDATE: u32 = 6;
+const OP_CREDIT_REQUEST: u32 = 7;
+const SHUTDOWN_RECEIVE: u32 = 1;
+const SHUTDOWN_SEND: u32 = 2;
+
+/// The node's port and the guest's.
+type Ports = (u32, u32);
+
+#[derive(Clone, Default)]
+pub struct Vsock(Rc<RefCell<SocketTable>>);
+
+#[derive(Default)]
+struct SocketTable {
+    sockets: BTreeMap<Ports, VsockSocket>,
+    backlog: VecDeque<Ports>,
+    /// The sockets that have a packet to send, in round-robin order. One that does not exist sends a reset.
+    ready: VecDeque<Ports>,
+    next_port: u32,
+    has_activity: bool,
+    /// Whether the guest has no receive buffer. It notifies the device when it adds one.
+    is_starved: bool,
+    is_closed: bool,
+}
+
+#[derive(Default)]
+struct VsockSocket {
+    received: VecDeque<u8>,
+    unsent: VecDeque<u8>,
+    /// A packet without data that is to be sent first.
+    control: Option<u32>,
+    tx_count: u32,
+    forward_count: u32,
+    reported_count: u32,
+    peer_buffer_bytes: u32,
+    peer_forward_count: u32,
+    peer_shutdown: u32,
+    is_finished: bool,
+    has_sent_shutdown: bool,
+    is_ready: bool,
+}
+
+/// The node's end of a stream. Dropping it resets the stream.
+pub struct VsockStream {
+    vsock: Vsock,
+    ports: Ports,
+}
+
+impl VsockSocket {
+    /// The number of bytes that the guest has room for (5.10.6.3).
+    const fn credit(&self) -> usize {
+        self.peer_buffer_bytes
+            .saturating_sub(self.tx_count.wrapping_sub(self.peer_forward_count)) as usize
+    }
+
+    fn next_operation(&self) -> Option<u32> {
+        let unreported = self.forward_count.wrapping_sub(self.reported_count) as usize;
+        self.control.or(match self.unsent.is_empty() {
+            false if self.credit() > 0 => Some(OP_RW),
+            true if self.is_finished && !self.has_sent_shutdown => Some(OP_SHUTDOWN),
+            _ => (unreported >= BUFFER_BYTES / 2).then_some(OP_CREDIT_UPDATE),
+        })
+    }
+
+    fn on_packet(&mut self, operation: u32, flags: u32, data: &[u8]) {
+        match operation {
+            OP_RW
+                if self.received.len() + data.len() <= BUFFER_BYTES
+                    && self.peer_shutdown & SHUTDOWN_SEND == 0 =>
+            {
+                self.received.extend(data)
+            }
+            OP_RESPONSE | OP_CREDIT_UPDATE => {}
+            OP_CREDIT_REQUEST => _ = self.control.get_or_insert(OP_CREDIT_UPDATE),
+            OP_SHUTDOWN => self.peer_shutdown |= flags,
+            _ => self.peer_shutdown = SHUTDOWN_RECEIVE | SHUTDOWN_SEND,
+        }
+    }
+}
+
+impl SocketTable {
+    /// Changes a socket, and queues it if it has something to send then.
+    fn update<R>(&mut self, ports: Ports, change: impl FnOnce(&mut VsockSocket) -> R) -> R {
+        let socket = self.sockets.entry(ports).or_default();
+        if self.is_closed {
+            socket.on_packet(OP_RST, 0, &[]);
+        }
+        let result = change(socket);
+        if socket.peer_shutdown & SHUTDOWN_RECEIVE != 0 {
+            (socket.unsent, socket.has_sent_shutdown) = (VecDeque::new(), true);
+        }
+        if socket.next_operation().is_some() && !replace(&mut socket.is_ready, true) {
+            self.ready.push_back(ports);
+        }
+        result
+    }
+
+    /// A guest that takes no packets loses resets.
+    fn reset(&mut self, ports: Ports) {
+        const RESETS_MAX: usize = 4096;
+        if self.ready.len() < self.sockets.len() + RESETS_MAX {
+            self.ready.push_back(ports);
+        }
+    }
+}
+
+impl Vsock {
+    pub fn connect(&self, port: u32) -> VsockStream {
+        let mut table = self.0.borrow_mut();
+        let ports = loop {
+            table.next_port = (table.next_port + 1) % FIRST_EPHEMERAL_PORT;
+            let ports = (FIRST_EPHEMERAL_PORT + table.next_port, port);
+            if !table.sockets.contains_key(&ports) {
+                break ports;
+            }
+        };
+        table.update(ports, |it| it.control = Some(OP_REQUEST));
+        VsockStream {
+            vsock: self.clone(),
+            ports,
+        }
+    }
+
+    /// Returns a stream that the guest has opened, to any port.
+    pub fn accept(&self) -> Option<VsockStream> {
+        let ports = self.0.borrow_mut().backlog.pop_front()?;
+        Some(VsockStream {
+            vsock: self.clone(),
+            ports,
+        })
+    }
+
+    /// Returns whether any stream may have become readable or writable since the last call.
+    pub fn take_activity(&self) -> bool {
+        take(&mut self.0.borrow_mut().has_activity)
+    }
+
+    /// Ends all streams, because the guest is gone.
+    pub fn close(&self) {
+        self.0.borrow_mut().is_closed = true;
+    }
+
+    pub fn has_packets(&self) -> bool {
+        let table = self.0.borrow();
+        !table.ready.is_empty() && !table.is_starved
+    }
+
+    /// Handles a packet of the guest; `None` if it is malformed.
+    pub fn on_packet(&self, packet: &[u8]) -> Option<()> {
+        let (header, data) = packet.split_at_checked(HEADER_BYTES)?;
+        let [
+            GUEST_CID,
+            0,
+            HOST_CID,
+            0,
+            from,
+            to,
+            length,
+            kind,
+            flags,
+            buffer_bytes,
+            forward_count,
+        ] = Vec::from_iter(words_of(header))[..]
+        else {
+            return None;
+        };
+        let (ports, data, mut table) = (
+            (to, from),
+            data.get(..length as usize)?,
+            self.0.borrow_mut(),
+        );
+        let is_new = !table.sockets.contains_key(&ports);
+        if is_new && (kind != OP_REQUEST << 16 | TYPE_STREAM || table.backlog.len() == BACKLOG_MAX)
+        {
+            if kind >> 16 != OP_RST {
+                table.reset(ports);
+            }
+            return Some(());
+        }
+        table.backlog.extend(is_new.then_some(ports));
+        table.has_activity = true;
+        table.update(ports, |socket| {
+            (socket.peer_buffer_bytes, socket.peer_forward_count) = (buffer_bytes, forward_count);
+            match is_new {
+                true => socket.control = Some(OP_RESPONSE),
+                false => socket.on_packet(kind >> 16, flags, data),
+            }
+        });
+        Some(())
+    }
+
+    /// Returns the next packet for the guest, with at most `data_max` bytes of data.
+    pub fn next_packet(&self, data_max: usize) -> Option<Vec<u8>> {
+        let mut table = self.0.borrow_mut();
+        let ports = table.ready.pop_front()?;
+        let header = |operation: u32, length: usize, forward_count| {
+            let flags = SHUTDOWN_SEND * u32::from(operation == OP_SHUTDOWN);
+            let kind = operation << 16 | TYPE_STREAM;
+            [
+                bytes_of(&[HOST_CID, 0, GUEST_CID, 0, ports.0, ports.1]),
+                bytes_of(&[
+                    length as u32,
+                    kind,
+                    flags,
+                    BUFFER_BYTES as u32,
+                    forward_count,
+                ]),
+            ]
+            .concat()
+        };
+        if !table.sockets.contains_key(&ports) {
+            return Some(header(OP_RST, 0, 0));
+        }
+        table.has_activity = true;
+        Some(table.update(ports, |socket| {
+            let operation = socket.next_operation().unwrap_or(OP_CREDIT_UPDATE);
+            let data = socket.unsent.as_slices().0;
+            let length =
+                data.len().min(socket.credit()).min(data_max) * usize::from(operation == OP_RW);
+            let mut packet = header(operation, length, socket.forward_count);
+            packet.extend_from_slice(&data[..length]);
+            socket.unsent.drain(..length);
+            socket.tx_count = socket.tx_count.wrapping_add(length as u32);
+            socket.has_sent_shutdown |= operation == OP_SHUTDOWN;
+            (socket.control, socket.is_ready, socket.reported_count) =
+                (None, false, socket.forward_count);
+            packet
+        }))
+    }
+
+    pub(crate) fn serve(&self, cx: &KernelContext, account: &mut VmAccount, board: &mut VmBoard) {
+        let (transport, memory) = (
+            board.chipset.devices.transport(VmDeviceKind::Vsock),
+            &mut board.memory,
+        );
+        for left in (0..BATCH_PACKETS).rev() {
+            let Some(chain) = transport.pop_available(SEND, memory) else {
+                break;
+            };
+            let packet = chain.read(memory, 0, HEADER_BYTES + BUFFER_BYTES);
+            transport.counts.protocol_errors += u64::from(self.on_packet(&packet).is_none());
+            transport.complete(SEND, memory, chain, &[]);
+            if left == 0 {
+                account.retry_soon(cx);
+            }
+        }
+        self.0.borrow_mut().is_starved = false;
+        for _ in (0..BATCH_PACKETS).take_while(|_| self.has_packets()) {
+            match transport.pop_available(RECEIVE, memory) {
+                Some(chain) => {
+                    let packet =
+                        self.next_packet(chain.writable_len().saturating_sub(HEADER_BYTES).max(1));
+                    transport.complete(RECEIVE, memory, chain, &packet.unwrap_or_default());
+                }
+                None => self.0.borrow_mut().is_starved = true,
+            }
+        }
+    }
+}
+
+impl VsockStream {
+    fn update<R>(&self, change: impl FnOnce(&mut VsockSocket) -> R) -> R {
+        self.vsock.0.borrow_mut().update(self.ports, change)
+    }
+
+    /// Writes as many bytes as fit. They are discarded if the guest has closed the stream.
+    pub fn write(&self, bytes: &[u8]) -> usize {
+        self.update(|socket| {
+            let count = bytes
+                .len()
+                .min(BUFFER_BYTES.saturating_sub(socket.unsent.len()));
+            socket.unsent.extend(&bytes[..count]);
+            count
+        })
+    }
+
+    /// Writes a message of the node itself, which may exceed the buffer.
+    pub fn write_all(&self, bytes: &[u8]) {
+        self.update(|socket| socket.unsent.extend(bytes));
+    }
+
+    /// Passes the received bytes to `take`, which returns how many it consumed.
+    pub fn read(&self, take: impl FnOnce(&[u8]) -> usize) -> usize {
+        self.update(|socket| {
+            let count = take(socket.received.make_contiguous());
+            socket.received.drain(..count);
+            socket.forward_count = socket.forward_count.wrapping_add(count as u32);
+            count
+        })
+    }
+
+    /// Closes the write side. Returns whether the guest has got everything.
+    pub fn finish(&self) -> bool {
+        self.update(|socket| {
+            socket.is_finished = true;
+            socket.has_sent_shutdown
+        })
+    }
+
+    pub fn is_peer_finished(&self) -> bool {
+        self.update(|it| it.peer_shutdown & SHUTDOWN_SEND != 0)
+    }
+
+    pub fn is_at_eof(&self) -> bool {
+        self.is_peer_finished() && self.update(|it| it.received.is_empty())
+    }
+
+    /// Whether the guest reads no more.
+    pub fn is_broken(&self) -> bool {
+        self.update(|it| it.peer_shutdown & SHUTDOWN_RECEIVE != 0)
+    }
+}
+
+impl Drop for VsockStream {
+    fn drop(&mut self) {
+        let mut table = self.vsock.0.borrow_mut();
+        if table
+            .sockets
+            .remove(&self.ports)
+            .is_some_and(|it| !it.is_ready)
+        {
+            table.reset(self.ports);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends a packet of a guest that has a buffer of 5 bytes, and has read `count`.
+    fn send(vsock: &Vsock, port: u32, operation: u32, count: u32, data: &[u8]) {
+        let (length, kind) = (data.len() as u32, operation << 16 | TYPE_STREAM);
+        let header = bytes_of(&[3, 0, 2, 0, port, 1, length, kind, 0, 5, count]);
+        vsock.on_packet(&[&header, data].concat()).unwrap();
+    }
+
+    /// Returns the operation and the length of each packet for the guest.
+    fn packets(vsock: &Vsock) -> Vec<(u32, usize)> {
+        let all = core::iter::from_fn(|| vsock.next_packet(4));
+        all.map(|it| (it[30].into(), it.len() - HEADER_BYTES))
+            .collect()
+    }
+
+    #[test]
+    fn data_waits_for_credit_and_the_shutdown_for_the_data() {
+        let vsock = Vsock::default();
+        send(&vsock, 9, OP_REQUEST, 0, &[]);
+        let stream = vsock.accept().unwrap();
+        assert_eq!((stream.write(b"1234567"), stream.finish()), (7, false));
+        assert_eq!(packets(&vsock), [(OP_RESPONSE, 0), (OP_RW, 4), (OP_RW, 1)]);
+        send(&vsock, 9, OP_CREDIT_UPDATE, 5, &[]);
+        assert_eq!(packets(&vsock), [(OP_RW, 2), (OP_SHUTDOWN, 0)]);
+        drop(stream);
+        assert_eq!(packets(&vsock), [(OP_RST, 0)]);
+    }
+
+    #[test]
+    fn a_guest_that_floods_takes_bounded_memory() {
+        let vsock = Vsock::default();
+        for port in 0..10_000 {
+            send(&vsock, port, OP_REQUEST, 0, &[]);
+            send(&vsock, 0, OP_RW, 0, &[0; 64]);
+        }
+        assert!(packets(&vsock).len() < 5000);
+        let streams = Vec::from_iter(core::iter::from_fn(|| vsock.accept()));
+        assert_eq!(streams.len(), BACKLOG_MAX);
+        assert_eq!(streams[0].read(<[u8]>::len), BUFFER_BYTES);
+        assert!(streams[0].is_at_eof() && !streams[1].is_broken());
+    }
+}

@@ -1,0 +1,276 @@
+//! Sandboxes: the machines in which Linux containers run.
+//!
+//! Invariant: dropping a [`Sandbox`] kills its machine and deletes its root disk. Root disks that a power cut has left
+//! are deleted when the next sandbox starts or ends.
+
+use super::devices::vsock::Vsock;
+use super::guest::{COPY_TIMEOUT, GuestPhase, change_volumes, with_guests};
+use super::linux::{self, LinuxLoader};
+use super::machine::VmParts;
+use super::settings::VmSettings;
+use super::zones::VmPolicy;
+use super::{Guests, acpi};
+use crate::handlers::Resource;
+use crate::storage::commands::files::stream_chunks;
+use crate::storage::{Storage, volume_client};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::name::Name;
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cell::RefCell;
+use rayos_base::digest::{Digest, Hasher, Hex};
+use rayos_base::oneshot::Receiver;
+use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Duration;
+use rayos_oci::RUNTIME_SIGNATURE;
+use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
+use rayos_volumes::{VolumeChange, VolumeId, VolumeName};
+
+/// Whatever a machine with one small container does not need is off, to save time and memory.
+const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 pci=off cryptomgr.notests tsc=reliable \
+    transparent_hugepage=never init_on_alloc=0 lsm=landlock audit=0 8250.nr_uarts=1";
+const ROOT_PREFIX: &str = "sandbox.";
+const ID_BYTES: usize = 8;
+pub(super) const OF_CONTAINER: &str = "that machine runs a container; see help containers";
+const DAMAGED: &str = "the image linux-runtime is damaged; delete it, and pull it again";
+
+pub struct Sandbox {
+    name: Name,
+    /// The name of the root disk, which the owner creates.
+    pub root: VolumeName,
+    pub vsock: Vsock,
+    locked: RefCell<Vec<VolumeId>>,
+}
+
+pub struct SandboxOptions {
+    /// The path and the digest of the file with the kernel and the init.
+    pub runtime: (String, Digest),
+    pub memory_bytes: usize,
+    pub volumes: Vec<String>,
+}
+
+#[derive(Clone, Copy)]
+pub struct SandboxLimits {
+    /// The tenant whose quotas apply.
+    pub tenant: Tenant,
+    pub cpu_percent: u64,
+    pub is_paused: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Sandboxes {
+    all: Vec<Rc<Sandbox>>,
+    cleanup: Option<Receiver<Result<(), Failure>>>,
+}
+
+impl Sandbox {
+    pub fn new(cx: &mut KernelContext, owner: &str) -> Rc<Self> {
+        let id: [u8; ID_BYTES] = cx.random_bytes();
+        let sandbox = Rc::new(Self {
+            // No machine of a user has a dot in its name.
+            name: Name::format(format_args!("{owner:.25}.{}", Hex(&id[..3]))),
+            root: VolumeName::format(format_args!("{ROOT_PREFIX}{}", Hex(&id))),
+            vsock: Vsock::default(),
+            locked: RefCell::default(),
+        });
+        let cleanup = cx.start_task(COPY_TIMEOUT, delete_unused_roots);
+        let sandboxes = &mut cx.get_mut::<Guests>().sandboxes;
+        sandboxes.cleanup = Some(cleanup);
+        sandboxes.all.push_mut(sandbox).clone()
+    }
+
+    pub fn is_root_disk(volume: &str) -> bool {
+        let id = volume.strip_prefix(ROOT_PREFIX).unwrap_or_default();
+        id.len() == 2 * ID_BYTES && id.bytes().all(|it| it.is_ascii_hexdigit())
+    }
+
+    pub async fn boot(&self, cx: &mut TaskContext, options: SandboxOptions) -> Result<(), Failure> {
+        // A predecessor may still hold the memory and the volumes.
+        cx.wait_until(|it| it.get::<Guests>().sandboxes.dropped().next().is_none())
+            .await;
+        let mut settings = VmSettings {
+            name: self.name.clone(),
+            memory_bytes: options.memory_bytes / PAGE_BYTES * PAGE_BYTES,
+            volume: self.root.as_str().into(),
+            data_volumes: options.volumes.clone(),
+            command_line: COMMAND_LINE.into(),
+            processors: 1,
+            is_scheduled: true,
+            is_sandbox: true,
+            ..VmSettings::default()
+        };
+        let parts = load(cx, &settings, &options.runtime).await?;
+        with_guests(cx, |guests, cx| {
+            settings.assign_mac(cx.random_bytes());
+            guests.add(cx.now(), settings)?;
+            let running =
+                guests.power_on(cx, &self.name, parts, Subject::KERNEL, options.runtime.1)?;
+            running.vsock = Some(self.vsock.clone());
+            for name in &options.volumes {
+                let id = volume_client::find(cx, name)?.id;
+                cx.get_mut::<Storage>().volumes.lock(id);
+                self.locked.borrow_mut().push(id);
+            }
+            Ok(())
+        })
+    }
+
+    /// Applies the limits. Returns the processor time and the memory that the machine has used, or why it has ended.
+    pub fn supervise(
+        &self,
+        cx: &mut KernelContext,
+        limits: SandboxLimits,
+    ) -> Result<(Duration, usize), Failure> {
+        for id in &*self.locked.borrow() {
+            let held = cx.get::<Storage>().volumes.check_lock(*id);
+            held.map_err(|why| format!("a volume is no longer available: {why}"))?;
+        }
+        let mut quotas = [None; Resource::ALL.len()];
+        for quota in cx.handlers.quotas(limits.tenant) {
+            quotas[quota.resource as usize] = Some(quota.limit);
+        }
+        let processor_percent = Some(limits.cpu_percent).filter(|it| *it < 100);
+        cx.with(|guests: &mut Guests, cx| {
+            let is_paused = limits.is_paused && !guests.is_shutting_down();
+            let guest = guests.find(&self.name)?;
+            let GuestPhase::On(running) = &mut guest.phase else {
+                let mut why = format!("its virtual machine ended: {}", guest.stop_reason);
+                guest.console_log.visit_lines(usize::MAX, |line| {
+                    if let Some(at) = line.find("Kernel panic") {
+                        why = line[at..].into();
+                    }
+                });
+                return Err(why.into());
+            };
+            running.is_paused = is_paused;
+            if (running.policy.quotas, running.policy.processor_percent)
+                != (quotas, processor_percent)
+            {
+                running.try_apply_policy(
+                    cx,
+                    VmPolicy {
+                        quotas,
+                        processor_percent,
+                        ..VmPolicy::from_rules([].iter())
+                    },
+                );
+            }
+            Ok((guest.statistics.busy, guest.statistics.used_bytes))
+        })
+    }
+}
+
+async fn load(
+    cx: &mut TaskContext,
+    settings: &VmSettings,
+    (path, digest): &(String, Digest),
+) -> Result<VmParts, Failure> {
+    let mut parts =
+        cx.with(|cx, _| VmParts::new(cx, settings, GuestMemory::new(settings.memory_bytes)?))?;
+    let (mut loader, mut hasher, mut kernel_bytes) =
+        (LinuxLoader::default(), Hasher::default(), None);
+    let memory = &mut parts.board.memory;
+    cx.wait_until(|it| it.get::<Storage>().files.has_free_slot())
+        .await;
+    stream_chunks(cx, path, async |_, mut chunk| {
+        hasher.update(chunk);
+        if kernel_bytes.is_none() && !chunk.is_empty() {
+            let header = chunk
+                .strip_prefix(RUNTIME_SIGNATURE)
+                .and_then(<[u8]>::split_first_chunk);
+            let (length, rest) = header.ok_or(DAMAGED)?;
+            (kernel_bytes, chunk) = (Some(u32::from_le_bytes(*length) as usize), rest);
+        }
+        if let Some(left) = &mut kernel_bytes {
+            let (kernel, initrd) = chunk.split_at(chunk.len().min(*left));
+            *left -= kernel.len();
+            loader.add_kernel(memory, kernel)?;
+            if !initrd.is_empty() {
+                loader.add_initrd(memory, initrd)?;
+            }
+        }
+        Ok(())
+    })
+    .await?;
+    if hasher.finish() != *digest {
+        return Err(DAMAGED.into());
+    }
+    let tables = acpi::tables(
+        linux::ACPI_TABLES_ADDRESS as u64,
+        settings.processors,
+        &settings.devices(),
+    );
+    loader.finish(
+        memory,
+        parts.processors[0].inner.state(),
+        &tables,
+        COMMAND_LINE,
+    )?;
+    Ok(parts)
+}
+
+/// Changes the pool as soon as it has room for the request.
+pub async fn change_pool(cx: &mut TaskContext, change: VolumeChange) -> Result<(), Failure> {
+    cx.wait_until(|it| it.get::<Storage>().volumes.can_submit_change())
+        .await;
+    change_volumes(cx, change).await
+}
+
+async fn delete_unused_roots(mut cx: TaskContext) -> Result<(), Failure> {
+    let mut unused = Vec::new();
+    with_guests(&mut cx, |guests, cx| {
+        cx.get::<Storage>().volumes.visit_volumes(&mut |volume| {
+            if Sandbox::is_root_disk(volume.name)
+                && guests
+                    .sandboxes
+                    .all
+                    .iter()
+                    .all(|it| it.root != *volume.name)
+            {
+                unused.push(volume.name.clone());
+            }
+        });
+    });
+    for name in unused {
+        // An earlier run may be deleting it already.
+        let _ = change_pool(&mut cx, VolumeChange::Delete { name }).await;
+    }
+    Ok(())
+}
+
+impl Sandboxes {
+    fn dropped(&self) -> impl Iterator<Item = &Rc<Sandbox>> {
+        self.all.iter().filter(|it| Rc::strong_count(it) == 1)
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+}
+
+impl Guests {
+    /// Returns a dropped sandbox whose machine can be killed or removed now.
+    pub(super) fn dropped_sandbox(&self) -> Option<Rc<Sandbox>> {
+        let mut dropped = self.sandboxes.dropped();
+        dropped
+            .find(|it| !self.get(&it.name).is_ok_and(|it| it.is_stopping()))
+            .cloned()
+    }
+
+    pub(super) fn step_sandboxes(&mut self, cx: &mut KernelContext) {
+        let Some(sandbox) = self.dropped_sandbox() else {
+            return;
+        };
+        sandbox.vsock.close();
+        if self.maybe_unschedule(&sandbox.name, false) {
+            for id in sandbox.locked.take() {
+                cx.get_mut::<Storage>().volumes.unlock(id);
+            }
+            self.sandboxes.all.retain(|it| !Rc::ptr_eq(it, &sandbox));
+            self.sandboxes.cleanup = Some(cx.start_task(COPY_TIMEOUT, delete_unused_roots));
+        }
+    }
+}
