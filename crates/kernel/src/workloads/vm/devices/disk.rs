@@ -112,7 +112,8 @@ impl GuestDisk {
             let Some(chain) = transport.pop_available(0, memory) else {
                 return;
             };
-            for part in RequestPart::split(chain, (self.index, self.volume), transport, memory) {
+            for part in RequestPart::split(chain, self.index, self.volume.blocks, transport, memory)
+            {
                 if part.operation == VolumeOperation::Discard && self.dirty_chunks.is_some() {
                     // A discard is a hint, and a migration would have to send the whole range again.
                     part.on_transferred(Some(&[]), transport, memory);

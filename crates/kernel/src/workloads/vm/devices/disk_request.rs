@@ -4,7 +4,7 @@
 
 use super::virtio::{DescriptorChain, GuestTransport};
 use crate::handlers::Operation;
-use crate::storage::volume_client::{CHUNK_BLOCKS, SizedVolume, VolumeTransfer};
+use crate::storage::volume_client::{CHUNK_BLOCKS, VolumeTransfer};
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::Cell;
@@ -64,14 +64,15 @@ pub struct RequestPart {
 }
 
 impl RequestPart {
-    /// Splits a request to disk number `index`. One that needs no transfer is completed at once.
+    /// Splits a request to disk number `index`, which has `blocks`. One that needs no transfer is completed at once.
     pub fn split(
         chain: DescriptorChain,
-        (index, volume): (usize, SizedVolume),
+        index: usize,
+        blocks: u64,
         transport: &mut GuestTransport,
         memory: &mut GuestMemory,
     ) -> Vec<Self> {
-        let parsed = parse(&chain, index, volume, transport.driver_features, memory);
+        let parsed = parse(&chain, index, blocks, transport.driver_features, memory);
         let (operation, all) = match parsed {
             Ok(parsed) => parsed,
             Err(status) => {
@@ -199,7 +200,7 @@ impl RequestPart {
 fn parse(
     chain: &DescriptorChain,
     index: usize,
-    volume: SizedVolume,
+    blocks: u64,
     features: u64,
     memory: &mut GuestMemory,
 ) -> Result<(VolumeOperation, Range<u64>), u8> {
@@ -209,7 +210,7 @@ fn parse(
     };
     let sectors = |first: u64, count: u64| {
         let end = first.saturating_add(count);
-        let fits = end <= volume.blocks * BLOCK_SECTORS;
+        let fits = end <= blocks * BLOCK_SECTORS;
         fits.then_some(first..end).ok_or(STATUS_IOERR)
     };
     let header = read_at(0)?;
