@@ -68,13 +68,13 @@ impl VolumeTransfer {
 pub(crate) type VolumeTransferResult = Result<VolumeChunk, VolumeError>;
 
 /// The data of a request; dropping it returns the buffer to the pool.
-pub struct VolumeChunk {
+pub(crate) struct VolumeChunk {
     request: VolumeRequest,
     free: Rc<RefCell<Vec<Buffer>>>,
 }
 
 impl VolumeChunk {
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         self.request.data.as_ref().map_or(&[], |it| {
             &it.bytes()[..self.request.blocks as usize * BLOCK_BYTES]
         })
@@ -88,7 +88,7 @@ impl Drop for VolumeChunk {
 }
 
 #[derive(Default)]
-pub struct VolumeClient {
+pub(crate) struct VolumeClient {
     /// `Kernel` or `Files`. There is one client for each.
     caller: VolumeCaller,
     free: Rc<RefCell<Vec<Buffer>>>,
@@ -102,18 +102,18 @@ pub struct VolumeClient {
 }
 
 impl VolumeClient {
-    pub fn new(caller: VolumeCaller) -> Self {
+    pub(crate) fn new(caller: VolumeCaller) -> Self {
         Self {
             caller,
             ..Self::default()
         }
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.pending.is_empty() && self.changes.is_empty()
     }
 
-    pub fn has_capacity(&mut self, cx: &mut KernelContext) -> bool {
+    pub(crate) fn has_capacity(&mut self, cx: &mut KernelContext) -> bool {
         let mut free = self.free.borrow_mut();
         if free.is_empty() && self.buffers < BUFFERS {
             free.extend(cx.machine.take_buffer(CHUNK_BYTES));
@@ -123,7 +123,7 @@ impl VolumeClient {
     }
 
     /// Submits a transfer. `fill` provides the data for a write. Fails if there is no capacity for the request.
-    pub fn submit(
+    pub(crate) fn submit(
         &mut self,
         cx: &mut KernelContext,
         transfer: VolumeTransfer,
@@ -132,7 +132,7 @@ impl VolumeClient {
         self.submit_with(IoPriority::DEFAULT, cx, transfer, fill)
     }
 
-    pub fn submit_with(
+    pub(crate) fn submit_with(
         &mut self,
         priority: IoPriority,
         cx: &mut KernelContext,
@@ -170,7 +170,7 @@ impl VolumeClient {
     }
 
     /// Submits a change to the volumes. The request completes once the change is durable.
-    pub fn submit_change(
+    pub(crate) fn submit_change(
         &mut self,
         cx: &mut KernelContext,
         change: VolumeChange,
@@ -185,7 +185,7 @@ impl VolumeClient {
     }
 
     /// Collects completions.
-    pub fn step(&mut self, cx: &mut KernelContext) {
+    pub(crate) fn step(&mut self, cx: &mut KernelContext) {
         self.has_submitted = false;
         if self.is_idle() {
             return;
