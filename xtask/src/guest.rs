@@ -16,7 +16,7 @@ use crate::qemu::{Boot, QemuConfig};
 use crate::serve_once::serve_once;
 use crate::session::Session;
 use crate::workspace::{self, TempDir};
-use crate::{cluster, progress, toolchain};
+use crate::{cluster, container_runtime, progress, toolchain};
 
 pub const KERNEL: &str = "vmlinuz";
 pub const RAM_DISK: &str = "initrd";
@@ -77,6 +77,8 @@ pub enum GuestOs {
     Graphical,
     /// The guest program of crates/guest, which runs in 8 MiB
     Small,
+    /// The runtime of Linux containers, as the one file linux-runtime
+    Container,
 }
 
 /// Make the files of a virtual machine
@@ -86,14 +88,18 @@ pub struct Options {
     #[arg(value_enum, default_value = "debian")]
     system: GuestOs,
 
-    /// Where to put vmlinuz and initrd
+    /// Where to put the files
     #[arg(short, long, value_name = "DIR", default_value = "target/guest")]
     output: PathBuf,
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     write_files(options.system, &options.output)?;
-    for name in [KERNEL, RAM_DISK] {
+    let names: &[&str] = match options.system {
+        GuestOs::Container => &[container_runtime::FILE],
+        _ => &[KERNEL, RAM_DISK],
+    };
+    for name in names {
         println!("{}", options.output.join(name).display());
     }
     Ok(Outcome::Success.into())
@@ -118,6 +124,14 @@ pub fn write_files(system: GuestOs, directory: &Path) -> anyhow::Result<()> {
             )
         }
         GuestOs::Small => (build_small_guest()?, Vec::new()),
+        GuestOs::Container => {
+            fs::create_dir_all(directory)?;
+            fs::copy(
+                container_runtime::build()?,
+                directory.join(container_runtime::FILE),
+            )?;
+            return Ok(());
+        }
     };
     fs::create_dir_all(directory)
         .and_then(|()| fs::copy(kernel, directory.join(KERNEL)))

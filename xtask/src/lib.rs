@@ -3,6 +3,7 @@
 pub mod book;
 pub mod cluster;
 pub mod compile;
+pub mod container_runtime;
 pub mod deadline;
 pub mod delegate;
 pub mod demo;

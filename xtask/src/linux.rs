@@ -53,6 +53,20 @@ pub const GUEST_MODULES: &[&str] = &[
     "evdev",
 ];
 
+/// The drivers of a Linux container's machine.
+pub const CONTAINER_MODULES: &[&str] = &[
+    "virtio_ring",
+    "virtio",
+    "virtio_mmio",
+    "virtio_blk",
+    "virtio-rng",
+    "vsock",
+    "vmw_vsock_virtio_transport_common",
+    "vmw_vsock_virtio_transport",
+    "button",
+    "evdev",
+];
+
 /// Drivers for a KVM host.
 pub const KVM_MODULES: &[&str] = &[
     "irqbypass",
@@ -389,6 +403,7 @@ fn all_modules() -> impl Iterator<Item = &'static &'static str> {
         NETWORK_MODULES,
         DISK_MODULES,
         GUEST_MODULES,
+        CONTAINER_MODULES,
         KVM_MODULES,
         SWITCH_MODULES,
         FLOWTABLE_MODULES,

@@ -8,10 +8,11 @@ pub const NAME: &str = "unsafe";
 
 /// The only paths that may contain unsafe code. The compiler crate is included because it calls unsafe library
 /// functions, whose preconditions the kernel checks.
-const FOLDERS: [&str; 7] = [
+const FOLDERS: [&str; 8] = [
     "crates/allocators/src/",
     "crates/compiler/src/",
     "crates/guest/src/arch.rs",
+    "crates/init/src/sys.rs",
     "crates/loader/src/",
     "crates/platform/src/",
     "crates/sim/src/heap.rs",

@@ -328,7 +328,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         "PostgreSQL" from "postgresql", Benchmarks: "is what transactions are compared with",
         super::postgres_home().map(|path| path.display().to_string())
     },
-    program! { "mkfs.ext4" from "e2fsprogs", Benchmarks: "formats the disks of Linux guests" },
+    program! { "mkfs.ext4" from "e2fsprogs", Interop | Benchmarks: "formats the disks of Linux guests" },
     program! {
         "busybox" from "busybox-static", Interop | Benchmarks:
         "is the Linux guest's first process, and pings the kernel", linux::busybox_version()

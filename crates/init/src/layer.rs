@@ -1,0 +1,251 @@
+//! Applies the layers of an image to the root disk (OCI image-spec, layer.md).
+
+use std::collections::HashSet;
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{lchown, symlink};
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use flate2::bufread::MultiGzDecoder;
+use rustix::fs::{CWD, FileType, Mode, XattrFlags, chmod, lsetxattr, makedev, mknodat};
+use rustix::io::Errno;
+use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
+use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
+use tar::{Archive, Entry, EntryType};
+
+use crate::disk;
+use crate::rootfs::{self, make_directory, remove, set_time};
+
+const BUFFER_BYTES: usize = 128 << 10;
+
+/// What the current layer has added.
+#[derive(Default)]
+struct Changeset {
+    /// With their ancestors. Whiteouts hide only what lower layers have.
+    paths: HashSet<PathBuf>,
+    /// These are set last, because adding a file changes them.
+    directory_times: Vec<(PathBuf, i64)>,
+}
+
+/// Decodes a sequence of Zstandard frames (RFC 8878, 3.1).
+struct ZstdFrames<R> {
+    source: R,
+    decoder: FrameDecoder,
+}
+
+/// Notes whether a reader was asked for more than it has.
+struct EndDetector<R> {
+    source: R,
+    has_ended: bool,
+}
+
+pub fn unpack(stream: &File, layer_sizes: &[u64]) -> Result<()> {
+    disk::format(disk::ROOT)?;
+    rootfs::change_root()?;
+    fs::remove_dir("/lost+found")?;
+    for (&size, number) in layer_sizes.iter().zip(1..) {
+        let mut layer = EndDetector {
+            source: stream.take(size),
+            has_ended: false,
+        };
+        let result = decompress(&mut layer).and_then(apply);
+        let is_truncated = layer.has_ended && (result.is_err() || layer.source.limit() > 0);
+        ensure!(!is_truncated, "layer {number} is truncated");
+        result.with_context(|| format!("cannot unpack layer {number}"))?;
+    }
+    disk::close(disk::ROOT)
+}
+
+fn decompress<'a>(mut layer: impl Read + 'a) -> Result<Box<dyn Read + 'a>> {
+    let mut magic = Vec::new();
+    layer.by_ref().take(4).read_to_end(&mut magic)?;
+    let source =
+        BufReader::with_capacity(BUFFER_BYTES, io::Cursor::new(magic.clone()).chain(layer));
+    Ok(match magic[..] {
+        [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(source)),
+        [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => Box::new(ZstdFrames {
+            source,
+            decoder: FrameDecoder::new(),
+        }),
+        _ => Box::new(source),
+    })
+}
+
+fn apply(tar: impl Read) -> Result<()> {
+    let (mut archive, mut changes) = (Archive::new(tar), Changeset::default());
+    for entry in archive.entries()? {
+        let mut entry = entry.context("invalid archive")?;
+        if entry.header().entry_type() != EntryType::XGlobalHeader {
+            let path = absolute(&entry.path()?)?;
+            changes
+                .add(&path, &mut entry)
+                .with_context(|| format!("{path:?}"))?;
+        }
+    }
+    for (path, time) in changes.directory_times {
+        // A later entry may have removed the directory.
+        let _ = set_time(&path, time);
+    }
+    // Padding and the checksum of gzip follow the last entry.
+    io::copy(&mut archive.into_inner(), &mut io::sink())?;
+    Ok(())
+}
+
+fn absolute(name: &Path) -> Result<PathBuf> {
+    ensure!(
+        name.as_os_str().len() < libc::PATH_MAX as usize,
+        "a path is too long"
+    );
+    let mut path = PathBuf::from("/");
+    for component in name.components() {
+        match component {
+            Component::Normal(name) => path.push(name),
+            Component::ParentDir => ensure!(path.pop(), "the path {name:?} escapes the root"),
+            _ => {}
+        }
+    }
+    Ok(path)
+}
+
+fn is_directory(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|it| it.is_dir())
+}
+
+impl Changeset {
+    fn add(&mut self, path: &Path, entry: &mut Entry<impl Read>) -> Result<()> {
+        let (parent, name) = (
+            path.parent().unwrap_or(path),
+            path.file_name().unwrap_or_default(),
+        );
+        match name.as_bytes().strip_prefix(b".wh.") {
+            Some(b"" | b"." | b"..") => bail!("invalid whiteout"),
+            Some(b".wh..opq") => {
+                make_directory(parent)?;
+                return Ok(self.hide_children(parent)?);
+            }
+            Some(hidden) => return Ok(self.hide(&parent.join(OsStr::from_bytes(hidden)))?),
+            None => make_directory(parent)?,
+        }
+        for ancestor in path.ancestors() {
+            if !self.paths.insert(ancestor.into()) {
+                break;
+            }
+        }
+        let kind = match entry.header().entry_type() {
+            // Old archives mark a directory only by its name.
+            EntryType::Regular if entry.path_bytes().ends_with(b"/") => EntryType::Directory,
+            kind => kind,
+        };
+        if !(kind.is_dir() && is_directory(path)) {
+            ensure!(path != parent, "the root must be a directory");
+            remove(path)?;
+            create(path, kind, entry)?;
+        }
+        let time = entry.header().mtime().unwrap_or(0) as i64;
+        match kind {
+            EntryType::Link => return Ok(()),
+            EntryType::Directory => self.directory_times.push((path.into(), time)),
+            _ => set_time(path, time)?,
+        }
+        set_attributes(path, entry)
+    }
+
+    fn hide(&self, path: &Path) -> io::Result<()> {
+        match self.paths.contains(path) {
+            true if is_directory(path) => self.hide_children(path),
+            true => Ok(()),
+            false => remove(path),
+        }
+    }
+
+    fn hide_children(&self, directory: &Path) -> io::Result<()> {
+        fs::read_dir(directory)?.try_for_each(|child| self.hide(&child?.path()))
+    }
+}
+
+fn create(path: &Path, kind: EntryType, entry: &mut Entry<impl Read>) -> Result<()> {
+    let target = || entry.link_name()?.context("the link has no target");
+    let make_device = |kind| {
+        let (major, minor) = (
+            entry.header().device_major()?,
+            entry.header().device_minor()?,
+        );
+        let number = makedev(major.unwrap_or(0), minor.unwrap_or(0));
+        anyhow::Ok(mknodat(CWD, path, kind, Mode::empty(), number)?)
+    };
+    match kind {
+        EntryType::Directory => fs::create_dir(path)?,
+        EntryType::Symlink => symlink(target()?, path)?,
+        EntryType::Link => fs::hard_link(absolute(&target()?)?, path)?,
+        EntryType::Char => make_device(FileType::CharacterDevice)?,
+        EntryType::Block => make_device(FileType::BlockDevice)?,
+        EntryType::Fifo => mknodat(CWD, path, FileType::Fifo, Mode::empty(), 0)?,
+        EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
+            let size = entry.size();
+            let mut file =
+                BufWriter::with_capacity(BUFFER_BYTES.min(size as usize), File::create_new(path)?);
+            ensure!(io::copy(entry, &mut file)? == size, "the file is truncated");
+            file.flush()?;
+        }
+        _ => bail!("unknown entry type {:?}", char::from(kind.as_byte())),
+    }
+    Ok(())
+}
+
+fn set_attributes(path: &Path, entry: &mut Entry<impl Read>) -> Result<()> {
+    let header = entry.header();
+    // Some writers leave these fields empty for root.
+    let [uid, gid] = [header.uid(), header.gid()].map(|id| u32::try_from(id.unwrap_or(0)));
+    // The owner comes first, because changing it clears set-user-ID bits and file capabilities.
+    lchown(path, Some(uid?), Some(gid?))?;
+    if !header.entry_type().is_symlink() {
+        chmod(path, header.mode()?.into())?;
+    }
+    for record in entry.pax_extensions()?.into_iter().flatten().flatten() {
+        if let Some(name) = record.key_bytes().strip_prefix(b"SCHILY.xattr.") {
+            match lsetxattr(path, name, record.value_bytes(), XattrFlags::empty()) {
+                // Images that were built on other systems have attributes that Linux does not take.
+                Err(Errno::NOTSUP | Errno::PERM) => {}
+                result => result.context("cannot set an extended attribute")?,
+            }
+        }
+    }
+    Ok(())
+}
+
+impl<R: Read> Read for EndDetector<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.source.read(buffer)?;
+        self.has_ended |= count == 0 && !buffer.is_empty();
+        Ok(count)
+    }
+}
+
+impl<R: BufRead> Read for ZstdFrames<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Self { source, decoder } = self;
+        while decoder.can_collect() == 0 {
+            let result = match decoder.is_finished() {
+                true if source.fill_buf()?.is_empty() => return Ok(0),
+                true => decoder.reset(&mut *source),
+                false => decoder
+                    .decode_blocks(&mut *source, BlockDecodingStrategy::UptoBlocks(1))
+                    .map(drop),
+            };
+            match result {
+                Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
+                    length,
+                    ..
+                })) => {
+                    io::copy(&mut source.take(length.into()), &mut io::sink())?;
+                }
+                result => result
+                    .map_err(|error| io::Error::new(ErrorKind::InvalidData, error.to_string()))?,
+            }
+        }
+        decoder.read(buffer)
+    }
+}

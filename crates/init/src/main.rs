@@ -1,0 +1,123 @@
+//! The init of a Linux container's machine: serves the requests of the node.
+//!
+//! Each request has a thread, which may change its own root directory and namespaces. Linux never picks process 1 when
+//! memory runs out, so the init outlives the container.
+
+mod container;
+mod disk;
+mod intercept;
+mod layer;
+mod network;
+mod resolver;
+mod rootfs;
+mod stream;
+mod sys;
+mod user;
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use rayos_oci::{Event, GuestRequest, HostRequest, VERSION};
+use rustix::mount::{MountFlags, mount};
+use rustix::net::{SocketFlags, accept_with};
+use rustix::process::{Resource, Rlimit, setrlimit};
+use rustix::system::{RebootCommand, finit_module, reboot};
+use rustix::time::{ClockId, clock_settime};
+
+use stream::NodeStream;
+
+const POWER_BUTTON_GRACE: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+fn main() -> Result<()> {
+    boot()?;
+    let listener = sys::listen_vsock().context("cannot listen on vsock")?;
+    NodeStream::open(&GuestRequest::Ready { version: VERSION })?;
+    spawn(watch_power_button);
+    serve(
+        || {
+            Ok(NodeStream(
+                accept_with(&listener, SocketFlags::CLOEXEC)?.into(),
+            ))
+        },
+        |stream| answer(&stream).or_else(|error| stream.fail(&error)),
+    )
+}
+
+fn boot() -> Result<()> {
+    for (kind, path) in [("devtmpfs", "/dev"), ("proc", "/proc")] {
+        fs::create_dir_all(path)?;
+        mount(kind, path, kind, MountFlags::empty(), None)?;
+    }
+    for name in fs::read_to_string("/modules/order")?.lines() {
+        finit_module(File::open(format!("/modules/{name}.ko"))?, c"", 0)
+            .with_context(|| format!("cannot load {name}"))?;
+    }
+    // Linux derives its defaults from the size of memory, and images expect those of a large host.
+    for (resource, limit) in [(Resource::Nofile, Some(1 << 20)), (Resource::Nproc, None)] {
+        setrlimit(
+            resource,
+            Rlimit {
+                current: limit,
+                maximum: limit,
+            },
+        )?;
+    }
+    sysctl("fs/file-max", 1 << 20)?;
+    sysctl("kernel/threads-max", 1 << 15)
+}
+
+fn answer(stream: &NodeStream) -> Result<()> {
+    match stream.receive()? {
+        HostRequest::Unpack { layer_sizes } => {
+            layer::unpack(&stream.0, &layer_sizes)?;
+            stream.send(&Event::Exited(0))
+        }
+        HostRequest::Start(spec) => stream.send(&Event::Exited(container::run(stream, spec)?)),
+        HostRequest::Exec(arguments) => {
+            stream.send(&Event::Exited(container::exec(stream, &arguments)?))
+        }
+        HostRequest::Stop { grace_seconds } => container::stop(Duration::from_secs(grace_seconds)),
+        HostRequest::Connect { port, client } => network::forward_incoming(stream, port, client),
+        HostRequest::SetTime(ns) => Ok(clock_settime(
+            ClockId::Realtime,
+            Duration::from_nanos(ns).try_into()?,
+        )?),
+    }
+}
+
+fn watch_power_button() -> Result<()> {
+    // The button is the only input device.
+    File::open("/dev/input/event0")?.read_exact(&mut [0; size_of::<libc::input_event>()])?;
+    match container::has_started() {
+        true => container::stop(POWER_BUTTON_GRACE),
+        false => Ok(reboot(RebootCommand::PowerOff)?),
+    }
+}
+
+fn sysctl(name: &str, value: u32) -> Result<()> {
+    fs::write(format!("/proc/sys/{name}"), value.to_string())
+        .with_context(|| format!("cannot set {name}"))
+}
+
+/// Runs `work` in a thread. Errors go to the serial line.
+fn spawn(work: impl FnOnce() -> Result<()> + Send + 'static) {
+    let report = |error: anyhow::Error| eprintln!("init: {error:#}");
+    if let Err(error) = thread::Builder::new().spawn(move || work().map_err(report)) {
+        report(error.into());
+    }
+}
+
+/// Handles everything that `accept` returns in a thread of its own.
+fn serve<T: Send + 'static>(accept: impl Fn() -> io::Result<T>, handle: fn(T) -> Result<()>) -> ! {
+    loop {
+        match accept() {
+            Ok(request) => spawn(move || handle(request)),
+            // The container may have used up the memory.
+            Err(_) => thread::sleep(RETRY_INTERVAL),
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Assembles the file system that the container sees.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, lchown, symlink};
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use rayos_oci::ContainerSpec;
+use rustix::fs::{
+    AtFlags, CWD, FileType, Mode, Timespec, Timestamps, chmod, makedev, mknodat, syncfs, utimensat,
+};
+use rustix::mount::{MountFlags, mount, mount_bind};
+use rustix::thread::UnshareFlags;
+
+use crate::intercept::{INIT_ADDRESS, OWN_V4};
+use crate::{disk, sys};
+
+const DEVICES: [(&str, u32, u32); 6] = [
+    ("null", 1, 3),
+    ("zero", 1, 5),
+    ("full", 1, 7),
+    ("random", 1, 8),
+    ("urandom", 1, 9),
+    ("tty", 5, 0),
+];
+const DEVICE_LINKS: [(&str, &str); 5] = [
+    ("fd", "/proc/self/fd"),
+    ("stdin", "/proc/self/fd/0"),
+    ("stdout", "/proc/self/fd/1"),
+    ("stderr", "/proc/self/fd/2"),
+    ("ptmx", "pts/ptmx"),
+];
+/// The directory of a volume that the container gets, which keeps `lost+found` out of sight.
+const DATA: &str = "data";
+
+/// Makes the root disk the root of the calling thread, so that no symbolic link leads out of it.
+pub fn change_root() -> Result<()> {
+    disk::mount(disk::ROOT)?;
+    sys::unshare(UnshareFlags::NEWNS)?;
+    // An initramfs cannot be pivoted, only covered. Unlike "/", "/.." leads to the covering mount.
+    mount_bind(disk::mount_point(disk::ROOT), "/")?;
+    Ok(rustix::process::chroot("/..")?)
+}
+
+/// Moves the calling thread into the container's mount namespace.
+pub fn enter(spec: &ContainerSpec) -> Result<()> {
+    let mut volumes = Vec::from_iter(
+        spec.volumes
+            .iter()
+            .map(|it| Path::new("/").join(it))
+            .zip(1..),
+    );
+    // Outer mount points come first.
+    volumes.sort();
+    let for_each_volume = |step: fn(&Path, usize) -> Result<()>| {
+        volumes.iter().try_for_each(|(path, index)| {
+            step(path, *index).with_context(|| format!("cannot mount the volume at {path:?}"))
+        })
+    };
+    for_each_volume(|_, index| disk::format_if_blank(index))?;
+    // These files take memory, and are no longer needed.
+    for path in ["/modules", "/lib", "/lib64", "/sbin"] {
+        remove(Path::new(path))?;
+    }
+    change_root()?;
+    for_each_volume(prepare_volume)?;
+    for_each_volume(|path, index| {
+        make_directory(path)?;
+        Ok(mount_bind(disk::mount_point(index).join(DATA), path)?)
+    })?;
+    mount_system().context("cannot mount /dev, /proc and /sys")?;
+    write_names(&spec.hostname).context("cannot write to /etc")?;
+    write_secrets(&spec.secrets).context("cannot write to /run/secrets")?;
+    make_directory(&Path::new("/").join(&spec.working_directory))
+        .context("cannot create the working directory")
+}
+
+/// Mounts a volume. A new one gets a copy of its mount point, atomically.
+fn prepare_volume(path: &Path, index: usize) -> Result<()> {
+    make_directory(path)?;
+    let (source, top) = (path.canonicalize()?, disk::mount_point(index));
+    ensure!(source.parent().is_some(), "it would hide the image");
+    disk::mount(index)?;
+    if !top.join(DATA).try_exists()? {
+        let (partial, volume) = (top.join(".rayos-partial"), File::open(&top)?);
+        remove(&partial)?;
+        copy_tree(&source, &partial)?;
+        syncfs(&volume)?;
+        fs::rename(partial, top.join(DATA))?;
+        volume.sync_all()?;
+    }
+    Ok(())
+}
+
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    let metadata = from.symlink_metadata()?;
+    match FileType::from_raw_mode(metadata.mode()) {
+        FileType::Directory => {
+            fs::create_dir(to)?;
+            for entry in fs::read_dir(from)? {
+                let name = entry?.file_name();
+                copy_tree(&from.join(&name), &to.join(&name))?;
+            }
+        }
+        FileType::RegularFile => drop(fs::copy(from, to)?),
+        FileType::Symlink => symlink(from.read_link()?, to)?,
+        kind => mknodat(CWD, to, kind, Mode::empty(), metadata.rdev())?,
+    }
+    lchown(to, Some(metadata.uid()), Some(metadata.gid()))?;
+    if !metadata.is_symlink() {
+        fs::set_permissions(to, metadata.permissions())?;
+    }
+    set_time(to, metadata.mtime())
+}
+
+fn mount_system() -> io::Result<()> {
+    for (kind, path, options) in [
+        ("tmpfs", "/dev", c"mode=755"),
+        ("devpts", "/dev/pts", c"ptmxmode=666,mode=620,gid=5"),
+        ("tmpfs", "/dev/shm", c""),
+        ("sysfs", "/sys", c"ro"),
+    ] {
+        make_directory(Path::new(path))?;
+        mount(kind, path, kind, MountFlags::NOSUID, options)?;
+    }
+    for (name, major, minor) in DEVICES {
+        let (path, number) = (format!("/dev/{name}"), makedev(major, minor));
+        mknodat(CWD, &path, FileType::CharacterDevice, Mode::empty(), number)?;
+        chmod(path, 0o666.into())?;
+    }
+    for (name, target) in DEVICE_LINKS {
+        symlink(target, format!("/dev/{name}"))?;
+    }
+    make_directory(Path::new("/proc"))
+}
+
+fn write_names(hostname: &str) -> io::Result<()> {
+    rustix::system::sethostname(hostname.as_bytes())?;
+    make_directory(Path::new("/etc"))?;
+    let hosts = format!("127.0.0.1 localhost\n::1 localhost\n{OWN_V4} {hostname}\n");
+    for (path, text) in [
+        ("/etc/hostname", format!("{hostname}\n")),
+        ("/etc/hosts", hosts),
+        ("/etc/resolv.conf", format!("nameserver {INIT_ADDRESS}\n")),
+    ] {
+        remove(Path::new(path))?;
+        fs::write(path, text)?;
+    }
+    Ok(())
+}
+
+fn write_secrets(secrets: &[(String, Vec<u8>)]) -> io::Result<()> {
+    let directory = Path::new("/run/secrets");
+    if !secrets.is_empty() {
+        make_directory(directory)?;
+        mount("tmpfs", directory, "tmpfs", MountFlags::NOSUID, c"mode=755")?;
+    }
+    secrets
+        .iter()
+        .try_for_each(|(name, value)| fs::write(directory.join(name), value))
+}
+
+/// Like `create_dir_all`, but also creates the targets of dangling symbolic links.
+pub fn make_directory(path: &Path) -> io::Result<()> {
+    match (path.metadata(), path.parent()) {
+        (Err(error), Some(parent)) if error.kind() == ErrorKind::NotFound => {
+            make_directory(parent)?;
+            match path.read_link() {
+                Ok(target) => make_directory(&parent.join(target)),
+                Err(_) => fs::create_dir_all(path),
+            }
+        }
+        (metadata, _) => metadata?
+            .is_dir()
+            .then_some(())
+            .ok_or(ErrorKind::NotADirectory.into()),
+    }
+}
+
+/// Removes whatever is at `path`, if anything.
+pub fn remove(path: &Path) -> io::Result<()> {
+    fs::remove_file(path).or_else(|error| match error.kind() {
+        ErrorKind::NotFound | ErrorKind::NotADirectory => Ok(()),
+        ErrorKind::IsADirectory => fs::remove_dir_all(path),
+        _ => Err(error),
+    })
+}
+
+pub fn set_time(path: &Path, tv_sec: i64) -> io::Result<()> {
+    let time = Timespec { tv_sec, tv_nsec: 0 };
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+}

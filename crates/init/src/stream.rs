@@ -1,0 +1,60 @@
+//! A vsock stream that carries messages to and from the node.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+
+use anyhow::{Context, Result};
+use rayos_oci::{Event, GuestRequest, MESSAGE_BYTES_MAX};
+use rustix::net::{SendFlags, Shutdown, send, shutdown};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::sys;
+
+/// The most text or output in one event.
+pub const PAYLOAD_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 16;
+
+pub struct NodeStream(pub File);
+
+impl NodeStream {
+    pub fn open(request: &GuestRequest) -> Result<Self> {
+        let stream = Self(
+            sys::connect_vsock()
+                .context("cannot reach the node")?
+                .into(),
+        );
+        stream.send(request)?;
+        Ok(stream)
+    }
+
+    pub fn send(&self, message: &impl Serialize) -> Result<()> {
+        Ok((&self.0).write_all(&rayos_oci::encode(message))?)
+    }
+
+    /// Reads one message, and nothing of what follows it.
+    pub fn receive<T: DeserializeOwned>(&self) -> Result<T> {
+        let mut length = [0; 4];
+        (&self.0).read_exact(&mut length)?;
+        let mut body = vec![0; u32::from_le_bytes(length) as usize];
+        (&self.0).read_exact(&mut body)?;
+        postcard::from_bytes(&body).ok().context("invalid message")
+    }
+
+    /// Sends the error, and discards what the node sends until it has noticed.
+    pub fn fail(&self, error: &anyhow::Error) -> Result<()> {
+        if self.is_closed() {
+            return Ok(());
+        }
+        let mut text = format!("{error:#}").replace(char::is_control, "");
+        text.truncate(text.floor_char_boundary(PAYLOAD_BYTES_MAX));
+        self.send(&Event::Failed(text))?;
+        let _ = shutdown(&self.0, Shutdown::Write);
+        io::copy(&mut &self.0, &mut io::sink())?;
+        Ok(())
+    }
+
+    /// Whether the node no longer receives. `poll` cannot tell that from a half-close.
+    pub fn is_closed(&self) -> bool {
+        send(&self.0, &[], SendFlags::empty()).is_err()
+    }
+}

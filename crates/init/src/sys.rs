@@ -1,0 +1,150 @@
+//! The system calls for which rustix has no safe wrapper.
+
+use std::ffi::c_int;
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use rustix::mount::{MountFlags, mount};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, listen, socket_with};
+use rustix::thread::{self, CapabilitySet, UnshareFlags};
+
+use crate::user::UnixUser;
+
+/// Docker's default capabilities, as `/proc/self/status` shows them.
+const CAPABILITIES: CapabilitySet = CapabilitySet::from_bits_retain(0xa804_25fb);
+
+type AddressCall = unsafe extern "C" fn(c_int, *const libc::sockaddr, u32) -> c_int;
+
+fn check(result: c_int) -> io::Result<c_int> {
+    match result {
+        ..0 => Err(io::Error::last_os_error()),
+        _ => Ok(result),
+    }
+}
+
+fn vsock(call: AddressCall, cid: u32) -> io::Result<OwnedFd> {
+    let socket = socket_with(
+        AddressFamily::VSOCK,
+        SocketType::STREAM,
+        SocketFlags::CLOEXEC,
+        None,
+    )?;
+    let address = libc::sockaddr_vm {
+        svm_family: libc::AF_VSOCK as u16,
+        svm_reserved1: 0,
+        svm_port: rayos_oci::PORT,
+        svm_cid: cid,
+        svm_zero: [0; 4],
+    };
+    // The default of 2 s is too short for a machine that is paused or has a small share of a core.
+    const CONNECT_TIMEOUT: c_int = 6;
+    let (fd, timeval) = (socket.as_raw_fd(), [60_i64, 0]);
+    // SAFETY: both calls only read their argument, which has the given size.
+    unsafe {
+        check(libc::setsockopt(
+            fd,
+            libc::AF_VSOCK,
+            CONNECT_TIMEOUT,
+            timeval.as_ptr().cast(),
+            16,
+        ))?;
+        check(call(
+            fd,
+            (&raw const address).cast(),
+            size_of_val(&address) as u32,
+        ))?;
+    }
+    Ok(socket)
+}
+
+pub fn listen_vsock() -> io::Result<OwnedFd> {
+    let socket = vsock(libc::bind, libc::VMADDR_CID_ANY)?;
+    listen(&socket, libc::SOMAXCONN)?;
+    Ok(socket)
+}
+
+pub fn connect_vsock() -> io::Result<OwnedFd> {
+    vsock(libc::connect, libc::VMADDR_CID_HOST)
+}
+
+/// Gives the calling thread its own root directory, and the namespaces in `flags`.
+pub fn unshare(flags: UnshareFlags) -> io::Result<()> {
+    // SAFETY: the threads keep sharing their file descriptors.
+    Ok(unsafe { thread::unshare_unsafe((flags | UnshareFlags::FS) - UnshareFlags::FILES) }?)
+}
+
+/// Sends any signal, also a real-time one, unless the process has ended.
+pub fn send_signal(pidfd: &OwnedFd, signal: c_int) {
+    // SAFETY: without a `siginfo_t`, the call accesses no memory.
+    unsafe {
+        libc::syscall(
+            libc::SYS_pidfd_send_signal,
+            pidfd.as_raw_fd(),
+            signal,
+            0_usize,
+            0,
+        )
+    };
+}
+
+/// Makes the command run as `user` in a new session. Only a member of a PID namespace can mount its `/proc`.
+pub fn confine(command: &mut Command, user: UnixUser, mounts_proc: bool) {
+    let prepare = move || {
+        if mounts_proc {
+            mount(c"proc", c"/proc", c"proc", MountFlags::empty(), None)?;
+        }
+        rustix::process::setsid()?;
+        for (_, capability) in CAPABILITIES.complement().iter_names() {
+            thread::remove_capability_from_bounding_set(capability)?;
+        }
+        thread::set_thread_groups(&user.groups)?;
+        thread::set_thread_gid(user.gid)?;
+        Ok(thread::set_thread_uid(user.uid)?)
+    };
+    // SAFETY: the closure only makes system calls; it neither allocates nor locks.
+    unsafe { command.pre_exec(prepare) };
+}
+
+/// Attaches an `sk_lookup` program to a network namespace for good. `assemble` gets the descriptor of a socket map
+/// that has `listener` at key 0.
+pub fn attach_socket_lookup(
+    namespace: BorrowedFd,
+    listener: BorrowedFd,
+    assemble: impl FnOnce(u32) -> Vec<u64>,
+) -> io::Result<()> {
+    // From linux/bpf.h.
+    const MAP_CREATE: c_int = 0;
+    const MAP_UPDATE_ELEM: c_int = 2;
+    const PROG_LOAD: c_int = 5;
+    const LINK_CREATE: c_int = 28;
+    const MAP_TYPE_SOCKMAP: u64 = 15;
+    const PROG_TYPE_SK_LOOKUP: u64 = 30;
+    const SK_LOOKUP: u64 = 36;
+    let pair = |first: u64, second: u64| first | second << 32;
+    let bpf = |command: c_int, fields: &[u64]| {
+        // SAFETY: these commands only read the fields of `bpf_attr`, and the local variables that they point to.
+        let result =
+            unsafe { libc::syscall(libc::SYS_bpf, command, fields.as_ptr(), size_of_val(fields)) };
+        check(result as c_int).map(|it| it as u64)
+    };
+    let (key, value) = (0_u32, listener.as_raw_fd() as u64);
+    let map = bpf(MAP_CREATE, &[pair(MAP_TYPE_SOCKMAP, 4), pair(8, 1)])?;
+    bpf(
+        MAP_UPDATE_ELEM,
+        &[map, &raw const key as u64, &raw const value as u64],
+    )?;
+    let code = assemble(map as u32);
+    let mut fields = [0; 9];
+    fields[0] = pair(PROG_TYPE_SK_LOOKUP, code.len() as u64);
+    fields[1] = code.as_ptr() as u64;
+    fields[2] = c"MIT".as_ptr() as u64;
+    fields[8] = pair(0, SK_LOOKUP);
+    let program = bpf(PROG_LOAD, &fields)?;
+    bpf(
+        LINK_CREATE,
+        &[pair(program, namespace.as_raw_fd() as u64), SK_LOOKUP],
+    )?;
+    Ok(())
+}

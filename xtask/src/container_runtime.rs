@@ -1,0 +1,71 @@
+//! Builds the runtime of Linux containers: Debian's kernel and `crates/init`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+
+use crate::compile::{BUILD_TIMEOUT, hex, sha256};
+use crate::deadline::Deadline;
+use crate::workspace::{self, TempDir};
+use crate::{linux, process, progress};
+
+pub const FILE: &str = "linux-runtime";
+/// `rayos_oci::RUNTIME_SIGNATURE`; that crate would add serde's macros to the first build of xtask.
+const SIGNATURE: &[u8] = b"RAYLINUX";
+const TARGET: &str = "x86_64-unknown-linux-gnu";
+const MKE2FS: &str = "/sbin/mke2fs";
+
+/// Returns the path of the runtime file. Nodes measure it, so it changes only when one of its parts does.
+pub fn build() -> Result<PathBuf> {
+    let _lock = workspace::lock(FILE)?;
+    process::find_program("mke2fs").context("mke2fs is missing; install e2fsprogs")?;
+    if linux::kernel_version().is_none() {
+        linux::fetch_kernel()?;
+    }
+    let (kernel, version) = linux::kernel_path()
+        .zip(linux::kernel_version())
+        .context("the Linux kernel is missing")?;
+    let (init, order) = (build_init()?, linux::CONTAINER_MODULES.join("\n"));
+    let inputs = [fs::read(&init)?, fs::read(MKE2FS)?, order.clone().into()].concat();
+    let name = format!("{FILE}-{version}-{}", hex(&sha256(&inputs)[..8]));
+    let directory = workspace::cached_dir(&name, |directory| {
+        let root = TempDir::new()?;
+        fs::copy(&init, root.path().join("init"))?;
+        linux::copy_with_libraries(root.path(), Path::new(MKE2FS))?;
+        linux::copy_modules(root.path(), &version, linux::CONTAINER_MODULES)?;
+        fs::write(root.path().join("modules/order"), order)?;
+        let initramfs = fs::read(linux::pack_initramfs(root.path(), "initramfs-runtime")?)?;
+        let kernel = fs::read(kernel)?;
+        let length = u32::try_from(kernel.len())?.to_le_bytes();
+        let bytes = [SIGNATURE, &length, &kernel, &initramfs].concat();
+        Ok(fs::write(directory.join(FILE), bytes)?)
+    })?;
+    Ok(directory.join(FILE))
+}
+
+fn build_init() -> Result<PathBuf> {
+    let target_dir = workspace::target_dir().join("init");
+    let mut cargo = workspace::cargo();
+    cargo
+        .current_dir(workspace::root().join("crates/init"))
+        .env(
+            "RUSTFLAGS",
+            "-Ctarget-feature=+crt-static -Crelocation-model=static",
+        )
+        .args([
+            "build",
+            "--locked",
+            "--release",
+            "--target",
+            TARGET,
+            "--target-dir",
+        ])
+        .arg(&target_dir);
+    progress::run(
+        "building the init of Linux containers",
+        &mut cargo,
+        Deadline::after(BUILD_TIMEOUT),
+    )?;
+    Ok(target_dir.join(TARGET).join("release/rayos-init"))
+}
