@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs::{self, File};
+use std::hash::BuildHasher;
 use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{lchown, symlink};
@@ -12,20 +13,21 @@ use anyhow::{Context, Result, bail, ensure};
 use flate2::bufread::MultiGzDecoder;
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, chmod, lsetxattr, makedev, mknodat};
 use rustix::io::Errno;
+use rustix::process::Resource;
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 use tar::{Archive, Entry, EntryType};
 
-use crate::disk;
 use crate::rootfs::{self, make_directory, remove, set_time};
+use crate::{disk, set_limit};
 
 const BUFFER_BYTES: usize = 128 << 10;
 
 /// What the current layer has added.
 #[derive(Default)]
 struct Changeset {
-    /// With their ancestors. Whiteouts hide only what lower layers have.
-    paths: HashSet<PathBuf>,
+    /// Hashes of its paths and their ancestors. Whiteouts hide only what lower layers have.
+    paths: HashSet<u64>,
     /// These are set last, because adding a file changes them.
     directory_times: Vec<(PathBuf, i64)>,
 }
@@ -46,6 +48,8 @@ pub fn unpack(stream: &File, layer_sizes: &[u64]) -> Result<()> {
     disk::format(disk::ROOT)?;
     rootfs::change_root()?;
     fs::remove_dir("/lost+found")?;
+    // A huge header then gives an error. Otherwise Linux would panic, for lack of a process to kill.
+    set_limit(Resource::Data, rustix::system::sysinfo().freeram)?;
     for (&size, number) in layer_sizes.iter().zip(1..) {
         let mut layer = EndDetector {
             source: stream.take(size),
@@ -130,7 +134,7 @@ impl Changeset {
             None => make_directory(parent)?,
         }
         for ancestor in path.ancestors() {
-            if !self.paths.insert(ancestor.into()) {
+            if !self.paths.insert(self.paths.hasher().hash_one(ancestor)) {
                 break;
             }
         }
@@ -154,7 +158,7 @@ impl Changeset {
     }
 
     fn hide(&self, path: &Path) -> io::Result<()> {
-        match self.paths.contains(path) {
+        match self.paths.contains(&self.paths.hasher().hash_one(path)) {
             true if is_directory(path) => self.hide_children(path),
             true => Ok(()),
             false => remove(path),
@@ -179,7 +183,9 @@ fn create(path: &Path, kind: EntryType, entry: &mut Entry<impl Read>) -> Result<
     match kind {
         EntryType::Directory => fs::create_dir(path)?,
         EntryType::Symlink => symlink(target()?, path)?,
-        EntryType::Link => fs::hard_link(absolute(&target()?)?, path)?,
+        EntryType::Link => {
+            fs::hard_link(absolute(&target()?)?, path).context("invalid hard link")?
+        }
         EntryType::Char => make_device(FileType::CharacterDevice)?,
         EntryType::Block => make_device(FileType::BlockDevice)?,
         EntryType::Fifo => mknodat(CWD, path, FileType::Fifo, Mode::empty(), 0)?,

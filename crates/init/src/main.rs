@@ -57,15 +57,8 @@ fn boot() -> Result<()> {
             .with_context(|| format!("cannot load {name}"))?;
     }
     // Linux derives its defaults from the size of memory, and images expect those of a large host.
-    for (resource, limit) in [(Resource::Nofile, Some(1 << 20)), (Resource::Nproc, None)] {
-        setrlimit(
-            resource,
-            Rlimit {
-                current: limit,
-                maximum: limit,
-            },
-        )?;
-    }
+    set_limit(Resource::Nofile, 1 << 20)?;
+    set_limit(Resource::Nproc, libc::RLIM_INFINITY)?;
     sysctl("fs/file-max", 1 << 20)?;
     sysctl("kernel/threads-max", 1 << 15)
 }
@@ -96,6 +89,11 @@ fn watch_power_button() -> Result<()> {
         true => container::stop(POWER_BUTTON_GRACE),
         false => Ok(reboot(RebootCommand::PowerOff)?),
     }
+}
+
+fn set_limit(resource: Resource, limit: u64) -> Result<()> {
+    let (current, maximum) = (Some(limit), Some(limit));
+    Ok(setrlimit(resource, Rlimit { current, maximum })?)
 }
 
 fn sysctl(name: &str, value: u32) -> Result<()> {

@@ -79,24 +79,20 @@ fn forward_outgoing((socket, guard): (TcpStream, DrainGuard)) -> Result<()> {
 }
 
 pub fn forward_incoming(stream: &NodeStream, port: u16, client: Option<IpAddr>) -> Result<()> {
-    let preferred = match client.map(|it| it.to_canonical()) {
-        Some(it) if it.is_unspecified() || it == OWN_V4 || it == OWN_V6 => None,
+    let anonymous = (GATEWAY.into(), OWN_V4.into());
+    let routes: &[(IpAddr, IpAddr)] = match client.map(|it| it.to_canonical()) {
         // The pod also reaches a program that listens only on loopback.
-        Some(it) if it.is_loopback() => Some((GATEWAY.into(), Ipv4Addr::LOCALHOST.into())),
-        Some(it) if it.is_ipv4() => Some((it, OWN_V4.into())),
-        other => other.zip(Some(OWN_V6.into())),
+        None => &[anonymous, (GATEWAY.into(), Ipv4Addr::LOCALHOST.into())],
+        Some(it) if it.is_loopback() || it.is_unspecified() || it == OWN_V4 || it == OWN_V6 => {
+            &[anonymous]
+        }
+        Some(it) if it.is_ipv4() => &[(it, OWN_V4.into())],
+        Some(it) => &[(it, OWN_V6.into()), anonymous],
     };
-    // An IPv4 client has no fallback, which would hide its address if the program starts to listen in between.
-    let fallback = preferred.is_none_or(|(_, to)| to != OWN_V4);
-    let routes = [
-        preferred,
-        fallback.then_some((GATEWAY.into(), OWN_V4.into())),
-    ];
     let start = Instant::now();
     while !stream.is_closed() {
         if let Some(socket) = routes
             .iter()
-            .flatten()
             .find_map(|&(from, to)| connect(from, to, port))
         {
             let guard = DrainGuard::new();

@@ -5,6 +5,7 @@ mod components;
 mod containers;
 mod core_suite;
 mod isolation;
+mod linux_containers;
 mod migration;
 mod registry;
 mod schedule;

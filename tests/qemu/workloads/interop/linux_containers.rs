@@ -1,0 +1,303 @@
+//! Linux images from the stock registry; `tests/images` builds them.
+
+use std::fs;
+use std::net::{TcpListener, TcpStream};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rayos_tests::{form, poll};
+use xtask::cluster::{Cluster, ClusterConfig};
+use xtask::compile::{self, service};
+use xtask::demo::Demo;
+use xtask::process::{self, KillOnDrop, checked_output};
+use xtask::serve_once::{request_once, serve_once};
+use xtask::workspace::{self, TempDir};
+
+const WITHIN: Duration = Duration::from_secs(600);
+
+const COMPOSE: &str = "services:
+  web:
+    image: nginx:1
+    expose: [80]
+    mem_limit: 128M
+  db:
+    image: postgres:1
+    environment: [POSTGRES_PASSWORD=sesame]
+    volumes: [db:/var/lib/postgresql/data]
+    expose: [5432]
+    mem_limit: 256M
+  api:
+    image: cgi
+    handler: cgi
+    expose: [80]
+    deploy:
+      replicas: 3
+";
+
+/// Inserts 1, 2, 3 and so on, each until it is committed, and ends if an earlier row is missing.
+const WRITER: &str = r#"n=1
+while :; do
+    count=$(timeout 60 psql -qAt postgres://postgres:sesame@db -c "set client_min_messages = error;
+        create table if not exists t (n int); insert into t values ($n); select count(distinct n) from t") ||
+        { sleep 5; continue; }
+    [ "$count" = $n ] || { echo "LOST: $count of $n rows"; exit 1; }
+    echo "committed $n."
+    n=$((n + 1))
+done
+"#;
+
+/// A cluster, and the registry at which it looks up images.
+struct RegistrySite {
+    nodes: Demo,
+    registry_port: u16,
+    _registry: (KillOnDrop, TempDir),
+}
+
+impl RegistrySite {
+    fn boot(node_count: u8, memory_mib: u32) -> Result<Self> {
+        // No command should wait for this build.
+        xtask::container_runtime::build()?;
+        let storage = TempDir::new()?;
+        let script = workspace::root().join("tests/images/busybox.py");
+        checked_output(
+            Command::new("python3").arg(script).arg(storage.path()),
+            WITHIN,
+        )?;
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let (config, root) = (
+            storage.path().join("registry.yml"),
+            storage.path().display(),
+        );
+        let text = format!(
+            "version: 0.1\nstorage: {{filesystem: {{rootdirectory: '{root}'}}}}\nhttp: {{addr: '{address}'}}\n"
+        );
+        fs::write(&config, text)?;
+        let mut command = process::bound_command("docker-registry".as_ref());
+        command
+            .arg("serve")
+            .arg(config)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        let registry = process::spawn_long_lived(command)?;
+        poll::until("the registry", WITHIN, || {
+            Ok(TcpStream::connect(address).ok())
+        })?;
+
+        let setting =
+            service::start(TcpListener::bind("127.0.0.1:0")?)?.replace("127.0.0.1", "10.0.2.2");
+        let mut plan = ClusterConfig::bootstrapped(node_count, &setting);
+        plan.machine = plan.machine.memory_mib(memory_mib);
+        let mut site = Self {
+            nodes: Demo {
+                cluster: Cluster::boot(&plan)?,
+                at: 1,
+            },
+            registry_port: address.port(),
+            _registry: (registry, storage),
+        };
+        site.wait_for("kv set ready yes", "OK")?;
+        site.run(&format!(
+            "containers registry set 10.0.2.2:{}",
+            address.port()
+        ))?;
+        Ok(site)
+    }
+
+    fn push_debian_images(&self) -> Result<()> {
+        let images = workspace::cached_dir("debian-images", |directory| {
+            let mut script = Command::new(workspace::root().join("tests/images/debian.sh"));
+            checked_output(script.current_dir(directory), WITHIN).map(drop)
+        })?;
+        for name in ["nginx", "postgres"] {
+            let port = self.registry_port;
+            let line = format!(
+                "copy --dest-tls-verify=false oci:oci:{name} docker://127.0.0.1:{port}/{name}:1"
+            );
+            checked_output(
+                Command::new("skopeo")
+                    .current_dir(&images)
+                    .args(line.split(' ')),
+                WITHIN,
+            )?;
+        }
+        Ok(())
+    }
+
+    fn expect(&mut self, line: &str, is_ok: bool, text: &str) -> Result<()> {
+        let answer = self
+            .nodes
+            .cluster
+            .session(self.nodes.at)?
+            .run_within(line, WITHIN)?;
+        ensure!(
+            answer.ok == is_ok && answer.output.contains(text),
+            "{line}: {}",
+            answer.output
+        );
+        Ok(())
+    }
+
+    fn run(&mut self, line: &str) -> Result<()> {
+        self.expect(line, true, "")
+    }
+
+    fn wait_for(&mut self, line: &str, text: &str) -> Result<()> {
+        self.wait_until(line, |output| output.contains(text))
+            .map(drop)
+    }
+
+    fn wait_until(&mut self, line: &str, holds: impl Fn(&str) -> bool) -> Result<String> {
+        let mut output = String::new();
+        let result = poll::until(line, WITHIN, || {
+            output = self.nodes.cluster.run(self.nodes.at, line)?.output;
+            Ok(holds(&output).then(|| output.clone()))
+        });
+        result.context(output)
+    }
+
+    fn put_file(&mut self, name: &str, text: &str) -> Result<()> {
+        let (port, _) = serve_once(text.into())?;
+        self.run(&format!("net fetch http://10.0.2.2:{port}/ -o {name}"))
+    }
+
+    fn put_secret(&mut self, name: &str, text: &str) -> Result<()> {
+        self.put_file(name, text)?;
+        self.run(&format!("containers secrets create {name} {name}"))
+    }
+
+    fn wait_for_page(&mut self, host: &str, port: u16, text: &str) -> Result<()> {
+        let port = self.nodes.cluster.forward_port(self.nodes.at, port)?;
+        let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+        poll::until(text, WITHIN, || {
+            let page = request_once(port, &request, WITHIN).unwrap_or_default();
+            Ok(String::from_utf8_lossy(&page).contains(text).then_some(()))
+        })
+    }
+
+    fn wait_for_web_services(&mut self) -> Result<()> {
+        self.wait_for_page("web", 8000, "Welcome to nginx")?;
+        self.wait_for_page("api", 8000, "REQUEST_METHOD=GET")
+    }
+
+    fn database_node(&mut self) -> Result<u8> {
+        const LINE: &str = "schedule containers | match db- | where state=ready";
+        self.wait_for(LINE, "db-")?;
+        Ok(self.nodes.query_rows(LINE)?[0]["node"]
+            .as_u64()
+            .context("no node")? as u8)
+    }
+
+    /// Waits until the writer has committed this many rows, and returns how many it has.
+    fn wait_for_rows(&mut self, count: u32) -> Result<u32> {
+        let last = |log: &str| {
+            log.rsplit("committed ")
+                .find_map(|it| it.split_once('.')?.0.parse().ok())
+        };
+        let log = self.wait_until("containers logs writer --tail 50", |it| {
+            last(it) >= Some(count) || it.contains("LOST")
+        })?;
+        last(&log).filter(|_| !log.contains("LOST")).context(log)
+    }
+}
+
+#[test]
+fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
+    let mut site = RegistrySite::boot(1, 512)?;
+    let (port, _) = serve_once(b"from outside".into())?;
+    site.put_secret("word", "sesame")?;
+    site.run(&format!(
+        "containers run busybox:1 -p 8081:80 -e FROM=option -v site:/srv --secret word --connect 10.0.2.2:{port}"
+    ))?;
+    site.wait_for_page("busybox", 8081, "hello from busybox")?;
+    for (command, is_ok, text) in [
+        ("check-layers", true, "the layers are applied"),
+        ("cat /run/secrets/word", true, "sesame"),
+        ("sh -c 'touch new; echo [ * ]'", true, "[ index.html new ]"),
+        (&format!("wget -qO- 10.0.2.2:{port}"), true, "from outside"),
+        (
+            &format!("wget -qO- 10.0.2.2:{}", site.registry_port),
+            false,
+            "reset",
+        ),
+        ("absent", false, "not found in PATH"),
+    ] {
+        site.expect(
+            &format!("containers exec busybox -- {command}"),
+            is_ok,
+            text,
+        )?;
+    }
+    site.run("containers stop busybox")?;
+    site.wait_for("containers list", "exit code 7")?;
+    for text in [
+        "pid 1 in /srv, home /app, hello from option",
+        "uid=1000(app) gid=1000(app) groups=50(staff),1000(app)",
+        "[::ffff:10.0.2.2]",
+        "got SIGUSR1",
+    ] {
+        site.expect("containers logs busybox", true, text)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_hostile_image_gets_a_clear_error_and_leaves_nothing_behind() -> Result<()> {
+    if form::skip_unless_long("it boots Linux for each image; `--interop --long` runs it") {
+        return Ok(());
+    }
+    let mut site = RegistrySite::boot(1, 512)?;
+    site.run("containers pull busybox:1")?;
+    site.wait_until("vm list; storage volumes", |it| {
+        !it.contains("sandbox") && !it.contains("unpack")
+    })?;
+    let inventory = "containers list; containers images; vm list; ls images; storage volumes; storage snapshots";
+    let before = site.nodes.run(inventory)?;
+    for (tag, error) in [
+        ("cut-tar", "layer 1 is truncated"),
+        ("cut-gzip", "layer 2 is truncated"),
+        ("cut-zstd", "layer 1 is truncated"),
+        ("wrong-digest", "does not match"),
+        ("not-tar", "invalid archive"),
+        ("huge-header", "out of memory"),
+        ("escape", "escapes the root"),
+        ("escape-link", "escapes the root"),
+        ("escape-symlink", "invalid hard link"),
+        ("escape-whiteout", "invalid whiteout"),
+        ("link-loop", "Too many levels of symbolic links"),
+    ] {
+        site.expect(&format!("containers run busybox:{tag}"), false, error)?;
+        site.wait_until(inventory, |it| it.lines().count() == before.lines().count())
+            .context(tag)?;
+    }
+    site.wait_for("mem | json", "\"programs_bytes\":0,")
+}
+
+#[test]
+fn postgresql_keeps_every_committed_row_when_its_node_is_killed() -> Result<()> {
+    if form::skip_unless_long("it takes many minutes; `--interop --long` runs it") {
+        return Ok(());
+    }
+    compile::host_compiler()?;
+    let mut site = RegistrySite::boot(3, 1280)?;
+    site.push_debian_images()?;
+    site.wait_for("diststore start 3", "started")?;
+    site.nodes.pull_image(
+        "cgi",
+        rayos_sim::programs::compile("cgi").map_err(anyhow::Error::msg)?,
+    )?;
+    site.put_secret("writer", WRITER)?;
+    site.put_file("shop.yml", COMPOSE)?;
+    site.run("containers apply shop.yml")?;
+    site.wait_for_web_services()?;
+    let victim = site.database_node()?;
+    site.nodes.at = victim % 3 + 1;
+    site.run("containers run postgres:1 --name writer --memory 128M --secret writer --connect db:5432 -- sh /run/secrets/writer")?;
+    site.wait_for_rows(10)?;
+    site.nodes.cluster.crash(victim)?;
+    // The answer for one more row may have been on its way.
+    let committed = site.wait_for_rows(10)?;
+    site.wait_for_rows(committed + 3)?;
+    ensure!(site.database_node()? != victim);
+    site.wait_for_web_services()
+}
