@@ -1,7 +1,7 @@
 //! The virtual CPU interface that the virtual machine monitor uses.
 //!
-//! A vCPU runs until a VM exit, reports the reason, and resumes once the exit is handled. `crates/platform/src/arch/svm.rs` is the only
-//! implementation; one for VT-x would need no change above this trait.
+//! A vCPU runs until a VM exit, reports the reason, and resumes once the exit is handled. Nothing above this trait
+//! depends on whether the processor has AMD-V or VT-x.
 
 use crate::time::Instant;
 use alloc::sync::Arc;
@@ -16,9 +16,12 @@ pub const RDX: usize = 2;
 pub const RBX: usize = 3;
 pub const RSP: usize = 4;
 pub const RSI: usize = 6;
+pub const RDI: usize = 7;
 
 pub trait VirtualProcessor: Send {
     fn state(&mut self) -> &mut VcpuState;
+
+    fn mode(&self) -> VcpuMode;
 
     fn doorbell(&self) -> Arc<Doorbell>;
 
@@ -29,12 +32,12 @@ pub trait VirtualProcessor: Send {
     fn save(&self) -> Vec<u8>;
 
     /// Restores the registers from the output of `save`. Invalid input cannot harm the host.
-    fn restore(&mut self, saved: &[u8]) -> Option<()>;
+    fn restore(&mut self, saved: &[u8]) -> Result<(), &'static str>;
 
     /// Runs the guest until a VM exit occurs or the deadline `until` passes.
     fn run(&mut self, until: Instant) -> VmExit;
 
-    /// Executes CPUID on the host.
+    /// The host's CPUID, with the bits that depend on this vCPU's registers or on the back end adjusted.
     fn cpuid(&self, leaf: u32, subleaf: u32) -> [u32; 4];
 
     /// Reads the host's time stamp counter (TSC). The guest's counter is ahead by `VcpuState::tsc_offset`.
@@ -136,6 +139,31 @@ pub struct VcpuState {
     pub wants_interrupt_window: bool,
 }
 
+/// How the vCPU interprets instructions and addresses.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct VcpuMode {
+    pub has_paging: bool,
+    /// CR4.PAE: page table entries have 8 bytes.
+    pub has_pae: bool,
+    /// The default size of an address: 2, 4 or 8.
+    pub address_bytes: u8,
+    /// The bases of ES, CS, SS, DS, FS and GS.
+    pub segment_bases: [u64; 6],
+    /// RFLAGS.DF: string instructions count down.
+    pub is_direction_down: bool,
+}
+
+impl VcpuMode {
+    /// The mode of a new vCPU.
+    pub const LONG: Self = Self {
+        has_paging: true,
+        has_pae: true,
+        address_bytes: 8,
+        segment_bases: [0; 6],
+        is_direction_down: false,
+    };
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum InjectedEvent {
     NonMaskable,
@@ -184,4 +212,8 @@ pub struct PortAccess {
     pub is_read: bool,
     /// Whether this is a string instruction (INS or OUTS), which transfers to or from memory.
     pub is_string: bool,
+    /// Whether the instruction has a REP prefix.
+    pub is_repeated: bool,
+    /// The instruction pointer at the start of the instruction.
+    pub ip: u64,
 }

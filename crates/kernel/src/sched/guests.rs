@@ -11,7 +11,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::sync::atomic::Ordering::Relaxed;
 use rayos_base::time::{Duration, Instant};
-use rayos_base::virtual_processor::{Doorbell, TscReading, VcpuState, VirtualProcessor, VmExit};
+use rayos_base::virtual_processor::{
+    Doorbell, TscReading, VcpuMode, VcpuState, VirtualProcessor, VmExit,
+};
 use rayos_platform::arch::{apic, clock, core_local, svm};
 use rayos_platform::memory::guest::{GuestMemory, NO_MEMORY};
 use rayos_platform::memory::{self, SharedMemory};
@@ -69,6 +71,10 @@ impl VirtualProcessor for Guest {
         &mut self.processor.state
     }
 
+    fn mode(&self) -> VcpuMode {
+        self.processor.mode()
+    }
+
     fn doorbell(&self) -> Arc<Doorbell> {
         self.doorbell.clone()
     }
@@ -81,8 +87,10 @@ impl VirtualProcessor for Guest {
         self.processor.save()
     }
 
-    fn restore(&mut self, saved: &[u8]) -> Option<()> {
-        self.processor.restore(saved)
+    fn restore(&mut self, saved: &[u8]) -> Result<(), &'static str> {
+        self.processor
+            .restore(saved)
+            .ok_or("the saved state is damaged")
     }
 
     fn run(&mut self, mut until: Instant) -> VmExit {

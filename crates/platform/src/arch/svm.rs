@@ -15,7 +15,7 @@ use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use rayos_base::buffer::Buffer;
 use rayos_base::limits::CORES_MAX;
 use rayos_base::virtual_processor::{
-    Doorbell, InjectedEvent, PortAccess, RAX, RSP, TscReading, VcpuState, VmExit,
+    Doorbell, InjectedEvent, PortAccess, RAX, RSP, TscReading, VcpuMode, VcpuState, VmExit,
 };
 use x86_64::instructions::interrupts::without_interrupts;
 use x86_64::registers::control::{Cr0Flags, Cr4Flags};
@@ -205,7 +205,18 @@ impl SvmVcpu {
         self.pages.bytes_mut()[SEGMENTS..SAVE_AREA_END].fill(0);
         let (table, task) = (0xffff << 32 | 0x82 << 16, 0xffff << 32 | 0x8b << 16);
         // ES, CS, SS, DS, FS, GS, GDTR, LDTR, IDTR, TR.
-        let segments = [data, code, data, data, data, data, 0, table, 0, task];
+        let segments = [
+            data,
+            code,
+            data,
+            data,
+            data,
+            data,
+            0xffff << 32,
+            table,
+            0xffff << 32,
+            task,
+        ];
         for (index, segment) in segments.into_iter().enumerate() {
             self.set(SEGMENTS + 16 * index, segment);
         }
@@ -230,6 +241,21 @@ impl SvmVcpu {
             tsc_offset: self.state.tsc_offset,
             ..VcpuState::default()
         };
+    }
+
+    pub fn mode(&self) -> VcpuMode {
+        let code = self.get(SEGMENTS + 16) >> 16;
+        let is_long = self.state.efer & 1 << 10 != 0 && code & 1 << 9 != 0;
+        VcpuMode {
+            has_paging: self.get(CR0) & 1 << 31 != 0,
+            has_pae: self.get(CR4) & 1 << 5 != 0,
+            address_bytes: if is_long { 8 } else { 2 << (code >> 10 & 1) },
+            segment_bases: core::array::from_fn(|index| match index {
+                0..4 if is_long => 0,
+                _ => self.get(SEGMENTS + 16 * index + 8),
+            }),
+            is_direction_down: self.get(RFLAGS) & 1 << 10 != 0,
+        }
     }
 
     pub fn save(&self) -> Vec<u8> {
@@ -384,6 +410,8 @@ impl SvmVcpu {
                     bytes: (detail >> 4) as u8 & 0b111,
                     is_read: detail & 1 != 0,
                     is_string: detail & 1 << 2 != 0,
+                    is_repeated: detail & 1 << 3 != 0,
+                    ip,
                 };
                 (VmExit::Port(access), address.wrapping_sub(ip))
             }

@@ -223,7 +223,7 @@ impl VmParts {
             return Err("this node's processor lacks features that the machine uses");
         }
         for (processor, (state, rest)) in self.processors.iter_mut().zip(saved.processors) {
-            processor.inner.restore(&rest).ok_or(STATE_DAMAGED)?;
+            processor.inner.restore(&rest)?;
             *processor.inner.state() = state;
         }
         self.board.chipset = saved.chipset;

@@ -3,7 +3,7 @@
 use super::super::{devices::VmDevices, machine::VmParts, settings::VmSettings};
 use super::*;
 use rayos_base::prng::Prng;
-use rayos_base::virtual_processor::{Doorbell, VcpuState};
+use rayos_base::virtual_processor::{Doorbell, VcpuMode, VcpuState};
 use rayos_platform::memory::guest::GuestMemory;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,6 +24,10 @@ impl VirtualProcessor for Script {
         &mut self.state
     }
 
+    fn mode(&self) -> VcpuMode {
+        VcpuMode::LONG
+    }
+
     fn doorbell(&self) -> Arc<Doorbell> {
         Arc::new(Doorbell::new(|_| {}))
     }
@@ -36,8 +40,8 @@ impl VirtualProcessor for Script {
         Vec::new()
     }
 
-    fn restore(&mut self, _: &[u8]) -> Option<()> {
-        Some(())
+    fn restore(&mut self, _: &[u8]) -> Result<(), &'static str> {
+        Ok(())
     }
 
     fn is_core_wanted(&self) -> bool {
@@ -101,6 +105,8 @@ const fn port(port: u16, is_read: bool) -> VmExit {
         bytes: 1,
         is_read,
         is_string: false,
+        is_repeated: false,
+        ip: 0,
     })
 }
 
