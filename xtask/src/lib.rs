@@ -30,6 +30,7 @@ pub mod serve_once;
 pub mod session;
 pub mod sim;
 pub mod suite;
+pub mod support_file;
 pub mod symbols;
 pub mod table;
 pub mod toolchain;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use xtask::{
     book, cluster, compile, delegate, demo, deploy, doctor, drill, examples, exec, flash, fuzz,
-    guest, image, kernel, migratable, outcome, run, sim, suite,
+    guest, image, kernel, migratable, outcome, run, sim, suite, support_file,
 };
 
 #[derive(Parser)]
@@ -51,6 +51,7 @@ enum Task {
     /// Verify an exported audit trail
     Audit(delegate::ForwardedArgs),
     Guest(guest::Options),
+    SupportFile(support_file::Options),
     /// Check certificates of the notary
     Bft(delegate::ForwardedArgs),
 }
@@ -81,6 +82,7 @@ fn main() -> ExitCode {
         Task::Kernel(options) => kernel::command(&options),
         Task::Audit(args) => delegate::verify("audit", args),
         Task::Guest(options) => guest::command(&options),
+        Task::SupportFile(options) => support_file::command(&options),
         Task::Bft(args) => delegate::verify("bft", args),
     };
     outcome::exit_code(result)

@@ -1,6 +1,7 @@
 //! The compile service: compiles programs for the nodes that xtask boots.
 //!
-//! A node sends a module by `PUT`, and gets the code followed by a `CodeSignature`.
+//! A node sends a module by `PUT`, and gets the code followed by a `CodeSignature`. `PUT /NAME` gets a support
+//! file likewise.
 //!
 //! Invariant: the setting is the same in every run of a checkout, because it is measured and disks are sealed to it.
 
@@ -19,7 +20,7 @@ use rayos_boot::CodeSignature;
 use super::{Compiler, hex, sha256};
 use crate::qemu::QemuConfig;
 use crate::serve_once::read_message;
-use crate::{progress, workspace};
+use crate::{progress, support_file, workspace};
 
 /// Ports below those that Linux gives to clients.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
@@ -102,7 +103,12 @@ fn answer(mut stream: TcpStream, secret: [u8; 32]) -> Result<()> {
     // Unlike a POST, a web page cannot send this to another origin.
     ensure!(head.starts_with("PUT "));
     let (sender, receiver) = channel();
-    thread::spawn(move || sender.send(signed_code(&module, &secret)));
+    thread::spawn(move || {
+        sender.send(match head.split(['/', ' ']).nth(2).unwrap_or_default() {
+            "" => signed_code(&module, &secret),
+            name => signed_file(name, &secret),
+        })
+    });
     let result = loop {
         match receiver.recv_timeout(KEEPALIVE_INTERVAL) {
             Err(RecvTimeoutError::Timeout) => {
@@ -126,6 +132,13 @@ fn answer(mut stream: TcpStream, secret: [u8; 32]) -> Result<()> {
     );
     stream.write_all(head.as_bytes())?;
     Ok(stream.write_all(&body)?)
+}
+
+fn signed_file(name: &str, secret: &[u8; 32]) -> Result<Vec<u8>> {
+    let mut file = fs::read(support_file::path(name)?)?;
+    // No module has this digest, so the file cannot pass for machine code.
+    file.extend(CodeSignature::sign(&sha256(name.as_bytes()), &[0; 32], &sha256(&file), secret).0);
+    Ok(file)
 }
 
 fn signed_code(module: &[u8], secret: &[u8; 32]) -> Result<Vec<u8>> {

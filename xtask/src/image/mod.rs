@@ -21,7 +21,7 @@ use self::disk::Node;
 use crate::kernel::{self, BuildProfile};
 use crate::outcome::{Outcome, UserError};
 use crate::workspace::TempDir;
-use crate::{compile, process, workspace};
+use crate::{compile, process, support_file, workspace};
 
 const TOOL_TIMEOUT: Duration = Duration::from_secs(120);
 const UEFI_LOADER_FILE: &str = "bootx64.efi";
@@ -76,6 +76,9 @@ impl ContentOptions {
                 .context("cannot build the compiler; --no-compiler leaves it out")?;
             files.add_compiler(fs::read(compiler.path)?);
         }
+        if let Ok(path) = support_file::path(support_file::BIOS) {
+            files.vm_bios = Some(fs::read(path)?);
+        }
         if let Some(key) = key {
             key.sign(&mut files)?;
         }
@@ -122,6 +125,7 @@ pub struct BootFiles {
     /// The certificate of a signed loader, in the DER form that firmware enrols.
     certificate: Option<Vec<u8>>,
     compiler: Option<Vec<u8>>,
+    vm_bios: Option<Vec<u8>>,
 }
 
 impl BootFiles {
@@ -136,6 +140,7 @@ impl BootFiles {
             bios_loader: loaders.bios,
             certificate: None,
             compiler: None,
+            vm_bios: None,
         })
     }
 
@@ -161,16 +166,13 @@ impl BootFiles {
             Node::File("boot.log", &[b'\n'; 64 << 10]),
             Node::File(KERNEL_FILE, &self.kernel),
         ];
-        root.extend(
-            self.certificate
-                .as_deref()
-                .map(|it| Node::File("rayos.cer", it)),
-        );
-        root.extend(
-            self.compiler
-                .as_deref()
-                .map(|it| Node::File(COMPILER_FILE, it)),
-        );
+        for (name, contents) in [
+            ("rayos.cer", &self.certificate),
+            (COMPILER_FILE, &self.compiler),
+            (support_file::BIOS, &self.vm_bios),
+        ] {
+            root.extend(contents.as_deref().map(|it| Node::File(name, it)));
+        }
         disk::fat_volume(&root)
     }
 

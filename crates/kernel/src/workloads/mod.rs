@@ -7,4 +7,5 @@ pub(crate) mod name;
 pub(crate) mod real_time;
 pub(crate) mod reclaim;
 pub mod schedule;
+pub(crate) mod support_files;
 pub mod vm;

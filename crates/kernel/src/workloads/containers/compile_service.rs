@@ -24,7 +24,7 @@ pub(super) async fn compile(
     digest: Digest,
     module: Vec<u8>,
 ) -> Result<Program, Failure> {
-    let response = request(cx, service, module).await?;
+    let response = request(cx, service, "", module).await?;
     let (program, compiler) = run_job(cx, move || -> Result<_, ProgramError> {
         let (code, signature) = response.split_last_chunk().ok_or(UNSIGNED)?;
         let code = HashedBytes::new(code);
@@ -43,12 +43,35 @@ pub(super) async fn compile(
     Ok(program)
 }
 
+/// Fetches a support file. Its signature has the digest of its name in place of the compiler's, and zeros in place of
+/// the module's, so that it cannot pass for machine code.
+pub(crate) async fn fetch_file(
+    cx: &mut TaskContext,
+    service: CompileService,
+    name: &str,
+) -> Result<Vec<u8>, Failure> {
+    const UNSIGNED: &str = "the file has no valid signature";
+    let mut response = request(cx, service, name, Vec::new()).await?;
+    let name = HashedBytes::new(name.as_bytes()).digest();
+    let verify = move || -> Result<_, ProgramError> {
+        let (file, signature) = response.split_last_chunk().ok_or(UNSIGNED)?;
+        CodeSignature(*signature)
+            .verify(&[0; 32], &HashedBytes::new(file).digest(), &service.key)
+            .filter(|signed| *signed == name)
+            .ok_or(UNSIGNED)?;
+        response.truncate(file.len());
+        Ok(response)
+    };
+    Ok(run_job(cx, verify).await?)
+}
+
 async fn request(
     cx: &mut TaskContext,
     service: CompileService,
+    path: &str,
     module: Vec<u8>,
 ) -> Result<Vec<u8>, Failure> {
-    let url = Url::parse(&format!("http://{}/", service.address))?;
+    let url = Url::parse(&format!("http://{}/{path}", service.address))?;
     cx.wait_until(|it| it.get::<Network>().stack().is_ready_for(url.address()))
         .await;
     let body = PostBody {
@@ -67,7 +90,7 @@ async fn request(
     match fetch.result() {
         Some(Err(error)) => Err(report::failure(error, &fetch).into()),
         Some(Ok(summary)) if summary.body_bytes > body.len() as u64 => {
-            Err("the code is too large for this node; add memory".into())
+            Err("the response is too large for this node; add memory".into())
         }
         Some(Ok(summary)) if summary.status == 200 => Ok(fetch.into_body()),
         _ => Err(PlainTextFilter::default()

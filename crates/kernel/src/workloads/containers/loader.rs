@@ -12,9 +12,10 @@ use super::program::{Program, ProgramError, install_compiler};
 use super::{ContainerTable, Containers, compile_service, peer_code, sections};
 use crate::cluster::Cluster;
 use crate::security::Security;
+use crate::storage::Storage;
 use crate::storage::commands::files;
-use crate::storage::{Storage, boot_volume};
 use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::support_files::SupportPartition;
 use alloc::format;
 use alloc::rc::{Rc, Weak};
 use alloc::sync::Arc;
@@ -404,17 +405,9 @@ async fn load_compiler(cx: &mut TaskContext, trusted: Digest) -> Result<(), Prog
         return Ok(());
     }
     let bytes_max = cx.with(|kernel, _| kernel.spare_heap_bytes() / COMPILER_HEAP_DIVISOR);
-    let volumes: Vec<_> =
-        cx.with(|kernel, _| kernel.get::<Storage>().layouts.boot_volumes().collect());
     let mut result = Err("not found, or too large for this node's memory".into());
-    for volume in volumes.into_iter().map(Some).chain([None]) {
-        let file = match volume {
-            Some(volume) => boot_volume::read_file(cx, volume, COMPILER_FILE, bytes_max)
-                .await
-                .map_err(|it| it.text),
-            None => read_file(cx, COMPILER_FILE, bytes_max).await,
-        };
-        result = match file {
+    for partition in SupportPartition::all(cx) {
+        result = match partition.read(cx, COMPILER_FILE, bytes_max).await {
             Ok(Some(code)) => run_job(cx, move || install_compiler(&code, &trusted)).await,
             Ok(None) => continue,
             Err(error) => Err(error),
@@ -428,7 +421,7 @@ async fn load_compiler(cx: &mut TaskContext, trusted: Digest) -> Result<(), Prog
 }
 
 /// The size limit for machine code, of which the engine makes a copy.
-pub(super) fn code_bytes_max(cx: &KernelContext) -> usize {
+pub(crate) fn code_bytes_max(cx: &KernelContext) -> usize {
     cx.spare_heap_bytes() / 2
 }
 
@@ -442,7 +435,7 @@ pub(super) async fn read_cached(
 }
 
 /// Reads a file of the exchange partition, if it exists.
-async fn read_file(
+pub(crate) async fn read_file(
     cx: &mut TaskContext,
     path: &str,
     bytes_max: usize,

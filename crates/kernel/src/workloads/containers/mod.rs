@@ -9,7 +9,7 @@
 mod apply;
 mod behaviour;
 mod commands;
-mod compile_service;
+pub(super) mod compile_service;
 #[cfg(target_os = "none")]
 mod compiler;
 #[cfg(target_os = "none")]
@@ -25,7 +25,7 @@ mod images;
 mod interpreted;
 mod legacy;
 mod links;
-mod loader;
+pub(super) mod loader;
 mod logs;
 pub mod migration;
 #[cfg(target_os = "none")]
