@@ -2,7 +2,7 @@
 
 use crate::{Harness, accepted, messages, text};
 use rayos_base::crc32c::crc32c;
-use rayos_base::virtual_processor::VcpuState;
+use rayos_base::virtual_processor::{VcpuMode, VcpuState};
 use rayos_kernel::workloads::containers::program::Program;
 use rayos_kernel::workloads::containers::pull;
 use rayos_kernel::workloads::containers::sizing::ProgramShape;
@@ -45,7 +45,13 @@ fn instruction(input: &[u8]) -> Option<()> {
         ip: u64::from_le_bytes(*ip),
         ..VcpuState::default()
     };
-    accepted(mmio::decode(&state, &memory))
+    let flat = VcpuMode {
+        has_paging: false,
+        address_bytes: 4,
+        ..VcpuMode::LONG
+    };
+    accepted(mmio::decode(&state, &flat, &memory));
+    accepted(mmio::decode(&state, &VcpuMode::LONG, &memory))
 }
 
 /// The input is the body of the first frame in the log of a container's volume.

@@ -2,6 +2,7 @@
 
 mod copies;
 mod devices;
+mod firmware;
 mod interop;
 mod networks;
 mod scheduled;

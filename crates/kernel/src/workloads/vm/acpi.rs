@@ -19,8 +19,9 @@ use alloc::vec::Vec;
 
 /// The port that the guest writes to in order to power off.
 pub(super) const SLEEP_PORT: u16 = 0x600;
-pub(super) const RESET_PORT: u16 = 0x602;
-pub(super) const RESET: u8 = 1;
+/// The reset control register of a PC, which the BIOS uses regardless of the FADT.
+pub(super) const RESET_PORT: u16 = 0xcf9;
+pub(super) const RESET: u8 = 6;
 /// The `SLP_EN` bit of the sleep control register.
 pub(super) const SLEEP_ENABLE: u8 = 1 << 5;
 /// The sleep type that these tables assign to S5 (soft off).
@@ -76,7 +77,8 @@ fn port(port: u16) -> GAS {
 /// Builds a FADT for hardware-reduced ACPI. It describes only the sleep and reset registers.
 fn fadt(devices: u64) -> acpi_tables::fadt::FADT {
     let mut fadt = FADTBuilder::new(OEM_ID, OEM_TABLE_ID, 1)
-        .dsdt_64(devices)
+        // The BIOS reads only the 32-bit address.
+        .dsdt_32(devices as u32)
         .flag(Flags::HwReducedAcpi)
         .flag(Flags::ResetRegSup)
         .flag(Flags::PwrButton)
@@ -193,6 +195,6 @@ mod tests {
         let fadt = number(xsdt + 36, 8) - address;
         checked(fadt, b"FACP");
         checked(number(xsdt + 44, 8) - address, b"APIC");
-        checked(number(fadt + 140, 8) - address, b"DSDT");
+        checked(number(fadt + 40, 4) - address, b"DSDT");
     }
 }

@@ -3,6 +3,7 @@
 //! Invariant: one command at a time may claim a VM. Dropping the claim, as on Ctrl-C, resumes the VM.
 
 use super::devices::network_card::GuestLink;
+use super::firmware::BiosLoader;
 use super::linux::{self, LinuxLoader};
 use super::machine::{VmBoard, VmParts};
 use super::running::{ClaimMode, RunningVm, VmStatistics};
@@ -202,6 +203,7 @@ pub(super) struct VmLaunch {
     files_read: usize,
     file: Option<(FileId, Receiver<()>)>,
     parts: Option<VmParts>,
+    bios: Option<BiosLoader>,
     loader: LinuxLoader,
     hasher: Hasher,
 }
@@ -214,6 +216,7 @@ impl VmLaunch {
             files_read: 0,
             file: None,
             parts: None,
+            bios: None,
             loader: LinuxLoader::default(),
             hasher: Hasher::default(),
         })
@@ -233,6 +236,11 @@ impl VmLaunch {
             Some(parts) => parts,
             None => VmParts::new(cx, settings, GuestMemory::new(settings.memory_bytes)?)?,
         };
+        if settings.kernel.is_empty() && is_storage_ready(cx) {
+            let bios = self.bios.get_or_insert_with(|| BiosLoader::start(cx));
+            let digest = bios.step(self.parts.insert(parts), settings)?;
+            return Ok(digest.and_then(|digest| Some((self.parts.take()?, digest))));
+        }
         let memory = &mut parts.board.memory;
         if !is_storage_ready(cx)
             || !self.read(&mut cx.get_mut::<Storage>().files, settings, memory)?

@@ -5,7 +5,9 @@
 
 use super::apic::{Apic, ApicMessage, VcpuActivity};
 use super::devices::{self, VmDevices};
+use super::firmware::GuestFwCfg;
 use super::io_apic::IoApic;
+use super::pit::GuestPit;
 use super::serial::{self, GuestUart};
 use super::settings::VmSettings;
 use super::vcpu::Vcpu;
@@ -45,6 +47,8 @@ pub struct VmChipset {
     pub apics: Vec<Apic>,
     pub io_apic: IoApic,
     pub serial: GuestUart,
+    pub pit: GuestPit,
+    pub fw_cfg: GuestFwCfg,
     pub devices: VmDevices,
     /// The TSC frequency reported to the guest.
     pub hz: u64,
@@ -114,6 +118,8 @@ impl VmBoard {
                 apics,
                 io_apic: IoApic::default(),
                 serial: GuestUart::default(),
+                pit: GuestPit::default(),
+                fw_cfg: GuestFwCfg::default(),
                 devices,
                 hz,
                 started_ns,

@@ -2,7 +2,7 @@
 //!
 //! A VM exit reports only the address. Drivers use plain moves for MMIO, so nothing else is decoded.
 
-use rayos_base::virtual_processor::VcpuState;
+use rayos_base::virtual_processor::{VcpuMode, VcpuState};
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
 
 const INSTRUCTION_BYTES_MAX: u64 = 15;
@@ -32,9 +32,17 @@ pub struct MmioInstruction {
     pub length: u64,
 }
 
-/// Reads the instruction at `state.ip` out of the guest's memory.
-pub fn decode(state: &VcpuState, memory: &GuestMemory) -> Option<MmioInstruction> {
+/// Reads the instruction at `state.ip` out of the guest's memory. It must be 64-bit code, or 32-bit code without paging.
+pub fn decode(state: &VcpuState, mode: &VcpuMode, memory: &GuestMemory) -> Option<MmioInstruction> {
     let mut code = [0; INSTRUCTION_BYTES_MAX as usize];
+    if mode.address_bytes == 4 && !mode.has_paging {
+        let address = mode.segment_bases[1].wrapping_add(state.ip) & 0xffff_ffff;
+        memory.read(address, &mut code)?;
+        return decode_bytes(&code, &state.general, 4);
+    }
+    if mode.address_bytes != 8 {
+        return None;
+    }
     let on_page = code.len().min(PAGE_BYTES - state.ip as usize % PAGE_BYTES);
     let (first, rest) = code.split_at_mut(on_page);
     let fetch = |at, into: &mut [u8]| memory.read(translate(memory, state.cr3, at)?, into);
@@ -43,16 +51,21 @@ pub fn decode(state: &VcpuState, memory: &GuestMemory) -> Option<MmioInstruction
         // Ignore a failure to read the next page, because the instruction may end before that page.
         fetch(state.ip.wrapping_add(on_page as u64), rest);
     }
-    decode_bytes(&code, &state.general)
+    decode_bytes(&code, &state.general, 8)
 }
 
-fn decode_bytes(code: &[u8], general: &[u64; 16]) -> Option<MmioInstruction> {
+fn decode_bytes(
+    code: &[u8],
+    general: &[u64; 16],
+    mut address_bytes: usize,
+) -> Option<MmioInstruction> {
     let (mut at, mut is_16_bit, mut rex) = (0, false, 0);
     loop {
         match *code.get(at)? {
             0x66 => is_16_bit = true,
-            // Skip segment and address-size prefixes, because the address is already known.
-            0x26 | 0x2e | 0x36 | 0x3e | 0x64 | 0x65 | 0x67 => {}
+            0x67 if address_bytes == 8 => address_bytes = 4,
+            // Skip segment prefixes, because the address is already known.
+            0x26 | 0x2e | 0x36 | 0x3e | 0x64 | 0x65 => {}
             _ => break,
         }
         at += 1;
@@ -66,14 +79,19 @@ fn decode_bytes(code: &[u8], general: &[u64; 16]) -> Option<MmioInstruction> {
         at += 1;
         opcode = 0x0f00 | u16::from(*code.get(at)?);
     }
-    let modrm = *code.get(at + 1)?;
-    let after = at + 1 + operand_length(code.get(at + 1..)?)?;
+    let (number, after) = match opcode {
+        // These move between the accumulator and an absolute address.
+        0xa0..=0xa3 => (0, at + 1 + address_bytes),
+        _ => (
+            usize::from(code.get(at + 1)? >> 3 & 7 | (rex & 4) << 1),
+            at + 1 + operand_length(code.get(at + 1..)?)?,
+        ),
+    };
     let operand_bytes = match (rex & 8 != 0, is_16_bit) {
         (true, _) => 8,
         (false, true) => 2,
         (false, false) => 4,
     };
-    let number = usize::from(modrm >> 3 & 7 | (rex & 4) << 1);
     let target = |bytes: u8, register_bytes| {
         let is_high_byte = register_bytes == 1 && rex == 0 && (4..8).contains(&number);
         RegisterOperand {
@@ -84,36 +102,22 @@ fn decode_bytes(code: &[u8], general: &[u64; 16]) -> Option<MmioInstruction> {
         }
     };
     let store = |bytes| MmioAccess::Write(target(bytes, bytes).get(general));
+    let load = |bytes, register_bytes| MmioAccess::Read(target(bytes, register_bytes));
+    // A 32-bit immediate is sign-extended.
     let immediate = |bytes: usize| {
-        let bytes = code.get(after..after + bytes)?;
-        let value = read_little_endian(bytes);
-        // A 32-bit immediate is sign-extended.
-        Some(if bytes.len() == 4 {
-            value as i32 as u64
-        } else {
-            value
-        })
+        let value = read_little_endian(code.get(after..after + bytes)?);
+        Some(MmioAccess::Write(value as i32 as u64))
     };
     let (access, bytes, immediate_bytes) = match opcode {
-        0x88 => (store(1), 1, 0),
-        0x89 => (store(operand_bytes), operand_bytes, 0),
-        0x8a => (MmioAccess::Read(target(1, 1)), 1, 0),
-        0x8b => (
-            MmioAccess::Read(target(operand_bytes, operand_bytes)),
-            operand_bytes,
-            0,
-        ),
-        0xc6 => (MmioAccess::Write(immediate(1)?), 1, 1),
-        0xc7 => {
-            let bytes = operand_bytes.min(4);
-            (
-                MmioAccess::Write(immediate(bytes.into())?),
-                operand_bytes,
-                bytes.into(),
-            )
-        }
-        0x0fb6 => (MmioAccess::Read(target(1, operand_bytes)), 1, 0),
-        0x0fb7 => (MmioAccess::Read(target(2, operand_bytes)), 2, 0),
+        0x88 | 0xa2 => (store(1), 1, 0),
+        0x89 | 0xa3 => (store(operand_bytes), operand_bytes, 0),
+        0x8a | 0xa0 => (load(1, 1), 1, 0),
+        0x8b | 0xa1 => (load(operand_bytes, operand_bytes), operand_bytes, 0),
+        0xc6 => (immediate(1)?, 1, 1),
+        0xc7 if operand_bytes == 2 => (immediate(2)?, 2, 2),
+        0xc7 => (immediate(4)?, operand_bytes, 4),
+        0x0fb6 => (load(1, operand_bytes), 1, 0),
+        0x0fb7 => (load(2, operand_bytes), 2, 0),
         _ => return None,
     };
     Some(MmioInstruction {
@@ -204,7 +208,9 @@ mod tests {
             bytes,
             length,
         };
-        let cases: [(&[u8], MmioInstruction); 6] = [
+        let cases: [(&[u8], MmioInstruction); 7] = [
+            // mov [0xfee00300], eax
+            (&[0x67, 0xa3, 0, 3, 0xe0, 0xfe], write(0x5566_7700, 4, 6)),
             // mov [rdi], ecx; mov [rdi + 0x10], r9d; mov [rax + rbx * 4 + 0x12345678], si
             (&[0x89, 0x0f], write(0x5566_7701, 4, 2)),
             (&[0x44, 0x89, 0x4f, 0x10], write(0x5566_7709, 4, 4)),
@@ -221,7 +227,7 @@ mod tests {
             let mut bytes = [0x90; 15];
             bytes[..code.len()].copy_from_slice(code);
             assert_eq!(
-                decode_bytes(&bytes, &general()),
+                decode_bytes(&bytes, &general(), 8),
                 Some(expected),
                 "{code:x?}"
             );
@@ -232,7 +238,7 @@ mod tests {
     fn a_read_updates_the_register_at_the_instructions_width() {
         let read = |code: &[u8]| {
             let mut general = general();
-            match decode_bytes(code, &general).expect("a move").access {
+            match decode_bytes(code, &general, 8).expect("a move").access {
                 MmioAccess::Read(target) => target.store_value(&mut general, 0xaabb_ccdd),
                 MmioAccess::Write(_) => panic!("it reads"),
             }
@@ -248,7 +254,7 @@ mod tests {
     #[test]
     fn rejects_other_instructions_and_broken_page_tables() {
         for code in [&[0xf3, 0xa4][..], &[0x89], &[0x89, 0xc0], &[0x66; 15], &[]] {
-            assert_eq!(decode_bytes(code, &general()), None, "{code:x?}");
+            assert_eq!(decode_bytes(code, &general(), 8), None, "{code:x?}");
         }
         let mut memory = GuestMemory::new(0x6000).unwrap();
         let mut set = |at, entry: u64| memory.write(at, &entry.to_le_bytes());

@@ -49,6 +49,7 @@ pub const OPTIONS: &[OptionSpec<VmSettings>] = choices! { it, word;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VmSettings {
     pub name: Name,
+    /// Empty if the VM boots from its disk.
     pub kernel: String,
     /// The file that holds the initial RAM disk, or empty if there is none.
     pub initrd: String,
@@ -120,9 +121,16 @@ impl VmSettings {
         for word in options.iter().map(AsRef::as_ref) {
             settings.apply_option(word)?;
         }
-        if settings.kernel.is_empty() {
+        if settings.kernel.is_empty() && settings.volume.is_empty() {
             return Err(Failure::malformed(format_args!(
-                "missing --kernel FILE, a Linux kernel on the exchange partition"
+                "nothing to boot; add --disk VOLUME or --kernel FILE"
+            )));
+        }
+        if settings.kernel.is_empty()
+            && (!settings.initrd.is_empty() || settings.command_line != COMMAND_LINE_DEFAULT)
+        {
+            return Err(Failure::malformed(format_args!(
+                "--initrd and --cmdline need --kernel"
             )));
         }
         Ok(settings)
@@ -213,6 +221,7 @@ mod tests {
             );
         }
         assert!(VmSettings::parse("web", &["mem=64"]).is_err());
+        assert!(VmSettings::parse("web", &["disk=d", "cmdline=quiet"]).is_err());
         assert!(VmSettings::parse("a b", &["kernel=k"]).is_err());
     }
 }

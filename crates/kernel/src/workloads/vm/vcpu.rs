@@ -5,12 +5,12 @@
 use super::apic::{self, ApicMessage, VcpuActivity};
 use super::machine::{VirtualMachine, VmBoard};
 use super::mmio::{self, MmioAccess};
-use super::{acpi, clock, cpuid, devices, io_apic, serial};
+use super::{acpi, clock, cpuid, devices, firmware, io_apic, pit, serial};
 use alloc::boxed::Box;
 use core::sync::atomic::Ordering::SeqCst;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::virtual_processor::{
-    InjectedEvent, PortAccess, RAX, RBX, RCX, RDX, TscReading, VirtualProcessor, VmExit,
+    InjectedEvent, PortAccess, RAX, RBX, RCX, RDI, RDX, TscReading, VirtualProcessor, VmExit,
 };
 use rayos_platform::memory::guest::NO_MEMORY;
 
@@ -20,6 +20,10 @@ pub(super) const SLICE: Duration = Duration::from_millis(5);
 /// up to `SPIN_BACKOFF_MAX`.
 const SPINS_MAX: u32 = 4;
 const SPIN_BACKOFF_MAX: Duration = Duration::from_millis(10);
+
+/// The BIOS accesses these ports at each switch between real and protected mode.
+const NMI_MASK_PORT: u16 = 0x70;
+const A20_PORT: u16 = 0x92;
 
 const APIC_BASE: u32 = 0x1b;
 const EFER: u32 = 0xc000_0080;
@@ -203,8 +207,15 @@ impl Vcpu {
             VmExit::Hypercall | VmExit::Shutdown | VmExit::Unexpected(_) => 10,
         }] += 1;
         match exit {
-            VmExit::SpinLoop => self.spinning.get_or_insert((self.inner.time().now, 0)).1 += 1,
-            VmExit::Paused => {}
+            // The BIOS switches modes all the time while it polls the disk.
+            VmExit::SpinLoop | VmExit::Port(PortAccess { port: A20_PORT, .. }) => {
+                self.spinning.get_or_insert((self.inner.time().now, 0)).1 += 1
+            }
+            VmExit::Paused
+            | VmExit::Port(PortAccess {
+                port: NMI_MASK_PORT,
+                ..
+            }) => {}
             _ => self.spinning = None,
         }
     }
@@ -244,9 +255,9 @@ impl Vcpu {
             }
             VmExit::WriteMsr => self.write_msr(board),
             VmExit::Port(access) if access.is_string => {
-                return Err(SliceOutcome::Failed(
-                    "string I/O at a port is not supported",
-                ));
+                return self
+                    .handle_string_io(board, access)
+                    .ok_or(SliceOutcome::Failed("unsupported string I/O at a port"));
             }
             VmExit::Port(access) => return self.handle_port_io(board, access),
             VmExit::Memory { address } if board.memory.contains(address, 1) => {
@@ -299,20 +310,26 @@ impl Vcpu {
         access: PortAccess,
     ) -> Result<(), SliceOutcome> {
         let register = access.port.wrapping_sub(serial::FIRST_PORT);
-        let general = &mut self.inner.state().general;
-        let value = general[RAX];
+        let value = self.inner.state().general[RAX];
         if access.is_read {
             let mask = u64::MAX >> (64 - 8 * u32::from(access.bytes.clamp(1, 4)));
-            // Unassigned ports read as all ones.
-            let read = match register < serial::PORT_COUNT {
-                true => board.chipset.serial.read(register).into(),
-                false => mask,
+            let read = match access.port {
+                _ if register < serial::PORT_COUNT => board.chipset.serial.read(register).into(),
+                firmware::DATA_PORT => board.chipset.fw_cfg.read(&board.memory).into(),
+                pit::STATUS_PORT => board.chipset.pit.status(self.time().count).into(),
+                // Unassigned ports read as all ones.
+                _ => mask,
             };
-            general[RAX] = value & !mask | read & mask;
+            self.inner.state().general[RAX] = value & !mask | read & mask;
             return Ok(());
         }
         match access.port {
             _ if register < serial::PORT_COUNT => board.chipset.serial.write(register, value as u8),
+            firmware::SELECTOR_PORT => board.chipset.fw_cfg.select(value as u16),
+            pit::COUNTER_PORT => {
+                let TscReading { count, hz, .. } = self.time();
+                board.chipset.pit.write_counter(value as u8, count, hz);
+            }
             acpi::SLEEP_PORT if value as u8 & acpi::SLEEP_ENABLE != 0 => {
                 return Err(SliceOutcome::PoweredOff);
             }
@@ -322,10 +339,31 @@ impl Vcpu {
         Ok(())
     }
 
+    /// Emulates one round of the `rep insb` with which the BIOS reads fw_cfg, and no other string I/O.
+    fn handle_string_io(&mut self, board: &mut VmBoard, access: PortAccess) -> Option<()> {
+        let (mode, state) = (self.inner.mode(), self.inner.state());
+        let is_rep_insb = access.is_repeated && access.is_read && access.bytes == 1;
+        let is_flat = !mode.has_paging && mode.address_bytes == 4 && mode.segment_bases[0] == 0;
+        if access.port != firmware::DATA_PORT || !is_rep_insb || !is_flat || mode.is_direction_down
+        {
+            return None;
+        }
+        if let Some(left) = (state.general[RCX] as u32).checked_sub(1) {
+            let address = state.general[RDI] & 0xffff_ffff;
+            let byte = board.chipset.fw_cfg.read(&board.memory);
+            board.memory.write(address, &[byte])?;
+            (state.general[RCX], state.general[RDI]) = (left.into(), address + 1);
+            if left > 0 {
+                state.ip = access.ip;
+            }
+        }
+        Some(())
+    }
+
     /// Emulates an access to a device register or an unassigned address.
     fn handle_mmio(&mut self, board: &mut VmBoard, address: u64) -> Result<(), SliceOutcome> {
-        let (state, chips) = (self.inner.state(), &mut board.chipset);
-        let instruction = mmio::decode(state, &board.memory);
+        let (mode, state, chips) = (self.inner.mode(), self.inner.state(), &mut board.chipset);
+        let instruction = mmio::decode(state, &mode, &board.memory);
         let instruction = instruction.ok_or(SliceOutcome::Failed(
             "unsupported instruction for memory-mapped I/O",
         ))?;
