@@ -5,7 +5,9 @@
 
 use super::apic::{Apic, ApicMessage, VcpuActivity};
 use super::devices::{self, VmDevices};
+use super::firmware::GuestFwCfg;
 use super::io_apic::IoApic;
+use super::pit::GuestPit;
 use super::serial::{self, GuestUart};
 use super::settings::VmSettings;
 use super::vcpu::Vcpu;
@@ -45,6 +47,8 @@ pub struct VmChipset {
     pub apics: Vec<Apic>,
     pub io_apic: IoApic,
     pub serial: GuestUart,
+    pub pit: GuestPit,
+    pub fw_cfg: GuestFwCfg,
     pub devices: VmDevices,
     /// The TSC frequency reported to the guest.
     pub hz: u64,
@@ -120,6 +124,8 @@ impl VmBoard {
                         .count(),
                 ),
                 serial: GuestUart::default(),
+                pit: GuestPit::default(),
+                fw_cfg: GuestFwCfg::default(),
                 devices,
                 hz,
                 started_ns,
@@ -233,7 +239,7 @@ impl VmParts {
             return Err("this node's processor lacks features that the machine uses");
         }
         for (processor, (state, rest)) in self.processors.iter_mut().zip(saved.processors) {
-            processor.inner.restore(&rest).ok_or(STATE_DAMAGED)?;
+            processor.inner.restore(&rest)?;
             *processor.inner.state() = state;
         }
         self.board.chipset = saved.chipset;
