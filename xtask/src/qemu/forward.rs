@@ -6,7 +6,7 @@
 use std::fmt;
 use std::net::{Ipv4Addr, TcpListener};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 
 use super::Machine;
 use super::config::QemuConfig;
@@ -85,6 +85,24 @@ pub fn open_free(
     open_preferred(machine, config, free_port()?, guest_port)
 }
 
+/// Forwards `host_port` to the SSH port of a virtual machine that shares the node's network card.
+pub fn open_vm_ssh(
+    machine: &mut Machine,
+    config: &QemuConfig,
+    host_port: u16,
+    address: &str,
+) -> anyhow::Result<()> {
+    let backend = user_network_backend(config)
+        .context("the machine is not connected to QEMU's user network")?;
+    let line = format!("hostfwd_add {backend} tcp:127.0.0.1:{host_port}-{address}:22");
+    let error = machine.qmp().run_monitor_command(&line)?;
+    ensure!(
+        error.trim().is_empty(),
+        "cannot forward port {host_port}: {error}"
+    );
+    Ok(())
+}
+
 /// The backend name of the device on QEMU's user network.
 pub fn user_network_backend(config: &QemuConfig) -> Option<String> {
     let mut devices = config.virtio.iter();
@@ -100,7 +118,7 @@ pub fn user_network_backend(config: &QemuConfig) -> Option<String> {
     network.map(|device| device.backend_name())
 }
 
-fn free_port() -> anyhow::Result<u16> {
+pub fn free_port() -> anyhow::Result<u16> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("no free port")?;
     Ok(listener.local_addr()?.port())
 }

@@ -61,6 +61,10 @@ pub struct Options {
     #[arg(long, value_name = "DIR", conflicts_with_all = ["app", "disk", "no_devices"])]
     guest: Option<PathBuf>,
 
+    /// Make room for virtual machines: 2 GiB of memory, and port 220NN of this host leads to SSH at 10.0.2.NN
+    #[arg(long, conflicts_with_all = ["app", "no_devices"])]
+    vms: bool,
+
     /// Arguments of the program
     #[arg(last = true, value_name = "ARGUMENT", requires = "app")]
     arguments: Vec<String>,
@@ -84,6 +88,9 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         None => options.config.machine_with_devices()?,
     }
     .allow_reboot();
+    if options.vms {
+        config = config.memory_mib(options.config.mem.unwrap_or(2048));
+    }
     if forward::user_network_backend(&config).is_some() {
         config = local::with_api_access(config, options.config.tpm.is_some())?;
         config = options.compiler.attach(config)?;
@@ -112,23 +119,9 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     }
     let payload = BootSource::prepare(&config, &kernel)?;
     let mut machine = Machine::start(&config, &payload, Deadline::after(START_TIMEOUT))?;
-    let mut forwards = forward::open(&mut machine, &config)?;
-    let api = forwards.iter().filter(|it| it.guest_port == 80);
-    let _announcement = Announcement::new(&config, api.map(|it| it.host_port))?;
-    for port in &options.forward {
-        let forward = forward::open_preferred(&mut machine, &config, *port, *port)?;
-        forwards.push(forward);
-    }
-    if options.ssh.is_some() {
-        let (host, guest) = ssh::PORTS;
-        let forward = forward::open_preferred(&mut machine, &config, host, guest)?;
-        eprintln!("{}", ssh::login_hint(forward.host_port));
-        forwards.push(forward);
-    }
-    if !forwards.is_empty() {
-        let forwards: Vec<String> = forwards.iter().map(ToString::to_string).collect();
-        eprintln!("ports: {}", forwards.join(", "));
-    }
+    let forwards = open_ports(options, &mut machine, &config)?;
+    let api = forwards.iter().find(|it| it.guest_port == 80);
+    let _announcement = Announcement::new(&config, api.map(|it| it.host_port).into_iter())?;
     if options.config.verbose {
         print_machine_details(&machine, &config);
     }
@@ -137,6 +130,35 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     }
     let waits_for_prompt = !config.has_setting("shell") && !options.gdb;
     Ok(proxy::attach_terminal(machine, waits_for_prompt)?.into())
+}
+
+fn open_ports(
+    options: &Options,
+    machine: &mut Machine,
+    config: &QemuConfig,
+) -> anyhow::Result<Vec<forward::PortForward>> {
+    let mut forwards = forward::open(machine, config)?;
+    for port in &options.forward {
+        forwards.push(forward::open_preferred(machine, config, *port, *port)?);
+    }
+    if options.ssh.is_some() {
+        let (host, guest) = ssh::PORTS;
+        let forward = forward::open_preferred(machine, config, host, guest)?;
+        eprintln!("{}", ssh::login_hint(forward.host_port));
+        forwards.push(forward);
+    }
+    if options.vms {
+        // QEMU leases 16 addresses, and the node has the first.
+        for host in 16..=30 {
+            forward::open_vm_ssh(machine, config, 22000 + host, &format!("10.0.2.{host}"))?;
+        }
+        eprintln!("log in to a virtual machine at 10.0.2.NN with: ssh -p 220NN USER@127.0.0.1");
+    }
+    if !forwards.is_empty() {
+        let forwards: Vec<String> = forwards.iter().map(ToString::to_string).collect();
+        eprintln!("ports: {}", forwards.join(", "));
+    }
+    Ok(forwards)
 }
 
 fn with_guest(mut options: MachineOptions, directory: &Path) -> anyhow::Result<QemuConfig> {

@@ -8,6 +8,7 @@ use rayos_kernel::workloads::vm::devices::VmDevices;
 use rayos_kernel::workloads::vm::devices::disk::GuestDisk;
 use rayos_kernel::workloads::vm::devices::gpu::GuestGpu;
 use rayos_kernel::workloads::vm::devices::virtio::GuestTransport;
+use rayos_kernel::workloads::vm::image::format::ImageMap;
 use rayos_kernel::workloads::vm::io_apic::IoApic;
 use rayos_kernel::workloads::vm::records::{VmManifest, VmRecordBuffer};
 use rayos_kernel::workloads::vm::serial::GuestUart;
@@ -22,6 +23,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("wasi", wasi),
     ("virtio", virtio),
     ("chips", chips),
+    ("qcow2", qcow2),
     ("saved-vm", saved_vm),
     ("vm-disk", vm_disk),
     ("vm-gpu", vm_gpu),
@@ -150,6 +152,22 @@ fn chips(input: &[u8]) -> Option<()> {
         apic.deliver_interrupt(&mut state);
     }
     (state.event.is_some() || state.wants_interrupt_window).then_some(())
+}
+
+/// Each message is a sector of the file.
+fn qcow2(input: &[u8]) -> Option<()> {
+    let file = Vec::from_iter(messages(input).take(64).flat_map(padded::<512>));
+    let read = |range: &std::ops::Range<u64>| &file[range.start as usize..range.end as usize];
+    let (mut map, mut end) = (ImageMap::new(&file, file.len() as u64).ok()?, 0);
+    while let Some(range) = map.next_read() {
+        for extent in map.on_read(read(&range)).ok()? {
+            assert!(end <= extent.disk.start && extent.disk.end <= map.disk_bytes);
+            end = extent.disk.end;
+            let data = extent.decode(read(&extent.file).to_vec()).ok()?;
+            assert_eq!(data.len() as u64, end - extent.disk.start);
+        }
+    }
+    Some(())
 }
 
 fn saved_vm(input: &[u8]) -> Option<()> {

@@ -5,6 +5,7 @@
 
 pub(crate) mod commands;
 pub(crate) mod delivery;
+pub(crate) mod download;
 pub(crate) mod limits;
 pub(crate) mod report;
 mod subsystem;
@@ -42,6 +43,7 @@ struct PendingQuery {
 struct PendingFetch {
     reply: Sender<Box<Fetch>>,
     fetch: Box<Fetch>,
+    pipe: Option<download::DownloadPipe>,
 }
 
 /// A pending resolution of a host name to one address.
@@ -114,8 +116,8 @@ impl NetClients {
 
     /// Starts a fetch. The finished `Fetch` is sent to `reply`.
     pub fn fetch(&mut self, fetch: Fetch, reply: Sender<Box<Fetch>>) -> Result<(), &'static str> {
-        let fetch = Box::new(fetch);
-        let pushed = self.fetches.push(PendingFetch { reply, fetch });
+        let (fetch, pipe) = (Box::new(fetch), None);
+        let pushed = self.fetches.push(PendingFetch { reply, fetch, pipe });
         pushed.map_err(|_| Self::BUSY_MESSAGE)
     }
 
@@ -158,15 +160,19 @@ impl NetClients {
         files: &mut dyn FileSink,
     ) {
         let mut released = Vec::new();
-        let cx = &mut FetchContext {
-            now,
-            streams,
-            resolver: &mut self.resolver,
-            files,
-            released: &mut |lookup| released.push(lookup),
-        };
+        let release = &mut |lookup| released.push(lookup);
         self.has_more = false;
-        for PendingFetch { reply, fetch } in self.fetches.iter_mut() {
+        for PendingFetch { reply, fetch, pipe } in self.fetches.iter_mut() {
+            let cx = &mut FetchContext {
+                now,
+                streams,
+                resolver: &mut self.resolver,
+                files: match pipe {
+                    Some(pipe) => pipe,
+                    None => &mut *files,
+                },
+                released: release,
+            };
             match reply.is_closed() {
                 true => fetch.abort(cx),
                 false => self.has_more |= fetch.step(cx),
@@ -180,10 +186,10 @@ impl NetClients {
         }
         self.resolutions.retain_mut(|it| {
             if it.reply.is_closed() {
-                (cx.released)(it.lookup.id());
+                release(it.lookup.id());
                 return false;
             }
-            let found = it.lookup.step(now, &it.name, cx.resolver, cx.released);
+            let found = it.lookup.step(now, &it.name, &mut self.resolver, release);
             found.map(|found| it.reply.send_replace(found)).is_none()
         });
         let answer = |query: &PendingQuery| self.resolver.answer(query.lookup);

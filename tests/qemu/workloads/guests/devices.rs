@@ -21,7 +21,45 @@ fn devices_serve_honest_drivers_and_outlast_hostile_ones() -> Result<()> {
     node.expect("vm list | match evil", "paused")?;
     node.run_all(&["threat respond kill vm:evil", "vm type good exit"])?;
     node.expect_nothing_left()?;
+    refuse_broken_images(&mut node)?;
     import_an_image(&mut node)
+}
+
+fn refuse_broken_images(node: &mut Node) -> Result<()> {
+    // A qcow2 image of one sector: the header, the L1 table, the L2 table and the data.
+    let header = [
+        (0, 0x5146_49fb_0000_0003),
+        (2, 9),
+        (3, 512),
+        (4, 1),
+        (5, 512),
+    ];
+    let tables = [(64, 1024), (128, 1536)];
+    let wrong_digest = format!("--sha256 {:064}", 0);
+    for (change, options, error) in [
+        ((1, 200), "", "a backing file"),
+        ((64, 512), "", "loop or overlap"),
+        ((128, 2048), "", "truncated"),
+        ((128, 1 << 62 | 1536), "", "a compressed cluster is invalid"),
+        ((255, 0), wrong_digest.as_str(), "does not match --sha256"),
+        ((255, 0), "", "no boot sector"),
+        ((255, 0), "--kernel absent", "absent: "),
+    ] {
+        let mut words = [0u64; 256];
+        for (index, word) in header.into_iter().chain(tables).chain([change]) {
+            words[index] = word;
+        }
+        let (port, _) = xtask::serve_once::serve_once(words.map(u64::to_be_bytes).concat())?;
+        let create =
+            format!("vm create broken --memory 8M --image http://10.0.2.2:{port}/ {options}");
+        node.expect_error(create.trim(), error)?;
+    }
+    node.expect_error("vm stats broken", "no such virtual machine")?;
+    poll::until("the volumes to be deleted", WITHIN, || {
+        let volumes = node.try_run("storage volumes | where state!=deleted")?.1;
+        ensure!(volumes.contains("good"), "{volumes}");
+        Ok((!volumes.contains("broken") && !volumes.contains("import-")).then_some(()))
+    })
 }
 
 /// Imports a disk image in which every word identifies its chunk. The image ends in the middle of a block.

@@ -1,5 +1,7 @@
 //! Tests that run Debian's Linux kernels as guests.
 
+mod cloud;
+
 use std::io::Write;
 use std::net::TcpStream;
 

@@ -5,6 +5,7 @@
 
 use super::{Role, User};
 use crate::subsystem::{CommandRequest, Failure, KernelContext};
+use crate::workloads::vm::image;
 use Condition::*;
 use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::subject::Subject;
@@ -78,7 +79,7 @@ enum Condition {
     Files(&'static [usize]),
     /// Like `Files`, but the argument may also be `-`, the standard input.
     Input(usize),
-    /// Like `Files`, for the kernel and the initrd of a virtual machine, which its guest can read.
+    /// Like `Files`, for the files in the options of a virtual machine, which its guest can read.
     BootFiles,
     /// The first argument is within the user's limits. This also goes for the next four.
     Key,
@@ -129,7 +130,12 @@ impl User {
                 .is_some_and(|it| *it == "-" || is_operator_file(it)),
             BootFiles => {
                 let mut options = arguments.iter().filter_map(|it| it.split_once('='));
-                options.all(|(key, it)| !matches!(key, "kernel" | "initrd") || is_operator_file(it))
+                options.all(|(key, it)| match key {
+                    "image" if image::is_url(it) => true,
+                    "ssh-key" if image::is_public_key(it) => true,
+                    "kernel" | "initrd" | "image" | "ssh-key" | "user-data" => is_operator_file(it),
+                    _ => true,
+                })
             }
             _ if !self.is_limited() => true,
             Key => self.allows_key(first.as_bytes()),

@@ -1,18 +1,12 @@
 //! `vm`: manages and inspects virtual machines.
 
 use super::devices::VmDeviceKind;
-use super::guest::{
-    COPY_TIMEOUT, Guest, GuestPhase, SLOW_POLL, VmClaim, VmLaunch, poll_guests, transfer,
-};
+use super::guest::{Guest, GuestPhase, SLOW_POLL, VmClaim, VmLaunch, poll_guests};
 use super::resources::VmConfig;
 use super::settings::{OPTIONS, VmSettings, parse_size};
-use super::vcpu::{EXIT_REASONS, SliceOutcome};
+use super::vcpu::EXIT_REASONS;
 use super::zones::NAME_TAKEN;
-use super::{Guests, migration, snapshots};
-use crate::storage::commands::files::stream_chunks;
-use crate::storage::volume_client::{
-    self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, WRITE,
-};
+use super::{Guests, image, migration, snapshots};
 use crate::subsystem::*;
 use crate::subsystem::{Call, CommandOutcome, CommandResult, KernelContext, TaskContext};
 use crate::workloads::name::Name;
@@ -22,11 +16,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 use rayos_base::failure::Failure;
-use rayos_base::oneshot::channel;
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::Report;
+use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
+use rayos_config::Configuration;
 use rayos_platform::memory::guest::PAGE_BYTES;
-use rayos_volumes::BLOCK_BYTES;
 
 /// Command timeout. It is long enough to read two large files from a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -47,10 +42,10 @@ pub(super) const COMMANDS: CommandTable = &[command(
     actions! {
         "list" [] "list virtual machines", READ_ONLY, read_only(list);
         "stats" [NAME] "show memory, exits and devices of a virtual machine", READ_ONLY, read_only(statistics);
-        "create" [NAME, options_of!(OPTIONS)]
-            "create a virtual machine, without starting it", ADMINISTER, mutating(create);
-        "import" [required("FILE", ArgumentKind::Text), VOLUME] "overwrite a volume with a raw disk image",
-            ADMINISTER_FROM_FILE, mutating(import);
+        "create" [NAME, options_of!(OPTIONS, image::OPTIONS)]
+            "create a virtual machine; with --image, also start it", ADMINISTER_FROM_FILE, mutating(create);
+        "import" [required("IMAGE", ArgumentKind::Text), VOLUME] "write a qcow2 or raw image, by URL or file, to a volume",
+            ADMINISTER_FROM_FILE, mutating(image::import::import);
         "start" [NAME] "switch a virtual machine on", ADMINISTER_FROM_FILE, mutating(start);
         "console" [NAME] "attach to the serial console; Ctrl-] leaves",
             ADMINISTER, mutating(console);
@@ -77,8 +72,6 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "delete" [NAME] "delete a virtual machine that is off", ADMINISTER, mutating(delete);
     },
 ).with_examples(&["vm create linux --kernel vmlinuz --memory 256M", "vm list", "vm delete linux"])];
-
-const QCOW_SIGNATURE: &[u8] = b"QFI\xfb";
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![name state for_ns busy_ns memory_bytes exits ending];
@@ -118,6 +111,10 @@ fn statistics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<()
             "tenant",
             guest.running().map(|it| it.account.tenant.index()),
         )
+        .value(
+            "address",
+            guest.address().map(|it| format!("{it}")).as_deref(),
+        )
         .value("sha256", digest.as_deref())
         .value("busy_ns", statistics.busy)
         .value("reserved_bytes", statistics.reserved_bytes)
@@ -139,26 +136,58 @@ fn statistics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<()
 }
 
 fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let mut settings = VmSettings::parse(name_argument(call), &call.arguments[1..])?;
+    if call.arguments[1..].iter().any(image::is_option) {
+        return image::create(call, cx);
+    }
+    let settings = new_settings(call, cx, &call.arguments[1..])?;
+    configure(call, cx, move |config, _| {
+        add_machine(config, &settings)?;
+        Ok(format!("created {}", settings.name))
+    })
+}
+
+pub(super) fn new_settings(
+    call: &Call,
+    cx: &mut KernelContext,
+    options: &[&str],
+) -> Result<VmSettings, Failure> {
+    let mut settings = VmSettings::parse(name_argument(call), options)?;
     if settings.mac.is_none() {
         settings.assign_mac(cx.random_bytes());
     }
     cx.get_mut::<Guests>().check_new(&settings)?;
-    let (vm, name) = (VmConfig::new(&settings.options, Vec::new())?, settings.name);
-    configure(call, cx, move |config, _| {
-        if config.contains::<VmConfig>(&name) {
-            return Err(NAME_TAKEN.into());
-        }
-        config.put(&name, &vm);
-        Ok(format!("created {name}"))
-    })
+    Ok(settings)
+}
+
+pub(super) fn add_machine(
+    config: &mut Configuration,
+    settings: &VmSettings,
+) -> Result<(), Failure> {
+    if config.contains::<VmConfig>(&settings.name) {
+        return Err(NAME_TAKEN.into());
+    }
+    config.put(
+        &settings.name,
+        &VmConfig::new(&settings.options, Vec::new())?,
+    );
+    Ok(())
+}
+
+pub(super) fn launch(
+    cx: &mut KernelContext,
+    name: &str,
+    by: Subject,
+) -> Result<Receiver<Result<(), Failure>>, Failure> {
+    let guest = cx.get_mut::<Guests>().find(name)?;
+    guest.check_off()?;
+    let (reply, started) = channel();
+    guest.phase = GuestPhase::Starting(VmLaunch::new(by, Some(reply)));
+    Ok(started)
 }
 
 fn start(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let guest = guest(call, kernel)?;
-    guest.check_off()?;
-    let (name, (reply, started)) = (guest.settings.name.clone(), channel());
-    guest.phase = GuestPhase::Starting(VmLaunch::new(call.subject, Some(reply)));
+    let name = String::from(name_argument(call));
+    let started = launch(kernel, &name, call.subject)?;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         started.await??;
         cx.print_line(format_args!("started {name}; see vm console {name}"));
@@ -207,10 +236,7 @@ impl Terminal for SerialLine {
 fn logs(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let lines = call.number(1).map_or(LINES_DEFAULT, |lines| lines as usize);
     let guest = cx.get::<Guests>().get(name_argument(call))?;
-    let mut text = report.text("");
-    guest.console_log.visit_lines(lines, |line| {
-        text.line(line);
-    });
+    guest.report_console(lines, report);
     Ok(())
 }
 
@@ -308,10 +334,7 @@ fn stop(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
 
 fn kill(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let guest = guest(call, kernel)?;
-    match &mut guest.phase {
-        GuestPhase::Starting(_) => guest.phase = GuestPhase::Off,
-        _ => guest.running_mut()?.stop_reason = Some(SliceOutcome::Killed),
-    }
+    guest.kill()?;
     let name = guest.settings.name.clone();
     kernel.get_mut::<Guests>().is_changed = true;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
@@ -360,72 +383,4 @@ fn report_done(verb: &str, call: &Call, report: &mut Report) -> CommandResult {
         .text("")
         .line(format_args!("{verb} {}", name_argument(call)));
     Ok(CommandOutcome::Done)
-}
-
-pub(super) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let [path, name] = [0, 1].map(|it| String::from(call.text(it).unwrap_or_default()));
-    let volume = volume_client::find(kernel, &name)?;
-    let mut disks = kernel.get::<Guests>().running().flat_map(|it| &it.disks);
-    if disks.any(|it| it.volume.id == volume.id) {
-        return Err("the volume is the disk of a running machine; stop the machine first".into());
-    }
-    Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
-        let bytes = check(&mut cx, &path, volume.blocks * BLOCK_BYTES as u64).await?;
-        let (mut buffer, mut chunks) = (Vec::new(), 0);
-        stream_chunks(&mut cx, &path, async |cx, data| {
-            buffer.extend_from_slice(data);
-            while buffer.len() >= CHUNK_BYTES {
-                write(cx, volume, chunks, &buffer[..CHUNK_BYTES]).await?;
-                buffer.drain(..CHUNK_BYTES);
-                chunks += 1;
-            }
-            Ok(())
-        })
-        .await?;
-        if !buffer.is_empty() {
-            buffer.resize(buffer.len().next_multiple_of(BLOCK_BYTES), 0);
-            write(&mut cx, volume, chunks, &buffer).await?;
-        }
-        transfer(&mut cx, VolumeTransfer::flush(volume.id), &[]).await?;
-        cx.print_line(format_args!("wrote {bytes} bytes to volume {name}"));
-        Ok(())
-    }))
-}
-
-/// Validates the image and returns its length. This runs before anything is overwritten.
-async fn check(cx: &mut TaskContext, path: &str, capacity: u64) -> Result<u64, Failure> {
-    let mut bytes = 0;
-    stream_chunks(cx, path, async |_, data| {
-        if bytes == 0 && data.starts_with(QCOW_SIGNATURE) {
-            return Err("the image is qcow2; convert it with qemu-img convert -O raw".into());
-        }
-        bytes += data.len() as u64;
-        Ok(())
-    })
-    .await?;
-    match bytes <= capacity {
-        true => Ok(bytes),
-        false => Err(Failure::new(format_args!(
-            "the image is larger than the volume: {bytes} bytes, not {capacity}"
-        ))),
-    }
-}
-
-async fn write(
-    cx: &mut TaskContext,
-    volume: SizedVolume,
-    chunk: u64,
-    bytes: &[u8],
-) -> Result<(), Failure> {
-    let (block, blocks) = (chunk * CHUNK_BLOCKS, (bytes.len() / BLOCK_BYTES) as u64);
-    if block + blocks > volume.blocks {
-        return Err("the image grew while it was being copied; try again".into());
-    }
-    let request = VolumeTransfer {
-        volume: volume.id,
-        operation: WRITE,
-        block,
-        blocks,
-    };
-    transfer(cx, request, bytes).await.map(drop)
 }

@@ -18,6 +18,7 @@ use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::Cell;
+use core::net::Ipv4Addr;
 use rayos_base::digest::{Digest, Hasher};
 use rayos_base::failure::Failure;
 use rayos_base::file_sink::FileId;
@@ -25,6 +26,7 @@ use rayos_base::fixed::Text;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, Sender, channel};
+use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileError, Files};
@@ -125,6 +127,25 @@ impl Guest {
             GuestPhase::On(running) if running.stop_reason.is_none() => Ok(running),
             _ => Err(MACHINE_OFF),
         }
+    }
+
+    pub(super) fn address(&self) -> Option<Ipv4Addr> {
+        self.running()?.link.as_ref()?.address
+    }
+
+    pub(super) fn report_console(&self, lines: usize, report: &mut Report) {
+        let mut text = report.text("");
+        self.console_log.visit_lines(lines, |line| {
+            text.line(line);
+        });
+    }
+
+    pub(super) fn kill(&mut self) -> Result<(), &'static str> {
+        match self.phase {
+            GuestPhase::Starting(_) => self.phase = GuestPhase::Off,
+            _ => self.running_mut()?.stop_reason = Some(SliceOutcome::Killed),
+        }
+        Ok(())
     }
 
     /// Advances the VM. If the VM finished stopping in this step, returns what to do next.

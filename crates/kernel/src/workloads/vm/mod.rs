@@ -11,6 +11,7 @@ mod commands;
 mod cpuid;
 pub mod devices;
 mod guest;
+pub mod image;
 pub mod io_apic;
 mod legacy;
 pub mod linux;
@@ -52,7 +53,7 @@ use rayos_base::limits::JOBS_MAX;
 use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
-use rayos_base::oneshot::Sender;
+use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
@@ -117,6 +118,8 @@ pub struct Guests {
     outgoing: Vec<(BulkStreamId, Sender<()>)>,
     /// The commands that are waiting for the next tick. Each entry holds the time by which that tick must run.
     waiting: Vec<(Instant, Sender<()>)>,
+    /// The tasks that clean up after imports.
+    rollbacks: Vec<Receiver<Result<(), Failure>>>,
     refused: u64,
 }
 
@@ -219,7 +222,7 @@ impl Guests {
         cx: &KernelContext,
         settings: &VmSettings,
     ) -> Result<Vec<GuestDisk>, Failure> {
-        let (mut disks, count) = (Vec::new(), settings.volumes().count());
+        let (mut disks, count) = (Vec::new(), settings.disk_count());
         if count > devices::DISKS.len() {
             return Err(format_args!("too many disks (at most {})", devices::DISKS.len()).into());
         }
@@ -233,6 +236,12 @@ impl Guests {
                 return Err(format_args!("volume {name} is given twice").into());
             }
             disks.push(GuestDisk::new(cx, volume, disks.len(), count));
+        }
+        if let [first] = &mut disks[..]
+            && settings.has_seed
+        {
+            let seed = first.split_off_seed(cx);
+            disks.push(seed);
         }
         Ok(disks)
     }
@@ -421,7 +430,9 @@ impl Subsystem for Guests {
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
-        self.all.is_empty() && self.incoming.is_empty()
+        self.all.is_empty()
+            && self.incoming.is_empty()
+            && self.rollbacks.iter().all(Receiver::is_ready)
     }
 
     /// Refuses to delete or restore a volume that a VM is using. The VM would lose its disk or be left with stale

@@ -36,6 +36,8 @@ pub const OPTIONS: &[OptionSpec<VmSettings>] = choices! { it, word;
         "a volume" => it.volume = word.into();
     "--sector-size BYTES" as "sector=" "512 or 4096; by default 4096 with --kernel",
         "512 or 4096" => it.sector_bytes = Some(word.parse().ok().filter(|it| [SECTOR_BYTES, BLOCK_BYTES].contains(it))?);
+    "--seed on" as "seed=" "the volume ends with cloud-init's disk; set by --image",
+        "on" => it.has_seed = (word == "on").then_some(true)?;
     "--network NETWORK" as "net=" "a virtual network, or a card such as eth0",
         "a network port" => it.port = word.into();
     "--mac ADDRESS" as "mac=" "its MAC address",
@@ -61,6 +63,8 @@ pub struct VmSettings {
     pub volume: String,
     /// The logical sector size of that disk, if it is not the default.
     pub sector_bytes: Option<usize>,
+    /// Whether the end of `volume` is a second, read-only disk. It thus follows every copy of the machine.
+    pub has_seed: bool,
     /// The volumes of up to four further disks. No option sets them.
     pub data_volumes: Vec<String>,
     /// The NIC that the VM shares; empty if it has no network.
@@ -142,6 +146,13 @@ impl VmSettings {
         first.into_iter().chain(&self.data_volumes)
     }
 
+    pub fn disk_count(&self) -> usize {
+        match self.volumes().count() {
+            1 if self.has_seed => 2,
+            count => count,
+        }
+    }
+
     /// A partition table counts in sectors, so the default must never change. A BIOS boots only from 512-byte sectors.
     pub const fn sector_bytes_of(&self, disk: usize) -> usize {
         match (disk, self.sector_bytes) {
@@ -163,9 +174,7 @@ impl VmSettings {
         let has = |kind: &VmDeviceKind| match kind {
             VmDeviceKind::Network => !self.port.is_empty(),
             VmDeviceKind::Gpu | VmDeviceKind::Keyboard => self.display.is_some(),
-            _ => kind
-                .disk_index()
-                .is_none_or(|it| it < self.volumes().count()),
+            _ => kind.disk_index().is_none_or(|it| it < self.disk_count()),
         };
         VmDeviceKind::ALL.into_iter().filter(has).collect()
     }

@@ -11,13 +11,15 @@ use crate::storage::volume_client::{
     CHUNK_BLOCKS, SizedVolume, VolumeChunk, VolumeClient, VolumeTransferResult,
 };
 use crate::subsystem::KernelContext;
+use crate::workloads::vm::image::seed::SEED_BYTES;
 use crate::workloads::vm::machine::VmBoard;
 use crate::workloads::vm::settings::VmSettings;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use core::ops::Range;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
-use rayos_volumes::{VolumeError, VolumeOperation};
+use rayos_volumes::{BLOCK_BYTES, VolumeError, VolumeOperation};
 
 /// The maximum number of transfers that a disk has in flight.
 const WINDOW_MAX: usize = 8;
@@ -30,6 +32,9 @@ pub(crate) struct GuestDisk {
     pub volume: SizedVolume,
     /// Chunks changed during a migration.
     pub dirty_chunks: Option<BTreeSet<u64>>,
+    /// The blocks of the volume that the guest sees as this disk.
+    blocks: Range<u64>,
+    is_read_only: bool,
     index: usize,
     /// How many of `parts` may be in flight: the disk's share of the tenant's requests.
     window: usize,
@@ -67,6 +72,8 @@ impl GuestDisk {
         Self {
             volume,
             dirty_chunks: None,
+            blocks: 0..volume.blocks,
+            is_read_only: false,
             index,
             window: WINDOW_MAX.min(BLOCK_TENANT_REQUESTS_MAX / count),
             parts: Vec::new(),
@@ -75,11 +82,33 @@ impl GuestDisk {
         }
     }
 
+    /// Makes the end of a machine's only volume its second disk.
+    pub(crate) fn split_off_seed(&mut self, cx: &KernelContext) -> Self {
+        self.blocks.end = self
+            .volume
+            .blocks
+            .saturating_sub((SEED_BYTES / BLOCK_BYTES) as u64);
+        Self {
+            blocks: self.blocks.end..self.volume.blocks,
+            is_read_only: true,
+            ..Self::new(cx, self.volume, 1, 2)
+        }
+    }
+
+    const fn visible(&self) -> SizedVolume {
+        SizedVolume {
+            id: self.volume.id,
+            blocks: self.blocks.end - self.blocks.start,
+        }
+    }
+
     /// Describes the volume to the guest.
     pub(crate) fn attach(&self, settings: &VmSettings, devices: &mut VmDevices) {
         devices.disk_configs[self.index] =
-            disk_request::config_space(self.volume.blocks, settings.sector_bytes_of(self.index));
-        if !self.volume.id.is_distributed() {
+            disk_request::config_space(self.visible().blocks, settings.sector_bytes_of(self.index));
+        if self.is_read_only {
+            devices.transport(DISKS[self.index]).device_features |= disk_request::READ_ONLY;
+        } else if !self.volume.id.is_distributed() {
             devices.transport(DISKS[self.index]).device_features |= disk_request::DISCARD;
         }
     }
@@ -112,8 +141,11 @@ impl GuestDisk {
             let Some(chain) = transport.pop_available(0, memory) else {
                 return;
             };
-            for part in RequestPart::split(chain, (self.index, self.volume), transport, memory) {
-                if part.operation == VolumeOperation::Discard && self.dirty_chunks.is_some() {
+            for part in RequestPart::split(chain, (self.index, self.visible()), transport, memory) {
+                if self.is_read_only && part.operation.is_change() {
+                    part.on_transferred(None, transport, memory);
+                } else if part.operation == VolumeOperation::Discard && self.dirty_chunks.is_some()
+                {
                     // A discard is a hint, and a migration would have to send the whole range again.
                     part.on_transferred(Some(&[]), transport, memory);
                 } else {
@@ -150,7 +182,8 @@ impl GuestDisk {
             }
             match (!is_lost).then(|| account.admit(cx, part.charge())) {
                 Some(Ok(admitted)) => {
-                    let transfer = part.next_transfer(self.volume.id);
+                    let mut transfer = part.next_transfer(self.volume.id);
+                    transfer.block += self.blocks.start;
                     let fill = |blocks: &mut [u8]| part.fill(&board.memory, blocks);
                     let completion = client.submit_with(priority, cx, transfer, fill);
                     (self.parts[at].1, *holds_quota) = (Some((admitted, completion)), true);

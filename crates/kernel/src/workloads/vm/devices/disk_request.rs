@@ -14,6 +14,7 @@ use rayos_volumes::{BLOCK_BYTES, BLOCK_SECTORS, VolumeId, VolumeOperation};
 
 /// `SIZE_MAX`, `SEG_MAX`, `BLK_SIZE`, `FLUSH` and `TOPOLOGY`. Only local volumes also have `DISCARD`.
 pub const FEATURES: u64 = 1 << 1 | 1 << 2 | 1 << 6 | FLUSH | 1 << 10;
+pub const READ_ONLY: u64 = 1 << 5;
 const FLUSH: u64 = 1 << 9;
 pub const DISCARD: u64 = 1 << 13;
 

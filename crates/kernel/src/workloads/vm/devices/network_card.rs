@@ -19,6 +19,7 @@ use crate::workloads::vm::settings::VmSettings;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use core::net::Ipv4Addr;
 use rayos_base::network_port::Offload;
 use rayos_base::tenant::Tenant;
 use rayos_firewall::{PacketTuple, Rule, Verdict};
@@ -233,6 +234,8 @@ pub(crate) struct GuestLink {
     is_blocked: bool,
     /// Bytes passed to the card since this counter was last reset.
     pub received_bytes: usize,
+    /// What a DHCP server has last given to the guest.
+    pub address: Option<Ipv4Addr>,
 }
 
 impl GuestLink {
@@ -337,6 +340,7 @@ impl GuestLink {
             match account.admit_frame(cx, operation, || remote_port(&frame.bytes, Direction::In)) {
                 Ok(_) => {
                     self.received_bytes += frame.bytes.len();
+                    self.address = packet::leased_address(&frame.bytes, self.mac).or(self.address);
                     card.received.push_back(frame);
                 }
                 Err(VmDenial::Refused) => {}

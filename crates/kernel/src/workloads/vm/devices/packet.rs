@@ -4,6 +4,7 @@
 
 use crate::net::ip::IpHeader;
 use alloc::vec::Vec;
+use core::net::Ipv4Addr;
 use rayos_base::network_port::Offload;
 use rayos_socket::checksum::{InternetChecksum, checksum};
 use rayos_socket::packet::protocol::{TCP, UDP};
@@ -20,6 +21,18 @@ pub(super) fn ip_header(frame: &[u8]) -> Option<IpHeader> {
         }
         _ => None,
     }
+}
+
+/// Returns `yiaddr` if the frame is a DHCP server's reply to `mac` (RFC 2131, 2).
+pub(super) fn leased_address(frame: &[u8], mac: [u8; 6]) -> Option<Ipv4Addr> {
+    // This runs for every frame, so it looks at the ports first, and ignores replies with IP options.
+    let message = frame
+        .get(ETHERNET_BYTES + 20..)?
+        .strip_prefix(&[0, 67, 0, 68])?
+        .get(4..)?;
+    let address = Ipv4Addr::from(*message.get(16..)?.first_chunk::<4>()?);
+    let is_reply = ip_header(frame)?.protocol == UDP && message.get(28..34)? == mac;
+    (is_reply && !address.is_unspecified()).then_some(address)
 }
 
 /// Checksums the frame from `start` on, and stores the result at `start + offset`.

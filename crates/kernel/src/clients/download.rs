@@ -1,0 +1,67 @@
+//! Streams the body of a URL to a task, no faster than the task takes it.
+
+use super::{NetClients, PendingFetch, report};
+use crate::net::network::Network;
+use crate::subsystem::{Failure, TaskContext};
+use alloc::boxed::Box;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::cell::RefCell;
+use rayos_base::file_sink::{FileId, FileSink, SinkError};
+use rayos_base::oneshot::{Sender, channel};
+use rayos_http::{Fetch, Url};
+
+const PIPE_BYTES: usize = 128 << 10;
+
+/// Takes the place of the file that a fetch saves to.
+pub(super) struct DownloadPipe {
+    bytes: Rc<RefCell<Vec<u8>>>,
+    notifier: Sender<()>,
+}
+
+impl FileSink for DownloadPipe {
+    fn write_space(&mut self, _: FileId) -> usize {
+        PIPE_BYTES.saturating_sub(self.bytes.borrow().len())
+    }
+
+    fn write(&mut self, _: FileId, bytes: &[u8]) -> usize {
+        self.bytes.borrow_mut().extend_from_slice(bytes);
+        self.notifier.send_replace(());
+        bytes.len()
+    }
+
+    fn end(&mut self, _: FileId) {}
+
+    fn abort(&mut self, _: FileId) {}
+
+    fn outcome(&mut self, _: FileId) -> Option<Result<u64, SinkError>> {
+        Some(Ok(0))
+    }
+}
+
+pub(crate) async fn stream_url(
+    cx: &mut TaskContext,
+    url: Url,
+    mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    cx.wait_until(|kernel| kernel.get::<Network>().stack().is_ready_for(url.address()))
+        .await;
+    let (bytes, (notifier, mut arrivals)) = (Rc::new(RefCell::new(Vec::new())), channel());
+    let finished = cx.start_request(|kernel, reply| {
+        let fetch = Box::new(Fetch::new(kernel.now(), url).saving_to(FileId(0)));
+        let bytes = bytes.clone();
+        let pipe = Some(DownloadPipe { bytes, notifier });
+        let fetches = &mut kernel.get_mut::<NetClients>().fetches;
+        let pushed = fetches.push(PendingFetch { reply, fetch, pipe });
+        pushed.map_err(|_| NetClients::BUSY_MESSAGE)
+    })?;
+    while arrivals.recv().await.is_ok() {
+        cx.with(|kernel, _| kernel.get_mut::<NetClients>().has_more = true);
+        consume(cx, &bytes.take()).await?;
+    }
+    let fetch = finished.await?;
+    match fetch.result() {
+        Some(Err(error)) => Err(report::failure(error, &fetch).into()),
+        _ => Ok(()),
+    }
+}

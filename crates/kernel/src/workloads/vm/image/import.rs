@@ -1,0 +1,286 @@
+//! Copies a disk image from a URL or a file to a volume.
+//!
+//! qcow2 needs random access, so the image is first staged in a temporary volume. Its digest and its tables are checked
+//! there, before anything is overwritten.
+
+use super::format::{HEADER_BYTES, IMAGE_BYTES_MAX, ImageMap};
+use super::rollback::ImportRollback;
+use crate::clients::commands::{check_capability, invalid_argument};
+use crate::clients::download::stream_url;
+use crate::storage::Storage;
+use crate::storage::commands::files::{is_storage_ready, stream_chunks};
+use crate::storage::volume_client::{
+    self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, WRITE,
+};
+use crate::subsystem::{Call, CommandOutcome, CommandResult, Failure, KernelContext, TaskContext};
+use crate::workloads::name::Name;
+use crate::workloads::vm::Guests;
+use crate::workloads::vm::guest::{COPY_TIMEOUT, next_tick, read_chunk, transfer};
+use crate::workloads::vm::settings::parse_name;
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::ops::Range;
+use rayos_base::capability::Capability;
+use rayos_base::digest::{Digest, Hasher, Hex};
+use rayos_base::job::JobOptions;
+use rayos_base::report::{ByteCount, Report};
+use rayos_base::time::Duration;
+use rayos_http::Url;
+use rayos_volumes::{BLOCK_BYTES, VolumeOperation};
+
+const INFLATE: JobOptions = JobOptions::long_running(Duration::from_millis(1));
+
+pub(super) enum DiskImageSource {
+    Url(Box<Url>),
+    File(String),
+}
+
+impl DiskImageSource {
+    pub(super) fn parse(word: &str, call: &Call, cx: &mut KernelContext) -> Result<Self, Failure> {
+        if !super::is_url(word) {
+            return Ok(Self::File(word.into()));
+        }
+        let url = Url::parse(word).map_err(|reason| invalid_argument(word, reason))?;
+        check_capability(Capability::Net, call.subject, cx)
+            .ok_or("a download needs the capability NET; see cap list")?;
+        Ok(Self::Url(url.into()))
+    }
+}
+
+pub(crate) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let [source, name] = [0, 1].map(|it| String::from(call.text(it).unwrap_or_default()));
+    let source = DiskImageSource::parse(&source, call, kernel)?;
+    let work = async move |cx: &mut TaskContext, rollback: &ImportRollback| {
+        let image = StagedImage::fetch(cx, rollback, source, None).await?;
+        let bytes = image.map.disk_bytes;
+        let volume = match cx.with(|kernel, _| volume_client::find(kernel, &name)) {
+            Ok(volume) => clear(cx, volume, bytes).await?,
+            Err(_) => {
+                rollback
+                    .create_volume(cx, &parse_name(&name)?, bytes)
+                    .await?
+            }
+        };
+        image.unpack(cx, rollback, volume).await?;
+        cx.print_line(format_args!("wrote {bytes} bytes to volume {name}"));
+        Ok(())
+    };
+    Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
+        ImportRollback::run(&mut cx, work).await
+    }))
+}
+
+/// Zeroes the first `bytes` of a volume, and returns that part.
+async fn clear(
+    cx: &mut TaskContext,
+    volume: SizedVolume,
+    bytes: u64,
+) -> Result<SizedVolume, Failure> {
+    let capacity = volume.blocks * BLOCK_BYTES as u64;
+    if bytes > capacity {
+        return Err(format_args!(
+            "the image is larger than the volume: {bytes} bytes, not {capacity}"
+        )
+        .into());
+    }
+    cx.with(|kernel, _| {
+        let mut disks = kernel.get::<Guests>().running().flat_map(|it| &it.disks);
+        match disks.any(|it| it.volume.id == volume.id) {
+            true => Err("the volume is the disk of a running machine; stop the machine first"),
+            false => Ok(()),
+        }
+    })?;
+    let blocks = bytes.div_ceil(BLOCK_BYTES as u64);
+    let part = SizedVolume { blocks, ..volume };
+    if !volume.id.is_distributed() {
+        let request = VolumeTransfer::new(part.id, VolumeOperation::Discard, &(0..blocks));
+        return transfer(cx, request, &[]).await.map(|_| part);
+    }
+    let zeros = vec![0; CHUNK_BYTES];
+    for number in 0..blocks.div_ceil(CHUNK_BLOCKS) {
+        transfer(cx, VolumeTransfer::for_chunk(part, WRITE, number), &zeros).await?;
+    }
+    Ok(part)
+}
+
+pub(super) struct StagedImage {
+    name: Name,
+    file: ChunkCursor,
+    pub map: ImageMap,
+}
+
+impl StagedImage {
+    pub(super) async fn fetch(
+        cx: &mut TaskContext,
+        rollback: &ImportRollback,
+        source: DiskImageSource,
+        expected: Option<Digest>,
+    ) -> Result<Self, Failure> {
+        cx.wait_until(is_storage_ready).await;
+        let random: [u8; 4] = cx.with(|kernel, _| kernel.random_bytes());
+        let name = Name::format(format_args!("import-{}", Hex(&random)));
+        let mut file = ChunkCursor::new(rollback.create_volume(cx, &name, IMAGE_BYTES_MAX).await?);
+        let (mut bytes, mut hasher) = (0, expected.map(|_| Hasher::default()));
+        let append = async |cx: &mut TaskContext, data: &[u8]| {
+            hasher.iter_mut().for_each(|it| it.update(data));
+            file.write(cx, bytes, data).await?;
+            bytes += data.len() as u64;
+            Ok(())
+        };
+        match source {
+            DiskImageSource::Url(url) => stream_url(cx, *url, append).await?,
+            DiskImageSource::File(path) => stream_chunks(cx, &path, append).await?,
+        }
+        if let Some(digest) = hasher
+            .map(Hasher::finish)
+            .filter(|it| Some(*it) != expected)
+        {
+            return Err(
+                format_args!("the image does not match --sha256; it has {}", Hex(&digest)).into(),
+            );
+        }
+        file.flush(cx).await?;
+        let map = ImageMap::new(&file.read(cx, 0..HEADER_BYTES).await?, bytes)?;
+        let mut image = Self { name, file, map };
+        image.check(cx).await?;
+        Ok(image)
+    }
+
+    /// Walks the tables, and refuses an image whose compressed clusters alone would fill the pool.
+    async fn check(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+        // A compressed cluster may be stored in twice its size.
+        if 3 * self.map.cluster_bytes > cx.with(|kernel, _| kernel.spare_heap_bytes()) as u64 {
+            return Err("the node's heap has no room for the image's clusters; see mem".into());
+        }
+        let (mut map, mut inflated) = (self.map.clone(), 0);
+        while let Some(range) = map.next_read() {
+            let extents = map.on_read(&self.file.read(cx, range).await?)?;
+            inflated +=
+                extents.iter().filter(|it| it.is_compressed()).count() as u64 * map.cluster_bytes;
+            next_tick(cx, Duration::ZERO).await?;
+        }
+        let free = cx.with(|kernel, _| kernel.get::<Storage>().volumes.view().free_bytes);
+        if inflated > free {
+            let [inflated, free] = [inflated, free].map(ByteCount);
+            return Err(format_args!(
+                "the image unpacks to {inflated}, but the pool has {free} free"
+            )
+            .into());
+        }
+        Ok(())
+    }
+
+    /// Writes the disk to a volume that reads as zeros.
+    pub(super) async fn unpack(
+        mut self,
+        cx: &mut TaskContext,
+        rollback: &ImportRollback,
+        volume: SizedVolume,
+    ) -> Result<(), Failure> {
+        let mut disk = ChunkCursor::new(volume);
+        while let Some(range) = self.map.next_read() {
+            for extent in self.map.on_read(&self.file.read(cx, range).await?)? {
+                let at = extent.disk.start;
+                let mut data = self.file.read(cx, extent.file.clone()).await?;
+                if extent.is_compressed() {
+                    cx.wait_until(|kernel| kernel.jobs.has_capacity()).await;
+                    let job =
+                        cx.with(|kernel, _| kernel.start_job(INFLATE, move || extent.decode(data)));
+                    data = job?.await??;
+                }
+                disk.write(cx, at, &data).await?;
+            }
+            next_tick(cx, Duration::ZERO).await?;
+        }
+        disk.flush(cx).await?;
+        rollback.delete_volume(cx, self.name).await
+    }
+}
+
+/// Accesses a volume by bytes. Writes must ascend, and be flushed before the first read.
+pub(super) struct ChunkCursor {
+    volume: SizedVolume,
+    /// The chunk that `bytes` holds, unless that is empty.
+    number: u64,
+    bytes: Vec<u8>,
+}
+
+impl ChunkCursor {
+    pub(super) const fn new(volume: SizedVolume) -> Self {
+        Self {
+            volume,
+            number: 0,
+            bytes: Vec::new(),
+        }
+    }
+
+    pub(super) async fn read(
+        &mut self,
+        cx: &mut TaskContext,
+        range: Range<u64>,
+    ) -> Result<Vec<u8>, Failure> {
+        let mut data = Vec::with_capacity((range.end - range.start) as usize);
+        for (number, part) in chunk_parts(range) {
+            if number != self.number || self.bytes.is_empty() {
+                self.bytes = read_chunk(cx, self.volume, number).await?.bytes().into();
+                self.number = number;
+            }
+            data.extend_from_slice(&self.bytes[part]);
+        }
+        Ok(data)
+    }
+
+    pub(super) async fn write(
+        &mut self,
+        cx: &mut TaskContext,
+        at: u64,
+        mut data: &[u8],
+    ) -> Result<(), Failure> {
+        for (number, part) in chunk_parts(at..at + data.len() as u64) {
+            if number != self.number {
+                self.write_back(cx).await?;
+                self.number = number;
+            }
+            self.bytes.resize(part.start, 0);
+            self.bytes.extend_from_slice(&data[..part.len()]);
+            data = &data[part.len()..];
+        }
+        Ok(())
+    }
+
+    /// Writes the chunk without the blocks of zeros at either end.
+    async fn write_back(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+        self.bytes
+            .resize(self.bytes.len().next_multiple_of(BLOCK_BYTES), 0);
+        let blocks = self.bytes.as_chunks::<BLOCK_BYTES>().0;
+        let has_data =
+            |block: &[u8; BLOCK_BYTES]| block.as_chunks().0.iter().any(|it| *it != [0; 16]);
+        if let Some(first) = blocks.iter().position(has_data)
+            && let Some(last) = blocks.iter().rposition(has_data)
+        {
+            let [start, end] = [first, last + 1].map(|it| self.number * CHUNK_BLOCKS + it as u64);
+            let request = VolumeTransfer::new(self.volume.id, WRITE, &(start..end));
+            transfer(cx, request, blocks[first..].as_flattened()).await?;
+        }
+        self.bytes.clear();
+        Ok(())
+    }
+
+    pub(super) async fn flush(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+        self.write_back(cx).await?;
+        transfer(cx, VolumeTransfer::flush(self.volume.id), &[])
+            .await
+            .map(drop)
+    }
+}
+
+/// Splits a range of bytes into chunk numbers and the ranges within those chunks.
+fn chunk_parts(range: Range<u64>) -> impl Iterator<Item = (u64, Range<usize>)> {
+    let size = CHUNK_BYTES as u64;
+    (range.start / size..range.end.div_ceil(size)).map(move |number| {
+        let within = |at: u64| at.saturating_sub(number * size).min(size) as usize;
+        (number, within(range.start)..within(range.end))
+    })
+}

@@ -1,0 +1,237 @@
+//! `vm create --image`: from a cloud image to a machine that one can log in to.
+
+pub mod format;
+pub(super) mod import;
+mod rollback;
+pub(super) mod seed;
+
+use self::import::{ChunkCursor, DiskImageSource, StagedImage};
+use self::rollback::ImportRollback;
+use self::seed::{KEYS_BYTES_MAX, SEED_BYTES, USER_DATA_BYTES_MAX};
+use super::Guests;
+use super::commands::{add_machine, launch, new_settings};
+use super::guest::{COPY_TIMEOUT, poll_guests};
+use super::machine::VmParts;
+use super::settings::{VmSettings, parse_size};
+use crate::clients::NetClients;
+use crate::storage::commands::files::read_file;
+use crate::storage::volume_client;
+use crate::subsystem::{
+    Call, CommandOutcome, CommandResult, ConfigChange, Failure, KernelContext, TaskContext,
+};
+use crate::workloads::name::Name;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::Ipv4Addr;
+use rayos_base::digest::{Digest, parse_hex};
+use rayos_base::options::{OptionSpec, parse_options};
+use rayos_base::report::ByteCount;
+use rayos_base::time::Duration;
+use rayos_http::{Fetch, FetchError, Url};
+use rayos_platform::memory::guest::GuestMemory;
+
+const DISK_BYTES_DEFAULT: u64 = 8 << 30;
+/// The time that a guest has to ask for an address, and then to start its SSH server. Emulated guests need minutes.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How much of the console is shown if a guest does not boot.
+const LOG_LINES: usize = 20;
+
+pub(super) const OPTIONS: &[OptionSpec<CloudImageOptions>] = choices! { it, word;
+    "--image URL|FILE" as "image=" "import a cloud image, qcow2 or raw, and start it",
+        "a URL or a file" => it.image = word.into();
+    "--sha256 DIGEST" as "sha256=" "the digest that the image must have",
+        "64 hexadecimal digits" => it.digest = Some(parse_hex(word, &mut Digest::default())?.try_into().ok()?);
+    "--size SIZE" as "size=" "the size of the image's disk; by default at least 8G",
+        "a size up to 1024G" => it.disk_bytes = Some(parse_size(word).filter(|it| *it as u64 <= format::IMAGE_BYTES_MAX)? as u64);
+    "--ssh-key KEY|FILE" as "ssh-key=" "who may log in as the image's default user",
+        "a public key or a file" => it.keys = word.into();
+    "--user-data FILE" as "user-data=" "further configuration for cloud-init",
+        "a file" => it.user_data = word.into();
+};
+
+#[derive(Default)]
+pub(super) struct CloudImageOptions {
+    image: String,
+    digest: Option<Digest>,
+    disk_bytes: Option<u64>,
+    keys: String,
+    user_data: String,
+}
+
+pub(super) fn is_option(word: &&str) -> bool {
+    OPTIONS.iter().any(|it| word.starts_with(it.name))
+}
+
+pub(crate) fn is_url(word: &str) -> bool {
+    word.contains("://")
+}
+
+/// The Base64 part of a key starts with the high bytes of a length (RFC 4253, 6.6).
+pub(crate) fn is_public_key(line: &str) -> bool {
+    line.contains(" AAAA")
+}
+
+pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
+    let (own, others): (Vec<_>, Vec<_>) = call.arguments[1..].iter().copied().partition(is_option);
+    let mut options = CloudImageOptions::default();
+    parse_options(&own, &[OPTIONS], &mut options)?;
+    if options.image.is_empty() {
+        return Err(Failure::malformed(format_args!(
+            "missing --image URL or --image FILE"
+        )));
+    }
+    if others.iter().any(|it| it.starts_with("disk=")) {
+        return Err(Failure::malformed(format_args!(
+            "--image creates the disk; leave out --disk"
+        )));
+    }
+    let disk = format!("disk={}", call.arguments[0]);
+    let words = [
+        &["mem=512M", "net=eth0", "sector=512"],
+        &others[..],
+        &[&disk, "seed=on"],
+    ]
+    .concat();
+    let settings = new_settings(call, kernel, &words)?;
+    let source = DiskImageSource::parse(&options.image, call, kernel)?;
+    let name = settings.name.clone();
+    // Fail before the download, where possible.
+    if volume_client::find(kernel, &name).is_ok() {
+        return Err(
+            format_args!("volume {name} already exists; delete it or use another name").into(),
+        );
+    }
+    VmParts::new(kernel, &settings, GuestMemory::new(settings.memory_bytes)?)?;
+    let (change, by) = (ConfigChange::by_caller(call, kernel), call.subject);
+    let work = async move |cx: &mut TaskContext, rollback: &ImportRollback| {
+        options.create_disk(cx, rollback, &settings, source).await?;
+        cx.with(|kernel, _| kernel.get_mut::<Guests>().check_new(&settings))?;
+        rollback.machine.set(settings.mac);
+        change
+            .commit(cx, &mut |config, _| {
+                add_machine(config, &settings).map(|()| String::new())
+            })
+            .await?;
+        cx.with(|kernel, _| launch(kernel, &name, by))?.await??;
+        let address = wait_for_address(cx, &name)
+            .await
+            .inspect_err(|_| show_console(cx, &name))?;
+        cx.print_line(format_args!("started {name} at {address}"));
+        match options.keys.is_empty() {
+            true => Ok(()),
+            false => wait_for_ssh(cx, &name, address).await,
+        }
+    };
+    Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
+        ImportRollback::run(&mut cx, work).await
+    }))
+}
+
+impl CloudImageOptions {
+    async fn build_seed(&self, cx: &mut TaskContext, name: &str) -> Result<Vec<u8>, Failure> {
+        let keys = match &*self.keys {
+            key if key.is_empty() || is_public_key(key) => key.into(),
+            path => read_file(cx, path, KEYS_BYTES_MAX).await?,
+        };
+        let keys = seed::parse_keys(&keys).or(self.keys.is_empty().then(Vec::new));
+        let keys =
+            keys.ok_or("invalid --ssh-key; expected public keys such as 'ssh-ed25519 AAAA...'")?;
+        let user_data = match &*self.user_data {
+            "" => "#cloud-config\n{}\n".into(),
+            path => read_file(cx, path, USER_DATA_BYTES_MAX).await?,
+        };
+        Ok(cx.with(|kernel, _| seed::build(name, kernel.random_bytes(), &keys, &user_data)))
+    }
+
+    async fn create_disk(
+        &self,
+        cx: &mut TaskContext,
+        rollback: &ImportRollback,
+        settings: &VmSettings,
+        source: DiskImageSource,
+    ) -> Result<(), Failure> {
+        let seed = self.build_seed(cx, &settings.name).await?;
+        let image = StagedImage::fetch(cx, rollback, source, self.digest).await?;
+        let bytes_min = image.map.disk_bytes;
+        let bytes = self.disk_bytes.unwrap_or(bytes_min.max(DISK_BYTES_DEFAULT));
+        if bytes < bytes_min {
+            return Err(format_args!(
+                "--size is too small; the image's disk has {}",
+                ByteCount(bytes_min)
+            )
+            .into());
+        }
+        let seed_at = bytes.next_multiple_of(SEED_BYTES as u64);
+        let volume = rollback
+            .create_volume(cx, &settings.name, seed_at + SEED_BYTES as u64)
+            .await?;
+        image.unpack(cx, rollback, volume).await?;
+        let mut disk = ChunkCursor::new(volume);
+        disk.write(cx, seed_at, &seed).await?;
+        disk.flush(cx).await?;
+        if settings.kernel.is_empty() && disk.read(cx, 510..512).await? != [0x55, 0xaa] {
+            return Err("the image is not a bootable disk: it has no boot sector".into());
+        }
+        Ok(())
+    }
+}
+
+/// Returns the address that DHCP has given to a machine. Fails if the machine is off.
+fn address_of(guests: &Guests, name: &str) -> Result<Option<Ipv4Addr>, Failure> {
+    let guest = guests.get(name)?;
+    match guest.check_off() {
+        Ok(()) => Err(format_args!("the guest stopped: {}", guest.stop_reason).into()),
+        Err(_) => Ok(guest.address()),
+    }
+}
+
+async fn wait_for_address(cx: &mut TaskContext, name: &Name) -> Result<Ipv4Addr, Failure> {
+    let until = cx.with(|kernel, _| kernel.now() + BOOT_TIMEOUT);
+    poll_guests(cx, POLL_INTERVAL, |guests, kernel| {
+        match kernel.now() < until {
+            true => address_of(guests, name),
+            false => {
+                Err("the guest got no address from DHCP; check the image and --network".into())
+            }
+        }
+    })
+    .await
+}
+
+fn show_console(cx: &mut TaskContext, name: &str) {
+    cx.with(|kernel, report| {
+        if let Ok(guest) = kernel.get::<Guests>().get(name) {
+            guest.report_console(LOG_LINES, report);
+        }
+    });
+}
+
+/// A port that stays closed is no failure, because a filter or the user data may keep the node out.
+async fn wait_for_ssh(cx: &mut TaskContext, name: &str, address: Ipv4Addr) -> Result<(), Failure> {
+    let until = cx.with(|kernel, _| kernel.now() + BOOT_TIMEOUT);
+    while cx.with(|kernel, _| kernel.now()) < until {
+        cx.with(|kernel, _| address_of(kernel.get(), name))
+            .inspect_err(|_| show_console(cx, name))?;
+        let url = Url::parse(&format!("http://{address}:22/"))?;
+        let probe = cx.request(|kernel, reply| {
+            let fetch = Fetch::new(kernel.now(), url);
+            kernel.get_mut::<NetClients>().fetch(fetch, reply)
+        });
+        // An SSH server sends its version, and hangs up.
+        if let Ok(fetch) = probe.await
+            && let Some(Err(FetchError::NotHttp | FetchError::Broken(_))) = fetch.result()
+        {
+            cx.print_line(format_args!(
+                "log in as the image's user, for example: ssh debian@{address}"
+            ));
+            return Ok(());
+        }
+        cx.sleep(POLL_INTERVAL).await;
+    }
+    cx.print_line(format_args!(
+        "its SSH port does not answer; see vm logs {name}"
+    ));
+    Ok(())
+}

@@ -1,0 +1,132 @@
+//! Removes what a command has created, if it fails or is interrupted.
+//!
+//! Ctrl-C drops the command's task, so a background task does the removal.
+
+use crate::storage::Storage;
+use crate::storage::volume_client::{self, SizedVolume};
+use crate::subsystem::{ConfigChange, Failure, TaskContext};
+use crate::workloads::name::Name;
+use crate::workloads::vm::guest::{SLOW_POLL, change_volumes, poll_guests, with_guests};
+use crate::workloads::vm::resources::VmConfig;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::cell::{Cell, RefCell};
+use rayos_base::log::Level;
+use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::time::Duration;
+use rayos_volumes::{VolumeChange, VolumeError};
+
+/// Longer than any command runs.
+const TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
+
+#[derive(Default)]
+pub(super) struct ImportRollback {
+    volumes: RefCell<Vec<Name>>,
+    /// Until this has succeeded, the last of `volumes` may be another command's.
+    creation: RefCell<Option<Receiver<Result<(), VolumeError>>>>,
+    /// The machine, by its MAC address, because another command may take its name first.
+    pub machine: Cell<Option<[u8; 6]>>,
+}
+
+impl ImportRollback {
+    pub(super) async fn run(
+        cx: &mut TaskContext,
+        work: impl AsyncFnOnce(&mut TaskContext, &Self) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let (rollback, (commit, committed)) = (Rc::new(Self::default()), channel());
+        let (shared, (finish, finished)) = (rollback.clone(), channel());
+        with_guests(cx, |guests, kernel| {
+            let task = kernel.start_task(TIMEOUT, async move |mut cx| {
+                if committed.await != Ok(true)
+                    && let Err(failure) = shared.undo(&mut cx).await
+                {
+                    let text = format_args!("cannot undo an import: {}", failure.text);
+                    cx.with(|kernel, _| kernel.write_log(Level::Warn, "vm", text));
+                }
+                finish.send(());
+                Ok(())
+            });
+            guests.rollbacks.retain(|it| !it.is_ready());
+            guests.rollbacks.push(task);
+        });
+        let result = work(cx, &rollback).await;
+        commit.send(result.is_ok());
+        finished.await?;
+        result
+    }
+
+    pub(super) async fn create_volume(
+        &self,
+        cx: &mut TaskContext,
+        name: &Name,
+        bytes: u64,
+    ) -> Result<SizedVolume, Failure> {
+        let change = volume_client::creation(name, bytes);
+        let creation = with_guests(cx, |it, kernel| {
+            it.volume_client.submit_change(kernel, change)
+        });
+        self.creation.replace(Some(creation));
+        self.volumes.borrow_mut().push(name.clone());
+        self.finish_creation(cx).await??;
+        cx.with(|kernel, _| volume_client::find(kernel, name))
+    }
+
+    async fn finish_creation(
+        &self,
+        cx: &mut TaskContext,
+    ) -> Result<Result<(), VolumeError>, Failure> {
+        let polled = poll_guests(cx, SLOW_POLL, |_, _| match &*self.creation.borrow() {
+            Some(creation) => Ok(creation.try_recv().transpose()?),
+            None => Ok(Some(Ok(()))),
+        });
+        let result = polled.await?;
+        self.creation.take();
+        self.volumes.borrow_mut().pop_if(|_| result.is_err());
+        Ok(result)
+    }
+
+    pub(super) async fn delete_volume(
+        &self,
+        cx: &mut TaskContext,
+        name: Name,
+    ) -> Result<(), Failure> {
+        cx.wait_until(|kernel| kernel.get::<Storage>().volumes.can_submit_change())
+            .await;
+        self.volumes.borrow_mut().retain(|it| *it != name);
+        change_volumes(cx, VolumeChange::Delete { name }).await
+    }
+
+    async fn undo(&self, cx: &mut TaskContext) -> Result<(), Failure> {
+        // A creation that failed has left nothing.
+        let _ = self.finish_creation(cx).await?;
+        if let Some(mac) = self.machine.get() {
+            remove_machine(cx, mac).await?;
+        }
+        for name in self.volumes.take() {
+            self.delete_volume(cx, name).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn remove_machine(cx: &mut TaskContext, mac: [u8; 6]) -> Result<(), Failure> {
+    poll_guests(cx, SLOW_POLL, |guests, kernel| {
+        let Some(guest) = guests
+            .all
+            .iter_mut()
+            .find(|it| it.settings.mac == Some(mac))
+        else {
+            return Ok(Some(()));
+        };
+        if guest.kill().is_err() && guest.check_off().is_ok() {
+            let name = guest.settings.name.clone();
+            guests.check_removable(&name)?;
+            ConfigChange::by_kernel("undo of vm create").record(kernel, |config| {
+                config.remove::<VmConfig>(&name);
+            });
+            guests.remove(&name);
+        }
+        Ok(None)
+    })
+    .await
+}
