@@ -12,6 +12,7 @@ mod cpuid;
 pub mod devices;
 mod firmware;
 mod guest;
+pub mod image;
 pub mod io_apic;
 mod legacy;
 pub mod linux;
@@ -55,7 +56,7 @@ use rayos_base::limits::JOBS_MAX;
 use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
-use rayos_base::oneshot::Sender;
+use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
@@ -121,6 +122,8 @@ pub struct Guests {
     outgoing: Vec<(BulkStreamId, Sender<()>)>,
     /// The commands that are waiting for the next tick. Each entry holds the time by which that tick must run.
     waiting: Vec<(Instant, Sender<()>)>,
+    /// The tasks that clean up after imports.
+    rollbacks: Vec<Receiver<Result<(), Failure>>>,
     refused: u64,
 }
 
@@ -226,7 +229,7 @@ impl Guests {
         cx: &KernelContext,
         settings: &VmSettings,
     ) -> Result<Vec<GuestDisk>, Failure> {
-        let (mut disks, count) = (Vec::new(), settings.volumes().count());
+        let (mut disks, count) = (Vec::new(), settings.disk_count());
         if count > devices::DISKS.len() {
             return Err(format_args!("too many disks (at most {})", devices::DISKS.len()).into());
         }
@@ -240,6 +243,12 @@ impl Guests {
                 return Err(format_args!("volume {name} is given twice").into());
             }
             disks.push(GuestDisk::new(cx, volume, disks.len(), count));
+        }
+        if let [first] = &mut disks[..]
+            && settings.has_seed
+        {
+            let seed = first.split_off_seed(cx);
+            disks.push(seed);
         }
         Ok(disks)
     }
@@ -437,6 +446,7 @@ impl Subsystem for Guests {
             && self.incoming.is_empty()
             && self.sandboxes.is_empty()
             && self.volume_client.is_idle()
+            && self.rollbacks.iter().all(Receiver::is_ready)
     }
 
     /// Refuses to delete or restore a volume that a VM is using. The VM would lose its disk or be left with stale
