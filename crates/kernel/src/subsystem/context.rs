@@ -92,8 +92,8 @@ pub struct KernelContext {
     is_observing: bool,
     pause_cursor: PauseCursor,
     /// The requested power action and its deadline. The action runs when all subsystems are quiesced or the deadline
-    /// passes.
-    pending_power: Option<(PowerAction, Instant)>,
+    /// passes. There is no deadline until the workloads have stopped.
+    pending_power: Option<(PowerAction, Option<Instant>)>,
 }
 
 struct Slot {
@@ -427,14 +427,24 @@ impl KernelContext {
         self.registry.iter().flat_map(|entry| entry.routes)
     }
 
-    /// Requests a power-off or reboot once all subsystems are quiesced.
+    /// Requests a power-off or reboot once the workloads have stopped and all subsystems are quiesced.
     pub fn request_power_action(&mut self, action: PowerAction) {
         // A repeated or different request keeps the original deadline.
-        let now = self.now();
-        self.extend_timeouts_after_pause(now);
-        let at = self.power_deadline().unwrap_or(now + POWER_TIMEOUT);
-        self.pending_power = Some((action, at));
-        self.for_each_subsystem(|subsystem, _| subsystem.quiesce());
+        let deadline = self.power_deadline();
+        if self.pending_power.replace((action, deadline)).is_none() {
+            self.for_each_subsystem(|subsystem, cx| subsystem.stop_workloads(cx));
+        }
+        self.quiesce_after_workloads(action);
+    }
+
+    fn quiesce_after_workloads(&mut self, action: PowerAction) {
+        if self.subsystems().all(|it| it.are_workloads_stopped()) {
+            let now = self.now();
+            self.extend_timeouts_after_pause(now);
+            self.pending_power =
+                Some((action, self.power_deadline().or(Some(now + POWER_TIMEOUT))));
+            self.for_each_subsystem(|subsystem, _| subsystem.quiesce());
+        }
     }
 
     /// Handles the power button like `poweroff force`, because there is no way to ask for confirmation.
@@ -452,7 +462,7 @@ impl KernelContext {
     pub fn extend_timeouts_after_pause(&mut self, now: Instant) {
         if let Some(pause) = self.pauses.pause_since(now, &mut self.pause_cursor) {
             self.machine.on_pause(pause);
-            if let Some((_, at)) = &mut self.pending_power {
+            if let Some((_, Some(at))) = &mut self.pending_power {
                 pause.extend_deadline(at);
             }
         }
@@ -460,14 +470,18 @@ impl KernelContext {
 
     /// The deadline of the pending power action.
     pub fn power_deadline(&self) -> Option<Instant> {
-        self.pending_power.map(|(_, at)| at)
+        self.pending_power?.1
     }
 
     /// Performs the pending power action if it is due. On real hardware, this function then never returns.
     pub fn maybe_run_power_action(&mut self) -> bool {
-        let Some((action, _)) = self.pending_power else {
+        let Some((action, deadline)) = self.pending_power else {
             return false;
         };
+        if deadline.is_none() {
+            self.quiesce_after_workloads(action);
+            return false;
+        }
         let now = self.now();
         self.extend_timeouts_after_pause(now);
         let is_quiesced = self

@@ -157,6 +157,14 @@ pub trait Subsystem: Any {
     /// Prepares for a restart: closes ports and resets clients. The subsystem is replaced once it is idle.
     fn retire(&mut self, _cx: &mut KernelContext) {}
 
+    /// Begins a power-off or reboot: asks workloads to stop, while disks, network and cluster still serve them.
+    fn stop_workloads(&mut self, _cx: &KernelContext) {}
+
+    /// Whether `quiesce` may follow. The subsystem must bound the wait itself.
+    fn are_workloads_stopped(&self) -> bool {
+        true
+    }
+
     /// Prepares for power-off or reboot: starts making pending data durable.
     fn quiesce(&mut self) {}
 

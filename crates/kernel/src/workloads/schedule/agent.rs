@@ -20,6 +20,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::time::{Duration, Instant};
 use rayos_drivers::devices::entry::DeviceStatus;
+use rayos_platform::memory::guest::METADATA_DIVISOR;
 use rayos_tcp::Tcp;
 
 /// How long a program must run before it counts as ready. This keeps a program that fails at once from counting as
@@ -39,7 +40,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const CPU_STEP_PERCENT: u64 = 5;
 const MEMORY_STEP_BYTES: u64 = 4 << 20;
 const NETWORK_STEP_BYTES: u64 = 64 << 10;
-/// Memory is offered to VMs in units of this size. One unit is kept back for the node and page tables.
+/// Memory is offered to VMs in units of this size. One unit is kept back for the node.
 const MACHINE_STEP_BYTES: u64 = 16 << 20;
 
 #[derive(Default)]
@@ -333,6 +334,7 @@ impl ResourceGauge {
         };
         self.hardware = hardware(cx);
         let available = cx.memory().free_bytes + cx.get::<Guests>().scheduled_memory_bytes();
+        let available = available - available / METADATA_DIVISOR as u64;
         let steps = (available / MACHINE_STEP_BYTES).saturating_sub(1);
         self.machine_bytes = steps * MACHINE_STEP_BYTES * u64::from(cx.machine.supports_vms());
     }

@@ -2,7 +2,8 @@
 
 use super::devices::VmDeviceKind;
 use super::guest::{
-    COPY_TIMEOUT, Guest, GuestPhase, SLOW_POLL, VmClaim, VmLaunch, poll_guests, transfer,
+    COPY_TIMEOUT, Guest, GuestPhase, SHUTDOWN_TIMEOUT, SLOW_POLL, VmClaim, VmLaunch, poll_guests,
+    transfer,
 };
 use super::resources::VmConfig;
 use super::settings::{OPTIONS, VmSettings, parse_size};
@@ -30,8 +31,6 @@ use rayos_volumes::BLOCK_BYTES;
 
 /// Command timeout. It is long enough to read two large files from a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a guest has to shut down.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 const LINES_DEFAULT: usize = 20;
 /// Bytes of recent output replayed when a console is attached.
 const REPLAY_BYTES: u64 = 1024;
@@ -155,6 +154,7 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 }
 
 fn start(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+    kernel.get::<Guests>().check_node_stays_on()?;
     let guest = guest(call, kernel)?;
     guest.check_off()?;
     let (name, (reply, started)) = (guest.settings.name.clone(), channel());

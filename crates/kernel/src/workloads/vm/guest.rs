@@ -16,6 +16,7 @@ use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::containers::container::StdoutBuffer;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use rayos_base::digest::{Digest, Hasher};
@@ -28,7 +29,7 @@ use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileError, Files};
-use rayos_platform::memory::guest::GuestMemory;
+use rayos_platform::memory::guest::{GuestMemory, PageBatch};
 use rayos_volumes::{VolumeChange, VolumeOperation};
 
 pub(super) const MACHINE_OFF: &str = "the machine is off; see vm start";
@@ -37,6 +38,8 @@ const REBOOT_UPTIME_MIN: Duration = Duration::from_secs(10);
 /// Estimated time to clear a VM's memory.
 const CLEAR_DURATION: Duration = Duration::from_millis(50);
 
+/// How long a guest has to shut down.
+pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for copying a VM. It is long enough to move gigabytes to a slow disk or over a slow network.
 pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The polling interval for events that normally wake the control loop. Polling for them is only a fallback.
@@ -290,7 +293,36 @@ impl VmLaunch {
 }
 
 impl Guests {
-    /// Returns the launch in progress, or else the next one waiting. VMs start one at a time.
+    /// Assembles a VM into which another is then copied. If that fails, `clear_abandoned` frees its memory.
+    pub(super) fn new_parts(
+        &mut self,
+        cx: &mut KernelContext,
+        settings: &VmSettings,
+    ) -> Result<VmParts, Failure> {
+        let memory = GuestMemory::new(settings.memory_bytes)?;
+        self.check_may_start(cx, &memory)?;
+        self.copies.push(memory.retired_pages().clone());
+        Ok(VmParts::new(cx, settings, memory)?)
+    }
+
+    pub(super) fn next_abandoned(&self, cx: &KernelContext) -> Option<usize> {
+        let index = self.copies.iter().position(|it| Arc::strong_count(it) == 1);
+        index.filter(|_| cx.jobs.has_capacity())
+    }
+
+    pub(super) fn clear_abandoned(&mut self, cx: &mut KernelContext) {
+        if let Some(index) = self.next_abandoned(cx) {
+            let pages = self.copies.swap_remove(index);
+            drop(
+                cx.start_job(JobOptions::long_running(CLEAR_DURATION), move || {
+                    drop(pages)
+                }),
+            );
+        }
+    }
+
+    /// Returns the launch in progress, or else the next one waiting. VMs start one at a time, and not while
+    /// the node shuts down.
     pub(super) fn next_launch(&self) -> Option<(usize, &VmLaunch)> {
         let starting =
             self.all
@@ -300,7 +332,9 @@ impl Guests {
                     GuestPhase::Starting(launch) => Some((index, &**launch)),
                     _ => None,
                 });
-        starting.min_by_key(|(_, launch)| launch.is_new())
+        starting
+            .min_by_key(|(_, launch)| launch.is_new())
+            .filter(|_| !self.is_shutting_down())
     }
 
     pub(super) fn step_launch(&mut self, cx: &mut KernelContext) {
@@ -382,6 +416,15 @@ impl VmClaim {
                 .map(|mut board| work(running, &mut board, kernel)))
         })
         .await
+    }
+
+    pub(super) async fn batches(
+        &self,
+        cx: &mut TaskContext,
+        only_written: bool,
+    ) -> Result<Vec<PageBatch>, Failure> {
+        self.with_board(cx, |_, board, _| board.memory.batches(only_written))
+            .await
     }
 
     /// Suspends the VM and returns its serialised state, excluding memory.

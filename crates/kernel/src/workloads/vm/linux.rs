@@ -109,7 +109,7 @@ impl LinuxLoader {
         let (header, initrd_address, end) = (
             Header::read(&self.head)?,
             self.initrd_address()?,
-            memory.size_bytes(),
+            memory.ranges()[0].end as usize,
         );
         if self.kernel_bytes <= header.setup_bytes + ENTRY {
             return Err(NO_KERNEL);
@@ -117,6 +117,7 @@ impl LinuxLoader {
         if initrd_address > end {
             return Err(TOO_SMALL);
         }
+        let map = e820_map(memory);
         // These writes cannot fail, because they all lie below the kernel in guest memory.
         let mut put = |at: usize, bytes: &[u8]| memory.write(at as u64, bytes);
         put(BOOT_PARAMS + HEADER, &self.head[HEADER..]);
@@ -136,18 +137,8 @@ impl LinuxLoader {
             BOOT_PARAMS + ACPI_RSDP_ADDR,
             &(ACPI_TABLES_ADDRESS as u64).to_le_bytes(),
         );
-        let ranges = [
-            (0, LOW_END, 1_u32),
-            (LOW_END, HIGH_MEMORY, 2),
-            (HIGH_MEMORY, end, 1),
-        ];
-        put(BOOT_PARAMS + E820_ENTRIES, &[ranges.len() as u8]);
-        for (index, (start, end, kind)) in ranges.into_iter().enumerate() {
-            let at = BOOT_PARAMS + E820_TABLE + 20 * index;
-            put(at, &(start as u64).to_le_bytes());
-            put(at + 8, &((end - start) as u64).to_le_bytes());
-            put(at + 16, &kind.to_le_bytes());
-        }
+        put(BOOT_PARAMS + E820_ENTRIES, &[map.len() as u8]);
+        put(BOOT_PARAMS + E820_TABLE, map.as_flattened());
         // Identity-map the first GiB with 2 MiB pages.
         let (next, last) = (PAGE_TABLES + PAGE, PAGE_TABLES + 2 * PAGE);
         put(PAGE_TABLES, &(next as u64 | 0b11).to_le_bytes());
@@ -161,6 +152,27 @@ impl LinuxLoader {
         state.general[RSI] = BOOT_PARAMS as u64;
         Ok(())
     }
+}
+
+/// The memory map. Each entry has an address, a size and a type (ACPI 6.1, 15.1).
+pub fn e820_map(memory: &GuestMemory) -> Vec<[u8; 20]> {
+    const USABLE: u8 = 1;
+    const RESERVED: u8 = 2;
+    let [low, high] = memory.ranges();
+    let ranges = [
+        (0..LOW_END as u64, USABLE),
+        (LOW_END as u64..HIGH_MEMORY as u64, RESERVED),
+        (HIGH_MEMORY as u64..low.end, USABLE),
+        (high, USABLE),
+    ];
+    let ranges = ranges.into_iter().filter(|it| !it.0.is_empty());
+    Vec::from_iter(ranges.map(|(range, kind)| {
+        let mut entry = [0; 20];
+        entry[..8].copy_from_slice(&range.start.to_le_bytes());
+        entry[8..16].copy_from_slice(&(range.end - range.start).to_le_bytes());
+        entry[16] = kind;
+        entry
+    }))
 }
 
 struct Header {

@@ -43,7 +43,7 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::{BulkService, BulkStreamId, BulkStreams};
-use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
+use rayos_platform::memory::guest::{PAGE_BYTES, PageBatch};
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeError, VolumeName};
 
 const ROUNDS_MAX: u64 = 20;
@@ -234,22 +234,33 @@ impl OutgoingMigration {
                         .any(|block| block != EMPTY_PAGE)
                 {
                     self.unsent
-                        .put_record(VmRecordKind::Disk, number as u32, chunk.bytes());
+                        .put_record(VmRecordKind::Disk, number, chunk.bytes());
                 }
                 self.send_and_yield(cx).await?;
             }
         }
+        for batch in self.claim.batches(cx, !is_first).await? {
+            self.send_pages(cx, &batch).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_pages(&mut self, cx: &mut TaskContext, batch: &PageBatch) -> Result<(), Failure> {
+        let is_first = self.rounds == 1;
         let pages = self
             .claim
             .with_board(cx, |_, board, _| {
-                let dirty = board.memory.write_protect();
+                let dirty = board.memory.write_protect(batch);
                 if is_first {
-                    board.memory.used_page_numbers()
+                    board.memory.used_page_numbers(batch)
                 } else {
                     dirty
                 }
             })
             .await?;
+        if pages.is_empty() {
+            return self.send_and_yield(cx).await;
+        }
         for numbers in pages.chunks(PAGES_PER_TICK) {
             self.claim
                 .with_board(cx, |_, board, _| {
@@ -289,6 +300,8 @@ impl OutgoingMigration {
     async fn commit(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         self.forward_frames(cx).await?;
         let is_paused = with_guests(cx, |guests, _| {
+            // The guest may have seen the power button, and would switch itself off on the other node.
+            guests.check_node_stays_on()?;
             guests.check_childless(&self.claim.settings.name)?;
             guests.is_changed = true;
             let running = self.claim.running(guests)?;
@@ -462,13 +475,13 @@ impl IncomingMigration {
                 .2
                 .board
                 .memory
-                .write(number.into(), bytes)
+                .write(number, bytes)
                 .ok_or(STATE_DAMAGED)?,
             (VmRecordKind::Disk, Stage::Copying(machine)) => {
                 let transfer = VolumeTransfer::for_chunk(
                     volume_client::find(cx, &machine.1.volume)?,
                     WRITE,
-                    number.into(),
+                    number,
                 );
                 let data = bytes
                     .get(..transfer.blocks as usize * BLOCK_BYTES)
@@ -537,7 +550,7 @@ impl IncomingMigration {
             ..VmSettings::parse(&manifest.name, &manifest.options)?
         };
         guests.check_new(&settings)?;
-        let parts = VmParts::new(cx, &settings, GuestMemory::new(settings.memory_bytes)?)?;
+        let parts = guests.new_parts(cx, &settings)?;
         if !settings.volume.is_empty() {
             let bytes = manifest.disk_blocks.saturating_mul(BLOCK_BYTES as u64);
             let creation = volume_client::creation(&settings.volume, bytes);

@@ -24,6 +24,7 @@ pub(crate) mod scheduled;
 mod screen;
 pub mod serial;
 pub mod settings;
+mod shutdown;
 mod snapshots;
 mod vcpu;
 mod zones;
@@ -43,6 +44,7 @@ use crate::subsystem::{
 };
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use guest::VmLaunch;
 use migration::IncomingMigration;
@@ -57,6 +59,7 @@ use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_peer::bulk::BulkStreamId;
+use rayos_platform::memory::guest::{GuestMemory, METADATA_DIVISOR, RetiredPages};
 use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
 use vcpu::SliceOutcome;
 
@@ -117,6 +120,9 @@ pub struct Guests {
     outgoing: Vec<(BulkStreamId, Sender<()>)>,
     /// The commands that are waiting for the next tick. Each entry holds the time by which that tick must run.
     waiting: Vec<(Instant, Sender<()>)>,
+    /// The memory of clones, restores and migrations that do not run yet.
+    copies: Vec<Arc<spin::Mutex<RetiredPages>>>,
+    shutdown: Option<shutdown::NodeShutdown>,
     refused: u64,
 }
 
@@ -234,6 +240,36 @@ impl Guests {
         }
     }
 
+    /// Fails unless the heap has room for all that the running machines and a new one may still allocate.
+    fn check_may_start(&self, cx: &KernelContext, memory: &GuestMemory) -> Result<(), Failure> {
+        self.check_node_stays_on()?;
+        let needed = |size: usize, used| HEAP_BYTES + size.saturating_sub(used) / METADATA_DIVISOR;
+        let on = self.all.iter().filter(|it| it.running().is_some());
+        let others = on.map(|it| needed(it.settings.memory_bytes, it.statistics.used_bytes));
+        let own = needed(memory.size_bytes(), memory.used_bytes());
+        if own + others.sum::<usize>() > cx.spare_heap_bytes() {
+            let mib = own.div_ceil(1 << 20);
+            return Err(format_args!(
+                "the node's heap has no room for another machine, about {mib} MiB; see mem"
+            )
+            .into());
+        }
+        Ok(())
+    }
+
+    /// The machines that start at the next boot.
+    fn machines_on(&self) -> impl Iterator<Item = &Name> {
+        let were_on = self.shutdown.as_ref().map_or(&[][..], |it| &it.were_on);
+        let on = self.all.iter().filter(move |guest| match &guest.phase {
+            _ if guest.settings.is_scheduled => false,
+            _ if were_on.contains(&guest.settings.name) => true,
+            GuestPhase::On(running) => !running.has_migrated && !running.is_paused,
+            GuestPhase::Starting(_) | GuestPhase::Clearing(_, AfterStop::Restart) => true,
+            _ => false,
+        });
+        on.map(|it| &it.settings.name)
+    }
+
     /// Records `digest` as the VM's launch measurement, and starts the VM under the rules of its zone.
     fn power_on(
         &mut self,
@@ -246,23 +282,12 @@ impl Guests {
         let (now, guest) = (cx.now(), self.get(name)?);
         guest.check_off()?;
         let disk = self.open_disk(cx, &guest.settings)?;
-        let on = self
-            .all
-            .iter()
-            .filter(|it| it.running().is_some())
-            .chain([guest]);
-        if on
-            .map(|it| HEAP_BYTES + it.settings.memory_bytes / 100)
-            .sum::<usize>()
-            > cx.spare_heap_bytes()
-        {
-            return Err(
-                "the node's heap has no room for another machine, about 2 MiB; see mem".into(),
-            );
-        }
+        self.check_may_start(cx, &parts.board.memory)?;
+        let pages = parts.board.memory.retired_pages().clone();
         cx.get_mut::<Security>()
             .measure_vm(now, by, name, &digest)?;
         let mut running = RunningVm::new(cx, &guest.settings, parts, disk)?;
+        self.copies.retain(|it| !Arc::ptr_eq(it, &pages));
         running.try_apply_policy(cx, self.policy_of(name));
         running.subscription.seen = self.zones.changes;
         self.is_changed = true;
@@ -369,6 +394,8 @@ impl Subsystem for Guests {
                 running.start_slice(cx, processor);
             }
         }
+        self.step_shutdown(cx);
+        self.clear_abandoned(cx);
         self.screen.step(cx, &mut self.all);
     }
 
@@ -377,13 +404,7 @@ impl Subsystem for Guests {
     }
 
     fn save(&self, saved: &mut SavedSettings) {
-        let on = self.all.iter().filter(|guest| match &guest.phase {
-            _ if guest.settings.is_scheduled => false,
-            GuestPhase::On(running) => !running.has_migrated && !running.is_paused,
-            GuestPhase::Starting(_) | GuestPhase::Clearing(_, AfterStop::Restart) => true,
-            _ => false,
-        });
-        let names = Vec::from_iter(on.map(|it| it.settings.name.as_str()));
+        let names = Vec::from_iter(self.machines_on().map(|it| it.as_str()));
         saved.put_list(MACHINES_ON_LIST, [names].iter());
     }
 
@@ -403,11 +424,13 @@ impl Subsystem for Guests {
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         let is_due = self.volume_client.has_submitted
             || self.is_broadcast_due()
+            || self.next_abandoned(cx).is_some()
             || self.next_launch().is_some_and(|(_, it)| it.is_new());
         let own = [
             is_due.then_some(Instant::ZERO),
             self.next_slice(cx).map(|((due, _), _)| due),
             self.screen.due,
+            self.shutdown.as_ref().and_then(|it| it.due),
         ];
         let machines = self.running().map(|it| it.next_deadline(cx.get()));
         machines
@@ -441,6 +464,14 @@ impl Subsystem for Guests {
             ))),
             None => Ok(()),
         }
+    }
+
+    fn stop_workloads(&mut self, cx: &KernelContext) {
+        self.begin_shutdown(cx);
+    }
+
+    fn are_workloads_stopped(&self) -> bool {
+        self.shutdown.as_ref().is_none_or(|it| it.due.is_none())
     }
 
     fn is_quiesced(&self, _: &KernelContext) -> bool {

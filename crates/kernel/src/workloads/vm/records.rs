@@ -1,6 +1,6 @@
 //! A VM as a stream of records, for snapshots and migration.
 //!
-//! A record consists of its kind (1 byte), a number (4), a length (4) and the payload.
+//! A record consists of its kind (1 byte), a number (8), a length (4) and the payload.
 
 use super::machine::STATE_DAMAGED;
 use alloc::string::String;
@@ -10,12 +10,12 @@ use rayos_platform::memory::guest::PAGE_BYTES;
 use serde::{Deserialize, Serialize};
 
 /// The format version. Change it whenever a saved structure changes.
-pub const FORMAT: u32 = u32::from_le_bytes(*b"RVM1");
+pub const FORMAT: u64 = u64::from_le_bytes(*b"RayOSVM2");
 pub const EMPTY_PAGE: &[u8; PAGE_BYTES] = &[0; PAGE_BYTES];
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
 /// Pages encoded per tick.
 pub const PAGES_PER_TICK: usize = 32;
-const HEADER_BYTES: usize = 9;
+const HEADER_BYTES: usize = 13;
 /// Pages are compared in pieces of this size, which are called lines.
 const LINE_BYTES: usize = 32;
 
@@ -51,7 +51,7 @@ pub struct VmManifest {
 }
 
 impl VmManifest {
-    pub fn parse(number: u32, bytes: &[u8]) -> Result<Self, &'static str> {
+    pub fn parse(number: u64, bytes: &[u8]) -> Result<Self, &'static str> {
         match number {
             FORMAT => postcard::from_bytes(bytes).map_err(|_| STATE_DAMAGED),
             _ => Err("the machine was saved by another version of RayOS"),
@@ -77,10 +77,11 @@ impl VmRecordBuffer {
         records
     }
 
-    pub fn put_record(&mut self, kind: VmRecordKind, number: u32, bytes: &[u8]) {
+    pub fn put_record(&mut self, kind: VmRecordKind, number: u64, bytes: &[u8]) {
         self.bytes.push(kind as u8);
+        self.bytes.extend_from_slice(&number.to_le_bytes());
         self.bytes
-            .extend_from_slice(&((bytes.len() as u64) << 32 | u64::from(number)).to_le_bytes());
+            .extend_from_slice(&(bytes.len() as u32).to_le_bytes());
         self.bytes.extend_from_slice(bytes);
     }
 
@@ -99,7 +100,7 @@ impl VmRecordBuffer {
                 if start < at {
                     self.put_record(
                         VmRecordKind::Memory,
-                        number * PAGE_BYTES as u32 + start as u32,
+                        (number as usize * PAGE_BYTES + start) as u64,
                         &page[start..at],
                     );
                 }
@@ -116,13 +117,12 @@ impl VmRecordBuffer {
     /// The next record, once it is complete.
     pub fn next_record(&mut self) -> Result<Option<VmRecord<'_>>, &'static str> {
         use VmRecordKind::{Commit, Disk, Done, Frame, Manifest, Memory, Refused, State, Sync};
-        let Some((&[kind, ref numbers @ ..], rest)) =
+        let Some((&[kind, ref number @ .., a, b, c, d], rest)) =
             self.bytes[self.taken..].split_first_chunk::<HEADER_BYTES>()
         else {
             return Ok(None);
         };
-        let numbers = u64::from_le_bytes(*numbers);
-        let length = (numbers >> 32) as usize;
+        let length = u32::from_le_bytes([a, b, c, d]) as usize;
         let mut kinds = [
             Manifest, Memory, Disk, State, Frame, Commit, Sync, Done, Refused,
         ]
@@ -132,12 +132,12 @@ impl VmRecordBuffer {
             .ok_or(STATE_DAMAGED)?;
         Ok(rest.get(..length).map(|bytes| {
             self.taken += HEADER_BYTES + length;
-            (kind, numbers as u32, bytes)
+            (kind, u64::from_le_bytes(*number), bytes)
         }))
     }
 }
 
-pub type VmRecord<'a> = (VmRecordKind, u32, &'a [u8]);
+pub type VmRecord<'a> = (VmRecordKind, u64, &'a [u8]);
 
 #[cfg(test)]
 mod tests {
@@ -153,7 +153,7 @@ mod tests {
         (page[31], page[32], page[4095]) = (1, 2, 3);
         sent.put_page(1, &page, Some(EMPTY_PAGE));
         sent.put_page(2, &page, Some(&page));
-        sent.put_page(3, EMPTY_PAGE, None);
+        sent.put_page(3 << 20, EMPTY_PAGE, None);
         let mut found = Vec::new();
         for chunk in sent.bytes.chunks(7) {
             received.feed(chunk);
@@ -164,7 +164,7 @@ mod tests {
                     .map(|(_, address, bytes)| (address, bytes.len())),
             );
         }
-        assert_eq!(found, [(4096, 64), (8160, 32), (12288, 4096)]);
+        assert_eq!(found, [(4096, 64), (8160, 32), (3 << 32, 4096)]);
         received.feed(&[VmRecordKind::Memory as u8; HEADER_BYTES]);
         assert_eq!(received.next_record(), Err(STATE_DAMAGED));
     }

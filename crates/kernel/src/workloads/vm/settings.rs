@@ -26,8 +26,8 @@ pub const OPTIONS: &[OptionSpec<VmSettings>] = choices! { it, word;
         "a file" => it.kernel = word.into();
     "--initrd FILE" as "initrd=" "its initial RAM disk",
         "a file" => it.initrd = word.into();
-    "--memory SIZE" as "mem=" "from 8M to 3G; by default 128M",
-        "a size from 8M to 3G" => it.memory_bytes = parse_memory(word)?;
+    "--memory SIZE" as "mem=" "at least 8M; by default 128M",
+        "a size from 8M to 4096G" => it.memory_bytes = parse_memory(word)?;
     "--cpus COUNT" as "cpus=" "from 1 to 8",
         "1 to 8" => it.processors = word.parse().ok().filter(|it| (1..=PROCESSORS_MAX).contains(it))?;
     "--disk VOLUME" as "disk=" "use a volume as its disk",
@@ -197,7 +197,7 @@ mod tests {
     fn rejects_invalid_options() {
         for word in [
             "mem=1",
-            "mem=4G",
+            "mem=4097G",
             "mem=x",
             "kernel=",
             "disk",

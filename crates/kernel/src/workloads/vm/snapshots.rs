@@ -23,12 +23,7 @@ use rayos_base::options;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
-use rayos_platform::memory::guest::GuestMemory;
 use rayos_volumes::{VolumeChange, VolumeName};
-
-/// Marks a snapshot that has a digest, which old snapshots lack. If the last record's number has this value, the next
-/// chunk holds the SHA-256 of all earlier chunks.
-const HAS_DIGEST: u32 = 1;
 
 /// Name of the disk snapshot that belongs to a VM snapshot or clone.
 fn disk_snapshot(of: &str) -> Result<VolumeName, Failure> {
@@ -74,11 +69,17 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
     kernel.get_mut::<Guests>().check_new(&settings)?;
     let change = ConfigChange::by_caller(call, kernel);
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
+        let mut parts = with_guests(&mut cx, |guests, kernel| {
+            guests.new_parts(kernel, &settings)
+        })?;
         let saved = claim.suspend(&mut cx).await?;
-        let memory = claim
-            .with_board(&mut cx, |_, board, _| board.memory.fork())
-            .await??;
-        let mut parts = cx.with(|kernel, _| VmParts::new(kernel, &settings, memory))?;
+        for batch in claim.batches(&mut cx, false).await? {
+            let copy = &mut parts.board.memory;
+            claim
+                .with_board(&mut cx, |_, board, _| board.memory.share(&batch, copy))
+                .await??;
+            next_tick(&mut cx, Duration::ZERO).await?;
+        }
         parts.restore(&saved)?;
         if !settings.volume.is_empty() {
             let snapshot = snapshot_disk(&mut cx, &settings.volume, &name).await?;
@@ -178,25 +179,26 @@ async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), F
         }
         next_tick(cx, Duration::ZERO).await
     };
-    for numbers in claim
-        .with_board(cx, |_, board, _| board.memory.used_page_numbers())
-        .await?
-        .chunks(PAGES_PER_TICK)
-    {
-        claim
-            .with_board(cx, |_, board, _| {
-                for number in numbers {
-                    records.put_page(*number, &board.read_page(*number), Some(EMPTY_PAGE));
-                }
-            })
-            .await?;
-        write(cx, &mut records).await?;
+    for batch in claim.batches(cx, false).await? {
+        let used = claim.with_board(cx, |_, board, _| board.memory.used_page_numbers(&batch));
+        for numbers in used.await?.chunks(PAGES_PER_TICK) {
+            claim
+                .with_board(cx, |_, board, _| {
+                    for number in numbers {
+                        records.put_page(*number, &board.read_page(*number), Some(EMPTY_PAGE));
+                    }
+                })
+                .await?;
+            write(cx, &mut records).await?;
+        }
+        next_tick(cx, Duration::ZERO).await?;
     }
-    records.put_record(VmRecordKind::State, HAS_DIGEST, &saved);
+    records.put_record(VmRecordKind::State, 0, &saved);
     records
         .bytes
         .resize(records.bytes.len().next_multiple_of(CHUNK_BYTES), 0);
     write(cx, &mut records).await?;
+    // The last chunk holds the SHA-256 of all earlier chunks.
     let mut last = hasher.finish().to_vec();
     last.resize(CHUNK_BYTES, 0);
     transfer(cx, VolumeTransfer::for_chunk(volume, WRITE, written), &last).await?;
@@ -272,22 +274,22 @@ async fn load(
                     {
                         return Err("the machine was saved with another --memory or --disk".into());
                     }
-                    let memory = GuestMemory::new(settings.memory_bytes)?;
-                    parts = Some(cx.with(|kernel, _| VmParts::new(kernel, settings, memory))?);
+                    parts = Some(with_guests(cx, |guests, kernel| {
+                        guests.new_parts(kernel, settings)
+                    })?);
                 }
                 (VmRecordKind::Memory, Some(parts)) => parts
                     .board
                     .memory
-                    .write(number.into(), bytes)
+                    .write(number, bytes)
                     .ok_or(STATE_DAMAGED)?,
                 (VmRecordKind::State, parts) => {
                     let mut parts = parts.take().ok_or(NO_SNAPSHOT)?;
                     let digest = hasher.finish();
-                    if number == HAS_DIGEST
-                        && !read_chunk(cx, volume, index + 1)
-                            .await?
-                            .bytes()
-                            .starts_with(&digest)
+                    if !read_chunk(cx, volume, index + 1)
+                        .await?
+                        .bytes()
+                        .starts_with(&digest)
                     {
                         return Err(STATE_DAMAGED.into());
                     }

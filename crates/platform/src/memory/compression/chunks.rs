@@ -6,6 +6,7 @@
 use super::PAGE_BYTES;
 use crate::memory::allocators::slab::{SizeClass, SlabPool};
 use crate::memory::control::PoolView;
+use crate::memory::frames::FramePurpose::Compressed;
 use crate::memory::guest::page::source;
 use rayos_base::sync::IrqLock;
 
@@ -48,8 +49,9 @@ pub fn write(bytes: &[u8]) -> Option<usize> {
         let (pool, offset, _) = chunk_for(length + part.len());
         // SAFETY: a slab is a new frame, and the chunk is large enough for the link and the part.
         unsafe {
-            let Some(chunk) = with_pool(pool, |pool| pool.take_object(source::allocate_slab))
-            else {
+            let Some(chunk) = with_pool(pool, |pool| {
+                pool.take_object(|| source::allocate_frame(Compressed))
+            }) else {
                 free(first, length);
                 return None;
             };
@@ -89,7 +91,9 @@ pub unsafe fn free(mut chunk: usize, mut length: usize) {
                 with_pool(pool, |pool| pool.put_object(chunk)),
             )
         };
-        empty.into_iter().for_each(source::free_slab);
+        empty
+            .into_iter()
+            .for_each(|it| source::free_frame(it, Compressed));
         (chunk, length) = (next, length - count);
     }
 }

@@ -56,7 +56,7 @@ pub use source::{try_reserve, unreserve};
 
 #[cfg(target_os = "none")]
 pub mod source {
-    use crate::memory::frames::{FRAME_BYTES, FramePurpose::Compressed};
+    use crate::memory::frames::{FRAME_BYTES, FramePurpose};
     pub use crate::memory::layout::to_direct;
     use crate::memory::owner::with;
     use crate::memory::paging::{FAULT_WATERMARK_BYTES, try_reclaim};
@@ -94,22 +94,23 @@ pub mod source {
         with(|memory| memory.frames.free_reserved(physical));
     }
 
-    /// Allocates a frame for compressed pages; returns its virtual address.
-    pub fn allocate_slab() -> Option<usize> {
-        Some(to_direct(with(|memory| memory.frames.allocate(Compressed))?.ok()?) as usize)
+    /// Allocates a frame without a reservation; returns its virtual address.
+    pub fn allocate_frame(purpose: FramePurpose) -> Option<usize> {
+        Some(to_direct(with(|memory| memory.frames.allocate(purpose))?.ok()?) as usize)
     }
 
-    pub fn free_slab(address: usize) {
+    pub fn free_frame(address: usize, purpose: FramePurpose) {
         with(|memory| {
             memory
                 .frames
-                .free(address as u64 - to_direct(0), 1, Compressed)
+                .free(address as u64 - to_direct(0), 1, purpose)
         });
     }
 }
 
 #[cfg(not(target_os = "none"))]
 pub mod source {
+    use crate::memory::frames::FramePurpose;
     use alloc::boxed::Box;
 
     #[repr(C, align(4096))]
@@ -133,11 +134,11 @@ pub mod source {
         None
     }
 
-    pub fn allocate_slab() -> Option<usize> {
+    pub fn allocate_frame(_: FramePurpose) -> Option<usize> {
         allocate().map(|address| address as usize)
     }
 
-    pub fn free_slab(address: usize) {
+    pub fn free_frame(address: usize, _: FramePurpose) {
         release(address as u64);
     }
 

@@ -44,7 +44,7 @@ const ERR_INVALID_PARAMETER: u32 = 0x1205;
 struct Resource {
     size: (u16, u16),
     /// Backing memory as `(end offset in the resource, length, guest address)`.
-    runs: Vec<(u32, u32, u32)>,
+    runs: Vec<(u32, u32, u64)>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -135,9 +135,9 @@ impl GuestGpu {
                     .get(..*count as usize)
                     .ok_or(ERR_INVALID_PARAMETER)?;
                 let mut end = 0_u32;
-                let runs = entries.iter().map(|&[address, high, length, _]| {
-                    end = end.checked_add(length).filter(|_| high == 0)?;
-                    Some((end, length, address))
+                let runs = entries.iter().map(|&[low, high, length, _]| {
+                    end = end.checked_add(length)?;
+                    Some((end, length, u64::from(high) << 32 | u64::from(low)))
                 });
                 self.resources
                     .get_mut(id)
@@ -169,7 +169,7 @@ impl GuestGpu {
             let left = (run_end as usize)
                 .checked_sub(at)
                 .filter(|left| *left > 0)?;
-            let from = u64::from(address) + u64::from(length).checked_sub(left as u64)?;
+            let from = address.checked_add(u64::from(length).checked_sub(left as u64)?)?;
             memory.read(from, &mut into[at - start..end.min(at + left) - start])?;
             at += left;
         }

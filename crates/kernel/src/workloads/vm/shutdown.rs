@@ -1,0 +1,100 @@
+//! Shuts all machines down before the node powers off or reboots.
+
+use super::Guests;
+use super::guest::SHUTDOWN_TIMEOUT;
+use super::vcpu::SliceOutcome;
+use crate::subsystem::KernelContext;
+use crate::workloads::name::Name;
+use alloc::vec::Vec;
+use rayos_base::log::Level;
+use rayos_base::time::{Duration, Instant};
+
+/// The button is pressed repeatedly, because a guest that is still booting misses it.
+const PRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// How long to wait for the disk requests of killed machines.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct NodeShutdown {
+    /// The machines that were on. They start again at the next boot.
+    pub were_on: Vec<Name>,
+    /// When to press the buttons again, or `None` once the node no longer waits.
+    pub due: Option<Instant>,
+    pressed: Vec<Name>,
+    kill_at: Instant,
+}
+
+impl Guests {
+    /// Whether the node is about to power off or reboot.
+    pub const fn is_shutting_down(&self) -> bool {
+        self.shutdown.is_some()
+    }
+
+    pub(super) const fn check_node_stays_on(&self) -> Result<(), &'static str> {
+        match self.is_shutting_down() {
+            true => Err("the node is shutting down"),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn begin_shutdown(&mut self, cx: &KernelContext) {
+        let count = self.running().count();
+        if count > 0 {
+            let text = format_args!(
+                "waiting up to {SHUTDOWN_TIMEOUT} for virtual machines to shut down ({count} running)"
+            );
+            cx.write_log(Level::Warn, "vm", text);
+        }
+        self.shutdown = Some(NodeShutdown {
+            were_on: self.machines_on().cloned().collect(),
+            due: (count > 0).then(|| cx.now()),
+            pressed: Vec::new(),
+            kill_at: cx.now() + SHUTDOWN_TIMEOUT,
+        });
+    }
+
+    pub(super) fn step_shutdown(&mut self, cx: &KernelContext) {
+        let Some(shutdown) = &mut self.shutdown else {
+            return;
+        };
+        let now = cx.now();
+        if now >= shutdown.kill_at + KILL_TIMEOUT
+            || self.all.iter().all(|it| it.running().is_none())
+        {
+            shutdown.due = None;
+        } else if shutdown.due.is_some_and(|due| due <= now) {
+            shutdown.due = Some(now + PRESS_INTERVAL);
+            for guest in &mut self.all {
+                let name = guest.settings.name.clone();
+                let Some(running) = guest.running_mut().ok().filter(|it| !it.has_migrated) else {
+                    continue;
+                };
+                let reason = if now >= shutdown.kill_at {
+                    "did not shut down in time"
+                } else if running.is_paused {
+                    // It may be quarantined, or run on another node after a broken migration.
+                    "is paused"
+                } else {
+                    match running
+                        .machine
+                        .try_lock()
+                        .map(|mut it| it.press_power_button())
+                    {
+                        // A guest masks the button in the last steps of its shutdown.
+                        _ if shutdown.pressed.contains(&name) => continue,
+                        Some(false) => "does not handle the power button",
+                        is_pressed => {
+                            shutdown.pressed.extend(is_pressed.map(|_| name));
+                            continue;
+                        }
+                    }
+                };
+                running.stop_reason = Some(SliceOutcome::Killed);
+                cx.write_log(
+                    Level::Warn,
+                    "vm",
+                    format_args!("killing {name}: it {reason}"),
+                );
+            }
+        }
+    }
+}
