@@ -70,14 +70,17 @@ extern "C" fn begin(parameters: *const u8) -> ! {
         HEAP.lock()
             .init(HEAP_START as *mut u8, ARENA as usize - HEAP_START);
         let top: *const u64;
-        let devices = Direct::dma_alloc(1, BufferDirection::Both).0;
-        (0..512).for_each(|page| {
-            *(devices as *mut u64).add(page) = 3 << 30 | (page as u64) << 21 | 0x83
-        });
         asm!("mov {}, cr3", out(reg) top);
-        ((*top & !0xfff) as *mut u64)
-            .add(3)
-            .write_volatile(devices | 3);
+        // Map the devices, and the first GiB above them.
+        for gib in [3, 4] {
+            let directory = Direct::dma_alloc(1, BufferDirection::Both).0;
+            for page in 0..512 {
+                *(directory as *mut usize).add(page) = gib << 30 | page << 21 | 0x83;
+            }
+            ((*top & !0xfff) as *mut u64)
+                .add(gib)
+                .write_volatile(directory | 3);
+        }
         let segments = alloc::vec![0_u64, 0, 0x00af_9b00_0000_ffff, 0x00cf_9300_0000_ffff].leak();
         let gates = alloc::vec![0_u128; 256].leak();
         for (vector, handler) in [
@@ -90,7 +93,7 @@ extern "C" fn begin(parameters: *const u8) -> ! {
         asm!("lgdt [{}]", in(reg) &TablePointer(31, segments.as_ptr() as u64));
         asm!("lidt [{}]", in(reg) &TablePointer(4095, gates.as_ptr() as u64));
         let number = |at: usize| parameters.add(at).cast::<u32>().read() as usize;
-        // The third E820 entry covers all memory above 1 MiB.
+        // The third E820 entry covers the memory from 1 MiB to the devices.
         (
             CStr::from_ptr(number(0x228) as _),
             number(0x300) + (1 << 20),
@@ -104,6 +107,19 @@ extern "C" fn begin(parameters: *const u8) -> ! {
     }
     write_port(SERIAL + 1, 1);
     crate::main(line.to_str().unwrap_or_default(), memory_bytes)
+}
+
+/// Masks all other interrupts, and waits for the power button.
+pub fn wait_for_power_button() {
+    for pin in 3..12 {
+        poke(IO_APIC, 0x10 + 2 * pin);
+        poke(IO_APIC + 0x10, VECTOR | u32::from(pin != 3) << 16);
+    }
+    // Take the interrupt that may be pending; the self-IPI ensures that there is one.
+    write_register(0x83f, VECTOR.into());
+    sleep(None);
+    print("button: waiting.\r\n");
+    sleep(None);
 }
 
 fn write_register(register: u32, value: u64) {

@@ -20,6 +20,9 @@ use alloc::string::String;
 use core::hint::black_box;
 use devices::Devices;
 
+/// An address above 4 GiB.
+const HIGH_WORD: u64 = (4 << 30) + 4096;
+
 fn main(command_line: &str, memory_bytes: usize) -> ! {
     let subnet = command_line
         .split(' ')
@@ -66,6 +69,16 @@ fn execute(devices: &mut Devices, command: &str, number: u64) -> virtio_drivers:
         "random" => alloc::format!("{:x}", devices.random()?),
         "draw" => devices.draw(number as u32).map(|()| "drawn")?.into(),
         "ask" => devices.ask()?,
+        "swap" => {
+            let old = arch::peek(HIGH_WORD);
+            arch::poke(HIGH_WORD, number as u32);
+            alloc::format!("{old}")
+        }
+        "button" => {
+            arch::wait_for_power_button();
+            devices.write(0, 77)?;
+            arch::power_off()
+        }
         "step" => alloc::format!("{} traps", arch::single_step()),
         "work" => {
             let sums = repeat(number, || (0..1000).map(black_box).sum::<u64>() > 0);

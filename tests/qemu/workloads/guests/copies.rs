@@ -164,6 +164,27 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     client.get().map(drop)
 }
 
+/// QEMU takes only the memory that is touched.
+#[test]
+fn memory_above_4_gib_is_cloned_compressed_and_saved() -> Result<()> {
+    let mut node = Node::boot(config().memory_mib(8192), GuestOs::Small)?;
+    node.start("big", "kernel=vmlinuz mem=3073M")?;
+    assert_eq!(node.run_in_guest("big", "swap 1")?, "0");
+    node.run("vm clone big copy")?;
+    assert_eq!(node.run_in_guest("copy", "swap 2")?, "1");
+    node.run_all(&[
+        "vm kill copy",
+        "compress level fast",
+        "compress run",
+        "vm snapshot big saved",
+    ])?;
+    assert_eq!(node.run_in_guest("big", "swap 3")?, "1");
+    node.run_all(&["vm kill big", "vm restore big saved"])?;
+    assert_eq!(node.run_in_guest("big", "swap 4")?, "1");
+    node.run("vm kill big")?;
+    node.expect_nothing_left()
+}
+
 /// A frame arrives while the VM is locked for compression. The guest has no timer that would wake it later.
 #[test]
 fn an_idle_machine_still_answers_after_its_memory_was_compressed() -> Result<()> {

@@ -5,6 +5,7 @@ mod devices;
 mod interop;
 mod networks;
 mod scheduled;
+mod shutdown;
 mod zones;
 
 use std::ops::{Deref, DerefMut};

@@ -1,6 +1,7 @@
 //! The guest's local APIC in x2APIC mode: interrupts, and a timer.
 
 use rayos_base::virtual_processor::{InjectedEvent, VcpuState};
+use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
 /// The first MSR in the x2APIC range.
@@ -13,6 +14,8 @@ const END_OF_INTERRUPT: u32 = 0x80b;
 pub const MSR_ICR: u32 = 0x830;
 const TIMER: u32 = 0x832;
 const SELF_IPI: u32 = 0x83f;
+/// `MSR_KVM_PV_EOI_EN` in Linux's Documentation/virt/kvm/x86/msr.rst: the address of a flag, and an enable bit.
+const PV_EOI: u32 = 0x4b56_4d04;
 
 const MASKED: u64 = 1 << 16;
 
@@ -84,6 +87,8 @@ pub struct Apic {
     timer: u64,
     /// TSC deadline; 0 while the timer is off.
     deadline: u64,
+    pv_eoi: u64,
+    is_pv_eoi_offered: bool,
     others: [[u32; 32]; 2],
 }
 
@@ -95,6 +100,8 @@ impl Default for Apic {
             task_priority: 0,
             timer: MASKED,
             deadline: 0,
+            pv_eoi: 0,
+            is_pv_eoi_offered: false,
             others: [[0; 32]; 2],
             activity: VcpuActivity::Unstarted,
             has_pending_nmi: false,
@@ -106,6 +113,7 @@ impl Apic {
     pub fn read(&self, processor: usize, register: u32) -> u64 {
         match register {
             TSC_DEADLINE => self.deadline,
+            PV_EOI => self.pv_eoi,
             0x802 => processor as u64,
             // Version, and the index of the last LVT entry.
             0x803 => 5 << 16 | 0x14,
@@ -130,6 +138,7 @@ impl Apic {
                     self.in_service.remove(vector);
                 }
             }
+            PV_EOI => self.pv_eoi = value,
             SELF_IPI => self.request_interrupt(value as u8),
             TIMER => self.timer = value,
             MSR_FIRST..=MSR_LAST => {
@@ -149,6 +158,24 @@ impl Apic {
                 self.activity = VcpuActivity::StartsAt(signal as u8)
             }
             _ => {}
+        }
+    }
+
+    /// Lets the guest end its interrupt by clearing a flag, without an exit, unless another one waits for that.
+    pub fn offer_pv_eoi(&mut self, memory: &mut GuestMemory) {
+        self.is_pv_eoi_offered = self.pv_eoi & 1 != 0
+            && self.in_service.highest().is_some()
+            && self.requested.highest().is_none()
+            && memory.write(self.pv_eoi & !3, &[1]).is_some();
+    }
+
+    /// Ends the interrupt if the guest has cleared the flag, and otherwise withdraws the offer.
+    pub fn collect_pv_eoi(&mut self, memory: &mut GuestMemory) {
+        if core::mem::take(&mut self.is_pv_eoi_offered) {
+            match memory.read_array(self.pv_eoi & !3) {
+                Some([0]) => self.write(END_OF_INTERRUPT, 0),
+                _ => _ = memory.write(self.pv_eoi & !3, &[0]),
+            }
         }
     }
 
@@ -174,13 +201,16 @@ impl Apic {
         (self.deadline != 0).then_some(self.deadline)
     }
 
-    pub fn update_timer(&mut self, tsc: u64) {
-        if self.deadline().is_some_and(|deadline| deadline <= tsc) {
+    /// Returns whether the timer has expired.
+    pub fn update_timer(&mut self, tsc: u64) -> bool {
+        let is_due = self.deadline().is_some_and(|deadline| deadline <= tsc);
+        if is_due {
             self.deadline = 0;
             if self.timer & MASKED == 0 {
                 self.request_interrupt(self.timer as u8);
             }
         }
+        is_due
     }
 
     /// Returns the highest pending vector, if its priority is above the processor's current priority.

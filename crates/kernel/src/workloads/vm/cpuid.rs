@@ -4,8 +4,8 @@
 
 /// KVM's signature, which Linux recognises.
 const SIGNATURE: [u32; 4] = [0x4000_0001, 0x4b4d_564b, 0x564b_4d56, 0x4d];
-/// The KVM feature bits for kvmclock and for a stable clock source.
-const KVM_FEATURES: u32 = 1 << 3 | 1 << 24;
+/// The KVM feature bits for port I/O without delays, kvmclock, paravirtual EOI and a stable clock source.
+const KVM_FEATURES: u32 = 1 << 1 | 1 << 3 | 1 << 6 | 1 << 24;
 
 /// Returns the CPUID result that the guest sees. `host` is the host's result for the same leaf and subleaf.
 pub(super) fn filter(processor: u32, leaf: u32, subleaf: u32, host: [u32; 4]) -> [u32; 4] {

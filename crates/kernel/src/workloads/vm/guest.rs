@@ -28,13 +28,15 @@ use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
-use rayos_fat::files::{FileAction, FileError, Files};
+use rayos_fat::files::{FileAction, FileError};
 use rayos_platform::memory::guest::{GuestMemory, PageBatch};
 use rayos_volumes::{VolumeChange, VolumeOperation};
 
 pub(super) const MACHINE_OFF: &str = "the machine is off; see vm start";
 /// How long a VM must have run before it may reboot. A VM that tries to reboot sooner stays off.
 const REBOOT_UPTIME_MIN: Duration = Duration::from_secs(10);
+/// The maximum number of chunks of the boot files that one tick loads.
+const CHUNKS_PER_TICK: usize = 4;
 /// Estimated time to clear a VM's memory.
 const CLEAR_DURATION: Duration = Duration::from_millis(50);
 
@@ -237,9 +239,7 @@ impl VmLaunch {
             None => VmParts::new(cx, settings, GuestMemory::new(settings.memory_bytes)?)?,
         };
         let memory = &mut parts.board.memory;
-        if !is_storage_ready(cx)
-            || !self.read(&mut cx.get_mut::<Storage>().files, settings, memory)?
-        {
+        if !is_storage_ready(cx) || !self.read(cx, settings, memory)? {
             self.parts = Some(parts);
             return Ok(None);
         }
@@ -261,11 +261,13 @@ impl VmLaunch {
     /// Continues reading; returns whether all files are loaded.
     fn read(
         &mut self,
-        files: &mut Files,
+        cx: &mut KernelContext,
         settings: &VmSettings,
         memory: &mut GuestMemory,
     ) -> Result<bool, Failure> {
         let paths = [&settings.kernel, &settings.initrd];
+        let (now, mut chunks) = (cx.now(), 0);
+        let Storage { files, queues, .. } = cx.get_mut();
         while let Some(path) = paths.get(self.files_read).filter(|it| !it.is_empty()) {
             let Some((id, _)) = &self.file else {
                 let (notifier, notified) = channel();
@@ -284,6 +286,12 @@ impl VmLaunch {
                         0 => self.loader.add_kernel(memory, &chunk)?,
                         _ => self.loader.add_initrd(memory, &chunk)?,
                     }
+                    chunks += 1;
+                    if chunks == CHUNKS_PER_TICK {
+                        return Ok(false);
+                    }
+                    // Refill the buffer from the cache, or ask the disk, without waiting for the next tick.
+                    files.step(now, queues);
                 }
                 Some(Err(error)) => return Err(format_args!("{path}: {error}").into()),
             }

@@ -16,6 +16,8 @@ use rayos_platform::memory::guest::NO_MEMORY;
 
 /// How long a vCPU runs before other work may take its core.
 pub(super) const SLICE: Duration = Duration::from_millis(5);
+/// A slice ends up to this much earlier with the guest's timer, which saves an exit.
+const SLICE_SLACK: Duration = Duration::from_micros(1500);
 /// Number of pause exits after which a spinning vCPU yields its core. It yields for a quarter of the time it has spun,
 /// up to `SPIN_BACKOFF_MAX`.
 const SPINS_MAX: u32 = 4;
@@ -125,6 +127,10 @@ impl Vcpu {
         let mut exit = None;
         loop {
             let mut board = machine.board.lock();
+            let VmBoard {
+                chipset, memory, ..
+            } = &mut *board;
+            chipset.apics[self.index].collect_pv_eoi(memory);
             let served = exit.map_or(Ok(()), |exit| self.handle_exit(&mut board, exit));
             let next = served.and_then(|()| self.prepare(&mut board, end));
             let needs_service = core::mem::take(&mut board.chipset.devices.needs_service);
@@ -154,7 +160,7 @@ impl Vcpu {
         self.must_wake_node |= board.deliver_interrupts(Some(self.index));
         let time = self.time();
         let apic = &mut board.chipset.apics[self.index];
-        apic.update_timer(time.count);
+        let has_ticked = apic.update_timer(time.count);
         let timer = apic.deadline().map(|count| tsc_to_instant(time, count));
         if !apic.is_awake() {
             let mut apics = board.chipset.apics.iter();
@@ -171,10 +177,11 @@ impl Vcpu {
         {
             self.inner.start_at(page);
         }
-        if time.now >= end {
+        if time.now >= end || has_ticked && time.now + SLICE_SLACK >= end {
             return Err(SliceOutcome::Expired);
         }
         apic.deliver_interrupt(self.inner.state());
+        apic.offer_pv_eoi(&mut board.memory);
         let until = |latest| timer.map_or(latest, |timer| timer.min(latest));
         if let Some((since, count @ SPINS_MAX..)) = &mut self.spinning
             && self.inner.state().event.is_none()

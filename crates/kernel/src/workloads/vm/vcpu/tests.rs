@@ -128,6 +128,32 @@ fn a_guest_prints_sleeps_until_its_timer_and_switches_itself_off() {
 }
 
 #[test]
+fn an_interrupt_ends_without_an_exit_unless_another_one_waits() {
+    let (mut apic, mut memory) = (apic::Apic::default(), GuestMemory::new(4096).unwrap());
+    apic.write(0x4b56_4d04, 8 | 1);
+    apic.request_interrupt(0x31);
+    apic.request_interrupt(0x30);
+    for flag in [0, 1] {
+        apic.write(0x80b, 0);
+        apic.deliver_interrupt(&mut VcpuState {
+            is_interruptible: true,
+            ..VcpuState::default()
+        });
+        apic.offer_pv_eoi(&mut memory);
+        assert_eq!(memory.read_array(8), Some([flag]));
+    }
+    apic.collect_pv_eoi(&mut memory);
+    assert_eq!(
+        (memory.read_array(8), apic.read(0, 0x811)),
+        (Some([0]), 1 << 16)
+    );
+    apic.offer_pv_eoi(&mut memory);
+    memory.write(8, &[0]);
+    apic.collect_pv_eoi(&mut memory);
+    assert_eq!(apic.read(0, 0x811), 0);
+}
+
+#[test]
 fn a_fatal_exit_stops_the_guest_with_a_reason() {
     let far = VmExit::Memory { address: u64::MAX };
     for exit in [far, VmExit::Shutdown, VmExit::Unexpected(7)] {
