@@ -6,6 +6,7 @@ mod firmware;
 mod interop;
 mod networks;
 mod scheduled;
+mod shutdown;
 mod zones;
 
 use std::ops::{Deref, DerefMut};

@@ -1,7 +1,7 @@
 //! `vm`: manages and inspects virtual machines.
 
 use super::devices::VmDeviceKind;
-use super::guest::{Guest, GuestPhase, SLOW_POLL, VmClaim, VmLaunch, poll_guests};
+use super::guest::{Guest, GuestPhase, SHUTDOWN_TIMEOUT, SLOW_POLL, VmClaim, VmLaunch, poll_guests};
 use super::resources::VmConfig;
 use super::settings::{OPTIONS, VmSettings, parse_size};
 use super::vcpu::EXIT_REASONS;
@@ -25,8 +25,6 @@ use rayos_platform::memory::guest::PAGE_BYTES;
 
 /// Command timeout. It is long enough to read two large files from a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a guest has to shut down.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 const LINES_DEFAULT: usize = 20;
 /// Bytes of recent output replayed when a console is attached.
 const REPLAY_BYTES: u64 = 1024;
@@ -178,6 +176,7 @@ pub(super) fn launch(
     name: &str,
     by: Subject,
 ) -> Result<Receiver<Result<(), Failure>>, Failure> {
+    cx.get::<Guests>().check_node_stays_on()?;
     let guest = cx.get_mut::<Guests>().find(name)?;
     guest.check_off()?;
     let (reply, started) = channel();

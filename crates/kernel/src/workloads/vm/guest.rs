@@ -17,6 +17,7 @@ use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::containers::container::StdoutBuffer;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use core::net::Ipv4Addr;
@@ -30,16 +31,20 @@ use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
-use rayos_fat::files::{FileAction, FileError, Files};
-use rayos_platform::memory::guest::GuestMemory;
+use rayos_fat::files::{FileAction, FileError};
+use rayos_platform::memory::guest::{GuestMemory, PageBatch};
 use rayos_volumes::{VolumeChange, VolumeOperation};
 
 pub(super) const MACHINE_OFF: &str = "the machine is off; see vm start";
 /// How long a VM must have run before it may reboot. A VM that tries to reboot sooner stays off.
 const REBOOT_UPTIME_MIN: Duration = Duration::from_secs(10);
+/// The maximum number of chunks of the boot files that one tick loads.
+const CHUNKS_PER_TICK: usize = 4;
 /// Estimated time to clear a VM's memory.
 const CLEAR_DURATION: Duration = Duration::from_millis(50);
 
+/// How long a guest has to shut down.
+pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for copying a VM. It is long enough to move gigabytes to a slow disk or over a slow network.
 pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The polling interval for events that normally wake the control loop. Polling for them is only a fallback.
@@ -269,9 +274,7 @@ impl VmLaunch {
             return Ok(digest.and_then(|digest| Some((self.parts.take()?, digest))));
         }
         let memory = &mut parts.board.memory;
-        if !is_storage_ready(cx)
-            || !self.read(&mut cx.get_mut::<Storage>().files, settings, memory)?
-        {
+        if !is_storage_ready(cx) || !self.read(cx, settings, memory)? {
             self.parts = Some(parts);
             return Ok(None);
         }
@@ -293,11 +296,13 @@ impl VmLaunch {
     /// Continues reading; returns whether all files are loaded.
     fn read(
         &mut self,
-        files: &mut Files,
+        cx: &mut KernelContext,
         settings: &VmSettings,
         memory: &mut GuestMemory,
     ) -> Result<bool, Failure> {
         let paths = [&settings.kernel, &settings.initrd];
+        let (now, mut chunks) = (cx.now(), 0);
+        let Storage { files, queues, .. } = cx.get_mut();
         while let Some(path) = paths.get(self.files_read).filter(|it| !it.is_empty()) {
             let Some((id, _)) = &self.file else {
                 let (notifier, notified) = channel();
@@ -316,6 +321,12 @@ impl VmLaunch {
                         0 => self.loader.add_kernel(memory, &chunk)?,
                         _ => self.loader.add_initrd(memory, &chunk)?,
                     }
+                    chunks += 1;
+                    if chunks == CHUNKS_PER_TICK {
+                        return Ok(false);
+                    }
+                    // Refill the buffer from the cache, or ask the disk, without waiting for the next tick.
+                    files.step(now, queues);
                 }
                 Some(Err(error)) => return Err(format_args!("{path}: {error}").into()),
             }
@@ -325,7 +336,36 @@ impl VmLaunch {
 }
 
 impl Guests {
-    /// Returns the launch in progress, or else the next one waiting. VMs start one at a time.
+    /// Assembles a VM into which another is then copied. If that fails, `clear_abandoned` frees its memory.
+    pub(super) fn new_parts(
+        &mut self,
+        cx: &mut KernelContext,
+        settings: &VmSettings,
+    ) -> Result<VmParts, Failure> {
+        let memory = GuestMemory::new(settings.memory_bytes)?;
+        self.check_may_start(cx, &memory)?;
+        self.copies.push(memory.retired_pages().clone());
+        Ok(VmParts::new(cx, settings, memory)?)
+    }
+
+    pub(super) fn next_abandoned(&self, cx: &KernelContext) -> Option<usize> {
+        let index = self.copies.iter().position(|it| Arc::strong_count(it) == 1);
+        index.filter(|_| cx.jobs.has_capacity())
+    }
+
+    pub(super) fn clear_abandoned(&mut self, cx: &mut KernelContext) {
+        if let Some(index) = self.next_abandoned(cx) {
+            let pages = self.copies.swap_remove(index);
+            drop(
+                cx.start_job(JobOptions::long_running(CLEAR_DURATION), move || {
+                    drop(pages)
+                }),
+            );
+        }
+    }
+
+    /// Returns the launch in progress, or else the next one waiting. VMs start one at a time, and not while
+    /// the node shuts down.
     pub(super) fn next_launch(&self) -> Option<(usize, &VmLaunch)> {
         let starting =
             self.all
@@ -335,7 +375,9 @@ impl Guests {
                     GuestPhase::Starting(launch) => Some((index, &**launch)),
                     _ => None,
                 });
-        starting.min_by_key(|(_, launch)| launch.is_new())
+        starting
+            .min_by_key(|(_, launch)| launch.is_new())
+            .filter(|_| !self.is_shutting_down())
     }
 
     pub(super) fn step_launch(&mut self, cx: &mut KernelContext) {
@@ -420,6 +462,15 @@ impl VmClaim {
                 .map(|mut board| work(running, &mut board, kernel)))
         })
         .await
+    }
+
+    pub(super) async fn batches(
+        &self,
+        cx: &mut TaskContext,
+        only_written: bool,
+    ) -> Result<Vec<PageBatch>, Failure> {
+        self.with_board(cx, |_, board, _| board.memory.batches(only_written))
+            .await
     }
 
     /// Suspends the VM and returns its serialised state, excluding memory.
