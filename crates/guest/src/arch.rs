@@ -4,6 +4,8 @@
 //! object lives at or above `ARENA`.
 
 use alloc::alloc::{Layout, alloc_zeroed, dealloc};
+use alloc::vec::Vec;
+use core::arch::x86_64::__cpuid_count;
 use core::arch::{asm, global_asm};
 use core::ffi::CStr;
 use core::ptr::NonNull;
@@ -41,7 +43,7 @@ start:
     mov rsp, {stack}
     mov rdi, rsi
     jmp {begin}
-    .global on_interrupt, on_step
+    .global on_interrupt, on_step, on_nmi
 on_interrupt:
     push rax; push rcx; push rdx
     mov ecx, 0x80b; xor eax, eax; xor edx, edx
@@ -51,6 +53,12 @@ on_interrupt:
 on_step:
     inc rax
     iretq
+on_nmi:
+    inc rsi
+    cmp rsi, 1
+    jne 2f
+    wrmsr
+2:  iretq
     "#,
     stack = const HEAP_START - 8,
     begin = sym begin,
@@ -59,6 +67,7 @@ on_step:
 unsafe extern "C" {
     fn on_interrupt();
     fn on_step();
+    fn on_nmi();
 }
 
 #[repr(C, packed)]
@@ -82,6 +91,7 @@ extern "C" fn begin(parameters: *const u8) -> ! {
         let gates = alloc::vec![0_u128; 256].leak();
         for (vector, handler) in [
             (1, on_step as *const ()),
+            (2, on_nmi as *const ()),
             (VECTOR, on_interrupt as *const ()),
         ] {
             let at = handler as u128;
@@ -179,6 +189,65 @@ pub fn single_step() -> u64 {
         asm!("pushfq", "pushfq", "or qword ptr [rsp], 0x100", "popfq", "nop", "nop", "popfq", inout("rax") count)
     };
     count
+}
+
+/// Sends itself an NMI, whose handler sends another one. Returns how many arrived.
+pub fn send_nmis() -> u64 {
+    let mut count = 0;
+    // SAFETY: the handler changes only RSI.
+    unsafe { asm!("wrmsr", in("ecx") 0x830, in("eax") 0x400, in("edx") 0, inout("rsi") count) };
+    count
+}
+
+/// Writes `value`, which must be below 16, to one register of each kind. Returns what they held.
+pub fn swap_registers(value: u64) -> Vec<u64> {
+    let mut found = Vec::new();
+    macro_rules! swap {
+        ($ecx:expr, $code:literal) => {{
+            let old: u64;
+            // SAFETY: the compiler uses none of these registers, and there are no user pages or enabled breakpoints.
+            unsafe { asm!($code, in("rsi") value, in("rcx") $ecx, out("rax") old, inout("rdx") 0_u64 => _) };
+            found.push(old);
+        }};
+    }
+    let components = __cpuid_count(0xd, 0).eax;
+    let (has_avx_512, has_keys) = (components & 1 << 7 != 0, components & 1 << 9 != 0);
+    // This happens only once, so that a lost XCR0 is noticed. PKRU works without its bit there.
+    if __cpuid_count(1, 0).ecx & 1 << 27 == 0 {
+        let cr4 = 1 << 5 | 1 << 9 | 1 << 18 | u64::from(has_keys) << 22;
+        // SAFETY: this keeps PAE, and enables SSE, XSAVE and protection keys.
+        unsafe {
+            asm!("mov cr4, {}", "xsetbv", in(reg) cr4, in("eax") components & 0xff, in("ecx") 0, in("edx") 0)
+        };
+    }
+    swap!(0, "mov rax, cr2; mov cr2, rsi");
+    swap!(0, "mov rax, cr8; mov cr8, rsi");
+    swap!(0, "mov rax, dr3; mov dr3, rsi");
+    swap!(0, "mov rax, dr6; and eax, 15; mov dr6, rsi");
+    swap!(0, "movq rax, mm7; movq mm7, rsi");
+    swap!(0, "movq rax, xmm14; movq xmm14, rsi");
+    swap!(
+        0,
+        "vextractf128 xmm0, ymm15, 1; movq rax, xmm0; movq xmm0, rsi; vinsertf128 ymm15, ymm15, xmm0, 1"
+    );
+    // SYSENTER_ESP, LSTAR, FS_BASE, KERNEL_GS_BASE and TSC_AUX.
+    for register in [
+        0x175_u32,
+        0xc000_0082,
+        0xc000_0100,
+        0xc000_0102,
+        0xc000_0103,
+    ] {
+        swap!(register, "rdmsr; xchg rax, rsi; wrmsr; xchg rax, rsi");
+    }
+    if has_keys {
+        swap!(0, "rdpkru; xchg rax, rsi; wrpkru; xchg rax, rsi");
+    }
+    if has_avx_512 {
+        swap!(0, "vmovq rax, xmm31; vmovq xmm31, rsi");
+        swap!(0, "kmovw eax, k7; kmovw k7, esi");
+    }
+    found
 }
 
 pub fn triple_fault() -> ! {

@@ -67,6 +67,8 @@ fn execute(devices: &mut Devices, command: &str, number: u64) -> virtio_drivers:
         "draw" => devices.draw(number as u32).map(|()| "drawn")?.into(),
         "ask" => devices.ask()?,
         "step" => alloc::format!("{} traps", arch::single_step()),
+        "swap" => alloc::format!("{:?}", arch::swap_registers(number)),
+        "nmi" => alloc::format!("{} handled", arch::send_nmis()),
         "work" => {
             let sums = repeat(number, || (0..1000).map(black_box).sum::<u64>() > 0);
             let reads = repeat(number, || devices.read(1).is_ok());

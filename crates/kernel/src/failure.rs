@@ -178,7 +178,7 @@ pub fn on_hang(thread: ThreadId, ran: Duration) -> ! {
 
 /// Makes this core the reporter and stops the other cores. Returns immediately on a nested failure, when this core is
 /// already the reporter.
-fn become_reporter() {
+pub(crate) fn become_reporter() {
     x86_64::instructions::interrupts::disable();
     let own = core_local::index();
     match REPORTER.compare_exchange(NONE, own, AcqRel, Acquire) {

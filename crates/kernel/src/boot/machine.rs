@@ -326,7 +326,7 @@ impl Machine for Metal {
     }
 
     fn supports_vms(&self) -> bool {
-        rayos_platform::arch::svm::unsupported_reason().is_none()
+        rayos_platform::arch::vcpu::check_support().is_ok()
     }
 
     fn virtual_processor(

@@ -8,7 +8,7 @@ use core::sync::atomic::Ordering::Relaxed;
 use rayos_base::log::Level;
 use rayos_base::sync::IrqLock;
 use rayos_drivers::acpi::{Acpi, AddressSpace, PowerButton, PowerOffMethod, Register, ResetMethod};
-use rayos_platform::arch::{cpu, port};
+use rayos_platform::arch::{cpu, port, vcpu};
 use rayos_platform::memory::ByteRegister;
 use spin::Once;
 
@@ -81,6 +81,9 @@ pub fn reboot() -> ! {
     const RESET_CPU: u8 = 1 << 2;
     const KEYBOARD_COMMAND: u16 = 0x64;
     const PULSE_RESET: u8 = 0xfe;
+    // Some methods fail while any core is in VMX operation. The other cores leave it when they halt.
+    crate::failure::become_reporter();
+    vcpu::leave_vmx_operation();
     if let Some((register, value)) = METHODS.get().and_then(|methods| methods.reset.as_ref()) {
         register.write(*value);
         io_delay();

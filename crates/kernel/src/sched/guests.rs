@@ -14,34 +14,26 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::virtual_processor::{
     Doorbell, TscReading, VcpuMode, VcpuState, VirtualProcessor, VmExit,
 };
-use rayos_platform::arch::{apic, clock, core_local, svm};
-use rayos_platform::memory::guest::{GuestMemory, NO_MEMORY};
-use rayos_platform::memory::{self, SharedMemory};
+use rayos_platform::arch::{apic, clock, core_local, vcpu};
+use rayos_platform::memory::guest::GuestMemory;
 use x86_64::instructions::interrupts::without_interrupts;
 
 /// The maximum time that an interrupt waits while the guest is in an interrupt shadow. A timeout is needed because no
-/// interrupt-window exit is requested in that state.
+/// interrupt-window exit is requested in that state with AMD-V.
 const SHADOW_TIMEOUT: Duration = Duration::from_micros(200);
 
 struct Guest {
-    processor: svm::SvmVcpu,
+    processor: vcpu::HardwareVcpu,
     doorbell: Arc<Doorbell>,
-    _tables: SharedMemory,
 }
 
 /// Creates a vCPU attached to `memory`.
 pub fn create_vcpu(memory: &mut GuestMemory) -> Result<Box<dyn VirtualProcessor>, &'static str> {
-    if let Some(reason) = svm::unsupported_reason() {
-        return Err(reason);
-    }
-    let pages = memory::allocate_buffer(svm::VCPU_BYTES).map_err(|_| NO_MEMORY)?;
     let doorbell = Arc::new(Doorbell::new(interrupt));
-    let tables = memory.attach_vcpu(doorbell.clone());
-    let processor = svm::SvmVcpu::new(pages, tables.device_address());
+    let processor = vcpu::HardwareVcpu::new(memory.attach_vcpu(doorbell.clone()))?;
     Ok(Box::new(Guest {
         processor,
         doorbell,
-        _tables: tables,
     }))
 }
 
@@ -68,7 +60,7 @@ fn set_alarm(at: Instant) {
 
 impl VirtualProcessor for Guest {
     fn state(&mut self) -> &mut VcpuState {
-        &mut self.processor.state
+        self.processor.state()
     }
 
     fn mode(&self) -> VcpuMode {
@@ -88,13 +80,11 @@ impl VirtualProcessor for Guest {
     }
 
     fn restore(&mut self, saved: &[u8]) -> Result<(), &'static str> {
-        self.processor
-            .restore(saved)
-            .ok_or("the saved state is damaged")
+        self.processor.restore(saved)
     }
 
     fn run(&mut self, mut until: Instant) -> VmExit {
-        if self.processor.state.wants_interrupt_window && self.processor.is_in_interrupt_shadow() {
+        if self.processor.misses_interrupt_window() {
             until = until.min(clock::now() + SHADOW_TIMEOUT);
         }
         // Disable interrupts, because an alarm handled before VM entry would never stop the guest.
@@ -116,20 +106,10 @@ impl VirtualProcessor for Guest {
     }
 
     fn cpuid(&self, leaf: u32, subleaf: u32) -> [u32; 4] {
-        svm::cpuid(leaf, subleaf)
+        self.processor.cpuid(leaf, subleaf)
     }
 
     fn time(&self) -> TscReading {
-        svm::read_tsc()
-    }
-}
-
-impl Drop for Guest {
-    fn drop(&mut self) {
-        let released = memory::release_buffer(self.processor.take_buffer());
-        invariant!(
-            released.is_ok(),
-            "a vCPU's pages are from another allocator"
-        );
+        vcpu::read_tsc()
     }
 }

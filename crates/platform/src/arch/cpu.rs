@@ -187,6 +187,7 @@ fn read_seed(read_word: impl Fn() -> Option<u64>) -> Option<Seed> {
 pub fn halt_forever() -> ! {
     loop {
         x86_64::instructions::interrupts::disable();
+        super::vcpu::leave_vmx_operation();
         x86_64::instructions::hlt();
     }
 }

@@ -77,3 +77,10 @@ pub fn load(core: usize, tops: [u64; EXCEPTION_STACK_COUNT]) {
         load_tss(*task);
     }
 }
+
+/// The code, data and task selectors of a core that has called `load`, and the address of its task state.
+pub(super) fn selectors_and_tss(core: usize) -> ([u64; 3], VirtAddr) {
+    let tables = TABLES[core].wait();
+    let selectors = tables.segments.wait().1.map(|it| it.0.into());
+    (selectors, VirtAddr::from_ptr(&tables.task))
+}

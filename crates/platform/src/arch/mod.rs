@@ -49,13 +49,13 @@ pub mod shootdown;
 #[cfg(target_os = "none")]
 pub mod smp;
 #[cfg(target_os = "none")]
-pub mod svm;
-#[cfg(target_os = "none")]
 pub mod traps;
 #[cfg(any(test, target_os = "none"))]
 mod tsc_sync;
 #[cfg(target_os = "none")]
 pub mod uart;
+#[cfg(target_os = "none")]
+pub mod vcpu;
 #[cfg(target_os = "none")]
 pub mod vector_registers;
 #[cfg(target_os = "none")]

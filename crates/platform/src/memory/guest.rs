@@ -46,6 +46,16 @@ const SPARE: usize = 1;
 /// A VM's sweep batches are 1/4 the size of a program's, because a sweep stalls the VM's devices.
 const BATCH_DIVISOR: usize = 4;
 
+/// In Intel's EPT, bits 4 to 6 together mean "write-back, whatever the guest says". Clearing bit 5 leaves an invalid
+/// memory type, so the next access faults and `on_fault` sets it again: it serves as the accessed bit there, too.
+fn leaf_flags() -> u64 {
+    #[cfg(target_os = "none")]
+    if crate::arch::vcpu::has_vmx() {
+        return ACCESSED_DIRTY | 1 << 4;
+    }
+    ACCESSED_DIRTY
+}
+
 pub struct GuestMemory {
     pages: Vec<Option<Arc<Page>>>,
     /// The compressed pages. The vector stays empty until the first page is compressed.
@@ -236,7 +246,7 @@ impl GuestMemory {
     fn map(&self, index: usize, permissions: u64) {
         let entry = self.pages[index]
             .as_ref()
-            .map_or(0, |page| page.physical | permissions | ACCESSED_DIRTY);
+            .map_or(0, |page| page.physical | permissions | leaf_flags());
         self.set_entry(index, entry | self.entry(index) & PINNED);
     }
 

@@ -1,65 +1,94 @@
 //! The CPUID leaves that a guest sees.
 //!
-//! The guest sees the host's leaves, with unsupported features masked.
+//! A feature of the host is offered only if it is listed here, because a new one may have state that is not switched.
 
 /// KVM's signature, which Linux recognises.
 const SIGNATURE: [u32; 4] = [0x4000_0001, 0x4b4d_564b, 0x564b_4d56, 0x4d];
 /// The KVM feature bits for kvmclock and for a stable clock source.
 const KVM_FEATURES: u32 = 1 << 3 | 1 << 24;
 
-/// Returns the CPUID result that the guest sees. `host` is the host's result for the same leaf and subleaf.
+/// The leaves and registers whose features a node must have to take over a running guest.
+pub(super) const FEATURE_WORDS: [(u32, usize); 7] = [
+    (1, 2),
+    (1, 3),
+    (7, 1),
+    (7, 2),
+    (7, 3),
+    (0x8000_0001, 2),
+    (0x8000_0008, 1),
+];
+
+/// SSE3, PCLMULQDQ, SSSE3, FMA, CX16, PCID, SSE4.1, SSE4.2, MOVBE, POPCNT, AES, XSAVE, OSXSAVE, AVX, F16C, RDRAND.
+const LEAF_1_ECX: u32 = bits(&[0, 1, 9, 12, 13, 17, 19, 20, 22, 23, 25, 26, 27, 28, 29, 30]);
+/// FPU to PAE; CX8, APIC, SEP, PGE, CMOV, PAT, PSE36, CLFLUSH, MMX, FXSR, SSE, SSE2, self-snoop.
+const LEAF_1_EDX: u32 = 0x7f | bits(&[8, 9, 11, 13, 15, 16, 17, 19, 23, 24, 25, 26, 27]);
+/// FSGSBASE, BMI1, AVX2, SMEP, BMI2, ERMS, INVPCID, RDSEED, ADX, SMAP, CLFLUSHOPT, CLWB, SHA; parts of AVX-512.
+const LEAF_7_EBX: u32 =
+    bits(&[0, 3, 5, 7, 8, 9, 10, 18, 19, 20, 23, 24, 29]) | bits(&[16, 17, 21, 28, 30, 31]);
+/// UMIP, PKU, OSPKE, GFNI, VAES, VPCLMULQDQ, RDPID; parts of AVX-512.
+const LEAF_7_ECX: u32 = bits(&[2, 3, 4, 8, 9, 10, 22]) | bits(&[1, 6, 11, 12, 14]);
+/// FSRM, MD_CLEAR, SERIALIZE, IBRS with IBPB, STIBP, ARCH_CAPABILITIES, SSBD.
+const LEAF_7_EDX: u32 = bits(&[4, 10, 14, 26, 27, 29, 31]);
+/// LAHF, CR8 in 32-bit mode, LZCNT, SSE4A, PREFETCHW.
+const EXTENDED_ECX: u32 = bits(&[0, 4, 5, 6, 8]);
+/// AMD's copies of leaf 1, with SYSCALL for SEP; NX, MMX extensions, 1 GiB pages, RDTSCP, long mode.
+const EXTENDED_EDX: u32 = LEAF_1_EDX & 0x0183_ffff | bits(&[20, 22, 26, 27, 29]);
+/// AMD's IBPB, IBRS, STIBP, SSBD, SSB_NO, BTC_NO.
+const AMD_SPECULATION: u32 = bits(&[12, 14, 15, 24, 26, 29]);
+
+const fn bits(numbers: &[u32]) -> u32 {
+    match numbers {
+        [] => 0,
+        [first, rest @ ..] => 1 << *first | bits(rest),
+    }
+}
+
+/// Returns the CPUID result that the guest sees. `host` is the back end's result for the same leaf and subleaf.
 pub(super) fn filter(processor: u32, leaf: u32, subleaf: u32, host: [u32; 4]) -> [u32; 4] {
     const X2APIC: u32 = 1 << 21;
     const DEADLINE_TIMER: u32 = 1 << 24;
     const HYPERVISOR: u32 = 1 << 31;
+    const TIMER_ALWAYS_RUNS: u32 = 1 << 2;
     const INVARIANT_TSC: u32 = 1 << 8;
     let [a, b, c, d] = host;
     match leaf {
-        0 => [a.min(0xb), b, c, d],
-        // Hide MONITOR, FMA, XSAVE, AVX, F16C, machine checks and MTRR. Report one processor per socket.
+        0 => [a.min(0xd), b, c, d],
+        // Each processor has a socket and caches of its own.
         1 => [
             a,
             b & 0x0000_ffff | 1 << 16 | processor << 24,
-            c & !(1 << 3 | 1 << 12 | 0b1111 << 26) | X2APIC | DEADLINE_TIMER | HYPERVISOR,
-            d & !(1 << 7 | 1 << 12 | 1 << 14 | 1 << 28),
+            c & LEAF_1_ECX | X2APIC | DEADLINE_TIMER | HYPERVISOR,
+            d & LEAF_1_EDX,
         ],
-        2..=4 => host,
-        // Hide features that need XSAVE, and features whose registers or modes are not saved on a context switch.
-        7 if subleaf == 0 => [
-            0,
-            b & !(1 << 5 | 1 << 14 | 1 << 16 | 1 << 17 | 1 << 21 | 0xdc00_0000 | 1 << 25),
-            c & (1 << 2 | 1 << 8),
-            0,
-        ],
+        4 => [a & 0x3ff, b, c, d],
+        6 => [TIMER_ALWAYS_RUNS, 0, 0, 0],
+        7 if subleaf == 0 => [0, b & LEAF_7_EBX, c & LEAF_7_ECX, d & LEAF_7_EDX],
         0xb => [0, 0, subleaf, processor],
         0x4000_0000 => SIGNATURE,
         0x4000_0001 => [KVM_FEATURES, 0, 0, 0],
         0x8000_0000 => [a.min(0x8000_0008), b, c, d],
-        // Hide AMD-V, instruction sampling, XOP, FMA4, topology, performance counters, MWAITX and RDTSCP.
-        0x8000_0001 => [
-            a,
-            b,
-            c & 0x0000_01f9,
-            d & !(1 << 27 | 1 << 7 | 1 << 12 | 1 << 14),
-        ],
-        0x8000_0002..=0x8000_0006 => host,
+        0x8000_0001 => [a, b, c & EXTENDED_ECX, d & EXTENDED_EDX],
+        // Caches, the XSAVE components that the back end switches, and the processor's name.
+        2 | 0xd | 0x8000_0002..=0x8000_0006 => host,
         0x8000_0007 => [0, 0, 0, INVARIANT_TSC],
-        0x8000_0008 => [a, 0, 0, 0],
+        0x8000_0008 => [a, b & AMD_SPECULATION, 0, 0],
         _ => [0; 4],
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::filter;
+    use super::{bits, filter};
 
     #[test]
     fn a_guest_sees_one_processor_and_no_unsupported_features() {
-        let all = [u32::MAX; 4];
-        let [_, b, c, d] = filter(0, 1, 0, all);
-        assert_eq!((b >> 16, c >> 26 & 0b1111, d >> 7 & 1), (1, 0, 0));
-        assert_eq!(filter(0, 0xd, 0, all), [0; 4]);
-        assert_eq!(filter(0, 0x8000_0001, 0, all)[2] >> 2 & 1, 0);
-        assert_eq!(filter(0, 0x4000_0000, 0, all)[1].to_le_bytes(), *b"KVMK");
+        let leaf = |leaf| filter(0, leaf, 0, [u32::MAX; 4]);
+        assert_eq!((leaf(1)[1] >> 16, leaf(4)[0] >> 14), (1, 0));
+        // MONITOR, VT-x and SMX; shadow stacks and five-level paging; AMX; AMD-V.
+        assert_eq!(leaf(1)[2] & bits(&[3, 5, 6]), 0);
+        assert_eq!(leaf(7)[2] & bits(&[7, 16]), 0);
+        assert_eq!(leaf(7)[3] & bits(&[24]), 0);
+        assert_eq!(leaf(0x8000_0001)[2] & bits(&[2]), 0);
+        assert_eq!(leaf(0x4000_0000)[1].to_le_bytes(), *b"KVMK");
     }
 }

@@ -64,7 +64,7 @@ struct SavedVm<C> {
     chipset: C,
     processors: Vec<(VcpuState, Vec<u8>)>,
     tsc: u64,
-    features: [u32; 4],
+    features: [u32; 7],
 }
 
 impl VirtualMachine {
@@ -215,16 +215,17 @@ impl VmParts {
         {
             return Err("the machine was saved with a different CPU count or different devices");
         }
+        for (processor, (state, rest)) in self.processors.iter_mut().zip(saved.processors) {
+            processor.inner.restore(&rest)?;
+            *processor.inner.state() = state;
+        }
+        // This comes second, because some of the bits mirror registers.
         let mut features = saved
             .features
             .into_iter()
             .zip(self.processors[0].cpuid_features());
         if features.any(|(used, supported)| used & !supported != 0) {
             return Err("this node's processor lacks features that the machine uses");
-        }
-        for (processor, (state, rest)) in self.processors.iter_mut().zip(saved.processors) {
-            processor.inner.restore(&rest)?;
-            *processor.inner.state() = state;
         }
         self.board.chipset = saved.chipset;
         self.board

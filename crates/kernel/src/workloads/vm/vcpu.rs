@@ -100,8 +100,8 @@ impl Vcpu {
     }
 
     /// The CPUID feature bits exposed to the guest.
-    pub fn cpuid_features(&self) -> [u32; 4] {
-        [(1, 2), (1, 3), (7, 1), (0x8000_0001, 2)].map(|(leaf, word)| self.cpuid(leaf, 0)[word])
+    pub fn cpuid_features(&self) -> [u32; 7] {
+        cpuid::FEATURE_WORDS.map(|(leaf, word)| self.cpuid(leaf, 0)[word])
     }
 
     /// Runs the vCPU for one slice. While no other work needs the core, continues for up to `slices` slices in total.

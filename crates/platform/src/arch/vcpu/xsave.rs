@@ -1,0 +1,138 @@
+//! A guest's floating-point, vector and protection key registers.
+//!
+//! All components are switched whatever the guest's XCR0 says: it can enable one later, and use PKRU without it.
+
+use super::host_cpuid;
+use crate::arch::{cpu, vector_registers};
+use core::arch::asm;
+use spin::Once;
+use x86_64::registers::control::{Cr4, Cr4Flags};
+use x86_64::registers::xcontrol::XCr0;
+
+pub const LEAF: u32 = 0xd;
+
+const X87: u64 = 1;
+const SSE: u64 = 1 << 1;
+const AVX: u64 = 1 << 2;
+const AVX_512: u64 = 0b111 << 5;
+const PKRU: u64 = 1 << 9;
+
+/// Indices of words in the standard format, which ends with PKRU (Intel SDM 1, 13.4).
+const MXCSR: usize = 3;
+const XSTATE_BV: usize = 64;
+const HEADER_END: usize = 72;
+const AREA_WORDS: usize = 344;
+
+/// The components that guests may use, which is also the host's XCR0. It is 0 if the processor has only FXSAVE.
+fn components() -> u64 {
+    static ALL: Once<u64> = Once::new();
+    *ALL.call_once(|| match cpu::has(|it| it.has_xsave()) {
+        true => u64::from(host_cpuid(LEAF, 0)[0]) & (X87 | SSE | AVX | AVX_512 | PKRU),
+        false => 0,
+    })
+}
+
+/// Invariant: XRSTOR accepts `area`, and XSETBV accepts `xcr0`.
+#[repr(C, align(64))]
+pub struct ExtendedState {
+    pub area: [u64; AREA_WORDS],
+    pub xcr0: u64,
+}
+
+/// Enables XSAVE on the running core.
+pub fn enable() {
+    if components() != 0 {
+        // SAFETY: CPUID reports XSAVE and these components.
+        unsafe {
+            Cr4::update(|flags| flags.insert(Cr4Flags::OSXSAVE));
+            XCr0::write_raw(components());
+        }
+    }
+}
+
+/// The rules of XSETBV (Intel SDM 1, 13.3).
+pub fn is_valid_xcr0(value: u64) -> bool {
+    let levels = [X87, X87 | SSE, X87 | SSE | AVX, X87 | SSE | AVX | AVX_512];
+    value & !(components() | X87) == 0 && levels.contains(&(value & !PKRU))
+}
+
+fn area_bytes(components: u64) -> u32 {
+    let extended = (2..64).filter(|index| components >> index & 1 != 0);
+    let ends = extended
+        .map(|index| host_cpuid(LEAF, index))
+        .map(|[size, offset, ..]| offset + size);
+    ends.fold(8 * HEADER_END as u32, u32::max)
+}
+
+impl ExtendedState {
+    pub fn new() -> Self {
+        invariant!(
+            area_bytes(components()) as usize <= 8 * AREA_WORDS,
+            "the XSAVE area is too small"
+        );
+        let mut area = [0; AREA_WORDS];
+        (area[0], area[MXCSR]) = (0x37f, 0x1f80);
+        Self { area, xcr0: X87 }
+    }
+
+    /// Takes untrusted values, and clears the reserved bits, because loading them would fault in the kernel.
+    pub fn restore(&mut self, xcr0: u64, area: &[u64; AREA_WORDS]) -> Result<(), &'static str> {
+        if !is_valid_xcr0(xcr0) {
+            return Err("this node's processor lacks registers that the machine uses");
+        }
+        (self.xcr0, self.area) = (xcr0, *area);
+        self.area[MXCSR] &= 0xffff;
+        self.area[XSTATE_BV] &= components();
+        self.area[XSTATE_BV + 1..HEADER_END].fill(0);
+        Ok(())
+    }
+
+    pub fn cpuid(&self, subleaf: u32) -> [u32; 4] {
+        const XSAVEOPT: u32 = 1;
+        let all = components();
+        match subleaf {
+            0 => [all as u32, area_bytes(self.xcr0), area_bytes(all), 0],
+            1 => [host_cpuid(LEAF, 1)[0] & XSAVEOPT, 0, 0, 0],
+            2..64 if all >> subleaf & 1 != 0 => host_cpuid(LEAF, subleaf),
+            _ => [0; 4],
+        }
+    }
+
+    /// Calls `run` with the guest's values in the registers. Interrupts must be off, and `enable` must have been called.
+    pub fn while_loaded<T>(&mut self, run: impl FnOnce() -> T) -> T {
+        let (all, area) = (components(), self.area.as_mut_ptr());
+        // SAFETY: the area is aligned, large enough and valid, and the kernel keeps nothing in these registers.
+        unsafe {
+            if all == 0 {
+                asm!("fxrstor64 [{}]", in(reg) area, options(nostack));
+            } else {
+                asm!("xrstor64 [{}]", in(reg) area, in("rax") all, in("rdx") 0_u64, options(nostack));
+                if self.xcr0 != all {
+                    XCr0::write_raw(self.xcr0);
+                }
+            }
+        }
+        let result = run();
+        // SAFETY: as above.
+        unsafe {
+            if all == 0 {
+                asm!("fxsave64 [{}]", in(reg) area, options(nostack));
+            } else {
+                // QEMU 7.2 ignores the intercept of XSETBV.
+                let xcr0 = XCr0::read_raw();
+                self.xcr0 = xcr0 & all;
+                if xcr0 != all {
+                    XCr0::write_raw(all);
+                }
+                asm!("xsave64 [{}]", in(reg) area, in("rax") all, in("rdx") 0_u64, options(nostack));
+            }
+            if all & AVX != 0 {
+                // The host's SSE code would be slow while the upper halves are in use.
+                asm!("vzeroupper", options(nostack));
+            }
+        }
+        // This also clears the x87 pointers, which older AMD processors would pass on to the next guest.
+        vector_registers::reset_control();
+        result
+    }
+}
