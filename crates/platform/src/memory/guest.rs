@@ -53,6 +53,17 @@ const SPARE: usize = 1;
 /// A VM's sweep batches are 1/4 the size of a program's, because a sweep stalls the VM's devices.
 const BATCH_DIVISOR: usize = 4;
 
+/// In Intel's EPT, bits 4 to 6 together mean "write-back, whatever the guest says". Clearing bit 5 leaves an invalid
+/// memory type, so the next access faults and `on_fault` sets it again: it serves as the accessed bit there, too.
+fn leaf_flags() -> u64 {
+    #[cfg(target_os = "none")]
+    if crate::arch::vcpu::has_vmx() {
+        return ACCESSED_DIRTY | 1 << 4;
+    }
+    ACCESSED_DIRTY
+}
+
+
 /// A part of a guest's memory that is small enough to scan in one tick.
 pub struct PageBatch(Vec<usize>);
 
@@ -347,7 +358,7 @@ impl GuestMemory {
     fn map(&self, index: usize, permissions: u64) {
         let entry = self
             .frame(index)
-            .map_or(0, |page| page.physical | permissions | ACCESSED_DIRTY);
+            .map_or(0, |page| page.physical | permissions | leaf_flags());
         self.set_entry(index, entry | self.entry(index) & PINNED);
     }
 
