@@ -325,8 +325,8 @@ impl Machine for Metal {
         sched::pollers::start(rank, poll)
     }
 
-    fn supports_vms(&self) -> bool {
-        rayos_platform::arch::vcpu::check_support().is_ok()
+    fn check_virtualization(&self) -> Result<(), &'static str> {
+        rayos_platform::arch::vcpu::check_support()
     }
 
     fn virtual_processor(

@@ -63,7 +63,6 @@ fn leaf_flags() -> u64 {
     ACCESSED_DIRTY
 }
 
-
 /// A part of a guest's memory that is small enough to scan in one tick.
 pub struct PageBatch(Vec<usize>);
 

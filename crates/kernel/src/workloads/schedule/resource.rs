@@ -146,7 +146,10 @@ impl ServiceResource {
                 .to_words(&[&placement_keys(), &option_keys(&[vm::settings::OPTIONS])]);
             let words = words
                 .map_err(|why| format!("{}; a service of containers needs an image", why.text))?;
-            return match self.run.args.is_none() && words.iter().any(|it| it.starts_with("kernel="))
+            return match self.run.args.is_none()
+                && words
+                    .iter()
+                    .any(|it| it.starts_with("kernel=") || it.starts_with("disk="))
             {
                 true => ServiceSpec::parse_vm(name, &as_strs(&words)),
                 false => {

@@ -1,7 +1,9 @@
 //! `vm`: manages and inspects virtual machines.
 
 use super::devices::VmDeviceKind;
-use super::guest::{Guest, GuestPhase, SHUTDOWN_TIMEOUT, SLOW_POLL, VmClaim, VmLaunch, poll_guests};
+use super::guest::{
+    Guest, GuestPhase, SHUTDOWN_TIMEOUT, SLOW_POLL, VmClaim, VmLaunch, poll_guests,
+};
 use super::resources::VmConfig;
 use super::settings::{OPTIONS, VmSettings, parse_size};
 use super::vcpu::EXIT_REASONS;

@@ -140,7 +140,6 @@ impl OutgoingMigration {
         }
         let guests = cx.get_mut::<Guests>();
         guests.check_childless(&claim.settings.name)?;
-        claim.settings.check_single_disk()?;
         let disk = claim.running(guests)?.disks.first().map(|it| it.volume);
         let unsent = VmRecordBuffer::with_manifest(&manifest(
             guests,

@@ -134,7 +134,6 @@ impl Sandbox {
         }
         let processor_percent = Some(limits.cpu_percent).filter(|it| *it < 100);
         cx.with(|guests: &mut Guests, cx| {
-            let is_paused = limits.is_paused && !guests.is_shutting_down();
             let guest = guests.find(&self.name)?;
             let GuestPhase::On(running) = &mut guest.phase else {
                 let mut why = format!("its virtual machine ended: {}", guest.stop_reason);
@@ -145,7 +144,7 @@ impl Sandbox {
                 });
                 return Err(why.into());
             };
-            running.is_paused = is_paused;
+            running.is_paused = limits.is_paused;
             if (running.policy.quotas, running.policy.processor_percent)
                 != (quotas, processor_percent)
             {

@@ -66,7 +66,7 @@ pub struct VmSettings {
     pub sector_bytes: Option<usize>,
     /// Whether the end of `volume` is a second, read-only disk. It thus follows every copy of the machine.
     pub has_seed: bool,
-    /// The volumes of up to four further disks. No option sets them.
+    /// The volumes of up to four further disks. Only sandboxes have them, which are never copied.
     pub data_volumes: Vec<String>,
     /// The NIC that the VM shares; empty if it has no network.
     pub port: String,
@@ -172,23 +172,13 @@ impl VmSettings {
         }
     }
 
-    /// Clones, snapshots and migrations copy only the first disk.
-    pub const fn check_single_disk(&self) -> Result<(), &'static str> {
-        match self.data_volumes.is_empty() {
-            true => Ok(()),
-            false => Err("a machine with several disks cannot be copied or moved"),
-        }
-    }
-
     pub fn devices(&self) -> Vec<VmDeviceKind> {
         let has = |kind: &VmDeviceKind| match kind {
             VmDeviceKind::Network => !self.port.is_empty(),
             VmDeviceKind::Gpu | VmDeviceKind::Keyboard => self.display.is_some(),
             VmDeviceKind::Vsock => self.is_sandbox,
             VmDeviceKind::Console | VmDeviceKind::Balloon => !self.is_sandbox,
-            _ => kind
-                .disk_index()
-                .is_none_or(|it| it < self.disk_count()),
+            _ => kind.disk_index().is_none_or(|it| it < self.disk_count()),
         };
         VmDeviceKind::ALL.into_iter().filter(has).collect()
     }

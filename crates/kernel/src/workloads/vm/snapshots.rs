@@ -52,7 +52,6 @@ pub(super) fn clone_options() -> Vec<&'static options::OptionSpec<VmSettings>> {
 
 pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (claim, started_at) = (VmClaim::new(kernel, name_argument(call))?, kernel.now());
-    claim.settings.check_single_disk()?;
     let name = parse_name(call.text(1).unwrap_or_default())?;
     let mut settings = VmSettings {
         name: name.clone(),
@@ -140,7 +139,6 @@ impl Guests {
 
 pub(super) fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let claim = VmClaim::new(kernel, name_argument(call))?;
-    claim.settings.check_single_disk()?;
     let name = parse_name(call.text(1).unwrap_or_default())?;
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         // Size the volume for the worst case: only written blocks take up space in the pool.

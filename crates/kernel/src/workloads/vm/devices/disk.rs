@@ -138,7 +138,8 @@ impl GuestDisk {
             let Some(chain) = transport.pop_available(0, memory) else {
                 return;
             };
-            for part in RequestPart::split(chain, self.index, self.block_count(), transport, memory) {
+            for part in RequestPart::split(chain, self.index, self.block_count(), transport, memory)
+            {
                 if self.is_read_only && part.operation.is_change() {
                     part.on_transferred(None, transport, memory);
                 } else if part.operation == VolumeOperation::Discard && self.dirty_chunks.is_some()
