@@ -379,7 +379,10 @@ impl Container {
             return Ok(None);
         };
         let (busy, memory_bytes) = init.sandbox.supervise(cx, limits)?;
-        let elapsed = busy.saturating_sub(replace(&mut process.busy, busy));
+        let elapsed = Duration::from_nanos(
+            busy.as_nanos()
+                .saturating_sub(replace(&mut process.busy, busy).as_nanos()),
+        );
         (self.busy, self.memory_bytes) = (self.busy.saturating_add(elapsed), memory_bytes);
         self.behaviour.cpu_time = self.busy;
         if process.kill_at.is_some_and(|at| now >= at) {
