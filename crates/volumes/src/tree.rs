@@ -151,19 +151,26 @@ impl TreeWriter<'_> {
 
     /// Maps the blocks from `first` on to reserved blocks. Requires a successful `prepare`.
     pub(crate) fn set(&mut self, first: u64, pointers: &[BlockPointer]) -> Result<(), TreeMiss> {
-        for (block, pointer) in (first..).zip(pointers) {
+        let mut done = 0;
+        while done < pointers.len() {
+            let block = first + done as u64;
             let leaf = self.make_path_writable(block)?;
-            let position = self.cache.expected_page(leaf).1;
-            let index = position.index_of(block);
-            let old = self.cache.entry(leaf, index);
-            let fresh = BlockPointer {
-                birth: self.generation,
-                ..*pointer
-            };
-            set_entry(self.cache.bytes_mut(leaf), index, &fresh);
-            self.counts.claim(fresh.block);
-            self.release(old);
-            self.tree.data_blocks = self.tree.data_blocks.saturating_add(1);
+            let start = self.cache.expected_page(leaf).1.index_of(block);
+            let in_leaf = &pointers[done..pointers.len().min(done + ENTRIES - start)];
+            for run in in_leaf.chunk_by(|one, next| one.block + 1 == next.block) {
+                self.counts.claim(run[0].block, run.len() as u32);
+            }
+            for (index, pointer) in (start..).zip(in_leaf) {
+                let old = self.cache.entry(leaf, index);
+                let fresh = BlockPointer {
+                    birth: self.generation,
+                    ..*pointer
+                };
+                set_entry(self.cache.bytes_mut(leaf), index, &fresh);
+                self.release(old);
+                self.tree.data_blocks = self.tree.data_blocks.saturating_add(1);
+            }
+            done += in_leaf.len();
         }
         Ok(())
     }
@@ -257,7 +264,7 @@ impl TreeWriter<'_> {
             self.counts.cancel(block);
             return Err(TreeMiss::Full);
         };
-        self.counts.claim(block);
+        self.counts.claim(block, 1);
         self.counts.map_pages = self.counts.map_pages.saturating_add(1);
         match old {
             None => self.tree.map_pages = self.tree.map_pages.saturating_add(1),

@@ -98,13 +98,15 @@ impl RefCounts {
         Some(first)
     }
 
-    /// Gives a reserved block its first reference.
-    pub(crate) fn claim(&mut self, block: u32) {
-        self.cancel(block);
-        self.used = self.used.saturating_add(1);
-        let delta = self.open.entry(block);
-        delta.change += 1;
-        delta.is_allocated = true;
+    /// Gives `count` reserved blocks their first reference.
+    pub(crate) fn claim(&mut self, first: u32, count: u32) {
+        self.allocator.reserved.remove(first..first + count);
+        self.used = self.used.saturating_add(count);
+        for block in first..first + count {
+            let delta = self.open.entry(block);
+            delta.change += 1;
+            delta.is_allocated = true;
+        }
     }
 
     pub(crate) fn cancel(&mut self, block: u32) {

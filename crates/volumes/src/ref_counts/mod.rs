@@ -395,6 +395,7 @@ impl RefCounts {
             return Err(CountsMiss);
         }
         let bytes = &mut self.pages.get_mut(&leaf).ok_or(CountsMiss)?.bytes;
+        let mut run = 0..0;
         while let Some(first) = self.sealed.by_block.first_entry()
             && SpacePage::covering(0, *first.key()) == leaf
         {
@@ -405,11 +406,15 @@ impl RefCounts {
             // This can happen if a forged map refers to a free block.
             self.underflows += u64::from(i32::from(before) + delta.change < 0);
             match (before > 0 || delta.is_allocated, after > 0) {
-                (true, false) => self.freed.insert(block..block + 1),
+                (true, false) if run.end == block => run.end += 1,
+                (true, false) => self
+                    .freed
+                    .insert(core::mem::replace(&mut run, block..block + 1)),
                 (false, true) => self.used = self.used.saturating_add(1),
                 _ => {}
             }
         }
+        self.freed.insert(run);
         self.sealed.leaves.remove(&leaf);
         self.dirty.insert(leaf);
         Ok(())
