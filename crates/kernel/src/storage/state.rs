@@ -141,7 +141,7 @@ impl Storage {
     }
 
     /// Runs the volumes and the pool.
-    fn step_pool(&mut self, now: Instant, memory: &mut dyn IoMemory) {
+    pub(super) fn step_pool(&mut self, now: Instant, memory: &mut dyn IoMemory) {
         let (pool, volumes, queues) = (&mut *self.pool, &mut *self.volumes, &mut self.queues);
         pool.step(now, &self.layouts, &mut self.buffers, memory, queues);
         let layout = self.system_disk.layout();

@@ -184,6 +184,18 @@ impl VolumeClient {
         receiver
     }
 
+    /// Starts new requests to local volumes in this tick. Another tick follows only if some are left or have completed.
+    pub(crate) fn start_now(&mut self, cx: &mut KernelContext) {
+        if !self.has_submitted || !self.changes.is_empty() {
+            return;
+        }
+        let count = self.pending.len();
+        cx.with(|storage: &mut Storage, cx| storage.step_pool(cx.now(), &mut cx.machine));
+        self.step(cx);
+        let distributed = &cx.get::<Storage>().volumes.distributed;
+        self.has_submitted = self.pending.len() < count || !distributed.requests.is_empty();
+    }
+
     /// Collects completions.
     pub(crate) fn step(&mut self, cx: &mut KernelContext) {
         self.has_submitted = false;

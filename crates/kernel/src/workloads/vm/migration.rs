@@ -388,6 +388,10 @@ enum Stage {
 
 impl Guests {
     pub(super) fn step_streams(&mut self, cx: &mut KernelContext) {
+        // Asking would keep the cluster awake in every tick. A new stream starts a round.
+        if self.outgoing.is_empty() && self.incoming.is_empty() && !cx.is_end_of_round() {
+            return;
+        }
         let Ok(streams) = bulk_streams(cx) else {
             return;
         };

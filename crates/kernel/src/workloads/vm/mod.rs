@@ -410,6 +410,10 @@ impl Subsystem for Guests {
             self.step_launch(cx);
             self.deliver_rule_changes(cx);
             self.step_machines(cx);
+            // An incoming migration polls for its results in the next tick.
+            if self.incoming.is_empty() {
+                self.volume_client.start_now(cx);
+            }
             while let Some(((due, processor), index)) = self.next_slice(cx)
                 && due <= cx.now()
                 && let Ok(running) = self.all[index].running_mut()
