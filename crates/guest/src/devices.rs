@@ -93,6 +93,13 @@ impl Devices {
             .ok_or(Error::IoError)
     }
 
+    pub fn check_sectors(&mut self, rounds: usize) -> Result<usize> {
+        self.disk = None;
+        let right = crate::sectors::check(rounds);
+        self.disk = Some(VirtIOBlk::new(present(transport(DISK))?)?);
+        right
+    }
+
     pub fn send(&mut self) -> Result {
         present(self.network.as_mut())?.broadcast()
     }

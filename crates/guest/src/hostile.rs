@@ -112,19 +112,25 @@ impl Liar {
         } else {
             ANSWERED + u64::from(self.below(4096))
         };
+        let mut lengths = [self.pick(&LENGTHS), self.pick(&LENGTHS)];
+        if self.slot == DISK && self.below(4) == 0 {
+            // Reads, writes and discards that pass the first checks, overlap, and may be cut off by the reset.
+            let bytes = 512 * self.pick(&[1, 3, 9, 260]);
+            let kind;
+            (kind, lengths) =
+                self.pick(&[(0, [16, bytes + 1]), (1, [16 + bytes, 1]), (11, [32, 1])]);
+            for (offset, value) in [(0, kind), (12, 0), (20, 0), (28, 0)] {
+                poke(asked + offset, value);
+            }
+        }
         let words = [
             [
                 asked as u32,
                 0,
-                self.pick(&LENGTHS),
+                lengths[0],
                 (2 * index + 1) << 16 | self.pick(&[1, 1, 1, 1, 0, 3]),
             ],
-            [
-                answered as u32,
-                0,
-                self.pick(&LENGTHS),
-                self.pick(&[2, 2, 2, 0]),
-            ],
+            [answered as u32, 0, lengths[1], self.pick(&[2, 2, 2, 0])],
         ];
         for (word, value) in (0..).zip(words.as_flattened()) {
             poke(DESCRIPTORS + 32 * u64::from(index) + 4 * word, *value);

@@ -15,6 +15,7 @@ mod arch;
 mod devices;
 mod hostile;
 mod network;
+mod sectors;
 
 use alloc::string::String;
 use core::hint::black_box;
@@ -66,6 +67,7 @@ fn execute(devices: &mut Devices, command: &str, number: u64) -> virtio_drivers:
                 .take_while(|chunk| devices.write(*chunk, 1).is_ok())
                 .count()
         ),
+        "sectors" => alloc::format!("{} right", devices.check_sectors(number as usize)?),
         "random" => alloc::format!("{:x}", devices.random()?),
         "draw" => devices.draw(number as u32).map(|()| "drawn")?.into(),
         "ask" => devices.ask()?,

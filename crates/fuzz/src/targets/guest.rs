@@ -5,7 +5,7 @@ use rayos_base::time::Instant;
 use rayos_base::virtual_processor::VcpuState;
 use rayos_kernel::workloads::vm::apic::Apic;
 use rayos_kernel::workloads::vm::devices::VmDevices;
-use rayos_kernel::workloads::vm::devices::disk::GuestDisk;
+use rayos_kernel::workloads::vm::devices::disk_request::RequestPart;
 use rayos_kernel::workloads::vm::devices::gpu::GuestGpu;
 use rayos_kernel::workloads::vm::devices::virtio::GuestTransport;
 use rayos_kernel::workloads::vm::image::format::ImageMap;
@@ -92,23 +92,32 @@ fn vm_disk(input: &[u8]) -> Option<()> {
     for (register, value) in [(0x38, 8), (0x80, 0x20), (0xa0, 0x1000), (0x44, 1)] {
         transport.write(register, value);
     }
-    let disk = GuestDisk::new(VolumeId { slot: 0, id: 0 }, 64);
-    let mut buffer = vec![0; VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES];
+    transport.driver_features = u64::MAX;
+    let (mut disk, mut outcome) = (vec![0; 64 * BLOCK_BYTES], None);
     for _ in 0..8 {
-        let Some(message) = transport.pop_available(0, &memory) else {
+        let Some(chain) = transport.pop_available(0, &memory) else {
             break;
         };
-        let (transfer, _) = disk.parse(&memory, &message)?;
-        let data = &mut buffer[..transfer.blocks as usize * BLOCK_BYTES];
-        match transfer.operation {
-            VolumeOperation::Read => assert_eq!(message.write(&mut memory, 0, data), data.len()),
-            _ => message.read_into(&memory, 16, data),
+        let completed = transport.counts.requests;
+        let mut parts = RequestPart::split(chain, 0, 64, &mut transport, &mut memory);
+        while let Some(part) = parts.pop() {
+            assert!(!parts.iter().any(|it| it.conflicts_with(&part)));
+            let transfer = part.next_transfer(VolumeId { slot: 0, id: 0 });
+            let (block, blocks) = (transfer.block as usize, transfer.blocks as usize);
+            assert!(
+                blocks <= VOLUME_REQUEST_BLOCKS_MAX
+                    || transfer.operation == VolumeOperation::Discard
+            );
+            let data = &mut disk[block * BLOCK_BYTES..][..blocks * BLOCK_BYTES];
+            if let VolumeOperation::Write { .. } = transfer.operation {
+                part.fill(&memory, data);
+            }
+            parts.extend(part.on_transferred(Some(&*data), &mut transport, &mut memory));
+            outcome = Some(());
         }
-        let room = message.writable_len();
-        assert_eq!(message.write(&mut memory, room - 1, &[0]), 1);
-        transport.add_used(0, &mut memory, &[(message, room)]);
+        assert_eq!(transport.counts.requests, completed + 1);
     }
-    (transport.counts.requests > 0).then_some(())
+    outcome
 }
 
 /// Each message is a GPU command's type followed by its body. Returns `Some` if a line was painted.
@@ -134,7 +143,7 @@ fn vm_gpu(input: &[u8]) -> Option<()> {
 /// Fuzzes the emulated chips. Returns `Some` if one of them raises an interrupt.
 fn chips(input: &[u8]) -> Option<()> {
     let (mut apic, mut io_apic, mut serial) =
-        (Apic::default(), IoApic::default(), GuestUart::default());
+        (Apic::default(), IoApic::new(7), GuestUart::default());
     let mut state = VcpuState::default();
     for (register, value) in writes(messages(input)) {
         apic.write(register.into(), value);

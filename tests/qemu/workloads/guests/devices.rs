@@ -87,6 +87,7 @@ fn import_an_image(node: &mut Node) -> Result<()> {
 fn use_devices(node: &mut Node) -> Result<()> {
     for (line, answer) in [
         ("write 7", "written"),
+        ("sectors 8", "8 right"),
         ("read", "7"),
         ("read 128", "IoError"),
         ("step", "3 traps"),
@@ -144,6 +145,12 @@ fn deny_devices(node: &mut Node) -> Result<()> {
         ("limit gpu-memory 64K", "draw"),
         ("limit gpu-queue 0", "draw"),
     ];
+    // A full queue or a rate only makes the guest wait.
+    for rule in ["limit block-requests 1", "limit block-writes 20"] {
+        node.run(&format!("scalability rule add good {rule}"))?;
+        assert_eq!(node.run_in_guest("good", "sectors 1")?, "1 right", "{rule}");
+        node.run("scalability rule remove good 1")?;
+    }
     for (rule, line) in denials {
         node.run(&format!("scalability rule add good {rule}"))?;
         assert_eq!(node.run_in_guest("good", line)?, "IoError", "{rule}");

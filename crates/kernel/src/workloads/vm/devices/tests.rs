@@ -1,6 +1,6 @@
 //! Device tests with well-behaved and malicious drivers.
 
-use super::disk::GuestDisk;
+use super::disk_request::RequestPart;
 use super::network_card::GuestFilter;
 use super::packet::PacketLayout;
 use super::*;
@@ -9,7 +9,6 @@ use rayos_base::network_port::Offload;
 use rayos_base::prng::Prng;
 use rayos_firewall::parser::parse_rule;
 use rayos_socket::packet::Direction;
-use rayos_volumes::VolumeId;
 use smoltcp::wire::{Ipv4Packet, TcpPacket};
 use std::vec::Vec;
 
@@ -118,18 +117,23 @@ fn a_long_frame_waits_until_there_are_buffers_for_all_of_it() {
 }
 
 #[test]
-fn a_disk_takes_only_whole_blocks() {
-    let disk = GuestDisk::new(VolumeId { slot: 0, id: 0 }, 10);
-    for (kind, sector, writable, expected) in [
-        (0, 16, 4097, Some((2, 1))),
-        (0, 1, 4097, None),
-        (0, 8, 600, None),
-        (8, 0, 21, None),
+fn a_disk_takes_only_whole_sectors_that_it_has() {
+    for (kind, sector, writable, blocks, status) in [
+        (0, 72, 4097, Some(9..10), 0),
+        (0, 7, 1025, Some(0..2), 0),
+        (0, 73, 4097, None, 1),
+        (0, 8, 600, None, 1),
+        (9, 0, 1, None, 2),
     ] {
         let (mut transport, mut memory) = queue_with(0, &[(16, 1), (writable, 2)]);
         memory.write(DATA, &bytes_of(&[kind, 0, sector]));
-        let parsed = disk.parse(&memory, &transport.pop_available(0, &memory).unwrap());
-        assert_eq!(parsed.map(|(it, _)| (it.block, it.blocks)), expected);
+        let chain = transport.pop_available(0, &memory).unwrap();
+        let parts = RequestPart::split(chain, 0, 10, &mut transport, &mut memory);
+        assert_eq!(parts.first().map(RequestPart::blocks), blocks);
+        assert_eq!(
+            memory.read_array(DATA + 15 + u64::from(writable)),
+            Some([status])
+        );
     }
 }
 
