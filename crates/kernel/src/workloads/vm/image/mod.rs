@@ -139,7 +139,7 @@ impl CloudImageOptions {
         let keys =
             keys.ok_or("invalid --ssh-key; expected public keys such as 'ssh-ed25519 AAAA...'")?;
         let user_data = match &*self.user_data {
-            "" => "#cloud-config\n{}\n".into(),
+            "" => Vec::new(),
             path => read_file(cx, path, USER_DATA_BYTES_MAX).await?,
         };
         Ok(cx.with(|kernel, _| seed::build(name, kernel.random_bytes(), &keys, &user_data)))
