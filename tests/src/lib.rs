@@ -1,5 +1,6 @@
 //! Shared helpers for the tests that boot the kernel.
 
+pub mod bochs;
 pub mod book;
 pub mod boot_partition;
 pub mod browser;

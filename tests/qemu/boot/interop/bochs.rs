@@ -1,127 +1,17 @@
 //! Boots the BIOS image with two cores in Bochs, and uses its devices.
-//!
-//! Bochs checks rules of the architecture that QEMU's emulator skips. Its clock counts instructions. Its VNC display
-//! has only 256 colours, so the kernel gets no screen.
 
-use std::fs::{self, File};
-use std::io::ErrorKind;
-use std::net::TcpListener;
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
-use std::process::Stdio;
-use std::time::Duration;
+use std::fs::File;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
+use rayos_tests::bochs::{Bochs, WITHIN, with_bochs};
 use rayos_tests::exchange::ExchangePartition;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::report::Report;
-use rayos_tests::{form, poll};
-use xtask::guest::{self, GuestOs};
-use xtask::image::{BootFiles, Firmware};
-use xtask::kernel::{self, BuildProfile};
-use xtask::namespace::Namespace;
-use xtask::process;
 use xtask::serve_once::serve_once;
-use xtask::session::{SerialLine, Session};
+use xtask::session::Session;
 use xtask::workspace::TempDir;
 
 use crate::sched::selftest;
-
-const WITHIN: Duration = Duration::from_secs(300);
-
-/// Builds the Bochs configuration. A triple fault makes Bochs exit, which closes the serial line.
-fn configuration(processor: &str, serial: &TcpListener) -> Result<String> {
-    let address = serial.local_addr()?;
-    Ok(format!(
-        "cpu: {processor}, reset_on_triple_fault=0, ignore_bad_msrs=0
-        panic: action=fatal
-        megs: 512
-        clock: sync=none, time0=utc
-        romimage: file=/usr/share/bochs/BIOS-bochs-latest, options=fastboot
-        vgaromimage: file=/usr/share/vgabios/vgabios.bin
-        display_library: rfb, options=\"timeout=0\"
-        sound: driver=dummy
-        com1: enabled=1, mode=socket-client, dev={address}
-        ata0-master: type=disk, mode=flat, path=rayos-bios.img
-        boot: disk
-        pci: enabled=1, chipset=i440fx, slot1=e1000, slot2=usb_xhci
-        e1000: enabled=1, mac=52:54:00:12:34:56, ethmod=slirp
-        usb_xhci: enabled=1, port1=disk, options1=\"speed:super, path:usb.img\"
-        "
-    ))
-}
-
-struct Bochs {
-    child: process::KillOnDrop,
-    serial: TcpListener,
-    scratch: TempDir,
-    /// Keeps Bochs off the network: its only windowless display is a VNC server that listens on all addresses.
-    namespace: Namespace,
-}
-
-impl Bochs {
-    /// Starts a machine whose USB disk is the file `usb.img` in `scratch`.
-    fn start(processor: &str, scratch: TempDir) -> Result<Bochs> {
-        let directory = scratch.path();
-        let kernel = kernel::ensure_built(BuildProfile::Release)?;
-        BootFiles::new(&kernel, "shell=framed-json")?.write_disk(Firmware::Bios, directory)?;
-
-        let namespace = Namespace::new()?;
-        let serial = namespace.run_inside(|| TcpListener::bind("127.0.0.1:0"))??;
-        serial.set_nonblocking(true)?;
-        fs::write(
-            directory.join("bochsrc"),
-            configuration(processor, &serial)?,
-        )?;
-        // Debian's build starts in its debugger.
-        fs::write(directory.join("debugger"), "continue\nquit\n")?;
-        let log = File::create(directory.join("log"))?;
-        let mut command = namespace.command("bochs")?;
-        command
-            .args(["-q", "-f", "bochsrc", "-rc", "debugger"])
-            .current_dir(directory)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log);
-        Ok(Bochs {
-            child: process::spawn_long_lived(command)?,
-            serial,
-            scratch,
-            namespace,
-        })
-    }
-
-    fn session(&mut self) -> Result<Session> {
-        let stream = poll::until("the serial line", WITHIN, || match self.serial.accept() {
-            Ok((stream, _)) => Ok(Some(stream)),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                ensure!(self.child.0.try_wait()?.is_none(), "Bochs did not start");
-                Ok(None)
-            }
-            Err(error) => Err(error.into()),
-        })?;
-        // `SerialLine` takes a `UnixStream`, but Bochs offers only TCP. The conversion works because `SerialLine` uses
-        // only calls that both socket types support.
-        let stream = UnixStream::from(OwnedFd::from(stream));
-        let mut session = Session::from_line(SerialLine::from_stream(stream)?);
-        session.wait_until_ready(WITHIN)?;
-        Ok(session)
-    }
-
-    /// The reason why Bochs aborted, if it did, and the tail of its log.
-    fn diagnosis(&self) -> String {
-        let log = fs::read(self.scratch.path().join("log")).unwrap_or_default();
-        let log = String::from_utf8_lossy(&log);
-        let lines: Vec<&str> = log.lines().collect();
-        let panic = lines.iter().position(|line| line.contains(">>PANIC<<"));
-        let end = panic.map_or(lines.len(), |index| index + 1);
-        let tail = lines[end.saturating_sub(30)..end].join("\n");
-        match tail.contains("exception with no resolution") {
-            true => format!("triple fault; Bochs's log ends with\n{tail}"),
-            false => format!("Bochs's log ends with\n{tail}"),
-        }
-    }
-}
 
 fn run_self_tests(session: &mut Session, vendor: &str) -> Result<()> {
     let cpu = Report::query(session, "cpu")?;
@@ -150,27 +40,15 @@ fn use_devices(guest: &mut Guest, bochs: &Bochs) -> Result<()> {
     guest.check_health()
 }
 
-fn with_bochs(
-    processor: &str,
-    scratch: TempDir,
-    test: impl FnOnce(&mut Guest, &Bochs) -> Result<()>,
-) -> Result<()> {
-    let mut bochs = Bochs::start(processor, scratch)?;
-    let result = bochs
-        .session()
-        .and_then(|session| test(&mut Guest { session }, &bochs));
-    result.with_context(|| bochs.diagnosis())
-}
-
 fn works_on(model: &str, vendor: &str) -> Result<()> {
     let scratch = TempDir::new()?;
     File::create(scratch.path().join("usb.img"))?.set_len(256 << 20)?;
     with_bochs(
         &format!("model={model}, count=2, ips=50000000"),
         scratch,
-        |guest, bochs| {
+        |mut guest, bochs| {
             run_self_tests(&mut guest.session, vendor)?;
-            use_devices(guest, bochs)
+            use_devices(&mut guest, bochs)
         },
     )
 }
@@ -183,30 +61,4 @@ fn two_intel_cores_use_a_usb_disk_and_the_network() -> Result<()> {
 #[test]
 fn two_amd_cores_use_a_usb_disk_and_the_network() -> Result<()> {
     works_on("ryzen", "AuthenticAMD")
-}
-
-#[test]
-fn linux_reaches_its_init_on_the_amd_v_of_bochs() -> Result<()> {
-    if form::skip_unless_long("Linux under RayOS in Bochs takes minutes") {
-        return Ok(());
-    }
-    let scratch = TempDir::new()?;
-    let (files, disk) = (scratch.path(), scratch.path().join("usb.img"));
-    guest::write_files(GuestOs::Debian, files)?;
-    guest::make_disk(&disk, guest::DISK_BYTES, files, BuildProfile::Release, &[])?;
-    // Bochs is several times faster with one core.
-    with_bochs("model=ryzen, count=1, ips=500000000", scratch, |node, _| {
-        node.wait_for_file_system()?;
-        node.run("vm create linux kernel=vmlinuz initrd=initrd 'cmdline=console=ttyS0 cryptomgr.notests'")?;
-        let started = node.session.run_within("vm start linux", WITHIN)?;
-        ensure!(started.ok, "{}", started.output);
-        poll::until("Linux's first process", 3 * WITHIN, || {
-            node.expect_output("vm list", "running")?;
-            Ok(node
-                .try_run("vm logs linux 20")?
-                .1
-                .contains(xtask::linux::INIT_MARKER)
-                .then_some(()))
-        })
-    })
 }

@@ -7,20 +7,7 @@ use super::*;
 #[test]
 fn devices_serve_honest_drivers_and_outlast_hostile_ones() -> Result<()> {
     let mut node = Node::with_disk(with_screen(config()), GuestOs::Small, 64 << 20)?;
-    for name in ["good", "evil"] {
-        node.run(&format!("storage create {name} block 8M"))?;
-        node.start(name, &format!("{SMALL} disk={name} display=320x200"))?;
-        node.expect_log(name, "/24")?;
-    }
-    use_devices(&mut node)?;
-    deny_devices(&mut node)?;
-    attack(&mut node)?;
-    assert_eq!(node.run_in_guest("good", "read")?, "7");
-    assert_eq!(node.run_in_guest("good", "write 8")?, "written");
-    node.run("threat respond quarantine vm:evil")?;
-    node.expect("vm list | match evil", "paused")?;
-    node.run_all(&["threat respond kill vm:evil", "vm type good exit"])?;
-    node.expect_nothing_left()?;
+    serve_honest_and_hostile_drivers(&mut node)?;
     import_an_image(&mut node)
 }
 
@@ -46,6 +33,26 @@ fn import_an_image(node: &mut Node) -> Result<()> {
         .map(drop)
 }
 
+pub(super) fn serve_honest_and_hostile_drivers(node: &mut Node) -> Result<()> {
+    for name in ["good", "evil"] {
+        node.run(&format!("storage create {name} block 8M"))?;
+        node.start(name, &format!("{SMALL} disk={name} display=320x200"))?;
+        node.expect_log(name, "/24")?;
+    }
+    use_devices(node)?;
+    deny_devices(node)?;
+    if node.is_in_qemu() {
+        deny_input(node)?;
+    }
+    attack(node)?;
+    assert_eq!(node.run_in_guest("good", "read")?, "7");
+    assert_eq!(node.run_in_guest("good", "write 8")?, "written");
+    node.run("threat respond quarantine vm:evil")?;
+    node.expect("vm list | match evil", "paused")?;
+    node.run_all(&["threat respond kill vm:evil", "vm type good exit"])?;
+    node.expect_nothing_left()
+}
+
 fn use_devices(node: &mut Node) -> Result<()> {
     for (line, answer) in [
         ("write 7", "written"),
@@ -65,17 +72,19 @@ fn use_devices(node: &mut Node) -> Result<()> {
     node.run("vm type good by virtio")?;
     node.expect_log("good", "ask: by virtio.")?;
     node.expect("device audit", "by virtio")?;
-    node.press("f12")?;
-    node.expect_pixels([0x12, 0x34, 0x56], |count| count == 320 * 200)?;
-    node.press("a")?;
-    node.expect_log("good", "key 30")?;
-    node.run("vm display")?;
-    screen::wait_for_text(
-        node.session.machine().context("no machine")?,
-        &["uptime", "rayos>"],
-        "after-guest",
-        WITHIN,
-    )?;
+    if node.is_in_qemu() {
+        node.press("f12")?;
+        node.expect_pixels([0x12, 0x34, 0x56], |count| count == 320 * 200)?;
+        node.press("a")?;
+        node.expect_log("good", "key 30")?;
+        node.run("vm display")?;
+        screen::wait_for_text(
+            node.session.machine().context("no machine")?,
+            &["uptime", "rayos>"],
+            "after-guest",
+            WITHIN,
+        )?;
+    }
     for mib in [10, 16] {
         node.run(&format!("vm balloon good {mib}"))?;
         node.expect(
@@ -111,6 +120,10 @@ fn deny_devices(node: &mut Node) -> Result<()> {
         assert_eq!(node.run_in_guest("good", line)?, "IoError", "{rule}");
         node.run("scalability rule remove good 1")?;
     }
+    Ok(())
+}
+
+fn deny_input(node: &mut Node) -> Result<()> {
     node.run_all(&[
         "scalability rule add good deny INPUT",
         "scalability rule add good deny CONSOLE_R",
@@ -123,12 +136,18 @@ fn deny_devices(node: &mut Node) -> Result<()> {
 }
 
 fn attack(node: &mut Node) -> Result<()> {
-    let count = if form::is_long_run() { 100_000 } else { 1000 };
+    let count = if form::is_long_run() && node.is_in_qemu() {
+        100_000
+    } else {
+        1000
+    };
     let address = node.expect_log("good", "address ")?;
     let address = address.split('/').next().unwrap_or_default();
     node.run(&format!("vm type evil hostile {count}"))?;
     poll::until("the end of the attack", 8 * WITHIN, || {
-        node.press("c")?;
+        if node.is_in_qemu() {
+            node.press("c")?;
+        }
         node.ping(address)?;
         assert_eq!(node.run_in_guest("good", "read")?, "7");
         ensure!(

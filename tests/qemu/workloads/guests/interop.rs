@@ -1,5 +1,6 @@
 //! Tests that run Debian's Linux kernels as guests.
 
+mod bochs;
 use std::io::Write;
 use std::net::TcpStream;
 

@@ -4,6 +4,7 @@ mod copies;
 mod devices;
 mod interop;
 mod networks;
+mod registers;
 mod scheduled;
 mod zones;
 
@@ -138,6 +139,11 @@ impl Node {
             );
         }
         self.check_health()
+    }
+
+    /// In Bochs, the node has neither a screen nor a keyboard.
+    fn is_in_qemu(&mut self) -> bool {
+        self.session.machine().is_some()
     }
 
     fn press(&mut self, key: &str) -> Result<()> {

@@ -1,0 +1,80 @@
+//! Runs guests in Bochs, which has VT-x, and a stricter AMD-V than QEMU.
+
+use anyhow::{Result, ensure};
+use rayos_tests::bochs::{WITHIN, with_bochs};
+use rayos_tests::{form, poll};
+use xtask::guest::{self, GuestOs};
+use xtask::kernel::BuildProfile;
+use xtask::linux::INIT_MARKER;
+use xtask::workspace::TempDir;
+
+use super::super::{Node, config, devices, registers};
+
+const INTEL: &str = "corei7_skylake_x";
+const AMD: &str = "ryzen";
+
+fn in_bochs(
+    processor: &str,
+    system: GuestOs,
+    test: impl FnOnce(&mut Node) -> Result<()>,
+) -> Result<()> {
+    let scratch = TempDir::new()?;
+    let (files, disk) = (scratch.path(), scratch.path().join("usb.img"));
+    guest::write_files(system, files)?;
+    guest::make_disk(&disk, 512 << 20, files, BuildProfile::Release, &[])?;
+    with_bochs(processor, scratch, |mut shell, _| {
+        shell.wait_for_file_system()?;
+        test(&mut Node {
+            shell,
+            config: config(),
+            scratch: TempDir::new()?,
+        })
+    })
+}
+
+#[test]
+fn guests_share_no_registers_on_vt_x() -> Result<()> {
+    let processor = format!("model={INTEL}, count=1, ips=50000000");
+    in_bochs(&processor, GuestOs::Small, registers::keep_registers_apart)
+}
+
+#[test]
+fn devices_serve_honest_drivers_and_outlast_hostile_ones_on_vt_x() -> Result<()> {
+    if form::skip_unless_long("the attack takes a minute in Bochs") {
+        return Ok(());
+    }
+    let processor = format!("model={INTEL}, count=1, ips=50000000");
+    in_bochs(
+        &processor,
+        GuestOs::Small,
+        devices::serve_honest_and_hostile_drivers,
+    )
+}
+
+fn linux_reaches_its_init(model: &str) -> Result<()> {
+    if form::skip_unless_long("Linux under RayOS in Bochs takes minutes") {
+        return Ok(());
+    }
+    // Bochs is several times faster with one core.
+    let processor = format!("model={model}, count=1, ips=500000000");
+    in_bochs(&processor, GuestOs::Debian, |node| {
+        node.run("vm create linux kernel=vmlinuz initrd=initrd 'cmdline=console=ttyS0 cryptomgr.notests'")?;
+        let started = node.session.run_within("vm start linux", WITHIN)?;
+        ensure!(started.ok, "{}", started.output);
+        poll::until("Linux's first process", 3 * WITHIN, || {
+            node.expect_output("vm list", "running")?;
+            let (_, log) = node.try_run("vm logs linux 20")?;
+            Ok(log.contains(INIT_MARKER).then_some(()))
+        })
+    })
+}
+
+#[test]
+fn linux_reaches_its_init_on_vt_x() -> Result<()> {
+    linux_reaches_its_init(INTEL)
+}
+
+#[test]
+fn linux_reaches_its_init_on_amd_v() -> Result<()> {
+    linux_reaches_its_init(AMD)
+}
