@@ -71,7 +71,7 @@ fn execute(devices: &mut Devices, command: &str, number: u64) -> virtio_drivers:
         "random" => alloc::format!("{:x}", devices.random()?),
         "draw" => devices.draw(number as u32).map(|()| "drawn")?.into(),
         "ask" => devices.ask()?,
-        "swap" => {
+        "high" => {
             let old = arch::peek(HIGH_WORD);
             arch::poke(HIGH_WORD, number as u32);
             alloc::format!("{old}")

@@ -169,18 +169,18 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
 fn memory_above_4_gib_is_cloned_compressed_and_saved() -> Result<()> {
     let mut node = Node::boot(config().memory_mib(8192), GuestOs::Small)?;
     node.start("big", "kernel=vmlinuz mem=3073M")?;
-    assert_eq!(node.run_in_guest("big", "swap 1")?, "0");
+    assert_eq!(node.run_in_guest("big", "high 1")?, "0");
     node.run("vm clone big copy")?;
-    assert_eq!(node.run_in_guest("copy", "swap 2")?, "1");
+    assert_eq!(node.run_in_guest("copy", "high 2")?, "1");
     node.run_all(&[
         "vm kill copy",
         "compress level fast",
         "compress run",
         "vm snapshot big saved",
     ])?;
-    assert_eq!(node.run_in_guest("big", "swap 3")?, "1");
+    assert_eq!(node.run_in_guest("big", "high 3")?, "1");
     node.run_all(&["vm kill big", "vm restore big saved"])?;
-    assert_eq!(node.run_in_guest("big", "swap 4")?, "1");
+    assert_eq!(node.run_in_guest("big", "high 4")?, "1");
     node.run("vm kill big")?;
     node.expect_nothing_left()
 }

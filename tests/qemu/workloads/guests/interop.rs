@@ -1,5 +1,6 @@
 //! Tests that run Debian's Linux kernels as guests.
 
+mod bochs;
 mod cloud;
 
 use std::io::Write;

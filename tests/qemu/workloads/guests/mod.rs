@@ -5,6 +5,7 @@ mod devices;
 mod firmware;
 mod interop;
 mod networks;
+mod registers;
 mod scheduled;
 mod shutdown;
 mod zones;
@@ -140,6 +141,11 @@ impl Node {
             );
         }
         self.check_health()
+    }
+
+    /// In Bochs, the node has neither a screen nor a keyboard.
+    fn is_in_qemu(&mut self) -> bool {
+        self.session.machine().is_some()
     }
 
     fn press(&mut self, key: &str) -> Result<()> {
