@@ -5,7 +5,7 @@
 
 use super::machine::VmParts;
 use super::settings::VmSettings;
-use super::{acpi, serial};
+use super::{acpi, linux, serial};
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::support_files;
 use alloc::vec::Vec;
@@ -73,7 +73,7 @@ impl BiosLoader {
 }
 
 fn tables_address(memory: &GuestMemory) -> u64 {
-    (memory.size_bytes() as u64).saturating_sub(TABLES_BYTES)
+    memory.ranges()[0].end.saturating_sub(TABLES_BYTES)
 }
 
 /// The fw_cfg device. Its items are small and read only at boot, so they are built on demand instead of being saved.
@@ -125,10 +125,10 @@ fn files(memory: &GuestMemory) -> [(&'static str, Vec<u8>); 5] {
     const RSDP_ALIGNMENT: u32 = 16;
     const F_SEGMENT: u8 = 2;
     let tables = tables_address(memory);
-    let ram = [0, memory.size_bytes() as u64, 1].map(u64::to_le_bytes);
+    let ram = linux::e820_map(memory);
     // A later entry overrides an earlier one.
     let e820 = [
-        &ram.as_flattened()[..20],
+        ram.as_flattened(),
         &tables.to_le_bytes(),
         &TABLES_BYTES.to_le_bytes(),
         &E820_RESERVED.to_le_bytes(),
