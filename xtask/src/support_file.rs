@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 
+use crate::container_runtime;
 use crate::outcome::{Outcome, UserError};
 
 pub const BIOS: &str = "vm-bios.bin";
@@ -30,6 +31,7 @@ pub fn command(options: &Options) -> Result<ExitCode> {
 pub fn path(name: &str) -> Result<PathBuf> {
     match name {
         BIOS => bios(),
+        container_runtime::FILE => container_runtime::build(),
         _ => bail!(UserError(format!("unknown support file {name:?}"))),
     }
 }

@@ -23,6 +23,7 @@ pub enum Purpose {
     HostTests,
     Tests,
     Interop,
+    LongTests,
     Lint,
     Benchmarks,
     Debugging,
@@ -328,6 +329,9 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         "PostgreSQL" from "postgresql", Benchmarks: "is what transactions are compared with",
         super::postgres_home().map(|path| path.display().to_string())
     },
+    program! { "mmdebstrap" from "mmdebstrap", LongTests: "builds stand-ins for public images" },
+    program! { "umoci" from "umoci", LongTests: "makes container images" },
+    program! { "skopeo" from "skopeo", LongTests: "pushes container images to a registry" },
     program! { "mkfs.ext4" from "e2fsprogs", Interop | Benchmarks: "formats the disks of Linux guests" },
     program! {
         "busybox" from "busybox-static", Interop | Benchmarks:

@@ -83,6 +83,7 @@ impl Options {
     fn provide_tools(&self) -> anyhow::Result<()> {
         doctor::ensure_installed(match self.interop {
             false => &[Purpose::Tests],
+            true if self.long => &[Purpose::Tests, Purpose::Interop, Purpose::LongTests],
             true => &[Purpose::Tests, Purpose::Interop],
         })
     }
