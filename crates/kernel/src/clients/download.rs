@@ -5,6 +5,7 @@ use crate::net::network::Network;
 use crate::subsystem::{Failure, TaskContext};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use rayos_base::file_sink::{FileId, FileSink, SinkError};
@@ -39,16 +40,22 @@ impl FileSink for DownloadPipe {
     }
 }
 
+/// Returns the finished fetch, which may have failed; see `check_fetch`.
 pub(crate) async fn stream_url(
     cx: &mut TaskContext,
     url: Url,
+    headers: String,
     mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+) -> Result<Box<Fetch>, Failure> {
     cx.wait_until(|kernel| kernel.get::<Network>().stack().is_ready_for(url.address()))
         .await;
     let (bytes, (notifier, mut arrivals)) = (Rc::new(RefCell::new(Vec::new())), channel());
     let finished = cx.start_request(|kernel, reply| {
-        let fetch = Box::new(Fetch::new(kernel.now(), url).saving_to(FileId(0)));
+        let fetch = Box::new(
+            Fetch::new(kernel.now(), url)
+                .with_headers(headers)
+                .saving_to(FileId(0)),
+        );
         let bytes = bytes.clone();
         let pipe = Some(DownloadPipe { bytes, notifier });
         let fetches = &mut kernel.get_mut::<NetClients>().fetches;
@@ -59,9 +66,12 @@ pub(crate) async fn stream_url(
         cx.with(|kernel, _| kernel.get_mut::<NetClients>().has_more = true);
         consume(cx, &bytes.take()).await?;
     }
-    let fetch = finished.await?;
+    Ok(finished.await?)
+}
+
+pub(crate) fn check_fetch(fetch: &Fetch) -> Result<(), Failure> {
     match fetch.result() {
-        Some(Err(error)) => Err(report::failure(error, &fetch).into()),
+        Some(Err(error)) => Err(report::failure(error, fetch).into()),
         _ => Ok(()),
     }
 }

@@ -170,6 +170,7 @@ impl User {
             ["--volume", mount] => self.owns(before(mount, &[':'])),
             ["--secret" | "--network" | "--group", name] => self.owns(name),
             ["--replicas" | "--placement" | "--node" | "--restart", _]
+            | ["--entrypoint" | "--user" | "--workdir", _]
             | ["--memory" | "--cpu" | "--disk" | "--bandwidth", _]
             | [
                 "--port" | "--expose" | "--connect" | "--handler" | "--env",

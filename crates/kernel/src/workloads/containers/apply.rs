@@ -304,6 +304,13 @@ fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     command_task(async move |mut cx| {
         let name = settings.name.clone();
         let started = run_container(&mut cx, settings)?;
+        let _caller = cx.start_request(|kernel, caller| {
+            kernel
+                .get_mut::<Containers>()
+                .table
+                .find(&name)
+                .map(|it| it.caller = Some(caller))
+        })?;
         wait_for_start(&mut cx, &name, started).await?;
         wait_until_ended(&mut cx, &name).await;
         let (state, exit_reason) = cx.with(|kernel, report| {

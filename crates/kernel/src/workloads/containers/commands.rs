@@ -3,6 +3,7 @@
 use super::Containers;
 use super::container::Container;
 use super::images::{self, Image, command_task, parse_name, stem};
+use super::linux::image::RUNTIME_IMAGE;
 use super::program::{Program, ProgramError};
 use super::pull::{ImageReference, RegistryClient};
 use super::resource::ContainerResource;
@@ -199,6 +200,15 @@ async fn image_of(
     argument: &str,
     container: &Name,
 ) -> Result<Image, Failure> {
+    // A Compose file must not replace the runtime in passing.
+    if [
+        stem(argument.split('@').next().unwrap_or_default()),
+        container,
+    ]
+    .contains(&stem(RUNTIME_IMAGE))
+    {
+        return Err(images::RUNTIME_RESERVED.into());
+    }
     let known = cx.with(|kernel, _| images::find(kernel.config.current(), argument));
     if let Some(image) = known {
         return Ok(image);

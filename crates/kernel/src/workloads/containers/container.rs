@@ -128,6 +128,8 @@ pub struct Container {
     pub probes: Probes,
     /// Where to send the result, if this container is an exec probe.
     pub prober: Option<Sender<ProbeResult>>,
+    /// Closes when the `exec` command that owns this container ends.
+    pub caller: Option<Sender<()>>,
     pub outgoing: OutgoingState,
     pub credential: Option<Rc<WorkloadCredential>>,
     pub checked: Option<RightsSnapshot>,
@@ -407,11 +409,13 @@ impl Container {
                 .due
                 .filter(|_| self.program.is_some())
                 .or(self.linux.next_deadline()),
-            (State::Stopping, _) => self.due.or(self.linux.next_deadline()),
-            (State::Running, _) => {
+            (State::Running | State::Stopping, _) => {
                 let deadlines = [
                     self.next_slice(),
-                    self.probes.next_deadline(),
+                    self.probes
+                        .next_deadline()
+                        .filter(|_| self.state == State::Running),
+                    self.linux.next_deadline(),
                     self.outgoing.next_deadline(),
                     self.links.meter.held_until,
                 ];

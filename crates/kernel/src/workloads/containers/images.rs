@@ -16,6 +16,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::num::NonZeroU32;
+use rayos_base::capability::Capability;
 use rayos_base::digest::{Digest, Hex, parse_hex, sha256};
 use rayos_base::fixed::Text;
 use rayos_base::job::JobOptions;
@@ -53,6 +54,8 @@ limits! {
 
 const NAME_BYTES_MAX: usize = 64;
 const INVALID_DIGEST: &str = "invalid sha256 digest; expected 64 hexadecimal digits";
+pub(super) const RUNTIME_RESERVED: &str =
+    "only an administrator can store linux-runtime, with containers pull or an upload";
 const DEFAULT_TAG: &str = "latest";
 /// Image directory on the exchange partition.
 pub(crate) const FOLDER: &str = "images";
@@ -66,12 +69,17 @@ pub struct Image {
     pub digest: Digest,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct ImageResource {
     pub sha256: String,
     /// The default memory limit of services. Small modules have none.
     #[serde(rename = "memory-mib", skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<NonZeroU32>,
+    #[serde(default, rename = "linux", skip_serializing_if = "core::ops::Not::not")]
+    pub is_linux: bool,
+    /// The secret with which nodes fetch the layers of a Linux image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret: Option<String>,
 }
 
 impl Resource for ImageResource {
@@ -112,12 +120,25 @@ fn all(config: &Configuration) -> impl Iterator<Item = Image> {
         .filter_map(|name| find(config, name))
 }
 
-/// Returns the memory limit that the cluster's images suggest for a program.
-pub(crate) fn default_memory_bytes(config: &Configuration, digest: Digest) -> Option<usize> {
+/// Returns what the cluster's images say about a program.
+pub(crate) fn image_with_digest(config: &Configuration, digest: Digest) -> Option<ImageResource> {
     let config = config.for_node(0);
     let images = config.all::<ImageResource>().map(|it| it.1);
-    let mut images = images.filter(|it| digest_of(&it.sha256) == Some(digest));
-    images.find_map(|it| Some((it.memory_mib?.get() as usize) << 20))
+    images
+        .filter(|it| digest_of(&it.sha256) == Some(digest))
+        .max_by_key(|it| it.memory_mib)
+}
+
+/// Parses the name for a new image. The runtime sees all Linux containers, so only administrators may replace it.
+pub(super) fn new_name(cx: &KernelContext, by: Subject, text: &str) -> Result<ImageName, Failure> {
+    let (name, held) = (
+        canonical_name(text)?,
+        cx.handlers.grants().held_capabilities(by),
+    );
+    match name != *RUNTIME_IMAGE || held.contains(Capability::DiskWrite) {
+        true => Ok(name),
+        false => Err(RUNTIME_RESERVED.into()),
+    }
 }
 
 /// Returns a reference that keeps its program if the name is given to another one.
@@ -300,7 +321,7 @@ impl Containers {
 }
 
 fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let name = canonical_name(call.text(0).unwrap_or_default())?;
+    let name = new_name(kernel, call.subject, call.text(0).unwrap_or_default())?;
     let change = ConfigChange::by_caller(call, kernel);
     image_task(async move |mut cx| {
         let bytes = read_program(&mut cx, files::STDIN).await?;
@@ -350,7 +371,12 @@ pub(super) async fn store_image(
     let (digest, shape, bytes) =
         checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
     let memory_bytes = shape.and_then(|it| it.default_memory_bytes());
-    commit_image(cx, change, Image { name, digest }, &bytes, memory_bytes).await
+    let memory_mib = memory_bytes.and_then(|it| NonZeroU32::new((it >> 20).try_into().ok()?));
+    let resource = ImageResource {
+        memory_mib,
+        ..ImageResource::default()
+    };
+    commit_image(cx, change, Image { name, digest }, &bytes, resource).await
 }
 
 /// Writes a valid program to the disk, and gives it its name.
@@ -359,21 +385,15 @@ pub(super) async fn commit_image(
     change: &ConfigChange,
     image: Image,
     bytes: &[u8],
-    memory_bytes: Option<usize>,
+    mut resource: ImageResource,
 ) -> Result<Image, Failure> {
-    let memory_mib = memory_bytes.and_then(|it| NonZeroU32::new((it >> 20).try_into().ok()?));
+    cx.wait_until(files::is_storage_ready).await;
     Containers::make_room(cx, bytes.len()).await;
     programs::write(cx, image.digest, bytes).await?;
-    let sha256 = format!("{}", Hex(&image.digest));
+    resource.sha256 = format!("{}", Hex(&image.digest));
     let mut edit = |config: &mut Configuration, _: &KernelContext| {
         remove_everywhere(config, ImageResource::KIND, &image.name);
-        config.put(
-            &image.name,
-            &ImageResource {
-                sha256: sha256.clone(),
-                memory_mib,
-            },
-        );
+        config.put(&image.name, &resource);
         Ok(String::new())
     };
     change.commit(cx, &mut edit).await?;

@@ -77,7 +77,7 @@ fn import_entry(entry: &str, config: &mut Configuration) -> Option<SavedRun> {
             name,
             &ImageResource {
                 sha256: digest.into(),
-                memory_mib: None,
+                ..ImageResource::default()
             },
         ),
         [kind @ ("secret" | "sealed"), name, digits] => {

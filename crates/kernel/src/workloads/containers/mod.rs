@@ -55,7 +55,7 @@ pub(super) use self::commands::resolve_image;
 pub(super) use self::container::{Container, State as ContainerState};
 pub use self::images::IMAGE_TIMEOUT;
 pub(super) use self::images::{
-    ImageResource, command_task, configured_digests, default_memory_bytes, image_task,
+    ImageResource, command_task, configured_digests, image_task, image_with_digest,
     path_of as image_path, resolve_reference,
 };
 pub(super) use self::loader::LOAD_TIMEOUT;

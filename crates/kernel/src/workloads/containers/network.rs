@@ -7,6 +7,7 @@ use super::{ContainerSettings, Counters};
 use crate::clients::NetClients;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
+use crate::workloads::schedule::exposed_port;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -88,9 +89,9 @@ pub(super) struct ContainerNetwork {
 }
 
 impl ContainerSettings {
-    fn service_addresses(&self) -> impl Iterator<Item = (IpAddr, &String)> {
+    fn service_addresses(&self) -> impl Iterator<Item = (IpAddr, &AllowedDestination)> {
         let addresses = (SERVICE_ADDRESSES..).map(IpAddr::V4);
-        addresses.zip(self.destinations.iter().map(|it| &it.host))
+        addresses.zip(&self.destinations)
     }
 }
 
@@ -126,9 +127,13 @@ impl Container {
             let is_allowed = self.settings.destinations.iter().any(|it| it.host == host);
             // A host in the virtual network must not shadow a name that an operator has allowed.
             let neighbour = neighbour.filter(|_| !is_allowed);
-            let service = self.settings.service_addresses().find(|it| {
-                *it.1 == host && cx.get::<Network>().directory.listings().contains_key(&host)
-            });
+            let port = is_allowed
+                .then(|| exposed_port(cx.config.current(), &host))
+                .flatten();
+            let service = self
+                .settings
+                .service_addresses()
+                .find(|(_, it)| it.host == host && Some(it.port) == port);
             if let Some(address) = self
                 .settings
                 .resolve_node_service(&host)
@@ -312,17 +317,18 @@ impl ContainerNetwork {
         let own_address = from.node_service_source(to).or(network_address);
         let service = settings
             .service_addresses()
-            .find(|it| it.0 == to.address && is_listed);
+            .find(|it| it.0 == to.address && it.1.port == to.port);
         let random = usize::from_le_bytes(cx.random_bytes());
-        let to = match service.and_then(|it| cx.get::<Network>().directory.listings().get(it.1)) {
-            Some(replicas) => {
-                replicas[random
-                    .checked_rem(replicas.len())
-                    .ok_or(Errno::ConnectionRefused)?]
-                .0
-            }
-            None => to,
-        };
+        let to =
+            match service.and_then(|it| cx.get::<Network>().directory.listings().get(&it.1.host)) {
+                Some(replicas) => {
+                    replicas[random
+                        .checked_rem(replicas.len())
+                        .ok_or(Errno::ConnectionRefused)?]
+                    .0
+                }
+                None => to,
+            };
         let allowed = match is_listed || own_address.is_some() {
             true => from.check_destination(cx, to),
             false => Err(format!("connection denied; allow it with --connect {to}")),

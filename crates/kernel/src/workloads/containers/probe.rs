@@ -329,16 +329,20 @@ impl ProbeSettings {
 
 impl ContainerTable {
     /// Advances the probes, and returns the number of attempts that failed.
-    pub(super) fn step_probes(&mut self, now: Instant) -> u64 {
+    pub(super) fn step_probes(&mut self, now: Instant, is_shutting_down: bool) -> u64 {
         let (mut added, mut failed) = (Vec::new(), 0);
         for container in &mut self.all {
-            if container.prober.as_ref().is_some_and(Sender::is_closed) {
+            if container.prober.as_ref().is_some_and(Sender::is_closed) || container.is_abandoned()
+            {
                 // Ignore the error, because the probe's container may have exited already.
                 let _ = container.stop(now);
             }
             if container.state == State::Running {
                 failed += container.step_probes(now, &mut added);
-                container.end_if_unhealthy(now);
+                // A Linux process stops answering before it has saved its data.
+                if !is_shutting_down {
+                    container.end_if_unhealthy(now);
+                }
             }
         }
         self.all.append(&mut added);
@@ -351,7 +355,7 @@ impl ContainerTable {
             let is_over =
                 !container.state.is_alive() && matches!(container.instance, InstanceSlot::Empty);
             let (Some(prober), true) = (&container.prober, is_over) else {
-                return true;
+                return !(is_over && container.is_abandoned());
             };
             let why = container.exit_reason.as_str().into();
             prober.send_replace(match container.state {
@@ -365,6 +369,10 @@ impl ContainerTable {
 }
 
 impl Container {
+    fn is_abandoned(&self) -> bool {
+        self.caller.as_ref().is_some_and(Sender::is_closed)
+    }
+
     fn step_probes(&mut self, now: Instant, added: &mut Vec<Self>) -> u64 {
         self.probes.step(now, &mut |probe| {
             let ProbeAction::Exec(arguments) = &probe.action else {

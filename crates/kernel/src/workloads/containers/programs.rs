@@ -4,13 +4,11 @@
 
 use super::Containers;
 use super::images::{self, FOLDER, code_path_of, digest_of, path_of};
-use super::linux::image::{snapshot_of, unpacked_bytes};
 use super::loader::{CHECK_ESTIMATE, LOAD_TIMEOUT, run_file_task};
 use super::resource::node_views;
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::vm::sandbox::change_pool;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, sha256};
@@ -20,7 +18,6 @@ use rayos_base::time::{Duration, Instant};
 use rayos_config::Configuration;
 use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, FileError, FileTask, listing};
-use rayos_volumes::VolumeChange;
 
 /// How long an unused program is kept, so that `config rollback` finds it.
 const RETENTION: Duration = Duration::from_secs(3600);
@@ -143,20 +140,12 @@ pub(super) async fn remove_unused(cx: &mut TaskContext, time: Option<Instant>) {
         programs.stored.remove(&digest).map(|_| digest)
     };
     while let Some(digest) = cx.with(|kernel, _| kernel.with(take)) {
-        if cx.with(|kernel, _| unpacked_bytes(kernel, &digest).is_some()) {
-            let _ = change_pool(
-                cx,
-                VolumeChange::Delete {
-                    name: snapshot_of(&digest),
-                },
-            )
-            .await;
-        }
         for path in [code_path_of(&digest), path_of(&digest)] {
             // Ignore errors, because a leftover file only wastes space.
             let _ = files::run_file_action(cx, &path, FileAction::Remove).await;
         }
     }
+    super::linux::image::delete_unused_snapshots(cx).await;
 }
 
 /// Writes a program whose digest has been verified.

@@ -3,7 +3,7 @@
 use super::Containers;
 use super::commands::is_program_file;
 use super::images::{
-    self, FOLDER, Image, ImageName, canonical_name, command_task, image_task, parse_name, path_of,
+    self, Image, ImageName, ImageResource, command_task, image_task, parse_name, path_of,
     read_program, report_stored, stem, store_image,
 };
 use super::linux::{
@@ -11,14 +11,15 @@ use super::linux::{
     image::{ImageProcess, LinuxImage},
 };
 use crate::clients::commands::{check_capability, fetch_url};
+use crate::clients::download::{check_fetch, stream_url};
 use crate::clients::report;
-use crate::storage::commands::files;
 use crate::subsystem::TaskContext;
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::num::NonZeroU32;
 use rayos_base::capability::Capability;
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::failure::Failure;
@@ -26,7 +27,7 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
 use rayos_config::{Configuration, Kind, Resource, ResourceError};
-use rayos_fat::files::FileAction;
+use rayos_fat::files::{FileError, append_chunk};
 use rayos_http::Url;
 use rayos_http::websocket::encode_base64;
 use serde::{Deserialize, Serialize};
@@ -55,6 +56,7 @@ const DOCKER_MEDIA_TYPES: &str = "application/vnd.docker.distribution.manifest.v
 pub const MANIFEST_BYTES_MAX: usize = 128 << 10;
 /// Docker cannot build more layers either.
 const LAYERS_MAX: usize = 128;
+const BLOB_BYTES_MAX: u64 = 1 << 40;
 const DOCKER_HUB: &str = "docker.io";
 /// The placeholder that OCI uses as the config blob of an artefact without configuration.
 pub const EMPTY_CONFIG: &[u8] = b"{}";
@@ -152,14 +154,14 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     };
     let reference = reference.filter(|_| !is_program_file(&source));
     let default_name = reference.as_ref().map_or(stem(&source), |it| &it.name);
-    let name = canonical_name(call.text(1).unwrap_or(default_name))?;
+    let name = images::new_name(kernel, call.subject, call.text(1).unwrap_or(default_name))?;
     let change = ConfigChange::by_caller(call, kernel);
     image_task(async move |mut cx| {
         let image = if let Some(reference) = reference {
             client.pull(&mut cx, &change, name, &reference).await?
         } else {
             let bytes = match source.contains("://") {
-                true => client.fetch(&mut cx, &name, &source, "").await?,
+                true => client.fetch_program(&mut cx, &source, 0).await?,
                 false => read_program(&mut cx, &source).await?,
             };
             store_image(&mut cx, &change, name, bytes, None).await?
@@ -210,28 +212,34 @@ impl RegistryClient {
         name: ImageName,
         reference: &ImageReference,
     ) -> Result<Image, Failure> {
-        let mut target = self
-            .manifest(cx, &name, reference, reference.digest)
-            .await?;
+        let mut target = self.manifest(cx, reference, reference.digest).await?;
         if let ManifestTarget::Manifest(digest) = target {
-            target = self.manifest(cx, &name, reference, Some(digest)).await?;
+            target = self.manifest(cx, reference, Some(digest)).await?;
         }
         match target {
             ManifestTarget::Manifest(_) => Err("nested OCI image indexes are not supported".into()),
             ManifestTarget::Module(blob) => {
-                if blob.size as usize > cx.with(|kernel, _| Containers::program_bytes_max(kernel)) {
-                    return Err(Containers::TOO_LARGE.into());
-                }
                 let bytes = self
-                    .fetch(cx, &name, &blob.url(&reference.base), "")
+                    .fetch_program(cx, &blob.url(&reference.base), blob.size as usize)
                     .await?;
                 store_image(cx, change, name, bytes, Some(blob.digest)).await
             }
             ManifestTarget::Linux { config, layers } => {
                 let bytes = self
-                    .fetch(cx, &name, &config.url(&reference.base), "")
+                    .fetch_document(cx, &config.url(&reference.base), "")
                     .await?;
-                check_document("image's configuration", &bytes, Some(config.digest))?;
+                if sha256(&[&bytes]) != config.digest {
+                    return Err("the image's configuration does not match its digest".into());
+                }
+                let resource = ImageResource {
+                    memory_mib: NonZeroU32::new((linux::MEMORY_BYTES_DEFAULT >> 20) as u32),
+                    is_linux: true,
+                    secret: self
+                        .secret
+                        .clone()
+                        .map(|(RegistrySecret::Token(it) | RegistrySecret::Login(it))| it),
+                    ..ImageResource::default()
+                };
                 let linux = LinuxImage {
                     repository: reference.base.clone(),
                     secret: self.secret,
@@ -249,8 +257,7 @@ impl RegistryClient {
                     return Err("the image's command and environment are too long".into());
                 }
                 linux.unpack(cx).await?;
-                images::commit_image(cx, change, image, &file, Some(linux::MEMORY_BYTES_DEFAULT))
-                    .await
+                images::commit_image(cx, change, image, &file, resource).await
             }
         }
     }
@@ -258,7 +265,6 @@ impl RegistryClient {
     async fn manifest(
         &mut self,
         cx: &mut TaskContext,
-        name: &str,
         reference: &ImageReference,
         digest: Option<Digest>,
     ) -> Result<ManifestTarget, Failure> {
@@ -266,49 +272,75 @@ impl RegistryClient {
         let url = format!("{}/manifests/{version}", reference.base);
         let accept =
             format!("Accept: {MANIFEST_MEDIA_TYPE}, {INDEX_MEDIA_TYPE}, {DOCKER_MEDIA_TYPES}\r\n");
-        let bytes = self.fetch(cx, name, &url, &accept).await;
+        let bytes = self.fetch_document(cx, &url, &accept).await;
         let bytes = bytes.map_err(|why| format!("cannot pull {}: {}", reference.name, why.text))?;
-        check_document("manifest", &bytes, digest)?;
+        if digest.is_some_and(|digest| digest != sha256(&[&bytes])) {
+            return Err("the manifest does not match its digest".into());
+        }
         Ok(parse_manifest(&bytes)?)
     }
 
-    /// Downloads a part of the image `name`. It goes to a file first, so that a server cannot exhaust the memory.
-    async fn fetch(
+    /// Downloads a manifest or a configuration.
+    async fn fetch_document(
         &mut self,
         cx: &mut TaskContext,
-        name: &str,
         url: &str,
         accept: &str,
     ) -> Result<Vec<u8>, Failure> {
-        let part = format!("{FOLDER}/{}.part", name.replace(['/', ':'], "-"));
-        self.save(cx, url, accept, &part).await?;
-        let bytes = read_program(cx, &part).await;
-        let _ = files::run_file_action(cx, &part, FileAction::Remove).await;
-        bytes
+        let mut bytes = Vec::new();
+        let append = async |_: &mut TaskContext, chunk: &[u8]| {
+            bytes.extend_from_slice(chunk);
+            (bytes.len() <= MANIFEST_BYTES_MAX)
+                .then_some(())
+                .ok_or_else(|| "the manifest or the configuration is larger than 128 KiB".into())
+        };
+        self.stream(cx, url, accept, append).await?;
+        Ok(bytes)
     }
 
-    /// Downloads a response body to a file of the image folder.
-    pub(super) async fn save(
+    /// Downloads a program. `size` is 0 if it is unknown.
+    async fn fetch_program(
+        &mut self,
+        cx: &mut TaskContext,
+        url: &str,
+        size: usize,
+    ) -> Result<Vec<u8>, Failure> {
+        let (mut bytes, bytes_max) = (
+            Vec::new(),
+            cx.with(|kernel, _| Containers::program_bytes_max(kernel)),
+        );
+        if size > bytes_max {
+            return Err(Containers::TOO_LARGE.into());
+        }
+        let append = async |_: &mut TaskContext, chunk: &[u8]| {
+            append_chunk(&mut bytes, chunk.into(), size, bytes_max).map_err(|error| match error {
+                FileError::TooLarge(_) => Containers::TOO_LARGE.into(),
+                error => Failure::from(error),
+            })
+        };
+        self.stream(cx, url, "", append).await?;
+        Ok(bytes)
+    }
+
+    /// Passes a response body to `consume`, after logging in if the server asks for that.
+    pub(super) async fn stream(
         &mut self,
         cx: &mut TaskContext,
         url: &str,
         accept: &str,
-        path: &str,
+        mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let allowed = cx.with(|kernel, _| check_capability(Capability::Net, self.subject, kernel));
         allowed.ok_or("fetching an image needs the capability NET; see cap list")?;
         let refused = |reason| Failure::malformed(format_args!("\"{url}\": {reason}"));
         let url = Url::parse(url).map_err(refused)?;
-        // Ignore the error, because the directory may exist already.
-        let _ = files::run_file_action(cx, FOLDER, FileAction::MakeDirectory).await;
         let mut has_logged_in = false;
         let fetched = loop {
-            let request = Some(files::file_request(path, FileAction::Receive)?);
-            let fetched = fetch_url(
+            let fetched = stream_url(
                 cx,
                 url.clone(),
-                request,
-                &format!("{}{accept}", self.headers),
+                format!("{}{accept}", self.headers),
+                &mut consume,
             )
             .await?;
             let (Some(challenge), false) = (&fetched.challenge, has_logged_in) else {
@@ -319,23 +351,7 @@ impl RegistryClient {
                 None => break fetched,
             }
         };
-        match fetched.result() {
-            Some(Err(error)) => Err(report::failure(error, &fetched).into()),
-            _ => Ok(()),
-        }
-    }
-}
-
-fn check_document(what: &str, bytes: &[u8], digest: Option<Digest>) -> Result<(), String> {
-    if bytes.len() > MANIFEST_BYTES_MAX {
-        Err(format!(
-            "the {what} is larger than {} KiB",
-            MANIFEST_BYTES_MAX >> 10
-        ))
-    } else if digest.is_some_and(|digest| digest != sha256(&[bytes])) {
-        Err(format!("the {what} does not match its digest"))
-    } else {
-        Ok(())
+        check_fetch(&fetched)
     }
 }
 
@@ -396,8 +412,7 @@ pub enum ManifestTarget {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Blob {
     pub digest: Digest,
-    /// It must fit into a FAT file.
-    pub size: u32,
+    pub size: u64,
 }
 
 impl Blob {
@@ -469,10 +484,10 @@ pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
             .ok_or(INVALID)
     };
     let blob = |entry: &Value| {
-        let size = entry["size"].as_u64().ok_or(INVALID)?.try_into();
+        let size = entry["size"].as_u64().filter(|it| *it <= BLOB_BYTES_MAX);
         Ok(Blob {
             digest: digest(entry)?,
-            size: size.map_err(|_| "the image has a layer that is larger than 4 GiB")?,
+            size: size.ok_or(INVALID)?,
         })
     };
     if let Some(entries) = manifest["manifests"].as_array() {
@@ -625,7 +640,7 @@ mod tests {
 
     #[test]
     fn the_layouts_of_wkg_wash_and_wasm_to_oci_are_understood() {
-        let (digest, size) = ([7; 32], 9_u32);
+        let (digest, size) = ([7; 32], 9);
         for (config, layer) in [
             ("vnd.wasm.config.v0+json", "wasm"),
             ("vnd.wasm.config.v1+json", "vnd.wasm.content.layer.v1+wasm"),
@@ -634,7 +649,7 @@ mod tests {
                 "vnd.module.wasm.content.layer.v1+wasm",
             ),
         ] {
-            let text = manifest_of(&digest, size.into())
+            let text = manifest_of(&digest, size)
                 .replace("/wasm", &format!("/{layer}"))
                 .replace("vnd.oci.empty.v1+json", config);
             assert_eq!(
@@ -646,8 +661,8 @@ mod tests {
 
     #[test]
     fn a_broken_manifest_is_an_error() {
-        let (digest, size) = ([7; 32], 9_u32);
-        let text = manifest_of(&digest, size.into());
+        let (digest, size) = ([7; 32], 9);
+        let text = manifest_of(&digest, size);
         assert_eq!(
             parse_manifest(text.as_bytes()),
             Ok(ManifestTarget::Module(Blob { digest, size }))

@@ -6,7 +6,7 @@
 
 use super::Containers;
 use super::disk_key::DiskKeyLookup;
-use super::images::command_task;
+use super::images::{ImageResource, command_task};
 use super::program::ProgramError;
 use super::resource::{all_containers, node_views, remove_everywhere};
 use crate::storage::Storage;
@@ -144,6 +144,14 @@ fn users(config: &Configuration) -> BTreeMap<String, Vec<(&'static str, Name)>> 
                 .entry(secret.as_str().into())
                 .or_default()
                 .push((kind, user.name.clone()));
+        }
+    }
+    for (name, image) in config.all::<ImageResource>() {
+        if let Some(secret) = image.secret {
+            users
+                .entry(secret)
+                .or_default()
+                .push(("image", Name::truncated(name)));
         }
     }
     users

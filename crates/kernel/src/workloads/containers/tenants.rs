@@ -83,7 +83,7 @@ impl Container {
             self.state == State::Running && matches!(self.instance, InstanceSlot::Idle(_));
         // Check only programs that are about to run, so that blocked ones cost nothing.
         if is_between_slices
-            && self.due.is_some_and(|due| due <= now)
+            && (self.due.is_some_and(|due| due <= now) || self.is_linux())
             && self.checked != Some(self.rights(cx))
             && let Err(why) = self.check_rights(cx)
         {

@@ -228,7 +228,7 @@ pub(super) async fn deploy(
     commit(cx, change, &mut |config, state| {
         services
             .iter_mut()
-            .for_each(|it| it.adopt_image_memory(config));
+            .for_each(|it| it.adopt_image_defaults(config));
         services
             .iter()
             .map(|it| revise(config, state, it))
@@ -503,9 +503,14 @@ impl ServiceSpec {
     }
 
     /// Takes the memory limit from the image, unless the user has given one.
-    pub(super) fn adopt_image_memory(&mut self, config: &Configuration) {
+    pub(super) fn adopt_image_defaults(&mut self, config: &Configuration) {
+        let Some(image) = containers::image_with_digest(config, self.settings.digest) else {
+            return;
+        };
+        // Only one machine at a time can mount an ext4.
+        self.needs.is_exclusive |= image.is_linux && !self.settings.volumes.is_empty();
         if self.has_default_memory
-            && let Some(bytes) = containers::default_memory_bytes(config, self.settings.digest)
+            && let Some(bytes) = image.memory_mib.map(|it| (it.get() as usize) << 20)
         {
             (
                 self.settings.memory_bytes,

@@ -161,7 +161,7 @@ impl ServiceResource {
         let image = resolve_reference(&config.for_node(0), reference)?;
         let mut spec = ServiceSpec::parse(&image.name, &as_strs(&self.container_words(name)?))?;
         spec.settings.digest = image.digest;
-        spec.adopt_image_memory(config);
+        spec.adopt_image_defaults(config);
         Ok(spec)
     }
 }
@@ -194,6 +194,15 @@ pub(crate) fn running_services(config: &Configuration) -> impl Iterator<Item = C
             .get::<ServiceResource>(&it.name)
             .is_some_and(|it| it.replicas > 0)
     })
+}
+
+/// Returns the port at which the replicas of a service take connections.
+pub(crate) fn exposed_port(config: &Configuration, name: &str) -> Option<u16> {
+    let spec = config
+        .get::<ServiceResource>(name)?
+        .spec(name, config)
+        .ok()?;
+    spec.settings.exposed.first().copied()
 }
 
 fn check(config: &Configuration) -> Result<(), ResourceError> {

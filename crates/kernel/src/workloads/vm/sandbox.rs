@@ -19,7 +19,6 @@ use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::cell::RefCell;
 use rayos_base::digest::{Digest, Hasher, Hex};
 use rayos_base::oneshot::Receiver;
 use rayos_base::subject::Subject;
@@ -27,7 +26,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_oci::RUNTIME_SIGNATURE;
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
-use rayos_volumes::{VolumeChange, VolumeId, VolumeName};
+use rayos_volumes::{VolumeChange, VolumeName};
 
 /// Whatever a machine with one small container does not need is off, to save time and memory.
 const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 pci=off cryptomgr.notests tsc=reliable \
@@ -42,7 +41,6 @@ pub struct Sandbox {
     /// The name of the root disk, which the owner creates.
     pub root: VolumeName,
     pub vsock: Vsock,
-    locked: RefCell<Vec<VolumeId>>,
 }
 
 pub struct SandboxOptions {
@@ -74,7 +72,6 @@ impl Sandbox {
             name: Name::format(format_args!("{owner:.25}.{}", Hex(&id[..3]))),
             root: VolumeName::format(format_args!("{ROOT_PREFIX}{}", Hex(&id))),
             vsock: Vsock::default(),
-            locked: RefCell::default(),
         });
         let cleanup = cx.start_task(COPY_TIMEOUT, delete_unused_roots);
         let sandboxes = &mut cx.get_mut::<Guests>().sandboxes;
@@ -95,7 +92,7 @@ impl Sandbox {
             name: self.name.clone(),
             memory_bytes: options.memory_bytes / PAGE_BYTES * PAGE_BYTES,
             volume: self.root.as_str().into(),
-            data_volumes: options.volumes.clone(),
+            data_volumes: options.volumes,
             command_line: COMMAND_LINE.into(),
             processors: 1,
             is_scheduled: true,
@@ -109,11 +106,6 @@ impl Sandbox {
             let running =
                 guests.power_on(cx, &self.name, parts, Subject::KERNEL, options.runtime.1)?;
             running.vsock = Some(self.vsock.clone());
-            for name in &options.volumes {
-                let id = volume_client::find(cx, name)?.id;
-                cx.get_mut::<Storage>().volumes.lock(id);
-                self.locked.borrow_mut().push(id);
-            }
             Ok(())
         })
     }
@@ -124,10 +116,6 @@ impl Sandbox {
         cx: &mut KernelContext,
         limits: SandboxLimits,
     ) -> Result<(Duration, usize), Failure> {
-        for id in &*self.locked.borrow() {
-            let held = cx.get::<Storage>().volumes.check_lock(*id);
-            held.map_err(|why| format!("a volume is no longer available: {why}"))?;
-        }
         let mut quotas = [None; Resource::ALL.len()];
         for quota in cx.handlers.quotas(limits.tenant) {
             quotas[quota.resource as usize] = Some(quota.limit);
@@ -144,6 +132,11 @@ impl Sandbox {
                 });
                 return Err(why.into());
             };
+            for (name, disk) in guest.settings.volumes().zip(&running.disks) {
+                if disk.volume.id.is_distributed() {
+                    volume_client::find(cx, name)?;
+                }
+            }
             running.is_paused = limits.is_paused;
             if (running.policy.quotas, running.policy.processor_percent)
                 != (quotas, processor_percent)
@@ -265,9 +258,6 @@ impl Guests {
         };
         sandbox.vsock.close();
         if self.maybe_unschedule(&sandbox.name, false) {
-            for id in sandbox.locked.take() {
-                cx.get_mut::<Storage>().volumes.unlock(id);
-            }
             self.sandboxes.all.retain(|it| !Rc::ptr_eq(it, &sandbox));
             self.sandboxes.cleanup = Some(cx.start_task(COPY_TIMEOUT, delete_unused_roots));
         }

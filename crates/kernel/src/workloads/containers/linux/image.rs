@@ -6,10 +6,9 @@
 //! Invariant: an image's snapshot exists only if all layers have matched their digests.
 
 use super::{Init, MEMORY_BYTES_MIN, SandboxLimits};
-use crate::storage::commands::files;
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
-use crate::workloads::containers::images::{self, FOLDER};
+use crate::workloads::containers::images;
 use crate::workloads::containers::program::{
     EngineInstance, EngineModule, ProgramError, SliceOutcome,
 };
@@ -26,7 +25,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hasher, Hex, sha256};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
-use rayos_fat::files::FileAction;
+use rayos_base::time::Duration;
 use rayos_oci::{ContainerSpec, Event, HostRequest};
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeName};
 use rayos_wasi::WasiContext;
@@ -39,6 +38,8 @@ const UNPACK_MEMORY_BYTES: usize = 128 << 20;
 /// The root disk is sparse. It has this size, plus `EXPANSION` times that of the compressed layers.
 const ROOT_BYTES: u64 = 16 << 30;
 const EXPANSION: u64 = 4;
+/// A slower download is given up, because other images wait for it.
+const BYTES_PER_S_MIN: u64 = 32 << 10;
 /// Unpacking fails rather than take the last part of the pool from its other users.
 const POOL_RESERVE_DIVISOR: u64 = 16;
 
@@ -111,6 +112,29 @@ impl ImageProcess {
 /// The name of the snapshot that holds the files of the image with this digest.
 pub fn snapshot_of(digest: &Digest) -> VolumeName {
     VolumeName::format(format_args!("image.{}", Hex(&digest[..13])))
+}
+
+pub fn is_snapshot(name: &str) -> bool {
+    name.strip_prefix("image.")
+        .is_some_and(|it| it.len() == 26 && it.bytes().all(|it| it.is_ascii_hexdigit()))
+}
+
+/// Deletes the snapshots of images that this node no longer has.
+pub async fn delete_unused_snapshots(cx: &mut TaskContext) {
+    let mut unused = Vec::new();
+    cx.with(|cx, _| {
+        let programs = &cx.get::<Containers>().programs;
+        let used = Vec::from_iter(programs.stored.keys().map(snapshot_of));
+        cx.get::<Storage>().volumes.visit_snapshots(&mut |it| {
+            if programs.is_listed && is_snapshot(it.name) && !used.contains(it.name) {
+                unused.push(it.name.clone());
+            }
+        });
+    });
+    for name in unused {
+        // A leftover snapshot only wastes space.
+        let _ = change_pool(cx, VolumeChange::Delete { name }).await;
+    }
 }
 
 /// The space that an image takes in the pool, if it is unpacked.
@@ -191,7 +215,7 @@ impl LinuxImage {
         init.pool_reserve_blocks = cx.with(|cx, _| cx.get::<Storage>().volumes.view().size_bytes)
             / BLOCK_BYTES as u64
             / POOL_RESERVE_DIVISOR;
-        let layer_sizes = Vec::from_iter(self.layers.iter().map(|it| u64::from(it.size)));
+        let layer_sizes = Vec::from_iter(self.layers.iter().map(|it| it.size));
         let (volume, bytes) = (
             init.sandbox.root.clone(),
             ROOT_BYTES + EXPANSION * layer_sizes.iter().sum::<u64>(),
@@ -203,19 +227,13 @@ impl LinuxImage {
         .await?;
         init.boot(cx, UNPACK_MEMORY_BYTES, Vec::new()).await?;
         let stream = init.request(&HostRequest::Unpack { layer_sizes });
-        let path = format!("{FOLDER}/layer.part");
         for (number, layer) in (1..)
             .zip(&self.layers)
             .take_while(|_| !stream.is_peer_finished())
         {
-            let mut result = registry
-                .save(cx, &layer.url(&self.repository), "", &path)
+            let result = self
+                .send_layer(cx, &mut registry, &init, &stream, layer)
                 .await;
-            if result.is_ok() {
-                result = send_layer(cx, &init, &stream, &path, layer).await;
-            }
-            // The file does not exist if the download has failed.
-            let _ = files::run_file_action(cx, &path, FileAction::Remove).await;
             result.map_err(|why| format!("layer {number}: {}", why.text))?;
         }
         init.expect_event(cx, &stream, Event::Exited(0)).await?;
@@ -228,33 +246,40 @@ impl LinuxImage {
         )
         .await
     }
-}
 
-/// This reads the whole layer even if the guest refuses it, because a wrong digest is the better explanation.
-async fn send_layer(
-    cx: &mut TaskContext,
-    init: &Init,
-    stream: &VsockStream,
-    path: &str,
-    layer: &Blob,
-) -> Result<(), Failure> {
-    let (mut hasher, mut size) = (Hasher::default(), 0);
-    files::stream_chunks(cx, path, async |cx, mut chunk| {
-        hasher.update(chunk);
-        size += chunk.len();
-        let write = || {
-            chunk = &chunk[stream.write(chunk)..];
-            Ok(
-                (chunk.is_empty() || stream.is_peer_finished() || size > layer.size as usize)
-                    .then_some(()),
-            )
+    /// This reads the whole layer even if the guest refuses it, because a wrong digest is the better explanation.
+    async fn send_layer(
+        &self,
+        cx: &mut TaskContext,
+        registry: &mut RegistryClient,
+        init: &Init,
+        stream: &VsockStream,
+        layer: &Blob,
+    ) -> Result<(), Failure> {
+        const MISMATCH: &str = "it does not match the size and the SHA-256 digest in the manifest";
+        let (mut hasher, mut size, start) = (Hasher::default(), 0, cx.with(|cx, _| cx.now()));
+        let send = async |cx: &mut TaskContext, mut chunk: &[u8]| {
+            hasher.update(chunk);
+            size += chunk.len() as u64;
+            if size > layer.size {
+                return Err(MISMATCH.into());
+            } else if cx.with(|cx, _| cx.now())
+                > start + super::INIT_TIMEOUT + Duration::from_secs(size / BYTES_PER_S_MIN)
+            {
+                return Err("the registry is too slow".into());
+            }
+            let write = || {
+                chunk = &chunk[stream.write(chunk)..];
+                Ok((chunk.is_empty() || stream.is_peer_finished()).then_some(()))
+            };
+            init.wait(cx, write).await
         };
-        init.wait(cx, write).await
-    })
-    .await?;
-    match (hasher.finish(), size) == (layer.digest, layer.size as usize) {
-        true => Ok(()),
-        false => Err("it does not match the size and the SHA-256 digest in the manifest".into()),
+        registry
+            .stream(cx, &layer.url(&self.repository), "", send)
+            .await?;
+        Ok(((hasher.finish(), size) == (layer.digest, layer.size))
+            .then_some(())
+            .ok_or(MISMATCH)?)
     }
 }
 

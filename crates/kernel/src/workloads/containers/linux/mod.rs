@@ -40,6 +40,8 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(600);
 const GRACE_SECONDS: u64 = 10;
 /// After this time the machine is killed, even if it has not unmounted its volumes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(GRACE_SECONDS + 30);
+/// How long slow clients have for the last bytes of a process that has exited.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 const PROTOCOL_ERROR: &str = "its virtual machine sent an invalid message";
 
@@ -72,6 +74,7 @@ pub(super) struct LinuxProcess {
     /// The last `Stop` or `SetTime`, whose stream must stay open until it is delivered, and when it was sent.
     notice: Option<(VsockStream, Instant)>,
     kill_at: Option<Instant>,
+    exit_code: Option<u8>,
 }
 
 /// Takes the next message from a stream.
@@ -176,6 +179,7 @@ impl LinuxProcess {
             busy: Duration::ZERO,
             notice: None,
             kill_at: None,
+            exit_code: None,
         }
     }
 
@@ -340,10 +344,15 @@ impl Container {
     }
 
     fn sandbox_limits(&self, halvings: u32) -> SandboxLimits {
+        // A small share would make the boot and the shutdown time out.
+        let share = if self.state == State::Running {
+            self.settings.cpu_percent
+        } else {
+            100
+        };
         SandboxLimits {
             tenant: self.tenant(),
-            cpu_percent: (self.settings.cpu_percent >> halvings)
-                .clamp(1, self.behaviour.cpu_cap.unwrap_or(100)),
+            cpu_percent: (share >> halvings).clamp(1, self.behaviour.cpu_cap.unwrap_or(100)),
             is_paused: self.state == State::Paused,
         }
     }
@@ -365,15 +374,23 @@ impl Container {
         {
             self.due = process
                 .relay
-                .step(now, init, &mut instance.wasi_mut().connections)
+                .step(cx, init, &mut instance.wasi_mut().connections)
                 .then_some(now);
         }
-        while let Some(event) = next_event(&process.events)? {
+        while process.exit_code.is_none()
+            && let Some(event) = next_event(&process.events)?
+        {
             match event {
                 Event::Output(bytes) => self.stdout.append(&bytes),
-                Event::Exited(code) => return Ok(Some(code)),
+                Event::Exited(code) => {
+                    (process.exit_code, process.kill_at) = (Some(code), Some(now + DRAIN_TIMEOUT))
+                }
                 _ => {}
             }
+        }
+        let is_overdue = process.kill_at.is_some_and(|at| now >= at);
+        if process.exit_code.is_some() && (is_overdue || process.relay.is_drained()) {
+            return Ok(process.exit_code);
         }
         let Some(init) = &process.init else {
             return Ok(None);
@@ -385,7 +402,7 @@ impl Container {
         );
         (self.busy, self.memory_bytes) = (self.busy.saturating_add(elapsed), memory_bytes);
         self.behaviour.cpu_time = self.busy;
-        if process.kill_at.is_some_and(|at| now >= at) {
+        if is_overdue {
             return Err("killed, because its virtual machine did not answer".into());
         }
         if self.state == State::Running

@@ -3,11 +3,11 @@
 //! The relay uses the connection table as a WebAssembly program does, so the node treats both alike.
 
 use super::{Init, receive};
+use crate::subsystem::KernelContext;
 use crate::workloads::vm::devices::vsock::VsockStream;
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::net::Ipv4Addr;
 use rayos_base::time::Instant;
 use rayos_oci::{Event, GuestRequest, HostRequest, encode};
 use rayos_socket::packet::Endpoint;
@@ -15,6 +15,8 @@ use rayos_wasi::{DialState, WasiConnection, WasiConnections, WasiStop};
 
 /// The most streams of the guest that have no connection slot.
 const REQUESTS_MAX: usize = 32;
+/// While the heap has less room than this, new clients wait, and the guest's new streams are reset.
+const SPARE_HEAP_BYTES_MIN: usize = 2 << 20;
 
 #[derive(Default)]
 pub(super) struct ConnectionRelay {
@@ -37,26 +39,36 @@ enum RelayState {
 }
 
 impl ConnectionRelay {
+    /// Whether the connection table has everything that the guest has sent.
+    pub(super) fn is_drained(&self) -> bool {
+        self.streams
+            .iter()
+            .all(|(stream, state)| !matches!(state, RelayState::Open(_)) || stream.is_at_eof())
+    }
+
     /// Returns whether anything has changed.
     pub(super) fn step(
         &mut self,
-        now: Instant,
+        cx: &KernelContext,
         init: &Init,
         connections: &mut WasiConnections,
     ) -> bool {
         use RelayState::{Accepting, Answered, AwaitingRequest, Closed, Resolving};
+        let has_room = || cx.spare_heap_bytes() > SPARE_HEAP_BYTES_MIN;
         for index in 0..connections.waiting.len() {
-            let waiting = connections.waiting[index].iter().copied();
-            for slot in Vec::from_iter(waiting.filter(|it| self.accepting.insert(*it))) {
+            for slot in connections.waiting[index].clone() {
+                if self.accepting.contains(&slot) || !has_room() {
+                    continue;
+                }
+                self.accepting.insert(slot);
                 let client = connections
                     .get(slot)
                     .ok()
                     .and_then(|it| Some(it.endpoints?.0));
-                // The others come from the pod and from probes.
-                let client = client.or(Some(Ipv4Addr::LOCALHOST.into()));
                 let port = connections.ports[index];
                 self.streams.push((
-                    init.request(&HostRequest::Connect { port, client }),
+                    init.request(&HostRequest::Connect { port, client })
+                        .with_buffers(),
                     Accepting(slot),
                 ));
             }
@@ -65,10 +77,12 @@ impl ConnectionRelay {
             .streams
             .iter()
             .filter(|it| matches!(it.1, AwaitingRequest | Resolving(_) | Answered));
-        let accepted = (requests.count()..REQUESTS_MAX).map_while(|_| init.sandbox.vsock.accept());
+        let accepted = (requests.count()..REQUESTS_MAX)
+            .map_while(|_| init.sandbox.vsock.accept())
+            .filter(|_| has_room());
         self.streams
-            .extend(accepted.map(|it| (it, AwaitingRequest)));
-        let mut has_changed = false;
+            .extend(accepted.map(|it| (it.with_buffers(), AwaitingRequest)));
+        let (now, mut has_changed) = (cx.now(), false);
         self.streams.retain_mut(|(stream, state)| {
             while let Some(next) = state.step(now, stream, connections, &mut has_changed) {
                 if let Accepting(slot) = core::mem::replace(state, next) {

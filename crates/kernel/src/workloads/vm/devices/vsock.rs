@@ -292,6 +292,16 @@ impl VsockStream {
         self.vsock.0.borrow_mut().update(self.ports, change)
     }
 
+    /// Allocates the buffers now, so that the heap cannot run out when they fill.
+    pub fn with_buffers(self) -> Self {
+        self.update(|socket| {
+            for queue in [&mut socket.received, &mut socket.unsent] {
+                queue.reserve_exact(BUFFER_BYTES.saturating_sub(queue.len()));
+            }
+        });
+        self
+    }
+
     /// Writes as many bytes as fit. They are discarded if the guest has closed the stream.
     pub fn write(&self, bytes: &[u8]) -> usize {
         self.update(|socket| {

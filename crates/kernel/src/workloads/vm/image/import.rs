@@ -6,7 +6,7 @@
 use super::format::{HEADER_BYTES, IMAGE_BYTES_MAX, ImageMap};
 use super::rollback::ImportRollback;
 use crate::clients::commands::{check_capability, invalid_argument};
-use crate::clients::download::stream_url;
+use crate::clients::download::{check_fetch, stream_url};
 use crate::storage::Storage;
 use crate::storage::commands::files::{is_storage_ready, stream_chunks};
 use crate::storage::volume_client::{
@@ -130,7 +130,9 @@ impl StagedImage {
             Ok(())
         };
         match source {
-            DiskImageSource::Url(url) => stream_url(cx, *url, append).await?,
+            DiskImageSource::Url(url) => {
+                check_fetch(&*stream_url(cx, *url, String::new(), append).await?)?
+            }
             DiskImageSource::File(path) => stream_chunks(cx, &path, append).await?,
         }
         if let Some(digest) = hasher
