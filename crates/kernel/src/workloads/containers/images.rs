@@ -64,7 +64,7 @@ pub(crate) const FOLDER: &str = "images";
 pub(super) type ImageName = Text<NAME_BYTES_MAX>;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Image {
+pub(crate) struct Image {
     pub name: ImageName,
     pub digest: Digest,
 }

@@ -502,7 +502,7 @@ impl ServiceSpec {
         })
     }
 
-    /// Takes the memory limit from the image, unless the user has given one.
+    /// Applies what follows from the image, such as the memory limit if the user has given none.
     pub(super) fn adopt_image_defaults(&mut self, config: &Configuration) {
         let Some(image) = containers::image_with_digest(config, self.settings.digest) else {
             return;
