@@ -12,7 +12,9 @@ use super::vcpu::SliceOutcome;
 use super::{Guests, acpi};
 use crate::storage::Storage;
 use crate::storage::commands::files::{file_request, is_storage_ready};
-use crate::storage::volume_client::{SizedVolume, VolumeChunk, VolumeClient, VolumeTransfer};
+use crate::storage::volume_client::{
+    SizedVolume, VolumeChunk, VolumeClient, VolumeTransfer, VolumeTransferResult,
+};
 use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::containers::container::StdoutBuffer;
 use alloc::boxed::Box;
@@ -520,6 +522,14 @@ pub(super) async fn transfer(
     transfer: VolumeTransfer,
     data: &[u8],
 ) -> Result<VolumeChunk, Failure> {
+    Ok(submit_transfer(cx, transfer, data).await?.await??)
+}
+
+pub(super) async fn submit_transfer(
+    cx: &mut TaskContext,
+    transfer: VolumeTransfer,
+    data: &[u8],
+) -> Result<Receiver<VolumeTransferResult>, Failure> {
     let submitted = poll_guests(cx, SLOW_POLL, |Guests { volume_client, .. }, kernel| {
         Ok(volume_client.has_capacity(kernel).then(|| {
             volume_client.submit(kernel, transfer, |into| {
@@ -527,7 +537,7 @@ pub(super) async fn transfer(
             })
         }))
     });
-    Ok(submitted.await?.await??)
+    submitted.await
 }
 
 pub(super) async fn read_chunk(

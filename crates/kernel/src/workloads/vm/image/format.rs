@@ -56,6 +56,7 @@ use DiskImageError::{Damaged, OtherFormat, TooLarge, Truncated, Unsupported};
 const OVERLAP: DiskImageError = Damaged("its tables loop or overlap");
 
 /// A part of the disk that the file stores. All other parts are zeros.
+#[derive(Clone)]
 pub struct ImageExtent {
     pub file: Range<u64>,
     pub disk: Range<u64>,

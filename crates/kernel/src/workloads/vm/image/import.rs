@@ -3,19 +3,21 @@
 //! qcow2 needs random access, so the image is first staged in a temporary volume. Its digest and its tables are checked
 //! there, before anything is overwritten.
 
-use super::format::{HEADER_BYTES, IMAGE_BYTES_MAX, ImageMap};
+use super::format::{HEADER_BYTES, IMAGE_BYTES_MAX, ImageExtent, ImageMap};
 use super::rollback::ImportRollback;
 use crate::clients::commands::{check_capability, invalid_argument};
 use crate::clients::download::{check_fetch, stream_url};
 use crate::storage::Storage;
 use crate::storage::commands::files::{is_storage_ready, stream_chunks};
 use crate::storage::volume_client::{
-    self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, WRITE,
+    self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, VolumeTransferResult, WRITE,
 };
 use crate::subsystem::{Call, CommandOutcome, CommandResult, Failure, KernelContext, TaskContext};
 use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
-use crate::workloads::vm::guest::{COPY_TIMEOUT, next_tick, read_chunk, transfer};
+use crate::workloads::vm::guest::{
+    COPY_TIMEOUT, next_tick, read_chunk, submit_transfer, transfer, with_guests,
+};
 use crate::workloads::vm::settings::parse_name;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -25,12 +27,16 @@ use core::ops::Range;
 use rayos_base::capability::Capability;
 use rayos_base::digest::{Digest, Hasher, Hex};
 use rayos_base::job::JobOptions;
+use rayos_base::oneshot::Receiver;
 use rayos_base::report::{ByteCount, Report};
 use rayos_base::time::Duration;
 use rayos_http::Url;
 use rayos_volumes::{BLOCK_BYTES, VolumeOperation};
 
-const INFLATE: JobOptions = JobOptions::long_running(Duration::from_millis(1));
+const INFLATE: JobOptions = JobOptions::long_running(Duration::from_millis(10));
+/// How much one job inflates, unless a single cluster is larger.
+const BATCH_BYTES: u64 = 1 << 20;
+const WRITES_IN_FLIGHT_MAX: usize = 8;
 
 pub(super) enum DiskImageSource {
     Url(Box<Url>),
@@ -127,7 +133,7 @@ impl StagedImage {
             hasher.iter_mut().for_each(|it| it.update(data));
             file.write(cx, bytes, data).await?;
             bytes += data.len() as u64;
-            Ok(())
+            file.finish_writes().await
         };
         match source {
             DiskImageSource::Url(url) => {
@@ -153,7 +159,9 @@ impl StagedImage {
     /// Walks the tables, and refuses an image whose compressed clusters alone would fill the pool.
     async fn check(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         // A compressed cluster may be stored in twice its size.
-        if 3 * self.map.cluster_bytes > cx.with(|kernel, _| kernel.spare_heap_bytes()) as u64 {
+        if 3 * self.map.cluster_bytes.max(BATCH_BYTES)
+            > cx.with(|kernel, _| kernel.spare_heap_bytes()) as u64
+        {
             return Err("the node's heap has no room for the image's clusters; see mem".into());
         }
         let (mut map, mut inflated) = (self.map.clone(), 0);
@@ -174,6 +182,25 @@ impl StagedImage {
         Ok(())
     }
 
+    async fn decode(
+        &mut self,
+        cx: &mut TaskContext,
+        extents: &[ImageExtent],
+    ) -> Result<Vec<Vec<u8>>, Failure> {
+        let mut stored = Vec::new();
+        for extent in extents {
+            stored.push((
+                extent.clone(),
+                self.file.read(cx, extent.file.clone()).await?,
+            ));
+        }
+        let decoded = stored.into_iter().map(|(extent, data)| extent.decode(data));
+        cx.wait_until(|kernel| kernel.jobs.has_capacity()).await;
+        let job = cx
+            .with(|kernel, _| kernel.start_job(INFLATE, || decoded.collect::<Result<Vec<_>, _>>()));
+        Ok(job?.await??)
+    }
+
     /// Writes the disk to a volume that reads as zeros.
     pub(super) async fn unpack(
         mut self,
@@ -183,16 +210,14 @@ impl StagedImage {
     ) -> Result<(), Failure> {
         let mut disk = ChunkCursor::new(volume);
         while let Some(range) = self.map.next_read() {
-            for extent in self.map.on_read(&self.file.read(cx, range).await?)? {
-                let at = extent.disk.start;
-                let mut data = self.file.read(cx, extent.file.clone()).await?;
-                if extent.is_compressed() {
-                    cx.wait_until(|kernel| kernel.jobs.has_capacity()).await;
-                    let job =
-                        cx.with(|kernel, _| kernel.start_job(INFLATE, move || extent.decode(data)));
-                    data = job?.await??;
+            let extents = self.map.on_read(&self.file.read(cx, range).await?)?;
+            for batch in
+                extents.chunks(BATCH_BYTES.div_ceil(self.map.cluster_bytes.max(1)) as usize)
+            {
+                for (extent, data) in batch.iter().zip(self.decode(cx, batch).await?) {
+                    disk.write(cx, extent.disk.start, &data).await?;
                 }
-                disk.write(cx, at, &data).await?;
+                disk.finish_writes().await?;
             }
             next_tick(cx, Duration::ZERO).await?;
         }
@@ -207,6 +232,7 @@ pub(super) struct ChunkCursor {
     /// The chunk that `bytes` holds, unless that is empty.
     number: u64,
     bytes: Vec<u8>,
+    writes: Vec<Receiver<VolumeTransferResult>>,
 }
 
 impl ChunkCursor {
@@ -215,6 +241,7 @@ impl ChunkCursor {
             volume,
             number: 0,
             bytes: Vec::new(),
+            writes: Vec::new(),
         }
     }
 
@@ -264,14 +291,28 @@ impl ChunkCursor {
         {
             let [start, end] = [first, last + 1].map(|it| self.number * CHUNK_BLOCKS + it as u64);
             let request = VolumeTransfer::new(self.volume.id, WRITE, &(start..end));
-            transfer(cx, request, blocks[first..].as_flattened()).await?;
+            let has_capacity = with_guests(cx, |it, kernel| it.volume_client.has_capacity(kernel));
+            if !has_capacity || self.writes.len() == WRITES_IN_FLIGHT_MAX {
+                self.finish_writes().await?;
+            }
+            let data = &self.bytes[first * BLOCK_BYTES..];
+            self.writes.push(submit_transfer(cx, request, data).await?);
         }
         self.bytes.clear();
         Ok(())
     }
 
+    /// Writes hold buffers that all machines share, so call this before waiting for anything else.
+    async fn finish_writes(&mut self) -> Result<(), Failure> {
+        for write in self.writes.drain(..) {
+            write.await??;
+        }
+        Ok(())
+    }
+
     pub(super) async fn flush(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         self.write_back(cx).await?;
+        self.finish_writes().await?;
         transfer(cx, VolumeTransfer::flush(self.volume.id), &[])
             .await
             .map(drop)
