@@ -22,18 +22,15 @@ fn a_machine_boots_from_its_disk_with_the_bios_of_the_host() -> Result<()> {
     let setting = service::setting(listener.local_addr()?.port(), &secret);
     std::thread::spawn(move || service::serve(&listener, secret));
     let mut node = Node::boot(config().setting(&setting), GuestOs::Small)?;
-    node.run("storage create pc block 1M")?;
-    node.start("pc", "disk=pc mem=16 cpus=2")?;
-    node.expect_log("pc", "not a bootable disk")?;
-    node.expect("vm list", "rebooted within")?;
-
     let mut sector = ECHO.concat();
     sector.resize(510, 0);
     sector.extend([0x55, 0xaa]);
     let (port, _) = xtask::serve_once::serve_once(sector)?;
     node.run_all(&[
         &format!("net fetch http://10.0.2.2:{port}/ -o image"),
+        "storage create pc block 1M",
         "vm import image pc",
+        "vm create pc disk=pc mem=16 cpus=2",
         "vm start pc",
         "vm type pc hello",
     ])?;
@@ -46,5 +43,10 @@ fn a_machine_boots_from_its_disk_with_the_bios_of_the_host() -> Result<()> {
     ])?;
     node.expect_log("pc", "AGAIN")?;
     node.run("vm kill pc")?;
-    node.expect_nothing_left()
+    node.expect_nothing_left()?;
+
+    node.run("storage create blank block 1M")?;
+    node.start("blank", "disk=blank mem=16")?;
+    node.expect_log("blank", "not a bootable disk")?;
+    node.expect("log", "blank: rebooted").map(drop)
 }
