@@ -266,7 +266,7 @@ async fn load(
         records.feed(chunk.bytes());
         while let Some((kind, number, bytes)) = records.next_record().map_err(|_| NO_SNAPSHOT)? {
             match (kind, &mut parts) {
-                (VmRecordKind::Manifest, None) => {
+                (VmRecordKind::Manifest, None) if !bytes.is_empty() => {
                     let saved =
                         VmSettings::parse(name, &VmManifest::parse(number, bytes)?.options)?;
                     if (saved.memory_bytes, &saved.volume)
