@@ -218,7 +218,7 @@ fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
         (
             &format!("wget -qO- 10.0.2.2:{}", site.registry_port),
             false,
-            "reset",
+            "exit code 1",
         ),
         ("absent", false, "not found in PATH"),
     ] {
