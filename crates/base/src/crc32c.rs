@@ -43,11 +43,36 @@ pub fn extend(crc: u32, bytes: &[u8]) -> u32 {
 
 pub(crate) fn extend_with(with: &Instructions, crc: u32, bytes: &[u8]) -> u32 {
     let (chunks, rest) = bytes.as_chunks();
-    let mut value = with.crc32c.unwrap_or(update_by_tables)(!crc, chunks);
+    let mut value = with.crc32c.unwrap_or(update_by_folding)(!crc, chunks);
     for byte in rest {
         value = (value >> 8) ^ TABLES[0][usize::from(value as u8 ^ byte)];
     }
     !value
+}
+
+/// Reduces all but the last four words by x^209 + x^144 + x^54 + x^39 + x^14 + 1, which needs no table.
+///
+/// That is a multiple of the generator (Russell, "Chorba", 2024), so the checksum stays the same if a set bit is cleared
+/// and the bits 65, 155, 170, 195 and 209 places after it are flipped.
+fn update_by_folding(value: u32, chunks: &[[u8; 8]]) -> u32 {
+    let ([groups @ .., last], rest) = chunks.as_chunks::<4>() else {
+        return update_by_tables(value, chunks);
+    };
+    let fold = |flips: [u64; 4], chunk: [u8; 8]| {
+        let word = u64::from_le_bytes(chunk) ^ flips[0];
+        [
+            flips[1] ^ (word << 1),
+            flips[2] ^ (word >> 63) ^ (word << 27) ^ (word << 42),
+            flips[3] ^ (word >> 37) ^ (word >> 22) ^ (word << 3) ^ (word << 17),
+            (word >> 61) ^ (word >> 47),
+        ]
+    };
+    let mut flips = [value.into(), 0, 0, 0];
+    for &[a, b, c, d] in groups {
+        flips = fold(fold(fold(fold(flips, a), b), c), d);
+    }
+    let last = [0, 1, 2, 3].map(|at| (u64::from_le_bytes(last[at]) ^ flips[at]).to_le_bytes());
+    update_by_tables(update_by_tables(0, &last), rest)
 }
 
 fn update_by_tables(mut value: u32, chunks: &[[u8; 8]]) -> u32 {
@@ -79,6 +104,19 @@ mod tests {
         assert_eq!(crc32c(&rising), 0x46dd_794e);
         assert_eq!(crc32c(b"123456789"), 0xe306_9283);
         assert_eq!(crc32c(b""), 0);
+    }
+
+    #[test]
+    fn folding_agrees_with_the_tables() {
+        let mut prng = crate::prng::Prng::new(1);
+        let words = [(); 512].map(|()| prng.next_u64().to_le_bytes());
+        for count in 0..=words.len() {
+            let (value, words) = (prng.next_u64() as u32, &words[..count]);
+            assert_eq!(
+                update_by_folding(value, words),
+                update_by_tables(value, words)
+            );
+        }
     }
 
     #[test]
