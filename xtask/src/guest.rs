@@ -16,7 +16,7 @@ use crate::qemu::{Boot, QemuConfig};
 use crate::serve_once::serve_once;
 use crate::session::Session;
 use crate::workspace::{self, TempDir};
-use crate::{cluster, container_runtime, progress, toolchain};
+use crate::{cluster, progress, toolchain};
 
 pub const KERNEL: &str = "vmlinuz";
 pub const RAM_DISK: &str = "initrd";
@@ -77,8 +77,6 @@ pub enum GuestOs {
     Graphical,
     /// The guest program of crates/guest, which runs in 8 MiB
     Small,
-    /// The runtime of Linux containers, as the one file linux-runtime
-    Container,
 }
 
 /// Make the files of a virtual machine
@@ -88,18 +86,14 @@ pub struct Options {
     #[arg(value_enum, default_value = "debian")]
     system: GuestOs,
 
-    /// Where to put the files
+    /// Where to put vmlinuz and initrd
     #[arg(short, long, value_name = "DIR", default_value = "target/guest")]
     output: PathBuf,
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     write_files(options.system, &options.output)?;
-    let names: &[&str] = match options.system {
-        GuestOs::Container => &[container_runtime::FILE],
-        _ => &[KERNEL, RAM_DISK],
-    };
-    for name in names {
+    for name in [KERNEL, RAM_DISK] {
         println!("{}", options.output.join(name).display());
     }
     Ok(Outcome::Success.into())
@@ -124,14 +118,6 @@ pub fn write_files(system: GuestOs, directory: &Path) -> anyhow::Result<()> {
             )
         }
         GuestOs::Small => (build_small_guest()?, Vec::new()),
-        GuestOs::Container => {
-            fs::create_dir_all(directory)?;
-            fs::copy(
-                container_runtime::build()?,
-                directory.join(container_runtime::FILE),
-            )?;
-            return Ok(());
-        }
     };
     fs::create_dir_all(directory)
         .and_then(|()| fs::copy(kernel, directory.join(KERNEL)))

@@ -26,6 +26,7 @@ pub mod process;
 pub mod progress;
 pub mod qemu;
 pub mod qemu_options;
+pub mod registry;
 pub mod run;
 pub mod serve_once;
 pub mod session;

@@ -143,8 +143,6 @@ pub struct VcpuState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VcpuMode {
     pub has_paging: bool,
-    /// CR4.PAE: page table entries have 8 bytes.
-    pub has_pae: bool,
     /// The default size of an address: 2, 4 or 8.
     pub address_bytes: u8,
     /// The bases of ES, CS, SS, DS, FS and GS.
@@ -157,7 +155,6 @@ impl VcpuMode {
     /// The mode of a new vCPU.
     pub const LONG: Self = Self {
         has_paging: true,
-        has_pae: true,
         address_bytes: 8,
         segment_bases: [0; 6],
         is_direction_down: false,

@@ -1,6 +1,6 @@
 //! `bench guest`: the same Linux guest under RayOS and under KVM with QEMU.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -14,8 +14,10 @@ use xtask::guest::{self, DISK_BYTES, GuestOs};
 use xtask::kernel::BuildProfile;
 use xtask::namespace::Namespace;
 use xtask::qemu::devices::Device;
+use xtask::registry::StockRegistry;
+use xtask::serve_once::serve_once;
 use xtask::workspace::TempDir;
-use xtask::{linux, process, qemu};
+use xtask::{container_runtime, linux, process, qemu};
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
 use super::guest::{Guest, table};
@@ -101,7 +103,51 @@ pub fn bench() -> anyhow::Result<Bench> {
             format!("Both hosts have one core; the one that is not measured stands still. The guest moves {MIB} MiB with dd, in direct requests of 1 MiB; times are taken outside."),
             "RayOS reads the guest's files from its disk and hashes them; the guest's disk is a checksummed volume, and its network has no quota. QEMU has the files in memory, a raw disk with direct I/O, and vhost-net.".into(),
         ],
-        comparisons: comparisons.into(),
+        comparisons: comparisons.into_iter().chain([second_container()?]).collect(),
+    })
+}
+
+/// Times two `containers run` on a new node that has the runtime. The first one pulls and unpacks the image.
+fn second_container() -> anyhow::Result<Comparison> {
+    let (registry, first) = (StockRegistry::start()?, Rc::new(Cell::new(None)));
+    registry.push_debian_images()?;
+    let result = first.clone();
+    let run_both = move || {
+        let scratch = TempDir::new()?;
+        let image = scratch.path().join("disk.img");
+        fs::File::create(&image)?.set_len(DISK_BYTES)?;
+        let config = qemu::QemuConfig::new(qemu::Boot::Pvh)
+            .cores(1)
+            .memory_mib(1024);
+        let mut node = Guest::boot_rayos(
+            config
+                .with_device(Device::user_network())
+                .with_device(Device::disk(image)),
+        )?;
+        node.format_disk()?;
+        let (port, _) = serve_once(fs::read(container_runtime::build()?)?)?;
+        let mut time = |action: &str| {
+            let begun = Instant::now();
+            node.run_rayos(&format!("containers {action}"), 4 * TIMEOUT)?;
+            anyhow::Ok(Sample::from_duration(
+                begun.elapsed(),
+                node.command_line().into(),
+            ))
+        };
+        time(&format!("pull http://10.0.2.2:{port}/linux-runtime"))?;
+        time(&format!("registry set 10.0.2.2:{}", registry.port))?;
+        result.set(Some(time("run nginx:1 --name first")?));
+        time("pause first")?;
+        time("run nginx:1 --name second")
+    };
+    Ok(Comparison {
+        conditions: "start of an nginx container".into(),
+        ours: Contender::new("the second", run_both),
+        peer: Contender::new("the first", move || {
+            first.take().context("it did not start")
+        }),
+        unit: Unit::Time,
+        promise: RatioTarget::AtMost(0.25),
     })
 }
 

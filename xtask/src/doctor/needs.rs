@@ -259,7 +259,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     program! { "gtlsserver" from "ngtcp2-server", Interop: "is an independent server of HTTP/3" },
     program! { "pebble" from "pebble", Interop: "issues certificates by ACME" },
     program! { "unbound" from "unbound", Interop: "answers DNS over TLS" },
-    program! { "docker-registry" from "docker-registry", Interop: "holds images that the kernel pulls" },
+    program! { "docker-registry" from "docker-registry", Interop | Benchmarks: "holds images that the kernel pulls" },
     program! {
         "curl" from "curl", Tests: "asks the kernel's web server",
         version("curl", "--version", "curl ")
@@ -329,9 +329,9 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         "PostgreSQL" from "postgresql", Benchmarks: "is what transactions are compared with",
         super::postgres_home().map(|path| path.display().to_string())
     },
-    program! { "mmdebstrap" from "mmdebstrap", LongTests: "builds stand-ins for public images" },
-    program! { "umoci" from "umoci", LongTests: "makes container images" },
-    program! { "skopeo" from "skopeo", LongTests: "pushes container images to a registry" },
+    program! { "mmdebstrap" from "mmdebstrap", LongTests | Benchmarks: "builds stand-ins for public images" },
+    program! { "umoci" from "umoci", LongTests | Benchmarks: "makes container images" },
+    program! { "skopeo" from "skopeo", LongTests | Benchmarks: "pushes container images to a registry" },
     program! { "mkfs.ext4" from "e2fsprogs", Interop | Benchmarks: "formats the disks of Linux guests" },
     program! {
         "busybox" from "busybox-static", Interop | Benchmarks:

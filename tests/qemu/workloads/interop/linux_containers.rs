@@ -1,8 +1,6 @@
 //! Linux images from the stock registry; `tests/images` builds them.
 
-use std::fs;
-use std::net::{TcpListener, TcpStream};
-use std::process::{Command, Stdio};
+use std::net::TcpListener;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -10,9 +8,8 @@ use rayos_tests::{form, poll};
 use xtask::cluster::{Cluster, ClusterConfig};
 use xtask::compile::{self, service};
 use xtask::demo::Demo;
-use xtask::process::{self, KillOnDrop, checked_output};
+use xtask::registry::StockRegistry;
 use xtask::serve_once::{request_once, serve_once};
-use xtask::workspace::{self, TempDir};
 
 const WITHIN: Duration = Duration::from_secs(600);
 
@@ -50,40 +47,14 @@ done
 /// A cluster, and the registry at which it looks up images.
 struct RegistrySite {
     nodes: Demo,
-    registry_port: u16,
-    _registry: (KillOnDrop, TempDir),
+    registry: StockRegistry,
 }
 
 impl RegistrySite {
     fn boot(node_count: u8, memory_mib: u32) -> Result<Self> {
         // No command should wait for this build.
         xtask::container_runtime::build()?;
-        let storage = TempDir::new()?;
-        let script = workspace::root().join("tests/images/busybox.py");
-        checked_output(
-            Command::new("python3").arg(script).arg(storage.path()),
-            WITHIN,
-        )?;
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        let (config, root) = (
-            storage.path().join("registry.yml"),
-            storage.path().display(),
-        );
-        let text = format!(
-            "version: 0.1\nstorage: {{filesystem: {{rootdirectory: '{root}'}}}}\nhttp: {{addr: '{address}'}}\n"
-        );
-        fs::write(&config, text)?;
-        let mut command = process::bound_command("docker-registry".as_ref());
-        command
-            .arg("serve")
-            .arg(config)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        let registry = process::spawn_long_lived(command)?;
-        poll::until("the registry", WITHIN, || {
-            Ok(TcpStream::connect(address).ok())
-        })?;
-
+        let registry = StockRegistry::start()?;
         let setting =
             service::start(TcpListener::bind("127.0.0.1:0")?)?.replace("127.0.0.1", "10.0.2.2");
         let mut plan = ClusterConfig::bootstrapped(node_count, &setting);
@@ -93,35 +64,14 @@ impl RegistrySite {
                 cluster: Cluster::boot(&plan)?,
                 at: 1,
             },
-            registry_port: address.port(),
-            _registry: (registry, storage),
+            registry,
         };
         site.wait_for("kv set ready yes", "OK")?;
         site.run(&format!(
             "containers registry set 10.0.2.2:{}",
-            address.port()
+            site.registry.port
         ))?;
         Ok(site)
-    }
-
-    fn push_debian_images(&self) -> Result<()> {
-        let images = workspace::cached_dir("debian-images", |directory| {
-            let mut script = Command::new(workspace::root().join("tests/images/debian.sh"));
-            checked_output(script.current_dir(directory), WITHIN).map(drop)
-        })?;
-        for name in ["nginx", "postgres"] {
-            let port = self.registry_port;
-            let line = format!(
-                "copy --dest-tls-verify=false oci:oci:{name} docker://127.0.0.1:{port}/{name}:1"
-            );
-            checked_output(
-                Command::new("skopeo")
-                    .current_dir(&images)
-                    .args(line.split(' ')),
-                WITHIN,
-            )?;
-        }
-        Ok(())
     }
 
     fn expect(&mut self, line: &str, is_ok: bool, text: &str) -> Result<()> {
@@ -216,7 +166,7 @@ fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
         ("sh -c 'touch new; echo [ * ]'", true, "[ index.html new ]"),
         (&format!("wget -qO- 10.0.2.2:{port}"), true, "from outside"),
         (
-            &format!("wget -qO- 10.0.2.2:{}", site.registry_port),
+            &format!("wget -qO- 10.0.2.2:{}", site.registry.port),
             false,
             "exit code 1",
         ),
@@ -280,7 +230,7 @@ fn postgresql_keeps_every_committed_row_when_its_node_is_killed() -> Result<()> 
     }
     compile::host_compiler()?;
     let mut site = RegistrySite::boot(3, 1280)?;
-    site.push_debian_images()?;
+    site.registry.push_debian_images()?;
     site.wait_for("diststore start 3", "started")?;
     site.nodes.pull_image(
         "cgi",

@@ -320,7 +320,10 @@ fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
             container.stdout.visit_lines(usize::MAX, |line| {
                 text.line(line);
             });
-            let exit = (container.state, container.exit_reason.clone());
+            let exit = (
+                container.state,
+                container.stdout.with_tail(&container.exit_reason),
+            );
             containers.table.remove(&name)?;
             Ok::<_, Failure>(exit)
         })?;

@@ -467,6 +467,18 @@ impl StdoutBuffer {
         new
     }
 
+    /// Appends the end of the output to an error, which replaces all other output of a command.
+    pub fn with_tail(&self, error: &str) -> String {
+        const LINES: usize = 4;
+        const BYTES: usize = 320;
+        let mut tail = String::new();
+        self.visit_lines(LINES, |line| tail.extend([" ", line.trim()]));
+        match tail[tail.floor_char_boundary(tail.len().saturating_sub(BYTES))..].trim() {
+            "" => error.into(),
+            tail => [error, "; last output: ", tail].concat(),
+        }
+    }
+
     /// Offset at which the last `lines` lines start.
     pub fn tail_offset(&self, lines: usize) -> u64 {
         let backwards = self.bytes.iter().rev().enumerate();

@@ -276,7 +276,6 @@ impl HardwareVcpu {
         }
         VcpuMode {
             has_paging: registers.cr0 & Cr0Flags::PAGING.bits() != 0,
-            has_pae: registers.cr4 & Cr4Flags::PHYSICAL_ADDRESS_EXTENSION.bits() != 0,
             address_bytes,
             segment_bases: registers.segment_bases,
             is_direction_down: registers.rflags & 1 << 10 != 0,

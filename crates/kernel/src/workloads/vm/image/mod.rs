@@ -1,4 +1,4 @@
-//! `vm create --image`: from a cloud image to a machine that one can log in to.
+//! `vm create --image`: from a cloud image to a machine with SSH.
 
 pub mod format;
 pub(super) mod import;
@@ -35,8 +35,6 @@ const DISK_BYTES_DEFAULT: u64 = 8 << 30;
 /// The time that a guest has to ask for an address, and then to start its SSH server. Emulated guests need minutes.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How much of the console is shown if a guest does not boot.
-const LOG_LINES: usize = 20;
 
 pub(super) const OPTIONS: &[OptionSpec<CloudImageOptions>] = choices! { it, word;
     "--image URL|FILE" as "image=" "import a cloud image, qcow2 or raw, and start it",
@@ -117,7 +115,7 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
         cx.with(|kernel, _| launch(kernel, &name, by))?.await??;
         let address = wait_for_address(cx, &name)
             .await
-            .inspect_err(|_| show_console(cx, &name))?;
+            .map_err(|why| with_console(cx, &name, why))?;
         cx.print_line(format_args!("started {name} at {address}"));
         match options.keys.is_empty() {
             true => Ok(()),
@@ -200,12 +198,11 @@ async fn wait_for_address(cx: &mut TaskContext, name: &Name) -> Result<Ipv4Addr,
     .await
 }
 
-fn show_console(cx: &mut TaskContext, name: &str) {
-    cx.with(|kernel, report| {
-        if let Ok(guest) = kernel.get::<Guests>().get(name) {
-            guest.report_console(LOG_LINES, report);
-        }
-    });
+fn with_console(cx: &mut TaskContext, name: &str, why: Failure) -> Failure {
+    cx.with(|kernel, _| match kernel.get::<Guests>().get(name) {
+        Ok(guest) => guest.console_log.with_tail(&why.text).into(),
+        Err(_) => why,
+    })
 }
 
 /// A port that stays closed is no failure, because a filter or the user data may keep the node out.
@@ -213,7 +210,7 @@ async fn wait_for_ssh(cx: &mut TaskContext, name: &str, address: Ipv4Addr) -> Re
     let until = cx.with(|kernel, _| kernel.now() + BOOT_TIMEOUT);
     while cx.with(|kernel, _| kernel.now()) < until {
         cx.with(|kernel, _| address_of(kernel.get(), name))
-            .inspect_err(|_| show_console(cx, name))?;
+            .map_err(|why| with_console(cx, name, why))?;
         let url = Url::parse(&format!("http://{address}:22/"))?;
         let probe = cx.request(|kernel, reply| {
             let fetch = Fetch::new(kernel.now(), url);

@@ -1,0 +1,76 @@
+//! Serves the Linux images of `tests/images` to tests and benchmarks.
+
+use std::fs;
+use std::net::{TcpListener, TcpStream};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+
+use crate::process::{self, KillOnDrop, checked_output};
+use crate::workspace::{self, TempDir};
+
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+pub struct StockRegistry {
+    pub port: u16,
+    _guards: (KillOnDrop, TempDir),
+}
+
+impl StockRegistry {
+    /// Starts `docker-registry` on loopback, with `busybox:1` and its broken variants.
+    pub fn start() -> Result<Self> {
+        let storage = TempDir::new()?;
+        let script = workspace::root().join("tests/images/busybox.py");
+        checked_output(
+            Command::new("python3").arg(script).arg(storage.path()),
+            TIMEOUT,
+        )?;
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let (config, root) = (
+            storage.path().join("registry.yml"),
+            storage.path().display(),
+        );
+        let text = format!(
+            "version: 0.1\nstorage: {{filesystem: {{rootdirectory: '{root}'}}}}\nhttp: {{addr: '{address}'}}\n"
+        );
+        fs::write(&config, text)?;
+        let mut command = process::bound_command("docker-registry".as_ref());
+        command
+            .arg("serve")
+            .arg(config)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        let registry = process::spawn_long_lived(command)?;
+        let started = Instant::now();
+        while TcpStream::connect(address).is_err() {
+            ensure!(started.elapsed() < TIMEOUT, "the registry does not start");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        Ok(Self {
+            port: address.port(),
+            _guards: (registry, storage),
+        })
+    }
+
+    /// Adds `nginx:1` and `postgres:1`.
+    pub fn push_debian_images(&self) -> Result<()> {
+        let images = workspace::cached_dir("debian-images", |directory| {
+            let mut script = Command::new(workspace::root().join("tests/images/debian.sh"));
+            checked_output(script.current_dir(directory), TIMEOUT).map(drop)
+        })?;
+        for name in ["nginx", "postgres"] {
+            let port = self.port;
+            let line = format!(
+                "copy --dest-tls-verify=false oci:oci:{name} docker://127.0.0.1:{port}/{name}:1"
+            );
+            checked_output(
+                Command::new("skopeo")
+                    .current_dir(&images)
+                    .args(line.split(' ')),
+                TIMEOUT,
+            )?;
+        }
+        Ok(())
+    }
+}
