@@ -153,7 +153,7 @@ fn pull(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     )?;
     expect(guest, &format!("pull {image}:old team/dial:all"), &stored)?;
     expect(guest, &format!("pull {image}:2"), "404")?;
-    expect(guest, &format!("pull {image}:linux"), "not a WebAssembly")?;
+    expect(guest, &format!("pull {image}:linux"), "is invalid")?;
     expect(guest, &format!("pull {image}:deep"), "invalid manifest")?;
     tamper(lab, &digest(module), |bytes| bytes[100_000] ^= 1)?;
     expect(guest, &format!("pull {image}:1"), "program does not match")?;
