@@ -10,7 +10,8 @@ use xtask::workspace::TempDir;
 
 use super::super::{Node, config, devices, registers};
 
-const INTEL: &str = "corei7_skylake_x";
+/// Cannon Lake has AVX-512 and protection keys. Without its SHA instructions, guests would wait long for the kernel's hash.
+const INTEL: &str = "corei3_cnl";
 const AMD: &str = "ryzen";
 
 fn in_bochs(
@@ -18,12 +19,17 @@ fn in_bochs(
     system: GuestOs,
     test: impl FnOnce(&mut Node) -> Result<()>,
 ) -> Result<()> {
+    if form::skip_unless_long("guests in Bochs take minutes") {
+        return Ok(());
+    }
     let scratch = TempDir::new()?;
     let (files, disk) = (scratch.path(), scratch.path().join("usb.img"));
     guest::write_files(system, files)?;
     guest::make_disk(&disk, 512 << 20, files, BuildProfile::Release, &[])?;
     with_bochs(processor, scratch, |mut shell, _| {
-        shell.wait_for_file_system()?;
+        poll::until("the file system", WITHIN, || {
+            Ok(shell.try_run("ls")?.0.then_some(()))
+        })?;
         test(&mut Node {
             shell,
             config: config(),
@@ -33,17 +39,14 @@ fn in_bochs(
 }
 
 #[test]
-fn guests_share_no_registers_on_vt_x() -> Result<()> {
-    let processor = format!("model={INTEL}, count=1, ips=50000000");
+fn guests_share_no_registers_on_two_cores_with_vt_x() -> Result<()> {
+    let processor = format!("model={INTEL}, count=2, ips=100000000");
     in_bochs(&processor, GuestOs::Small, registers::keep_registers_apart)
 }
 
 #[test]
 fn devices_serve_honest_drivers_and_outlast_hostile_ones_on_vt_x() -> Result<()> {
-    if form::skip_unless_long("the attack takes a minute in Bochs") {
-        return Ok(());
-    }
-    let processor = format!("model={INTEL}, count=1, ips=50000000");
+    let processor = format!("model={INTEL}, count=1, ips=300000000");
     in_bochs(
         &processor,
         GuestOs::Small,
@@ -52,9 +55,6 @@ fn devices_serve_honest_drivers_and_outlast_hostile_ones_on_vt_x() -> Result<()>
 }
 
 fn linux_reaches_its_init(model: &str) -> Result<()> {
-    if form::skip_unless_long("Linux under RayOS in Bochs takes minutes") {
-        return Ok(());
-    }
     // Bochs is several times faster with one core.
     let processor = format!("model={model}, count=1, ips=500000000");
     in_bochs(&processor, GuestOs::Debian, |node| {
