@@ -48,6 +48,7 @@ pub const CS_ATTRIBUTES: u64 = 0x4816;
 pub const SS_ATTRIBUTES: u64 = 0x4818;
 pub const INTERRUPTIBILITY: u64 = 0x4824;
 pub const SYSENTER_CS: u64 = 0x482a;
+pub const PREEMPTION_TIMER: u64 = 0x482e;
 pub const CR0_MASK: u64 = 0x6000;
 pub const CR4_MASK: u64 = 0x6002;
 pub const CR0_SHADOW: u64 = 0x6004;

@@ -11,6 +11,9 @@ const VIRTUAL_TPR: usize = PAGE + 0x80;
 
 /// Exits on interrupts and NMIs; virtual NMIs.
 const PIN: u64 = 1 | 1 << 3 | 1 << 5;
+/// The preemption timer ends a run after 5 ms. Interrupts suffice by the SDM, but Bochs 2.7 holds them back from a guest
+/// that was entered with RFLAGS.IF clear.
+const PIN_OPTIONAL: u64 = 1 << 6;
 /// TSC offsetting; exits on HLT, MWAIT and RDPMC; TPR shadow; exits on port I/O; MSR bitmap; exits on MONITOR; secondary
 /// controls.
 const PRIMARY: u64 = 1 << 3 | 1 << 7 | 0b11 << 10 | 1 << 21 | 1 << 24 | 0b11 << 28 | 1 << 31;
@@ -63,7 +66,7 @@ pub fn controls() -> Result<VmxControls, &'static str> {
         .filter(|it| it & EPT == EPT)
         .ok_or(UNSUPPORTED)?;
     Ok(VmxControls {
-        pin: fit(0x48d, PIN, 0)?,
+        pin: fit(0x48d, PIN, PIN_OPTIONAL)?,
         primary: fit(0x48e, PRIMARY, 0)?,
         secondary: fit(0x48b, SECONDARY, SECONDARY_OPTIONAL)?,
         exit: fit(0x48f, EXIT, 0)?,
@@ -102,6 +105,7 @@ fn guest_fields() -> impl Iterator<Item = u64> {
 impl VmxVcpu {
     pub fn new(tables: u64) -> Result<Self, &'static str> {
         const FOUR_LEVELS_WRITE_BACK: u64 = 3 << 3 | 6;
+        const VMX_MISC: u32 = 0x485;
         let (controls, vmcs) = (controls()?, Vmcs::new()?);
         let pages = SharedMemory::allocate(2 * PAGE).map_err(|_| NO_MEMORY)?;
         // One bit per MSR; those from C000_0000 on have a separate bitmap. Reads come first, then writes.
@@ -112,6 +116,7 @@ impl VmxVcpu {
         }
         pages.write_bytes(0, &bitmap);
         pages.write_bytes(PAGE / 2, &bitmap);
+        let timer_hz = clock::hz() >> (msr::read(VMX_MISC).unwrap_or(0) & 0x1f);
         let fields = [
             (PIN_CONTROLS, controls.pin),
             (SECONDARY_CONTROLS, controls.secondary),
@@ -121,6 +126,7 @@ impl VmxVcpu {
             (VIRTUAL_APIC, pages.device_address() + PAGE as u64),
             (EPT_POINTER, tables | FOUR_LEVELS_WRITE_BACK),
             (VPID, 1),
+            (PREEMPTION_TIMER, timer_hz / 200),
             (LINK_POINTER, u64::MAX),
             (CR0_MASK, CR0_HOST_OWNED),
             (CR4_MASK, !CR4_ALLOWED | CR4_FORCED),
@@ -312,8 +318,8 @@ impl VmxExtraState {
         let (reason, detail) = (vmcs.get(EXIT_REASON) & 0xffff, vmcs.get(QUALIFICATION));
         match reason {
             0 => self.on_exception(vmcs, guest),
-            // An interrupt, INIT, or the NMI window.
-            1 | 3 | 8 => (VmExit::Paused, false),
+            // An interrupt, INIT, the NMI window, or the preemption timer.
+            1 | 3 | 8 | 52 => (VmExit::Paused, false),
             2 => (VmExit::Shutdown, false),
             7 => (VmExit::InterruptWindow, false),
             10 => (VmExit::Cpuid, true),
