@@ -28,7 +28,7 @@ fn in_bochs(
     guest::make_disk(&disk, 512 << 20, files, BuildProfile::Release, &[])?;
     with_bochs(processor, scratch, |mut shell, _| {
         poll::until("the file system", WITHIN, || {
-            Ok(shell.try_run("ls")?.0.then_some(()))
+            Ok(shell.session.run_within("ls", WITHIN)?.ok.then_some(()))
         })?;
         test(&mut Node {
             shell,
@@ -40,7 +40,7 @@ fn in_bochs(
 
 #[test]
 fn guests_share_no_registers_on_two_cores_with_vt_x() -> Result<()> {
-    let processor = format!("model={INTEL}, count=2, ips=100000000");
+    let processor = format!("model={INTEL}, count=2, ips=20000000");
     in_bochs(&processor, GuestOs::Small, registers::keep_registers_apart)
 }
 
