@@ -11,6 +11,8 @@ use core::ffi::CStr;
 use core::ptr::NonNull;
 use linked_list_allocator::LockedHeap;
 use safe_mmio::MmioOps;
+use virtio_drivers::queue::VirtQueue;
+use virtio_drivers::transport::Transport;
 use virtio_drivers::transport::mmio::MmioTransport;
 use virtio_drivers::{BufferDirection, Hal, PAGE_SIZE, PhysAddr};
 
@@ -339,3 +341,27 @@ macro_rules! plain_moves {
 
 plain_moves! { read_u8 write_u8 u8; read_u16 write_u16 u16; read_u32 write_u32 u32; read_u64 write_u64 u64; }
 safe_mmio::set_mmio_ops!(Direct);
+
+/// Submits pairs of input and output to queue 0 at once, and waits for all of them.
+pub fn exchange(
+    registers: &mut impl Transport,
+    queue: &mut VirtQueue<Direct, 64>,
+    batch: &mut [(Vec<u8>, Vec<u8>)],
+) {
+    let mut tokens = Vec::new();
+    for (input, output) in &mut *batch {
+        // SAFETY: the batch is left alone until it is popped, and a panic ends the machine.
+        tokens.push(unsafe { queue.add(&[input], &mut [output]) }.unwrap());
+    }
+    registers.notify(0);
+    while queue.available_desc() < 64 {
+        core::hint::spin_loop();
+        if let Some(token) = queue.peek_used()
+            && let Some(at) = tokens.iter().position(|it| *it == token)
+        {
+            let (input, output) = &mut batch[at];
+            // SAFETY: these are the buffers of that token.
+            unsafe { queue.pop_used(token, &[input], &mut [output]) }.unwrap();
+        }
+    }
+}

@@ -1,6 +1,6 @@
 //! Compares the disk with a model, with requests that share physical blocks.
 
-use crate::arch::{Direct, transport};
+use crate::arch::{Direct, exchange, transport};
 use crate::devices::{DISK, Registers};
 use alloc::vec;
 use alloc::vec::Vec;
@@ -37,22 +37,7 @@ fn request(kind: u64, sector: usize, data: &[u8], answer_bytes: usize) -> Buffer
 impl BatchDriver {
     /// Submits all requests at once. Returns the answer to the last.
     fn run(&mut self, mut batch: Vec<Buffers>) -> Result<Vec<u8>> {
-        let (Self(registers, queue), mut tokens) = (self, Vec::new());
-        for (input, output) in &mut batch {
-            // SAFETY: the queue has room for the whole batch, which is left alone until it is popped.
-            tokens.push(unsafe { queue.add(&[input], &mut [output]) }?);
-        }
-        registers.notify(0);
-        while queue.available_desc() < 64 {
-            core::hint::spin_loop();
-            if let Some(token) = queue.peek_used()
-                && let Some(at) = tokens.iter().position(|it| *it == token)
-            {
-                let (input, output) = &mut batch[at];
-                // SAFETY: these are the buffers of that token.
-                unsafe { queue.pop_used(token, &[input], &mut [output]) }?;
-            }
-        }
+        exchange(&mut self.0, &mut self.1, &mut batch);
         let is_ok = batch.iter_mut().all(|it| it.1.pop() == Some(0));
         Ok(batch.pop().filter(|_| is_ok).ok_or(Error::IoError)?.1)
     }

@@ -6,6 +6,6 @@ mod roles;
 mod table;
 mod user;
 
-pub use roles::{check_mount, is_system_folder};
+pub use roles::{check_mount, is_public_key, is_system_folder, is_url};
 pub use table::{Authenticator, UserTable};
 pub use user::{ConsoleSettings, Role, SecretHash, SshKey, User};

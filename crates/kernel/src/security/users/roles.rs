@@ -5,7 +5,6 @@
 
 use super::{Role, User};
 use crate::subsystem::{CommandRequest, Failure, KernelContext};
-use crate::workloads::vm::image;
 use Condition::*;
 use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::subject::Subject;
@@ -131,8 +130,8 @@ impl User {
             BootFiles => {
                 let mut options = arguments.iter().filter_map(|it| it.split_once('='));
                 options.all(|(key, it)| match key {
-                    "image" if image::is_url(it) => true,
-                    "ssh-key" if image::is_public_key(it) => true,
+                    "image" if is_url(it) => true,
+                    "ssh-key" if is_public_key(it) => true,
                     "kernel" | "initrd" | "image" | "ssh-key" | "user-data" => is_operator_file(it),
                     _ => true,
                 })
@@ -181,6 +180,16 @@ impl User {
         };
         options.contains(&"--name") && options.chunks(2).all(is_allowed)
     }
+}
+
+/// The gate and the commands must agree on which arguments name files, so both use this and `is_public_key`.
+pub fn is_url(word: &str) -> bool {
+    word.contains("://")
+}
+
+/// The Base64 part of a key starts with the high bytes of a length (RFC 4253, 6.6).
+pub fn is_public_key(line: &str) -> bool {
+    line.contains(" AAAA")
 }
 
 pub fn is_system_folder(name: &str) -> bool {

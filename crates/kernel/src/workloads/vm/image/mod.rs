@@ -14,6 +14,7 @@ use super::guest::{COPY_TIMEOUT, poll_guests};
 use super::machine::VmParts;
 use super::settings::{VmSettings, parse_size};
 use crate::clients::NetClients;
+use crate::security::users::{is_public_key, is_url};
 use crate::storage::commands::files::read_file;
 use crate::storage::volume_client;
 use crate::subsystem::{
@@ -60,15 +61,6 @@ pub(super) struct CloudImageOptions {
 
 pub(super) fn is_option(word: &&str) -> bool {
     OPTIONS.iter().any(|it| word.starts_with(it.name))
-}
-
-pub(crate) fn is_url(word: &str) -> bool {
-    word.contains("://")
-}
-
-/// The Base64 part of a key starts with the high bytes of a length (RFC 4253, 6.6).
-pub(crate) fn is_public_key(line: &str) -> bool {
-    line.contains(" AAAA")
 }
 
 pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
