@@ -32,7 +32,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
             "run the services that a Compose file describes, and remove those that it no longer has", ADMINISTER_FROM_FILE, mutating(apply);
         "health" [] "show how containers answer their probes", READ_ONLY, read_only(health);
         "exec" [required("NAME", ArgumentKind::Text), any_number_of("ARGUMENT", ArgumentKind::Text)]
-            "run a container's program once more beside it, with other arguments", ADMINISTER, mutating(exec);
+            "run a command in a Linux container, or a program again with other arguments", ADMINISTER, mutating(exec);
     },
 )];
 

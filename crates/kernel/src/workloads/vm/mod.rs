@@ -76,7 +76,7 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Storage", "Network", "Cluster"],
+    uses: &["Security", "Storage", "Network", "NetClients", "Cluster"],
     commands: &[commands::COMMANDS, zones::COMMANDS],
     limits: &[LIMITS, zones::LIMITS],
     controllers: &[resources::CONTROLLER],

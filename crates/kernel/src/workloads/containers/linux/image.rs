@@ -258,7 +258,7 @@ impl LinuxImage {
     ) -> Result<(), Failure> {
         const MISMATCH: &str = "it does not match the size and the SHA-256 digest in the manifest";
         let (mut hasher, mut size, start) = (Hasher::default(), 0, cx.with(|cx, _| cx.now()));
-        let send = async |cx: &mut TaskContext, mut chunk: &[u8]| {
+        let send = async |cx: &mut TaskContext, chunk: &[u8]| {
             hasher.update(chunk);
             size += chunk.len() as u64;
             if size > layer.size {
@@ -268,11 +268,13 @@ impl LinuxImage {
             {
                 return Err("the registry is too slow".into());
             }
-            let write = || {
-                chunk = &chunk[stream.write(chunk)..];
-                Ok((chunk.is_empty() || stream.is_peer_finished()).then_some(()))
-            };
-            init.wait(cx, write).await
+            if !stream.is_peer_finished() {
+                stream.write_all(chunk);
+            }
+            init.wait(cx, || {
+                Ok((stream.has_room() || stream.is_peer_finished()).then_some(()))
+            })
+            .await
         };
         registry
             .stream(cx, &layer.url(&self.repository), "", send)

@@ -313,7 +313,11 @@ impl VsockStream {
         })
     }
 
-    /// Writes a message of the node itself, which may exceed the buffer.
+    pub fn has_room(&self) -> bool {
+        self.update(|it| it.unsent.len() < BUFFER_BYTES)
+    }
+
+    /// Writes beyond the buffer if necessary, so the caller must bound the length.
     pub fn write_all(&self, bytes: &[u8]) {
         self.update(|socket| socket.unsent.extend(bytes));
     }
