@@ -58,7 +58,8 @@ impl RegistrySite {
         let setting =
             service::start(TcpListener::bind("127.0.0.1:0")?)?.replace("127.0.0.1", "10.0.2.2");
         let mut plan = ClusterConfig::bootstrapped(node_count, &setting);
-        plan.machine = plan.machine.memory_mib(memory_mib);
+        // Under emulation, the control loop of a cluster node leaves little of a single core to guests.
+        plan.machine = plan.machine.memory_mib(memory_mib).cores(2);
         let mut site = Self {
             nodes: Demo {
                 cluster: Cluster::boot(&plan)?,

@@ -119,3 +119,47 @@ fn commands_for_local_workloads_say_where_a_service_runs() {
     world.exec_ok(2, "containers create app.wasm");
     world.exec_ok(2, "containers show app");
 }
+
+#[test]
+fn a_container_reaches_a_service_by_name_wherever_it_runs() {
+    let world = &mut empty_cluster(&Segment::new(0));
+    for name in ["web", "dial"] {
+        let program = programs::compile(name).unwrap();
+        world
+            .put_file(2, &format!("{name}.wasm"), &program)
+            .unwrap();
+    }
+    world.exec_ok(
+        2,
+        "containers create dial.wasm --memory 128K --connect web:80",
+    );
+    for node in [1, 3] {
+        world.exec_ok(
+            2,
+            &format!("schedule run web.wasm --expose 80 --node {node}"),
+        );
+        world.run_for(Duration::from_secs(6));
+        assert_contains(&world.exec_ok(2, "containers exec dial web 80"), "200 OK");
+    }
+}
+
+#[test]
+fn the_commands_of_a_compose_file_keep_their_words() {
+    let file = r#"services:
+  a:
+    image: a
+    command: [nginx, "daemon off;", "it's"]
+    healthcheck:
+      test: [CMD-SHELL, "echo $${A}, b"]
+  b:
+    image: b
+    command: sh -c 'echo a'
+"#;
+    let services = rayos_kernel::workloads::containers::compose::parse(file).unwrap();
+    assert_eq!(services[0].0.arguments, ["nginx", "daemon off;", "it's"]);
+    assert_eq!(
+        services[0].0.probes[0].text,
+        "exec:/bin/sh -c 'echo ${A}, b'"
+    );
+    assert_eq!(services[1].0.arguments, ["sh", "-c", "echo a"]);
+}
