@@ -67,6 +67,12 @@ impl RegistrySite {
             },
             registry,
         };
+        // A node has its address in the cluster before DHCP has given it the way to the host.
+        let probe = format!("net fetch http://10.0.2.2:{}/v2/", site.registry.port);
+        for node in (1..=node_count).rev() {
+            site.nodes.at = node;
+            site.wait_for(&probe, "OK")?;
+        }
         site.wait_for("kv set ready yes", "OK")?;
         site.run(&format!(
             "containers registry set 10.0.2.2:{}",
