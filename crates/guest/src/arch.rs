@@ -347,11 +347,12 @@ pub fn exchange(
     registers: &mut impl Transport,
     queue: &mut VirtQueue<Direct, 64>,
     batch: &mut [(Vec<u8>, Vec<u8>)],
-) {
+) -> virtio_drivers::Result {
+    assert!(2 * batch.len() <= queue.available_desc());
     let mut tokens = Vec::new();
     for (input, output) in &mut *batch {
-        // SAFETY: the batch is left alone until it is popped, and a panic ends the machine.
-        tokens.push(unsafe { queue.add(&[input], &mut [output]) }.unwrap());
+        // SAFETY: the queue has room for the whole batch, which is left alone until it is popped.
+        tokens.push(unsafe { queue.add(&[input], &mut [output]) }?);
     }
     registers.notify(0);
     while queue.available_desc() < 64 {
@@ -361,7 +362,8 @@ pub fn exchange(
         {
             let (input, output) = &mut batch[at];
             // SAFETY: these are the buffers of that token.
-            unsafe { queue.pop_used(token, &[input], &mut [output]) }.unwrap();
+            unsafe { queue.pop_used(token, &[input], &mut [output]) }?;
         }
     }
+    Ok(())
 }

@@ -37,7 +37,7 @@ fn request(kind: u64, sector: usize, data: &[u8], answer_bytes: usize) -> Buffer
 impl BatchDriver {
     /// Submits all requests at once. Returns the answer to the last.
     fn run(&mut self, mut batch: Vec<Buffers>) -> Result<Vec<u8>> {
-        exchange(&mut self.0, &mut self.1, &mut batch);
+        exchange(&mut self.0, &mut self.1, &mut batch)?;
         let is_ok = batch.iter_mut().all(|it| it.1.pop() == Some(0));
         Ok(batch.pop().filter(|_| is_ok).ok_or(Error::IoError)?.1)
     }
