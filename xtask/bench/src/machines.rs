@@ -113,6 +113,8 @@ fn second_container() -> anyhow::Result<Comparison> {
     registry.push_debian_images()?;
     let result = first.clone();
     let run_both = move || {
+        // Capturing only its port would end the registry.
+        let registry = &registry;
         let scratch = TempDir::new()?;
         let image = scratch.path().join("disk.img");
         fs::File::create(&image)?.set_len(DISK_BYTES)?;
