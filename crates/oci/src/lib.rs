@@ -1,6 +1,6 @@
 //! What a node and the init of a Linux container tell each other.
 //!
-//! Both listen on vsock port [`PORT`]. Whoever opens a stream sends one request, and the other side answers with
+//! Both listen on vsock port [`PORT`]. The side that opens a stream sends one request, and its peer answers with
 //! [`Event`]s. A message is its length as a little-endian `u32`, followed by its postcard encoding. The node does not
 //! trust the guest.
 //!

@@ -502,12 +502,12 @@ impl ServiceSpec {
         })
     }
 
-    /// Applies what follows from the image, such as the memory limit if the user has given none.
+    /// Applies the image's default memory limit, and makes a Linux service with volumes exclusive.
     pub(super) fn adopt_image_defaults(&mut self, config: &Configuration) {
         let Some(image) = containers::image_with_digest(config, self.settings.digest) else {
             return;
         };
-        // Only one machine at a time can mount an ext4.
+        // Only one machine at a time can mount an ext4 file system.
         self.needs.is_exclusive |= image.is_linux && !self.settings.volumes.is_empty();
         if self.has_default_memory
             && let Some(bytes) = image.memory_mib.map(|it| (it.get() as usize) << 20)

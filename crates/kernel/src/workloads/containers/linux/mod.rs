@@ -254,7 +254,7 @@ impl LinuxState {
 }
 
 impl ContainerTable {
-    /// Starts the process of a container. Returns the instance, unless `LinuxState::poll_start` will.
+    /// Starts the process of a container. Returns `None` if its machine must boot first; see `LinuxState::poll_start`.
     pub(super) fn start_linux(
         &mut self,
         index: usize,
