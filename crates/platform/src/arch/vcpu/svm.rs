@@ -48,9 +48,10 @@ const GUEST_PAT: usize = 0x668;
 /// The last word is SPEC_CTRL, on processors that switch it themselves.
 const SAVE_AREA_END: usize = 0x6e8;
 
-/// Intercepts INTR, NMI, SMI, INIT, VINTR (the interrupt window), RDPMC, CPUID, INVD, PAUSE, HLT, INVLPGA, port I/O,
-/// MSRs and shutdown.
-const INTERCEPT_MASK: u64 = 0x1f | 1 << 15 | 1 << 18 | 0b111 << 22 | 0b111 << 26 | 1 << 31;
+/// Intercepts INTR, NMI, SMI, INIT, RDPMC, CPUID, INVD, PAUSE, HLT, INVLPGA, port I/O, MSRs and shutdown.
+const INTERCEPT_MASK: u64 = 0xf | 1 << 15 | 1 << 18 | 0b111 << 22 | 0b111 << 26 | 1 << 31;
+/// Makes a virtual interrupt exit instead, which reports the interrupt window.
+const INTERCEPT_VINTR: u64 = 1 << 4;
 /// Intercepts all AMD-V instructions, SKINIT, WBINVD, MONITOR, MWAIT and XSETBV.
 const INTERCEPT_MASK_2: u64 = 0x7f | 0b1_1111 << 9;
 /// Processors with a pause filter exit after 3,000 PAUSEs that are at most 128 cycles apart, as under KVM.
@@ -58,7 +59,8 @@ const PAUSES: u64 = 3000 << 48 | 128 << 32;
 /// The guest's CR8.
 const V_TPR: u64 = 0xf;
 const V_INTR_MASKING: u64 = 1 << 24;
-const REQUEST_INTERRUPT_WINDOW: u64 = 1 << 8 | 1 << 20;
+const V_IRQ: u64 = 1 << 8;
+const V_IGN_TPR: u64 = 1 << 20;
 const EFER_SVME: u64 = 1 << 12;
 
 const VM_CR: u32 = 0xc001_0114;
@@ -137,7 +139,7 @@ impl VcpuBackend for SvmVcpu {
     }
 
     fn run(&mut self, guest: &mut GuestContext, needs_flush: bool) -> VmExit {
-        self.set(EVENT_INJECTION, guest.take_event());
+        let event = guest.take_event();
         let (state, is_shadowed) = (&mut guest.state, self.is_shadowed());
         self.set(TSC_OFFSET, state.tsc_offset);
         self.set(GUEST_RAX, state.general[RAX]);
@@ -147,10 +149,7 @@ impl VcpuBackend for SvmVcpu {
         self.set(CR4, self.get(CR4) | CR4_MCE);
         self.set(EFER, state.efer | EFER_SVME);
         self.set(GUEST_PAT, state.pat);
-        let window =
-            REQUEST_INTERRUPT_WINDOW * u64::from(state.wants_interrupt_window && !is_shadowed);
-        let priority = self.get(INTERRUPT_CONTROL) & V_TPR;
-        self.set(INTERRUPT_CONTROL, V_INTR_MASKING | window | priority);
+        let is_virtual = self.set_event(event, state.wants_interrupt_window && !is_shadowed);
         self.set(ASID, 1 | u64::from(needs_flush) << 32);
         let (vmcb, host) = (self.page_address(VMCB), self.page_address(HOST));
         // SAFETY: `new` has confirmed AMD-V. The VMCB confines the guest to its own memory, and the pages belong to
@@ -167,6 +166,12 @@ impl VcpuBackend for SvmVcpu {
         if is_shadowed && self.get(GUEST_RIP) == state.ip {
             self.set(SHADOW, 1);
         }
+        guest.set_undelivered(
+            match is_virtual && self.get(INTERRUPT_CONTROL) & V_IRQ != 0 {
+                true => event,
+                false => self.get(EXIT_INT_INFO),
+            },
+        );
         self.on_exit(guest)
     }
 }
@@ -185,7 +190,6 @@ impl SvmVcpu {
             let offset = MSRPM + index / 32 * 8;
             vcpu.set(offset, vcpu.get(offset) & !(0b11 << (index % 32 * 2)));
         }
-        vcpu.set(INTERCEPTS, INTERCEPT_MASK << 32 | INTERCEPTED_EXCEPTIONS);
         vcpu.set(INTERCEPTS_2, INTERCEPT_MASK_2);
         vcpu.set(PAUSE_FILTER, PAUSES);
         vcpu.set(IOPM_BASE, vcpu.page_address(IOPM));
@@ -211,12 +215,31 @@ impl SvmVcpu {
         self.get(SHADOW) & 1 != 0
     }
 
+    /// Sets up the event and the interrupt window. Returns whether the event became a virtual interrupt (15.21.4).
+    ///
+    /// QEMU delivers an injected interrupt a second time if its thread is kicked before the next exit, even while the
+    /// guest has interrupts disabled. So one is injected only if the window needs the virtual interrupt.
+    fn set_event(&self, event: u64, wants_window: bool) -> bool {
+        let is_virtual = event & !0xff == VALID && !wants_window;
+        let (injected, vector) = if is_virtual {
+            (0, event & 0xff)
+        } else {
+            (event, 0)
+        };
+        let request = (vector << 32 | V_IRQ | V_IGN_TPR) * u64::from(is_virtual || wants_window);
+        let intercepts = INTERCEPT_MASK | (INTERCEPT_VINTR * u64::from(wants_window));
+        let priority = self.get(INTERRUPT_CONTROL) & V_TPR;
+        self.set(EVENT_INJECTION, injected);
+        self.set(INTERCEPTS, intercepts << 32 | INTERCEPTED_EXCEPTIONS);
+        self.set(INTERRUPT_CONTROL, V_INTR_MASKING | request | priority);
+        is_virtual
+    }
+
     fn on_exit(&self, guest: &mut GuestContext) -> VmExit {
         let state = &mut guest.state;
         (state.general[RAX], state.general[RSP]) = (self.get(GUEST_RAX), self.get(GUEST_RSP));
         (state.ip, state.cr3) = (self.get(GUEST_RIP), self.get(CR3));
         state.efer = self.get(EFER) & !EFER_SVME;
-        guest.set_undelivered(self.get(EXIT_INT_INFO));
         let (exit, length) = self.decode_exit(guest);
         if length > 0 {
             // The length omits prefixes. A processor that does not save the next RIP leaves it 0 (15.7.1).
