@@ -20,6 +20,8 @@ use rayos_volumes::{
 };
 
 pub(crate) const BUFFERS: usize = 32;
+/// Requests to distributed volumes wait while nodes are unreachable, so they must leave buffers to local ones.
+const DISTRIBUTED_BUFFERS_MAX: usize = BUFFERS / 4 * 3;
 /// Maximum size of a request.
 pub(crate) const CHUNK_BLOCKS: u64 = VOLUME_REQUEST_BLOCKS_MAX as u64;
 pub(crate) const CHUNK_BYTES: usize = VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES;
@@ -95,6 +97,8 @@ pub(crate) struct VolumeClient {
     /// The number of buffers allocated so far. Buffers are allocated on demand and never freed.
     buffers: usize,
     pending: BTreeMap<u64, Sender<VolumeTransferResult>>,
+    /// How many of `pending` are for distributed volumes.
+    distributed_count: usize,
     changes: Vec<(ChangeId, Sender<Result<(), VolumeError>>)>,
     next_number: u64,
     /// Whether new requests have been submitted. If so, the storage subsystem needs another tick to pick them up.
@@ -120,6 +124,11 @@ impl VolumeClient {
             self.buffers += free.len();
         }
         !free.is_empty() && cx.get::<Storage>().volumes.available_request_slots() > 0
+    }
+
+    pub(crate) fn has_capacity_for(&mut self, cx: &mut KernelContext, volume: VolumeId) -> bool {
+        (!volume.is_distributed() || self.distributed_count < DISTRIBUTED_BUFFERS_MAX)
+            && self.has_capacity(cx)
     }
 
     /// Submits a transfer. `fill` provides the data for a write. Fails if there is no capacity for the request.
@@ -150,6 +159,7 @@ impl VolumeClient {
         let ((sender, receiver), number) = (channel(), self.next_number);
         (self.next_number, self.has_submitted) = (number + 1, true);
         self.pending.insert(number, sender);
+        self.distributed_count += usize::from(transfer.volume.is_distributed());
         let request = VolumeRequest {
             volume: transfer.volume,
             caller: self.caller,
@@ -223,6 +233,7 @@ impl VolumeClient {
             free: self.free.clone(),
         };
         if let Some(sender) = self.pending.remove(&chunk.request.tag) {
+            self.distributed_count -= usize::from(chunk.request.volume.is_distributed());
             sender.send(result.map(|()| chunk));
         }
     }

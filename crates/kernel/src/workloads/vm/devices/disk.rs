@@ -175,7 +175,7 @@ impl GuestDisk {
             if submitted.is_some() || earlier.iter().any(|it| it.0.conflicts_with(part)) {
                 continue;
             }
-            if !client.has_capacity(cx) {
+            if !client.has_capacity_for(cx, self.volume.id) {
                 return account.retry_soon(cx);
             }
             match (!is_lost).then(|| account.admit(cx, part.charge())) {
