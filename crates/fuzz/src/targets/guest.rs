@@ -8,8 +8,10 @@ use rayos_kernel::workloads::vm::devices::VmDevices;
 use rayos_kernel::workloads::vm::devices::disk_request::RequestPart;
 use rayos_kernel::workloads::vm::devices::gpu::GuestGpu;
 use rayos_kernel::workloads::vm::devices::virtio::GuestTransport;
+use rayos_kernel::workloads::vm::firmware::GuestFwCfg;
 use rayos_kernel::workloads::vm::image::format::ImageMap;
 use rayos_kernel::workloads::vm::io_apic::IoApic;
+use rayos_kernel::workloads::vm::pit::GuestPit;
 use rayos_kernel::workloads::vm::records::{VmManifest, VmRecordBuffer};
 use rayos_kernel::workloads::vm::serial::GuestUart;
 use rayos_kernel::workloads::vm::settings::VmSettings;
@@ -145,7 +147,17 @@ fn chips(input: &[u8]) -> Option<()> {
     let (mut apic, mut io_apic, mut serial) =
         (Apic::default(), IoApic::new(7), GuestUart::default());
     let mut state = VcpuState::default();
+    let (mut fw_cfg, mut pit, memory) = (
+        GuestFwCfg::default(),
+        GuestPit::default(),
+        GuestMemory::new(2 << 20).ok()?,
+    );
     for (register, value) in writes(messages(input)) {
+        if value != 0 {
+            fw_cfg.select(register);
+        }
+        pit.write_counter(register as u8, value, value);
+        black_box((fw_cfg.read(&memory), pit.status(value)));
         apic.write(register.into(), value);
         io_apic.write(register.into(), value as u32);
         serial.write(register % 8, value as u8);
