@@ -19,8 +19,8 @@ limits! {
     HTTP_REQUESTS_SHOWN = 32;
     /// The maximum length of a path in the request log, in bytes.
     HTTP_PATH_SHOWN = 64;
-    /// The maximum length of a URL, in bytes.
-    HTTP_URL_MAX = 1024;
+    /// The maximum length of a URL, in bytes. Registries redirect to long, signed ones.
+    HTTP_URL_MAX = 4096;
     /// The maximum number of bytes shown from a fetched response body.
     HTTP_FETCH_SHOWN_BYTES = 16 * 1024;
 }

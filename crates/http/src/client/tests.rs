@@ -328,7 +328,8 @@ fn urls_are_parsed_and_normalised() {
     for (typed, expected) in cases {
         assert_eq!(format!("{}", Url::parse(typed).unwrap()), expected);
     }
-    let long = "a".repeat(2000);
+    assert!(Url::parse(&format!("x/?{}", "a".repeat(4000))).is_ok());
+    let long = format!("x/?{}", "a".repeat(5000));
     for bad in [
         "",
         "http://",

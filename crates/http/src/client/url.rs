@@ -29,7 +29,7 @@ impl Url {
     /// Parses a URL; `http://` may be omitted.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         if text.len() > HTTP_URL_MAX {
-            return Err("the URL is longer than 1024 bytes");
+            return Err("the URL is longer than 4096 bytes");
         }
         if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("a URL has no spaces and only ASCII characters; escape others as %20");

@@ -72,6 +72,9 @@ pub(crate) async fn stream_url(
 pub(crate) fn check_fetch(fetch: &Fetch) -> Result<(), Failure> {
     match fetch.result() {
         Some(Err(error)) => Err(report::failure(error, fetch).into()),
+        Some(Ok(summary)) if summary.status == 206 => {
+            Err("the server sent only a part of the file".into())
+        }
         _ => Ok(()),
     }
 }
