@@ -23,6 +23,23 @@ fn refuse_broken_images(node: &mut Node) -> Result<()> {
     ];
     let tables = [(64, 1024), (128, 1536)];
     let wrong_digest = format!("--sha256 {:064}", 0);
+    let serve = |change| {
+        let mut words = [0u64; 256];
+        for (index, word) in header.into_iter().chain(tables).chain([change]) {
+            words[index] = word;
+        }
+        xtask::serve_once::serve_once(words.map(u64::to_be_bytes).concat()).map(|it| it.0)
+    };
+    node.run_all(&[
+        "storage create kept block 64K",
+        "storage write kept 0 precious",
+    ])?;
+    let port = serve((128, 1 << 62 | 1536))?;
+    node.expect_error(
+        &format!("vm import http://10.0.2.2:{port}/ kept"),
+        "a compressed cluster is invalid",
+    )?;
+    node.expect("storage read kept 0", "precious")?;
     for (change, options, error) in [
         ((1, 200), "", "a backing file"),
         ((64, 512), "", "loop or overlap"),
@@ -32,11 +49,7 @@ fn refuse_broken_images(node: &mut Node) -> Result<()> {
         ((255, 0), "", "no boot sector"),
         ((255, 0), "--kernel absent", "absent: "),
     ] {
-        let mut words = [0u64; 256];
-        for (index, word) in header.into_iter().chain(tables).chain([change]) {
-            words[index] = word;
-        }
-        let (port, _) = xtask::serve_once::serve_once(words.map(u64::to_be_bytes).concat())?;
+        let port = serve(change)?;
         let create =
             format!("vm create broken --memory 8M --image http://10.0.2.2:{port}/ {options}");
         node.expect_error(create.trim(), error)?;

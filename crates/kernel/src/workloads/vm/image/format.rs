@@ -13,7 +13,8 @@ use miniz_oxide::inflate::decompress_slice_iter_to_slice as inflate;
 /// The maximum size of a file, and of the disk in it.
 pub const IMAGE_BYTES_MAX: u64 = 1 << 40;
 /// How much of the start of a file `ImageMap::new` needs.
-pub const HEADER_BYTES: u64 = 104;
+pub const HEADER_BYTES: u64 = 512;
+const QCOW2_HEADER_BYTES: usize = 104;
 /// Bounds the heap: each cluster of the file takes a byte. With the usual clusters, this allows 64 GiB.
 const CLUSTERS_MAX: u64 = 1 << 20;
 const L1_ENTRIES_MAX: u64 = 1 << 16;
@@ -26,15 +27,22 @@ const COPIED: u64 = 1 << 63;
 const COMPRESSED: u64 = 1 << 62;
 const ALL_ZEROS: u64 = 1;
 
-/// Files that would otherwise pass as raw images.
-const OTHER_FORMATS: [(&[u8], &str); 7] = [
-    (b"\x1f\x8b\x08", "gzip"),
-    (b"\xfd7zXZ", "xz"),
-    (b"\x28\xb5\x2f\xfd", "zstd"),
-    (b"BZh9", "bzip2"),
-    (b"PK\x03\x04", "zip"),
-    (b"KDMV", "VMDK"),
-    (b"vhdxfile", "VHDX"),
+/// Files that would otherwise pass as raw images, by the offset and the bytes of their signatures.
+const OTHER_FORMATS: &[(usize, &[u8], &str)] = &[
+    (0, b"\x1f\x8b\x08", "gzip"),
+    (0, b"\xfd7zXZ", "xz"),
+    (0, b"\x28\xb5\x2f\xfd", "zstd"),
+    (0, b"BZh9", "bzip2"),
+    (0, b"PK\x03\x04", "zip"),
+    (0, b"KDMV", "VMDK"),
+    (0, b"vhdxfile", "VHDX"),
+    (0, b"conectix", "VHD"),
+    (0, b"QED\0", "QED"),
+    (64, b"\x7f\x10\xda\xbe", "VDI"),
+    (257, b"ustar", "tar"),
+    (0, b"<!DOCTYPE", "HTML"),
+    (0, b"<!doctype", "HTML"),
+    (0, b"<html", "HTML"),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -114,7 +122,10 @@ fn big_endian(bytes: &[u8]) -> u64 {
 
 impl ImageMap {
     pub fn new(header: &[u8], file_bytes: u64) -> Result<Self, DiskImageError> {
-        if let Some((_, name)) = OTHER_FORMATS.iter().find(|it| header.starts_with(it.0)) {
+        if let Some((.., name)) = OTHER_FORMATS
+            .iter()
+            .find(|(at, bytes, _)| header.get(*at..at + bytes.len()) == Some(bytes))
+        {
             return Err(OtherFormat(name));
         }
         let mut map = Self {
@@ -123,7 +134,7 @@ impl ImageMap {
             ..Self::default()
         };
         if header.starts_with(b"QFI\xfb") {
-            map.parse_header(header.get(..HEADER_BYTES as usize).ok_or(Truncated)?)?;
+            map.parse_header(header.get(..QCOW2_HEADER_BYTES).ok_or(Truncated)?)?;
         }
         match map.disk_bytes {
             0 => Err(Damaged("it is empty")),
@@ -318,6 +329,7 @@ mod tests {
     fn says_what_is_wrong_with_an_image() {
         for (at, word, error) in [
             (0, 0x1f8b_0800 << 32, OtherFormat("gzip")),
+            (64, 0x7f10_dabe << 32, OtherFormat("VDI")),
             (8, 200, Unsupported("a backing file")),
             (32, 1 << 32 | 1, Unsupported("encryption")),
             (72, 4, Unsupported("an external data file")),

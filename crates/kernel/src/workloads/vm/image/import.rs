@@ -59,10 +59,15 @@ pub(crate) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) ->
     let [source, name] = [0, 1].map(|it| String::from(call.text(it).unwrap_or_default()));
     let source = DiskImageSource::parse(&source, call, kernel)?;
     let work = async move |cx: &mut TaskContext, rollback: &ImportRollback| {
-        let image = StagedImage::fetch(cx, rollback, source, None).await?;
+        let mut image = StagedImage::fetch(cx, rollback, source, None).await?;
         let bytes = image.map.disk_bytes;
         let volume = match cx.with(|kernel, _| volume_client::find(kernel, &name)) {
-            Ok(volume) => clear(cx, volume, bytes).await?,
+            Ok(_) => {
+                // A damaged cluster must not cost the volume its contents.
+                image.copy_to(cx, None).await?;
+                let volume = cx.with(|kernel, _| volume_client::find(kernel, &name))?;
+                clear(cx, volume, bytes).await?
+            }
             Err(_) => {
                 rollback
                     .create_volume(cx, &parse_name(&name)?, bytes)
@@ -209,20 +214,31 @@ impl StagedImage {
         volume: SizedVolume,
     ) -> Result<(), Failure> {
         let mut disk = ChunkCursor::new(volume);
-        while let Some(range) = self.map.next_read() {
-            let extents = self.map.on_read(&self.file.read(cx, range).await?)?;
-            for batch in
-                extents.chunks(BATCH_BYTES.div_ceil(self.map.cluster_bytes.max(1)) as usize)
-            {
-                for (extent, data) in batch.iter().zip(self.decode(cx, batch).await?) {
+        self.copy_to(cx, Some(&mut disk)).await?;
+        disk.flush(cx).await?;
+        rollback.delete_volume(cx, self.name).await
+    }
+
+    /// Decodes all extents. Without a disk, that only checks them.
+    async fn copy_to(
+        &mut self,
+        cx: &mut TaskContext,
+        mut disk: Option<&mut ChunkCursor>,
+    ) -> Result<(), Failure> {
+        let mut map = self.map.clone();
+        while let Some(range) = map.next_read() {
+            let extents = map.on_read(&self.file.read(cx, range).await?)?;
+            for batch in extents.chunks(BATCH_BYTES.div_ceil(map.cluster_bytes.max(1)) as usize) {
+                let decoded = self.decode(cx, batch).await?;
+                let Some(disk) = &mut disk else { continue };
+                for (extent, data) in batch.iter().zip(decoded) {
                     disk.write(cx, extent.disk.start, &data).await?;
                 }
                 disk.finish_writes().await?;
             }
             next_tick(cx, Duration::ZERO).await?;
         }
-        disk.flush(cx).await?;
-        rollback.delete_volume(cx, self.name).await
+        Ok(())
     }
 }
 

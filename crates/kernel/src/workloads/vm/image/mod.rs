@@ -35,6 +35,8 @@ use rayos_platform::memory::guest::GuestMemory;
 const DISK_BYTES_DEFAULT: u64 = 8 << 30;
 /// The time that a guest has to ask for an address, and then to start its SSH server. Emulated guests need minutes.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
+/// A directive, a MIME archive, or gzip.
+const USER_DATA_SIGNATURES: [&[u8]; 3] = [b"#", b"Content-Type", b"\x1f\x8b"];
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) const OPTIONS: &[OptionSpec<CloudImageOptions>] = choices! { it, word;
@@ -74,7 +76,7 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
     }
     if others.iter().any(|it| it.starts_with("disk=")) {
         return Err(Failure::malformed(format_args!(
-            "--image creates the disk; leave out --disk"
+            "--image creates the disk; leave out --disk, or use --size"
         )));
     }
     let disk = format!("disk={}", call.arguments[0]);
@@ -132,6 +134,17 @@ impl CloudImageOptions {
             "" => Vec::new(),
             path => read_file(cx, path, USER_DATA_BYTES_MAX).await?,
         };
+        if keys.is_empty() && user_data.is_empty() {
+            cx.print_line(format_args!(
+                "warning: most images let nobody log in without --ssh-key or --user-data"
+            ));
+        } else if !user_data.is_empty()
+            && !USER_DATA_SIGNATURES
+                .iter()
+                .any(|it| user_data.starts_with(it))
+        {
+            cx.print_line(format_args!("warning: cloud-init may ignore user data that does not start with #cloud-config or #!"));
+        }
         Ok(cx.with(|kernel, _| seed::build(name, kernel.random_bytes(), &keys, &user_data)))
     }
 

@@ -37,7 +37,12 @@ impl ImportRollback {
         let (shared, (finish, finished)) = (rollback.clone(), channel());
         with_guests(cx, |guests, kernel| {
             let task = kernel.start_task(TIMEOUT, async move |mut cx| {
-                if committed.await != Ok(true)
+                let committed = committed.await;
+                if committed.is_err() {
+                    let text = format_args!("an import was interrupted; removing the machine and the volumes that it created");
+                    cx.with(|kernel, _| kernel.write_log(Level::Warn, "vm", text));
+                }
+                if committed != Ok(true)
                     && let Err(failure) = shared.undo(&mut cx).await
                 {
                     let text = format_args!("cannot undo an import: {}", failure.text);

@@ -26,9 +26,18 @@ ethernets:
 
 /// Returns the keys of an `authorized_keys` file, or `None` if it has anything else, such as a private key.
 pub(super) fn parse_keys(file: &[u8]) -> Option<Vec<&str>> {
+    /// The length of an Ed25519 key, the shortest kind, in base64.
+    const KEY_CHARACTERS_MIN: usize = 68;
     let lines = str::from_utf8(file).ok()?.lines().map(str::trim);
     let keys = Vec::from_iter(lines.filter(|it| !it.is_empty() && !it.starts_with('#')));
-    (!keys.is_empty() && keys.iter().all(|it| super::is_public_key(it))).then_some(keys)
+    let is_whole = |word: &str| {
+        word.starts_with("AAAA") && word.len() >= KEY_CHARACTERS_MIN && word.len().is_multiple_of(4)
+    };
+    (!keys.is_empty()
+        && keys
+            .iter()
+            .all(|it| it.split_whitespace().skip(1).any(is_whole)))
+    .then_some(keys)
 }
 
 pub(super) fn build(name: &str, instance: [u8; 8], keys: &[&str], user_data: &[u8]) -> Vec<u8> {
