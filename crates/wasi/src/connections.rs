@@ -70,7 +70,7 @@ pub struct WasiConnection {
     pub sent: Queue<u8, WINDOW_BYTES>,
     /// Whether the program opened this connection. The flag does not survive a migration.
     pub is_outgoing: bool,
-    /// The client's address and the node's port, if the connection came over the network.
+    /// The client's address and the node's port, if the connection came from outside the pod.
     pub endpoints: Option<(IpAddr, u16)>,
     /// The local and the remote end, unless the connection is within the pod.
     pub addresses: Option<(Endpoint, Endpoint)>,

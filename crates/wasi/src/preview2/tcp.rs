@@ -112,7 +112,9 @@ impl Host {
     fn deny_port(&mut self, port: u16) -> SocketResult {
         let line = match port {
             0 => "rayos: cannot listen on a random port; choose one and allow it with --port\n",
-            _ => &format!("rayos: cannot listen on port {port}; allow it with --port {port}\n"),
+            _ => &format!(
+                "rayos: cannot listen on port {port}; allow it with --port or --expose {port}\n"
+            ),
         };
         let _ = self.block_on(|_, wasi| {
             ready_if(wasi.output.free_space() >= line.len())?;

@@ -36,6 +36,8 @@ const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(30);
 const BYTE_MS: u64 = 4;
 /// While all connection slots are taken, a connection of this age makes way for another.
 const CROWDED_KEEP_ALIVE: Duration = Duration::from_millis(250);
+/// While all connection slots are taken, a client has this long to send a head.
+const CROWDED_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long one large instance limits the concurrency of those that follow.
 const PEAK_LIFETIME: Duration = Duration::from_secs(10);
 const WASM_PAGE_BYTES: usize = 64 << 10;
@@ -96,6 +98,8 @@ enum Stage {
 struct Exchange {
     /// `None` once the instance has ended.
     handler: Option<Handler>,
+    /// The request's path, for the log.
+    path: Text<64>,
     request_body: Shared<BodyReceiver>,
     response: ResponseOutparam,
 }
@@ -160,6 +164,10 @@ impl Round<'_> {
 
     fn connection(&mut self, client: &Client) -> Result<&mut WasiConnection, Errno> {
         self.runtime.wasi_mut().connection(client.fd.number)
+    }
+
+    fn is_crowded(&mut self) -> bool {
+        !self.runtime.wasi_mut().connections.has_free_slot()
     }
 
     fn log(&mut self, what: &str, why: &str) {
@@ -262,10 +270,12 @@ impl ProxyServer {
         stage: Stage,
         round: &mut Round,
     ) -> Result<Stage, Errno> {
-        let now = round.now;
+        let (now, is_crowded) = (round.now, round.is_crowded());
         let connection = round.connection(client)?;
         if !connection.sent.is_empty() && now < client.flush_deadline {
             client.deadline = client.deadline.max(now + CLIENT_TIMEOUT);
+        } else if is_crowded && matches!(stage, Stage::Head(_) | Stage::Closing) {
+            client.deadline = client.deadline.min(now + CROWDED_TIMEOUT);
         }
         let is_late = now >= client.deadline;
         match stage {
@@ -370,14 +380,21 @@ impl ProxyServer {
 
     fn spawn(&self, client: &Client, request: ReceivedRequest, round: &mut Round) -> Exchange {
         let mut options = request.response_options;
-        options.keeps_alive &= round.now < client.accepted_at + CROWDED_KEEP_ALIVE
-            || round.runtime.wasi_mut().connections.has_free_slot();
+        options.keeps_alive &=
+            round.now < client.accepted_at + CROWDED_KEEP_ALIVE || !round.is_crowded();
         let response = share(ResponseSlot {
             options,
             date: Text::format(format_args!("{}", self.date.as_str())),
             sender: None,
             failure: None,
         });
+        let path = Text::truncated(
+            request
+                .path_with_query
+                .split('?')
+                .next()
+                .unwrap_or_default(),
+        );
         let request_body = BodyReceiver::new(&client.fd, request.body, None);
         let request = IncomingRequest {
             method: request.method,
@@ -406,6 +423,7 @@ impl ProxyServer {
                 used_bytes,
                 peak_bytes: 0,
             }),
+            path,
             request_body,
             response,
         }
@@ -483,12 +501,13 @@ impl ProxyServer {
         let (received_bytes, is_starved) = exchange.request_body.lock().take_progress();
         let moved_bytes = sent_bytes + received_bytes;
         // A program may stream at any rate, but a client has to keep up.
-        let earned = match is_starved || flushed == Some(FlushOutcome::Blocked) || moved_bytes == 0
-        {
+        let awaits_client = is_starved || flushed == Some(FlushOutcome::Blocked);
+        let earned = match awaits_client || moved_bytes == 0 {
             true => Duration::from_millis(moved_bytes as u64 * BYTE_MS),
             false => PROGRESS_TIMEOUT,
         };
-        let timeout = match is_starved && self.queued().next().is_some() {
+        let timeout = match awaits_client && (round.is_crowded() || self.queued().next().is_some())
+        {
             _ if is_half_closed => HALF_CLOSED_TIMEOUT,
             true => CLIENT_TIMEOUT,
             false => PROGRESS_TIMEOUT,
@@ -514,7 +533,11 @@ impl ProxyServer {
             _ => (TIMED_OUT, TIMED_OUT.message),
         };
         let response = exchange.response.lock();
-        round.on_failure(response.failure.as_deref().unwrap_or(why));
+        round.on_failure(&format!(
+            "{}: {}",
+            exchange.path,
+            response.failure.as_deref().unwrap_or(why)
+        ));
         if flushed.is_none() {
             return Ok(self.refuse(client, error, response.options, round));
         }
