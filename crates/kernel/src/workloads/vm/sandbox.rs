@@ -4,14 +4,14 @@
 //! are deleted when the next sandbox starts or ends.
 
 use super::devices::vsock::Vsock;
-use super::guest::{COPY_TIMEOUT, GuestPhase, change_volumes, with_guests};
+use super::guest::{COPY_TIMEOUT, GuestPhase, change_volumes, next_tick, with_guests};
 use super::linux::{self, LinuxLoader};
 use super::machine::VmParts;
 use super::settings::VmSettings;
 use super::zones::VmPolicy;
 use super::{Guests, acpi};
 use crate::handlers::Resource;
-use crate::storage::commands::files::stream_chunks;
+use crate::storage::commands::files::stream_with_size;
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::name::Name;
@@ -20,6 +20,7 @@ use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hasher, Hex};
+use rayos_base::heap::TryGrow;
 use rayos_base::oneshot::Receiver;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
@@ -31,6 +32,10 @@ use rayos_volumes::{VolumeChange, VolumeName};
 /// Whatever a machine with one small container does not need is off, to save time and memory.
 const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 pci=off cryptomgr.notests tsc=reliable \
     transparent_hugepage=never init_on_alloc=0 lsm=landlock audit=0 8250.nr_uarts=1";
+/// The runtime is cached only if it takes at most this share of the spare heap.
+const CACHE_HEAP_DIVISOR: usize = 4;
+/// How much of the cached runtime one tick copies.
+const COPY_BYTES: usize = 256 << 10;
 const ROOT_PREFIX: &str = "sandbox.";
 const ID_BYTES: usize = 8;
 pub(super) const OF_CONTAINER: &str = "that machine runs a container; see help containers";
@@ -61,6 +66,8 @@ pub struct SandboxLimits {
 #[derive(Default)]
 pub(super) struct Sandboxes {
     all: Vec<Rc<Sandbox>>,
+    /// The verified runtime, while there are sandboxes. It saves reading and hashing the file again.
+    runtime: Option<Rc<(Digest, Vec<u8>)>>,
     cleanup: Option<Receiver<Result<(), Failure>>>,
 }
 
@@ -126,7 +133,9 @@ impl Sandbox {
             let GuestPhase::On(running) = &mut guest.phase else {
                 let mut why = format!("its virtual machine ended: {}", guest.stop_reason);
                 guest.console_log.visit_lines(usize::MAX, |line| {
-                    if let Some(at) = line.find("Kernel panic") {
+                    if line.contains("Kernel panic") && line.contains("EXT4-fs") {
+                        why = "a disk has failed, or the pool is full; see storage status".into();
+                    } else if let Some(at) = line.find("Kernel panic") {
                         why = line[at..].into();
                     }
                 });
@@ -158,17 +167,13 @@ impl Sandbox {
 async fn load(
     cx: &mut TaskContext,
     settings: &VmSettings,
-    (path, digest): &(String, Digest),
+    runtime: &(String, Digest),
 ) -> Result<VmParts, Failure> {
     let mut parts =
         cx.with(|cx, _| VmParts::new(cx, settings, GuestMemory::new(settings.memory_bytes)?))?;
-    let (mut loader, mut hasher, mut kernel_bytes) =
-        (LinuxLoader::default(), Hasher::default(), None);
+    let (mut loader, mut kernel_bytes) = (LinuxLoader::default(), None);
     let memory = &mut parts.board.memory;
-    cx.wait_until(|it| it.get::<Storage>().files.has_free_slot())
-        .await;
-    stream_chunks(cx, path, async |_, mut chunk| {
-        hasher.update(chunk);
+    read_runtime(cx, runtime, |mut chunk| {
         if kernel_bytes.is_none() && !chunk.is_empty() {
             let header = chunk
                 .strip_prefix(RUNTIME_SIGNATURE)
@@ -187,9 +192,6 @@ async fn load(
         Ok(())
     })
     .await?;
-    if hasher.finish() != *digest {
-        return Err(DAMAGED.into());
-    }
     let tables = acpi::tables(
         linux::ACPI_TABLES_ADDRESS as u64,
         settings.processors,
@@ -202,6 +204,40 @@ async fn load(
         COMMAND_LINE,
     )?;
     Ok(parts)
+}
+
+/// Passes the runtime to `consume` in chunks, and fails unless it matches its digest.
+async fn read_runtime(
+    cx: &mut TaskContext,
+    (path, digest): &(String, Digest),
+    mut consume: impl FnMut(&[u8]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let cached = with_guests(cx, |it, _| it.sandboxes.runtime.clone());
+    if let Some(cached) = cached.filter(|it| it.0 == *digest) {
+        for chunk in cached.1.chunks(COPY_BYTES) {
+            consume(chunk)?;
+            next_tick(cx, Duration::ZERO).await?;
+        }
+        return Ok(());
+    }
+    let (mut hasher, mut copy) = (Hasher::default(), Some(Vec::new()));
+    cx.wait_until(|it| it.get::<Storage>().files.has_free_slot())
+        .await;
+    stream_with_size(cx, path, async |cx, chunk, size| {
+        let bytes_max = cx.with(|it, _| it.spare_heap_bytes() / CACHE_HEAP_DIVISOR);
+        copy.take_if(|it| it.is_empty() && (size > bytes_max || it.try_grow_exact(size).is_err()));
+        copy.iter_mut().for_each(|it| it.extend_from_slice(&chunk));
+        hasher.update(&chunk);
+        consume(&chunk)
+    })
+    .await?;
+    if hasher.finish() != *digest {
+        return Err(DAMAGED.into());
+    }
+    with_guests(cx, |it, _| {
+        it.sandboxes.runtime = copy.map(|bytes| Rc::new((*digest, bytes)))
+    });
+    Ok(())
 }
 
 /// Changes the pool as soon as it has room for the request.
@@ -259,6 +295,9 @@ impl Guests {
         sandbox.vsock.close();
         if self.maybe_unschedule(&sandbox.name, false) {
             self.sandboxes.all.retain(|it| !Rc::ptr_eq(it, &sandbox));
+            self.sandboxes
+                .runtime
+                .take_if(|_| self.sandboxes.all.is_empty());
             self.sandboxes.cleanup = Some(cx.start_task(COPY_TIMEOUT, delete_unused_roots));
         }
     }
