@@ -114,8 +114,8 @@ mod tests {
 
     #[test]
     fn this_file_is_among_the_sources_with_its_tokens() {
-        let tree = SourceTree::read(&xtask::workspace::root()).unwrap();
-        let own = tree.source("xtask/lint/src/source.rs").unwrap();
+        let tree = SourceTree::read(&xtask::workspace::root().join("xtask/lint")).unwrap();
+        let own = tree.source("src/source.rs").unwrap();
         assert!(own.tokens.iter().any(|token| token.text == "SourceTree"));
         assert!(own.line(1).starts_with("//! Reads the source"));
         assert!(
