@@ -19,6 +19,7 @@ PROCESS = {
     "Env": ["PATH=/bin", "FROM=image", "GREETING=hello"],
     "User": "app",
     "WorkingDir": "/srv",
+    "Volumes": {"/srv": {}, "/srv2": {}},
     "StopSignal": "SIGUSR1",
 }
 ENTRYPOINT = b"""#!/bin/sh

@@ -1,29 +1,37 @@
 //! Starts, watches and stops the processes of the container.
 
-use std::io::{self, PipeReader, PipeWriter, Read};
+use std::fs::{self, File};
+use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use rayos_oci::{ContainerSpec, Event};
-use rustix::event::{PollFd, PollFlags, poll};
-use rustix::io::{ioctl_fionread, retry_on_intr};
+use rayos_oci::{ContainerSpec, Event, ExecIo, ExecSpec};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::retry_on_intr;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
 use rustix::thread::{ThreadNameSpaceType, UnshareFlags, move_into_thread_name_spaces};
 
-use crate::stream::{NodeStream, PAYLOAD_BYTES_MAX};
+use crate::stdio::StandardStreams;
+use crate::stream::NodeStream;
 use crate::user::UnixUser;
-use crate::{disk, network, rootfs, sys};
+use crate::{cgroup, disk, network, rootfs, sys};
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// In the order of their numbers, from 1.
 const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP \
     TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
+const CLOSE_CHECK_INTERVAL: Timespec = Timespec {
+    tv_sec: 1,
+    tv_nsec: 0,
+};
+/// Enough reads to empty a terminal. Reading to the end would wait for children that outlive the process.
+const READS_AFTER_EXIT_MAX: usize = 32;
 
 static CONTAINER: OnceLock<StartedContainer> = OnceLock::new();
 
@@ -31,15 +39,14 @@ struct StartedContainer {
     spec: ContainerSpec,
     user: UnixUser,
     stop_signal: i32,
+    cgroup: File,
     pidfd: OwnedFd,
 }
 
 struct ContainerProcess {
     child: Child,
     pidfd: OwnedFd,
-    output: PipeReader,
-    /// Keeps the pipe from hanging up if the process closes its output.
-    _writer: PipeWriter,
+    streams: StandardStreams,
 }
 
 pub fn has_started() -> bool {
@@ -51,15 +58,18 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     let stop_signal = signal_number(&spec.stop_signal)
         .with_context(|| format!("unknown stop signal {:?}", spec.stop_signal))?;
     network::start(spec.is_in_pod)?;
+    let cgroup = cgroup::create().context("cannot create the control group")?;
     rootfs::enter(&spec)?;
     let user = UnixUser::look_up(&spec.user)?;
+    let streams = StandardStreams::open(ExecIo::Log, stream)?;
     sys::unshare(UnshareFlags::NEWPID)?;
-    let process = ContainerProcess::spawn(&spec, &user, &spec.arguments)?;
+    let process = ContainerProcess::spawn(&spec, &user, &cgroup, &spec.arguments, streams)?;
     let (pidfd, volume_count) = (process.pidfd.try_clone()?, spec.volumes.len());
     CONTAINER.get_or_init(|| StartedContainer {
         spec,
         user,
         stop_signal,
+        cgroup,
         pidfd,
     });
     // Linux ends all other processes of the namespace with the first one.
@@ -70,13 +80,30 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
 }
 
 /// Runs another process, and returns its exit code.
-pub fn exec(stream: &NodeStream, arguments: &[String]) -> Result<u8> {
+pub fn exec(stream: &NodeStream, exec: &ExecSpec) -> Result<u8> {
     let container = CONTAINER.wait();
-    let namespaces = ThreadNameSpaceType::MOUNT | ThreadNameSpaceType::PROCESS_ID;
+    let enter = |namespace| {
+        move_into_thread_name_spaces(container.pidfd.as_fd(), namespace)
+            .context("the container has ended")
+    };
     sys::unshare(UnshareFlags::empty())?;
-    move_into_thread_name_spaces(container.pidfd.as_fd(), namespaces)
-        .context("the container has ended")?;
-    ContainerProcess::spawn(&container.spec, &container.user, arguments)?.wait(stream)
+    enter(ThreadNameSpaceType::MOUNT)?;
+    let user = exec.user.as_deref().map(UnixUser::look_up).transpose()?;
+    let user = user.as_ref().unwrap_or(&container.user);
+    let streams = StandardStreams::open(exec.io, stream)?;
+    enter(ThreadNameSpaceType::PROCESS_ID)?;
+    ContainerProcess::spawn(
+        &container.spec,
+        user,
+        &container.cgroup,
+        &exec.arguments,
+        streams,
+    )?
+    .wait(stream)
+}
+
+fn has_run_out_of_memory() -> bool {
+    fs::read_to_string("/proc/vmstat").is_ok_and(|it| !it.contains("oom_kill 0\n"))
 }
 
 pub fn stop(grace: Duration) -> Result<()> {
@@ -107,13 +134,17 @@ fn signal_number(text: &str) -> Option<i32> {
 }
 
 impl ContainerProcess {
-    fn spawn(spec: &ContainerSpec, user: &UnixUser, arguments: &[String]) -> Result<Self> {
+    fn spawn(
+        spec: &ContainerSpec,
+        user: &UnixUser,
+        cgroup: &File,
+        arguments: &[String],
+        streams: StandardStreams,
+    ) -> Result<Self> {
         let (program, arguments) = arguments
             .split_first()
             .context("no command to run; give one after --")?;
-        let (output, writer) = io::pipe()?;
-        // Opening /dev/stdout checks the mode of the pipe, and entry points change their user.
-        rustix::fs::fchmod(&writer, 0o622.into())?;
+        let [stdin, stdout, stderr] = streams.inner.each_ref().map(OwnedFd::try_clone);
         let mut command = Command::new(program);
         command
             .args(arguments)
@@ -123,12 +154,18 @@ impl ContainerProcess {
                 ("HOME", &user.home),
                 ("HOSTNAME", &spec.hostname),
             ])
+            .envs((streams.kind == ExecIo::Terminal).then_some(("TERM", "xterm")))
             .envs(spec.environment.iter().filter_map(|it| it.split_once('=')))
             .current_dir(Path::new("/").join(&spec.working_directory))
-            .stdin(Stdio::null())
-            .stdout(writer.try_clone()?)
-            .stderr(writer.try_clone()?);
-        sys::confine(&mut command, user.clone(), !has_started());
+            .stdin(stdin?)
+            .stdout(stdout?)
+            .stderr(stderr?);
+        sys::confine(
+            &mut command,
+            user.clone(),
+            cgroup.try_clone()?.into(),
+            !has_started(),
+        );
         let child = match command.spawn() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let place = if program.contains('/') {
@@ -143,8 +180,7 @@ impl ContainerProcess {
         Ok(Self {
             pidfd: pidfd_open(Pid::from_child(&child), PidfdFlags::empty())?,
             child,
-            output,
-            _writer: writer,
+            streams,
         })
     }
 
@@ -154,26 +190,42 @@ impl ContainerProcess {
             kill_process_group(Pid::from_child(&self.child), Signal::KILL)?;
         }
         let status = self.child.wait()?;
-        result.map(|()| status.code().unwrap_or(128 + status.signal().unwrap_or(0)) as u8)
+        result?;
+        let code = status.code().unwrap_or(128 + status.signal().unwrap_or(0));
+        if code == 128 + libc::SIGKILL && has_run_out_of_memory() {
+            let text = "rayos: a process was killed for lack of memory; raise --memory\n";
+            stream.send(&match self.streams.kind {
+                ExecIo::Pipes => Event::ErrorOutput(text.into()),
+                _ => Event::Output(text.into()),
+            })?;
+        }
+        Ok(code as u8)
     }
 
     fn forward_output(&self, stream: &NodeStream) -> Result<()> {
         stream.send(&Event::Started)?;
-        loop {
-            let mut fds = [self.output.as_fd(), self.pidfd.as_fd(), stream.0.as_fd()]
-                .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
-            retry_on_intr(|| poll(&mut fds, None))?;
-            let [_, has_exited, is_closed] = fds.map(|it| !it.revents().is_empty());
-            ensure!(!is_closed, "the node closed the stream");
-            // Reading to the end would wait for children that outlive the process.
-            let mut bytes = vec![0; ioctl_fionread(&self.output)? as usize];
-            (&self.output).read_exact(&mut bytes)?;
-            for chunk in bytes.chunks(PAYLOAD_BYTES_MAX) {
-                stream.send(&Event::Output(chunk.into()))?;
+        // A stream that carries input is also readable while it is open.
+        let (watched, timeout) = match self.streams.kind {
+            ExecIo::Log => (Some(stream.0.as_fd()), None),
+            _ => (None, Some(&CLOSE_CHECK_INTERVAL)),
+        };
+        let outputs = self.streams.outputs.iter().map(AsFd::as_fd);
+        let fds = [self.pidfd.as_fd()]
+            .into_iter()
+            .chain(watched)
+            .chain(outputs);
+        let mut fds = Vec::from_iter(fds.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
+        let mut reads_after_exit = 0;
+        while reads_after_exit < READS_AFTER_EXIT_MAX {
+            let ready_count = retry_on_intr(|| poll(&mut fds, timeout))?;
+            ensure!(!stream.is_closed(), "the node closed the stream");
+            let has_exited = !fds[0].revents().is_empty();
+            if has_exited && ready_count == 1 {
+                break;
             }
-            if has_exited {
-                return Ok(());
-            }
+            self.streams.forward_output(stream)?;
+            reads_after_exit += usize::from(has_exited);
         }
+        Ok(())
     }
 }

@@ -84,7 +84,8 @@ pub fn format_if_blank(index: usize) -> Result<()> {
 }
 
 pub fn mount(index: usize) -> Result<()> {
-    let options = c"discard,noinit_itable,no_prefetch_block_bitmaps,errors=remount-ro";
+    // A container that went on with a read-only disk would seem healthy, and never be restarted.
+    let options = c"discard,noinit_itable,no_prefetch_block_bitmaps,errors=panic";
     let flags = MountFlags::NOATIME | MountFlags::NODEV;
     fs::create_dir_all(mount_point(index))?;
     rustix::mount::mount(device(index), mount_point(index), "ext4", flags, options)

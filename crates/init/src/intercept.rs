@@ -27,6 +27,9 @@ pub fn listen(is_in_pod: bool) -> Result<TcpListener> {
     configure_loopback().context("cannot configure the loopback interface")?;
     sysctl("net/ipv4/ip_unprivileged_port_start", 0)?;
     sysctl("net/ipv6/ip_nonlocal_bind", 1)?;
+    // Large buffers gain nothing on loopback, and would let a process exit far ahead of a slow client.
+    sysctl("net/ipv4/tcp_rmem", "4096 131072 262144")?;
+    sysctl("net/ipv4/tcp_wmem", "4096 16384 262144")?;
     // No segment is ever delayed, so TIME-WAIT would only use up ports.
     sysctl("net/ipv4/tcp_max_tw_buckets", 0)?;
     // Otherwise every address would answer a ping.

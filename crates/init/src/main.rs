@@ -3,6 +3,7 @@
 //! Each request has a thread, which may change its own root directory and namespaces. Linux never picks process 1 when
 //! memory runs out, so the init outlives the container.
 
+mod cgroup;
 mod container;
 mod disk;
 mod intercept;
@@ -10,6 +11,7 @@ mod layer;
 mod network;
 mod resolver;
 mod rootfs;
+mod stdio;
 mod stream;
 mod sys;
 mod user;
@@ -20,7 +22,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use rayos_oci::{Event, GuestRequest, HostRequest, VERSION};
+use rayos_oci::{Event, ExecSpec, GuestRequest, HostRequest, VERSION};
 use rustix::mount::{MountFlags, mount};
 use rustix::net::{SocketFlags, accept_with};
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -71,8 +73,13 @@ fn answer(stream: &NodeStream) -> Result<()> {
         }
         HostRequest::Start(spec) => stream.send(&Event::Exited(container::run(stream, spec)?)),
         HostRequest::Exec(arguments) => {
-            stream.send(&Event::Exited(container::exec(stream, &arguments)?))
+            let spec = ExecSpec {
+                arguments,
+                ..ExecSpec::default()
+            };
+            stream.send(&Event::Exited(container::exec(stream, &spec)?))
         }
+        HostRequest::ExecWith(spec) => stream.send(&Event::Exited(container::exec(stream, &spec)?)),
         HostRequest::Stop { grace_seconds } => container::stop(Duration::from_secs(grace_seconds)),
         HostRequest::Connect { port, client } => network::forward_incoming(stream, port, client),
         HostRequest::SetTime(ns) => Ok(clock_settime(
@@ -96,7 +103,7 @@ fn set_limit(resource: Resource, limit: u64) -> Result<()> {
     Ok(setrlimit(resource, Rlimit { current, maximum })?)
 }
 
-fn sysctl(name: &str, value: u32) -> Result<()> {
+fn sysctl(name: &str, value: impl ToString) -> Result<()> {
     fs::write(format!("/proc/sys/{name}"), value.to_string())
         .with_context(|| format!("cannot set {name}"))
 }

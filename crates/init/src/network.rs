@@ -19,7 +19,8 @@ use crate::{RETRY_INTERVAL, resolver, serve, spawn};
 
 /// Stands in for a client whose address is unknown, or is one that programs trust.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 1);
-const LISTENER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Clients wait for a listener until the machine has been up for this long. Later ones are refused at once.
+const STARTUP_SECONDS: i64 = 60;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const BUFFER_BYTES: usize = 32 << 10;
 
@@ -101,7 +102,7 @@ pub fn forward_incoming(stream: &NodeStream, port: u16, client: Option<IpAddr>) 
             break;
         }
         ensure!(
-            start.elapsed() < LISTENER_TIMEOUT,
+            rustix::system::sysinfo().uptime < STARTUP_SECONDS,
             "nothing listens at port {port}"
         );
         thread::sleep(RETRY_INTERVAL + start.elapsed() / 32);
@@ -147,7 +148,7 @@ fn relay(container: OwnedFd, peer: &File, guard: DrainGuard) {
 }
 
 /// Copies one direction, and passes its end on.
-fn copy(mut from: &File, mut to: &File) {
+pub fn copy(mut from: &File, mut to: &File) {
     let mut buffer = [0; BUFFER_BYTES];
     let how = loop {
         match from.read(&mut buffer) {

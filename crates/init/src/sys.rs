@@ -8,6 +8,7 @@ use std::process::Command;
 
 use rustix::mount::{MountFlags, mount};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, listen, socket_with};
+use rustix::stdio::stdin;
 use rustix::thread::{self, CapabilitySet, UnshareFlags};
 
 use crate::user::UnixUser;
@@ -89,13 +90,19 @@ pub fn send_signal(pidfd: &OwnedFd, signal: c_int) {
     };
 }
 
-/// Makes the command run as `user` in a new session. Only a member of a PID namespace can mount its `/proc`.
-pub fn confine(command: &mut Command, user: UnixUser, mounts_proc: bool) {
+/// Makes the command run as `user` in `cgroup` and in a new session. Only a member of a PID namespace can mount its
+/// `/proc`.
+pub fn confine(command: &mut Command, user: UnixUser, cgroup: OwnedFd, mounts_proc: bool) {
     let prepare = move || {
         if mounts_proc {
             mount(c"proc", c"/proc", c"proc", MountFlags::empty(), None)?;
         }
+        rustix::io::write(&cgroup, b"0")?;
         rustix::process::setsid()?;
+        if rustix::termios::isatty(stdin()) {
+            rustix::process::ioctl_tiocsctty(stdin())?;
+            rustix::fs::fchown(stdin(), Some(user.uid), None)?;
+        }
         for (_, capability) in CAPABILITIES.complement().iter_names() {
             thread::remove_capability_from_bounding_set(capability)?;
         }

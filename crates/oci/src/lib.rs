@@ -22,7 +22,7 @@ use core::net::{IpAddr, SocketAddr};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Change this whenever a message changes.
+/// Change this whenever a message changes. Prefer adding one, because all nodes share a runtime during an update.
 pub const VERSION: u32 = 1;
 pub const PORT: u32 = 1;
 /// The longest message that a guest may send, with its length.
@@ -54,18 +54,39 @@ pub enum HostRequest {
     Connect { port: u16, client: Option<IpAddr> },
     /// Sets the wall clock, in nanoseconds since 1970. This is not answered.
     SetTime(u64),
+    /// Like `Exec`, with options. The input of the process follows.
+    ExecWith(ExecSpec),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     Started,
-    /// Standard output and standard error.
+    /// Standard output, and standard error unless that has a pipe of its own.
     Output(Vec<u8>),
     /// The exit code, or 128 plus the signal.
     Exited(u8),
     Resolved(Option<IpAddr>),
     /// Ends any stream, with a message for the user.
     Failed(String),
+    ErrorOutput(Vec<u8>),
+}
+
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExecSpec {
+    pub arguments: Vec<String>,
+    /// `None` means the container's user.
+    pub user: Option<String>,
+    pub io: ExecIo,
+}
+
+/// What the standard streams of a process are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ExecIo {
+    /// No input, and one pipe for all output.
+    #[default]
+    Log,
+    Pipes,
+    Terminal,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -205,12 +205,18 @@ impl TaskContext {
         self.with(|_, report| show(report))
     }
 
-    /// Returns the next bytes of the command's standard input, or `None` at its end.
-    pub async fn read_stdin(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+    /// The standard streams of the command, if it came from a script.
+    pub fn pipe(&self) -> Result<SharedPipe, Failure> {
         let pipe = self.0.stdin.take().ok_or(
             "no input came with the command; use ssh NODE COMMAND < FILE, or curl -T FILE",
         )?;
         self.0.stdin.set(Some(pipe.clone()));
+        Ok(pipe)
+    }
+
+    /// Returns the next bytes of the command's standard input, or `None` at its end.
+    pub async fn read_stdin(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+        let pipe = self.pipe()?;
         let read = self.poll_each_tick(|cx| {
             let mut pipe = pipe.borrow_mut();
             if pipe.input.is_empty() {

@@ -144,6 +144,29 @@ fn a_sealed_secret_needs_its_disk_key_until_it_is_stored_again() {
 }
 
 #[test]
+fn only_the_services_of_one_file_reach_each_other_by_name() {
+    let mut node = Node::new("", None);
+    node.0
+        .put_file(0, "dial.wasm", &programs::compile("dial").unwrap())
+        .unwrap();
+    let client = "{image: dial.wasm, mem_limit: 128K, restart: no, command: site 80}";
+    node.apply(
+        &format!(" site: {{image: web, mem_limit: 128K, expose: [80]}}\n client: {client}"),
+        "started client",
+    );
+    for (line, part) in [
+        ("containers logs client", "200 OK"),
+        ("containers exec client site 80", "200 OK"),
+        ("containers exec client site 81", "exit code 14"),
+        ("containers create dial -m 128K --project b.yaml", "created"),
+        ("containers exec dial site 80", "exit code"),
+        ("containers exec dial 198.19.128.1 80", "exit code"),
+    ] {
+        node.expect(line, part);
+    }
+}
+
+#[test]
 fn an_update_that_fails_brings_the_old_service_back() {
     let mut node = Node::new("", None);
     let site = |keys: &str| format!(" site:\n  ports: [8081]\n  {keys}");
@@ -158,7 +181,7 @@ fn an_update_that_fails_brings_the_old_service_back() {
         ("image: sleep\n  mem_limit: 1K", "--memory"),
         (
             "image: sleep\n  readinessProbe:\n   test: tcp",
-            "within a minute; see containers health",
+            "in time; see containers health",
         ),
     ] {
         node.apply(&site(keys), &format!("{why}; rolled back"));

@@ -1,6 +1,8 @@
 //! Linux images from the stock registry; `tests/images` builds them.
 
-use std::net::TcpListener;
+use std::io;
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -8,8 +10,10 @@ use rayos_tests::{form, poll};
 use xtask::cluster::{Cluster, ClusterConfig};
 use xtask::compile::{self, service};
 use xtask::demo::Demo;
+use xtask::process;
 use xtask::registry::StockRegistry;
 use xtask::serve_once::{request_once, serve_once};
+use xtask::workspace::TempDir;
 
 const WITHIN: Duration = Duration::from_secs(600);
 
@@ -44,10 +48,43 @@ while :; do
 done
 "#;
 
+/// Copies random bytes in and out, and uses a terminal.
+const EXEC_CHECKS: &str = r#"head -c 300000 /dev/urandom > in
+$ssh "containers exec -i -u root busybox sh -c 'cat; id -u >&2'" < in > out 2> errors
+cmp in out
+grep -x 0 errors
+$ssh containers exec busybox seq 9999 2>&1 | grep 'error: .* only the last'
+$ssh -tt containers exec -it busybox tty | grep /dev/pts/0
+"#;
+
+/// `front` reaches `api` at a port that is not declared, but not at one that listens on loopback.
+const PEERS: &str = "services:
+  api:
+    image: busybox:1
+    mem_limit: 128M
+    ports: ['8081:80']
+    command: sh -c 'httpd -p 81; httpd -p 127.0.0.1:82; exec serve'
+  front:
+    image: busybox:1
+    mem_limit: 128M
+    restart: no
+";
+
 /// A cluster, and the registry at which it looks up images.
 struct RegistrySite {
     nodes: Demo,
     registry: StockRegistry,
+    /// Has the SSH key.
+    scratch: TempDir,
+}
+
+fn shell(directory: &TempDir, script: &str) -> Result<String> {
+    process::checked_output(
+        Command::new("sh")
+            .args(["-exc", script])
+            .current_dir(directory.path()),
+        WITHIN,
+    )
 }
 
 impl RegistrySite {
@@ -57,7 +94,13 @@ impl RegistrySite {
         let registry = StockRegistry::start()?;
         let setting =
             service::start(TcpListener::bind("127.0.0.1:0")?)?.replace("127.0.0.1", "10.0.2.2");
-        let mut plan = ClusterConfig::bootstrapped(node_count, &setting);
+        let scratch = TempDir::new()?;
+        let key = shell(
+            &scratch,
+            "ssh-keygen -qN '' -t ed25519 -f key; cut -d' ' -f2 key.pub",
+        )?;
+        let mut plan =
+            ClusterConfig::bootstrapped(node_count, &format!("{setting} ssh-key={}", key.trim()));
         // Under emulation, the control loop of a cluster node leaves little of a single core to guests.
         plan.machine = plan.machine.memory_mib(memory_mib).cores(2);
         let mut site = Self {
@@ -66,6 +109,7 @@ impl RegistrySite {
                 at: 1,
             },
             registry,
+            scratch,
         };
         // A node has its address in the cluster before DHCP has given it the way to the host.
         let probe = format!("net fetch http://10.0.2.2:{}/v2/", site.registry.port);
@@ -163,9 +207,9 @@ fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
     let mut site = RegistrySite::boot(1, 512)?;
     let (port, _) = serve_once(b"from outside".into())?;
     site.put_secret("word", "sesame")?;
-    site.run(&format!(
+    site.expect(&format!(
         "containers run busybox:1 -p 8081:80 -e FROM=option -v site:/srv --secret word --connect 10.0.2.2:{port}"
-    ))?;
+    ), true, "loses the files in /srv2 when")?;
     site.wait_for_page("busybox", 8081, "hello from busybox")?;
     for (command, is_ok, text) in [
         ("check-layers", true, "the layers are applied"),
@@ -185,6 +229,11 @@ fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
             text,
         )?;
     }
+    let port = site.nodes.cluster.forward_port(1, 22)?;
+    let ssh = format!(
+        "ssh -q -F none -i key -oStrictHostKeyChecking=no -oUserKnownHostsFile=hosts -p {port} 127.0.0.1"
+    );
+    shell(&site.scratch, &format!("ssh='{ssh}'\n{EXEC_CHECKS}"))?;
     site.run("containers stop busybox")?;
     site.wait_for("containers list", "exit code 7")?;
     for text in [
@@ -228,6 +277,84 @@ fn a_hostile_image_gets_a_clear_error_and_leaves_nothing_behind() -> Result<()> 
             .context(tag)?;
     }
     site.wait_for("mem | json", "\"programs_bytes\":0,")
+}
+
+#[test]
+fn a_service_outlasts_hostile_clients_and_neighbours() -> Result<()> {
+    if form::skip_unless_long("it fills a pool; `--interop --long` runs it") {
+        return Ok(());
+    }
+    let mut site = RegistrySite::boot(1, 768)?;
+    site.put_file("peers.yml", PEERS)?;
+    site.run("containers apply peers.yml")?;
+    let port = site.nodes.cluster.forward_port(1, 8081)?;
+    let silent = (0..140)
+        .map(|_| TcpStream::connect(("127.0.0.1", port)))
+        .collect::<io::Result<Vec<_>>>()?;
+    site.wait_for_page("api", 8081, "hello from busybox")?;
+    drop(silent);
+    for (command, is_ok, text) in [
+        ("wget -qO- api:81", true, "hello from busybox"),
+        ("wget -qO- api:82", false, "exit code 1"),
+        ("tail /dev/zero", false, "lack of memory"),
+        ("sh -c 'while :; do sleep 999 & done'", false, "can't fork"),
+        ("killall sleep", true, ""),
+        (
+            "sh -c 'dd if=/dev/urandom of=/a bs=1M count=1; while :; do cat /a /a /a /a; done > /b'",
+            false,
+            "has ended",
+        ),
+    ] {
+        site.expect(
+            &format!("containers exec -u root front {command}"),
+            is_ok,
+            text,
+        )?;
+    }
+    site.expect("containers show front", true, "filling the pool")?;
+    site.run("containers exec -u root api sh -c 'echo still here > index.html && sync'")?;
+    site.wait_for_page("api", 8081, "still here")
+}
+
+#[test]
+fn a_volume_keeps_what_was_synced_before_a_power_cut() -> Result<()> {
+    if form::skip_unless_long("it boots Linux after each cut; `--interop --long` runs it") {
+        return Ok(());
+    }
+    let mut site = RegistrySite::boot(1, 512)?;
+    site.run("containers run busybox:1 -v data:/srv --restart always -- sh -c 'while :; do seq 9999 > busy; sync; done'")?;
+    for round in 1..=5 {
+        site.run(&format!(
+            "containers exec busybox sh -c 'echo {round} >> rounds; sync'"
+        ))?;
+        site.nodes.cluster.crash(1)?;
+        site.nodes.cluster.start(&[1])?;
+        site.wait_for("containers list", "running")?;
+    }
+    site.expect("containers exec busybox xargs -a rounds", true, "1 2 3 4 5")
+}
+
+/// A pause makes QEMU repeat an injected interrupt, which deadlocks Linux.
+#[test]
+fn a_busy_container_survives_pauses_of_the_emulator() -> Result<()> {
+    if form::skip_unless_long("it needs thousands of pauses; `--interop --long` runs it") {
+        return Ok(());
+    }
+    let mut site = RegistrySite::boot(1, 512)?;
+    site.run("containers run busybox:1 -- yes")?;
+    for _ in 0..2000 {
+        let qmp = site
+            .nodes
+            .cluster
+            .session(1)?
+            .machine()
+            .context("no machine")?
+            .qmp();
+        qmp.pause()?;
+        qmp.resume()?;
+        site.run("version")?;
+    }
+    site.expect("containers exec busybox echo alive", true, "alive")
 }
 
 #[test]

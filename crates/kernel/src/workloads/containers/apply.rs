@@ -2,7 +2,6 @@
 //!
 //! Invariant: if a service fails to start, the containers that `apply` stopped are restored.
 
-use super::Containers;
 use super::commands::{
     confirm, create_container, discard_container, resolve_image, run_container, start_container,
     wait_for_program, wait_for_start, wait_until_ended,
@@ -11,6 +10,7 @@ use super::compose::{self, Dependencies, DependencyCondition};
 use super::container::{Container, State};
 use super::images::command_task;
 use super::settings::{ContainerSettings, RestartPolicy};
+use super::{ContainerTable, Containers};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
@@ -20,10 +20,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
-use rayos_base::time::{Duration, Instant};
-
-/// How long a service may take to pass its probes.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
+use rayos_base::time::Instant;
+use rayos_oci::ExecIo;
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
@@ -32,7 +30,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
             "run the services that a Compose file describes, and remove those that it no longer has", ADMINISTER_FROM_FILE, mutating(apply);
         "health" [] "show how containers answer their probes", READ_ONLY, read_only(health);
         "exec" [required("NAME", ArgumentKind::Text), any_number_of("ARGUMENT", ArgumentKind::Text)]
-            "run a command in a Linux container, or a program again with other arguments", ADMINISTER, mutating(exec);
+            "run a command in a Linux container (-i, -t or -u USER before NAME), or a program again", ADMINISTER, mutating(exec);
     },
 )];
 
@@ -259,9 +257,8 @@ impl Container {
             State::Starting | State::Stopping if !self.is_waiting => None,
             State::Running if condition == DependencyCondition::Completed => None,
             State::Running if self.probes.is_ready() => self.is_initialised().then_some(Ok(())),
-            State::Running => (now.since(self.started) >= READY_TIMEOUT).then(|| {
-                Err("its probes did not pass within a minute; see containers health".into())
-            }),
+            State::Running => (now.since(self.started) >= self.probes.grace_period())
+                .then(|| Err("its probes did not pass in time; see containers health".into())),
             State::Created | State::Paused => Some(Err("it is not running".into())),
             _ if self.state == State::Exited || self.ended_as == Some(State::Exited) => {
                 Some(Ok(()))
@@ -295,12 +292,17 @@ fn health(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 
 fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let containers = kernel.get::<Containers>();
-    let settings = &containers.table.named_by(call)?.settings;
-    let arguments = call.arguments.get(1..).unwrap_or_default();
-    let arguments = arguments.strip_prefix(&["--"]).unwrap_or(arguments);
+    let (name, spec) = super::docker::parse_exec(call.arguments)?;
+    let container = containers.table.get(name).ok_or(ContainerTable::UNKNOWN)?;
+    let settings = &container.settings;
+    if container.is_linux() {
+        return super::linux::exec::run(kernel, name, spec);
+    } else if spec.user.is_some() || spec.io != ExecIo::Log {
+        return Err("-i, -t and -u need a running Linux container".into());
+    }
     let name = free_name(containers, &settings.name)
         .ok_or("too many exec commands are running in that container; try again later")?;
-    let settings = settings.for_exec(name, arguments.iter().copied().map(String::from).collect());
+    let settings = settings.for_exec(name, spec.arguments);
     command_task(async move |mut cx| {
         let name = settings.name.clone();
         let started = run_container(&mut cx, settings)?;
@@ -313,24 +315,17 @@ fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
         })?;
         wait_for_start(&mut cx, &name, started).await?;
         wait_until_ended(&mut cx, &name).await;
-        let (state, exit_reason) = cx.with(|kernel, report| {
-            let containers = kernel.get_mut::<Containers>();
-            let container = containers.table.find(&name)?;
-            let mut text = report.text("");
-            container.stdout.visit_lines(usize::MAX, |line| {
-                text.line(line);
-            });
-            let exit = (
-                container.state,
-                container.stdout.with_tail(&container.exit_reason),
-            );
-            containers.table.remove(&name)?;
-            Ok::<_, Failure>(exit)
+        let output = cx.with(|kernel, _| {
+            let table = &mut kernel.get_mut::<Containers>().table;
+            let container = table.find(&name)?;
+            let result = match container.state {
+                State::Exited => Ok(core::mem::take(&mut container.stdout)),
+                _ => Err(container.stdout.with_tail(&container.exit_reason)),
+            };
+            table.remove(&name)?;
+            result
         })?;
-        match state {
-            State::Exited => Ok(()),
-            _ => Err(exit_reason.into()),
-        }
+        output.report(&mut cx, "")
     })
 }
 

@@ -189,6 +189,21 @@ pub(crate) async fn resolve_image(
     }
     let image = image_of(cx, subject, change, &settings.image, &settings.name).await?;
     (settings.image, settings.digest) = (image.name.as_str().into(), image.digest);
+    let resource =
+        cx.with(|kernel, _| images::image_with_digest(kernel.config.current(), image.digest));
+    let directory = |path: &str| format!("{}/", path.trim_end_matches('/'));
+    for path in resource.unwrap_or_default().volumes {
+        if !settings
+            .volumes
+            .iter()
+            .any(|it| directory(&path).starts_with(&directory(&it.1)))
+        {
+            cx.print_line(format_args!(
+                "warning: {} loses the files in {path} when it stops; add --volume NAME:{path}",
+                settings.name
+            ));
+        }
+    }
     Ok(())
 }
 
@@ -276,10 +291,17 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         );
     let mut table = report.table("options", columns![option value]);
     let arguments = settings.to_arguments();
-    for pair in arguments.chunks(2) {
-        if let [option, value] = pair {
-            table.row(cells! { option.as_str(), value.as_str() });
-        }
+    for pair in arguments.chunks_exact(2).take_while(|it| it[0] != "--") {
+        table.row(cells! { pair[0].as_str(), pair[1].as_str() });
+    }
+    if !settings.arguments.is_empty() {
+        let words = Vec::from_iter(
+            settings
+                .arguments
+                .iter()
+                .map(|it| super::docker::quote_word(it)),
+        );
+        table.row(cells! { "--", words.join(" ").as_str() });
     }
     Ok(())
 }
@@ -426,6 +448,12 @@ fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let is_later = container.state.is_alive() && arguments.contains(&"--memory");
     let mut settings = container.settings.clone();
     settings.apply_options(arguments, Changeable)?;
+    if container.is_linux() && settings.disk_bytes != container.settings.disk_bytes {
+        return Err(
+            "the volumes of a Linux container cannot be resized; copy the files to a new one"
+                .into(),
+        );
+    }
     let change = local(&ConfigChange::by_caller(call, cx));
     let mut edit = move |config: &mut Configuration, _: &KernelContext| {
         let resource = config.get::<ContainerResource>(&settings.name);

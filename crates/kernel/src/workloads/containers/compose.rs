@@ -1,7 +1,6 @@
 //! Parser for Docker Compose files, in a small subset of YAML.
 //!
-//! Values go through the setters of `containers run`, so there is one validator. Unknown keys are errors,
-//! so nothing is silently ignored.
+//! Values go through the setters of `containers run`, so there is one validator. Unknown keys are errors.
 
 use super::CONTAINERS_MAX;
 use super::docker::{quote_word, split_words};
@@ -33,6 +32,21 @@ pub enum DependencyCondition {
 const KNOWN_KEYS: &str = "image, entrypoint, command, user, working_dir, ports, expose, connect, environment, volumes, secrets, pod, networks, tenant, restart, \
     key_prefixes, buckets, \
     depends_on, handler, mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
+
+/// Keys that most services can do without.
+const IGNORED_KEYS: [&str; 9] = [
+    "container_name",
+    "hostname",
+    "init",
+    "labels",
+    "logging",
+    "pull_policy",
+    "shm_size",
+    "stdin_open",
+    "tty",
+];
+/// More errors would not fit into a message.
+const ERRORS_MAX: usize = 6;
 
 #[derive(Default)]
 struct Service {
@@ -66,6 +80,9 @@ impl ProbeKeys {
                     (["test"], "CMD-SHELL") => "exec:/bin/sh -c".into(),
                     (["test"], "CMD") => "exec:".into(),
                     (["exec", _], _) => format!("exec:{value}"),
+                    (["test"], _) if value.contains(' ') && !value.starts_with("exec:") => {
+                        format!("exec:/bin/sh -c {}", quote_word(value))
+                    }
                     _ => value.into(),
                 };
                 return Ok(());
@@ -136,10 +153,54 @@ pub fn parse_for_cluster(text: &str) -> Result<Vec<(ContainerSettings, DeployOpt
 }
 
 fn read(text: &str) -> Result<Vec<Service>, String> {
-    let mut services = Vec::new();
-    yaml::scan(text, |path, event| on_event(&mut services, path, event))
-        .map_err(|(line, error)| format!("line {line}: {error}"))?;
-    Ok(services)
+    let (mut services, mut errors) = (Vec::new(), Vec::<(usize, String)>::new());
+    let scanned = yaml::scan(text, |path, event| {
+        match (on_event(&mut services, path, event), event) {
+            // A bad value does not affect the rest of the file.
+            (Err(error), YamlEvent::Scalar(value)) if errors.len() + 1 < ERRORS_MAX => {
+                if errors.iter().all(|it| it.1 != error) {
+                    let before = &text[..value.as_ptr().addr() - text.as_ptr().addr()];
+                    errors.push((before.split('\n').count(), error));
+                }
+                Ok(())
+            }
+            (result, _) => result,
+        }
+    });
+    errors.extend(scanned.err());
+    let mut parts = Vec::from_iter(
+        errors
+            .iter()
+            .map(|(line, error)| format!("line {line}: {error}")),
+    );
+    if errors.iter().any(|it| it.1.starts_with("unknown key")) {
+        parts.push(format!("a service has {KNOWN_KEYS}"));
+    }
+    parts
+        .is_empty()
+        .then_some(services)
+        .ok_or_else(|| parts.join("; "))
+}
+
+/// Replaces `$$` by a dollar sign and `${NAME:-DEFAULT}` by the default, because a node has no variables.
+fn interpolate(mut text: &str) -> Result<String, &'static str> {
+    let mut result = String::new();
+    while let Some((before, after)) = text.split_once('$') {
+        let (value, rest) = match after.strip_prefix('{').map(|it| it.split_once('}')) {
+            None => ("$", after.strip_prefix('$').unwrap_or(after)),
+            Some(Some((inner, rest)))
+                if let Some((name, default)) = inner.split_once('-')
+                    && !name.contains(['?', '+'])
+                    && !default.contains('$') =>
+            {
+                (default, rest)
+            }
+            Some(_) => return Err("a variable needs a default, as in ${NAME:-VALUE}"),
+        };
+        result.extend([before, value]);
+        text = rest;
+    }
+    Ok(result + text)
 }
 
 fn on_event(
@@ -154,6 +215,11 @@ fn on_event(
     let keys: Vec<&str> = keys.collect();
     let error = match (&keys[..], event) {
         (_, YamlEvent::Invalid(error)) => error,
+        ([key, ..] | ["services", _, key, ..], _) if key.starts_with("x-") => return Ok(()),
+        (["services", _, key, ..], _) if IGNORED_KEYS.contains(key) => return Ok(()),
+        ([.., "<<"], YamlEvent::Scalar(_)) => "aliases are not supported; repeat the keys",
+        (["services", _, "networks", _], _) => "write networks as a list, as in [back]",
+        (["networks"], _) => "remove networks; the services of a file reach each other by name",
         (["services", ..], YamlEvent::Key) if keys.len() < path.len() => {
             "a list item cannot have keys; put the item in quotes"
         }
@@ -175,13 +241,7 @@ fn on_event(
         }
         (["services", _, key, subkeys @ ..], YamlEvent::Scalar(value)) => {
             let service = services.last_mut().ok_or("a service is missing")?;
-            // `$$` stands for a dollar sign.
-            if value.replace("$$", "").contains("${") {
-                return Err(
-                    "variables such as ${NAME} are not supported; write the value instead".into(),
-                );
-            }
-            let mut value = value.replace("$$", "$");
+            let mut value = interpolate(value)?;
             if matches!(*key, "command" | "entrypoint") && keys.len() < path.len() {
                 value = quote_word(&value);
             }
@@ -229,6 +289,9 @@ impl Service {
             ("handler", []) => self.set_option("--handler", value),
             ("ports", []) => self.set_option("--port", value),
             ("environment", []) => self.set_option("--env", value),
+            ("volumes", []) if value.starts_with(['.', '/', '~']) => {
+                return Err("only named volumes can be mounted, as in data:/data".into());
+            }
             ("volumes", []) => self.set_option("--volume", value),
             ("mem_limit", []) => self.set_option("--memory", value),
             ("disk_limit", []) => self.set_option("--disk", value),
@@ -247,7 +310,7 @@ impl Service {
             ("readinessProbe", _) => self.probe("--readiness").set(subkeys, value)?,
             _ => {
                 let key = subkeys.last().unwrap_or(&key);
-                return Err(format!("unknown key {key}; a service has {KNOWN_KEYS}"));
+                return Err(format!("unknown key {key}"));
             }
         }
         Ok(())
@@ -384,6 +447,34 @@ services:
         ] {
             let file = format!("services:\n  a:\n    image: x\n    command: {value}");
             assert!(parse(&file).unwrap_err().starts_with("line "), "{value}");
+        }
+    }
+
+    #[test]
+    fn a_file_for_docker_is_accepted_or_gets_all_its_errors() {
+        let file = "x-note: a
+services:
+  db:
+    image: db:${TAG:-16}
+    container_name: shop-db
+    environment: ['A=$${B} $C ${D-}']
+    healthcheck:
+      test: check || exit 1";
+        let db = &parse(file).unwrap()[0].0;
+        assert_eq!(
+            [&db.image, &db.environment[0], &db.probes[0].text],
+            ["db:16", "A=${B} $C ", "exec:/bin/sh -c 'check || exit 1'"]
+        );
+        let error = parse(&format!(
+            "{file}\n    build: .\n    user: ${{U:?no-user}}\n    volumes: [./a:/a]"
+        ))
+        .unwrap_err();
+        for part in [
+            "line 9: unknown key build",
+            "line 10: a variable",
+            "line 11: only named",
+        ] {
+            assert!(error.contains(part), "{error}");
         }
     }
 

@@ -13,9 +13,11 @@ use super::tenants::{RightsSnapshot, TenantLease};
 use super::volumes::VolumeHandle;
 use crate::net::fabric::NetworkAttachment;
 use crate::security::accounts::WorkloadCredential;
+use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -296,6 +298,9 @@ impl Container {
                 (self.state, self.started, self.due) = (State::Running, now, Some(now));
                 self.has_run = true;
                 self.probes = Probes::new(now, &self.settings.probes);
+                if self.is_linux() {
+                    self.probes.allow_slow_start();
+                }
                 self.outgoing = OutgoingState::default();
                 self.apply_bandwidth_limit();
                 Ok(())
@@ -465,6 +470,25 @@ impl StdoutBuffer {
             .collect();
         *offset = (*offset).max(first) + new.len() as u64;
         new
+    }
+
+    /// Makes the output the answer of a command. A script gets an error rather than only the end of it.
+    pub(super) fn report(&self, cx: &mut TaskContext, advice: &str) -> Result<(), Failure> {
+        let warning = (self.total > RETAINED_BYTES as u64).then(|| {
+            format!(
+                "the command succeeded, but only the last {RETAINED_BYTES} of {} bytes of output were kept{advice}",
+                self.total
+            )
+        });
+        if let (Some(warning), Ok(_)) = (&warning, cx.pipe()) {
+            return Err(warning.clone().into());
+        }
+        cx.with_report(|report| {
+            let mut text = report.text("");
+            warning.inspect(|it| _ = text.line(it.as_str()));
+            self.visit_lines(usize::MAX, |line| _ = text.line(line));
+        });
+        Ok(())
     }
 
     /// Appends the end of the output to an error, which replaces all other output of a command.

@@ -3,8 +3,10 @@
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::failure::{Failure, excerpt};
 use rayos_base::quantity::parse_duration;
 use rayos_base::time::Duration;
+use rayos_oci::{ExecIo, ExecSpec};
 
 /// Docker's detach options. They have no effect, because containers always run in the background.
 pub(super) const DETACH: [&str; 2] = ["-d", "--detach"];
@@ -23,6 +25,30 @@ pub(super) fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a
         arguments[at],
         [&arguments[..at], separator.as_slice(), rest].concat(),
     ))
+}
+
+/// Returns the container's name and the command. Options precede the name, because later ones are the command's.
+pub(super) fn parse_exec<'a>(arguments: &[&'a str]) -> Result<(&'a str, ExecSpec), Failure> {
+    let (mut words, mut spec) = (arguments.iter().copied().peekable(), ExecSpec::default());
+    while let Some(option) = words.next_if(|it| it.starts_with('-')) {
+        match option {
+            "-i" | "--interactive" => spec.io = spec.io.max(ExecIo::Pipes),
+            "-t" | "--tty" | "-it" | "-ti" => spec.io = ExecIo::Terminal,
+            "-u" | "--user" => spec.user = words.next().map(String::from),
+            _ => {
+                return Err(Failure::malformed(format_args!(
+                    "unknown option \"{}\"; expected -i, -t or -u USER",
+                    excerpt(option)
+                )));
+            }
+        }
+    }
+    let name = words
+        .next()
+        .ok_or_else(|| Failure::malformed(format_args!("missing NAME")))?;
+    words.next_if_eq(&"--");
+    spec.arguments = words.map(String::from).collect();
+    Ok((name, spec))
 }
 
 /// Converts the name of a Docker option to its RayOS equivalent.

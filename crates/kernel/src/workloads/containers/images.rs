@@ -80,6 +80,9 @@ pub(crate) struct ImageResource {
     /// The secret with which nodes fetch the layers of a Linux image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
+    /// The paths at which a Linux image expects volumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<String>,
 }
 
 impl Resource for ImageResource {

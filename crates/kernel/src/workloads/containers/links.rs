@@ -9,6 +9,7 @@ use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
+use core::net::Ipv4Addr;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
@@ -33,8 +34,8 @@ const BURSTS_PER_S: u64 = 10;
 pub struct ConnectionLinks {
     pub(super) streams: Vec<Link>,
     pub(super) pipes: Vec<(usize, Pipe)>,
-    /// Pipes waiting for a slot, each with the index of its listener.
-    backlog: VecDeque<(usize, Pipe)>,
+    /// Pipes waiting for a slot, each with the index of its listener and, if it is from a peer, its port.
+    backlog: VecDeque<(usize, Option<u16>, Pipe)>,
     /// Whether a pipe's state changed in this tick. If so, another tick is needed, because the other end may already
     /// have had its turn.
     pub has_pipe_activity: bool,
@@ -58,12 +59,12 @@ pub struct LinkIo<'a> {
 
 impl ConnectionLinks {
     /// Connects to one of the program's listeners, unless the backlog is full.
-    pub fn connect(&mut self, listener: usize) -> Option<Pipe> {
+    pub fn connect(&mut self, listener: usize, peer_port: Option<u16>) -> Option<Pipe> {
         if self.backlog.len() >= BACKLOG_MAX {
             return None;
         }
         let (near, far) = Pipe::pair();
-        self.backlog.push_back((listener, far));
+        self.backlog.push_back((listener, peer_port, far));
         Some(near)
     }
 
@@ -145,10 +146,13 @@ impl ConnectionLinks {
 
     fn exchange_pipes(&mut self, connections: &mut WasiConnections) -> bool {
         let mut has_changed = false;
-        while let Some((listener, _)) = self.backlog.front()
+        while let Some((listener, ..)) = self.backlog.front()
             && let Some(slot) = connections.open_incoming(*listener)
-            && let Some((_, pipe)) = self.backlog.pop_front()
+            && let Some((_, port, pipe)) = self.backlog.pop_front()
         {
+            if let Ok(connection) = connections.get(slot) {
+                connection.endpoints = port.map(|it| (Ipv4Addr::UNSPECIFIED.into(), it));
+            }
             self.pipes.push((slot, pipe));
             has_changed = true;
         }
@@ -170,8 +174,13 @@ impl ConnectionLinks {
     }
 
     /// Closes all connections after the program has ended. Pending data is sent if it fits; otherwise the connection is
-    /// reset.
-    pub fn close_all(&mut self, instance: Option<&mut Instance>, streams: &mut dyn Streams) {
+    /// reset. A connection that `is_relayed` may have more data in its machine, until it is finished.
+    pub fn close_all(
+        &mut self,
+        instance: Option<&mut Instance>,
+        is_relayed: bool,
+        streams: &mut dyn Streams,
+    ) {
         let mut connections = instance.map(|it| &mut it.wasi_mut().connections);
         self.has_pipe_activity = !self.pipes.is_empty() || !self.backlog.is_empty();
         self.backlog.clear();
@@ -187,7 +196,7 @@ impl ConnectionLinks {
                     connection.sent.skip(count);
                 }
                 streams.consume(stream, streams.readable(stream).len());
-                connection.sent.is_empty()
+                connection.sent.is_empty() && (connection.is_finished || !is_relayed)
             });
             match is_flushed {
                 true => streams.finish(stream),

@@ -65,12 +65,12 @@ pub(super) struct ProgramLoader {
 }
 
 /// Keeps a program loaded for a container that does not exist yet.
-pub(super) struct Preload {
+pub(crate) struct Preload {
     digest: Digest,
     result: OnceCell<Result<Program, ProgramError>>,
 }
 
-pub(super) async fn preload(
+pub(crate) async fn preload(
     cx: &mut TaskContext,
     digest: Digest,
 ) -> Result<Rc<Preload>, ProgramError> {

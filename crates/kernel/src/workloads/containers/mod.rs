@@ -165,6 +165,7 @@ pub struct Containers {
     network: network::ContainerNetwork,
     pub(super) memory: MemoryBudget,
     pub throttle: throttle::ContainerThrottle,
+    is_tick_due: bool,
     counters: Counters,
 }
 

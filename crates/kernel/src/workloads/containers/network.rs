@@ -7,6 +7,7 @@ use super::{ContainerSettings, Counters};
 use crate::clients::NetClients;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
+use crate::workloads::name::Name;
 use crate::workloads::schedule::exposed_port;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -30,6 +31,11 @@ const PENALTY: Duration = Duration::from_secs(1);
 /// A scheduled service has this address plus its position among a container's destinations, wherever its replicas are.
 /// The range is not routed (RFC 2544).
 const SERVICE_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
+/// A container of this node has this address plus its position in `OutgoingState::peers`.
+const PEER_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 128, 1);
+const PEERS_MAX: usize = 1024;
+/// The number of denied lookups that a Linux container's log explains.
+const HINTS_MAX: u8 = 4;
 const LINUX_BACKLOG: usize = 128;
 const REPLACED_ANSWERS_MAX: usize = 32;
 
@@ -72,10 +78,17 @@ pub struct OutgoingState {
     pub(super) resolved: BTreeMap<String, IpAddr>,
     /// Earlier answers, newest first, which concurrent requests may still use.
     replaced: VecDeque<(String, IpAddr)>,
+    /// The containers whose names the program has looked up.
+    peers: Vec<Name>,
+    hint_count: u8,
     held_until: Option<Instant>,
 }
 
 impl OutgoingState {
+    fn peer_addresses(&self) -> impl Iterator<Item = (Ipv4Addr, &Name)> {
+        (PEER_ADDRESSES..).zip(&self.peers)
+    }
+
     pub fn next_deadline(&self) -> Option<Instant> {
         let is_ready = self.lookup.as_ref().is_some_and(|it| it.1.is_ready());
         is_ready.then_some(Instant::ZERO).or(self.held_until)
@@ -89,6 +102,19 @@ pub(super) struct ContainerNetwork {
 }
 
 impl ContainerSettings {
+    /// Whether both are services of one Compose file, and neither is set apart by a network or a tenant.
+    fn is_peer_of(&self, other: &Self, all: &[Container]) -> bool {
+        let owner = all
+            .iter()
+            .map(|it| &it.settings)
+            .find(|it| it.name == *self.owner());
+        other.project.is_some()
+            && other.network.is_none()
+            && owner.is_some_and(|it| {
+                (&it.project, it.tenant, &it.network) == (&other.project, other.tenant, &None)
+            })
+    }
+
     fn service_addresses(&self) -> impl Iterator<Item = (IpAddr, &AllowedDestination)> {
         let addresses = (SERVICE_ADDRESSES..).map(IpAddr::V4);
         addresses.zip(&self.destinations)
@@ -117,7 +143,7 @@ impl Container {
         let HostLookup::Requested(host) = &self.connections()?.lookup else {
             return None;
         };
-        let (host, now) = (host.clone(), cx.now());
+        let (host, now, is_linux) = (host.clone(), cx.now(), self.is_linux());
         let (_, receiver) = self.outgoing.lookup.get_or_insert_with(|| {
             let (sender, receiver) = channel();
             let neighbour = self
@@ -146,6 +172,11 @@ impl Container {
                 let _ = cx
                     .get_mut::<NetClients>()
                     .resolve(now, Box::new(name), sender);
+            } else if is_linux && self.outgoing.hint_count < HINTS_MAX {
+                self.outgoing.hint_count += 1;
+                let hint =
+                    format!("rayos: cannot look up {host}; allow it with --connect {host}:PORT\n");
+                self.stdout.append(hint.as_bytes());
             }
             (host, receiver)
         });
@@ -162,6 +193,17 @@ impl Container {
         self.connections()?.lookup = HostLookup::Done(host, address);
         self.due = Some(now);
         Some(())
+    }
+
+    /// Connects a peer to a port. A Linux process need not have declared it.
+    fn accept_peer(&mut self, port: u16) -> Option<Pipe> {
+        let mut ports = self.settings.listening_ports();
+        let listener = match self.is_linux() {
+            true => ports.by_ref().count(),
+            false => ports.position(|it| it == port)?,
+        };
+        self.is_serving()
+            .then(|| self.links.connect(listener, Some(port)))?
     }
 
     /// Opens a container's ports. They stay open when the container restarts.
@@ -252,15 +294,21 @@ impl ContainerNetwork {
         let now = cx.now();
         for index in 0..all.len() {
             all[index].report_mining(now, &mut cx.evidence);
+            Self::look_up_peer(all, index, cx);
             all[index].look_up(cx);
             while let Some((slot, to)) = all[index].take_dialed(now) {
                 let port = to.port;
                 let is_for_node = all[index].settings.is_node_service(to);
                 let connection = all[index].connections().and_then(|it| it.get(slot).ok());
                 let tls_mode = connection.map(|it| it.tls_mode.clone()).unwrap_or_default();
-                let dial = match to.address.is_loopback() && !is_for_node {
+                let peer = all[index]
+                    .outgoing
+                    .peer_addresses()
+                    .find(|it| it.0 == to.address)
+                    .map(|it| it.1.clone());
+                let dial = match peer.is_some() || to.address.is_loopback() && !is_for_node {
                     true if tls_mode != TlsMode::None => Err(Errno::NotSupported),
-                    true => Self::open_pipe(all, index, port).map(|pipe| {
+                    true => Self::open_pipe(all, index, peer, port).map(|pipe| {
                         all[index].links.pipes.push((slot, pipe));
                         DialState::Done
                     }),
@@ -281,15 +329,56 @@ impl ContainerNetwork {
         }
     }
 
-    /// Opens a loopback connection. Except for `store` and `s3`, a loopback address refers to the pod.
-    fn open_pipe(all: &mut [Container], from: usize, port: u16) -> Result<Pipe, Errno> {
+    /// Answers a lookup for another service of the container's Compose file.
+    fn look_up_peer(all: &mut [Container], index: usize, cx: &KernelContext) -> Option<()> {
+        let HostLookup::Requested(host) = &all[index].connections()?.lookup else {
+            return None;
+        };
+        let (host, own) = (host.clone(), &all[index]);
+        let is_allowed = own.settings.destinations.iter().any(|it| it.host == host);
+        // A peer shadows neither the node's services nor a scheduled one that is allowed.
+        if own.outgoing.lookup.is_some()
+            || own.settings.resolve_node_service(&host).is_some()
+            || is_allowed && exposed_port(cx.config.current(), &host).is_some()
+        {
+            return None;
+        }
+        let peer = all.iter().find(|it| {
+            it.settings.name.eq_ignore_ascii_case(&host)
+                && own.settings.is_peer_of(&it.settings, all)
+        })?;
+        let (name, own) = (peer.settings.name.clone(), &mut all[index]);
+        if !own.outgoing.peers.contains(&name) && own.outgoing.peers.len() < PEERS_MAX {
+            own.outgoing.peers.push(name.clone());
+        }
+        let (address, _) = own.outgoing.peer_addresses().find(|it| *it.1 == name)?;
+        own.connections()?.lookup = HostLookup::Done(host, Some(address.into()));
+        own.due = Some(cx.now());
+        Some(())
+    }
+
+    /// Connects to a peer, or to a loopback address. Except for `store` and `s3`, that refers to the pod.
+    fn open_pipe(
+        all: &mut [Container],
+        from: usize,
+        peer: Option<Name>,
+        port: u16,
+    ) -> Result<Pipe, Errno> {
         let own = &all[from].settings;
+        if let Some(name) = peer {
+            let found = all
+                .iter()
+                .position(|it| it.settings.name == name && own.is_peer_of(&it.settings, all));
+            return found
+                .and_then(|it| all[it].accept_peer(port))
+                .ok_or(Errno::ConnectionRefused);
+        }
         let found = all.iter().enumerate().find_map(|(index, other)| {
             let listener = other.settings.listening_ports().position(|it| it == port)?;
             let is_up = matches!(other.state, State::Running | State::Paused);
             (is_up && own.shares_with(&other.settings)).then_some((index, listener))
         });
-        let pipe = found.and_then(|(index, listener)| all[index].links.connect(listener));
+        let pipe = found.and_then(|(index, listener)| all[index].links.connect(listener, None));
         pipe.ok_or(Errno::ConnectionRefused)
     }
 

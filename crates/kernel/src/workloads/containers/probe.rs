@@ -21,6 +21,9 @@ use rayos_socket::stream::StreamState;
 const INITIAL_PERIOD: Duration = Duration::from_secs(1);
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
 
+/// The same for Linux containers. Ending a database while it initialises its volume would leave it broken.
+const LINUX_INITIAL_PERIOD: Duration = Duration::from_secs(5);
+const LINUX_GRACE_PERIOD: Duration = Duration::from_secs(15 * 60);
 const PERIOD: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(5);
 const FAILURES: u32 = 3;
@@ -53,6 +56,8 @@ pub struct Probe {
     /// When the attempt times out, or the next one begins.
     due: Instant,
     began: Instant,
+    initial_period: Duration,
+    grace_period: Duration,
     pub last_passed: Option<Instant>,
     pub health: ServerHealth,
     pub error: String,
@@ -67,11 +72,25 @@ impl Probes {
             draining: None,
             due: now + settings.delay,
             began: now + settings.delay,
+            initial_period: INITIAL_PERIOD,
+            grace_period: GRACE_PERIOD,
             last_passed: None,
             health: ServerHealth::with_initial_state(false),
             error: String::new(),
         };
         Self(settings.iter().map(probe).collect())
+    }
+
+    pub(super) fn allow_slow_start(&mut self) {
+        for probe in &mut self.0 {
+            probe.initial_period = LINUX_INITIAL_PERIOD.min(probe.settings.period);
+            probe.grace_period = LINUX_GRACE_PERIOD;
+        }
+    }
+
+    /// How long the program may take to become ready.
+    pub fn grace_period(&self) -> Duration {
+        self.0.first().map_or(GRACE_PERIOD, |it| it.grace_period)
     }
 
     fn is_starting(&self) -> bool {
@@ -98,7 +117,7 @@ impl Probes {
         failed.find(|it| match it.settings.kind {
             ProbeKind::Startup | ProbeKind::Liveness => true,
             ProbeKind::Readiness => false,
-            ProbeKind::Health => it.last_passed.is_some() || now.since(it.began) >= GRACE_PERIOD,
+            ProbeKind::Health => it.last_passed.is_some() || now.since(it.began) >= it.grace_period,
         })
     }
 
@@ -188,7 +207,7 @@ impl Probe {
             ProbeResult::Failed(why) | ProbeResult::Skipped(why) => why,
         };
         let period = match (self.settings.kind, self.last_passed) {
-            (ProbeKind::Health, None) => INITIAL_PERIOD,
+            (ProbeKind::Health, None) => self.initial_period,
             _ => self.settings.period,
         };
         self.due = now + period;
@@ -378,7 +397,7 @@ impl Container {
             let ProbeAction::Exec(arguments) = &probe.action else {
                 let pipe = self
                     .links
-                    .connect(probe.listener_index(self.settings.listening_ports())?)?;
+                    .connect(probe.listener_index(self.settings.listening_ports())?, None)?;
                 return Some(ProbeAttempt::from_pipe(pipe, now, probe));
             };
             // This name cannot clash with that of an ordinary container, which never contains a space.

@@ -13,7 +13,7 @@ use super::linux::{
 use crate::clients::commands::{check_capability, fetch_url};
 use crate::clients::download::{check_fetch, stream_url};
 use crate::clients::report;
-use crate::subsystem::TaskContext;
+use crate::storage::commands::files::{STDIN, access_file};
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::format;
@@ -27,7 +27,7 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
 use rayos_config::{Configuration, Kind, Resource, ResourceError};
-use rayos_fat::files::{FileError, append_chunk};
+use rayos_fat::files::{FileAction, FileError, append_chunk};
 use rayos_http::Url;
 use rayos_http::websocket::encode_base64;
 use serde::{Deserialize, Serialize};
@@ -147,16 +147,24 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     };
     let mut client = RegistryClient::new(kernel, call.subject, secret.as_ref())?;
     let source = Box::<str>::from(call.arguments[0]);
-    // Without a host or a tag, the source is a file.
+    // Without a host or a tag, the source is a file if there is one.
     let reference = match source.contains(':') {
         true => ImageReference::resolve(kernel, &source),
         false => ImageReference::parse(&source),
     };
-    let reference = reference.filter(|_| !is_program_file(&source));
+    let mut reference = reference.filter(|_| !is_program_file(&source));
     let default_name = reference.as_ref().map_or(stem(&source), |it| &it.name);
     let name = images::new_name(kernel, call.subject, call.text(1).unwrap_or(default_name))?;
     let change = ConfigChange::by_caller(call, kernel);
     image_task(async move |mut cx| {
+        let is_bare = reference.is_none() && !source.contains(['.', ':', '/']) && *source != *STDIN;
+        if is_bare
+            && access_file(&mut cx, &source, FileAction::List, Vec::new())
+                .await?
+                .is_none()
+        {
+            reference = cx.with(|kernel, _| ImageReference::resolve(kernel, &source));
+        }
         let image = if let Some(reference) = reference {
             client.pull(&mut cx, &change, name, &reference).await?
         } else {
@@ -234,6 +242,7 @@ impl RegistryClient {
                 let resource = ImageResource {
                     memory_mib: NonZeroU32::new((linux::MEMORY_BYTES_DEFAULT >> 20) as u32),
                     is_linux: true,
+                    volumes: linux::image::declared_volumes(&bytes),
                     secret: self
                         .secret
                         .clone()

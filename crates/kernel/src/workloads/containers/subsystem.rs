@@ -30,6 +30,8 @@ use rayos_wasi::{ARGUMENT_BYTES_MAX, WasiConfig, WasiContext};
 const FILE_BYTES: usize = 1 << 20;
 /// Slices stay short for this long after two jobs have competed for a core.
 const CONTENTION_HOLD: Duration = Duration::from_millis(100);
+/// A connection's window is smaller than the buffers on both sides, so it is refilled up to this often in a tick.
+const RELAY_ROUNDS_MAX: usize = 8;
 /// Retry interval while the job queue is full.
 const JOB_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// The names of saved lists.
@@ -182,7 +184,11 @@ impl ContainerNetwork {
             let handlers = &mut *cx.handlers;
             network.with_open_streams(now, &self.ports, |streams| {
                 for container in all {
-                    let (is_serving, links) = (container.is_serving(), &mut container.links);
+                    let (is_serving, is_linux, links) = (
+                        container.is_serving(),
+                        container.is_linux(),
+                        &mut container.links,
+                    );
                     match &mut container.instance {
                         InstanceSlot::OnWorker(_) => links.has_pipe_activity = false,
                         InstanceSlot::Idle(instance) if is_serving => {
@@ -200,11 +206,11 @@ impl ContainerNetwork {
                             }
                         }
                         InstanceSlot::Idle(instance) => {
-                            links.close_all(Some(instance), streams);
+                            links.close_all(Some(instance), is_linux, streams);
                             volumes::release(&container.mounts, instance.wasi_mut());
                             container.instance = InstanceSlot::Empty;
                         }
-                        InstanceSlot::Empty => links.close_all(None, streams),
+                        InstanceSlot::Empty => links.close_all(None, is_linux, streams),
                     }
                 }
             });
@@ -368,9 +374,17 @@ impl Subsystem for Containers {
             );
             visit("containers secrets", text);
         }
+        for container in self.table.all.iter().filter(|it| it.linux.is_crowded()) {
+            let name = &container.settings.name;
+            visit(
+                "containers",
+                format_args!("{name} has as many clients as its --memory allows; new ones wait"),
+            );
+        }
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
+        self.is_tick_due = false;
         self.import_legacy_log(cx);
         self.programs.step(cx);
         cx.is_unsaved |= core::mem::take(&mut self.table.is_dirty);
@@ -394,6 +408,15 @@ impl Subsystem for Containers {
         self.network.dial(&mut table.all, &mut self.counters, cx);
         // A second pass saves each request a tick.
         table.step_linux(self.throttle.halvings, cx);
+        for _ in 1..RELAY_ROUNDS_MAX {
+            if !table.all.iter().any(|it| it.is_relay_due(cx.now())) {
+                break;
+            }
+            // A round clears the reasons for another tick that the one before has left.
+            self.is_tick_due = true;
+            self.network.exchange(&mut table.all, cx);
+            table.step_linux(self.throttle.halvings, cx);
+        }
         self.loader.step(table, &self.secrets.key, cx);
         self.start_programs(cx);
         self.migration.step(&mut self.table, cx);
@@ -432,6 +455,7 @@ impl Subsystem for Containers {
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         if self.loader.is_due(&self.table, &self.secrets.key, cx)
             || self.secrets.key.is_due()
+            || self.is_tick_due
             || self.table.is_dirty
             || self.table.is_reconcile_due()
         {

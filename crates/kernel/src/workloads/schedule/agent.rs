@@ -4,8 +4,8 @@ use super::lease::{NodeLeases, ReplicaAction};
 use super::logs::{ReplicaLog, ServiceLogs};
 use super::migrator::WorkloadMigration;
 use super::state::{
-    MigrationOutcome, NodeNumber, Plan, PlannedMigration, Replica, ReplicaCrash, ReplicaId,
-    ReplicaStatus, Resources, ScheduleState, ServiceTemplate, address_of, port_of,
+    LinuxMemory, MigrationOutcome, NodeNumber, Plan, PlannedMigration, Replica, ReplicaCrash,
+    ReplicaId, ReplicaStatus, Resources, ScheduleState, ServiceTemplate, address_of, port_of,
 };
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
@@ -26,7 +26,6 @@ use rayos_tcp::Tcp;
 /// How long a program must run before it counts as ready. This keeps a program that fails at once from counting as
 /// ready.
 const READY_AFTER: Duration = Duration::from_millis(300);
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum time to drain a replica. Other nodes may still send it requests until they have seen the plan.
 const DRAIN_MIN: Duration = Duration::from_secs(1);
 /// Maximum time to drain a replica. It equals the mesh's default response timeout.
@@ -268,7 +267,7 @@ fn status(now: Instant, container: &Container) -> ReplicaStatus {
         (ContainerState::Running, _) if container.probes.is_ready() && uptime >= READY_AFTER => {
             ReplicaStatus::Ready
         }
-        (ContainerState::Running, Some(error)) if uptime >= READY_TIMEOUT => {
+        (ContainerState::Running, Some(error)) if uptime >= container.probes.grace_period() => {
             crash_status(&container.stdout, error)
         }
         (ContainerState::Running, Some(error)) => ReplicaStatus::Unready(error.clone()),
@@ -363,6 +362,14 @@ impl ResourceGauge {
             },
             ..self.hardware
         }
+    }
+}
+
+pub(super) fn linux_memory(cx: &KernelContext) -> LinuxMemory {
+    match cx.machine.check_virtualization() {
+        Err(_) => LinuxMemory::Unavailable,
+        Ok(()) if cx.boot_view().config.has_compiler() => LinuxMemory::Shared,
+        Ok(()) => LinuxMemory::Separate(cx.get::<Containers>().schedulable_capacity(true).1 as u64),
     }
 }
 

@@ -43,6 +43,20 @@ fn current(call: &Call, cx: &KernelContext) -> Result<(ServiceSpec, Vec<String>)
     Ok((spec, resource.container_words(name)?))
 }
 
+/// After an automatic rollback, the configuration still has the version that failed.
+fn rollback_warning(name: &str, cx: &KernelContext) -> Option<String> {
+    cx.get::<super::Scheduler>()
+        .state
+        .plan
+        .rollouts
+        .get(name)?
+        .rejected
+        .as_ref()?;
+    Some(format!(
+        "warning: this is based on an update that failed; schedule rollback {name} returns to the version that runs"
+    ))
+}
+
 /// Groups each option with its value. `--` and all that follows it are one group.
 fn group<'w, 't>(mut words: &'w [&'t str]) -> Vec<&'w [&'t str]> {
     let next = || {
@@ -92,7 +106,9 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     for (folder, _) in &spec.settings.volumes {
         check_mount(cx, subject, folder)?;
     }
+    let warning = rollback_warning(call.arguments[0], cx);
     command_task(async move |mut cx| {
+        warning.inspect(|it| cx.print_line(format_args!("{it}")));
         commit(&mut cx, &change, &mut |config, state| {
             revise(config, state, &spec)
         })
@@ -115,6 +131,9 @@ fn options(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         .filter(|it| **it != ["--"])
     {
         table.row(cells! { option[0], option[1..].join(" ").as_str() });
+    }
+    if let Some(warning) = rollback_warning(call.arguments[0], cx) {
+        report.text("").line(warning.as_str());
     }
     Ok(())
 }

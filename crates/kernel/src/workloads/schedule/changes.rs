@@ -82,7 +82,7 @@ const DEPLOY_KEYS: &str =
 const NAME_BYTES_MAX: usize = name::NAME_BYTES_MAX - 11;
 /// Default memory size, which is enough for a small Rust program with its 1 MiB stack.
 const DEFAULT_MEMORY_BYTES: usize = 2 << 20;
-const NO_DISTSTORE: &str = "--volume needs distributed storage; run diststore start, or add --node NUMBER for a local volume";
+const NO_DISTSTORE: &str = "--volume needs distributed storage; add --node NUMBER for a local volume, or run diststore start on three nodes or more";
 const VOLUMES_STAY: &str =
     "a service with a local volume must be pinned to a node; add --node NUMBER";
 
@@ -223,6 +223,22 @@ pub(super) async fn deploy(
             let known = known.filter(|_| failure.verdict != Verdict::Forbidden);
             let known = known.ok_or(failure)?;
             (settings.image, settings.digest) = (known.image, known.digest);
+        }
+    }
+    // An exclusive replica stops before its replacement starts, so the service would be down while that is compiled.
+    for ServiceSpec { settings, .. } in services.iter().filter(|it| it.needs.is_exclusive) {
+        if cx.with(|kernel, _| {
+            kernel.boot_view().config.has_compiler()
+                && kernel
+                    .config
+                    .current()
+                    .contains::<ServiceResource>(&settings.name)
+                && kernel
+                    .get::<containers::Containers>()
+                    .programs
+                    .contains(&settings.digest)
+        }) {
+            containers::loader::preload(cx, settings.digest).await?;
         }
     }
     commit(cx, change, &mut |config, state| {
@@ -384,6 +400,7 @@ pub(super) struct ServiceSpec {
     /// The options of `vm create`. A virtual machine uses only the name and the image from `settings`.
     machine: Option<Vec<String>>,
     has_default_memory: bool,
+    pub is_linux: bool,
 }
 
 impl ServiceSpec {
@@ -472,6 +489,7 @@ impl ServiceSpec {
             needs,
             machine: None,
             has_default_memory,
+            is_linux: false,
         };
         for (option, value) in options {
             spec.set(option, value).map_err(|expected| {
@@ -507,6 +525,7 @@ impl ServiceSpec {
         let Some(image) = containers::image_with_digest(config, self.settings.digest) else {
             return;
         };
+        self.is_linux = image.is_linux;
         // Only one machine at a time can mount an ext4 file system.
         self.needs.is_exclusive |= image.is_linux && !self.settings.volumes.is_empty();
         if self.has_default_memory

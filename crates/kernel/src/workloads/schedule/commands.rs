@@ -170,7 +170,7 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
             of: used.cpu_percent,
             to: node_report.capacity.cpu_percent,
         };
-        table.row(cells! { *node, label, used.containers, cpu, used.memory_bytes, node_report.capacity.memory_bytes });
+        table.row(cells! { *node, label, used.containers, cpu, used.memory_bytes, state.container_capacity(node_report).memory_bytes });
     }
     if state
         .plan
@@ -225,7 +225,7 @@ fn resources(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     );
     for (node, node_report) in &state.reports {
         for (amount, it) in [
-            ("allocatable", node_report.capacity),
+            ("allocatable", state.container_capacity(node_report)),
             ("reserved", reserved(state, *node)),
             ("used", node_report.load),
         ] {

@@ -1,7 +1,8 @@
 //! Chooses a node for a replica, and explains why others are ineligible.
 
 use super::state::{
-    NodeNumber, Placement, PlacementStrategy, Replica, Requirements, Resources, ScheduleState,
+    LinuxMemory, NodeNumber, Placement, PlacementStrategy, Replica, Requirements, Resources,
+    ScheduleState,
 };
 use alloc::vec::Vec;
 
@@ -24,6 +25,8 @@ pub enum IneligibleReason {
     Pinned,
     #[error("--placement forbids sharing a node with its group")]
     Group,
+    #[error("Linux images need AMD-V or VT-x, which the node lacks")]
+    Virtualization,
     #[error("too many containers")]
     Containers,
     #[error("not enough memory: {} KiB free", .free_bytes >> 10)]
@@ -58,6 +61,7 @@ pub struct CandidateNode {
     /// Number of up-to-date replicas of the request's group that will remain on this node.
     members: i64,
     has_conflict: bool,
+    linux_memory: LinuxMemory,
 }
 
 impl<'a> PlacementRequest<'a> {
@@ -66,6 +70,10 @@ impl<'a> PlacementRequest<'a> {
             service: &replica.service,
             needs: &replica.needs,
         }
+    }
+
+    fn is_linux(self, state: &ScheduleState) -> bool {
+        state.desired.linux_services.contains(self.service)
     }
 
     pub fn rejection_on(self, state: &ScheduleState, node: NodeNumber) -> Option<IneligibleReason> {
@@ -79,6 +87,7 @@ impl<'a> PlacementRequest<'a> {
         state: &ScheduleState,
         ignored: &dyn Fn(&Replica) -> bool,
     ) -> Vec<CandidateNode> {
+        let is_linux = self.is_linux(state);
         let nodes = state.reports.iter().map(|(node, report)| {
             let mut capacity = report.capacity;
             capacity.cpu_percent = capacity
@@ -87,11 +96,14 @@ impl<'a> PlacementRequest<'a> {
                 / 100;
             if self.needs.is_machine() {
                 (capacity.memory_bytes, capacity.containers) = (report.machine_bytes, u64::MAX);
+            } else if is_linux && let LinuxMemory::Separate(bytes) = report.linux_memory {
+                capacity.memory_bytes = bytes;
             }
             CandidateNode {
                 node: *node,
                 capacity,
                 load: report.load,
+                linux_memory: report.linux_memory,
                 is_saturated: [CPU, NETWORK]
                     .iter()
                     .any(|of| of(&report.load) > of(&report.capacity) / 10 * 9),
@@ -106,7 +118,9 @@ impl<'a> PlacementRequest<'a> {
                 };
                 let node = &mut nodes[index];
                 let mut taken = replica.needs.resources;
-                if replica.needs.is_machine() != self.needs.is_machine() {
+                let is_apart = node.linux_memory != LinuxMemory::Shared
+                    && PlacementRequest::for_replica(replica).is_linux(state) != is_linux;
+                if is_apart || replica.needs.is_machine() != self.needs.is_machine() {
                     taken.memory_bytes = 0;
                 }
                 node.used = node.used.saturating_add(taken);
@@ -162,6 +176,9 @@ impl<'a> PlacementRequest<'a> {
             _ if state.gone.contains(&node) => Gone,
             _ if state.desired.drained.contains(&node) => Drained,
             Some(only) if only != node => Pinned,
+            _ if candidate.linux_memory == LinuxMemory::Unavailable && self.is_linux(state) => {
+                Virtualization
+            }
             _ if candidate.has_conflict => Group,
             _ if used.containers >= capacity.containers => Containers,
             _ if let Some(free_bytes) = lacks(MEMORY) => Memory { free_bytes },
@@ -200,5 +217,57 @@ impl<'a> PlacementRequest<'a> {
             PlacementStrategy::BinPack => 2 * (cpu - memory).abs() - all,
         };
         (by_group, node.is_saturated, by_strategy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_linux_service_needs_virtualization_and_memory_outside_of_the_heap() {
+        let resources = |memory_bytes, containers| Resources {
+            memory_bytes,
+            containers,
+            ..Resources::NONE
+        };
+        let needs = |bytes| Requirements {
+            resources: resources(bytes, 1),
+            ..Requirements::default()
+        };
+        let mut state = ScheduleState::default();
+        state.desired.linux_services.insert("db".into());
+        for (node, memory) in (1..).zip([
+            LinuxMemory::Unavailable,
+            LinuxMemory::Shared,
+            LinuxMemory::Separate(100),
+        ]) {
+            let report = state.reports.entry(node).or_default();
+            (report.capacity, report.linux_memory) = (resources(10, 9), memory);
+            for (service, bytes) in [("db", 1), ("wasm", 2)] {
+                state.plan.replicas.push(Replica {
+                    service: service.into(),
+                    node,
+                    needs: needs(bytes),
+                    ..Replica::default()
+                });
+            }
+        }
+        let rejections = |service| {
+            [1, 2, 3].map(|node| {
+                PlacementRequest {
+                    service,
+                    needs: &needs(200),
+                }
+                .rejection_on(&state, node)
+                .unwrap()
+            })
+        };
+        let free = |free_bytes| IneligibleReason::Memory { free_bytes };
+        assert_eq!(
+            rejections("db"),
+            [IneligibleReason::Virtualization, free(7), free(99)]
+        );
+        assert_eq!(rejections("wasm"), [free(8), free(7), free(8)]);
     }
 }

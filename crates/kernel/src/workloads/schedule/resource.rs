@@ -224,6 +224,7 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
                 format!("services can share the volume {volume} only with --node").into(),
             ));
         }
+        let has_ext4 = spec.is_linux && !spec.settings.volumes.is_empty();
         with_volumes.extend(Some(spec).filter(|it| !it.settings.volumes.is_empty()));
         total = total.saturating_add(service.replicas);
         let why = if index >= SCHEDULED_SERVICES_MAX {
@@ -239,6 +240,8 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
             "too many replicas: a machine with --disk or --mac can have 1".into()
         } else if is_distributed && service.replicas > 1 {
             "too many replicas: a service with --volume and without --node can have 1".into()
+        } else if has_ext4 && service.replicas > 1 {
+            "too many replicas: a Linux service with --volume can have 1".into()
         } else {
             continue;
         };
@@ -251,7 +254,9 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let bytes_max = cx.memory().heap_bytes as usize / SERVICES_HEAP_DIVISOR;
     let (mut services, mut errors, mut bytes) = (Vec::new(), Vec::new(), 0);
     for (name, resource) in config.all::<ServiceResource>() {
-        let template = resource.spec(name, config).map(|spec| {
+        let spec = resource.spec(name, config);
+        let is_linux = spec.as_ref().is_ok_and(|it| it.is_linux);
+        let template = spec.map(|spec| {
             let content = spec.template(0).content();
             bytes += content.len();
             let [a, b, c, d, ..] = sha256(&[&content, &encode(&resource.retry)]);
@@ -261,6 +266,7 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
             name: name.into(),
             replicas: resource.replicas,
             is_retry: resource.retry.is_some(),
+            is_linux,
             template: template
                 .map_err(|why| errors.push(config.error::<ServiceResource>(name, why)))
                 .ok(),
@@ -283,6 +289,7 @@ pub(super) struct ConfiguredService {
     name: String,
     replicas: usize,
     is_retry: bool,
+    is_linux: bool,
     /// `None` if this kernel does not understand the resource.
     template: Option<ServiceTemplate>,
 }
@@ -299,6 +306,9 @@ impl Scheduler {
         }
         desired.drained.extend(settings.drained);
         for service in &self.services {
+            desired
+                .linux_services
+                .extend(service.is_linux.then(|| service.name.clone()));
             // A version that already runs keeps its revision, which may be from a retry or from an older kernel.
             let rollout = self.state.plan.rollouts.get(&service.name);
             let imported = table

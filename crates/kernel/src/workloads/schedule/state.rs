@@ -166,6 +166,8 @@ pub struct Service {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DesiredState {
     pub services: BTreeMap<String, Service>,
+    /// The services whose images are for Linux.
+    pub linux_services: BTreeSet<String>,
     pub drained: BTreeSet<NodeNumber>,
     pub moves: BTreeMap<ReplicaId, NodeNumber>,
     /// The requested migrations, each with its target node and a random request ID. Each request is tried once.
@@ -362,10 +364,24 @@ pub struct NodeReport {
     pub replicas: BTreeMap<ReplicaId, ReplicaStatus>,
     /// Digest prefixes of the needed images that the node has.
     pub images: BTreeSet<u64>,
-    /// The memory available to scheduled virtual machines. This field is encoded after the rest of the report, so that
-    /// older kernels can omit it.
+    /// The memory available to scheduled virtual machines. This field and the next are encoded after the rest of the
+    /// report, so that older kernels can omit them.
     #[serde(skip)]
     pub machine_bytes: u64,
+    #[serde(skip)]
+    pub linux_memory: LinuxMemory,
+}
+
+/// The memory that a node offers to Linux containers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum LinuxMemory {
+    /// That of all containers.
+    #[default]
+    Shared,
+    /// This many bytes, because the other containers are interpreted, and use the heap.
+    Separate(u64),
+    /// None, because the node cannot run virtual machines.
+    Unavailable,
 }
 
 /// One node's view of the scheduler's state at one log position.
@@ -379,6 +395,17 @@ pub struct ScheduleState {
 }
 
 impl ScheduleState {
+    /// A node's capacity for the kinds of container that the cluster has.
+    pub fn container_capacity(&self, report: &NodeReport) -> Resources {
+        let mut capacity = report.capacity;
+        if let LinuxMemory::Separate(bytes) = report.linux_memory
+            && !self.desired.linux_services.is_empty()
+        {
+            capacity.memory_bytes = capacity.memory_bytes.saturating_add(bytes);
+        }
+        capacity
+    }
+
     pub fn status(&self, replica: &Replica) -> Option<&ReplicaStatus> {
         match self.reports.get(&replica.node)?.replicas.get(&replica.id) {
             // The replica was ready when the migration began, and has since left the source node.
@@ -485,7 +512,13 @@ pub fn plan_update(plan: &Plan) -> TableUpdate {
 }
 
 pub fn report_update(node: NodeNumber, heartbeat: u64, report: &NodeReport) -> TableUpdate {
-    let value = encode(&(node, heartbeat, report, report.machine_bytes));
+    let value = encode(&(
+        node,
+        heartbeat,
+        report,
+        report.machine_bytes,
+        report.linux_memory,
+    ));
     TableUpdate::new(REPORTS).put(&node.to_string(), value)
 }
 
@@ -550,7 +583,9 @@ impl ScheduleReader {
             .flatten()
             .map(|(_, value)| decode::<(NodeNumber, u64, NodeReport)>(value));
         for ((node, heartbeat, mut report), rest) in reports.collect::<Option<Vec<_>>>()? {
-            report.machine_bytes = postcard::from_bytes(rest).unwrap_or(0);
+            let (machine_bytes, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+            report.machine_bytes = machine_bytes;
+            report.linux_memory = postcard::from_bytes(rest).unwrap_or_default();
             leases.on_heartbeat_seen(now, node, heartbeat);
             has_changed |= state.reports.get(&node) != Some(&report);
             state.reports.insert(node, report);

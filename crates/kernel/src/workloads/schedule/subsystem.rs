@@ -263,6 +263,7 @@ impl Scheduler {
             replicas,
             images: reported_images(cx),
             machine_bytes: self.gauge.machine_bytes,
+            linux_memory: super::agent::linux_memory(cx),
         }
     }
 

@@ -44,7 +44,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "stats" [NAME] "show memory, exits and devices of a virtual machine", READ_ONLY, read_only(statistics);
         "create" [NAME, options_of!(OPTIONS, image::OPTIONS)]
             "create a virtual machine; with --image, also start it", ADMINISTER_FROM_FILE, mutating(create);
-        "import" [required("IMAGE", ArgumentKind::Text), VOLUME] "write a qcow2 or raw image, by URL or file, to a volume",
+        "import" [required("IMAGE", ArgumentKind::Text), VOLUME] "write a qcow2 or raw image, by URL or file, over a volume or to a new one",
             ADMINISTER_FROM_FILE, mutating(image::import::import);
         "start" [NAME] "switch a virtual machine on", ADMINISTER_FROM_FILE, mutating(start);
         "console" [NAME] "attach to the serial console; Ctrl-] leaves",
@@ -71,7 +71,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "kill" [NAME] "switch a virtual machine off without asking it", ADMINISTER, mutating(kill);
         "delete" [NAME] "delete a virtual machine that is off", ADMINISTER, mutating(delete);
     },
-).with_examples(&["vm create linux --kernel vmlinuz --memory 256M", "vm list", "vm delete linux"])];
+).with_examples(&["vm create linux --kernel vmlinuz --memory 256M", "vm create web --image debian.qcow2 --ssh-key key.pub", "vm list", "vm delete linux"])];
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![name state for_ns busy_ns memory_bytes exits ending];

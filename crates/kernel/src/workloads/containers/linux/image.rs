@@ -27,7 +27,7 @@ use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_oci::{ContainerSpec, Event, HostRequest};
-use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeName};
+use rayos_volumes::{VolumeChange, VolumeName};
 use rayos_wasi::WasiContext;
 use serde::{Deserialize, Serialize};
 
@@ -40,8 +40,6 @@ const ROOT_BYTES: u64 = 16 << 30;
 const EXPANSION: u64 = 4;
 /// A slower download is given up, because other images wait for it.
 const BYTES_PER_S_MIN: u64 = 32 << 10;
-/// Unpacking fails rather than take the last part of the pool from its other users.
-const POOL_RESERVE_DIVISOR: u64 = 16;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct LinuxImage {
@@ -107,6 +105,19 @@ impl ImageProcess {
             is_in_pod: settings.pod.is_some(),
         }
     }
+}
+
+/// Returns the first paths that an image's configuration declares as volumes.
+pub fn declared_volumes(config: &[u8]) -> Vec<String> {
+    const PATH_BYTES_MAX: usize = 128;
+    let config: serde_json::Value = serde_json::from_slice(config).unwrap_or_default();
+    let paths = config["config"]["Volumes"]
+        .as_object()
+        .into_iter()
+        .flat_map(|it| it.keys());
+    let plain =
+        paths.filter(|it| it.len() <= PATH_BYTES_MAX && it.bytes().all(|it| it.is_ascii_graphic()));
+    plain.take(super::VOLUMES_MAX).cloned().collect()
 }
 
 /// The name of the snapshot that holds the files of the image with this digest.
@@ -211,10 +222,7 @@ impl LinuxImage {
             cpu_percent: 100,
             is_paused: false,
         };
-        let mut init = cx.with(|cx, _| Init::new(cx, "unpack", limits));
-        init.pool_reserve_blocks = cx.with(|cx, _| cx.get::<Storage>().volumes.view().size_bytes)
-            / BLOCK_BYTES as u64
-            / POOL_RESERVE_DIVISOR;
+        let init = cx.with(|cx, _| Init::new(cx, "unpack", limits));
         let layer_sizes = Vec::from_iter(self.layers.iter().map(|it| it.size));
         let (volume, bytes) = (
             init.sandbox.root.clone(),

@@ -2,6 +2,7 @@
 //!
 //! The sandbox has no network card. Its init, `crates/init`, takes requests over vsock, and is not trusted.
 
+pub(super) mod exec;
 pub mod image;
 mod relay;
 
@@ -24,8 +25,11 @@ use core::mem::{replace, take};
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_editor::plain_text::PlainTextFilter;
-use rayos_oci::{ContainerSpec, Event, GuestRequest, HostRequest, PORT, VERSION, decode, encode};
-use rayos_volumes::VolumeChange;
+use rayos_oci::{
+    ContainerSpec, Event, ExecIo, ExecSpec, GuestRequest, HostRequest, PORT, VERSION, decode,
+    encode,
+};
+use rayos_volumes::{BLOCK_BYTES, VolumeChange};
 use serde::de::DeserializeOwned;
 
 /// The memory limit includes the guest's kernel, which needs this much to boot.
@@ -42,6 +46,8 @@ const GRACE_SECONDS: u64 = 10;
 const STOP_TIMEOUT: Duration = Duration::from_secs(GRACE_SECONDS + 30);
 /// How long slow clients have for the last bytes of a process that has exited.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Root disks leave this part of the pool to its other users.
+const POOL_RESERVE_DIVISOR: u64 = 16;
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 const PROTOCOL_ERROR: &str = "its virtual machine sent an invalid message";
 
@@ -49,8 +55,9 @@ const PROTOCOL_ERROR: &str = "its virtual machine sent an invalid message";
 struct Init {
     sandbox: Rc<Sandbox>,
     limits: SandboxLimits,
-    /// Waiting fails if the pool has less room than this.
-    pool_reserve_blocks: u64,
+    /// The space that the root disk shares with its image; `None` while it becomes one.
+    image_bytes: Option<u64>,
+    pool_reserve_bytes: u64,
 }
 
 #[derive(Default)]
@@ -67,7 +74,7 @@ pub(super) enum LinuxState {
 
 pub(super) struct LinuxProcess {
     events: VsockStream,
-    /// `None` for an `exec` command or a probe, which runs in the sandbox of its parent.
+    /// `None` for an exec probe, which runs in the sandbox of its parent.
     init: Option<Init>,
     relay: ConnectionRelay,
     busy: Duration,
@@ -106,7 +113,9 @@ impl Init {
         Self {
             sandbox: Sandbox::new(cx, owner),
             limits,
-            pool_reserve_blocks: 0,
+            image_bytes: None,
+            pool_reserve_bytes: cx.get::<Storage>().volumes.view().size_bytes
+                / POOL_RESERVE_DIVISOR,
         }
     }
 
@@ -130,8 +139,23 @@ impl Init {
         let stream = self.wait(cx, || Ok(self.sandbox.vsock.accept())).await?;
         match self.wait(cx, || Ok(receive(&stream)?)).await? {
             GuestRequest::Ready { version: VERSION } => Ok(()),
-            _ => Err("the image linux-runtime is for another version of RayOS; replace it".into()),
+            _ => Err("the image linux-runtime is for another version of RayOS; delete it or upload a new one".into()),
         }
+    }
+
+    /// Whether the pool is nearly full, and deleting the root disk would help.
+    fn is_filling_pool(&self, cx: &KernelContext) -> bool {
+        let (volumes, mut root_bytes) = (&cx.get::<Storage>().volumes, 0);
+        if volumes.writable_blocks() * BLOCK_BYTES as u64 >= self.pool_reserve_bytes {
+            return false;
+        }
+        volumes.visit_volumes(&mut |it| {
+            if *it.name == self.sandbox.root {
+                root_bytes = it.referenced_bytes;
+            }
+        });
+        self.image_bytes
+            .is_none_or(|it| root_bytes > it + self.pool_reserve_bytes / 2)
     }
 
     fn request(&self, request: &HostRequest) -> VsockStream {
@@ -149,7 +173,7 @@ impl Init {
         let deadline = cx.with(|cx, _| cx.now() + INIT_TIMEOUT);
         let mut attempt = |cx: &mut KernelContext| {
             self.sandbox.supervise(cx, self.limits)?;
-            if cx.get::<Storage>().volumes.writable_blocks() < self.pool_reserve_blocks {
+            if self.is_filling_pool(cx) {
                 return Err("the pool has no room for the image; see storage status".into());
             } else if cx.now() >= deadline {
                 return Err("its virtual machine does not answer".into());
@@ -196,7 +220,10 @@ impl LinuxProcess {
             let disk = volumes::prepare_disk(cx, name, &settings).await;
             disks.push(disk.map_err(|why| format!("volume {name}: {}", why.text))?);
         }
-        let init = cx.with(|cx, _| Init::new(cx, &settings.name, limits));
+        let init = cx.with(|cx, _| Init {
+            image_bytes: image::unpacked_bytes(cx, &settings.digest),
+            ..Init::new(cx, &settings.name, limits)
+        });
         let (snapshot, name) = (
             image::snapshot_of(&settings.digest),
             init.sandbox.root.clone(),
@@ -244,6 +271,10 @@ impl LinuxState {
         }
     }
 
+    pub(super) fn is_crowded(&self) -> bool {
+        matches!(self, Self::Running(process) if process.relay.is_crowded)
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         match self {
             Self::None => None,
@@ -264,13 +295,13 @@ impl ContainerTable {
     ) -> Result<Option<Box<Instance>>, ProgramError> {
         let mut settings = self.all[index].settings.clone();
         if let Some(parent) = &settings.parent {
-            let init = self.get(parent).and_then(|it| match (&it.linux, it.state) {
-                (LinuxState::Running(process), State::Running) => process.init.as_ref(),
-                _ => None,
-            });
-            let events = init
-                .ok_or("the container is not running")?
-                .request(&HostRequest::Exec(settings.arguments));
+            let events = self.exec_linux(
+                parent,
+                ExecSpec {
+                    arguments: settings.arguments,
+                    ..ExecSpec::default()
+                },
+            )?;
             self.all[index].linux = LinuxState::Running(Box::new(LinuxProcess::new(events, None)));
             return Ok(Some(instance));
         }
@@ -283,6 +314,8 @@ impl ContainerTable {
         settings.memory_bytes = container.reserved_bytes;
         wasi.connections
             .allow_clients(CLIENTS_MAX.min(settings.memory_bytes >> 20));
+        // The queue after those of the declared ports is for peers, which may connect to any port.
+        wasi.connections.waiting.push(Default::default());
         let mut spec = image.process.clone().into_spec(&settings);
         spec.environment.append(&mut wasi.environment);
         spec.secrets = take(&mut wasi.secrets);
@@ -302,6 +335,20 @@ impl ContainerTable {
             None,
         );
         Ok(None)
+    }
+
+    fn exec_linux(&self, name: &str, spec: ExecSpec) -> Result<VsockStream, &'static str> {
+        let request = match (&spec.user, spec.io) {
+            (None, ExecIo::Log) => HostRequest::Exec(spec.arguments),
+            _ => HostRequest::ExecWith(spec),
+        };
+        let init = self.get(name).and_then(|it| match (&it.linux, it.state) {
+            (LinuxState::Running(process), State::Running) => process.init.as_ref(),
+            _ => None,
+        });
+        Ok(init
+            .ok_or("the container is not running")?
+            .request(&request))
     }
 
     /// Serves the Linux containers that run. The CPU shares are halved `halvings` times.
@@ -343,6 +390,10 @@ impl Container {
             .is_some_and(|it| it.linux_image().is_some())
     }
 
+    pub(super) fn is_relay_due(&self, now: Instant) -> bool {
+        matches!(self.linux, LinuxState::Running(_)) && self.due.is_some_and(|it| it <= now)
+    }
+
     fn sandbox_limits(&self, halvings: u32) -> SandboxLimits {
         // A small share would make the boot and the shutdown time out.
         let share = if self.state == State::Running {
@@ -366,7 +417,7 @@ impl Container {
         else {
             return Ok(None);
         };
-        let is_due = self.due.take().is_some();
+        let is_due = self.due.take_if(|it| *it <= now).is_some();
         if let Some(init) = process
             .init
             .as_ref()
@@ -374,8 +425,7 @@ impl Container {
         {
             self.due = process
                 .relay
-                .step(cx, init, &mut instance.wasi_mut().connections)
-                .then_some(now);
+                .step(cx, init, &mut instance.wasi_mut().connections);
         }
         while process.exit_code.is_none()
             && let Some(event) = next_event(&process.events)?
@@ -404,6 +454,10 @@ impl Container {
         self.behaviour.cpu_time = self.busy;
         if is_overdue {
             return Err("killed, because its virtual machine did not answer".into());
+        } else if init.is_filling_pool(cx) {
+            return Err(
+                "killed, because its files outside of volumes were filling the pool".into(),
+            );
         }
         if self.state == State::Running
             && now >= process.notice.as_ref().map_or(self.started, |it| it.1) + CLOCK_INTERVAL

@@ -5,10 +5,10 @@
 use super::{Init, receive};
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::devices::vsock::VsockStream;
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::time::Instant;
+use rayos_base::time::{Duration, Instant};
 use rayos_oci::{Event, GuestRequest, HostRequest, encode};
 use rayos_socket::packet::Endpoint;
 use rayos_wasi::{DialState, WasiConnection, WasiConnections, WasiStop};
@@ -17,12 +17,18 @@ use rayos_wasi::{DialState, WasiConnection, WasiConnections, WasiStop};
 const REQUESTS_MAX: usize = 32;
 /// While the heap has less room than this, new clients wait, and the guest's new streams are reset.
 const SPARE_HEAP_BYTES_MIN: usize = 2 << 20;
+/// While all slots are taken, a connection that has not carried a byte in this time makes way for another.
+const CROWDED_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct ConnectionRelay {
     streams: Vec<(VsockStream, RelayState)>,
     /// The slots that are `Accepting`.
     accepting: BTreeSet<usize>,
+    /// The slots of clients that have neither sent nor received anything, and when they may be closed.
+    silent: BTreeMap<usize, Instant>,
+    /// Whether all slots are taken.
+    pub is_crowded: bool,
 }
 
 #[derive(PartialEq)]
@@ -46,14 +52,14 @@ impl ConnectionRelay {
             .all(|(stream, state)| !matches!(state, RelayState::Open(_)) || stream.is_at_eof())
     }
 
-    /// Returns whether anything has changed.
+    /// Returns when the next step is due, if nothing else happens.
     pub(super) fn step(
         &mut self,
         cx: &KernelContext,
         init: &Init,
         connections: &mut WasiConnections,
-    ) -> bool {
-        use RelayState::{Accepting, Answered, AwaitingRequest, Closed, Resolving};
+    ) -> Option<Instant> {
+        use RelayState::{Accepting, Answered, AwaitingRequest, Closed, Open, Resolving};
         let has_room = || cx.spare_heap_bytes() > SPARE_HEAP_BYTES_MIN;
         for index in 0..connections.waiting.len() {
             for slot in connections.waiting[index].clone() {
@@ -61,11 +67,12 @@ impl ConnectionRelay {
                     continue;
                 }
                 self.accepting.insert(slot);
-                let client = connections
+                let (client, port) = connections
                     .get(slot)
                     .ok()
-                    .and_then(|it| Some(it.endpoints?.0));
-                let port = connections.ports[index];
+                    .and_then(|it| it.endpoints)
+                    .unzip();
+                let port = connections.ports.get(index).copied().or(port).unwrap_or(0);
                 self.streams.push((
                     init.request(&HostRequest::Connect { port, client })
                         .with_buffers(),
@@ -83,20 +90,43 @@ impl ConnectionRelay {
         self.streams
             .extend(accepted.map(|it| (it.with_buffers(), AwaitingRequest)));
         let (now, mut has_changed) = (cx.now(), false);
+        let is_crowded = !connections.has_free_slot();
+        self.is_crowded = is_crowded;
         self.streams.retain_mut(|(stream, state)| {
-            while let Some(next) = state.step(now, stream, connections, &mut has_changed) {
-                if let Accepting(slot) = core::mem::replace(state, next) {
-                    self.accepting.remove(&slot);
-                    connections
-                        .waiting
-                        .iter_mut()
-                        .for_each(|it| it.retain(|it| *it != slot));
+            let mut has_moved = false;
+            while let Some(next) = state.step(now, stream, connections, &mut has_moved) {
+                match core::mem::replace(state, next) {
+                    Accepting(slot) => {
+                        self.accepting.remove(&slot);
+                        connections
+                            .waiting
+                            .iter_mut()
+                            .for_each(|it| it.retain(|it| *it != slot));
+                        self.silent
+                            .extend((*state != Closed).then_some((slot, now + CROWDED_TIMEOUT)));
+                    }
+                    Open(slot) => _ = self.silent.remove(&slot),
+                    _ => {}
                 }
                 has_changed = true;
             }
+            if let Open(slot) = *state
+                && self
+                    .silent
+                    .get(&slot)
+                    .is_some_and(|at| has_moved || is_crowded && *at <= now)
+            {
+                self.silent.remove(&slot);
+                if !has_moved {
+                    connections.close(slot);
+                    (*state, has_changed) = (Closed, true);
+                }
+            }
+            has_changed |= has_moved;
             *state != Closed
         });
-        has_changed
+        let eviction = self.silent.values().take_while(|_| is_crowded).min();
+        has_changed.then_some(now).or(eviction.copied())
     }
 }
 

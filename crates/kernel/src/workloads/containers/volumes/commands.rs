@@ -72,7 +72,9 @@ fn with_volume(
             .is_ok()
     };
     if exists(LINUX_PREFIX) && !exists(PREFIX) {
-        return Err("only a Linux container can read that volume; use containers exec".into());
+        return Err(
+            "only a Linux container can read that volume; use tar with containers exec -i".into(),
+        );
     }
     let handle =
         cx.with(|it: &mut Containers, cx| it.volumes.open(&name, VolumeLocation::Any, cx))?;

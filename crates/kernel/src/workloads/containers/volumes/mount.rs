@@ -33,8 +33,8 @@ const LOCAL_BYTES_MAX: u64 = 15 << 40;
 #[derive(Clone, Copy)]
 pub(super) enum VolumeLocation {
     Pool,
-    /// A distributed volume, which this node takes over. A new one has room for this many bytes.
-    Cluster(u64),
+    /// A distributed volume, which this node takes over. A new one has room for this many bytes, if given.
+    Cluster(Option<u64>),
     /// Wherever it exists.
     Any,
 }
@@ -42,7 +42,7 @@ pub(super) enum VolumeLocation {
 impl VolumeLocation {
     pub(super) fn of(settings: &ContainerSettings) -> Self {
         match settings.has_distributed_volumes {
-            true => Self::Cluster(settings.disk_bytes.unwrap_or(super::DISTRIBUTED_BYTES)),
+            true => Self::Cluster(settings.disk_bytes),
             false => Self::Pool,
         }
     }
@@ -68,7 +68,7 @@ pub(super) fn start(
     let (name, number) = (volume.borrow().name.clone(), volume.borrow().number);
     let access = TreeAccess::new(volume);
     cx.start_task(TIMEOUT, async move |mut cx| {
-        let size = |pool: u64| (pool * POOL_MULTIPLE).clamp(LOCAL_BYTES_MIN, LOCAL_BYTES_MAX);
+        let size = |pool: u64, _| (pool * POOL_MULTIPLE).clamp(LOCAL_BYTES_MIN, LOCAL_BYTES_MAX);
         let found = find_or_create(&mut cx, PREFIX, &name, location, size).await?;
         cx.with(|kernel, _| kernel.get_mut::<Storage>().volumes.lock(found.id));
         access.volume()?.borrow_mut().id = Some(found.id);
@@ -117,23 +117,28 @@ pub(crate) async fn prepare_disk(
     if settings.disk_bytes.is_some_and(|it| it < LINUX_BYTES_MIN) {
         return Err("--disk must be at least 64M".into());
     }
-    let size = |pool: u64| {
+    // Linux copes with a full file system, but not with a disk that refuses writes.
+    let size = |_, free: u64| {
         settings
             .disk_bytes
-            .unwrap_or(pool)
+            .unwrap_or(half_of(free))
             .clamp(LINUX_BYTES_MIN, LOCAL_BYTES_MAX)
     };
     find_or_create(cx, LINUX_PREFIX, name, VolumeLocation::of(settings), size).await?;
     Ok(format!("{LINUX_PREFIX}{name}"))
 }
 
-/// `local_bytes` computes the size of a new local volume from that of the pool.
+fn half_of(free_bytes: u64) -> u64 {
+    (free_bytes / 2).next_multiple_of(1 << 20)
+}
+
+/// `local_bytes` computes the size of a new local volume from the pool's size and free space.
 async fn find_or_create(
     cx: &mut TaskContext,
     prefix: &str,
     name: &str,
     location: VolumeLocation,
-    local_bytes: impl Fn(u64) -> u64,
+    local_bytes: impl Fn(u64, u64) -> u64,
 ) -> Result<SizedVolume, Failure> {
     let name = &*format!("{prefix}{name}");
     if name.len() > VOLUME_NAME_MAX {
@@ -163,7 +168,7 @@ async fn find_or_create(
             let created = cx.poll_each_tick(|kernel| {
                 let volumes =
                     Some(&kernel.get::<Storage>().volumes).filter(|it| it.can_submit_change())?;
-                let bytes = local_bytes(volumes.view().size_bytes);
+                let bytes = local_bytes(volumes.view().size_bytes, volumes.view().free_bytes);
                 let change = volume_client::creation(name, bytes);
                 Some(kernel.with(|it: &mut Containers, kernel| {
                     it.volumes.client.submit_change(kernel, change)
@@ -172,6 +177,10 @@ async fn find_or_create(
             created.await.await??;
         }
         (found @ (Ok(_) | Err(VolumeError::NoVolume)), VolumeLocation::Cluster(bytes)) => {
+            // A program gets ENOSPC only if its volume is full before the pool is.
+            let free = cx.with(|it, _| it.get::<Storage>().volumes.view().free_bytes);
+            let bytes =
+                bytes.unwrap_or(half_of(free).clamp(LINUX_BYTES_MIN, super::DISTRIBUTED_BYTES));
             let action = found.map_or(DistributedAction::Create(volume_bytes_for(bytes)), |_| {
                 DistributedAction::Attach
             });
