@@ -48,11 +48,12 @@ fn every_command_has_examples_that_work() {
         });
         for example in command.examples {
             let answer = world.exec(0, example);
-            // These get as far as they can without a terminal or a boot stick.
+            // These get as far as they can without a terminal, a boot stick or a real processor.
             let is_excused = match command.name {
                 "watch" => answer.text.contains("needs an interactive console"),
                 "edit" => answer.text.contains("needs a terminal"),
                 "install" => answer.text.contains("boot"),
+                "vm" => example.contains("--image") && answer.text.contains("in the simulator"),
                 _ => false,
             };
             if !answer.has_succeeded && !is_excused {
