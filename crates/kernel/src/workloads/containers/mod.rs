@@ -165,7 +165,6 @@ pub struct Containers {
     network: network::ContainerNetwork,
     pub(super) memory: MemoryBudget,
     pub throttle: throttle::ContainerThrottle,
-    is_tick_due: bool,
     counters: Counters,
 }
 

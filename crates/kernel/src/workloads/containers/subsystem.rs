@@ -30,8 +30,6 @@ use rayos_wasi::{ARGUMENT_BYTES_MAX, WasiConfig, WasiContext};
 const FILE_BYTES: usize = 1 << 20;
 /// Slices stay short for this long after two jobs have competed for a core.
 const CONTENTION_HOLD: Duration = Duration::from_millis(100);
-/// A connection's window is smaller than the buffers on both sides, so it is refilled up to this often in a tick.
-const RELAY_ROUNDS_MAX: usize = 8;
 /// Retry interval while the job queue is full.
 const JOB_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// The names of saved lists.
@@ -384,7 +382,6 @@ impl Subsystem for Containers {
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
-        self.is_tick_due = false;
         self.import_legacy_log(cx);
         self.programs.step(cx);
         cx.is_unsaved |= core::mem::take(&mut self.table.is_dirty);
@@ -408,15 +405,6 @@ impl Subsystem for Containers {
         self.network.dial(&mut table.all, &mut self.counters, cx);
         // A second pass saves each request a tick.
         table.step_linux(self.throttle.halvings, cx);
-        for _ in 1..RELAY_ROUNDS_MAX {
-            if !table.all.iter().any(|it| it.is_relay_due(cx.now())) {
-                break;
-            }
-            // A round clears the reasons for another tick that the one before has left.
-            self.is_tick_due = true;
-            self.network.exchange(&mut table.all, cx);
-            table.step_linux(self.throttle.halvings, cx);
-        }
         self.loader.step(table, &self.secrets.key, cx);
         self.start_programs(cx);
         self.migration.step(&mut self.table, cx);
@@ -455,7 +443,6 @@ impl Subsystem for Containers {
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         if self.loader.is_due(&self.table, &self.secrets.key, cx)
             || self.secrets.key.is_due()
-            || self.is_tick_due
             || self.table.is_dirty
             || self.table.is_reconcile_due()
         {

@@ -390,10 +390,6 @@ impl Container {
             .is_some_and(|it| it.linux_image().is_some())
     }
 
-    pub(super) fn is_relay_due(&self, now: Instant) -> bool {
-        matches!(self.linux, LinuxState::Running(_)) && self.due.is_some_and(|it| it <= now)
-    }
-
     fn sandbox_limits(&self, halvings: u32) -> SandboxLimits {
         // A small share would make the boot and the shutdown time out.
         let share = if self.state == State::Running {
