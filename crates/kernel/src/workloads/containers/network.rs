@@ -31,10 +31,10 @@ const PENALTY: Duration = Duration::from_secs(1);
 /// A scheduled service has this address plus its position among a container's destinations, wherever its replicas are.
 /// The range is not routed (RFC 2544).
 const SERVICE_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
-/// A container of this node has this address plus its position in `OutgoingState::peers`.
+/// The first virtual address for services of the same Compose file, assigned in the order of `OutgoingState::peers`.
 const PEER_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 128, 1);
 const PEERS_MAX: usize = 1024;
-/// The number of denied lookups that a Linux container's log explains.
+/// The maximum number of denied lookups that are logged in one run of a Linux container.
 const HINTS_MAX: u8 = 4;
 const LINUX_BACKLOG: usize = 128;
 const REPLACED_ANSWERS_MAX: usize = 32;
@@ -336,7 +336,7 @@ impl ContainerNetwork {
         };
         let (host, own) = (host.clone(), &all[index]);
         let is_allowed = own.settings.destinations.iter().any(|it| it.host == host);
-        // A peer shadows neither the node's services nor a scheduled one that is allowed.
+        // `store`, `s3` and scheduled services named by `--connect` take precedence over peers.
         if own.outgoing.lookup.is_some()
             || own.settings.resolve_node_service(&host).is_some()
             || is_allowed && exposed_port(cx.config.current(), &host).is_some()
@@ -357,7 +357,7 @@ impl ContainerNetwork {
         Some(())
     }
 
-    /// Connects to a peer, or to a loopback address. Except for `store` and `s3`, that refers to the pod.
+    /// Connects to `peer`, a service of the same Compose file, or else to a listener in the container's pod.
     fn open_pipe(
         all: &mut [Container],
         from: usize,

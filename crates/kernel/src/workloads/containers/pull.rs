@@ -147,7 +147,7 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     };
     let mut client = RegistryClient::new(kernel, call.subject, secret.as_ref())?;
     let source = Box::<str>::from(call.arguments[0]);
-    // Without a host or a tag, the source is a file if there is one.
+    // A bare name is looked up as a file first, and then in the registry.
     let reference = match source.contains(':') {
         true => ImageReference::resolve(kernel, &source),
         false => ImageReference::parse(&source),

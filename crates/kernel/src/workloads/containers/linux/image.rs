@@ -107,7 +107,7 @@ impl ImageProcess {
     }
 }
 
-/// Returns the first paths that an image's configuration declares as volumes.
+/// Returns up to `VOLUMES_MAX` paths that an image's configuration declares as volumes.
 pub fn declared_volumes(config: &[u8]) -> Vec<String> {
     const PATH_BYTES_MAX: usize = 128;
     let config: serde_json::Value = serde_json::from_slice(config).unwrap_or_default();

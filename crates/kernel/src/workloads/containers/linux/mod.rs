@@ -452,7 +452,7 @@ impl Container {
             return Err("killed, because its virtual machine did not answer".into());
         } else if init.is_filling_pool(cx) {
             return Err(
-                "killed, because its files outside of volumes were filling the pool".into(),
+                "killed for filling the pool; keep large files in a --volume instead".into(),
             );
         }
         if self.state == State::Running

@@ -17,7 +17,7 @@ use rayos_wasi::{DialState, WasiConnection, WasiConnections, WasiStop};
 const REQUESTS_MAX: usize = 32;
 /// While the heap has less room than this, new clients wait, and the guest's new streams are reset.
 const SPARE_HEAP_BYTES_MIN: usize = 2 << 20;
-/// While all slots are taken, a connection that has not carried a byte in this time makes way for another.
+/// When all slots are taken, a connection that has never transferred data is closed at this age.
 const CROWDED_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]

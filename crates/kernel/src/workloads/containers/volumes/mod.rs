@@ -46,7 +46,7 @@ const CACHE_HEAP_DIVISOR: usize = 16;
 const TREE_HEAP_DIVISOR: usize = 8;
 /// What a volume's tree may take, however large the others are.
 const TREE_BYTES_MIN: usize = 512 << 10;
-/// The size of a distributed volume without `--disk`, unless that is more than half of the free space.
+/// The upper bound for the default size of a distributed volume.
 const DISTRIBUTED_BYTES: u64 = 1 << 30;
 
 type SharedVolume = Rc<RefCell<OpenVolume>>;
