@@ -3,11 +3,12 @@
 //! Limits: about `CHUNK_IDS_MAX` IDs are in memory. A larger repository takes more requests, not more memory.
 
 use crate::{RepositoryKey, Result};
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub(crate) const CHUNK_IDS_MAX: usize = if cfg!(test) { 8 } else { 32_768 };
@@ -25,7 +26,7 @@ pub trait Backend {
     async fn put(&mut self, name: &str, bytes: Vec<u8>) -> Result;
     async fn remove(&mut self, name: &str) -> Result;
     /// Returns the first names in `folder` that sort after `after`, and whether more follow.
-    async fn list(&mut self, folder: &str, after: &str) -> Result<(BTreeSet<String>, bool)>;
+    async fn list(&mut self, folder: &str, after: &str) -> Result<(SortedSet<String>, bool)>;
     /// Runs work that would hold up the caller's core.
     async fn compute<T: Send + 'static>(
         &mut self,
@@ -44,7 +45,7 @@ pub struct Manifest {
     /// The size of the chunks that the repository did not have yet.
     pub added_bytes: u64,
     /// The number of entries of each kind.
-    pub contents: BTreeMap<String, u64>,
+    pub contents: SortedMap<String, u64>,
     pub left_out: Vec<String>,
     pub(crate) index: Vec<ChunkId>,
 }

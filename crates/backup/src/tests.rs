@@ -2,9 +2,10 @@
 
 use crate::*;
 use rayos_base::prng::Prng;
+use rayos_base::sorted::SortedSet;
 use rayos_base::task::poll_once;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 #[derive(Clone, Default)]
 struct Memory {
@@ -34,7 +35,7 @@ impl Backend for &Memory {
         Ok(())
     }
 
-    async fn list(&mut self, folder: &str, after: &str) -> Result<(BTreeSet<String>, bool)> {
+    async fn list(&mut self, folder: &str, after: &str) -> Result<(SortedSet<String>, bool)> {
         let (files, prefix) = (self.files.borrow(), format!("{folder}/"));
         let mut names = files
             .keys()

@@ -87,6 +87,8 @@ pub mod report;
 #[cfg(not(target_os = "none"))]
 pub mod seeds;
 pub mod sensors;
+pub mod sort;
+pub mod sorted;
 pub mod span;
 pub mod sparse;
 pub mod subject;

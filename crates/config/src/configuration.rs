@@ -6,6 +6,8 @@ use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 /// Resources in their stored form, which is JSON with sorted keys.
@@ -124,8 +126,8 @@ impl Configuration {
     }
 
     /// Returns the stored form of the resources of a kind that apply to this node, by name.
-    pub fn of_kind(&self, kind: Kind) -> BTreeMap<&str, &str> {
-        let mut found = BTreeMap::new();
+    pub fn of_kind(&self, kind: Kind) -> SortedMap<&str, &str> {
+        let mut found = SortedMap::new();
         for node in [None, Some(self.node)] {
             let rest = self.resources.range(ResourceKey::new(node, kind, "")..);
             let same = rest.take_while(|(key, _)| key.node == node && key.kind == kind.name);
@@ -174,7 +176,7 @@ impl Configuration {
             old: self.resources.get(key).cloned(),
             new: target.resources.get(key).cloned(),
         }));
-        changes.sort_by(|a, b| a.key.cmp(&b.key));
+        changes.sort_indirect_by(|a, b| a.key.cmp(&b.key));
         changes
     }
 

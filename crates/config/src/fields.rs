@@ -1,12 +1,13 @@
 //! Field types that many resources share.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use base64ct::{Base64, Encoding};
 use rayos_base::failure::{Failure, excerpt};
 use rayos_base::options::{OptionSpec, parse_options, split_option};
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -35,7 +36,7 @@ impl From<Base64Bytes> for String {
 /// different options is lost. Embed the map with `#[serde(flatten)]`.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct OptionMap(BTreeMap<String, Value>);
+pub struct OptionMap(SortedMap<String, Value>);
 
 impl OptionMap {
     /// Parses `words` into `settings`, as `parse_options` does, and records them.
@@ -45,7 +46,7 @@ impl OptionMap {
         settings: &mut T,
     ) -> Result<Self, Failure> {
         parse_options(words, choices, settings)?;
-        let (mut map, mut words) = (BTreeMap::new(), words.iter());
+        let (mut map, mut words) = (SortedMap::new(), words.iter());
         while let Some((name, attached)) = words.next().map(|word| split_option(word)) {
             let value = match find(choices, key_of(name))?.expected {
                 "" => Value::Bool(true),
@@ -65,7 +66,7 @@ impl OptionMap {
     pub fn to_words<T>(&self, choices: &[&[OptionSpec<T>]]) -> Result<Vec<String>, Failure> {
         let mut words = Vec::new();
         let mut options = Vec::from_iter(&self.0);
-        options.sort_by_key(|(key, _)| {
+        options.sort_indirect_by_key(|(key, _)| {
             choices
                 .iter()
                 .copied()

@@ -8,11 +8,11 @@
 
 use crate::configuration::Resources;
 use crate::{CONFIG_REVISIONS_MAX, Configuration, ResourceChange, ResourceKey, Schema, Visibility};
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 /// Older revisions are dropped from the history beyond this size.
@@ -67,7 +67,7 @@ pub struct ConfigReplica {
     schemas: Rc<[Schema]>,
     revision: u64,
     committed: Configuration,
-    history: Rc<BTreeMap<u64, Revision>>,
+    history: Rc<SortedMap<u64, Revision>>,
     pending: Vec<PendingRevision>,
     current: Configuration,
 }

@@ -15,11 +15,11 @@ use crate::cache::Cache;
 use crate::limits::FIREWALL_RULES_MAX;
 use crate::rule::{PortRange, Prefix, Rule, Verdict};
 use crate::tuple::{PacketTuple, SeededHash, address_bits};
-use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::fixed::Full;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 use rayos_socket::packet::Direction;
 
@@ -181,7 +181,7 @@ impl Rules {
             return false;
         }
         let counted = self.entries.drain(same..).filter(|it| it.hits.packets > 0);
-        let mut hits = BTreeMap::from_iter(counted.map(|it| (it.rule.to_string(), it.hits)));
+        let mut hits = SortedMap::from_iter(counted.map(|it| (it.rule.to_string(), it.hits)));
         self.entries
             .extend(rules[same..].iter().map(|&rule| RuleEntry {
                 rule,

@@ -25,13 +25,13 @@ pub use crate::page::{Catalog, CatalogPage, PageCache};
 use crate::page::{MemtableEntry, OBJECTS};
 use crate::space::SpaceMap;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use rayos_base::oneshot::{Sender, channel};
+use rayos_base::sorted::SortedMap;
 use rayos_base::task::ExecutorHandle;
 use rayos_base::time::Duration;
 pub use rayos_redis::state::system::TableChanges as CatalogChanges;
@@ -64,7 +64,7 @@ pub struct CatalogSwap {
 pub struct CatalogEdit<'a> {
     pub catalog: &'a Catalog<'a>,
     space: &'a RefCell<SpaceMap>,
-    expected: BTreeMap<String, Vec<u8>>,
+    expected: SortedMap<String, Vec<u8>>,
     writes: Vec<(String, Vec<u8>)>,
 }
 
@@ -374,7 +374,7 @@ impl CatalogClient {
                 let mut edit = CatalogEdit {
                     catalog,
                     space: &space,
-                    expected: BTreeMap::new(),
+                    expected: SortedMap::new(),
                     writes: Vec::new(),
                 };
                 editor(&mut edit).and_then(|()| edit.into_swap())

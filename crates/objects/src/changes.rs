@@ -14,7 +14,6 @@ use crate::peer::ChunkOperation;
 use crate::quorum::{RETRY_AFTER, ROUND_TIMEOUT};
 use crate::repair::TRIES;
 use crate::space::ChunkSet;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
@@ -22,6 +21,7 @@ use alloc::vec::Vec;
 use core::mem::take;
 use core::ops::Range;
 use rayos_base::oneshot::Sender;
+use rayos_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 /// The number of seeks in one scan. Each may read a page of the block map.
@@ -30,7 +30,7 @@ const SEEKS_MAX: usize = 128;
 const RANGES_MAX: usize = 16 * 1024;
 
 /// A generation for each disk. A disk that is absent has generation 0, which precedes all writes.
-pub(crate) type Checkpoint = BTreeMap<ShardMember, u64>;
+pub(crate) type Checkpoint = SortedMap<ShardMember, u64>;
 
 pub(crate) fn checkpoint_field(node: u8) -> String {
     format!("c/{node}")

@@ -14,12 +14,13 @@ use crate::objects::{ObjectRecord, ObjectWriter};
 use crate::page::{
     CatalogPage, LAST_PAGE_FIELD, OBJECTS, PageRecord, Row, field_name, overlay, page_end,
 };
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::oneshot::Receiver;
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 
 /// The number of pages that are rewritten concurrently.
@@ -114,11 +115,11 @@ fn cover_unconfirmed(rows: &[Row<'_>]) -> ObjectStoreResult<Vec<ChunkExtent>> {
             extents.extend(object.extents.iter().filter(|it| it.bytes > 0));
         }
     }
-    extents.sort_unstable_by_key(|it: &ChunkExtent| it.first);
+    extents.sort_indirect_by_key(|it: &ChunkExtent| it.first);
     let gap =
         |left: &ChunkExtent, right: &ChunkExtent| right.first.saturating_sub(left.chunks().end);
     let mut gaps: Vec<_> = extents.windows(2).map(|it| gap(&it[0], &it[1])).collect();
-    gaps.sort_unstable();
+    gaps.sort_indirect();
     let bridged = gaps.into_iter().nth_back(UNCONFIRMED_EXTENTS_MAX - 1);
     extents.dedup_by(|right, left| {
         let is_joined = gap(left, right) <= bridged.unwrap_or(0);
@@ -140,7 +141,7 @@ impl ObjectNode {
 
     /// Errors are ignored, since the next round retries.
     pub(crate) async fn compact(self) {
-        let (mut cursor, mut merges) = (OBJECTS.to_vec(), BTreeMap::<_, Receiver<()>>::new());
+        let (mut cursor, mut merges) = (OBJECTS.to_vec(), SortedMap::<_, Receiver<()>>::new());
         loop {
             let is_due = || {
                 merges.retain(|_, it| !it.is_ready());
@@ -222,7 +223,7 @@ impl ObjectNode {
         let mut expected = merged;
         let replaced = [old].into_iter().chain(&next);
         expected.extend(replaced.map(|it| (it.field.clone(), it.value.clone())));
-        let mut writes = BTreeMap::from_iter(expected.iter().map(|it| (it.0.clone(), Vec::new())));
+        let mut writes = SortedMap::from_iter(expected.iter().map(|it| (it.0.clone(), Vec::new())));
         let (mut rest, mut writers) = (&rows[..], Vec::new());
         while writers.is_empty() || !rest.is_empty() {
             let rows = take_page(&mut rest, bytes_max);

@@ -10,10 +10,10 @@ use crate::page::{MemtableEntry, field_name};
 use crate::peer::ChunkOperation;
 use crate::quorum::QuorumRound;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Bound;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(30);
@@ -83,7 +83,7 @@ impl ObjectNode {
 
     /// Rewrites a page, which also gives it to the replicas that have missed it.
     async fn confirm_page(&self, field: String) -> ObjectStoreResult<()> {
-        let (compared, mut confirmed) = (self.read_page(field.clone()).await?, BTreeMap::new());
+        let (compared, mut confirmed) = (self.read_page(field.clone()).await?, SortedMap::new());
         for (_, record) in compared.rows() {
             confirmed.extend(self.confirmed(record).await.map(|it| (record, encode(&it))));
         }

@@ -6,11 +6,11 @@
 
 use crate::DISTSTORE_SHARDS;
 use crate::chunk::{CHUNK_BYTES, CHUNK_COUNT, mix, stripe_from};
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -24,8 +24,8 @@ pub struct PlacementMap {
     /// The size of the address space, in chunks.
     pub chunks: u64,
     pub arena: ChunkArena,
-    pub nodes: BTreeMap<u8, NodeRecord>,
-    pub volumes: BTreeMap<String, ReplicatedVolume>,
+    pub nodes: SortedMap<u8, NodeRecord>,
+    pub volumes: SortedMap<String, ReplicatedVolume>,
     pub shards: Vec<ShardPlacement>,
 }
 
@@ -191,8 +191,8 @@ impl PlacementMap {
                 end: chunks,
                 epoch: 1,
             },
-            nodes: BTreeMap::new(),
-            volumes: BTreeMap::new(),
+            nodes: SortedMap::new(),
+            volumes: SortedMap::new(),
             shards: vec![ShardPlacement::default(); DISTSTORE_SHARDS],
         }
     }
@@ -206,7 +206,7 @@ impl PlacementMap {
         volumes.any(|it| stripe_from(shard, it.start).start < it.end)
     }
 
-    pub(crate) fn holders_of(&self, shards: ShardSet) -> BTreeSet<ShardMember> {
+    pub(crate) fn holders_of(&self, shards: ShardSet) -> SortedSet<ShardMember> {
         shards
             .iter()
             .flat_map(|it| self.shards[it].holders())

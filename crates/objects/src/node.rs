@@ -21,12 +21,12 @@ use crate::{
     ObjectStoreCounters,
 };
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::{RefCell, RefMut};
 use core::ops::Range;
 use rayos_base::oneshot::{Receiver, Sender, channel};
+use rayos_base::sorted::SortedMap;
 use rayos_base::task::{ExecutorHandle, LocalSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::ClusterChannel;
@@ -68,7 +68,7 @@ pub struct ObjectNodeState {
     /// The leader moves object records to pages while they take more of the store than this.
     pub memtable_bytes_max: usize,
     pub access_keys: Rc<AccessKeys>,
-    pub peers: BTreeMap<u8, ReplicaPeer>,
+    pub peers: SortedMap<u8, ReplicaPeer>,
     pub own: ReplicaHeartbeat,
     pub replica: LocalReplicaState,
     pub(crate) transfers: Transfers,

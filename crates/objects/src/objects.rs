@@ -10,7 +10,7 @@ use crate::map::ChunkExtent;
 use crate::node::ObjectNode;
 use crate::quorum::ReadSource;
 use crate::s3::ObjectAttributes;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
@@ -19,6 +19,7 @@ use core::ops::{ControlFlow, Range};
 use md5::{Digest, Md5};
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::task::SemaphorePermit;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -66,7 +67,7 @@ pub struct ObjectWriter {
 }
 
 /// The node and the shard of each replica that has not acknowledged a write.
-type Misses = BTreeSet<(u8, usize)>;
+type Misses = SortedSet<(u8, usize)>;
 
 pub struct ObjectReader {
     node: ObjectNode,
@@ -167,7 +168,7 @@ impl ObjectName {
 }
 
 /// Names, each with its record, or with `None` if it is a common prefix.
-pub type ListedNames<'a> = BTreeMap<&'a str, Option<&'a [u8]>>;
+pub type ListedNames<'a> = SortedMap<&'a str, Option<&'a [u8]>>;
 
 /// Selects one page of a listing.
 #[derive(Default)]
@@ -186,7 +187,7 @@ impl ListingQuery<'_> {
         catalog: &Catalog<'a>,
         folder: &str,
     ) -> ObjectStoreResult<(ListedNames<'a>, bool)> {
-        let (mut names, prefix) = (BTreeMap::new(), [folder, self.prefix].concat());
+        let (mut names, prefix) = (SortedMap::new(), [folder, self.prefix].concat());
         let mut first = [folder, self.after].concat().into_bytes();
         loop {
             let stop = catalog.find_map(prefix.as_bytes(), &first, |(field, record)| {

@@ -8,12 +8,12 @@ use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkExtent, Consistency, PlacementMap, ReplicatedVolume};
 use crate::node::{ObjectNode, REQUEST_TIMEOUT};
 use crate::quorum::{QuorumRound, ReadSource};
-use alloc::collections::BTreeSet;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::oneshot::{Sender, channel};
+use rayos_base::sorted::SortedSet;
 
 /// Maximum size of a volume. It is limited because a backup reads every chunk, even unwritten ones.
 const BYTES_MAX: u64 = 1 << 40;
@@ -23,7 +23,7 @@ const BYTES_MAX: u64 = 1 << 40;
 pub struct UnreplicatedWrites {
     /// The volume ID and serial number of each write that is still in flight.
     pub unreplicated: Vec<(u64, u64)>,
-    failed_volumes: BTreeSet<u64>,
+    failed_volumes: SortedSet<u64>,
 }
 
 /// Creates, reads and writes distributed volumes.

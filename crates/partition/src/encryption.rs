@@ -8,7 +8,6 @@ use crate::content::{DiskContents, DiskState};
 use crate::keys::{DiskKeys, KeyHeader, KeySlots};
 use crate::layouts::{DiskLayouts, LayoutError, LayoutJob};
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::Ref;
@@ -16,6 +15,7 @@ use rayos_base::disk::DiskOperation::{self, Flush, Read, Write};
 use rayos_base::disk::{BLOCK_BYTES, SECTOR_BYTES};
 use rayos_base::limits::DISKS_MAX;
 use rayos_base::oneshot::Sender;
+use rayos_base::sorted::SortedMap;
 use rayos_block::region::DiskRegion;
 use rayos_block::xts::Xts;
 use rayos_block::{IoError, IoOwner, IoRequest, SubmitIo};
@@ -30,7 +30,7 @@ pub(crate) struct EncryptionState {
     is_encrypted: Option<bool>,
     keys: Option<DiskKeys>,
     /// The slots of each disk that was locked at its last probe, unless they are damaged.
-    locked: BTreeMap<usize, KeySlots>,
+    locked: SortedMap<usize, KeySlots>,
     cipher_change: Option<(usize, Option<Rc<Xts>>)>,
 }
 

@@ -4,6 +4,7 @@ use crate::{BFT_MEMBERS_MAX, QuorumSizes, Signer};
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Digest, Hasher, Hex};
+use rayos_base::sort::IndirectSort;
 
 /// Length of a ledger's name. It is long enough that finding another membership with that name is infeasible.
 pub const LEDGER_NAME_BYTES: usize = 16;
@@ -25,7 +26,7 @@ pub struct LedgerMembers {
 
 impl LedgerMembers {
     pub fn new(mut list: Vec<LedgerMember>) -> Result<Self, DecodeError> {
-        list.sort_unstable_by_key(|member| member.node);
+        list.sort_indirect_by_key(|member| member.node);
         let is_unique = list.is_sorted_by(|a, b| a.node < b.node);
         if !is_unique || !(1..=BFT_MEMBERS_MAX).contains(&list.len()) {
             return Err(DecodeError::Malformed);

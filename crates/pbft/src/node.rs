@@ -13,9 +13,10 @@ use crate::replica::{Bft, BftStartup};
 use crate::statement::{MacTag, Signer};
 use crate::verification::are_valid;
 use crate::{BFT_REPLIES_MAX, EpochNumber, Sequence};
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::codec::DecodeError;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::Durable;
 
@@ -26,9 +27,9 @@ pub struct BftNode {
     pub bft: Bft,
     injector: Option<ByzantineInjector>,
     /// Time of each node's last message with a valid MAC.
-    last_seen: BTreeMap<u8, Instant>,
+    last_seen: SortedMap<u8, Instant>,
     /// The rate-limit budgets of the nodes that are in other epochs, by node ID.
-    budgets: BTreeMap<u8, PeerBudget>,
+    budgets: SortedMap<u8, PeerBudget>,
     /// The node that supplied a past epoch's history. It is also asked for the history of the next epoch.
     history_source: Option<u8>,
     ready: VecDeque<(u8, Vec<u8>)>,
@@ -44,8 +45,8 @@ impl BftNode {
         Ok(Self {
             bft: Bft::resume(recovery.finish(&start)?, start, now),
             injector: None,
-            last_seen: BTreeMap::new(),
-            budgets: BTreeMap::new(),
+            last_seen: SortedMap::new(),
+            budgets: SortedMap::new(),
             history_source: None,
             ready: VecDeque::new(),
         })

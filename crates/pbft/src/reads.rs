@@ -10,11 +10,11 @@ use crate::replica::{Bft, Recipients};
 use crate::statement::Signer;
 use crate::view_change::ViewPhase;
 use crate::{BFT_READS_MAX, BftError, Sequence};
-use alloc::collections::BTreeMap;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 
 /// Responses from other members, by read ID.
-pub(crate) type QuorumReads = BTreeMap<u64, BTreeMap<Signer, Sequence>>;
+pub(crate) type QuorumReads = SortedMap<u64, SortedMap<Signer, Sequence>>;
 
 impl Bft {
     /// Starts a read. `id` must be random, so that responses to earlier reads are not counted for this one.
@@ -23,7 +23,7 @@ impl Bft {
         if self.reads.len() == BFT_READS_MAX {
             return Err(BftError::TooManyReads);
         }
-        self.reads.insert(id, BTreeMap::new());
+        self.reads.insert(id, SortedMap::new());
         self.outbox.send_now(Recipients::All, &BftMessage::Read(id));
         self.next_status = self
             .next_status

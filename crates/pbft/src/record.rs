@@ -9,10 +9,11 @@ use crate::requests::{LedgerRequest, RequestBatch};
 use crate::statement::{QuorumCertificate, Signer};
 use crate::view_change::{PreparedCertificate, ViewStart};
 use crate::{BFT_WINDOW, BftConfig, EpochNumber, ViewNumber};
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
+use rayos_base::sorted::SortedMap;
 use rayos_wal::Lsn;
 
 const VERSION: u8 = 1;
@@ -119,7 +120,7 @@ pub struct BftRecovery {
     accepted: Vec<(ViewNumber, Sequence, Arc<RequestBatch>)>,
     prepared: Vec<PreparedCertificate>,
     requests: Vec<LedgerRequest>,
-    handovers: BTreeMap<EpochNumber, (Lsn, Arc<LedgerCheckpoint>)>,
+    handovers: SortedMap<EpochNumber, (Lsn, Arc<LedgerCheckpoint>)>,
 }
 
 pub(crate) struct RecoveredReplica {
@@ -130,7 +131,7 @@ pub(crate) struct RecoveredReplica {
     pub slots: VecDeque<SequenceSlot>,
     pub requests: Vec<LedgerRequest>,
     pub epochs: EpochChain,
-    pub handover_records: BTreeMap<EpochNumber, Lsn>,
+    pub handover_records: SortedMap<EpochNumber, Lsn>,
     pub outbox: BftOutbox,
 }
 
@@ -148,7 +149,7 @@ impl RecoveredReplica {
                 .collect(),
             requests: Vec::new(),
             epochs,
-            handover_records: BTreeMap::new(),
+            handover_records: SortedMap::new(),
             outbox: BftOutbox::default(),
         }
     }
@@ -165,7 +166,7 @@ impl Default for BftRecovery {
             ledger,
             accepted: Vec::new(),
             prepared: Vec::new(),
-            handovers: BTreeMap::new(),
+            handovers: SortedMap::new(),
             requests: Vec::new(),
         }
     }
@@ -209,7 +210,7 @@ impl BftRecovery {
 
     pub(crate) fn finish(mut self, start: &BftStartup) -> Result<RecoveredReplica, DecodeError> {
         let mut epochs = EpochChain::new(start.founders.clone());
-        let mut handover_records = BTreeMap::new();
+        let mut handover_records = SortedMap::new();
         for epoch in 0..self.ledger.newest().state.epoch {
             let (record, last) = self
                 .handovers

@@ -19,11 +19,12 @@ use crate::{
     BFT_MEMBERS_MAX, BFT_REPLIES_MAX, BFT_TEXT_BYTES_MAX, BftConfig, BftError, EntryCertificate,
     EpochNumber, LedgerMemberChange, QuorumSizes, Sequence, ViewNumber,
 };
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 use rayos_wal::{Durable, Lsn};
 
@@ -57,7 +58,7 @@ pub struct Bft {
     pub(crate) requests: RequestPool,
     pub(crate) outbox: BftOutbox,
     pub(crate) view_record: Option<Lsn>,
-    pub(crate) handover_records: BTreeMap<EpochNumber, Lsn>,
+    pub(crate) handover_records: SortedMap<EpochNumber, Lsn>,
     pub(crate) budgets: Vec<PeerBudget>,
     pub(crate) next_status: Instant,
     /// The earliest time from which the view-change timer counts. A pause of this node moves it forward.

@@ -3,11 +3,11 @@
 use crate::message::parse_list;
 use crate::statement::{MemberKeys, Signature, Signer, Statement, StatementKind};
 use crate::{BFT_BATCH_BYTES, BFT_REQUESTS_MAX, BFT_TEXT_BYTES_MAX};
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Digest, Hasher, sha256};
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::Lsn;
 
@@ -16,7 +16,7 @@ const FRAME_BYTES: usize = 1 + 8 + 4 + 64;
 
 pub(crate) struct RequestPool {
     /// The waiting requests, indexed by author and then by request number.
-    waiting: Vec<BTreeMap<u64, Waiting>>,
+    waiting: Vec<SortedMap<u64, Waiting>>,
 }
 
 struct Waiting {
@@ -31,7 +31,7 @@ struct Waiting {
 impl RequestPool {
     pub(crate) fn new(members: usize) -> Self {
         Self {
-            waiting: (0..members).map(|_| BTreeMap::new()).collect(),
+            waiting: (0..members).map(|_| SortedMap::new()).collect(),
         }
     }
 
@@ -76,23 +76,19 @@ impl RequestPool {
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.waiting.iter().map(BTreeMap::len).sum()
+        self.waiting.iter().map(SortedMap::len).sum()
     }
 
     /// Removes the requests up to each author's number in `numbers`.
     pub(crate) fn remove_executed(&mut self, numbers: &[u64]) {
         for (own, last) in self.waiting.iter_mut().zip(numbers) {
-            while let Some(first) = own.first_entry()
-                && first.key() <= last
-            {
-                first.remove();
-            }
+            own.retain(|number, _| number > last);
         }
     }
 
     /// Restarts the timers, so that the new leader gets a full timeout.
     pub(crate) fn begin_view(&mut self, now: Instant) {
-        let all = self.waiting.iter_mut().flat_map(BTreeMap::values_mut);
+        let all = self.waiting.iter_mut().flat_map(SortedMap::values_mut);
         all.for_each(|waiting| waiting.since = now);
     }
 
@@ -112,7 +108,7 @@ impl RequestPool {
         interval: Duration,
     ) -> Vec<LedgerRequest> {
         let own = self.waiting.get_mut(me.index());
-        let own = own.into_iter().flat_map(BTreeMap::values_mut);
+        let own = own.into_iter().flat_map(SortedMap::values_mut);
         let overdue = own.filter(|waiting| waiting.broadcast_at <= now);
         overdue
             .map(|waiting| {

@@ -3,8 +3,8 @@
 //! Invariant: the cluster key is replaced only while every member has a registered key, so none is locked out.
 
 use crate::Key;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
 use rayos_config::{Kind, Resource};
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,7 @@ pub struct ClusterKeyring {
     pub retired: Vec<Key>,
     pub rotations: u64,
     pub pending_rotation: Option<RotationReason>,
-    pub nodes: BTreeMap<u8, NodeRegistration>,
+    pub nodes: SortedMap<u8, NodeRegistration>,
 }
 
 impl Resource for ClusterKeyring {
@@ -56,7 +56,7 @@ impl ClusterKeyring {
     }
 
     /// Records the members, given as identities by node. If one has left, a rotation becomes pending.
-    pub fn set_members(&mut self, members: &BTreeMap<u8, u64>) {
+    pub fn set_members(&mut self, members: &SortedMap<u8, u64>) {
         for (&node, &identity) in members {
             if self
                 .nodes
@@ -76,7 +76,7 @@ impl ClusterKeyring {
     }
 
     /// Returns the members that still depend on the cluster key.
-    pub fn unregistered(&self, members: &BTreeMap<u8, u64>) -> impl Iterator<Item = u8> {
+    pub fn unregistered(&self, members: &SortedMap<u8, u64>) -> impl Iterator<Item = u8> {
         members.keys().copied().filter(|node| {
             self.nodes
                 .get(node)
@@ -87,7 +87,7 @@ impl ClusterKeyring {
     /// Carries out the pending rotation, if that is safe, and revokes the keys of former members.
     pub fn maybe_rotate(
         &mut self,
-        members: &BTreeMap<u8, u64>,
+        members: &SortedMap<u8, u64>,
         old: Key,
         new: Key,
     ) -> Option<RotationReason> {

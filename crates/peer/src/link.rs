@@ -15,12 +15,12 @@
 
 use crate::cipher::{self, Key, TAG_BYTES};
 use crate::{CLUSTER_PORT, ClusterChannel, ClusterTransport};
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem::{replace, take};
 use core::net::IpAddr;
 use rayos_base::acceleration;
 use rayos_base::gcm::Aes256Gcm;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
@@ -179,8 +179,8 @@ struct Inbound {
 
 #[derive(Default)]
 pub struct DataLinks {
-    outbound: BTreeMap<LinkId, Outbound>,
-    inbound: BTreeMap<LinkId, Inbound>,
+    outbound: SortedMap<LinkId, Outbound>,
+    inbound: SortedMap<LinkId, Inbound>,
     has_backlog: bool,
 }
 

@@ -8,16 +8,16 @@
 use crate::datagram::{ClusterDatagram, DatagramBody, PeerAuth, PeerRejection, is_authentic};
 use crate::noise::{KeyPair, NoisePattern, StaticKeys};
 use crate::{ClusterKeyring, ClusterTransport, Key};
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cell::OnceCell;
+use rayos_base::sorted::SortedMap;
 use rayos_socket::packet::Endpoint;
 
 #[derive(Default)]
 pub(crate) struct NodeKeys {
     /// `None` without a disk.
     own: Option<KeyPair>,
-    peers: BTreeMap<u8, PeerKey>,
+    peers: SortedMap<u8, PeerKey>,
     retired: Vec<Key>,
     has_removal_notice: bool,
 }

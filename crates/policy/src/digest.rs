@@ -10,6 +10,7 @@ use crate::object::Object;
 use crate::rule::{NamePattern, ObjectPattern, Rule, SubjectPattern};
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
+use rayos_base::sort::IndirectSort;
 use sha2::{Digest as _, Sha256};
 
 const FORMAT: &str = "rayos policy 1";
@@ -98,7 +99,7 @@ impl Encoder {
 
     fn contexts(&mut self, policy: &Policy) {
         let mut contexts: Vec<_> = policy.contexts().map(|(_, it)| it).collect();
-        contexts.sort_unstable_by_key(|it| it.name.as_str());
+        contexts.sort_indirect_by_key(|it| it.name.as_str());
         self.count(contexts.len());
         for context in contexts {
             self.context(context);
@@ -116,7 +117,7 @@ impl Encoder {
     fn transitions(&mut self, policy: &Policy) {
         let name = |id| policy.context(id).map_or("", |context| &context.name);
         let mut transitions = Vec::from_iter(policy.transitions());
-        transitions.sort_unstable_by_key(|it| (name(it.from), it.object.as_object()));
+        transitions.sort_indirect_by_key(|it| (name(it.from), it.object.as_object()));
         self.count(transitions.len());
         for Transition { from, object, to } in transitions {
             self.text(name(*from));

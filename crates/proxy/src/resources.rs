@@ -6,13 +6,13 @@ use crate::gateway::registry::{INSTANCE_OPTIONS, InstanceOptions, ROUTE_OPTIONS,
 use crate::gateway::routes::MeshRoute;
 use crate::gateway::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
 use crate::settings::*;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::num::NonZeroU16;
 use rayos_base::failure::Failure;
 use rayos_base::options::OptionSpec;
+use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError};
 use rayos_socket::packet::Endpoint;
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,7 @@ pub struct BalancerResource {
     pub options: OptionMap,
     /// By address and port.
     #[serde(default)]
-    pub servers: BTreeMap<String, BalancerServer>,
+    pub servers: SortedMap<String, BalancerServer>,
 }
 
 impl Resource for BalancerResource {
@@ -120,7 +120,7 @@ pub struct MeshResource {
     #[serde(flatten)]
     pub options: OptionMap,
     /// The options of `mesh register`, by address and port.
-    pub instances: BTreeMap<String, OptionMap>,
+    pub instances: SortedMap<String, OptionMap>,
     pub canary: Option<MeshDiversion>,
     pub mirror: Option<MeshDiversion>,
 }

@@ -8,17 +8,17 @@ use crate::commands::{KeySpec, RedisCommand, RedisHandler, is, sort_pattern_opti
 use crate::error::{RedisError, RedisResult};
 use crate::notify::notified_prefix;
 use crate::sharding::keys_of;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
+use rayos_base::sorted::SortedMap;
 
 /// The user of clients that send only a password, or none.
 pub const DEFAULT_USER: &str = "default";
 
-pub type StoreUsers = BTreeMap<String, Arc<StoreUser>>;
+pub type StoreUsers = SortedMap<String, Arc<StoreUser>>;
 
 #[derive(PartialEq, Eq)]
 pub struct StoreUser {

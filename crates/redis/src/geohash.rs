@@ -5,6 +5,7 @@
 use alloc::vec::Vec;
 use core::f64::consts::PI;
 use libm::{asin, cos, sin, sqrt};
+use rayos_base::sort::IndirectSort;
 
 const AXIS_BITS: u32 = 26;
 const LAST_CELL: i64 = (1 << AXIS_BITS) - 1;
@@ -139,7 +140,7 @@ impl GeoShape {
             }));
         }
         let centre = centre.score();
-        tiles.sort_by_key(|tile| !tile.contains(centre));
+        tiles.sort_indirect_by_key(|tile| !tile.contains(centre));
         tiles
     }
 }

@@ -3,8 +3,8 @@
 //! They are not replicated.
 
 use crate::commands::{COMMAND_GROUPS, RedisCommand};
-use alloc::collections::BTreeMap;
 use alloc::string::String;
+use rayos_base::sorted::SortedMap;
 
 /// Scripts can invent error codes. Further codes count only towards the total.
 const ERROR_CODES_MAX: usize = 128;
@@ -31,8 +31,8 @@ pub struct KeyLookups {
 #[derive(Default)]
 pub(crate) struct ServerStats {
     /// By the address of the command's row, which is faster to compare than its name.
-    commands: BTreeMap<usize, CommandStats>,
-    pub errors_by_code: BTreeMap<String, u64>,
+    commands: SortedMap<usize, CommandStats>,
+    pub errors_by_code: SortedMap<String, u64>,
     pub errors: u64,
     pub connections: u64,
     pub lookups: KeyLookups,

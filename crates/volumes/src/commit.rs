@@ -12,9 +12,9 @@ use crate::transfers::TransferPurpose;
 use crate::tree::seal;
 use crate::{BlockPool, COMMIT_AFTER};
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation::{Flush, Write};
+use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 
@@ -32,9 +32,9 @@ pub(crate) struct OpenTransaction {
     /// Whether the pool row has changed.
     pub is_pool_changed: bool,
     /// The slots of the volumes whose trees have changed.
-    pub changed_trees: BTreeSet<usize>,
+    pub changed_trees: SortedSet<usize>,
     /// The slots of the volumes whose `is_damaged` flag may differ from that in the table.
-    pub changed_flags: BTreeSet<usize>,
+    pub changed_flags: SortedSet<usize>,
 }
 
 /// The transaction being committed.
@@ -77,8 +77,8 @@ impl OpenTransaction {
             since: None,
             is_commit_requested: false,
             is_pool_changed: false,
-            changed_trees: BTreeSet::new(),
-            changed_flags: BTreeSet::new(),
+            changed_trees: SortedSet::new(),
+            changed_flags: SortedSet::new(),
         }
     }
 

@@ -15,8 +15,9 @@ use crate::table::TreeRoot;
 use crate::transfers::{CompletedTransfer, TransferPurpose, TransferSpec};
 use crate::walk::{PageCursor, TreeItem, TreeWalk};
 use crate::{BlockPool, Phase, VolumeName};
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use rayos_base::disk::DiskOperation;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 
@@ -79,7 +80,7 @@ pub(crate) struct ScrubRun {
     pub jobs: [Option<ScrubJob>; JOBS],
     lost: BTreeSet<u32>,
     /// The number of blocks exclusive to each volume and snapshot, by id.
-    exclusive_blocks: BTreeMap<u32, u64>,
+    exclusive_blocks: SortedMap<u32, u64>,
 }
 
 /// The tree that is being walked.
@@ -101,7 +102,7 @@ pub(crate) struct Scrub {
     run: Option<ScrubRun>,
     requested: Option<ScrubMode>,
     pub last: Option<ScrubProgress>,
-    exclusive_blocks: BTreeMap<u32, u64>,
+    exclusive_blocks: SortedMap<u32, u64>,
     /// Generation for which the counts are valid.
     counted: Option<u64>,
     /// The earliest time for the next walk that counts blocks.
@@ -114,7 +115,7 @@ impl Scrub {
             run: None,
             requested: None,
             last: None,
-            exclusive_blocks: BTreeMap::new(),
+            exclusive_blocks: SortedMap::new(),
             counted: None,
             count_at: Instant::ZERO + COUNT_INTERVAL,
         }
@@ -246,7 +247,7 @@ impl Scrub {
             is_pin_requested: false,
             jobs: [None; JOBS],
             lost: BTreeSet::new(),
-            exclusive_blocks: BTreeMap::new(),
+            exclusive_blocks: SortedMap::new(),
         });
         true
     }

@@ -13,6 +13,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use core::ops::Bound::{Excluded, Unbounded};
+use rayos_base::sorted::SortedMap;
 
 pub struct VolumeTable {
     pool: Option<PoolRow>,
@@ -22,8 +23,8 @@ pub struct VolumeTable {
     volumes: BTreeMap<usize, VolumeRow>,
     snapshots: BTreeMap<usize, SnapshotRow>,
     /// The slots, by id.
-    volume_slots: BTreeMap<u32, usize>,
-    snapshot_slots: BTreeMap<u32, usize>,
+    volume_slots: SortedMap<u32, usize>,
+    snapshot_slots: SortedMap<u32, usize>,
     names: BTreeMap<String, TreeRoot>,
     /// Generation of the last transaction.
     generation: u64,
@@ -61,8 +62,8 @@ impl VolumeTable {
             space_map: None,
             volumes: BTreeMap::new(),
             snapshots: BTreeMap::new(),
-            volume_slots: BTreeMap::new(),
-            snapshot_slots: BTreeMap::new(),
+            volume_slots: SortedMap::new(),
+            snapshot_slots: SortedMap::new(),
             names: BTreeMap::new(),
             generation: 0,
             next: None,

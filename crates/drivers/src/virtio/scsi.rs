@@ -16,6 +16,7 @@ use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::disk::DiskOperation;
 use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, DISKS_MAX, IO_PIECES_MAX};
+use rayos_base::sort::IndirectSort;
 use rayos_platform::memory::SharedMemory;
 
 pub(crate) const KIND: ControllerKind = ControllerKind {
@@ -113,7 +114,7 @@ impl Adapter<'_> {
                 luns.extend(listed.map(|it| (target, u16::from_be_bytes([it[0] & 0x3f, it[1]]))));
             }
         }
-        luns.sort_unstable();
+        luns.sort_indirect();
         luns.dedup();
         for lun in luns {
             let unit = host.start_unit(&[lun.0.into(), lun.1.into()]);

@@ -12,8 +12,8 @@ use super::message::{IncomingMessage, MessagePart, OutgoingMessage};
 use super::receive::{CONNECTION_WINDOW, FrameReceiver};
 use super::{HTTP2_HEADER_BYTES_MAX, HTTP2_STREAMS_MAX, Shared};
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
@@ -75,9 +75,9 @@ pub(crate) struct Connection {
     pub transport: Option<StreamId>,
     pub receiver: FrameReceiver,
     pub out: Vec<u8>,
-    pub streams: BTreeMap<u32, Box<Stream>>,
+    pub streams: SortedMap<u32, Box<Stream>>,
     /// Maps the HTTP/2 number of each open stream to its internal key.
-    pub open: BTreeMap<u32, u32>,
+    pub open: SortedMap<u32, u32>,
     last_key: u32,
     pub last_number: u32,
     /// The highest stream number that we have reset. The peer may not have received our resets yet.
@@ -136,8 +136,8 @@ impl Connection {
             transport: Some(transport),
             receiver: FrameReceiver::new(role),
             out,
-            streams: BTreeMap::new(),
-            open: BTreeMap::new(),
+            streams: SortedMap::new(),
+            open: SortedMap::new(),
             last_key: 0,
             last_number: 0,
             last_reset: 0,

@@ -4,8 +4,8 @@ use super::HTTP3_HEADER_BYTES_MAX;
 use super::frame::{self, FramePart, Http3FrameReader};
 use crate::quic::wire::{QuicRead, QuicReader, put_varints};
 use crate::quic::{QuicConnection, QuicError, QuicShared, UNIDIRECTIONAL};
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
 
 const CONTROL: u64 = 0;
 const PUSH: u64 = 1;
@@ -24,7 +24,7 @@ pub(crate) struct ControlStreams {
     /// Id of our control stream.
     local_stream: Option<u64>,
     /// The peer's unidirectional streams. A stream's type is `None` until it has been received.
-    streams: BTreeMap<u64, (Option<u64>, Http3FrameReader)>,
+    streams: SortedMap<u64, (Option<u64>, Http3FrameReader)>,
     has_settings: bool,
     /// The number of bytes read from the current frame.
     frame_bytes: usize,

@@ -15,6 +15,7 @@ use crate::quic::{Quic, QuicConnection, QuicError, QuicPath, QuicShared, SERIALS
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::sorted::SortedMap;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{
     Alpn, ConnectError, SocketOwner, StreamId, StreamState, Streams, TlsMode,
@@ -44,7 +45,7 @@ counters! {
 struct Session {
     control: ControlStreams,
     /// The requests, keyed by stream id without its two lowest bits.
-    requests: BTreeMap<u32, Box<RequestStream>>,
+    requests: SortedMap<u32, Box<RequestStream>>,
 }
 
 /// The port of a service, and the requests that it has not accepted yet.
@@ -55,7 +56,7 @@ pub struct Http3 {
     pub counters: Counters,
     sessions: BTreeMap<u32, Session>,
     /// The backlog of each QUIC port.
-    backlogs: BTreeMap<u16, Backlog>,
+    backlogs: SortedMap<u16, Backlog>,
     events: BTreeSet<(SocketOwner, StreamId)>,
 }
 
@@ -65,7 +66,7 @@ impl Http3 {
             quic,
             counters: Counters::default(),
             sessions: BTreeMap::new(),
-            backlogs: BTreeMap::new(),
+            backlogs: SortedMap::new(),
             events: BTreeSet::new(),
         }
     }

@@ -9,8 +9,8 @@ use super::wire::{ConnectionId, VARINT_MAX};
 use super::{QuicPath, QuicShared};
 use crate::http2::memory::PeerAccount;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 use rayos_tls::Config;
@@ -76,7 +76,7 @@ pub struct QuicConnection {
     pub(super) token: Vec<u8>,
     /// The peer's connection ids by sequence number. The id with the lowest number is in use. The map is empty until a
     /// packet arrives.
-    pub(super) peer_ids: BTreeMap<u64, PeerId>,
+    pub(super) peer_ids: SortedMap<u64, PeerId>,
     pub(super) retired_below: u64,
     pub(super) peer: TransportParameters,
     pub(super) spaces: [PacketSpace; 3],
@@ -137,7 +137,7 @@ impl QuicConnection {
             original_id,
             retry_id: own.retry_id,
             token: Vec::new(),
-            peer_ids: BTreeMap::new(),
+            peer_ids: SortedMap::new(),
             retired_below: 0,
             peer: TransportParameters::DEFAULT,
             spaces,

@@ -32,6 +32,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::metric::Usage;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::fairness::ClientKey;
 use rayos_socket::packet::Endpoint;
@@ -165,7 +166,7 @@ struct Slot {
 pub struct Quic {
     pub shared: QuicShared,
     /// Listening ports, each with its limit of concurrent requests per connection.
-    pub listeners: BTreeMap<u16, u64>,
+    pub listeners: SortedMap<u16, u64>,
     /// The connections that have events for the layer above. Some of these connections may no longer exist.
     pub woken: BTreeSet<u32>,
     slots: BTreeMap<u32, Box<Slot>>,
@@ -194,7 +195,7 @@ impl Quic {
                 random_counter: 0,
                 packets_per_key: PACKETS_PER_KEY,
             },
-            listeners: BTreeMap::new(),
+            listeners: SortedMap::new(),
             woken: BTreeSet::new(),
             slots: BTreeMap::new(),
             by_id: BTreeMap::new(),

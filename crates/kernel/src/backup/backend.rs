@@ -5,13 +5,13 @@ use crate::clients::NetClients;
 use crate::storage::commands::files::access_file;
 use crate::subsystem::{Failure, TaskContext};
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_backup::{Backend, FILE_BYTES_MAX, KeyFile, Repository, Result};
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::job::JobOptions;
+use rayos_base::sorted::SortedSet;
 use rayos_base::time::Duration;
 use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, listing};
@@ -156,7 +156,7 @@ impl Backend for TargetBackend {
         self.access(name, "DELETE", Vec::new()).await.map(drop)
     }
 
-    async fn list(&mut self, folder: &str, after: &str) -> Result<(BTreeSet<String>, bool)> {
+    async fn list(&mut self, folder: &str, after: &str) -> Result<(SortedSet<String>, bool)> {
         match self.location.clone() {
             Location::Bucket(client) => {
                 let path = client.listing_path(folder, after);

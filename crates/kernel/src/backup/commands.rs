@@ -3,7 +3,6 @@
 use super::{BackupTarget, Backups, TIMEOUT, backend, operations};
 use crate::storage::commands::files;
 use crate::subsystem::*;
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use rayos_backup::{KeyFile, Result};
@@ -11,6 +10,7 @@ use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
 use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::report::Report;
+use rayos_base::sorted::SortedSet;
 use rayos_base::wall_time::WallTime;
 use rayos_config::Configuration;
 
@@ -70,7 +70,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
 pub(super) struct BackupOptions {
     target: BackupTarget,
     keys: KeyFile,
-    key_files: BTreeSet<String>,
+    key_files: SortedSet<String>,
     pub number: Option<u64>,
     /// Whether only this node's volumes are restored.
     pub is_local: bool,

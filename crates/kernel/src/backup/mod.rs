@@ -11,7 +11,6 @@ mod volumes;
 use crate::cluster::kv::{Database, FieldCondition, TableUpdate};
 use crate::subsystem::*;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -19,6 +18,7 @@ use rayos_backup::{KeyFile, Result};
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::quantity::parse_duration;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use serde::{Deserialize, Serialize};
@@ -135,7 +135,7 @@ struct TargetState {
 
 #[derive(Default)]
 pub struct Backups {
-    targets: BTreeMap<String, TargetState>,
+    targets: SortedMap<String, TargetState>,
     /// What the operation is, and its task.
     running: Option<(String, Receiver<Result>)>,
     /// The answer of the last operation.

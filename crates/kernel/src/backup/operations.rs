@@ -9,7 +9,6 @@ use crate::storage::Storage;
 use crate::storage::commands::files::access_file;
 use crate::subsystem::{ChangeError, ConfigChange, KernelContext, TaskContext};
 use crate::workloads::containers::Containers;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -18,6 +17,7 @@ use rayos_backup::{
 };
 use rayos_base::digest::Hex;
 use rayos_base::report::ByteCount;
+use rayos_base::sorted::SortedMap;
 use rayos_base::wall_time::WallTime;
 use rayos_config::{CONFIG_BYTES_MAX, Configuration, Visibility};
 use rayos_fat::files::FileAction;
@@ -203,7 +203,7 @@ pub(super) async fn restore(
     }
     let mut archive = Reader::new(&mut repository, &manifest);
     let (mut resources, mut config_bytes) = (Vec::new(), 0);
-    manifest.contents = BTreeMap::new();
+    manifest.contents = SortedMap::new();
     while let Some(entry) = archive.next_entry().await? {
         let label = entry.label();
         match entry {

@@ -9,13 +9,13 @@ use crate::clients::{NetClients, report};
 use crate::cluster::kv::{Database, TableUpdate, update};
 use crate::net::network::Network;
 use crate::subsystem::*;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::log::Level;
 use rayos_base::report::Report;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Configuration, ResourceError};
 use rayos_http::{Fetch, PostBody, Url};
@@ -49,14 +49,14 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
 #[derive(Default)]
 pub(super) struct AcmeRenewal {
     /// Each domain with its certificate, if it has one.
-    domains: BTreeMap<String, (AcmeDomain, Option<AcmeCertificate>)>,
+    domains: SortedMap<String, (AcmeDomain, Option<AcmeCertificate>)>,
     /// The order in progress, with the name and digest of its domain.
     order: Option<(String, Digest, TaskHandle)>,
     /// This node's own copy of its last failure, because a full store cannot record it.
     last_failure: Option<(String, OrderFailure)>,
     check_at: Instant,
     /// The errors by domain, as of the last check.
-    pub errors: BTreeMap<String, String>,
+    pub errors: SortedMap<String, String>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

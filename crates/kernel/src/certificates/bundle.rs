@@ -5,12 +5,12 @@ use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::net::network::Network;
 use crate::subsystem::{ConfigChange, KernelContext, TaskContext};
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::log::Level;
+use rayos_base::sorted::SortedMap;
 use rayos_config::Configuration;
 use rayos_tls::{
     Authority, AuthorityOrigin, AuthoritySecret, Certificate, Config, ImportedCertificate,
@@ -28,7 +28,7 @@ pub(super) struct CertificateBundle {
     pub provider: Provider,
     /// The issuing authority and, during a rotation, the other one.
     pub authorities: Vec<Authority>,
-    pub certificates: BTreeMap<String, Certificate>,
+    pub certificates: SortedMap<String, Certificate>,
     pub root_count: usize,
     pub problems: Vec<String>,
     pub inputs: IssueInputs,
@@ -182,7 +182,7 @@ impl BundleSources {
                 .collect::<Result<_, _>>()?,
         };
         let (mut certificates, mut roots, mut problems) =
-            (BTreeMap::new(), TrustedRoots::mozilla(), Vec::new());
+            (SortedMap::new(), TrustedRoots::mozilla(), Vec::new());
         for (name, pem) in self.certificates {
             match Certificate::from_pem(pem.as_bytes(), &provider) {
                 Ok(certificate) => drop(certificates.insert(name, certificate)),

@@ -3,12 +3,13 @@
 use super::{Certificates, TLS_PEM_BYTES_MAX};
 use crate::storage::Storage;
 use crate::subsystem::TaskContext;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::parse_hex;
 use rayos_base::log::Level;
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::Configuration;
 use rayos_fat::FatError;
@@ -44,7 +45,7 @@ pub(super) async fn import_files(task: &mut TaskContext) -> Result<(), String> {
     Ok(())
 }
 
-fn convert(files: &BTreeMap<String, String>, config: &mut Configuration) {
+fn convert(files: &SortedMap<String, String>, config: &mut Configuration) {
     for (file, text) in files {
         match (file.rsplit_once('.'), certificates_pem(text.as_bytes())) {
             (Some((name @ "roots", "pem")), Ok(pem)) => config.put(name, &ImportedRoots { pem }),
@@ -62,9 +63,9 @@ fn convert(files: &BTreeMap<String, String>, config: &mut Configuration) {
     }
 }
 
-async fn read_directory(task: &mut TaskContext) -> Result<BTreeMap<String, String>, String> {
+async fn read_directory(task: &mut TaskContext) -> Result<SortedMap<String, String>, String> {
     let deadline = task.with(|cx, _| cx.now() + TIMEOUT);
-    let (mut files, mut bytes_left) = (BTreeMap::new(), TLS_PEM_BYTES_MAX);
+    let (mut files, mut bytes_left) = (SortedMap::new(), TLS_PEM_BYTES_MAX);
     let list = |it: &mut _| FileTask::read(it, "tls", FileAction::List, bytes_left);
     let rows = match run_file(task, deadline, &list).await? {
         Err(FileError::Fat(FatError::NotFound)) => Vec::new(),
@@ -77,7 +78,7 @@ async fn read_directory(task: &mut TaskContext) -> Result<BTreeMap<String, Strin
             .iter()
             .any(|it| name.ends_with(it))
     });
-    names.sort_by_key(|it| it != SECRET_FILE);
+    names.sort_indirect_by_key(|it| it != SECRET_FILE);
     for name in names {
         let path = format!("tls/{name}");
         let read = |it: &mut _| FileTask::read(it, &path, FileAction::Send, bytes_left);

@@ -11,12 +11,12 @@ use crate::net::fabric::tunnel::{CIPHER_TRAILER_BYTES, OverlayHost, TunnelCipher
 use crate::net::network::Network;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::digest::sha256;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::ClusterChannel;
 use rayos_peer::cipher::{self, Key, TAG_BYTES};
@@ -85,7 +85,7 @@ impl TunnelCipher for Rc<RefCell<PairKeys>> {
 #[derive(Default)]
 pub struct Overlays {
     /// The pairings, keyed by VNI and node.
-    pairings: BTreeMap<(u32, u8), Pairing>,
+    pairings: SortedMap<(u32, u8), Pairing>,
     /// When to send the next announcement, or `None` while this node has no overlay.
     announce_at: Option<Instant>,
 }

@@ -1,12 +1,12 @@
 //! The service directory: written by workloads, read by the mesh.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
 use rayos_socket::packet::Endpoint;
 
 /// The servers of each service, with their regions.
-pub(crate) type ServiceListings = BTreeMap<String, Vec<(Endpoint, Option<String>)>>;
+pub(crate) type ServiceListings = SortedMap<String, Vec<(Endpoint, Option<String>)>>;
 
 #[derive(Default)]
 pub struct ServiceDirectory {

@@ -14,16 +14,16 @@ use super::stack::ETHERNET_HEADER_BYTES;
 use super::transport;
 use super::tx::{IpParameters, Tx};
 use crate::subsystem::KernelContext;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::sorted::SortedMap;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::protocol;
 
 const HELD_BYTES_MAX: usize = 128 << 10;
 
 /// Maps each floating address to the address of the node that currently holds it.
-pub(super) type FloatingRoutes = BTreeMap<IpAddr, IpAddr>;
+pub(super) type FloatingRoutes = SortedMap<IpAddr, IpAddr>;
 
 #[derive(Default)]
 pub struct FloatingAddresses {

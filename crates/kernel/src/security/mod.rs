@@ -13,7 +13,6 @@ pub mod users;
 mod workloads;
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::rc::Rc;
 use audit::compliance::{ComplianceMonitor, SecretFacts};
 use audit::{Anchor, AuditTrail};
@@ -25,6 +24,7 @@ use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::digest::Digest;
 use rayos_base::oneshot::Receiver;
 use rayos_base::pause::PauseCursor;
+use rayos_base::sorted::SortedSet;
 use rayos_base::tenant::Tenant;
 use rayos_policy::Policy;
 pub use subsystem::{ENTRY, request_tpm};
@@ -41,9 +41,9 @@ pub struct Security {
     /// The policy epoch and subject count for which the device capability masks were last computed.
     enforced: Option<(u64, usize)>,
     /// The tenants that workloads have leased.
-    leased: BTreeSet<Tenant>,
+    leased: SortedSet<Tenant>,
     /// Digests of the compiled programs already measured. The event log's capacity bounds this set.
-    programs: BTreeSet<Digest>,
+    programs: SortedSet<Digest>,
     /// Receives the digest of the kernel's code once it has been computed.
     code: Option<Receiver<SizedDigest>>,
     /// The pending anchor, and the number of its measurement.
@@ -83,8 +83,8 @@ impl Security {
             measured: MeasuredBoot::new(setup.inputs, setup.path, seed, setup.heap_bytes),
             gate: GateCounts::default(),
             enforced: None,
-            leased: BTreeSet::new(),
-            programs: BTreeSet::new(),
+            leased: SortedSet::new(),
+            programs: SortedSet::new(),
             code: None,
             anchoring: None,
             audited: subsystem::AuditedBootState::default(),

@@ -11,6 +11,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::capability::{Capability, CapabilitySet, GrantError, Grants};
 use rayos_base::evidence::{Suspect, SuspectAction, fingerprint};
+use rayos_base::sort::IndirectSort;
 use rayos_base::subject::Subject;
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use rayos_policy::Policy;
@@ -172,7 +173,7 @@ fn apply(
         matches!(it, Subject::User(_)) || grants.standing_capabilities(*it) != *set
     });
     // ADMIN is given before it is taken, so that somebody holds it at all times.
-    wanted.sort_by_key(|(_, set)| !set.contains(Capability::Administer));
+    wanted.sort_indirect_by_key(|(_, set)| !set.contains(Capability::Administer));
     for (subject, set) in wanted {
         if let Err(error) = grants.set_standing_capabilities(now, Subject::KERNEL, subject, set) {
             errors.push(config.error::<StandingCapabilities>(&subject.to_string(), error));

@@ -5,6 +5,7 @@
 use super::catalog;
 use crate::subsystem::{Action, Command, RENAMED};
 use alloc::vec::Vec;
+use rayos_base::sort::IndirectSort;
 
 /// Subcommands that stand for another action. Help lists them under their first word.
 pub const LISTED: &[(&str, &str)] = &[
@@ -93,7 +94,7 @@ pub(super) fn candidates(words: &[&str]) -> Vec<Candidate> {
     collect(words, true, DEPTH_MAX, &mut all);
     let fewest = all.iter().map(|it| it.argument_count).min();
     all.retain(|it| Some(it.argument_count) == fewest);
-    all.sort_by_key(|it| !it.is_exact);
+    all.sort_indirect_by_key(|it| !it.is_exact);
     all
 }
 

@@ -4,6 +4,7 @@ use super::commands;
 use crate::registry::REGISTRY;
 use crate::subsystem::{Command, CommandCatalog};
 use alloc::vec::Vec;
+use rayos_base::sort::IndirectSort;
 use spin::Once;
 
 pub const CATALOG: CommandCatalog = CommandCatalog {
@@ -29,7 +30,7 @@ fn merge_rows() -> Vec<Command> {
     };
     let (heads, others): (Vec<&Command>, Vec<_>) = rows().partition(|row| !row.summary.is_empty());
     let mut all: Vec<Command> = heads.into_iter().cloned().collect();
-    all.sort_by_key(|command| command.group);
+    all.sort_indirect_by_key(|command| command.group);
     for row in others {
         if let Some(known) = all.iter_mut().find(|known| known.name == row.name) {
             known.actions = [known.actions, row.actions].concat().leak();

@@ -3,11 +3,11 @@
 use super::Storage;
 use super::commands::volumes::limit;
 use crate::subsystem::{Controller, Failure, KernelContext, number_in, tenant_named};
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::limits::{BLOCK_REQUESTS_MAX, DISKS_MAX};
+use rayos_base::sorted::SortedMap;
 use rayos_base::tenant::Tenant;
 use rayos_base::unit::Unit;
 use rayos_block::schedulers::IoPolicy;
@@ -88,7 +88,7 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
             queues.set_bandwidth_limit(now, tenant, rate);
         }
     }
-    let mut unused = BTreeMap::from_iter(config.all::<QueueConfig>());
+    let mut unused = SortedMap::from_iter(config.all::<QueueConfig>());
     for disk in 0..DISKS_MAX {
         let wanted = queues.facts(disk).and_then(|it| unused.remove(it.name));
         if let Ok((policy, depth)) = wanted.unwrap_or_default().parse()

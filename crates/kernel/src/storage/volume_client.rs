@@ -4,7 +4,6 @@
 
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
-use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
@@ -12,6 +11,7 @@ use core::ops::Range;
 use rayos_base::buffer::Buffer;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, Sender, channel};
+use rayos_base::sorted::SortedMap;
 use rayos_block::IoPriority;
 use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_volumes::{
@@ -96,7 +96,7 @@ pub(crate) struct VolumeClient {
     free: Rc<RefCell<Vec<Buffer>>>,
     /// The number of buffers allocated so far. Buffers are allocated on demand and never freed.
     buffers: usize,
-    pending: BTreeMap<u64, Sender<VolumeTransferResult>>,
+    pending: SortedMap<u64, Sender<VolumeTransferResult>>,
     /// How many of `pending` are for distributed volumes.
     distributed_count: usize,
     changes: Vec<(ChangeId, Sender<Result<(), VolumeError>>)>,

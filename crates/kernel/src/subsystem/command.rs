@@ -8,6 +8,7 @@ use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::failure::{Excerpt, Failure, excerpt};
 use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
+use rayos_base::sort::IndirectSort;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 
@@ -291,7 +292,7 @@ impl Action {
     pub fn syntax(&self, is_shown: fn(&Argument) -> bool) -> impl fmt::Display {
         fmt::from_fn(move |f| {
             let mut arguments = Vec::from_iter(self.arguments.iter().filter(|it| is_shown(it)));
-            arguments.sort_by_key(|it| (!it.is_positional(), !it.is_required));
+            arguments.sort_indirect_by_key(|it| (!it.is_positional(), !it.is_required));
             arguments
                 .iter()
                 .try_for_each(|it| match (it.is_required, it.is_repeated) {

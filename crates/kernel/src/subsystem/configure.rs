@@ -8,7 +8,6 @@ use super::{
     Call, CommandOutcome, CommandResult, FullCommandName, KernelContext, SavedSettings,
     SubsystemEntry, TaskContext,
 };
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -16,6 +15,7 @@ use rayos_base::failure::Failure;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Sender, channel};
 use rayos_base::report::ByteCount;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
 use rayos_config::{
     CONFIG_BYTES_MAX, ConfigReplica, Configuration, Kind, PendingRevision, Resource,
@@ -98,7 +98,7 @@ pub struct ConfigState {
     controllers: Vec<&'static Controller>,
     applied: Configuration,
     /// The errors of the last `apply`, by the index of the controller.
-    errors: BTreeMap<usize, Vec<ResourceError>>,
+    errors: SortedMap<usize, Vec<ResourceError>>,
 }
 
 /// Why a change failed.
@@ -126,7 +126,7 @@ impl From<Failure> for ChangeError {
 impl ConfigState {
     pub fn new(node: u8, registry: &'static [SubsystemEntry]) -> Self {
         let controllers = Vec::from_iter(registry.iter().flat_map(|entry| entry.controllers));
-        let schemas = BTreeMap::from_iter(
+        let schemas = SortedMap::from_iter(
             controllers
                 .iter()
                 .flat_map(|it| it.kinds)
@@ -142,7 +142,7 @@ impl ConfigState {
             durable_generation: 0,
             controllers,
             applied: Configuration::new(node),
-            errors: BTreeMap::new(),
+            errors: SortedMap::new(),
         }
     }
 
@@ -162,7 +162,7 @@ impl ConfigState {
     /// Checks `draft` as each node sees it. Errors that the current configuration has, too, do not block a change.
     pub fn check(&self, draft: &Configuration) -> Result<(), ResourceError> {
         // Node 0 stands for the nodes that have no resources of their own.
-        let nodes = BTreeSet::from_iter(draft.iter().filter_map(|(key, _)| key.node).chain([0]));
+        let nodes = SortedSet::from_iter(draft.iter().filter_map(|(key, _)| key.node).chain([0]));
         for node in nodes {
             let (old, new) = (self.current().for_node(node), draft.for_node(node));
             for controller in self

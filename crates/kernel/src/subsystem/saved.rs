@@ -1,11 +1,11 @@
 //! Subsystem settings that persist across reboots, as named lists.
 
 use super::KernelContext;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Display;
 use rayos_base::log::Level;
+use rayos_base::sorted::SortedMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// A list needs a new name if the format of its items changes. Appending a variant to an enum does not count as a
 /// change.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SavedSettings(pub BTreeMap<String, Vec<u8>>);
+pub struct SavedSettings(pub SortedMap<String, Vec<u8>>);
 
 impl SavedSettings {
     pub fn put_list<T: Serialize>(&mut self, name: &str, items: impl Iterator<Item = T>) {

@@ -4,7 +4,6 @@ use crate::handlers::{
     AuditEvent, DeviceClass, DeviceHandlers, InputKind, QuotaKind, QuotaView, Resource,
 };
 use crate::subsystem::*;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -12,6 +11,7 @@ use rayos_base::fixed::Text;
 use rayos_base::quantity::Quantity;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
+use rayos_base::sorted::SortedMap;
 use rayos_base::tenant::Tenant;
 use rayos_base::unit::Unit;
 use rayos_config::{Configuration, Kind, ResourceError, Schema};
@@ -112,7 +112,7 @@ fn set(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
 
 /// A tenant's limits by the name of the quota. Each is a number, or text such as `5MB` or `none`.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
-struct QuotaConfig(BTreeMap<String, serde_json::Value>);
+struct QuotaConfig(SortedMap<String, serde_json::Value>);
 
 impl rayos_config::Resource for QuotaConfig {
     const KIND: Kind = Kind::named("quota").overridable();

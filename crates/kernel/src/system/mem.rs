@@ -1,13 +1,13 @@
 //! `mem`: memory use.
 
 use crate::subsystem::*;
-use alloc::collections::BTreeSet;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::job::JobOptions;
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
+use rayos_base::sorted::SortedSet;
 use rayos_base::time::Duration;
 use rayos_platform::memory::allocators::region::STRATEGIES;
 use rayos_platform::memory::allocators::trace::AllocationTrace;
@@ -113,7 +113,7 @@ fn numa(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let view = (control()?.numa)().filter(|it| !it.topology.ranges.is_empty());
     let view = view.ok_or("this machine has no NUMA nodes")?;
     let of_ranges = view.topology.ranges.iter().map(|it| it.1);
-    let nodes: BTreeSet<_> = of_ranges
+    let nodes: SortedSet<_> = of_ranges
         .chain(view.nodes.iter().flatten().copied())
         .collect();
     let memory = cx.memory();

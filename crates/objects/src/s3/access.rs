@@ -2,12 +2,12 @@
 
 use super::exchange::S3Request;
 use super::objects::source;
-use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
 
-pub type AccessKeys = BTreeMap<String, Rc<AccessKey>>;
+pub type AccessKeys = SortedMap<String, Rc<AccessKey>>;
 
 #[derive(PartialEq, Eq)]
 pub struct AccessKey {

@@ -7,13 +7,13 @@ use super::{AccessKey, MALFORMED_XML, NO_VERSION, S3Error, S3Result};
 use crate::catalog::{Catalog, CatalogEdit, LOOKUP_PAGES, decode};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::objects::{ListingQuery, ObjectRecord};
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use core::net::Ipv4Addr;
+use rayos_base::sorted::SortedMap;
 
 const DELETIONS_MAX: usize = 1000;
 /// A transaction deletes no further record once it has this many bytes. Its swap repeats them.
@@ -35,7 +35,7 @@ pub(crate) fn list_buckets(
         limit: request.page_limit("max-buckets")?,
         ..ListingQuery::default()
     };
-    let (mut buckets, mut has_more) = (BTreeMap::<String, u64>::new(), false);
+    let (mut buckets, mut has_more) = (SortedMap::<String, u64>::new(), false);
     // A key with limits must not learn of other buckets, not even from the token.
     if let Some(allowed) = &key.buckets {
         let is_listed = |it: &&String| it.starts_with(page.prefix) && it.as_str() > page.after;

@@ -3,11 +3,11 @@
 use super::exchange::{S3Request, encode};
 use super::{signature, xml};
 use crate::objects::ObjectName;
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex};
+use rayos_base::sorted::SortedSet;
 use rayos_base::wall_time::WallTime;
 use rayos_http::{Url, client::Authority};
 
@@ -57,7 +57,7 @@ impl S3Client {
     }
 
     /// Returns the last components of the listed keys, and whether more follow.
-    pub fn parse_listing(body: &[u8]) -> Option<(BTreeSet<String>, bool)> {
+    pub fn parse_listing(body: &[u8]) -> Option<(SortedSet<String>, bool)> {
         // A listing that broke off must not pass for a shorter one.
         let text = str::from_utf8(body)
             .ok()?

@@ -9,12 +9,12 @@ use crate::catalog::{self, Catalog, CatalogEdit, decode};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::node::ObjectNode;
 use crate::objects::{ListingQuery, ObjectRecord};
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use md5::{Digest, Md5};
 use rayos_base::digest::{Hex, parse_hex};
+use rayos_base::sorted::SortedMap;
 
 const PARTS_MAX: u32 = 10_000;
 /// The minimum size of all parts but the last.
@@ -160,8 +160,8 @@ fn put_part(
 }
 
 /// The entries of a CompleteMultipartUpload document by their numbers. Of repeated entries, the last one counts.
-fn named_parts(document: &str) -> S3Result<BTreeMap<u32, &str>> {
-    let mut parts = BTreeMap::new();
+fn named_parts(document: &str) -> S3Result<SortedMap<u32, &str>> {
+    let mut parts = SortedMap::new();
     for entry in elements(document, "Part") {
         let number = element_text(entry, "PartNumber").and_then(|it| it.parse().ok());
         let number: u32 = number.ok_or(MALFORMED_XML)?;
@@ -212,7 +212,7 @@ fn join_checksums(attributes: &ObjectAttributes, algorithm: ChecksumAlgorithm) -
 /// Turns the record of an upload into that of its object, except for the ETag.
 fn join_parts(
     request: &S3Request,
-    parts: &BTreeMap<u32, &str>,
+    parts: &SortedMap<u32, &str>,
     edit: &mut CatalogEdit<'_>,
     object: &mut ObjectRecord,
 ) -> ObjectStoreResult<()> {

@@ -10,10 +10,11 @@
 
 use crate::link::{DataLinks, LinkSendError, LinkSendResult, STALL_TIMEOUT};
 use crate::{CLUSTER_PEER_MESSAGES_MAX, ClusterChannel, ClusterTransport, FRAGMENT_BYTES};
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::stream::Streams;
 
@@ -335,7 +336,7 @@ pub struct BulkStream {
     /// The receive buffer, which starts at stream offset `read`.
     incoming: VecDeque<u8>,
     read: u64,
-    out_of_order: BTreeMap<u64, Vec<u8>>,
+    out_of_order: SortedMap<u64, Vec<u8>>,
     must_ack: bool,
     ack_at: Instant,
     resend_at: Instant,
@@ -365,7 +366,7 @@ impl BulkStream {
             send_limit: WINDOW,
             incoming: VecDeque::new(),
             read: 0,
-            out_of_order: BTreeMap::new(),
+            out_of_order: SortedMap::new(),
             must_ack: true,
             ack_at: now,
             resend_at: now,

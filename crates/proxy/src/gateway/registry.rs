@@ -14,13 +14,14 @@ use crate::group::{BackendGroup, digest, hash_address};
 use crate::settings::{
     self, COUNT_HINT, Name, ProxySettings, SERVICE_OPTIONS, SHARED_OPTIONS, parse_count,
 };
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, SocketAddr};
 use rayos_base::membership::{Region, parse_region};
 use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::prng::Prng;
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_http::StatusCode;
@@ -71,7 +72,7 @@ pub struct MeshRegistry {
     /// The servers that registered themselves, and their regions, keyed by service name.
     ///
     /// `reload` merges them with the instances in the configuration.
-    pub listings: BTreeMap<String, Vec<(Endpoint, Option<String>)>>,
+    pub listings: SortedMap<String, Vec<(Endpoint, Option<String>)>>,
     pub copies: MirrorCopies,
     last_id: u32,
     prng: Prng,
@@ -83,7 +84,7 @@ impl MeshRegistry {
             services: Vec::new(),
             routes: Vec::new(),
             region: None,
-            listings: BTreeMap::new(),
+            listings: SortedMap::new(),
             copies: MirrorCopies::default(),
             last_id: 0,
             prng: Prng::new(seed),
@@ -140,9 +141,9 @@ impl MeshRegistry {
             }
         }
         instances.truncate(INSTANCES_MAX);
-        self.routes.sort_by_key(MeshRoute::rank);
+        self.routes.sort_indirect_by_key(MeshRoute::rank);
         // Sort for a predictable round-robin order.
-        instances.sort_by_key(|(_, address, _)| *address);
+        instances.sort_indirect_by_key(|(_, address, _)| *address);
         self.set_services(&settings, &instances);
         for service in &mut self.services {
             let find = |kind| {
@@ -164,7 +165,7 @@ impl MeshRegistry {
         let mut names: Vec<_> = named
             .chain(instances.iter().map(|(name, ..)| name))
             .collect();
-        names.sort_unstable();
+        names.sort_indirect();
         names.dedup();
         names.truncate(SERVICES_MAX);
         for service in &mut self.services {

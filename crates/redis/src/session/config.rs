@@ -5,9 +5,9 @@ use crate::arguments::Arguments;
 use crate::entry::EntryBuilder;
 use crate::error::{RedisError, RedisResult};
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_DATABASES, glob};
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::sorted::{SortedMap, SortedSet};
 
 pub(super) fn config(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     match (&*call.args.at(1).to_ascii_lowercase(), call.args.len()) {
@@ -24,7 +24,7 @@ pub(super) fn config(session: &mut RedisSession, call: SessionCall<'_>) -> Redis
 
 fn get(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     let config = call.node.state.config();
-    let mut settings = BTreeMap::from(config.settings());
+    let mut settings = SortedMap::from(config.settings());
     settings.extend([
         ("appendonly", "yes".to_string()),
         ("databases", STORE_DATABASES.to_string()),
@@ -35,7 +35,7 @@ fn get(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
         ("timeout", "0".to_string()),
     ]);
     session.long_reply(call.clients, |reply, _, budget| {
-        let mut wanted = BTreeSet::new();
+        let mut wanted = SortedSet::new();
         for pattern in call.args.after(2) {
             let names = settings.keys().map(|name| name.as_bytes());
             wanted.extend(glob::filter(&pattern.to_ascii_lowercase(), names, budget)?);

@@ -3,8 +3,8 @@
 //! The directory is part of the first shard's data. A node's copy may be stale, so every shard checks ownership itself.
 //! Invariant: IDs of shards, replicas and transfers are never reused.
 
-use alloc::collections::BTreeMap;
 use alloc::{vec, vec::Vec};
+use rayos_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 const SLOTS: usize = 16_384;
@@ -19,7 +19,7 @@ pub const FIRST_SHARD: ShardId = 0;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShardDirectory {
     pub version: u64,
-    pub shards: BTreeMap<ShardId, ShardPlacement>,
+    pub shards: SortedMap<ShardId, ShardPlacement>,
     /// The shard that currently owns each block of slots.
     pub owners: Vec<ShardId>,
     pub goal: Vec<ShardId>,

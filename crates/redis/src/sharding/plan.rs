@@ -14,8 +14,9 @@ use crate::number::integer;
 use crate::resp::{RespReplies, RespVersion, RespWriter, head};
 use crate::state::StoreState;
 use crate::state::table::key_hash;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::{vec, vec::Vec};
+use rayos_base::sorted::SortedMap;
 
 /// A placeholder shard ID that stands for the coordinator.
 const COORDINATOR: ShardId = ShardId::MAX;
@@ -81,12 +82,12 @@ pub struct TransactionPlan<'a> {
     protocol: RespVersion,
     database: u8,
     /// The commands to send to each participating shard.
-    parts: BTreeMap<ShardId, EntryBuilder>,
-    items: BTreeMap<ShardId, Blob>,
+    parts: SortedMap<ShardId, EntryBuilder>,
+    items: SortedMap<ShardId, Blob>,
     /// For each command, how to merge its replies and which shards send them.
     steps: Vec<(ReplyMerge, Vec<ShardId>)>,
     gathered: BTreeSet<&'a [u8]>,
-    replies: BTreeMap<ShardId, Vec<u8>>,
+    replies: SortedMap<ShardId, Vec<u8>>,
 }
 
 impl<'a> TransactionPlan<'a> {
@@ -100,11 +101,11 @@ impl<'a> TransactionPlan<'a> {
             directory,
             protocol: entry.protocol,
             database: entry.database,
-            parts: BTreeMap::new(),
-            items: BTreeMap::new(),
+            parts: SortedMap::new(),
+            items: SortedMap::new(),
             steps: Vec::new(),
             gathered: BTreeSet::new(),
-            replies: BTreeMap::new(),
+            replies: SortedMap::new(),
         };
         plan.watch(entry.watched);
         let gathers = entry.commands.take(count).any(|args| {
@@ -125,7 +126,7 @@ impl<'a> TransactionPlan<'a> {
     }
 
     fn watch(&mut self, mut args: Arguments<'_>) {
-        let mut watched = BTreeMap::<_, Vec<_>>::new();
+        let mut watched = SortedMap::<_, Vec<_>>::new();
         while let (Some(key), Some((database, version))) =
             (args.next(), args.next().and_then(watched_version))
         {

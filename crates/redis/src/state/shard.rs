@@ -31,6 +31,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::ControlFlow::{self, Break, Continue};
+use rayos_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 /// Maximum time between the parts of a long operation.
@@ -66,7 +67,7 @@ pub struct ParticipantState {
     locks: BTreeSet<Vec<u8>>,
     is_all_locked: bool,
     /// For each node, the newest transaction that can no longer commit. This avoids keeping a record of each abort.
-    fences: BTreeMap<u8, TransactionId>,
+    fences: SortedMap<u8, TransactionId>,
 }
 
 impl Shard {
@@ -480,7 +481,7 @@ impl StoreState {
         let growth = growing.map(stored_bytes).sum::<u64>() + work.items.0.len() as u64;
         let promised = prepared
             .into_iter()
-            .flat_map(BTreeMap::values)
+            .flat_map(SortedMap::values)
             .map(|it| &it.1);
         let bytes: usize = promised
             .chain([work])

@@ -13,6 +13,7 @@ use alloc::vec;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use core::time::Duration;
 use random::Random;
+use rayos_base::sort::IndirectSort;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
@@ -53,7 +54,7 @@ impl Provider {
     /// Makes ChaCha20 the last choice of the configurations that are created from now on.
     pub fn prefer_aes_gcm(&mut self) {
         let order = &mut Arc::make_mut(&mut self.crypto).cipher_suites;
-        order.sort_by_key(|it| it.suite() == suites::CHACHA20.common.suite);
+        order.sort_indirect_by_key(|it| it.suite() == suites::CHACHA20.common.suite);
     }
 
     /// For fuzzing only: returns a provider limited to the suite that `choose` picks. Also resets the random generator,

@@ -2,10 +2,10 @@
 
 use super::host::Host;
 use crate::WasiContext;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
 use wasmtime::Result;
 use wasmtime::component::{ComponentType, Linker, Lower};
 
@@ -45,7 +45,7 @@ pub fn add_to_linker(linker: &mut Linker<Host>) -> Result<()> {
 }
 
 /// A secret hides a variable of the same name.
-fn settings(wasi: &WasiContext) -> BTreeMap<&str, &[u8]> {
+fn settings(wasi: &WasiContext) -> SortedMap<&str, &[u8]> {
     let variables = wasi.environment.iter().filter_map(|it| it.split_once('='));
     let variables = variables.map(|(name, value)| (name, value.as_bytes()));
     let secrets = wasi.secrets.iter().map(|it| (&it.0[..], &it.1[..]));

@@ -13,9 +13,9 @@ use crate::quic::parameters::TransportParameters;
 use crate::quic::space::SentFrame;
 use crate::quic::wire::put_varints;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Range;
+use rayos_base::sorted::{SortedMap, SortedSet};
 
 /// The initial size of a receive window or send buffer. The size doubles whenever it limits throughput.
 pub(crate) const BUFFER_INITIAL: usize = 16 * 1024;
@@ -111,7 +111,7 @@ impl QuicStream {
 }
 
 pub struct StreamTable {
-    all: BTreeMap<u64, Box<QuicStream>>,
+    all: SortedMap<u64, Box<QuicStream>>,
     /// The lowest id bit of every stream that we open. It is 0 for a client and 1 for a server.
     side: u64,
     /// The number of streams opened so far, for each stream type. The type is the two lowest bits of the id, and also
@@ -122,11 +122,11 @@ pub struct StreamTable {
     peer_limit: u64,
     sent_bytes: u64,
     /// Streams that may have data to send; served round-robin.
-    sendable: BTreeSet<u64>,
+    sendable: SortedSet<u64>,
     last_sent: u64,
-    pub controls: BTreeSet<ControlFrame>,
+    pub controls: SortedSet<ControlFrame>,
     /// Streams with events for the layer above.
-    pub changed: BTreeSet<u64>,
+    pub changed: SortedSet<u64>,
     pub(super) account: PeerAccount,
     pub(super) charged: usize,
 }
@@ -135,7 +135,7 @@ impl StreamTable {
     /// Creates a table that lets the peer have `bidi` bidirectional and `uni` unidirectional streams open.
     pub(super) fn new(is_client: bool, [bidi, uni]: [u64; 2], account: PeerAccount) -> Self {
         Self {
-            all: BTreeMap::new(),
+            all: SortedMap::new(),
             side: u64::from(!is_client),
             opened: [0; 4],
             allowed: if is_client {
@@ -146,10 +146,10 @@ impl StreamTable {
             peer_windows: [0; 3],
             peer_limit: 0,
             sent_bytes: 0,
-            sendable: BTreeSet::new(),
+            sendable: SortedSet::new(),
             last_sent: 0,
-            controls: BTreeSet::new(),
-            changed: BTreeSet::new(),
+            controls: SortedSet::new(),
+            changed: SortedSet::new(),
             account,
             charged: 0,
         }
@@ -344,7 +344,7 @@ impl StreamTable {
 
     pub(crate) fn on_max_data(&mut self, limit: u64) {
         self.peer_limit = self.peer_limit.max(limit);
-        self.sendable.extend(self.all.keys());
+        self.sendable.extend(self.all.keys().copied());
     }
 
     /// Returns the stream, or `None` if it is closed. A new id opens that stream and all lower-numbered streams of the

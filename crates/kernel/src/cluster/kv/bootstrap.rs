@@ -9,6 +9,7 @@
 use super::message::NodeAnnouncement;
 use alloc::vec::Vec;
 use rayos_base::fixed;
+use rayos_base::sort::IndirectSort;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{
     Member, MemberRole, MembershipChange, NodeId, RAFT_MEMBERS_MAX, RAFT_VOTERS_MAX, Raft,
@@ -108,7 +109,7 @@ impl ClusterBootstrap {
         if self.should_bootstrap(raft) {
             let others = self.known.iter().map(KnownPeer::member);
             let mut members = others.chain([raft.local_member()]).collect::<Vec<_>>();
-            members.sort_unstable_by_key(|member| member.node);
+            members.sort_indirect_by_key(|member| member.node);
             self.has_founded = raft.bootstrap(&members).is_ok();
         }
         self.add_members(raft);

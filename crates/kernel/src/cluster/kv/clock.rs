@@ -6,9 +6,9 @@
 //!
 //! Invariant: the store clock is never behind the time of an entry that any shard is known to have committed.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{Membership, NodeId};
 
@@ -52,7 +52,7 @@ pub(super) struct StoreClock {
     offset_ms: i64,
     own: ClockReading,
     /// The latest sample from each voter.
-    samples: BTreeMap<NodeId, Sample>,
+    samples: SortedMap<NodeId, Sample>,
     /// How far the store clock is ahead of the quorum's wall time, which is the highest time that a quorum of wall
     /// clocks has reached.
     ahead_ms: Option<i64>,

@@ -18,6 +18,7 @@ use rayos_base::codec::{WireReader, WireWriter};
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
 use rayos_base::report::Report;
+use rayos_base::sort::IndirectSort;
 use rayos_base::time::Duration;
 use rayos_peer::{
     CLUSTER_PORT, ClusterSendError, JoinId, JoinOutcome, JoinToken, Key, PeerRejection,
@@ -145,7 +146,7 @@ fn tokens(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
             let mut ids: Vec<_> = names
                 .filter_map(|name| name.strip_prefix(TABLE_PREFIX))
                 .collect();
-            ids.sort_unstable();
+            ids.sort_indirect();
             let mut table = report.table("tokens", columns![id]);
             for id in ids {
                 table.row(cells! { id });

@@ -6,12 +6,12 @@
 use super::Database;
 use crate::cluster::Cluster;
 use crate::subsystem::*;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::oneshot::Receiver;
 use rayos_base::report::Report;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::Configuration;
 use rayos_peer::{ClusterKeyring, ClusterSendError, Key, RotationReason};
@@ -42,7 +42,7 @@ pub(super) struct KeyMaintenance {
 
 impl Database {
     /// The members' identities by node; `None` during a change, or if this node is not one of them.
-    fn member_identities(&self) -> Option<BTreeMap<u8, u64>> {
+    fn member_identities(&self) -> Option<SortedMap<u8, u64>> {
         let raft = &self.running().ok()?.replica.raft;
         let members = raft.membership();
         let all = members

@@ -22,7 +22,6 @@ use crate::cluster::kv::message::ProposalId;
 use crate::cluster::kv::progress;
 use crate::cluster::traces::ClusterTraces;
 use crate::cluster::traces::TraceMessage;
-use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -31,6 +30,7 @@ use rayos_base::measurement::Value::{Counter, Gauge, TimeGauge};
 use rayos_base::measurement::{MeasurementVisitor, emit};
 use rayos_base::pause::Pause;
 use rayos_base::prng::Prng;
+use rayos_base::sorted::SortedMap;
 use rayos_base::span::{SpanRecorder, TraceContext};
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::ClusterChannel;
@@ -70,7 +70,7 @@ pub(super) struct RunningStore {
     /// The leader's latest progress report.
     progress: Option<ProgressReport>,
     /// The latest pending read index request of each follower.
-    follower_reads: BTreeMap<NodeId, (ReadTicket, u64)>,
+    follower_reads: SortedMap<NodeId, (ReadTicket, u64)>,
     /// Number of messages that were malformed or of another version.
     pub decode_errors: u64,
     /// The earliest time at which the leader may again propose deleting expired keys.
@@ -138,7 +138,7 @@ impl RunningStore {
             reads: ReadQueue::default(),
             paused_client: None,
             progress: None,
-            follower_reads: BTreeMap::new(),
+            follower_reads: SortedMap::new(),
             decode_errors: 0,
             next_expire_at: Instant::ZERO,
             next_touch_at: Instant::ZERO,

@@ -15,6 +15,7 @@ use core::net::{IpAddr, SocketAddr};
 use rayos_base::histogram::Histogram;
 use rayos_base::offenders::client_prefix;
 use rayos_base::oneshot::Sender;
+use rayos_base::sorted::SortedMap;
 use rayos_base::span::{OpenSpan, SpanRecorder, TraceContext};
 use rayos_base::time::Instant;
 use rayos_redis::clients::{ClientId, RedisClients};
@@ -51,7 +52,7 @@ pub(super) struct RedisServer {
     has_accept_backlog: bool,
     timers: BTreeSet<(Instant, ClientId)>,
     /// The source address and login deadline of each unauthenticated connection.
-    unauthenticated: BTreeMap<ClientId, (IpAddr, Instant)>,
+    unauthenticated: SortedMap<ClientId, (IpAddr, Instant)>,
     local_commands: u64,
     script_gate: ScriptGate,
     /// Time from parsing a command to executing it.
@@ -263,7 +264,7 @@ impl RedisServer {
             return None;
         }
         clients.counters.dropped += 1;
-        let mut counts = BTreeMap::<IpAddr, usize>::new();
+        let mut counts = SortedMap::<IpAddr, usize>::new();
         for (source, _) in self.unauthenticated.values() {
             *counts.entry(*source).or_default() += 1;
         }

@@ -8,9 +8,9 @@ use super::shards::{
 use super::{NodeInfo, Replica};
 use crate::cluster::Cluster;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_base::oneshot::Sender;
+use rayos_base::sorted::SortedMap;
 use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, ClusterChannel, ClusterSendError, FRAGMENT_BYTES};
 use rayos_raft::SnapshotFiles;
 
@@ -19,7 +19,7 @@ pub(super) struct Sharding {
     pub files: SnapshotFiles,
     pub shards: Option<Box<Shards>>,
     /// Pending admin requests; at most one per shell session.
-    admin_replies: BTreeMap<u64, Sender<Result<(), ShardError>>>,
+    admin_replies: SortedMap<u64, Sender<Result<(), ShardError>>>,
 }
 
 impl Sharding {
@@ -30,7 +30,7 @@ impl Sharding {
             setup,
             files,
             shards,
-            admin_replies: BTreeMap::new(),
+            admin_replies: SortedMap::new(),
         }
     }
 

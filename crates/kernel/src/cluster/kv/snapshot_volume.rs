@@ -6,9 +6,9 @@
 use super::capacity::PoolSpace;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
+use rayos_base::sorted::SortedMap;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
@@ -41,7 +41,7 @@ pub(super) struct SnapshotVolume {
     change: Option<ChangeId>,
     /// Why the volume could not be created or attached, and when to try again.
     change_failure: Option<(VolumeError, Instant)>,
-    in_flight: BTreeMap<u64, FileRequest>,
+    in_flight: SortedMap<u64, FileRequest>,
     next_tag: u64,
     /// The first tag since the store started. Requests from before must end before their slots are used again.
     first_tag: u64,

@@ -9,10 +9,10 @@ use super::writes::WriteQueue;
 use super::{DATABASE_FORWARDED_BYTES_MAX, Database};
 use crate::storage::Storage;
 use crate::subsystem::TaskContext;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, Sender, channel};
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 use rayos_raft::Member;
 use rayos_redis::STORE_COMMAND_BYTES_MAX;
@@ -79,7 +79,7 @@ pub async fn update(cx: &mut TaskContext, update: TableUpdate) -> Result<bool, F
 pub(super) struct SystemQueue {
     pub writes: WriteQueue,
     /// The pending requests. A request without an entry is a read barrier.
-    pending: BTreeMap<ClientId, (Option<EntryBuilder>, Sender<SystemResult>)>,
+    pending: SortedMap<ClientId, (Option<EntryBuilder>, Sender<SystemResult>)>,
     /// Requests that are new, or whose next part is due.
     ready: Vec<ClientId>,
     next_id: ClientId,

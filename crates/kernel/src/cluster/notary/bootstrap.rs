@@ -6,10 +6,10 @@
 //! Keys are trusted on first use. The ledger's name is derived from them, so comparing names later reveals a man in the
 //! middle. A node that joins later is given the name and uses it to find the founders.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::Digest;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_pbft::{BFT_MEMBERS_MAX, LEDGER_NAME_BYTES, LedgerMember, LedgerMembers, PublicKey};
 
@@ -64,7 +64,7 @@ impl KeyAnnouncement {
 pub struct LedgerBootstrap {
     own: LedgerMember,
     founders: Option<u8>,
-    known: BTreeMap<u8, (KeyAnnouncement, Instant)>,
+    known: SortedMap<u8, (KeyAnnouncement, Instant)>,
     /// Name of the existing ledger to join.
     wanted: Option<[u8; LEDGER_NAME_BYTES]>,
     due: Instant,
@@ -75,7 +75,7 @@ impl LedgerBootstrap {
         Self {
             own,
             founders,
-            known: BTreeMap::new(),
+            known: SortedMap::new(),
             wanted: None,
             due: Instant::ZERO,
         }

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
+use rayos_base::sort::IndirectSort;
 use rayos_tcp::{ConnectionFilter, ConnectionView, Tcp, TcpState};
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
@@ -120,7 +121,7 @@ fn peers(tcp: &Tcp, is_selected: impl Fn(&ConnectionView) -> bool, report: &mut 
     }
     let all = tcp.connections().map(|(_, view)| view).filter(is_selected);
     addresses.extend(all.map(|view| view.remote.address));
-    addresses.sort_unstable();
+    addresses.sort_indirect();
     let mut shown = [None; PEERS_SHOWN];
     for run in addresses.chunk_by(|one, other| one == other) {
         let mut peer = Some((run.len(), run[0]));

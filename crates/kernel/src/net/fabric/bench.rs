@@ -15,6 +15,7 @@ use core::hint::black_box;
 use core::net::{Ipv4Addr, SocketAddrV4};
 use rayos_base::network_port::{Frame, NetworkPort, NicCounters, NicInfo, Offload};
 use rayos_base::report::Report;
+use rayos_base::sort::IndirectSort;
 use rayos_base::time::{Clock, Duration};
 
 const ROUNDS: usize = 33;
@@ -88,7 +89,7 @@ fn time(clock: &Clock, mut batch: impl FnMut()) -> Option<Duration> {
         batch();
         clock().since(start).as_nanos() / BATCH_FRAMES as u64
     });
-    times.sort_unstable();
+    times.sort_indirect();
     Some(times[ROUNDS / 2])
         .filter(|it| *it > 0)
         .map(Duration::from_nanos)

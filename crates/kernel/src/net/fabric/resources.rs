@@ -9,7 +9,6 @@ use super::router::PortForward;
 use super::setup::*;
 use super::switch::PortSettings;
 use super::{OVERLAY_PEERS_MAX, PORT_FORWARDS_MAX, VIRTUAL_NETWORKS_MAX, VLANS_MAX};
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -17,6 +16,7 @@ use core::net::{Ipv4Addr, SocketAddrV4};
 use rayos_base::failure::Failure;
 use rayos_base::options::OptionSpec;
 use rayos_base::quantity::{Quantity, parse_duration};
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
 use rayos_base::unit::Unit;
 use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError};
@@ -40,12 +40,12 @@ pub(super) struct NetworkResource {
     pub options: OptionMap,
     pub suspended: bool,
     /// The options of `network connect` for virtual machines, `gateway` and `vxlan`.
-    pub ports: BTreeMap<String, OptionMap>,
+    pub ports: SortedMap<String, OptionMap>,
     /// The networks and cards that this network exchanges packets with.
-    pub routes: BTreeSet<String>,
+    pub routes: SortedSet<String>,
     /// The keys are ports of the node, such as `8080/tcp`.
-    pub forwards: BTreeMap<String, SocketAddrV4>,
-    pub peers: BTreeSet<Ipv4Addr>,
+    pub forwards: SortedMap<String, SocketAddrV4>,
+    pub peers: SortedSet<Ipv4Addr>,
 }
 
 impl Resource for NetworkResource {
@@ -242,11 +242,11 @@ pub(super) fn put_port(
 pub(super) struct NetworkPlan {
     pub resource: NetworkResource,
     pub spec: NetworkSpec,
-    pub ports: BTreeMap<String, PortSettings>,
+    pub ports: SortedMap<String, PortSettings>,
     pub forwards: Vec<PortForward>,
 }
 
-pub(super) type NetworkPlans<'a> = BTreeMap<&'a str, NetworkPlan>;
+pub(super) type NetworkPlans<'a> = SortedMap<&'a str, NetworkPlan>;
 
 /// Returns the valid networks and ports of a node, and the errors of the others.
 pub(super) fn plan_networks(config: &Configuration) -> (NetworkPlans<'_>, Vec<ResourceError>) {
@@ -295,7 +295,7 @@ impl NetworkPlan {
         let mut plan = Self {
             spec: parse_map(&resource.options, PLAN_OPTIONS).map_err(error)?,
             resource,
-            ports: BTreeMap::new(),
+            ports: SortedMap::new(),
             forwards: Vec::new(),
         };
         if !plan.spec.uplinks.is_empty() || ports.keys().any(|it| is_nic_name(it)) {
@@ -373,7 +373,7 @@ impl NetworkPlan {
         if !is_valid_label(&name.replace(['_', '.'], "-")) {
             return Err("invalid port name; use the name of a card or a virtual machine".into());
         }
-        if BTreeSet::from_iter(vlans).len() > VLANS_MAX {
+        if SortedSet::from_iter(vlans).len() > VLANS_MAX {
             return Err("a network has at most 16 VLANs; see network vlans".into());
         }
         if is_gateway(name) && !settings.tagged.is_empty() {

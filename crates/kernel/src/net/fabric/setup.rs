@@ -16,10 +16,10 @@ use super::{Fabric, NIC_COUNT, SWITCH_PORTS_MAX, VIRTUAL_NETWORKS_MAX};
 use crate::net::interface::{Interface, Medium};
 use crate::net::network::Network;
 use crate::net::routes::RouteSource;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::sorted::SortedMap;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::address::Prefix;
@@ -169,7 +169,7 @@ impl DataPath<'_> {
                 port,
                 vni,
                 is_encrypted: spec.is_encrypted,
-                peers: BTreeMap::new(),
+                peers: SortedMap::new(),
             });
         }
         let used = || {

@@ -6,10 +6,10 @@ use super::resources::{RATE, parse_map, parse_rate};
 use super::setup::{NO_NIC, is_nic_name};
 use crate::net::network::Network;
 use crate::subsystem::{Controller, Failure, KernelContext};
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::options::OptionSpec;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
 use rayos_drivers::limits::FORWARDING_CORES_MAX;
 use serde::{Deserialize, Serialize};
@@ -28,10 +28,10 @@ pub(in crate::net) const NETIO: Controller = Controller {
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct NetioResource {
-    pub shape: BTreeMap<String, OptionMap>,
+    pub shape: SortedMap<String, OptionMap>,
     /// By port and class.
-    pub class: BTreeMap<String, BTreeMap<String, OptionMap>>,
-    pub poll: BTreeSet<String>,
+    pub class: SortedMap<String, SortedMap<String, OptionMap>>,
+    pub poll: SortedSet<String>,
     pub dedicate: u8,
 }
 
@@ -56,8 +56,8 @@ pub(super) const SHARE_OPTIONS: &[OptionSpec<ClassShare>] = choices! { share, wo
 /// Settings by the name of their port, which gets them whenever it appears.
 #[derive(Default)]
 pub(super) struct PortTuning {
-    queues: BTreeMap<String, PortQueues>,
-    pub polled: BTreeSet<String>,
+    queues: SortedMap<String, PortQueues>,
+    pub polled: SortedSet<String>,
 }
 
 /// Returns the ports' settings and the number of forwarding cores.
@@ -70,8 +70,8 @@ fn parse(config: &Configuration) -> Result<(PortTuning, usize), ResourceError> {
     if !netio.poll.iter().all(|it| is_nic_name(it)) {
         return Err(error(NO_NIC.into()).at("poll"));
     }
-    let mut queues = BTreeMap::new();
-    for port in BTreeSet::from_iter(netio.shape.keys().chain(netio.class.keys())) {
+    let mut queues = SortedMap::new();
+    for port in SortedSet::from_iter(netio.shape.keys().chain(netio.class.keys())) {
         if !is_nic_name(port) && !port.contains('/') {
             return Err(error(
                 "invalid port; use a card such as eth0, or NETWORK/PORT".into(),

@@ -9,10 +9,11 @@ use super::setup::NetworkSpec;
 use super::spanning_tree::{PortRole, PortState, SpanningTree};
 use super::tunnel::Tunnel;
 use super::{Fabric, NIC_COUNT, PORT_ADDRESSES_MAX};
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
+use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::WallClock;
 use rayos_socket::address::Prefix;
@@ -196,7 +197,7 @@ impl Fabric {
         own.or_else(|| Some(learned.get(&(vlan, mac))?.0))
     }
 
-    pub(super) fn vlans_of(&self, network: usize) -> BTreeSet<u16> {
+    pub(super) fn vlans_of(&self, network: usize) -> SortedSet<u16> {
         self.members(network)
             .flat_map(|(_, it)| it.settings.vlans())
             .collect()

@@ -13,11 +13,11 @@ use super::switch::{PortKind, PortPeer, Switch};
 use super::{Fabric, NIC_COUNT, OVERLAY_PEERS_MAX};
 use crate::net::tx::TxPath;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{Ipv4Addr, SocketAddrV4};
 use rayos_base::network_port::{ChecksumStatus, Offload};
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +62,7 @@ pub struct Tunnel {
     pub vni: u32,
     pub is_encrypted: bool,
     /// The peers, keyed by the index that the MAC table and the flow cache use.
-    pub peers: BTreeMap<u8, OverlayPeer>,
+    pub peers: SortedMap<u8, OverlayPeer>,
 }
 
 impl Tunnel {

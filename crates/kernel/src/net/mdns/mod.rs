@@ -17,6 +17,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::prng::Prng;
+use rayos_base::sort::IndirectSort;
 use rayos_base::time::{Duration, Instant};
 use rayos_dns::{DnsQuestion, DnsRecordType, DnsVerdict, DomainName};
 
@@ -64,7 +65,7 @@ struct Link {
 impl Link {
     fn records(&self) -> Vec<Record> {
         let mut records: Vec<_> = self.addresses.iter().map(address_record).collect();
-        records.sort();
+        records.sort_indirect();
         records
     }
 }
@@ -157,7 +158,7 @@ impl MdnsResponder {
             self.counters.malformed += 1;
             return None;
         };
-        received.proposed.sort();
+        received.proposed.sort_indirect();
         match (self.state, received.is_reply) {
             (MdnsState::Silent, false) if received.queries_own_label => self.start_probing(now),
             (MdnsState::Silent, _) => {}

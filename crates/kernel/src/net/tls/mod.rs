@@ -17,12 +17,13 @@ mod streams;
 pub use streams::TlsStreams;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use link::{LinkOwner, LinkStage, Reason, TlsLink, TlsLinks, TlsService};
 use rayos_base::histogram::Histogram;
 use rayos_base::metric::Usage;
+use rayos_base::sorted::SortedMap;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
@@ -87,7 +88,7 @@ pub struct Tls {
     links: TlsLinks,
     handshakes: Handshakes,
     /// Connections ready to be accepted, keyed by service port.
-    backlogs: BTreeMap<u16, VecDeque<StreamId>>,
+    backlogs: SortedMap<u16, VecDeque<StreamId>>,
     /// Connections with a pending event, per socket owner.
     events: [VecDeque<StreamId>; TCP_AUDIENCES_MAX],
     /// A buffer that collects consecutive writes to one connection, so that they are encrypted as one record.

@@ -13,6 +13,7 @@ use core::ops::Range;
 use rayos_base::histogram::Histogram;
 use rayos_base::measurement::{Labels, Measurement, Value};
 use rayos_base::report::LazyLines;
+use rayos_base::sort::IndirectSort;
 use rayos_base::time::Duration;
 
 /// The exponents of the histogram bucket bounds, which are powers of two from about 1 us to 9 s. Longer times fall into
@@ -53,7 +54,7 @@ impl MetricsSnapshot {
                 samples.add(measurement);
             }
         });
-        samples.all.sort_by_key(|sample| sample.name);
+        samples.all.sort_indirect_by_key(|sample| sample.name);
         samples
     }
 

@@ -17,9 +17,9 @@ pub(crate) use subsystem::ENTRY;
 pub(crate) use summary::firing_alerts;
 
 use crate::subsystem::KernelContext;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use legacy::LegacyAlerts;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
 use rayos_http::Url;
@@ -42,7 +42,7 @@ pub(crate) struct Monitor {
     watcher: AlertEvaluator,
     sinks: AlertSinks,
     /// When the silence of each rule ends.
-    silences: BTreeMap<String, WallTime>,
+    silences: SortedMap<String, WallTime>,
     legacy: LegacyAlerts,
     /// Whether the configured rules have been checked against their metrics' units.
     is_checked: bool,

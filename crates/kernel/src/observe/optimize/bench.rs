@@ -19,6 +19,7 @@ use rayos_base::limits::BENCH_SAMPLES;
 use rayos_base::measurement::{Measurement, Value as MetricValue};
 use rayos_base::oneshot::Sender;
 use rayos_base::report::{Report, Value};
+use rayos_base::sort::IndirectSort;
 use rayos_base::span::{SpanKind, SpanRecorder, TraceContext};
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
@@ -239,7 +240,7 @@ impl Tables {
             let elapsed = clock().since(begin).as_nanos();
             self.samples[index] = elapsed * 1_000 / u64::from(series.batch_size());
         }
-        self.samples.sort_unstable();
+        self.samples.sort_indirect();
         let of = |percent| percentile(&self.samples, percent).unwrap_or_default();
         let picos = [50, 90, 99, 100].map(of);
         Percentiles { series, picos }

@@ -8,6 +8,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::capability::{Capability, CapabilityEventKind};
 use rayos_base::report::{Report, Value};
+use rayos_base::sort::IndirectSort;
 use rayos_base::subject::Subject;
 
 const LEVEL: ArgumentKind = ArgumentKind::Number {
@@ -74,7 +75,7 @@ fn profile(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     let mut table = report.table("latest", columns);
     let mut add = |name, recent: &mut dyn Iterator<Item = &u32>| {
         let mut recent: Vec<u64> = recent.map(|took| (*took).into()).collect();
-        recent.sort_unstable();
+        recent.sort_indirect();
         let [p50, p90, p99, longest] =
             [50, 90, 99, 100].map(|percent| percentile(&recent, percent));
         table.row(cells! { name, recent.len(), p50, p90, p99, longest });

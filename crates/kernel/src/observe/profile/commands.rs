@@ -6,7 +6,6 @@ use super::tree::{CallTree, FoldedStacks, ProfileDifference, SHARE_SCALE, Symbol
 use super::{Profile, Profiles, RATE_DEFAULT};
 use crate::subsystem::*;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -16,6 +15,8 @@ use rayos_base::options::{self, OptionSpec};
 use rayos_base::profiler::Profiler;
 use rayos_base::quantity::parse_duration;
 use rayos_base::report::{Report, Value};
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 
 const PROFILE: Argument = optional("PROFILE", NUMBER);
@@ -247,7 +248,7 @@ fn hotspots(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), 
     show_profile(&profile, report);
     let samples = profile.tree.samples;
     let mut spots = profile.tree.hotspots();
-    spots.sort_by_key(|spot| (Reverse(spot.self_samples), Reverse(spot.total)));
+    spots.sort_indirect_by_key(|spot| (Reverse(spot.self_samples), Reverse(spot.total)));
     let mut table = report.table(
         "hot spots",
         columns![self_ratio total_ratio samples function],
@@ -302,7 +303,7 @@ fn tree(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
             .callees(node)
             .filter(|called| totals[*called] >= samples_min);
         stack.extend(called.map(|called| (called, indent, false)));
-        stack[first..].sort_by_key(|(called, ..)| totals[*called]);
+        stack[first..].sort_indirect_by_key(|(called, ..)| totals[*called]);
         let are_several = stack.len() > first + 1;
         for (_, indent, has_siblings_too) in &mut stack[first..] {
             *indent += if are_several || has_siblings { 2 } else { 0 };
@@ -374,7 +375,7 @@ pub(super) fn is_allocator_frame(names: Symbolizer, frame: u32) -> bool {
 pub(super) fn locks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut sites = Vec::new();
     profiler(cx)?.visit_locks(&mut |site| sites.push(*site));
-    sites.sort_by_key(|site| Reverse(site.waited));
+    sites.sort_indirect_by_key(|site| Reverse(site.waited));
     let mut table = report.table("locks", columns![place waits waited_ns longest_ns]);
     for site in sites {
         let (file, line) = site.location.map_or(("others", 0), file_and_line);
@@ -402,7 +403,7 @@ pub(super) fn threads_and_jobs(
     let mut threads = cx.threads();
     threads
         .threads
-        .sort_unstable_by_key(|thread| Reverse(thread.waited));
+        .sort_indirect_by_key(|thread| Reverse(thread.waited));
     let columns = columns![thread waited_ns longest_ns ran_ns];
     let mut table = report.table("threads that were ready and had no core", columns);
     let waited = threads.threads.iter();
@@ -412,7 +413,7 @@ pub(super) fn threads_and_jobs(
         });
     }
     let mut sites: Vec<_> = cx.jobs.sites.iter().collect();
-    sites.sort_by_key(|site| Reverse(site.waits.sum()));
+    sites.sort_indirect_by_key(|site| Reverse(site.waits.sum()));
     let columns = columns![ordered_at jobs waited_ns p99_ns longest_ns];
     let mut table = report.table("jobs between their order and their beginning", columns);
     for JobSiteStats { location, waits } in sites {
@@ -431,7 +432,7 @@ pub(super) fn memory(_: &Call, cx: &KernelContext, report: &mut Report) -> Resul
     let profiler = profiler(cx)?;
     let names = Symbolizer(profiler.symbols().ok());
     let mut tree = CallTree::default();
-    let mut allocating = BTreeMap::new();
+    let mut allocating = SortedMap::new();
     profiler.visit_heap(&mut |bytes, frames| {
         let mut frames = frames.iter().map(|frame| names.function_at(*frame));
         let mut allocates = |function: u32| {
@@ -450,7 +451,7 @@ pub(super) fn memory(_: &Call, cx: &KernelContext, report: &mut Report) -> Resul
         .count("seen_in_samples_bytes", known)
         .count("profiles_bytes", cx.get::<Profiles>().bytes());
     let mut spots = tree.hotspots();
-    spots.sort_by_key(|spot| Reverse(spot.self_samples));
+    spots.sort_indirect_by_key(|spot| Reverse(spot.self_samples));
     let mut table = report.table(
         "in use, from samples",
         columns![size_bytes share_ratio function],

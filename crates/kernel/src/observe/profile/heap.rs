@@ -3,11 +3,12 @@
 use super::commands::{HOTSPOTS_SHOWN, is_allocator_frame, profiler};
 use super::tree::Symbolizer;
 use crate::subsystem::*;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedMap;
 use rayos_platform::memory::control::{AllocationSite, HeapError, control};
 
 const UNCHECKED: &str = "the heap is not checked; boot with heap-debug=check";
@@ -41,7 +42,7 @@ fn sums(
     let mut sites = Vec::new();
     visit_sites(&mut |site| sites.extend((of(site) != [0; 4]).then_some(*site)))
         .ok_or(UNCHECKED)?;
-    let mut sums = BTreeMap::<_, [u64; 4]>::new();
+    let mut sums = SortedMap::<_, [u64; 4]>::new();
     for site in sites {
         let call = site
             .frames
@@ -78,7 +79,7 @@ fn check(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
 
 fn leaks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut sums = sums(cx, |site| [site.bytes, site.blocks, 0, 0])?;
-    sums.sort_unstable_by_key(|(sum, _)| !sum[0]);
+    sums.sort_indirect_by_key(|(sum, _)| !sum[0]);
     let mut table = report.table("in use", columns![size_bytes blocks allocated_by]);
     for ([bytes, blocks, ..], site) in sums.into_iter().take(HOTSPOTS_SHOWN) {
         table.row(cells! { bytes, blocks, site.as_str() });

@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::profiler::expand_address;
 use rayos_base::report::LazyLines;
+use rayos_base::sort::IndirectSort;
 use rayos_base::symbols::Symbols;
 
 /// The index that means "no node". 0 is available because the root is never a child.
@@ -143,7 +144,7 @@ impl CallTree {
                 total: if is_recursive { 0 } else { totals[index] },
             });
         }
-        hotspots.sort_unstable_by_key(|spot| spot.function);
+        hotspots.sort_indirect_by_key(|spot| spot.function);
         hotspots.dedup_by(|spot, sum| {
             let is_same = spot.function == sum.function;
             if is_same {
@@ -256,7 +257,7 @@ pub(super) fn compare(before: &CallTree, after: &CallTree) -> Vec<ProfileDiffere
     };
     let functions = first.iter().chain(&second).map(|spot| spot.function);
     let mut functions: Vec<u32> = functions.collect();
-    functions.sort_unstable();
+    functions.sort_indirect();
     functions.dedup();
     let samples = (before.samples, after.samples);
     let differences = functions.into_iter().map(|function| {
@@ -264,7 +265,7 @@ pub(super) fn compare(before: &CallTree, after: &CallTree) -> Vec<ProfileDiffere
         difference(function, counts, samples)
     });
     let mut differences: Vec<_> = differences.filter(|it| it.before + it.after > 0).collect();
-    differences.sort_by_key(|it| (it.is_noise(), -it.change.abs()));
+    differences.sort_indirect_by_key(|it| (it.is_noise(), -it.change.abs()));
     differences
 }
 

@@ -6,7 +6,6 @@
 use crate::cluster::Cluster;
 use crate::cluster::traces::{CollectedTrace, NodeSpan};
 use crate::subsystem::*;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -14,6 +13,8 @@ use core::cmp::Reverse;
 use core::fmt::{self, Write};
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::span::{
     AttributeValue as Attribute, SPANS_KEPT_MAX, SpanId, SpanRecorder, TraceId, TraceSampler,
 };
@@ -213,14 +214,14 @@ type Next<'a> = (&'a NodeSpan, usize, Option<(i128, &'a NodeSpan)>);
 
 #[derive(Default)]
 struct Tree<'a> {
-    children: BTreeMap<SpanId, Vec<&'a NodeSpan>>,
+    children: SortedMap<SpanId, Vec<&'a NodeSpan>>,
     /// The offset from each node's clock to the trace's.
-    offsets: BTreeMap<u8, i128>,
+    offsets: SortedMap<u8, i128>,
 }
 
 /// Orders the spans reported by the nodes, omitting duplicates and cycles.
 pub(super) fn align_spans(spans: &[NodeSpan]) -> Vec<AlignedSpan<'_>> {
-    let mut by_id = BTreeMap::new();
+    let mut by_id = SortedMap::new();
     for span in spans {
         by_id.entry(span.id).or_insert(span);
     }
@@ -233,7 +234,7 @@ pub(super) fn align_spans(spans: &[NodeSpan]) -> Vec<AlignedSpan<'_>> {
         }
     }
     // Process the root request first and orphaned spans after it. The sort is reversed because `next` is a stack.
-    next.sort_by_key(|(root, ..)| Reverse((root.parent.is_some(), root.start)));
+    next.sort_indirect_by_key(|(root, ..)| Reverse((root.parent.is_some(), root.start)));
     let mut aligned = Vec::new();
     while let Some(span) = next.pop() {
         aligned.push(tree.align(span, &mut next));
@@ -260,7 +261,7 @@ impl<'a> Tree<'a> {
         });
         let start = nanos(span.start) + offset;
         let mut children = self.children.remove(&span.id).unwrap_or_default();
-        children.sort_by_key(|child| {
+        children.sort_indirect_by_key(|child| {
             let offset = self.offsets.get(&child.node);
             Reverse(offset.map_or(start, |offset| nanos(child.start) + offset))
         });
@@ -288,7 +289,7 @@ pub(super) fn draw_timeline(trace: TraceId, gathered: &CollectedTrace, report: &
     let nodes = aligned
         .iter()
         .map(|it| it.span.node)
-        .collect::<BTreeSet<_>>();
+        .collect::<SortedSet<_>>();
     let mut fields = report.fields("trace");
     fields
         .text("trace", &trace.text())

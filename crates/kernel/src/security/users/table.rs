@@ -8,12 +8,13 @@ use super::{ConsoleSettings, Role, SecretHash, SshKey, User};
 use crate::security::Security;
 use crate::security::limits::USER_CREDENTIALS_MAX;
 use crate::subsystem::{Failure, KernelContext};
-use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::caller::Caller;
 use rayos_base::limits::{SUBJECTS_MAX, USERS_MAX};
 use rayos_base::metric::Usage;
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedMap;
 use rayos_base::subject::{Subject, UserId};
 use rayos_base::wall_time::WallTime;
 use rayos_config::{Configuration, ResourceError};
@@ -37,7 +38,7 @@ struct Credential {
 
 #[derive(Default)]
 pub struct UserTable {
-    users: BTreeMap<Subject, User>,
+    users: SortedMap<Subject, User>,
     credentials: Vec<Credential>,
     last_serial: u64,
     pub has_console_login: bool,
@@ -54,7 +55,7 @@ impl UserTable {
         let slot_of = |name| self.resolve(Subject::User(UserId::named(name)?));
         let mut users = Vec::from_iter(config.all().map(|(name, it)| (slot_of(name), name, it)));
         // Existing users come first, so that they keep their slots.
-        users.sort_by_key(|it| it.0.is_none());
+        users.sort_indirect_by_key(|it| it.0.is_none());
         let errors = Vec::from_iter(users.into_iter().filter_map(|(subject, name, user)| {
             let subject = subject.map_or_else(|| table.free_slot(name), Ok);
             let failure = subject.and_then(|it| table.add(it, user, self)).err()?;

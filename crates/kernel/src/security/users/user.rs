@@ -1,12 +1,12 @@
 //! The resources that describe users and how they log in.
 
 use crate::subsystem::parse_time;
-use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex, sha256};
 use rayos_base::failure::{Failure, excerpt};
+use rayos_base::sorted::SortedMap;
 use rayos_base::wall_time::WallTime;
 use rayos_config::{Configuration, Kind, Resource};
 use rayos_ssh::Fingerprint;
@@ -58,7 +58,7 @@ pub struct User {
     /// Public keys or fingerprints, each with an optional comment.
     pub ssh_keys: Vec<String>,
     /// The API tokens, each with the time at which it expires or `never`.
-    pub tokens: BTreeMap<SecretHash, String>,
+    pub tokens: SortedMap<SecretHash, String>,
     pub key_prefixes: Vec<String>,
     pub buckets: Vec<String>,
     pub services: Vec<String>,

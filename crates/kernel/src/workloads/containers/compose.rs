@@ -5,11 +5,11 @@
 use super::CONTAINERS_MAX;
 use super::docker::{quote_word, split_words};
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
+use rayos_base::sorted::SortedMap;
 use rayos_base::yaml::{self, YamlEvent, YamlSegment};
 
 /// The maximum size of a Compose file. It is enough for more services than a node can run.
@@ -58,7 +58,7 @@ struct Service {
     deploy: DeployOptions,
     dependencies: Dependencies,
     /// The service's probes, keyed by option name.
-    probes: BTreeMap<&'static str, ProbeKeys>,
+    probes: SortedMap<&'static str, ProbeKeys>,
 }
 
 /// The keys of a Compose `healthcheck` or Kubernetes probe. They are collected as the two parts of a probe option: its

@@ -11,7 +11,6 @@ use super::{Containers, programs};
 use crate::security::Security;
 use crate::storage::commands::files;
 use crate::subsystem::*;
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -22,6 +21,7 @@ use rayos_base::fixed::Text;
 use rayos_base::job::JobOptions;
 use rayos_base::metric::Usage;
 use rayos_base::report::{Report, Value};
+use rayos_base::sorted::SortedSet;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_config::{Configuration, Kind, Resource, ResourceError};
@@ -164,7 +164,7 @@ pub(crate) fn resolve_reference(config: &Configuration, text: &str) -> Result<Im
 }
 
 /// Returns the programs of one node's images and containers.
-pub(crate) fn configured_digests(config: &Configuration) -> BTreeSet<Digest> {
+pub(crate) fn configured_digests(config: &Configuration) -> SortedSet<Digest> {
     let used = config
         .all::<ContainerResource>()
         .filter_map(|it| resolve_reference(config, &it.1.run.image?).ok());

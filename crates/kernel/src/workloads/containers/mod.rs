@@ -73,11 +73,11 @@ use self::secrets::Secrets;
 use self::volumes::ContainerVolumes;
 use crate::subsystem::{Call, KernelContext, SubsystemEntry};
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 
 limits! {
@@ -269,7 +269,7 @@ impl ContainerTable {
                 it.program.as_ref()?.footprint().total_bytes(),
             ))
         });
-        let loaded: BTreeMap<_, _> = loaded.collect();
+        let loaded: SortedMap<_, _> = loaded.collect();
         cx.spare_heap_bytes().saturating_sub(loaded.values().sum()) / 4 * 3
     }
 

@@ -10,7 +10,7 @@ use crate::subsystem::KernelContext;
 use crate::workloads::name::Name;
 use crate::workloads::schedule::exposed_port;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -19,6 +19,7 @@ use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::evidence::{Suspect, SuspectAction, fingerprint};
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, ConnectError, StreamId, Streams, TlsMode};
@@ -75,7 +76,7 @@ impl fmt::Display for AllowedDestination {
 pub struct OutgoingState {
     lookup: Option<(String, Receiver<Result<IpAddr, rayos_dns::DnsError>>)>,
     /// The address most recently returned to the program for each allowed host name.
-    pub(super) resolved: BTreeMap<String, IpAddr>,
+    pub(super) resolved: SortedMap<String, IpAddr>,
     /// Earlier answers, newest first, which concurrent requests may still use.
     replaced: VecDeque<(String, IpAddr)>,
     /// The containers whose names the program has looked up.

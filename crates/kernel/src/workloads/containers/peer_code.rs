@@ -14,11 +14,11 @@ use crate::cluster::Cluster;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::schedule::images::{Message, PART_BYTES};
 use crate::workloads::schedule::state::encode;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::heap::TryGrow;
 use rayos_base::oneshot::Receiver;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_peer::ClusterChannel;
 use serde::{Deserialize, Serialize};
@@ -52,7 +52,7 @@ enum CodeResponse {
 #[derive(Default)]
 pub(super) struct PeerCode {
     /// The request in flight for each module.
-    requests: BTreeMap<Digest, CodeRequest>,
+    requests: SortedMap<Digest, CodeRequest>,
     offer: Option<CodeOffer>,
 }
 

@@ -10,12 +10,12 @@ use super::settings::ContainerSettings;
 use super::{ContainerTable, Containers};
 use crate::subsystem::*;
 use crate::workloads::name::Name;
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::report::Report;
+use rayos_base::sorted::SortedSet;
 use rayos_base::tenant::Tenant;
 
 limits! {
@@ -68,7 +68,7 @@ impl ContainerSettings {
 }
 
 impl ContainerTable {
-    fn pods(&self) -> BTreeSet<&str> {
+    fn pods(&self) -> SortedSet<&str> {
         self.all
             .iter()
             .filter_map(|it| it.settings.pod.as_deref())

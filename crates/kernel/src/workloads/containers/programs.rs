@@ -9,11 +9,11 @@ use super::resource::node_views;
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::job::JobOptions;
 use rayos_base::oneshot::Receiver;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_config::Configuration;
 use rayos_fat::FatError;
@@ -29,11 +29,11 @@ const LISTING_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct ProgramFiles {
     /// Each file's size, and when it was last needed.
-    pub(super) stored: BTreeMap<Digest, (u64, Instant)>,
+    pub(super) stored: SortedMap<Digest, (u64, Instant)>,
     /// The programs of the images and containers of all nodes.
-    configured: BTreeSet<Digest>,
+    configured: SortedSet<Digest>,
     /// The programs of services, including the versions to which they can roll back.
-    pub scheduled: BTreeSet<Digest>,
+    pub scheduled: SortedSet<Digest>,
     /// The configuration from which `configured` was computed.
     source: Option<Configuration>,
     listing: Option<Receiver<Result<(), Failure>>>,
@@ -52,7 +52,9 @@ impl ProgramFiles {
     }
 
     pub(crate) fn needed(&self) -> impl Iterator<Item = &Digest> {
-        self.scheduled.union(&self.configured)
+        let configured = self.configured.iter();
+        let only_configured = configured.filter(|digest| !self.scheduled.contains(*digest));
+        self.scheduled.iter().chain(only_configured)
     }
 
     /// Returns the programs that have not been needed after `time`.

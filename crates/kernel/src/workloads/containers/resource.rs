@@ -9,12 +9,13 @@ use super::secrets::{self, Secret};
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
 use super::{ContainerTable, Containers};
 use crate::subsystem::{Controller, Failure};
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
 use rayos_base::options::OptionSpec;
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedSet;
 use rayos_base::time::Instant;
 use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
 use serde::{Deserialize, Serialize};
@@ -145,7 +146,7 @@ impl ContainerResource {
 
 /// Returns the configuration as each node sees it. Node 0 stands for those without resources of their own.
 pub(super) fn node_views(config: &Configuration) -> impl Iterator<Item = Configuration> {
-    let nodes = BTreeSet::from_iter(config.iter().map(|it| it.0.node.unwrap_or(0)));
+    let nodes = SortedSet::from_iter(config.iter().map(|it| it.0.node.unwrap_or(0)));
     nodes.into_iter().map(|node| config.for_node(node))
 }
 
@@ -190,7 +191,7 @@ impl Containers {
 impl ContainerTable {
     /// Adds, changes and removes containers. It must be repeated whenever `is_reconcile_due`.
     pub(super) fn reconcile(&mut self, now: Instant, config: &Configuration) -> Vec<ResourceError> {
-        let (mut errors, mut missing, mut kept) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let (mut errors, mut missing, mut kept) = (Vec::new(), Vec::new(), SortedSet::new());
         (self.is_reconciling, self.is_dirty) = (false, true);
         for (name, resource) in config.all::<ContainerResource>() {
             match (resource.settings(name, config), self.find(name)) {
@@ -267,7 +268,7 @@ impl ContainerTable {
                     None => (State::Stopped, Text::truncated("the node was restarted")),
                 };
         }
-        self.all.sort_by_cached_key(|it| {
+        self.all.sort_indirect_by_key(|it| {
             runs.iter()
                 .take_while(|run| run[0] != it.settings.name.as_str())
                 .count()

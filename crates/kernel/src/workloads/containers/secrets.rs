@@ -21,6 +21,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::report::Report;
+use rayos_base::sorted::SortedMap;
 use rayos_config::{Base64Bytes, Configuration, Kind, Resource, ResourceError};
 use rayos_wasi::{InodeContent, InodeId, WasiContext};
 use serde::{Deserialize, Serialize};
@@ -133,11 +134,11 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
 }
 
 /// Returns the kind and name of each secret's users in the whole cluster.
-fn users(config: &Configuration) -> BTreeMap<String, Vec<(&'static str, Name)>> {
+fn users(config: &Configuration) -> SortedMap<String, Vec<(&'static str, Name)>> {
     let containers = all_containers(config)
         .into_iter()
         .map(|it| ("container", it));
-    let mut users = BTreeMap::<String, Vec<_>>::new();
+    let mut users = SortedMap::<String, Vec<_>>::new();
     for (kind, user) in containers.chain(all_services(config).map(|it| ("service", it))) {
         for secret in &user.secrets {
             users

@@ -13,6 +13,7 @@ use rayos_base::failure::Failure;
 use rayos_base::fixed::Text;
 use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::quantity::Quantity;
+use rayos_base::sort::IndirectSort;
 use rayos_base::tenant::Tenant;
 use rayos_base::unit::Unit;
 use rayos_objects::objects::check_name;
@@ -513,7 +514,7 @@ impl ContainerSettings {
         self.probes.retain(|it| it.kind != kind);
         self.probes.push(ProbeSettings::parse(kind, text)?);
         // A resource does not keep the order of options.
-        self.probes.sort_by_key(|it| it.kind as u8);
+        self.probes.sort_indirect_by_key(|it| it.kind as u8);
         Some(())
     }
 

@@ -5,11 +5,11 @@ use crate::security::Security;
 use crate::subsystem::*;
 use crate::workloads::load::SECONDS_MAX;
 use crate::workloads::load::{LoadKind, LoadSpec, LoadView, Loads, RATE_MAX};
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 use rayos_base::quantity::Quantity;
 use rayos_base::report::Report;
+use rayos_base::sorted::SortedSet;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
@@ -50,7 +50,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
 /// The tenants that have a network interface of their own, which they need to generate network load.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct TenantInterfaces {
-    tenants: BTreeSet<u8>,
+    tenants: SortedSet<u8>,
 }
 
 impl Resource for TenantInterfaces {

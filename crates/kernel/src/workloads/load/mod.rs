@@ -17,12 +17,12 @@ use crate::net::tx::Tx;
 use crate::net::udp::UdpSocket;
 use crate::storage::limits::LOAD_BUFFERS_MAX;
 use crate::workloads::limits::{LOAD_OPERATIONS_A_STEP, LOAD_TICKETS_MAX};
-use alloc::collections::BTreeMap;
 use rayos_base::buffer::Buffer;
 use rayos_base::capability::ConcurrencyTicket;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::fixed::Vec;
 use rayos_base::metric::Usage;
+use rayos_base::sorted::SortedMap;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
@@ -52,7 +52,7 @@ const BURSTS_PER_S: u64 = 50;
 
 #[derive(Default)]
 pub struct Loads {
-    runs: BTreeMap<Tenant, LoadRun>,
+    runs: SortedMap<Tenant, LoadRun>,
     /// Buffers that are not in use by a disk.
     buffers: Vec<Buffer, LOAD_BUFFERS_MAX>,
     buffers_total: usize,

@@ -14,10 +14,10 @@ use crate::workloads::containers::migration::MigrationTicket;
 use crate::workloads::containers::{Container, ContainerSettings, ContainerState, Containers};
 use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_drivers::devices::entry::DeviceStatus;
 use rayos_platform::memory::guest::METADATA_DIVISOR;
@@ -44,7 +44,7 @@ const MACHINE_STEP_BYTES: u64 = 16 << 20;
 
 #[derive(Default)]
 pub struct ContainerAgent {
-    started: BTreeMap<ReplicaId, Started>,
+    started: SortedMap<ReplicaId, Started>,
     pub(super) logs: ServiceLogs,
 }
 
@@ -64,12 +64,12 @@ impl ContainerAgent {
         leases: &NodeLeases,
         tcp: &Tcp,
         containers: &mut Containers,
-    ) -> BTreeMap<ReplicaId, ReplicaStatus> {
+    ) -> SortedMap<ReplicaId, ReplicaStatus> {
         let own: Vec<_> = plan
             .replicas_on(node)
             .filter(|it| !it.needs.is_machine())
             .collect();
-        let mut statuses = BTreeMap::new();
+        let mut statuses = SortedMap::new();
         self.started.retain(|id, started| {
             let Some(container) = containers.table.find_scheduled(&started.name) else {
                 return false;
@@ -146,7 +146,7 @@ impl ContainerAgent {
         ReplicaStatus::Starting
     }
 
-    pub fn savable_replicas(&self, containers: &Containers) -> BTreeSet<ReplicaId> {
+    pub fn savable_replicas(&self, containers: &Containers) -> SortedSet<ReplicaId> {
         let savable = self.started.iter().filter(|(_, it)| {
             containers
                 .table

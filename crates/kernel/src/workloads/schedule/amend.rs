@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::report::Report;
+use rayos_base::sort::IndirectSort;
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",
@@ -93,7 +94,7 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     let mut merged = group(&words);
     merged.retain(|old| changes.iter().all(|new| key(new) != key(old)));
     merged.extend(changes);
-    merged.sort_by_key(|it| it[0] == "--");
+    merged.sort_indirect_by_key(|it| it[0] == "--");
     let mut spec = ServiceSpec::parse(image.unwrap_or(&old.settings.image), &merged.concat())?;
     let (subject, change) = (call.subject, ConfigChange::by_caller(call, cx));
     if image.is_some() {

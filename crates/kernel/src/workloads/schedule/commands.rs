@@ -7,11 +7,12 @@ use super::overview::ServiceState;
 use super::placement::PlacementRequest;
 use super::state::{NodeNumber, Replica, ReplicaStatus, Resources, ScheduleState, Service};
 use crate::subsystem::*;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::report::{Report, Value};
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::{SortedMap, SortedSet};
 
 pub(super) const NO_SERVICE: &str = "no such service; see schedule status";
 pub(super) const SERVICE: Argument = required("SERVICE", ArgumentKind::Text);
@@ -141,7 +142,7 @@ pub(super) fn replica_state<'a>(
 }
 
 fn list(state: &ScheduleState, mut replicas: Vec<&Replica>, report: &mut Report) {
-    replicas.sort_by_key(|it| (&it.service, it.id));
+    replicas.sort_indirect_by_key(|it| (&it.service, it.id));
     let mut table = report.table("containers", columns![name node image state problem]);
     for replica in replicas {
         let (status, problem) = replica_state(state, replica);
@@ -265,7 +266,7 @@ fn place(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
 }
 
 fn groups(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    let mut groups = SortedMap::<_, Vec<_>>::new();
     for Replica { needs, node, .. } in &cx.get::<Scheduler>().state.plan.replicas {
         groups
             .entry((needs.group.as_str(), needs.placement.name()))
@@ -274,7 +275,7 @@ fn groups(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     }
     let mut table = report.table("groups", columns![group placement containers nodes]);
     for ((group, placement), members) in groups {
-        let nodes: Vec<_> = BTreeSet::from_iter(&members)
+        let nodes: Vec<_> = SortedSet::from_iter(&members)
             .iter()
             .map(ToString::to_string)
             .collect();

@@ -12,7 +12,6 @@ use crate::subsystem::KernelContext;
 use crate::workloads::containers::{
     CodeMessage, Containers, LOAD_TIMEOUT, configured_digests, image_path,
 };
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex};
@@ -20,6 +19,7 @@ use rayos_base::failure::Failure;
 use rayos_base::heap::TryGrow;
 use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileTask};
 use rayos_peer::ClusterChannel;
@@ -58,7 +58,7 @@ pub struct ImageReplicator {
     fetch: Option<(Digest, Fetch)>,
     offer: Option<(Digest, Offer)>,
     /// The images that could not be fetched, with the reason and the time of the last failure.
-    pub failures: BTreeMap<Digest, (String, Instant)>,
+    pub failures: SortedMap<Digest, (String, Instant)>,
 }
 
 #[derive(Default)]
@@ -96,7 +96,7 @@ pub fn nodes_with_image<'a>(
 }
 
 /// Returns the images of services that this node has.
-pub(super) fn reported_images(cx: &KernelContext) -> BTreeSet<u64> {
+pub(super) fn reported_images(cx: &KernelContext) -> SortedSet<u64> {
     let programs = &cx.get::<Containers>().programs;
     programs
         .scheduled

@@ -6,7 +6,7 @@
 //! most a fifth.
 
 use super::state::{NodeNumber, Replica};
-use alloc::collections::{BTreeMap, BTreeSet};
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
@@ -18,7 +18,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub struct NodeLeases {
     /// The last heartbeat of each node, and when it was first seen.
-    seen: BTreeMap<NodeNumber, (u64, Instant)>,
+    seen: SortedMap<NodeNumber, (u64, Instant)>,
     sent: Option<(u64, Instant)>,
     /// When the lease was last renewed. When one of this node's heartbeats appears in the log, this is set to the time
     /// at which that heartbeat was sent.
@@ -74,7 +74,7 @@ impl NodeLeases {
 
     /// Returns the nodes whose leases have expired. Expiry is judged at the time of this node's own last heartbeat, so
     /// a node that lags behind the log never declares another node gone.
-    pub fn expired_nodes(&self) -> BTreeSet<NodeNumber> {
+    pub fn expired_nodes(&self) -> SortedSet<NodeNumber> {
         let silent = self
             .seen
             .iter()

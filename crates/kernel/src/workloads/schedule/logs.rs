@@ -10,13 +10,15 @@ use super::subsystem::node;
 use crate::cluster::Cluster;
 use crate::subsystem::*;
 use crate::workloads::containers::{Container, Containers};
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use rayos_base::oneshot::{Sender, channel};
 use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::report::Report;
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedSet;
 use rayos_base::time::Duration;
 use rayos_peer::ClusterChannel;
 use serde::{Deserialize, Serialize};
@@ -172,7 +174,7 @@ fn logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let service = name.clone();
     let request = encode(&Message::Logs(LogMessage::Request { id, service, lines }));
     let peers = cx.get::<Cluster>().peers().map(|it| it.node);
-    let nodes = BTreeSet::from_iter(peers.chain(state.reports.keys().copied()));
+    let nodes = SortedSet::from_iter(peers.chain(state.reports.keys().copied()));
     let awaited = &mut cx.get_mut::<Scheduler>().agent.logs.awaited;
     let pending = Vec::from_iter(nodes.into_iter().filter(|it| *it != own).map(|node| {
         let (sender, receiver) = channel();
@@ -211,7 +213,7 @@ fn show(replies: &[(NodeNumber, Option<Vec<ReplicaLog>>)], report: &mut Report) 
                 .line(format_args!("node {node} did not answer"));
         }
     }
-    all.sort_by_key(|(_, it)| (it.id, Reverse((it.is_alive, it.total_bytes))));
+    all.sort_indirect_by_key(|(_, it)| (it.id, Reverse((it.is_alive, it.total_bytes))));
     all.dedup_by_key(|it| it.1.id);
     let mut text = report.text("");
     if all.iter().all(|it| it.1.text.is_empty()) {

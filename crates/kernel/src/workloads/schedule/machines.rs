@@ -11,10 +11,10 @@ use crate::subsystem::KernelContext;
 use crate::workloads::vm::Guests;
 use crate::workloads::vm::scheduled::{MachineState, MigrationHandle};
 use crate::workloads::vm::settings::VmSettings;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use rayos_base::digest::sha256;
 use rayos_base::failure::Failure;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 
 /// How long a guest must run before it counts as ready. This keeps a guest that fails at once from counting as ready.
@@ -25,10 +25,10 @@ const RESTART_AFTER: Duration = Duration::from_secs(5);
 pub(super) struct MachineAgent {
     /// The machines that may be on this node. Each entry holds the machine's name and, if the machine is stopping, the
     /// time at which it will be killed.
-    pub started: BTreeMap<ReplicaId, (String, Option<Instant>)>,
+    pub started: SortedMap<ReplicaId, (String, Option<Instant>)>,
     /// The VMs that migrated to this node. They count as ready at once, so that draining the node migrates them instead
     /// of replacing them.
-    migrated: BTreeSet<ReplicaId>,
+    migrated: SortedSet<ReplicaId>,
     active: Option<ActiveMigration>,
 }
 
@@ -48,10 +48,10 @@ impl MachineAgent {
         plan: &Plan,
         leases: &NodeLeases,
         cx: &mut KernelContext,
-    ) -> BTreeMap<ReplicaId, ReplicaStatus> {
+    ) -> SortedMap<ReplicaId, ReplicaStatus> {
         let (now, guests) = (cx.now(), cx.get_mut::<Guests>());
         let own = plan.replicas_on(node).filter(|it| it.needs.is_machine());
-        let mut statuses = BTreeMap::new();
+        let mut statuses = SortedMap::new();
         self.started.retain(|id, (name, kill_at)| {
             let action = own
                 .clone()

@@ -4,10 +4,11 @@
 //! Invariant: once a migration has an outcome here, this node does nothing more for it.
 
 use super::state::{MigrationOutcome, NodeNumber, PlannedMigration, Replica, ScheduleState};
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedMap;
 
 /// Migrates one kind of workload to another node.
 pub trait WorkloadMigration {
@@ -48,7 +49,7 @@ impl WorkloadMigration for [&mut dyn WorkloadMigration; 2] {
 #[derive(Default)]
 pub struct Migrator {
     /// Outcomes by migration number, as in the node's report.
-    pub known: BTreeMap<u32, Option<MigrationOutcome>>,
+    pub known: SortedMap<u32, Option<MigrationOutcome>>,
 }
 
 impl Migrator {
@@ -62,7 +63,7 @@ impl Migrator {
     ) {
         let own = state.plan.replicas_on(node).filter(|it| !it.is_leaving());
         let mut own: Vec<_> = own.filter_map(|it| Some((it, it.migration?))).collect();
-        own.sort_by_key(|(_, it)| it.number);
+        own.sort_indirect_by_key(|(_, it)| it.number);
         self.known.retain(|number, outcome| {
             let planned = own.iter().find(|(_, it)| it.number == *number);
             if outcome.is_none() {

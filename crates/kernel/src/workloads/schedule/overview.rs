@@ -11,11 +11,12 @@ use crate::net::network::Network;
 use crate::subsystem::*;
 use crate::workloads::containers::{ContainerState, Containers};
 use crate::workloads::vm::Guests;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::report::{Report, Value};
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_peer::PeerState;
 use rayos_raft::MemberRole;
 
@@ -132,9 +133,9 @@ impl ClusterOverview {
 }
 
 fn nodes(cx: &KernelContext, own: NodeNumber) -> Vec<NodeSummary> {
-    let members = BTreeMap::from_iter(cx.get::<Database>().member_roles());
-    let peers = BTreeMap::from_iter(cx.get::<Cluster>().peers().map(|it| (it.node, it)));
-    let numbers = BTreeSet::from_iter(members.keys().chain(peers.keys()).chain([&own]));
+    let members = SortedMap::from_iter(cx.get::<Database>().member_roles());
+    let peers = SortedMap::from_iter(cx.get::<Cluster>().peers().map(|it| (it.node, it)));
+    let numbers = SortedSet::from_iter(members.keys().chain(peers.keys()).chain([&own]));
     let own_network = cx.get::<Network>().stack().peer_network();
     let all = numbers.into_iter().map(|&number| {
         let (is_self, peer) = (number == own, peers.get(&number));
@@ -182,7 +183,7 @@ fn services(state: &ScheduleState) -> Vec<ServiceSummary> {
 
 fn replicas(state: &ScheduleState, nodes: &[NodeSummary]) -> Vec<Workload> {
     let mut replicas = Vec::from_iter(&state.plan.replicas);
-    replicas.sort_by_key(|it| (&it.service, it.id));
+    replicas.sort_indirect_by_key(|it| (&it.service, it.id));
     let all = replicas.into_iter().map(|it| {
         // Without a quorum, a dead node's last report stays in the store.
         let is_up = nodes
@@ -271,7 +272,7 @@ fn top(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
         .summaries()
         .filter(|it| it.reserved_bytes > 0);
     rows.extend(vms.map(|it| (&it.settings.name, it.busy, it.used_bytes.into())));
-    rows.sort_by_key(|it| core::cmp::Reverse(it.1));
+    rows.sort_indirect_by_key(|it| core::cmp::Reverse(it.1));
     let mut table = report.table("this node", columns![name cpu_time_ns memory_bytes]);
     for (name, busy, memory) in rows {
         table.row(cells! { name.as_str(), busy, memory });

@@ -13,11 +13,12 @@ use super::state::{
 use crate::workloads::schedule::state::{
     MigrationOutcome, MigrationResult, PastMigration, PlannedMigration,
 };
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::{SortedMap, SortedSet};
 
 const HISTORY_MAX: usize = 16;
 /// If a replica must leave its node, it is replaced after this many failed migrations.
@@ -27,14 +28,14 @@ const TRIES_MAX: u8 = 2;
 pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
     let mut planner = Planner {
         state: state.clone(),
-        nominated: BTreeMap::new(),
+        nominated: SortedMap::new(),
     };
     planner.forget_stopped();
     planner.end_migrations();
     planner.choose_versions();
     let mut services: Vec<_> = state.desired.services.iter().collect();
     // Within a priority, place large services first, so that small ones can fill the gaps.
-    services.sort_by_key(|(name, _)| {
+    services.sort_indirect_by_key(|(name, _)| {
         let needs = &planner.state.plan.rollouts[*name].target.needs;
         Reverse((needs.priority, needs.resources.memory_bytes))
     });
@@ -101,7 +102,7 @@ fn resolution(
 struct Planner {
     state: ScheduleState,
     /// Nodes on which a preemption is in progress, each with the priority of the preempting replica.
-    nominated: BTreeMap<NodeNumber, u8>,
+    nominated: SortedMap<NodeNumber, u8>,
 }
 
 impl Planner {
@@ -356,8 +357,9 @@ impl Planner {
         let mut preemptible: Vec<_> = on_node
             .filter(|it| it.needs.priority < request.needs.priority)
             .collect();
-        preemptible.sort_by_key(|it| (it.target_node() != node, Reverse(it.needs.priority)));
-        let mut leaving: BTreeSet<_> = preemptible.iter().map(|it| it.id).collect();
+        preemptible
+            .sort_indirect_by_key(|it| (it.target_node() != node, Reverse(it.needs.priority)));
+        let mut leaving: SortedSet<_> = preemptible.iter().map(|it| it.id).collect();
         preemptible.retain(|replica| {
             leaving.remove(&replica.id);
             let nodes = request.candidates(&self.state, &|it| {

@@ -15,12 +15,13 @@ use crate::workloads::containers::{
     resolve_reference,
 };
 use crate::workloads::vm;
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::digest::sha256;
 use rayos_base::options::OptionSpec;
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedSet;
 use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +46,7 @@ const SERVICES_HEAP_DIVISOR: usize = 1024;
 pub(super) struct SchedulerResource {
     pub strategy: PlacementStrategy,
     pub cpu_percent: u64,
-    pub drained: BTreeSet<NodeNumber>,
+    pub drained: SortedSet<NodeNumber>,
 }
 
 impl Resource for SchedulerResource {
@@ -61,7 +62,7 @@ impl Default for SchedulerResource {
         Self {
             strategy,
             cpu_percent,
-            drained: BTreeSet::new(),
+            drained: SortedSet::new(),
         }
     }
 }
@@ -175,7 +176,7 @@ impl ServiceTemplate {
                     .chunks(if self.needs.is_machine() { 1 } else { 2 }),
             );
         let count = options.iter().take_while(|it| it[0] != "--").count();
-        options[..count].sort_by_key(|it| &it[0]);
+        options[..count].sort_indirect_by_key(|it| &it[0]);
         encode(&(&self.needs, &self.image, self.digest, options))
     }
 }

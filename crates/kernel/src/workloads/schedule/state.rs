@@ -10,13 +10,14 @@ pub use crate::workloads::containers::migration::{MigrationOutcome, MigrationSta
 
 use super::lease::NodeLeases;
 use crate::cluster::kv::{FieldCondition, TableUpdate};
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::{vec, vec::Vec};
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::digest::Digest;
 use rayos_base::membership::is_on_cluster_network;
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Instant;
 use rayos_redis::state::value::Hash;
 use serde::de::DeserializeOwned;
@@ -165,13 +166,13 @@ pub struct Service {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DesiredState {
-    pub services: BTreeMap<String, Service>,
+    pub services: SortedMap<String, Service>,
     /// The services whose images are for Linux.
-    pub linux_services: BTreeSet<String>,
-    pub drained: BTreeSet<NodeNumber>,
-    pub moves: BTreeMap<ReplicaId, NodeNumber>,
+    pub linux_services: SortedSet<String>,
+    pub drained: SortedSet<NodeNumber>,
+    pub moves: SortedMap<ReplicaId, NodeNumber>,
     /// The requested migrations, each with its target node and a random request ID. Each request is tried once.
-    pub migrations: BTreeMap<ReplicaId, (NodeNumber, u32)>,
+    pub migrations: SortedMap<ReplicaId, (NodeNumber, u32)>,
     pub policy: PlacementPolicy,
 }
 
@@ -294,7 +295,7 @@ pub struct Plan {
     /// Sequence number, one higher than that of the preceding plan.
     pub number: u64,
     pub last_id: ReplicaId,
-    pub rollouts: BTreeMap<String, Rollout>,
+    pub rollouts: SortedMap<String, Rollout>,
     pub replicas: Vec<Replica>,
     pub last_migration: u32,
     /// The most recent migrations.
@@ -357,13 +358,13 @@ pub struct NodeReport {
     /// Measured CPU, memory and bandwidth usage of all the node's containers.
     pub load: Resources,
     /// Replicas whose programs can be saved.
-    pub savable: BTreeSet<ReplicaId>,
+    pub savable: SortedSet<ReplicaId>,
     /// Outcomes by migration number; `None` for the one in progress.
-    pub migrations: BTreeMap<u32, Option<MigrationOutcome>>,
+    pub migrations: SortedMap<u32, Option<MigrationOutcome>>,
     /// The status of every replica that may be running on the node.
-    pub replicas: BTreeMap<ReplicaId, ReplicaStatus>,
+    pub replicas: SortedMap<ReplicaId, ReplicaStatus>,
     /// Digest prefixes of the needed images that the node has.
-    pub images: BTreeSet<u64>,
+    pub images: SortedSet<u64>,
     /// The memory available to scheduled virtual machines. This field and the next are encoded after the rest of the
     /// report, so that older kernels can omit them.
     #[serde(skip)]
@@ -389,9 +390,9 @@ pub enum LinuxMemory {
 pub struct ScheduleState {
     pub desired: DesiredState,
     pub plan: Plan,
-    pub reports: BTreeMap<NodeNumber, NodeReport>,
+    pub reports: SortedMap<NodeNumber, NodeReport>,
     /// Nodes whose leases have certainly run out.
-    pub gone: BTreeSet<NodeNumber>,
+    pub gone: SortedSet<NodeNumber>,
 }
 
 impl ScheduleState {
@@ -571,7 +572,7 @@ impl ScheduleReader {
                 Some((str::from_utf8(field).ok()?.parse::<u64>().ok()?, value))
             });
             let mut plans = numbered.collect::<Option<Vec<_>>>()?;
-            plans.sort_by_key(|(number, _)| *number);
+            plans.sort_indirect_by_key(|(number, _)| *number);
             state.plan = match plans.pop() {
                 Some((_, value)) => decode(value)?.0,
                 None => Plan::default(),

@@ -8,10 +8,11 @@ use super::zones::{ZONES_MAX, parse_rules};
 use super::{GUESTS_MAX, Guests, legacy};
 use crate::subsystem::{Controller, Failure};
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Hasher;
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
 use serde::{Deserialize, Serialize};
@@ -125,8 +126,8 @@ fn definitions<'a>(
             Err(failure) => errors.push(config.error::<VmConfig>(name, failure)),
         }
     }
-    let parents = BTreeMap::from_iter(all.iter().map(|it| (it.name, it.parent.clone())));
-    all.sort_by_cached_key(|it| {
+    let parents = SortedMap::from_iter(all.iter().map(|it| (it.name, it.parent.clone())));
+    all.sort_indirect_by_key(|it| {
         let ancestors = core::iter::successors(Some(&it.parent), |it| parents.get(it.as_str()));
         // A file may contain a cycle.
         ancestors.take(parents.len()).count()
@@ -190,7 +191,7 @@ impl Guests {
                 .map(|it| config.key(ZoneConfig::KIND, &it.0)),
         );
         keys.retain(|key| config.raw(key).is_none());
-        keys.sort_by_cached_key(|key| self.ancestry(&key.name).count());
+        keys.sort_indirect_by_key(|key| self.ancestry(&key.name).count());
         let mut errors = Vec::new();
         for key in keys.into_iter().rev() {
             match self.check_removable(&key.name) {

@@ -13,6 +13,7 @@ use rayos_base::digest::{Hex, parse_hex};
 use rayos_base::failure::{Failure, excerpt};
 use rayos_base::options::{self, OptionSpec};
 use rayos_base::quantity::Quantity;
+use rayos_base::sort::IndirectSort;
 use rayos_base::unit::Unit;
 use rayos_platform::memory::guest::{BYTES_MAX, PAGE_BYTES};
 use rayos_volumes::BLOCK_BYTES;
@@ -214,7 +215,7 @@ impl VmSettings {
     fn record(&mut self, name: &str, value: impl Display) {
         self.options.retain(|it| !it.starts_with(name));
         self.options.push(format!("{name}{value}"));
-        self.options.sort();
+        self.options.sort_indirect();
     }
 }
 

@@ -16,6 +16,7 @@ use alloc::vec::Vec;
 use core::cell::{Ref, RefCell, RefMut};
 use rayos_base::oneshot::{Sender, channel};
 use rayos_base::prng::Prng;
+use rayos_base::sorted::SortedMap;
 use rayos_base::task::{ExecutorHandle, poll_once, wait_until};
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::Member;
@@ -38,7 +39,7 @@ pub struct ShardHub {
     pub(super) registration: Option<(u64, u64)>,
     /// The nodes of the cluster.
     pub(super) members: Vec<Member>,
-    pub(super) reports: BTreeMap<u8, (Instant, NodeReport)>,
+    pub(super) reports: SortedMap<u8, (Instant, NodeReport)>,
     /// When the directory last changed.
     pub(super) changed: Instant,
     pub(super) planner_since: Option<Instant>,
@@ -47,7 +48,7 @@ pub struct ShardHub {
     pub(super) reserved_bytes: usize,
     tasks: ExecutorHandle,
     /// Each shard's term and leader, and when they were last reported.
-    leaders: BTreeMap<ShardId, (u64, u8, Instant)>,
+    leaders: SortedMap<ShardId, (u64, u8, Instant)>,
     origin: Member,
     calls: BTreeMap<CallId, PendingCall>,
     last_call: u64,
@@ -228,14 +229,14 @@ impl SharedShardHub {
             prng,
             registration: None,
             members: Vec::new(),
-            reports: BTreeMap::new(),
+            reports: SortedMap::new(),
             changed: Instant::ZERO,
             planner_since: None,
             transactions: TransactionTable::default(),
             outcomes: VecDeque::new(),
             reserved_bytes: 0,
             tasks,
-            leaders: BTreeMap::new(),
+            leaders: SortedMap::new(),
             calls: BTreeMap::new(),
             last_call: 0,
             due: Vec::new(),

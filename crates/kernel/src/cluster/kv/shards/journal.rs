@@ -6,9 +6,10 @@
 //! copy of all the replica's records, and is valid only once it is complete.
 
 use super::{Replica, Shards};
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 use rayos_raft::{AppendRecordFn, Raft, RaftRecord, RaftRecovery, SnapshotFiles};
 use rayos_wal::{Durable, Lsn};
@@ -46,8 +47,8 @@ impl SharedLog<'_> {
 #[derive(Default)]
 pub struct RecoveredReplicas {
     pub files: SnapshotFiles,
-    pub(super) replicas: BTreeMap<u32, RaftRecovery>,
-    images: BTreeMap<u32, (Lsn, RaftRecovery)>,
+    pub(super) replicas: SortedMap<u32, RaftRecovery>,
+    images: SortedMap<u32, (Lsn, RaftRecovery)>,
     pub(super) first_needed_from: Lsn,
 }
 

@@ -5,9 +5,9 @@ use super::{
     ShardReport, ShardTick, Shards, align_to_heartbeat,
 };
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
+use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{
     Member, MemberRole, MembershipChange, NodeId, Raft, RaftConfig, RaftRecovery, RaftStartup,
@@ -220,7 +220,7 @@ impl Shards {
         // A removed node may still lead shards, and has to find out that its directory is stale.
         let known = hub.reports.keys().copied();
         let reporting = known.filter(|node| hub.node_report(*node).is_some());
-        let mut nodes: BTreeSet<_> = hub.nodes().chain(reporting).collect();
+        let mut nodes: SortedSet<_> = hub.nodes().chain(reporting).collect();
         nodes.remove(&self.config.me.node.0);
         for node in nodes {
             self.outbox.send(node, ShardMessage::Report(report.clone()));

@@ -1,9 +1,10 @@
 //! Messages about shards, and their bundling by destination node.
 
 use super::ProposalId;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_redis::sharding::{Blob, ShardId, ShardResponse};
 use serde::{Deserialize, Serialize};
@@ -89,7 +90,7 @@ pub(super) struct ShardOutbox {
     bytes_max: usize,
     /// Messages from this node to itself.
     pub loopback: VecDeque<ShardMessage>,
-    bundles: BTreeMap<u8, VecDeque<Vec<u8>>>,
+    bundles: SortedMap<u8, VecDeque<Vec<u8>>>,
     /// Responses that are fetched in parts, with the time of the last fetch.
     long_responses: VecDeque<(ProposalId, Instant, Vec<u8>)>,
     pub dropped: u64,

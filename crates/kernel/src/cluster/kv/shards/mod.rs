@@ -39,6 +39,7 @@ use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::pause::Pause;
 use rayos_base::prng::Prng;
+use rayos_base::sorted::SortedMap;
 use rayos_base::task::LocalSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{Member, NodeId, RaftConfig, RaftError, ReadState, ReadTicket, SnapshotFiles};
@@ -131,7 +132,7 @@ pub struct Shards {
     config: ShardsConfig,
     /// The address advertised to Redis Cluster clients.
     pub address: Option<SocketAddr>,
-    groups: BTreeMap<ShardId, ShardGroup>,
+    groups: SortedMap<ShardId, ShardGroup>,
     files: SnapshotFiles,
     /// State replayed from the log, held until the replicas start.
     recovered: Option<RecoveredReplicas>,

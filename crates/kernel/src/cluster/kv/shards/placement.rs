@@ -6,6 +6,7 @@
 use super::hub::SharedShardHub;
 use super::{SHARD_REPLICAS, SHARDS_MAX, ShardHub};
 use alloc::vec::Vec;
+use rayos_base::sort::IndirectSort;
 use rayos_raft::Member;
 use rayos_redis::session::BatchFailure;
 use rayos_redis::sharding::{
@@ -348,7 +349,7 @@ impl ShardHub {
             .into_iter()
             .map(|it| Some((self.shard_report(it)?.rate, it)));
         let mut rates: Vec<_> = rates.collect::<Option<_>>()?;
-        rates.sort_unstable();
+        rates.sort_indirect();
         let busy = rates.iter().rev().take_while(|it| it.0 > limit);
         let mut requests: Vec<_> = busy.map(|it| ShardAdminRequest::Split(it.1)).collect();
         if let [(a, one), (b, other), ..] = rates[..]

@@ -6,11 +6,11 @@ use super::ShardHub;
 use super::hub::SharedShardHub;
 use super::transactions::CommitOutcome;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
+use rayos_base::sorted::SortedMap;
 use rayos_redis::arguments::Arguments;
 use rayos_redis::clients::ClientId;
 use rayos_redis::entry::{EntryBuilder, StoreEntry};
@@ -218,7 +218,7 @@ impl SharedShardHub {
 }
 
 /// Maps each node to its address and slot ranges.
-type Masters = BTreeMap<u8, (SocketAddr, Vec<[usize; 2]>)>;
+type Masters = SortedMap<u8, (SocketAddr, Vec<[usize; 2]>)>;
 
 fn id_of(node: u8) -> String {
     format!("{node:040x}")

@@ -14,6 +14,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::report::Report;
+use rayos_base::sort::IndirectSort;
 use rayos_config::OptionMap;
 use rayos_drivers::limits::FORWARDING_CORES_MAX;
 use rayos_firewall::protocol_name;
@@ -125,7 +126,7 @@ fn flows(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     let mut flows: Vec<_> = caches
         .flat_map(|(pair, all)| all.iter().map(move |it| (pair, it)))
         .collect();
-    flows.sort_by_key(|(_, it)| core::cmp::Reverse(it.bytes));
+    flows.sort_indirect_by_key(|(_, it)| core::cmp::Reverse(it.bytes));
     for (pair, it) in flows {
         let key = &it.key;
         let [from, to] = match key.addresses() {

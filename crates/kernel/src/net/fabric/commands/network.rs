@@ -8,13 +8,13 @@ use crate::net::fabric::shaping::NetioResource;
 use crate::net::fabric::switch::{MirrorRing, PortKind, PortSettings, SwitchPort};
 use crate::net::network::Network;
 use crate::subsystem::*;
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::{Ipv4Addr, SocketAddrV4};
 use rayos_base::options;
 use rayos_base::report::Report;
+use rayos_base::sorted::SortedSet;
 use rayos_config::Configuration;
 use rayos_socket::address::{Prefix, is_valid_source};
 use rayos_socket::packet::EPHEMERAL_PORT_FIRST;
@@ -99,7 +99,7 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 }
 
 /// This node, the others that have resources of their own, and 0 for the rest.
-fn nodes(config: &Configuration) -> BTreeSet<u8> {
+fn nodes(config: &Configuration) -> SortedSet<u8> {
     config
         .iter()
         .filter_map(|it| it.0.node)

@@ -15,6 +15,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use rayos_base::sort::IndirectSort;
 use rayos_base::time::Duration;
 use rayos_objects::node::StorageHealth;
 use rayos_partition::{DiskContents, DiskState};
@@ -46,7 +47,7 @@ pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem
     for alert in firing_alerts(cx) {
         found.add(alert.severity, alert.summary.text, alert.summary.see);
     }
-    found.0.sort_by_key(|it| Reverse(it.severity));
+    found.0.sort_indirect_by_key(|it| Reverse(it.severity));
     found.0
 }
 

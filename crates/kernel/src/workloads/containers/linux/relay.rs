@@ -5,9 +5,9 @@
 use super::{Init, receive};
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::devices::vsock::VsockStream;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_oci::{Event, GuestRequest, HostRequest, encode};
 use rayos_socket::packet::Endpoint;
@@ -24,9 +24,9 @@ const CROWDED_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct ConnectionRelay {
     streams: Vec<(VsockStream, RelayState)>,
     /// The slots that are `Accepting`.
-    accepting: BTreeSet<usize>,
+    accepting: SortedSet<usize>,
     /// The slots of clients that have neither sent nor received anything, and when they may be closed.
-    silent: BTreeMap<usize, Instant>,
+    silent: SortedMap<usize, Instant>,
     /// Whether all slots are taken.
     pub is_crowded: bool,
 }

@@ -7,10 +7,10 @@ use crate::workloads::containers::container::{Container, InstanceSlot};
 use crate::workloads::containers::handler::HandlerClients;
 use crate::workloads::containers::links::{ConnectionLinks, Link, Pipe};
 use crate::workloads::containers::program::{Instance, ProgramError};
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 use rayos_socket::packet::Endpoint;
 use rayos_tcp::{SavedConnection, SavedPort, Tcp};
@@ -29,7 +29,7 @@ pub type SavedContainer = (
 #[derive(Serialize, Deserialize)]
 pub struct SavedMetadata {
     call: Option<SavedCall>,
-    resolved: BTreeMap<String, IpAddr>,
+    resolved: SortedMap<String, IpAddr>,
     /// Slots of the connections that cannot migrate.
     broken: Vec<usize>,
     uptime_ns: u64,

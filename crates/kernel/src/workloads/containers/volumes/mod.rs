@@ -17,7 +17,6 @@ use crate::storage::volume_client::{
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::name::Name;
 use crate::workloads::schedule::{all_services, running_services};
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
@@ -29,6 +28,7 @@ pub(super) use mount::prepare_disk;
 use rayos_base::log::Level;
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Receiver;
+use rayos_base::sorted::SortedSet;
 use rayos_base::time::Instant;
 use rayos_volumes::{VolumeCaller, VolumeError, VolumeId, VolumeOperation};
 use rayos_wasi::volume::{
@@ -115,7 +115,7 @@ impl VolumeHandle {
 impl super::Containers {
     /// Returns the names of the volumes of this node's containers and of all services. Directories of these names
     /// hold their initial files.
-    pub fn volume_directories(cx: &KernelContext) -> BTreeSet<String> {
+    pub fn volume_directories(cx: &KernelContext) -> SortedSet<String> {
         let containers = cx.get::<Self>().table.all.iter();
         let own = containers.flat_map(|it| it.settings.volumes.clone());
         let volumes = own.chain(all_services(cx.config.current()).flat_map(|it| it.volumes));

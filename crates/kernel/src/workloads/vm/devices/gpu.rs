@@ -8,9 +8,9 @@ use super::{AdmittedOperation, BATCH_CHAINS, VmAccount, VmDeviceKind, bytes_of, 
 use crate::handlers::Operation;
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::machine::VmBoard;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Range;
+use rayos_base::sorted::SortedMap;
 use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
@@ -50,7 +50,7 @@ struct Resource {
 #[derive(Default, Serialize, Deserialize)]
 pub struct GuestGpu {
     pub size: (u16, u16),
-    resources: BTreeMap<u32, Resource>,
+    resources: SortedMap<u32, Resource>,
     /// The displayed resource, and the coordinates of the screen's top left pixel in it.
     scanout: (u32, u16, u16),
     /// Screen lines not yet copied to the display.
@@ -61,7 +61,7 @@ impl GuestGpu {
     pub const fn new(size: (u16, u16)) -> Self {
         Self {
             size,
-            resources: BTreeMap::new(),
+            resources: SortedMap::new(),
             scanout: (0, 0, 0),
             dirty_lines: 0..size.1,
         }
@@ -179,7 +179,7 @@ impl GuestGpu {
 
 /// The tenant quota held by each GPU resource.
 #[derive(Default)]
-pub struct GpuResourceQuota(BTreeMap<u32, AdmittedOperation>);
+pub struct GpuResourceQuota(SortedMap<u32, AdmittedOperation>);
 
 impl GpuResourceQuota {
     pub fn serve(

@@ -5,11 +5,12 @@
 use super::{VmAccount, VmDeviceKind, bytes_of, words_of};
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::machine::VmBoard;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::mem::{replace, take};
+use rayos_base::sorted::SortedMap;
 
 pub const GUEST_CID: u32 = 3;
 const HOST_CID: u32 = 2;
@@ -41,7 +42,7 @@ pub struct Vsock(Rc<RefCell<SocketTable>>);
 
 #[derive(Default)]
 struct SocketTable {
-    sockets: BTreeMap<Ports, VsockSocket>,
+    sockets: SortedMap<Ports, VsockSocket>,
     backlog: VecDeque<Ports>,
     /// The sockets that have a packet to send, in round-robin order. One that does not exist sends a reset.
     ready: VecDeque<Ports>,

@@ -12,7 +12,7 @@ use super::running::RunningVm;
 use super::settings::parse_name;
 use crate::handlers::Resource;
 use crate::subsystem::KernelContext;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -21,6 +21,7 @@ use rayos_base::failure::{Failure, excerpt};
 use rayos_base::log::Level;
 use rayos_base::metric::Usage;
 use rayos_base::quantity::Quantity;
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::unit::Unit;
 use rayos_firewall::{Rule, Verdict, parser};
@@ -49,7 +50,7 @@ const DELIVERIES_MAX: usize = 8;
 pub(super) struct Zones {
     /// All zones, as `(name, parent)` pairs. The parent is empty for a top-level zone.
     pub all: Vec<(String, String)>,
-    pub rules: BTreeMap<String, Vec<ZoneRule>>,
+    pub rules: SortedMap<String, Vec<ZoneRule>>,
     /// Recent rule changes. Each entry holds the owner of the rules and the time of the change.
     queue: VecDeque<(String, Instant)>,
     /// The number of changes since boot.
