@@ -10,6 +10,7 @@ mod guest;
 mod host;
 mod keys;
 mod linux_server;
+mod llvm_lines;
 mod machines;
 mod memory;
 mod mesh;
@@ -63,7 +64,7 @@ pub struct Options {
     #[arg(long)]
     json: bool,
 
-    /// Write the results to the table and the chart of docs/reference/BENCHMARKS.md
+    /// Write the results to the table and the chart of docs/reference/BENCHMARKS.md, or to llvm-lines.json
     #[arg(long, conflicts_with = "against")]
     record: bool,
 }
@@ -88,6 +89,8 @@ enum Name {
     Keys,
     /// Durable writes of one client on three nodes, beside the time that network and disk need
     Latency,
+    /// Build: lines of LLVM IR of each crate of the kernel, beside the recorded ones
+    LlvmLines,
     /// Load balancer and service mesh beside HAProxy and nginx
     Mesh,
     /// Network: TCP, UDP and HTTP between this host and a guest
@@ -107,7 +110,9 @@ enum Name {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
-    doctor::ensure_installed(&[Purpose::Benchmarks])?;
+    if !matches!(options.name, Name::LlvmLines) {
+        doctor::ensure_installed(&[Purpose::Benchmarks])?;
+    }
     let mut bench = match options.name {
         Name::Allocators => return memory::allocators::command(),
         Name::Boot => boot::bench()?,
@@ -118,6 +123,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Guest => machines::bench()?,
         Name::Keys => keys::bench()?,
         Name::Latency => raft::latency::bench()?,
+        Name::LlvmLines => return llvm_lines::command(options.record),
         Name::Mesh => mesh::bench()?,
         Name::Net => net::bench()?,
         Name::Raft => raft::bench()?,

@@ -1,0 +1,171 @@
+//! `bench llvm-lines`: counts the lines of unoptimised LLVM IR of each crate of the kernel.
+//!
+//! The time of a build follows these counts, which depend on the compiler's version but not on the host.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use xtask::deadline::Deadline;
+use xtask::doctor::{self, Purpose};
+use xtask::outcome::Outcome;
+use xtask::table::Table;
+use xtask::toolchain::{self, SearchOutcome};
+use xtask::{kernel, progress, workspace};
+
+/// The recorded lines of each crate, relative to the checkout's root.
+const RECORD: &str = "xtask/bench/llvm-lines.json";
+
+/// Cargo appends these to the flags in `.cargo/config.toml`, and they override those of the profile.
+const RUSTFLAGS: [&str; 4] = [
+    "--emit=llvm-ir",
+    "-Copt-level=0",
+    "-Cno-prepopulate-passes",
+    "-Ccodegen-units=1",
+];
+
+const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+
+/// Lines in the bodies of functions.
+#[derive(Debug, Default, PartialEq)]
+struct LineCounts {
+    all: u64,
+    b_trees: u64,
+    sorts: u64,
+}
+
+pub(crate) fn command(should_record: bool) -> anyhow::Result<ExitCode> {
+    let directory = build()?;
+    let record = workspace::root().join(RECORD);
+    let text = fs::read_to_string(&record).with_context(|| format!("cannot read {RECORD}"))?;
+    let recorded: BTreeMap<String, u64> = serde_json::from_str(&text)?;
+
+    let mut table = Table::new(["crate", "lines", "B-trees", "sorts", "recorded", "change"]);
+    let mut measured = BTreeMap::new();
+    let mut total = LineCounts::default();
+    for name in kernel::crates() {
+        let counts = count(BufReader::new(File::open(newest_ir(&directory, &name)?)?))?;
+        table.add_row(row(&name, &counts, recorded.get(&name).copied()));
+        total.all += counts.all;
+        total.b_trees += counts.b_trees;
+        total.sorts += counts.sorts;
+        measured.insert(name, counts.all);
+    }
+    table.add_row(row("total", &total, Some(recorded.values().sum())));
+    print!("{table}");
+    if should_record {
+        fs::write(record, serde_json::to_string_pretty(&measured)? + "\n")?;
+    }
+    Ok(Outcome::Success.into())
+}
+
+/// Returns the directory with the IR. The build has a profile of its own, so that it replaces no real kernel.
+fn build() -> anyhow::Result<PathBuf> {
+    doctor::ensure_installed(&[Purpose::Build])?;
+    let SearchOutcome::Found(toolchain) = toolchain::search() else {
+        bail!("cannot build for bare metal; run `cargo xtask doctor`");
+    };
+    let flags = format!("target.{}.rustflags={RUSTFLAGS:?}", toolchain::TARGET);
+    let mut cargo = toolchain.cargo("build");
+    cargo.args(["--package", "rayos-kernel", "--lib", "--config", &flags]);
+    cargo.args(["--profile", "llvm-lines"]);
+    cargo.args(["--config", "profile.llvm-lines.inherits='dev'"]);
+    cargo.env("CARGO_INCREMENTAL", "0");
+    progress::run("generating IR", &mut cargo, Deadline::after(BUILD_TIMEOUT))?;
+    let target_dir = workspace::target_dir().join(toolchain::TARGET);
+    Ok(target_dir.join("llvm-lines/deps"))
+}
+
+/// Builds with other dependencies or another compiler leave their files behind.
+fn newest_ir(directory: &Path, name: &str) -> anyhow::Result<PathBuf> {
+    let prefix = format!("rayos_{name}-");
+    let mut files = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let file_name = entry.file_name().to_string_lossy().into_owned();
+        if file_name.starts_with(&prefix) && file_name.ends_with(".ll") {
+            files.push((entry.metadata()?.modified()?, entry.path()));
+        }
+    }
+    let newest = files.into_iter().max();
+    let (_, path) = newest.with_context(|| format!("the build left no IR of rayos-{name}"))?;
+    Ok(path)
+}
+
+fn count(ir: impl BufRead) -> anyhow::Result<LineCounts> {
+    let mut counts = LineCounts::default();
+    // The compiler writes each function's demangled name in a comment above it.
+    let mut name = String::new();
+    let mut is_in_function = false;
+    for line in ir.lines() {
+        let line = line?;
+        if line.starts_with("define ") {
+            is_in_function = true;
+        } else if line == "}" {
+            is_in_function = false;
+            name.clear();
+        } else if is_in_function && line.starts_with("  ") {
+            counts.all += 1;
+            if name.contains("collections::btree") {
+                counts.b_trees += 1;
+            } else if name.contains("slice::sort") {
+                counts.sorts += 1;
+            }
+        } else if !is_in_function && line.starts_with("; ") && !line.starts_with("; Function Attrs")
+        {
+            name = line;
+        }
+    }
+    Ok(counts)
+}
+
+fn row(name: &str, counts: &LineCounts, recorded: Option<u64>) -> [String; 6] {
+    let share = |lines: u64| format!("{}%", 100 * lines / counts.all.max(1));
+    let recorded = recorded.unwrap_or(0);
+    [
+        name.to_string(),
+        counts.all.to_string(),
+        share(counts.b_trees),
+        share(counts.sorts),
+        recorded.to_string(),
+        format!("{:+}", counts.all.cast_signed() - recorded.cast_signed()),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instructions_count_for_the_function_that_contains_them() {
+        let ir = "\
+; alloc::collections::btree::node::splitpoint
+; Function Attrs: nounwind
+define void @a() {
+start:
+; call core::slice::sort::stable::drift::sort
+  call void @b()
+  ret void
+}
+
+; core::slice::sort::stable::drift::sort
+define void @b() {
+  ret void
+}
+
+define void @memcpy() {
+  ret void
+}
+";
+        let expected = LineCounts {
+            all: 4,
+            b_trees: 2,
+            sorts: 1,
+        };
+        assert_eq!(count(ir.as_bytes()).unwrap(), expected);
+    }
+}
