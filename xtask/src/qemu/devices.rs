@@ -314,9 +314,10 @@ impl HardwareModel {
     pub const DISKS: [Self; 4] = [Self::NVME, Self::SATA, Self::SCSI, Self::USB];
 
     pub const E1000E: Self = Self::new("e1000e", "e1000e", None);
+    pub const IGB: Self = Self::new("igb", "igb", None);
     pub const CARDS: [Self; 6] = [
         Self::E1000E,
-        Self::new("igb", "igb", None),
+        Self::IGB,
         Self::new("rtl8139", "rtl8139", None),
         Self::new("e1000", "e1000", None),
         Self::new("vmxnet3", "vmxnet3", None),

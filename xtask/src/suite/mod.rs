@@ -3,13 +3,16 @@
 //! nextest isolates and schedules the tests, stops those that hang, and writes JUnit XML; its settings are in
 //! `.config/nextest.toml`. This module adds the tools and kernels that tests need, and an estimate of the time left.
 
+mod junit;
 mod nextest;
+mod plan;
+pub mod prerequisite;
 mod results;
 mod selection;
 
 use std::fs;
 use std::panic::resume_unwind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,13 +24,12 @@ use crate::kernel::{self, BuildProfile};
 use crate::outcome::{Outcome, UserError};
 use crate::{compile, delegate, guest, image, workspace};
 use nextest::{Nextest, Test};
+use plan::{Plan, Scope};
 use results::Results;
 use selection::{QEMU_TESTS_PACKAGE, Selection};
 
 /// The environment variable that makes tests run their long form.
 pub const LONG_VARIABLE: &str = "RAYOS_LONG";
-/// The environment variable with the path of the file in which tests record what they skip.
-pub const SKIP_LOG_VARIABLE: &str = "RAYOS_SKIP_LOG";
 /// The environment variable that sets the time limit of each seed search in a long run.
 const SEARCH_VARIABLE: &str = "RAYOS_SEARCH_SECONDS";
 /// The environment variable that sets how many tests nextest runs at a time.
@@ -35,20 +37,24 @@ const THREADS_VARIABLE: &str = "NEXTEST_TEST_THREADS";
 /// Name suffix of the tests that search for failing seeds.
 const SEARCH_SUFFIX: &str = "_for_any_seed";
 
-/// Run the tests; the last line is `N passed, N failed`
+/// Run the tests; the last line is `N passed, N failed, N skipped`
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// Run only these areas (net, storage, cluster, ...), or tests whose name contains the text
     #[arg(value_name = "AREA|NAME")]
     filters: Vec<String>,
 
-    /// Run the tests that need boot images or large outside programs, on the optimised kernel
+    /// Run only the tests that need boot images or large outside programs, on the optimised kernel
     #[arg(long)]
     interop: bool,
 
-    /// Run soak tests at full length, and search for failing seeds
+    /// Run everything on the optimised kernel: also interop and ignored tests, at full length and with new seeds
     #[arg(long)]
     long: bool,
+
+    /// Run only the ignored tests of --long
+    #[arg(long, requires = "long")]
+    ignored: bool,
 
     /// Time for all seed searches of --long together, as in 90s, 10m or 8h
     #[arg(long = "for", value_name = "TIME", requires = "long", default_value = "10m", value_parser = parse_duration)]
@@ -73,15 +79,24 @@ pub struct Options {
 
 impl Options {
     fn build(&self) -> BuildProfile {
-        match self.release || self.interop {
-            true => BuildProfile::Release,
-            false => BuildProfile::Quick,
+        if self.release || self.interop || self.long {
+            BuildProfile::Release
+        } else {
+            BuildProfile::Quick
+        }
+    }
+
+    fn scope(&self) -> Scope {
+        Scope {
+            is_long: self.long,
+            is_interop_only: self.interop,
+            is_ignored_only: self.ignored,
         }
     }
 
     /// Installs the tools that machine tests and interop tests need.
-    fn provide_tools(&self) -> anyhow::Result<()> {
-        doctor::ensure_installed(match self.interop {
+    fn provide_tools(&self, has_interop_tests: bool) -> anyhow::Result<()> {
+        doctor::ensure_installed(match has_interop_tests {
             false => &[Purpose::Tests],
             true if self.long => &[Purpose::Tests, Purpose::Interop, Purpose::LongTests],
             true => &[Purpose::Tests, Purpose::Interop],
@@ -93,62 +108,56 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
     let selection = Selection::new(&workspace::root(), &options.filters, options.host_only)?;
     doctor::ensure_installed(&[Purpose::HostTests])?;
-    let mut nextest = Nextest::new(&selection, options.interop);
+    let mut nextest = Nextest::new(&selection);
     if options.list {
-        for test in selected(&nextest, options)? {
+        for test in selected(&nextest, options)?.tests {
             println!("{test}");
         }
         return Ok(Outcome::Success.into());
     }
 
-    let tests = if options.filters.is_empty() && !options.host_only {
-        options.provide_tools()?;
+    let plan = if options.filters.is_empty() && !options.host_only {
+        options.provide_tools(options.scope().runs_interop())?;
         // Run the builds in parallel, because each compilation of the kernel uses only one core for its first minute.
-        let (tests, built) = thread::scope(|scope| {
+        let (plan, built) = thread::scope(|scope| {
             let built = scope.spawn(|| kernel::ensure_built(options.build()));
             (selected(&nextest, options), built.join())
         });
         built.unwrap_or_else(|panic| resume_unwind(panic))?;
-        tests?
+        plan?
     } else {
         selected(&nextest, options)?
     };
+    let tests = &plan.tests;
     if tests.iter().any(|test| test.package == QEMU_TESTS_PACKAGE) {
-        nextest.env(kernel::KERNEL_VARIABLE, prepare_machines(options)?);
-    } else if options.interop {
-        options.provide_tools()?;
+        nextest.env(kernel::KERNEL_VARIABLE, prepare_machines(options, &plan)?);
+    } else if plan.has_interop_tests() {
+        options.provide_tools(true)?;
     }
     if options.long {
         nextest.env(LONG_VARIABLE, "1");
-        let seconds = search_time(&tests, options.search_time).as_secs();
+        let seconds = search_time(tests, options.search_time).as_secs();
         nextest.env(SEARCH_VARIABLE, seconds.to_string());
     }
     if !options.long && !options.interop && std::env::var_os(THREADS_VARIABLE).is_none() {
         // Run one more test than there are cores, because machine tests often sit waiting for a kernel timer.
         nextest.env(THREADS_VARIABLE, (cores() + 1).to_string());
     }
-    let skip_log = workspace::cache_root().join("skipped.txt");
-    fs::create_dir_all(workspace::cache_root())?;
-    fs::write(&skip_log, "")?;
-    nextest.env(SKIP_LOG_VARIABLE, &skip_log);
 
+    fs::create_dir_all(workspace::cache_root())?;
     let history = match options.long {
         true => workspace::cache_root().join("test-times-long.json"),
         false => workspace::cache_root().join("test-times.json"),
     };
-    let mut results = Results::new(&tests, &history);
+    let mut results = Results::new(tests, &history);
     let junit_report = Nextest::junit_report_path(options.long);
     // Remove the old report, so that it is not mistaken for the result of an aborted run.
     let _ = fs::remove_file(&junit_report);
-    let is_success = nextest.run(&mut results, options.long)? && results.have_all_passed();
+    let is_success = nextest.run(&plan, &mut results)? && results.have_all_passed();
     results.save_timings(&history)?;
-    let skipped = fs::read_to_string(&skip_log)?.lines().count();
-    if skipped > 0 {
-        println!("{skipped} cases were skipped; see {}", skip_log.display());
-    }
-    println!("{}", results.report(started.elapsed()));
+    println!("{}", results.report(&plan, started.elapsed()));
     if let Some(file) = &options.junit {
-        fs::copy(junit_report, file).with_context(|| format!("cannot write {}", file.display()))?;
+        write_junit(&junit_report, &plan, file)?;
     }
     Ok(match is_success {
         true => Outcome::Success.into(),
@@ -156,31 +165,39 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Builds the test programs, and returns the selected tests. Fails if no test is selected.
-fn selected(nextest: &Nextest, options: &Options) -> anyhow::Result<Vec<Test>> {
-    let (tests, other_tier): (Vec<Test>, Vec<Test>) = nextest
-        .list()?
-        .into_iter()
-        .partition(|test| test.is_interop() == options.interop);
-    if tests.is_empty() {
-        let filters = options.filters.join(" ");
-        bail!(UserError(match (other_tier.is_empty(), options.interop) {
-            (true, _) => format!("no test matches \"{filters}\""),
-            (false, false) => format!("only interop tests match \"{filters}\"; add --interop"),
-            (false, true) => format!("no interop test matches \"{filters}\"; omit --interop"),
-        }));
+/// Builds the test programs, and decides which tests run. Fails if none does.
+fn selected(nextest: &Nextest, options: &Options) -> anyhow::Result<Plan> {
+    let plan = Plan::new(nextest.list()?, options.scope(), prerequisite::ALL);
+    ensure_not_empty(&plan, &options.filters.join(" "))?;
+    Ok(plan)
+}
+
+fn ensure_not_empty(plan: &Plan, filters: &str) -> anyhow::Result<()> {
+    if !plan.tests.is_empty() {
+        return Ok(());
     }
-    Ok(tests)
+    let message = if !plan.skipped.is_empty() {
+        let reasons = plan.skipped_lines();
+        let reasons = reasons.trim_end();
+        format!("all tests that match \"{filters}\" are skipped\n{reasons}")
+    } else if plan.scope.is_ignored_only {
+        format!("no ignored test matches \"{filters}\"; omit --ignored")
+    } else if plan.scope.is_interop_only {
+        format!("no interop test matches \"{filters}\"; omit --interop")
+    } else {
+        format!("no test matches \"{filters}\"")
+    };
+    bail!(UserError(message))
 }
 
 /// Prebuilds everything that would take minutes inside a test and so look like a hang. Returns the kernel's path.
-fn prepare_machines(options: &Options) -> anyhow::Result<PathBuf> {
-    options.provide_tools()?;
+fn prepare_machines(options: &Options, plan: &Plan) -> anyhow::Result<PathBuf> {
+    options.provide_tools(plan.has_interop_tests())?;
     let kernel = kernel::ensure_built(options.build())?;
     if options.filters.is_empty() {
         // Prebuild these only in an unfiltered run; the few tests that need them also build them on demand.
         guest::build_small_guest()?;
-        if options.interop {
+        if plan.has_interop_tests() {
             image::build_loaders()?;
             compile::host_compiler()?;
         }
@@ -188,11 +205,19 @@ fn prepare_machines(options: &Options) -> anyhow::Result<PathBuf> {
         // Build these programs explicitly, because the selected packages may not include them.
         delegate::build_package(delegate::VERIFY)?;
         delegate::build_package(delegate::SIM)?;
-        if options.interop {
+        if plan.has_interop_tests() {
             delegate::build_package(delegate::ATTEST)?;
         }
     }
     Ok(kernel)
+}
+
+/// Copies nextest's report to `file`, and adds the skipped tests.
+fn write_junit(report: &Path, plan: &Plan, file: &Path) -> anyhow::Result<()> {
+    let cannot_read = || format!("cannot read {}", report.display());
+    let xml = fs::read_to_string(report).with_context(cannot_read)?;
+    let xml = junit::with_skipped(&xml, plan).with_context(cannot_read)?;
+    fs::write(file, xml).with_context(|| format!("cannot write {}", file.display()))
 }
 
 /// Divides the total time among the seed searches, given that each core runs one search at a time.
@@ -219,6 +244,15 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn filters_that_match_only_skipped_tests_are_an_error() {
+        let plan = plan::tests::plan(&["long"], Scope::default());
+        assert_eq!(
+            ensure_not_empty(&plan, "lo").unwrap_err().to_string(),
+            "all tests that match \"lo\" are skipped\n    1 skipped: only in the long run; add --long"
+        );
+    }
 
     #[test]
     fn a_duration_needs_a_unit() {

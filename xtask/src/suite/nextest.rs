@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
+use super::plan::Plan;
 use super::results::Results;
 use super::selection::Selection;
 use crate::deadline::Deadline;
@@ -17,8 +18,8 @@ use crate::progress::{self, Task};
 use crate::{namespace, workspace};
 
 const BUILD_TIMEOUT: Duration = Duration::from_secs(90 * 60);
-/// Selects the tests for which [`Test::is_interop`] holds.
-const INTEROP: &str = "test(/(^|::)interop::/)";
+/// The name of the modules that hold interop tests.
+pub const INTEROP_MODULE: &str = "interop";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Test {
@@ -28,7 +29,12 @@ pub struct Test {
 
 impl Test {
     pub fn is_interop(&self) -> bool {
-        self.name.split("::").any(|module| module == "interop")
+        self.is_in_module(INTEROP_MODULE)
+    }
+
+    /// Whether a module of this name is anywhere in the test's path.
+    pub fn is_in_module(&self, name: &str) -> bool {
+        self.name.rsplit("::").skip(1).any(|module| module == name)
     }
 }
 
@@ -38,17 +44,21 @@ impl fmt::Display for Test {
     }
 }
 
+pub struct ListedTest {
+    pub test: Test,
+    /// Whether it has `#[ignore]`.
+    pub is_ignored: bool,
+}
+
 pub struct Nextest<'a> {
     selection: &'a Selection,
-    is_interop: bool,
     variables: Vec<(&'static str, OsString)>,
 }
 
 impl<'a> Nextest<'a> {
-    pub fn new(selection: &'a Selection, is_interop: bool) -> Self {
+    pub fn new(selection: &'a Selection) -> Self {
         Nextest {
             selection,
-            is_interop,
             variables: Vec::new(),
         }
     }
@@ -58,14 +68,14 @@ impl<'a> Nextest<'a> {
         self.variables.push((name, value.into()));
     }
 
-    /// Builds the test programs, and lists the selected tests, including interop tests.
-    pub fn list(&self) -> anyhow::Result<Vec<Test>> {
+    /// Builds the test programs, and lists the selected tests, including interop and ignored tests.
+    pub fn list(&self) -> anyhow::Result<Vec<ListedTest>> {
         let deadline = Deadline::after(BUILD_TIMEOUT);
         // Machine tests run the workspace's programs. One call builds them with the same dependencies as the tests.
         let mut build = self.cargo(&["build", "--bins", "--tests"]);
         progress::run("building the tests", &mut build, deadline)?;
         let mut list = self.cargo(&["nextest", "list", "--filterset", &self.selection.filterset]);
-        list.args(["--message-format", "json"]);
+        list.args(["--run-ignored", "all", "--message-format", "json"]);
         let (is_success, output) =
             progress::run_with_output("listing the tests", &mut list, deadline)?;
         ensure!(is_success, "cannot list the tests:\n{}", output.trim_end());
@@ -74,13 +84,12 @@ impl<'a> Nextest<'a> {
             .context("cannot read nextest's list of tests")
     }
 
-    /// Runs either the regular or the interop tests of the selection. Returns whether all passed.
-    pub fn run(&self, results: &mut Results, is_long: bool) -> anyhow::Result<bool> {
-        let operator = if self.is_interop { '&' } else { '-' };
-        let filterset = format!("({}) {operator} {INTEROP}", self.selection.filterset);
-        let mut command = self.cargo(&["nextest", "run", "--filterset", &filterset]);
+    /// Runs the tests of the plan. Returns whether all passed.
+    pub fn run(&self, plan: &Plan, results: &mut Results) -> anyhow::Result<bool> {
+        let mut command = self.cargo(&["nextest", "run"]);
         command
-            .args(["--profile", profile(is_long), "--cargo-quiet"])
+            .args(plan.nextest_arguments(&self.selection.filterset))
+            .args(["--profile", profile(plan.scope.is_long), "--cargo-quiet"])
             .args(["--color", "never", "--show-progress", "none"])
             .envs(self.variables.iter().cloned());
         let (mut child, lines) = progress::spawn(&mut namespace::in_user_namespace(command))?;
@@ -137,14 +146,18 @@ fn is_banner(line: &str) -> bool {
         || (line.starts_with("    Starting ") && line.contains(" across "))
 }
 
-fn parse_list(json: &str) -> Option<Vec<Test>> {
+fn parse_list(json: &str) -> Option<Vec<ListedTest>> {
     let document: Value = serde_json::from_str(json).ok()?;
     let mut tests = Vec::new();
     for suite in document["rust-suites"].as_object()?.values() {
         for (name, case) in suite["testcases"].as_object()? {
             if case["filter-match"]["status"] == "matches" {
-                let (package, name) = (suite["package-name"].as_str()?.to_string(), name.clone());
-                tests.push(Test { package, name });
+                let test = Test {
+                    package: suite["package-name"].as_str()?.to_string(),
+                    name: name.clone(),
+                };
+                let is_ignored = case["ignored"].as_bool()?;
+                tests.push(ListedTest { test, is_ignored });
             }
         }
     }

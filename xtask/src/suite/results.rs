@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 
 use super::nextest::Test;
+use super::plan::Plan;
 use super::selection::QEMU_TESTS_PACKAGE;
 use crate::progress::format_duration;
 
@@ -82,8 +83,9 @@ impl Results {
         )
     }
 
-    /// Formats the final report: the slowest tests, the failures, the elapsed time and, on the last line, the counts.
-    pub fn report(mut self, elapsed: Duration) -> String {
+    /// Formats the final report: the slowest tests, the failures, the elapsed time, the reasons for skipping and, on
+    /// the last line, the counts.
+    pub fn report(mut self, plan: &Plan, elapsed: Duration) -> String {
         let mut text = String::from("\nslowest tests:\n");
         self.finished.sort_by(|one, other| other.cmp(one));
         for (time, test) in self.finished.iter().take(SLOWEST_SHOWN) {
@@ -99,7 +101,9 @@ impl Results {
         }
         let passed = self.finished.len() - self.failed.len();
         let failed = self.failed.len() + self.pending.len();
-        format!("{text}\n{passed} passed, {failed} failed")
+        let skipped = plan.skipped_count();
+        let reasons = plan.skipped_lines();
+        format!("{text}\n{reasons}{passed} passed, {failed} failed, {skipped} skipped")
     }
 }
 
@@ -116,6 +120,8 @@ fn typical_seconds(test: &Test) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::suite::plan::Scope;
+    use crate::suite::plan::tests::plan;
     use crate::workspace::TempDir;
 
     fn tests(count: u64) -> Vec<Test> {
@@ -133,14 +139,30 @@ mod tests {
         for (seconds, test) in (0..12).zip(tests) {
             results.record(test, seconds != 0, Duration::from_secs(seconds));
         }
-        let report = results.report(Duration::from_secs(61));
+        let report = results.report(&plan(&[], Scope::default()), Duration::from_secs(61));
         assert!(
             report.starts_with("\nslowest tests:\n   11.0 s  a t11\n"),
             "{report}"
         );
         let end = "    2.0 s  a t2\n\nfailed:\n  a t0\n\n\
-            finished in 1:01; 1 did not run, and count as failed\n11 passed, 2 failed";
+            finished in 1:01; 1 did not run, and count as failed\n11 passed, 2 failed, 0 skipped";
         assert!(report.ends_with(end), "{report}");
+    }
+
+    #[test]
+    fn the_report_counts_skipped_tests_by_reason() {
+        let names = ["short", "long", "m::long", "needs_gold::t"];
+        let plan = plan(&names, Scope::default());
+        let mut results = Results::new(&plan.tests, Path::new(""));
+        results.record(plan.tests[0].clone(), true, Duration::ZERO);
+        assert!(results.have_all_passed());
+        let report = results.report(&plan, Duration::ZERO);
+        let end = [
+            "    1 skipped: no gold",
+            "    2 skipped: only in the long run; add --long",
+            "1 passed, 0 failed, 3 skipped",
+        ];
+        assert!(report.ends_with(&end.join("\n")), "{report}");
     }
 
     #[test]
