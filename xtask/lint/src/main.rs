@@ -13,6 +13,7 @@ mod names;
 mod orphans;
 mod paths;
 mod shortcuts;
+mod skips;
 mod source;
 mod tokens;
 mod unsafe_code;
@@ -47,11 +48,12 @@ type Rule = (
 );
 
 /// Fast rules first, rules that compile last.
-const RULES: [Rule; 10] = [
+const RULES: [Rule; 11] = [
     (layers::NAME, layers::check),
     (unsafe_code::NAME, unsafe_code::check),
     (shortcuts::NAME, shortcuts::check),
     (habits::NAME, habits::check),
+    (skips::NAME, skips::check),
     (length::NAME, length::check),
     (first_line::NAME, first_line::check),
     (names::NAME, names::check),
