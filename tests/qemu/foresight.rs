@@ -11,11 +11,9 @@ fn devices_are_reset_and_failing_hardware_is_noticed() -> Result<()> {
     let mut drill = MachineDrill::boot()?;
     drill.run_recovery_strategies()?;
     drill.inject_hardware_faults()?;
-    match form::is_long_run() {
-        true => drill.inject_memory_leak()?,
-        false => {
-            form::record_skipped("a leak of two minutes; `cargo xtask test --long` injects it")
-        }
+    if form::is_long_run() {
+        // The leak takes two minutes.
+        drill.inject_memory_leak()?;
     }
     Ok(())
 }

@@ -75,15 +75,13 @@ fn check_lines(lines: &str) {
 
 #[test]
 fn the_scripts_pass() {
-    for entry in fs::read_dir("tests").unwrap() {
-        let path = entry.unwrap().path();
-        if path.extension().is_some_and(|extension| extension == "lua") {
-            assert_eq!(
-                outcome(&fs::read_to_string(&path).unwrap(), AMPLE),
-                "Nil",
-                "{path:?}"
-            );
-        }
+    let entries = fs::read_dir("tests").unwrap();
+    let mut scripts: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    scripts.retain(|path| path.extension().is_some_and(|extension| extension == "lua"));
+    assert!(!scripts.is_empty());
+    for path in scripts {
+        let script = fs::read_to_string(&path).unwrap();
+        assert_eq!(outcome(&script, AMPLE), "Nil", "{path:?}");
     }
 }
 

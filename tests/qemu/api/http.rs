@@ -367,8 +367,7 @@ fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
         stream.set_nonblocking(true).unwrap();
         slow.push(stream);
     }
-    let skipped = "200 of 1,000 connections; `cargo xtask test --long` opens all";
-    let count = form::short_or_long(200, 1000, skipped);
+    let count = form::short_or_long(200, 1000);
     for _ in 0..count {
         assert_eq!(server.get("/").unwrap().status, 200);
     }

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
+use xtask::suite::prerequisite::LOOP_DEVICE;
 use xtask::workspace::TempDir;
 use xtask::{flash, process};
 
@@ -22,6 +23,7 @@ struct LoopDevice {
 impl LoopDevice {
     /// Creates a loop device, or returns the reason why this host cannot.
     fn new() -> anyhow::Result<LoopDevice> {
+        LOOP_DEVICE.require()?;
         let scratch = TempDir::new()?;
         let file = scratch.path().join("stick");
         fs::File::create(&file)?.set_len(DEVICE_BYTES)?;
@@ -75,97 +77,85 @@ fn tool(name: &str, arguments: &[&str]) -> anyhow::Result<String> {
     process::checked_output(Command::new(program).args(arguments), TOOL_WITHIN)
 }
 
-/// Creates a loop device, or records the test as skipped and returns `None`.
-fn loop_device() -> Option<LoopDevice> {
-    match LoopDevice::new() {
-        Ok(device) => Some(device),
-        Err(reason) => {
-            rayos_tests::form::record_skipped(&format!(
-                "a loop device needs root and losetup ({reason})"
-            ));
-            None
-        }
-    }
-}
-
-#[test]
-fn a_confirmed_image_is_on_the_device_and_what_follows_it_stays() {
-    let Some(device) = loop_device() else { return };
-    let (result, screen) = device.flash(&format!("{}\n", device.name()));
-    result.unwrap();
-    assert!(
-        screen.contains("16.7 MB") && screen.contains("writing 100 %"),
-        "{screen}"
-    );
-    assert!(
-        screen.contains("comparing 100 %") && screen.contains("reads back as it was written"),
-        "{screen}"
-    );
-    let (image, written) = (
-        fs::read(device.image()).unwrap(),
-        fs::read(&device.device).unwrap(),
-    );
-    assert!(
-        written[..IMAGE_BYTES] == image,
-        "the device holds something else than the image"
-    );
-    assert!(
-        written[IMAGE_BYTES..].iter().all(|byte| *byte == 0),
-        "something behind the image was written"
-    );
-}
-
-#[test]
-fn without_the_right_name_nothing_is_written() {
-    let Some(device) = loop_device() else { return };
-    let (result, _) = device.flash("yes\n");
-    assert!(
-        result
-            .unwrap_err()
-            .to_string()
-            .starts_with("nothing was written")
-    );
-    assert!(
-        fs::read(&device.device)
-            .unwrap()
-            .iter()
-            .all(|byte| *byte == 0)
-    );
-}
-
-mod interop {
+mod needs_loop_device {
     use super::*;
 
     #[test]
-    fn a_mounted_device_is_refused() {
-        let Some(device) = loop_device() else { return };
-        let node = device.device.to_string_lossy().into_owned();
-        let mount_point = device.scratch.path().join("mounted");
-        fs::create_dir(&mount_point).unwrap();
-        let mounted = tool("mkfs.ext4", &["-q", &node])
-            .and_then(|_| tool("mount", &[&node, &mount_point.to_string_lossy()]));
-        if let Err(reason) = mounted {
-            println!("skipped: no file system can be mounted here ({reason})");
-            return;
-        }
-        let mounted = Mounted(&mount_point);
-        let message = device
-            .flash(&format!("{}\n", device.name()))
-            .0
-            .unwrap_err()
-            .to_string();
+    fn a_confirmed_image_is_on_the_device_and_what_follows_it_stays() {
+        let device = LoopDevice::new().unwrap();
+        let (result, screen) = device.flash(&format!("{}\n", device.name()));
+        result.unwrap();
         assert!(
-            message.contains("is mounted on") && message.contains(&*mounted.0.to_string_lossy()),
-            "{message}"
+            screen.contains("16.7 MB") && screen.contains("writing 100 %"),
+            "{screen}"
+        );
+        assert!(
+            screen.contains("comparing 100 %") && screen.contains("reads back as it was written"),
+            "{screen}"
+        );
+        let (image, written) = (
+            fs::read(device.image()).unwrap(),
+            fs::read(&device.device).unwrap(),
+        );
+        assert!(
+            written[..IMAGE_BYTES] == image,
+            "the device holds something else than the image"
+        );
+        assert!(
+            written[IMAGE_BYTES..].iter().all(|byte| *byte == 0),
+            "something behind the image was written"
         );
     }
 
-    struct Mounted<'a>(&'a Path);
+    #[test]
+    fn without_the_right_name_nothing_is_written() {
+        let device = LoopDevice::new().unwrap();
+        let (result, _) = device.flash("yes\n");
+        assert!(
+            result
+                .unwrap_err()
+                .to_string()
+                .starts_with("nothing was written")
+        );
+        assert!(
+            fs::read(&device.device)
+                .unwrap()
+                .iter()
+                .all(|byte| *byte == 0)
+        );
+    }
 
-    impl Drop for Mounted<'_> {
-        fn drop(&mut self) {
-            // Unmount first: a mounted loop device cannot be detached.
-            let _ = tool("umount", &[&self.0.to_string_lossy()]);
+    mod interop {
+        use super::*;
+
+        #[test]
+        fn a_mounted_device_is_refused() {
+            let device = LoopDevice::new().unwrap();
+            let node = device.device.to_string_lossy().into_owned();
+            let mount_point = device.scratch.path().join("mounted");
+            fs::create_dir(&mount_point).unwrap();
+            tool("mkfs.ext4", &["-q", &node]).unwrap();
+            tool("mount", &[&node, &mount_point.to_string_lossy()]).unwrap();
+            let mounted = Mounted(&mount_point);
+            let message = device
+                .flash(&format!("{}\n", device.name()))
+                .0
+                .unwrap_err()
+                .to_string();
+            assert!(
+                message.contains("is mounted on")
+                    && message.contains(&*mounted.0.to_string_lossy()),
+                "{message}"
+            );
+        }
+
+        struct Mounted<'a>(&'a Path);
+
+        impl Drop for Mounted<'_> {
+            fn drop(&mut self) {
+                // Unmount first: a mounted loop device cannot be detached.
+                let _ = tool("umount", &[&self.0.to_string_lossy()]);
+            }
         }
     }
 }

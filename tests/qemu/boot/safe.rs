@@ -10,6 +10,8 @@ use xtask::qemu::devices::{Device, HardwareModel};
 use xtask::qemu::{Boot, ExitKind, QemuConfig};
 use xtask::workspace::TempDir;
 
+use crate::drivers::hardware::cards_of_every_qemu;
+
 /// Checks a machine with these models of disk and network card, or with virtio.
 fn works(models: &Option<(HardwareModel, HardwareModel)>) -> Result<()> {
     let scratch = TempDir::new()?;
@@ -40,11 +42,22 @@ fn works(models: &Option<(HardwareModel, HardwareModel)>) -> Result<()> {
 
 #[test]
 fn shell_disk_network_and_power_button_work_by_polling() {
-    let cards = HardwareModel::CARDS
-        .into_iter()
-        .filter(|it| it.is_supported());
+    let cards = cards_of_every_qemu();
     let pairs = HardwareModel::DISKS.into_iter().cycle().zip(cards);
     let short = vec![None, Some((HardwareModel::USB, HardwareModel::E1000E))];
     let cases = form::select_cases(short, || pairs.map(Some).chain([None]).collect());
     form::check_each(&cases, works);
+}
+
+mod needs_igb {
+    use xtask::suite::prerequisite::IGB;
+
+    use super::*;
+
+    #[test]
+    #[ignore = "other cards cover polling in the short run"]
+    fn the_card_works_by_polling() -> Result<()> {
+        IGB.require()?;
+        works(&Some((HardwareModel::SATA, HardwareModel::IGB)))
+    }
 }

@@ -5,9 +5,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use rayos_tests::lab::blank_image;
 use rayos_tests::lab::guest::Guest;
-use rayos_tests::{form, poll};
-use xtask::process;
-use xtask::qemu::{self, Boot, Platform, QemuConfig};
+use rayos_tests::poll;
+use xtask::qemu::{Boot, Platform, QemuConfig};
 use xtask::session::{SessionError, Terminal};
 use xtask::workspace::TempDir;
 
@@ -24,8 +23,9 @@ const X2APIC: &str = "-smp 2,maxcpus=288,sockets=9,cores=32 -machine kernel-irqc
 
 /// Makes a test of each row: `name: machine => steps;`.
 macro_rules! machines {
-    ($($name:ident: $machine:expr => $($step:expr),+;)+) => {$(
+    ($($(#[$attribute:meta])* $name:ident: $machine:expr => $($step:expr),+;)+) => {$(
         #[test]
+        $(#[$attribute])*
         fn $name() -> Result<()> {
             $machine.check(&[$($step),+])
         }
@@ -34,19 +34,17 @@ macro_rules! machines {
 
 machines! {
     no_pic_hpet_or_8042: machine(format!("-machine pic=off,hpet=off,i8042=off {CARD}")) => Network;
+    #[ignore = "a large machine is slow"]
     memory_of_128_gib: machine(format!(
         "-m 128G -object memory-backend-ram,id=ram,size=128G,reserve=off -machine memory-backend=ram {NVME} {CARD}"
-    )).slow() => MemoryGib(128), Files, Network;
+    )) => MemoryGib(128), Files, Network;
     a_bar_of_8_gib: machine(format!("-device pci-testdev,membar=8G {NVME} {CARD}")) => Sector, Network;
     a_pcie_switch: machine(format!(
         "-device pcie-root-port,id=link -device x3130-upstream,id=up,bus=link \
          -device xio3130-downstream,id=down,bus=up,chassis=1 {NVME},bus=down"
     )) => Sector;
-    forty_cores: machine("-smp 40").slow() => Cores(32), Says("more than CORES_MAX");
-    x2apic: machine(format!("{X2APIC} {CARD}")).needs_qemu(9) => Cores(2), Network;
-    apic_id_256: machine(format!(
-        "{X2APIC} -device max-x86_64-cpu,socket-id=8,core-id=0,thread-id=0 {CARD}"
-    )).needs_qemu(9) => Cores(3), Network;
+    #[ignore = "a large machine is slow"]
+    forty_cores: machine("-smp 40") => Cores(32), Says("more than CORES_MAX");
     virtio_behind_an_intel_iommu: machine(format!("-device intel-iommu {DISK},{BEHIND_IOMMU} {CARD},{BEHIND_IOMMU}"))
         => Sector, Network;
     // Without `pt=off`, QEMU 10.0.2 loses the interrupts of the I/O APIC, for Linux too.
@@ -65,10 +63,31 @@ machines! {
     wrong_interrupt_lines: machine(format!("{DISK},vectors=0 -device e1000,netdev=net,romfile="))
         => Network, Says("disk0, intx"), Says("eth0, intx"), DisconnectLines,
            Sector, Says("disk0, polled"), Network, Says("eth0, polled");
-    nvme_of_4_tib: machine(NVME).disk_mib(4 << 20).slow() => Files, PoolOfTib(4);
-    sata_of_4_tib: machine("-device ide-hd,drive=disk").disk_mib(4 << 20).slow() => Files, PoolOfTib(4);
+    #[ignore = "a large machine is slow"]
+    nvme_of_4_tib: machine(NVME).disk_mib(4 << 20) => Files, PoolOfTib(4);
+    #[ignore = "a large machine is slow"]
+    sata_of_4_tib: machine("-device ide-hd,drive=disk").disk_mib(4 << 20) => Files, PoolOfTib(4);
     sectors_of_4096_bytes: machine(format!("{NVME},{SECTORS_4096}")).disk_mib(1024) => Files;
     a_machine_check: machine("") => MachineCheck;
+}
+
+mod needs_qemu_9 {
+    use xtask::suite::prerequisite::QEMU_9;
+
+    use super::*;
+
+    #[test]
+    fn x2apic() -> Result<()> {
+        QEMU_9.require()?;
+        machine(format!("{X2APIC} {CARD}")).check(&[Cores(2), Network])
+    }
+
+    #[test]
+    fn apic_id_256() -> Result<()> {
+        QEMU_9.require()?;
+        let core = "-device max-x86_64-cpu,socket-id=8,core-id=0,thread-id=0";
+        machine(format!("{X2APIC} {core} {CARD}")).check(&[Cores(3), Network])
+    }
 }
 
 #[test]
@@ -86,8 +105,6 @@ struct UnusualMachine {
     /// QEMU's arguments. Devices can use the drive `disk` and the network `net`.
     arguments: String,
     disk_mib: u64,
-    is_slow: bool,
-    qemu_min: Option<u32>,
     option_rom: Option<Vec<u8>>,
 }
 
@@ -115,8 +132,6 @@ fn machine(arguments: impl Into<String>) -> UnusualMachine {
     UnusualMachine {
         arguments: arguments.into(),
         disk_mib: 64,
-        is_slow: false,
-        qemu_min: None,
         option_rom: None,
     }
 }
@@ -138,26 +153,9 @@ pub fn option_rom(code: &[&[u8]]) -> Vec<u8> {
     rom
 }
 
-fn qemu_version() -> Result<u32> {
-    let mut qemu = std::process::Command::new(qemu::PROGRAM);
-    let text = process::checked_output(qemu.arg("--version"), WITHIN)?;
-    let major = text.split([' ', '.']).find_map(|word| word.parse().ok());
-    major.context(text)
-}
-
 impl UnusualMachine {
     fn disk_mib(self, disk_mib: u64) -> Self {
         Self { disk_mib, ..self }
-    }
-
-    fn slow(mut self) -> Self {
-        self.is_slow = true;
-        self
-    }
-
-    fn needs_qemu(mut self, version: u32) -> Self {
-        self.qemu_min = Some(version);
-        self
     }
 
     /// Adds an option ROM that writes a register before the kernel starts.
@@ -173,15 +171,6 @@ impl UnusualMachine {
     }
 
     fn check(&self, steps: &[Step]) -> Result<()> {
-        if self.is_slow && form::skip_unless_long("a large machine; `--long` boots it") {
-            return Ok(());
-        }
-        if let Some(version) = self.qemu_min
-            && qemu_version()? < version
-        {
-            form::record_skipped(&format!("this machine needs QEMU {version} or later"));
-            return Ok(());
-        }
         let scratch = TempDir::new()?;
         let image = blank_image(&scratch, self.disk_mib)?;
         let drive = format!("if=none,id=disk,format=raw,file={}", image.display());

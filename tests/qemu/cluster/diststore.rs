@@ -119,7 +119,6 @@ mod interop {
 
     use anyhow::ensure;
     use rayos_partition::DiskLayout;
-    use rayos_tests::form;
     use xtask::deadline::Deadline;
     use xtask::guest::{self, GuestOs};
     use xtask::{examples, linux, process, workspace};
@@ -234,10 +233,8 @@ mod interop {
     }
 
     #[test]
+    #[ignore = "it takes minutes"]
     fn objects_outlive_the_loss_of_each_disk_in_turn() -> Result<()> {
-        if form::skip_unless_long("it takes minutes; `cargo xtask test --interop --long` runs it") {
-            return Ok(());
-        }
         let mut site = Site::with_objects(4, 12)?;
         // Corrupt the block map pages, which makes all of the node's data unreadable.
         site.flip(4, b"RMAP")?;
@@ -297,10 +294,8 @@ echo load is over
     }
 
     #[test]
+    #[ignore = "it takes minutes"]
     fn linux_verifies_its_disk_while_a_node_is_killed() -> Result<()> {
-        if form::skip_unless_long("it takes minutes; `cargo xtask test --interop --long` runs it") {
-            return Ok(());
-        }
         let mut plan = ClusterConfig::new(3);
         plan.machine = plan.machine.memory_mib(768);
         let disks = disks_with_fio(&plan)?;

@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use rayos_tests::poll;
 use rayos_tests::report::{Report, wait_for_lease};
-use rayos_tests::{form, poll};
 use redis::{Commands, Connection};
 use xtask::cluster::{Cluster, ClusterConfig};
 use xtask::workspace::TempDir;
@@ -57,10 +57,8 @@ fn describe(mut times: Vec<Duration>) -> String {
 }
 
 #[test]
+#[ignore = "it needs 4 GiB of memory and takes minutes"]
 fn a_node_of_4_gib_holds_2_gib_and_has_them_after_a_power_cut() -> Result<()> {
-    if form::skip_unless_long("it needs 4 GiB of memory and takes minutes; `--long` runs it") {
-        return Ok(());
-    }
     let disks = TempDir::new()?;
     fs::create_dir(disks.path().join("node1"))?;
     File::create(disks.path().join("node1/disk0.img"))?.set_len(200 << 30)?;

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use rayos_kernel::cluster::notary::NotaryDocument;
 use rayos_pbft::{ByzantineFault, QuorumSizes};
 use rayos_tests::report::Report;
-use rayos_tests::{form, poll, xtask_binary};
+use rayos_tests::{poll, xtask_binary};
 use xtask::cluster::{Cluster, ClusterConfig};
 use xtask::workspace::TempDir;
 
@@ -242,10 +242,8 @@ fn honest_nodes_agree_with_one_of_four_byzantine() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "seven nodes take minutes"]
 fn honest_nodes_agree_with_two_of_seven_colluding() -> anyhow::Result<()> {
-    if form::skip_unless_long("seven nodes take minutes; `cargo xtask test --long` runs them") {
-        return Ok(());
-    }
     run_all_faults(7)
 }
 

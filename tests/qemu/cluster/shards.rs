@@ -170,9 +170,11 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
 
 #[test]
 fn transactions_are_serializable_while_nodes_fail_and_shards_change() -> anyhow::Result<()> {
-    match std::env::var_os("RAYOS_LONG") {
-        Some(_) => try_cluster(3, 2).and_then(|()| try_cluster(5, 2)),
-        None => try_cluster(3, 1),
+    if form::is_long_run() {
+        try_cluster(3, 2)?;
+        try_cluster(5, 2)
+    } else {
+        try_cluster(3, 1)
     }
 }
 

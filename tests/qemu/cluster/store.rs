@@ -290,7 +290,7 @@ fn a_full_store_rejects_writes_and_its_node_keeps_running() -> anyhow::Result<()
         Ok(client.filter(|_| is_written))
     })?;
     run(cluster.session(1)?, "backup target add local backups")?;
-    for _ in 0..form::short_or_long(1, 3, "filling the store twice more") {
+    for _ in 0..form::short_or_long(1, 3) {
         let error = (0..1000).find_map(|number| {
             query(|| client.set::<_, _, ()>(format!("long:{number}"), "x".repeat(100_000))).err()
         });

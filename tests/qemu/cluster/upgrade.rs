@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rayos_tests::{form, poll};
+use rayos_tests::poll;
 use xtask::cluster::{Cluster, ClusterConfig};
 use xtask::process;
 use xtask::workspace::{self, TempDir};
@@ -129,10 +129,8 @@ fn check(cluster: &mut Cluster, authority: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "building an old kernel takes minutes"]
 fn an_old_cluster_keeps_its_data_and_settings_at_every_step() -> Result<()> {
-    if form::skip_unless_long("building an old kernel takes minutes; `--long` runs it") {
-        return Ok(());
-    }
     let mut plan = ClusterConfig::bootstrapped(3, "token=boot-token");
     // QEMU boots the kernel that is named last.
     let old = old_kernel()?;

@@ -39,14 +39,16 @@ fn has_no_errors(guest: &mut Guest) -> Result<()> {
     guest.check_health()
 }
 
+/// All cards but igb, which has tests of its own because older QEMUs lack it.
+pub fn cards_of_every_qemu() -> Vec<HardwareModel> {
+    let mut cards = HardwareModel::CARDS.to_vec();
+    cards.retain(|card| card.name != HardwareModel::IGB.name);
+    cards
+}
+
 /// Runs `test` with every model before reporting any failure.
 fn with_each(models: &[HardwareModel], test: fn(HardwareModel) -> Result<()>) {
-    let (models, missing): (Vec<HardwareModel>, Vec<HardwareModel>) =
-        models.iter().partition(|it| it.is_supported());
-    missing
-        .iter()
-        .for_each(|it| println!("{} is skipped: this QEMU does not have it", it.name));
-    rayos_tests::form::check_each(&models, |model| test(*model));
+    form::check_each(models, |model| test(*model));
 }
 
 /// Unplugs `disk0` and waits until it has left the machine.
@@ -182,32 +184,46 @@ fn a_bad_sector_fails_its_own_request_and_no_other() {
     });
 }
 
+fn stream_reset_and_unplug(model: HardwareModel) -> Result<()> {
+    let lab = Lab::new()?;
+    let device = lab.network_device().with_model(model);
+    let mut guest = Guest::boot(&lab.machine_with_nic(device.clone()))?;
+    guest.wait_for_output("device list", "eth0")?;
+    guest.wait_until_reachable(&lab, ADDRESS)?;
+    let mut bytes = vec![0; 100_000];
+    rayos_base::prng::Prng::new(1).fill(&mut bytes);
+    // Repeat the transfer often enough for every ring to wrap around.
+    (0..40).try_for_each(|_| host::check_echo(&lab, ADDRESS, &bytes))?;
+    let (card, history) = match model.controller {
+        Some(_) => (find_bus_address(&mut guest, "driver", "xhci")?, "log warn"),
+        None => (find_bus_address(&mut guest, "name", "eth0")?, "device list"),
+    };
+    guest.run("device load start 1 network 1MB 60 10.77.0.1:9")?;
+    guest.run(&format!("device reset {card}"))?;
+    host::check_echo(&lab, ADDRESS, b"after a reset")?;
+    has_no_errors(&mut guest)?;
+    guest.unplug("net0")?;
+    guest.wait_for_output(history, "eth0 was unplugged")?;
+    guest.plug(&device)?;
+    guest.wait_until_reachable(&lab, ADDRESS)?;
+    has_no_errors(&mut guest)
+}
+
 #[test]
 fn every_card_carries_streams_and_survives_a_reset_and_unplugging_under_load() {
-    with_each(&HardwareModel::CARDS, |model| {
-        let lab = Lab::new()?;
-        let device = lab.network_device().with_model(model);
-        let mut guest = Guest::boot(&lab.machine_with_nic(device.clone()))?;
-        guest.wait_for_output("device list", "eth0")?;
-        guest.wait_until_reachable(&lab, ADDRESS)?;
-        let mut bytes = vec![0; 100_000];
-        rayos_base::prng::Prng::new(1).fill(&mut bytes);
-        // Repeat the transfer often enough for every ring to wrap around.
-        (0..40).try_for_each(|_| host::check_echo(&lab, ADDRESS, &bytes))?;
-        let (card, history) = match model.controller {
-            Some(_) => (find_bus_address(&mut guest, "driver", "xhci")?, "log warn"),
-            None => (find_bus_address(&mut guest, "name", "eth0")?, "device list"),
-        };
-        guest.run("device load start 1 network 1MB 60 10.77.0.1:9")?;
-        guest.run(&format!("device reset {card}"))?;
-        host::check_echo(&lab, ADDRESS, b"after a reset")?;
-        has_no_errors(&mut guest)?;
-        guest.unplug("net0")?;
-        guest.wait_for_output(history, "eth0 was unplugged")?;
-        guest.plug(&device)?;
-        guest.wait_until_reachable(&lab, ADDRESS)?;
-        has_no_errors(&mut guest)
-    });
+    with_each(&cards_of_every_qemu(), stream_reset_and_unplug);
+}
+
+mod needs_igb {
+    use xtask::suite::prerequisite::IGB;
+
+    use super::*;
+
+    #[test]
+    fn the_card_carries_streams_and_survives_a_reset_and_unplugging_under_load() -> Result<()> {
+        IGB.require()?;
+        stream_reset_and_unplug(HardwareModel::IGB)
+    }
 }
 
 #[test]
@@ -386,11 +402,11 @@ mod interop {
     }
 
     #[test]
+    #[ignore = "it installs twice; the UEFI test is the short form"]
     fn a_bios_stick_installs_itself_and_the_disk_boots() {
-        with_each(
-            &form::select_cases(vec![], || vec![HardwareModel::SATA, HardwareModel::NVME]),
-            |model| installs(Boot::Bios, model),
-        );
+        with_each(&[HardwareModel::SATA, HardwareModel::NVME], |model| {
+            installs(Boot::Bios, model)
+        });
     }
 
     #[test]

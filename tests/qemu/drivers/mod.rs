@@ -1,5 +1,5 @@
 //! Device drivers.
 
 mod devices;
-mod hardware;
+pub mod hardware;
 mod hotplug;

@@ -16,9 +16,7 @@ const GET: &str = "GET /favicon.ico HTTP/1.1\r\nHost: localhost\r\nConnection: c
 
 #[test]
 fn the_mesh_serves_despite_idle_slow_and_silent_peers() -> anyhow::Result<()> {
-    let skipped = "400 of 10,000 idle clients; `cargo xtask test --long` connects all";
-    let (idle, slow, mebibytes) =
-        form::short_or_long((400, 250, 128), (10_000, 2_000, 1024), skipped);
+    let (idle, slow, mebibytes) = form::short_or_long((400, 250, 128), (10_000, 2_000, 1024));
     let lab = Lab::new()?;
     let mut guest = boot(&lab, mebibytes)?;
     guest.run("mesh register localhost 127.0.0.1:80")?;

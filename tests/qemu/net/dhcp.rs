@@ -5,7 +5,6 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::Context;
-use rayos_tests::form;
 use rayos_tests::lab::dhcp_server::{DhcpServer, POOL_FIRST, POOL_LAST};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{HOST, Lab};
@@ -238,12 +237,8 @@ fn an_address_in_use_by_another_host_is_declined() {
 }
 
 #[test]
+#[ignore = "it waits for half a minute"]
 fn without_any_server_there_is_a_link_local_address() {
-    if form::skip_unless_long(
-        "the link-local address, which takes half a minute; `cargo xtask test --long` waits",
-    ) {
-        return;
-    }
     let lab = Lab::new().unwrap();
     let mut guest = Guest::boot_plain(&lab.machine()).unwrap();
     poll::until("an address of 169.254.0.0/16", LEASED_WITHIN, || {

@@ -22,8 +22,7 @@ const CONFIGURED_WITHIN: Duration = Duration::from_secs(60);
 const EXPIRED_WITHIN: Duration = Duration::from_secs(300);
 
 fn transfer_bytes(long: u64) -> u64 {
-    let skipped = "a hundredth of the bytes; `cargo xtask test --long` moves all of them";
-    form::short_or_long(long / 100, long, skipped)
+    form::short_or_long(long / 100, long)
 }
 
 const REPLY_WITHIN: Duration = Duration::from_secs(60);
@@ -156,8 +155,7 @@ const LINGERING_LIMITS: [&str; 3] = ["TCP_TIME_WAIT_MAX", "FLOWS_MAX", "FLOWS_TE
 
 #[test]
 fn a_thousand_connections_leave_every_pool_as_it_was() {
-    let skipped = "800 of 1,000 connections and the minute until they are forgotten; `cargo xtask test --long` opens all of them";
-    let count = form::short_or_long(200, 1000, skipped);
+    let count = form::short_or_long(200, 1000);
     let lab = Lab::new().unwrap();
     let mut guest = Guest::boot_in(&lab, &lab.machine()).unwrap();
     // The first connection triggers one-off allocations.
@@ -249,8 +247,7 @@ fn hostile_frame(prng: &mut Prng) -> Vec<u8> {
 
 #[test]
 fn hostile_frames_break_nothing() {
-    let skipped = "95,000 of 100,000 frames; `cargo xtask test --long` sends all of them";
-    let count = form::short_or_long(5_000, 100_000, skipped);
+    let count = form::short_or_long(5_000, 100_000);
     let lab = Lab::new().unwrap();
     let (config, wire) = lab.machine_behind_wire(Impairments::default()).unwrap();
     let mut guest = Guest::boot_in(&lab, &config).unwrap();

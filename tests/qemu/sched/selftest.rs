@@ -98,9 +98,7 @@ fn no_wake_up_between_cores_is_lost() {
 
 #[test]
 fn pre_empted_threads_keep_their_registers_and_stacks() {
-    let skipped =
-        "ten minutes of pre-emption; these are seconds, `cargo xtask test --long` runs them";
-    let seconds: u64 = form::short_or_long(1, 600, skipped);
+    let seconds: u64 = form::short_or_long(1, 600);
     let mut session = boot(4).unwrap();
     preempt(&mut session, seconds, 10_000.max(100 * seconds)).unwrap();
     assert!(Report::query(&mut session, "version").is_ok());

@@ -1,7 +1,6 @@
 //! Runs the simulator's scenario files against a real kernel.
 
 use rayos_sim::scenario::{self, Scenario, TargetKind};
-use rayos_tests::form;
 use rayos_tests::scenario::MachineTarget;
 use xtask::workspace;
 
@@ -14,7 +13,6 @@ fn every_scenario_gets_its_answers_from_a_real_kernel() {
         let text = std::fs::read_to_string(&path).unwrap();
         let scenario = Scenario::parse(&name, &text).unwrap();
         if scenario.only == Some(TargetKind::Sim) {
-            form::record_skipped(&format!("{name}: it is marked # only: sim"));
             continue;
         }
         run_count += 1;

@@ -245,8 +245,9 @@ mod interop {
     }
 
     #[test]
+    #[ignore = "it cuts the power of four more machines"]
     fn fsck_finds_no_error_after_power_cuts_on_other_disk_models() {
-        for model in form::select_cases(vec![], || HardwareModel::DISKS.into()) {
+        for model in HardwareModel::DISKS {
             run_cuts_with_fsck(3, CUTS_OTHER_DISKS, Some(model))
                 .context(model.name)
                 .unwrap();

@@ -7,7 +7,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use rayos_tests::book::{CodeBlock, Document};
-use rayos_tests::form;
 use xtask::deadline::Deadline;
 use xtask::{process, workspace};
 
@@ -36,9 +35,10 @@ struct TreeCopy {
 }
 
 impl TreeCopy {
-    fn new(changes: &[(String, String)]) -> TreeCopy {
+    /// Tests run at the same time, so each names a folder of its own.
+    fn new(folder: &str, changes: &[(String, String)]) -> TreeCopy {
         let copy = TreeCopy {
-            root: workspace::cache_root().join("guide/tree"),
+            root: workspace::cache_root().join("guide").join(folder),
         };
         let mut wanted = Vec::new();
         for name in COPIED {
@@ -68,19 +68,10 @@ impl TreeCopy {
     }
 
     fn check_format<'a>(&self, paths: impl Iterator<Item = &'a str>) {
-        let rustfmt =
-            |command: &mut Command| process::output(command, Deadline::after(FORMAT_WITHIN)).ok();
-        let version = rustfmt(Command::new("rustfmt").arg("--version"));
-        if !version.is_some_and(|output| output.success) {
-            form::record_skipped(
-                "the format of the guides: `cargo xtask doctor --for lint --install` brings rustfmt",
-            );
-            return;
-        }
         let mut command = Command::new("rustfmt");
         command.args(["--edition", "2024", "--check"]);
         command.args(paths.map(|path| self.root.join(path)));
-        let output = rustfmt(&mut command).unwrap();
+        let output = process::output(&mut command, Deadline::after(FORMAT_WITHIN)).unwrap();
         assert!(output.success, "{}{}", output.stdout, output.stderr);
     }
 
@@ -219,21 +210,34 @@ fn lines_elsewhere() -> usize {
 }
 
 #[test]
-fn following_the_guides_produces_working_code() {
+fn the_guides_apply_to_the_tree() {
     assert_eq!(
         lines_elsewhere(),
         2,
         "a subsystem is its folder and two lines"
     );
-    let changes = changes();
-    let copy = TreeCopy::new(&changes);
-    let paths = changes.iter().map(|(path, _)| path.as_str());
-    copy.check_format(paths.filter(|path| path.ends_with(".rs")));
-    if !form::is_long_run() {
-        return form::record_skipped(
-            "building the result, which takes minutes; `cargo xtask test --long` builds it",
-        );
+    assert!(!changes().is_empty());
+}
+
+mod needs_rustfmt {
+    use xtask::suite::prerequisite::RUSTFMT;
+
+    use super::*;
+
+    #[test]
+    fn the_code_of_the_guides_is_formatted() {
+        RUSTFMT.require().unwrap();
+        let changes = changes();
+        let copy = TreeCopy::new("formatted", &changes);
+        let paths = changes.iter().map(|(path, _)| path.as_str());
+        copy.check_format(paths.filter(|path| path.ends_with(".rs")));
     }
+}
+
+#[test]
+#[ignore = "building the result takes minutes"]
+fn following_the_guides_produces_working_code() {
+    let copy = TreeCopy::new("tree", &changes());
     copy.cargo(&["test", "-p", "rayos-kernel", "--lib", "reminders"], &[]);
     // Run only the scenarios that a new command can affect: the new ones, and those that list commands or limits.
     let chosen = [("RAYOS_SCENARIO", "reminders,clock,help,limits,status")];

@@ -29,7 +29,7 @@ use results::Results;
 use selection::{QEMU_TESTS_PACKAGE, Selection};
 
 /// The environment variable that makes tests run their long form.
-pub const LONG_VARIABLE: &str = "RAYOS_LONG";
+const LONG_VARIABLE: &str = "RAYOS_LONG";
 /// The environment variable that sets the time limit of each seed search in a long run.
 const SEARCH_VARIABLE: &str = "RAYOS_SEARCH_SECONDS";
 /// The environment variable that sets how many tests nextest runs at a time.

@@ -4,7 +4,6 @@ use super::*;
 use crate::conntrack::{ACK, SYN};
 use crate::rules::Rules;
 use crate::{PacketTuple, Verdict, workload};
-use rayos_base::seeds::short_or_long;
 use rayos_base::time::Instant;
 use rayos_socket::packet::Direction::{In, Out};
 use std::format;
@@ -28,8 +27,9 @@ fn two_thirds_of_a_busy_node_s_packets_need_no_search() {
     assert_eq!(firewall.counts().denied, before + 1);
 }
 
-/// Prints a table; run with `RAYOS_LONG=1`, `--release` and `--nocapture`.
+/// Prints a table; run with `--release`, `--ignored` and `--nocapture`.
 #[test]
+#[ignore = "it prints a measurement"]
 fn the_time_of_a_decision_is_measured() {
     std::println!("rules  meets  search ns  table ns");
     for count in [1, 10, 100, 256] {
@@ -66,7 +66,7 @@ fn the_time_of_a_decision_is_measured() {
 }
 
 fn nanos(mut decide: impl FnMut(u32)) -> u128 {
-    let checks: u32 = short_or_long(500, 200_000);
+    let checks: u32 = 200_000;
     let start = HostInstant::now();
     for number in 0..checks {
         decide(number);

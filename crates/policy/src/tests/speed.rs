@@ -1,16 +1,15 @@
-//! Measures checks; run with `RAYOS_LONG=1`, `--release` and `--nocapture`.
+//! Measures checks; run with `--release`, `--ignored` and `--nocapture`.
 
 use super::*;
 use crate::limits::{POLICY_CONTEXTS_MAX, POLICY_RULES_MAX};
 use crate::*;
-use rayos_base::seeds::short_or_long;
 use std::format;
 use std::hint::black_box;
 use std::string::String;
 use std::time::Instant;
 
 fn nanos(mut check: impl FnMut()) -> u128 {
-    let checks: u32 = short_or_long(500, 1_000_000);
+    let checks: u32 = 1_000_000;
     let start = Instant::now();
     for _ in 0..checks {
         check();
@@ -58,6 +57,7 @@ fn filled(name: impl Fn(usize) -> String) -> Policy {
 }
 
 #[test]
+#[ignore = "it prints a measurement"]
 fn the_time_of_a_check_is_measured() {
     let tenant = subject("tenant-1");
     std::println!("rules  names                 meets  check ns  reading ns");

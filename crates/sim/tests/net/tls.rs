@@ -195,12 +195,8 @@ fn a_single_node_keeps_its_authority_once_it_has_a_disk() {
 }
 
 #[test]
+#[ignore = "simulating a day takes a quarter of a minute"]
 fn a_certificate_is_renewed_after_a_day() {
-    if std::env::var_os("RAYOS_LONG").is_none() {
-        return eprintln!(
-            "skipped: simulating a day takes a quarter of a minute; set RAYOS_LONG=1"
-        );
-    }
     let mut world = single(Settings::default());
     let mut expiry_after = |hours: u64| {
         world.run_for(Duration::from_secs(hours * 3600));

@@ -11,12 +11,15 @@ fn every_scenario_gets_its_answers() {
     let chosen = std::env::var("RAYOS_SCENARIO").unwrap_or_default();
     let mut failures = Vec::new();
     let files = scenario::files(Path::new("../..")).unwrap();
-    assert!(!files.is_empty());
     let is_chosen = |path: &PathBuf| {
         chosen
             .split(',')
             .any(|word| path.to_string_lossy().contains(word))
     };
+    assert!(
+        files.iter().any(is_chosen),
+        "no scenario matches {chosen:?}"
+    );
     for path in files.into_iter().filter(is_chosen) {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         let text = std::fs::read_to_string(&path).unwrap();

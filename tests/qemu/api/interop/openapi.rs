@@ -30,7 +30,7 @@ fn a_generated_client_works_and_schemathesis_finds_no_server_error() -> anyhow::
     );
     shell(&lab, &client)?;
 
-    let examples = form::short_or_long(3, 12, "more than three requests per operation");
+    let examples = form::short_or_long(3, 12);
     let fuzz = format!(
         "PYTHONPATH='{schemathesis}' '{schemathesis}/bin/schemathesis' --config-file $clients/openapi/schemathesis.toml \
          run openapi.json --url http://{GUEST} -H {header} --phases fuzzing --mode positive --max-examples {examples} \

@@ -65,10 +65,6 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
         );
         process::checked_output(pip.arg(files.join("tools")), INSTALLED_WITHIN)?;
         ["outside", "speed"].into_iter().try_for_each(run)?;
-    } else {
-        form::record_skipped(
-            "Ansible and ssh-audit, which pip must install; `cargo xtask test --interop --long` runs them",
-        );
     }
     poll::until("all clients to be gone", WITHIN, || {
         let mut usage = guest.limit_usage()?.into_iter();

@@ -7,7 +7,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rayos_tests::form;
 use rayos_tests::report::{self, Report};
 use xtask::deadline::Deadline;
 use xtask::qemu::{self, Boot, BootSource, Machine, QemuConfig};
@@ -19,7 +18,6 @@ use crate::boot::unusual::option_rom;
 use crate::sched::selftest;
 
 const WITHIN: Duration = Duration::from_secs(600);
-const SKIPPED: &str = "KVM inside the emulator, which is slow; `--long` runs it";
 const FIRMWARE: [&str; 3] = ["seabios/bios-256k.bin", "qemu/pvh.bin", "qemu/kvmvapic.bin"];
 
 /// The host's init script. With room for over 255 processors, the firmware enables x2APIC.
@@ -97,22 +95,20 @@ fn boot_and_check(source: &str, arguments: &str) -> Result<Session> {
 }
 
 #[test]
+#[ignore = "KVM inside the emulator is slow"]
 fn two_processors_work_with_x2apic_and_kvmclock() -> Result<()> {
-    if !form::skip_unless_long(SKIPPED) {
-        let mut session = boot_and_check("kvmclock", "-cpu host -M hpet=off,pit=off")?;
-        assert_eq!(missing(&mut session)?, ["screen"]);
-        // A long answer must not trigger the watchdog.
-        ensure!(session.run_within("limits", WITHIN)?.ok);
-    }
+    let mut session = boot_and_check("kvmclock", "-cpu host -M hpet=off,pit=off")?;
+    assert_eq!(missing(&mut session)?, ["screen"]);
+    // A long answer must not trigger the watchdog.
+    ensure!(session.run_within("limits", WITHIN)?.ok);
     Ok(())
 }
 
 #[test]
+#[ignore = "KVM inside the emulator is slow"]
 fn counters_that_disagree_are_reported_and_corrected() -> Result<()> {
-    if !form::skip_unless_long(SKIPPED) {
-        let arguments = "-cpu host,-kvmclock,vmware-cpuid-freq=off -option-rom /skew.rom";
-        let mut session = boot_and_check("hpet", arguments)?;
-        assert_eq!(missing(&mut session)?, ["synchronized TSC", "screen"]);
-    }
+    let arguments = "-cpu host,-kvmclock,vmware-cpuid-freq=off -option-rom /skew.rom";
+    let mut session = boot_and_check("hpet", arguments)?;
+    assert_eq!(missing(&mut session)?, ["synchronized TSC", "screen"]);
     Ok(())
 }

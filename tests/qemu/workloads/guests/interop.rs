@@ -55,12 +55,8 @@ fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
 }
 
 #[test]
+#[ignore = "it boots one more Linux"]
 fn a_person_reaches_the_shell_of_linux_by_telnet() -> Result<()> {
-    if form::skip_unless_long(
-        "it boots one more Linux; `cargo xtask test --interop --long` runs it",
-    ) {
-        return Ok(());
-    }
     let (lab, [mut node, _]) = boot_cluster(GuestOs::Debian, "")?;
     node.start(
         "one",
@@ -111,12 +107,8 @@ fn fetch_and_ping(node: &mut Node, name: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "it fetches Debian's generic kernel"]
 fn the_display_shows_the_console_of_linux_and_a_drawing() -> Result<()> {
-    if form::skip_unless_long(
-        "it fetches Debian's generic kernel; `cargo xtask test --interop --long` runs it",
-    ) {
-        return Ok(());
-    }
     let mut node = Node::boot(with_screen(config()), GuestOs::Graphical)?;
     node.start("one", &format!("{LINUX} mem=192 display=1024x768 'cmdline=console=ttyS0 quiet cryptomgr.notests pci=off'"))?;
     node.expect_log("one", INIT_MARKER)?;
@@ -131,11 +123,9 @@ fn the_display_shows_the_console_of_linux_and_a_drawing() -> Result<()> {
 }
 
 #[test]
+#[ignore = "it takes a minute"]
 fn linux_moves_while_it_serves() -> Result<()> {
     const SERVER: &str = r#"while read a && read b; do printf "HTTP/1.1 200 OK\nContent-Length: 11\n\n%10d\n" $((n += 1)); done"#;
-    if form::skip_unless_long("it takes a minute; `cargo xtask test --interop --long` runs it") {
-        return Ok(());
-    }
     let (lab, [mut first, mut second]) = boot_cluster(GuestOs::Debian, "")?;
     first.start(
         "web",
@@ -155,12 +145,8 @@ fn linux_moves_while_it_serves() -> Result<()> {
 }
 
 #[test]
+#[ignore = "it boots one more Linux"]
 fn a_network_with_nat_gives_linux_an_address_a_name_and_a_way_out() -> Result<()> {
-    if form::skip_unless_long(
-        "it boots one more Linux; `cargo xtask test --interop --long` runs it",
-    ) {
-        return Ok(());
-    }
     let mut node = Node::boot(config(), GuestOs::Debian)?;
     node.run_all(&["network create web --nat", "network mirror web on"])?;
     node.start(

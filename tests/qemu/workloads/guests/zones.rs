@@ -81,10 +81,8 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
 
 /// Time is counted in instructions, so the load of the host does not matter.
 #[test]
+#[ignore = "counting instructions is slow"]
 fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<()> {
-    if form::skip_unless_long("it counts instructions; `cargo xtask test --long` runs it") {
-        return Ok(());
-    }
     let mut node = Node::boot(
         config()
             .cores(1)

@@ -9,7 +9,7 @@ use rayos_sim::hostile;
 use rayos_tests::lab::blank_image;
 use rayos_tests::lab::containers::compile_module;
 use rayos_tests::lab::guest::Guest;
-use rayos_tests::{form, poll};
+use rayos_tests::poll;
 use xtask::cluster::{Cluster, ClusterConfig};
 use xtask::compile::{self, service};
 use xtask::deadline::Deadline;
@@ -24,7 +24,6 @@ use super::containers::stand_in_compiler;
 use crate::storage::files::fetch;
 
 const WITHIN: Duration = Duration::from_secs(180);
-const LONG: &str = "it boots several machines; `cargo xtask test --interop --long` runs it";
 
 #[test]
 fn code_of_the_compile_service_runs_only_with_the_right_signature() -> Result<()> {
@@ -83,10 +82,8 @@ fn module_and_compiler(scratch: &TempDir) -> Result<(Vec<u8>, Vec<u8>)> {
 }
 
 #[test]
+#[ignore = "it boots several machines"]
 fn the_compiler_of_a_stick_works_after_an_installation() -> Result<()> {
-    if form::skip_unless_long(LONG) {
-        return Ok(());
-    }
     let scratch = TempDir::new()?;
     let (module, compiler) = module_and_compiler(&scratch)?;
     let pc = QemuConfig::new(Boot::Bios)
@@ -122,10 +119,8 @@ fn the_compiler_of_a_stick_works_after_an_installation() -> Result<()> {
 }
 
 #[test]
+#[ignore = "it boots several machines"]
 fn nodes_run_the_code_that_a_peer_has_compiled() -> Result<()> {
-    if form::skip_unless_long(LONG) {
-        return Ok(());
-    }
     let (module, compiler) = module_and_compiler(&TempDir::new()?)?;
     let setting = compile::trust_setting("compiler", &compiler);
     let plan = ClusterConfig::bootstrapped(3, &setting).with_node_setting(3, "peer-code=off");

@@ -5,11 +5,9 @@ use std::net::{TcpListener, TcpStream};
 use std::{fs, thread};
 
 use anyhow::{Context, ensure};
-use rayos_tests::form;
 use rayos_tests::lab::containers::{ContainerNode, TIMEOUT};
 use rayos_tests::lab::{GUEST, HOST};
 use xtask::serve_once::read_message;
-use xtask::toolchain::wasi;
 use xtask::workspace::TempDir;
 use xtask::{compile, examples};
 
@@ -115,41 +113,40 @@ fn an_outgoing_request_continues_the_trace(
     Ok(())
 }
 
-#[test]
-fn the_example_of_each_language_serves() -> anyhow::Result<()> {
-    if form::skip_unless_long(
-        "it fetches toolchains and compiles for minutes; `--interop --long` runs it",
-    ) {
-        return Ok(());
-    }
-    let mut cases: Vec<(&str, &[&str], &str)> = vec![
-        ("http-echo", &["-d", "echo"], "echo"),
-        ("greeter.py", &[], "hello from Python at /a\n"),
-        ("greeter.js", &[], "hello from JavaScript at /a\n"),
-    ];
-    match wasi::has_component_target() {
-        true => cases.push(("std-net", &[], "hello from std::net\n")),
-        false => form::record_skipped("std::net, which needs `rustup target add wasm32-wasip2`"),
-    }
+fn check_example(source: &str, options: &[&str], page: &str) -> anyhow::Result<()> {
     let scratch = TempDir::new()?;
-    for (source, options, page) in cases {
-        let component = examples::build(&format!("examples/{source}"), scratch.path())?;
-        let code = compile::program(&component, &scratch.path().join("example.native"))?;
-        let mut node = ContainerNode::boot_with_config("native", &[code.path], |config| {
-            config.memory_mib(1024).setting(&code.setting)
-        })?;
-        node.run_container("example", "example", &format!("--port {PORT}:8080"))?;
-        assert_eq!(node.curl(PORT, "/a", options)?, page);
-        node.guest.check_health()?;
-    }
-    Ok(())
+    let component = examples::build(&format!("examples/{source}"), scratch.path())?;
+    let code = compile::program(&component, &scratch.path().join("example.native"))?;
+    let mut node = ContainerNode::boot_with_config("native", &[code.path], |config| {
+        config.memory_mib(1024).setting(&code.setting)
+    })?;
+    node.run_container("example", "example", &format!("--port {PORT}:8080"))?;
+    assert_eq!(node.curl(PORT, "/a", options)?, page);
+    node.guest.check_health()
 }
 
 #[test]
-fn cpython_with_its_library_and_quickjs_run() -> anyhow::Result<()> {
-    if form::skip_unless_long("it compiles for minutes; `--interop --long` runs it") {
-        return Ok(());
+#[ignore = "it fetches toolchains and compiles for minutes"]
+fn the_example_of_each_language_serves() -> anyhow::Result<()> {
+    check_example("http-echo", &["-d", "echo"], "echo")?;
+    check_example("greeter.py", &[], "hello from Python at /a\n")?;
+    check_example("greeter.js", &[], "hello from JavaScript at /a\n")
+}
+
+mod needs_wasip2 {
+    use xtask::suite::prerequisite::WASIP2;
+
+    #[test]
+    #[ignore = "it compiles for minutes"]
+    fn the_example_with_std_net_serves() -> anyhow::Result<()> {
+        WASIP2.require()?;
+        super::check_example("std-net", &[], "hello from std::net\n")
     }
+}
+
+#[test]
+#[ignore = "it compiles for minutes"]
+fn cpython_with_its_library_and_quickjs_run() -> anyhow::Result<()> {
     let (package, scratch) = (
         examples::install_python_package(INTERPRETERS)?,
         TempDir::new()?,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use rayos_tests::lab::containers::{ContainerNode, TIMEOUT};
 use rayos_tests::lab::{GUEST, Lab};
-use rayos_tests::{form, poll};
+use rayos_tests::poll;
 use xtask::examples;
 use xtask::workspace::TempDir;
 
@@ -183,12 +183,8 @@ fn expect_policies(node: &mut ContainerNode) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "it fetches compilers and measures for minutes"]
 fn twelve_servers_outlast_offenders_and_a_power_cut() -> anyhow::Result<()> {
-    if form::skip_unless_long(
-        "it fetches compilers and measures for minutes; `cargo xtask test --interop --long` runs it",
-    ) {
-        return Ok(());
-    }
     let scratch = TempDir::new()?;
     let mut modules = vec![examples::build("tests/programs/greedy.c", scratch.path())?];
     for (extension, _) in LANGUAGES {

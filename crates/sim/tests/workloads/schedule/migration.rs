@@ -123,22 +123,32 @@ fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
     Ok((last.1 == "one-1").then_some(last.0))
 }
 
+fn migration_ticks() -> Vec<usize> {
+    (0..fail_at(Failure::Cut, usize::MAX).unwrap_err()).collect()
+}
+
+/// Finds the first tick at which a cut link no longer leaves the container on its source.
+fn hand_over_tick(ticks: &[usize]) -> usize {
+    ticks.partition_point(|tick| fail_at(Failure::Cut, *tick).unwrap() == Some(0))
+}
+
 #[test]
-fn a_container_never_runs_twice_whenever_a_node_fails_in_its_migration() {
-    let ticks: Vec<_> = (0..fail_at(Failure::Cut, usize::MAX).unwrap_err()).collect();
-    let host = |failure, tick: &usize| fail_at(failure, *tick).unwrap();
+fn a_container_never_runs_twice_if_the_link_is_cut_in_its_migration() {
+    let ticks = migration_ticks();
     // If the link is cut before the hand-over, the container stays on the source. If it is cut during the hand-over,
     // the container is lost. Otherwise the container runs on the destination.
-    let handed = ticks.partition_point(|it| host(Failure::Cut, it) == Some(0));
-    assert!(
-        handed > 0
-            && ticks[handed..]
-                .iter()
-                .any(|it| host(Failure::Cut, it) == Some(1))
-    );
-    if std::env::var_os("RAYOS_LONG").is_none() {
-        return println!("only cuts around the hand-over; RAYOS_LONG=1 runs all kinds of failure");
-    }
+    let handed = hand_over_tick(&ticks);
+    assert!(handed > 0);
+    let has_moved = |tick: &usize| fail_at(Failure::Cut, *tick).unwrap() == Some(1);
+    assert!(ticks[handed..].iter().any(has_moved));
+}
+
+#[test]
+#[ignore = "it simulates a cluster for each kind and time of failure"]
+fn a_container_never_runs_twice_whenever_a_node_fails_in_its_migration() {
+    let ticks = migration_ticks();
+    let handed = hand_over_tick(&ticks);
+    let host = |failure, tick: &usize| fail_at(failure, *tick).unwrap();
     for kind in [Failure::CutOff, Failure::Reboot, Failure::Crash] {
         for failure in [0, 1].map(kind) {
             let ticks = ticks

@@ -38,12 +38,8 @@ fn ssh(node: &mut Node, command: &str) -> Result<String> {
 }
 
 #[test]
+#[ignore = "it builds and boots Debian"]
 fn a_cloud_image_is_reachable_by_ssh_after_one_command() -> Result<()> {
-    if form::skip_unless_long(
-        "it builds and boots Debian; `cargo xtask test --interop --long` runs it",
-    ) {
-        return Ok(());
-    }
     let (image, _) = serve_once(cloud_image()?)?;
     let (bios, _) = serve_once(fs::read(support_file::path(support_file::BIOS)?)?)?;
     let mut node = Node::with_disk(config().memory_mib(1024), GuestOs::Small, 4 << 30)?;
