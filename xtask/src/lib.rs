@@ -24,6 +24,7 @@ pub mod namespace;
 pub mod outcome;
 pub mod process;
 pub mod progress;
+pub mod public_suite;
 pub mod qemu;
 pub mod qemu_options;
 pub mod registry;

@@ -18,4 +18,4 @@ markers=$(none_of auth_aws2 bucket_encryption bucket_logging bucket_policy delet
     lifecycle object_lock object_ownership sse_s3 storage_class tagging versioning)
 names=$(none_of _acl access_bucket cors current head_extended lifecycle logging object_lock owner policy post_object \
     public read_through restore tagging tenant torrent unordered usage version)
-pytest s3tests/functional/test_headers.py s3tests/functional/test_s3.py -m "$markers" -k "$names" "$@"
+python3 -m pytest s3tests/functional/test_headers.py s3tests/functional/test_s3.py -m "$markers" -k "$names" "$@"

@@ -122,7 +122,7 @@ mod interop {
     use rayos_tests::form;
     use xtask::deadline::Deadline;
     use xtask::guest::{self, GuestOs};
-    use xtask::{examples, linux, process, workspace};
+    use xtask::{examples, linux, process, public_suite, workspace};
 
     use super::*;
 
@@ -206,6 +206,36 @@ mod interop {
             site.expect(returning, "kv set ready again", "OK")?;
             site.client(returning, "verify")?;
         }
+        Ok(())
+    }
+
+    /// `docs/guide/s3.md` says why the others fail.
+    #[test]
+    #[ignore = "it downloads the suite"]
+    fn a_node_passes_249_tests_of_the_ceph_suite() -> Result<()> {
+        let checkout = public_suite::S3.fetch()?;
+        let packages = examples::python_package_with_dependencies(
+            "boto3==1.45.8 isodate==0.7.2 munch==4.0.0 pytest==9.2.0 pytz==2026.6 requests==2.34.2",
+        )?;
+        let mut site = Site::with_blank_disks(1, 2048)?;
+        let port = site.cluster.forward_port(1, 9443)?.to_string();
+        let mut suite = Command::new(workspace::root().join("tests/clients/s3/ceph.sh"));
+        suite
+            .args([&port, "tester", &site.secret, "--quiet", "--tb=line"])
+            .env("PYTHONPATH", packages)
+            .current_dir(checkout);
+        let output = process::output(&mut suite, Deadline::after(Duration::from_secs(2 * 3600)))?;
+        print!("{}{}", output.stdout, output.stderr);
+        let (summary, _) = output
+            .stdout
+            .rsplit_once(" passed")
+            .context("no test passed")?;
+        let passed: u32 = summary
+            .rsplit([' ', '\n'])
+            .next()
+            .unwrap_or_default()
+            .parse()?;
+        ensure!(passed >= 249, "only {passed} tests passed");
         Ok(())
     }
 

@@ -332,6 +332,8 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     program! { "mmdebstrap" from "mmdebstrap", LongTests | Benchmarks: "builds stand-ins for public images" },
     program! { "umoci" from "umoci", LongTests | Benchmarks: "makes container images" },
     program! { "skopeo" from "skopeo", LongTests | Benchmarks: "pushes container images to a registry" },
+    program! { "tclsh" from "tcl", LongTests: "runs the test suite of Redis" },
+    program! { "testssl" from "testssl.sh", LongTests: "scans a node for weak TLS" },
     program! { "mkfs.ext4" from "e2fsprogs", Interop | Benchmarks: "formats the disks of Linux guests" },
     program! {
         "busybox" from "busybox-static", Interop | Benchmarks:

@@ -1,6 +1,4 @@
 //! Runs the WASI preview 1 test suite and corrupted programs in containers.
-//!
-//! `RAYOS_WASI_SUITE` names a folder with the suite's compiled tests.
 
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
@@ -85,15 +83,17 @@ mod interop {
     const SLICES_MAX: usize = 10_000;
 
     #[test]
+    #[ignore = "it downloads the suite"]
     fn the_public_suite_passes() {
-        let Ok(folder) = std::env::var("RAYOS_WASI_SUITE") else {
-            println!("skipped: RAYOS_WASI_SUITE names no folder with the tests");
-            return;
-        };
+        let folder = xtask::public_suite::WASI.fetch().unwrap().join("tests");
         let mut tests = Vec::new();
-        find(Path::new(&folder), &mut tests);
+        find(&folder, &mut tests);
         tests.retain(|test| test.iter().any(|part| part == "wasm32-wasip1"));
-        assert!(!tests.is_empty(), "no .wasm files below {folder}");
+        assert!(
+            !tests.is_empty(),
+            "no .wasm files below {}",
+            folder.display()
+        );
         tests.sort();
         let mut failed = 0;
         for test in &tests {

@@ -5,11 +5,10 @@ mod queues;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_tests::form;
 use rayos_tests::report::wait_for_lease;
 use xtask::cluster::{Cluster, ClusterConfig};
 use xtask::deadline::Deadline;
-use xtask::{process, workspace};
+use xtask::{process, public_suite, workspace};
 
 use super::client::run;
 
@@ -21,11 +20,9 @@ fn wait_for_store(cluster: &mut Cluster, node: u8) -> anyhow::Result<u16> {
 }
 
 #[test]
+#[ignore = "it downloads the suite"]
 fn a_node_passes_98_percent_of_the_redis_suite() -> anyhow::Result<()> {
-    let Some(checkout) = std::env::var_os("RAYOS_REDIS_SUITE") else {
-        form::record_skipped("RAYOS_REDIS_SUITE does not name a checkout of Redis 7.0");
-        return Ok(());
-    };
+    let checkout = public_suite::REDIS.fetch()?;
     let mut plan = ClusterConfig::bootstrapped(1, "store=open");
     plan.machine = plan.machine.memory_mib(1024);
     let mut cluster = Cluster::boot(&plan)?;

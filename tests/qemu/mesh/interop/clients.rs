@@ -12,6 +12,7 @@ use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{GUEST, HOST, Lab, shell};
 use rayos_tests::{form, poll};
+use xtask::public_suite;
 
 const PROGRAMS: &str = "clients/mesh";
 /// The interpreter that has the distribution's packages.
@@ -61,10 +62,13 @@ fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
     ] {
         ensure!(report.number("http2", counter)? == 0, "{counter} is not 0");
     }
-    check_conformance(&lab)?;
+    check_browser(&lab)?;
+    check_nothing_is_left(&mut guest)
+}
+
+fn check_nothing_is_left(guest: &mut Guest) -> anyhow::Result<()> {
     // Health checks would keep a connection open.
     guest.run("mesh set nginx2")?;
-    check_browser(&lab)?;
     poll::until("all memory of HTTP/2 to be free", WITHIN, || {
         let unused = ("HTTP2_MEMORY_BYTES_MAX".to_string(), 0);
         Ok(guest.limit_usage()?.contains(&unused).then_some(()))
@@ -202,13 +206,15 @@ fn check_browser(lab: &Lab) -> anyhow::Result<()> {
     })
 }
 
-fn check_conformance(lab: &Lab) -> anyhow::Result<()> {
-    let Ok(h2spec) = std::env::var("RAYOS_H2SPEC") else {
-        form::record_skipped("h2spec; set RAYOS_H2SPEC to the path of that program");
-        return Ok(());
-    };
+#[test]
+#[ignore = "it downloads the suite"]
+fn the_mesh_passes_h2spec() -> anyhow::Result<()> {
+    let h2spec = public_suite::H2SPEC.fetch()?.join("h2spec");
+    let lab = Lab::new()?;
+    let _servers = start_servers(&lab)?;
+    let mut guest = start_node(&lab)?;
     let output = lab.try_run(
-        &h2spec,
+        &h2spec.to_string_lossy(),
         &["-h", &GUEST.to_string(), "-p", "8000", "--strict"],
     )?;
     println!("{}", output.stdout);
@@ -221,5 +227,5 @@ fn check_conformance(lab: &Lab) -> anyhow::Result<()> {
         "h2spec fails: {}",
         output.stderr
     );
-    Ok(())
+    check_nothing_is_left(&mut guest)
 }

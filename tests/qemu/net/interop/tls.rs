@@ -8,7 +8,7 @@ use anyhow::ensure;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{GUEST, HOST, Lab, shell};
-use rayos_tests::{form, poll};
+use rayos_tests::poll;
 use xtask::deadline::Deadline;
 use xtask::process;
 
@@ -35,11 +35,7 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
         "python3",
         ["clients/tls/server.py".into(), files],
     )?;
-    let config = lab
-        .machine()
-        .memory_mib(64)
-        .setting(&format!("token={TOKEN}"));
-    let mut guest = Guest::boot_with_disk(&lab, config, 64)?;
+    let mut guest = start_node(&lab)?;
     server.wait_for_log("listening", WITHIN)?;
     guest.save_ca_certificate(&lab)?;
     check_algorithms(&lab)?;
@@ -58,12 +54,23 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
         &lab,
         &format!("python3 $clients/tls/client.py {GUEST} ca.pem {TOKEN}"),
     )?;
-    scan(&lab)?;
     let report = guest.run("tls")?;
     println!("{:?}", report.fields("tls")?);
     for counter in ["resumed", "failed", "broken", "evicted"] {
         ensure!(report.number("tls", counter)? > 0, "{counter} is 0");
     }
+    check_nothing_is_left(&mut guest)
+}
+
+fn start_node(lab: &Lab) -> anyhow::Result<Guest> {
+    let config = lab
+        .machine()
+        .memory_mib(64)
+        .setting(&format!("token={TOKEN}"));
+    Guest::boot_with_disk(lab, config, 64)
+}
+
+fn check_nothing_is_left(guest: &mut Guest) -> anyhow::Result<()> {
     poll::until("all memory of TLS to be free", WITHIN, || {
         let unused = ("TLS_BYTES_MAX".to_string(), 0);
         Ok(guest.limit_usage()?.contains(&unused).then_some(()))
@@ -184,12 +191,12 @@ fn check_proxies(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn scan(lab: &Lab) -> anyhow::Result<()> {
-    let Ok(testssl) = std::env::var("RAYOS_TESTSSL") else {
-        form::record_skipped("testssl.sh; set RAYOS_TESTSSL to the path of that program");
-        return Ok(());
-    };
-    let mut command = lab.namespace().command(&testssl)?;
+#[test]
+#[ignore = "the scan makes hundreds of handshakes"]
+fn testssl_finds_no_weakness() -> anyhow::Result<()> {
+    let lab = Lab::new()?;
+    let mut guest = start_node(&lab)?;
+    let mut command = lab.namespace().command("testssl")?;
     let options =
         "-p -s -f -U --quiet --color 0 --warnings off --nodns none --openssl /usr/bin/openssl";
     command.args(options.split(' ')).arg(GUEST.to_string());
@@ -197,5 +204,5 @@ fn scan(lab: &Lab) -> anyhow::Result<()> {
     println!("{output}");
     ensure!(output.contains("offered (OK): final") && output.contains(" Done "));
     ensure!(!output.contains("NOT ok") && !output.contains("VULNERABLE"));
-    Ok(())
+    check_nothing_is_left(&mut guest)
 }

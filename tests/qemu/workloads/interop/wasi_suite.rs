@@ -1,15 +1,13 @@
 //! The public test suite of WASI preview 1 through `containers run`, on a real machine.
-//!
-//! `RAYOS_WASI_SUITE` names a folder with the suite's compiled tests.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use rayos_kernel::config::limits::NATIVE_PROGRAMS_MAX;
-use rayos_tests::form;
 use rayos_tests::lab::containers::ContainerNode;
 use serde_json::Value;
+use xtask::public_suite;
 use xtask::workspace::TempDir;
 
 /// Lists a folder recursively, with each directory before its contents.
@@ -89,11 +87,8 @@ fn run_test(node: &mut ContainerNode, test: &Path, name: &str) -> anyhow::Result
 }
 
 fn run(engine: &'static str) -> anyhow::Result<()> {
-    let Some(folder) = std::env::var_os("RAYOS_WASI_SUITE") else {
-        form::record_skipped("RAYOS_WASI_SUITE names no folder with the tests");
-        return Ok(());
-    };
-    let mut tests = walk(Path::new(&folder))?;
+    let folder = public_suite::WASI.fetch()?.join("tests");
+    let mut tests = walk(&folder)?;
     tests.retain(|it| {
         it.extension() == Some("wasm".as_ref()) && it.iter().any(|it| it == "wasm32-wasip1")
     });
@@ -121,11 +116,13 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "it downloads the suite"]
 fn the_public_suite_runs_interpreted() {
     run("interpreter").unwrap();
 }
 
 #[test]
+#[ignore = "it downloads the suite"]
 fn the_public_suite_runs_compiled() {
     run("native").unwrap();
 }
