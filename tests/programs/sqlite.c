@@ -1,6 +1,8 @@
 // Keeps a database in /data. Its first client gets the results of a check, and then the progress of each commit.
+// With an argument, it prints these instead, and idles after one commit.
 
 #include <fcntl.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/socket.h>
@@ -22,9 +24,10 @@ static void run(const char *sql) {
     }
 }
 
-int main(void) {
+int main(int argc, char **argv) {
+    bool commits_once = argc > 1;
     struct sockaddr_storage peer;
-    client = accept(3, (struct sockaddr *)&peer, &(socklen_t){sizeof peer});
+    client = commits_once ? STDOUT_FILENO : accept(3, (struct sockaddr *)&peer, &(socklen_t){sizeof peer});
     // A journal gets its magic number only during a commit.
     char magic = 0;
     int journal = open("/data/db-journal", O_RDONLY);
@@ -38,7 +41,7 @@ int main(void) {
         "PRAGMA integrity_check;"
         "SELECT count(*) = ifnull(max(id), 0) AND count(*) = total(hits) FROM t;"
         "SELECT count(*) FROM t");
-    for (;;) {
+    do {
         // Every row that is added is balanced by a hit on a row anywhere in the file.
         run("BEGIN;"
             "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 100)"
@@ -47,5 +50,8 @@ int main(void) {
             run("UPDATE t SET hits = hits + 10 WHERE id = (SELECT 1 + abs(random()) % max(id) FROM t)");
         }
         run("SELECT 'committing'; COMMIT; SELECT max(id) FROM t");
+    } while (!commits_once);
+    for (;;) {
+        sleep(3600);
     }
 }

@@ -19,7 +19,7 @@ use anyhow::{Context, bail};
 use crate::doctor::{self, Purpose};
 use crate::kernel::{self, BuildProfile};
 use crate::outcome::{Outcome, UserError};
-use crate::{compile, delegate, guest, image, workspace};
+use crate::{compile, container_runtime, delegate, guest, image, workspace};
 use nextest::{Nextest, Test};
 use results::Results;
 use selection::{QEMU_TESTS_PACKAGE, Selection};
@@ -183,6 +183,9 @@ fn prepare_machines(options: &Options) -> anyhow::Result<PathBuf> {
         if options.interop {
             image::build_loaders()?;
             compile::host_compiler()?;
+            container_runtime::build()?;
+            // One test boots the images of the kernel that `run` boots.
+            kernel::build(BuildProfile::Quick)?;
         }
     } else {
         // Build these programs explicitly, because the selected packages may not include them.

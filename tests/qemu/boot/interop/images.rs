@@ -1,6 +1,6 @@
 //! The disk images boot as they would from a stick: screen and keyboard, serial line, and an edited `rayos.cfg`.
 //!
-//! The short form tests the corner cases of each image; `RAYOS_LONG` tests every combination.
+//! The short form tests the corner cases of each image; `--long` tests every combination.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -97,11 +97,6 @@ fn all_serve_both_shells(configs: &[QemuConfig]) {
 }
 
 fn every_combination(boot: Boot, medium: BootMedium) {
-    if form::skip_unless_long(
-        "every combination takes minutes; `cargo xtask test --interop --long` runs them",
-    ) {
-        return;
-    }
     let mut configs = Vec::new();
     for memory_mib in MEMORY_MIB {
         for cores in CORES {
@@ -134,21 +129,25 @@ fn the_uefi_image_boots_from_a_stick_in_little_and_in_much_memory() {
 }
 
 #[test]
+#[ignore = "it boots twelve machines"]
 fn the_bios_image_boots_from_a_stick_in_every_combination() {
     every_combination(Boot::Bios, BootMedium::UsbStorage);
 }
 
 #[test]
+#[ignore = "it boots twelve machines"]
 fn the_uefi_image_boots_from_a_stick_in_every_combination() {
     every_combination(Boot::Uefi, BootMedium::UsbStorage);
 }
 
 #[test]
+#[ignore = "it boots twelve machines"]
 fn the_bios_image_boots_from_a_disk_in_every_combination() {
     every_combination(Boot::Bios, BootMedium::Ide);
 }
 
 #[test]
+#[ignore = "it boots twelve machines"]
 fn the_uefi_image_boots_from_a_disk_in_every_combination() {
     every_combination(Boot::Uefi, BootMedium::Ide);
 }

@@ -181,9 +181,6 @@ fn an_unusual_machine_boots_or_is_told_why_not() -> Result<()> {
 
 #[test]
 fn the_quick_kernel_boots_by_every_path() -> Result<()> {
-    if form::skip_unless_long("compiling a second kernel takes minutes") {
-        return Ok(());
-    }
     let kernel = kernel::build(BuildProfile::Quick)?;
     for config in [Boot::Pvh, Boot::Bios, Boot::Uefi].map(QemuConfig::new) {
         let source = BootSource::prepare(&config, &kernel)?;

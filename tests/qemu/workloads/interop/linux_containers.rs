@@ -248,10 +248,8 @@ fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
 }
 
 #[test]
+#[ignore = "it boots Linux for each image"]
 fn a_hostile_image_gets_a_clear_error_and_leaves_nothing_behind() -> Result<()> {
-    if form::skip_unless_long("it boots Linux for each image; `--interop --long` runs it") {
-        return Ok(());
-    }
     let mut site = RegistrySite::boot(1, 512)?;
     site.run("containers pull busybox:1")?;
     site.wait_until("vm list; storage volumes", |it| {
@@ -280,10 +278,8 @@ fn a_hostile_image_gets_a_clear_error_and_leaves_nothing_behind() -> Result<()> 
 }
 
 #[test]
+#[ignore = "it fills a pool"]
 fn a_service_outlasts_hostile_clients_and_neighbours() -> Result<()> {
-    if form::skip_unless_long("it fills a pool; `--interop --long` runs it") {
-        return Ok(());
-    }
     let mut site = RegistrySite::boot(1, 768)?;
     site.put_file("peers.yml", PEERS)?;
     site.run("containers apply peers.yml")?;
@@ -318,28 +314,26 @@ fn a_service_outlasts_hostile_clients_and_neighbours() -> Result<()> {
 
 #[test]
 fn a_volume_keeps_what_was_synced_before_a_power_cut() -> Result<()> {
-    if form::skip_unless_long("it boots Linux after each cut; `--interop --long` runs it") {
-        return Ok(());
-    }
+    let cuts = if form::is_long_run() { 5 } else { 1 };
     let mut site = RegistrySite::boot(1, 512)?;
     site.run("containers run busybox:1 -v data:/srv --restart always -- sh -c 'while :; do seq 9999 > busy; sync; done'")?;
-    for round in 1..=5 {
+    let mut synced = String::new();
+    for round in 1..=cuts {
         site.run(&format!(
-            "containers exec busybox sh -c 'echo {round} >> rounds; sync'"
+            "containers exec busybox sh -c 'printf [{round}] >> rounds; sync'"
         ))?;
+        synced += &format!("[{round}]");
         site.nodes.cluster.crash(1)?;
         site.nodes.cluster.start(&[1])?;
         site.wait_for("containers list", "running")?;
     }
-    site.expect("containers exec busybox xargs -a rounds", true, "1 2 3 4 5")
+    site.expect("containers exec busybox cat rounds", true, &synced)
 }
 
 /// A pause makes QEMU repeat an injected interrupt, which deadlocks Linux.
 #[test]
+#[ignore = "it needs thousands of pauses"]
 fn a_busy_container_survives_pauses_of_the_emulator() -> Result<()> {
-    if form::skip_unless_long("it needs thousands of pauses; `--interop --long` runs it") {
-        return Ok(());
-    }
     let mut site = RegistrySite::boot(1, 512)?;
     site.run("containers run busybox:1 -- yes")?;
     for _ in 0..2000 {
@@ -358,10 +352,8 @@ fn a_busy_container_survives_pauses_of_the_emulator() -> Result<()> {
 }
 
 #[test]
+#[ignore = "it takes many minutes"]
 fn postgresql_keeps_every_committed_row_when_its_node_is_killed() -> Result<()> {
-    if form::skip_unless_long("it takes many minutes; `--interop --long` runs it") {
-        return Ok(());
-    }
     compile::host_compiler()?;
     let mut site = RegistrySite::boot(3, 1280)?;
     site.registry.push_debian_images()?;

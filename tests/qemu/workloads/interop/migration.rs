@@ -194,10 +194,8 @@ fn run_client(
 }
 
 #[test]
+#[ignore = "the pause of migrations is measured on a quiet host"]
 fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::Result<()> {
-    if form::skip_unless_long("the pause of migrations is measured on a quiet host") {
-        return Ok(());
-    }
     let scratch = TempDir::new()?;
     let demo = &mut boot_with(&examples::build("examples/counter.c", scratch.path())?)?;
     let mut slowest = Duration::ZERO;
@@ -244,10 +242,8 @@ fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::
 }
 
 #[test]
+#[ignore = "the rate of placements is measured on a quiet host"]
 fn hundreds_of_containers_are_placed_at_once() -> anyhow::Result<()> {
-    if form::skip_unless_long("the rate of placements is measured on a quiet host") {
-        return Ok(());
-    }
     let demo = &mut Demo::boot("")?;
     demo.pull_image(
         "one",

@@ -1,4 +1,4 @@
-//! SQLite on a volume, through power cuts.
+//! SQLite on a volume, through power cuts and the loss of its node.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_tests::form;
 use rayos_tests::lab::containers::ContainerNode;
+use xtask::demo::Demo;
 use xtask::examples;
 use xtask::workspace::{self, TempDir};
 
@@ -16,26 +16,96 @@ use super::components::send;
 const PORT: u16 = 7000;
 /// Each takes a page of 4 KiB.
 const ROWS: u64 = 50_000;
+/// What the program prints if SQLite's integrity check passes, and no transaction is half applied.
+const INTACT: [&str; 2] = ["ok", "1"];
 /// A manifest that fetches SQLite's sources, which `libsqlite3-sys` bundles.
 const MANIFEST: &str = "package.name = 'sources'\nlib.path = 'none'\ndependencies.libsqlite3-sys = '=0.35.0'\n[workspace]";
 
-fn build(scratch: &TempDir) -> anyhow::Result<PathBuf> {
+fn build(scratch: &TempDir, options: &[&str]) -> anyhow::Result<PathBuf> {
     let [manifest, module] = ["Cargo.toml", "sqlite.wasm"].map(|it| scratch.path().join(it));
     fs::write(&manifest, MANIFEST)?;
     let mut cc = examples::c_compiler()?;
+    cc.args(options);
     cc.current_dir(examples::dependency_directory(&manifest, "libsqlite3-sys")?.join("sqlite3"));
     cc.arg(workspace::root().join("tests/programs/sqlite.c"));
     examples::run_checked(cc.args(["sqlite3.c", "-I.", "-o"]).arg(&module))?;
     Ok(module)
 }
 
-#[test]
-fn a_database_of_200_mb_keeps_every_commit_through_20_power_cuts() -> anyhow::Result<()> {
-    if form::skip_unless_long("it checks 200 MB twenty times; `--interop --long` runs it") {
-        return Ok(());
+/// What one start of the program has printed.
+struct Start {
+    node: u8,
+    rows_found: u64,
+    rows_committed: u64,
+}
+
+/// Waits until the service `db` has checked its database and committed, on a node other than `lost_node`.
+fn wait_for_commit(demo: &mut Demo, lost_node: Option<u8>) -> anyhow::Result<Start> {
+    let mut start = None;
+    demo.wait_until("the database commits", |demo| {
+        start = read_start(demo, lost_node)?;
+        Ok(start.is_some())
+    })?;
+    start.context("the database did not start")
+}
+
+fn read_start(demo: &mut Demo, lost_node: Option<u8>) -> anyhow::Result<Option<Start>> {
+    let containers = demo.query_rows("schedule containers | where state=ready")?;
+    let Some(container) = containers.first() else {
+        return Ok(None);
+    };
+    let node = u8::try_from(container["node"].as_u64().context("no node")?)?;
+    if Some(node) == lost_node {
+        return Ok(None);
     }
+    let name = container["name"].as_str().context("no name")?;
+    let log = demo.cluster.run(node, &format!("containers logs {name}"))?;
+    let lines: Vec<&str> = log.output.lines().collect();
+    let [.., integrity, balance, found, "committing", committed] = lines[..] else {
+        return Ok(None);
+    };
+    ensure!([integrity, balance] == INTACT, "{}", log.output);
+    Ok(Some(Start {
+        node,
+        rows_found: found.parse()?,
+        rows_committed: committed.parse()?,
+    }))
+}
+
+#[test]
+fn a_database_keeps_its_committed_rows_when_its_node_is_killed() -> anyhow::Result<()> {
     let scratch = TempDir::new()?;
-    let mut node = ContainerNode::boot("native", &[build(&scratch)?])?;
+    // For two commits, optimising SQLite or compiling it to machine code would take longer than all the rest.
+    let module = build(&scratch, &["-O0", "-fno-sanitize=undefined"])?;
+    let demo = &mut Demo::boot("")?;
+    // After a timeout, the repeated command may find that it "was started already".
+    demo.wait_until("distributed storage starts", |demo| {
+        let answer = demo.cluster.run(demo.at, "diststore start 3")?;
+        Ok(answer.output.contains("started"))
+    })?;
+    demo.pull_image("sqlite", fs::read(module)?)?;
+    demo.run("schedule run sqlite --name db --volume db:/data --disk 16M --memory 16M -- once")?;
+    let before = wait_for_commit(demo, None)?;
+    demo.wait_until("all nodes have the image", |demo| {
+        Ok(!demo.run("schedule show db | json")?.contains("false"))
+    })?;
+    demo.cluster.crash(before.node)?;
+    demo.at = before.node % 3 + 1;
+    let after = wait_for_commit(demo, Some(before.node))?;
+    ensure!(
+        after.rows_found >= before.rows_committed,
+        "{} of {} rows are left",
+        after.rows_found,
+        before.rows_committed
+    );
+    Ok(())
+}
+
+#[test]
+#[ignore = "it checks 200 MB twenty times"]
+fn a_database_of_200_mb_keeps_every_commit_through_20_power_cuts() -> anyhow::Result<()> {
+    let scratch = TempDir::new()?;
+    let mut node = ContainerNode::boot("native", &[build(&scratch, &[])?])?;
     node.run_container(
         "sqlite",
         "db",
@@ -51,7 +121,7 @@ fn a_database_of_200_mb_keeps_every_commit_through_20_power_cuts() -> anyhow::Re
         let mut next = || lines.next().context("the program does not answer");
         let journal = next()?;
         rollbacks += usize::from(journal == "hot journal");
-        assert_eq!([next()?, next()?], ["ok", "1"], "after {cuts} cuts");
+        assert_eq!([next()?, next()?], INTACT, "after {cuts} cuts");
         let found: u64 = next()?.parse()?;
         println!("after {cuts} cuts: {journal}, {found} rows, {committed} acknowledged");
         ensure!(found >= committed, "committed rows are lost");

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use rayos_tests::bochs::{WITHIN, with_bochs};
-use rayos_tests::{form, poll};
+use rayos_tests::poll;
 use xtask::guest::{self, GuestOs};
 use xtask::kernel::BuildProfile;
 use xtask::linux::INIT_MARKER;
@@ -19,9 +19,6 @@ fn in_bochs(
     system: GuestOs,
     test: impl FnOnce(&mut Node) -> Result<()>,
 ) -> Result<()> {
-    if form::skip_unless_long("guests in Bochs take minutes") {
-        return Ok(());
-    }
     let scratch = TempDir::new()?;
     let (files, disk) = (scratch.path(), scratch.path().join("usb.img"));
     guest::write_files(system, files)?;
@@ -39,12 +36,25 @@ fn in_bochs(
 }
 
 #[test]
+fn a_guest_runs_and_takes_interrupts_on_vt_x() -> Result<()> {
+    let processor = format!("model={INTEL}, count=1, ips=20000000");
+    in_bochs(&processor, GuestOs::Small, |node| {
+        node.start("one", "kernel=vmlinuz mem=8")?;
+        node.expect_log("one", "guest program runs")?;
+        assert_eq!(node.run_in_guest("one", "nmi")?, "2 handled");
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "it takes minutes in Bochs"]
 fn guests_share_no_registers_on_two_cores_with_vt_x() -> Result<()> {
     let processor = format!("model={INTEL}, count=2, ips=20000000");
     in_bochs(&processor, GuestOs::Small, registers::keep_registers_apart)
 }
 
 #[test]
+#[ignore = "it takes minutes in Bochs"]
 fn devices_serve_honest_drivers_and_outlast_hostile_ones_on_vt_x() -> Result<()> {
     let processor = format!("model={INTEL}, count=1, ips=300000000");
     in_bochs(
@@ -70,11 +80,13 @@ fn linux_reaches_its_init(model: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "it takes minutes in Bochs"]
 fn linux_reaches_its_init_on_vt_x() -> Result<()> {
     linux_reaches_its_init(INTEL)
 }
 
 #[test]
+#[ignore = "it takes minutes in Bochs"]
 fn linux_reaches_its_init_on_amd_v() -> Result<()> {
     linux_reaches_its_init(AMD)
 }
