@@ -24,9 +24,32 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - id: rust
+        run: |
+          version=$(rustc --version | cut -d' ' -f2)
+          echo "version=$version" >>"$GITHUB_OUTPUT"
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest
+      # Cargo reuses the dependencies in these directories, and builds our own crates again because their sources are newer.
+      - uses: actions/cache@v4
+        with:
+          key: dependencies-${{ steps.rust.outputs.version }}-${{ hashFiles('**/Cargo.lock', 'Cargo.toml', '.cargo/config.toml', 'xtask/src/examples.rs') }}
+          path: |
+            /usr/local/cargo/registry/cache
+            /usr/local/cargo/registry/index
+            target/compiler
+            target/debug
+            target/init
+            target/loader
+            target/quick
+            target/release
+            target/x86_64-unknown-none
+            target/xtask/*==*
+            target/xtask/*@*
+            target/xtask/components
+            target/xtask/linux
+            target/xtask/zig
       - run: .ci/run
       - uses: actions/upload-artifact@v4
         if: ${{ !cancelled() }}

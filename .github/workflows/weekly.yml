@@ -1,0 +1,52 @@
+name: Weekly
+
+on:
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  # `cargo xtask test --long` in parts, because a job is stopped after six hours. Nothing is cached, so this also shows
+  # that every download still works.
+  long:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [host, cluster, workloads, other-areas]
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    env:
+      CARGO_INCREMENTAL: 0
+      PART: ${{ matrix.part }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The test of rolling upgrades builds an old commit.
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest
+      - run: cargo xtask doctor --install --yes --for tests --for interop --for long-tests
+      - name: cargo xtask test --long
+        shell: bash
+        run: |
+          case $PART in
+            host) selection=(--host-only) ;;
+            other-areas) mapfile -t selection < <(sed -n 's/^mod \(.*\);$/\1/p' tests/qemu/main.rs | grep -vx -e cluster -e workloads) ;;
+            *) selection=("$PART") ;;
+          esac
+          cargo xtask test --long --junit "target/junit-$PART.xml" "${selection[@]}"
+      - uses: actions/upload-artifact@v4
+        if: ${{ !cancelled() }}
+        with:
+          name: test-results-${{ matrix.part }}
+          path: |
+            target/junit*.xml
+            target/xtask/serial
