@@ -22,7 +22,7 @@ use anyhow::{Context, bail};
 use crate::doctor::{self, Purpose};
 use crate::kernel::{self, BuildProfile};
 use crate::outcome::{Outcome, UserError};
-use crate::{compile, delegate, guest, image, workspace};
+use crate::{compile, container_runtime, delegate, guest, image, workspace};
 use nextest::{Nextest, Test};
 use plan::{Plan, Scope};
 use results::Results;
@@ -200,6 +200,9 @@ fn prepare_machines(options: &Options, plan: &Plan) -> anyhow::Result<PathBuf> {
         if plan.has_interop_tests() {
             image::build_loaders()?;
             compile::host_compiler()?;
+            container_runtime::build()?;
+            // One test boots the images of the kernel that `run` boots.
+            kernel::build(BuildProfile::Quick)?;
         }
     } else {
         // Build these programs explicitly, because the selected packages may not include them.
