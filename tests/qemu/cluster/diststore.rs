@@ -119,10 +119,9 @@ mod interop {
 
     use anyhow::ensure;
     use rayos_partition::DiskLayout;
-    use rayos_tests::form;
     use xtask::deadline::Deadline;
     use xtask::guest::{self, GuestOs};
-    use xtask::{examples, linux, process, workspace};
+    use xtask::{examples, linux, process, public_suite, workspace};
 
     use super::*;
 
@@ -209,6 +208,36 @@ mod interop {
         Ok(())
     }
 
+    /// `docs/guide/s3.md` says why the others fail.
+    #[test]
+    #[ignore = "it downloads the suite"]
+    fn a_node_passes_249_tests_of_the_ceph_suite() -> Result<()> {
+        let checkout = public_suite::S3.fetch()?;
+        let packages = examples::python_package_with_dependencies(
+            "boto3==1.45.8 isodate==0.7.2 munch==4.0.0 pytest==9.2.0 pytz==2026.6 requests==2.34.2",
+        )?;
+        let mut site = Site::with_blank_disks(1, 2048)?;
+        let port = site.cluster.forward_port(1, 9443)?.to_string();
+        let mut suite = Command::new(workspace::root().join("tests/clients/s3/ceph.sh"));
+        suite
+            .args([&port, "tester", &site.secret, "--quiet", "--tb=line"])
+            .env("PYTHONPATH", packages)
+            .current_dir(checkout);
+        let output = process::output(&mut suite, Deadline::after(Duration::from_secs(2 * 3600)))?;
+        print!("{}{}", output.stdout, output.stderr);
+        let (summary, _) = output
+            .stdout
+            .rsplit_once(" passed")
+            .context("no test passed")?;
+        let passed: u32 = summary
+            .rsplit([' ', '\n'])
+            .next()
+            .unwrap_or_default()
+            .parse()?;
+        ensure!(passed >= 249, "only {passed} tests passed");
+        Ok(())
+    }
+
     #[test]
     fn current_clients_work_with_their_defaults_over_tls() -> Result<()> {
         // Debian's packages of these are older than trailing checksums.
@@ -234,10 +263,8 @@ mod interop {
     }
 
     #[test]
+    #[ignore = "it takes minutes"]
     fn objects_outlive_the_loss_of_each_disk_in_turn() -> Result<()> {
-        if form::skip_unless_long("it takes minutes; `cargo xtask test --interop --long` runs it") {
-            return Ok(());
-        }
         let mut site = Site::with_objects(4, 12)?;
         // Corrupt the block map pages, which makes all of the node's data unreadable.
         site.flip(4, b"RMAP")?;
@@ -297,10 +324,8 @@ echo load is over
     }
 
     #[test]
+    #[ignore = "it takes minutes"]
     fn linux_verifies_its_disk_while_a_node_is_killed() -> Result<()> {
-        if form::skip_unless_long("it takes minutes; `cargo xtask test --interop --long` runs it") {
-            return Ok(());
-        }
         let mut plan = ClusterConfig::new(3);
         plan.machine = plan.machine.memory_mib(768);
         let disks = disks_with_fio(&plan)?;
