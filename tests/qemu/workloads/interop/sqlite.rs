@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_tests::lab::containers::ContainerNode;
+use rayos_tests::report::wait_for_lease;
+use xtask::cluster::{Cluster, ClusterConfig};
 use xtask::demo::Demo;
 use xtask::examples;
 use xtask::workspace::{self, TempDir};
@@ -30,6 +32,24 @@ fn build(scratch: &TempDir, options: &[&str]) -> anyhow::Result<PathBuf> {
     cc.arg(workspace::root().join("tests/programs/sqlite.c"));
     examples::run_checked(cc.args(["sqlite3.c", "-I.", "-o"]).arg(&module))?;
     Ok(module)
+}
+
+fn boot_cluster() -> anyhow::Result<Demo> {
+    let mut plan = ClusterConfig::bootstrapped(3, "");
+    // Interpreted programs get a sixteenth of this.
+    plan.machine = plan.machine.memory_mib(768);
+    let mut demo = Demo {
+        cluster: Cluster::boot(&plan)?,
+        at: 1,
+    };
+    wait_for_lease(demo.cluster.session(demo.at)?)?;
+    // After a timeout, the repeated command may find that it "was started already".
+    for (line, text) in [("kv set ready yes", "OK"), ("diststore start 3", "started")] {
+        demo.wait_until(line, |demo| {
+            Ok(demo.cluster.run(demo.at, line)?.output.contains(text))
+        })?;
+    }
+    Ok(demo)
 }
 
 /// What one start of the program has printed.
@@ -76,13 +96,13 @@ fn read_start(demo: &mut Demo, lost_node: Option<u8>) -> anyhow::Result<Option<S
 fn a_database_keeps_its_committed_rows_when_its_node_is_killed() -> anyhow::Result<()> {
     let scratch = TempDir::new()?;
     // For two commits, optimising SQLite or compiling it to machine code would take longer than all the rest.
-    let module = build(&scratch, &["-O0", "-fno-sanitize=undefined"])?;
-    let demo = &mut Demo::boot("")?;
-    // After a timeout, the repeated command may find that it "was started already".
-    demo.wait_until("distributed storage starts", |demo| {
-        let answer = demo.cluster.run(demo.at, "diststore start 3")?;
-        Ok(answer.output.contains("started"))
-    })?;
+    let options = [
+        "-O0",
+        "-fno-sanitize=undefined",
+        "-Wl,-z,stack-size=1048576",
+    ];
+    let module = build(&scratch, &options)?;
+    let demo = &mut boot_cluster()?;
     demo.pull_image("sqlite", fs::read(module)?)?;
     demo.run("schedule run sqlite --name db --volume db:/data --disk 16M --memory 16M -- once")?;
     let before = wait_for_commit(demo, None)?;
