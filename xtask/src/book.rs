@@ -21,6 +21,12 @@ pub fn command() -> anyhow::Result<ExitCode> {
 }
 
 pub fn find_mdbook() -> Option<PathBuf> {
-    let fetched = workspace::cache_root().join("mdbook/bin/mdbook");
-    process::find_program("mdbook").or(fetched.exists().then_some(fetched))
+    // Without rustup, the directory of `cargo install` is not on the PATH.
+    let cargo_home = match std::env::var_os("CARGO_HOME") {
+        Some(directory) => PathBuf::from(directory),
+        None => std::env::home_dir().unwrap_or_default().join(".cargo"),
+    };
+    let prefixes = [workspace::cache_root().join("mdbook"), cargo_home];
+    let mut programs = prefixes.iter().map(|prefix| prefix.join("bin/mdbook"));
+    process::find_program("mdbook").or_else(|| programs.find(|program| program.exists()))
 }

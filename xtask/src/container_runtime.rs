@@ -7,8 +7,9 @@ use anyhow::{Context, Result};
 
 use crate::compile::{BUILD_TIMEOUT, hex, sha256};
 use crate::deadline::Deadline;
+use crate::doctor::{self, Purpose};
 use crate::workspace::{self, TempDir};
-use crate::{linux, process, progress};
+use crate::{linux, progress};
 
 pub const FILE: &str = "linux-runtime";
 /// `rayos_oci::RUNTIME_SIGNATURE`; that crate would add serde's macros to the first build of xtask.
@@ -19,10 +20,8 @@ const MKE2FS: &str = "/sbin/mke2fs";
 /// Returns the path of the runtime file. Nodes measure it, so it changes only when one of its parts does.
 pub fn build() -> Result<PathBuf> {
     let _lock = workspace::lock(FILE)?;
-    process::find_program("mke2fs").context("mke2fs is missing; install e2fsprogs")?;
-    if linux::kernel_version().is_none() {
-        linux::fetch_kernel()?;
-    }
+    // A node asks for the file while its console has the terminal, so nothing can be offered here.
+    doctor::require(&[Purpose::LinuxContainers])?;
     let (kernel, version) = linux::kernel_path()
         .zip(linux::kernel_version())
         .context("the Linux kernel is missing")?;

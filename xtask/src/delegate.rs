@@ -1,7 +1,7 @@
 //! Hands a task to another program of the workspace.
 //!
 //! This keeps the kernel out of xtask's dependencies. Otherwise, `run` would compile every change twice: for the host
-//! and for bare metal.
+//! and for bare metal. The tools of a task are checked here, because building its program can take minutes.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;
@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::Context;
 
 use crate::deadline::Deadline;
+use crate::doctor::{self, Purpose};
 use crate::{progress, workspace};
 
 pub const ATTEST: &str = "xtask-attest";
@@ -27,6 +28,49 @@ const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 pub struct ForwardedArgs {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub arguments: Vec<OsString>,
+}
+
+impl ForwardedArgs {
+    fn asks_for_help(&self) -> bool {
+        self.arguments
+            .iter()
+            .any(|word| word == "--help" || word == "-h")
+    }
+
+    /// The values of an option, whether it is written as `--name value` or as `--name=value`.
+    fn values_of(&self, option: &str) -> Vec<&str> {
+        let arguments = self.arguments.iter().filter_map(|word| word.to_str());
+        let words: Vec<&str> = arguments.flat_map(|word| word.splitn(2, '=')).collect();
+        let pairs = words.windows(2).filter(|pair| pair[0] == option);
+        pairs.map(|pair| pair[1]).collect()
+    }
+}
+
+pub fn attest(args: ForwardedArgs) -> anyhow::Result<ExitCode> {
+    if !args.asks_for_help() {
+        let mut purposes = vec![Purpose::Build, Purpose::Run, Purpose::Attest];
+        if args.values_of("--boot").contains(&"uefi") {
+            purposes.push(Purpose::Uefi);
+        }
+        doctor::ensure_installed(&purposes)?;
+    }
+    run(ATTEST, args.arguments)
+}
+
+pub fn bench(args: ForwardedArgs) -> anyhow::Result<ExitCode> {
+    if !args.asks_for_help() && !args.arguments.is_empty() {
+        doctor::ensure_installed(&[Purpose::Benchmarks])?;
+    }
+    run(BENCH, args.arguments)
+}
+
+pub fn lint(args: ForwardedArgs) -> anyhow::Result<ExitCode> {
+    let rules = args.values_of("--rule");
+    let needs_tools = rules.is_empty() || rules.contains(&"format") || rules.contains(&"clippy");
+    if needs_tools && !args.asks_for_help() {
+        doctor::ensure_installed(&[Purpose::Lint])?;
+    }
+    run(LINT, args.arguments)
 }
 
 /// Runs a task of `xtask/verify`.

@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
 use crate::deadline::Deadline;
+use crate::doctor::{self, Purpose};
 use crate::qemu::devices::{self, DEFAULT_MAC_ADDRESS, DeviceKind, HardwareModel, NetBackend};
 use crate::qemu::{Boot, QemuConfig, Qmp};
 use crate::session::Session;
@@ -54,6 +55,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     }
     let part = options.only.as_deref().unwrap_or("all");
     if matches!(part, "all" | "machine") {
+        doctor::ensure_installed(&[Purpose::Build, Purpose::Run])?;
         let mut drill = MachineDrill::boot()?;
         drill.run_recovery_strategies()?;
         drill.inject_hardware_faults()?;

@@ -39,25 +39,28 @@ pub struct Options {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
+    let source = fs::canonicalize(&options.source)
+        .with_context(|| format!("cannot find {}", options.source.display()))?;
+    doctor::ensure_installed(purpose(&source).as_slice())?;
     let scratch = TempDir::new()?;
-    let module = install_and_build(&options.source, scratch.path())?;
+    let module = build(&source.to_string_lossy(), scratch.path())?;
     fs::copy(module, &options.output)
         .with_context(|| format!("cannot write {}", options.output.display()))?;
     Ok(Outcome::Success.into())
 }
 
-/// Like `build`, for a path that the user gave. It first offers to install missing tools.
-pub fn install_and_build(source: &Path, directory: &Path) -> anyhow::Result<PathBuf> {
-    let source =
-        fs::canonicalize(source).with_context(|| format!("cannot find {}", source.display()))?;
-    doctor::ensure_installed(match source.extension().and_then(|it| it.to_str()) {
-        _ if source.is_dir() => &[Purpose::Programs],
-        Some("rs") => &[Purpose::Programs],
-        Some("py") => &[Purpose::Python],
-        Some("js" | "ts") => &[Purpose::Javascript],
-        _ => &[],
-    })?;
-    build(&source.to_string_lossy(), directory)
+/// What `build` needs tools for, given this source.
+pub fn purpose(source: &Path) -> Option<Purpose> {
+    if source.is_dir() {
+        return Some(Purpose::Programs);
+    }
+    match source.extension()?.to_str()? {
+        "rs" => Some(Purpose::Programs),
+        "c" | "zig" => Some(Purpose::C),
+        "py" => Some(Purpose::Python),
+        "js" | "ts" => Some(Purpose::Javascript),
+        _ => None,
+    }
 }
 
 /// Compiles a source file or a crate, absolute or relative to the checkout, to a WebAssembly program in `directory`.

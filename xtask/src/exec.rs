@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use crate::doctor;
 use crate::outcome::Outcome;
 use crate::qemu::QemuConfig;
 use crate::qemu::forward;
@@ -35,6 +36,7 @@ pub struct Options {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
+    doctor::ensure_installed(&options.config.purposes()?)?;
     let shell = if options.json {
         "shell=framed-json"
     } else {

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
+use crate::doctor::{self, Purpose};
 use crate::outcome::UserError;
 use crate::suite::parse_duration;
 use crate::table::Table;
-use crate::{process, workspace};
+use crate::workspace;
 
 /// The flags of cargo-fuzz without the sanitizer, which needs nightly Rust; the parsers contain no unsafe code.
 const RUSTFLAGS: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=3 \
@@ -46,11 +47,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
             "unknown target \"{target}\"; `cargo xtask fuzz` lists them"
         )));
     }
-    if std::env::var_os("CXX").is_none() && process::find_program("c++").is_none() {
-        bail!(UserError(
-            "libFuzzer needs a C++ compiler; install g++".into()
-        ));
-    }
+    doctor::ensure_installed(&[Purpose::Fuzz])?;
     let directory = workspace::target_dir().join("fuzzing").join(target);
     let corpus = directory.join("corpus");
     fs::create_dir_all(&corpus)?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 
 use crate::deadline::Deadline;
+use crate::doctor::{self, Purpose};
 use crate::kernel::BuildProfile;
 use crate::linux::{self, BUSYBOX, GRAPHICS_MODULES, GUEST_MODULES, Guest};
 use crate::outcome::Outcome;
@@ -92,6 +93,11 @@ pub struct Options {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
+    let purpose = match options.system {
+        GuestOs::Debian | GuestOs::Graphical => Purpose::LinuxGuests,
+        GuestOs::Small => Purpose::Build,
+    };
+    doctor::ensure_installed(&[purpose])?;
     write_files(options.system, &options.output)?;
     for name in [KERNEL, RAM_DISK] {
         println!("{}", options.output.join(name).display());

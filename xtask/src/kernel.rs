@@ -100,6 +100,7 @@ enum Action {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
+    doctor::ensure_installed(&[Purpose::Build])?;
     match options.action {
         Action::Build => println!("{}", ensure_built(BuildProfile::Release)?.display()),
     }
@@ -151,11 +152,6 @@ fn build_when_stale(build: BuildProfile) -> anyhow::Result<()> {
     run_cargo(build, is_own)?;
     fs::write(build.stamp(), stamped(build, &sources))
         .context("cannot write the kernel's build stamp")
-}
-
-/// Returns whether the kernel needs to be rebuilt.
-pub fn is_stale(build: BuildProfile) -> bool {
-    std::env::var_os(KERNEL_VARIABLE).is_none() && !is_stamped(build, &fingerprint_of_sources())
 }
 
 fn is_stamped(build: BuildProfile, sources: &str) -> bool {

@@ -7,11 +7,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 
+use crate::doctor::{self, Purpose};
 use crate::examples::run_checked;
 use crate::outcome::Outcome;
-use crate::process;
 use crate::workspace::TempDir;
 
 /// Features that compilers enable by default; stripped programs do not declare them.
@@ -43,18 +43,17 @@ pub struct Options {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
+    doctor::ensure_installed(&[Purpose::Migration])?;
     prepare(&options.file, &options.output)?;
     println!("{}", options.output.display());
     Ok(Outcome::Success.into())
 }
 
 pub fn prepare(module: &Path, output: &Path) -> anyhow::Result<()> {
-    let tool = process::find_program("wasm-opt")
-        .context("wasm-opt is missing; install the package binaryen")?;
     let run = |from: &Path, options: &[&str], to: &Path| {
         let features = FEATURES.map(|it| format!("--enable-{it}"));
         run_checked(
-            Command::new(&tool)
+            Command::new("wasm-opt")
                 .args(features)
                 .args(options)
                 .arg(from)

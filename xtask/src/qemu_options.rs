@@ -3,7 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use anyhow::bail;
+
+use crate::doctor::Purpose;
 use crate::kernel::BuildProfile;
+use crate::outcome::UserError;
 use crate::qemu::devices::{self, NetBackend};
 use crate::qemu::{Boot, Platform, QemuConfig, TpmInterface, persistent_disk, tpm};
 use crate::workspace;
@@ -94,6 +98,21 @@ impl FromStr for NetOption {
 }
 
 impl MachineOptions {
+    /// What this machine needs tools for. Fails if the options conflict, so that nothing is installed in vain.
+    pub fn purposes(&self) -> anyhow::Result<Vec<Purpose>> {
+        if let Some(problem) = self.bare_machine().validation_error() {
+            bail!(UserError(problem));
+        }
+        let mut purposes = vec![Purpose::Build, Purpose::Run];
+        if self.boot == Boot::Uefi {
+            purposes.push(Purpose::Uefi);
+        }
+        if self.tpm.is_some() {
+            purposes.push(Purpose::Tpm);
+        }
+        Ok(purposes)
+    }
+
     /// The machine without devices.
     pub fn bare_machine(&self) -> QemuConfig {
         let mut config = QemuConfig::new(self.boot)
@@ -128,7 +147,7 @@ impl MachineOptions {
             return Ok(config);
         }
         let disk = match &self.disk {
-            Some(path) if !path.exists() => anyhow::bail!(
+            Some(path) if !path.exists() => bail!(
                 "there is no {0}; make an empty disk with: truncate -s 4G {0}",
                 path.display()
             ),

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Result, bail};
 
 use crate::container_runtime;
+use crate::doctor::{self, Purpose};
 use crate::outcome::{Outcome, UserError};
 
 pub const BIOS: &str = "vm-bios.bin";
@@ -24,6 +25,11 @@ pub struct Options {
 }
 
 pub fn command(options: &Options) -> Result<ExitCode> {
+    match options.name.as_str() {
+        BIOS => doctor::ensure_installed(&[Purpose::VmBios])?,
+        container_runtime::FILE => doctor::ensure_installed(&[Purpose::LinuxContainers])?,
+        _ => {}
+    }
     println!("{}", path(&options.name)?.display());
     Ok(Outcome::Success.into())
 }
@@ -37,7 +43,12 @@ pub fn path(name: &str) -> Result<PathBuf> {
 }
 
 fn bios() -> Result<PathBuf> {
-    let paths = BIOS_DIRECTORIES.map(|it| PathBuf::from_iter([it, "bios-microvm.bin"]));
     let missing = UserError("the host has no bios-microvm.bin; install seabios".into());
-    Ok(paths.into_iter().find(|it| it.exists()).ok_or(missing)?)
+    Ok(find_bios().ok_or(missing)?)
+}
+
+pub fn find_bios() -> Option<PathBuf> {
+    let paths =
+        BIOS_DIRECTORIES.map(|directory| PathBuf::from_iter([directory, "bios-microvm.bin"]));
+    paths.into_iter().find(|path| path.exists())
 }

@@ -134,7 +134,6 @@ pub fn attest_with(
     options: &Options,
     change: impl FnOnce(QemuConfig) -> QemuConfig,
 ) -> anyhow::Result<Attestation> {
-    tools::require_installed()?;
     let nonce = nonce(options)?;
     let settings = options.boot_cmdline.as_ref().unwrap_or(&options.cmdline);
     let initrd = options.boot_initrd.as_ref().or(options.initrd.as_ref());

@@ -20,19 +20,11 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The PCRs that a log extends, by bank and index.
 pub type ReplayedPcrs = BTreeMap<Bank, BTreeMap<usize, Vec<u8>>>;
 
-/// Fails if a required tool is missing.
-pub fn require_installed() -> anyhow::Result<()> {
-    for program in [CHECK_QUOTE_TOOL, EVENT_LOG_TOOL, xtask::qemu::tpm::PROGRAM] {
-        find(program)?;
-    }
-    Ok(())
-}
-
 fn find(program: &str) -> anyhow::Result<PathBuf> {
     match process::find_program(program) {
         Some(path) => Ok(path),
         None => bail!(UserError(format!(
-            "{program} is not installed; `cargo xtask doctor --install --for tests` installs it"
+            "{program} is not installed; `cargo xtask doctor --install --for attest` installs it"
         ))),
     }
 }

@@ -28,7 +28,6 @@ use std::process::ExitCode;
 pub use memory::{PAGES_SOURCE, pages_checked};
 pub use net::linux_guest::linux_with_servers;
 
-use xtask::doctor::{self, Purpose};
 use xtask::outcome::Outcome;
 
 /// Run benchmarks against Linux or another kernel; print medians, spread and ratios
@@ -107,7 +106,6 @@ enum Name {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
-    doctor::ensure_installed(&[Purpose::Benchmarks])?;
     let mut bench = match options.name {
         Name::Allocators => return memory::allocators::command(),
         Name::Boot => boot::bench()?,

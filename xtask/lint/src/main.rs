@@ -27,7 +27,6 @@ use clap::builder::PossibleValuesParser;
 use finding::Finding;
 use source::SourceTree;
 
-use xtask::doctor::{self, Purpose};
 use xtask::outcome::{self, Outcome};
 use xtask::workspace;
 
@@ -70,10 +69,6 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         arguments.rules.is_empty() || arguments.rules.iter().any(|name| name == rule.0)
     };
     let chosen = RULES.into_iter().filter(is_chosen).collect::<Vec<_>>();
-    let needs_tools = |(name, _): &Rule| matches!(*name, format::NAME | clippy::NAME);
-    if chosen.iter().any(needs_tools) {
-        doctor::ensure_installed(&[Purpose::Lint])?;
-    }
     let tree = SourceTree::read(&workspace::root())?;
     let mut output = io::stdout().lock();
     let mut finding_count = 0;

@@ -82,7 +82,11 @@ pub struct Options {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
-    doctor::ensure_installed(&[Purpose::Run])?;
+    let mut purposes = vec![Purpose::Build, Purpose::Run];
+    if options.tpm {
+        purposes.push(Purpose::Tpm);
+    }
+    doctor::ensure_installed(&purposes)?;
     // Open the script before booting, so that a missing file fails at once.
     let input: Box<dyn BufRead> = match &options.script {
         Some(path) => {

@@ -41,7 +41,10 @@ pub struct CompiledProgram {
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let compiled = match &options.file {
         Some(file) => program(file, &file.with_extension("native"))?,
-        None => build_node_compiler()?,
+        None => {
+            doctor::ensure_installed(&[Purpose::Programs])?;
+            build_node_compiler()?
+        }
     };
     println!("{}", compiled.path.display());
     println!("{}", compiled.setting);
@@ -59,7 +62,6 @@ pub fn host_compiler() -> anyhow::Result<&'static Path> {
 
 /// Builds the compiler that nodes run.
 pub fn build_node_compiler() -> anyhow::Result<CompiledProgram> {
-    doctor::ensure_installed(&[Purpose::Programs])?;
     build(
         "building the compiler for nodes",
         WasiToolchain::prepare()?.cargo_build(),

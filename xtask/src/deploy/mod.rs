@@ -13,6 +13,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
 use crate::deadline::Deadline;
+use crate::doctor::{self, Purpose};
 use crate::outcome::{Outcome, UserError};
 use crate::workspace::TempDir;
 use crate::{examples, process};
@@ -51,10 +52,13 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let path = std::fs::canonicalize(path).with_context(|| format!("cannot read {path}"))?;
     let name = service_name(&path, run_options);
     let node = Node::find(options.to.as_deref())?;
+    let mut purposes = vec![Purpose::Deploy];
+    purposes.extend(examples::purpose(&path));
+    doctor::ensure_installed(&purposes)?;
     let scratch = TempDir::new()?;
     let program = match path.extension().is_some_and(|it| it == "wasm") {
         true => path,
-        false => examples::install_and_build(&path, scratch.path())?,
+        false => examples::build(&path.to_string_lossy(), scratch.path())?,
     };
     node.format_blank_disk()?;
     // A service pins its digest, so one tag serves all versions, and old ones expire.

@@ -1,5 +1,6 @@
 //! Installs missing tools with rustup, apt-get, cargo and micromamba.
 
+use std::io;
 use std::process::Command;
 use std::time::Duration;
 
@@ -17,17 +18,30 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const QEMU: &str = "qemu-system-x86";
 const QEMU_UTILITIES: &str = "qemu-utils";
 
-/// Asks the user a question. An error means that the answer was no.
-pub type ConfirmFn = dyn Fn(&str) -> anyhow::Result<()>;
+/// What the user has agreed to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Consent {
+    /// Nothing yet; there is a terminal to ask at.
+    Ask,
+    /// The steps of the plan, but no fallback, and nobody is there to type a password.
+    PlanOnly,
+    Everything,
+}
 
-/// Installation steps, in order.
+/// Installation steps.
 #[derive(Debug, Default)]
 pub struct InstallPlan {
-    rustup: Vec<(String, Vec<&'static str>)>,
+    rustup: Vec<RustupStep>,
     packages: Vec<&'static str>,
     crates: Vec<&'static str>,
     conda: Vec<&'static str>,
     wants_linux_kernel: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct RustupStep {
+    arguments: String,
+    fallback_packages: Vec<&'static str>,
 }
 
 impl InstallPlan {
@@ -37,10 +51,16 @@ impl InstallPlan {
         for finding in missing {
             match finding.need.install_method(system) {
                 InstallMethod::Packages(names) => plan.add_packages(&names),
-                InstallMethod::Rustup(arguments, or_packages) => {
-                    plan.rustup.push((arguments, or_packages))
+                InstallMethod::Rustup(arguments, fallback_packages) => {
+                    let step = RustupStep {
+                        arguments,
+                        fallback_packages,
+                    };
+                    if !plan.rustup.contains(&step) {
+                        plan.rustup.push(step);
+                    }
                 }
-                InstallMethod::Crate(name) => plan.crates.push(name),
+                InstallMethod::Crate(arguments) => plan.crates.push(arguments),
                 InstallMethod::Conda(name) => plan.conda.push(name),
                 InstallMethod::LinuxKernel => plan.wants_linux_kernel = true,
                 InstallMethod::Advice(text) => {
@@ -48,57 +68,78 @@ impl InstallPlan {
                 }
             }
         }
+        if plan.needs_root() && system.privilege == Privilege::None {
+            bail!(UserError(format!(
+                "packages are missing, and so is sudo; as root, run: apt-get install -y {}",
+                plan.packages.join(" ")
+            )));
+        }
         Ok(plan)
     }
 
-    /// Runs the installation. Calls `confirm` before each step, and stops if it returns an error.
-    pub fn execute(mut self, system: &HostSystem, confirm: &ConfirmFn) -> anyhow::Result<()> {
-        for (arguments, or_packages) in std::mem::take(&mut self.rustup) {
-            let line = format!("rustup {arguments}");
-            confirm(&format!("Run `{line}`?"))?;
-            let mut rustup = Command::new("rustup");
-            rustup
-                .current_dir(workspace::root())
-                .args(arguments.split(' '));
-            match progress::run(&line, &mut rustup, Deadline::after(RUSTUP_TIMEOUT)) {
-                Ok(()) => {}
-                Err(error) if or_packages.is_empty() => return Err(error),
-                Err(_) => {
-                    eprintln!("rustup failed; using the distribution's packages instead");
-                    self.add_packages(&or_packages);
-                }
+    pub fn needs_root(&self) -> bool {
+        !self.packages.is_empty()
+    }
+
+    /// One line for each step, in the order of `execute`.
+    fn steps(&self, system: &HostSystem) -> Vec<String> {
+        let mut steps = Vec::new();
+        for step in &self.rustup {
+            steps.push(format!("rustup {}", step.arguments));
+        }
+        if !self.packages.is_empty() {
+            steps.push(InstallMethod::Packages(self.packages.clone()).command_line(system));
+        }
+        if self.may_change_qemu_utilities(system) {
+            steps.push(format!(
+                "upgrade or downgrade {QEMU_UTILITIES}, if its version differs from QEMU's"
+            ));
+        }
+        for arguments in &self.crates {
+            let line = InstallMethod::Crate(arguments).command_line(system);
+            steps.push(format!("{line} (takes some minutes)"));
+        }
+        for name in &self.conda {
+            steps.push(InstallMethod::Conda(name).command_line(system));
+        }
+        if self.wants_linux_kernel {
+            steps.push(InstallMethod::LinuxKernel.command_line(system));
+        }
+        steps
+    }
+
+    fn may_change_qemu_utilities(&self, system: &HostSystem) -> bool {
+        system.has_qemu_utilities && self.packages.contains(&QEMU)
+    }
+
+    /// Lists the steps, asks once if it must, and runs them.
+    pub fn execute(mut self, system: &HostSystem, consent: Consent) -> anyhow::Result<()> {
+        eprintln!("xtask will:");
+        for step in self.steps(system) {
+            eprintln!("  {step}");
+        }
+        if consent == Consent::Ask {
+            confirm("Continue?")?;
+        }
+        for step in std::mem::take(&mut self.rustup) {
+            if let Err(error) = rustup(&step.arguments) {
+                self.fall_back(&step.fallback_packages, error, consent)?;
             }
         }
         if !self.packages.is_empty() {
-            confirm(&format!(
-                "Install {} with apt-get?",
-                self.packages.join(" ")
-            ))?;
-            apt_get(&["update"], system)?;
-            let mut install = vec!["install", "-y", "--no-install-recommends"];
-            install.extend(&self.packages);
-            let utilities = match self.packages.contains(&QEMU) {
-                true => matching_utilities(&policy(QEMU)?, &policy(QEMU_UTILITIES)?),
-                false => None,
-            };
-            if let Some(package) = &utilities {
-                eprintln!("{QEMU_UTILITIES} must have the same version as QEMU: {package}");
-                confirm(&format!("Upgrade or downgrade {QEMU_UTILITIES}?"))?;
-                install.extend(["--allow-downgrades", package]);
-            }
-            apt_get(&install, system)?;
+            self.install_packages(system)?;
         }
-        for name in &self.crates {
-            confirm(&format!(
-                "Build and install {name} with cargo? It takes some minutes."
-            ))?;
+        for arguments in &self.crates {
             let mut cargo = workspace::cargo();
-            cargo.args(["install", "--locked", name]);
-            let label = format!("installing {name}");
-            progress::run(&label, &mut cargo, Deadline::after(INSTALL_TIMEOUT))?;
+            cargo.args(["install", "--locked"]);
+            cargo.args(arguments.split(' '));
+            progress::run(
+                "cargo install",
+                &mut cargo,
+                Deadline::after(INSTALL_TIMEOUT),
+            )?;
         }
         for name in &self.conda {
-            confirm(&format!("Fetch {name} from conda-forge?"))?;
             let mut create = Command::new("micromamba");
             create.args(["create", name, "-y", "-c", "conda-forge", "-p"]);
             create.arg(workspace::cache_root().join(name));
@@ -110,6 +151,46 @@ impl InstallPlan {
         Ok(())
     }
 
+    /// Adds Debian's Rust to the plan after rustup has failed. It is so large that consent to the plan does not cover it.
+    fn fall_back(
+        &mut self,
+        packages: &[&'static str],
+        error: anyhow::Error,
+        consent: Consent,
+    ) -> anyhow::Result<()> {
+        if packages.is_empty() {
+            return Err(error);
+        }
+        if packages.iter().all(|name| self.packages.contains(name)) {
+            return Ok(());
+        }
+        eprintln!("{error:#}");
+        let fallback = format!("Debian's Rust ({}; about 1 GB)", packages.join(" "));
+        match consent {
+            Consent::Ask => confirm(&format!("rustup failed. Install {fallback} instead?"))?,
+            Consent::PlanOnly => bail!(UserError(format!(
+                "rustup failed; try again, or let `cargo xtask doctor --install --yes --for tests` install {fallback}"
+            ))),
+            Consent::Everything => eprintln!("rustup failed; installing {fallback} instead"),
+        }
+        self.add_packages(packages);
+        Ok(())
+    }
+
+    fn install_packages(&self, system: &HostSystem) -> anyhow::Result<()> {
+        apt_get(&["update"], system)?;
+        let mut utilities = None;
+        if self.may_change_qemu_utilities(system) {
+            utilities = matching_utilities(&policy(QEMU)?, &policy(QEMU_UTILITIES)?);
+        }
+        let mut install = vec!["install", "-y", "--no-install-recommends"];
+        install.extend(&self.packages);
+        if let Some(package) = &utilities {
+            install.extend(["--allow-downgrades", package]);
+        }
+        apt_get(&install, system)
+    }
+
     fn add_packages(&mut self, names: &[&'static str]) {
         for name in names {
             if !self.packages.contains(name) {
@@ -117,6 +198,25 @@ impl InstallPlan {
             }
         }
     }
+}
+
+/// Asks at the terminal, and fails unless the answer is yes.
+fn confirm(question: &str) -> anyhow::Result<()> {
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+        bail!(UserError("cancelled".to_string()));
+    }
+    Ok(())
+}
+
+fn rustup(arguments: &str) -> anyhow::Result<()> {
+    let mut rustup = Command::new("rustup");
+    rustup.current_dir(workspace::root());
+    rustup.args(arguments.split(' '));
+    let label = format!("rustup {arguments}");
+    progress::run(&label, &mut rustup, Deadline::after(RUSTUP_TIMEOUT))
 }
 
 /// Returns the output of `apt-cache policy`, which lists a package's installed and available versions.
@@ -197,18 +297,53 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_installed_if_the_user_declines() {
-        let system = HostSystem::for_tests("debian", "12", true);
-        for (need, word) in [
-            ("QEMU", QEMU),
-            ("clippy", "rustup"),
-            ("cargo-nextest", "cargo"),
-        ] {
-            let plan = InstallPlan::new(&[&missing(need)], &system).unwrap();
-            let error = plan.execute(&system, &|question| bail!("no: {question}"));
-            let error = error.unwrap_err().to_string();
-            assert!(error.starts_with("no: ") && error.contains(word), "{error}");
+    fn the_question_lists_every_step_once() {
+        let mut system = HostSystem::for_tests("debian", "12", true);
+        system.has_qemu_utilities = true;
+        let findings = [
+            "Linux kernel",
+            "QEMU",
+            "clippy",
+            "cargo-nextest",
+            "curl",
+            "clippy",
+        ]
+        .map(missing);
+        let plan = InstallPlan::new(&findings.each_ref(), &system).unwrap();
+        let steps = plan.steps(&system);
+        let starts = [
+            "rustup component add clippy",
+            "apt-get install -y qemu-system-x86 curl",
+            "upgrade or downgrade qemu-utils",
+            "cargo install --locked cargo-nextest",
+            "download the distribution's Linux kernel",
+        ];
+        assert_eq!(steps.len(), starts.len(), "{steps:?}");
+        for (step, start) in steps.iter().zip(starts) {
+            assert!(step.starts_with(start), "{step}");
         }
+    }
+
+    #[test]
+    fn consent_to_the_plan_does_not_cover_a_second_rust() {
+        let mut plan = InstallPlan::default();
+        let mut fall_back =
+            |consent| plan.fall_back(&["rustc-web"], anyhow::anyhow!("offline"), consent);
+        assert!(fall_back(Consent::PlanOnly).is_err());
+        assert!(fall_back(Consent::Everything).is_ok());
+        assert_eq!(plan.packages, ["rustc-web"]);
+    }
+
+    #[test]
+    fn a_user_without_sudo_gets_the_command_for_root() {
+        let mut system = HostSystem::for_tests("debian", "12", true);
+        system.privilege = Privilege::None;
+        let error = InstallPlan::new(&[&missing("QEMU")], &system).unwrap_err();
+        assert!(
+            error
+                .to_string()
+                .ends_with("as root, run: apt-get install -y qemu-system-x86")
+        );
     }
 
     #[test]

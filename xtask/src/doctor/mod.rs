@@ -1,4 +1,6 @@
 //! `doctor`: checks for required tools and shows how to install missing ones.
+//!
+//! Each command calls [`ensure_installed`] once, with all of its purposes, before it compiles anything.
 
 mod install;
 mod needs;
@@ -16,7 +18,7 @@ pub use needs::postgres_home;
 
 use crate::outcome::{Outcome, UserError};
 use crate::table::Table;
-use install::{ConfirmFn, InstallPlan};
+use install::{Consent, InstallPlan};
 use needs::ProbeResult;
 use remedy::HostSystem;
 
@@ -27,7 +29,7 @@ pub struct Options {
     #[arg(long)]
     install: bool,
 
-    /// Do not ask before installing
+    /// Answer yes to all questions, also to Debian's Rust if rustup fails; needed without a terminal
     #[arg(long, short, requires = "install")]
     yes: bool,
 
@@ -47,11 +49,14 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         &options.purposes
     };
     let mut findings = needs::probe_all(purposes);
-    let system = HostSystem::inspect();
-    if options.install {
-        let confirm: &ConfirmFn = if options.yes { &|_| Ok(()) } else { &confirm };
-        findings = install(purposes, findings, &system, confirm)?;
+    if options.yes {
+        findings = install(purposes, findings, Consent::Everything)?;
+    } else if options.install && is_interactive() {
+        findings = install(purposes, findings, Consent::Ask)?;
+    } else if options.install {
+        fail_if_missing(purposes, &findings)?;
     }
+    let system = HostSystem::inspect();
     if options.json {
         println!("{}", as_json(&findings, &system));
     } else {
@@ -63,73 +68,76 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Fails if tools are missing, listing them with their install commands.
+/// Fails if tools are missing, and names the command that installs them.
 pub fn require(purposes: &[Purpose]) -> anyhow::Result<()> {
-    let findings = needs::probe_all(purposes);
-    let missing = missing(&findings);
-    if missing.is_empty() {
-        return Ok(());
-    }
-    bail!(UserError(explain(&missing, &HostSystem::inspect())))
+    fail_if_missing(purposes, &needs::probe_all(purposes))
 }
 
-/// Like `require`, but installs missing tools. On a terminal, it asks first. Without a terminal, it installs only if no
-/// password is needed.
+/// Like `require`, but on a terminal it offers to install what is missing.
 pub fn ensure_installed(purposes: &[Purpose]) -> anyhow::Result<()> {
-    let findings = needs::probe_all(purposes);
-    let missing = missing(&findings);
-    if missing.is_empty() {
-        return Ok(());
+    if !is_interactive() {
+        return require(purposes);
     }
-    let system = HostSystem::inspect();
-    if !is_interactive() && !system.can_install_unattended() {
-        bail!(UserError(explain(&missing, &system)));
+    let findings = install(purposes, needs::probe_all(purposes), Consent::Ask)?;
+    fail_if_missing(purposes, &findings)
+}
+
+/// Like `ensure_installed`, but without a terminal it installs unasked, if no password is needed. Only `test` may.
+pub fn ensure_installed_unattended(purposes: &[Purpose]) -> anyhow::Result<()> {
+    if is_interactive() {
+        return ensure_installed(purposes);
     }
-    install(purposes, findings, &system, &confirm)?;
-    require(purposes)
+    let findings = install(purposes, needs::probe_all(purposes), Consent::PlanOnly)?;
+    fail_if_missing(purposes, &findings)
 }
 
 fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
-/// Asks the user for confirmation, and fails if they decline. Without a terminal, succeeds without asking.
-fn confirm(question: &str) -> anyhow::Result<()> {
-    if !is_interactive() {
-        return Ok(());
-    }
-    eprint!("{question} [y/N] ");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
-        bail!(UserError(
-            "cancelled; `cargo xtask doctor` lists what is missing".to_string()
-        ));
-    }
-    Ok(())
-}
-
-/// Installs missing tools and probes again, until no more progress is made.
+/// Installs missing tools, and returns what is found afterwards.
 ///
-/// One round may not be enough. For example, a newly installed compiler needs its own clippy.
+/// After a fallback to Debian's Rust, a second round installs that compiler's own clippy. No step is tried twice.
 fn install(
     purposes: &[Purpose],
     mut findings: Vec<ProbeResult>,
-    system: &HostSystem,
-    confirm: &ConfirmFn,
+    consent: Consent,
 ) -> anyhow::Result<Vec<ProbeResult>> {
     let mut tried = Vec::new();
-    loop {
-        let missing = missing(&findings);
-        let names: Vec<&str> = missing.iter().map(|finding| finding.need.name).collect();
-        if missing.is_empty() || names == tried {
-            return Ok(findings);
+    while !missing(&findings).is_empty() {
+        let system = HostSystem::inspect();
+        let mut untried = missing(&findings);
+        untried.retain(|finding| !tried.contains(&finding.need.install_method(&system)));
+        if untried.is_empty() {
+            break;
         }
+        let plan = InstallPlan::new(&untried, &system)?;
+        if consent == Consent::PlanOnly && plan.needs_root() && !system.can_install_unattended() {
+            break;
+        }
+        let names: Vec<&str> = untried.iter().map(|finding| finding.need.name).collect();
         eprintln!("missing: {}", names.join(", "));
-        InstallPlan::new(&missing, system)?.execute(system, confirm)?;
-        tried = names;
+        tried.extend(
+            untried
+                .iter()
+                .map(|finding| finding.need.install_method(&system)),
+        );
+        plan.execute(&system, consent)?;
         findings = needs::probe_all(purposes);
     }
+    Ok(findings)
+}
+
+fn fail_if_missing(purposes: &[Purpose], findings: &[ProbeResult]) -> anyhow::Result<()> {
+    let missing = missing(findings);
+    if missing.is_empty() {
+        return Ok(());
+    }
+    bail!(UserError(explain(
+        purposes,
+        &missing,
+        &HostSystem::inspect()
+    )))
 }
 
 fn missing(findings: &[ProbeResult]) -> Vec<&ProbeResult> {
@@ -139,18 +147,22 @@ fn missing(findings: &[ProbeResult]) -> Vec<&ProbeResult> {
         .collect()
 }
 
-fn explain(missing: &[&ProbeResult], system: &HostSystem) -> String {
-    let mut text = String::new();
+fn explain(purposes: &[Purpose], missing: &[&ProbeResult], system: &HostSystem) -> String {
+    let mut text = String::from("tools are missing\n");
     for finding in missing {
         let need = finding.need;
-        text.push_str(&format!(
-            "missing: {} ({}): {}\n",
-            need.name,
-            need.serves,
-            need.install_method(system).command_line(system)
-        ));
+        let method = need.install_method(system).command_line(system);
+        text.push_str(&format!("  {} ({}): {method}\n", need.name, need.serves));
     }
-    text.push_str("`cargo xtask doctor --install` installs everything");
+    text.push_str("to install them, run: cargo xtask doctor --install --yes");
+    for purpose in purposes {
+        if missing
+            .iter()
+            .any(|finding| finding.need.purposes.contains(purpose))
+        {
+            text.push_str(&format!(" --for {}", purpose.name()));
+        }
+    }
     text
 }
 
@@ -220,9 +232,16 @@ mod tests {
             mtools.contains("4.0.33") && !mtools.contains("apt-get"),
             "{mtools}"
         );
-        assert!(
-            explain(&missing(&findings), &system).contains("apt-get install -y qemu-system-x86")
+        let text = explain(
+            &[Purpose::Build, Purpose::Run],
+            &missing(&findings),
+            &system,
         );
+        assert!(
+            text.contains("apt-get install -y qemu-system-x86"),
+            "{text}"
+        );
+        assert!(text.ends_with("doctor --install --yes --for run"), "{text}");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::remedy::{HostSystem, InstallMethod};
 use crate::toolchain::{self, CoreOrigin, SearchOutcome};
-use crate::{book, linux, process, qemu};
+use crate::{book, linux, process, qemu, support_file};
 use clap::ValueEnum;
 use std::path::PathBuf;
 use std::process::Command;
@@ -15,10 +15,23 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum Purpose {
     Build,
     Run,
-    Images,
+    Window,
+    Uefi,
+    Tpm,
+    Attest,
+    Iso,
+    Qcow2,
+    Signing,
     Programs,
+    C,
     Python,
     Javascript,
+    Deploy,
+    Migration,
+    VmBios,
+    LinuxGuests,
+    LinuxContainers,
+    Fuzz,
     Book,
     HostTests,
     Tests,
@@ -135,7 +148,6 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         name: "Rust for bare metal",
         purposes: &[
             Purpose::Build,
-            Purpose::Images,
             Purpose::Tests,
             Purpose::Lint,
             Purpose::Benchmarks,
@@ -155,11 +167,14 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         purposes: &[Purpose::HostTests, Purpose::Tests],
         serves: "runs the tests",
         probe: || component_version("nextest", "cargo-nextest "),
-        remedy: |_| InstallMethod::Crate("cargo-nextest"),
+        // Its default features add a self-updater, and with it a TLS library in C.
+        remedy: |_| {
+            InstallMethod::Crate("cargo-nextest --no-default-features --features default-no-update")
+        },
     },
     RequiredTool {
         name: "Rust for WASI",
-        purposes: &[Purpose::Programs, Purpose::Interop],
+        purposes: &[Purpose::Programs, Purpose::Interop, Purpose::Benchmarks],
         serves: "compiles the examples and the nodes' compiler",
         probe: toolchain::wasi::available_version,
         remedy: HostSystem::wasi_toolchain,
@@ -180,13 +195,27 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         version(qemu::PROGRAM, "--version", "version ")
     },
     program! {
-        "UEFI firmware" from "ovmf", Images | Interop: "boots the UEFI image",
+        "QEMU's windows" from "qemu-system-gui", Window: "shows the screen (run --display)",
+        qemu_window_backend()
+    },
+    program! {
+        "SeaBIOS" from "seabios", VmBios | Interop: "boots virtual machines from their disks",
+        support_file::find_bios().map(|path| path.display().to_string())
+    },
+    program! {
+        "C++ compiler" from "g++", Fuzz: "compiles libFuzzer",
+        std::env::var("CXX").ok().or_else(|| path("c++"))
+    },
+    program! { "git" from "git", Lint | HostTests | Tests: "lists the source files" },
+    program! { "script" from "bsdutils", HostTests | Tests: "gives xtask a terminal in its tests" },
+    program! {
+        "UEFI firmware" from "ovmf", Uefi | Interop: "boots the UEFI image",
         qemu::ovmf_paths().map(|(code, _)| code.display().to_string())
     },
-    program! { "xorriso" from "xorriso", Images | Interop: "makes the CD image" },
-    program! { "sbsign" from "sbsigntool", Images | Interop: "signs the loader for Secure Boot" },
+    program! { "xorriso" from "xorriso", Iso | Interop: "makes the CD image" },
+    program! { "sbsign" from "sbsigntool", Signing | Interop: "signs the loader for Secure Boot" },
     program! {
-        "mtools" from "mtools", Images | Interop: "looks into images",
+        "mtools" from "mtools", Interop: "looks into images",
         version("mtools", "--version", "(GNU mtools) ")
     },
     program! {
@@ -203,7 +232,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     },
     RequiredTool {
         name: "rustfmt",
-        purposes: &[Purpose::Lint, Purpose::Tests],
+        purposes: &[Purpose::Lint, Purpose::HostTests, Purpose::Tests],
         serves: "checks the formatting",
         probe: || component_version("fmt", "rustfmt "),
         remedy: |system| system.component("rustfmt"),
@@ -243,7 +272,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     program! { "time" from "time", Interop: "runs a command of the documentation" },
     program! { "iperf3" from "iperf3", Interop: "sends streams through virtual networks" },
     program! { "nmap" from "nmap", Interop: "scans the kernel's ports" },
-    program! { "qemu-img" from "qemu-utils", Images | Interop: "makes qcow2 disks" },
+    program! { "qemu-img" from "qemu-utils", Qcow2 | Interop: "makes qcow2 disks" },
     program! { "cloud-localds" from "cloud-image-utils", Interop: "makes NoCloud disks" },
     program! { "virsh" from "libvirt-clients", Interop: "runs a node under libvirt" },
     program! { "libvirtd" from "libvirt-daemon", Interop: "brings libvirt's driver for QEMU" },
@@ -261,11 +290,11 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     program! { "unbound" from "unbound", Interop: "answers DNS over TLS" },
     program! { "docker-registry" from "docker-registry", Interop | Benchmarks: "holds images that the kernel pulls" },
     program! {
-        "curl" from "curl", Tests: "asks the kernel's web server",
+        "curl" from "curl", Deploy | Tests | Benchmarks: "asks the kernel's web server",
         version("curl", "--version", "curl ")
     },
     program! {
-        "OpenSSL" from "openssl", Images | Interop | Benchmarks: "makes certificates, and is a TLS client",
+        "OpenSSL" from "openssl", Signing | Interop | Benchmarks: "makes certificates, and is a TLS client",
         version("openssl", "version", "OpenSSL ")
     },
     program! { "ssh" from "openssh-client", Interop: "logs in to a node, and copies files" },
@@ -288,11 +317,11 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         version("npm", "--version", "")
     },
     program! {
-        "swtpm" from "swtpm" "swtpm-tools", Tests: "is the TPM of a machine",
+        "swtpm" from "swtpm" "swtpm-tools", Tpm | Attest | Tests: "is the TPM of a machine",
         version("swtpm", "--version", "version ")
     },
     program! {
-        "tpm2-tools" from "tpm2-tools", Interop: "checks quotes and event logs, independently of the kernel",
+        "tpm2-tools" from "tpm2-tools", Attest | Interop: "checks quotes and event logs, independently of the kernel",
         version("tpm2_checkquote", "--version", "version=\"")
     },
     program! { "nginx" from "nginx", Interop | Benchmarks: "is a server behind the mesh, and the Linux guest's web server" },
@@ -307,11 +336,11 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     },
     python! { "zeroconf" from "python3-zeroconf": "is an independent peer in multicast DNS" },
     program! {
-        "pip" from "python3-pip", Python | Interop | Benchmarks: "fetches componentize-py, Zig, clients for tests, and Wasmtime",
+        "pip" from "python3-pip", C | Python | Interop | Benchmarks: "fetches componentize-py, Zig, clients for tests, and Wasmtime",
         version("pip", "--version", "pip ")
     },
     program! { "wrk" from "wrk", Interop | Benchmarks: "asks web servers as fast as they answer" },
-    program! { "wasm-opt" from "binaryen", Interop: "prepares programs for live migration" },
+    program! { "wasm-opt" from "binaryen", Migration | Interop: "prepares programs for live migration" },
     program! {
         "fio" from "fio", Interop | Benchmarks: "reads and writes the Linux guest's disk",
         version("fio", "--version", "fio-")
@@ -332,14 +361,19 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     program! { "mmdebstrap" from "mmdebstrap", LongTests | Benchmarks: "builds stand-ins for public images" },
     program! { "umoci" from "umoci", LongTests | Benchmarks: "makes container images" },
     program! { "skopeo" from "skopeo", LongTests | Benchmarks: "pushes container images to a registry" },
-    program! { "mkfs.ext4" from "e2fsprogs", Interop | Benchmarks: "formats the disks of Linux guests" },
+    program! { "mkfs.ext4" from "e2fsprogs", LinuxContainers | Interop | Benchmarks: "formats the disks of Linux guests" },
     program! {
-        "busybox" from "busybox-static", Interop | Benchmarks:
+        "busybox" from "busybox-static", LinuxGuests | LinuxContainers | Interop | Benchmarks:
         "is the Linux guest's first process, and pings the kernel", linux::busybox_version()
     },
     RequiredTool {
         name: "Linux kernel",
-        purposes: &[Purpose::Interop, Purpose::Benchmarks],
+        purposes: &[
+            Purpose::LinuxGuests,
+            Purpose::LinuxContainers,
+            Purpose::Interop,
+            Purpose::Benchmarks,
+        ],
         serves: "runs in virtual machines, and is what RayOS is compared with",
         probe: linux::kernel_version,
         remedy: |_| InstallMethod::LinuxKernel,
@@ -355,6 +389,14 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
 pub fn version(program: &str, argument: &str, before: &str) -> Option<String> {
     let program = process::find_program(program)?;
     first_line_after(Command::new(program).arg(argument), before)
+}
+
+fn qemu_window_backend() -> Option<String> {
+    let mut qemu = Command::new(process::find_program(qemu::PROGRAM)?);
+    qemu.args(["-display", "help"]);
+    let backends = process::checked_output(&mut qemu, RESPONSE_TIMEOUT).ok()?;
+    let gtk = backends.lines().find(|line| line.trim() == "gtk");
+    gtk.map(String::from)
 }
 
 pub fn component_version(subcommand: &str, before: &str) -> Option<String> {

@@ -28,7 +28,7 @@ pub enum InstallMethod {
     Packages(Vec<&'static str>),
     /// Arguments for rustup, with packages as a fallback (e.g. without a network).
     Rustup(String, Vec<&'static str>),
-    /// A program that `cargo install` builds.
+    /// A program that `cargo install` builds: its name, and any options.
     Crate(&'static str),
     /// A package of conda-forge, which micromamba unpacks into the cache directory of that name.
     Conda(&'static str),
@@ -45,6 +45,7 @@ pub struct HostSystem {
     is_debian_12: bool,
     has_apt: bool,
     is_active_rustups: bool,
+    pub has_qemu_utilities: bool,
     pub privilege: Privilege,
 }
 
@@ -66,6 +67,7 @@ impl HostSystem {
             is_debian_12: is_debian_12(&release),
             has_apt: process::find_program("apt-get").is_some(),
             is_active_rustups: toolchain::is_managed_by_rustup(),
+            has_qemu_utilities: process::find_program("qemu-img").is_some(),
             privilege: privilege(),
         }
     }
@@ -76,6 +78,7 @@ impl HostSystem {
             is_debian_12: is_debian_12(&format!("ID={id}\nVERSION_ID=\"{version}\"\n")),
             has_apt: true,
             is_active_rustups,
+            has_qemu_utilities: false,
             privilege: Privilege::Root,
         }
     }
@@ -134,7 +137,7 @@ impl HostSystem {
 }
 
 impl InstallMethod {
-    /// Returns the shell command that installs the tool.
+    /// Returns the shell command that installs the tool, or else says how it is installed.
     pub fn command_line(&self, system: &HostSystem) -> String {
         match self {
             InstallMethod::Packages(names) => {
@@ -144,8 +147,11 @@ impl InstallMethod {
             }
             InstallMethod::Rustup(arguments, _) => format!("rustup {arguments}"),
             InstallMethod::Crate(name) => format!("cargo install --locked {name}"),
-            InstallMethod::Conda(_) | InstallMethod::LinuxKernel => {
-                "cargo xtask doctor --install".to_string()
+            InstallMethod::Conda(name) => {
+                format!("fetch {name} from conda-forge into the target directory")
+            }
+            InstallMethod::LinuxKernel => {
+                "download the distribution's Linux kernel into the target directory".to_string()
             }
             InstallMethod::Advice(text) => text.to_string(),
         }

@@ -13,7 +13,7 @@ use anyhow::{Context, bail};
 
 pub use self::device::{BlockDeviceKind, Device, DeviceUse};
 use crate::outcome::{Outcome, UserError};
-use crate::{image, workspace};
+use crate::{doctor, image, workspace};
 
 /// Write a boot image to a USB stick
 #[derive(clap::Args, Debug)]
@@ -41,6 +41,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
             "a BIOS has no Secure Boot; omit --sign or --boot bios".into()
         ));
     }
+    doctor::ensure_installed(&options.contents.purposes())?;
     let image = options
         .contents
         .build()?

@@ -18,6 +18,7 @@ use rayos_boot::{COMPILER_FILE, CONFIG_FILE, KERNEL_FILE};
 pub use self::build::{build_loaders, stripped_kernel};
 
 use self::disk::Node;
+use crate::doctor::{self, Purpose};
 use crate::kernel::{self, BuildProfile};
 use crate::outcome::{Outcome, UserError};
 use crate::workspace::TempDir;
@@ -62,6 +63,18 @@ pub struct ContentOptions {
 }
 
 impl ContentOptions {
+    /// What `build` needs tools for.
+    pub fn purposes(&self) -> Vec<Purpose> {
+        let mut purposes = vec![Purpose::Build];
+        if !self.no_compiler {
+            purposes.push(Purpose::Programs);
+        }
+        if self.sign.is_some() {
+            purposes.push(Purpose::Signing);
+        }
+        purposes
+    }
+
     pub fn build(&self) -> Result<BootFiles> {
         // A bad key should be noticed before minutes of compiling.
         let key = self
@@ -76,7 +89,7 @@ impl ContentOptions {
                 .context("cannot build the compiler; --no-compiler leaves it out")?;
             files.add_compiler(fs::read(compiler.path)?);
         }
-        if let Ok(path) = support_file::path(support_file::BIOS) {
+        if let Some(path) = support_file::find_bios() {
             files.vm_bios = Some(fs::read(path)?);
         }
         if let Some(key) = key {
@@ -90,6 +103,14 @@ pub fn command(options: &Options) -> Result<ExitCode> {
     let (mut contents, target) = (options.contents.clone(), workspace::target_dir());
     // The kernel cannot read files from these media.
     contents.no_compiler |= options.iso || options.pxe;
+    let mut purposes = contents.purposes();
+    if options.iso {
+        purposes.push(Purpose::Iso);
+    }
+    if options.qcow2 {
+        purposes.push(Purpose::Qcow2);
+    }
+    doctor::ensure_installed(&purposes)?;
     let outputs = if options.qcow2 {
         let file = target.join("rayos.qcow2");
         build_qcow2(contents.build()?, &file)?;
@@ -245,7 +266,7 @@ fn write(directory: &Path, name: &str, bytes: &[u8]) -> Result<PathBuf> {
 fn tool(line: &str) -> Result<Command> {
     let mut words = line.split_whitespace();
     let name = words.next().unwrap_or_default();
-    let advice = "`cargo xtask doctor --install --for images` installs it";
+    let advice = "`cargo xtask doctor --install` installs it";
     let program = process::find_program(name)
         .ok_or_else(|| UserError(format!("{name} is missing; {advice}")))?;
     let mut command = Command::new(program);

@@ -11,6 +11,7 @@ use rayos_boot::UpdatePackage;
 
 use super::secure_boot::create_secret;
 use super::stripped_kernel;
+use crate::doctor::{self, Purpose};
 use crate::kernel::{self, BuildProfile};
 use crate::kernel_digests;
 use crate::outcome::Outcome;
@@ -30,6 +31,7 @@ pub struct Options {
 }
 
 pub fn command(options: &Options) -> Result<ExitCode> {
+    doctor::ensure_installed(&[Purpose::Build])?;
     let key = secret(&options.key)?;
     let package = sign_package(
         &stripped_kernel(&kernel::ensure_built(BuildProfile::Release)?)?,

@@ -61,7 +61,7 @@ impl BootSource {
         if config.boot == Boot::Uefi {
             let (code, template) = config.ovmf.or_else(ovmf_paths).ok_or_else(|| {
                 UserError(
-                    "no UEFI firmware is installed; `cargo xtask doctor --install` installs ovmf"
+                    "no UEFI firmware is installed; `cargo xtask doctor --install --for uefi` installs ovmf"
                         .to_string(),
                 )
             })?;

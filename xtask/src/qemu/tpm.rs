@@ -90,7 +90,7 @@ impl Swtpm {
     fn start(state: &Path, log_file: Option<&Path>, is_for_tools: bool) -> anyhow::Result<Swtpm> {
         let Some(program) = process::find_program(PROGRAM) else {
             bail!(UserError(format!(
-                "{PROGRAM} is not installed; `cargo xtask doctor --install --for tests` installs it"
+                "{PROGRAM} is not installed; `cargo xtask doctor --install --for tpm` installs it"
             )));
         };
         fs::create_dir_all(state).with_context(|| format!("cannot create {}", state.display()))?;

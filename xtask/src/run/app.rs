@@ -11,8 +11,6 @@ use serde_json::Value;
 use crate::compile;
 use crate::compile::service::ServiceOptions;
 use crate::deadline::Deadline;
-use crate::doctor::{self, Purpose};
-use crate::kernel;
 use crate::outcome::{Outcome, UserError};
 use crate::qemu::{forward, persistent_disk};
 use crate::qemu_options::MachineOptions;
@@ -59,9 +57,6 @@ pub fn run(
     let mut config = compiler.attach(options.machine_with_devices()?)?;
     if bytes.starts_with(NATIVE) {
         config = config.setting(&compile::trust_setting("native", &bytes));
-    }
-    if kernel::is_stale(config.build) {
-        doctor::ensure_installed(&[Purpose::Build])?;
     }
     let mut session = Session::boot(&config)?;
     let machine = session.machine().context("there is no machine")?;

@@ -6,10 +6,10 @@ mod ssh;
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 
 use crate::compile::service::ServiceOptions;
 use crate::deadline::Deadline;
@@ -18,14 +18,11 @@ use crate::doctor::{self, Purpose};
 use crate::kernel::{self, BuildProfile};
 use crate::outcome::UserError;
 use crate::qemu::devices::DeviceKind;
-use crate::qemu::{
-    self, BootSource, Display, Machine, Platform, QemuConfig, forward, persistent_disk,
-};
+use crate::qemu::{BootSource, Display, Machine, Platform, QemuConfig, forward, persistent_disk};
 use crate::qemu_options::MachineOptions;
-use crate::{guest, process, workspace};
+use crate::{guest, workspace};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const DEBUGGER_PORT: u16 = 1234;
 
 /// Boot into the shell on this terminal (quit with Ctrl-A x)
@@ -71,7 +68,12 @@ pub struct Options {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
-    doctor::ensure_installed(&[Purpose::Run])?;
+    let mut purposes = options.config.purposes()?;
+    if options.display {
+        check_window(options.config.machine)?;
+        purposes.push(Purpose::Window);
+    }
+    doctor::ensure_installed(&purposes)?;
     if let Some(program) = &options.app {
         let (ports, arguments) = (&options.forward, &options.arguments);
         return Ok(app::run(
@@ -101,12 +103,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     if options.gdb {
         config.build = BuildProfile::Gdb;
     }
-    if kernel::is_stale(config.build) {
-        doctor::ensure_installed(&[Purpose::Build])?;
-    }
     let kernel = kernel::ensure_built(config.build)?;
     if options.display {
-        check_window(&config)?;
         config = config.display(Display::Window);
     }
     if options.gdb {
@@ -196,9 +194,9 @@ pub fn print_machine_details(machine: &Machine, config: &QemuConfig) {
     }
 }
 
-/// Fails if this QEMU or this desktop cannot show a window.
-fn check_window(config: &QemuConfig) -> anyhow::Result<()> {
-    if config.platform == Platform::Microvm {
+/// Fails if this machine type or this desktop cannot show a window.
+fn check_window(platform: Platform) -> anyhow::Result<()> {
+    if platform == Platform::Microvm {
         bail!(UserError(
             "microvm does not support a display; use --machine q35 or pc".to_string()
         ));
@@ -209,17 +207,6 @@ fn check_window(config: &QemuConfig) -> anyhow::Result<()> {
     if !has_desktop {
         bail!(UserError(
             "no desktop to open a window on: DISPLAY and WAYLAND_DISPLAY are not set".into()
-        ));
-    }
-    let mut command =
-        Command::new(process::find_program(qemu::PROGRAM).context("QEMU is not on PATH")?);
-    command
-        .current_dir(workspace::root())
-        .args(["-display", "help"]);
-    let output = process::output(&mut command, Deadline::after(RESPONSE_TIMEOUT))?;
-    if !output.stdout.lines().any(|line| line.trim() == "gtk") {
-        bail!(UserError(
-            "this QEMU cannot open windows; install qemu-system-gui".into()
         ));
     }
     Ok(())

@@ -79,20 +79,33 @@ impl Options {
         }
     }
 
-    /// Installs the tools that machine tests and interop tests need.
-    fn provide_tools(&self) -> anyhow::Result<()> {
-        doctor::ensure_installed(match self.interop {
-            false => &[Purpose::Tests],
-            true if self.long => &[Purpose::Tests, Purpose::Interop, Purpose::LongTests],
-            true => &[Purpose::Tests, Purpose::Interop],
-        })
+    /// What the selected tests need tools for.
+    fn purposes(&self, selection: &Selection) -> Vec<Purpose> {
+        let mut purposes = vec![Purpose::HostTests];
+        if self.list {
+            return purposes;
+        }
+        let boots_machines = selection
+            .packages
+            .iter()
+            .any(|name| name == QEMU_TESTS_PACKAGE);
+        if boots_machines || self.interop {
+            purposes.push(Purpose::Tests);
+        }
+        if self.interop {
+            purposes.push(Purpose::Interop);
+        }
+        if self.interop && self.long {
+            purposes.push(Purpose::LongTests);
+        }
+        purposes
     }
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
     let selection = Selection::new(&workspace::root(), &options.filters, options.host_only)?;
-    doctor::ensure_installed(&[Purpose::HostTests])?;
+    doctor::ensure_installed_unattended(&options.purposes(&selection))?;
     let mut nextest = Nextest::new(&selection, options.interop);
     if options.list {
         for test in selected(&nextest, options)? {
@@ -102,7 +115,6 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     }
 
     let tests = if options.filters.is_empty() && !options.host_only {
-        options.provide_tools()?;
         // Run the builds in parallel, because each compilation of the kernel uses only one core for its first minute.
         let (tests, built) = thread::scope(|scope| {
             let built = scope.spawn(|| kernel::ensure_built(options.build()));
@@ -115,8 +127,6 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     };
     if tests.iter().any(|test| test.package == QEMU_TESTS_PACKAGE) {
         nextest.env(kernel::KERNEL_VARIABLE, prepare_machines(options)?);
-    } else if options.interop {
-        options.provide_tools()?;
     }
     if options.long {
         nextest.env(LONG_VARIABLE, "1");
@@ -175,7 +185,6 @@ fn selected(nextest: &Nextest, options: &Options) -> anyhow::Result<Vec<Test>> {
 
 /// Prebuilds everything that would take minutes inside a test and so look like a hang. Returns the kernel's path.
 fn prepare_machines(options: &Options) -> anyhow::Result<PathBuf> {
-    options.provide_tools()?;
     let kernel = kernel::ensure_built(options.build())?;
     if options.filters.is_empty() {
         // Prebuild these only in an unfiltered run; the few tests that need them also build them on demand.
