@@ -29,7 +29,6 @@ use std::process::ExitCode;
 pub use memory::{PAGES_SOURCE, pages_checked};
 pub use net::linux_guest::linux_with_servers;
 
-use xtask::doctor::{self, Purpose};
 use xtask::outcome::Outcome;
 
 /// Run benchmarks against Linux or another kernel; print medians, spread and ratios
@@ -110,9 +109,6 @@ enum Name {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
-    if !matches!(options.name, Name::LlvmLines) {
-        doctor::ensure_installed(&[Purpose::Benchmarks])?;
-    }
     let mut bench = match options.name {
         Name::Allocators => return memory::allocators::command(),
         Name::Boot => boot::bench()?,

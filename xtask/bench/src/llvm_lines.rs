@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use xtask::deadline::Deadline;
-use xtask::doctor::{self, Purpose};
 use xtask::outcome::Outcome;
 use xtask::table::Table;
 use xtask::toolchain::{self, SearchOutcome};
@@ -65,7 +64,6 @@ pub(crate) fn command(should_record: bool) -> anyhow::Result<ExitCode> {
 
 /// Returns the directory with the IR. The build has a profile of its own, so that it replaces no real kernel.
 fn build() -> anyhow::Result<PathBuf> {
-    doctor::ensure_installed(&[Purpose::Build])?;
     let SearchOutcome::Found(toolchain) = toolchain::search() else {
         bail!("cannot build for bare metal; run `cargo xtask doctor`");
     };
