@@ -168,21 +168,27 @@ fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Re
 ///
 /// The test uses one core. QEMU runs all cores in turn on the same clock, so a tick would otherwise include the other
 /// cores' time.
+///
+/// A phase may use three quarters of its budget, so that growth fails the test before chance decides it.
 #[test]
-fn no_tick_of_an_idle_machine_is_over_its_budget() {
-    let minutes = if form::is_long_run() { 10 } else { 1 };
+fn no_tick_of_an_idle_machine_is_over_its_budget() -> anyhow::Result<()> {
+    let duration = Duration::from_secs(60 * form::short_or_long(1, 10));
     let config = QemuConfig::new(Boot::Pvh).cores(1);
-    let mut session = report::boot(&config.qemu_args(&["-icount", "shift=0,sleep=off"])).unwrap();
-    let mut overruns = |after: Duration| {
-        poll::until("time to pass in the machine", END_WITHIN, || {
-            let report = Report::query(&mut session, "uptime")?;
-            let is_over = report.number("uptime", "uptime_ns")? >= after.as_nanos() as u64;
-            Ok(is_over.then_some(()))
-        })?;
-        let report = Report::query(&mut session, "status all")?;
-        let overruns = report.column("tick", "overruns")?;
-        Ok::<_, anyhow::Error>(overruns.into_iter().cloned().collect::<Vec<_>>())
-    };
-    let first = overruns(Duration::from_secs(1)).unwrap();
-    assert_eq!(overruns(Duration::from_secs(60 * minutes)).unwrap(), first);
+    let mut session = report::boot(&config.qemu_args(&["-icount", "shift=0,sleep=off"]))?;
+    poll::until("time to pass in the machine", END_WITHIN, || {
+        let report = Report::query(&mut session, "uptime")?;
+        let uptime = Duration::from_nanos(report.number("uptime", "uptime_ns")?);
+        Ok((uptime >= duration).then_some(()))
+    })?;
+    let report = Report::query(&mut session, "status all")?;
+    let budgets = report.number_column("tick", "budget_ns")?;
+    let longest = report.number_column("tick", "longest_ns")?;
+    ensure!(!longest.is_empty());
+    for (longest_ns, budget_ns) in longest.iter().zip(&budgets) {
+        ensure!(
+            *longest_ns <= budget_ns * 3 / 4,
+            "the phases took {longest:?} ns of {budgets:?}"
+        );
+    }
+    Ok(())
 }

@@ -54,9 +54,6 @@ pub struct Foresight {
     reserve: ReservePolicy,
     /// Time of the next sample; `FAR_FUTURE` while disabled.
     due: Instant,
-    /// Whether sampling has been postponed to the next tick. Sampling in the same tick as the `observe` subsystem would
-    /// exceed the tick's time budget.
-    is_deferred: bool,
     sampler: health::signals::SignalSampler,
     /// The running recovery action.
     action: Option<RunningTask>,
@@ -75,7 +72,6 @@ impl Foresight {
                 true => cx.now().next_multiple(SAMPLE_PERIOD),
                 false => Instant::FAR_FUTURE,
             },
-            is_deferred: false,
             sampler: health::signals::SignalSampler::default(),
             action: None,
             injection: FaultInjection::default(),
@@ -142,11 +138,8 @@ impl Subsystem for Foresight {
         if self.action.is_some() {
             self.poll_action(cx);
         }
-        if cx.now() >= self.due {
-            self.is_deferred = !self.is_deferred;
-            if !self.is_deferred {
-                self.sample(cx);
-            }
+        if cx.now() >= self.due && cx.maybe_claim_sampling() {
+            self.sample(cx);
         }
     }
 

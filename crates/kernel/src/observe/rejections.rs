@@ -73,14 +73,19 @@ pub struct RejectionNotice<'a> {
 pub(crate) struct LimitName(pub &'static str);
 
 impl RejectionTracker {
-    /// Begins a check if one is due; otherwise schedules one through `next_deadline`.
-    pub fn maybe_begin_check(&mut self, now: Instant) -> bool {
-        self.is_check_pending = now < self.next_check;
-        if !self.is_check_pending {
-            self.next_check = now + CHECK_INTERVAL;
-            self.entries.iter_mut().for_each(|entry| entry.sum = 0);
-        }
-        !self.is_check_pending
+    pub fn is_check_due(&self, now: Instant) -> bool {
+        now >= self.next_check
+    }
+
+    /// Schedules a check through `next_deadline`.
+    pub fn postpone_check(&mut self) {
+        self.is_check_pending = true;
+    }
+
+    pub fn begin_check(&mut self, now: Instant) {
+        self.is_check_pending = false;
+        self.next_check = now + CHECK_INTERVAL;
+        self.entries.iter_mut().for_each(|entry| entry.sum = 0);
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
@@ -169,7 +174,8 @@ mod tests {
     /// Runs a check at `second` with these usages; returns the log lines.
     fn check(tracker: &mut RejectionTracker, second: u64, usages: &[Usage]) -> Vec<String> {
         let now = Instant::ZERO + Duration::from_secs(second);
-        assert!(tracker.maybe_begin_check(now));
+        assert!(tracker.is_check_due(now));
+        tracker.begin_check(now);
         for usage in usages {
             tracker.on_usage(now, usage);
         }
@@ -226,11 +232,13 @@ mod tests {
     fn an_idle_machine_is_woken_once_and_then_left_alone() {
         let mut tracker = RejectionTracker::default();
         let at = |millis| Instant::ZERO + Duration::from_millis(millis);
-        assert!(tracker.maybe_begin_check(at(0)));
+        tracker.begin_check(at(0));
         assert_eq!(tracker.next_deadline(), None);
-        assert!(!tracker.maybe_begin_check(at(10)));
+        assert!(!tracker.is_check_due(at(10)));
+        tracker.postpone_check();
         assert_eq!(tracker.next_deadline(), Some(at(1_000)));
-        assert!(tracker.maybe_begin_check(at(1_000)));
+        assert!(tracker.is_check_due(at(1_000)));
+        tracker.begin_check(at(1_000));
         assert_eq!(tracker.next_deadline(), None);
     }
 }

@@ -61,9 +61,11 @@ impl Subsystem for Observer {
     /// Logs the tables that have rejected something since the last check.
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
-        if !self.rejections.maybe_begin_check(now) {
+        if !self.rejections.is_check_due(now) || !cx.maybe_claim_sampling() {
+            self.rejections.postpone_check();
             return;
         }
+        self.rejections.begin_check(now);
         let rejections = &mut self.rejections;
         cx.visit_usages(&mut |usage| rejections.on_usage(now, usage));
         self.rejections.end_check(now, &mut |notice| {

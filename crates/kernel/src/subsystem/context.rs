@@ -90,6 +90,8 @@ pub struct KernelContext {
     wake_set: WakeSet,
     has_started: bool,
     is_observing: bool,
+    /// Whether a subsystem has sampled the measurements in this tick.
+    has_sampled: bool,
     pause_cursor: PauseCursor,
     /// The requested power action and its deadline. The action runs when all subsystems are quiesced or the deadline
     /// passes. There is no deadline until the workloads have stopped.
@@ -133,6 +135,7 @@ impl KernelContext {
             wake_set: WakeSet::new(registry.len()),
             has_started: false,
             is_observing: false,
+            has_sampled: false,
             pause_cursor: PauseCursor::default(),
             pending_power: None,
         });
@@ -286,6 +289,7 @@ impl KernelContext {
     /// Selects the subsystems that this tick visits.
     pub fn begin_tick(&mut self, now: Instant) {
         self.tick.ticks += 1;
+        self.has_sampled = false;
         self.wake_set.begin_tick(now);
         if !self.has_started {
             self.has_started = self.accepts_commands();
@@ -395,6 +399,13 @@ impl KernelContext {
     /// Whether measurements are collected. That begins after the tick that shows the first prompt.
     pub const fn is_observing(&self) -> bool {
         self.is_observing
+    }
+
+    /// Returns whether the caller may sample all subsystems now. If not, it stays due and asks again in the next tick.
+    ///
+    /// Only one may in each tick: their timers sometimes coincide, and together they would exceed its budget.
+    pub const fn maybe_claim_sampling(&mut self) -> bool {
+        !core::mem::replace(&mut self.has_sampled, true)
     }
 
     /// Whether devices and subsystems are ready for commands to be accepted.

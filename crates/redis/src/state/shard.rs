@@ -481,7 +481,7 @@ impl StoreState {
         let growth = growing.map(stored_bytes).sum::<u64>() + work.items.0.len() as u64;
         let promised = prepared
             .into_iter()
-            .flat_map(SortedMap::values)
+            .flat_map(BTreeMap::values)
             .map(|it| &it.1);
         let bytes: usize = promised
             .chain([work])

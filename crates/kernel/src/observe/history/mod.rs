@@ -204,7 +204,7 @@ impl HistoryRow {
 impl Subsystem for MetricHistory {
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
-        if now < self.due || !cx.is_observing() {
+        if now < self.due || !cx.is_observing() || !cx.maybe_claim_sampling() {
             return;
         }
         self.due = (self.due + PERIOD).max(now + PERIOD_MIN);

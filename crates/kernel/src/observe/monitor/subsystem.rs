@@ -58,7 +58,8 @@ impl Subsystem for Monitor {
     fn step(&mut self, cx: &mut KernelContext) {
         self.legacy.step(cx);
         let now = cx.now();
-        if cx.is_observing() && self.watcher.maybe_begin_evaluation(now) {
+        if cx.is_observing() && self.watcher.is_evaluation_due(now) && cx.maybe_claim_sampling() {
+            self.watcher.begin_evaluation(now);
             cx.refresh_snapshot();
             self.update_silences(cx);
             let (watcher, sinks) = (&mut self.watcher, &mut self.sinks);

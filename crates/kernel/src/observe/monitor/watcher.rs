@@ -1,6 +1,6 @@
 //! Evaluates alert rules against measurements, and emits events.
 //!
-//! To run an evaluation, call `maybe_begin_evaluation`, then `record` for each measurement, and finally
+//! To run an evaluation, call `begin_evaluation`, then `record` for each measurement, and finally
 //! `end_evaluation`. This module uses no clock, log or network.
 //!
 //! Limits: `ALERT_RULES_MAX` rules and `ALERT_SERIES_MAX` series. Invariant: every series belongs to an existing rule.
@@ -164,14 +164,15 @@ impl AlertEvaluator {
         firing.map(|firing| firing.is_acknowledged = true).count()
     }
 
-    /// Begins an evaluation if one is due.
-    pub(super) fn maybe_begin_evaluation(&mut self, now: Instant) -> bool {
+    pub(super) fn is_evaluation_due(&self, now: Instant) -> bool {
         let is_due = |at| now < at || now >= at + EVALUATION_INTERVAL;
-        let is_due = self.evaluated_at.is_none_or(is_due);
-        if is_due && self.evaluated_at.is_some_and(|at| now.since(at) >= GAP) {
+        self.evaluated_at.is_none_or(is_due)
+    }
+
+    pub(super) fn begin_evaluation(&mut self, now: Instant) {
+        if self.evaluated_at.is_some_and(|at| now.since(at) >= GAP) {
             self.series.iter_mut().for_each(|it| it.on_gap(now));
         }
-        is_due
     }
 
     pub(super) fn next_evaluation(&self) -> Instant {

@@ -41,7 +41,8 @@ impl Rig {
     /// Runs one evaluation; returns its events.
     fn evaluate(&mut self, measured: &[Synthetic<'_>]) -> Vec<String> {
         self.now = self.now + EVALUATION_INTERVAL;
-        assert!(self.watcher.maybe_begin_evaluation(self.now));
+        assert!(self.watcher.is_evaluation_due(self.now));
+        self.watcher.begin_evaluation(self.now);
         for (name, labels, value) in measured {
             self.watcher.record(&Measurement {
                 name,
