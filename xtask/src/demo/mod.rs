@@ -33,7 +33,7 @@ pub fn command(_: &Options) -> anyhow::Result<ExitCode> {
     doctor::ensure_installed(&[Purpose::Build, Purpose::Run, Purpose::Programs])?;
     let scratch = TempDir::new()?;
     let program = examples::build("examples/web.rs", scratch.path())?;
-    kernel::ensure_built(BuildProfile::Release)?;
+    kernel::ensure_built(BuildProfile::Quick)?;
     let _cluster = run_demo(std::fs::read(program)?)?;
     if io::stdin().is_terminal() {
         println!("the cluster keeps running; press Enter to stop it");
@@ -89,6 +89,7 @@ impl Demo {
     pub fn boot(settings: &str) -> anyhow::Result<Self> {
         let mut plan = ClusterConfig::new(3);
         plan.has_usual_ports = true;
+        plan.machine.build = BuildProfile::Quick;
         plan.machine = plan
             .machine
             .memory_mib(256)
