@@ -140,7 +140,7 @@ pub fn build(build: BuildProfile) -> anyhow::Result<PathBuf> {
 
 fn build_when_stale(build: BuildProfile) -> anyhow::Result<()> {
     // Serialises builds across processes; the later one finds the kernel up to date.
-    let _lock = workspace::lock("kernel")?;
+    let _lock = workspace::lock(&format!("kernel-{}", build.name()))?;
 
     // Fingerprint before building, so that a source edited during the build triggers the next rebuild.
     let sources = fingerprint_of_sources();

@@ -68,7 +68,7 @@ pub struct Options {
     #[arg(long)]
     release: bool,
 
-    /// Write the results to this file as JUnit XML
+    /// Write the results as JUnit XML to this file instead of target/junit.xml
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
 
@@ -132,7 +132,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let plan = if options.filters.is_empty() && !options.host_only {
         // Run the builds in parallel, because each compilation of the kernel uses only one core for its first minute.
         let (plan, built) = thread::scope(|scope| {
-            let built = scope.spawn(|| kernel::ensure_built(options.build()));
+            let built = scope.spawn(|| prebuild_all(options));
             (selected(&nextest, options), built.join())
         });
         built.unwrap_or_else(|panic| resume_unwind(panic))?;
@@ -142,7 +142,11 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     };
     let tests = &plan.tests;
     if tests.iter().any(|test| test.package == QEMU_TESTS_PACKAGE) {
-        nextest.env(kernel::KERNEL_VARIABLE, prepare_machines(options, &plan)?);
+        if !options.filters.is_empty() {
+            build_programs(&plan)?;
+        }
+        let kernel = kernel::ensure_built(options.build())?;
+        nextest.env(kernel::KERNEL_VARIABLE, kernel);
     }
     if options.long {
         nextest.env(LONG_VARIABLE, "1");
@@ -166,9 +170,9 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let is_success = nextest.run(&plan, &mut results)? && results.have_all_passed();
     results.save_timings(&history)?;
     println!("{}", results.report(&plan, started.elapsed()));
-    if let Some(file) = &options.junit {
-        write_junit(&junit_report, &plan, file)?;
-    }
+    let default_junit = workspace::target_dir().join("junit.xml");
+    let junit = options.junit.as_ref().unwrap_or(&default_junit);
+    write_junit(&junit_report, &plan, junit)?;
     Ok(match is_success {
         true => Outcome::Success.into(),
         false => Outcome::Failure.into(),
@@ -200,28 +204,29 @@ fn ensure_not_empty(plan: &Plan, filters: &str) -> anyhow::Result<()> {
     bail!(UserError(message))
 }
 
-/// Prebuilds everything that would take minutes inside a test and so look like a hang. Returns the kernel's path.
-fn prepare_machines(options: &Options, plan: &Plan) -> anyhow::Result<PathBuf> {
-    let kernel = kernel::ensure_built(options.build())?;
-    if options.filters.is_empty() {
-        // Prebuild these only in an unfiltered run; the few tests that need them also build them on demand.
-        guest::build_small_guest()?;
-        if plan.has_interop_tests() {
-            image::build_loaders()?;
-            compile::host_compiler()?;
-            container_runtime::build()?;
-            // One test boots the images of the kernel that `run` boots.
-            kernel::build(BuildProfile::Quick)?;
-        }
-    } else {
-        // Build these programs explicitly, because the selected packages may not include them.
-        delegate::build_package(delegate::VERIFY)?;
-        delegate::build_package(delegate::SIM)?;
-        if plan.has_interop_tests() {
-            delegate::build_package(delegate::ATTEST)?;
-        }
+/// Builds everything that would take minutes inside a test, and so look like a hang.
+fn prebuild_all(options: &Options) -> anyhow::Result<()> {
+    kernel::ensure_built(options.build())?;
+    guest::build_small_guest()?;
+    if options.scope().runs_interop() {
+        image::build_loaders()?;
+        compile::host_compiler()?;
+        container_runtime::build()?;
+        // One test boots the images of the kernel that `run` boots.
+        kernel::build(BuildProfile::Quick)?;
     }
-    Ok(kernel)
+    Ok(())
+}
+
+/// Builds the programs that machine tests call, because the selected packages may not include them. The few tests that
+/// need more build it themselves.
+fn build_programs(plan: &Plan) -> anyhow::Result<()> {
+    delegate::build_package(delegate::VERIFY)?;
+    delegate::build_package(delegate::SIM)?;
+    if plan.has_interop_tests() {
+        delegate::build_package(delegate::ATTEST)?;
+    }
+    Ok(())
 }
 
 /// Copies nextest's report to `file`, and adds the skipped tests.
