@@ -6,6 +6,7 @@
 use super::jobs::Jobs;
 use super::machine::{Machine, MachineSnapshot};
 use super::measurements::CollectionStats;
+use super::sampling::SamplingGate;
 use super::tick::TickView;
 use super::wake_set::WakeSet;
 use super::{CommandRoute, ConfigState, Login, SavedSettings, Subsystem, SubsystemEntry, Task};
@@ -90,8 +91,7 @@ pub struct KernelContext {
     wake_set: WakeSet,
     has_started: bool,
     is_observing: bool,
-    /// Whether a subsystem has sampled the measurements in this tick.
-    has_sampled: bool,
+    sampling: SamplingGate,
     pause_cursor: PauseCursor,
     /// The requested power action and its deadline. The action runs when all subsystems are quiesced or the deadline
     /// passes. There is no deadline until the workloads have stopped.
@@ -135,7 +135,7 @@ impl KernelContext {
             wake_set: WakeSet::new(registry.len()),
             has_started: false,
             is_observing: false,
-            has_sampled: false,
+            sampling: SamplingGate::default(),
             pause_cursor: PauseCursor::default(),
             pending_power: None,
         });
@@ -289,7 +289,7 @@ impl KernelContext {
     /// Selects the subsystems that this tick visits.
     pub fn begin_tick(&mut self, now: Instant) {
         self.tick.ticks += 1;
-        self.has_sampled = false;
+        self.sampling.begin_tick();
         self.wake_set.begin_tick(now);
         if !self.has_started {
             self.has_started = self.accepts_commands();
@@ -402,10 +402,9 @@ impl KernelContext {
     }
 
     /// Returns whether the caller may sample all subsystems now. If not, it stays due and asks again in the next tick.
-    ///
-    /// Only one may in each tick: their timers sometimes coincide, and together they would exceed its budget.
-    pub const fn maybe_claim_sampling(&mut self) -> bool {
-        !core::mem::replace(&mut self.has_sampled, true)
+    pub fn maybe_claim_sampling(&mut self) -> bool {
+        let now = self.now();
+        self.sampling.maybe_claim(now)
     }
 
     /// Whether devices and subsystems are ready for commands to be accepted.

@@ -11,6 +11,7 @@ mod login;
 mod machine;
 mod measurements;
 mod renamed;
+mod sampling;
 mod saved;
 mod settings;
 mod task;

@@ -10,6 +10,7 @@ use crate::chunk::CHUNK_BYTES;
 use crate::error::ObjectStoreResult;
 use crate::node::{ObjectNode, REQUEST_TIMEOUT};
 use crate::objects::ObjectName;
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
@@ -18,7 +19,6 @@ use core::cell::{Cell, RefCell};
 use core::fmt::Write;
 use core::mem::{MaybeUninit, replace, take};
 use md5::{Digest, Md5};
-use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
 use rayos_http::websocket::encode_base64;
@@ -387,9 +387,9 @@ pub struct S3Request {
     /// The raw path, still percent-encoded.
     pub path: String,
     pub name: ObjectName,
-    pub query: SortedMap<String, String>,
+    pub query: BTreeMap<String, String>,
     /// The headers, keyed by their lower-case names. The values of a repeated header are joined with commas.
-    pub headers: SortedMap<String, String>,
+    pub headers: BTreeMap<String, String>,
     pub length: u64,
     /// Whether the body has HTTP's chunks instead of a length.
     pub is_chunked: bool,

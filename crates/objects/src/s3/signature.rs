@@ -3,12 +3,12 @@
 use super::conditions::parse_http_date;
 use super::exchange::{S3Request, encode};
 use super::{S3Client, S3Error, S3Result};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use hmac::{Hmac, KeyInit, Mac};
 use rayos_base::digest::{Digest, Hex, parse_hex, sha256};
-use rayos_base::sorted::SortedMap;
 use rayos_base::wall_time::{CalendarTime, WallTime};
 use sha2::Sha256;
 
@@ -116,7 +116,7 @@ impl<'a> SigV4<'a> {
             .split(';')
             .is_sorted_by(|a, b| a < b)
             .then_some(())?;
-        let mut query = SortedMap::new();
+        let mut query = BTreeMap::new();
         for (name, value) in request
             .query
             .iter()

@@ -14,7 +14,6 @@ use crate::state::{ReadContext, WriteContext};
 use SearchSyntax::{Radius, RadiusByMember, Search, SearchStore};
 use alloc::string::ToString;
 use alloc::vec::Vec;
-use rayos_base::sort::IndirectSort;
 
 pub(crate) const COMMANDS: &[RedisCommand] = &since(
     6,
@@ -319,9 +318,9 @@ impl<'a> GeoQuery<'a> {
         }
         let wants_nearest = self.count.is_some() && !self.takes_any;
         match self.is_descending {
-            Some(true) => matches.sort_indirect_by(|one, other| other.2.total_cmp(&one.2)),
+            Some(true) => matches.sort_by(|one, other| other.2.total_cmp(&one.2)),
             None if !wants_nearest => {}
-            _ => matches.sort_indirect_by(|one, other| one.2.total_cmp(&other.2)),
+            _ => matches.sort_by(|one, other| one.2.total_cmp(&other.2)),
         }
         matches.truncate(count);
         Ok(matches)

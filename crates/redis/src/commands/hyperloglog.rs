@@ -20,7 +20,6 @@ use crate::state::value::StringValue;
 use crate::state::{ReadContext, WriteContext};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
-use rayos_base::sort::IndirectSort;
 
 pub(crate) const COMMANDS: &[RedisCommand] = &since(
     6,
@@ -177,7 +176,7 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         Sketch::Absent | Sketch::Dense(_) => Vec::new(),
     };
     registers.extend(args.after(2).map(register_of));
-    registers.sort_indirect_by_key(|&(index, rank)| (index, Reverse(rank)));
+    registers.sort_by_key(|&(index, rank)| (index, Reverse(rank)));
     registers.dedup_by_key(|it| it.0);
     match sketch {
         Sketch::Dense(bytes) => {

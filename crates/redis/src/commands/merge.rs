@@ -15,7 +15,6 @@ use crate::state::value::{Value, ValueVariant};
 use crate::state::{ReadContext, WriteContext};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use rayos_base::sort::IndirectSort;
 
 const SOURCES: KeySpec = KeySpec::Counted(1);
 const STORE_KEYS: KeySpec = KeySpec::Counted(2);
@@ -154,7 +153,7 @@ impl<'a> Merge<'a> {
             .map(|(member, (score, _))| (member, score))
             .collect();
         // The sort is stable, so members with equal scores stay in lexicographic order.
-        result.sort_indirect_by(|one, other| one.1.total_cmp(&other.1));
+        result.sort_by(|one, other| one.1.total_cmp(&other.1));
         result
     }
 }

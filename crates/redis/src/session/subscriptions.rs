@@ -10,8 +10,8 @@ use crate::resp::RespWriter;
 use crate::{STORE_OUTPUT_BYTES_MAX, STORE_SUBSCRIPTIONS_MAX, glob};
 use SubscriptionKind::{Channel, Pattern, Shard};
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use rayos_base::sorted::SortedSet;
 
 pub(crate) const COMMANDS: &[RedisCommand] = &[
     local("subscribe", -2, |it, call| subscribe(it, call, Channel)),
@@ -46,7 +46,7 @@ enum SubscriptionKind {
 #[derive(Default)]
 pub(crate) struct Subscriptions {
     /// Indexed by `SubscriptionKind`.
-    names: [SortedSet<Box<[u8]>>; 3],
+    names: [BTreeSet<Box<[u8]>>; 3],
     pub bytes: usize,
 }
 
@@ -59,7 +59,7 @@ const fn subscription_bytes(name: &[u8]) -> usize {
 
 impl Subscriptions {
     pub(crate) fn len(&self) -> usize {
-        self.names.iter().map(SortedSet::len).sum()
+        self.names.iter().map(BTreeSet::len).sum()
     }
 
     pub(super) fn counts(&self) -> [u32; 3] {
@@ -70,7 +70,7 @@ impl Subscriptions {
         self.len() == 0
     }
 
-    const fn of(&mut self, kind: SubscriptionKind) -> &mut SortedSet<Box<[u8]>> {
+    const fn of(&mut self, kind: SubscriptionKind) -> &mut BTreeSet<Box<[u8]>> {
         &mut self.names[kind as usize]
     }
 }

@@ -32,7 +32,7 @@ use crate::subsystem::{
     Call, CommandOutcome, CommandResult, ConfigChange, KernelContext, TaskContext,
 };
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use rayos_base::failure::Failure;
@@ -40,7 +40,6 @@ use rayos_base::log::Level;
 use rayos_base::network_port::Offload;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::Report;
-use rayos_base::sorted::SortedMap;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::{BulkService, BulkStreamId, BulkStreams};
@@ -74,7 +73,7 @@ pub(super) struct OutgoingMigration {
     disk: Option<SizedVolume>,
     unsent: VmRecordBuffer,
     responses: VmRecordBuffer,
-    page_cache: SortedMap<u32, Box<[u8; PAGE_BYTES]>>,
+    page_cache: BTreeMap<u32, Box<[u8; PAGE_BYTES]>>,
     cached_pages_max: usize,
     rounds: u64,
     /// When the migration last resumed copying after yielding to the VM. This is `None` unless the migration and the VM
@@ -160,7 +159,7 @@ impl OutgoingMigration {
             disk,
             unsent,
             responses: VmRecordBuffer::default(),
-            page_cache: SortedMap::new(),
+            page_cache: BTreeMap::new(),
             cached_pages_max,
             rounds: 0,
             busy_since: (cx.cpu().cores_present == 1).then_some(now),

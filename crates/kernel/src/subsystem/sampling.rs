@@ -1,0 +1,59 @@
+//! Lets only one subsystem sample all others in a tick.
+//!
+//! The samplers' timers sometimes coincide, and together they would exceed the tick's budget.
+
+use rayos_base::time::{Duration, Instant};
+
+/// If ticks are so slow that the first sampler is due in each, the others go ahead after this time.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct SamplingGate {
+    is_claimed: bool,
+    has_refused: bool,
+    /// Since when every tick has refused a sampler.
+    refusing_since: Option<Instant>,
+}
+
+impl SamplingGate {
+    pub fn begin_tick(&mut self) {
+        if !self.has_refused {
+            self.refusing_since = None;
+        }
+        self.is_claimed = false;
+        self.has_refused = false;
+    }
+
+    pub fn maybe_claim(&mut self, now: Instant) -> bool {
+        if !self.is_claimed {
+            self.is_claimed = true;
+            return true;
+        }
+        let since = *self.refusing_since.get_or_insert(now);
+        if now >= since + WAIT_MAX {
+            return true;
+        }
+        self.has_refused = true;
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns which of three samplers that are due may run.
+    fn tick(gate: &mut SamplingGate, millis: u64) -> [bool; 3] {
+        gate.begin_tick();
+        [(); 3].map(|()| gate.maybe_claim(Instant::ZERO + Duration::from_millis(millis)))
+    }
+
+    #[test]
+    fn one_sampler_runs_in_a_tick_unless_the_others_would_starve() {
+        let mut gate = SamplingGate::default();
+        assert_eq!(tick(&mut gate, 0), [true, false, false]);
+        assert_eq!(tick(&mut gate, 999), [true, false, false]);
+        assert_eq!(tick(&mut gate, 1000), [true, true, true]);
+        assert_eq!(tick(&mut gate, 5000), [true, false, false]);
+    }
+}
