@@ -9,11 +9,12 @@ use super::resource::node_views;
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::job::JobOptions;
 use rayos_base::oneshot::Receiver;
-use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::Configuration;
 use rayos_fat::FatError;
@@ -29,7 +30,7 @@ const LISTING_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct ProgramFiles {
     /// Each file's size, and when it was last needed.
-    pub(super) stored: SortedMap<Digest, (u64, Instant)>,
+    pub(super) stored: BTreeMap<Digest, (u64, Instant)>,
     /// The programs of the images and containers of all nodes.
     configured: SortedSet<Digest>,
     /// The programs of services, including the versions to which they can roll back.

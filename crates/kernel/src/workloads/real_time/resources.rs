@@ -9,7 +9,6 @@ use crate::subsystem::{Controller, Failure, KernelContext, number_in};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::limits::CORES_MAX;
-use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedSet;
 use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
 use rayos_realtime::spec::{self, RealTimeSpec};
@@ -105,7 +104,7 @@ impl RealTime {
         let mut tasks = Vec::from_iter(config.all::<TaskConfig>());
         // Groups and services precede their users, and pinned tasks those that can go anywhere.
         let rank = |it: TaskOptions| (it.partners().count(), it.core.is_none());
-        tasks.sort_indirect_by_key(|it| it.1.parse().ok().map(rank));
+        tasks.sort_by_cached_key(|it| it.1.parse().ok().map(rank));
         // One change may make room for another, so repeat while there is progress.
         loop {
             let admitted = self.counters.admitted;
