@@ -98,7 +98,7 @@ mod interop {
         for (file_system, setting) in [("iso", "nocloud"), ("vfat", "nocloud"), ("iso", "off")] {
             let lab = Lab::new().unwrap();
             let disk = Device::new("seed", DeviceKind::Disk(seed(&lab, file_system)));
-            let config = lab.machine().with_device(disk).memory_mib(64);
+            let config = lab.machine().with_device(disk).memory_mib(80);
             let mut guest =
                 Guest::boot_plain(&config.setting(&format!("cloud={setting}"))).unwrap();
             let is_member = !guest

@@ -13,7 +13,7 @@ use xtask::qemu::{Boot, Platform, QemuConfig, UEFI_MIN_MIB};
 
 const COMMANDS: [&str; 5] = ["version", "cpu", "mem", "threads", "limits"];
 const CORES: [u32; 3] = [1, 2, 4];
-const MEMORY_MIB: [u32; 2] = [64, 4096];
+const MEMORY_MIB: [u32; 2] = [80, 4096];
 
 /// Memory reserved for video memory, firmware and QEMU's tables.
 const PC_RESERVED_BYTES: u64 = 1 << 20;

@@ -43,7 +43,7 @@ fn expect_all(cluster: &mut Cluster, nodes: &[u8], wanted: &str) -> anyhow::Resu
 fn nodes_find_each_other_and_a_wrong_key_is_named_on_both_sides() -> anyhow::Result<()> {
     let mut plan =
         ClusterConfig::new(4).with_node_setting(3, "cluster-key=another-key-0123456789abcdef0123");
-    plan.machine = plan.machine.memory_mib(64).setting("founders=2");
+    plan.machine = plan.machine.memory_mib(80).setting("founders=2");
     plan.keyless_node = Some(4);
     let mut cluster = Cluster::boot(&plan)?;
     expect_all(&mut cluster, &[1, 2], "joined")?;
