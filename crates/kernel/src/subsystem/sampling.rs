@@ -16,7 +16,7 @@ pub(super) struct SamplingGate {
 }
 
 impl SamplingGate {
-    pub fn begin_tick(&mut self) {
+    pub(super) fn begin_tick(&mut self) {
         if !self.has_refused {
             self.refusing_since = None;
         }
@@ -24,7 +24,7 @@ impl SamplingGate {
         self.has_refused = false;
     }
 
-    pub fn maybe_claim(&mut self, now: Instant) -> bool {
+    pub(super) fn maybe_claim(&mut self, now: Instant) -> bool {
         if !self.is_claimed {
             self.is_claimed = true;
             return true;
