@@ -40,6 +40,7 @@ jobs:
             /usr/local/cargo/registry/index
             target/compiler
             target/debug
+            target/guest
             target/init
             target/loader
             target/quick

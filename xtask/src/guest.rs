@@ -155,7 +155,7 @@ pub fn build_small_guest() -> anyhow::Result<PathBuf> {
     let mut cargo = toolchain.cargo("build");
     cargo
         .current_dir(workspace::root().join("crates/guest"))
-        .args(["--locked", "--release"]);
+        .args(["--locked", "--profile", "guest"]);
     progress::run(
         "building the small guest",
         &mut cargo,
@@ -163,7 +163,7 @@ pub fn build_small_guest() -> anyhow::Result<PathBuf> {
     )?;
     Ok(workspace::target_dir()
         .join(toolchain::TARGET)
-        .join("release/rayos-guest"))
+        .join("guest/rayos-guest"))
 }
 
 /// Creates a disk for a node and copies the guest files from `directory` to it. Then runs `commands` on the node.
