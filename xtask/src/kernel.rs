@@ -55,7 +55,7 @@ pub fn crates() -> BTreeSet<String> {
 /// How the kernel is compiled; the names are those of cargo's profiles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BuildProfile {
-    /// Optimised: for images, benchmarks and `test --interop`.
+    /// Optimised: for images, benchmarks and `test --long`.
     Release,
     /// Rebuilt within seconds after a change: for `run`, `exec` and `test`.
     Quick,
@@ -73,7 +73,7 @@ impl BuildProfile {
     }
 
     /// The kernel's executable.
-    fn elf(self) -> PathBuf {
+    pub fn elf(self) -> PathBuf {
         workspace::target_dir()
             .join(toolchain::TARGET)
             .join(self.name())

@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use rayos_tests::form;
 use rayos_tests::lab::Lab;
 use rayos_tests::lab::guest::Guest;
 
@@ -98,7 +99,10 @@ mod interop {
         for (file_system, setting) in [("iso", "nocloud"), ("vfat", "nocloud"), ("iso", "off")] {
             let lab = Lab::new().unwrap();
             let disk = Device::new("seed", DeviceKind::Disk(seed(&lab, file_system)));
-            let config = lab.machine().with_device(disk).memory_mib(80);
+            let config = lab
+                .machine()
+                .with_device(disk)
+                .memory_mib(form::tight_memory_mib(64));
             let mut guest =
                 Guest::boot_plain(&config.setting(&format!("cloud={setting}"))).unwrap();
             let is_member = !guest

@@ -9,11 +9,11 @@ use std::sync::OnceLock;
 use anyhow::{Context, ensure};
 use rayos_tests::form;
 use rayos_tests::report::{self, Report};
-use xtask::qemu::{Boot, Platform, QemuConfig, UEFI_MIN_MIB};
+use xtask::qemu::{Boot, Platform, QemuConfig};
 
 const COMMANDS: [&str; 5] = ["version", "cpu", "mem", "threads", "limits"];
 const CORES: [u32; 3] = [1, 2, 4];
-const MEMORY_MIB: [u32; 2] = [80, 4096];
+const MEMORY_MIB: [u32; 2] = [64, 4096];
 
 /// Memory reserved for video memory, firmware and QEMU's tables.
 const PC_RESERVED_BYTES: u64 = 1 << 20;
@@ -151,10 +151,7 @@ fn check_all(configs: &[QemuConfig]) {
 }
 
 fn config(boot: Boot, cores: u32, memory_mib: u32) -> QemuConfig {
-    let memory_mib = match boot {
-        Boot::Uefi => memory_mib.max(UEFI_MIN_MIB),
-        _ => memory_mib,
-    };
+    let memory_mib = form::tight_boot_memory_mib(boot, memory_mib);
     QemuConfig::new(boot).cores(cores).memory_mib(memory_mib)
 }
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use rayos_tests::poll;
 use rayos_tests::prometheus::WebhookReceiver;
 use rayos_tests::report::Report;
+use rayos_tests::{form, poll};
 use xtask::cluster::{Cluster, ClusterConfig, NetworkFaults};
 
 use super::client::{self, wait_for_leader};
@@ -43,7 +43,10 @@ fn expect_all(cluster: &mut Cluster, nodes: &[u8], wanted: &str) -> anyhow::Resu
 fn nodes_find_each_other_and_a_wrong_key_is_named_on_both_sides() -> anyhow::Result<()> {
     let mut plan =
         ClusterConfig::new(4).with_node_setting(3, "cluster-key=another-key-0123456789abcdef0123");
-    plan.machine = plan.machine.memory_mib(80).setting("founders=2");
+    plan.machine = plan
+        .machine
+        .memory_mib(form::tight_memory_mib(64))
+        .setting("founders=2");
     plan.keyless_node = Some(4);
     let mut cluster = Cluster::boot(&plan)?;
     expect_all(&mut cluster, &[1, 2], "joined")?;
@@ -133,7 +136,6 @@ mod interop {
 
     use anyhow::Context;
     use rayos_tests::browser::Browser;
-    use rayos_tests::form;
     use rayos_tests::prometheus::Prometheus;
 
     use super::*;

@@ -44,7 +44,7 @@ pub struct Options {
     #[arg(value_name = "AREA|NAME")]
     filters: Vec<String>,
 
-    /// Run only the tests that need boot images or large outside programs, on the optimised kernel
+    /// Run only the tests that need boot images or large outside programs
     #[arg(long)]
     interop: bool,
 
@@ -79,7 +79,7 @@ pub struct Options {
 
 impl Options {
     fn build(&self) -> BuildProfile {
-        if self.release || self.interop || self.long {
+        if self.release || self.long {
             BuildProfile::Release
         } else {
             BuildProfile::Quick

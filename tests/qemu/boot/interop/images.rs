@@ -27,7 +27,7 @@ const PROCESSORS: [&str; 3] = ["Nehalem", "EPYC", "max"];
 fn stick(boot: Boot, memory_mib: u32, cores: u32, processor: &str) -> QemuConfig {
     QemuConfig::new(boot)
         .medium(BootMedium::UsbStorage)
-        .memory_mib(memory_mib)
+        .memory_mib(form::tight_boot_memory_mib(boot, memory_mib))
         .cores(cores)
         .processor(processor)
 }
@@ -101,10 +101,6 @@ fn every_combination(boot: Boot, medium: BootMedium) {
     for memory_mib in MEMORY_MIB {
         for cores in CORES {
             for processor in PROCESSORS {
-                let memory_mib = match boot {
-                    Boot::Uefi => memory_mib.max(UEFI_MIN_MIB),
-                    _ => memory_mib,
-                };
                 configs.push(stick(boot, memory_mib, cores, processor).medium(medium));
             }
         }

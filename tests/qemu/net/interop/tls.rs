@@ -8,7 +8,7 @@ use anyhow::ensure;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{GUEST, HOST, Lab, shell};
-use rayos_tests::poll;
+use rayos_tests::{form, poll};
 use xtask::deadline::Deadline;
 use xtask::process;
 
@@ -65,7 +65,7 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
 fn start_node(lab: &Lab) -> anyhow::Result<Guest> {
     let config = lab
         .machine()
-        .memory_mib(64)
+        .memory_mib(form::tight_memory_mib(64))
         .setting(&format!("token={TOKEN}"));
     Guest::boot_with_disk(lab, config, 64)
 }
