@@ -81,9 +81,48 @@ impl AlertEvent {
 /// Callback that receives an event and its rule.
 pub(super) type AlertCallback<'t> = dyn FnMut(&AlertEvent, &AlertRule) + 't;
 
+/// Finds the rules that may read a measurement, by the length of its name.
+///
+/// Comparing each of some hundred measurements with every rule would take half of a tick's budget.
+#[derive(Default)]
+struct RuleIndex {
+    /// Each bit stands for the rule with that index.
+    buckets: [u64; 32],
+}
+
+const _: () = assert!(ALERT_RULES_MAX <= u64::BITS as usize);
+
+impl RuleIndex {
+    fn of(watches: &[ActiveRule]) -> Self {
+        let mut rules = Self::default();
+        for (index, watch) in watches.iter().enumerate() {
+            rules.insert(&watch.rule.measurement, index);
+            if let Some(name) = denominator(&watch.rule) {
+                rules.insert(name, index);
+            }
+        }
+        rules
+    }
+
+    fn insert(&mut self, name: &str, index: usize) {
+        self.buckets[name.len() % self.buckets.len()] |= 1 << index;
+    }
+
+    fn candidates(&self, name: &str) -> impl Iterator<Item = usize> {
+        let mut bits = self.buckets[name.len() % self.buckets.len()];
+        core::iter::from_fn(move || {
+            let index = bits.trailing_zeros();
+            bits &= bits.checked_sub(1)?;
+            Some(index as usize)
+        })
+    }
+}
+
 #[derive(Default)]
 pub(super) struct AlertEvaluator {
     watches: Table<ActiveRule, ALERT_RULES_MAX>,
+    /// Valid during an evaluation.
+    index: RuleIndex,
     series: Table<AlertSeries, ALERT_SERIES_MAX>,
     evaluated_at: Option<Instant>,
     rules: u64,
@@ -170,6 +209,7 @@ impl AlertEvaluator {
     }
 
     pub(super) fn begin_evaluation(&mut self, now: Instant) {
+        self.index = RuleIndex::of(&self.watches);
         if self.evaluated_at.is_some_and(|at| now.since(at) >= GAP) {
             self.series.iter_mut().for_each(|it| it.on_gap(now));
         }
@@ -181,7 +221,8 @@ impl AlertEvaluator {
     }
 
     pub(super) fn record(&mut self, measurement: &Measurement<'_>) {
-        for watch in self.watches.iter_mut() {
+        for index in self.index.candidates(measurement.name) {
+            let watch = &mut self.watches[index];
             let rule = &watch.rule;
             if rule.measurement.as_str() == measurement.name && matches_label(rule, measurement) {
                 watch.is_measured = true;
@@ -293,9 +334,19 @@ fn event(
 }
 
 /// Returns whether `measurement` is the denominator of the rule's ratio.
+/// The measurement by which a ratio rule divides.
+fn denominator(rule: &AlertRule) -> Option<&str> {
+    let AlertCondition::Beyond(bound) = &rule.condition else {
+        return None;
+    };
+    let ThresholdScale::FractionOf(total) = &bound.scale else {
+        return None;
+    };
+    Some(total.as_str())
+}
+
 fn is_denominator(rule: &AlertRule, measurement: &Measurement<'_>) -> bool {
-    matches!(&rule.condition, AlertCondition::Beyond(bound)
-        if matches!(&bound.scale, ThresholdScale::FractionOf(total) if total.as_str() == measurement.name))
+    denominator(rule) == Some(measurement.name)
 }
 
 fn matches_label(rule: &AlertRule, measurement: &Measurement<'_>) -> bool {
