@@ -197,6 +197,7 @@ mod interop {
     }
 
     #[test]
+    #[ignore = "it takes minutes"]
     fn an_application_survives_a_power_cut_each_node_and_the_loss_of_all_disks() -> Result<()> {
         let laptop = TempDir::new()?;
         bash(

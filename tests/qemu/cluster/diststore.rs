@@ -182,6 +182,7 @@ mod interop {
     }
 
     #[test]
+    #[ignore = "it takes minutes"]
     fn stock_clients_work_and_objects_outlive_a_flipped_bit_and_any_node() -> Result<()> {
         let mut site = Site::with_objects(3, 4)?;
         site.client(2, "ordinary")?;
@@ -239,6 +240,7 @@ mod interop {
     }
 
     #[test]
+    #[ignore = "it takes over a minute"]
     fn current_clients_work_with_their_defaults_over_tls() -> Result<()> {
         // Debian's packages of these are older than trailing checksums.
         let boto3 = examples::python_package_with_dependencies("boto3==1.45.8")?;

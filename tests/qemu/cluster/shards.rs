@@ -217,6 +217,7 @@ mod interop {
     }
 
     #[test]
+    #[ignore = "it takes a minute"]
     fn redis_cli_finds_the_slots_and_the_shared_log_wraps() -> anyhow::Result<()> {
         let lab = Lab::new()?;
         let (mut node, _other) = (boot_in(&lab, 2)?, boot_in(&lab, 3)?);

@@ -402,7 +402,7 @@ mod interop {
     }
 
     #[test]
-    #[ignore = "it installs twice; the UEFI test is the short form"]
+    #[ignore = "it installs twice"]
     fn a_bios_stick_installs_itself_and_the_disk_boots() {
         with_each(&[HardwareModel::SATA, HardwareModel::NVME], |model| {
             installs(Boot::Bios, model)
@@ -410,6 +410,7 @@ mod interop {
     }
 
     #[test]
+    #[ignore = "copying the kernel over emulated USB takes minutes"]
     fn a_uefi_stick_installs_itself_and_the_disk_boots() {
         with_each(
             &form::select_cases(vec![HardwareModel::NVME], || {

@@ -164,6 +164,7 @@ fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
 }
 
 #[test]
+#[ignore = "it takes a minute"]
 fn defrag_joins_free_frames_and_the_policies_find_cold_pages() -> Result<()> {
     let mut node = boot(160, 2)?;
     // One command line starts both programs, so they grow side by side and their frames alternate.

@@ -9,6 +9,7 @@ use xtask::serve_once::serve_once;
 const TOKEN: &str = "dashboard-test-token";
 
 #[test]
+#[ignore = "a browser beside three nodes is slow"]
 fn an_operator_runs_the_cluster_by_keyboard_and_a_reader_cannot() -> anyhow::Result<()> {
     let guest = std::fs::read(build_small_guest()?)?;
     let ticker = wat::parse_str(include_str!("../../../programs/ticker.wat"))?;

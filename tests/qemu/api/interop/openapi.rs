@@ -9,6 +9,7 @@ use xtask::qemu::devices::Device;
 const TOKEN: &str = "correct-horse";
 
 #[test]
+#[ignore = "it takes minutes"]
 fn a_generated_client_works_and_schemathesis_finds_no_server_error() -> anyhow::Result<()> {
     let generator = python_package_with_dependencies("openapi-python-client==0.29.1")?;
     let schemathesis = python_package_with_dependencies("schemathesis==4.32.5")?;

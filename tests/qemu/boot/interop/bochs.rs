@@ -59,6 +59,7 @@ fn two_intel_cores_use_a_usb_disk_and_the_network() -> Result<()> {
 }
 
 #[test]
+#[ignore = "the test of Intel cores is the short form"]
 fn two_amd_cores_use_a_usb_disk_and_the_network() -> Result<()> {
     works_on("ryzen", "AuthenticAMD")
 }

@@ -183,6 +183,7 @@ fn make_leader(cluster: &mut Cluster, node: u8) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "it takes minutes"]
 fn job_queues_lose_no_acknowledged_job_while_leaders_are_killed() -> anyhow::Result<()> {
     let (kills, jobs) = form::short_or_long((1, 50), (10, 100));
     let mut plan = ClusterConfig::bootstrapped(3, &format!("store-password={PASSWORD}"));

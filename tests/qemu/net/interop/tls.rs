@@ -25,6 +25,7 @@ const KEYS: [(&str, &str, u16); 4] = [
 ];
 
 #[test]
+#[ignore = "its flood fills only a node of 64 MiB, which needs the optimised kernel"]
 fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::Result<()> {
     let lab = Lab::new()?;
     make_files(&lab)?;

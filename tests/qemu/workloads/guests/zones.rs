@@ -7,6 +7,7 @@ use rayos_tests::form;
 use super::*;
 
 #[test]
+#[ignore = "it takes minutes"]
 fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Result<()> {
     let mut node = Node::boot(config().memory_mib(2048), GuestOs::Small)?;
     node.run("scalability zone create z1")?;

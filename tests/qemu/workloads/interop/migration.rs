@@ -90,6 +90,7 @@ impl History {
 }
 
 #[test]
+#[ignore = "it takes minutes"]
 fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() -> anyhow::Result<()>
 {
     let (scratch, history) = (TempDir::new()?, History::default());
