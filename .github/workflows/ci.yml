@@ -16,6 +16,15 @@ jobs:
   ci:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - part: quick
+            command: .ci/run
+          # The kernel that is flashed. Its build is too long for .ci/run.
+          - part: optimised
+            command: cargo xtask test --interop --release
     container:
       # Debian 12 is the system whose packages the tests are written against.
       image: rust:1.95-bookworm
@@ -34,7 +43,7 @@ jobs:
       # Cargo reuses the dependencies in these directories, and builds our own crates again because their sources are newer.
       - uses: actions/cache@v4
         with:
-          key: dependencies-${{ steps.rust.outputs.version }}-${{ hashFiles('**/Cargo.lock', 'Cargo.toml', '.cargo/config.toml', 'xtask/src/examples.rs') }}
+          key: dependencies-${{ matrix.part }}-${{ steps.rust.outputs.version }}-${{ hashFiles('**/Cargo.lock', 'Cargo.toml', '.cargo/config.toml', 'xtask/src/examples.rs') }}
           path: |
             /usr/local/cargo/registry/cache
             /usr/local/cargo/registry/index
@@ -51,11 +60,11 @@ jobs:
             target/xtask/components
             target/xtask/linux
             target/xtask/zig
-      - run: .ci/run
+      - run: ${{ matrix.command }}
       - uses: actions/upload-artifact@v4
         if: ${{ !cancelled() }}
         with:
-          name: test-results
+          name: test-results-${{ matrix.part }}
           path: |
             target/junit*.xml
             target/xtask/serial
