@@ -381,7 +381,7 @@ impl<K: Borrow<Q>, Q: Ord + ?Sized, V> Index<&Q> for SortedMap<K, V> {
 
     #[track_caller]
     fn index(&self, key: &Q) -> &V {
-        self.get(key).expect("no entry found for key")
+        crate::invariant!(some self.get(key), "the key is in the map")
     }
 }
 
