@@ -19,13 +19,8 @@ use xtask::{kernel, progress, workspace};
 /// The recorded lines of each crate, relative to the checkout's root.
 const RECORD: &str = "xtask/bench/llvm-lines.json";
 
-/// Cargo appends these to the flags in `.cargo/config.toml`, and they override those of the profile.
-const RUSTFLAGS: [&str; 4] = [
-    "--emit=llvm-ir",
-    "-Copt-level=0",
-    "-Cno-prepopulate-passes",
-    "-Ccodegen-units=1",
-];
+/// Cargo appends these to the flags in `.cargo/config.toml`.
+const RUSTFLAGS: [&str; 2] = ["--emit=llvm-ir", "-Ccodegen-units=1"];
 
 const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
@@ -72,6 +67,8 @@ fn build() -> anyhow::Result<PathBuf> {
     cargo.args(["--package", "rayos-kernel", "--lib", "--config", &flags]);
     cargo.args(["--profile", "llvm-lines"]);
     cargo.args(["--config", "profile.llvm-lines.inherits='dev'"]);
+    // The packages that `dev` optimises by name stay so: LLVM cannot compile `sha2` for this target otherwise.
+    cargo.args(["--config", "profile.llvm-lines.opt-level=0"]);
     cargo.env("CARGO_INCREMENTAL", "0");
     progress::run("generating IR", &mut cargo, Deadline::after(BUILD_TIMEOUT))?;
     let target_dir = workspace::target_dir().join(toolchain::TARGET);
