@@ -3,3 +3,4 @@
 mod pause;
 pub mod real_time;
 pub mod selftest;
+mod throttle;

@@ -4,6 +4,7 @@ use super::machine::Metal;
 use super::{progress, screen};
 use crate::failure;
 use crate::kernel::Kernel;
+use crate::sched::throttle::Throttle;
 use crate::sched::{self, PRIORITY_NORMAL, SpawnOptions, ThreadId};
 use crate::subsystem::Machine;
 use alloc::boxed::Box;
@@ -15,6 +16,8 @@ use rayos_drivers::serial;
 use rayos_platform::arch::{clock, crypto};
 use rayos_platform::limits::LARGE_STACK_BYTES;
 use spin::{Mutex, Once};
+
+const CORE: usize = 0;
 
 static THREAD: Once<ThreadId> = Once::new();
 /// A function that constructs the machine. It runs on the control thread, because drivers cannot move between threads.
@@ -28,7 +31,7 @@ pub(crate) fn start(metal: MakeMetal) {
     let thread = sched::spawn(SpawnOptions {
         name: "control",
         priority: PRIORITY_NORMAL,
-        pinned_to: Some(0),
+        pinned_to: Some(CORE),
         entry: run,
         argument: 0,
         stack_bytes: LARGE_STACK_BYTES,
@@ -45,8 +48,10 @@ fn run(_: usize) {
     let mut kernel = Kernel::new(metal());
     progress::stage("devices");
     let mut is_booting = true;
+    let mut throttle = Throttle::new(clock::now());
     loop {
-        TICK_SINCE.store(clock::now().as_nanos().max(1), Release);
+        let tick_start = clock::now();
+        TICK_SINCE.store(tick_start.as_nanos().max(1), Release);
         let next = kernel.tick();
         if is_booting {
             is_booting = follow_boot(&mut kernel);
@@ -54,9 +59,15 @@ fn run(_: usize) {
         let metal: &mut Metal = kernel.machine_mut();
         let has_more = screen::poll() | metal.draw_display() | serial::renew_budget();
         // Drawing may have set a new deadline for updating the display.
-        let drawn = metal.next_device_deadline(clock::now());
+        let tick_end = clock::now();
+        let drawn = metal.next_device_deadline(tick_end);
         let next = next.into_iter().chain(drawn).min();
         TICK_SINCE.store(0, Release);
+        if let Some(pause_end) = throttle.charge(tick_start, tick_end)
+            && sched::core_usage(CORE, tick_end).ready > 0
+        {
+            sched::sleep_until(pause_end);
+        }
         match next {
             _ if has_more => sched::yield_now(),
             Some(deadline) => sched::park_until(deadline),
@@ -87,12 +98,8 @@ fn start_acceleration(kernel: &mut Kernel) {
         sched::sleep_until(clock::now() + DELAY);
         acceleration::choose(crypto::offered(), &clock::now);
     };
-    // As a long job, it does not wait for the hash of the kernel's code. If it is refused, software stays in use.
-    drop(
-        kernel
-            .cx()
-            .start_job(JobOptions::long_running(DELAY), choose),
-    );
+    // If the job is refused, software stays in use.
+    drop(kernel.cx().start_job(JobOptions::normal(DELAY), choose));
 }
 
 /// Wakes the control loop to run a tick.

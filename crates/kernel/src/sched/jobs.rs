@@ -1,7 +1,7 @@
 //! Workers: threads that run jobs on the cores not used by the control loop.
 //!
-//! Workers have low priority, so on a single-core machine they run while the loop sleeps. One extra worker runs the
-//! long jobs; it shares a core with another worker when no core is idle.
+//! Workers have low priority, so on a single-core machine they run while the loop sleeps or is throttled. One extra
+//! worker runs the long jobs; it shares a core with another worker when no core is idle.
 //! A panicking job terminates its worker, which is then replaced.
 //! A tenant with real-time tasks uses only their threads as workers.
 

@@ -8,6 +8,7 @@ pub mod policy;
 pub mod real_time;
 #[cfg(target_os = "none")]
 mod thread_metric;
+pub mod throttle;
 pub mod view;
 
 #[cfg(target_os = "none")]

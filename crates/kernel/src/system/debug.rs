@@ -2,6 +2,8 @@
 
 use crate::subsystem::*;
 use alloc::boxed::Box;
+use core::future::poll_fn;
+use core::task::Poll;
 use rayos_base::job::JobOptions;
 use rayos_base::machine::DebugAction;
 use rayos_base::report::Report;
@@ -26,6 +28,8 @@ pub(crate) const COMMANDS: CommandTable = &[Command {
                 mutating(|_, cx, report| inject_failure(DebugAction::Hang, cx, report));
             "job" [] "panic in a job on another core, which ends only that job",
                 ADMINISTER, mutating(job);
+            "busy" [] "keep the control loop from sleeping until a job has run",
+                ADMINISTER, mutating(busy);
         },
     )
     .with_examples(&["debug audit change 1"])
@@ -59,6 +63,22 @@ fn job(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
             Ok(()) => cx.print_line(format_args!("the job has not failed")),
             Err(_) => cx.print_line(format_args!("the job has failed, and nothing else")),
         }
+        Ok(())
+    }))
+}
+
+fn busy(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+    if !kernel.boot_view().config.is_debug {
+        return Err(OFF.into());
+    }
+    let job = kernel.start_job(JobOptions::normal(Duration::ZERO), || ())?;
+    Ok(CommandOutcome::wait(JOB_TIMEOUT, async move |mut cx| {
+        let spin = poll_fn(|task| {
+            task.waker().wake_by_ref();
+            job.try_recv().map_or(Poll::Pending, Poll::Ready)
+        });
+        spin.await?;
+        cx.print_line(format_args!("the job has run"));
         Ok(())
     }))
 }
