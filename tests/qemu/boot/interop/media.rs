@@ -111,7 +111,6 @@ fn a_damaged_kernel_is_not_started() -> Result<()> {
 }
 
 #[test]
-#[ignore = "the quick kernel does not boot from the CD with UEFI"]
 fn one_cd_boots_with_bios_and_with_uefi() -> Result<()> {
     let scratch = TempDir::new()?;
     let iso = files("boot=verbose")?.write_iso(scratch.path())?;
