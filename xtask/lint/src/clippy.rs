@@ -61,8 +61,9 @@ fn bare_metal(selection: &[&str]) -> anyhow::Result<Command> {
             toolchain.version
         )));
     };
+    // The quick kernel needs the same macros and build scripts, and cargo builds them once for each profile.
     clippy
-        .args(["--release", "--lib", "--bins"])
+        .args(["--profile=quick", "--lib", "--bins"])
         .args(selection);
     Ok(clippy)
 }
