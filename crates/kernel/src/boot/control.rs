@@ -67,6 +67,8 @@ fn run(_: usize) {
             && sched::core_usage(CORE, tick_end).ready > 0
         {
             sched::sleep_until(pause_end);
+            // A wake-up at the very end of the pause cannot be told from the timer, so parking could miss an event.
+            continue;
         }
         match next {
             _ if has_more => sched::yield_now(),
@@ -98,8 +100,12 @@ fn start_acceleration(kernel: &mut Kernel) {
         sched::sleep_until(clock::now() + DELAY);
         acceleration::choose(crypto::offered(), &clock::now);
     };
-    // If the job is refused, software stays in use.
-    drop(kernel.cx().start_job(JobOptions::normal(DELAY), choose));
+    // As a long job, it does not wait for the hash of the kernel's code. If it is refused, software stays in use.
+    drop(
+        kernel
+            .cx()
+            .start_job(JobOptions::long_running(DELAY), choose),
+    );
 }
 
 /// Wakes the control loop to run a tick.

@@ -209,7 +209,7 @@ impl Security {
             },
             None => {
                 let bytes = parts.iter().map(|part| part.len() as u64).sum::<u64>();
-                let order = JobOptions::long_running(Duration::from_nanos(bytes * HASH_NANOS));
+                let order = JobOptions::normal(Duration::from_nanos(bytes * HASH_NANOS));
                 let job = cx.start_job(order, move || SizedDigest::of_parts(&parts));
                 self.code = job.ok();
                 if self.code.is_some() {
