@@ -57,6 +57,10 @@ fn is_merged(sim: &Simulation) -> bool {
     records_with_prefix(&sim.catalog, "o/").next().is_none()
 }
 
+fn is_confirmed(sim: &Simulation) -> bool {
+    pages(sim).iter().all(|it| it.unconfirmed.is_empty())
+}
+
 fn stored_chunks(sim: &Simulation, host: usize) -> BTreeSet<u64> {
     let blocks = sim.hosts[host].blocks.keys();
     blocks.map(|it| it / STORED_CHUNK_BLOCKS).collect()
@@ -107,6 +111,8 @@ fn the_disks_keep_exactly_the_objects_of_a_model_for_any_seed() {
                     .unwrap();
             }
         }
+        // Each confirmation rewrites pages, and the old ones are collected some seconds later.
+        assert!(sim.run_until(120, is_confirmed));
         sim.run_for(60_000);
         assert!(pages(&sim).len() > 3);
         let used = BTreeSet::from_iter(sim.extents().unwrap().iter().flat_map(|it| it.chunks()));
@@ -175,9 +181,7 @@ fn objects_that_a_node_has_missed_are_paged_repaired_and_confirmed() {
     sim.boot(2);
     assert!(sim.run_until(20, Simulation::is_healthy));
     assert!(stored_chunks(&sim, 2).is_superset(&stored_chunks(&sim, 1)));
-    assert!(sim.run_until(70, |sim| {
-        pages(sim).iter().all(|it| it.unconfirmed.is_empty())
-    }));
+    assert!(sim.run_until(70, is_confirmed));
 }
 
 #[test]
