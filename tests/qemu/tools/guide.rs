@@ -53,6 +53,8 @@ impl TreeCopy {
             let target = copy.root.join(path);
             if !retained.contains(&target) {
                 write_if_new(&target, &fs::read(&source).unwrap());
+                // Cargo executes the compiler's wrapper.
+                fs::set_permissions(&target, source.metadata().unwrap().permissions()).unwrap();
                 retained.insert(target);
             }
         }
