@@ -103,18 +103,22 @@ proc recover {last_id} {
     }
 }
 
-proc prepare_running {} {
-    prepare_client
-    # The tests assume that they share the server's clock. Without NTP, a guest's is up to a second behind.
+# The tests assume that they share the server's clock. Without NTP, a guest's is up to a second behind, and drifts.
+proc measure_skew {} {
     set client [redis $::host $::port]
     lassign [$client time] seconds micros
     $client close
-    set ::skew_us [expr {$seconds * 1000000 + $micros - [clock microseconds]}]
+    set ::skew_us [expr {$seconds * 1000000 + $micros - [clock_original microseconds]}]
+}
+
+proc prepare_running {} {
+    prepare_client
     wrap clock args {
         set units {seconds 1000000 milliseconds 1000}
         if {![dict exists $units $args]} {return [clock_original {*}$args]}
         expr {([clock_original microseconds] + $::skew_us) / [dict get $units $args]}
     }
+    measure_skew
     set ::denytags [dict keys $::excluded_tags]
     # Like encodings, reference counts are checked in passing by tests of other things.
     proc assert_refcount args {}
@@ -123,6 +127,7 @@ proc prepare_running {} {
     }
     wrap test {name code {pattern undefined} {tags {}}} {
         if {[exclusion $tags $code] ne ""} return
+        if {[string match "*clock *" $code]} measure_skew
         lassign [list $::num_failed $::redis::id] failed last_id
         uplevel 1 [list test_original $name $code $pattern $tags]
         if {$::num_failed > $failed} {recover $last_id}
@@ -136,7 +141,7 @@ proc evaluate {file prepare} {
     foreach name {host port only_tests excluded_tags excluded_code local_settings reply_seconds} {
         $child eval [list set $name [set ::$name]]
     }
-    foreach name {wrap exclusion recover prepare_client prepare_listing prepare_running} {
+    foreach name {wrap exclusion recover measure_skew prepare_client prepare_listing prepare_running} {
         $child eval [list proc $name [info args $name] [info body $name]]
     }
     foreach name {on_listed on_result} {$child alias $name $name}
