@@ -1,5 +1,7 @@
 //! Runs guests in Bochs, which has VT-x, and a stricter AMD-V than QEMU.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use rayos_tests::bochs::{WITHIN, with_bochs};
 use rayos_tests::poll;
@@ -13,6 +15,8 @@ use super::super::{Node, config, devices, registers};
 /// Cannon Lake has AVX-512 and protection keys. Without its SHA instructions, guests would wait long for the kernel's hash.
 const INTEL: &str = "corei3_cnl";
 const AMD: &str = "ryzen";
+/// Devices take over two seconds to start. With two cores, Bochs needs minutes for each second, even an idle one.
+const START_WITHIN: Duration = Duration::from_secs(1200);
 
 fn in_bochs(
     processor: &str,
@@ -24,8 +28,9 @@ fn in_bochs(
     guest::write_files(system, files)?;
     guest::make_disk(&disk, 512 << 20, files, BuildProfile::Release, &[])?;
     with_bochs(processor, scratch, |mut shell, _| {
-        poll::until("the file system", WITHIN, || {
-            Ok(shell.session.run_within("ls", WITHIN)?.ok.then_some(()))
+        poll::until("the file system", START_WITHIN, || {
+            let answer = shell.session.run_within("ls", START_WITHIN)?;
+            Ok(answer.ok.then_some(()))
         })?;
         test(&mut Node {
             shell,
