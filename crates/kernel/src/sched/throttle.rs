@@ -1,6 +1,6 @@
-//! Keeps a busy control loop from starving the workers on its core, which have a lower priority.
+//! Keeps a busy control loop from starving the workers on its core.
 //!
-//! Linux throttles its real-time class in the same way (`sched_rt_runtime_us`).
+//! They have a lower priority. Linux throttles its real-time class in the same way (`sched_rt_runtime_us`).
 
 use rayos_base::time::{Duration, Instant};
 
