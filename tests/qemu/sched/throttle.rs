@@ -3,12 +3,22 @@
 use anyhow::{Result, ensure};
 use rayos_tests::report::{self, Report};
 use xtask::qemu::{Boot, QemuConfig};
+use xtask::session::Session;
 
 #[test]
 fn on_one_core_a_job_runs_although_the_control_loop_never_sleeps() -> Result<()> {
     let config = QemuConfig::new(Boot::Pvh).cores(1).setting("debug=1");
     let mut session = report::boot(&config)?;
-    let lines = Report::query(&mut session, "debug busy")?.lines("")?;
+    // Waits for the hash of the kernel, which is the first job and takes seconds.
+    Report::query(&mut session, "selftest jobs 1")?;
+    check_job_runs(&mut session)?;
+    // From here on, the task's thread runs the kernel's jobs instead of the workers.
+    Report::query(&mut session, "rt create jobs --tenant 0 --policy share")?;
+    check_job_runs(&mut session)
+}
+
+fn check_job_runs(session: &mut Session) -> Result<()> {
+    let lines = Report::query(session, "debug busy")?.lines("")?;
     ensure!(lines == ["the job has run"], "{lines:?}");
     Ok(())
 }

@@ -64,10 +64,10 @@ fn run(_: usize) {
         let next = next.into_iter().chain(drawn).min();
         TICK_SINCE.store(0, Release);
         if let Some(pause_end) = throttle.charge(tick_start, tick_end)
-            && sched::core_usage(CORE, tick_end).ready > 0
+            && sched::may_have_waiters(CORE)
         {
-            sched::sleep_until(pause_end);
-            // A wake-up at the very end of the pause cannot be told from the timer, so parking could miss an event.
+            sched::give_way_until(CORE, pause_end);
+            // The pause has consumed any wake-up, so parking could miss an event.
             continue;
         }
         match next {

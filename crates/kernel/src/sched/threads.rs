@@ -185,6 +185,25 @@ pub fn sleep_until(deadline: Instant) {
     }
 }
 
+/// Whether others may be waiting for `core`. Real-time tasks are not counted as ready, so any task may be.
+pub fn may_have_waiters(core: usize) -> bool {
+    CORES[core]
+        .queue
+        .with(|queue| queue.policy.ready() > 0 || queue.policy.schedule.is_some())
+}
+
+/// Leaves `core`, to which the caller is pinned, to threads of lower priority, until `deadline` or until they have
+/// no more work. Wake-ups are consumed meanwhile.
+pub fn give_way_until(core: usize, deadline: Instant) {
+    /// The longest time for which the core idles in vain.
+    const CHECK_INTERVAL: Duration = Duration::from_micros(500);
+    let idle_nanos = || CORES[core].idle_nanos.load(Relaxed);
+    let idle_before = idle_nanos();
+    while clock::now() < deadline && idle_nanos() == idle_before {
+        park_until(deadline.min(clock::now() + CHECK_INTERVAL));
+    }
+}
+
 /// Makes this thread's context switches also save the processor state of compiled programs. This costs about 100 ns.
 pub fn preserve_program_state() {
     THREADS[current_slot()].context.enable_programs();

@@ -306,7 +306,7 @@ impl Replica {
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let is_alone = self.is_leader() && self.raft.peers().next().is_none();
         if self.state.is_paused() && !self.holds_too_much() {
-            // On one core, containers and jobs run only while the control loop sleeps.
+            // On one core, containers and jobs get little time beside a busy control loop.
             let rest = Duration::from_nanos(now.since(self.slice_began).as_nanos() / 4);
             return Some(
                 *self
