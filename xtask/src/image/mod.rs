@@ -211,8 +211,8 @@ impl BootFiles {
 
     /// Writes a CD with El Torito entries for BIOS and UEFI. Both loaders use the FAT volume that is appended to it.
     ///
-    /// An entry cannot state a size above 32 MiB, so UEFI takes the volume to end with the ISO 9660 file system
-    /// (UEFI 2.10, 13.3.2.1). `-partition_offset` makes that file system cover the appended volume.
+    /// An entry cannot state a size above 32 MiB, so UEFI takes the volume to end with the ISO 9660 file system.
+    /// `-partition_offset` makes that file system cover the appended volume.
     pub fn write_iso(&self, directory: &Path) -> Result<PathBuf> {
         let (scratch, file) = (TempDir::new()?, directory.join("rayos.iso"));
         write(&scratch.path().join("cd"), "loader.bin", &self.bios_loader)?;

@@ -185,17 +185,17 @@ pub fn sleep_until(deadline: Instant) {
     }
 }
 
-/// Whether others may be waiting for `core`. Real-time tasks are not counted as ready, so any task may be.
+/// Whether a thread may be waiting for `core`. Always true if the core has real-time tasks, which `ready` omits.
 pub fn may_have_waiters(core: usize) -> bool {
     CORES[core]
         .queue
         .with(|queue| queue.policy.ready() > 0 || queue.policy.schedule.is_some())
 }
 
-/// Leaves `core`, to which the caller is pinned, to threads of lower priority, until `deadline` or until they have
-/// no more work. Wake-ups are consumed meanwhile.
+/// Lets lower-priority threads run until `deadline`, or until the core becomes idle. The caller must be pinned to
+/// `core`. Wake-ups that arrive during the call are consumed.
 pub fn give_way_until(core: usize, deadline: Instant) {
-    /// The longest time for which the core idles in vain.
+    /// How often to check whether the core has become idle.
     const CHECK_INTERVAL: Duration = Duration::from_micros(500);
     let idle_nanos = || CORES[core].idle_nanos.load(Relaxed);
     let idle_before = idle_nanos();

@@ -8,7 +8,7 @@ use rayos_base::time::{Duration, Instant};
 const PERIOD: Duration = Duration::from_millis(16);
 /// The loop may run this many times as long as it leaves the core to others.
 const RUN_TO_PAUSE_RATIO: u64 = 8;
-/// A tick also looks long if a hypervisor has stopped the machine during it.
+/// Caps a pause, because a tick also looks long if a hypervisor has stopped the machine during it.
 const PAUSE_MAX: Duration = Duration::from_millis(5);
 
 /// The time that the control loop has run in the current period.
@@ -25,7 +25,7 @@ impl Throttle {
         }
     }
 
-    /// Charges a tick that has just ended. If the loop is over its share, returns until when others should run.
+    /// Charges a tick that has just ended. If the loop is over its share, returns the time at which its pause ends.
     pub fn charge(&mut self, tick_start: Instant, now: Instant) -> Option<Instant> {
         self.runtime = self.runtime.saturating_add(now.since(tick_start));
         let elapsed = now.since(self.period_start);
