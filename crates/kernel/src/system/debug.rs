@@ -35,7 +35,8 @@ pub(crate) const COMMANDS: CommandTable = &[Command {
     .with_examples(&["debug audit change 1"])
 }];
 
-const JOB_TIMEOUT: Duration = Duration::from_secs(10);
+/// Only detects a job that never runs, so it is far above the delays of a busy emulator.
+const JOB_TIMEOUT: Duration = Duration::from_secs(50);
 const OFF: &str = "debug commands are disabled; boot with debug=1 to enable them";
 
 fn inject_failure(
