@@ -8,11 +8,12 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
-use crate::{progress, workspace};
+use crate::outcome::UserError;
+use crate::{process, progress, workspace};
 
 pub const ATTEST: &str = "xtask-attest";
 pub const BENCH: &str = "xtask-bench";
@@ -59,6 +60,9 @@ pub fn attest(args: ForwardedArgs) -> anyhow::Result<ExitCode> {
 
 pub fn bench(args: ForwardedArgs) -> anyhow::Result<ExitCode> {
     if !args.asks_for_help() && !args.arguments.is_empty() {
+        if args.arguments.iter().any(|word| word == "s3") {
+            require_s3_peers()?;
+        }
         let only_builds = args.arguments.iter().any(|word| word == "llvm-lines");
         let purpose = if only_builds {
             Purpose::Build
@@ -68,6 +72,18 @@ pub fn bench(args: ForwardedArgs) -> anyhow::Result<ExitCode> {
         doctor::ensure_installed(&[purpose])?;
     }
     run(BENCH, args.arguments)
+}
+
+/// Debian has no packages of these servers, so `doctor` cannot install them.
+fn require_s3_peers() -> anyhow::Result<()> {
+    for program in ["garage", "minio"] {
+        if process::find_program(program).is_none() {
+            bail!(UserError(format!(
+                "{program} is not on the PATH; conda-forge has the packages garage and minio-server"
+            )));
+        }
+    }
+    Ok(())
 }
 
 pub fn lint(args: ForwardedArgs) -> anyhow::Result<ExitCode> {

@@ -1,7 +1,6 @@
 //! The Linux guests that run Garage and MinIO.
 
-use anyhow::bail;
-use xtask::outcome::UserError;
+use anyhow::Context;
 use xtask::{linux, process};
 
 use super::client::Credentials;
@@ -68,11 +67,7 @@ pub fn minio() -> anyhow::Result<linux::Guest> {
 }
 
 fn prepare(program: &str, script: &str) -> anyhow::Result<linux::Guest> {
-    let Some(path) = process::find_program(program) else {
-        bail!(UserError(format!(
-            "{program} is not on the PATH; conda-forge has the packages garage and minio-server"
-        )));
-    };
+    let path = process::find_program(program).with_context(|| format!("cannot find {program}"))?;
     let server = path.to_string_lossy();
     let script = format!(
         "#!/bin/busybox sh\nserver={server} access_key={ACCESS_KEY} secret_key={SECRET_KEY}{script}"
