@@ -28,8 +28,6 @@ const PORTS: [(u16, u16); 8] = [
 ];
 /// The time limit for booting all nodes. It is generous because the nodes share the host's cores.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
-/// Size of the sparse disk image. The store's data may use 1/256 of it.
-const DISK_BYTES: u64 = 4 << 30;
 
 /// The configuration of a cluster.
 #[derive(Clone, Debug)]
@@ -45,6 +43,8 @@ pub struct ClusterConfig {
     pub seed: u64,
     /// Whether each machine has its own TPM.
     pub has_tpm: bool,
+    /// Size of each sparse disk image. The store's data may use 1/256 of it.
+    pub disk_bytes: u64,
     /// Whether blank disks are formatted when their node starts.
     pub formats_disks: bool,
     /// Directory for persistent disks; `None` for temporary ones.
@@ -64,6 +64,7 @@ impl ClusterConfig {
             faults: NetworkFaults::default(),
             seed: 1,
             has_tpm: false,
+            disk_bytes: 4 << 30,
             formats_disks: true,
             disks: None,
             has_usual_ports: false,
@@ -114,6 +115,7 @@ impl ClusterConfig {
         Ok(Node {
             config: own.fold(config, |config, (_, setting)| config.setting(setting)),
             image: disk.image,
+            disk_bytes: self.disk_bytes,
             formats_disk: self.formats_disks,
             session: None,
             forwards: Vec::new(),
@@ -126,6 +128,7 @@ impl ClusterConfig {
 pub struct Node {
     pub config: QemuConfig,
     image: PathBuf,
+    disk_bytes: u64,
     formats_disk: bool,
     session: Option<Session>,
     forwards: Vec<PortForward>,
@@ -180,7 +183,7 @@ impl Cluster {
             if node.session.is_some() {
                 bail!("node {number} runs already");
             }
-            persistent_disk::make(&node.image, DISK_BYTES)?;
+            persistent_disk::make(&node.image, node.disk_bytes)?;
             node.session = Some(Session::start(&node.config, BOOT_TIMEOUT)?);
         }
         let deadline = Deadline::after(BOOT_TIMEOUT);

@@ -89,6 +89,11 @@ fn shell(directory: &TempDir, script: &str) -> Result<String> {
 
 impl RegistrySite {
     fn boot(node_count: u8, memory_mib: u32) -> Result<Self> {
+        Self::boot_with(ClusterConfig::new(node_count), memory_mib)
+    }
+
+    fn boot_with(mut plan: ClusterConfig, memory_mib: u32) -> Result<Self> {
+        let node_count = plan.nodes;
         // No command should wait for this build.
         xtask::container_runtime::build()?;
         let registry = StockRegistry::start()?;
@@ -99,10 +104,13 @@ impl RegistrySite {
             &scratch,
             "ssh-keygen -qN '' -t ed25519 -f key; cut -d' ' -f2 key.pub",
         )?;
-        let mut plan =
-            ClusterConfig::bootstrapped(node_count, &format!("{setting} ssh-key={}", key.trim()));
+        let settings = format!("founders={node_count} {setting} ssh-key={}", key.trim());
         // Under emulation, the control loop of a cluster node leaves little of a single core to guests.
-        plan.machine = plan.machine.memory_mib(memory_mib).cores(2);
+        plan.machine = plan
+            .machine
+            .setting(&settings)
+            .memory_mib(memory_mib)
+            .cores(2);
         let mut site = Self {
             nodes: Demo {
                 cluster: Cluster::boot(&plan)?,
@@ -280,7 +288,10 @@ fn a_hostile_image_gets_a_clear_error_and_leaves_nothing_behind() -> Result<()> 
 #[test]
 #[ignore = "it fills a pool"]
 fn a_service_outlasts_hostile_clients_and_neighbours() -> Result<()> {
-    let mut site = RegistrySite::boot(1, 768)?;
+    let mut plan = ClusterConfig::new(1);
+    // A container fills the pool, and an emulated guest writes only a few megabytes per second.
+    plan.disk_bytes = 1 << 30;
+    let mut site = RegistrySite::boot_with(plan, 768)?;
     site.put_file("peers.yml", PEERS)?;
     site.run("containers apply peers.yml")?;
     let port = site.nodes.cluster.forward_port(1, 8081)?;
