@@ -76,7 +76,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE")]
     script: Option<PathBuf>,
 
-    /// Boot the optimised kernel, as tests and benchmarks do
+    /// Boot the optimised kernel, as benchmarks do
     #[arg(long)]
     release: bool,
 }

@@ -84,7 +84,8 @@ pub fn flash(
         screen,
         "\rdone: {} holds RayOS, and reads back as it was written.\n\
          To change its settings, unplug it, plug it in again and edit rayos.cfg on the partition RAYOS.\n\
-         To boot it, choose the stick in the PC's boot menu (often F12, F11 or Esc); secure boot must be off.",
+         To boot it, choose the stick in the PC's boot menu (often F12, F11 or Esc).\n\
+         Secure Boot must be off, unless the image is signed and its certificate is enrolled.",
         device.name()
     )?;
     Ok(())
