@@ -9,6 +9,9 @@ use std::process::Command;
 use std::time::Duration;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The default features add a self-updater, and with it a TLS library in C. Optimising would take most of the build's
+/// time, for a program that mostly waits.
+const NEXTEST_ARGUMENTS: &str = "cargo-nextest --no-default-features --features default-no-update --config profile.release.opt-level=0";
 
 /// An activity that requires tools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -167,10 +170,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         purposes: &[Purpose::HostTests, Purpose::Tests],
         serves: "runs the tests",
         probe: || component_version("nextest", "cargo-nextest "),
-        // Its default features add a self-updater, and with it a TLS library in C.
-        remedy: |_| {
-            InstallMethod::Crate("cargo-nextest --no-default-features --features default-no-update")
-        },
+        remedy: |_| InstallMethod::Crate(NEXTEST_ARGUMENTS),
     },
     RequiredTool {
         name: "Rust for WASI",
