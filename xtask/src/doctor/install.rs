@@ -165,7 +165,7 @@ impl InstallPlan {
             return Ok(());
         }
         eprintln!("{error:#}");
-        let fallback = format!("Debian's Rust ({}; about 1 GB)", packages.join(" "));
+        let fallback = format!("Debian's Rust ({}; up to 1 GB)", packages.join(" "));
         match consent {
             Consent::Ask => confirm(&format!("rustup failed. Install {fallback} instead?"))?,
             Consent::PlanOnly => bail!(UserError(format!(
