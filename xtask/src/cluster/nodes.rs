@@ -64,7 +64,7 @@ impl ClusterConfig {
             faults: NetworkFaults::default(),
             seed: 1,
             has_tpm: false,
-            disk_bytes: 4 << 30,
+            disk_bytes: persistent_disk::IMAGE_BYTES,
             formats_disks: true,
             disks: None,
             has_usual_ports: false,
@@ -90,7 +90,8 @@ impl ClusterConfig {
     /// Creates a powered-off node with its switch port and disk.
     pub fn create_node(&self, node: u8, switch: &Switch, disks: &Path) -> anyhow::Result<Node> {
         // Each node has a directory, so that it finds its own disk again.
-        let disk = persistent_disk::lock_unused_image(&disks.join(format!("node{node}")))?;
+        let directory = disks.join(format!("node{node}"));
+        let disk = persistent_disk::lock_unused_image_with_size(&directory, self.disk_bytes)?;
         let address = |port: u8| format!("52:54:00:52:{port:02x}:{node:02x}");
         let lan = switch.backend(usize::from(node - 1));
         let mut config = self
@@ -352,5 +353,19 @@ impl fmt::Display for Cluster {
             writeln!(f, "cut: {} to {}", from + 1, to + 1)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_disk_has_the_planned_size() {
+        let mut plan = ClusterConfig::new(1);
+        plan.disk_bytes = 1 << 30;
+        let cluster = Cluster::new(&plan).unwrap();
+        let image = fs::metadata(&cluster.nodes[0].image).unwrap();
+        assert_eq!(image.len(), plan.disk_bytes);
     }
 }

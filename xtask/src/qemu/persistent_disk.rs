@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use rustix::fs::{FlockOperation, flock};
 
 /// The size of a new disk image, which is a sparse file. An eighth of it holds images and their machine code.
-const IMAGE_BYTES: u64 = 4 << 30;
+pub(crate) const IMAGE_BYTES: u64 = 4 << 30;
 /// Maximum number of images. It exceeds the number of machines that anyone runs at once on one host.
 const IMAGES_MAX: u32 = 64;
 
@@ -22,6 +22,14 @@ pub struct PersistentDisk {
 
 /// Locks the first free image in `directory`, creating it if necessary.
 pub fn lock_unused_image(directory: &Path) -> anyhow::Result<PersistentDisk> {
+    lock_unused_image_with_size(directory, IMAGE_BYTES)
+}
+
+/// Like `lock_unused_image`, but a new image has the size `bytes`.
+pub(crate) fn lock_unused_image_with_size(
+    directory: &Path,
+    bytes: u64,
+) -> anyhow::Result<PersistentDisk> {
     let Some((number, lock)) = take_number(directory, "disk")? else {
         bail!(
             "all {IMAGES_MAX} disk images in {} are in use; name one with --disk FILE",
@@ -30,7 +38,7 @@ pub fn lock_unused_image(directory: &Path) -> anyhow::Result<PersistentDisk> {
     };
     let image = directory.join(format!("disk{number}.img"));
     if !image.exists() {
-        make(&image, IMAGE_BYTES)?;
+        make(&image, bytes)?;
     }
     Ok(PersistentDisk { image, lock })
 }
