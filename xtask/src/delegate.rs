@@ -13,7 +13,7 @@ use anyhow::{Context, bail};
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::outcome::UserError;
-use crate::{process, progress, workspace};
+use crate::{namespace, process, progress, workspace};
 
 pub const ATTEST: &str = "xtask-attest";
 pub const BENCH: &str = "xtask-bench";
@@ -71,7 +71,9 @@ pub fn bench(args: ForwardedArgs) -> anyhow::Result<ExitCode> {
         };
         doctor::ensure_installed(&[purpose])?;
     }
-    run(BENCH, args.arguments)
+    // Many benchmarks make network namespaces.
+    let bench = built_command(BENCH, args.arguments)?;
+    exec(namespace::in_user_namespace(bench))
 }
 
 /// Debian has no packages of these servers, so `doctor` cannot install them.
@@ -108,12 +110,24 @@ pub fn is_in_test_run() -> bool {
 
 /// Builds the program and replaces this process with it; returns only if that fails.
 pub fn run(package: &str, args: impl IntoIterator<Item: AsRef<OsStr>>) -> anyhow::Result<ExitCode> {
+    exec(built_command(package, args)?)
+}
+
+fn built_command(
+    package: &str,
+    args: impl IntoIterator<Item: AsRef<OsStr>>,
+) -> anyhow::Result<Command> {
     if !is_in_test_run() {
         build_package(package)?;
     }
-    let program = workspace::target_dir().join("debug").join(package);
-    let error = Command::new(&program).args(args).exec();
-    Err(error).with_context(|| format!("cannot start {}", program.display()))
+    let mut command = Command::new(workspace::target_dir().join("debug").join(package));
+    command.args(args);
+    Ok(command)
+}
+
+fn exec(mut command: Command) -> anyhow::Result<ExitCode> {
+    let error = command.exec();
+    Err(error).with_context(|| format!("cannot start {}", command.get_program().display()))
 }
 
 /// Builds the program of a package.

@@ -367,6 +367,8 @@ fn fetch(packages: &[&str], destination: &Path, modules: &[&str]) -> anyhow::Res
     let mut download = Command::new("apt-get");
     download
         .current_dir(scratch.path())
+        // The user namespace of tests and benchmarks has no other user that apt could switch to.
+        .args(["-o", "APT::Sandbox::User=root"])
         .args(["download", "-q", &package]);
     let output = process::output(&mut download, Deadline::after(FETCH_TIMEOUT))?;
     let archive = find(scratch.path(), |name| name.ends_with(".deb"));

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Advice for when no namespace can be created.
-const REMEDY: &str = "run `cargo xtask test` as root, or where user namespaces are allowed, on a Linux host with `ip` and /dev/net/tun (`cargo xtask doctor --install --for tests` installs the tools; a container needs --cap-add NET_ADMIN --cap-add SYS_ADMIN --device /dev/net/tun)";
+const REMEDY: &str = "run the command as root, or where user namespaces are allowed, on a Linux host with `ip` and /dev/net/tun (`cargo xtask doctor --install --for tests` installs the tools; a container needs --cap-add NET_ADMIN --cap-add SYS_ADMIN --device /dev/net/tun)";
 
 #[derive(Debug)]
 pub struct Namespace {

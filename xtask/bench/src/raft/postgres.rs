@@ -2,7 +2,6 @@
 
 use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -14,8 +13,6 @@ use xtask::{doctor, linux, process};
 use crate::linux_server;
 
 pub const PORT: u16 = 5432;
-/// The user that PostgreSQL runs as, since it refuses to run as root.
-const NOBODY: u32 = 65534;
 const START: &str = "b=/bin/busybox; $b mkdir -p /etc /dev/shm; $b chmod 777 / /dev/shm; echo nobody:x:65534:65534::/:/ >/etc/passwd; $b mv /database /data; $b chown -R 65534 /data; $b chmod 700 /data/database; $b sync; $b start-stop-daemon -S -c nobody -x SERVER -- -D /data/database -h 0.0.0.0 -k /data -c jit=off";
 const SETUP: &str = "CREATE TABLE IF NOT EXISTS kv (k text PRIMARY KEY, v text); PREPARE put AS INSERT INTO kv VALUES ($1, $3), ($2, $3) ON CONFLICT (k) DO UPDATE SET v = $3";
 
@@ -25,14 +22,13 @@ pub fn guest() -> anyhow::Result<linux::Guest> {
         TempDir::new()?,
     );
     let (server, data) = (home.join("bin/postgres"), scratch.path().join("database"));
-    let mut command = Command::new(home.join("bin/initdb"));
+    // PostgreSQL refuses to run as root, which benchmarks are, at least in their user namespace.
+    let mut command = Command::new("unshare");
     command
+        .arg("--map-user=nobody")
+        .arg(home.join("bin/initdb"))
         .args(["-U", "postgres", "--no-locale", "--no-sync"])
         .arg(&data);
-    if rustix::process::geteuid().is_root() {
-        std::os::unix::fs::chown(scratch.path(), Some(NOBODY), None)?;
-        command.uid(NOBODY);
-    }
     process::checked_output(&mut command, Duration::from_secs(60))?;
     std::fs::write(data.join("pg_hba.conf"), "host all all all trust\n")?;
     // Clear the generated configuration: it names the host's time zone, which the guest lacks.
