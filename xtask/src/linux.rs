@@ -367,9 +367,11 @@ fn fetch(packages: &[&str], destination: &Path, modules: &[&str]) -> anyhow::Res
     let mut download = Command::new("apt-get");
     download
         .current_dir(scratch.path())
-        // The user namespace of tests and benchmarks has no other user that apt could switch to.
-        .args(["-o", "APT::Sandbox::User=root"])
         .args(["download", "-q", &package]);
+    // In an unprivileged user namespace, apt cannot switch to its sandbox user (see user_namespaces(7)).
+    if fs::read_to_string("/proc/self/setgroups").is_ok_and(|it| it.trim() == "deny") {
+        download.args(["-o", "APT::Sandbox::User=root"]);
+    }
     let output = process::output(&mut download, Deadline::after(FETCH_TIMEOUT))?;
     let archive = find(scratch.path(), |name| name.ends_with(".deb"));
     let Some(archive) = archive.filter(|_| output.success) else {
