@@ -76,7 +76,7 @@ pub fn bench(args: ForwardedArgs) -> anyhow::Result<ExitCode> {
     exec(namespace::in_user_namespace(bench))
 }
 
-/// Debian has no packages of these servers, so `doctor` cannot install them.
+/// Fails if Garage or MinIO is missing. Debian does not package them, so `doctor` cannot install them.
 fn require_s3_peers() -> anyhow::Result<()> {
     for program in ["garage", "minio"] {
         if process::find_program(program).is_none() {

@@ -22,7 +22,7 @@ pub fn guest() -> anyhow::Result<linux::Guest> {
         TempDir::new()?,
     );
     let (server, data) = (home.join("bin/postgres"), scratch.path().join("database"));
-    // PostgreSQL refuses to run as root, which benchmarks are, at least in their user namespace.
+    // initdb refuses to run as root. Mapping the user also works in a namespace that has no other user ID.
     let mut command = Command::new("unshare");
     command
         .arg("--map-user=nobody")
