@@ -44,6 +44,7 @@ extern crate rayos_base;
 mod area;
 pub mod batch;
 mod bytes;
+mod epochs;
 mod fetch;
 pub mod limits;
 mod machine;

@@ -315,6 +315,7 @@ impl Log {
             identity: self.superblock.identity,
             epoch: self.superblock.epoch,
             fork: self.superblock.fork,
+            epoch_ends: self.superblock.epoch_ends,
         }
     }
 

@@ -358,9 +358,7 @@ impl Log {
     pub(crate) fn begin_epoch(&mut self, fork: LogCursor, epoch: u64) {
         self.next = fork;
         self.synced = fork;
-        self.superblock.epoch = epoch + 1;
-        self.superblock.fork = fork;
-        self.superblock.set_synced(fork);
+        self.superblock.begin_epoch(epoch + 1, fork);
         // Released records may never have become durable; their LSNs are reused.
         self.superblock.keep_from = self.superblock.keep_from.min(fork.lsn);
         // Recovered data may be only in the disk's cache, so flush first.

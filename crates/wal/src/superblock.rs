@@ -2,6 +2,7 @@
 
 use crate::area::{LogCursor, LogGeometry, NUMBER_MAX, SUPERBLOCK_SECTORS};
 use crate::bytes::SliceWriter;
+use crate::epochs::EpochEnds;
 use crate::requests::{LogIo, LogIoPurpose, LogRequests};
 use crate::{Log, LogError, LogSetup};
 use rayos_base::buffer::Buffer;
@@ -18,6 +19,8 @@ const VERSIONS: core::ops::RangeInclusive<u64> = 1..=2;
 /// Offset of `head` and `fork`, after the scalar fields.
 const CURSORS_AT: usize = 72;
 const CHECKED_BYTES: usize = CURSORS_AT + 2 * LogCursor::BYTES;
+/// Offset of `epoch_ends`, after the checksum of the other fields.
+const EPOCH_ENDS_AT: usize = CHECKED_BYTES + 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Superblock {
@@ -34,6 +37,7 @@ pub struct Superblock {
     pub keep_from: u64,
     /// The start of the epoch. Batches before it are durable. From here on, batches of other epochs are stale.
     pub fork: LogCursor,
+    pub(crate) epoch_ends: EpochEnds,
     /// Batches numbered below this were durable when the superblock was written.
     pub synced: u64,
     /// End of the last durable batch.
@@ -52,6 +56,7 @@ impl Superblock {
             head: LogCursor::FIRST,
             keep_from: 1,
             fork: LogCursor::FIRST,
+            epoch_ends: EpochEnds::UNKNOWN,
             synced: 1,
             synced_position: 0,
         }
@@ -80,6 +85,7 @@ impl Superblock {
             synced_position: reader.u64().ok()?,
             head: LogCursor::parse(&mut reader)?,
             fork: LogCursor::parse(&mut reader)?,
+            epoch_ends: EpochEnds::parse(bytes.get(EPOCH_ENDS_AT..)?).unwrap_or(EpochEnds::UNKNOWN),
         };
         if reader.u32().ok()? != crc32c(&bytes[..CHECKED_BYTES]) {
             return None;
@@ -109,6 +115,15 @@ impl Superblock {
         self.fork.emit(&mut emitter);
         let checksum = crc32c(emitter.written());
         emitter.u32(checksum);
+        self.epoch_ends.emit(&mut bytes[EPOCH_ENDS_AT..]);
+    }
+
+    /// Begins `epoch` at `fork`. All batches before the fork must be durable.
+    pub(crate) fn begin_epoch(&mut self, epoch: u64, fork: LogCursor) {
+        self.epoch_ends.push(epoch - self.epoch, fork.number);
+        self.epoch = epoch;
+        self.fork = fork;
+        self.set_synced(fork);
     }
 
     /// Records all batches before `cursor` as durable.

@@ -139,9 +139,7 @@ impl Log {
         };
         self.synced = fork;
         self.index.drop_from(fork.number);
-        self.superblock.epoch += 1;
-        self.superblock.fork = fork;
-        self.superblock.set_synced(fork);
+        self.superblock.begin_epoch(self.superblock.epoch + 1, fork);
         self.superblock_writer.begin(self.superblock, true);
     }
 

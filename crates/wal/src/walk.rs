@@ -6,6 +6,7 @@
 use crate::Lsn;
 use crate::area::{LogCursor, LogGeometry};
 use crate::batch::BatchHeader;
+use crate::epochs::EpochEnds;
 use crate::fetch::{FetchId, SectorFetch, SectorRun};
 use crate::recovery::{ChainBreak, DamagedPart};
 use crate::requests::{LogRequests, Walker};
@@ -318,6 +319,7 @@ pub(crate) struct ChainRules {
     pub identity: u64,
     pub epoch: u64,
     pub fork: LogCursor,
+    pub epoch_ends: EpochEnds,
 }
 
 impl ChainRules {
@@ -341,7 +343,7 @@ impl ChainRules {
             && header.sectors() <= self.area.batch_sectors;
         let is_epoch_valid = match header.number >= self.fork.number {
             true => header.epoch == self.epoch,
-            false => header.epoch < self.epoch,
+            false => header.epoch < self.epoch && !self.is_stale(header),
         };
         // A batch of a later epoch may reuse LSNs of its predecessor.
         let is_contiguous = header.lsn == at.lsn
@@ -352,8 +354,12 @@ impl ChainRules {
         is_here && is_epoch_valid && is_contiguous && is_in_order
     }
 
-    /// Whether the batch was invalidated when the current epoch began.
-    pub(crate) const fn is_stale(&self, header: &BatchHeader) -> bool {
-        header.number >= self.fork.number && header.epoch < self.epoch
+    /// Whether the batch was invalidated when a later epoch began.
+    pub(crate) fn is_stale(&self, header: &BatchHeader) -> bool {
+        if header.epoch >= self.epoch {
+            return false;
+        }
+        let end = self.epoch_ends.get(self.epoch - header.epoch);
+        header.number >= end.min(self.fork.number)
     }
 }

@@ -164,6 +164,30 @@ fn a_lost_write_over_a_truncated_batch_is_detected() {
 }
 
 #[test]
+fn one_lost_write_over_a_truncated_batch_loses_nothing_in_later_epochs() {
+    for copy in 0..2 {
+        let mut bench = Bench::with_batches(200, 3);
+        bench.append(b"truncated");
+        bench.run_until_idle();
+        let sector = copy * bench.log.area.sectors + 3;
+        let truncated = bench.sector_mut(sector).to_vec();
+        bench.log.truncate(Lsn(3)).expect("it is in the log");
+        bench.append_each(5);
+        bench.sector_mut(sector).copy_from_slice(&truncated);
+        // The truncated batch now lies before the fork.
+        bench.log.truncate(Lsn(7)).expect("it is in the log");
+        bench.run_until_idle();
+        assert_eq!(bench.read_all(1, 7).0, records(1..=7), "copy {copy}");
+        for _ in 0..2 {
+            bench = bench.reopened();
+            assert_eq!(bench.state(), LogState::Open, "copy {copy}");
+            assert_eq!(bench.recovered, records(1..=7), "copy {copy}");
+        }
+        assert_ne!(bench.sector_mut(sector), truncated, "it was repaired");
+    }
+}
+
+#[test]
 fn either_superblock_is_enough() {
     for slot in 0..2 {
         let mut bench = Bench::with_batches(200, 6);
