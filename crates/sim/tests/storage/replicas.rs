@@ -93,6 +93,26 @@ impl Rig {
     }
 }
 
+fn random_entry(prng: &mut Prng) -> (String, String) {
+    let key = format!("k{}", prng.below(KEYS));
+    let value = format!("value-{}", prng.next_u64());
+    (key, value)
+}
+
+/// Puts random values, and waits until each is acknowledged.
+fn put_acknowledged(
+    rig: &mut Rig,
+    prng: &mut Prng,
+    expected: &mut BTreeMap<String, String>,
+    puts: u64,
+) {
+    for _ in 0..puts {
+        let (key, value) = random_entry(prng);
+        rig.ask_ok(&format!("storage keys put bag {key} {value}"));
+        expected.insert(key, value);
+    }
+}
+
 /// Puts random values; returns the last put if it was not acknowledged in time.
 fn put_random(
     rig: &mut Rig,
@@ -100,24 +120,17 @@ fn put_random(
     expected: &mut BTreeMap<String, String>,
     puts: u64,
 ) -> Option<(String, String)> {
-    for index in 0..puts {
-        let key = format!("k{}", prng.below(KEYS));
-        let value = format!("value-{}", prng.next_u64());
-        let line = format!("storage keys put bag {key} {value}");
-        if index + 1 == puts {
-            let within = Duration::from_micros(prng.below(3000));
-            return match rig.0.try_exec(0, &line, within) {
-                Some(answer) if answer.has_succeeded => {
-                    expected.insert(key, value);
-                    None
-                }
-                _ => Some((key, value)),
-            };
+    put_acknowledged(rig, prng, expected, puts - 1);
+    let (key, value) = random_entry(prng);
+    let line = format!("storage keys put bag {key} {value}");
+    let within = Duration::from_micros(prng.below(3000));
+    match rig.0.try_exec(0, &line, within) {
+        Some(answer) if answer.has_succeeded => {
+            expected.insert(key, value);
+            None
         }
-        rig.ask_ok(&line);
-        expected.insert(key, value);
+        _ => Some((key, value)),
     }
-    None
 }
 
 #[test]
@@ -228,7 +241,7 @@ fn a_disk_that_dies_costs_nothing_that_was_acknowledged_for_any_seed() {
     for seed in seeds(1..9) {
         let (mut rig, mut prng) = (Rig::new(seed + 40), Prng::new(seed));
         let mut expected = BTreeMap::new();
-        put_random(&mut rig, &mut prng, &mut expected, 4);
+        put_acknowledged(&mut rig, &mut prng, &mut expected, 4);
         let dies = (seed % 2) as usize;
         let faults = DiskFaults {
             dying_after: 20 + prng.below(60),
@@ -236,13 +249,10 @@ fn a_disk_that_dies_costs_nothing_that_was_acknowledged_for_any_seed() {
         };
         rig.0.machine(0).disks[dies].set_faults(faults);
         for _ in 0..12 {
-            let (key, value) = (format!("k{}", prng.below(KEYS)), prng.next_u64());
-            if rig
-                .0
-                .exec(0, &format!("storage keys put bag {key} value-{value}"))
-                .has_succeeded
-            {
-                expected.insert(key, format!("value-{value}"));
+            let (key, value) = random_entry(&mut prng);
+            let line = format!("storage keys put bag {key} {value}");
+            if rig.0.exec(0, &line).has_succeeded {
+                expected.insert(key, value);
             } else {
                 expected.remove(&key);
             }
