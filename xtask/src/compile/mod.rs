@@ -26,7 +26,7 @@ const CACHE_RETENTION: Duration = Duration::from_secs(7 * 86_400);
 /// Compile a WebAssembly program for nodes, or the compiler that nodes can run themselves
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// The program; without it, the compiler itself is built for nodes, which takes some minutes
+    /// The program; without it, the compiler itself is built for nodes, which can take 20 minutes
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
 }

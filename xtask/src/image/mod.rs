@@ -57,7 +57,7 @@ pub struct ContentOptions {
     #[arg(long, value_name = "KEY")]
     pub sign: Option<PathBuf>,
 
-    /// Leave out the compiler for the programs of containers, whose first build takes some minutes
+    /// Leave out the compiler for the programs of containers, whose first build can take 20 minutes
     #[arg(long)]
     no_compiler: bool,
 }
