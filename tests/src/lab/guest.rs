@@ -13,9 +13,8 @@ use super::{GUEST, HOST, Lab, PREFIX_LEN, blank_image, host};
 use crate::poll;
 use crate::report::{self, Report};
 
-const COMMAND_WITHIN: Duration = Duration::from_secs(90);
-const FORMATTED_WITHIN: Duration = Duration::from_secs(60);
-const OUTPUT_WITHIN: Duration = Duration::from_secs(180);
+/// Only detects hangs. In Bochs, the first command after a format takes about a minute.
+const WITHIN: Duration = Duration::from_secs(300);
 const PING_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Guest {
@@ -54,14 +53,14 @@ impl Guest {
 
     /// Runs a command that must succeed.
     pub fn run(&mut self, command: &str) -> anyhow::Result<Report> {
-        let answer = self.session.run_within(command, COMMAND_WITHIN)?;
+        let answer = self.session.run_within(command, WITHIN)?;
         ensure!(answer.ok, "{command}: {}", answer.output);
         Report::parse(&answer.output)
     }
 
     /// Runs a command that may fail; returns whether it succeeded, and its output.
     pub fn try_run(&mut self, command: &str) -> anyhow::Result<(bool, String)> {
-        let answer = self.session.run_within(command, COMMAND_WITHIN)?;
+        let answer = self.session.run_within(command, WITHIN)?;
         Ok((answer.ok, answer.output))
     }
 
@@ -82,7 +81,7 @@ impl Guest {
     /// Repeats a command until its output contains `text`, and returns that output.
     pub fn wait_for_output(&mut self, command: &str, text: &str) -> anyhow::Result<String> {
         let mut output = String::new();
-        let seen = poll::until(text, OUTPUT_WITHIN, || {
+        let seen = poll::until(text, WITHIN, || {
             output = self.try_run(command)?.1;
             Ok(output.contains(text).then_some(()))
         });
@@ -128,7 +127,7 @@ impl Guest {
     /// Formats a disk, entering the confirmation code.
     pub fn format(&mut self, disk: &str) -> anyhow::Result<()> {
         let command = &format!("storage format {disk}");
-        let code = poll::until("a disk that was looked at", FORMATTED_WITHIN, || {
+        let code = poll::until("a disk that was looked at", WITHIN, || {
             let (is_ok, output) = self.try_run(command)?;
             let code = output.split(&format!("{command} ")).nth(1);
             Ok(code
@@ -148,7 +147,7 @@ impl Guest {
     }
 
     pub fn wait_for_file_system(&mut self) -> anyhow::Result<()> {
-        poll::until("the exchange partition", FORMATTED_WITHIN, || {
+        poll::until("the exchange partition", WITHIN, || {
             Ok(self.try_run("ls")?.0.then_some(()))
         })
     }
@@ -156,7 +155,7 @@ impl Guest {
     /// Checks that the shell still responds and no invariant was violated.
     pub fn check_health(&mut self) -> anyhow::Result<()> {
         self.run("status")?;
-        let log = self.session.run_within("log error", COMMAND_WITHIN)?;
+        let log = self.session.run_within("log error", WITHIN)?;
         ensure!(!log.output.contains("invariant"), "{}", log.output);
         Ok(())
     }
