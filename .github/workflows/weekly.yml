@@ -33,6 +33,9 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 22
       - run: cargo xtask doctor --install --yes --for tests --for interop --for long-tests
       - name: cargo xtask test --long
         shell: bash

@@ -21,7 +21,7 @@ pub struct Prerequisite {
     pub(super) is_met: fn() -> bool,
 }
 
-pub(super) const ALL: &[Prerequisite] = &[IGB, LOOP_DEVICE, QEMU_9, RUSTFMT, WASIP2];
+pub(super) const ALL: &[Prerequisite] = &[IGB, LOOP_DEVICE, NODE_20, QEMU_9, RUSTFMT, WASIP2];
 
 pub const IGB: Prerequisite = Prerequisite {
     module: "needs_igb",
@@ -33,6 +33,12 @@ pub const LOOP_DEVICE: Prerequisite = Prerequisite {
     module: "needs_loop_device",
     reason: "no loop device can be opened; run as root, on a host with losetup",
     is_met: can_open_loop_device,
+};
+
+pub const NODE_20: Prerequisite = Prerequisite {
+    module: "needs_node_20",
+    reason: "jco needs Node.js 20.19, or 22.12 or later; install it from https://nodejs.org",
+    is_met: || output_of("node", "--version").is_some_and(|it| can_run_jco(&it)),
 };
 
 pub const QEMU_9: Prerequisite = Prerequisite {
@@ -68,6 +74,17 @@ fn can_open_loop_device() -> bool {
     File::options().write(true).open(device.trim()).is_ok()
 }
 
+/// Takes the output of `node --version`. With older versions, npm leaves out the native parts of jco's dependencies.
+fn can_run_jco(version: &str) -> bool {
+    let mut numbers = version.split(['v', '.']).flat_map(str::parse::<u32>);
+    match (numbers.next(), numbers.next()) {
+        (Some(20), Some(minor)) => minor >= 19,
+        (Some(22), Some(minor)) => minor >= 12,
+        (Some(major), _) => major > 22,
+        (None, _) => false,
+    }
+}
+
 fn qemu_major_version() -> Option<u32> {
     let text = output_of(qemu::PROGRAM, "--version")?;
     text.split([' ', '.']).find_map(|word| word.parse().ok())
@@ -89,5 +106,15 @@ mod tests {
             ..QEMU_9
         };
         assert_eq!(missing.require().unwrap_err().to_string(), QEMU_9.reason);
+    }
+
+    #[test]
+    fn jco_needs_a_newer_node_than_that_of_debian_12() {
+        for version in ["v20.19.0\n", "v22.12.0\n", "v24.0.1\n"] {
+            assert!(can_run_jco(version), "{version}");
+        }
+        for version in ["v18.20.4\n", "v20.18.3\n", "v21.7.3\n", "v22.11.0\n", ""] {
+            assert!(!can_run_jco(version), "{version}");
+        }
     }
 }

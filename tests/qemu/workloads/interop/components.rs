@@ -127,10 +127,17 @@ fn check_example(source: &str, options: &[&str], page: &str) -> anyhow::Result<(
 
 #[test]
 #[ignore = "it fetches toolchains and compiles for minutes"]
-fn the_example_of_each_language_serves() -> anyhow::Result<()> {
+fn the_examples_in_rust_and_python_serve() -> anyhow::Result<()> {
     check_example("http-echo", &["-d", "echo"], "echo")?;
-    check_example("greeter.py", &[], "hello from Python at /a\n")?;
-    check_example("greeter.js", &[], "hello from JavaScript at /a\n")
+    check_example("greeter.py", &[], "hello from Python at /a\n")
+}
+
+mod needs_node_20 {
+    #[test]
+    #[ignore = "it fetches jco and compiles for minutes"]
+    fn the_example_in_javascript_serves() -> anyhow::Result<()> {
+        super::check_example("greeter.js", &[], "hello from JavaScript at /a\n")
+    }
 }
 
 mod needs_wasip2 {
