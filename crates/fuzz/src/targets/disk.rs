@@ -19,9 +19,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("gpt", partition_table),
     ("fat", file_system),
     ("cidata", cidata),
-    ("log-superblock", |it| {
-        accepted(Superblock::parse(&with_checksum(it)))
-    }),
+    ("log-superblock", log_superblock),
     ("log-batch", log_batch),
     ("log-message", |it| {
         accepted(log::PersistedMessage::parse(it))
@@ -156,6 +154,12 @@ fn partition_table(input: &[u8]) -> Option<()> {
 
 fn with_checksum(bytes: &[u8]) -> Vec<u8> {
     [bytes, &crc32c(bytes).to_le_bytes()].concat()
+}
+
+fn log_superblock(input: &[u8]) -> Option<()> {
+    let (fields, epoch_ends) = input.split_at_checked(128)?;
+    let sector = [with_checksum(fields), with_checksum(epoch_ends)].concat();
+    accepted(Superblock::parse(&sector))
 }
 
 fn log_batch(input: &[u8]) -> Option<()> {
