@@ -30,7 +30,8 @@ const CUT_DELAY_MS_MAX: u64 = 150;
 /// The number of power cuts. `crates/sim/tests/storage/power_cut.rs` already cuts at every write, so these cuts only
 /// add coverage of the real drivers.
 const CUTS: u64 = 12;
-const CUTS_LONG: u64 = 2000;
+/// Each cut takes about four seconds without KVM.
+const CUTS_LONG: u64 = 200;
 
 fn boot(disk: &Device) -> anyhow::Result<Guest> {
     let config = QemuConfig::new(Boot::Pvh)
