@@ -119,9 +119,11 @@ fn a_cut_link_and_a_dead_node_are_noticed_and_heal() -> anyhow::Result<()> {
     expect_all(&mut cluster, &[2, 3], "joined")?;
     cluster.switch().heal();
     expect_all(&mut cluster, &[1, 2, 3], "joined")?;
-    // The longest message has 55 fragments, some of which the switch drops.
+    // The message has several fragments, which the switch may drop. The longest has 55, and a busy host cannot carry
+    // those within a message's lifetime.
+    let line = format!("cluster ping 2 {}", form::short_or_long(4000, 66_560));
     poll::until("an answer to a long ping", SEEN_WITHIN, || {
-        let ping = cluster.run(1, "cluster ping 2 66560")?;
+        let ping = cluster.run(1, &line)?;
         // The transport drops a message that takes more than a second.
         let is_dropped = ping.output.contains("not answer");
         ensure!(ping.ok || is_dropped, "{}", ping.output);
