@@ -1,7 +1,7 @@
 //! Where the latest epochs ended.
 //!
 //! If the first batch of an epoch is not written to one copy, that copy keeps the truncated batch, which has the same
-//! number, position and link. Only the end of its epoch tells that it is stale.
+//! number, position and link. Recording where each epoch ended lets a reader reject that batch.
 
 use crate::bytes::SliceWriter;
 use rayos_base::codec::WireReader;
@@ -15,16 +15,17 @@ const CHECKED_BYTES: usize = EPOCHS * size_of::<u64>();
 pub(crate) struct EpochEnds([u64; EPOCHS]);
 
 impl EpochEnds {
-    /// Calls no batch stale.
+    /// No recorded ends, so no batch is considered stale.
     pub(crate) const UNKNOWN: Self = Self([u64::MAX; EPOCHS]);
 
-    /// The end of the epoch that is `age` epochs before the current one, which must be at least 1. An epoch that is
-    /// forgotten ended no later than the oldest known one.
+    /// Returns the end of the epoch `age` epochs before the current one. `age` must be at least 1.
+    ///
+    /// For epochs older than the recorded ones, returns the oldest recorded end, which is an upper bound.
     pub(crate) fn get(&self, age: u64) -> u64 {
         self.0[age.min(EPOCHS as u64) as usize - 1]
     }
 
-    /// Ends `count` epochs at batch `number`. That also shortens the older epochs that reach further.
+    /// Records that `count` epochs ended at batch `number`, and caps the ends of older epochs at `number`.
     pub(crate) fn push(&mut self, count: u64, number: u64) {
         let count = count.min(EPOCHS as u64) as usize;
         self.0.rotate_right(count);

@@ -323,8 +323,7 @@ pub(crate) struct ChainRules {
 }
 
 impl ChainRules {
-    /// Returns the copy to read first. The choice alternates each time the log is opened, so that damage in either copy
-    /// is found.
+    /// Returns the copy to read first. The choice alternates with each epoch, so that damage in either copy is found.
     pub(crate) const fn first_copy(&self) -> u64 {
         self.epoch % self.area.copies
     }
@@ -341,9 +340,10 @@ impl ChainRules {
             && header.link == at.link
             && header.identity == self.identity
             && header.sectors() <= self.area.batch_sectors;
-        let is_epoch_valid = match header.number >= self.fork.number {
-            true => header.epoch == self.epoch,
-            false => header.epoch < self.epoch && !self.is_stale(header),
+        let is_epoch_valid = if header.number >= self.fork.number {
+            header.epoch == self.epoch
+        } else {
+            header.epoch < self.epoch && !self.is_stale(header)
         };
         // A batch of a later epoch may reuse LSNs of its predecessor.
         let is_contiguous = header.lsn == at.lsn
