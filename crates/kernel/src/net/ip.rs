@@ -20,12 +20,19 @@ const ROUTING: u8 = 43;
 pub const FRAGMENT: u8 = 44;
 const DESTINATION_OPTIONS: u8 = 60;
 
+const IPV4_PROTOCOL_OFFSET: u32 = 9;
+const IPV6_NEXT_HEADER_OFFSET: u32 = 6;
+/// An extension header begins with its Next Header and length fields.
+const EXTENSION_PREFIX_BYTES: usize = 2;
+
 /// A parsed IP header, with the payload's position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IpHeader {
     pub source: IpAddr,
     pub destination: IpAddr,
     pub protocol: u8,
+    /// The offset of the Protocol or Next Header field that holds `protocol`.
+    pub protocol_offset: u32,
     pub hop_limit: u8,
     /// The two bits of explicit congestion notification.
     pub ecn: u8,
@@ -51,6 +58,7 @@ pub enum IpError {
     /// An unrecognised header that requires a Parameter Problem error (RFC 8200 4).
     Parameter {
         code: u8,
+        /// The offset of the Next Header field or the option type that was not recognised.
         pointer: u32,
     },
     /// The packet must be discarded, because it has a source route or an unknown option that cannot be skipped.
@@ -96,6 +104,7 @@ fn parse_ipv4(bytes: &[u8]) -> Result<IpHeader, IpError> {
         source: IpAddr::V4(packet.src_addr()),
         destination: IpAddr::V4(packet.dst_addr()),
         protocol: packet.next_header().into(),
+        protocol_offset: IPV4_PROTOCOL_OFFSET,
         hop_limit: packet.hop_limit(),
         ecn: packet.ecn(),
         payload_start: header_bytes,
@@ -132,6 +141,7 @@ fn parse_ipv6(bytes: &[u8]) -> Result<IpHeader, IpError> {
         source: IpAddr::V6(packet.src_addr()),
         destination: IpAddr::V6(packet.dst_addr()),
         protocol: packet.next_header().into(),
+        protocol_offset: IPV6_NEXT_HEADER_OFFSET,
         hop_limit: packet.hop_limit(),
         ecn: packet.traffic_class() & 0b11,
         payload_start: IPV6_HEADER_BYTES,
@@ -154,19 +164,19 @@ impl IpHeader {
         match self.protocol {
             HOP_BY_HOP if position > 0 => Err(IpError::Parameter {
                 code: 1,
-                pointer: self.payload_start as u32,
+                pointer: self.protocol_offset,
             }),
             HOP_BY_HOP | DESTINATION_OPTIONS => {
                 let (next, data) = extension(rest)?;
                 self.check_options(data)?;
-                self.advance(next, data.len() + 2);
+                self.advance(next, EXTENSION_PREFIX_BYTES + data.len());
                 Ok(true)
             }
             ROUTING => {
                 let (next, data) = extension(rest)?;
                 // Reject routing headers with segments left (RFC 5095).
                 match data.get(1) {
-                    Some(0) => self.advance(next, data.len() + 2),
+                    Some(0) => self.advance(next, EXTENSION_PREFIX_BYTES + data.len()),
                     _ => return Err(IpError::Refused),
                 }
                 Ok(true)
@@ -199,12 +209,16 @@ impl IpHeader {
 
     const fn advance(&mut self, protocol: u8, bytes: usize) {
         self.protocol = protocol;
+        self.protocol_offset = self.payload_start as u32;
         self.payload_start += bytes;
     }
 
     fn check_options(&self, data: &[u8]) -> Result<(), IpError> {
+        let mut next_offset = self.payload_start + EXTENSION_PREFIX_BYTES;
         for option in Ipv6OptionsIterator::new(data) {
             let option = option.map_err(|_| IpError::Malformed)?;
+            let offset = next_offset;
+            next_offset += option.buffer_len();
             let smoltcp::wire::Ipv6OptionRepr::Unknown { type_, .. } = option else {
                 continue;
             };
@@ -217,7 +231,7 @@ impl IpHeader {
                 _ => {
                     return Err(IpError::Parameter {
                         code: 2,
-                        pointer: self.payload_start as u32,
+                        pointer: offset as u32,
                     });
                 }
             }

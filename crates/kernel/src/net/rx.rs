@@ -412,7 +412,7 @@ impl Rx<'_> {
             }
             _ => {
                 self.drop_at(ingress.interface, DropReason::NoListener);
-                let pointer = 6;
+                let pointer = header.protocol_offset;
                 self.tx.send_icmp_error(
                     ingress,
                     packet,

@@ -11,12 +11,12 @@ fn peer_ipv6() -> Ipv6Addr {
     "fe80::5054:ff:fe00:2".parse().unwrap()
 }
 
-fn own_ipv6() -> Ipv6Addr {
+pub(super) fn own_ipv6() -> Ipv6Addr {
     "fe80::5054:ff:fe00:1".parse().unwrap()
 }
 
 /// Builds an IPv6 packet. `chain` lists the types of its extension headers, which are 8 bytes each.
-fn ipv6(protocol: u8, hop_limit: u8, chain: &[u8], payload: &[u8]) -> Vec<u8> {
+pub(super) fn ipv6(protocol: u8, hop_limit: u8, chain: &[u8], payload: &[u8]) -> Vec<u8> {
     let mut packet = std::vec![0x60, 0, 0, 0];
     let length = (chain.len() * 8 + payload.len()) as u16;
     packet.extend_from_slice(&length.to_be_bytes());
@@ -31,7 +31,7 @@ fn ipv6(protocol: u8, hop_limit: u8, chain: &[u8], payload: &[u8]) -> Vec<u8> {
     ethernet(OWN_MAC, PEER_MAC, 0x86dd, &packet)
 }
 
-fn icmpv6(mut message: Vec<u8>) -> Vec<u8> {
+pub(super) fn icmpv6(mut message: Vec<u8>) -> Vec<u8> {
     let (source, destination) = (IpAddr::V6(peer_ipv6()), IpAddr::V6(own_ipv6()));
     let mut sum = InternetChecksum::pseudo_header(source, destination, 58, message.len());
     sum.add(&message);

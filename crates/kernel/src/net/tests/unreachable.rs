@@ -81,3 +81,31 @@ fn a_ping_without_a_route_fails_at_once() {
     let view = ping(&mut rig, [192, 0, 2, 1], Duration::from_millis(1));
     assert_eq!((view.is_done, view.error), (true, Some(NoRoute)));
 }
+
+#[test]
+fn an_ipv6_parameter_problem_points_at_the_offending_byte() {
+    use super::fuzz::{icmpv6, ipv6, own_ipv6};
+    const UNASSIGNED_PROTOCOL: u8 = 200;
+    const IPV6_START: usize = 14;
+    const ICMP_START: usize = IPV6_START + 40;
+
+    let mut rig = Rig::new();
+    let header = [135, 0, 0, 0, 0, 0, 0, 0];
+    let solicitation = [&header[..], &own_ipv6().octets(), &[1, 1], &PEER_MAC].concat();
+    rig.inject(&ipv6(58, 255, &[], &icmpv6(solicitation)));
+    let mut code_and_pointer = |frame: &[u8]| {
+        let sent = rig.inject(frame);
+        let error = sent.iter().find(|it| it[ICMP_START] == 4).unwrap();
+        (error[ICMP_START + 1], error[ICMP_START + 7])
+    };
+
+    let unknown = |chain| ipv6(UNASSIGNED_PROTOCOL, 64, chain, b"payload");
+    assert_eq!(code_and_pointer(&unknown(&[])), (1, 6));
+    assert_eq!(code_and_pointer(&unknown(&[60, 60])), (1, 48));
+    // Hop-by-Hop Options may only come first.
+    assert_eq!(code_and_pointer(&unknown(&[60, 0])), (1, 40));
+    // Pad1, a PadN of three bytes, and an unknown option that must be reported.
+    let mut frame = unknown(&[60]);
+    frame[IPV6_START + 42..][..6].copy_from_slice(&[0, 1, 1, 0, 0x9e, 0]);
+    assert_eq!(code_and_pointer(&frame), (2, 46));
+}
