@@ -419,7 +419,7 @@ impl NicLinks {
 }
 
 impl Network {
-    /// Adds an interface for a tenant, with its own MAC address.
+    /// Adds an interface for a tenant, with its own MAC address, unless it has one on this port. Returns its index.
     ///
     /// The NIC must be present, because the new MAC address is derived from that of the NIC.
     pub fn add_tenant_interface(
@@ -435,6 +435,9 @@ impl Network {
         // Derive a locally administered MAC address that differs from those of the port and the other tenants.
         let mac = [a | 0x02, b, c, d ^ tenant.index() as u8, e, f];
         let name: Text<16> = Text::format(format_args!("{}t{tenant}", facts.name));
+        if let Some(index) = self.stack.interfaces.find(&name) {
+            return Ok(index);
+        }
         let interface = Interface::new(&name, Medium::Port(port), tenant, EthernetAddress(mac));
         let index = self.stack.add_interface(interface)?;
         self.links

@@ -64,6 +64,18 @@ fn a_tenant_interface_without_a_dhcp_client_is_not_added() {
 }
 
 #[test]
+fn a_tenant_has_one_interface_on_a_port() {
+    let mut rig = Rig::new();
+    let tenant = Tenant::new(1).unwrap();
+    let mut add = || {
+        let network = &mut rig.network;
+        network.add_tenant_interface(rig.now, 0, tenant, &mut rig.port, &mut rig.handlers)
+    };
+    let first = add().unwrap();
+    assert_eq!(add(), Ok(first));
+}
+
+#[test]
 fn a_removed_interface_keeps_no_container_address() {
     let (mut network, address) = (Rig::new().network, IpAddr::from([10, 88, 0, 2]));
     network.stack.interfaces[1].floating.push(address);
