@@ -139,7 +139,12 @@ fn fits(
     }
     for (id, needs) in (0..).zip(requests) {
         let (service, began) = (&needs.group, Instant::now());
-        let Some(node) = PlacementRequest { service, needs }.choose_node(&state, &|_| true) else {
+        let request = PlacementRequest {
+            service,
+            revision: 0,
+            needs,
+        };
+        let Some(node) = request.choose_node(&state, &|_| true) else {
             return false;
         };
         times.push(Duration::from_nanos(began.elapsed().as_nanos() as u64));

@@ -250,6 +250,7 @@ fn place(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     } = &ServiceSpec::parse("container", call.arguments)?;
     let request = PlacementRequest {
         service: &settings.name,
+        revision: 0,
         needs,
     };
     let chosen = request.choose_node(state, &|_| true);
@@ -311,10 +312,7 @@ fn why(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     }
     list(state, state.plan.replicas_of(name).collect(), report);
     let mut table = report.table("nodes", columns![node has_image eligible reason]);
-    let request = PlacementRequest {
-        service: name,
-        needs,
-    };
+    let request = PlacementRequest::for_template(name, template);
     for it in request.candidates(state, &|_| false) {
         let has_image = nodes_with_image(state, &template.digest).any(|node| node == it.node);
         let reason = it.rejection.map(|it| it.to_string()).unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use super::state::{
     LinuxMemory, NodeNumber, Placement, PlacementStrategy, Replica, Requirements, Resources,
-    ScheduleState,
+    ScheduleState, ServiceTemplate,
 };
 use alloc::vec::Vec;
 
@@ -45,6 +45,7 @@ pub enum IneligibleReason {
 #[derive(Clone, Copy)]
 pub struct PlacementRequest<'a> {
     pub service: &'a str,
+    pub revision: u32,
     pub needs: &'a Requirements,
 }
 
@@ -68,12 +69,21 @@ impl<'a> PlacementRequest<'a> {
     pub fn for_replica(replica: &'a Replica) -> Self {
         Self {
             service: &replica.service,
+            revision: replica.revision,
             needs: &replica.needs,
         }
     }
 
+    pub const fn for_template(service: &'a str, template: &'a ServiceTemplate) -> Self {
+        Self {
+            service,
+            revision: template.revision,
+            needs: &template.needs,
+        }
+    }
+
     fn is_linux(self, state: &ScheduleState) -> bool {
-        state.desired.linux_services.contains(self.service)
+        state.is_linux(self.revision)
     }
 
     pub fn rejection_on(self, state: &ScheduleState, node: NodeNumber) -> Option<IneligibleReason> {
@@ -119,7 +129,7 @@ impl<'a> PlacementRequest<'a> {
                 let node = &mut nodes[index];
                 let mut taken = replica.needs.resources;
                 let is_apart = node.linux_memory != LinuxMemory::Shared
-                    && PlacementRequest::for_replica(replica).is_linux(state) != is_linux;
+                    && state.is_linux(replica.revision) != is_linux;
                 if is_apart || replica.needs.is_machine() != self.needs.is_machine() {
                     taken.memory_bytes = 0;
                 }
@@ -235,8 +245,9 @@ mod tests {
             resources: resources(bytes, 1),
             ..Requirements::default()
         };
+        let revision_of = |service: &str| u32::from(service == "db");
         let mut state = ScheduleState::default();
-        state.desired.linux_services.insert("db".into());
+        state.desired.linux_revisions.insert(revision_of("db"));
         for (node, memory) in (1..).zip([
             LinuxMemory::Unavailable,
             LinuxMemory::Shared,
@@ -247,6 +258,7 @@ mod tests {
             for (service, bytes) in [("db", 1), ("wasm", 2)] {
                 state.plan.replicas.push(Replica {
                     service: service.into(),
+                    revision: revision_of(service),
                     node,
                     needs: needs(bytes),
                     ..Replica::default()
@@ -257,6 +269,7 @@ mod tests {
             [1, 2, 3].map(|node| {
                 PlacementRequest {
                     service,
+                    revision: revision_of(service),
                     needs: &needs(200),
                 }
                 .rejection_on(&state, node)

@@ -8,7 +8,8 @@
 use super::REPLICAS_MAX;
 use super::placement::PlacementRequest;
 use super::state::{
-    NodeNumber, Plan, Replica, ReplicaId, ReplicaPhase, ScheduleState, ServiceTemplate, port_of,
+    NodeNumber, Plan, Replica, ReplicaId, ReplicaPhase, Rollout, ScheduleState, ServiceTemplate,
+    port_of,
 };
 use crate::workloads::schedule::state::{
     MigrationOutcome, MigrationResult, PastMigration, PlannedMigration,
@@ -33,6 +34,7 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
     planner.forget_stopped();
     planner.end_migrations();
     planner.choose_versions();
+    planner.record_linux_revisions();
     let mut services: Vec<_> = state.desired.services.iter().collect();
     // Within a priority, place large services first, so that small ones can fill the gaps.
     services.sort_indirect_by_key(|(name, _)| {
@@ -172,6 +174,15 @@ impl Planner {
         self.state.plan.rollouts = rollouts.collect();
     }
 
+    fn record_linux_revisions(&mut self) {
+        let plan = &self.state.plan;
+        let templates = plan.rollouts.values().flat_map(Rollout::templates);
+        let revisions = templates
+            .map(|it| it.revision)
+            .chain(plan.replicas.iter().map(|it| it.revision));
+        self.state.plan.linux_revisions = revisions.filter(|it| self.state.is_linux(*it)).collect();
+    }
+
     fn count(&self, service: &str, predicate: fn(&ScheduleState, &Replica) -> bool) -> usize {
         self.state
             .plan
@@ -218,10 +229,7 @@ impl Planner {
 
     /// Adds missing replicas. Replacements for old replicas are added one at a time.
     fn grow(&mut self, service: &str, wanted: usize, template: &ServiceTemplate) {
-        let request = PlacementRequest {
-            service,
-            needs: &template.needs,
-        };
+        let request = PlacementRequest::for_template(service, template);
         while self.count(service, ScheduleState::is_current) < wanted
             && self.count(service, |_, it| !it.is_leaving()) <= wanted
         {
@@ -327,18 +335,11 @@ impl Planner {
                 .map_or(0, |it| it.replicas);
             let own = state.plan.staying_replicas(&victim.service);
             let is_failing = own.clone().any(|it| state.crash_of(it).is_some());
-            let needs = state
-                .plan
-                .rollouts
-                .get(&victim.service)
-                .map_or(&victim.needs, |it| &it.target.needs);
-            let can_move = own.count() > wanted
-                || self
-                    .choose(PlacementRequest {
-                        service: &victim.service,
-                        needs,
-                    })
-                    .is_some();
+            let replacement = match state.plan.rollouts.get(&victim.service) {
+                Some(rollout) => PlacementRequest::for_template(&victim.service, &rollout.target),
+                None => PlacementRequest::for_replica(victim),
+            };
+            let can_move = own.count() > wanted || self.choose(replacement).is_some();
             match can_move && !is_failing {
                 true => self.set_phase(victim.id, ReplicaPhase::Yielding),
                 false => self.stop(victim.id),

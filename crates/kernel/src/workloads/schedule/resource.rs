@@ -307,9 +307,6 @@ impl Scheduler {
         }
         desired.drained.extend(settings.drained);
         for service in &self.services {
-            desired
-                .linux_services
-                .extend(service.is_linux.then(|| service.name.clone()));
             // A version that already runs keeps its revision, which may be from a retry or from an older kernel.
             let rollout = self.state.plan.rollouts.get(&service.name);
             let imported = table
@@ -332,6 +329,9 @@ impl Scheduler {
                 .or(wanted)
                 .cloned()
             {
+                if service.is_linux {
+                    desired.linux_revisions.insert(template.revision);
+                }
                 let replicas = service.replicas;
                 desired
                     .services

@@ -167,8 +167,8 @@ pub struct Service {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DesiredState {
     pub services: SortedMap<String, Service>,
-    /// The services whose images are for Linux.
-    pub linux_services: SortedSet<String>,
+    /// The revisions of `services` whose images are for Linux.
+    pub linux_revisions: SortedSet<u32>,
     pub drained: SortedSet<NodeNumber>,
     pub moves: SortedMap<ReplicaId, NodeNumber>,
     /// The requested migrations, each with its target node and a random request ID. Each request is tried once.
@@ -300,6 +300,10 @@ pub struct Plan {
     pub last_migration: u32,
     /// The most recent migrations.
     pub past_migrations: Vec<PastMigration>,
+    /// The revisions of rollouts and replicas whose images are for Linux. The configuration knows only the latest
+    /// version of a service, which is not the one that runs after a rollback. It is encoded after the rest of the plan.
+    #[serde(skip)]
+    pub linux_revisions: SortedSet<u32>,
 }
 
 impl Plan {
@@ -399,12 +403,20 @@ impl ScheduleState {
     /// A node's capacity for the kinds of container that the cluster has.
     pub fn container_capacity(&self, report: &NodeReport) -> Resources {
         let mut capacity = report.capacity;
+        let mut rollouts = self.plan.rollouts.values();
+        let has_linux = rollouts.any(|it| self.is_linux(it.target.revision));
         if let LinuxMemory::Separate(bytes) = report.linux_memory
-            && !self.desired.linux_services.is_empty()
+            && has_linux
         {
             capacity.memory_bytes = capacity.memory_bytes.saturating_add(bytes);
         }
         capacity
+    }
+
+    /// Whether the image of this version of a service is for Linux.
+    pub fn is_linux(&self, revision: u32) -> bool {
+        self.desired.linux_revisions.contains(&revision)
+            || self.plan.linux_revisions.contains(&revision)
     }
 
     pub fn status(&self, replica: &Replica) -> Option<&ReplicaStatus> {
@@ -509,7 +521,7 @@ pub fn plan_update(plan: &Plan) -> TableUpdate {
     let field = plan.number.to_string();
     TableUpdate::new(PLANS)
         .require(&field, FieldCondition::Absent)
-        .put(&field, encode(plan))
+        .put(&field, encode(&(plan, &plan.linux_revisions)))
 }
 
 pub fn report_update(node: NodeNumber, heartbeat: u64, report: &NodeReport) -> TableUpdate {
@@ -531,6 +543,12 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
 /// Returns the value and the remaining bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
     postcard::take_from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()
+}
+
+fn decode_plan(bytes: &[u8]) -> Option<Plan> {
+    let (mut plan, rest) = decode::<Plan>(bytes)?;
+    plan.linux_revisions = postcard::from_bytes(rest).unwrap_or_default();
+    Some(plan)
 }
 
 /// Keeps a `ScheduleState` up to date with the store.
@@ -574,7 +592,7 @@ impl ScheduleReader {
             let mut plans = numbered.collect::<Option<Vec<_>>>()?;
             plans.sort_indirect_by_key(|(number, _)| *number);
             state.plan = match plans.pop() {
-                Some((_, value)) => decode(value)?.0,
+                Some((_, value)) => decode_plan(value)?,
                 None => Plan::default(),
             };
             self.superseded = plans.first().map(|(number, _)| *number);

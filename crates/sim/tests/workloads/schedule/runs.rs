@@ -325,3 +325,51 @@ fn recorded_requests_are_packed_or_refused() {
         assert!(packing::replay(text).is_err(), "{text}");
     }
 }
+
+/// Lets `web` run as revision 1, fail as revision 2, and then lose its node. Returns the nodes of its replicas.
+///
+/// Node 2 cannot run Linux, and is preferred to node 3.
+fn nodes_after_a_rollback(linux_revision: u32) -> Vec<NodeNumber> {
+    fn deploy(state: &mut ScheduleState, revision: u32, is_linux: bool, status: &ReplicaStatus) {
+        let mut web = service("web", 1, 1);
+        web.template.revision = revision;
+        state.desired.services.insert("web".into(), web);
+        state.desired.linux_revisions = is_linux.then_some(revision).into_iter().collect();
+        settle(state);
+        for replica in state
+            .plan
+            .replicas
+            .iter()
+            .filter(|it| it.revision == revision)
+        {
+            let report = state.reports.get_mut(&replica.node).unwrap();
+            report.replicas.insert(replica.id, status.clone());
+        }
+        settle(state);
+    }
+    fn settle(state: &mut ScheduleState) {
+        while let Some(plan) = next_plan(state) {
+            state.plan = plan;
+        }
+    }
+
+    let mut state = ScheduleState::default();
+    state.desired.policy.strategy = PlacementStrategy::FirstFit;
+    for node in 1..=3 {
+        state.reports.entry(node).or_default().capacity = CAPACITY;
+    }
+    state.reports.entry(2).or_default().linux_memory = LinuxMemory::Unavailable;
+    deploy(&mut state, 1, linux_revision == 1, &ReplicaStatus::Ready);
+    let failed = ReplicaStatus::Failed(ReplicaCrash::default());
+    deploy(&mut state, 2, linux_revision == 2, &failed);
+    assert!(state.plan.rollouts["web"].rejected.is_some());
+    state.gone.insert(1);
+    settle(&mut state);
+    Vec::from_iter(state.plan.staying_replicas("web").map(|it| it.node))
+}
+
+#[test]
+fn placement_after_a_rollback_follows_the_image_that_runs() {
+    assert_eq!(nodes_after_a_rollback(1), [3]);
+    assert_eq!(nodes_after_a_rollback(2), [2]);
+}
