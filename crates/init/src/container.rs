@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use rayos_oci::{ContainerSpec, Event, ExecIo, ExecSpec};
+use rayos_oci::{ContainerSpec, Event, ExecIo, ExecSpec, UnixUser};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
@@ -19,8 +19,7 @@ use rustix::thread::{ThreadNameSpaceType, UnshareFlags, move_into_thread_name_sp
 
 use crate::stdio::StandardStreams;
 use crate::stream::NodeStream;
-use crate::user::UnixUser;
-use crate::{cgroup, disk, network, rootfs, sys};
+use crate::{cgroup, disk, network, rootfs, sys, user};
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// In the order of their numbers, from 1.
@@ -60,7 +59,7 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     network::start(spec.is_in_pod)?;
     let cgroup = cgroup::create().context("cannot create the control group")?;
     rootfs::enter(&spec)?;
-    let user = UnixUser::look_up(&spec.user)?;
+    let user = user::look_up(&spec.user)?;
     let streams = StandardStreams::open(ExecIo::Log, stream)?;
     sys::unshare(UnshareFlags::NEWPID)?;
     let process = ContainerProcess::spawn(&spec, &user, &cgroup, &spec.arguments, streams)?;
@@ -88,7 +87,7 @@ pub fn exec(stream: &NodeStream, exec: &ExecSpec) -> Result<u8> {
     };
     sys::unshare(UnshareFlags::empty())?;
     enter(ThreadNameSpaceType::MOUNT)?;
-    let user = exec.user.as_deref().map(UnixUser::look_up).transpose()?;
+    let user = exec.user.as_deref().map(user::look_up).transpose()?;
     let user = user.as_ref().unwrap_or(&container.user);
     let streams = StandardStreams::open(exec.io, stream)?;
     enter(ThreadNameSpaceType::PROCESS_ID)?;
@@ -162,7 +161,7 @@ impl ContainerProcess {
             .stderr(stderr?);
         sys::confine(
             &mut command,
-            user.clone(),
+            user,
             cgroup.try_clone()?.into(),
             !has_started(),
         );

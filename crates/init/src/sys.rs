@@ -6,12 +6,12 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use rayos_oci::UnixUser;
 use rustix::mount::{MountFlags, mount};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, listen, socket_with};
+use rustix::process::{Gid, Uid};
 use rustix::stdio::stdin;
 use rustix::thread::{self, CapabilitySet, UnshareFlags};
-
-use crate::user::UnixUser;
 
 /// Docker's default capabilities, as `/proc/self/status` shows them.
 const CAPABILITIES: CapabilitySet = CapabilitySet::from_bits_retain(0xa804_25fb);
@@ -92,7 +92,10 @@ pub fn send_signal(pidfd: &OwnedFd, signal: c_int) {
 
 /// Makes the command run as `user` in `cgroup` and in a new session. Only a member of a PID namespace can mount its
 /// `/proc`.
-pub fn confine(command: &mut Command, user: UnixUser, cgroup: OwnedFd, mounts_proc: bool) {
+pub fn confine(command: &mut Command, user: &UnixUser, cgroup: OwnedFd, mounts_proc: bool) {
+    let uid = Uid::from_raw(user.uid);
+    let gid = Gid::from_raw(user.gid);
+    let groups = Vec::from_iter(user.groups.iter().copied().map(Gid::from_raw));
     let prepare = move || {
         if mounts_proc {
             mount(c"proc", c"/proc", c"proc", MountFlags::empty(), None)?;
@@ -101,14 +104,14 @@ pub fn confine(command: &mut Command, user: UnixUser, cgroup: OwnedFd, mounts_pr
         rustix::process::setsid()?;
         if rustix::termios::isatty(stdin()) {
             rustix::process::ioctl_tiocsctty(stdin())?;
-            rustix::fs::fchown(stdin(), Some(user.uid), None)?;
+            rustix::fs::fchown(stdin(), Some(uid), None)?;
         }
         for (_, capability) in CAPABILITIES.complement().iter_names() {
             thread::remove_capability_from_bounding_set(capability)?;
         }
-        thread::set_thread_groups(&user.groups)?;
-        thread::set_thread_gid(user.gid)?;
-        Ok(thread::set_thread_uid(user.uid)?)
+        thread::set_thread_groups(&groups)?;
+        thread::set_thread_gid(gid)?;
+        Ok(thread::set_thread_uid(uid)?)
     };
     // SAFETY: the closure only makes system calls; it neither allocates nor locks.
     unsafe { command.pre_exec(prepare) };

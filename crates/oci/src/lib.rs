@@ -4,6 +4,8 @@
 //! [`Event`]s. A message is its length as a little-endian `u32`, followed by its postcard encoding. The node does not
 //! trust the guest.
 //!
+//! The init's own parsers are here, too, because they do no I/O and the fuzz targets cannot link the init.
+//!
 //! ```
 //! use rayos_oci::{Event, decode, encode};
 //!
@@ -15,6 +17,12 @@
 #![no_std]
 
 extern crate alloc;
+
+mod resolver;
+mod user;
+
+pub use resolver::answer_query;
+pub use user::UnixUser;
 
 use alloc::string::String;
 use alloc::vec::Vec;

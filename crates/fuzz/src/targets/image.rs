@@ -10,6 +10,7 @@ use rayos_kernel::workloads::containers::sizing::ProgramShape;
 use rayos_kernel::workloads::vm::devices::vsock::Vsock;
 use rayos_kernel::workloads::vm::linux::LinuxLoader;
 use rayos_kernel::workloads::vm::mmio;
+use rayos_oci::{Event, UnixUser, answer_query};
 use rayos_platform::memory::guest::GuestMemory;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
@@ -27,7 +28,27 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("file-volume", file_volume),
     ("oci-config", |it| accepted(ImageProcess::parse(it))),
     ("vsock", vsock),
+    ("init-user", init_user),
+    ("init-dns", init_dns),
 ];
+
+/// The messages are `USER[:GROUP]`, `/etc/passwd` and `/etc/group`.
+fn init_user(input: &[u8]) -> Option<()> {
+    let mut texts = messages(input).map(String::from_utf8_lossy);
+    let user = UnixUser::look_up(&texts.next()?, &texts.next()?, &texts.next()?).ok()?;
+    assert!(user.uid != u32::MAX && !user.groups.contains(&u32::MAX));
+    assert!(user.groups.contains(&user.gid));
+    Some(())
+}
+
+fn init_dns(query: &[u8]) -> Option<()> {
+    let address = Event::Resolved(Some([10, 0, 0, 1].into()));
+    let response = answer_query(query, |_| Some(address))?;
+    // The response repeats the query's ID, and adds at most one address record.
+    assert_eq!(response[..2], query[..2]);
+    assert!(response.len() <= query.len() + 16);
+    Some(())
+}
 
 fn bzimage(input: &[u8]) -> Option<()> {
     let (mut loader, memory) = (LinuxLoader::default(), &mut GuestMemory::new(4 << 20).ok()?);
@@ -80,7 +101,7 @@ fn vsock(input: &[u8]) -> Option<()> {
         streams.extend(vsock.accept());
         streams.retain(|stream| {
             stream.read(|it| {
-                rayos_oci::decode::<rayos_oci::Event>(it)
+                rayos_oci::decode::<Event>(it)
                     .iter()
                     .flatten()
                     .map(|it| it.1)
