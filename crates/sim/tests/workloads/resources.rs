@@ -314,3 +314,12 @@ fn an_upgrade_keeps_the_revisions_of_services_and_imports_them_once() {
     world.run_for(Duration::from_secs(5));
     assert!(!world.exec_ok(0, "schedule").contains("web"));
 }
+
+#[test]
+fn a_linux_service_with_a_local_volume_has_one_replica() {
+    let mut world = single();
+    let image = image("sleep");
+    let service = "[service.db]\nimage = 'sleep'\nvolume = 'data:/data'\nnode = 1\nreplicas = 2\n";
+    let answer = apply(&mut world, &format!("{image}linux = true\n{service}"));
+    assert_contains(&answer, "a Linux service with --volume can have 1");
+}

@@ -466,4 +466,21 @@ mod tests {
             Some("status 503")
         );
     }
+
+    #[test]
+    fn a_health_check_lets_a_linux_container_initialise_for_a_quarter_of_an_hour() {
+        let settings = ProbeSettings::parse(ProbeKind::Health, "tcp").unwrap();
+        let mut probes = Probes::new(Instant::ZERO, &[settings]);
+        for _ in 0..FAILURES {
+            probes.0[0].record_result(Instant::ZERO, false);
+        }
+        let is_fatal_after = |probes: &Probes, minutes: u64| {
+            let now = Instant::ZERO + Duration::from_secs(60 * minutes);
+            probes.fatal_probe(now).is_some()
+        };
+        assert!(is_fatal_after(&probes, 1));
+        probes.allow_slow_start();
+        assert!(!is_fatal_after(&probes, 14));
+        assert!(is_fatal_after(&probes, 15));
+    }
 }

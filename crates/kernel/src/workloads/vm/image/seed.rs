@@ -99,3 +99,22 @@ fn both_endian(value: usize, bytes: usize) -> Vec<u8> {
     let little = &value.to_le_bytes()[..bytes];
     little.iter().chain(little.iter().rev()).copied().collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_public_keys_reach_a_guest() {
+        let key = format!("ssh-ed25519 {} al@home", "A".repeat(68));
+        let file = format!("# keys\n\n{key}\n");
+        assert_eq!(parse_keys(file.as_bytes()), Some(vec![key.as_str()]));
+        for wrong in [
+            String::new(),
+            key.replacen("AAAA", "", 1),
+            format!("{key}\n-----BEGIN OPENSSH PRIVATE KEY-----"),
+        ] {
+            assert_eq!(parse_keys(wrong.as_bytes()), None, "{wrong}");
+        }
+    }
+}
