@@ -262,6 +262,7 @@ fn cancel(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
     let (title, _) = running
         .filter(|it| !it.1.is_ready())
         .ok_or("no backup operation is running on this node")?;
+    cx.with(|backups: &mut Backups, cx| backups.end_span(cx, Some("cancelled")));
     report.text("").line(format_args!("cancelled {title}"));
     Ok(CommandOutcome::Done)
 }

@@ -19,6 +19,7 @@ use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::quantity::parse_duration;
 use rayos_base::sorted::SortedMap;
+use rayos_base::span::OpenSpan;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use serde::{Deserialize, Serialize};
@@ -138,6 +139,8 @@ pub struct Backups {
     targets: SortedMap<String, TargetState>,
     /// What the operation is, and its task.
     running: Option<(String, Receiver<Result>)>,
+    /// The span of the running operation.
+    span: Option<OpenSpan>,
     /// The answer of the last operation.
     last: String,
     check_at: Instant,
@@ -168,6 +171,7 @@ impl Backups {
         }
         let (reply, answer) = channel();
         self.last = format!("{title} did not finish");
+        self.begin_span(cx, &title);
         let failed = format!("{title} failed");
         let task = cx.start_task(TIMEOUT, async move |mut task| {
             let result = Box::pin(work(task.clone())).await;
@@ -178,6 +182,8 @@ impl Backups {
             task.with(|cx, _| {
                 let summary = text.lines().next().unwrap_or_default();
                 cx.write_log(level, "backup", format_args!("{summary}"));
+                let error = result.as_ref().err().map(|it| it.text.as_str());
+                cx.with(|backups: &mut Self, cx| backups.end_span(cx, error));
                 cx.get_mut::<Self>().last = text;
             });
             reply.send(result);
@@ -185,6 +191,29 @@ impl Backups {
         });
         self.running = Some((title, task));
         Ok(answer)
+    }
+
+    /// An operation can outlast its command, so it has a trace of its own, which links to that of the command.
+    fn begin_span(&mut self, cx: &mut KernelContext, title: &str) {
+        self.end_span(cx, Some("it did not finish"));
+        let now = cx.now();
+        let span = cx.spans.begin_request(now, "backup operation", None);
+        cx.spans.set_attribute(&span, "title", title);
+        if let Some(command) = cx.spans.current_context() {
+            cx.spans.follows_from(&span, command);
+        }
+        self.span = Some(span);
+    }
+
+    fn end_span(&mut self, cx: &mut KernelContext, error: Option<&str>) {
+        let Some(span) = self.span.take() else {
+            return;
+        };
+        let now = cx.now();
+        match error {
+            Some(error) => cx.spans.fail(now, span, format_args!("{error}")),
+            None => cx.spans.end(now, span),
+        }
     }
 
     fn start_backup(

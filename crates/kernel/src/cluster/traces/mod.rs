@@ -200,6 +200,9 @@ impl NodeSpan {
             ((*name).into(), value)
         };
         let event = |event: &rayos_base::span::SpanEvent| (event.name.into(), event.at);
+        let link = span
+            .follows
+            .map(|(trace, _)| ("follows".into(), trace.to_string()));
         Self {
             node,
             id: span.context.span,
@@ -209,7 +212,7 @@ impl NodeSpan {
             start: span.start,
             end: has_ended.then_some(span.end),
             error: span.error.as_deref().map(String::from),
-            attributes: span.attributes.iter().map(attribute).collect(),
+            attributes: span.attributes.iter().map(attribute).chain(link).collect(),
             events: span.events.iter().map(event).collect(),
         }
     }
