@@ -5,6 +5,7 @@ use super::commands::BackupOptions;
 use super::{BackupTarget, volumes};
 use crate::cluster::kv::backup as store;
 use crate::cluster::objects::{self, ObjectStore, catalog_of};
+use crate::security::users::{describe_revived, exclude_revoked};
 use crate::storage::Storage;
 use crate::storage::commands::files::access_file;
 use crate::subsystem::{ChangeError, ConfigChange, KernelContext, TaskContext};
@@ -248,10 +249,13 @@ pub(super) async fn restore(
         }
     }
     // The configuration comes last, so that the services that it starts find their data.
-    let mut merge = |config: &mut Configuration, _: &KernelContext| {
+    let mut warnings = String::new();
+    let mut merge = |config: &mut Configuration, cx: &KernelContext| {
         for (key, json) in &resources {
             config.set_raw(key.clone(), Some(json.clone()));
         }
+        warnings = exclude_revoked(cx.config.current(), config);
+        warnings += &describe_revived(cx.config.current(), config);
         Ok(String::new())
     };
     match change.keeping_errors().commit(task, &mut merge).await {
@@ -259,6 +263,9 @@ pub(super) async fn restore(
         result => result?,
     }
     let mut answer = describe("restored", number, &manifest);
+    for line in warnings.lines() {
+        answer += &format!("\n{line}");
+    }
     task.with(|cx, _| {
         for error in cx.config.errors() {
             answer += &format!("\nnot in force: {}: {}", error.key, error.failure.text);

@@ -2,7 +2,7 @@
 
 use super::Security;
 use super::users::commands::edit_user;
-use super::users::{Role, SecretHash, User};
+use super::users::{Revocation, Role, SecretHash, User};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::rc::Rc;
@@ -21,6 +21,7 @@ pub(super) const CONTROLLER: Controller = Controller {
         Schema::of::<User>(),
         Schema::of::<S3Key>(),
         Schema::of::<S3KeysImported>(),
+        Schema::of::<Revocation>(),
     ],
     check: |_| Ok(()),
     apply: |config, cx| {

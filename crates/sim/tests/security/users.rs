@@ -2,9 +2,10 @@
 
 use super::ways::*;
 use crate::api::lab::{Lab, Stream};
-use crate::api::ssh_logins::log_in;
+use crate::api::ssh_logins::{fingerprint, log_in};
 use crate::assert_contains;
 use rayos_base::time::Duration;
+use rayos_kernel::security::users::SecretHash;
 use rayos_sim::{Settings, World};
 
 #[track_caller]
@@ -59,10 +60,8 @@ fn a_change_on_another_node_ends_exactly_the_sessions_that_it_concerns() {
             open_terminal(&mut lab, &token),
             lab.request(0, 80, &http("GET /live", &token, "")),
         ];
-        let id = String::from(rayos_kernel::security::users::SecretHash::of(
-            token.as_bytes(),
-        ));
-        let key = crate::api::ssh_logins::fingerprint(2);
+        let id = String::from(SecretHash::of(token.as_bytes()));
+        let key = fingerprint(2);
         lab.world
             .exec_ok(1, &change.replace("ID", &id[..8]).replace("KEY", &key));
         lab.wait_ms(500);
@@ -198,4 +197,55 @@ fn a_terminal_shows_neither_the_token_nor_the_previous_history() {
         "{shown}"
     );
     assert!(type_line("exit").ends_with("token: "));
+}
+
+#[test]
+fn a_revoked_credential_stays_revoked_in_a_rollback_and_an_older_file() {
+    let mut lab = Lab::boot(&[""]);
+    let revoked = create_user(&mut lab, "al", "", 1);
+    let kept = create_token(&mut lab, "al", "never");
+    lab.run("user store-password al");
+    let file = lab.run("config export");
+    lab.world.put_file(0, "old.toml", file.as_bytes()).unwrap();
+    let hash = String::from(SecretHash::of(revoked.as_bytes()));
+    let key = fingerprint(1);
+
+    lab.run(&format!("user token delete al {}", &hash[..8]));
+    let warning = format!("still revoked: token {} of al", &hash[..8]);
+    assert_contains(&lab.run("config rollback"), &warning);
+    lab.run(&format!(
+        "user key remove al {key}; user store-password al --revoke"
+    ));
+    let answer = lab.run("config apply old.toml");
+    assert_contains(
+        &answer,
+        &format!("SSH key {key} of al, store password of al"),
+    );
+    expect_post(&mut lab, &revoked, "version", 401);
+    expect_post(&mut lab, &kept, "version", 200);
+    assert!(!lab.run("config export").contains(&key));
+
+    // Adding a key by its command reinstates it.
+    lab.run(&format!("user key add al {key}"));
+    lab.run("config apply old.toml");
+    assert_contains(&lab.run("config export"), &key);
+
+    // A deleted user comes back without credentials. Without any token, the API would answer 403.
+    create_user(&mut lab, "other", "", 2);
+    lab.run("user delete al; config rollback");
+    assert_contains(&lab.run("user list"), "al");
+    expect_post(&mut lab, &kept, "version", 401);
+}
+
+#[test]
+fn undoing_a_file_that_removed_a_user_lets_them_in_again_and_says_so() {
+    let mut lab = Lab::boot(&[""]);
+    let file = lab.run("config export");
+    lab.world
+        .put_file(0, "empty.toml", file.as_bytes())
+        .unwrap();
+    let token = create_user(&mut lab, "al", "", 1);
+    lab.run("config apply empty.toml");
+    assert_contains(&lab.run("config rollback"), "valid again: token");
+    expect_post(&mut lab, &token, "version", 200);
 }

@@ -341,3 +341,36 @@ fn a_target_that_a_container_mounts_is_not_backed_up() {
     );
     assert_contains(&run(world, 0, "backup create local"), " 2 container files");
 }
+
+#[test]
+fn a_restore_does_not_bring_back_revoked_credentials() {
+    let world = &mut single();
+    run(
+        world,
+        0,
+        "diststore start 1; user create al; user token create al --expires never; diststore keys create leaked; \
+        backup create local; user delete al; diststore keys delete leaked",
+    );
+    let answer = run(world, 0, "backup restore local --force");
+    assert_contains(&answer, "still revoked: S3 key leaked, token");
+    assert_contains(&run(world, 0, "user list"), "al");
+    let credentials = run(world, 0, "user token list; diststore keys");
+    assert!(
+        !credentials.contains("never") && !credentials.contains("leaked"),
+        "{credentials}"
+    );
+}
+
+#[test]
+fn the_span_of_a_backup_follows_from_its_command() {
+    let world = &mut single();
+    run(world, 0, "trace sampling 100; backup create local");
+    let spans = &world.kernel(0).cx().spans;
+    let latest = |name| spans.ended_spans().1.rfind(|it| it.name == name).unwrap();
+    let command = latest("backup").context;
+    let operation = latest("backup operation");
+    assert_eq!(operation.follows, Some((command.trace, command.span)));
+    let trace = operation.context.trace;
+    let shown = run(world, 0, &format!("trace show {trace} --json"));
+    assert_contains(&shown, &format!("follows={}", command.trace));
+}

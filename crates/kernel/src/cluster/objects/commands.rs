@@ -6,7 +6,7 @@ use crate::cluster::Cluster;
 use crate::cluster::kv;
 use crate::security::Security;
 use crate::security::accounts::{S3Key, S3KeysImported, generate_secret};
-use crate::security::users::User;
+use crate::security::users::{User, record_revocations};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;
@@ -300,7 +300,7 @@ fn keys(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult 
 
 fn revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = argument(call, 0);
-    configure(call, cx, move |config, _| {
+    configure(call, cx, move |config, cx| {
         let key: S3Key = config.get(&name).ok_or(ObjectStoreError::NoAccessKey)?;
         if let Some(owner) = key.user
             && let Some(mut user) = config.get::<User>(&owner)
@@ -309,6 +309,7 @@ fn revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
             config.put(&owner, &user);
         }
         config.remove::<S3Key>(&name);
+        record_revocations(cx.config.current(), config);
         Ok("deleted".into())
     })
 }

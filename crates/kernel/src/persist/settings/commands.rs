@@ -2,6 +2,7 @@
 
 use super::SettingsStore;
 use super::confirmation;
+use crate::security::users::{describe_revived, exclude_revoked};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use alloc::format;
@@ -143,12 +144,14 @@ fn diff(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
                 let file = ConfigFile::parse(&text, cx.config.schemas(), cx.spare_heap_bytes())?;
                 let mut draft = cx.config.current().clone();
                 file.apply_to(&mut draft);
+                let revoked = exclude_revoked(cx.config.current(), &mut draft);
                 cx.config
                     .check(&draft)
                     .map_err(|error| file.locate(&error))?;
                 print(
                     report,
                     &(differences(cx, cx.config.current(), &draft)
+                        + &revoked
                         + &missing_secrets(&file, &draft)),
                 );
                 Ok(())
@@ -258,7 +261,8 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
                     )?;
                     draft.remove::<Unconfirmed>("");
                 }
-                replacement.finish(cx, draft)
+                let answer = replacement.finish(cx, draft)?;
+                Ok(answer + &describe_revived(cx.config.current(), draft))
             };
             Ok(replacement.change.commit(&mut task, &mut edit).await?)
         },
@@ -286,8 +290,9 @@ impl Replacement {
         })
     }
 
-    /// Arms the rollback if the user has asked for it, and returns the answer.
+    /// Keeps revoked credentials out, arms the rollback if the user has asked for it, and returns the answer.
     fn finish(&self, cx: &KernelContext, draft: &mut Configuration) -> Result<String, Failure> {
+        let revoked = exclude_revoked(cx.config.current(), draft);
         let mut answer = String::new();
         for change in cx
             .config
@@ -304,8 +309,9 @@ impl Replacement {
             answer += &format!("{verb} {}\n", change.key);
         }
         if answer.is_empty() {
-            return Ok("no changes\n".into());
+            return Ok(format!("no changes\n{revoked}"));
         }
+        answer += &revoked;
         if let Some((id, timeout)) = self.confirm {
             confirmation::require(cx.config.current(), draft, id, timeout)?;
             answer +=

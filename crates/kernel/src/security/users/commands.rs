@@ -1,7 +1,7 @@
 //! `user`: manages users, their SSH keys and their tokens.
 
 use super::user::NEVER;
-use super::{ConsoleSettings, Role, SecretHash, SshKey, User};
+use super::{ConsoleSettings, Role, SecretHash, SshKey, User, record_revocations};
 use crate::security::Security;
 use crate::security::accounts::S3Key;
 use crate::security::resources::StandingCapabilities;
@@ -141,10 +141,11 @@ pub(crate) fn edit_user(
     edit: impl Fn(&mut User) -> Result<String, Failure> + 'static,
 ) -> CommandResult {
     let name = String::from(call.arguments[0]);
-    configure(call, cx, move |config, _| {
+    configure(call, cx, move |config, cx| {
         let mut user = User::find(config, &name)?;
         let answer = edit(&mut user)?;
         config.put(&name, &user);
+        record_revocations(cx.config.current(), config);
         Ok(answer)
     })
 }
@@ -160,7 +161,7 @@ fn set(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = String::from(call.arguments[0]);
-    configure(call, cx, move |config, _| {
+    configure(call, cx, move |config, cx| {
         User::find(config, &name)?;
         config.remove::<User>(&name);
         for (id, key) in config.clone().all::<S3Key>() {
@@ -169,6 +170,7 @@ fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
             }
         }
         config.remove::<StandingCapabilities>(&format!("user-{name}"));
+        record_revocations(cx.config.current(), config);
         Ok(format!("removed {name}"))
     })
 }
@@ -187,8 +189,10 @@ pub(crate) fn add_key(
     if let Some((other, _)) = config.all().find(|it| has_key(&it.1)) {
         return Err(format_args!("that key belongs to {other}; remove it first").into());
     }
+    let before = config.clone();
     user.ssh_keys.push(key.to_string());
     config.put(name, &user);
+    record_revocations(&before, config);
     Ok(format!("added {fingerprint} to user {name}"))
 }
 
@@ -204,6 +208,7 @@ pub(crate) fn remove_key(
             config.put(name, &user);
         }
     }
+    record_revocations(&old, config);
     match cx.boot_view().config.ssh_keys.contains(&fingerprint) {
         _ if *config == old => Err("no such key; see ssh keys".into()),
         true => Ok(format!(
@@ -231,15 +236,11 @@ fn key_remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRes
     })
 }
 
-fn token_id(hash: &SecretHash) -> String {
-    Hex(&hash.0[..4]).to_string()
-}
-
 fn token_list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("tokens", columns![user id expires]);
     for (name, user) in cx.config.current().all::<User>() {
         for (hash, expires) in &user.tokens {
-            table.row(cells! { name, &*token_id(hash), expires.as_str() });
+            table.row(cells! { name, &*hash.id(), expires.as_str() });
         }
     }
     Ok(())
@@ -263,7 +264,7 @@ fn token_create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
     };
     let token = Hex(&cx.random_bytes::<16>()).to_string();
     let hash = SecretHash::of(token.as_bytes());
-    let id = token_id(&hash);
+    let id = hash.id();
     edit_user(call, cx, move |user| {
         user.tokens.insert(hash, expires.clone());
         Ok(format!(
@@ -275,7 +276,7 @@ fn token_create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
 fn token_revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let id = call.excerpt(1);
     edit_user(call, cx, move |user| {
-        let hash = user.tokens.keys().find(|it| id == *token_id(it).as_str());
+        let hash = user.tokens.keys().find(|it| id == *it.id().as_str());
         let hash = *hash.ok_or("no such token; see user token list")?;
         user.tokens.remove(&hash);
         Ok(format!("revoked {id}"))

@@ -2,10 +2,13 @@
 
 pub(crate) mod commands;
 pub(super) mod legacy;
+mod revocation;
 mod roles;
 mod table;
 mod user;
 
+pub(crate) use revocation::{Revocation, record_revocations};
+pub use revocation::{describe_revived, exclude_revoked};
 pub use roles::{check_mount, is_public_key, is_system_folder, is_url};
 pub use table::{Authenticator, UserTable};
 pub use user::{ConsoleSettings, Role, SecretHash, SshKey, User};

@@ -32,6 +32,11 @@ impl SecretHash {
     pub fn of(secret: &[u8]) -> Self {
         Self(sha256(&[secret]))
     }
+
+    /// The digits by which commands name a token.
+    pub(super) fn id(&self) -> String {
+        Hex(&self.0[..4]).to_string()
+    }
 }
 
 impl TryFrom<String> for SecretHash {
