@@ -53,6 +53,26 @@ pub(crate) struct IncomingSnapshot {
 }
 
 impl Raft {
+    /// Asks the leader for a snapshot, to replace a state machine that is corrupt. The caller must apply nothing until
+    /// there is an `unapplied_snapshot`.
+    ///
+    /// The node keeps its log and its vote, so it never forgets what it has acknowledged. If its log has the snapshot's
+    /// entries, the snapshot is saved like one of its own.
+    pub const fn request_snapshot(&mut self) {
+        self.snapshots.is_requested = true;
+    }
+
+    /// The index that a requested snapshot has to exceed, unless this node has or is saving such a snapshot.
+    fn snapshot_after(&self) -> Option<Index> {
+        let saving = self.snapshots.saving.as_ref();
+        let newest = saving.map_or(self.snapshot_index(), |it| it.snapshot.at.index);
+        (self.snapshots.is_requested && newest <= self.applied).then_some(self.applied)
+    }
+
+    fn needs_snapshot_at(&self, index: Index) -> bool {
+        index > self.snapshot_after().unwrap_or(self.commit)
+    }
+
     pub(crate) fn on_append(&mut self, append: AppendEntries) {
         let stamp = append.stamp;
         let Ok(reject) = self.append_entries(append) else {
@@ -138,6 +158,7 @@ impl Raft {
     /// Otherwise this node could forget the term in a crash, and let an earlier leader overwrite entries that it had
     /// acknowledged.
     pub(crate) fn next_response(&mut self) -> Option<(Member, RaftMessageBody)> {
+        let snapshot_after = self.snapshot_after();
         let Role::Follower(follower) = &mut self.role else {
             return None;
         };
@@ -162,15 +183,18 @@ impl Raft {
             stored,
             stamp: pending.stamp,
             reject: pending.reject,
+            snapshot_after,
         };
         Some((leader, RaftMessageBody::AppendResponse(response)))
     }
 
     pub(crate) fn on_chunk(&mut self, now: Instant, leader: Member, chunk: SnapshotChunk) {
         let at = chunk.at;
-        if self.log.term_at(at.index) == Some(at.term) || at.index <= self.commit {
-            // The log already covers the snapshot; the next response reports that.
+        if self.log.term_at(at.index) == Some(at.term) {
             self.commit = self.commit.max(at.index);
+        }
+        if !self.needs_snapshot_at(at.index) {
+            // The log already covers the snapshot; the next response reports that.
             self.snapshots.receiving = None;
             return;
         }
@@ -228,7 +252,8 @@ impl Raft {
         };
         if receiving.builder.writes.poll().is_err() {
             self.snapshots.on_failure(now);
-        } else if receiving.term == self.term() && receiving.builder.snapshot.at.index > self.commit
+        } else if receiving.term == self.term()
+            && self.needs_snapshot_at(receiving.builder.snapshot.at.index)
         {
             self.continue_receiving(receiving);
         }
@@ -243,7 +268,9 @@ impl Raft {
             self.reply(receiving.leader, RaftMessageBody::ChunkAck { index, next });
         }
         match is_complete {
-            true => self.snapshots.begin_saving(receiving.builder, true),
+            true => self
+                .snapshots
+                .begin_saving(receiving.builder, index > self.commit),
             false => self.snapshots.receiving = Some(receiving),
         }
     }

@@ -206,6 +206,10 @@ impl Raft {
         {
             peer.on_heartbeat_ack(now, response.stamp);
             peer.on_append_response(response, &self.log);
+            if response.snapshot_after == Some(self.log.last().index) && self.leader().is_ok() {
+                // Only a new entry makes a newer snapshot possible. If the log is full, the next response retries.
+                let _ = self.try_append(EntryPayload::Noop);
+            }
             self.maybe_commit(now);
             self.step_reads(now);
         }

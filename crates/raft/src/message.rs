@@ -77,6 +77,8 @@ pub struct AppendResponse {
     /// Echo of the latest request's stamp, or 0.
     pub stamp: u64,
     pub reject: Option<AppendReject>,
+    /// Set while the sender needs a snapshot that goes beyond this index; see `Raft::request_snapshot`.
+    pub snapshot_after: Option<Index>,
 }
 
 /// Why some entries were not appended.
@@ -166,6 +168,7 @@ impl RaftMessageBody {
             Self::VoteGranted(_) => 3,
             Self::Rejected => 4,
             Self::AppendEntries(_) => 5,
+            Self::AppendResponse(response) if response.snapshot_after.is_some() => 12,
             Self::AppendResponse(_) => 6,
             Self::SnapshotChunk(_) => 7,
             Self::ChunkAck { .. } => 8,
@@ -195,7 +198,7 @@ impl RaftMessageBody {
                 stamp: reader.u64()?,
                 entries: RaftEntry::parse_all(reader)?,
             }),
-            6 => Self::AppendResponse(AppendResponse::parse(reader)?),
+            6 | 12 => Self::AppendResponse(AppendResponse::parse(reader, code == 12)?),
             7 => Self::SnapshotChunk(SnapshotChunk {
                 at: reader.get()?,
                 number: reader.u32()?,
@@ -225,9 +228,12 @@ impl AppendResponse {
             Some(AppendReject::Mismatch { previous, hint }) => out.u8(1).u64(previous).put(hint),
             Some(AppendReject::Full) => out.u8(2),
         };
+        if let Some(index) = self.snapshot_after {
+            out.u64(index);
+        }
     }
 
-    fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
+    fn parse(reader: &mut WireReader<'_>, has_request: bool) -> Result<Self, DecodeError> {
         Ok(Self {
             verified: reader.term_or_index()?,
             stored: Persisted::reported(reader.term_or_index()?),
@@ -241,6 +247,7 @@ impl AppendResponse {
                 2 => Some(AppendReject::Full),
                 _ => return Err(DecodeError::Malformed),
             },
+            snapshot_after: has_request.then(|| reader.term_or_index()).transpose()?,
         })
     }
 }

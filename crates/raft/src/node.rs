@@ -317,6 +317,7 @@ impl Raft {
     pub fn next_committed(&mut self) -> Option<Committed> {
         if let Some(snapshot) = self.unapplied_snapshot().cloned() {
             self.applied = snapshot.at.index;
+            self.snapshots.is_requested = false;
             return Some(Committed::Snapshot(snapshot));
         }
         if self.applied == self.commit {

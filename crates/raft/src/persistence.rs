@@ -5,7 +5,7 @@ use crate::files::{FILE_CHUNKS_MAX, SnapshotFiles};
 use crate::follower::IncomingSnapshot;
 use crate::membership::Membership;
 use crate::memory_log::{RaftEntry, RaftLog};
-use crate::node::Raft;
+use crate::node::{Raft, Role};
 use crate::snapshot::{FileWrites, RaftSnapshot, SnapshotBuilder, SnapshotData};
 use crate::{Index, LogPosition, RAFT_ENTRIES_MAX};
 use alloc::rc::Rc;
@@ -32,6 +32,8 @@ pub(crate) struct RaftSnapshots {
     retry_at: Instant,
     /// Whether the last snapshot was begun inline and did not fit.
     needs_file: bool,
+    /// Whether the state machine has asked for the leader's snapshot.
+    pub is_requested: bool,
     /// Whether new entries have to wait for a snapshot.
     pub is_throttled: bool,
     /// When `latest` was saved and how long that took, or `None` if it was saved before this boot.
@@ -69,8 +71,8 @@ pub(crate) struct SnapshotSave {
     pub snapshot: Rc<RaftSnapshot>,
     /// Set until the snapshot's file is durable. No record may name the file before that.
     writes: Option<FileWrites>,
-    /// Whether the snapshot came from the leader. If so, new entries are refused until the snapshot is saved, because
-    /// they might not follow on from it.
+    /// Whether the snapshot goes beyond the committed log. If so, new entries are refused until the snapshot is saved,
+    /// because they might not follow on from it.
     pub replaces_log: bool,
     started_at: Instant,
     /// The LSNs of the snapshot's first record and of the latest record written so far.
@@ -207,6 +209,15 @@ impl Raft {
         latest.filter(|it| it.is_inline()).map_or(0, |it| it.bytes)
     }
 
+    /// Whether a follower has requested a newer snapshot than the latest, and the applied state would do.
+    fn owes_snapshot(&self) -> bool {
+        let Role::Leader(leader) = &self.role else {
+            return false;
+        };
+        let mut requests = leader.peers.iter().filter_map(|peer| peer.snapshot_after);
+        requests.any(|after| (self.snapshot_index()..self.applied).contains(&after))
+    }
+
     /// Whether the log is full enough that a snapshot is due, or the latest one has to be replaced.
     pub fn is_snapshot_due(&self) -> bool {
         let since = self.snapshot_index();
@@ -216,6 +227,7 @@ impl Raft {
         self.snapshots.saving.is_none()
             && (bytes >= self.log_target_bytes() / 2
                 || entries >= RAFT_ENTRIES_MAX as u64 / 2
+                || self.owes_snapshot()
                 || entries > 0 && latest.is_some_and(|it| it.is_damaged()))
     }
 
@@ -327,7 +339,7 @@ pub struct SnapshotEnd {
     pub chunks: u32,
     /// The ID of the snapshot's file and its size in bytes, or `None` if the chunks precede this record.
     pub file: Option<(u64, u64)>,
-    /// Whether the snapshot came from the leader. If so, the entries before this record are discarded.
+    /// Whether the snapshot went beyond the committed log. If so, the entries before this record are discarded.
     pub replaces_log: bool,
     pub members: Arc<Membership>,
 }

@@ -31,6 +31,8 @@ pub(crate) struct PeerProgress {
     pub round_trip: Option<Duration>,
     /// The identity of the peer's new disk, if the peer has lost its old disk.
     pub new_identity: Option<u64>,
+    /// The request for a snapshot in the peer's latest response.
+    pub snapshot_after: Option<Index>,
 }
 
 /// How a peer is sent entries. Unanswered messages to an active peer are resent with the next heartbeat.
@@ -39,7 +41,7 @@ pub(crate) enum ProgressState {
     Probe { is_waiting: bool },
     /// Sends entries in a pipeline, without waiting for responses.
     Replicate,
-    /// Sends a snapshot, because the entries that the peer needs have been compacted.
+    /// Sends a snapshot, because the entries that the peer needs have been compacted or it has requested one.
     Snapshot(SnapshotTransfer),
 }
 
@@ -79,7 +81,13 @@ impl PeerProgress {
             waiting_since: 0,
             round_trip: None,
             new_identity: None,
+            snapshot_after: None,
         }
+    }
+
+    fn has_requested(&self, snapshot: &RaftSnapshot) -> bool {
+        self.snapshot_after
+            .is_some_and(|after| snapshot.at.index > after)
     }
 
     /// Returns whether the peer is active. The check allows for the round-trip time, because acknowledgements from a
@@ -121,7 +129,7 @@ impl PeerProgress {
                     current.is_damaged() && snapshot.is_some_and(|it| it.at > current.at);
                 log.position_at(current.at.index).is_some() && !is_replaced
             }
-            _ => previous.is_some(),
+            _ => previous.is_some() && !snapshot.is_some_and(|it| self.has_requested(it)),
         };
         if !is_useful {
             self.state = ProgressState::Snapshot(SnapshotTransfer {
@@ -202,6 +210,7 @@ impl PeerProgress {
             return;
         }
         self.matched = self.matched.max(stored);
+        self.snapshot_after = response.snapshot_after;
         while self
             .in_flight
             .front()
@@ -210,7 +219,8 @@ impl PeerProgress {
             self.in_flight.pop();
         }
         if let ProgressState::Snapshot(transfer) = &self.state {
-            if transfer.reader.snapshot().at.index <= self.matched {
+            let snapshot = transfer.reader.snapshot();
+            if snapshot.at.index <= self.matched && !self.has_requested(snapshot) {
                 self.probe_from(self.matched + 1, false);
             }
             return;

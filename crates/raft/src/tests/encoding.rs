@@ -51,6 +51,7 @@ fn messages() -> Vec<(&'static str, RaftMessageBody, &'static str)> {
             stored: Persisted::reported(8),
             stamp: 3,
             reject,
+            snapshot_after: None,
         })
     };
     let chunk = SnapshotChunk {

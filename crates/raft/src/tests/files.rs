@@ -62,12 +62,16 @@ impl Node {
         }
     }
 
-    fn step(&mut self, now: Instant) {
+    fn step_without_applying(&mut self, now: Instant) {
         self.raft.step(now, self.log.durable());
         let log = &mut self.log;
         self.raft
             .persist(&mut |parts| Some(log.append(&parts.concat())));
         log.flush(log.last_lsn());
+    }
+
+    fn step(&mut self, now: Instant) {
+        self.step_without_applying(now);
         while self.raft.next_committed().is_some() {}
     }
 
@@ -138,6 +142,62 @@ fn a_chunk_of_another_file_is_not_read_and_a_new_snapshot_is_due() {
     node.run();
     assert_eq!(reader.poll_chunk(), Err(SnapshotError).into());
     assert!(node.raft.is_snapshot_due());
+}
+
+#[test]
+fn a_follower_that_requests_a_snapshot_gets_a_new_one_and_keeps_its_log() {
+    let mut nodes = [1, 2].map(Node::new);
+    for node in &mut nodes {
+        node.raft.bootstrap(&[member(1), member(2)]).unwrap();
+    }
+    let mut now = Instant::ZERO;
+    let mut run = |nodes: &mut [Node; 2], millis| {
+        for _ in 0..millis {
+            now = now + Duration::from_millis(1);
+            nodes.sort_by_key(|it| it.raft.leader_node() != Some(it.raft.local_member().node));
+            let [leader, follower] = &mut *nodes;
+            leader.serve_files();
+            leader.step(now);
+            leader.send(now, follower);
+            follower.serve_files();
+            follower.step_without_applying(now);
+            follower.send(now, leader);
+        }
+    };
+    run(&mut nodes, 1000);
+    while nodes[1].raft.next_committed().is_some() {}
+    let applied = nodes[1].raft.applied_index();
+    assert!(!nodes[0].raft.is_snapshot_due());
+
+    nodes[1].raft.request_snapshot();
+    run(&mut nodes, 200);
+    let leader = &mut nodes[0].raft;
+    assert!(leader.is_snapshot_due());
+    let mut builder = leader.begin_snapshot(Instant::ZERO, 1).unwrap();
+    builder.write(&[7; 3 * RAFT_CHUNK_BYTES]).unwrap();
+    // Only the follower's acknowledgement can commit this entry.
+    let later = leader.propose([1].into()).unwrap();
+    run(&mut nodes, 10);
+    assert_eq!(nodes[0].raft.applied_index(), later.index);
+    nodes[0].raft.save_snapshot(builder);
+    let mut waited = 0;
+    while nodes[1].raft.unapplied_snapshot().is_none() && waited < 500 {
+        run(&mut nodes, 1);
+        waited += 1;
+        assert_eq!(nodes[1].raft.status().last, later);
+    }
+
+    let mut recovery = RaftRecovery::default();
+    for (lsn, record) in nodes[1].log.records() {
+        recovery.replay(lsn, record).unwrap();
+    }
+    assert_eq!(recovery.finish().unwrap().1.last(), later);
+    let next = nodes[1].raft.next_committed();
+    assert!(matches!(next, Some(Committed::Snapshot(it)) if it.at.index == applied + 1));
+    let last = nodes[0].raft.propose([2].into()).unwrap();
+    run(&mut nodes, 200);
+    assert_eq!(nodes[0].raft.applied_index(), last.index);
+    assert!(!nodes[0].raft.is_snapshot_due());
 }
 
 #[test]

@@ -51,6 +51,7 @@ fn body(prng: &mut Prng) -> RaftMessageBody {
                     hint: position(prng),
                 }),
             },
+            snapshot_after: prng.one_in(4).then(|| number(prng)),
         }),
         5 => RaftMessageBody::SnapshotChunk(SnapshotChunk {
             at: position(prng),
