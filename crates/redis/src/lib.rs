@@ -73,6 +73,8 @@ limits! {
     STORE_RESTORE_STEP_BYTES_MAX = 32 << 20;
     /// The maximum size of a reply in bytes. Read larger results in parts with `HSCAN` or `LRANGE`.
     STORE_REPLY_BYTES_MAX = 4 << 20;
+    /// The temporary memory of a command such as `SORT` or `ZUNION`, in addition to the part of the quota that is free.
+    STORE_SCRATCH_BYTES = 16 << 20;
     /// The maximum unread output per client in bytes. Beyond it, commands wait and subscribers are dropped.
     STORE_OUTPUT_BYTES_MAX = 1 << 20;
     /// Default limit on the total bytes of requests and replies buffered for all clients.
@@ -95,6 +97,8 @@ limits! {
     STORE_SCRIPT_FUEL_MAX = 1 << 24;
     /// The maximum heap of a running script. Its garbage is collected without a pause.
     STORE_SCRIPT_MEMORY_MAX = 16 << 20;
+    /// The bytes of data that replicas compare in one step.
+    STORE_DIGEST_SLICE_BYTES = 512 << 10;
     /// The maximum number of expired keys that are deleted while one log entry is applied.
     STORE_EXPIRED_AN_ENTRY = 64;
     /// The bytes that one log entry evicts after `maxmemory` has been lowered.

@@ -25,7 +25,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     read("zdiff", -3, SOURCES, with!(merge, Difference)).visits(),
     read("zintercard", -3, SOURCES, |from, args, reply| {
         let (keys, options) = source_keys(args, 1)?;
-        let merge = Merge::of(from, keys)?;
+        let merge = Merge::of(from, keys, Intersection)?;
         let limit = super::length_limit(options)?;
         let merged = merge.run(Intersection);
         reply.unsigned_integer(merged.len().min(limit));
@@ -64,8 +64,11 @@ struct Merge<'a> {
     has_scores: bool,
 }
 
+/// The temporary memory for a reference to a member and its score, in a tree and in a growing vector.
+const MEMBER_SCRATCH_BYTES: usize = 112;
+
 impl<'a> Merge<'a> {
-    fn of(from: &ReadContext<'a>, keys: Arguments) -> RedisResult<Self> {
+    fn of(from: &ReadContext<'a>, keys: Arguments, operation: SetOperation) -> RedisResult<Self> {
         let (mut sources, mut bytes) = (Vec::with_capacity(keys.len()), 0);
         for key in keys {
             let source = from.item(key).map(|item| &item.value);
@@ -78,6 +81,11 @@ impl<'a> Merge<'a> {
             sources.push(source);
         }
         from.budget.charge(TREE_WORK * bytes)?;
+        let collected = sources
+            .iter()
+            .take(if operation == Union { keys.len() } else { 1 });
+        let members: usize = collected.flatten().map(|source| source.len()).sum();
+        from.check_scratch(MEMBER_SCRATCH_BYTES * members)?;
         Ok(Self {
             weights: alloc::vec![1.0; keys.len()],
             sources,
@@ -93,7 +101,7 @@ impl<'a> Merge<'a> {
         is_stored: bool,
     ) -> RedisResult<Self> {
         let (keys, mut options) = source_keys(args, 1 + usize::from(is_stored))?;
-        let mut merge = Self::of(from, keys)?;
+        let mut merge = Self::of(from, keys, operation)?;
         while let Some(option) = options.next() {
             let is_plain = operation == Difference;
             if !is_plain && is(option, "weights") && options.len() >= keys.len() {

@@ -73,6 +73,9 @@ pub(crate) enum SetOperation {
     Difference,
 }
 
+/// The temporary memory for a reference to a member, in a tree and in a growing vector.
+const MEMBER_SCRATCH_BYTES: usize = 48;
+
 fn members<'a>(
     from: &ReadContext<'a>,
     keys: Arguments,
@@ -93,6 +96,11 @@ fn members<'a>(
         Union | Difference => sets.iter().map(bytes).sum(),
     };
     from.budget.charge(TREE_WORK * visited_bytes)?;
+    let collected = match operation {
+        Intersection => smallest.and_then(|set| set.map(Set::len)).unwrap_or(0),
+        Union | Difference => sets.iter().flatten().map(|set| set.len()).sum(),
+    };
+    from.check_scratch(MEMBER_SCRATCH_BYTES * collected)?;
     let all = |sets: &[Option<&'a Set>]| {
         // `collect` would buffer all duplicates before it removes them.
         let mut all = BTreeSet::new();
@@ -183,11 +191,10 @@ fn pop(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
             member.map(|member| set.remove(&member));
             return Ok(());
         };
-        let chosen: Vec<Box<[u8]>> = set
-            .sample(count, &mut prng)
-            .map(|(member, ())| member.into())
-            .collect();
-        let count = count_fitting(chosen.iter().map(|member| &**member));
+        // Copy only the members that fit in the reply.
+        let mut chosen = Vec::<Box<[u8]>>::new();
+        let sample = set.sample(count, &mut prng).map(|(member, ())| member);
+        let count = count_fitting(sample.inspect(|member| chosen.push((*member).into())));
         reply.begin_set(count);
         for member in &chosen[..count] {
             reply.bulk(member);

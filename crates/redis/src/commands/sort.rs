@@ -21,6 +21,9 @@ pub(crate) const COMMANDS: &[RedisCommand] = &since(
     ],
 );
 
+/// The temporary memory for an element: its row, and another reference if it is in a set.
+const ELEMENT_SCRATCH_BYTES: usize = size_of::<(SortKey, &[u8], &[u8])>();
+
 const KEYS: KeySpec =
     KeySpec::Parsed(|args| key_and_target(SortOptions::parse(args).ok().and_then(|it| it.target)));
 const NOT_NUMBER: RedisError =
@@ -97,6 +100,7 @@ impl<'a> SortOptions<'a> {
             return Ok(());
         };
         from.budget.charge(VISIT_WORK * value.len())?;
+        from.check_scratch(ELEMENT_SCRATCH_BYTES * value.len())?;
         let mut elements: Box<dyn DoubleEndedIterator<Item = &[u8]>> = match value {
             Value::List(list) => Box::new(list.iter()),
             Value::Sorted(sorted) => Box::new(sorted.iter().map(|it| it.0)),

@@ -302,9 +302,9 @@ impl StoreState {
             .iter_from(prng.below(1 << HASH_BITS))
             .chain(keys.items.iter_from(0));
         // If few keys have an expiry, a random range may hold none of them.
-        let visited = (keys.by_expiry().take(usize::from(order == Ttl)))
+        let visited = (keys.by_expiry(budget).take(usize::from(order == Ttl)))
             .chain(random.take(VISITS_MAX.min(keys.len())))
-            .chain(keys.by_expiry().take(VISITS_MAX));
+            .chain(keys.by_expiry(budget).take(VISITS_MAX));
         let evictable = visited.filter(|(hash, key, item)| {
             budget.record(VISIT_WORK);
             (item.expires != Item::NEVER || policy == EvictionPolicy::AllKeys(order))
@@ -380,9 +380,15 @@ impl WriteContext<'_> {
 pub(crate) fn touch(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (now, mut prng) = (to.now, Prng::new(to.seed));
     for &word @ [database, count, ..] in args.at(1).as_chunks::<8>().0 {
-        if let Some(keys) = to.state.databases[..SYSTEM].get_mut(usize::from(database))
-            && let Some((_, key, _)) = keys.find_hash(u64::from_le_bytes(word) >> 16)
-        {
+        let Some(keys) = to.state.databases[..SYSTEM].get_mut(usize::from(database)) else {
+            continue;
+        };
+        // The entry does not say which of the colliding keys was read.
+        for index in 0..SAMPLES {
+            let Some((_, key, _)) = keys.with_hash(u64::from_le_bytes(word) >> 16).nth(index)
+            else {
+                break;
+            };
             to.budget
                 .charge(VISIT_WORK * usize::from(count) + key.len())?;
             let key = key.to_vec();

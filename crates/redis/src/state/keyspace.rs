@@ -6,16 +6,18 @@ use super::snapshot::KeyspaceSnapshot;
 use super::table::{Table, key_hash};
 use super::value::{Item, Value, ValueVariant};
 use super::watch::AbsentKeys;
+use crate::entry::{VISIT_WORK, WorkBudget};
 use crate::error::RedisError;
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
+use alloc::collections::BTreeMap;
+use alloc::collections::btree_map::Entry;
 use alloc::vec::Vec;
 
 #[derive(Default)]
 pub struct Keyspace {
     pub(super) items: Table<Item>,
-    /// Expiry time and key hash of each key that expires.
-    expiring: BTreeSet<(u64, u64)>,
+    /// The number of keys with each expiry time and hash. It is a function of `items`, so snapshots omit it.
+    expiring: BTreeMap<(u64, u64), u32>,
     /// The number of changes so far, which is also the version of the most recently changed item.
     pub(super) changes: u64,
     /// The change count at the last `SWAPDB`, which changes all keys without giving each a new version.
@@ -56,7 +58,7 @@ impl Keyspace {
     /// Returns when keys next need to be deleted. While a cleared table is being freed, that time is always already
     /// due.
     pub(crate) fn next_expiry(&self) -> Option<u64> {
-        let next = self.expiring.first().map(|(expires, _)| *expires);
+        let next = self.expiring.keys().next().map(|(expires, _)| *expires);
         if self.cleared.is_empty() {
             next
         } else {
@@ -86,18 +88,24 @@ impl Keyspace {
         now: u64,
         act: impl FnOnce(&mut T) -> Result<R, RedisError>,
     ) -> Result<R, RedisError> {
-        if self.get(key, now).is_none() {
+        let Some(item) = self.get(key, now) else {
             let mut value = T::default();
             let result = act(&mut value)?;
             self.put(key, value.into_value(), Item::NEVER);
             return Ok(result);
+        };
+        if T::of(&item.value).is_some() {
+            self.before_change(key);
         }
-        self.before_change(key);
         let version = self.next_version();
         let changed = self.items.change(key, |item| {
-            let result = act(T::of_mut(&mut item.value).ok_or(RedisError::WrongType)?)?;
-            item.version = version;
-            Ok((result, item.value.is_empty()))
+            let result = act(T::of_mut(&mut item.value).ok_or(RedisError::WrongType)?);
+            match (&result, &mut self.snapshot) {
+                (Ok(_), _) => item.version = version,
+                (Err(_), Some(snapshot)) => snapshot.on_unchanged(key, item),
+                (Err(_), None) => {}
+            }
+            Ok((result?, item.value.is_empty()))
         });
         let (result, is_empty) = changed.unwrap_or(Err(RedisError::NoSuchKey))?;
         if is_empty {
@@ -142,9 +150,17 @@ impl Keyspace {
     }
 
     pub(super) fn remove_matching(&mut self, matches: &dyn Fn(&[u8], &Item) -> bool) {
-        let found = self.items.iter().filter(|(key, item)| matches(key, item));
-        for key in found.map(|(key, _)| key.to_vec()).collect::<Vec<_>>() {
-            self.remove(&key);
+        // One name at a time, because the names together may be as large as the data.
+        let mut next = self.items.iter().next().map(|(key, _)| key.to_vec());
+        while let Some(from) = next {
+            next = self
+                .items
+                .iter_from_name(&from)
+                .find(|(key, item)| matches(key, item))
+                .map(|(key, _)| key.to_vec());
+            if let Some(key) = &next {
+                self.remove(key);
+            }
         }
     }
 
@@ -170,18 +186,36 @@ impl Keyspace {
         });
     }
 
-    pub(super) fn find_hash(&self, hash: u64) -> Option<(u64, &[u8], &Item)> {
-        self.items.iter_from(hash).next().filter(|it| it.0 == hash)
+    /// All keys that have this hash. A client can choose many of them.
+    pub(super) fn with_hash(&self, hash: u64) -> impl Iterator<Item = (u64, &[u8], &Item)> {
+        self.items
+            .iter_from(hash)
+            .take_while(move |it| it.0 == hash)
     }
 
-    /// The keys that expire, the earliest first.
-    pub(super) fn by_expiry(&self) -> impl Iterator<Item = (u64, &[u8], &Item)> {
-        self.expiring.iter().filter_map(|it| self.find_hash(it.1))
+    /// The keys that expire, the earliest first. Colliding keys that are passed over are charged to `budget`.
+    pub(super) fn by_expiry<'a>(
+        &'a self,
+        budget: &WorkBudget,
+    ) -> impl Iterator<Item = (u64, &'a [u8], &'a Item)> {
+        self.expiring.keys().flat_map(move |&(expires, hash)| {
+            self.with_hash(hash).filter(move |(.., item)| {
+                if item.expires != expires {
+                    budget.record(VISIT_WORK);
+                }
+                item.expires == expires
+            })
+        })
+    }
+
+    /// Whether the expiry index lists this key.
+    pub(super) fn is_scheduled(&self, hash: u64, item: &Item) -> bool {
+        self.expiring.contains_key(&(item.expires, hash))
     }
 
     /// The version of a key that has expired but is not deleted yet.
     pub(super) fn expired_version(&self, key: &[u8], now: u64) -> Option<u64> {
-        self.expiring.first().filter(|it| it.0 <= now)?;
+        self.expiring.keys().next().filter(|it| it.0 <= now)?;
         Some(self.items.get(key).filter(|it| it.expires <= now)?.version)
     }
 
@@ -230,21 +264,15 @@ impl Keyspace {
     ) -> usize {
         let mut count = 0;
         while count < max
-            && let Some(&(expires, hash)) =
-                self.expiring.first().filter(|(expires, _)| *expires <= now)
+            && let Some(&(expires, hash)) = self.expiring.keys().next()
+            && expires <= now
         {
-            let colliding = self
-                .items
-                .iter_from(hash)
-                .take_while(|(other, ..)| *other == hash);
-            let expired = colliding.filter(|(.., item)| item.expires <= now);
-            let names: Vec<Box<[u8]>> = expired.map(|(_, name, _)| name.into()).collect();
-            for name in &names {
-                self.remove(name);
-                on_expired(name);
-            }
-            self.expiring.remove(&(expires, hash));
-            count += names.len().max(1);
+            let expired = self.with_hash(hash).find(|it| it.2.expires == expires);
+            let (_, name, _) = invariant!(some expired, "the index lists only existing keys");
+            let name = Box::<[u8]>::from(name);
+            self.remove(&name);
+            on_expired(&name);
+            count += 1;
         }
         count
     }
@@ -274,13 +302,16 @@ impl Keyspace {
             return;
         }
         let hash = key_hash(key);
-        if old != Item::NEVER {
-            // Two keys with the same hash and expiry time share one entry. If that entry is removed, the other key is
-            // deleted only when it is accessed after its expiry.
-            self.expiring.remove(&(old, hash));
+        if old != Item::NEVER
+            && let Entry::Occupied(mut keys) = self.expiring.entry((old, hash))
+        {
+            *keys.get_mut() -= 1;
+            if *keys.get() == 0 {
+                keys.remove();
+            }
         }
         if new != Item::NEVER {
-            self.expiring.insert((new, hash));
+            *self.expiring.entry((new, hash)).or_default() += 1;
         }
     }
 

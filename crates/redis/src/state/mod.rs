@@ -6,6 +6,7 @@
 //! Change tracking (`ChangedKeys`) is local to each node and is not replicated.
 
 pub(crate) mod config;
+mod digest;
 pub(crate) mod eviction;
 mod execution;
 mod keyspace;
@@ -23,6 +24,7 @@ pub mod value;
 pub(crate) mod watch;
 
 pub use config::StoreConfig;
+pub use digest::{DigestCursor, DigestSlice};
 pub use keyspace::Keyspace;
 pub use rdb::{RdbConverter, RdbFileError};
 pub use restore::{RestoreError, SnapshotLoader};
@@ -41,7 +43,7 @@ use crate::resp::{RespVersion, RespWriter};
 use crate::stats::KeyLookups;
 use crate::{
     STORE_COLLECTION_BYTES, STORE_DATABASES, STORE_EXPIRED_AN_ENTRY, STORE_FREED_AN_ENTRY,
-    STORE_OUTPUT_BYTES_MAX,
+    STORE_OUTPUT_BYTES_MAX, STORE_SCRATCH_BYTES,
 };
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -182,7 +184,7 @@ impl StoreState {
         Ok(self.execute_entry(&entry, clients, out))
     }
 
-    /// Serves read-only commands, each with a reply of at most `bytes_max`. The stamp's quota is ignored.
+    /// Serves read-only commands, each with a reply of at most `bytes_max`.
     pub fn execute_reads(
         &self,
         commands: &[u8],
@@ -353,6 +355,7 @@ impl StoreState {
             keys: &self.databases[usize::from(database)],
             now: stamp.now_ms.max(self.clock),
             seed: stamp.seed.wrapping_add(index as u64),
+            quota: self.config.cap(stamp.quota),
         }
     }
 
@@ -400,9 +403,21 @@ pub struct ReadContext<'a> {
     /// Seed for random choices.
     pub seed: u64,
     pub budget: &'a WorkBudget,
+    quota: u64,
 }
 
 impl<'a> ReadContext<'a> {
+    /// Fails unless the command may allocate `bytes` while it runs. It may borrow the part of the quota that is free.
+    pub(crate) fn check_scratch(&self, bytes: usize) -> Result<(), RedisError> {
+        let borrowed = bytes.saturating_sub(STORE_SCRATCH_BYTES) as u64;
+        if borrowed > 0 && self.state.data_bytes() + borrowed > self.quota {
+            return Err(RedisError::Other(
+                "OOM the command needs more temporary memory than 'maxmemory' leaves free",
+            ));
+        }
+        Ok(())
+    }
+
     pub(crate) fn item(&self, key: &[u8]) -> Option<&'a Item> {
         let item = self.keys.get(key, self.now);
         if self.counts_lookups {
@@ -501,6 +516,7 @@ impl WriteContext<'_> {
             now: self.now,
             seed: self.seed,
             budget: self.budget,
+            quota: self.quota,
         }
     }
 
@@ -582,6 +598,7 @@ impl WriteContext<'_> {
     }
 
     pub(crate) fn set_expiry(&mut self, key: &[u8], expires: u64) {
+        self.state.limit_snapshot();
         self.keys().set_expiry(key, expires);
     }
 
@@ -615,6 +632,7 @@ impl WriteContext<'_> {
 
     /// Runs `act`, which writes `key`, and publishes `expired` and `new` if they apply.
     fn observe<R>(&mut self, key: &[u8], act: impl FnOnce(&mut Keyspace) -> R) -> R {
+        self.state.limit_snapshot();
         let (now, keys) = (self.now, self.keys());
         let (expired, mut count) = (keys.expired_version(key, now), keys.len());
         let result = act(keys);

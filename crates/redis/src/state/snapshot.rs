@@ -18,7 +18,9 @@
 //!   end                           CRC-32C of everything before
 //! ```
 //!
-//! Keys are written in table order. A key that changes before it is reached is written early, with its old value.
+//! Keys are written in table order. A key that changes before it is reached is written early, with its old value, and
+//! only once. The memory for that is bounded: the caller makes entries wait while the snapshot `holds_too_much`, and a
+//! single entry that goes on beyond that abandons the snapshot. Neither has an effect on the entry's result.
 
 use super::config::StoreConfig;
 use super::eviction::AccessStamp;
@@ -26,8 +28,8 @@ use super::restore::{PendingRestore, RestoreError, split_record};
 use super::table::{Table, key_hash};
 use super::value::{Item, Value};
 use super::{Keyspace, StoreState};
-use crate::STORE_STRING_BYTES_MAX;
-use alloc::collections::{BTreeMap, VecDeque};
+use crate::{STORE_COLLECTION_BYTES, STORE_STRING_BYTES_MAX};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use rayos_base::crc32c;
 
@@ -57,8 +59,10 @@ pub(super) const ACCESS: u8 = 12;
 pub(super) const PENALTY: u8 = 13;
 
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Bytes per entry of `old_access`.
-const OLD_ACCESS_BYTES: usize = 32;
+/// Bytes per entry of `old_access` and of `written`.
+const NOTE_BYTES: usize = 32;
+/// What a snapshot may hold however little data there is.
+const MARGIN_BYTES_MIN: u64 = 1 << 20;
 
 pub(super) trait Sink {
     fn write(&mut self, bytes: &[u8]);
@@ -131,13 +135,26 @@ pub(crate) struct KeyspaceSnapshot {
     early: Pending,
     /// Old access stamps of keys that were used before the cursor reached them, by version.
     old_access: BTreeMap<u64, AccessStamp>,
+    /// The versions that were written early for a change that then failed. Other such keys have a newer version.
+    written: BTreeSet<u64>,
     /// The database's old table, if the database was cleared during the snapshot.
     pub(super) cleared: Option<Table<Item>>,
 }
 
 impl KeyspaceSnapshot {
+    fn needs(&self, item: &Item) -> bool {
+        item.version <= self.until && !self.written.contains(&item.version)
+    }
+
     fn is_pending(&self, key: &[u8], item: &Item) -> bool {
-        self.cleared.is_none() && item.version <= self.until && key_hash(key) >= self.cursor
+        self.cleared.is_none() && self.needs(item) && key_hash(key) >= self.cursor
+    }
+
+    /// Records that a key keeps its version after `preserve`.
+    pub(super) fn on_unchanged(&mut self, key: &[u8], item: &Item) {
+        if self.is_pending(key, item) {
+            self.written.insert(item.version);
+        }
     }
 
     pub(crate) fn preserve(&mut self, key: &[u8], item: &Item) {
@@ -159,6 +176,8 @@ pub(crate) struct StoreSnapshotProgress {
     /// The backup that is being uploaded, if any.
     pending_restore: Option<PendingRestore>,
     chunks_written: usize,
+    /// The size of the data and of the header when the snapshot began.
+    start_bytes: u64,
     database: usize,
     ready: Pending,
     /// CRC of all bytes returned so far.
@@ -166,10 +185,17 @@ pub(crate) struct StoreSnapshotProgress {
     is_ended: bool,
 }
 
+impl StoreSnapshotProgress {
+    /// The excess memory above which entries wait.
+    fn margin_bytes(&self) -> u64 {
+        let collection = self.start_bytes.min(STORE_COLLECTION_BYTES as u64);
+        MARGIN_BYTES_MIN.max(self.start_bytes / 8 + collection)
+    }
+}
+
 impl StoreState {
-    /// Begins a snapshot of the current data, and abandons any running one.
-    pub fn begin_snapshot(&mut self) {
-        let mut ready = Pending::default();
+    /// Writes all replicated state but the keys and an uploaded backup.
+    pub(super) fn write_header<S: Sink>(&self, mut ready: S) -> S {
         ready.write(MAGIC);
         ready.write(&[match (&self.shard, &self.pending_restore) {
             _ if self.is_migrated => VERSION,
@@ -207,6 +233,12 @@ impl StoreState {
             let (node, client) = (node.to_le_bytes(), client.to_le_bytes());
             write_record(&mut ready, PART, &[&node, &client, bytes]);
         }
+        ready
+    }
+
+    /// Begins a snapshot of the current data, and abandons any running one.
+    pub fn begin_snapshot(&mut self) {
+        let ready = self.write_header(Pending::default());
         for (number, keys) in self.databases.iter_mut().enumerate() {
             keys.end_snapshot();
             keys.snapshot = Some(KeyspaceSnapshot {
@@ -218,6 +250,7 @@ impl StoreState {
         }
         self.progress = Some(StoreSnapshotProgress {
             pending_restore: self.pending_restore.clone(),
+            start_bytes: self.data_bytes() + ready.bytes as u64,
             ready,
             ..StoreSnapshotProgress::default()
         });
@@ -233,14 +266,42 @@ impl StoreState {
         let snapshots = self.databases.iter().flat_map(|keys| &keys.snapshot);
         let old = snapshots.map(|it| {
             it.early.bytes
-                + OLD_ACCESS_BYTES * it.old_access.len()
+                + NOTE_BYTES * (it.old_access.len() + it.written.len())
                 + it.cleared.as_ref().map_or(0, Table::size_bytes)
         });
         let ready = self.progress.as_ref().map_or(0, |it| it.ready.bytes);
         (old.sum::<usize>() + ready) as u64
     }
 
-    /// Returns up to `bytes` more bytes of the snapshot, or `None` once the snapshot is complete.
+    /// How much the snapshot holds beyond the memory that deleted keys have freed.
+    fn snapshot_excess_bytes(&self, progress: &StoreSnapshotProgress) -> u64 {
+        let freed = progress.start_bytes.saturating_sub(self.data_bytes());
+        self.snapshot_memory_bytes().saturating_sub(freed)
+    }
+
+    /// Whether entries should wait until more of the snapshot has been taken.
+    pub fn snapshot_holds_too_much(&self) -> bool {
+        let progress = self.progress.as_ref();
+        progress.is_some_and(|it| self.snapshot_excess_bytes(it) > it.margin_bytes())
+    }
+
+    /// Abandons a snapshot that has used up its memory. Call it before each change of a key, because an entry cannot
+    /// wait in the middle of a command.
+    pub(super) fn limit_snapshot(&mut self) {
+        if let Some(progress) = &self.progress
+            && self.snapshot_excess_bytes(progress)
+                > progress.margin_bytes() + progress.start_bytes / 8
+        {
+            self.abort_snapshot();
+        }
+    }
+
+    /// Whether a snapshot has begun, and is neither complete nor abandoned.
+    pub const fn has_running_snapshot(&self) -> bool {
+        self.progress.is_some()
+    }
+
+    /// Returns up to `bytes` more bytes of the running snapshot, or `None` once it is complete.
     pub fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Vec<u8>> {
         let mut progress = self.progress.take()?;
         while progress.ready.bytes < bytes && !progress.is_ended {
@@ -300,7 +361,7 @@ impl StoreState {
                 return;
             }
             last = Some(hash);
-            if item.version <= snapshot.until {
+            if snapshot.needs(item) {
                 write_access(ready, &snapshot.old_access, item);
                 write_item(ready, name, item);
             }
@@ -402,7 +463,7 @@ pub(super) fn write_item(out: &mut impl Sink, name: &[u8], item: &Item) {
         Value::Sorted(sorted) => sorted.iter().for_each(|(member, score)| {
             element(&[&score.to_le_bytes(), member]);
         }),
-        Value::Stream(stream) => stream.write_records(element),
+        Value::Stream(stream) => stream.write_records(.., element),
     }
 }
 

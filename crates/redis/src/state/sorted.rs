@@ -108,7 +108,8 @@ impl SortedSet {
 
     /// Updates `order` after a change of `scores`. Returns the number of members that had to move.
     fn reorder(&mut self, member: &[u8], old: Option<f64>, new: Option<f64>) -> usize {
-        if old == new {
+        // 0 and -0 are equal but print differently, and a snapshot has only the score in `order`.
+        if old.map(f64::to_bits) == new.map(f64::to_bits) {
             return 0;
         }
         let (mut moved, mut removed) = (0, None);

@@ -58,6 +58,10 @@ impl Fields {
     pub(crate) fn size_bytes(&self) -> usize {
         self.0.len()
     }
+
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
 }
 
 #[derive(Clone, Default)]
@@ -322,7 +326,12 @@ impl Stream {
         self.len() + 1 + groups.sum::<usize>()
     }
 
-    pub(super) fn write_records(&self, mut element: impl FnMut(&[&[u8]])) {
+    /// Writes the entries in `ids`, then the counters and the groups.
+    pub(super) fn write_records(
+        &self,
+        ids: impl RangeBounds<EntryId>,
+        mut element: impl FnMut(&[&[u8]]),
+    ) {
         // Five numbers of at most ten bytes each always fit.
         let mut buffer = [0; 64];
         let mut write = |record: Record, rest: &[u8]| {
@@ -331,7 +340,7 @@ impl Stream {
                 rest,
             ]);
         };
-        for (id, fields) in &self.entries {
+        for (id, fields) in self.entries.range(ids) {
             write(Record::Entry(*id), &fields.0);
         }
         write(

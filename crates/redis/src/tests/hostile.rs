@@ -1,6 +1,7 @@
 //! Tests that random client input and entries are answered or refused.
 
 use super::Rig;
+use super::replicas::digests;
 use super::snapshots::{restore, snapshot};
 use crate::commands::COMMAND_GROUPS;
 use rayos_base::prng::Prng;
@@ -82,10 +83,9 @@ fn random_requests_do_not_disturb_other_clients_for_any_seed() {
             assert_eq!(rig.ask(steady, "PING"), "+PONG", "seed {seed}");
         }
         let bytes = snapshot(&mut rig.state, 500);
-        assert!(
-            snapshot(&mut restore(&bytes, 99).unwrap(), 500) == bytes,
-            "seed {seed}"
-        );
+        let mut restored = restore(&bytes, 99).unwrap();
+        assert!(snapshot(&mut restored, 500) == bytes, "seed {seed}");
+        assert_eq!(digests(&restored), digests(&rig.state), "seed {seed}");
     }
 }
 

@@ -52,6 +52,7 @@ mod hostile;
 mod interop;
 mod keyspace;
 mod rdb;
+mod replicas;
 mod requests;
 mod scripts;
 mod server;

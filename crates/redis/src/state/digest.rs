@@ -1,0 +1,169 @@
+//! Checksums of the replicated state, by which replicas compare themselves.
+//!
+//! A slice covers a bounded range of keys, or of one key's elements, so computing it never stalls a node. Replicas that
+//! compute the same slice after the same entry get the same digest, whether or not they were loaded from a snapshot.
+//! As in etcd, it is a CRC-32C: it finds faults, not attacks.
+
+use super::StoreState;
+use super::snapshot::Sink;
+use super::stream::EntryId;
+use super::table::QuotaSize;
+use super::value::Value;
+use crate::STORE_DIGEST_SLICE_BYTES;
+use crate::entry::BYTE_WORK;
+use rayos_base::crc32c;
+use serde::{Deserialize, Serialize};
+
+/// What visiting a key or an element counts towards the size of a slice, besides its bytes.
+const VISIT_BYTES: usize = 64;
+
+/// Where a slice begins. The default is the first slice.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct DigestCursor {
+    database: usize,
+    hash: u64,
+    /// The number of keys with this hash that precede the key.
+    collisions: usize,
+    /// A hash, an index or a stream's entry ID, depending on the key's type.
+    element: u128,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DigestSlice {
+    pub digest: u32,
+    /// The next slice, unless this is the last one.
+    pub next: Option<DigestCursor>,
+    /// Units of work spent.
+    pub work: usize,
+}
+
+#[derive(Default)]
+struct Hasher {
+    digest: u32,
+    bytes: usize,
+}
+
+impl Sink for Hasher {
+    fn write(&mut self, bytes: &[u8]) {
+        self.digest = crc32c::extend(self.digest, bytes);
+        self.bytes += bytes.len();
+    }
+}
+
+impl Hasher {
+    const fn is_full(&self) -> bool {
+        self.bytes >= STORE_DIGEST_SLICE_BYTES
+    }
+
+    fn add_numbers(&mut self, numbers: &[u64]) {
+        for number in numbers {
+            self.write(&number.to_le_bytes());
+        }
+    }
+
+    fn add_record(&mut self, parts: &[&[u8]]) {
+        self.bytes += VISIT_BYTES;
+        for part in parts {
+            self.add_numbers(&[part.len() as u64]);
+            self.write(part);
+        }
+    }
+
+    /// Adds the elements from position `from` on, and at least one. Returns the next position if some are left.
+    fn add_value(&mut self, value: &Value, from: u128) -> Option<u128> {
+        let mut add = |position: u128, parts: &[&[u8]]| {
+            if self.is_full() && position > from {
+                return Some(position);
+            }
+            self.add_record(parts);
+            None
+        };
+        let indexes = value.len().min(from as usize)..value.len();
+        match value {
+            Value::Bytes(string) => add(0, &[string.get()]),
+            Value::Hash(hash) => hash
+                .iter_from(from as u64)
+                .find_map(|(at, field, value)| add(at.into(), &[field, value])),
+            Value::Set(set) => set
+                .iter_from(from as u64)
+                .find_map(|(at, member, ())| add(at.into(), &[member])),
+            Value::List(list) => (from..)
+                .zip(list.range(indexes))
+                .find_map(|(at, element)| add(at, &[element])),
+            Value::Sorted(sorted) => {
+                let mut members = (from..).zip(sorted.range(indexes));
+                members.find_map(|(at, (member, score))| {
+                    let indexed = sorted.score(member).unwrap_or(f64::NAN);
+                    add(at, &[member, &score.to_le_bytes(), &indexed.to_le_bytes()])
+                })
+            }
+            Value::Stream(stream) => {
+                let mut entries = stream.range(EntryId((from >> 64) as u64, from as u64)..);
+                let next = entries.find_map(|(id, fields)| {
+                    let at = u128::from(id.0) << 64 | u128::from(id.1);
+                    add(at, &[&at.to_le_bytes(), fields.as_bytes()])
+                });
+                if next.is_none() {
+                    stream.write_records(..EntryId::MIN, |parts| self.add_record(parts));
+                }
+                next
+            }
+        }
+    }
+}
+
+impl StoreState {
+    /// Computes one slice. Each covers the databases' sizes and counters, and the first also all that is not a key.
+    pub fn digest_slice(&self, from: DigestCursor) -> DigestSlice {
+        let mut hasher = Hasher::default();
+        if from == DigestCursor::default() {
+            hasher = self.write_header(hasher);
+        }
+        hasher.add_numbers(&[self.clock, self.data_bytes()]);
+        for keys in &self.databases {
+            hasher.add_numbers(&[keys.len() as u64, keys.changes, keys.swapped_at]);
+        }
+        let header_bytes = core::mem::take(&mut hasher.bytes);
+        let next = self.add_keys(from, &mut hasher);
+        DigestSlice {
+            digest: hasher.digest,
+            next,
+            work: BYTE_WORK * (header_bytes + hasher.bytes),
+        }
+    }
+
+    fn add_keys(&self, mut at: DigestCursor, hasher: &mut Hasher) -> Option<DigestCursor> {
+        loop {
+            let keys = self.databases.get(at.database)?;
+            for (hash, name, item) in keys.items.iter_from(at.hash).skip(at.collisions) {
+                if hash != at.hash {
+                    at = DigestCursor {
+                        database: at.database,
+                        hash,
+                        ..DigestCursor::default()
+                    };
+                }
+                if hasher.is_full() {
+                    return Some(at);
+                }
+                hasher.add_record(&[name, item.value.type_name().as_bytes()]);
+                hasher.add_numbers(&[
+                    item.version,
+                    item.expires,
+                    item.access.0,
+                    item.weight() as u64,
+                    keys.is_scheduled(hash, item).into(),
+                ]);
+                if let Some(element) = hasher.add_value(&item.value, at.element) {
+                    return Some(DigestCursor { element, ..at });
+                }
+                at.collisions += 1;
+                at.element = 0;
+            }
+            at = DigestCursor {
+                database: at.database + 1,
+                ..DigestCursor::default()
+            };
+        }
+    }
+}
