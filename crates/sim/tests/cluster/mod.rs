@@ -2,6 +2,7 @@
 
 mod accounts;
 mod chunk_links;
+mod divergence;
 mod faults;
 mod joining;
 mod keys;

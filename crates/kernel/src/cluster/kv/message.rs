@@ -2,10 +2,12 @@
 
 use super::admin::RaftAdminRequest;
 use super::clock::ClockReading;
+use super::consistency::DigestReport;
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::time::Instant;
 use rayos_raft::{Index, Member};
+use rayos_redis::sharding::ShardId;
 
 const VERSION: u8 = 1;
 
@@ -38,6 +40,7 @@ pub enum KvMessage<'a> {
     /// Requests the receiver's clock reading. It carries the sender's monotonic time, which the reply echoes.
     ClockRequest(Instant),
     ClockReply(Instant, ClockReading),
+    Digest(ShardId, DigestReport),
 }
 
 /// Announces a node, so that it can be added to the cluster if its disk is empty.
@@ -68,6 +71,10 @@ impl<'a> KvMessage<'a> {
             Self::Shards(bundle) => out.u8(8).bytes(bundle),
             Self::ClockRequest(sent) => out.u8(9).u64(sent.as_nanos()),
             Self::ClockReply(sent, reading) => reading.emit(out.u8(10).u64(sent.as_nanos())),
+            Self::Digest(shard, it) => {
+                out.u8(11).u32(*shard).u64(it.identity);
+                out.u64(it.index).u32(it.digest)
+            }
         };
     }
 
@@ -101,6 +108,14 @@ impl<'a> KvMessage<'a> {
             10 => Self::ClockReply(
                 Instant::from_nanos(reader.u64()?),
                 ClockReading::parse(&mut reader)?,
+            ),
+            11 => Self::Digest(
+                reader.u32()?,
+                DigestReport {
+                    identity: reader.u64()?,
+                    index: reader.term_or_index()?,
+                    digest: reader.u32()?,
+                },
             ),
             _ => return Err(DecodeError::Malformed),
         };

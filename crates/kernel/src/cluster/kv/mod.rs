@@ -13,6 +13,7 @@ mod bootstrap;
 mod capacity;
 mod clock;
 mod commands;
+mod consistency;
 mod dedup;
 mod dtxn;
 mod join;
@@ -202,6 +203,11 @@ impl Database {
         };
         let replicas = running.into_iter().flat_map(|it| it.replicas());
         replicas.filter_map(|(shard, replica)| Some((shard, replica.error?)))
+    }
+
+    /// This node's replica of a shard. The simulator uses it to inspect and to damage replicas.
+    pub fn replica_mut(&mut self, shard: ShardId) -> Option<&mut Replica> {
+        self.running_mut().ok()?.replica_mut(shard)
     }
 
     /// Fails if the store is sharded. Operations that need all data on this node call it first.

@@ -5,6 +5,7 @@
 //! except that a replica that has already applied it stops.
 
 use super::backup::Backup;
+use super::consistency::{ConsistencyChecks, is_check};
 use super::dedup::DedupTable;
 use super::message::ProposalId;
 use super::snapshots::{SnapshotLoad, SnapshotWrite};
@@ -25,11 +26,13 @@ use rayos_redis::state::{EntryOutcome, RestoreError, StoreState};
 
 /// The first byte of an entry that tells replicas to skip another entry. The index to skip follows.
 ///
-/// All other entries start with a version byte, so older kernels read this value as an unknown version and stop.
+/// Entries for the store start with a version byte, so older kernels read this value as an unknown version and stop.
 const SKIP: u8 = 2;
 /// How often a stopped replica gives up leadership. If all replicas have stopped, one of them must lead for long enough
 /// to accept `raft skip`.
 const STEP_DOWN_PERIOD: Duration = Duration::from_secs(60);
+/// The same for a corrupt replica, which only another leader can rebuild.
+const CORRUPT_STEP_DOWN_PERIOD: Duration = Duration::from_secs(1);
 /// The longest wait between two slices of a script.
 const SCRIPT_REST_MAX: Duration = Duration::from_millis(5);
 
@@ -37,6 +40,7 @@ pub struct Replica {
     pub raft: Raft,
     pub state: StoreState,
     pub(super) dedup: DedupTable,
+    pub(super) checks: ConsistencyChecks,
     /// Responses to the operations that this node has applied as leader.
     pub responses: Vec<(ProposalId, ShardResponse)>,
     /// The shard operation whose script is paused, and whether this node has to respond to it.
@@ -77,6 +81,8 @@ pub enum ApplyError {
     /// This replica has applied an entry that the others skip.
     #[error("this node applied entry {0}, which the others skip; reboot it")]
     Diverged(Index),
+    #[error("this node's data differs from the majority's at entry {0}; it is being rebuilt")]
+    Corrupt(Index),
 }
 
 /// The result of applying one committed entry.
@@ -95,6 +101,7 @@ impl Replica {
             raft,
             state: StoreState::default(),
             dedup: DedupTable::default(),
+            checks: ConsistencyChecks::default(),
             paused_operation: None,
             slice_began: Instant::ZERO,
             resume_at: OnceCell::new(),
@@ -153,12 +160,19 @@ impl Replica {
             self.advance_restore(clients);
             return None;
         }
+        if self.raft.unapplied_snapshot().is_some() {
+            self.error
+                .take_if(|it| matches!(it, ApplyError::Corrupt(_)));
+        }
         if self.error.is_some() || !self.load_inline_snapshot() || self.holds_too_much() {
             return None;
         }
         let committed = self.raft.next_committed()?;
         let (index, work) = (self.raft.applied_index(), clients.work);
         let outcome = match committed {
+            Committed::Entry(_, EntryPayload::Data(data)) if is_check(&data) => self
+                .apply_check(now, &data, clients)
+                .map(|()| ApplyOutcome::Nothing),
             Committed::Entry(_, EntryPayload::Data(data)) => match skip_target(&data) {
                 Some(target) if self.skips.remove(&target) => Ok(ApplyOutcome::Nothing),
                 Some(target) => Err(ApplyError::Diverged(target)),
@@ -175,6 +189,7 @@ impl Replica {
             Committed::Entry(..) => Ok(ApplyOutcome::Nothing),
             Committed::Snapshot(_) => {
                 self.skips.clear();
+                self.checks.undecided = None;
                 self.scanned = index;
                 self.finish_loading().map(|()| ApplyOutcome::Nothing)
             }
@@ -209,12 +224,15 @@ impl Replica {
     }
 
     /// Searches the committed entries for instructions to skip an entry. Resumes this replica if the entry that stopped
-    /// it is to be skipped.
+    /// it is to be skipped. Also finds the newest check.
     fn scan_for_skips(&mut self) {
         let applied = self.raft.applied_index();
         self.scanned = self.scanned.max(applied);
         while let Some(content) = self.raft.peek_committed(self.scanned + 1) {
             self.scanned += 1;
+            if matches!(content, EntryPayload::Data(data) if is_check(data)) {
+                self.checks.newest = self.scanned;
+            }
             if let EntryPayload::Data(data) = content
                 && let Some(target) = skip_target(data)
             {
@@ -266,7 +284,11 @@ impl Replica {
             .iter()
             .any(|to| raft.transfer_leadership(now, Some(*to)).is_ok())
         {
-            self.step_down_at = now + STEP_DOWN_PERIOD;
+            let period = match self.error {
+                Some(ApplyError::Corrupt(_)) => CORRUPT_STEP_DOWN_PERIOD,
+                _ => STEP_DOWN_PERIOD,
+            };
+            self.step_down_at = now + period;
         }
     }
 

@@ -73,6 +73,8 @@ pub(super) struct RunningStore {
     follower_reads: SortedMap<NodeId, (ReadTicket, u64)>,
     /// Number of messages that were malformed or of another version.
     pub decode_errors: u64,
+    /// How often a replica of this node has had another digest than its peers.
+    digest_mismatches: u64,
     /// The earliest time at which the leader may again propose deleting expired keys.
     next_expire_at: Instant,
     next_touch_at: Instant,
@@ -140,6 +142,7 @@ impl RunningStore {
             progress: None,
             follower_reads: SortedMap::new(),
             decode_errors: 0,
+            digest_mismatches: 0,
             next_expire_at: Instant::ZERO,
             next_touch_at: Instant::ZERO,
             prng,
@@ -201,6 +204,7 @@ impl RunningStore {
         credential: &mut Option<ClusterCredential>,
         cluster: &mut Cluster,
     ) {
+        self.compare_replicas(info.now, cluster);
         self.persist(info.now, log, credential);
         self.poll_clocks(info.now, cluster);
         self.sharding.send(cluster);
@@ -225,6 +229,41 @@ impl RunningStore {
     pub(super) fn replicas(&self) -> impl Iterator<Item = (ShardId, &Replica)> {
         let others = self.sharding.shards.iter().flat_map(|it| it.replicas());
         core::iter::once((FIRST_SHARD, &self.replica)).chain(others)
+    }
+
+    fn replicas_mut(&mut self) -> impl Iterator<Item = (ShardId, &mut Replica)> {
+        let others = self
+            .sharding
+            .shards
+            .iter_mut()
+            .flat_map(|it| it.replicas_mut());
+        core::iter::once((FIRST_SHARD, &mut self.replica)).chain(others)
+    }
+
+    pub(super) fn replica_mut(&mut self, shard: ShardId) -> Option<&mut Replica> {
+        Some(self.replicas_mut().find(|it| it.0 == shard)?.1)
+    }
+
+    /// Proposes the checks that are due, and sends each new digest to the other members of its group.
+    fn compare_replicas(&mut self, now: Instant, cluster: &mut Cluster) {
+        let mut mismatches = 0;
+        for (shard, replica) in self.replicas_mut() {
+            replica.propose_check(now);
+            mismatches += core::mem::take(&mut replica.checks.mismatches);
+            let Some(report) = replica.checks.unsent.take() else {
+                continue;
+            };
+            for config in replica.raft.membership().member_configs() {
+                if config.member != replica.raft.local_member() {
+                    send(
+                        cluster,
+                        config.member.node.0,
+                        KvMessage::Digest(shard, report),
+                    );
+                }
+            }
+        }
+        self.digest_mismatches += mismatches;
     }
 
     /// What all replicas hold.
@@ -385,6 +424,9 @@ impl RunningStore {
         let help = "Replicas on this node that apply no more entries.";
         let stopped = Gauge(stopped.count() as u64);
         emit(&[], visit, &[("store_replicas_stopped", help, stopped)]);
+        let help = "Checks in which a replica on this node differed from its peers.";
+        let mismatches = Counter(self.digest_mismatches);
+        emit(&[], visit, &[("store_digest_mismatches", help, mismatches)]);
         if let Some(skew_ms) = self.clock.own_skew_ms() {
             let help = "Difference between this node's wall clock and the store's clock.";
             let skew = TimeGauge(Duration::from_millis(skew_ms.unsigned_abs()));
@@ -723,6 +765,11 @@ impl RunningStore {
                     let is_done = error.is_empty();
                     let outcome = is_done.then_some(()).ok_or(error);
                     self.admin.complete(number, outcome);
+                }
+                Ok(KvMessage::Digest(shard, report)) => {
+                    if let Some(replica) = self.replica_mut(shard) {
+                        replica.on_digest(now, node, report);
+                    }
                 }
                 Ok(KvMessage::Shards(bundle)) => self
                     .sharding

@@ -14,7 +14,6 @@ use rayos_raft::{
     RAFT_CHUNK_BYTES, RAFT_CHUNKS_IN_FLIGHT_MAX, RAFT_FILE_WRITES_MAX, RaftSnapshot,
     SnapshotBuilder, SnapshotError, SnapshotReader,
 };
-use rayos_redis::STORE_COLLECTION_BYTES;
 use rayos_redis::state::{RestoreError, SnapshotLoader};
 
 /// Above this usage of the write-ahead log, new entries wait, so that the snapshot's record will fit.
@@ -174,11 +173,7 @@ impl Replica {
 
     /// Whether entries have to wait, because the snapshot holds old values and the data has grown in their place.
     pub(super) fn holds_too_much(&self) -> bool {
-        self.file_write().is_some_and(|it| {
-            let held = self.state.snapshot_memory_bytes();
-            let margin = it.data_bytes / 8 + it.data_bytes.min(STORE_COLLECTION_BYTES as u64);
-            held > margin && held + self.state.data_bytes() > it.data_bytes + margin
-        })
+        self.file_write().is_some() && self.state.snapshot_holds_too_much()
     }
 
     fn begin_snapshot(&mut self, now: Instant) {
@@ -209,6 +204,10 @@ impl Replica {
     }
 
     fn write_chunk(&mut self, now: Instant) {
+        if !self.state.has_running_snapshot() {
+            // An entry has abandoned it. If that goes on, the log fills up, which holds entries back.
+            self.writing = None;
+        }
         let Some(mut writing) = self.writing.take_if(|it| it.builder.is_ready()) else {
             return;
         };

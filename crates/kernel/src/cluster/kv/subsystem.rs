@@ -348,6 +348,11 @@ impl Subsystem for Database {
             let text = format_args!("the store cannot use the pool for its snapshots: {error}");
             visit("storage status", text);
         }
+        let replicas = self.running().into_iter().flat_map(RunningStore::replicas);
+        for (shard, _) in replicas.filter(|(_, it)| it.checks.is_disputed) {
+            let text = format_args!("the replicas of shard {shard} differ, and no majority agrees");
+            visit("raft status", text);
+        }
         if let Some(obstacle) = &self.keys.obstacle {
             visit(
                 "cluster keys",

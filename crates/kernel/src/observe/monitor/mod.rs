@@ -28,7 +28,7 @@ use watcher::AlertEvaluator;
 
 limits! {
     /// The maximum number of alert rules, including the built-in ones.
-    ALERT_RULES_MAX = 35;
+    ALERT_RULES_MAX = 36;
     /// The maximum number of series that alert rules track, such as one per limit, service, disk or core.
     ALERT_SERIES_MAX = 512;
     /// The maximum number of alert events kept for `monitor history`.

@@ -4,7 +4,7 @@ use crate::config::alert_rule::AlertRule;
 
 /// The built-in rules, each with what is wrong and the command that shows more.
 #[rustfmt::skip]
-const RULES: [(&str, &str, &str); 19] = [
+const RULES: [(&str, &str, &str); 20] = [
     ("memory-low memory_free_bytes < 5% of memory_total_bytes for 1m until 8% critical after 10m",
         "memory is almost used up", "mem"),
     ("heap-full heap_used_bytes > 90% of heap_total_bytes for 30s until 85% critical after 10m",
@@ -25,6 +25,8 @@ const RULES: [(&str, &str, &str); 19] = [
         "the store is almost full and will refuse writes", "df"),
     ("store-stopped store_replicas_stopped > 0 critical",
         "the store has stopped on this node", "status all"),
+    ("store-diverged store_digest_mismatches > 0/s quiet 10m",
+        "this node's data has differed from that of other nodes", "log error"),
     ("clock-skew store_clock_skew > 5s for 30s",
         "this node's clock differs from the cluster's", "raft clocks"),
     ("node-lost cluster_nodes_gone > 0 for 15s quiet 10s",

@@ -200,6 +200,12 @@ impl Shards {
             .filter_map(|(shard, group)| Some((*shard, group.replica.as_deref()?)))
     }
 
+    pub fn replicas_mut(&mut self) -> impl Iterator<Item = (ShardId, &mut Replica)> {
+        self.groups
+            .iter_mut()
+            .filter_map(|(shard, group)| Some((*shard, group.replica.as_deref_mut()?)))
+    }
+
     pub fn replica_mut(&mut self, shard: ShardId) -> Option<&mut Replica> {
         self.groups.get_mut(&shard)?.replica.as_deref_mut()
     }

@@ -1,0 +1,157 @@
+//! Compares the replicas of a Raft group, as etcd's corruption check does.
+//!
+//! The leader walks through the state, and proposes a check entry for each slice. Every replica computes the slice's
+//! digest when it applies that entry, so all see the same state, and sends it to the others. A replica that a majority
+//! contradicts stops, and requests a snapshot. Without a majority, nobody knows who is right: the leader repeats that
+//! slice, and the replicas only raise an alert.
+
+use super::replica::{ApplyError, Replica};
+use alloc::vec::Vec;
+use rayos_base::codec::DecodeError;
+use rayos_base::crc32c;
+use rayos_base::sorted::SortedMap;
+use rayos_base::time::{Duration, Instant};
+use rayos_raft::{Index, Member, NodeId};
+use rayos_redis::clients::RedisClients;
+use rayos_redis::state::DigestCursor;
+
+/// The first byte of a check entry; see also `SKIP`. A `DigestCursor` follows.
+const CHECK: u8 = 3;
+/// The pauses between two walks through the state, between two slices, and before a slice is repeated.
+const PASS_PAUSE: Duration = Duration::from_secs(60);
+const SLICE_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// A replica's digest for the check entry at `index`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DigestReport {
+    pub identity: u64,
+    pub index: Index,
+    pub digest: u32,
+}
+
+#[derive(Default)]
+pub(super) struct ConsistencyChecks {
+    /// The newest committed check entry. Older ones are ignored, so that they do not slow a replay down.
+    pub newest: Index,
+    /// The latest report of each member, including this one.
+    reports: SortedMap<NodeId, DigestReport>,
+    pub undecided: Option<UndecidedCheck>,
+    pub unsent: Option<DigestReport>,
+    /// The slice that is next, and when. Followers track them too, so that a new leader goes on from there.
+    cursor: DigestCursor,
+    due: Option<Instant>,
+    /// Whether the voters have differed without a majority, and not agreed since.
+    pub is_disputed: bool,
+    /// The differences that have not been counted for the alert yet.
+    pub mismatches: u64,
+}
+
+pub(super) struct UndecidedCheck {
+    own: DigestReport,
+    next: Option<DigestCursor>,
+    has_dissent: bool,
+}
+
+pub(super) fn is_check(entry: &[u8]) -> bool {
+    entry.first() == Some(&CHECK)
+}
+
+impl Replica {
+    /// On the leader, proposes the next check. Heartbeats cause enough ticks for that.
+    pub(super) fn propose_check(&mut self, now: Instant) {
+        let due = *self.checks.due.get_or_insert(now + PASS_PAUSE);
+        if now < due || !self.is_serving() || self.raft.peers().next().is_none() {
+            return;
+        }
+        self.checks.due = Some(now + RETRY_PAUSE);
+        if let Ok(entry) = postcard::to_allocvec(&(CHECK, self.checks.cursor)) {
+            // If the log is full, the retry does it.
+            let _ = self.raft.propose(entry.into());
+        }
+    }
+
+    pub(super) fn apply_check(
+        &mut self,
+        now: Instant,
+        entry: &[u8],
+        clients: &mut RedisClients,
+    ) -> Result<(), ApplyError> {
+        let (_, cursor): (u8, DigestCursor) =
+            postcard::from_bytes(entry).or(Err(DecodeError::Malformed))?;
+        let index = self.raft.applied_index();
+        if index != self.checks.newest {
+            return Ok(());
+        }
+        let Some(slice) = self.guarded((index, false), entry, |it| it.state.digest_slice(cursor))
+        else {
+            return Ok(());
+        };
+        clients.work += slice.work;
+        let mut dedup = Vec::new();
+        self.dedup.emit(&mut dedup);
+        let me = self.raft.local_member();
+        let own = DigestReport {
+            identity: me.identity,
+            index,
+            digest: crc32c::extend(slice.digest, &dedup),
+        };
+        let checks = &mut self.checks;
+        // Only now is it certain that no further report will decide the previous check.
+        if checks.undecided.as_ref().is_some_and(|it| it.has_dissent) {
+            checks.is_disputed = true;
+            checks.mismatches += 1;
+        }
+        checks.undecided = Some(UndecidedCheck {
+            own,
+            next: slice.next,
+            has_dissent: false,
+        });
+        checks.unsent = Some(own);
+        checks.cursor = cursor;
+        checks.due = Some(now + RETRY_PAUSE);
+        self.on_digest(now, me.node, own);
+        Ok(())
+    }
+
+    /// Records a member's report, and decides the latest check once a majority has the same digest.
+    pub(super) fn on_digest(&mut self, now: Instant, node: NodeId, report: DigestReport) {
+        let checks = &mut self.checks;
+        checks.reports.insert(node, report);
+        let Some(check) = &mut checks.undecided else {
+            return;
+        };
+        let own = check.own;
+        let digest_of = |member: Member| {
+            let report = checks.reports.get(&member.node)?;
+            let is_current = report.identity == member.identity && report.index == own.index;
+            is_current.then_some(report.digest)
+        };
+        let members = self.raft.membership();
+        let digests = || members.voters().filter_map(digest_of);
+        check.has_dissent |= digests().any(|digest| digest != own.digest);
+        let has_majority =
+            |digest: &u32| members.has_majority(|member| digest_of(member) == Some(*digest));
+        let Some(agreed) = digests().find(has_majority) else {
+            return;
+        };
+        let pause = check.next.map_or(PASS_PAUSE, |_| SLICE_PAUSE);
+        checks.cursor = check.next.unwrap_or_default();
+        checks.due = Some(now + pause);
+        checks.undecided = None;
+        checks.is_disputed = false;
+        if agreed != own.digest {
+            self.on_corrupt(own.index);
+        }
+    }
+
+    fn on_corrupt(&mut self, index: Index) {
+        self.checks.mismatches += 1;
+        self.error.get_or_insert(ApplyError::Corrupt(index));
+        // Neither a snapshot nor a backup may spread the damage.
+        self.writing = None;
+        self.state.abort_snapshot();
+        self.backup = None;
+        self.raft.request_snapshot();
+    }
+}
