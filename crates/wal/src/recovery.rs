@@ -19,6 +19,8 @@ use rayos_block::{IoError, SubmitIo};
 pub(crate) struct LogRecovery {
     pub(crate) stage: Stage,
     found: [Option<Superblock>; 2],
+    /// The number of superblocks that are missing or damaged, even if only in their ends of epochs.
+    bad_superblocks: u64,
     /// Whether either slot may have held a superblock.
     has_trace: bool,
     /// The last error from reading a superblock.
@@ -90,6 +92,7 @@ impl LogRecovery {
                 is_submitted: false,
             },
             found: [None; 2],
+            bad_superblocks: 0,
             has_trace: false,
             error: None,
             walk: None,
@@ -119,6 +122,9 @@ impl LogRecovery {
     /// Records a superblock read; `bytes` is `None` if it failed.
     pub(crate) fn on_superblock(&mut self, slot: usize, bytes: Option<&[u8]>) {
         self.found[slot & 1] = bytes.and_then(Superblock::parse);
+        if self.found[slot & 1].is_none() || bytes.is_some_and(Superblock::has_damaged_epoch_ends) {
+            self.bad_superblocks += 1;
+        }
         self.has_trace |= bytes.is_none_or(Superblock::has_magic);
         self.stage = Stage::Superblock {
             slot: slot + 1,
@@ -245,8 +251,7 @@ impl Log {
         if !superblock.is_consistent(&self.area) {
             return Err(LogError::NotFormatted);
         }
-        let bad = recovery.found.iter().filter(|found| found.is_none());
-        self.counters.superblocks_bad += bad.count() as u64;
+        self.counters.superblocks_bad += recovery.bad_superblocks;
         self.superblock = superblock;
         self.persisted = superblock;
         self.superblock_writer.newest = slot;

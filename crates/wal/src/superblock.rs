@@ -67,6 +67,12 @@ impl Superblock {
         bytes.starts_with(MAGIC)
     }
 
+    /// Whether a superblock's ends of epochs are damaged. Those of an earlier version are zeros.
+    pub(crate) fn has_damaged_epoch_ends(bytes: &[u8]) -> bool {
+        let ends = bytes.get(EPOCH_ENDS_AT..).unwrap_or_default();
+        EpochEnds::parse(ends).is_none() && EpochEnds::are_present(ends)
+    }
+
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let mut reader = WireReader::over(bytes.strip_prefix(MAGIC)?);
         let copies = u64::from(reader.u32().ok()?);

@@ -189,12 +189,13 @@ fn one_lost_write_over_a_truncated_batch_loses_nothing_in_later_epochs() {
 
 #[test]
 fn either_superblock_is_enough() {
-    for slot in 0..2 {
+    // The second offset is in the ends of epochs, which have a checksum of their own.
+    for (slot, offset) in [(0, 40), (1, 40), (0, 200), (1, 200)] {
         let mut bench = Bench::with_batches(200, 6);
         bench.log.checkpoint(Lsn(3)).expect("it is in the log");
         bench.wait_for_seal();
         let at = (FIRST + slot * 8) as usize * SECTOR_BYTES;
-        bench.rig.disks[0][at + 40] ^= 4;
+        bench.rig.disks[0][at + offset] ^= 4;
         let bench = bench.reopened();
         assert_eq!(bench.recovered, records(3..=6));
         assert_eq!(bench.log.view().counters.superblocks_bad, 1);
