@@ -215,11 +215,36 @@ impl LocalReplica<'_> {
         } else {
             0
         };
-        let blocks = self.load(lock, span.chunk, count).await?.slice(span);
+        let stored = self.load(lock, span.chunk, count).await?;
+        if self.has_lost(span.chunk, &stored) {
+            return Err(self.on_loss(span.chunk));
+        }
+        let blocks = stored.slice(span);
         blocks
             .is_intact()
             .then_some(blocks)
             .ok_or_else(|| self.on_damage(span.chunk))
+    }
+
+    /// Whether the catalog says that this replica has acknowledged newer data than it has. A hole passes every checksum.
+    fn has_lost(&self, chunk: u64, stored: &StampedBlocks) -> bool {
+        let map = self.node.map();
+        let members = &map.shards[shard_of(chunk)].members;
+        let is_member = self.node.member().is_some_and(|it| members.contains(&it));
+        let expected = self.node.catalog.space.borrow().confirmed_epoch_at(chunk);
+        let found = stored.stamps.first().map_or(0, |it| it.epoch);
+        is_member && expected.is_some_and(|epoch| found < epoch)
+    }
+
+    /// A disk that has silently lost one chunk may have lost any, so no shard counts as healthy until it is scrubbed.
+    fn on_loss(&self, chunk: u64) -> ChunkError {
+        let error = self.on_damage(chunk);
+        let own = &mut self.node.state().own;
+        if own.unscrubbed.count() == 0 {
+            own.unscrubbed = ShardSet::ALL;
+            own.stale = ShardSet::ALL;
+        }
+        error
     }
 
     /// Loads all stamps and the data of the first `count` blocks.

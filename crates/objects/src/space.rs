@@ -435,6 +435,17 @@ impl SpaceMap {
         }
     }
 
+    /// The epoch of the object, part or page that contains `chunk`, if every replica is known to have acknowledged it.
+    pub(crate) fn confirmed_epoch_at(&self, chunk: u64) -> Option<u64> {
+        self.reservations().ok()?;
+        let (chunks, epoch) = self.objects.extents_from(chunk).next()?;
+        let in_table = self.unconfirmed.extents_from(chunk).next().map(|it| it.0);
+        let in_pages = self.unconfirmed_in_pages.ranges_from(chunk).next();
+        let mut unconfirmed = in_table.into_iter().chain(in_pages);
+        let is_confirmed = chunks.contains(&chunk) && !unconfirmed.any(|it| it.contains(&chunk));
+        is_confirmed.then_some(epoch)
+    }
+
     /// Finds the first stripe of `shard`, from `chunk` on, that has chunks of `coverage` or `changed`. Returns the
     /// ranges of these chunks, or none at the end of the address space.
     pub(crate) fn next_stripe(
