@@ -75,6 +75,8 @@ pub struct ObjectNodeState {
     pub early_writes: UnreplicatedWrites,
     pub(crate) leases: Leases,
     pub counters: ObjectStoreCounters,
+    /// The start of the oldest read or write that had to be retried since the caller last took this.
+    pub retried_since: Option<Instant>,
     serial: u64,
     tasks: ExecutorHandle,
 }
@@ -147,6 +149,8 @@ named_enum! {
         Healthy => "healthy",
         Syncing => "syncing",
         Degraded => "degraded",
+        /// Every replica of a shard has damaged chunks, so data may be lost.
+        Damaged => "damaged",
         Unavailable => "unavailable",
     }
 }
@@ -340,20 +344,28 @@ impl ObjectNode {
                 .iter()
                 .all(|it| it.1 == ReplicaState::Healthy)
         };
+        let has_damage = |shard: usize, member: &ShardMember| {
+            let heartbeat = self.heartbeat_of(member.node);
+            heartbeat.is_some_and(|it| it.damaged.contains(shard))
+        };
+        let is_damaged = |shard: usize| {
+            let mut members = map.shards[shard].members.iter();
+            members.all(|it| has_damage(shard, it))
+        };
+        let is_degraded = |shard: usize| {
+            let members = map.shards[shard].members.iter();
+            let intact = members.filter(|it| self.is_writable(**it) && !has_damage(shard, it));
+            intact.count() < map.replicas
+        };
         if !map
             .shards
             .iter()
             .all(|shard| shard.is_quorum(&|it| self.is_writable(it)))
         {
             StorageHealth::Unavailable
-        } else if map.shards.iter().any(|shard| {
-            shard
-                .members
-                .iter()
-                .filter(|it| self.is_writable(**it))
-                .count()
-                < map.replicas
-        }) {
+        } else if (0..DISTSTORE_SHARDS).any(is_damaged) {
+            StorageHealth::Damaged
+        } else if (0..DISTSTORE_SHARDS).any(is_degraded) {
             StorageHealth::Degraded
         } else if (0..DISTSTORE_SHARDS).all(is_healthy) && map.is_balanced() {
             StorageHealth::Healthy

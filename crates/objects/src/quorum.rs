@@ -210,7 +210,9 @@ impl QuorumRound {
     }
 
     /// Sleeps before the next round, or fails if retrying is pointless.
-    async fn retry(&self, deadline: Instant) -> ObjectStoreResult<()> {
+    async fn retry(&self, started_at: Instant, deadline: Instant) -> ObjectStoreResult<()> {
+        let oldest = self.node.state().retried_since.unwrap_or(started_at);
+        self.node.state().retried_since = Some(oldest.min(started_at));
         let blocks_majority = |error| {
             2 * self.errors.iter().filter(|it| **it == error).count()
                 >= self.shard().holders().count().max(1)
@@ -340,7 +342,8 @@ impl QuorumClient<'_> {
         permits: &dyn Fn(&PlacementMap) -> ObjectStoreResult<()>,
         on_first: &mut dyn FnMut() -> bool,
     ) -> ObjectStoreResult<QuorumRound> {
-        let mut deadline = self.node.now() + REQUEST_TIMEOUT;
+        let started_at = self.node.now();
+        let mut deadline = started_at + REQUEST_TIMEOUT;
         loop {
             let mut round = QuorumRound::new(self.node, span.chunk);
             permits(&round.map)?;
@@ -352,7 +355,7 @@ impl QuorumClient<'_> {
                 return Ok(round);
             }
             round.finish().await;
-            round.retry(deadline).await?;
+            round.retry(started_at, deadline).await?;
         }
     }
 
@@ -378,7 +381,9 @@ impl QuorumClient<'_> {
     }
 
     async fn read_majority(&self, span: ChunkSpan) -> ObjectStoreResult<StampedBlocks> {
-        let (deadline, mut is_first) = (self.node.now() + REQUEST_TIMEOUT, true);
+        let started_at = self.node.now();
+        let deadline = started_at + REQUEST_TIMEOUT;
+        let mut is_first = true;
         loop {
             // Usually the replicas agree, and one copy of the data is enough.
             let mut round = QuorumRound::new(self.node, span.chunk);
@@ -411,7 +416,7 @@ impl QuorumClient<'_> {
                 return Ok(newest);
             }
             if source.is_none() {
-                round.retry(deadline).await?;
+                round.retry(started_at, deadline).await?;
             }
         }
     }
@@ -421,7 +426,8 @@ impl QuorumClient<'_> {
         span: ChunkSpan,
         epoch: Option<u64>,
     ) -> ObjectStoreResult<StampedBlocks> {
-        let deadline = self.node.now() + REQUEST_TIMEOUT;
+        let started_at = self.node.now();
+        let deadline = started_at + REQUEST_TIMEOUT;
         loop {
             let (all, mut lacking) = (QuorumRound::new(self.node, span.chunk), 0);
             for source in all.sources() {
@@ -449,7 +455,7 @@ impl QuorumClient<'_> {
             if lacking == all.shard().members.len() && all.map.epoch == self.node.map().epoch {
                 return Err(ObjectStoreError::Lost);
             }
-            all.retry(deadline).await?;
+            all.retry(started_at, deadline).await?;
         }
     }
 

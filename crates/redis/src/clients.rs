@@ -71,6 +71,21 @@ counters! {
     }
 }
 
+/// How much of its data a node has loaded.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct LoadProgress {
+    pub loaded_bytes: u64,
+    pub total_bytes: u64,
+    /// Whether commands get `LOADING` at once, instead of waiting.
+    pub refuses_commands: bool,
+}
+
+impl LoadProgress {
+    pub fn percent(&self) -> u64 {
+        100 * self.loaded_bytes / self.total_bytes.max(1)
+    }
+}
+
 pub struct RedisClients {
     pub channels: Subscribers,
     pub patterns: Subscribers,
@@ -96,6 +111,8 @@ pub struct RedisClients {
     pub users: Arc<StoreUsers>,
     /// Whether only named users can log in.
     pub is_default_user_disabled: bool,
+    /// Set while the node loads its data.
+    pub loading: Option<LoadProgress>,
     /// The connections that clients can list and kill.
     pub connections: BTreeMap<ClientId, Box<ClientInfo>>,
     /// Events from one session to another. If a session's step leaves any, call `deliver_events`.
@@ -133,6 +150,7 @@ impl RedisClients {
             offenders: LoginThrottle::default(),
             users: Arc::default(),
             is_default_user_disabled: false,
+            loading: None,
             connections: BTreeMap::new(),
             signals: Vec::new(),
             stats: ServerStats::default(),

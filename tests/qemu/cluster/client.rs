@@ -13,7 +13,7 @@ use xtask::cluster::Cluster;
 use xtask::session::Session;
 
 pub const TIMEOUT: Duration = Duration::from_secs(120);
-const TEMPORARY_ERRORS: [&str; 3] = ["CLUSTERDOWN", "UNKNOWN", "TRYAGAIN"];
+const TEMPORARY_ERRORS: [&str; 4] = ["CLUSTERDOWN", "LOADING", "UNKNOWN", "TRYAGAIN"];
 
 /// Runs a shell command once; `None` after a temporary error.
 pub fn try_run(session: &mut Session, line: &str) -> anyhow::Result<Option<String>> {

@@ -284,6 +284,11 @@ impl BlockQueue {
             .refused(self.counts.refused)
     }
 
+    /// When the oldest transfer in flight was sent to the disk. Waits for a tenant's bandwidth are not included.
+    pub fn oldest_sent_at(&self) -> Option<Instant> {
+        self.transfers.iter().flatten().map(|it| it.sent_at).min()
+    }
+
     pub fn counts(&self) -> &Counts {
         &self.counts
     }

@@ -199,6 +199,14 @@ impl Files {
         matches!(self.state, State::Mounted(_))
     }
 
+    /// Why the last attempt to mount has failed.
+    pub const fn mount_error(&self) -> Option<FatMountError> {
+        match self.state {
+            State::Failed(error, _) => Some(error),
+            _ => None,
+        }
+    }
+
     pub const fn is_mounting(&self) -> bool {
         matches!(self.state, State::Mounting(_))
     }

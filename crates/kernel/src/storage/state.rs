@@ -9,9 +9,10 @@ use super::pool::DiskPool;
 use super::raw_runner::RawDiskRunner;
 use super::system_disk::{SubsystemLogs, SystemDisk, SystemDiskChange};
 use crate::storage::limits::LOAD_BUFFERS_MAX;
-use crate::subsystem::{Failure, TaskContext};
+use crate::subsystem::{Failure, RequestHealth, TaskContext};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::disk::Disks;
 use rayos_base::limits::DISKS_MAX;
@@ -48,6 +49,10 @@ pub struct Storage {
     pub(crate) seal_keys: Option<SealKeysFn>,
     /// Whether `encryption` is trying to unlock a disk.
     pub(crate) is_unlocking: bool,
+    /// By disk index. Logs, volumes and files all wait for these requests.
+    pub(super) disk_health: Vec<RequestHealth>,
+    /// Whether a system disk has been in use since the boot.
+    had_system_disk: bool,
     /// The id of the next pool that is created.
     pool_id: u64,
     /// The logs that subsystems need on the system disk.
@@ -70,6 +75,10 @@ impl Storage {
             load_completions: VecDeque::with_capacity(LOAD_BUFFERS_MAX),
             seal_keys: None,
             is_unlocking: false,
+            disk_health: (0..DISKS_MAX)
+                .map(|disk| RequestHealth::new(&format!("disk{disk}"), "io"))
+                .collect(),
+            had_system_disk: false,
             pool_id: seed,
             areas,
             buffers: DmaBufferPool::default(),
@@ -172,7 +181,10 @@ impl Storage {
         };
         let buffers = &mut self.buffers;
         match self.system_disk.step(now, &self.layouts, buffers, open) {
-            Some(SystemDiskChange::Opened(layout)) => self.files.mount(layout.exchange, memory),
+            Some(SystemDiskChange::Opened(layout)) => {
+                self.had_system_disk = true;
+                self.files.mount(layout.exchange, memory);
+            }
             Some(SystemDiskChange::Closed) => self.files.unmount(),
             None => {}
         }
@@ -190,6 +202,11 @@ impl Storage {
     /// Whether a disk is formatted for RayOS, even if it cannot be used.
     pub fn has_system_disk(&self) -> bool {
         (0..DISKS_MAX).any(|disk| self.layouts.state(disk).partitions().is_some())
+    }
+
+    /// Whether the system disk was unplugged or overwritten, and no other has taken its place.
+    pub(crate) fn has_lost_system_disk(&self) -> bool {
+        self.had_system_disk && self.system_disk.layout().is_none() && !self.is_preparing()
     }
 
     /// The used and total bytes of the pool, if it is mounted.

@@ -1,7 +1,7 @@
 //! The `Subsystem` implementation and registry entry of storage.
 
 use super::Storage;
-use crate::subsystem::{KernelContext, Machine, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Machine, RequestHealth, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Text;
@@ -44,12 +44,18 @@ impl Subsystem for Storage {
 
     fn step(&mut self, cx: &mut KernelContext) {
         let were_busy = self.busy_logs();
-        Storage::step(self, cx.now(), &mut cx.machine);
+        let now = cx.now();
+        Storage::step(self, now, &mut cx.machine);
         let busy = were_busy | self.busy_logs();
         if busy != 0 {
             cx.wake_log_owners(|area| busy >> area.first & 1 == 1);
         }
         self.write_events_to_log(&mut |level, text| cx.write_log(level, "storage", text));
+        for (disk, health) in self.disk_health.iter_mut().enumerate() {
+            if let Some(queue) = self.queues.queue(disk) {
+                health.step(now, cx, || queue.oldest_sent_at());
+            }
+        }
     }
 
     fn send(&mut self, cx: &mut KernelContext) {
@@ -57,11 +63,21 @@ impl Subsystem for Storage {
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        Storage::next_deadline(self, cx.now())
+        let now = cx.now();
+        // A disk that hangs causes no tick.
+        let sample = (!self.queues.are_empty()).then(|| now + RequestHealth::SAMPLE_PERIOD);
+        let work = Storage::next_deadline(self, now);
+        work.into_iter().chain(sample).min()
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
         self.queues.are_empty() && self.busy_logs() == 0
+    }
+
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        for health in &self.disk_health {
+            health.visit_warning(visit);
+        }
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

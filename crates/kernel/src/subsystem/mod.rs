@@ -6,6 +6,7 @@
 mod command;
 mod configure;
 mod context;
+mod health;
 mod jobs;
 mod login;
 mod machine;
@@ -27,6 +28,7 @@ pub use configure::{
 };
 pub(crate) use configure::{CommitRequest, Unconfirmed};
 pub use context::{CommandCatalog, KernelContext};
+pub(crate) use health::RequestHealth;
 pub use jobs::{JobSiteStats, Jobs};
 pub use login::{Login, Pipe, SharedPipe};
 pub use machine::Machine;

@@ -20,7 +20,7 @@ pub mod xml;
 pub use access::{AccessKey, AccessKeys};
 pub use attributes::ObjectAttributes;
 pub use client::S3Client;
-pub use server::{PORT, S3Server, TLS_PORT};
+pub use server::{PORT, S3Server, TLS_PORT, answer_loading};
 
 use crate::error::ObjectStoreError;
 use crate::map::Consistency;

@@ -5,8 +5,10 @@
 
 use super::AccessKey;
 use super::exchange::S3Exchange;
+use super::xml::XmlWriter;
 use crate::chunk::CHUNK_BYTES;
 use crate::node::ObjectNode;
+use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -54,6 +56,28 @@ struct Connection {
 pub struct S3Server {
     requests_max: usize,
     connections: Vec<Connection>,
+}
+
+/// Answers every request with an error that clients retry. The node cannot serve any until it has loaded the catalog.
+pub fn answer_loading(streams: &mut dyn Streams) {
+    let mut xml = XmlWriter::new("Error");
+    xml.add("Code", &"ServiceUnavailable")
+        .add("Message", &"this node is loading its data; try again");
+    let body = xml.finish();
+    let response = format!(
+        "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/xml\r\nContent-Length: {}\r\n\
+        Retry-After: 1\r\nConnection: close\r\n\r\n{body}",
+        body.len()
+    );
+    while let Some(stream) = streams.accept(PORT) {
+        // Closing with unread input would reset the connection.
+        while let count @ 1.. = streams.readable(stream).len() {
+            streams.consume(stream, count);
+        }
+        streams.write(stream, response.as_bytes());
+        streams.finish(stream);
+        streams.release(stream);
+    }
 }
 
 impl S3Socket {

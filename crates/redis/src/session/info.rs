@@ -159,13 +159,21 @@ fn memory(node: &SessionContext<'_>, clients: &RedisClients) -> String {
     ])
 }
 
-fn persistence(_: &SessionContext<'_>, _: &RedisClients) -> String {
-    lines(&[
-        ("loading", &0),
+fn persistence(_: &SessionContext<'_>, clients: &RedisClients) -> String {
+    let mut text = lines(&[
+        ("loading", &u8::from(clients.loading.is_some())),
         ("rdb_bgsave_in_progress", &0),
         ("aof_enabled", &1),
         ("aof_rewrite_in_progress", &0),
-    ])
+    ]);
+    if let Some(progress) = clients.loading {
+        text += &lines(&[
+            ("loading_total_bytes", &progress.total_bytes),
+            ("loading_loaded_bytes", &progress.loaded_bytes),
+            ("loading_loaded_perc", &progress.percent()),
+        ]);
+    }
+    text
 }
 
 fn totals(node: &SessionContext<'_>, clients: &RedisClients) -> String {

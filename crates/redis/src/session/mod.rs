@@ -97,6 +97,8 @@ pub enum BatchFailure {
     TooLarge,
     /// Not executed: this node has stopped applying entries.
     Stopped,
+    /// Not executed: this node is still loading its data.
+    Loading,
 }
 
 impl BatchFailure {
@@ -110,6 +112,7 @@ impl BatchFailure {
             Self::Overloaded => "TRYAGAIN The store is overloaded; the command was not executed",
             Self::TooLarge => "OOM the command or pipeline is too large for this node's disk",
             Self::Stopped => "ERR the store has stopped on this node; see status there",
+            Self::Loading => "LOADING Redis is loading the dataset in memory",
         }
     }
 }
@@ -642,6 +645,12 @@ impl RedisSession {
             .map_err(|error| alloc::format!("{error}"))?;
         if let Some(user) = &self.user {
             user.check(command, args)?;
+        }
+        // As in Redis, `PING` fails too, so that it tells whether the node is ready.
+        if clients.loading.is_some_and(|it| it.refuses_commands)
+            && (command.name == "ping" || !matches!(command.run, RedisHandler::Session(_)))
+        {
+            return Err(BatchFailure::Loading.text().into());
         }
         // The shell waits, and so does `SCRIPT KILL`, whose reply then says that the script has ended.
         if node.state.is_busy(node.now)

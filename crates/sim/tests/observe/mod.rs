@@ -1,6 +1,7 @@
 //! Monitoring and threat detection.
 
 mod capacity;
+mod health;
 mod measurements;
 mod status;
 mod syslog;

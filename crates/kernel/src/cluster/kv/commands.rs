@@ -76,6 +76,9 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     if let Some(error) = &replica.error {
         fields.value("problem", Value::Format(format_args!("{error}")));
     }
+    if let Some(load) = cx.get::<Database>().load() {
+        fields.value("state", Value::Format(format_args!("{load}")));
+    }
     let mut fields = report.fields("snapshot");
     if let Some(snapshot) = view.snapshot {
         fields.value("through", snapshot.at.index);

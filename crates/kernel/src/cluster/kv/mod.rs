@@ -19,6 +19,7 @@ mod dtxn;
 mod join;
 mod keys;
 mod kv_commands;
+mod loading;
 pub mod message;
 mod progress;
 mod reads;
@@ -37,6 +38,7 @@ mod watch;
 mod write_spans;
 mod writes;
 
+pub(crate) use loading::StoreLoad;
 pub use message::ProposalId;
 pub use rayos_redis::state::system::{FieldCondition, SystemError, SystemResult, TableUpdate};
 pub use replica::{ApplyError, Replica};
@@ -45,6 +47,7 @@ pub(crate) use snapshot_volume::VOLUME_PREFIX;
 pub use subsystem::ENTRY;
 pub use system::update;
 
+use crate::subsystem::RequestHealth;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -99,6 +102,10 @@ pub struct Database {
     keys: keys::KeyMaintenance,
     /// The last record that was read from the log.
     read_through: Lsn,
+    /// The bytes that have been read from the log, while it is being replayed.
+    replayed_bytes: Option<u64>,
+    health: RequestHealth,
+    snapshot_health: RequestHealth,
     clients: RedisClients,
     server: RedisServer,
     ports: ServicePorts,
@@ -135,6 +142,19 @@ impl Database {
     /// Whether the store is running and has loaded its data.
     pub fn is_running(&self) -> bool {
         matches!(&self.stage, Stage::Running(it) if !it.replica.raft.is_loading_file())
+    }
+
+    /// What this node has to load before it can serve its clients.
+    pub(crate) fn load(&self) -> Option<StoreLoad> {
+        match self.replayed_bytes {
+            Some(read_bytes) => Some(StoreLoad::Log { read_bytes }),
+            None => self.clients.loading.map(StoreLoad::Snapshots),
+        }
+    }
+
+    /// Whether a load has taken so long that clients no longer wait for it.
+    pub(crate) fn answers_loading(&self) -> bool {
+        self.clients.loading.is_some_and(|it| it.refuses_commands)
     }
 
     /// Whether this node has founded or joined a cluster; `None` if the store is not running.
@@ -179,15 +199,11 @@ impl Database {
         if replica.raft.status().role == RaftRole::Removed {
             return Some("this node was removed from the cluster; see raft status");
         }
-        if let Some(snapshot) = replica
-            .raft
-            .unapplied_snapshot()
-            .filter(|it| !it.is_inline())
-        {
-            return Some(match snapshot.is_damaged() {
-                true => "its snapshot cannot be read from the pool; see storage status",
-                false => "it is loading its snapshot; see raft status",
-            });
+        if self.load().is_some() {
+            return Some("it is loading its data; see raft status");
+        }
+        if replica.raft.is_loading_file() && replica.error.is_none() {
+            return Some("its snapshot cannot be read from the pool; see storage status");
         }
         let is_stuck = !replica.raft.is_log_empty() && replica.raft.leader_node().is_none();
         is_stuck
@@ -221,14 +237,15 @@ impl Database {
     fn running(&self) -> Result<&RunningStore, Failure> {
         match &self.stage {
             Stage::Running(running) => Ok(running),
-            stage => Err(stage.reason()),
+            stage => Err(stage.reason(self.load())),
         }
     }
 
     fn running_mut(&mut self) -> Result<&mut RunningStore, Failure> {
+        let load = self.load();
         match &mut self.stage {
             Stage::Running(running) => Ok(running),
-            stage => Err(stage.reason()),
+            stage => Err(stage.reason(load)),
         }
     }
 
@@ -274,7 +291,10 @@ impl Database {
 }
 
 impl Stage {
-    fn reason(&self) -> Failure {
+    fn reason(&self, load: Option<StoreLoad>) -> Failure {
+        if let Some(load) = load {
+            return Failure::new(format_args!("LOADING the store is {load}"));
+        }
         match self {
             Self::Undecodable(error) => {
                 Failure::new(format_args!("the log cannot be read: {error}"))

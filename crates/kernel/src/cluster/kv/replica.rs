@@ -128,6 +128,11 @@ impl Replica {
         self.error.is_none() && !self.raft.is_loading_file() && !self.state.is_restoring()
     }
 
+    /// Whether committed entries wait for the processor, for example behind a script.
+    pub(super) fn is_behind(&self) -> bool {
+        self.state.is_paused() || self.is_serving() && self.raft.has_unapplied()
+    }
+
     /// Runs `work` under the crash guard, as part of the entry at `index` or of the snapshot through it.
     pub(super) fn guarded<T>(
         &mut self,

@@ -6,6 +6,7 @@ use super::bootstrap::ClusterBootstrap;
 use super::capacity::{Capacity, StoreUsage};
 use super::clock::{ClockInputs, StoreClock};
 use super::join::ClusterCredential;
+use super::loading::FirstShardLoad;
 use super::message::{KvMessage, PROPOSAL_ID_BYTES};
 use super::progress::ProgressReport;
 use super::reads::ReadQueue;
@@ -16,7 +17,7 @@ use super::shards::{RecoveredReplicas, ShardTick, ShardsConfig, SharedLog};
 use super::system::SystemQueue;
 use super::watch::KeyWatches;
 use super::write_spans::{ProposedWrite, WriteSpans};
-use super::writes::{LeaderTerm, NO_CLIENT, WriteQueue};
+use super::writes::{LeaderTerm, NO_CLIENT, TIMEOUT, WriteQueue};
 use crate::cluster::Cluster;
 use crate::cluster::kv::message::ProposalId;
 use crate::cluster::kv::progress;
@@ -64,6 +65,8 @@ pub(super) struct RunningStore {
     pub write_spans: WriteSpans,
     pub sharding: Sharding,
     pub clock: StoreClock,
+    pub first_load: Option<FirstShardLoad>,
+    overloaded_until: Instant,
     reads: ReadQueue,
     /// The client of this node whose script is paused.
     paused_client: Option<ClientId>,
@@ -137,6 +140,8 @@ impl RunningStore {
             admin: AdminQueue::default(),
             write_spans: WriteSpans::default(),
             clock: StoreClock::default(),
+            first_load: None,
+            overloaded_until: Instant::ZERO,
             reads: ReadQueue::default(),
             paused_client: None,
             progress: None,
@@ -158,7 +163,7 @@ impl RunningStore {
         log: &mut Log,
         cluster: &mut Cluster,
     ) {
-        self.expire_requests(info.now, cx.server, cx.spans);
+        self.expire_requests(info.now, cx);
         self.replica.step_down_if_stopped(info.now);
         self.expire_keys(info);
         self.report_reads(info.now);
@@ -658,31 +663,40 @@ impl RunningStore {
     }
 
     /// Fails the reads and writes that have timed out.
-    fn expire_requests(
-        &mut self,
-        now: Instant,
-        server: &mut RedisServer,
-        spans: &mut SpanRecorder,
-    ) {
-        let stopped = self.replica.error.map(|_| BatchFailure::Stopped);
+    fn expire_requests(&mut self, now: Instant, cx: &mut ReplyContext<'_>) {
+        let replica = &self.replica;
+        let not_serving = match replica.error {
+            Some(_) => Some(BatchFailure::Stopped),
+            None => self.first_load.map(|_| BatchFailure::Loading),
+        };
         for client in self.reads.expire(now) {
-            let overloaded = self
-                .replica
-                .state
-                .is_paused()
-                .then_some(BatchFailure::Overloaded);
-            let failure = stopped.or(overloaded).unwrap_or(BatchFailure::NoLeader);
-            server.fail(now, client, spans, failure);
+            let overloaded = replica.is_behind().then_some(BatchFailure::Overloaded);
+            let failure = not_serving.or(overloaded).unwrap_or(BatchFailure::NoLeader);
+            cx.server.fail(now, client, cx.spans, failure);
             self.system.fail(client, failure);
         }
-        while let Some((client, mut failure)) = self.writes.expire(now) {
+        while let Some((client, mut failure)) = self
+            .writes
+            .expire(now)
+            .or_else(|| self.system.writes.expire(now))
+        {
             if failure == BatchFailure::NoLeader {
-                let leader = self.replica.raft.leader_node();
+                let leader = replica.raft.leader_node();
                 let overloaded = leader.map(|_| BatchFailure::Overloaded);
-                failure = stopped.or(overloaded).unwrap_or(failure);
+                failure = not_serving.or(overloaded).unwrap_or(failure);
             }
-            server.fail(now, client, spans, failure);
+            cx.server.fail(now, client, cx.spans, failure);
+            self.system.fail(client, failure);
         }
+    }
+
+    /// Whether requests may time out although nothing is broken: there is no cluster yet, or clients have kept the store
+    /// busy while the requests waited. Call this in every tick.
+    pub(super) fn are_timeouts_expected(&mut self, now: Instant) -> bool {
+        if self.writes.has_backlog() || self.replicas().any(|(_, it)| it.is_behind()) {
+            self.overloaded_until = now + TIMEOUT;
+        }
+        now < self.overloaded_until || self.replica.raft.is_log_empty()
     }
 
     /// Processes all received Raft and store messages.

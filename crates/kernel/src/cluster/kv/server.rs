@@ -6,7 +6,7 @@
 use super::reads::ReadQueue;
 use super::script_gate::ScriptGate;
 use super::sharding::Sharding;
-use super::writes::WriteQueue;
+use super::writes::{TIMEOUT, WriteQueue};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -57,6 +57,8 @@ pub(super) struct RedisServer {
     script_gate: ScriptGate,
     /// Time from parsing a command to executing it.
     pub latency: Histogram,
+    /// The latest error of a request that waited in vain, until the store's health takes it.
+    pub fault: Option<BatchFailure>,
 }
 
 struct Connection {
@@ -309,6 +311,8 @@ impl RedisServer {
         while let Some((id, _)) = self.connections.first_key_value() {
             self.close(now, *id, streams, clients, spans);
         }
+        // No `step` follows that would take them, so the node would never sleep again.
+        self.ready.clear();
     }
 
     /// Delivers published messages, and wakes blocked clients.
@@ -351,6 +355,12 @@ impl RedisServer {
         spans: &mut SpanRecorder,
         failure: BatchFailure,
     ) {
+        // Clients can cause the errors that come at once, and can keep keys busy.
+        let pending = self.connections.get(&id).and_then(|it| it.pending.as_ref());
+        let has_waited = pending.is_none_or(|it| now.since(it.started_at()) >= TIMEOUT);
+        if has_waited && !matches!(failure, BatchFailure::Busy | BatchFailure::Loading) {
+            self.fault = Some(failure);
+        }
         if let Some(connection) = self.connections.get_mut(&id) {
             if let Some(open) = connection.pending.take() {
                 self.latency.add(now.since(open.started_at()));

@@ -13,6 +13,7 @@ use rayos_base::oneshot::Sender;
 use rayos_base::sorted::SortedMap;
 use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, ClusterChannel, ClusterSendError, FRAGMENT_BYTES};
 use rayos_raft::SnapshotFiles;
+use rayos_redis::session::BatchFailure;
 
 pub(super) struct Sharding {
     setup: ShardsConfig,
@@ -72,6 +73,11 @@ impl Sharding {
                     cx.server.complete(now, client, cx.spans, |session| {
                         session.on_routed_reply(served, &node, cx.clients)
                     })
+                }
+                ShardOutcome::Request(client, Err(BatchFailure::NoLeader))
+                    if cx.clients.loading.is_some() =>
+                {
+                    cx.server.fail(now, client, cx.spans, BatchFailure::Loading)
                 }
                 ShardOutcome::Request(client, Err(failure)) => {
                     cx.server.fail(now, client, cx.spans, failure)

@@ -41,7 +41,7 @@ pub(super) struct SnapshotVolume {
     change: Option<ChangeId>,
     /// Why the volume could not be created or attached, and when to try again.
     change_failure: Option<(VolumeError, Instant)>,
-    in_flight: SortedMap<u64, FileRequest>,
+    in_flight: SortedMap<u64, SubmittedRequest>,
     next_tag: u64,
     /// The first tag since the store started. Requests from before must end before their slots are used again.
     first_tag: u64,
@@ -54,6 +54,15 @@ pub(super) struct SnapshotVolume {
     pub is_stopped: bool,
     /// The last error, until a snapshot has been read or flushed again.
     pub error: Option<VolumeError>,
+    /// Whether the volume has held a snapshot since the store started.
+    has_snapshot: bool,
+    /// Whether the volume has vanished with a snapshot in it, and no other has been written since.
+    pub is_lost: bool,
+}
+
+struct SubmittedRequest {
+    file: FileRequest,
+    at: Instant,
 }
 
 impl SnapshotVolume {
@@ -61,6 +70,8 @@ impl SnapshotVolume {
         self.name = VolumeName::format(format_args!("{VOLUME_PREFIX}{log_identity:016x}"));
         (self.seen, self.error, self.is_wanted) = (None, None, false);
         self.first_tag = self.next_tag;
+        self.has_snapshot = false;
+        self.is_lost = false;
     }
 
     /// Returns how much space the snapshots could have.
@@ -106,7 +117,7 @@ impl SnapshotVolume {
     }
 
     fn on_done(&mut self, VolumeCompletion { request, result }: VolumeCompletion) {
-        if let Some(file) = self.in_flight.remove(&request.tag) {
+        if let Some(SubmittedRequest { file, .. }) = self.in_flight.remove(&request.tag) {
             let stored = request.data.as_ref().map_or(&[][..], Buffer::bytes);
             self.complete(file, result.map(|()| stored));
         }
@@ -117,6 +128,14 @@ impl SnapshotVolume {
         match (&result, &request.operation) {
             (_, FileOperation::Delete) | (Ok(_), FileOperation::Write(..)) => {}
             _ => self.error = result.clone().err(),
+        }
+        match (&result, &request.operation) {
+            (Ok(_), FileOperation::Read(_)) => self.has_snapshot = true,
+            (Ok(_), FileOperation::Flush) => {
+                self.has_snapshot = true;
+                self.is_lost = false;
+            }
+            _ => {}
         }
         request.complete(result.map_err(|_| SnapshotError));
     }
@@ -130,6 +149,10 @@ impl SnapshotVolume {
     ) {
         let is_needed = self.is_wanted || files.has_open_files();
         self.error.take_if(|_| !is_needed);
+        if !files.has_open_files() {
+            self.has_snapshot = false;
+            self.is_lost = false;
+        }
         let has_work = is_needed || files.has_requests() || self.change.is_some();
         let is_mounting = !storage.volumes.is_ready() && storage.is_preparing();
         let is_draining = self.in_flight.range(..self.first_tag).next().is_some();
@@ -158,7 +181,8 @@ impl SnapshotVolume {
             };
             file.emit(&mut buffer.bytes_mut()[..STORED_CHUNK_BYTES]);
             let request = request_for(&file, volume, self.next_tag, buffer);
-            self.in_flight.insert(self.next_tag, file);
+            let submitted = SubmittedRequest { file, at: cx.now() };
+            self.in_flight.insert(self.next_tag, submitted);
             (self.next_tag, self.has_submitted) = (self.next_tag + 1, true);
             if let Err((error, request)) = volumes.submit(request) {
                 let result = Err(error);
@@ -188,6 +212,9 @@ impl SnapshotVolume {
             (self.change, self.seen) = (None, None);
         }
         let (found, name) = (volumes.volume_named(&self.name), self.name.clone());
+        if self.has_snapshot && matches!(found, Err(VolumeError::NoVolume)) {
+            self.is_lost = true;
+        }
         let change = match (&found, self.seen) {
             (Err(VolumeError::NoVolume), _) if is_needed => VolumeChange::Create {
                 name,
@@ -215,6 +242,10 @@ impl SnapshotVolume {
             (Some((error, _)), None) => Some(found.map_err(|_| error.clone())),
             _ => None,
         }
+    }
+
+    pub(super) fn oldest_submitted_at(&self) -> Option<Instant> {
+        self.in_flight.values().map(|it| it.at).min()
     }
 
     pub(super) fn is_idle(&self) -> bool {

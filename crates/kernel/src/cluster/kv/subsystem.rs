@@ -12,7 +12,7 @@ use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::security::Security;
 use crate::storage::Storage;
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, RequestHealth, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -61,6 +61,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const CLIENT_MEMORY_DIVISOR: usize = 8;
 
 const NO_DISK: &str = "-LOADING this node has no data: see storage logs there\r\n";
+const REPLAYING: &str = "-LOADING Redis is loading the dataset in memory\r\n";
 
 impl Database {
     fn new(cx: &mut KernelContext) -> Self {
@@ -94,6 +95,9 @@ impl Database {
             token_checks: fixed::Vec::new(),
             keys: Default::default(),
             read_through: Lsn(0),
+            replayed_bytes: None,
+            health: RequestHealth::new("the store", "raft status"),
+            snapshot_health: RequestHealth::new("the store's snapshots", "storage status"),
             clients: RedisClients::new(0),
             server: RedisServer::default(),
             ports: ServicePorts::default(),
@@ -152,6 +156,7 @@ impl Database {
             self.credential = None;
         }
         self.read_through = lsn;
+        *self.replayed_bytes.get_or_insert(0) += record.len() as u64;
         if let Some(credential) = ClusterCredential::parse(lsn, record) {
             self.credential = Some(credential);
             return;
@@ -165,6 +170,8 @@ impl Database {
 
     /// Starts the store once the log is replayed, and stops it when its disk is gone.
     fn update_stage(&mut self, log: Option<&mut Log>, cx: &KernelContext) {
+        let is_replaying = log.as_ref().is_some_and(|log| log.is_recovering());
+        self.replayed_bytes = is_replaying.then(|| self.replayed_bytes.unwrap_or(0));
         let mut log = log.filter(|log| log.is_open());
         if let Some(log) = &mut log
             && !self.info.is_standalone
@@ -218,6 +225,23 @@ impl Database {
         self.logged_stops = stops;
     }
 
+    fn update_health(&mut self, cx: &KernelContext) {
+        let now = self.info.now;
+        let fault = self.server.fault.take();
+        self.clients.loading = None;
+        if let Stage::Running(running) = &mut self.stage {
+            self.clients.loading = running.update_loading(now);
+            let is_expected = running.are_timeouts_expected(now);
+            if let Some(fault) = fault.filter(|_| !is_expected) {
+                self.health.on_failure(fault.text());
+            }
+        }
+        // Requests to the store time out before they count as stalled.
+        self.health.step(now, cx, || None);
+        self.snapshot_health
+            .step(now, cx, || self.volume.oldest_submitted_at());
+    }
+
     /// Opens the Redis ports once the kernel accepts commands.
     fn maybe_listen(&mut self, network: &mut Network, cx: &KernelContext) {
         if !self.is_listening && cx.accepts_commands() {
@@ -246,8 +270,9 @@ impl Database {
                 let (Stage::Running(running), Some(log)) = (&mut self.stage, log) else {
                     self.server
                         .close_all(now, streams, &mut self.clients, &mut cx.spans);
+                    let error = self.replayed_bytes.map_or(NO_DISK, |_| REPLAYING);
                     self.server
-                        .poll_events(now, Some(NO_DISK), streams, &mut self.clients);
+                        .poll_events(now, Some(error), streams, &mut self.clients);
                     return;
                 };
                 let voters = running.replica.raft.membership().voters().count() as u32;
@@ -316,6 +341,7 @@ impl Subsystem for Database {
             self.update_capacity(storage, cx);
         });
         self.log_stops(cx);
+        self.update_health(cx);
         self.maintain_keys(cx);
         cx.evidence.take_from(&mut self.clients.offenders.evidence);
     }
@@ -344,6 +370,13 @@ impl Subsystem for Database {
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        self.snapshot_health.visit_warning(visit);
+        self.health.visit_warning(visit);
+        if self.volume.is_lost {
+            let text =
+                format_args!("the store's snapshot is gone; back up the store before a reboot");
+            visit("help backup", text);
+        }
         if let Some(error) = &self.volume.error {
             let text = format_args!("the store cannot use the pool for its snapshots: {error}");
             visit("storage status", text);

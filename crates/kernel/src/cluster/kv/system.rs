@@ -118,7 +118,7 @@ impl SystemQueue {
         self.is_due = true;
     }
 
-    /// Starts the requests that are ready, and fails those that have timed out.
+    /// Starts the requests that are ready.
     pub(super) fn poll(&mut self, now: Instant, node: u8, reads: &mut ReadQueue) {
         self.is_due = false;
         for id in core::mem::take(&mut self.ready) {
@@ -130,9 +130,6 @@ impl SystemQueue {
             } else {
                 reads.add(id);
             }
-        }
-        while let Some((id, failure)) = self.writes.expire(now) {
-            self.fail(id, failure);
         }
     }
 

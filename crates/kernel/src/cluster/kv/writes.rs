@@ -219,6 +219,11 @@ impl WriteQueue {
         Some(sent.map_or(end, |(_, at)| end.min(at + RESEND_PERIOD)))
     }
 
+    /// Whether clients write much faster than the log takes their writes.
+    pub(super) const fn has_backlog(&self) -> bool {
+        self.bytes > DATABASE_WRITE_BYTES_MAX / 8
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }

@@ -17,7 +17,9 @@ use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::security::Security;
 use crate::storage::Storage;
-use crate::subsystem::{CommandRequest, KernelContext, Machine, Subsystem, SubsystemEntry};
+use crate::subsystem::{
+    CommandRequest, KernelContext, Machine, RequestHealth, Subsystem, SubsystemEntry,
+};
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -51,7 +53,7 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network", "Cluster", "Database"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
-    ..SubsystemEntry::with_constructor(|_| Box::<ObjectStore>::default())
+    ..SubsystemEntry::with_constructor(|_| Box::new(ObjectStore::new()))
 };
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
@@ -64,12 +66,14 @@ const STORED_BYTES: usize = STORED_CHUNK_BLOCKS as usize * BLOCK_BYTES;
 
 type PendingSwap = (Receiver<SystemResult>, Sender<ObjectStoreResult<bool>>);
 
-#[derive(Default)]
 pub(crate) struct ObjectStore {
     /// The running engine, or `None` until the catalog contains a cluster map.
     running: Option<Box<Running>>,
     local: ReplicaVolume,
     refresh_at: Instant,
+    /// The S3 ports, while they are open only to say that the store is loading.
+    loading_ports: Option<ServicePorts>,
+    health: RequestHealth,
 }
 
 struct Running {
@@ -124,9 +128,54 @@ fn update_for(swap: CatalogSwap) -> TableUpdate {
     update
 }
 
+fn open_ports(cx: &mut KernelContext, ports: &mut ServicePorts) {
+    let network = cx.get_mut::<Network>();
+    let plain = network.open_service(ports, s3::PORT, IDLE_TIMEOUT);
+    let opened = plain.map_err(|it| (s3::PORT, it)).and_then(|()| {
+        let kind = TlsPort::SharedWith(s3::PORT, Alpn::Http1);
+        let tls = network.open_tls_port(s3::TLS_PORT, kind);
+        tls.map_err(|it| (s3::TLS_PORT, it))
+    });
+    if let Err((port, reason)) = opened {
+        let text = format_args!("no S3 on port {port}: {reason}");
+        cx.write_log(Level::Error, "diststore", text);
+    }
+}
+
 impl ObjectStore {
+    fn new() -> Self {
+        Self {
+            running: None,
+            local: ReplicaVolume::default(),
+            refresh_at: Instant::ZERO,
+            loading_ports: None,
+            health: RequestHealth::new("distributed storage", "diststore nodes"),
+        }
+    }
+
     pub(crate) fn node(&self) -> Option<&ObjectNode> {
         self.running.as_ref().map(|it| &it.engine.node)
+    }
+
+    /// Tells S3 clients why they cannot be served. Only the access keys show that there are any: the catalog is not loaded.
+    fn answer_while_loading(&mut self, cx: &mut KernelContext) {
+        let database = cx.get::<Database>();
+        let is_wanted = self.running.is_none()
+            && !database.is_running()
+            && database.answers_loading()
+            && !cx.get::<Security>().accounts.s3.is_empty();
+        if is_wanted {
+            let ports = self.loading_ports.get_or_insert_with(|| {
+                let mut ports = ServicePorts::default();
+                open_ports(cx, &mut ports);
+                ports
+            });
+            let now = cx.now();
+            cx.get_mut::<Network>()
+                .with_open_streams(now, ports, s3::answer_loading);
+        } else if let Some(mut ports) = self.loading_ports.take() {
+            cx.get_mut::<Network>().close_service(&mut ports, s3::PORT);
+        }
     }
 
     /// Starts the engine once the catalog contains a cluster map, and stops it if this node's disk disappears.
@@ -182,17 +231,7 @@ impl Running {
             && self.key_import.step(cx)
             && !replace(&mut self.is_listening, true)
         {
-            let network = cx.get_mut::<Network>();
-            let plain = network.open_service(&mut self.ports, s3::PORT, IDLE_TIMEOUT);
-            let opened = plain.map_err(|it| (s3::PORT, it)).and_then(|()| {
-                let kind = TlsPort::SharedWith(s3::PORT, Alpn::Http1);
-                let tls = network.open_tls_port(s3::TLS_PORT, kind);
-                tls.map_err(|it| (s3::TLS_PORT, it))
-            });
-            if let Err((port, reason)) = opened {
-                let text = format_args!("no S3 on port {port}: {reason}");
-                cx.write_log(Level::Error, "diststore", text);
-            }
+            open_ports(cx, &mut self.ports);
         }
     }
 
@@ -400,8 +439,10 @@ fn start_request(
 
 impl Subsystem for ObjectStore {
     fn step(&mut self, cx: &mut KernelContext) {
-        if cx.now() >= self.refresh_at {
-            self.refresh_at = cx.now() + REFRESH_INTERVAL;
+        self.answer_while_loading(cx);
+        let now = cx.now();
+        if now >= self.refresh_at {
+            self.refresh_at = now + REFRESH_INTERVAL;
             self.refresh(cx);
         }
         if let Some(running) = &mut self.running {
@@ -410,6 +451,10 @@ impl Subsystem for ObjectStore {
             }
             running.step(cx, &mut self.local);
         }
+        self.health.step(now, cx, || {
+            let node = &self.running.as_ref()?.engine.node;
+            node.state().retried_since.take()
+        });
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
@@ -458,6 +503,10 @@ impl Subsystem for ObjectStore {
     fn is_quiesced(&self, _: &KernelContext) -> bool {
         self.node()
             .is_none_or(|it| it.state().early_writes.unreplicated.is_empty())
+    }
+
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        self.health.visit_warning(visit);
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

@@ -77,19 +77,25 @@ pub(crate) fn all_logs(storage: &Storage) -> impl Iterator<Item = (&Log, &'stati
     of_volumes.chain(others.map(|(area, log)| (log, area.name)))
 }
 
-/// Calls `visit` with a message for each damaged log, and for a pool that cannot be mounted.
+/// Calls `visit` with a message for each damaged or failed log, and for a pool that cannot be mounted.
 pub(crate) fn visit_problems(
     storage: &Storage,
     visit: &mut dyn FnMut(&'static str, fmt::Arguments<'_>),
 ) {
     for (log, name) in all_logs(storage) {
+        let view = log.view();
+        let disk = view.region.disk;
         if let Some(damage) = log.damage() {
-            let disk = log.view().region.disk;
             visit(
                 name,
                 format_args!(
                     "the log on disk{disk} is damaged: {damage}; see storage accept-loss {name}"
                 ),
+            );
+        } else if let LogState::Failed(error) = view.state {
+            visit(
+                name,
+                format_args!("the log on disk{disk} has failed: {error}"),
             );
         }
     }

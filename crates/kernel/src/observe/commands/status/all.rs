@@ -185,7 +185,9 @@ pub(super) fn visit_store_faults(cx: &KernelContext, visit: &mut Visitor<'_>) {
     if let Some(problem) = cx.get::<Notary>().unavailable_reason() {
         visit("ledger", format_args!("{problem}"));
     }
-    if let Some(problem) = cx.get::<Database>().unavailable_reason() {
+    if let Some(load) = cx.get::<Database>().load() {
+        visit("replicated data", format_args!("the store is {load}"));
+    } else if let Some(problem) = cx.get::<Database>().unavailable_reason() {
         visit("replicated data", format_args!("{problem}"));
     }
 }

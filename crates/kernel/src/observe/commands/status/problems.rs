@@ -82,7 +82,10 @@ impl Problems {
             };
             self.add(severity, format!("{name} {fault}"), "storage status");
         }
-        if is_diskless {
+        if storage.has_lost_system_disk() {
+            let text = "the system disk is gone, with this node's data";
+            self.add(Critical, text, "disk list");
+        } else if is_diskless {
             let next = format_command.as_deref().unwrap_or("storage status");
             self.add(Info, "data and workloads need a formatted disk", next);
         }
@@ -93,6 +96,9 @@ impl Problems {
         visit_storage_faults(storage, &mut |what, reason| {
             self.add(Critical, format!("{what}: {reason}"), next);
         });
+        if let Some(error) = storage.files.mount_error() {
+            self.add(Warning, format!("files cannot be used: {error}"), next);
+        }
         let pool = storage.volumes.view();
         if pool.failure.is_some() {
             self.add(Critical, "the pool has failed", next);
@@ -173,7 +179,8 @@ impl Problems {
             self.add(Critical, format!("{what}: {reason}"), "status all");
         });
         let has_disk = cx.get::<Storage>().system_disk.layout().is_some();
-        if has_disk && cx.get::<Database>().check_running().is_err() {
+        let database = cx.get::<Database>();
+        if has_disk && database.load().is_none() && database.check_running().is_err() {
             self.add(Warning, "the store has not started", "raft status");
         }
         if let Some(health) = cx.get::<ObjectStore>().node().map(|it| it.health()) {
@@ -181,7 +188,7 @@ impl Problems {
                 StorageHealth::Healthy => return,
                 StorageHealth::Syncing => Info,
                 StorageHealth::Degraded => Warning,
-                StorageHealth::Unavailable => Critical,
+                StorageHealth::Damaged | StorageHealth::Unavailable => Critical,
             };
             let text = format!("distributed storage is {}", health.name());
             self.add(severity, text, "diststore status");
