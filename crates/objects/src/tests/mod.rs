@@ -85,7 +85,7 @@ fn planted_bugs_are_found() {
         (KeepsEpochOverReboot, 7),
         (NeverCatchesUp, 2),
         (FlushesNothing, 54),
-        (ConfirmsEveryObject, 2),
+        (ConfirmsEveryObject, 8),
     ] {
         let found =
             (first..first + 200).find_map(|seed| Some((seed, runs::run(seed, Some(bug)).err()?)));
