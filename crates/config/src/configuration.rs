@@ -190,8 +190,10 @@ impl Configuration {
     }
 
     pub fn size_bytes(&self) -> usize {
-        self.iter()
-            .map(|(key, json)| OVERHEAD_BYTES + key.kind.len() + key.name.len() + json.len())
-            .sum()
+        self.iter().map(|(key, json)| stored_bytes(key, json)).sum()
     }
+}
+
+pub(crate) const fn stored_bytes(key: &ResourceKey, json: &str) -> usize {
+    OVERHEAD_BYTES + key.kind.len() + key.name.len() + json.len()
 }

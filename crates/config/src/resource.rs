@@ -1,7 +1,9 @@
 //! Resource types, and the keys that identify resources.
 
+use crate::Claim;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::failure::Failure;
 use serde::de::DeserializeOwned;
@@ -14,6 +16,11 @@ use serde_json::Value;
 /// kernels ignore it. Do not skip fields when serialising: a key that is not written back counts as a typing mistake.
 pub trait Resource: Serialize + DeserializeOwned {
     const KIND: Kind;
+
+    /// The bounded tables in which this resource takes entries. A user other than an admin gets only a share of each.
+    fn claims(&self) -> Vec<Claim> {
+        Vec::new()
+    }
 }
 
 /// The nodes to which a resource applies.
@@ -97,6 +104,7 @@ pub struct Schema {
     pub kind: Kind,
     /// Decodes a resource and encodes it again, with its defaults filled in.
     pub(crate) normalize: fn(&str) -> serde_json::Result<Value>,
+    pub(crate) claims: fn(&str) -> Vec<Claim>,
 }
 
 impl Schema {
@@ -104,6 +112,7 @@ impl Schema {
         Self {
             kind: T::KIND,
             normalize: |json| serde_json::to_value(&serde_json::from_str::<T>(json)?),
+            claims: |json| serde_json::from_str::<T>(json).map_or(Vec::new(), |it| it.claims()),
         }
     }
 

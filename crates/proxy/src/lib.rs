@@ -40,6 +40,8 @@ pub mod sessions;
 pub mod settings;
 
 limits! {
+    /// Load balancers per node.
+    BALANCERS_MAX = 32;
     /// The maximum number of back ends per load balancer.
     BACKENDS_MAX = 32;
     /// The maximum number of sticky clients per load balancer. The least recently seen is evicted.

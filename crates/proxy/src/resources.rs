@@ -1,11 +1,11 @@
 //! The resources of load balancers and of the mesh, and their checks.
 
-use crate::BACKENDS_MAX;
 use crate::backend::{AdminState, WEIGHT_MAX};
 use crate::gateway::registry::{INSTANCE_OPTIONS, InstanceOptions, ROUTE_OPTIONS, parse_endpoint};
 use crate::gateway::routes::MeshRoute;
 use crate::gateway::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
 use crate::settings::*;
+use crate::{BACKENDS_MAX, BALANCERS_MAX};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -13,7 +13,7 @@ use core::num::NonZeroU16;
 use rayos_base::failure::Failure;
 use rayos_base::options::OptionSpec;
 use rayos_base::sorted::SortedMap;
-use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError};
+use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceError};
 use rayos_socket::packet::Endpoint;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,10 @@ pub struct BalancerResource {
 
 impl Resource for BalancerResource {
     const KIND: Kind = Kind::named("lb").overridable();
+
+    fn claims(&self) -> Vec<Claim> {
+        [Claim::new("load balancers", BALANCERS_MAX, 1)].into()
+    }
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -127,6 +131,14 @@ pub struct MeshResource {
 
 impl Resource for MeshResource {
     const KIND: Kind = Kind::named("mesh");
+
+    fn claims(&self) -> Vec<Claim> {
+        [
+            Claim::new("mesh services", SERVICES_MAX, 1),
+            Claim::new("mesh instances", INSTANCES_MAX, self.instances.len()),
+        ]
+        .into()
+    }
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -140,6 +152,10 @@ pub struct MeshRouteResource(pub OptionMap);
 
 impl Resource for MeshRouteResource {
     const KIND: Kind = Kind::named("mesh-route");
+
+    fn claims(&self) -> Vec<Claim> {
+        [Claim::new("mesh routes", ROUTES_MAX, 1)].into()
+    }
 }
 
 impl MeshResource {

@@ -11,6 +11,7 @@ use super::{
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::capability::Capability;
 use rayos_base::failure::Failure;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Sender, channel};
@@ -19,7 +20,7 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
 use rayos_config::{
     CONFIG_BYTES_MAX, ConfigReplica, Configuration, Kind, PendingRevision, Resource,
-    ResourceChange, ResourceError, ResourceKey, RevisionInfo, Schema,
+    ResourceChange, ResourceError, ResourceKey, RevisionInfo, Schema, ShareUsage,
 };
 use serde::{Deserialize, Serialize};
 
@@ -179,19 +180,40 @@ impl ConfigState {
         Ok(())
     }
 
-    fn check_size(&self, revision: &PendingRevision) -> Result<(), Failure> {
+    /// `user` is the one whose share the revision must fit, if any. A revision that adds no bytes always fits.
+    fn check_size(&self, revision: &PendingRevision, user: Option<&str>) -> Result<(), Failure> {
         let mut next = self.replica.clone();
         next.push_pending(revision.clone());
         let bytes = next.current().size_bytes();
         if bytes <= self.current().size_bytes() {
-            Ok(())
-        } else if bytes > CONFIG_BYTES_MAX {
+            return Ok(());
+        }
+        let saved_bytes = (self.disk == ConfigDisk::Loaded).then(|| next.encode().len());
+        if let Some(user) = user {
+            let sizes = next.current().bytes_by_owner();
+            let in_store = ShareUsage {
+                what: "bytes of the configuration",
+                capacity: CONFIG_BYTES_MAX,
+                total: bytes,
+                own: sizes.get(user).copied().unwrap_or(0),
+            };
+            in_store.check()?;
+            if let Some(total) = saved_bytes {
+                let on_disk = ShareUsage {
+                    capacity: self.capacity_bytes,
+                    total,
+                    ..in_store
+                };
+                on_disk.check()?;
+            }
+        }
+        if bytes > CONFIG_BYTES_MAX {
             Err(format_args!(
                 "the configuration would exceed {}; remove something first",
                 ByteCount(CONFIG_BYTES_MAX as u64)
             )
             .into())
-        } else if self.disk == ConfigDisk::Loaded && next.encode().len() > self.capacity_bytes {
+        } else if saved_bytes.is_some_and(|it| it > self.capacity_bytes) {
             Err("the disk is too small for a larger configuration; remove something first".into())
         } else {
             Ok(())
@@ -217,7 +239,8 @@ impl ConfigState {
         if self.disk != ConfigDisk::Loaded {
             return Some("temporary: no disk is in use; see storage status".into());
         }
-        let [change] = changes else { return None };
+        let changes = Vec::from_iter(changes.iter().filter(|it| !it.key.is_owner_record()));
+        let [change] = changes[..] else { return None };
         let is_override = |key: &&ResourceKey| {
             key.node.is_some()
                 && (&key.kind, &key.name) == (&change.key.kind, &change.key.name)
@@ -376,13 +399,16 @@ fn check_unconfirmed(current: &Configuration, draft: &Configuration) -> Result<(
 pub struct ConfigChange {
     author: String,
     command: String,
+    /// Whether the author is limited to a share of the configuration. Admins and the kernel are not.
+    has_quota: bool,
     /// Whether the change takes effect on this node without waiting for the cluster.
     pub(crate) is_local: bool,
     keeps_errors: bool,
 }
 
 impl ConfigChange {
-    pub fn by_caller(call: &Call, _cx: &KernelContext) -> Self {
+    pub fn by_caller(call: &Call, cx: &KernelContext) -> Self {
+        let standing = cx.handlers.grants().standing_capabilities(call.subject);
         let command = FullCommandName {
             command: call.command,
             action: call.action,
@@ -390,6 +416,7 @@ impl ConfigChange {
         Self {
             author: call.subject.to_string(),
             command: command.to_string(),
+            has_quota: !standing.contains(Capability::Administer),
             is_local: false,
             keeps_errors: false,
         }
@@ -399,6 +426,7 @@ impl ConfigChange {
         Self {
             author: "kernel".into(),
             command: reason.into(),
+            has_quota: false,
             is_local: false,
             keeps_errors: false,
         }
@@ -479,8 +507,12 @@ impl ConfigChange {
         let answer = edit(&mut draft, cx)?;
         check_unconfirmed(cx.config.current(), &draft)?;
         cx.config.check(&draft).map_err(ChangeError::Resource)?;
+        let user = self.has_quota.then_some(self.author.as_str());
+        if let Some(user) = user {
+            draft.charge_to(user, cx.config.current(), cx.config.schemas())?;
+        }
         let revision = self.revision(cx, &draft);
-        cx.config.check_size(&revision)?;
+        cx.config.check_size(&revision, user)?;
         Ok((answer, revision))
     }
 
@@ -496,9 +528,11 @@ impl ConfigChange {
             author: self.author.clone(),
             command: self.command.clone(),
         };
+        let mut draft = draft.clone();
+        draft.remove_stale_owners();
         PendingRevision {
             info,
-            changes: cx.config.current().changes_to(draft),
+            changes: cx.config.current().changes_to(&draft),
             is_atomic: false,
         }
     }

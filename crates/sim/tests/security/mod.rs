@@ -1,5 +1,6 @@
 //! Access control, quotas and measured boot.
 
+mod config_quota;
 mod entropy;
 pub mod gate;
 mod measured;

@@ -31,8 +31,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 limits! {
-    /// Load balancers per node.
-    BALANCERS_MAX = 32;
     /// Client flows across all UDP load balancers. At the limit, the flow idle for longest is evicted.
     UDP_FLOWS_MAX = 256;
 }

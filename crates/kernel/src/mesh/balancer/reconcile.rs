@@ -1,11 +1,12 @@
 //! Brings the load balancers in line with the configuration.
 
-use super::{BACKLOG, BALANCERS_MAX, Balancer, Balancers, Counters};
+use super::{BACKLOG, Balancer, Balancers, Counters};
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::subsystem::{Controller, Failure, KernelContext};
 use alloc::vec::Vec;
 use rayos_config::{Configuration, ResourceError, Schema};
+use rayos_proxy::BALANCERS_MAX;
 use rayos_proxy::group::BackendGroup;
 use rayos_proxy::resources::{BalancerPlan, BalancerResource};
 use rayos_proxy::settings::ProxySettings;

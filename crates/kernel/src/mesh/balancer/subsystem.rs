@@ -1,6 +1,6 @@
 //! The load balancer subsystem and its registry entry.
 
-use super::{BALANCERS_MAX, Balancers};
+use super::Balancers;
 use crate::mesh::overview::BackendGroups;
 use crate::net::network::Network;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
@@ -10,6 +10,7 @@ use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_proxy::BACKENDS_MAX;
+use rayos_proxy::BALANCERS_MAX;
 use rayos_proxy::backend::BackendState;
 use rayos_proxy::group::BackendGroup;
 

@@ -19,7 +19,7 @@ use rayos_base::quantity::{Quantity, parse_duration};
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
 use rayos_base::unit::Unit;
-use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError};
+use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceError};
 use rayos_socket::address::{Prefix, is_valid_source};
 use rayos_socket::packet::EPHEMERAL_PORT_FIRST;
 use rayos_socket::packet::protocol::{TCP, UDP};
@@ -50,6 +50,10 @@ pub(super) struct NetworkResource {
 
 impl Resource for NetworkResource {
     const KIND: Kind = Kind::named("network").overridable();
+
+    fn claims(&self) -> Vec<Claim> {
+        [Claim::new("networks", VIRTUAL_NETWORKS_MAX, 1)].into()
+    }
 }
 
 /// Connects the card of this name to a network.

@@ -8,7 +8,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::wall_time::WallTime;
-use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
+use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError, Schema};
 use serde::{Deserialize, Serialize};
 
 const TOO_MANY: &str = "too many rules; see monitor rules and monitor remove";
@@ -22,6 +22,16 @@ pub(super) struct AlertConfig {
 
 impl Resource for AlertConfig {
     const KIND: Kind = Kind::named("alert").overridable();
+
+    fn claims(&self) -> Vec<Claim> {
+        let capacity = ALERT_RULES_MAX - shipped::rules().count();
+        [Claim::new(
+            "alert rules",
+            capacity,
+            usize::from(self.rule != OFF),
+        )]
+        .into()
+    }
 }
 
 #[derive(Serialize, Deserialize)]

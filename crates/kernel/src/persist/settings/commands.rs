@@ -70,6 +70,13 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     if let Some(deadline) = cx.get::<SettingsStore>().confirmation.deadline() {
         fields.value("rollback_in_ns", deadline.since(cx.now()));
     }
+    let sizes = config.current().bytes_by_owner();
+    if !sizes.is_empty() {
+        let mut table = report.table("shares", columns![user size_bytes]);
+        for (user, bytes) in &sizes {
+            table.row(cells! { user.as_str(), *bytes });
+        }
+    }
     if config.errors().next().is_some() {
         let mut table = report.table("not in force", columns![resource reason]);
         for error in config.errors() {

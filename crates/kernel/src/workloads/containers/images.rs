@@ -24,7 +24,7 @@ use rayos_base::report::{Report, Value};
 use rayos_base::sorted::SortedSet;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
-use rayos_config::{Configuration, Kind, Resource, ResourceError};
+use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError};
 use rayos_fat::files::{FileError, append_chunk};
 use rayos_policy::{Object, Verb};
 use serde::{Deserialize, Serialize};
@@ -87,6 +87,10 @@ pub(crate) struct ImageResource {
 
 impl Resource for ImageResource {
     const KIND: Kind = Kind::named("image").overridable();
+
+    fn claims(&self) -> Vec<Claim> {
+        [Claim::new("images", IMAGES_MAX, 1)].into()
+    }
 }
 
 pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {

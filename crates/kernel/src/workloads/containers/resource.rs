@@ -7,7 +7,7 @@ use super::images::{self, ImageResource};
 use super::pull::DefaultRegistry;
 use super::secrets::{self, Secret};
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
-use super::{ContainerTable, Containers};
+use super::{CONTAINERS_MAX, ContainerTable, Containers};
 use crate::subsystem::{Controller, Failure};
 use alloc::format;
 use alloc::string::String;
@@ -17,7 +17,7 @@ use rayos_base::options::OptionSpec;
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedSet;
 use rayos_base::time::Instant;
-use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
+use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
 use serde::{Deserialize, Serialize};
 
 pub(super) const CONTROLLER: Controller = Controller {
@@ -123,6 +123,10 @@ pub(super) struct ContainerResource {
 
 impl Resource for ContainerResource {
     const KIND: Kind = Kind::named("container").per_node();
+
+    fn claims(&self) -> Vec<Claim> {
+        [Claim::new("containers", CONTAINERS_MAX, 1)].into()
+    }
 }
 
 impl ContainerResource {

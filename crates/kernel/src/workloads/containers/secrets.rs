@@ -22,7 +22,7 @@ use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::report::Report;
 use rayos_base::sorted::SortedMap;
-use rayos_config::{Base64Bytes, Configuration, Kind, Resource, ResourceError};
+use rayos_config::{Base64Bytes, Claim, Configuration, Kind, Resource, ResourceError};
 use rayos_wasi::{InodeContent, InodeId, WasiContext};
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +64,10 @@ pub(super) struct Secret {
 
 impl Resource for Secret {
     const KIND: Kind = Kind::named("secret").overridable().secret();
+
+    fn claims(&self) -> Vec<Claim> {
+        [Claim::new("secrets", CONTAINER_SECRETS_MAX, 1)].into()
+    }
 }
 
 fn find(config: &Configuration, name: &str) -> Result<Secret, ProgramError> {

@@ -22,7 +22,7 @@ use rayos_base::digest::sha256;
 use rayos_base::options::OptionSpec;
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedSet;
-use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
+use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
 use serde::{Deserialize, Serialize};
 
 pub(super) const CONTROLLER: Controller = Controller {
@@ -84,6 +84,14 @@ const fn one() -> usize {
 
 impl Resource for ServiceResource {
     const KIND: Kind = Kind::named("service");
+
+    fn claims(&self) -> Vec<Claim> {
+        [
+            Claim::new("services", SCHEDULED_SERVICES_MAX, 1),
+            Claim::new("replicas", REPLICAS_MAX, self.replicas),
+        ]
+        .into()
+    }
 }
 
 pub(super) fn placement_keys() -> Vec<OptionSpec<()>> {

@@ -14,7 +14,7 @@ use rayos_base::digest::Hasher;
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
-use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
+use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -48,6 +48,10 @@ pub(super) struct VmConfig {
 
 impl Resource for VmConfig {
     const KIND: Kind = Kind::named("vm").per_node();
+
+    fn claims(&self) -> Vec<Claim> {
+        [Claim::new("virtual machines", GUESTS_MAX, 1)].into()
+    }
 }
 
 impl VmConfig {
