@@ -77,6 +77,8 @@ limits! {
     DISTSTORE_CACHE_BYTES_MAX = 128 << 20;
     /// The maximum number of S3 requests served at once. It follows memory, and `limit=` sets it.
     S3_REQUESTS_MAX = 256;
+    /// The maximum number of signed S3 requests that wait for their turn. A node that is short of memory has fewer.
+    S3_QUEUED_MAX = 256;
 }
 
 counters! {

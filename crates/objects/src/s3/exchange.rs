@@ -2,7 +2,7 @@
 
 use super::body::{INCOMPLETE, S3Body};
 use super::checksum::Checksum;
-use super::server::S3Socket;
+use super::server::{Admission, REQUEST_BYTES, S3Socket};
 use super::xml::XmlWriter;
 use super::{INVALID_ARGUMENT, MALFORMED, S3Error, S3Result};
 use crate::catalog::{Catalog, CatalogEdit};
@@ -19,7 +19,7 @@ use core::cell::{Cell, RefCell};
 use core::fmt::Write;
 use core::mem::{MaybeUninit, replace, take};
 use md5::{Digest, Md5};
-use rayos_base::time::Duration;
+use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
 use rayos_http::websocket::encode_base64;
 use rayos_http::{BodyFraming, HttpDate, http1, percent_decode};
@@ -139,17 +139,35 @@ impl S3Exchange {
     }
 
     fn keeps_alive(&self) -> bool {
-        self.request.keeps_alive && self.body.is_done() && self.socket.borrow().is_admitted
+        self.request.keeps_alive && self.body.is_done() && self.socket.borrow().is_admitted()
     }
 
     /// Waits until the access key that signed the request is within its quota.
     pub(crate) async fn acquire_quota(&self, access_key: &str) -> S3Result {
-        self.socket
-            .borrow_mut()
-            .access_key
-            .get_or_insert_with(|| access_key.into());
-        let admitted = self.wait(SHORT_TIMEOUT, |socket| socket.is_admitted.then_some(()));
-        admitted.await.map_err(|_| SLOW_DOWN)
+        // A pipelined request takes over the slot of the one before it.
+        if self.socket.borrow().is_admitted() {
+            return Ok(());
+        }
+        self.socket.borrow_mut().access_key = access_key.into();
+        self.acquire_slots(1).await
+    }
+
+    /// Gives up the connection's slots, and waits in the server's queue for `slots` new ones.
+    async fn acquire_slots(&self, slots: usize) -> S3Result {
+        let since = self.node.now();
+        self.socket.borrow_mut().admission = Admission::Queued { slots, since };
+        let has_left_queue = || {
+            let socket = self.socket.borrow();
+            (!socket.is_queued() || socket.is_gone).then_some(())
+        };
+        self.node
+            .tasks
+            .timeout_at(Instant::FAR_FUTURE, has_left_queue)
+            .await;
+        if !self.socket.borrow().is_admitted() {
+            return Err(SLOW_DOWN);
+        }
+        Ok(())
     }
 
     /// Waits until `check` returns a value. For an admitted request, the timeout restarts whenever bytes are sent or
@@ -170,7 +188,7 @@ impl S3Exchange {
                 return Ok(found);
             }
             let socket = self.socket.borrow();
-            if socket.is_admitted {
+            if socket.is_admitted() {
                 deadline = socket.active_at + timeout;
             }
         }
@@ -247,6 +265,10 @@ impl S3Exchange {
         };
         if self.body.remaining > Some(bytes_max as u64) {
             return Err(too_long);
+        }
+        if bytes_max > REQUEST_BYTES && self.socket.borrow().is_admitted() {
+            self.acquire_slots(bytes_max.div_ceil(REQUEST_BYTES))
+                .await?;
         }
         self.send_continue().await?;
         if bytes_max > DOCUMENT_BYTES_MAX {

@@ -241,6 +241,7 @@ fn one_key_cannot_keep_another_out() {
     let client = put(&mut lab, &other, "0");
     lab.wait_ms(3000);
     lab.expect_status(client, 200);
+    lab.wait_ms(7000);
     lab.expect_status(held[15], 503);
     lab.send(held[0], "x");
     lab.expect_status(held[0], 200);

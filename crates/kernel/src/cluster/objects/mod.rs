@@ -518,7 +518,7 @@ impl Subsystem for ObjectStore {
             &usage!(DISTSTORE_SERVED_MAX, used: state.replica.served.used_permits(), refused: state.counters.refused),
         );
         visit(&usage!(DISTSTORE_DAMAGED_MAX, used: state.replica.damaged.len()));
-        visit(&running.server.usage());
+        running.server.visit_usages(visit);
     }
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
