@@ -156,10 +156,14 @@ impl CatalogEdit<'_> {
         self.writes.push((field.into(), Vec::new()));
     }
 
-    /// Turns the written objects into entries of the memtable.
-    fn into_swap(mut self) -> ObjectStoreResult<CatalogSwap> {
+    /// Checks the buckets' shares, and turns the written objects into entries of the memtable.
+    fn into_swap(mut self, store_bytes: Option<usize>) -> ObjectStoreResult<CatalogSwap> {
         let mut writes = core::mem::take(&mut self.writes);
         for (field, record) in &mut writes {
+            if let Some(store_bytes) = store_bytes {
+                let buckets = &self.space.borrow().buckets;
+                buckets.check(self.catalog.table, field.as_bytes(), record, store_bytes)?;
+            }
             if field.as_bytes().starts_with(OBJECTS) {
                 self.depend_on(field);
                 let hidden = match self.catalog.table.get(field.as_bytes()) {
@@ -267,6 +271,8 @@ pub struct CatalogClient {
     pub(crate) loads: RefCell<Vec<PageLoad>>,
     /// Whether compaction is so far behind that writes of objects wait, instead of filling the store.
     pub(crate) is_stalled: Cell<bool>,
+    /// The quota of the replicated store, if it has one. The buckets' shares follow it.
+    pub store_bytes: Cell<Option<usize>>,
     tasks: ExecutorHandle,
 }
 
@@ -370,6 +376,7 @@ impl CatalogClient {
         let mut may_stall = true;
         while self.tasks.now() < deadline {
             let (editor, space) = (editor.clone(), self.space.clone());
+            let store_bytes = self.store_bytes.get();
             let swap = self.look_up(move |catalog| {
                 let mut edit = CatalogEdit {
                     catalog,
@@ -377,7 +384,7 @@ impl CatalogClient {
                     expected: SortedMap::new(),
                     writes: Vec::new(),
                 };
-                editor(&mut edit).and_then(|()| edit.into_swap())
+                editor(&mut edit).and_then(|()| edit.into_swap(store_bytes))
             });
             let swap = swap.await?;
             let mut fields = swap.writes.iter().map(|it| it.0.as_bytes());

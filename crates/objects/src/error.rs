@@ -33,6 +33,8 @@ pub enum ObjectStoreError {
     S3(S3Error),
     TooFewNodes,
     TooManyVolumes,
+    TooManyObjects,
+    TooManyUploads,
 }
 
 impl ObjectStoreError {
@@ -65,6 +67,12 @@ impl ObjectStoreError {
             Self::S3(error) => error.text(),
             Self::TooFewNodes => "too few nodes would be left for the replicas; add one first",
             Self::TooManyVolumes => "there are too many distributed volumes; delete one first",
+            Self::TooManyObjects => {
+                "quota exceeded: the records of objects or buckets fill their share of the store; delete some"
+            }
+            Self::TooManyUploads => {
+                "quota exceeded: this bucket has too many unfinished uploads and parts; complete or abort some"
+            }
         }
     }
 }

@@ -41,6 +41,7 @@ pub mod objects;
 mod page;
 pub mod peer;
 mod quorum;
+mod quota;
 mod repair;
 pub mod replica;
 pub mod s3;

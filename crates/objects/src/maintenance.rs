@@ -1,13 +1,14 @@
 //! Background work: heartbeats, placement, and freeing deleted data.
 
 use crate::DISTSTORE_NODES_MAX;
-use crate::catalog::{Catalog, CatalogEdit, records_from};
+use crate::catalog::{Catalog, CatalogEdit, CatalogTable, decode, records_from};
 use crate::chunk::shard_of;
 use crate::compaction::version_field;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::lease::LeaseKind;
 use crate::map::{ShardMember, ShardSet};
 use crate::node::ObjectNode;
+use crate::objects::ObjectRecord;
 use crate::peer::{ChunkOperation, ReplicaMessage};
 use crate::quorum::ROUND_TIMEOUT;
 use alloc::string::String;
@@ -26,6 +27,9 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The interval between garbage collections. Deleted data is kept at least this long, so that reads and writes in
 /// flight can finish.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(6);
+/// A multipart upload is aborted this long after its creation, as S3's `AbortIncompleteMultipartUpload` does.
+const UPLOAD_LIFETIME_SECS: u64 = 7 * 24 * 3600;
+const EXPIRY_INTERVAL_SECS: u64 = 3600;
 /// The maximum number of records that one catalog transaction removes, or that one search for orphans examines.
 pub(crate) const REMOVALS_MAX: usize = 256;
 
@@ -220,20 +224,20 @@ impl GarbageCollector {
     /// Errors are ignored, since the next iteration retries.
     pub(crate) async fn run(self) {
         let space = &self.node.catalog.space;
+        let mut searched_secs = 0;
         loop {
             for kind in [LeaseKind::Objects, LeaseKind::Pages] {
                 let _ = self.node.renew_leases(kind).await;
             }
             let is_leader = self.node.state().is_leader;
-            if is_leader && take(&mut space.borrow_mut().may_have_orphans) {
-                let uploads = self.remove_orphans("u/", |it| {
-                    ["b/", it.split('/').next().unwrap_or_default()].concat()
-                });
-                let has_failed = uploads.await.is_err();
-                let parts =
-                    self.remove_orphans("p/", |it| it.split_once('/').unwrap_or_default().1.into());
-                let has_failed = parts.await.is_err() || has_failed;
-                space.borrow_mut().may_have_orphans |= has_failed;
+            let wall_secs = self.node.state().wall_secs;
+            let is_expiry_due = wall_secs.abs_diff(searched_secs) >= EXPIRY_INTERVAL_SECS;
+            if is_leader && (is_expiry_due || space.borrow().may_have_orphans) {
+                searched_secs = wall_secs;
+                space.borrow_mut().may_have_orphans = false;
+                if self.remove_dead_uploads(wall_secs).await.is_err() {
+                    space.borrow_mut().may_have_orphans = true;
+                }
             }
             let mut due = take(&mut space.borrow_mut().garbage);
             self.node.tasks.sleep(COLLECT_INTERVAL).await;
@@ -261,22 +265,37 @@ impl GarbageCollector {
         Some(())
     }
 
-    /// Removes the records in `folder` whose parent is gone. `parent_of` maps a name to the field of its parent.
-    async fn remove_orphans(
+    /// Removes the uploads that have expired or lost their bucket, and the parts that have lost their upload.
+    async fn remove_dead_uploads(&self, wall_secs: u64) -> ObjectStoreResult<()> {
+        let is_dead_upload = move |table: &CatalogTable, name: &str, record: &[u8]| {
+            let bucket = ["b/", name.split('/').next().unwrap_or_default()].concat();
+            let created_secs = decode::<ObjectRecord>(record).map(|it| it.0.modified_secs);
+            let age_secs = created_secs.map_or(0, |it| wall_secs.saturating_sub(it));
+            age_secs >= UPLOAD_LIFETIME_SECS || !table.contains(bucket.as_bytes())
+        };
+        let is_dead_part = |table: &CatalogTable, name: &str, _: &[u8]| {
+            let upload = name.split_once('/').unwrap_or_default().1;
+            !table.contains(upload.as_bytes())
+        };
+        self.remove_matching("u/", is_dead_upload).await?;
+        self.remove_matching("p/", is_dead_part).await
+    }
+
+    /// Removes the records in `folder` that `is_dead` selects by their name and value.
+    async fn remove_matching(
         &self,
         folder: &'static str,
-        parent_of: fn(&str) -> String,
+        is_dead: impl Fn(&CatalogTable, &str, &[u8]) -> bool + Copy + 'static,
     ) -> ObjectStoreResult<()> {
         let mut next = Some(String::new());
         while let Some(first) = next {
             let find = move |catalog: &Catalog<'_>| {
-                let mut names =
-                    records_from(catalog.table, folder, first.as_bytes()).map(|it| it.0);
-                let orphans: Vec<_> = (names.by_ref().take(REMOVALS_MAX))
-                    .filter(|it| !catalog.table.contains(parent_of(it).as_bytes()))
-                    .map(|it| [folder, it].concat())
+                let mut records = records_from(catalog.table, folder, first.as_bytes());
+                let orphans: Vec<_> = (records.by_ref().take(REMOVALS_MAX))
+                    .filter(|(name, record)| is_dead(catalog.table, name, record))
+                    .map(|(name, _)| [folder, name].concat())
                     .collect();
-                Ok((orphans, names.next().map(String::from)))
+                Ok((orphans, records.next().map(|it| String::from(it.0))))
             };
             let orphans;
             (orphans, next) = self.node.catalog.look_up(find).await?;

@@ -13,6 +13,7 @@ use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkArena, ChunkExtent, PlacementMap};
 use crate::objects::ObjectRecord;
 use crate::page::{MemtableEntry, OBJECTS, PageRecord};
+use crate::quota::{BucketUsage, entry_bytes};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -22,8 +23,6 @@ use serde::de::DeserializeOwned;
 
 /// The number of records that one step scans, and of extents that one search for garbage passes.
 const SLICE_RECORDS: usize = 256;
-/// What the store charges for a field, besides its name and value.
-const ENTRY_BYTES: usize = 96;
 
 /// A set of chunks, as disjoint ranges. It maps the end of each range to its start.
 #[derive(Default)]
@@ -229,6 +228,7 @@ pub struct SpaceMap {
     object_scan: ScanCursor,
     /// What the `o/` fields take of the store's quota.
     pub(crate) memtable_bytes: usize,
+    pub(crate) buckets: BucketUsage,
     /// Chunks that may be unused, and may still have data on this node's disk.
     pub(crate) garbage: ChunkSet,
     /// Whether an upload may have lost its bucket, or a part its upload.
@@ -314,10 +314,11 @@ impl SpaceMap {
 
     /// Counts a field of the table, except for the chunks that an object uses.
     fn count_field(&mut self, field: &[u8], value: &[u8], delta: i32) {
+        self.buckets.count(field, value, delta);
         let is_unconfirmed = match field {
             [b'i', b'/', ..] => self.count_page(value, delta),
             [b'o', b'/', ..] => {
-                let bytes = (ENTRY_BYTES + field.len() + value.len()) as isize * delta as isize;
+                let bytes = entry_bytes(field, value) as isize * delta as isize;
                 self.memtable_bytes = self.memtable_bytes.saturating_add_signed(bytes);
                 self.count_unconfirmed(MemtableEntry::parse(value).record, delta)
             }

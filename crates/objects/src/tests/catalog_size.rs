@@ -3,11 +3,11 @@
 use super::simulation::{Simulation, apply};
 use super::visits;
 use crate::catalog::{
-    Catalog, CatalogChanges, CatalogSwap, CatalogTable, MAP_FIELD, NEXT_FIELD, PageCache, encode,
-    records_with_prefix,
+    Catalog, CatalogChanges, CatalogEdit, CatalogSwap, CatalogTable, MAP_FIELD, NEXT_FIELD,
+    PageCache, encode, records_with_prefix,
 };
 use crate::chunk::{CHUNK_BYTES, CHUNK_COUNT, shard_of};
-use crate::error::ObjectStoreError;
+use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkExtent, PlacementMap};
 use crate::objects::{ListingQuery, ObjectName, ObjectRecord};
 use crate::space::{Coverage, SpaceMap};
@@ -230,4 +230,86 @@ fn uploads_and_parts_go_with_their_bucket() {
     sim.run_for(20_000);
     let count = |folder| records_with_prefix(&sim.catalog, folder).count();
     assert_eq!((count("u/"), count("p/")), (1, 599));
+}
+
+#[test]
+fn an_upload_and_its_parts_expire_after_a_week() {
+    const DAY_SECS: u64 = 24 * 3600;
+    let mut sim = sim_with_objects(0);
+    let mut swap = CatalogSwap::default();
+    for day in [1, 2] {
+        let upload = ObjectRecord {
+            modified_secs: day * DAY_SECS,
+            ..ObjectRecord::default()
+        };
+        let field = format!("u/big/{day}/key");
+        swap.writes
+            .push((format!("p/1/{field}"), object(0, 0, true)));
+        swap.writes.push((field, encode(&upload)));
+    }
+    sim.commit(swap);
+    for (day, left) in [(7, 2), (8, 1), (9, 0)] {
+        sim.node(0).state().wall_secs = day * DAY_SECS;
+        sim.run_for(20_000);
+        let count = |folder| records_with_prefix(&sim.catalog, folder).count();
+        assert_eq!((count("u/"), count("p/")), (left, left), "day {day}");
+    }
+}
+
+/// Stores an object without data, whose record and name are as long as a client can make them.
+fn put_empty(sim: &mut Simulation, bucket: &str, number: usize) -> ObjectStoreResult<()> {
+    let name = ObjectName::parse(&format!("{bucket}/{number:01000}"));
+    let object = ObjectRecord {
+        headers: "h".repeat(3000),
+        is_replicated: true,
+        ..ObjectRecord::default()
+    };
+    sim.run_on(0, async move |node| {
+        node.create_bucket(name.clone(), 0).await?;
+        let own = node.clone();
+        node.catalog
+            .edit(move |it| name.put(&own, it, &object))
+            .await
+    })
+}
+
+#[test]
+fn neither_the_records_of_a_bucket_nor_its_pages_fill_the_store() {
+    const STORE_BYTES: usize = 256 * 1024;
+    // Full disks keep the records in the store. Otherwise the index of their pages grows.
+    for is_disk_full in [true, false] {
+        let mut sim = sim_with_objects(0);
+        sim.memtable_bytes_max = 8 * 1024;
+        sim.hosts[0].is_full = is_disk_full;
+        sim.node(0).catalog.store_bytes.set(Some(STORE_BYTES));
+        let refusal = (0..400).find_map(|number| {
+            sim.run_for(100);
+            put_empty(&mut sim, "big", number).err()
+        });
+        assert_eq!(refusal, Some(ObjectStoreError::TooManyObjects));
+        assert!(sim.catalog.size_bytes() < STORE_BYTES / 3);
+        assert_eq!(put_empty(&mut sim, "other", 0), Ok(()));
+        let field = format!("o/big/{:01000}", 0);
+        let delete = move |edit: &mut CatalogEdit<'_>| {
+            edit.remove(&field);
+            Ok(())
+        };
+        assert_eq!(
+            sim.run_on(0, async |it| it.catalog.edit(delete).await),
+            Ok(())
+        );
+    }
+}
+
+#[test]
+fn empty_buckets_do_not_fill_the_store() {
+    let mut sim = sim_with_objects(0);
+    sim.node(0).catalog.store_bytes.set(Some(64 * 1024));
+    let refusal = (0..200).find_map(|number| {
+        let name = ObjectName::parse(&format!("bucket-{number}"));
+        sim.run_on(0, async |it| it.create_bucket(name, 0).await)
+            .err()
+    });
+    assert_eq!(refusal, Some(ObjectStoreError::TooManyObjects));
+    assert_eq!(put_empty(&mut sim, "big", 0), Ok(()));
 }

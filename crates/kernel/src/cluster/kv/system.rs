@@ -45,10 +45,14 @@ impl Database {
         state.take_table_changes(name)
     }
 
+    /// The number of bytes that the store may hold, not counting the reserve.
+    pub fn quota_bytes(&self) -> u64 {
+        self.running().map_or(0, |it| it.bootstrap.quota())
+    }
+
     /// The number of bytes by which the tables may exceed the quota.
     pub fn reserve_bytes(&self) -> u64 {
-        let quota = self.running().map_or(0, |it| it.bootstrap.quota());
-        RESERVE_BYTES_MAX.min(quota / RESERVE_DIVISOR)
+        RESERVE_BYTES_MAX.min(self.quota_bytes() / RESERVE_DIVISOR)
     }
 
     /// Changes a table on all nodes; the result arrives once this node has applied the change. An empty update writes

@@ -199,6 +199,15 @@ impl ObjectStore {
             let share = cx.get::<Database>().reserve_bytes() as usize / 3;
             running.engine.node.state().memtable_bytes_max =
                 share.clamp(MEMTABLE_BYTES_MIN, DISTSTORE_MEMTABLE_BYTES);
+            // A bucket's share must hold a full memtable, or its records would never move to pages.
+            let quota = cx.get::<Database>().quota_bytes() as usize;
+            let store_bytes = quota.max(8 * MEMTABLE_BYTES_MIN);
+            running
+                .engine
+                .node
+                .catalog
+                .store_bytes
+                .set(Some(store_bytes));
             running.log_damage(cx);
             running.maybe_listen(cx);
         }
