@@ -20,6 +20,9 @@ pub const CHUNK_COUNT: u64 = 1 << 27;
 const STRIPE_CHUNKS: u64 = 16;
 /// The serial of an object's blocks is this plus the number of blocks in their chunk. Volumes never reach it.
 const OBJECT_SERIAL: u64 = 1 << 63;
+/// This bit is set in the serial of a block of a file system's log. It is part of the stamp, so that it also reaches
+/// the replicas that get the block from a read or a repair.
+const LOG_SERIAL_BIT: u64 = 1;
 
 /// The version and checksum of a block. Of two stamps, the higher one is newer. A block that was never written has a
 /// stamp of all zeroes.
@@ -28,6 +31,14 @@ pub struct BlockStamp {
     pub epoch: u64,
     pub serial: u64,
     pub checksum: u32,
+}
+
+/// What a write to a volume is for.
+#[derive(Clone, Copy)]
+pub enum WriteKind {
+    Data,
+    /// The log of a file system, which every mount and every deletion writes. It may use the disks' reserve.
+    Log,
 }
 
 /// A range of blocks within one chunk.
@@ -112,6 +123,21 @@ impl StampedBlocks {
             stamps: stamps.collect(),
             data: data.into(),
         }
+    }
+
+    /// Stamps the blocks of a volume's write. `number` must grow with each write in the epoch.
+    pub(crate) fn of_volume(epoch: u64, number: u64, kind: WriteKind, data: Vec<u8>) -> Self {
+        let log_bit = match kind {
+            WriteKind::Data => 0,
+            WriteKind::Log => LOG_SERIAL_BIT,
+        };
+        Self::stamped(epoch, (number << 1) | log_bit, data)
+    }
+
+    /// Whether one of the blocks was written as `WriteKind::Log`.
+    pub(crate) fn has_log_block(&self) -> bool {
+        let mut serials = self.stamps.iter().map(|it| it.serial);
+        serials.any(|it| it < OBJECT_SERIAL && it & LOG_SERIAL_BIT != 0)
     }
 
     /// Stamps a chunk of an object whose extent has `epoch`.

@@ -55,7 +55,11 @@ pub struct ReplicaIo {
 pub enum ReplicaIoKind {
     Read,
     /// Completes once the data is durable.
-    Write(StampedBlocks),
+    Write {
+        blocks: StampedBlocks,
+        /// Whether the write must succeed on a full disk, too.
+        may_use_reserve: bool,
+    },
     Discard,
 }
 

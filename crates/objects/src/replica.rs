@@ -75,14 +75,24 @@ impl LocalReplica<'_> {
             ChunkOperation::Write(span, blocks) if fits(span, &blocks) => {
                 let lock = lock(span.chunk).await?;
                 if self.can_overwrite(request.epoch, span, &blocks) {
-                    self.store(&lock, span.chunk, span.count, blocks).await?;
+                    self.store(&lock, span.chunk, span.count, blocks, false)
+                        .await?;
                     return Ok(contents);
                 }
                 let mut stored = self.load(&lock, span.chunk, CHUNK_BLOCKS).await?;
+                // An overwrite frees as many blocks as it takes.
+                let is_overwrite = span.first + span.count <= stored.used_blocks();
+                let may_use_reserve = is_overwrite || blocks.has_log_block();
                 if stored.merge(span.first, &blocks) {
                     drop(blocks);
-                    self.store(&lock, span.chunk, stored.used_blocks(), stored)
-                        .await?;
+                    self.store(
+                        &lock,
+                        span.chunk,
+                        stored.used_blocks(),
+                        stored,
+                        may_use_reserve,
+                    )
+                    .await?;
                 }
             }
             ChunkOperation::Replace(span, blocks)
@@ -90,7 +100,8 @@ impl LocalReplica<'_> {
             {
                 let lock = lock(span.chunk).await?;
                 if self.state().damaged.contains_key(&span.chunk) {
-                    self.store(&lock, span.chunk, CHUNK_BLOCKS, blocks).await?;
+                    self.store(&lock, span.chunk, CHUNK_BLOCKS, blocks, false)
+                        .await?;
                     self.state().damaged.remove(&span.chunk);
                     self.node.state().counters.repaired += 1;
                 }
@@ -282,9 +293,14 @@ impl LocalReplica<'_> {
         chunk: u64,
         count: usize,
         blocks: StampedBlocks,
+        may_use_reserve: bool,
     ) -> Result<(), ChunkError> {
         self.node.state().own.stored.set(shard_of(chunk), true);
-        self.disk_io(lock, chunk, 1 + count as u64, ReplicaIoKind::Write(blocks))
+        let write = ReplicaIoKind::Write {
+            blocks,
+            may_use_reserve,
+        };
+        self.disk_io(lock, chunk, 1 + count as u64, write)
             .await
             .map(drop)
     }

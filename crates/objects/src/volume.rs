@@ -3,7 +3,7 @@
 //! Invariant: in each epoch, only one boot of one node writes to a volume, so block stamps need no consensus.
 
 use crate::DISTSTORE_VOLUMES_MAX;
-use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
+use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks, WriteKind};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkExtent, Consistency, PlacementMap, ReplicatedVolume};
 use crate::node::{ObjectNode, REQUEST_TIMEOUT};
@@ -173,8 +173,13 @@ impl VolumeClient<'_> {
         self.find(id).map(|_| all)
     }
 
-    pub async fn write(
+    pub async fn write(&self, id: u64, blocks: Range<u64>, data: &[u8]) -> ObjectStoreResult<()> {
+        self.write_as(WriteKind::Data, id, blocks, data).await
+    }
+
+    pub async fn write_as(
         &self,
+        kind: WriteKind,
         id: u64,
         blocks: Range<u64>,
         mut data: &[u8],
@@ -193,7 +198,11 @@ impl VolumeClient<'_> {
                 .unwrap_or_default()
                 .to_vec();
             self.node.spawn(async move |node| {
-                if let Ok(mut round) = node.volumes().write_span(volume, span, part, sender).await {
+                if let Ok(mut round) = node
+                    .volumes()
+                    .write_span(volume, span, kind, part, sender)
+                    .await
+                {
                     round.finish().await;
                 }
                 node.quorum().release(slot);
@@ -210,11 +219,12 @@ impl VolumeClient<'_> {
         &self,
         volume: ReplicatedVolume,
         span: ChunkSpan,
+        kind: WriteKind,
         data: Vec<u8>,
         sender: Sender<ObjectStoreResult<()>>,
     ) -> ObjectStoreResult<QuorumRound> {
-        let blocks =
-            StampedBlocks::stamped(self.node.map().epoch, self.node.state().next_serial(), data);
+        let number = self.node.state().next_serial();
+        let blocks = StampedBlocks::of_volume(self.node.map().epoch, number, kind, data);
         let permits = |map: &PlacementMap| {
             let now = map.volume(volume.id).ok_or(ObjectStoreError::NoVolume)?;
             // If another node has attached the volume in the meantime, these stamps may be older than that node's

@@ -34,6 +34,8 @@ pub enum VolumeCaller {
     Kernel,
     /// Distributed storage, for the replicas on this node.
     Replica,
+    /// The same, for a write that must succeed in a full pool. It may use half of the reserve for map pages.
+    ReplicaReserve,
     /// A backup or restore, which copies keyed volumes block by block, too.
     Backup,
     /// The replicated store, for its snapshots. It may use the reserved blocks, and an attached volume.

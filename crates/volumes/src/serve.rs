@@ -264,6 +264,7 @@ impl VolumeRequests {
             VolumeCaller::Objects
                 | VolumeCaller::Command
                 | VolumeCaller::Replica
+                | VolumeCaller::ReplicaReserve
                 | VolumeCaller::Backup
                 | VolumeCaller::Store
                 | VolumeCaller::Files
@@ -466,6 +467,9 @@ impl RunningRequest {
     /// Whether a write fits without using the reserve for map pages.
     pub(crate) fn has_blocks(&self, pool: &BlockPool) -> bool {
         let request = &self.request;
+        if request.caller == VolumeCaller::ReplicaReserve {
+            return u64::from(pool.counts.free()) >= request.blocks + u64::from(pool.reserve() / 2);
+        }
         // Deleting a key or a file from a full pool still needs a write to the directory or the log.
         let is_directory = match request.caller {
             VolumeCaller::Objects => request.block < VALUES_AT,

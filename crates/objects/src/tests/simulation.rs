@@ -440,8 +440,8 @@ impl Simulation {
         }
         match operation {
             _ if disk != host.disk => return Err(ChunkError::Unavailable),
-            ReplicaIoKind::Write(_) if host.is_full => return Err(ChunkError::Full),
-            ReplicaIoKind::Write(chunk) => {
+            ReplicaIoKind::Write { .. } if host.is_full => return Err(ChunkError::Full),
+            ReplicaIoKind::Write { blocks: chunk, .. } => {
                 let mut bytes = vec![0xa5; blocks.clone().count() * BLOCK_BYTES];
                 chunk.emit(&mut bytes);
                 let bytes = bytes.chunks(BLOCK_BYTES).map(|it| Some(it.to_vec()));

@@ -33,7 +33,7 @@ use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 use rayos_objects::catalog::{CatalogSwap, CatalogTable};
-use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
+use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS, WriteKind};
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::map::PlacementMap;
 use rayos_objects::node::{ObjectNode, ObjectStoreEngine, ReplicaIoKind, ReplicaIoSender};
@@ -432,12 +432,16 @@ fn start_request(
         .as_ref()
         .filter(|_| matches!(operation, VolumeOperation::Write { .. }));
     let data = data.map(|it| it.bytes()[..length].to_vec());
+    let kind = match (request.caller, operation) {
+        (VolumeCaller::Files, VolumeOperation::Write { is_synced: true }) => WriteKind::Log,
+        _ => WriteKind::Data,
+    };
     node.spawn(async move |node| {
         if operation == VolumeOperation::Read {
             return node.volumes().read(id, blocks).await;
         }
         if let Some(data) = data {
-            node.volumes().write(id, blocks, &data).await?;
+            node.volumes().write_as(kind, id, blocks, &data).await?;
         }
         if operation != (VolumeOperation::Write { is_synced: false }) {
             node.volumes().flush(id).await?;
@@ -633,10 +637,17 @@ impl ReplicaVolume {
             };
             has_progress = true;
             let count = io.blocks.end - io.blocks.start;
+            let caller = match io.operation {
+                ReplicaIoKind::Write {
+                    may_use_reserve: true,
+                    ..
+                } => VolumeCaller::ReplicaReserve,
+                _ => VolumeCaller::Replica,
+            };
             let operation = match io.operation {
                 ReplicaIoKind::Read => VolumeOperation::Read,
                 ReplicaIoKind::Discard => VolumeOperation::Discard,
-                ReplicaIoKind::Write(blocks) => {
+                ReplicaIoKind::Write { blocks, .. } => {
                     blocks.emit(&mut buffer.bytes_mut()[..count as usize * BLOCK_BYTES]);
                     VolumeOperation::Write { is_synced: true }
                 }
@@ -644,7 +655,7 @@ impl ReplicaVolume {
             self.replies[number] = Some(reply);
             let request = VolumeRequest {
                 volume,
-                caller: VolumeCaller::Replica,
+                caller,
                 tag: number as u64,
                 operation,
                 block: io.blocks.start,
