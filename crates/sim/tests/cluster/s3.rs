@@ -1,10 +1,11 @@
 //! Tests the S3 server with forged requests and slow or greedy clients.
 
 use crate::api::lab::{Lab, Stream};
+use crate::assert_contains;
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::time::Duration;
 use rayos_kernel::cluster::kv::Database;
-use rayos_sim::Settings;
+use rayos_sim::{DiskSettings, Settings, programs};
 
 /// An access key and its secret.
 pub struct Key(pub &'static str, pub String);
@@ -245,6 +246,208 @@ fn one_key_cannot_keep_another_out() {
     lab.expect_status(held[15], 503);
     lab.send(held[0], "x");
     lab.expect_status(held[0], 200);
+}
+
+/// Boots one node with the buckets `notes` and `other`.
+fn boot_single(settings: &str, change: fn(Settings) -> Settings) -> Lab {
+    let mut lab = Lab::boot_with(&[settings], change);
+    lab.run("diststore start --replicas 1");
+    lab.run("diststore put notes/first text");
+    lab.run("diststore put other/first text");
+    lab
+}
+
+/// Opens `count` connections at once, and sends `head` on each.
+fn flood(lab: &mut Lab, head: &str, count: usize) -> Vec<Stream> {
+    let mut streams = Vec::new();
+    while streams.len() < count {
+        let batch = Vec::from_iter((streams.len()..count).take(30).map(|_| lab.dial(0, 9000)));
+        lab.wait_ms(30);
+        batch.iter().for_each(|it| lab.send(*it, head));
+        lab.wait_ms(20);
+        streams.extend(batch);
+    }
+    streams
+}
+
+fn with_256_mib(settings: Settings) -> Settings {
+    Settings {
+        memory_bytes: 256 << 20,
+        ..settings
+    }
+}
+
+#[test]
+fn hundreds_of_uploads_without_a_body_do_not_delay_another_key() {
+    let lab = &mut boot_single("", with_256_mib);
+    let [greedy, other] = ["greedy", "other"].map(|name| grant(lab, name));
+    let silent = flood(lab, &signed_head("PUT", &greedy, "1"), 300);
+    expect(lab, &other, "PUT /other/a", &[], "x", "200 OK");
+    lab.run("diststore put notes/second text");
+    lab.expect_status(silent[299], 503);
+}
+
+#[test]
+fn keys_that_hold_all_slots_in_silence_give_one_up() {
+    let lab = &mut boot_single("", with_256_mib);
+    for name in ["one", "two", "three"] {
+        let key = grant(lab, name);
+        flood(lab, &signed_head("PUT", &key, "1"), 16);
+    }
+    let other = grant(lab, "other");
+    let client = put(lab, &other, "0");
+    lab.wait_ms(3500);
+    lab.expect_status(client, 200);
+}
+
+#[test]
+fn long_lists_that_never_arrive_take_no_more_memory_than_their_keys_slots() {
+    let lab = &mut boot_single("", with_256_mib);
+    let key = grant(lab, "greedy");
+    let head = sign(
+        "POST",
+        "/notes?delete=",
+        &["expect:100-continue"],
+        &key,
+        "3000000",
+    );
+    let silent = flood(lab, &head, 12);
+    lab.wait_ms(500);
+    let continued = silent
+        .iter()
+        .filter(|it| lab.receive(**it).starts_with(b"HTTP/1.1 100"));
+    assert_eq!(continued.count(), 1);
+}
+
+#[test]
+fn a_lone_client_with_more_requests_than_slots_sees_no_error() {
+    let lab = &mut boot_single("", with_256_mib);
+    let key = grant(lab, "user");
+    let clients = flood(lab, &signed_head("PUT", &key, "1"), 64);
+    // The last ones wait for longer than the queue's timeout, but the queue keeps moving.
+    for batch in clients.chunks(12) {
+        lab.wait_ms(2500);
+        batch.iter().for_each(|it| lab.send(*it, "x"));
+    }
+    lab.wait_ms(500);
+    for client in clients {
+        assert!(lab.receive(client).starts_with(b"HTTP/1.1 200"));
+    }
+}
+
+#[test]
+fn strangers_displace_their_own_connections_first() {
+    let lab = &mut boot_single("", with_256_mib);
+    let head = signed_head("PUT", &grant(lab, "user"), "0");
+    let (start, rest) = head.split_at(20);
+    let client = lab.request(1, 9000, start);
+    flood(lab, "GET / HT", 60);
+    lab.send(client, rest);
+    lab.expect_status(client, 200);
+}
+
+/// Sends a request without a body on an open connection, and waits for the response.
+fn call(lab: &mut Lab, client: Stream, key: &Key, line: &str, headers: &[&str]) -> String {
+    let (method, target) = line.split_once(' ').unwrap();
+    lab.send(client, sign(method, target, headers, key, "0"));
+    for _ in 0..1000 {
+        lab.wait_ms(10);
+        let response = lab.receive(client);
+        if !response.is_empty() {
+            return String::from_utf8(response).unwrap();
+        }
+    }
+    panic!("no response to {line}");
+}
+
+fn upload_id(response: &str) -> &str {
+    &response.split_once("<UploadId>").expect(response).1[..16]
+}
+
+#[test]
+fn one_buckets_uploads_and_parts_leave_room_for_the_others() {
+    let lab = &mut boot_single("store-memory=1M", |it| it);
+    let key = &grant(lab, "user");
+    let client = lab.request(0, 9000, "");
+    let metadata = format!("x-amz-meta-a:{}", "x".repeat(3000));
+    let create = "POST /notes/a?uploads=";
+    let first = call(lab, client, key, create, &[&metadata]);
+    let id = upload_id(&first);
+    // The store has room for 300 of these.
+    let mut responses = (0..50).map(|_| call(lab, client, key, create, &[&metadata]));
+    assert!(responses.any(|it| it.contains("QuotaExceeded")));
+    let part = |number| format!("PUT /notes/a?partNumber={number}&uploadId={id}");
+    let mut responses = (1..20).map(|number| call(lab, client, key, &part(number), &[]));
+    assert!(responses.any(|it| it.contains("QuotaExceeded")));
+
+    let other = call(lab, client, key, "POST /other/a?uploads=", &[&metadata]);
+    assert_contains(&other, "200 OK");
+    assert_contains(&call(lab, client, key, "PUT /notes/b", &[]), "200 OK");
+    lab.run("kv set a b");
+    lab.run("user create late --role admin");
+    let abort = format!("DELETE /notes/a?uploadId={id}");
+    assert_contains(&call(lab, client, key, &abort, &[]), "204 OK");
+}
+
+/// Fills the disk with copies of an object, and then with small objects.
+fn fill_disk(lab: &mut Lab, key: &Key) {
+    const BYTES: usize = 128 * 1024;
+    let client = lab.request(0, 9000, &signed_head("PUT", key, &BYTES.to_string()));
+    let mut left = BYTES;
+    while left > 0 {
+        left -= lab.socket(client).send_slice(&vec![7; left]).unwrap();
+        lab.wait_ms(10);
+    }
+    lab.expect_status(client, 200);
+    let created = call(lab, client, key, "POST /notes/big?uploads=", &[]);
+    let id = upload_id(&created);
+    let mut responses = (1..1000).map(|number| {
+        let line = format!("PUT /notes/big?partNumber={number}&uploadId={id}");
+        call(lab, client, key, &line, &["x-amz-copy-source:notes/a"])
+    });
+    assert_contains(
+        &responses.find(|it| !it.contains("200 OK")).unwrap(),
+        "storage is full",
+    );
+    let mut answers = (0..100).map(|number| {
+        lab.world
+            .exec(0, &format!("diststore put notes/{number} x"))
+    });
+    assert_contains(
+        &answers.find(|it| !it.has_succeeded).unwrap().text,
+        "storage is full",
+    );
+}
+
+fn with_small_disk(settings: Settings) -> Settings {
+    Settings {
+        disks: vec![DiskSettings::ssd(24)],
+        ..with_256_mib(settings)
+    }
+}
+
+#[test]
+fn a_service_starts_with_its_volume_when_objects_have_filled_the_disk() {
+    let lab = &mut boot_single("", with_small_disk);
+    let key = grant(lab, "greedy");
+    let program = programs::compile("web").unwrap();
+    lab.world.put_file(0, "web.wasm", &program).unwrap();
+    lab.run("storage create disk --type distributed --size 1M");
+    lab.run("storage write disk 0 old");
+    lab.run("schedule run web.wasm --name one --expose 80 --volume data:/data");
+    lab.wait_ms(2000);
+    lab.run("mkdir in; put in/note kept; containers volumes import data in");
+    lab.run("schedule scale one 0");
+    lab.wait_ms(2000);
+    fill_disk(lab, &key);
+
+    lab.world.power_cycle(0);
+    lab.wait_ms(3000);
+    lab.run("schedule scale one 1");
+    lab.wait_ms(3000);
+    assert_contains(&lab.run("containers list"), "running");
+    assert_contains(&lab.run("containers volumes show data"), "note");
+    lab.run("storage write disk 0 new");
 }
 
 #[test]
