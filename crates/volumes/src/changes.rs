@@ -5,15 +5,17 @@
 //! effect.
 
 use crate::error::VolumeError;
-use crate::limits::{VOLUME_CHANGES_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
+use crate::limits::{VOLUME_CHANGES_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX, VOLUMES_RESERVED};
 use crate::live::{LiveVolume, VolumeEvent, VolumeState};
 use crate::objects::Objects;
+use crate::owner::VolumeOwner;
 use crate::page::{BLOCK_BYTES, PagePosition};
 use crate::row::{
     BlockMapTree, JournalRow, SnapshotRow, VolumeKind, VolumeLimits, VolumeName, VolumeRow,
     is_valid_name,
 };
 use crate::table::TreeRoot;
+use crate::tree::TreeGrowth;
 use crate::walk::PageCursor;
 use crate::{BlockPool, DistributedVolumes, Volumes};
 use rayos_base::fixed::Table;
@@ -30,6 +32,7 @@ const SNAPSHOTS_MIN: usize = 128;
 /// row has less than 128 bytes, and is written twice.
 const SECTORS_PER_ROW: u64 = 4;
 
+/// Its names are those of the owner who submits it, who also owns what it creates.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VolumeChange {
     Create {
@@ -47,6 +50,16 @@ pub enum VolumeChange {
     },
     Clone {
         snapshot: VolumeName,
+        name: VolumeName,
+    },
+    /// Clones the current state of a volume *of the users*.
+    Copy {
+        volume: VolumeName,
+        name: VolumeName,
+    },
+    /// Hands a volume over *to the users*, who know it as `name`. Its handle stays valid.
+    Publish {
+        volume: VolumeName,
         name: VolumeName,
     },
     /// Deletes a volume or a snapshot.
@@ -77,6 +90,7 @@ pub(crate) struct ChangeQueue {
 
 struct PendingChange {
     id: ChangeId,
+    owner: VolumeOwner,
     change: VolumeChange,
     progress: ChangeProgress,
     /// Whether a caller will collect the result.
@@ -121,22 +135,29 @@ impl ChangeQueue {
 
 impl Volumes {
     /// Queues a change; `poll_change` reports when it is durable.
-    pub fn submit_change(&mut self, change: VolumeChange) -> Result<ChangeId, VolumeError> {
+    pub fn submit_change(
+        &mut self,
+        owner: VolumeOwner,
+        change: VolumeChange,
+    ) -> Result<ChangeId, VolumeError> {
         self.pool.check_ready()?;
         let capacity = self.changes.pending.check_capacity();
         capacity.map_err(|_| VolumeError::Busy)?;
-        change.check(&self.pool, &self.distributed)?;
+        change.check(owner, &self.pool, &self.distributed)?;
         match &change {
             VolumeChange::Snapshot { volume, .. } => {
-                self.pool.on_event(volume, VolumeEvent::Snapshot)
+                self.pool.on_event(owner, volume, VolumeEvent::Snapshot)
             }
-            VolumeChange::Detach { volume } => self.pool.on_event(volume, VolumeEvent::Detach),
+            VolumeChange::Detach { volume } => {
+                self.pool.on_event(owner, volume, VolumeEvent::Detach)
+            }
             _ => {}
         }
         self.changes.last += 1;
         let id = ChangeId(self.changes.last);
         let pending = PendingChange {
             id,
+            owner,
             change,
             progress: ChangeProgress::Waiting,
             is_awaited: true,
@@ -174,35 +195,38 @@ impl Volumes {
         self.changes.sweep();
     }
 
-    pub fn check_new_name(&self, name: &VolumeName) -> Result<(), VolumeError> {
-        self.pool.check_name(name, &self.distributed)
+    pub fn check_new_name(&self, owner: VolumeOwner, name: &VolumeName) -> Result<(), VolumeError> {
+        self.pool.check_name(owner, name, &self.distributed)
     }
 }
 
 impl ChangeQueue {
     /// Whether a waiting change can be applied now.
     pub(crate) fn has_ready(&self, pool: &BlockPool, objects: &Objects) -> bool {
-        self.pending.iter().any(|pending| {
-            pending.progress == ChangeProgress::Waiting && pending.change.can_apply(pool, objects)
-        })
+        let is_ready = |pending: &PendingChange| {
+            pending.progress == ChangeProgress::Waiting
+                && pending.change.can_apply(pending.owner, pool, objects)
+        };
+        pool.can_delete_leftover() || self.pending.iter().any(is_ready)
     }
 
-    pub(crate) fn is_restore_waiting(&self, name: &VolumeName) -> bool {
+    pub(crate) fn is_restore_waiting(&self, owner: VolumeOwner, name: &VolumeName) -> bool {
         self.pending.iter().any(|pending| {
             pending.progress == ChangeProgress::Waiting
+                && pending.owner == owner
                 && matches!(&pending.change, VolumeChange::Restore { volume, .. } if volume == name)
         })
     }
 }
 
 impl BlockPool {
-    pub(crate) fn live_named(&self, name: &VolumeName) -> Option<&LiveVolume> {
-        let (slot, _) = self.table.volume_named(name).ok()?;
+    pub(crate) fn live_named(&self, owner: VolumeOwner, name: &VolumeName) -> Option<&LiveVolume> {
+        let (slot, _) = self.table.volume_named(owner, name).ok()?;
         self.live[slot].as_ref()
     }
 
-    pub(crate) fn on_event(&mut self, name: &VolumeName, event: VolumeEvent) {
-        if let Ok((slot, _)) = self.table.volume_named(name) {
+    pub(crate) fn on_event(&mut self, owner: VolumeOwner, name: &VolumeName, event: VolumeEvent) {
+        if let Ok((slot, _)) = self.table.volume_named(owner, name) {
             self.live_mut(slot).transition(event);
         }
     }
@@ -216,13 +240,13 @@ impl BlockPool {
 impl VolumeChange {
     /// Whether the change can be applied now. A detach or a restore waits for running operations on its volume, and a
     /// change that drops a tree waits until the reaper can take it.
-    fn can_apply(&self, pool: &BlockPool, objects: &Objects) -> bool {
+    fn can_apply(&self, owner: VolumeOwner, pool: &BlockPool, objects: &Objects) -> bool {
         match self {
-            VolumeChange::Detach { volume } => {
-                pool.live_named(volume).is_none_or(|it| it.pending == 0)
-            }
+            VolumeChange::Detach { volume } => pool
+                .live_named(owner, volume)
+                .is_none_or(|it| it.pending == 0),
             VolumeChange::Restore { volume, .. } => {
-                !objects.is_running_on(pool, volume) && pool.reaper.has_space()
+                !objects.is_running_on(pool, owner, volume) && pool.reaper.has_space()
             }
             VolumeChange::Delete { .. } => pool.reaper.has_space(),
             _ => true,
@@ -233,22 +257,28 @@ impl VolumeChange {
     /// conflict with it.
     fn recheck(
         &self,
+        owner: VolumeOwner,
         pool: &BlockPool,
         distributed: &DistributedVolumes,
     ) -> Result<(), VolumeError> {
         match self {
             Self::Snapshot { volume, name } => {
-                pool.check_name(name, distributed)?;
-                pool.table.volume_named(volume).map(drop)
+                pool.check_name(owner, name, distributed)?;
+                pool.table.volume_named(owner, volume).map(drop)
             }
-            Self::Detach { volume } => pool.table.volume_named(volume).map(drop),
-            _ => self.check(pool, distributed),
+            Self::Detach { volume } => pool.table.volume_named(owner, volume).map(drop),
+            _ => self.check(owner, pool, distributed),
         }
     }
 
     /// Validates a change against the current state.
-    fn check(&self, pool: &BlockPool, distributed: &DistributedVolumes) -> Result<(), VolumeError> {
-        let check_event = |name, event| pool.check_event(name, event, distributed);
+    fn check(
+        &self,
+        owner: VolumeOwner,
+        pool: &BlockPool,
+        distributed: &DistributedVolumes,
+    ) -> Result<(), VolumeError> {
+        let check_event = |name, event| pool.check_event(owner, name, event, distributed);
         if pool.lost_pages > 0 && !matches!(self, VolumeChange::Delete { .. }) {
             return Err(VolumeError::ReadOnly);
         }
@@ -256,49 +286,60 @@ impl VolumeChange {
         | Self::Restore { volume, .. }
         | Self::Attach { volume, .. } = self
         {
-            pool.check_name_unlocked(volume)?;
+            pool.check_name_unlocked(owner, volume)?;
         }
         match self {
             VolumeChange::Create { name, bytes, .. } => {
-                pool.check_name(name, distributed)?;
+                pool.check_name(owner, name, distributed)?;
                 let max_bytes = BYTES_MAX;
                 if !(1..=max_bytes).contains(bytes) {
                     return Err(VolumeError::TooLarge { max_bytes });
                 }
-                pool.free_slot().map(drop)
+                pool.free_slot(owner).map(drop)
             }
             VolumeChange::Snapshot { volume, name } => {
-                pool.check_name(name, distributed)?;
+                pool.check_name(owner, name, distributed)?;
                 check_event(volume, VolumeEvent::Snapshot)?;
                 pool.free_snapshot_slot().map(drop)
             }
             VolumeChange::Restore { volume, snapshot } => {
-                let (_, row) = pool.table.volume_named(volume)?;
-                let (_, of) = pool.table.snapshot_named(snapshot)?;
+                let (_, row) = pool.table.volume_named(owner, volume)?;
+                let (_, of) = pool.table.snapshot_named(owner, snapshot)?;
                 if of.volume != row.id {
                     return Err(VolumeError::ForeignSnapshot);
                 }
                 check_event(volume, VolumeEvent::Restore)
             }
             VolumeChange::Clone { snapshot, name } => {
-                pool.check_name(name, distributed)?;
-                pool.table.snapshot_named(snapshot)?;
-                pool.free_slot().map(drop)
+                pool.check_name(owner, name, distributed)?;
+                pool.table.snapshot_named(owner, snapshot)?;
+                pool.free_slot(owner).map(drop)
             }
-            VolumeChange::Delete { name } => match pool.table.snapshot_named(name) {
+            VolumeChange::Copy { volume, name } => {
+                pool.check_name(owner, name, distributed)?;
+                pool.table.volume_named(VolumeOwner::Users, volume)?;
+                pool.free_slot(owner).map(drop)
+            }
+            VolumeChange::Publish { volume, name } => {
+                pool.check_name(VolumeOwner::Users, name, distributed)?;
+                pool.table.volume_named(owner, volume).map(drop)
+            }
+            VolumeChange::Delete { name } => match pool.table.snapshot_named(owner, name) {
                 Ok(_) => Ok(()),
                 Err(_) => check_event(name, VolumeEvent::Delete),
             },
             VolumeChange::Attach { volume, .. } => check_event(volume, VolumeEvent::Attach),
             VolumeChange::Detach { volume } => {
-                let live = pool.live_named(volume).ok_or(VolumeError::NoVolume)?;
+                let live = pool
+                    .live_named(owner, volume)
+                    .ok_or(VolumeError::NoVolume)?;
                 if live.tenant.is_none() {
                     let name = volume.clone();
                     return Err(VolumeError::NotAttached { name });
                 }
                 check_event(volume, VolumeEvent::Detach)
             }
-            VolumeChange::Limit { volume, .. } => pool.table.volume_named(volume).map(drop),
+            VolumeChange::Limit { volume, .. } => pool.table.volume_named(owner, volume).map(drop),
         }
     }
 }
@@ -306,13 +347,14 @@ impl VolumeChange {
 impl BlockPool {
     fn check_name(
         &self,
+        owner: VolumeOwner,
         name: &VolumeName,
         distributed: &DistributedVolumes,
     ) -> Result<(), VolumeError> {
         if !is_valid_name(name) {
             return Err(VolumeError::BadName);
         }
-        match self.table.is_taken(name) || distributed.named(name).is_some() {
+        match self.table.is_taken(owner, name) || distributed.has(owner, name) {
             true => Err(VolumeError::NameTaken { name: name.clone() }),
             false => Ok(()),
         }
@@ -320,14 +362,17 @@ impl BlockPool {
 
     fn check_event(
         &self,
+        owner: VolumeOwner,
         name: &VolumeName,
         event: VolumeEvent,
         distributed: &DistributedVolumes,
     ) -> Result<(), VolumeError> {
-        let missing = distributed
-            .named(name)
-            .map_or(VolumeError::NoVolume, |_| VolumeError::NotLocal);
-        let live = self.live_named(name).ok_or(missing)?;
+        let missing = if distributed.has(owner, name) {
+            VolumeError::NotLocal
+        } else {
+            VolumeError::NoVolume
+        };
+        let live = self.live_named(owner, name).ok_or(missing)?;
         let has_tenant = live.tenant.is_some();
         if live.state.after(event, has_tenant).is_some() {
             return Ok(());
@@ -358,9 +403,14 @@ impl BlockPool {
         self.rows_max().clamp(SNAPSHOTS_MIN, VOLUME_SNAPSHOTS_MAX)
     }
 
-    pub(crate) fn free_slot(&self) -> Result<usize, VolumeError> {
+    pub(crate) fn free_slot(&self, owner: VolumeOwner) -> Result<usize, VolumeError> {
         let slot = self.live.iter().take_while(|live| live.is_some()).count();
-        let slot = Some(slot).filter(|slot| *slot < self.volumes_max());
+        let reserve = if owner.may_use_reserve() {
+            VOLUMES_RESERVED
+        } else {
+            0
+        };
+        let slot = Some(slot).filter(|slot| *slot < self.volumes_max() + reserve);
         slot.ok_or(VolumeError::TooManyVolumes)
     }
 
@@ -378,19 +428,21 @@ impl ChangeQueue {
         objects: &Objects,
         distributed: &DistributedVolumes,
     ) {
+        pool.delete_leftovers();
         for pending in self.pending.iter_mut() {
+            let owner = pending.owner;
             let change = &pending.change;
             if pending.progress != ChangeProgress::Waiting
                 || !pool.commit.record.can_fit_change()
-                || !change.can_apply(pool, objects)
+                || !change.can_apply(owner, pool, objects)
             {
                 continue;
             }
-            let checked = change.recheck(pool, distributed);
-            pending.progress = match checked.and_then(|()| pool.apply_change(change)) {
+            let checked = change.recheck(owner, pool, distributed);
+            pending.progress = match checked.and_then(|()| pool.apply_change(owner, change)) {
                 Ok(()) => ChangeProgress::Sealed(pool.open.generation),
                 Err(error) => {
-                    pool.on_change_done(change);
+                    pool.on_change_done(owner, change);
                     ChangeProgress::Done(Err(error))
                 }
             };
@@ -408,12 +460,14 @@ impl ChangeQueue {
             let is_delete = matches!(pending.change, VolumeChange::Delete { .. });
             pool.needs_recount |= is_delete && pool.lost_pages > 0;
             pool.has_deleted |= is_delete;
-            pool.on_change_done(&pending.change);
-            if let VolumeChange::Create { name, .. } | VolumeChange::Clone { name, .. } =
-                &pending.change
+            let owner = pending.owner;
+            pool.on_change_done(owner, &pending.change);
+            if let VolumeChange::Create { name, .. }
+            | VolumeChange::Clone { name, .. }
+            | VolumeChange::Copy { name, .. } = &pending.change
             {
-                pool.on_event(name, VolumeEvent::Durable);
-                pool.on_event(name, VolumeEvent::Counted);
+                pool.on_event(owner, name, VolumeEvent::Durable);
+                pool.on_event(owner, name, VolumeEvent::Counted);
             }
         }
         self.sweep();
@@ -422,9 +476,27 @@ impl ChangeQueue {
 
 impl BlockPool {
     /// Ends the snapshotting state, whether or not the snapshot succeeded.
-    fn on_change_done(&mut self, change: &VolumeChange) {
+    fn on_change_done(&mut self, owner: VolumeOwner, change: &VolumeChange) {
         if let VolumeChange::Snapshot { volume, .. } = change {
-            self.on_event(volume, VolumeEvent::SnapshotDone);
+            self.on_event(owner, volume, VolumeEvent::SnapshotDone);
+        }
+    }
+
+    fn can_delete_leftover(&self) -> bool {
+        !self.leftovers.is_empty() && self.reaper.has_space()
+    }
+
+    /// Deletes the volumes of tasks that ended with the last mount, as many as fit into the record.
+    fn delete_leftovers(&mut self) {
+        while self.can_delete_leftover() && self.commit.record.can_fit_change() {
+            let volume = self.leftovers.pop();
+            // Its owner may have been faster.
+            let Some(volume) = volume.filter(|it| self.live_of(*it).is_some()) else {
+                continue;
+            };
+            self.delete_volume(volume.slot);
+            self.needs_recount |= self.lost_pages > 0;
+            self.has_deleted = true;
         }
     }
 
@@ -445,29 +517,49 @@ impl BlockPool {
         self.has_deleted = volumes.any(|live| live.state == VolumeState::Deleted);
     }
 
-    pub(crate) fn apply_change(&mut self, change: &VolumeChange) -> Result<(), VolumeError> {
+    pub(crate) fn apply_change(
+        &mut self,
+        owner: VolumeOwner,
+        change: &VolumeChange,
+    ) -> Result<(), VolumeError> {
         match change {
             VolumeChange::Create { name, kind, bytes } => {
                 let blocks = bytes.div_ceil(BLOCK_BYTES as u64);
-                self.add_volume(name, *kind, blocks, BlockMapTree::default(), 0)
+                self.add_volume(owner, name, *kind, blocks, BlockMapTree::default(), 0)
             }
-            VolumeChange::Snapshot { volume, name } => self.apply_snapshot(volume, name),
-            VolumeChange::Restore { volume, snapshot } => self.apply_restore(volume, snapshot),
+            VolumeChange::Snapshot { volume, name } => self.apply_snapshot(owner, volume, name),
+            VolumeChange::Restore { volume, snapshot } => {
+                self.apply_restore(owner, volume, snapshot)
+            }
             VolumeChange::Clone { snapshot, name } => {
-                let (_, row) = self.table.snapshot_named(snapshot)?;
+                let (_, row) = self.table.snapshot_named(owner, snapshot)?;
                 let (kind, blocks, tree, id) = (row.kind, row.blocks, row.tree, row.id);
-                self.add_volume(name, kind, blocks, tree, id)
+                self.add_volume(owner, name, kind, blocks, tree, id)
             }
-            VolumeChange::Delete { name } => self.apply_delete(name),
+            VolumeChange::Copy { volume, name } => {
+                let (_, row) = self.table.volume_named(VolumeOwner::Users, volume)?;
+                self.add_volume(owner, name, row.kind, row.blocks, row.tree, 0)
+            }
+            VolumeChange::Publish { volume, name } => {
+                let live = self.edit(owner, volume, |row| {
+                    row.owner = VolumeOwner::Users;
+                    row.name = name.clone();
+                    row.latest_snapshot = 0;
+                })?;
+                live.owner = VolumeOwner::Users;
+                live.name = name.clone();
+                Ok(())
+            }
+            VolumeChange::Delete { name } => self.apply_delete(owner, name),
             VolumeChange::Attach { volume, tenant } => {
-                let live = self.edit(volume, |row| row.tenant = Some(*tenant))?;
+                let live = self.edit(owner, volume, |row| row.tenant = Some(*tenant))?;
                 live.transition(VolumeEvent::Attach);
                 live.tenant = Some(*tenant);
                 Ok(())
             }
             VolumeChange::Detach { volume } => {
                 let is_degraded = self.is_degraded();
-                let live = self.edit(volume, |row| row.tenant = None)?;
+                let live = self.edit(owner, volume, |row| row.tenant = None)?;
                 live.transition(VolumeEvent::Drained);
                 live.tenant = None;
                 // A damaged volume stays degraded after it is detached.
@@ -477,7 +569,7 @@ impl BlockPool {
                 Ok(())
             }
             VolumeChange::Limit { volume, limits } => {
-                let live = self.edit(volume, |row| row.limits = *limits)?;
+                let live = self.edit(owner, volume, |row| row.limits = *limits)?;
                 live.set_limits(limits);
                 Ok(())
             }
@@ -486,10 +578,11 @@ impl BlockPool {
 
     fn edit(
         &mut self,
+        owner: VolumeOwner,
         volume: &VolumeName,
         edit: impl FnOnce(&mut VolumeRow),
     ) -> Result<&mut LiveVolume, VolumeError> {
-        let (slot, row) = self.table.volume_named(volume)?;
+        let (slot, row) = self.table.volume_named(owner, volume)?;
         let mut row = row.clone();
         edit(&mut row);
         self.put_row(JournalRow::Volume(slot, row));
@@ -509,16 +602,18 @@ impl BlockPool {
 
     fn add_volume(
         &mut self,
+        owner: VolumeOwner,
         name: &VolumeName,
         kind: VolumeKind,
         blocks: u64,
         tree: BlockMapTree,
         latest_snapshot: u32,
     ) -> Result<(), VolumeError> {
-        let slot = self.free_slot()?;
+        let slot = self.free_slot(owner)?;
         let id = self.next_id()?;
         let row = VolumeRow {
             id,
+            owner,
             name: name.clone(),
             kind,
             tenant: None,
@@ -540,15 +635,17 @@ impl BlockPool {
 
     fn apply_snapshot(
         &mut self,
+        owner: VolumeOwner,
         volume: &VolumeName,
         name: &VolumeName,
     ) -> Result<(), VolumeError> {
         let slot = self.free_snapshot_slot()?;
         let id = self.next_id()?;
-        let (at, row) = self.table.volume_named(volume)?;
+        let (at, row) = self.table.volume_named(owner, volume)?;
         let mut row = row.clone();
         let snapshot = SnapshotRow {
             id,
+            owner,
             name: name.clone(),
             kind: row.kind,
             volume: row.id,
@@ -567,12 +664,13 @@ impl BlockPool {
 
     fn apply_restore(
         &mut self,
+        owner: VolumeOwner,
         volume: &VolumeName,
         snapshot: &VolumeName,
     ) -> Result<(), VolumeError> {
-        let (_, from) = self.table.snapshot_named(snapshot)?;
+        let (_, from) = self.table.snapshot_named(owner, snapshot)?;
         let (tree, id) = (from.tree, from.id);
-        let (slot, row) = self.table.volume_named(volume)?;
+        let (slot, row) = self.table.volume_named(owner, volume)?;
         let mut row = row.clone();
         self.drop_tree(TreeRoot::Volume(slot));
         if !tree.root.is_none() {
@@ -580,23 +678,28 @@ impl BlockPool {
         }
         row.tree = tree;
         row.latest_snapshot = id;
-        self.live_mut(slot).tree = tree;
+        let live = self.live_mut(slot);
+        live.tree = tree;
+        live.growth = TreeGrowth::starting_at(&tree);
         self.put_row(JournalRow::Volume(slot, row));
         Ok(())
     }
 
-    fn apply_delete(&mut self, name: &VolumeName) -> Result<(), VolumeError> {
-        let (root, row) = match self.table.snapshot_named(name) {
-            Ok((slot, _)) => (TreeRoot::Snapshot(slot), JournalRow::SnapshotDeleted(slot)),
-            Err(_) => {
-                let (slot, _) = self.table.volume_named(name)?;
-                self.on_event(name, VolumeEvent::Delete);
-                (TreeRoot::Volume(slot), JournalRow::VolumeDeleted(slot))
-            }
-        };
-        self.drop_tree(root);
-        self.put_row(row);
+    fn apply_delete(&mut self, owner: VolumeOwner, name: &VolumeName) -> Result<(), VolumeError> {
+        if let Ok((slot, _)) = self.table.snapshot_named(owner, name) {
+            self.drop_tree(TreeRoot::Snapshot(slot));
+            self.put_row(JournalRow::SnapshotDeleted(slot));
+            return Ok(());
+        }
+        let (slot, _) = self.table.volume_named(owner, name)?;
+        self.delete_volume(slot);
         Ok(())
+    }
+
+    fn delete_volume(&mut self, slot: usize) {
+        self.live_mut(slot).transition(VolumeEvent::Delete);
+        self.drop_tree(TreeRoot::Volume(slot));
+        self.put_row(JournalRow::VolumeDeleted(slot));
     }
 
     fn drop_tree(&mut self, root: TreeRoot) {

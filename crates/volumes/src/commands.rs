@@ -7,6 +7,7 @@ use crate::changes::{ChangeId, VolumeChange};
 use crate::error::VolumeError;
 use crate::limits::VOLUME_COMMANDS_MAX;
 use crate::objects::{KeyListing, KeyOperation, KeyOutcome, VolumeKey};
+use crate::owner::VolumeOwner;
 use crate::page::BLOCK_BYTES;
 use crate::request::{VolumeCaller, VolumeCompletion, VolumeOperation, VolumeRequest};
 use crate::row::VolumeName;
@@ -74,6 +75,8 @@ struct Slot {
     state: SlotState,
     reply: Option<Sender<CompletedVolumeCommand>>,
     command: Option<Box<VolumeCommand>>,
+    /// Whose names the command uses.
+    owner: VolumeOwner,
     /// Sequence number, which orders access to the directory.
     number: u64,
     /// Result of a `List` command.
@@ -219,6 +222,7 @@ impl Volumes {
 
     pub fn start_command(
         &mut self,
+        owner: VolumeOwner,
         reply: Sender<CompletedVolumeCommand>,
         command: Box<VolumeCommand>,
     ) -> Result<(), &'static str> {
@@ -231,6 +235,7 @@ impl Volumes {
         self.commands.count += 1;
         let slot = &mut self.commands.slots[index];
         slot.number = self.commands.count;
+        slot.owner = owner;
         slot.reply = Some(reply);
         slot.command = Some(command);
         slot.state = SlotState::Starting;
@@ -320,7 +325,9 @@ impl Volumes {
     ) -> Result<SlotState, VolumeError> {
         match command {
             VolumeCommand::Change(change) => {
-                self.submit_change(change.clone()).map(SlotState::Changing)
+                let owner = self.commands.slots[index].owner;
+                self.submit_change(owner, change.clone())
+                    .map(SlotState::Changing)
             }
             VolumeCommand::Read { volume, offset, .. } => {
                 self.submit_command_io(index, volume, *offset, VolumeOperation::Read)
@@ -369,7 +376,7 @@ impl Volumes {
         key: &VolumeKey,
         operation: KeyOperation,
     ) -> Result<SlotState, VolumeError> {
-        let volume = self.volume_named(volume)?;
+        let volume = self.volume_named(self.commands.slots[index].owner, volume)?;
         if self.commands.directory_owner.is_some() || self.commands.has_earlier(index) {
             return Err(VolumeError::Busy);
         }
@@ -393,7 +400,7 @@ impl Volumes {
         offset: u64,
         operation: VolumeOperation,
     ) -> Result<SlotState, VolumeError> {
-        let volume = self.volume_named(volume)?;
+        let volume = self.volume_named(self.commands.slots[index].owner, volume)?;
         let request = VolumeRequest {
             volume,
             caller: VolumeCaller::Command,
@@ -561,6 +568,8 @@ impl core::fmt::Display for Done<'_> {
             VolumeChange::Clone { snapshot, name } => {
                 write!(f, "created volume {name} from {snapshot}")
             }
+            VolumeChange::Copy { volume, name } => write!(f, "copied {volume} to {name}"),
+            VolumeChange::Publish { name, .. } => write!(f, "created volume {name}"),
             VolumeChange::Delete { name } => write!(f, "deleted {name}"),
             VolumeChange::Attach { volume, tenant } => {
                 write!(f, "attached {volume} to tenant {tenant}")

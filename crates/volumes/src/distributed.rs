@@ -3,10 +3,10 @@
 //! Limits: `VOLUME_REQUESTS_MAX` queued requests. They do not use the pool's request slots, which are needed to serve
 //! their replicas.
 
-use crate::limits::{VOLUME_REQUEST_BLOCKS_MAX, VOLUME_REQUESTS_MAX, VOLUMES_MAX};
+use crate::limits::{VOLUME_REQUEST_BLOCKS_MAX, VOLUME_REQUESTS_MAX, VOLUME_SLOTS};
 use crate::{
     BLOCK_BYTES, VolumeCaller, VolumeCompletion, VolumeError, VolumeId, VolumeName,
-    VolumeOperation, VolumeRequest, Volumes,
+    VolumeOperation, VolumeOwner, VolumeRequest, Volumes,
 };
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -14,7 +14,7 @@ use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 
 /// Slot number shared by all distributed volumes; no local volume has it.
-pub(crate) const SLOT: usize = VOLUMES_MAX;
+pub(crate) const SLOT: usize = VOLUME_SLOTS;
 
 impl VolumeId {
     pub const fn is_distributed(self) -> bool {
@@ -58,7 +58,12 @@ pub struct DistributedVolumes {
 }
 
 impl DistributedVolumes {
-    pub(crate) fn named(&self, name: &str) -> Option<&DistributedVolume> {
+    /// Whether `owner` has a distributed volume of that name. Only the users have any.
+    pub(crate) fn has(&self, owner: VolumeOwner, name: &str) -> bool {
+        owner == VolumeOwner::Users && self.named(name).is_some()
+    }
+
+    fn named(&self, name: &str) -> Option<&DistributedVolume> {
         self.volumes
             .iter()
             .flatten()
@@ -100,7 +105,7 @@ impl Volumes {
     pub fn find_distributed(&self, name: &str) -> Option<&DistributedVolume> {
         self.distributed
             .named(name)
-            .filter(|it| !self.pool.table.is_taken(&it.name))
+            .filter(|it| !self.pool.table.is_taken(VolumeOwner::Users, &it.name))
     }
 
     pub fn change_distributed(
@@ -112,7 +117,7 @@ impl Volumes {
             .volumes
             .as_ref()
             .ok_or(VolumeError::NeedsCluster)?;
-        self.volume_named(&name)
+        self.volume_named(VolumeOwner::Users, &name)
             .map_or(Ok(()), |it| self.pool.check_unlocked(it))?;
         let (reply, receiver) = channel();
         self.distributed.changes.push(DistributedChange {

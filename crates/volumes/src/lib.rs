@@ -6,7 +6,8 @@
 //! exactly the state of the last durable record.
 //!
 //! [`Volumes`] is the pool and [`Journal`] its log. A [`VolumeChange`] creates, snapshots or
-//! deletes a volume; a [`VolumeRequest`] reads or writes its blocks.
+//! deletes a volume; a [`VolumeRequest`] reads or writes its blocks. Every name belongs to a
+//! [`VolumeOwner`], and a request needs the [`VolumeId`] that only a lookup by that owner returns.
 //!
 //! Limits: `VOLUMES_MAX`, `VOLUME_SNAPSHOTS_MAX`, `VOLUME_REQUESTS_MAX` and those beside them.
 //! Invariants: a block is free only when nothing points to it, neither in memory nor in the last
@@ -17,18 +18,19 @@
 //! Create a volume in a mounted pool. `run` drives the journal, [`Volumes::step`] and [`Volumes::on_done`].
 //!
 //! ```
-//! use rayos_volumes::{VolumeChange, VolumeError, VolumeKind, VolumeName, Volumes};
+//! use rayos_volumes::{VolumeChange, VolumeError, VolumeKind, VolumeName, VolumeOwner, Volumes};
 //!
 //! fn create(pool: &mut Volumes, mut run: impl FnMut(&mut Volumes)) -> Result<(), VolumeError> {
 //!     let name = VolumeName::truncated("db");
-//!     let id = pool.submit_change(VolumeChange::Create { name, kind: VolumeKind::Block, bytes: 1 << 20 })?;
+//!     let change = VolumeChange::Create { name, kind: VolumeKind::Block, bytes: 1 << 20 };
+//!     let id = pool.submit_change(VolumeOwner::Users, change)?;
 //!     loop {
 //!         match pool.poll_change(id) {
 //!             Some(result) => break result?,
 //!             None => run(pool),
 //!         }
 //!     }
-//!     assert!(pool.volume_named("db").is_ok());
+//!     assert!(pool.volume_named(VolumeOwner::Users, "db").is_ok());
 //!     Ok(())
 //! }
 //! ```
@@ -54,6 +56,7 @@ mod lock;
 mod members;
 mod mount;
 mod objects;
+mod owner;
 pub mod page;
 mod raw;
 mod reaper;
@@ -83,6 +86,7 @@ pub use live::VolumeState;
 pub use members::{MemberState, PoolMember};
 pub use mount::{MemberLocation, MemberLocations};
 pub use objects::{KeyListing, KeyOperation, VolumeKey};
+pub use owner::VolumeOwner;
 pub use page::{BLOCK_BYTES, BLOCK_SECTORS};
 pub use request::{VolumeCaller, VolumeCompletion, VolumeId, VolumeOperation, VolumeRequest};
 pub use row::{PoolRow, RowError, VolumeKind, VolumeLimits, VolumeName, is_valid_name};
@@ -152,6 +156,8 @@ struct BlockPool {
     /// The volumes, by slot. A deleted volume stays until its requests have ended.
     live: Vec<Option<LiveVolume>>,
     locked: Vec<VolumeId>,
+    /// The volumes of temporary owners that the mount has found, until they are deleted.
+    leftovers: Vec<VolumeId>,
     unmounts: u64,
     open: OpenTransaction,
     commit: CommittingTransaction,
@@ -225,6 +231,7 @@ impl Volumes {
             counts: RefCounts::default(),
             live: Vec::new(),
             locked: Vec::new(),
+            leftovers: Vec::new(),
             unmounts: 0,
             open: OpenTransaction::new(),
             commit: CommittingTransaction::default(),
@@ -456,17 +463,18 @@ impl Volumes {
         local.or_else(|| Some(self.distributed.get(volume)?.blocks))
     }
 
-    pub fn volume_named(&self, name: &str) -> Result<VolumeId, VolumeError> {
+    /// Looks a volume up among those of `owner`. Distributed volumes belong to the users.
+    pub fn volume_named(&self, owner: VolumeOwner, name: &str) -> Result<VolumeId, VolumeError> {
         self.pool.check_ready()?;
-        let (slot, id) = match (
-            self.pool.table.volume_named(name),
-            self.find_distributed(name),
-        ) {
-            (Ok((slot, row)), _) => (slot, row.id),
-            (_, Some(volume)) => (distributed::SLOT, volume.id),
-            (Err(error), None) => return Err(error),
-        };
-        Ok(VolumeId { slot, id })
+        let distributed = self.find_distributed(name);
+        if let Some(volume) = distributed.filter(|_| owner == VolumeOwner::Users) {
+            return Ok(VolumeId {
+                slot: distributed::SLOT,
+                id: volume.id,
+            });
+        }
+        let (slot, row) = self.pool.table.volume_named(owner, name)?;
+        Ok(VolumeId { slot, id: row.id })
     }
 }
 
@@ -493,6 +501,7 @@ impl BlockPool {
         self.lost_pages = 0;
         self.live.clear();
         self.locked.clear();
+        self.leftovers.clear();
         self.unmounts += 1;
     }
 

@@ -2,7 +2,9 @@
 
 limits! {
     /// Maximum number of volumes. A small disk has fewer, because their table must fit into its log.
-    VOLUMES_MAX = 4096;
+    VOLUMES_MAX = 4092;
+    /// Number of further volumes that only the store, distributed storage and backups may create.
+    VOLUMES_RESERVED = 4;
     /// Maximum number of snapshots, across all volumes. A small disk has fewer, too.
     VOLUME_SNAPSHOTS_MAX = 4096;
     /// Maximum number of disks that mirror the pool.
@@ -40,3 +42,6 @@ limits! {
     /// Maximum number of volume commands that can run at the same time.
     VOLUME_COMMANDS_MAX = 8;
 }
+
+/// The slots of the table of volumes.
+pub(crate) const VOLUME_SLOTS: usize = VOLUMES_MAX + VOLUMES_RESERVED;

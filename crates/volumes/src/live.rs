@@ -2,8 +2,10 @@
 
 use crate::error::VolumeDamage;
 use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
+use crate::owner::VolumeOwner;
 use crate::page::BLOCK_BYTES;
 use crate::row::{BlockMapTree, VolumeKind, VolumeLimits, VolumeName, VolumeRow, levels_of};
+use crate::tree::TreeGrowth;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
@@ -11,6 +13,7 @@ use {VolumeEvent as E, VolumeState as S};
 
 pub(crate) struct LiveVolume {
     pub id: u32,
+    pub owner: VolumeOwner,
     pub name: VolumeName,
     pub state: VolumeState,
     pub tenant: Option<Tenant>,
@@ -19,6 +22,7 @@ pub(crate) struct LiveVolume {
     pub blocks: u64,
     /// The volume's map tree, including the changes of the open transaction.
     pub tree: BlockMapTree,
+    pub growth: TreeGrowth,
     /// Whether data was lost; persisted in the volume's row.
     pub is_damaged: bool,
     /// The number of running requests.
@@ -71,6 +75,7 @@ impl LiveVolume {
     pub(crate) fn new(row: &VolumeRow, state: VolumeState) -> Self {
         let mut live = Self {
             id: row.id,
+            owner: row.owner,
             name: row.name.clone(),
             state,
             tenant: row.tenant,
@@ -78,6 +83,7 @@ impl LiveVolume {
             kind: row.kind,
             blocks: row.blocks,
             tree: row.tree,
+            growth: TreeGrowth::starting_at(&row.tree),
             is_damaged: row.is_damaged,
             pending: 0,
             counters: VolumeCounters::default(),

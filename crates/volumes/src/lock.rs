@@ -2,7 +2,7 @@
 //!
 //! Invariant: a lock ends when the pool is unmounted, because completed writes may have been lost.
 
-use crate::{BlockPool, VolumeError, VolumeId, VolumeName, Volumes};
+use crate::{BlockPool, VolumeError, VolumeId, VolumeName, VolumeOwner, Volumes};
 
 impl Volumes {
     /// Reserves changes to a volume for `VolumeCaller::Files`. It can still be read, and snapshotted.
@@ -42,8 +42,12 @@ impl BlockPool {
         }
     }
 
-    pub(crate) fn check_name_unlocked(&self, name: &VolumeName) -> Result<(), VolumeError> {
-        let found = self.table.volume_named(name);
+    pub(crate) fn check_name_unlocked(
+        &self,
+        owner: VolumeOwner,
+        name: &VolumeName,
+    ) -> Result<(), VolumeError> {
+        let found = self.table.volume_named(owner, name);
         found.map_or(Ok(()), |(slot, row)| {
             self.check_unlocked(VolumeId { slot, id: row.id })
         })

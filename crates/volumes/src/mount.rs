@@ -13,6 +13,7 @@ use crate::page::PagePosition;
 use crate::page::{BLOCK_BYTES, BLOCK_SECTORS, BlockPointer};
 use crate::reaper::Reaper;
 use crate::ref_counts::{CountsMiss, SPACE_BUFFERS};
+use crate::request::VolumeId;
 use crate::row::{JournalRow, PoolRow, RowError, SpaceMapRow};
 use crate::scrub::Scrub;
 use crate::space_map::{SpaceEntry, SpaceLayout};
@@ -431,10 +432,14 @@ impl BlockPool {
         self.open.generation = generation + 1;
         self.commit.reset(generation);
         self.live.clear();
+        self.leftovers.clear();
         for (slot, row) in self.table.volumes() {
             self.live.resize_with(slot, || None);
             self.live
                 .push(Some(LiveVolume::new(row, VolumeState::Initializing)));
+            if row.owner.is_temporary() {
+                self.leftovers.push(VolumeId { slot, id: row.id });
+            }
         }
     }
 

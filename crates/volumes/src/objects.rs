@@ -16,7 +16,7 @@ use crate::page::BLOCK_BYTES;
 use crate::request::VolumeOperation::{self, Discard, Flush, Read};
 use crate::request::{VolumeCaller, VolumeCompletion, VolumeId, VolumeRequest};
 use crate::row::{VolumeKind, VolumeName};
-use crate::{BlockPool, Volumes};
+use crate::{BlockPool, VolumeOwner, Volumes};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
@@ -117,10 +117,15 @@ impl Objects {
     }
 
     /// Whether an operation is running on `volume`.
-    pub(crate) fn is_running_on(&self, pool: &BlockPool, volume: &VolumeName) -> bool {
+    pub(crate) fn is_running_on(
+        &self,
+        pool: &BlockPool,
+        owner: VolumeOwner,
+        volume: &VolumeName,
+    ) -> bool {
         let running = self.running.as_ref();
         let live = running.and_then(|running| pool.live_of(running.volume));
-        live.is_some_and(|live| live.name == *volume)
+        live.is_some_and(|live| live.owner == owner && live.name == *volume)
     }
 }
 
@@ -197,7 +202,7 @@ impl Volumes {
     ) -> Result<(), VolumeError> {
         let live = self.pool.live_of(volume).ok_or(VolumeError::NoVolume)?;
         // Refuse while a restore is waiting: a directory block read now could later overwrite the restored one.
-        if self.changes.is_restore_waiting(&live.name) {
+        if self.changes.is_restore_waiting(live.owner, &live.name) {
             return Err(VolumeError::Busy);
         }
         if !live.kind.has_keys() {

@@ -14,11 +14,18 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_block::IoPriority;
 
-/// Identifies a volume. A new volume that reuses a name has a different id.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The handle of a volume, which its owner gets from `Volumes::volume_named`. The default one is that of no volume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct VolumeId {
-    pub slot: usize,
-    pub id: u32,
+    pub(crate) slot: usize,
+    pub(crate) id: u32,
+}
+
+impl VolumeId {
+    /// A new volume that reuses a name has a different number.
+    pub const fn number(self) -> u32 {
+        self.id
+    }
 }
 
 /// Identifies who submitted a request. It is returned with the result.
@@ -38,7 +45,7 @@ pub enum VolumeCaller {
     ReplicaReserve,
     /// A backup or restore, which copies keyed volumes block by block, too.
     Backup,
-    /// The replicated store, for its snapshots. It may use the reserved blocks, and an attached volume.
+    /// The replicated store, for its snapshots. It may use the reserved blocks.
     Store,
     /// The file system of a container's volume, which has locked it.
     Files,

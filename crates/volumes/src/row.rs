@@ -3,8 +3,9 @@
 //! Invariant: each row from `JournalRecord::parse` is valid on its own; the table checks consistency between rows.
 
 use crate::limits::{
-    VOLUME_NAME_MAX, VOLUME_RECORD_BYTES, VOLUME_REPLICAS_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX,
+    VOLUME_NAME_MAX, VOLUME_RECORD_BYTES, VOLUME_REPLICAS_MAX, VOLUME_SLOTS, VOLUME_SNAPSHOTS_MAX,
 };
+use crate::owner::VolumeOwner;
 use crate::page::{BlockPointer, LEVELS_MAX, POINTER_BYTES, levels_for};
 use crate::space_map::SpaceEntry;
 use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
@@ -17,6 +18,8 @@ const MAGIC: u32 = u32::from_le_bytes(*b"RVOL");
 const HEADER_BYTES: usize = 14;
 /// Set in the tag of a row whose slot takes two bytes instead of one.
 const WIDE_SLOT: u8 = 0x80;
+/// A volume's kind and its owner share a byte. Kernels that know no owners reject all rows but those of the users.
+const OWNER_SHIFT: u8 = 4;
 const COUNT_AT: usize = 12;
 /// The maximum size of the rows for one change. A change writes at most one pool row, one volume row and one snapshot
 /// row. The rest is for the rows that end a transaction: the space map and the stale members.
@@ -71,6 +74,7 @@ pub struct SpaceMapRow {
 pub struct VolumeRow {
     /// The volume's id, which is never zero and never reused.
     pub id: u32,
+    pub owner: VolumeOwner,
     pub name: VolumeName,
     pub kind: VolumeKind,
     pub tenant: Option<Tenant>,
@@ -85,6 +89,7 @@ pub struct VolumeRow {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotRow {
     pub id: u32,
+    pub owner: VolumeOwner,
     pub name: VolumeName,
     pub kind: VolumeKind,
     /// The source volume, which may have been deleted.
@@ -221,7 +226,8 @@ impl JournalRecord {
                 put_slot(&mut put, 1, *slot)?;
                 put(&volume.id.to_le_bytes())?;
                 put_name(&mut put, &volume.name)?;
-                put(&[volume.kind as u8, tenant as u8, flags])?;
+                put_kind_and_owner(&mut put, volume.kind, volume.owner)?;
+                put(&[tenant as u8, flags])?;
                 put(&volume.blocks.to_le_bytes())?;
                 put_tree(&mut put, &volume.tree)?;
                 put(&volume.latest_snapshot.to_le_bytes())?;
@@ -238,7 +244,7 @@ impl JournalRecord {
                 put_slot(&mut put, 4, *slot)?;
                 put(&snapshot.id.to_le_bytes())?;
                 put_name(&mut put, &snapshot.name)?;
-                put(&[snapshot.kind as u8])?;
+                put_kind_and_owner(&mut put, snapshot.kind, snapshot.owner)?;
                 put(&snapshot.volume.to_le_bytes())?;
                 put(&snapshot.parent.to_le_bytes())?;
                 put(&snapshot.blocks.to_le_bytes())?;
@@ -292,6 +298,10 @@ fn put_name(put: &mut Put<'_>, name: &VolumeName) -> Result<(), Full> {
     put(name.as_bytes())
 }
 
+fn put_kind_and_owner(put: &mut Put<'_>, kind: VolumeKind, owner: VolumeOwner) -> Result<(), Full> {
+    put(&[(owner as u8) << OWNER_SHIFT | kind as u8])
+}
+
 fn put_tree(put: &mut Put<'_>, tree: &BlockMapTree) -> Result<(), Full> {
     put(&tree.root.emit())?;
     put(&tree.data_blocks.to_le_bytes())?;
@@ -316,9 +326,11 @@ fn read_slot(reader: &mut Reader<'_>, tag: u8, limit: usize) -> Result<usize, Ro
     require(slot, slot < limit)
 }
 
-fn read_kind(reader: &mut Reader<'_>) -> Result<VolumeKind, RowError> {
-    let kind = VolumeKind::ALL.get(usize::from(reader.u8()?));
-    kind.copied().ok_or(RowError::Value)
+fn read_kind_and_owner(reader: &mut Reader<'_>) -> Result<(VolumeKind, VolumeOwner), RowError> {
+    let byte = usize::from(reader.u8()?);
+    let kind = VolumeKind::ALL.get(byte % (1 << OWNER_SHIFT)).copied();
+    let owner = VolumeOwner::ALL.get(byte >> OWNER_SHIFT).copied();
+    kind.zip(owner).ok_or(RowError::Value)
 }
 
 fn read_name(reader: &mut Reader<'_>) -> Result<VolumeName, RowError> {
@@ -366,15 +378,15 @@ fn read_row(reader: &mut Reader<'_>) -> Result<JournalRow, RowError> {
     Ok(match tag & !WIDE_SLOT {
         0 => JournalRow::Pool(read_pool(reader)?),
         1 => {
-            let slot = read_slot(reader, tag, VOLUMES_MAX)?;
+            let slot = read_slot(reader, tag, VOLUME_SLOTS)?;
             JournalRow::Volume(slot, read_volume(reader)?)
         }
         2 => JournalRow::Tree(
-            read_slot(reader, tag, VOLUMES_MAX)?,
+            read_slot(reader, tag, VOLUME_SLOTS)?,
             read_id(reader)?,
             read_tree(reader)?,
         ),
-        3 => JournalRow::VolumeDeleted(read_slot(reader, tag, VOLUMES_MAX)?),
+        3 => JournalRow::VolumeDeleted(read_slot(reader, tag, VOLUME_SLOTS)?),
         4 => {
             let slot = read_slot(reader, tag, VOLUME_SNAPSHOTS_MAX)?;
             JournalRow::Snapshot(slot, read_snapshot(reader)?)
@@ -392,12 +404,15 @@ fn read_row(reader: &mut Reader<'_>) -> Result<JournalRow, RowError> {
 }
 
 fn read_volume(reader: &mut Reader<'_>) -> Result<VolumeRow, RowError> {
-    let (id, name, kind) = (read_id(reader)?, read_name(reader)?, read_kind(reader)?);
+    let id = read_id(reader)?;
+    let name = read_name(reader)?;
+    let (kind, owner) = read_kind_and_owner(reader)?;
     let (low, flags) = (usize::from(reader.u8()?), usize::from(reader.u8()?));
     let tenant = (flags >> 1 << 8 | low).checked_sub(1);
     let tenant = tenant.map(|number| Tenant::new(number).ok_or(RowError::Value));
     Ok(VolumeRow {
         id,
+        owner,
         name,
         kind,
         tenant: tenant.transpose()?,
@@ -413,10 +428,14 @@ fn read_volume(reader: &mut Reader<'_>) -> Result<VolumeRow, RowError> {
 }
 
 fn read_snapshot(reader: &mut Reader<'_>) -> Result<SnapshotRow, RowError> {
+    let id = read_id(reader)?;
+    let name = read_name(reader)?;
+    let (kind, owner) = read_kind_and_owner(reader)?;
     Ok(SnapshotRow {
-        id: read_id(reader)?,
-        name: read_name(reader)?,
-        kind: read_kind(reader)?,
+        id,
+        owner,
+        name,
+        kind,
         volume: read_id(reader)?,
         parent: reader.u32()?,
         blocks: read_blocks(reader)?,

@@ -102,6 +102,7 @@ impl BlockPool {
             cache: &mut self.cache,
             counts: &mut self.counts,
             tree: &mut live.tree,
+            growth: &mut live.growth,
             levels: live.levels,
             volume,
             generation: self.open.generation,
@@ -119,7 +120,6 @@ impl BlockPool {
         let name = || live.name.clone();
         let is_allowed = match request.caller {
             VolumeCaller::Tenant(tenant) => live.tenant == Some(tenant),
-            VolumeCaller::Store => true,
             _ => live.tenant.is_none(),
         };
         if !is_allowed {

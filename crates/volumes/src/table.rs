@@ -3,7 +3,8 @@
 //! Invariant: at runtime and during recovery, rows change the table through the same `apply`.
 
 use crate::error::VolumeError;
-use crate::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
+use crate::limits::{VOLUME_SLOTS, VOLUME_SNAPSHOTS_MAX};
+use crate::owner::VolumeOwner;
 use crate::row::{
     BlockMapTree, JournalRecord, JournalRow, PoolRow, RowError, SnapshotRow, SpaceMapRow,
     VolumeName, VolumeRow, levels_of,
@@ -25,7 +26,8 @@ pub struct VolumeTable {
     /// The slots, by id.
     volume_slots: SortedMap<u32, usize>,
     snapshot_slots: SortedMap<u32, usize>,
-    names: BTreeMap<String, TreeRoot>,
+    /// The names of each owner.
+    names: [BTreeMap<String, TreeRoot>; VolumeOwner::ALL.len()],
     /// Generation of the last transaction.
     generation: u64,
     /// A checkpoint being replayed, which takes effect once complete.
@@ -40,14 +42,14 @@ pub(crate) enum TreeRoot {
 }
 
 impl TreeRoot {
-    pub(crate) const COUNT: usize = VOLUMES_MAX + VOLUME_SNAPSHOTS_MAX;
+    pub(crate) const COUNT: usize = VOLUME_SLOTS + VOLUME_SNAPSHOTS_MAX;
 
     /// Returns the root at `index`. The roots of volumes are numbered before those of snapshots.
     pub(crate) const fn at(index: usize) -> Option<Self> {
-        if index < VOLUMES_MAX {
+        if index < VOLUME_SLOTS {
             Some(Self::Volume(index))
         } else if index < Self::COUNT {
-            Some(Self::Snapshot(index - VOLUMES_MAX))
+            Some(Self::Snapshot(index - VOLUME_SLOTS))
         } else {
             None
         }
@@ -64,7 +66,7 @@ impl VolumeTable {
             snapshots: BTreeMap::new(),
             volume_slots: SortedMap::new(),
             snapshot_slots: SortedMap::new(),
-            names: BTreeMap::new(),
+            names: Default::default(),
             generation: 0,
             next: None,
         }
@@ -98,22 +100,30 @@ impl VolumeTable {
         self.snapshots.iter().map(|(slot, row)| (*slot, row))
     }
 
-    pub(crate) fn volume_named(&self, name: &str) -> Result<(usize, &VolumeRow), VolumeError> {
-        match self.names.get(name) {
+    pub(crate) fn volume_named(
+        &self,
+        owner: VolumeOwner,
+        name: &str,
+    ) -> Result<(usize, &VolumeRow), VolumeError> {
+        match self.names[owner as usize].get(name) {
             Some(TreeRoot::Volume(slot)) => Ok((*slot, &self.volumes[slot])),
             _ => Err(VolumeError::NoVolume),
         }
     }
 
-    pub(crate) fn snapshot_named(&self, name: &str) -> Result<(usize, &SnapshotRow), VolumeError> {
-        match self.names.get(name) {
+    pub(crate) fn snapshot_named(
+        &self,
+        owner: VolumeOwner,
+        name: &str,
+    ) -> Result<(usize, &SnapshotRow), VolumeError> {
+        match self.names[owner as usize].get(name) {
             Some(TreeRoot::Snapshot(slot)) => Ok((*slot, &self.snapshots[slot])),
             _ => Err(VolumeError::NoSnapshot),
         }
     }
 
-    pub(crate) fn is_taken(&self, name: &str) -> bool {
-        self.names.contains_key(name)
+    pub(crate) fn is_taken(&self, owner: VolumeOwner, name: &str) -> bool {
+        self.names[owner as usize].contains_key(name)
     }
 
     /// Returns the first free slot for a snapshot.
@@ -291,10 +301,15 @@ impl VolumeTable {
             }
             JournalRow::Volume(slot, volume) => {
                 self.check_tree(&volume.tree)?;
-                self.check_identity(volume.id, &volume.name, TreeRoot::Volume(slot))?;
+                self.check_identity(
+                    volume.id,
+                    volume.owner,
+                    &volume.name,
+                    TreeRoot::Volume(slot),
+                )?;
                 self.remove_volume(slot);
                 self.volume_slots.insert(volume.id, slot);
-                self.names
+                self.names[volume.owner as usize]
                     .insert(volume.name.as_str().into(), TreeRoot::Volume(slot));
                 self.volumes.insert(slot, volume);
             }
@@ -306,11 +321,16 @@ impl VolumeTable {
             JournalRow::VolumeDeleted(slot) => require(self.remove_volume(slot).is_some())?,
             JournalRow::Snapshot(slot, snapshot) => {
                 self.check_tree(&snapshot.tree)?;
-                self.check_identity(snapshot.id, &snapshot.name, TreeRoot::Snapshot(slot))?;
+                self.check_identity(
+                    snapshot.id,
+                    snapshot.owner,
+                    &snapshot.name,
+                    TreeRoot::Snapshot(slot),
+                )?;
                 require(snapshot.parent != snapshot.id)?;
                 self.remove_snapshot(slot);
                 self.snapshot_slots.insert(snapshot.id, slot);
-                self.names
+                self.names[snapshot.owner as usize]
                     .insert(snapshot.name.as_str().into(), TreeRoot::Snapshot(slot));
                 self.snapshots.insert(slot, snapshot);
             }
@@ -327,14 +347,14 @@ impl VolumeTable {
     fn remove_volume(&mut self, slot: usize) -> Option<VolumeRow> {
         let row = self.volumes.remove(&slot)?;
         self.volume_slots.remove(&row.id);
-        self.names.remove(row.name.as_str());
+        self.names[row.owner as usize].remove(row.name.as_str());
         Some(row)
     }
 
     fn remove_snapshot(&mut self, slot: usize) -> Option<SnapshotRow> {
         let row = self.snapshots.remove(&slot)?;
         self.snapshot_slots.remove(&row.id);
-        self.names.remove(row.name.as_str());
+        self.names[row.owner as usize].remove(row.name.as_str());
         Some(row)
     }
 
@@ -357,18 +377,24 @@ impl VolumeTable {
         require(tree.root.block < pool.blocks && tree.root.birth <= self.generation)
     }
 
-    /// Checks that the name and id are unique.
-    fn check_identity(&self, id: u32, name: &VolumeName, root: TreeRoot) -> Result<(), RowError> {
-        let owners = [
+    /// Checks that the id is unique, and the name among those of its owner.
+    fn check_identity(
+        &self,
+        id: u32,
+        owner: VolumeOwner,
+        name: &VolumeName,
+        root: TreeRoot,
+    ) -> Result<(), RowError> {
+        let holders = [
             self.volume_slots.get(&id).copied().map(TreeRoot::Volume),
             self.snapshot_slots
                 .get(&id)
                 .copied()
                 .map(TreeRoot::Snapshot),
-            self.names.get(name.as_str()).copied(),
+            self.names[owner as usize].get(name.as_str()).copied(),
         ];
         let is_known = self.pool.as_ref().is_some_and(|pool| id <= pool.last_id);
-        require(is_known && owners.iter().flatten().all(|owner| *owner == root))
+        require(is_known && holders.iter().flatten().all(|holder| *holder == root))
     }
 
     /// All rows of the table, for a checkpoint.
@@ -416,6 +442,7 @@ mod tests {
             slot,
             VolumeRow {
                 id,
+                owner: VolumeOwner::Users,
                 name: VolumeName::truncated(name),
                 kind: VolumeKind::Block,
                 tenant: None,
@@ -433,6 +460,7 @@ mod tests {
             slot,
             SnapshotRow {
                 id,
+                owner: VolumeOwner::Users,
                 name: VolumeName::truncated(name),
                 kind: VolumeKind::Block,
                 volume: 1,

@@ -36,6 +36,7 @@ pub(crate) struct TreeWriter<'a> {
     pub cache: &'a mut MapCache,
     pub counts: &'a mut RefCounts,
     pub tree: &'a mut BlockMapTree,
+    pub growth: &'a mut TreeGrowth,
     pub levels: u8,
     pub volume: usize,
     pub generation: u64,
@@ -116,6 +117,23 @@ pub(crate) fn seek_written(
     Ok(())
 }
 
+/// Counts the data blocks of a tree that are newer than the tree from which it started.
+#[derive(Clone, Copy)]
+pub(crate) struct TreeGrowth {
+    /// No block of the original tree has a later generation.
+    since: u64,
+    pub blocks: u64,
+}
+
+impl TreeGrowth {
+    pub(crate) const fn starting_at(tree: &BlockMapTree) -> Self {
+        Self {
+            since: tree.root.birth,
+            blocks: 0,
+        }
+    }
+}
+
 impl TreeWriter<'_> {
     /// Checks that a range can be changed now, which requires cached map pages, their reference counts, and free space.
     /// The range may span at most two leaves.
@@ -169,6 +187,7 @@ impl TreeWriter<'_> {
                 set_entry(self.cache.bytes_mut(leaf), index, &fresh);
                 self.release(old);
                 self.tree.data_blocks = self.tree.data_blocks.saturating_add(1);
+                self.growth.blocks += 1;
             }
             done += in_leaf.len();
         }
@@ -218,6 +237,9 @@ impl TreeWriter<'_> {
         if !old.is_none() {
             self.counts.decrement(old.block);
             self.tree.data_blocks = self.tree.data_blocks.saturating_sub(1);
+            if old.birth > self.growth.since {
+                self.growth.blocks = self.growth.blocks.saturating_sub(1);
+            }
         }
     }
 

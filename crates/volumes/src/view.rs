@@ -6,7 +6,7 @@ use crate::members::PoolMember;
 use crate::page::BLOCK_BYTES;
 use crate::row::{VolumeKind, VolumeLimits, VolumeName};
 use crate::scrub::{LostBlock, ScrubProgress};
-use crate::{Phase, PoolFailure, Volumes};
+use crate::{Phase, PoolFailure, VolumeOwner, Volumes};
 use rayos_base::log::{Level, LogFn};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
@@ -47,6 +47,8 @@ pub struct VolumeView<'a> {
     pub state: VolumeState,
     pub size_bytes: u64,
     pub referenced_bytes: u64,
+    /// The data that it holds and that was written since it was created, cloned, restored or mounted.
+    pub new_bytes: u64,
     /// Space that deleting the volume would free; `None` until counted.
     pub exclusive_bytes: Option<u64>,
     pub tenant: Option<Tenant>,
@@ -141,11 +143,13 @@ impl Volumes {
         }
     }
 
-    pub fn visit_volumes(&self, visit: &mut dyn FnMut(&VolumeView<'_>)) {
+    pub fn visit_volumes(&self, owner: VolumeOwner, visit: &mut dyn FnMut(&VolumeView<'_>)) {
         let pool = &self.pool;
         let generation = pool.table.generation();
         for (slot, live) in pool.live.iter().enumerate() {
-            let Some(live) = live else { continue };
+            let Some(live) = live.as_ref().filter(|live| live.owner == owner) else {
+                continue;
+            };
             let row = pool.table.volume(slot).filter(|row| row.id == live.id);
             let exclusive = self
                 .scrub
@@ -157,6 +161,7 @@ impl Volumes {
                 state: live.state,
                 size_bytes: bytes(live.blocks),
                 referenced_bytes: bytes(live.tree.data_blocks + live.tree.map_pages),
+                new_bytes: bytes(live.growth.blocks),
                 exclusive_bytes: exclusive.map(bytes),
                 tenant: live.tenant,
                 limits: row.map(|row| row.limits).unwrap_or_default(),
@@ -167,10 +172,10 @@ impl Volumes {
         }
     }
 
-    pub fn visit_snapshots(&self, visit: &mut dyn FnMut(&SnapshotView<'_>)) {
+    pub fn visit_snapshots(&self, owner: VolumeOwner, visit: &mut dyn FnMut(&SnapshotView<'_>)) {
         let pool = &self.pool;
         let generation = pool.table.generation();
-        for (_, row) in pool.table.snapshots() {
+        for (_, row) in pool.table.snapshots().filter(|(_, row)| row.owner == owner) {
             visit(&SnapshotView {
                 name: &row.name,
                 volume: pool.table.name_of_volume(row.volume),
@@ -193,7 +198,8 @@ impl Volumes {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        let volumes = self.pool.table.volumes().len() as u64;
+        let slots = self.pool.table.volumes().map(|(slot, _)| slot);
+        let volumes = slots.filter(|slot| *slot < self.pool.volumes_max()).count() as u64;
         let snapshots = self.pool.table.snapshots().len() as u64;
         visit(&Usage {
             capacity: self.pool.volumes_max() as u64,

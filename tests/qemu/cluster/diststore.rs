@@ -270,8 +270,11 @@ mod interop {
         let mut site = Site::with_objects(4, 12)?;
         // Corrupt the block map pages, which makes all of the node's data unreadable.
         site.flip(4, b"RMAP")?;
-        let id = site.expect(4, "log error", "storage delete diststore-")?;
-        site.ask(4, &format!("storage delete diststore-{}", &id[..8]))?;
+        let id = site.expect(4, "log error", "storage destroy diststore diststore-")?;
+        site.ask(
+            4,
+            &format!("storage destroy diststore diststore-{} --force", &id[..8]),
+        )?;
         site.expect_state(4, "healthy")?;
         for node in 1..=3 {
             site.cluster.crash(node)?;

@@ -104,7 +104,7 @@ fn vm_disk(input: &[u8]) -> Option<()> {
         let mut parts = RequestPart::split(chain, 0, 64, &mut transport, &mut memory);
         while let Some(part) = parts.pop() {
             assert!(!parts.iter().any(|it| it.conflicts_with(&part)));
-            let transfer = part.next_transfer(VolumeId { slot: 0, id: 0 });
+            let transfer = part.next_transfer(VolumeId::default());
             let (block, blocks) = (transfer.block as usize, transfer.blocks as usize);
             assert!(
                 blocks <= VOLUME_REQUEST_BLOCKS_MAX

@@ -1,7 +1,6 @@
 //! Saves and restores this node's volumes, and their containers' directories.
 
 use super::operations::{Reader, Writer};
-use crate::cluster::objects::{ObjectStore, volume_name};
 use crate::storage::Storage;
 use crate::storage::commands::files::access_file;
 use crate::subsystem::{KernelContext, TaskContext};
@@ -15,37 +14,33 @@ use rayos_base::tenant::Tenant;
 use rayos_fat::files::{FileAction, listing};
 use rayos_volumes::{
     BLOCK_BYTES, VolumeChange, VolumeCommand, VolumeError, VolumeId, VolumeKind, VolumeLimits,
-    VolumeName, VolumeOperation,
+    VolumeName, VolumeOperation, VolumeOwner,
 };
 
-/// The snapshot of the volume that is being saved, and the clone through which it is read.
-const TEMPORARY: [&str; 2] = ["rayos.backup.snapshot", "rayos.backup.clone"];
+/// The copy through which a volume is read.
+const COPY: &str = "rayos.backup.clone";
 /// A damaged file system can have directories that contain themselves.
 const PATH_BYTES_MAX: usize = 4096;
 
 /// Returns the volumes that users have created on this node.
 pub(super) fn list(cx: &KernelContext) -> Vec<LocalVolume> {
-    let node = cx.get::<ObjectStore>().node();
-    let replicas = node.map(|it| volume_name(&it.map()));
     let mut found = Vec::new();
-    cx.get::<Storage>().volumes.visit_volumes(&mut |it| {
-        let is_own = Some(it.name) == replicas.as_ref()
-            || TEMPORARY.contains(&it.name.as_str())
-            || crate::workloads::vm::sandbox::Sandbox::is_root_disk(it.name)
-            || it.name.starts_with(crate::cluster::kv::VOLUME_PREFIX);
-        found.extend(it.kind.filter(|_| !is_own).map(|kind| LocalVolume {
-            name: it.name.as_str().into(),
-            kind: kind.name().into(),
-            bytes: it.size_bytes,
-            tenant: it.tenant.map(|it| it.index()),
-            requests_per_s: it.limits.requests_per_s,
-            bytes_per_s: it.limits.bytes_per_s,
-        }));
-    });
+    cx.get::<Storage>()
+        .volumes
+        .visit_volumes(VolumeOwner::Users, &mut |it| {
+            found.extend(it.kind.map(|kind| LocalVolume {
+                name: it.name.as_str().into(),
+                kind: kind.name().into(),
+                bytes: it.size_bytes,
+                tenant: it.tenant.map(|it| it.index()),
+                requests_per_s: it.limits.requests_per_s,
+                bytes_per_s: it.limits.bytes_per_s,
+            }));
+        });
     found
 }
 
-async fn change(task: &mut TaskContext, change: VolumeChange) -> Result {
+async fn change(task: &mut TaskContext, owner: VolumeOwner, change: VolumeChange) -> Result {
     let is_removal = matches!(
         change,
         VolumeChange::Delete { .. } | VolumeChange::Detach { .. }
@@ -53,7 +48,11 @@ async fn change(task: &mut TaskContext, change: VolumeChange) -> Result {
     let command = Box::new(VolumeCommand::Change(change));
     task.wait_until(|cx| cx.get::<Storage>().volumes.can_start_command())
         .await;
-    let done = task.request(|cx, it| cx.get_mut::<Storage>().volumes.start_command(it, command));
+    let done = task.request(|cx, it| {
+        cx.get_mut::<Storage>()
+            .volumes
+            .start_command(owner, it, command)
+    });
     match done.await?.into_output() {
         Err(VolumeError::NoVolume | VolumeError::NotAttached { .. }) if is_removal => Ok(()),
         result => Ok(result.map(drop)?),
@@ -84,21 +83,19 @@ async fn transfer(
     Ok(submitted.await?.await??)
 }
 
-async fn delete_temporary(task: &mut TaskContext) -> Result {
-    for name in TEMPORARY.map(VolumeName::truncated) {
-        change(task, VolumeChange::Delete { name }).await?;
-    }
-    Ok(())
+async fn delete_copy(task: &mut TaskContext) -> Result {
+    let name = VolumeName::truncated(COPY);
+    change(task, VolumeOwner::Backup, VolumeChange::Delete { name }).await
 }
 
 pub(super) async fn save(task: &mut TaskContext, archive: &mut Writer<'_>) -> Result {
-    // An interrupted backup leaves them behind. This also fails if the pool is not usable.
-    delete_temporary(task).await?;
+    // A cancelled backup leaves it behind. This also fails if the pool is not usable.
+    delete_copy(task).await?;
     for volume in task.with(|cx, _| list(cx)) {
         let name = VolumeName::truncated(&volume.name);
         archive.add(ArchiveEntry::Volume(volume)).await?;
         let saved = save_blocks(task, name.clone(), archive).await;
-        let saved = saved.and(delete_temporary(task).await);
+        let saved = saved.and(delete_copy(task).await);
         saved.map_err(|it| format!("volume {name}: {}", it.text))?;
     }
     let mut directories = task.with(|cx, _| Containers::volume_directories(cx));
@@ -135,11 +132,18 @@ async fn save_blocks(
     volume: VolumeName,
     archive: &mut Writer<'_>,
 ) -> Result {
-    let name = VolumeName::truncated(TEMPORARY[0]);
-    change(task, VolumeChange::Snapshot { volume, name }).await?;
-    let [snapshot, name] = TEMPORARY.map(VolumeName::truncated);
-    change(task, VolumeChange::Clone { snapshot, name }).await?;
-    let id = task.with(|cx, _| cx.get::<Storage>().volumes.volume_named(TEMPORARY[1]))?;
+    let name = VolumeName::truncated(COPY);
+    change(
+        task,
+        VolumeOwner::Backup,
+        VolumeChange::Copy { volume, name },
+    )
+    .await?;
+    let id = task.with(|cx, _| {
+        cx.get::<Storage>()
+            .volumes
+            .volume_named(VolumeOwner::Backup, COPY)
+    })?;
     let mut blocks = 0..0;
     loop {
         blocks = retry_while_busy(task, |it, _| it.volumes.next_extent(id, blocks.end)).await?;
@@ -157,15 +161,16 @@ pub(super) async fn restore(
     saved: LocalVolume,
     archive: &mut Reader<'_>,
 ) -> Result {
+    let owner = VolumeOwner::Users;
     let own = || VolumeName::truncated(&saved.name);
     let kind = VolumeKind::parse(&saved.kind).ok_or("unknown type of volume")?;
     if task.with(|cx, _| list(cx).iter().any(|it| it.name == saved.name)) {
-        change(task, VolumeChange::Detach { volume: own() }).await?;
-        change(task, VolumeChange::Delete { name: own() }).await?;
+        change(task, owner, VolumeChange::Detach { volume: own() }).await?;
+        change(task, owner, VolumeChange::Delete { name: own() }).await?;
     }
     let (name, bytes) = (own(), saved.bytes);
-    change(task, VolumeChange::Create { name, kind, bytes }).await?;
-    let id = task.with(|cx, _| cx.get::<Storage>().volumes.volume_named(&saved.name))?;
+    change(task, owner, VolumeChange::Create { name, kind, bytes }).await?;
+    let id = task.with(|cx, _| cx.get::<Storage>().volumes.volume_named(owner, &saved.name))?;
     while let Some((first, data)) = archive.read_blocks().await? {
         let blocks = first..first.saturating_add((data.len() / BLOCK_BYTES) as u64);
         let write = VolumeOperation::Write { is_synced: false };
@@ -177,9 +182,11 @@ pub(super) async fn restore(
         requests_per_s: saved.requests_per_s,
         bytes_per_s: saved.bytes_per_s,
     };
-    change(task, VolumeChange::Limit { volume, limits }).await?;
+    change(task, owner, VolumeChange::Limit { volume, limits }).await?;
     match (own(), saved.tenant.and_then(Tenant::new)) {
-        (volume, Some(tenant)) => change(task, VolumeChange::Attach { volume, tenant }).await,
+        (volume, Some(tenant)) => {
+            change(task, owner, VolumeChange::Attach { volume, tenant }).await
+        }
         (_, None) => Ok(()),
     }
 }

@@ -9,6 +9,7 @@ use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_block::IoMemory;
+use rayos_volumes::VolumeOwner;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: super::commands::COMMANDS,
@@ -87,9 +88,12 @@ impl Subsystem for Storage {
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.queues.visit_measurements(visit);
         self.files.visit_measurements(visit);
-        self.volumes.visit_volumes(&mut |volume| {
-            volume.counters.visit(&[("volume", volume.name)], visit);
-        });
+        for owner in VolumeOwner::ALL {
+            self.volumes.visit_volumes(owner, &mut |volume| {
+                let labels = [("volume", volume.name.as_str()), ("owner", owner.name())];
+                volume.counters.visit(&labels, visit);
+            });
+        }
         for (log, name) in super::commands::logs::all_logs(self) {
             let view = log.view();
             let disk = Text::<8>::format(format_args!("disk{}", view.region.disk));

@@ -16,7 +16,7 @@ use rayos_block::IoPriority;
 use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_volumes::{
     BLOCK_BYTES, ChangeId, VolumeCaller, VolumeChange, VolumeCompletion, VolumeError, VolumeId,
-    VolumeKind, VolumeName, VolumeOperation, VolumeRequest,
+    VolumeKind, VolumeName, VolumeOperation, VolumeOwner, VolumeRequest,
 };
 
 pub(crate) const BUFFERS: usize = 32;
@@ -183,10 +183,11 @@ impl VolumeClient {
     pub(crate) fn submit_change(
         &mut self,
         cx: &mut KernelContext,
+        owner: VolumeOwner,
         change: VolumeChange,
     ) -> Receiver<Result<(), VolumeError>> {
         let (sender, receiver) = channel();
-        match cx.get_mut::<Storage>().volumes.submit_change(change) {
+        match cx.get_mut::<Storage>().volumes.submit_change(owner, change) {
             Ok(id) => self.changes.push((id, sender)),
             Err(error) => sender.send(Err(error)),
         }
@@ -239,16 +240,20 @@ impl VolumeClient {
     }
 }
 
-/// Looks up a volume by name, and returns its ID and size in blocks.
-pub(crate) fn find(cx: &KernelContext, name: &str) -> Result<SizedVolume, Failure> {
+/// Looks up a volume of `owner`, and returns its handle and size in blocks.
+pub(crate) fn find(
+    cx: &KernelContext,
+    owner: VolumeOwner,
+    name: &str,
+) -> Result<SizedVolume, Failure> {
     let volumes = &cx.get::<Storage>().volumes;
-    if volumes
+    let is_remote = volumes
         .find_distributed(name)
-        .is_some_and(|it| !it.is_attached)
-    {
+        .is_some_and(|it| !it.is_attached);
+    if is_remote && owner == VolumeOwner::Users {
         return Err("the volume is attached to another node; see diststore attach".into());
     }
-    let found = volumes.volume_named(name).ok().and_then(|id| {
+    let found = volumes.volume_named(owner, name).ok().and_then(|id| {
         let blocks = volumes.size_in_blocks(id)?;
         Some(SizedVolume { id, blocks })
     });

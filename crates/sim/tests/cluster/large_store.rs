@@ -5,7 +5,7 @@ use crate::assert_contains;
 use rayos_base::time::Duration;
 use rayos_kernel::storage::Storage;
 use rayos_sim::{DiskSettings, World};
-use rayos_volumes::{VolumeError, VolumeOperation};
+use rayos_volumes::{VolumeError, VolumeOperation, VolumeOwner};
 
 const MIB: u64 = 1 << 20;
 /// Eight chunks, as many as may be in flight.
@@ -60,15 +60,15 @@ struct SnapshotVolume {
 
 fn volume(world: &mut World, node: usize) -> SnapshotVolume {
     let (storage, mut found) = (world.kernel(node).cx().get::<Storage>(), None);
-    storage.volumes.visit_volumes(&mut |it| {
-        if it.name.starts_with("rayos.store.") {
+    storage
+        .volumes
+        .visit_volumes(VolumeOwner::Store, &mut |it| {
             found = Some(SnapshotVolume {
                 name: it.name.to_string(),
                 used_bytes: it.referenced_bytes,
                 moved_bytes: it.counters.read_bytes + it.counters.written_bytes,
             });
-        }
-    });
+        });
     found.unwrap_or_default()
 }
 
@@ -122,7 +122,7 @@ fn a_large_store_is_saved_and_loaded_in_bounded_steps_and_survives_power_cuts() 
     );
     for line in [format!("delete {name}"), format!("write {name} 0 text")] {
         let answer = world.exec(0, &format!("storage {line}"));
-        assert_contains(&answer.text, "attached to tenant 0");
+        assert_contains(&answer.text, "no such volume");
     }
 }
 
@@ -167,7 +167,10 @@ fn fill_pool(world: &mut World) {
     for first in (0..).step_by(32) {
         let done = world.kernel(0).cx().with(|storage: &mut Storage, cx| {
             let range = (
-                storage.volumes.volume_named("filler").unwrap(),
+                storage
+                    .volumes
+                    .volume_named(VolumeOwner::Users, "filler")
+                    .unwrap(),
                 first..first + 32,
             );
             let write = VolumeOperation::Write { is_synced: false };
@@ -211,7 +214,7 @@ fn a_node_whose_snapshot_is_gone_says_so_and_serves_nothing() {
     let name = volume(&mut world, 0).name;
     world.feed(
         0,
-        format!("storage detach {name}; storage delete {name}\n").as_bytes(),
+        format!("storage destroy store {name} --force\n").as_bytes(),
     );
     wait(&mut world, 1);
     world.power_cycle(0);

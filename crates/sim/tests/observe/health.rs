@@ -11,7 +11,9 @@ use rayos_kernel::storage::Storage;
 use rayos_redis::resp::encode_request;
 use rayos_sim::segment::{Faults, Segment};
 use rayos_sim::{DiskFaults, DiskMode, Settings, SimDisk};
-use rayos_volumes::{VolumeChange, VolumeError, VolumeLimits, VolumeName, VolumeOperation};
+use rayos_volumes::{
+    VolumeChange, VolumeError, VolumeLimits, VolumeName, VolumeOperation, VolumeOwner,
+};
 use std::ops::Range;
 
 /// The time within which `status` has to name a fault.
@@ -116,8 +118,8 @@ impl Site {
         self.send(&["INCR", "counter"]);
         // The client reads what it has written. It skips its turn while the last request is running or the pool is gone.
         let _ = match self.seconds % 2 {
-            1 => self.submit(0, "data", WRITE, self.seconds..self.seconds + 1),
-            _ => self.submit(0, "data", VolumeOperation::Read, 0..32),
+            1 => self.submit(0, VolumeOwner::Users, WRITE, self.seconds..self.seconds + 1),
+            _ => self.submit(0, VolumeOwner::Users, VolumeOperation::Read, 0..32),
         };
         if self.s3_key.is_some() {
             self.s3("GET", "/notes/a", "");
@@ -210,32 +212,30 @@ impl Site {
         world.machine(0).disks.clear();
     }
 
-    fn volume_named(&mut self, node: usize, prefix: &str) -> Option<VolumeName> {
+    fn volume_of(&mut self, node: usize, owner: VolumeOwner) -> Option<VolumeName> {
         let storage: &Storage = self.lab.world.kernel(node).cx().get();
         let mut found = None;
-        storage.volumes.visit_volumes(&mut |it| {
-            if it.name.starts_with(prefix) {
-                found = Some(it.name.clone());
-            }
-        });
+        storage
+            .volumes
+            .visit_volumes(owner, &mut |it| found = Some(it.name.clone()));
         found
     }
 
-    /// Submits a request to the volume whose name starts with `prefix`, past all checks of commands.
+    /// Submits a request to the only volume of `owner`.
     fn submit(
         &mut self,
         node: usize,
-        prefix: &str,
+        owner: VolumeOwner,
         operation: VolumeOperation,
         blocks: Range<u64>,
     ) -> Result<VolumeReply, VolumeError> {
-        let name = self.volume_named(node, prefix);
+        let name = self.volume_of(node, owner);
         let name = name.ok_or(VolumeError::NoVolume)?;
         self.lab.world.wake(node);
         let cx = self.lab.world.kernel(node).cx();
         cx.with(|storage: &mut Storage, cx| {
             let volumes = &mut storage.volumes;
-            let volume = volumes.volume_named(&name)?;
+            let volume = volumes.volume_named(owner, &name)?;
             volumes.submit_raw((volume, blocks), operation, b"data", &mut cx.machine)
         })
     }
@@ -246,11 +246,14 @@ impl Site {
         reply.try_recv().unwrap().unwrap()
     }
 
-    /// Changes the store's volume, past all checks of commands.
+    /// Changes the store's volume, which no command can.
     fn change_store_volume(&mut self, change: fn(VolumeName) -> VolumeChange) {
-        let name = self.volume_named(0, "rayos.store.").unwrap();
+        let name = self.volume_of(0, VolumeOwner::Store).unwrap();
         let storage: &mut Storage = self.lab.world.kernel(0).cx().get_mut();
-        let id = storage.volumes.submit_change(change(name)).unwrap();
+        let id = storage
+            .volumes
+            .submit_change(VolumeOwner::Store, change(name))
+            .unwrap();
         self.lab.world.wake(0);
         self.lab.world.run_until(Duration::from_secs(1), |world| {
             let storage: &mut Storage = world.kernel(0).cx().get_mut();
@@ -260,7 +263,9 @@ impl Site {
 
     fn fill_pool(&mut self) {
         for first in (0..).step_by(32) {
-            let reply = self.submit(0, "data", WRITE, first..first + 32).unwrap();
+            let reply = self
+                .submit(0, VolumeOwner::Users, WRITE, first..first + 32)
+                .unwrap();
             if let Err(error) = self.finish(reply) {
                 assert_eq!(error, VolumeError::NoSpace);
                 break;
@@ -272,7 +277,12 @@ impl Site {
     fn wipe_replicas(&mut self, node: usize) {
         for first in (0..1024).step_by(32) {
             let blocks = first..first + 32;
-            let reply = self.submit(node, "diststore-", VolumeOperation::Discard, blocks);
+            let reply = self.submit(
+                node,
+                VolumeOwner::Diststore,
+                VolumeOperation::Discard,
+                blocks,
+            );
             self.finish(reply.unwrap()).unwrap();
         }
     }
@@ -329,7 +339,6 @@ fn status_names_a_disk_that_corrupts_data() {
 #[test]
 fn status_names_a_snapshot_volume_that_is_gone_or_throttled() {
     let delete = |site: &mut Site| {
-        site.change_store_volume(|volume| VolumeChange::Detach { volume });
         site.change_store_volume(|name| VolumeChange::Delete { name });
     };
     let throttle = |site: &mut Site| {

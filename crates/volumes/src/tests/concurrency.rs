@@ -186,7 +186,9 @@ impl Consoles {
     fn start(&mut self, command: VolumeCommand) -> PendingCommand {
         let (reply, answer) = channel();
         assert_eq!(
-            self.rig.volumes.start_command(reply, Box::new(command)),
+            self.rig
+                .volumes
+                .start_command(self.rig.owner, reply, Box::new(command)),
             Ok(())
         );
         answer

@@ -36,7 +36,10 @@ fn a_seek_finds_the_blocks_written_after_a_generation_also_after_a_mount() {
     assert_eq!(rig.flush("db"), Ok(()));
     let mut rig = rig.cut();
     assert_eq!(rig.write("db", 253, &[4], false), Ok(()));
-    let (volume, mut rest) = (rig.volumes.volume_named("db").unwrap(), 0..1 << 30);
+    let (volume, mut rest) = (
+        rig.volumes.volume_named(rig.owner, "db").unwrap(),
+        0..1 << 30,
+    );
     for expected in [Some(253), Some(1 << 29), None] {
         while rig.volumes.seek_written(volume, &mut rest, since) == Err(VolumeError::Busy) {
             rig.run_until_idle();
@@ -210,7 +213,10 @@ fn disk_removal_at_any_point_completes_all_requests_and_corrupts_nothing() {
             volume: name("db"),
             name: name("half"),
         };
-        let id = rig.volumes.submit_change(change).expect("it is taken on");
+        let id = rig
+            .volumes
+            .submit_change(rig.owner, change)
+            .expect("it is taken on");
         for _ in 0..seed {
             rig.run_event();
         }

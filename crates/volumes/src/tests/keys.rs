@@ -11,7 +11,10 @@ use std::vec::Vec;
 
 impl Rig {
     fn start(&mut self, key: &str, operation: KeyOperation, bytes: &[u8]) {
-        let volume = self.volumes.volume_named("bag").expect("it is there");
+        let volume = self
+            .volumes
+            .volume_named(self.owner, "bag")
+            .expect("it is there");
         let mut data = self.buffer();
         data.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
         let (key, data) = (VolumeKey::truncated(key), Some(data));

@@ -8,6 +8,7 @@ mod guarantees;
 mod keys;
 mod limits;
 mod model;
+mod owners;
 mod power_cuts;
 mod rows;
 mod scrubbing;
@@ -53,6 +54,7 @@ pub(crate) struct Rig {
     pub data: Vec<Buffer>,
     pub number: u64,
     pub caller: VolumeCaller,
+    pub owner: VolumeOwner,
     /// States that recovery may produce after a power cut.
     pub allowed_states: Vec<PoolContents>,
     pub cutter: Option<PowerCutter>,
@@ -153,6 +155,7 @@ impl Rig {
             data: Vec::new(),
             number: 0,
             caller: VolumeCaller::Kernel,
+            owner: VolumeOwner::Users,
             allowed_states: [PoolContents::default()].into(),
             cutter: None,
         }
@@ -295,7 +298,7 @@ impl Rig {
         blocks: u64,
         data: Option<Buffer>,
     ) -> Result<u64, VolumeError> {
-        let volume = self.volumes.volume_named(volume)?;
+        let volume = self.volumes.volume_named(self.owner, volume)?;
         self.number += 1;
         let request = VolumeRequest {
             volume,
@@ -399,7 +402,7 @@ impl Rig {
     }
 
     pub(crate) fn change(&mut self, change: VolumeChange) -> Result<(), VolumeError> {
-        let id = self.volumes.submit_change(change)?;
+        let id = self.volumes.submit_change(self.owner, change)?;
         self.run_until(|volumes| volumes.poll_change(id))
     }
 

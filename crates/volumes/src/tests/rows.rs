@@ -1,6 +1,7 @@
 //! Table rows survive a round trip.
 
 use crate::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUMES_MAX};
+use crate::owner::VolumeOwner;
 use crate::page::BlockPointer;
 use crate::row::{
     BlockMapTree, JournalRecord, JournalRow, PoolRow, RowError, SnapshotRow, SpaceMapRow,
@@ -32,6 +33,7 @@ fn rows() -> vec::Vec<JournalRow> {
     };
     let volume = VolumeRow {
         id: 10,
+        owner: VolumeOwner::Import,
         name: VolumeName::truncated("db"),
         kind: VolumeKind::Object,
         tenant: Tenant::new(3),
@@ -46,6 +48,7 @@ fn rows() -> vec::Vec<JournalRow> {
     };
     let snapshot = SnapshotRow {
         id: 11,
+        owner: VolumeOwner::Containers,
         name: VolumeName::truncated("db-monday"),
         kind: VolumeKind::Object,
         volume: 10,

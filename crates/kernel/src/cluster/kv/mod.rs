@@ -43,7 +43,6 @@ pub use message::ProposalId;
 pub use rayos_redis::state::system::{FieldCondition, SystemError, SystemResult, TableUpdate};
 pub use replica::{ApplyError, Replica};
 pub(crate) use server::REDIS_PORT;
-pub(crate) use snapshot_volume::VOLUME_PREFIX;
 pub use subsystem::ENTRY;
 pub use system::update;
 

@@ -1,7 +1,6 @@
 //! Keeps the store's snapshot files in a volume of the pool.
 //!
-//! The volume is sparse, and each file has a fixed range of it. It is created when the store outgrows its log, and is
-//! attached to the kernel's tenant, so that commands and workloads can neither write nor delete it.
+//! The volume is sparse, and each file has a fixed range of it. It is created when the store outgrows its log.
 
 use super::capacity::PoolSpace;
 use crate::storage::Storage;
@@ -9,7 +8,6 @@ use crate::subsystem::KernelContext;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 use rayos_base::sorted::SortedMap;
-use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 use rayos_raft::{
@@ -18,12 +16,12 @@ use rayos_raft::{
 };
 use rayos_volumes::{
     BLOCK_BYTES, ChangeId, VolumeCaller, VolumeChange, VolumeCompletion, VolumeError, VolumeId,
-    VolumeKind, VolumeName, VolumeOperation, VolumeRequest, Volumes,
+    VolumeKind, VolumeName, VolumeOperation, VolumeOwner, VolumeRequest, Volumes,
 };
 
 /// The volume's name starts with this, and ends with the identity of the log that refers to it. So a node that boots
 /// from another disk of a mirror leaves the snapshots of the first one alone.
-pub(crate) const VOLUME_PREFIX: &str = "rayos.store.";
+const VOLUME_PREFIX: &str = "rayos.store.";
 const CHUNK_BLOCKS: u64 = (STORED_CHUNK_BYTES / BLOCK_BYTES) as u64;
 const FILE_BLOCKS: u64 = FILE_CHUNKS_MAX as u64 * CHUNK_BLOCKS;
 /// The pool keeps a part of its blocks for their maps.
@@ -35,11 +33,11 @@ const POLL_PERIOD: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub(super) struct SnapshotVolume {
     name: VolumeName,
-    /// The bytes that the volume uses, and its tenant, as of the last `space`.
-    seen: Option<(u64, Option<Tenant>)>,
-    /// The change that creates or attaches the volume.
+    /// The bytes that the volume uses, as of the last `space`.
+    seen: Option<u64>,
+    /// The change that creates the volume.
     change: Option<ChangeId>,
-    /// Why the volume could not be created or attached, and when to try again.
+    /// Why the volume could not be created, and when to try again.
     change_failure: Option<(VolumeError, Instant)>,
     in_flight: SortedMap<u64, SubmittedRequest>,
     next_tag: u64,
@@ -78,10 +76,10 @@ impl SnapshotVolume {
     pub(super) fn space(&mut self, storage: &Storage) -> PoolSpace {
         let (volumes, pool) = (&storage.volumes, storage.volumes.view());
         self.seen = None;
-        if volumes.volume_named(&self.name).is_ok() {
-            volumes.visit_volumes(&mut |it| {
+        if volumes.volume_named(VolumeOwner::Store, &self.name).is_ok() {
+            volumes.visit_volumes(VolumeOwner::Store, &mut |it| {
                 if *it.name == self.name && it.kind.is_some() {
-                    self.seen = Some((it.referenced_bytes, it.tenant));
+                    self.seen = Some(it.referenced_bytes);
                 }
             });
         }
@@ -96,7 +94,7 @@ impl SnapshotVolume {
     }
 
     fn used_bytes(&self) -> u64 {
-        self.seen.map_or(0, |(bytes, _)| bytes)
+        self.seen.unwrap_or(0)
     }
 
     /// Keeps other volumes from taking the space that snapshots of `bytes` in all would need.
@@ -208,38 +206,31 @@ impl SnapshotVolume {
         if let Some(id) = self.change {
             let result = volumes.poll_change(id)?;
             self.change_failure = result.err().map(|error| (error, now + RETRY_DELAY));
-            // `space` tells whether the volume is attached now.
-            (self.change, self.seen) = (None, None);
+            self.change = None;
         }
-        let (found, name) = (volumes.volume_named(&self.name), self.name.clone());
-        if self.has_snapshot && matches!(found, Err(VolumeError::NoVolume)) {
-            self.is_lost = true;
+        let found = volumes.volume_named(VolumeOwner::Store, &self.name);
+        if found != Err(VolumeError::NoVolume) {
+            return Some(found);
         }
-        let change = match (&found, self.seen) {
-            (Err(VolumeError::NoVolume), _) if is_needed => VolumeChange::Create {
-                name,
-                kind: VolumeKind::Block,
-                bytes: RAFT_FILES_MAX as u64 * FILE_BLOCKS * BLOCK_BYTES as u64,
-            },
-            (Err(VolumeError::NoVolume), _) => {
-                files.assume_empty();
-                return None;
-            }
-            (Ok(_), Some((_, None))) => VolumeChange::Attach {
-                volume: name,
-                tenant: Tenant::KERNEL,
-            },
-            _ => return Some(found),
+        self.is_lost |= self.has_snapshot;
+        if !is_needed {
+            files.assume_empty();
+            return None;
+        }
+        let change = VolumeChange::Create {
+            name: self.name.clone(),
+            kind: VolumeKind::Block,
+            bytes: RAFT_FILES_MAX as u64 * FILE_BLOCKS * BLOCK_BYTES as u64,
         };
         if self.change_failure.as_ref().is_none_or(|it| now >= it.1) {
             self.has_submitted = true;
-            match volumes.submit_change(change) {
+            match volumes.submit_change(VolumeOwner::Store, change) {
                 Ok(id) => self.change = Some(id),
                 Err(error) => self.change_failure = Some((error, now + RETRY_DELAY)),
             }
         }
         match (&self.change_failure, self.change) {
-            (Some((error, _)), None) => Some(found.map_err(|_| error.clone())),
+            (Some((error, _)), None) => Some(Err(error.clone())),
             _ => None,
         }
     }

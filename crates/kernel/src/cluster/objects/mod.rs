@@ -17,9 +17,7 @@ use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::security::Security;
 use crate::storage::Storage;
-use crate::subsystem::{
-    CommandRequest, KernelContext, Machine, RequestHealth, Subsystem, SubsystemEntry,
-};
+use crate::subsystem::{KernelContext, Machine, RequestHealth, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -46,7 +44,7 @@ use rayos_tcp::ServicePorts;
 use rayos_volumes::{
     DamageKind, DistributedAction, DistributedChange, DistributedVolume, VolumeCaller,
     VolumeChange, VolumeCompletion, VolumeError, VolumeId, VolumeKind, VolumeName, VolumeOperation,
-    VolumeRequest, VolumeState, Volumes,
+    VolumeOwner, VolumeRequest, VolumeState, Volumes,
 };
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
@@ -279,7 +277,7 @@ impl Running {
             cx.write_log(
                 Level::Error,
                 "diststore",
-                format_args!("a block map is damaged; storage delete {name} refills this node"),
+                format_args!("a block map is damaged; storage destroy diststore {name} --force refills this node"),
             );
         } else if damaged > before.0 && !is_broken {
             cx.write_log(
@@ -424,7 +422,7 @@ fn start_request(
     node: &ObjectNode,
     request: &VolumeRequest,
 ) -> Receiver<ObjectStoreResult<Vec<u8>>> {
-    let (id, operation) = (request.volume.id.into(), request.operation);
+    let (id, operation) = (request.volume.number().into(), request.operation);
     let blocks = request.block..request.block + request.blocks;
     let length = request.blocks as usize * BLOCK_BYTES;
     let data = request
@@ -487,32 +485,6 @@ impl Subsystem for ObjectStore {
         self.running.is_none()
     }
 
-    /// Refuses commands that would change the volume that holds this node's replicas. Replicas changed without the
-    /// cluster's knowledge could outvote correct ones.
-    fn authorize(
-        &mut self,
-        _: &mut KernelContext,
-        wanted: &CommandRequest<'_>,
-    ) -> Result<(), Failure> {
-        let (Some(node), "storage", [volume, ..]) =
-            (self.node(), wanted.command.name, wanted.arguments)
-        else {
-            return Ok(());
-        };
-        let is_needed = node.state().own.disk.is_some_and(|it| it.is_writable)
-            && node
-                .map()
-                .shards
-                .iter()
-                .any(|it| it.has_replica_on(node.number));
-        match wanted.action.name {
-            _ if *volume != volume_name(&node.map()).as_str() => Ok(()),
-            "read" | "qos" => Ok(()),
-            "delete" if !is_needed => Ok(()),
-            _ => Err("that volume holds replicas of the cluster; see diststore drain".into()),
-        }
-    }
-
     fn is_quiesced(&self, _: &KernelContext) -> bool {
         self.node()
             .is_none_or(|it| it.state().early_writes.unreplicated.is_empty())
@@ -567,7 +539,7 @@ pub(crate) struct ReplicaVolume {
     replies: [Option<ReplicaIoSender>; CHUNK_LOCKS_MAX],
 }
 
-pub(crate) fn volume_name(map: &PlacementMap) -> VolumeName {
+fn volume_name(map: &PlacementMap) -> VolumeName {
     VolumeName::format(format_args!("diststore-{:08x}", map.id))
 }
 
@@ -575,23 +547,29 @@ impl ReplicaVolume {
     /// Finds or creates the volume, and updates the node's disk status.
     pub(crate) fn refresh(&mut self, node: &ObjectNode, volumes: &mut Volumes) {
         let (name, pool, mut used_bytes) = (volume_name(&node.map()), volumes.view(), None);
-        volumes.visit_volumes(&mut |it| {
+        volumes.visit_volumes(VolumeOwner::Diststore, &mut |it| {
             if *it.name == name && !matches!(it.state, VolumeState::Created | VolumeState::Deleted)
             {
                 used_bytes = Some(it.referenced_bytes);
             }
         });
-        let found = volumes.volume_named(&name).ok().zip(volumes.pool_id());
+        let found = volumes
+            .volume_named(VolumeOwner::Diststore, &name)
+            .ok()
+            .zip(volumes.pool_id());
         if found.is_none()
-            && let Ok(change) = volumes.submit_change(VolumeChange::Create {
-                name,
-                kind: VolumeKind::Block,
-                bytes: CHUNK_COUNT * STORED_BYTES as u64,
-            })
+            && let Ok(change) = volumes.submit_change(
+                VolumeOwner::Diststore,
+                VolumeChange::Create {
+                    name,
+                    kind: VolumeKind::Block,
+                    bytes: CHUNK_COUNT * STORED_BYTES as u64,
+                },
+            )
         {
             volumes.forget_change(change);
         }
-        let found = found.map(|(volume, pool)| (volume, volume.id ^ pool as u32));
+        let found = found.map(|(volume, pool)| (volume, volume.number() ^ pool as u32));
         if core::mem::replace(&mut self.volume, found) != found {
             node.state().replica.damaged.clear();
         }

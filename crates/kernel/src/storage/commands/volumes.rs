@@ -8,9 +8,11 @@ use rayos_base::quantity::Quantity;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::unit::Unit;
+use rayos_block::overwrite::FORCE;
 use rayos_volumes::{
     BLOCK_BYTES, DistributedAction, ScrubMode, VolumeChange, VolumeCommand, VolumeError,
-    VolumeKind, VolumeLimits, VolumeName, Volumes, commands, is_valid_name,
+    VolumeKind, VolumeLimits, VolumeName, VolumeOwner, VolumeView, Volumes, commands,
+    is_valid_name,
 };
 
 const SIZE: Argument = required("SIZE", ArgumentKind::Text).named("--size");
@@ -18,6 +20,12 @@ const TENANT: Argument = required("TENANT", ArgumentKind::Tenant { min: 1 });
 const TYPE: Argument = optional("TYPE", ArgumentKind::Keyword(VOLUME_TYPES)).named("--type");
 pub(super) const VOLUME: Argument = required("VOLUME", ArgumentKind::Text);
 const SNAPSHOT: Argument = required("SNAPSHOT", ArgumentKind::Text);
+
+/// Any owner but the users.
+const OWNER: Argument = required(
+    "OWNER",
+    ArgumentKind::Keyword(VolumeOwner::NAMES.split_at(1).1),
+);
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "storage",
@@ -35,6 +43,8 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
             DISK_WRITE, mutating(clone);
         "delete" [required("NAME", ArgumentKind::Text)] "delete a volume or a snapshot",
             DISK_WRITE, mutating(delete);
+        "destroy" [OWNER, required("NAME", ArgumentKind::Text), flag(FORCE)]
+            "delete a volume or a snapshot of the kernel, if it is damaged", ADMINISTER, mutating(destroy);
         "qos" [VOLUME, required("REQUESTS", ArgumentKind::Text).named("--iops"), required("BYTES", ArgumentKind::Text).named("--bandwidth")]
             "limit requests and bytes per second of a volume; none removes a limit",
             DISK_WRITE, mutating(qos);
@@ -104,6 +114,12 @@ fn members(volumes: &Volumes, report: &mut Report) {
     }
 }
 
+fn visit_all_volumes(volumes: &Volumes, mut visit: impl FnMut(VolumeOwner, &VolumeView<'_>)) {
+    for owner in VolumeOwner::ALL {
+        volumes.visit_volumes(owner, &mut |volume| visit(owner, volume));
+    }
+}
+
 fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let storage = cx.get::<Storage>();
     if let Some(problem) = PoolProblem::of(storage) {
@@ -112,13 +128,13 @@ fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     }
     let volumes = &storage.volumes;
     let columns = columns![
-        name type state size_bytes referenced_bytes own_bytes tenant newest_snapshot
+        name owner type state size_bytes referenced_bytes own_bytes tenant newest_snapshot
         requests_limit_per_s bytes_limit_per_s
     ];
     let mut table = report.table("volumes", columns);
-    volumes.visit_volumes(&mut |volume| {
+    visit_all_volumes(volumes, |owner, volume| {
         table.row(cells! {
-            volume.name.as_str(), volume.kind.map_or("", VolumeKind::name), volume.state.name(),
+            volume.name.as_str(), owner.name(), volume.kind.map_or("", VolumeKind::name), volume.state.name(),
             volume.size_bytes, volume.referenced_bytes, volume.exclusive_bytes,
             none_or(volume.tenant.map(|tenant| tenant.index() as u64)),
             volume.latest_snapshot.map_or("", |name| name.as_str()), none_or(volume.limits.requests_per_s),
@@ -132,19 +148,20 @@ fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
             "remote"
         };
         table.row(cells! {
-            volume.name.as_str(), "distributed", state, volume.blocks * BLOCK_BYTES as u64,
+            volume.name.as_str(), VolumeOwner::Users.name(), "distributed", state,
+            volume.blocks * BLOCK_BYTES as u64,
             None::<u64>, None::<u64>, "none", "", "none", "none"
         });
     }
     let columns = columns![
-        name reads read_bytes writes written_bytes flushes discards throttled failed
+        name owner reads read_bytes writes written_bytes flushes discards throttled failed
         damaged repaired
     ];
     let mut table = report.table("requests", columns);
-    volumes.visit_volumes(&mut |volume| {
+    visit_all_volumes(volumes, |owner, volume| {
         let counters = &volume.counters;
         table.row(cells! {
-            volume.name.as_str(), counters.reads, counters.read_bytes, counters.writes,
+            volume.name.as_str(), owner.name(), counters.reads, counters.read_bytes, counters.writes,
             counters.written_bytes, counters.flushes, counters.discards, counters.throttled,
             counters.failed, counters.damaged, counters.repaired
         });
@@ -153,17 +170,18 @@ fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 }
 
 fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = columns![name volume before size_bytes referenced_bytes own_bytes];
+    let columns = columns![name owner volume before size_bytes referenced_bytes own_bytes];
     let mut table = report.table("snapshots", columns);
-    cx.get::<Storage>()
-        .volumes
-        .visit_snapshots(&mut |snapshot| {
+    let volumes = &cx.get::<Storage>().volumes;
+    for owner in VolumeOwner::ALL {
+        volumes.visit_snapshots(owner, &mut |snapshot| {
             table.row(cells! {
-                snapshot.name.as_str(), snapshot .volume .map_or("deleted", |name| name.as_str()) ,
+                snapshot.name.as_str(), owner.name(), snapshot.volume.map_or("deleted", |name| name.as_str()),
                 snapshot.parent.map_or("", |name| name.as_str()), snapshot.size_bytes,
                 snapshot.referenced_bytes, snapshot.exclusive_bytes
             });
         });
+    }
     Ok(())
 }
 
@@ -173,7 +191,9 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let name = name_argument(call, 0)?;
     // The only other type is `distributed`.
     let Some(kind) = VolumeKind::parse(call.text(1).unwrap_or("block")) else {
-        cx.get::<Storage>().volumes.check_new_name(&name)?;
+        cx.get::<Storage>()
+            .volumes
+            .check_new_name(VolumeOwner::Users, &name)?;
         return change_distributed(cx, name, Some(bytes));
     };
     submit_change(VolumeChange::Create { name, kind, bytes })
@@ -221,6 +241,20 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     }
 }
 
+/// The only command that reaches what the kernel owns. A lost map page keeps the pool read-only until it has run.
+fn destroy(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let owner = call.text(0).and_then(VolumeOwner::parse);
+    let owner = invariant!(some owner, "the argument was validated");
+    let name = name_argument(call, 1)?;
+    if call.text(2) != Some(FORCE) {
+        return Err(format_args!(
+            "{name} may hold the only copy of its data; add {FORCE} to delete it"
+        )
+        .into());
+    }
+    submit_as(owner, VolumeCommand::Change(VolumeChange::Delete { name }))
+}
+
 fn qos(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let requests_per_s = limit(call.text(1).unwrap_or_default(), Unit::Plain, "requests/s")?;
     let bytes_per_s = limit(call.text(2).unwrap_or_default(), Unit::Bytes, "bytes/s")?;
@@ -261,13 +295,17 @@ fn submit_change(change: VolumeChange) -> CommandResult {
 }
 
 pub(super) fn submit(request: VolumeCommand) -> CommandResult {
+    submit_as(VolumeOwner::Users, request)
+}
+
+fn submit_as(owner: VolumeOwner, request: VolumeCommand) -> CommandResult {
     Ok(CommandOutcome::wait(
         commands::TIMEOUT,
         async move |mut cx| {
             cx.wait_until(super::files::is_storage_ready).await;
             let result = cx.request(|kernel, reply| {
                 let volumes = &mut kernel.get_mut::<Storage>().volumes;
-                volumes.start_command(reply, Box::new(request))
+                volumes.start_command(owner, reply, Box::new(request))
             });
             let result = result.await?;
             cx.with(|kernel, report| {

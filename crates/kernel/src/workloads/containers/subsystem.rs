@@ -11,7 +11,7 @@ use super::{CONTAINERS_MAX, Containers, images, volumes};
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::accounts::generate_secret;
-use crate::subsystem::{CommandRequest, Failure, KernelContext, SavedSettings, Subsystem};
+use crate::subsystem::{KernelContext, SavedSettings, Subsystem};
 use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
 use alloc::format;
@@ -457,20 +457,6 @@ impl Subsystem for Containers {
             && self.migration.is_empty()
             && self.loader.is_idle()
             && self.volumes.is_idle()
-    }
-
-    /// Keeps users from forging the files of an image.
-    fn authorize(
-        &mut self,
-        _: &mut KernelContext,
-        request: &CommandRequest<'_>,
-    ) -> Result<(), Failure> {
-        match (request.command.name, request.action.name, request.arguments) {
-            ("storage", "snapshot", [_, name]) if linux::image::is_snapshot(name) => {
-                Err("that name is reserved for images".into())
-            }
-            _ => Ok(()),
-        }
     }
 
     fn is_quiesced(&self, _: &KernelContext) -> bool {

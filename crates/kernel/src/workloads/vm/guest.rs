@@ -35,7 +35,7 @@ use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileError};
 use rayos_platform::memory::guest::{GuestMemory, PageBatch};
-use rayos_volumes::{VolumeChange, VolumeOperation};
+use rayos_volumes::{VolumeChange, VolumeOperation, VolumeOwner};
 
 pub(super) const MACHINE_OFF: &str = "the machine is off; see vm start";
 /// How long a VM must have run before it may reboot. A VM that tries to reboot sooner stays off.
@@ -551,10 +551,11 @@ pub(super) async fn read_chunk(
 
 pub(super) async fn change_volumes(
     cx: &mut TaskContext,
+    owner: VolumeOwner,
     change: VolumeChange,
 ) -> Result<(), Failure> {
     Ok(with_guests(cx, |guests, kernel| {
-        guests.volume_client.submit_change(kernel, change)
+        guests.volume_client.submit_change(kernel, owner, change)
     })
     .await??)
 }

@@ -44,7 +44,7 @@ use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::{BulkService, BulkStreamId, BulkStreams};
 use rayos_platform::memory::guest::{PAGE_BYTES, PageBatch};
-use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeError, VolumeName};
+use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeError, VolumeName, VolumeOwner};
 
 const ROUNDS_MAX: u64 = 20;
 /// Pre-copy ends once a round is this short.
@@ -194,7 +194,7 @@ impl OutgoingMigration {
         self.send(cx, false).await?;
         if self.disk.is_some() {
             let name = VolumeName::truncated(&self.claim.settings.volume);
-            change_volumes(cx, VolumeChange::Delete { name }).await?;
+            change_volumes(cx, VolumeOwner::Users, VolumeChange::Delete { name }).await?;
         }
         Ok(MigrationStats {
             elapsed: ended.since(started_at),
@@ -484,7 +484,7 @@ impl IncomingMigration {
                 .ok_or(STATE_DAMAGED)?,
             (VmRecordKind::Disk, Stage::Copying(machine)) => {
                 let transfer = VolumeTransfer::for_chunk(
-                    volume_client::find(cx, &machine.1.volume)?,
+                    volume_client::find(cx, VolumeOwner::Users, &machine.1.volume)?,
                     WRITE,
                     number,
                 );
@@ -560,7 +560,11 @@ impl IncomingMigration {
             let bytes = manifest.disk_blocks.saturating_mul(BLOCK_BYTES as u64);
             let creation = volume_client::creation(&settings.volume, bytes);
             self.volume = Some(VolumeName::truncated(&settings.volume));
-            self.creation = Some(guests.volume_client.submit_change(cx, creation));
+            self.creation = Some(guests.volume_client.submit_change(
+                cx,
+                VolumeOwner::Users,
+                creation,
+            ));
         }
         self.stage = Stage::Copying(Box::new((manifest, settings, parts)));
         Ok(())
@@ -570,7 +574,8 @@ impl IncomingMigration {
         if let Some(name) = &self.volume
             && !core::mem::replace(&mut self.is_flushed, true)
         {
-            let flush = VolumeTransfer::flush(volume_client::find(cx, name)?.id);
+            let flush =
+                VolumeTransfer::flush(volume_client::find(cx, VolumeOwner::Users, name)?.id);
             self.transfer = Some(guests.volume_client.submit(cx, flush, |_| {}));
         }
         Ok(())
@@ -627,9 +632,11 @@ impl IncomingMigration {
             .into_iter()
             .for_each(|it| it.close(self.stream));
         if let Some(name) = self.volume.take() {
-            guests
-                .volume_client
-                .submit_change(cx, VolumeChange::Delete { name });
+            guests.volume_client.submit_change(
+                cx,
+                VolumeOwner::Users,
+                VolumeChange::Delete { name },
+            );
         }
         let node = self.stream.node;
         match &self.stage {

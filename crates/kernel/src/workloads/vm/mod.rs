@@ -240,7 +240,7 @@ impl Guests {
             return Err(format_args!("too many disks (at most {})", devices::DISKS.len()).into());
         }
         for name in settings.volumes() {
-            let volume = volume_client::find(cx, name)?;
+            let volume = volume_client::find(cx, settings.owner_of(disks.len()), name)?;
             let is_same = |it: &GuestDisk| it.volume.id == volume.id;
             if self.running().flat_map(|it| &it.disks).any(is_same) {
                 return Err("another virtual machine uses that volume".into());

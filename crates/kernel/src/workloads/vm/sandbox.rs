@@ -27,7 +27,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_oci::RUNTIME_SIGNATURE;
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
-use rayos_volumes::{VolumeChange, VolumeName};
+use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 
 /// Whatever a machine with one small container does not need is off, to save time and memory.
 const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 pci=off cryptomgr.notests tsc=reliable \
@@ -86,11 +86,6 @@ impl Sandbox {
         sandboxes.all.push_mut(sandbox).clone()
     }
 
-    pub fn is_root_disk(volume: &str) -> bool {
-        let id = volume.strip_prefix(ROOT_PREFIX).unwrap_or_default();
-        id.len() == 2 * ID_BYTES && id.bytes().all(|it| it.is_ascii_hexdigit())
-    }
-
     pub async fn boot(&self, cx: &mut TaskContext, options: SandboxOptions) -> Result<(), Failure> {
         // A predecessor may still hold the memory and the volumes.
         cx.wait_until(|it| it.get::<Guests>().sandboxes.dropped().next().is_none())
@@ -143,7 +138,7 @@ impl Sandbox {
             };
             for (name, disk) in guest.settings.volumes().zip(&running.disks) {
                 if disk.volume.id.is_distributed() {
-                    volume_client::find(cx, name)?;
+                    volume_client::find(cx, VolumeOwner::Users, name)?;
                 }
             }
             running.is_paused = limits.is_paused;
@@ -240,27 +235,28 @@ async fn read_runtime(
     Ok(())
 }
 
-/// Changes the pool as soon as it has room for the request.
+/// Changes the root disks or the images, as soon as the pool has room for the request.
 pub async fn change_pool(cx: &mut TaskContext, change: VolumeChange) -> Result<(), Failure> {
     cx.wait_until(|it| it.get::<Storage>().volumes.can_submit_change())
         .await;
-    change_volumes(cx, change).await
+    change_volumes(cx, VolumeOwner::Containers, change).await
 }
 
 async fn delete_unused_roots(mut cx: TaskContext) -> Result<(), Failure> {
     let mut unused = Vec::new();
     with_guests(&mut cx, |guests, cx| {
-        cx.get::<Storage>().volumes.visit_volumes(&mut |volume| {
-            if Sandbox::is_root_disk(volume.name)
-                && guests
+        cx.get::<Storage>()
+            .volumes
+            .visit_volumes(VolumeOwner::Containers, &mut |volume| {
+                if guests
                     .sandboxes
                     .all
                     .iter()
                     .all(|it| it.root != *volume.name)
-            {
-                unused.push(volume.name.clone());
-            }
-        });
+                {
+                    unused.push(volume.name.clone());
+                }
+            });
     });
     for name in unused {
         // An earlier run may be deleting it already.

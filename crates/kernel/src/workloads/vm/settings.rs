@@ -16,7 +16,7 @@ use rayos_base::quantity::Quantity;
 use rayos_base::sort::IndirectSort;
 use rayos_base::unit::Unit;
 use rayos_platform::memory::guest::{BYTES_MAX, PAGE_BYTES};
-use rayos_volumes::BLOCK_BYTES;
+use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
 
 const MEMORY_DEFAULT: usize = 128 << 20;
 const MEMORY_MIN: usize = 8 << 20;
@@ -155,6 +155,15 @@ impl VmSettings {
     pub fn volumes(&self) -> impl Iterator<Item = &String> {
         let first = Some(&self.volume).filter(|it| !it.is_empty());
         first.into_iter().chain(&self.data_volumes)
+    }
+
+    /// Whose volume a disk is. Users name all disks but the root disk of a sandbox.
+    pub const fn owner_of(&self, disk: usize) -> VolumeOwner {
+        if self.is_sandbox && disk == 0 {
+            VolumeOwner::Containers
+        } else {
+            VolumeOwner::Users
+        }
     }
 
     pub fn disk_count(&self) -> usize {

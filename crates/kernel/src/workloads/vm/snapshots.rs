@@ -23,7 +23,7 @@ use rayos_base::options;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
-use rayos_volumes::{VolumeChange, VolumeName};
+use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 
 /// Name of the disk snapshot that belongs to a VM snapshot or clone.
 fn disk_snapshot(of: &str) -> Result<VolumeName, Failure> {
@@ -39,7 +39,12 @@ fn disk_snapshot(of: &str) -> Result<VolumeName, Failure> {
 /// Takes a disk snapshot and returns its name. `of` names the VM snapshot or clone that it belongs to.
 async fn snapshot_disk(cx: &mut TaskContext, disk: &str, of: &str) -> Result<VolumeName, Failure> {
     let (volume, name) = (VolumeName::truncated(disk), disk_snapshot(of)?);
-    change_volumes(cx, VolumeChange::Snapshot { volume, name }).await?;
+    change_volumes(
+        cx,
+        VolumeOwner::Users,
+        VolumeChange::Snapshot { volume, name },
+    )
+    .await?;
     disk_snapshot(of)
 }
 
@@ -85,6 +90,7 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
             let snapshot = snapshot_disk(&mut cx, &settings.volume, &name).await?;
             let cloned = change_volumes(
                 &mut cx,
+                VolumeOwner::Users,
                 VolumeChange::Clone {
                     snapshot: snapshot.clone(),
                     name: name.clone(),
@@ -92,9 +98,11 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
             )
             .await;
             with_guests(&mut cx, |guests, kernel| {
-                guests
-                    .volume_client
-                    .submit_change(kernel, VolumeChange::Delete { name: snapshot })
+                guests.volume_client.submit_change(
+                    kernel,
+                    VolumeOwner::Users,
+                    VolumeChange::Delete { name: snapshot },
+                )
             });
             cloned?;
             settings.set_volume(&name);
@@ -131,7 +139,7 @@ impl Guests {
         });
         if started.is_err() && has_disk {
             self.volume_client
-                .submit_change(cx, VolumeChange::Delete { name });
+                .submit_change(cx, VolumeOwner::Users, VolumeChange::Delete { name });
         }
         started
     }
@@ -144,9 +152,14 @@ pub(super) fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) 
         // Size the volume for the worst case: only written blocks take up space in the pool.
         let bytes = (claim.settings.memory_bytes / 64 * 65 + RECORD_BYTES_MAX + CHUNK_BYTES)
             .next_multiple_of(CHUNK_BYTES) as u64;
-        change_volumes(&mut cx, volume_client::creation(&name, bytes)).await?;
+        change_volumes(
+            &mut cx,
+            VolumeOwner::Users,
+            volume_client::creation(&name, bytes),
+        )
+        .await?;
         if let Err(failure) = save(&mut cx, &claim, &name).await {
-            return change_volumes(&mut cx, VolumeChange::Delete { name })
+            return change_volumes(&mut cx, VolumeOwner::Users, VolumeChange::Delete { name })
                 .await
                 .and(Err(failure));
         }
@@ -159,7 +172,7 @@ pub(super) fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) 
 }
 
 async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), Failure> {
-    let volume = cx.with(|kernel, _| volume_client::find(kernel, name))?;
+    let volume = cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Users, name))?;
     let saved = claim.suspend(cx).await?;
     let mut records = VmRecordBuffer::with_manifest(&VmManifest {
         options: claim.settings.options.clone(),
@@ -228,6 +241,7 @@ pub(super) fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
         {
             change_volumes(
                 &mut cx,
+                VolumeOwner::Users,
                 VolumeChange::Restore {
                     volume: VolumeName::truncated(&settings.volume),
                     snapshot: disk_snapshot(&name)?,
@@ -254,7 +268,7 @@ async fn load(
     name: &str,
 ) -> Result<(VmParts, Digest), Failure> {
     const NO_SNAPSHOT: &str = "the volume holds no complete snapshot of a machine";
-    let volume = cx.with(|kernel, _| volume_client::find(kernel, name))?;
+    let volume = cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Users, name))?;
     let (mut records, mut hasher, mut parts) = (
         VmRecordBuffer::default(),
         Hasher::default(),

@@ -12,7 +12,7 @@ use rayos_fat::FatError;
 use rayos_ssh::sftp::DirEntry;
 use rayos_volumes::commands::{VolumeCommand, VolumeOutput};
 use rayos_volumes::limits::VOLUME_KEY_MAX;
-use rayos_volumes::{self as pool, KeyOperation, VolumeError, VolumeKey, VolumeKind};
+use rayos_volumes::{self as pool, KeyOperation, VolumeError, VolumeKey, VolumeKind, VolumeOwner};
 
 fn file(name: &str, size_bytes: u64) -> DirEntry {
     let mut file = directory_entry(name);
@@ -27,7 +27,7 @@ pub(super) async fn list_volumes(cx: &mut TaskContext) -> Vec<DirEntry> {
         kernel
             .get::<Storage>()
             .volumes
-            .visit_volumes(&mut |volume| {
+            .visit_volumes(VolumeOwner::Users, &mut |volume| {
                 names.extend(volume.kind.map(|kind| match kind {
                     VolumeKind::Block => file(volume.name, volume.size_bytes),
                     _ => directory_entry(volume.name),
@@ -60,10 +60,11 @@ pub(super) async fn submit(
     cx.wait_until(|kernel| kernel.get::<Storage>().volumes.can_start_command())
         .await;
     let served = cx.request(|kernel, sender| {
-        kernel
-            .get_mut::<Storage>()
-            .volumes
-            .start_command(sender, Box::new(request))
+        kernel.get_mut::<Storage>().volumes.start_command(
+            VolumeOwner::Users,
+            sender,
+            Box::new(request),
+        )
     });
     Ok(served.await?.into_output()?)
 }

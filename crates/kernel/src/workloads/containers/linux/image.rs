@@ -27,7 +27,7 @@ use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_oci::{ContainerSpec, Event, HostRequest};
-use rayos_volumes::{VolumeChange, VolumeName};
+use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 use rayos_wasi::WasiContext;
 use serde::{Deserialize, Serialize};
 
@@ -125,22 +125,19 @@ pub fn snapshot_of(digest: &Digest) -> VolumeName {
     VolumeName::format(format_args!("image.{}", Hex(&digest[..13])))
 }
 
-pub fn is_snapshot(name: &str) -> bool {
-    name.strip_prefix("image.")
-        .is_some_and(|it| it.len() == 26 && it.bytes().all(|it| it.is_ascii_hexdigit()))
-}
-
 /// Deletes the snapshots of images that this node no longer has.
 pub async fn delete_unused_snapshots(cx: &mut TaskContext) {
     let mut unused = Vec::new();
     cx.with(|cx, _| {
         let programs = &cx.get::<Containers>().programs;
         let used = Vec::from_iter(programs.stored.keys().map(snapshot_of));
-        cx.get::<Storage>().volumes.visit_snapshots(&mut |it| {
-            if programs.is_listed && is_snapshot(it.name) && !used.contains(it.name) {
-                unused.push(it.name.clone());
-            }
-        });
+        cx.get::<Storage>()
+            .volumes
+            .visit_snapshots(VolumeOwner::Containers, &mut |it| {
+                if programs.is_listed && !used.contains(it.name) {
+                    unused.push(it.name.clone());
+                }
+            });
     });
     for name in unused {
         // A leftover snapshot only wastes space.
@@ -151,9 +148,11 @@ pub async fn delete_unused_snapshots(cx: &mut TaskContext) {
 /// The space that an image takes in the pool, if it is unpacked.
 pub fn unpacked_bytes(cx: &KernelContext, digest: &Digest) -> Option<u64> {
     let (name, mut bytes) = (snapshot_of(digest), None);
-    cx.get::<Storage>().volumes.visit_snapshots(&mut |it| {
-        bytes = bytes.or((*it.name == name).then_some(it.referenced_bytes));
-    });
+    cx.get::<Storage>()
+        .volumes
+        .visit_snapshots(VolumeOwner::Containers, &mut |it| {
+            bytes = bytes.or((*it.name == name).then_some(it.referenced_bytes));
+        });
     bytes
 }
 
@@ -201,7 +200,10 @@ impl LinuxImage {
         let (digest, turn) = (self.digest(), Rc::new(()));
         cx.with(|cx, _| cx.machine.check_virtualization())?;
         let is_unpacked = cx.poll_each_tick(|cx| {
-            let found = cx.get::<Storage>().volumes.volume_named("");
+            let found = cx
+                .get::<Storage>()
+                .volumes
+                .volume_named(VolumeOwner::Containers, "");
             if found == Err(rayos_volumes::VolumeError::Mounting) {
                 return None;
             } else if unpacked_bytes(cx, &digest).is_some() {

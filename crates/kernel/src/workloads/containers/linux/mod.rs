@@ -29,7 +29,7 @@ use rayos_oci::{
     ContainerSpec, Event, ExecIo, ExecSpec, GuestRequest, HostRequest, PORT, VERSION, decode,
     encode,
 };
-use rayos_volumes::{BLOCK_BYTES, VolumeChange};
+use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeOwner};
 use serde::de::DeserializeOwned;
 
 /// The memory limit includes the guest's kernel, which needs this much to boot.
@@ -55,8 +55,8 @@ const PROTOCOL_ERROR: &str = "its virtual machine sent an invalid message";
 struct Init {
     sandbox: Rc<Sandbox>,
     limits: SandboxLimits,
-    /// The space that the root disk shares with its image; `None` while it becomes one.
-    image_bytes: Option<u64>,
+    /// Whether the root disk is becoming an image.
+    is_unpacking: bool,
     pool_reserve_bytes: u64,
 }
 
@@ -113,7 +113,7 @@ impl Init {
         Self {
             sandbox: Sandbox::new(cx, owner),
             limits,
-            image_bytes: None,
+            is_unpacking: true,
             pool_reserve_bytes: cx.get::<Storage>().volumes.view().size_bytes
                 / POOL_RESERVE_DIVISOR,
         }
@@ -145,17 +145,18 @@ impl Init {
 
     /// Whether the pool is nearly full, and deleting the root disk would help.
     fn is_filling_pool(&self, cx: &KernelContext) -> bool {
-        let (volumes, mut root_bytes) = (&cx.get::<Storage>().volumes, 0);
+        let volumes = &cx.get::<Storage>().volumes;
         if volumes.writable_blocks() * BLOCK_BYTES as u64 >= self.pool_reserve_bytes {
             return false;
         }
-        volumes.visit_volumes(&mut |it| {
+        // Overwriting a file of the image takes space too, although the disk holds no more than before.
+        let mut new_bytes = 0;
+        volumes.visit_volumes(VolumeOwner::Containers, &mut |it| {
             if *it.name == self.sandbox.root {
-                root_bytes = it.referenced_bytes;
+                new_bytes = it.new_bytes;
             }
         });
-        self.image_bytes
-            .is_none_or(|it| root_bytes > it + self.pool_reserve_bytes / 2)
+        self.is_unpacking || new_bytes > self.pool_reserve_bytes / 2
     }
 
     fn request(&self, request: &HostRequest) -> VsockStream {
@@ -221,7 +222,7 @@ impl LinuxProcess {
             disks.push(disk.map_err(|why| format!("volume {name}: {}", why.text))?);
         }
         let init = cx.with(|cx, _| Init {
-            image_bytes: image::unpacked_bytes(cx, &settings.digest),
+            is_unpacking: false,
             ..Init::new(cx, &settings.name, limits)
         });
         let (snapshot, name) = (

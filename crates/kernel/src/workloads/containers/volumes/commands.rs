@@ -11,6 +11,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
+use rayos_volumes::VolumeOwner;
 use rayos_wasi::InodeContent;
 
 const VOLUME: Argument = required("VOLUME", ArgumentKind::Text);
@@ -48,7 +49,9 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         }
     };
     let volumes = &cx.get::<Storage>().volumes;
-    volumes.visit_volumes(&mut |it| add(it.name, "local", Some(it.referenced_bytes)));
+    volumes.visit_volumes(VolumeOwner::Users, &mut |it| {
+        add(it.name, "local", Some(it.referenced_bytes))
+    });
     let distributed = volumes.distributed.volumes.iter().flatten();
     distributed.for_each(|it| add(&it.name, "distributed", None));
     Ok(())
@@ -68,7 +71,7 @@ fn with_volume(
     let exists = |prefix| {
         cx.get::<Storage>()
             .volumes
-            .volume_named(&format!("{prefix}{name}"))
+            .volume_named(VolumeOwner::Users, &format!("{prefix}{name}"))
             .is_ok()
     };
     if exists(LINUX_PREFIX) && !exists(PREFIX) {

@@ -14,10 +14,12 @@ use rayos_base::job::JobOptions;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::Duration;
 use rayos_volumes::limits::VOLUME_NAME_MAX;
-use rayos_volumes::{DistributedAction, VolumeError, VolumeId, VolumeName, VolumeOperation};
+use rayos_volumes::{
+    DistributedAction, VolumeError, VolumeId, VolumeName, VolumeOperation, VolumeOwner,
+};
 use rayos_wasi::volume::{FileVolume, VolumeMount, volume_bytes_for};
 
-/// Keeps `--volume` away from the disks of machines and from the volumes of the system.
+/// Keeps `--volume` away from the disks of machines.
 pub(super) const PREFIX: &str = "fs.";
 /// The same for Linux containers, whose volumes have another format.
 pub(super) const LINUX_PREFIX: &str = "ext4.";
@@ -148,7 +150,12 @@ async fn find_or_create(
         )
         .into());
     }
-    let look_up = |kernel: &KernelContext| kernel.get::<Storage>().volumes.volume_named(name);
+    let look_up = |kernel: &KernelContext| {
+        kernel
+            .get::<Storage>()
+            .volumes
+            .volume_named(VolumeOwner::Users, name)
+    };
     cx.wait_until(|kernel| {
         let has_cluster = kernel
             .get::<Storage>()
@@ -171,7 +178,9 @@ async fn find_or_create(
                 let bytes = local_bytes(volumes.view().size_bytes, volumes.view().free_bytes);
                 let change = volume_client::creation(name, bytes);
                 Some(kernel.with(|it: &mut Containers, kernel| {
-                    it.volumes.client.submit_change(kernel, change)
+                    it.volumes
+                        .client
+                        .submit_change(kernel, VolumeOwner::Users, change)
                 }))
             });
             created.await.await??;
@@ -191,12 +200,12 @@ async fn find_or_create(
                     .change_distributed(VolumeName::truncated(name), action)
             });
             changed?.await??;
-            cx.wait_until(|it| volume_client::find(it, name).is_ok())
+            cx.wait_until(|it| volume_client::find(it, VolumeOwner::Users, name).is_ok())
                 .await;
         }
         (found, _) => found.map(drop)?,
     }
-    cx.with(|kernel, _| volume_client::find(kernel, name))
+    cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Users, name))
 }
 
 async fn replay(

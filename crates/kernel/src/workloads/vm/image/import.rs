@@ -4,7 +4,7 @@
 //! there, before anything is overwritten.
 
 use super::format::{HEADER_BYTES, IMAGE_BYTES_MAX, ImageExtent, ImageMap};
-use super::rollback::ImportRollback;
+use super::rollback::{ImportRollback, StagedVolume};
 use crate::clients::commands::{check_capability, invalid_argument};
 use crate::clients::download::{check_fetch, stream_url};
 use crate::storage::Storage;
@@ -13,7 +13,6 @@ use crate::storage::volume_client::{
     self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, VolumeTransferResult, WRITE,
 };
 use crate::subsystem::{Call, CommandOutcome, CommandResult, Failure, KernelContext, TaskContext};
-use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
 use crate::workloads::vm::guest::{
     COPY_TIMEOUT, next_tick, read_chunk, submit_transfer, transfer, with_guests,
@@ -31,7 +30,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::report::{ByteCount, Report};
 use rayos_base::time::Duration;
 use rayos_http::Url;
-use rayos_volumes::{BLOCK_BYTES, VolumeOperation};
+use rayos_volumes::{BLOCK_BYTES, VolumeOperation, VolumeOwner};
 
 const INFLATE: JobOptions = JobOptions::long_running(Duration::from_millis(10));
 /// How much one job inflates, unless a single cluster is larger.
@@ -61,20 +60,28 @@ pub(crate) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) ->
     let work = async move |cx: &mut TaskContext, rollback: &ImportRollback| {
         let mut image = StagedImage::fetch(cx, rollback, source, None).await?;
         let bytes = image.map.disk_bytes;
-        let volume = match cx.with(|kernel, _| volume_client::find(kernel, &name)) {
-            Ok(_) => {
-                // A damaged cluster must not cost the volume its contents.
-                image.copy_to(cx, None).await?;
-                let volume = cx.with(|kernel, _| volume_client::find(kernel, &name))?;
-                clear(cx, volume, bytes).await?
-            }
-            Err(_) => {
-                rollback
-                    .create_volume(cx, &parse_name(&name)?, bytes)
-                    .await?
-            }
+        let find = |cx: &mut TaskContext| {
+            cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Users, &name))
         };
-        image.unpack(cx, rollback, volume).await?;
+        if find(cx).is_ok() {
+            // A damaged cluster must not cost the volume its contents.
+            image.copy_to(cx, None).await?;
+            let volume = find(cx)?;
+            let volume = clear(cx, volume, bytes).await?;
+            image.unpack(cx, volume).await?;
+        } else {
+            let name = parse_name(&name)?;
+            // Fail before the work, where possible.
+            cx.with(|kernel, _| {
+                kernel
+                    .get::<Storage>()
+                    .volumes
+                    .check_new_name(VolumeOwner::Users, &name)
+            })?;
+            let staged = rollback.create_volume(cx, bytes).await?;
+            image.unpack(cx, staged.volume).await?;
+            rollback.publish(cx, staged, &name).await?;
+        }
         cx.print_line(format_args!("wrote {bytes} bytes to volume {name}"));
         Ok(())
     };
@@ -117,7 +124,7 @@ async fn clear(
 }
 
 pub(super) struct StagedImage {
-    name: Name,
+    staged: StagedVolume,
     file: ChunkCursor,
     pub map: ImageMap,
 }
@@ -130,9 +137,8 @@ impl StagedImage {
         expected: Option<Digest>,
     ) -> Result<Self, Failure> {
         cx.wait_until(is_storage_ready).await;
-        let random: [u8; 4] = cx.with(|kernel, _| kernel.random_bytes());
-        let name = Name::format(format_args!("import-{}", Hex(&random)));
-        let mut file = ChunkCursor::new(rollback.create_volume(cx, &name, IMAGE_BYTES_MAX).await?);
+        let staged = rollback.create_volume(cx, IMAGE_BYTES_MAX).await?;
+        let mut file = ChunkCursor::new(staged.volume);
         let (mut bytes, mut hasher) = (0, expected.map(|_| Hasher::default()));
         let append = async |cx: &mut TaskContext, data: &[u8]| {
             hasher.iter_mut().for_each(|it| it.update(data));
@@ -156,7 +162,7 @@ impl StagedImage {
         }
         file.flush(cx).await?;
         let map = ImageMap::new(&file.read(cx, 0..HEADER_BYTES).await?, bytes)?;
-        let mut image = Self { name, file, map };
+        let mut image = Self { staged, file, map };
         image.check(cx).await?;
         Ok(image)
     }
@@ -210,13 +216,12 @@ impl StagedImage {
     pub(super) async fn unpack(
         mut self,
         cx: &mut TaskContext,
-        rollback: &ImportRollback,
         volume: SizedVolume,
     ) -> Result<(), Failure> {
         let mut disk = ChunkCursor::new(volume);
         self.copy_to(cx, Some(&mut disk)).await?;
         disk.flush(cx).await?;
-        rollback.delete_volume(cx, self.name).await
+        self.staged.delete(cx).await
     }
 
     /// Decodes all extents. Without a disk, that only checks them.

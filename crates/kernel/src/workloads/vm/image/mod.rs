@@ -31,6 +31,7 @@ use rayos_base::report::ByteCount;
 use rayos_base::time::Duration;
 use rayos_http::{Fetch, FetchError, Url};
 use rayos_platform::memory::guest::GuestMemory;
+use rayos_volumes::VolumeOwner;
 
 const DISK_BYTES_DEFAULT: u64 = 8 << 30;
 /// The time that a guest has to ask for an address, and then to start its SSH server. Emulated guests need minutes.
@@ -90,7 +91,7 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
     let source = DiskImageSource::parse(&options.image, call, kernel)?;
     let name = settings.name.clone();
     // Fail before the download, where possible.
-    if volume_client::find(kernel, &name).is_ok() {
+    if volume_client::find(kernel, VolumeOwner::Users, &name).is_ok() {
         return Err(
             format_args!("volume {name} already exists; delete it or use another name").into(),
         );
@@ -167,17 +168,18 @@ impl CloudImageOptions {
             .into());
         }
         let seed_at = bytes.next_multiple_of(SEED_BYTES as u64);
-        let volume = rollback
-            .create_volume(cx, &settings.name, seed_at + SEED_BYTES as u64)
+        let staged = rollback
+            .create_volume(cx, seed_at + SEED_BYTES as u64)
             .await?;
-        image.unpack(cx, rollback, volume).await?;
+        let volume = staged.volume;
+        image.unpack(cx, volume).await?;
         let mut disk = ChunkCursor::new(volume);
         disk.write(cx, seed_at, &seed).await?;
         disk.flush(cx).await?;
         if settings.kernel.is_empty() && disk.read(cx, 510..512).await? != [0x55, 0xaa] {
             return Err("the image is not a bootable disk: it has no boot sector".into());
         }
-        Ok(())
+        rollback.publish(cx, staged, &settings.name).await
     }
 }
 

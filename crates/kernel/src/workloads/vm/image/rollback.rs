@@ -1,6 +1,7 @@
 //! Removes what a command has created, if it fails or is interrupted.
 //!
-//! Ctrl-C drops the command's task, so a background task does the removal.
+//! Ctrl-C drops the command's task, so a background task does the removal. After a power cut the pool does it:
+//! the volumes belong to `VolumeOwner::Import` until they are complete.
 
 use crate::storage::Storage;
 use crate::storage::volume_client::{self, SizedVolume};
@@ -11,21 +12,34 @@ use crate::workloads::vm::resources::VmConfig;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
+use rayos_base::digest::Hex;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::Duration;
-use rayos_volumes::{VolumeChange, VolumeError};
+use rayos_volumes::{VolumeChange, VolumeError, VolumeOwner};
 
 /// Longer than any command runs.
 const TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
 #[derive(Default)]
 pub(super) struct ImportRollback {
-    volumes: RefCell<Vec<Name>>,
+    volumes: RefCell<Vec<(VolumeOwner, Name)>>,
     /// Until this has succeeded, the last of `volumes` may be another command's.
     creation: RefCell<Option<Receiver<Result<(), VolumeError>>>>,
     /// The machine, by its MAC address, because another command may take its name first.
     pub machine: Cell<Option<[u8; 6]>>,
+}
+
+/// A volume that no user can reach yet.
+pub(super) struct StagedVolume {
+    name: Name,
+    pub volume: SizedVolume,
+}
+
+impl StagedVolume {
+    pub(super) async fn delete(self, cx: &mut TaskContext) -> Result<(), Failure> {
+        delete_if_present(cx, VolumeOwner::Import, self.name).await
+    }
 }
 
 impl ImportRollback {
@@ -63,17 +77,49 @@ impl ImportRollback {
     pub(super) async fn create_volume(
         &self,
         cx: &mut TaskContext,
-        name: &Name,
         bytes: u64,
-    ) -> Result<SizedVolume, Failure> {
-        let change = volume_client::creation(name, bytes);
+    ) -> Result<StagedVolume, Failure> {
+        let random: [u8; 8] = cx.with(|kernel, _| kernel.random_bytes());
+        let name = Name::format(format_args!("import-{}", Hex(&random)));
+        let change = volume_client::creation(&name, bytes);
+        self.add_volume(cx, VolumeOwner::Import, &name, change)
+            .await?;
+        let volume =
+            cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Import, &name))?;
+        Ok(StagedVolume { name, volume })
+    }
+
+    /// Gives a complete volume to the users.
+    pub(super) async fn publish(
+        &self,
+        cx: &mut TaskContext,
+        staged: StagedVolume,
+        name: &Name,
+    ) -> Result<(), Failure> {
+        let change = VolumeChange::Publish {
+            volume: staged.name,
+            name: name.clone(),
+        };
+        self.add_volume(cx, VolumeOwner::Users, name, change).await
+    }
+
+    /// Submits a change after which `owner` has the volume `name`.
+    async fn add_volume(
+        &self,
+        cx: &mut TaskContext,
+        owner: VolumeOwner,
+        name: &Name,
+        change: VolumeChange,
+    ) -> Result<(), Failure> {
+        cx.wait_until(|kernel| kernel.get::<Storage>().volumes.can_submit_change())
+            .await;
         let creation = with_guests(cx, |it, kernel| {
-            it.volume_client.submit_change(kernel, change)
+            it.volume_client
+                .submit_change(kernel, VolumeOwner::Import, change)
         });
         self.creation.replace(Some(creation));
-        self.volumes.borrow_mut().push(name.clone());
-        self.finish_creation(cx).await??;
-        cx.with(|kernel, _| volume_client::find(kernel, name))
+        self.volumes.borrow_mut().push((owner, name.clone()));
+        Ok(self.finish_creation(cx).await??)
     }
 
     async fn finish_creation(
@@ -90,28 +136,31 @@ impl ImportRollback {
         Ok(result)
     }
 
-    pub(super) async fn delete_volume(
-        &self,
-        cx: &mut TaskContext,
-        name: Name,
-    ) -> Result<(), Failure> {
-        cx.wait_until(|kernel| kernel.get::<Storage>().volumes.can_submit_change())
-            .await;
-        self.volumes.borrow_mut().retain(|it| *it != name);
-        change_volumes(cx, VolumeChange::Delete { name }).await
-    }
-
     async fn undo(&self, cx: &mut TaskContext) -> Result<(), Failure> {
         // A creation that failed has left nothing.
         let _ = self.finish_creation(cx).await?;
         if let Some(mac) = self.machine.get() {
             remove_machine(cx, mac).await?;
         }
-        for name in self.volumes.take() {
-            self.delete_volume(cx, name).await?;
+        for (owner, name) in self.volumes.take() {
+            delete_if_present(cx, owner, name).await?;
         }
         Ok(())
     }
+}
+
+async fn delete_if_present(
+    cx: &mut TaskContext,
+    owner: VolumeOwner,
+    name: Name,
+) -> Result<(), Failure> {
+    cx.wait_until(|kernel| kernel.get::<Storage>().volumes.can_submit_change())
+        .await;
+    let found = cx.with(|kernel, _| kernel.get::<Storage>().volumes.volume_named(owner, &name));
+    if found == Err(VolumeError::NoVolume) {
+        return Ok(());
+    }
+    change_volumes(cx, owner, VolumeChange::Delete { name }).await
 }
 
 async fn remove_machine(cx: &mut TaskContext, mac: [u8; 6]) -> Result<(), Failure> {
