@@ -2,9 +2,12 @@
 //!
 //! A capability such as ADMIN or DISK_R reaches keys, so only admins hold it. The other roles get it for the commands
 //! in the tables below, and for no others. Commands that need no capability are open to all users.
+//!
+//! Files belong to the kernel and the admins, unless they are in `OPERATOR_FOLDER`. The command table says which
+//! arguments name files, so a row below need not, and cannot forget one.
 
 use super::{Role, User};
-use crate::subsystem::{CommandRequest, Failure, KernelContext};
+use crate::subsystem::{ArgumentKind, CommandRequest, Failure, KernelContext};
 use Condition::*;
 use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::subject::Subject;
@@ -37,32 +40,31 @@ const OPERATOR: &[Permission] = &[
     ("schedule", "run", Deployment),
     ("schedule", "scale, rollback, restart, options, delete", Service),
     ("schedule", "set, migrate, move, drain, undrain", Unlimited),
-    ("schedule", "apply", Input(0)),
+    ("schedule", "apply", Input),
     ("schedule", "vm", BootFiles),
-    ("containers", "run, create, show, exec, start, stop, restart, pause, resume, set, delete", Unlimited),
-    ("containers", "pods start, pods stop, pods delete, pull, serve, images delete, images prune", Unlimited),
+    ("containers", "run, create, pull", AnyFile),
+    ("containers", "show, exec, start, stop, restart, pause, resume, set, delete", Unlimited),
+    ("containers", "pods start, pods stop, pods delete, serve, images delete, images prune", Unlimited),
     ("containers", "receive, secrets receive, secrets delete", ServicePart),
-    ("containers", "volumes show", Unlimited),
-    ("containers", "volumes import, volumes export", Files(&[1])),
-    ("containers", "apply", Input(0)),
-    ("containers", "secrets create", Input(1)),
+    ("containers", "volumes show, volumes import, volumes export", Unlimited),
+    ("containers", "apply, secrets create", Input),
     ("vm", "start, stop, kill, delete, pause, resume, balloon, snapshot, migrate, console, type, logs", Unlimited),
     ("vm", "create, clone", BootFiles),
-    ("vm", "import", Input(0)),
+    ("vm", "import", Input),
     ("network", "create, delete, suspend, resume, routes add, routes remove, peers add, peers remove", Unlimited),
     ("lb", "create, delete, policy, add, remove, drain, disable, enable", Unlimited),
     ("mesh", "register, remove, set, routes add, routes remove, canary, mirror", Unlimited),
     ("monitor", "add, remove, ack, silence", Unlimited),
-    ("ls", "", Unlimited),
+    ("ls", "", AnyFile),
     ("df", "", Unlimited),
-    ("cat", "", Files(&[0])),
-    ("sum", "", Files(&[0])),
-    ("put", "", Files(&[0])),
-    ("append", "", Files(&[0])),
-    ("mkdir", "", Files(&[0])),
-    ("rm", "", Files(&[0])),
-    ("cp", "", Files(&[0, 1])),
-    ("mv", "", Files(&[0, 1])),
+    ("cat", "", Unlimited),
+    ("sum", "", Unlimited),
+    ("put", "", Unlimited),
+    ("append", "", Unlimited),
+    ("mkdir", "", Unlimited),
+    ("rm", "", Unlimited),
+    ("cp", "", Unlimited),
+    ("mv", "", Unlimited),
 ];
 
 /// The only folder whose files an operator can use. The others may hold keys, or files that the kernel trusts.
@@ -74,11 +76,11 @@ const SYSTEM_FOLDERS: [&str; 4] = ["tls", "images", "efi", "backups"];
 enum Condition {
     /// The user has no limits.
     Unlimited,
-    /// The user has no limits, and the arguments at these positions are in `OPERATOR_FOLDER`.
-    Files(&'static [usize]),
-    /// Like `Files`, but the argument may also be `-`, the standard input.
-    Input(usize),
-    /// Like `Files`, for the files in the options of a virtual machine, which its guest can read.
+    /// Like `Unlimited`, but a file may also be `-`, the standard input.
+    Input,
+    /// Like `Unlimited`, but a file may be anywhere, because the command only lists it or loads it as a program.
+    AnyFile,
+    /// Like `Unlimited`, also for the files in the options of a virtual machine, which its guest can read.
     BootFiles,
     /// The first argument is within the user's limits. This also goes for the next four.
     Key,
@@ -87,8 +89,21 @@ enum Condition {
     Service,
     /// An image or a secret that is named after a service.
     ServicePart,
-    /// The service, and all that its options refer to, are within the user's limits.
+    /// The service, and all that its options refer to, are within the user's limits. Its program may be any file.
     Deployment,
+}
+
+impl Condition {
+    /// Checks each argument that the action declares as a file.
+    fn allows_files(self, request: &CommandRequest<'_>) -> bool {
+        let declared = request.action.arguments.iter().enumerate();
+        let mut files =
+            declared.filter(|(_, argument)| matches!(argument.kind, ArgumentKind::File));
+        files.all(|(index, _)| match (self, request.arguments.get(index)) {
+            (AnyFile | Deployment, _) | (Input, Some(&"-")) => true,
+            (_, path) => path.is_some_and(|it| is_operator_file(it)),
+        })
+    }
 }
 
 impl User {
@@ -112,6 +127,7 @@ impl User {
         permissions.any(|(command, actions, condition)| {
             *command == request.command.name
                 && actions.split(", ").any(|it| it == request.action.name)
+                && condition.allows_files(request)
                 && self.meets(*condition, request.arguments)
         })
     }
@@ -119,14 +135,8 @@ impl User {
     fn meets(&self, condition: Condition, arguments: &[&str]) -> bool {
         let first = arguments.first().copied().unwrap_or_default();
         match condition {
-            Unlimited | Files(_) | Input(_) | BootFiles if self.is_limited() => false,
-            Unlimited => true,
-            Files(at) => at
-                .iter()
-                .all(|at| arguments.get(*at).is_some_and(|it| is_operator_file(it))),
-            Input(at) => arguments
-                .get(at)
-                .is_some_and(|it| *it == "-" || is_operator_file(it)),
+            Unlimited | Input | AnyFile | BootFiles if self.is_limited() => false,
+            Unlimited | Input | AnyFile => true,
             BootFiles => {
                 let mut options = arguments.iter().filter_map(|it| it.split_once('='));
                 options.all(|(key, it)| match key {

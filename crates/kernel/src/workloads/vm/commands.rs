@@ -44,7 +44,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "stats" [NAME] "show memory, exits and devices of a virtual machine", READ_ONLY, read_only(statistics);
         "create" [NAME, options_of!(OPTIONS, image::OPTIONS)]
             "create a virtual machine; with --image, also start it", ADMINISTER_FROM_FILE, mutating(create);
-        "import" [required("IMAGE", ArgumentKind::Text), VOLUME] "write a qcow2 or raw image, by URL or file, over a volume or to a new one",
+        "import" [required("IMAGE", ArgumentKind::File), VOLUME] "write a qcow2 or raw image, by URL or file, over a volume or to a new one",
             ADMINISTER_FROM_FILE, mutating(image::import::import);
         "start" [NAME] "switch a virtual machine on", ADMINISTER_FROM_FILE, mutating(start);
         "console" [NAME] "attach to the serial console; Ctrl-] leaves",
