@@ -35,7 +35,7 @@ use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 /// The newest entry version. Raise it when a command is added or changes its effect, and mark that command with `since`.
 /// A node stops at an entry of an unknown version instead of diverging from the others. An entry has the lowest version
 /// that its commands allow, so a cluster keeps working while its nodes are updated.
-const VERSION: u8 = 6;
+const VERSION: u8 = 7;
 /// The oldest entry version. Entries that need no newer feature use it, so that older nodes can apply them.
 const FIRST_VERSION: u8 = 1;
 pub(crate) const HEADER_BYTES: usize = 28;
@@ -179,6 +179,8 @@ pub struct StoreEntry<'a> {
     /// Pairs of a key and its encoded version; see `watched_version`.
     pub watched: Arguments<'a>,
     pub commands: EncodedCommands<'a>,
+    /// The size of the data up to which the shares of prefixes do not apply, because a shard has checked them earlier.
+    pub(crate) admitted_bytes: u64,
 }
 
 impl<'a> StoreEntry<'a> {
@@ -238,6 +240,7 @@ impl<'a> StoreEntry<'a> {
             stamp,
             watched,
             commands: EncodedCommands(rest),
+            admitted_bytes: 0,
         })
     }
 }

@@ -99,6 +99,10 @@ limits! {
     STORE_SCRIPT_MEMORY_MAX = 16 << 20;
     /// The bytes of data that replicas compare in one step.
     STORE_DIGEST_SLICE_BYTES = 512 << 10;
+    /// The maximum number of accounts' key prefixes that have a share of the store. Further ones have no quota.
+    STORE_PREFIXES_MAX = 512;
+    /// The percentage of the quota that the keys of all accounts' prefixes may use together.
+    STORE_PREFIXES_PERCENT_MAX = 75;
     /// The maximum number of expired keys that are deleted while one log entry is applied.
     STORE_EXPIRED_AN_ENTRY = 64;
     /// The bytes that one log entry evicts after `maxmemory` has been lowered.

@@ -96,6 +96,8 @@ pub(crate) struct DataAccounts {
     pub store: Arc<StoreUsers>,
     pub s3: Rc<AccessKeys>,
     workloads: Vec<Rc<WorkloadCredential>>,
+    /// Those of all users who can write. Without a store password, they still have the shell and their services.
+    user_prefixes: Vec<String>,
 }
 
 impl DataAccounts {
@@ -112,6 +114,9 @@ impl DataAccounts {
         let keys = config
             .all::<S3Key>()
             .filter_map(|(name, key)| key.resolve(name, config));
+        let writers = config.all::<User>().map(|(_, user)| user);
+        let writers = writers.filter(|user| user.role != Role::Reader);
+        self.user_prefixes = writers.flat_map(|user| user.key_prefixes).collect();
         self.store = Arc::new(users.collect());
         self.s3 = Rc::new(keys.map(|it| (it.name.clone(), Rc::new(it))).collect());
         for credential in core::mem::take(&mut self.workloads) {
@@ -145,6 +150,13 @@ impl DataAccounts {
             Rc::make_mut(&mut self.s3).insert(name.clone(), key.into());
         }
         self.workloads.push(credential);
+    }
+
+    /// The key prefixes to which accounts on this node can write.
+    pub(crate) fn key_prefixes(&self) -> impl Iterator<Item = &[u8]> {
+        let workloads = self.workloads.iter().flat_map(|it| &it.key_prefixes);
+        let all = self.user_prefixes.iter().chain(workloads);
+        all.map(String::as_bytes)
     }
 
     pub(crate) fn revoke_unused(&mut self) {

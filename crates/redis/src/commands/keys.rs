@@ -10,7 +10,7 @@ use crate::number::integer;
 use crate::resp::RespWriter;
 use crate::state::table::QuotaSize;
 use crate::state::value::{Item, Value};
-use crate::state::{ReadContext, WriteContext, config, eviction};
+use crate::state::{ReadContext, WriteContext, config, eviction, prefixes};
 use rayos_base::prng::Prng;
 
 pub(crate) const COMMANDS: &[RedisCommand] = &[
@@ -45,8 +45,11 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
         .note("`IDLETIME` and `FREQ` count uses only under an LRU or LFU policy"),
     read("memory", -2, KeySpec::At(2, 2, 1), memory).note("only `USAGE`"),
     write("rayos.config", -4, NO_KEY, config::apply)
-        .since(6)
+        .since(7)
         .note("is what `CONFIG SET` writes to the log"),
+    write("rayos.prefixes", -2, NO_KEY, prefixes::apply)
+        .since(7)
+        .note("is how nodes report their accounts' key prefixes, for [shares](#shares)"),
     write("rayos.touch", 2, NO_KEY, eviction::touch)
         .since(6)
         .note("is how nodes report reads, for eviction"),
@@ -71,6 +74,7 @@ fn kind(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisRes
 }
 
 fn rename(to: &mut WriteContext, from: &[u8], name: &[u8]) -> RedisResult {
+    to.check_rename(from, name)?;
     if name.len() > from.len() && to.contains(from) {
         to.check_hard_quota((name.len() - from.len()) as u64)?;
     }

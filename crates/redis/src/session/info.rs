@@ -5,6 +5,7 @@
 use super::describe::VERSION;
 use super::{BatchKind, RedisSession, SessionCall, SessionContext};
 use crate::STORE_DATABASES;
+use crate::acl::StoreUser;
 use crate::clients::RedisClients;
 use crate::commands::{find_command, is};
 use crate::error::RedisResult;
@@ -91,11 +92,15 @@ pub(super) fn info(session: &mut RedisSession, call: SessionCall<'_>) -> RedisRe
     let names = |word| call.args.after(1).any(|arg| is(arg, word));
     let is_all = names("all") || names("everything");
     let is_default = call.args.len() == 1 || names("default");
-    let sections: Vec<_> = SECTIONS
+    let mut sections: Vec<_> = SECTIONS
         .iter()
         .filter(|(title, _)| is_all || names(title) || is_default && *title != "Commandstats")
         .map(|(title, section)| format!("# {title}\r\n{}", section(call.node, call.clients)))
         .collect();
+    if is_all || names("prefixes") {
+        let lines = prefixes(call.node, session.user.as_deref());
+        sections.push(format!("# Prefixes\r\n{lines}"));
+    }
     session.reply().bulk(sections.join("\r\n").as_bytes());
     Ok(())
 }
@@ -157,6 +162,24 @@ fn memory(node: &SessionContext<'_>, clients: &RedisClients) -> String {
         ),
         ("mem_clients_normal", &clients.memory),
     ])
+}
+
+/// The shares of the store. A user with limits sees only those that hold their keys.
+fn prefixes(node: &SessionContext<'_>, user: Option<&StoreUser>) -> String {
+    let own = user.and_then(|user| user.prefixes.as_ref());
+    let is_visible =
+        |name: &[u8]| own.is_none_or(|own| own.iter().any(|it| it.as_bytes().starts_with(name)));
+    let quota = node.state.config().cap(node.quota);
+    let usages = node.state.prefix_usages(quota);
+    let visible = usages.filter(|usage| is_visible(usage.name));
+    String::from_iter(visible.enumerate().map(|(index, usage)| {
+        format!(
+            "prefix{index}:name={},used_memory={},maxmemory={}\r\n",
+            usage.name.escape_ascii(),
+            usage.used_bytes,
+            usage.bytes_max
+        )
+    }))
 }
 
 fn persistence(_: &SessionContext<'_>, clients: &RedisClients) -> String {

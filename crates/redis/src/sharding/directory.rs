@@ -168,6 +168,10 @@ impl SlotBlockSet {
         block_of(key).is_some_and(|block| self.has(block))
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.0.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
     pub fn iter(self) -> impl Iterator<Item = usize> {
         (0..BLOCK_COUNT).filter(move |block| self.has(*block))
     }

@@ -40,7 +40,14 @@ pub fn keys_of(args: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
 pub fn uses_all_keys(args: Arguments<'_>) -> bool {
     commands::find_command(args.at(0)).is_some_and(|it| {
         matches!(it.keys, KeySpec::None)
-            && !["publish", "spublish", "rayos.config", "rayos.touch"].contains(&it.name)
+            && ![
+                "publish",
+                "spublish",
+                "rayos.config",
+                "rayos.prefixes",
+                "rayos.touch",
+            ]
+            .contains(&it.name)
     })
 }
 

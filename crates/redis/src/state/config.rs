@@ -3,6 +3,7 @@
 //! They are part of the first shard's state. The leaders of other shards copy them from there.
 
 use super::eviction::{EvictionPolicy, POLICIES};
+use super::prefixes::PrefixConfig;
 use super::{StoreState, WriteContext};
 use crate::arguments::Arguments;
 use crate::commands::is;
@@ -15,10 +16,10 @@ use alloc::string::{String, ToString};
 use alloc::{vec, vec::Vec};
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StoreConfig {
     /// The number of changes so far. A shard never goes back to older settings.
-    revision: i64,
+    pub(super) revision: i64,
     /// 0 if only the quota limits the data.
     maxmemory: u64,
     pub(crate) policy: EvictionPolicy,
@@ -29,6 +30,9 @@ pub struct StoreConfig {
     pub(crate) stream_batch_entries: u64,
     /// How long a script may run before other clients get `BUSY`.
     pub(super) busy_after_ms: u64,
+    /// It has a snapshot record of its own.
+    #[serde(skip)]
+    pub(super) prefixes: PrefixConfig,
 }
 
 impl Default for StoreConfig {
@@ -42,6 +46,7 @@ impl Default for StoreConfig {
             slowlog_len_max: 128,
             stream_batch_entries: 100,
             busy_after_ms: 5000,
+            prefixes: PrefixConfig::default(),
         }
     }
 }
@@ -55,12 +60,14 @@ impl StoreConfig {
         }
     }
 
-    pub(crate) fn settings(&self) -> [(&'static str, String); 7] {
+    pub(crate) fn settings(&self) -> [(&'static str, String); 9] {
         [
             ("lua-time-limit", self.busy_after_ms.to_string()),
             ("maxmemory", self.maxmemory.to_string()),
             ("maxmemory-policy", self.policy.name().into()),
             ("notify-keyspace-events", self.events.letters()),
+            ("prefix-share", self.prefixes.default_percent.to_string()),
+            ("prefix-share-overrides", self.prefixes.overrides.clone()),
             (
                 "slowlog-log-slower-than",
                 self.slowlog_slower_than_us.to_string(),
@@ -74,7 +81,8 @@ impl StoreConfig {
     }
 
     /// Returns the settings after a `CONFIG SET` with these names and values.
-    pub(crate) fn with(mut self, mut pairs: Arguments<'_>) -> RedisResult<Self> {
+    pub(crate) fn with(&self, mut pairs: Arguments<'_>) -> RedisResult<Self> {
+        let mut config = self.clone();
         let (names, mut seen) = (self.settings().map(|it| it.0), Vec::new());
         while let Some(arg) = pairs.next() {
             let value = pairs.next().ok_or(RedisError::Syntax)?;
@@ -86,7 +94,7 @@ impl StoreConfig {
             })?;
             let result = match seen.contains(&name) {
                 true => Err("duplicate parameter"),
-                false => self.set(name, value),
+                false => config.set(name, value),
             };
             result.map_err(|reason| {
                 RedisError::format(format_args!(
@@ -95,7 +103,7 @@ impl StoreConfig {
             })?;
             seen.push(name);
         }
-        Ok(self)
+        Ok(config)
     }
 
     fn set(&mut self, name: &str, value: &[u8]) -> Result<(), &'static str> {
@@ -118,6 +126,8 @@ impl StoreConfig {
                 self.events = EventFlags::parse(value)
                     .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?;
             }
+            "prefix-share" => self.prefixes.set_default(value)?,
+            "prefix-share-overrides" => self.prefixes.set_overrides(value)?,
             "slowlog-log-slower-than" => self.slowlog_slower_than_us = at_least(-1)?,
             "lua-time-limit" => self.busy_after_ms = at_least(0)? as u64,
             "stream-node-max-entries" => self.stream_batch_entries = at_least(1)? as u64,
@@ -159,6 +169,10 @@ impl StoreState {
                     .flat_map(|it| [it.0.as_bytes(), it.1.as_bytes()]),
             );
             let mut builder = EntryBuilder::new(RespVersion::Resp2, 0);
+            let mut prefixes = vec![b"rayos.prefixes", revision.as_bytes()];
+            prefixes.extend(first.config.prefixes.leased());
+            // The settings come last, because they raise the revision.
+            builder.push_args(&prefixes);
             builder.push_args(&args);
             builder.as_bytes().into()
         })
@@ -172,9 +186,9 @@ pub(crate) fn apply(to: &mut WriteContext, args: Arguments, reply: &mut RespWrit
     if revision > config.revision {
         *config = StoreConfig {
             revision,
-            ..*config
-        }
-        .with(args.after(2))?;
+            ..config.with(args.after(2))?
+        };
+        to.budget.record(to.state.count_prefixes());
         to.state
             .evict_excess(to.quota, to.seed, to.budget, to.clients);
     }

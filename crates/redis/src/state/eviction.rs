@@ -5,6 +5,7 @@
 //!
 //! Never evicted: the system keyspace, locked or moving keys, and keys that the running transaction or script has used.
 
+use super::prefixes::QuotaScope;
 use super::system::SYSTEM;
 use super::table::{HASH_BITS, key_hash};
 use super::value::Item;
@@ -221,13 +222,15 @@ impl StoreState {
         let step = self
             .data_bytes()
             .saturating_sub(STORE_EVICTED_STEP_BYTES as u64);
-        self.evict_until(step.max(self.config.cap(quota)), seed, budget, clients);
+        let bytes_max = step.max(self.config.cap(quota));
+        self.evict_until(QuotaScope::Store, bytes_max, seed, budget, clients);
     }
 
-    /// Evicts keys so that `bytes` more fit. Returns the quota for that write: if the data is far above a lowered
-    /// quota, it is enough that the write leaves less data than it found.
+    /// Evicts keys so that `bytes` more fit into `shares` and the store. Returns the quota for that write: if the data
+    /// is far above a lowered quota, it is enough that the write leaves less data than it found.
     fn make_room(
         &mut self,
+        shares: &BTreeSet<QuotaScope>,
         bytes: u64,
         quota: u64,
         seed: u64,
@@ -236,11 +239,17 @@ impl StoreState {
     ) -> u64 {
         /// More than `stored_bytes` can underestimate a short command.
         const MARGIN_BYTES: u64 = 4096;
-        if bytes > quota {
+        let is_too_large = |scope: &QuotaScope| bytes > self.scope_bytes_max(*scope, quota);
+        if bytes > quota || shares.iter().any(is_too_large) {
             return quota;
         }
         let quota = quota.max(self.data_bytes().saturating_sub(bytes + MARGIN_BYTES));
-        self.evict_until(quota - bytes, seed, budget, clients);
+        // The writer's own keys go first. They come last too, because a shard's shares shrink with its other data.
+        let widening = shares.iter().chain([&QuotaScope::Store]);
+        for &scope in widening.chain(shares.iter().rev()) {
+            let bytes_max = self.scope_bytes_max(scope, quota).saturating_sub(bytes);
+            self.evict_until(scope, bytes_max, seed, budget, clients);
+        }
         quota
     }
 
@@ -248,18 +257,27 @@ impl StoreState {
     pub(super) fn make_room_for(
         &mut self,
         entry: &StoreEntry<'_>,
+        shares: &BTreeSet<QuotaScope>,
         bytes: u64,
         clients: &mut RedisClients,
     ) -> u64 {
         let budget = WorkBudget::default();
         self.pin(entry.keys());
-        let quota = self.make_room(bytes, entry.stamp.quota, entry.stamp.seed, &budget, clients);
+        let quota = self.make_room(
+            shares,
+            bytes,
+            entry.stamp.quota,
+            entry.stamp.seed,
+            &budget,
+            clients,
+        );
         clients.work += budget.spent();
         quota
     }
 
     fn evict_until(
         &mut self,
+        scope: QuotaScope,
         bytes_max: u64,
         seed: u64,
         budget: &WorkBudget,
@@ -267,13 +285,15 @@ impl StoreState {
     ) {
         let mut prng = Prng::new(seed ^ budget.spent() as u64);
         // Leave work for the command itself.
-        while self.data_bytes() > bytes_max && budget.check_remaining(STORE_WORK_SLICE).is_ok() {
+        while self.scope_bytes(scope) > bytes_max
+            && budget.check_remaining(STORE_WORK_SLICE).is_ok()
+        {
             let candidates =
                 self.databases[..SYSTEM]
                     .iter()
                     .zip(0..)
                     .filter_map(|(keys, number)| {
-                        Some((self.candidate(keys, &mut prng, budget)?, number))
+                        Some((self.candidate(keys, scope, &mut prng, budget)?, number))
                     });
             let Some(((_, key), database)) = candidates.min() else {
                 return;
@@ -292,6 +312,7 @@ impl StoreState {
     fn candidate<'a>(
         &self,
         keys: &'a Keyspace,
+        scope: QuotaScope,
         prng: &mut Prng,
         budget: &WorkBudget,
     ) -> Option<(u64, &'a [u8])> {
@@ -310,6 +331,7 @@ impl StoreState {
             (item.expires != Item::NEVER || policy == EvictionPolicy::AllKeys(order))
                 && !self.eviction.pinned.contains(hash)
                 && budget.charge(key.len()).is_ok()
+                && self.is_in_scope(scope, key)
                 && self
                     .shard
                     .as_ref()
@@ -363,9 +385,10 @@ impl WriteContext<'_> {
                 break result;
             }
             wanted = bytes.max(crate::entry::stored_bytes(args));
-            self.quota = self
-                .state
-                .make_room(wanted, quota, self.seed, self.budget, self.clients);
+            let shares = self.state.share_scopes(keys_of(args));
+            self.quota =
+                self.state
+                    .make_room(&shares, wanted, quota, self.seed, self.budget, self.clients);
         };
         self.quota = quota;
         if policy.counts(command) {

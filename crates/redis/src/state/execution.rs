@@ -5,6 +5,7 @@
 //! Invariant: where an entry pauses has no effect on its result. While it is paused, the caller must not apply another
 //! entry, serve reads, or begin a snapshot.
 
+use super::prefixes::ShareCeiling;
 use super::scripts::SLICE_WORK;
 use super::{EntryOutcome, StoreState, WriteContext, command_of};
 use crate::arguments::Arguments;
@@ -171,6 +172,8 @@ impl StoreState {
                 now: self.clock,
                 seed: header.stamp.seed.wrapping_add(outcome.commands as u64),
                 quota: header.stamp.quota,
+                ceiling: ShareCeiling::NONE,
+                admitted_bytes: header.admitted_bytes,
                 version: header.version,
                 database: header.database,
                 protocol: header.protocol,

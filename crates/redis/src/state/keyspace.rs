@@ -2,6 +2,7 @@
 
 use super::ChangedKeys;
 use super::eviction::AccessStamp;
+use super::prefixes::PrefixCounter;
 use super::snapshot::KeyspaceSnapshot;
 use super::table::{Table, key_hash};
 use super::value::{Item, Value, ValueVariant};
@@ -23,6 +24,8 @@ pub struct Keyspace {
     /// The change count at the last `SWAPDB`, which changes all keys without giving each a new version.
     pub(super) swapped_at: u64,
     pub(super) absent: AbsentKeys,
+    /// Every change of the size of `items` must be recorded here.
+    pub(super) prefixes: PrefixCounter,
     pub(super) snapshot: Option<KeyspaceSnapshot>,
     /// The keys that have changed. They are tracked only while a `kv watch` is active.
     pub(super) changed_keys: Option<ChangedKeys>,
@@ -98,6 +101,7 @@ impl Keyspace {
             self.before_change(key);
         }
         let version = self.next_version();
+        let size = self.items.size_bytes();
         let changed = self.items.change(key, |item| {
             let result = act(T::of_mut(&mut item.value).ok_or(RedisError::WrongType)?);
             match (&result, &mut self.snapshot) {
@@ -107,6 +111,7 @@ impl Keyspace {
             }
             Ok((result?, item.value.is_empty()))
         });
+        self.prefixes.record(key, size, self.items.size_bytes());
         let (result, is_empty) = changed.unwrap_or(Err(RedisError::NoSuchKey))?;
         if is_empty {
             self.remove(key);
@@ -134,7 +139,9 @@ impl Keyspace {
     /// Inserts an item with its version unchanged. Also used to load snapshots.
     pub(super) fn insert(&mut self, key: &[u8], item: Item) {
         let expires = item.expires;
+        let size = self.items.size_bytes();
         let old = self.items.insert(key, item);
+        self.prefixes.record(key, size, self.items.size_bytes());
         self.absent.forget(key);
         if let Some(old) = old.as_ref().filter(|old| old.access.0 != 0) {
             self.items.change(key, |item| item.access = old.access);
@@ -144,7 +151,9 @@ impl Keyspace {
 
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
         self.before_change(key);
+        let size = self.items.size_bytes();
         let item = self.items.remove(key)?;
+        self.prefixes.record(key, size, self.items.size_bytes());
         self.reschedule(key, item.expires, Item::NEVER);
         Some(item)
     }
@@ -238,6 +247,7 @@ impl Keyspace {
             changed_keys.is_cleared = true;
         }
         let items = core::mem::take(&mut self.items);
+        self.prefixes.recount(&self.items);
         match &mut self.snapshot {
             // A running snapshot still needs the table that it began with.
             Some(snapshot) if snapshot.cleared.is_none() => snapshot.cleared = Some(items),
@@ -250,6 +260,7 @@ impl Keyspace {
     pub(super) fn replace(&mut self, other: Self) {
         self.clear();
         self.items = other.items;
+        self.prefixes.recount(&self.items);
         self.expiring = other.expiring;
         self.changes = other.changes;
         self.absent = other.absent;

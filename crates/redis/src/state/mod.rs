@@ -11,6 +11,7 @@ pub(crate) mod eviction;
 mod execution;
 mod keyspace;
 pub(crate) mod legacy;
+pub(crate) mod prefixes;
 pub(crate) mod rdb;
 mod restore;
 pub(crate) mod scripts;
@@ -40,6 +41,7 @@ use crate::entry::{
 use crate::error::RedisError;
 use crate::notify::EventClass;
 use crate::resp::{RespVersion, RespWriter};
+use crate::sharding::keys_of;
 use crate::stats::KeyLookups;
 use crate::{
     STORE_COLLECTION_BYTES, STORE_DATABASES, STORE_EXPIRED_AN_ENTRY, STORE_FREED_AN_ENTRY,
@@ -48,6 +50,7 @@ use crate::{
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use prefixes::ShareCeiling;
 use restore::{PendingRestore, RunningRestore};
 use system::{SYSTEM, SystemResult};
 use table::QuotaSize;
@@ -450,6 +453,10 @@ pub struct WriteContext<'a> {
     pub seed: u64,
     pub budget: &'a WorkBudget,
     quota: u64,
+    /// The limit that the shares of the running command's keys add to `quota`.
+    ceiling: ShareCeiling,
+    /// See `StoreEntry::admitted_bytes`.
+    admitted_bytes: u64,
     /// The entry's format version.
     version: u8,
     protocol: RespVersion,
@@ -484,10 +491,9 @@ impl WriteContext<'_> {
             RedisHandler::Session(_) => return Err(RedisError::NotInTransaction),
         };
         let before = self.state.data_bytes();
+        self.ceiling = self.share_ceiling(keys_of(args));
         if command.may_grow {
-            if before + args.size() as u64 > self.quota {
-                return Err(self.refuse(args.size() as u64));
-            }
+            self.check_quota(args.size())?;
             let key_bytes_max = (self.quota / 8).max(STORE_COLLECTION_BYTES as u64);
             let is_large = |key| {
                 self.as_read()
@@ -528,9 +534,10 @@ impl WriteContext<'_> {
         self.as_read().item(key).is_some()
     }
 
-    /// Fails if adding `bytes` would exceed the quota.
+    /// Fails if adding `bytes` would exceed the quota, or the share of one of the command's keys.
     pub(crate) fn check_quota(&self, bytes: usize) -> Result<(), RedisError> {
-        let is_enough = self.state.data_bytes().saturating_add(bytes as u64) <= self.quota;
+        let bytes_max = self.quota.min(self.ceiling.soft_bytes);
+        let is_enough = self.state.data_bytes().saturating_add(bytes as u64) <= bytes_max;
         is_enough
             .then_some(())
             .ok_or_else(|| self.refuse(bytes as u64))
@@ -538,7 +545,8 @@ impl WriteContext<'_> {
 
     /// Like `check_quota`, but checks the hard quota, which is slightly higher.
     pub(crate) fn check_hard_quota(&self, bytes: u64) -> Result<(), RedisError> {
-        let fits = self.state.data_bytes() + bytes <= hard_quota(self.version, self.quota);
+        let bytes_max = hard_quota(self.version, self.quota).min(self.ceiling.hard_bytes);
+        let fits = self.state.data_bytes() + bytes <= bytes_max;
         fits.then_some(()).ok_or_else(|| self.refuse(bytes))
     }
 

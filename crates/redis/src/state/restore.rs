@@ -224,6 +224,11 @@ impl SnapshotLoader {
             (snapshot::CONFIG, None) => {
                 self.state.config = postcard::from_bytes(rest.0).or(Err(RestoreError::Damaged))?
             }
+            (snapshot::PREFIXES, None) => {
+                self.state.config.prefixes =
+                    postcard::from_bytes(rest.0).or(Err(RestoreError::Damaged))?;
+                self.state.count_prefixes();
+            }
             (snapshot::SWAP, None) => {
                 self.state.databases[self.database].swapped_at = rest.u64()?
             }

@@ -373,8 +373,11 @@ impl StoreState {
     ) -> Result<(), EntryError> {
         /// Maximum ratio of a key's stored size to the size of its command.
         const GROWTH: u64 = 32;
+        /// For short commands that create larger values, such as `PFADD`.
+        const SHARE_MARGIN_BYTES: u64 = 64 << 10;
         let entry = StoreEntry::parse(&work.entry.0)?;
         let (database, is_transaction) = (entry.database, entry.is_transaction);
+        let mut admitted_bytes = 0;
         // `check` reserves space only for `may_grow` commands. Others, such as `RENAME`, get no extra quota, or they
         // could grow the data without limit.
         if is_transaction
@@ -384,9 +387,12 @@ impl StoreState {
             stamp.quota = stamp
                 .quota
                 .max(self.data_bytes() + GROWTH * work.entry.0.len() as u64);
+            // A share is far smaller than the quota, so it gets a tighter estimate.
+            admitted_bytes = self.data_bytes() + 2 * estimate_growth(&entry) + SHARE_MARGIN_BYTES;
         }
         let entry = StoreEntry {
             stamp,
+            admitted_bytes,
             watched: Arguments::default(),
             ..entry
         };
@@ -477,8 +483,13 @@ impl StoreState {
         if !self.is_unchanged(entry.watched) {
             return Ok(Some(ShardResponse::Conflict));
         }
-        let growing = entry.commands.filter(|args| may_grow(*args));
-        let growth = growing.map(stored_bytes).sum::<u64>() + work.items.0.len() as u64;
+        let growth = estimate_growth(&entry) + work.items.0.len() as u64;
+        let shares = if work.items.0.is_empty() {
+            let growing = entry.commands.filter(|args| may_grow(*args));
+            self.share_scopes(growing.flat_map(keys_of))
+        } else {
+            self.share_scopes(entry.keys())
+        };
         let promised = prepared
             .into_iter()
             .flat_map(BTreeMap::values)
@@ -487,15 +498,15 @@ impl StoreState {
             .chain([work])
             .map(|it| it.entry.0.len() + it.items.0.len())
             .sum();
+        let wanted = growth.max(bytes as u64);
         let quota = match growth > 0 && self.config.policy.order().is_some() {
-            true => self.make_room_for(
-                &StoreEntry { stamp, ..entry },
-                growth.max(bytes as u64),
-                clients,
-            ),
+            true => self.make_room_for(&StoreEntry { stamp, ..entry }, &shares, wanted, clients),
             false => stamp.quota,
         };
+        let is_exceeded =
+            |scope| self.scope_bytes(scope) + wanted > self.scope_bytes_max(scope, quota);
         let is_full = self.data_bytes() + bytes as u64 > quota
+            || shares.into_iter().any(is_exceeded)
             || self.data_bytes() + growth > hard_quota(entry.version, quota);
         Ok((growth > 0 && is_full).then_some(ShardResponse::Full))
     }
@@ -668,6 +679,11 @@ impl StoreState {
         }
         is_new
     }
+}
+
+fn estimate_growth(entry: &StoreEntry<'_>) -> u64 {
+    let growing = entry.commands.filter(|args| may_grow(*args));
+    growing.map(stored_bytes).sum()
 }
 
 pub(super) fn may_grow(args: Arguments<'_>) -> bool {

@@ -13,6 +13,7 @@
 //!   script, library               its source
 //!   penalty                       a script that is refused, and until when (8 + 8)
 //!   settings                      those of `CONFIG SET`, in `postcard`
+//!   prefixes                      their shares and leases, in `postcard`; it follows the settings
 //!   swap                          the database's changes at its last `SWAPDB` (8)
 //!   access                        the access stamp of the next key (8)
 //!   end                           CRC-32C of everything before
@@ -34,7 +35,7 @@ use alloc::vec::Vec;
 use rayos_base::crc32c;
 
 pub(super) const MAGIC: &[u8; 7] = b"rayoskv";
-pub(super) const VERSION: u8 = 4;
+pub(super) const VERSION: u8 = 5;
 /// The last version without the system keyspace.
 pub(super) const LEGACY_VERSION: u8 = 3;
 /// The last version without shard records.
@@ -57,6 +58,7 @@ pub(super) const CONFIG: u8 = 10;
 pub(super) const SWAP: u8 = 11;
 pub(super) const ACCESS: u8 = 12;
 pub(super) const PENALTY: u8 = 13;
+pub(super) const PREFIXES: u8 = 14;
 
 const CHUNK_BYTES: usize = 16 * 1024;
 /// Bytes per entry of `old_access` and of `written`.
@@ -215,6 +217,8 @@ impl StoreState {
         if self.config != StoreConfig::default() {
             let config = postcard::to_allocvec(&self.config).unwrap_or_default();
             write_record(&mut ready, CONFIG, &[&config]);
+            let prefixes = postcard::to_allocvec(&self.config.prefixes).unwrap_or_default();
+            write_record(&mut ready, PREFIXES, &[&prefixes]);
         }
         for script in self.scripts.cached() {
             write_record(&mut ready, SCRIPT, &[&script.source]);

@@ -38,12 +38,12 @@ impl Rig {
         entry
     }
 
-    fn commit(&mut self, entry: Vec<u8>) {
+    pub(super) fn commit(&mut self, entry: Vec<u8>) {
         self.log.push(self.stamped(entry));
         replay(&mut self.state, &self.log[self.log.len() - 1..]);
     }
 
-    fn operate(&mut self, operation: ShardOperation) -> ShardResponse {
+    pub(super) fn operate(&mut self, operation: ShardOperation) -> ShardResponse {
         let entry = self.stamped(operation.to_entry());
         self.state
             .apply_operation(&entry, &mut self.clients, true)

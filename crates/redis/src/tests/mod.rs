@@ -51,6 +51,7 @@ mod eviction;
 mod hostile;
 mod interop;
 mod keyspace;
+mod prefixes;
 mod rdb;
 mod replicas;
 mod requests;

@@ -27,7 +27,7 @@ pub(crate) fn restore(bytes: &[u8], chunk: usize) -> Result<StoreState, RestoreE
     restore.finish()
 }
 
-fn random_command(prng: &mut Prng) -> String {
+pub(super) fn random_command(prng: &mut Prng) -> String {
     let (key, value) = (prng.below(60), prng.below(1000));
     match prng.below(12) {
         0 => format!("DEL {key}"),

@@ -1,11 +1,12 @@
 //! Store passwords and S3 keys of users and containers.
 
+use super::faults::redis;
 use super::s3::{Key, boot, signed_head, signed_head_for};
 use crate::api::lab::{Lab, Stream};
 use crate::assert_contains;
 use rayos_kernel::cluster::kv::{Database, TableUpdate};
 use rayos_kernel::workloads::containers::Containers;
-use rayos_sim::programs;
+use rayos_sim::{Settings, programs};
 
 /// Runs a command on another node than the one that clients use, and returns the last word of its answer.
 fn change(lab: &mut Lab, line: &str) -> String {
@@ -55,6 +56,61 @@ fn a_store_password_follows_its_user_on_all_nodes_and_open_connections() {
     change(lab, "user store-password ann revoke");
     assert!(!lab.socket(subscriber).may_recv());
     expect(lab, 6379, &login, "-WRONGPASS");
+}
+
+/// Creates an operator who is limited to the keys that start with their name, and returns the command to log in.
+pub(super) fn create_limited_user(lab: &mut Lab, name: &str) -> String {
+    lab.run(&format!(
+        "user create {name} --role operator --key-prefix {name}:"
+    ));
+    let answer = lab.run(&format!("user store-password {name}"));
+    lab.wait_ms(300);
+    let password = answer.split_whitespace().last().unwrap();
+    format!("AUTH {name} {password}\r\n")
+}
+
+#[test]
+fn a_user_and_a_container_that_take_all_they_can_leave_room_for_others() {
+    for is_split in [false, true] {
+        let lab = &mut Lab::boot_with(&["store-memory=2M"], |it| Settings {
+            memory_bytes: 512 << 20,
+            ..it
+        });
+        let ann = create_limited_user(lab, "ann");
+        let bob = create_limited_user(lab, "bob");
+        let program = programs::compile("sleep").unwrap();
+        lab.world.put_file(0, "sleep.wasm", &program).unwrap();
+        lab.run("schedule run sleep.wasm --name shop --memory 512K --key-prefix shop:");
+        if is_split {
+            lab.run("shard split 0");
+        }
+        lab.wait_ms(3000);
+        let table = &lab.world.kernel(0).cx().get::<Containers>().table;
+        let shop = table
+            .find_scheduled("shop-1")
+            .unwrap()
+            .credential
+            .as_ref()
+            .unwrap();
+        let shop = format!("AUTH {} {}\r\n", shop.name, shop.secret);
+
+        for (login, name) in [(&ann, "ann"), (&shop, "shop")] {
+            let writes = (0..60).map(|key| format!("SETRANGE {name}:{key} 40000 x\r\n"));
+            let request = login.clone() + &String::from_iter(writes);
+            expect(lab, 6379, &request, "-OOM");
+        }
+        let request = format!("{bob}SETRANGE bob:1 79999 x\r\n");
+        expect(lab, 6379, &request, "+OK\r\n:80000");
+        assert_eq!(redis(&mut lab.world, 0, "SETRANGE a 399999 x"), ":400000");
+        lab.run("user create carl");
+
+        lab.world.power_cycle(0);
+        lab.wait_ms(3000);
+        let write = "SETRANGE ann:0 99999 x\r\n";
+        expect(lab, 6379, &format!("{ann}{write}"), "-OOM");
+        let keys = String::from_iter((0..60).map(|key| format!(" ann:{key}")));
+        expect(lab, 6379, &format!("{ann}DEL{keys}\r\n{write}"), ":100000");
+    }
 }
 
 #[test]

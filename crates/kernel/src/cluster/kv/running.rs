@@ -48,6 +48,8 @@ use rayos_wal::Log;
 const EXPIRE_PERIOD: Duration = Duration::from_millis(100);
 /// The minimum time between two reports of the keys that this node has read.
 const TOUCH_PERIOD: Duration = Duration::from_millis(100);
+/// The interval at which this node checks that its accounts' key prefixes have a share.
+const PREFIX_PERIOD: Duration = Duration::from_secs(1);
 /// The interval at which the store time is logged while the wall clocks are behind it. A restart sets the store time
 /// back by at most this much.
 const CLOCK_CHECKPOINT_MS: u64 = 5000;
@@ -81,6 +83,7 @@ pub(super) struct RunningStore {
     /// The earliest time at which the leader may again propose deleting expired keys.
     next_expire_at: Instant,
     next_touch_at: Instant,
+    pub next_lease_at: Instant,
     prng: Prng,
 }
 
@@ -150,6 +153,7 @@ impl RunningStore {
             digest_mismatches: 0,
             next_expire_at: Instant::ZERO,
             next_touch_at: Instant::ZERO,
+            next_lease_at: Instant::ZERO,
             prng,
         })
     }
@@ -659,6 +663,23 @@ impl RunningStore {
             self.next_touch_at = now + TOUCH_PERIOD;
             // If the queue is full, these reads do not count.
             let _ = self.writes.add(now, NO_CLIENT, &entry, None);
+        }
+    }
+
+    /// Proposes the key prefixes of this node's accounts, so that all replicas count their keys.
+    pub(super) fn lease_prefixes<'a>(
+        &mut self,
+        info: &NodeInfo,
+        prefixes: impl Iterator<Item = &'a [u8]>,
+    ) {
+        let has_leader = self.replica.raft.leader_node().is_some();
+        if info.now < self.next_lease_at || !has_leader || !self.is_serving(info.now) {
+            return;
+        }
+        self.next_lease_at = info.now + PREFIX_PERIOD;
+        if let Some(entry) = self.replica.state.prefix_lease_entry(prefixes, info.now_ms) {
+            // If the queue is full, the next period retries.
+            let _ = self.writes.add(info.now, NO_CLIENT, &entry, None);
         }
     }
 

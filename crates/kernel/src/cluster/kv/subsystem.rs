@@ -11,6 +11,7 @@ use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::security::Security;
+use crate::security::accounts::DataAccounts;
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, RequestHealth, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
@@ -24,6 +25,7 @@ use rayos_base::metric::Usage;
 use rayos_base::pause::PauseCursor;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
+use rayos_redis::STORE_PREFIXES_MAX;
 use rayos_redis::clients::RedisClients;
 use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
@@ -216,6 +218,21 @@ impl Database {
         };
     }
 
+    fn follow_accounts(&mut self, accounts: &DataAccounts) {
+        let has_changed = !Arc::ptr_eq(&accounts.store, &self.clients.users);
+        if has_changed {
+            self.clients.users = accounts.store.clone();
+            self.server.drop_revoked(&mut self.clients);
+        }
+        if let Stage::Running(running) = &mut self.stage {
+            if has_changed {
+                // A new prefix then enters the log before the first write of its account.
+                running.next_lease_at = Instant::ZERO;
+            }
+            running.lease_prefixes(&self.info, accounts.key_prefixes());
+        }
+    }
+
     fn log_stops(&mut self, cx: &KernelContext) {
         let stops: Vec<_> = self.stopped_replicas().collect();
         for (shard, error) in stops.iter().filter(|it| !self.logged_stops.contains(it)) {
@@ -315,11 +332,7 @@ impl Subsystem for Database {
             running.on_pause(pause);
         }
         self.init_memory_budget(cx);
-        let users = &cx.get::<Security>().accounts.store;
-        if !Arc::ptr_eq(users, &self.clients.users) {
-            self.clients.users = users.clone();
-            self.server.drop_revoked(&mut self.clients);
-        }
+        self.follow_accounts(&cx.get::<Security>().accounts);
         self.info.wall_ms = clock.map(|time| time.as_nanos() / 1_000_000);
         cx.with(|storage: &mut Storage, cx| {
             self.volume.collect(&mut storage.volumes);
@@ -399,6 +412,7 @@ impl Subsystem for Database {
         if let Ok(running) = self.running() {
             let data = Usage::of("STORE_DATA_BYTES_MAX", running.bootstrap.quota() as usize);
             visit(&data.used(running.usage().data_bytes));
+            visit(&usage!(STORE_PREFIXES_MAX, used: running.replica.state.prefix_count()));
             visit(&running.writes.usage());
             visit(&running.admin.usage());
             visit(&running.write_spans.usage());

@@ -237,6 +237,7 @@ const OTHERS: &[(&str, &str)] = &[
     ("object", "tells how Redis stores a value"),
     ("memory", "tells how much that takes"),
     ("rayos.config", "is not a command of Redis"),
+    ("rayos.prefixes", "is not a command of Redis"),
     ("rayos.touch", "is not a command of Redis"),
     ("rayos.hswap", "Redis does not have it"),
     ("rayos.as", "is internal"),

@@ -1,0 +1,364 @@
+//! The share of the store that the keys of each account's prefix may use.
+//!
+//! Like a directory quota, a share applies to keys, whoever writes them. So it holds for scripts, transactions, shards
+//! and the shell, none of which has to know about users.
+//!
+//! Containers' accounts are local to a node, so each node leases the prefixes that it knows through the log.
+//!
+//! Limits: `STORE_PREFIXES_MAX` leases, of whose names `NAME_BYTES_MAX` bytes count.
+//! Invariant: the usage is a function of the keys and the settings. It is not in snapshots, but counted as they load.
+
+use super::system::SYSTEM;
+use super::table::{QuotaSize, Table};
+use super::value::Item;
+use super::{StoreState, WriteContext};
+use crate::arguments::Arguments;
+use crate::commands::is;
+use crate::entry::{BOUNDED_VERSION, EntryBuilder, VISIT_WORK, hard_quota};
+use crate::error::RedisResult;
+use crate::number::integer;
+use crate::resp::{RespVersion, RespWriter};
+use crate::sharding::BLOCK_COUNT;
+use crate::{STORE_PREFIXES_MAX, STORE_PREFIXES_PERCENT_MAX};
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::{vec, vec::Vec};
+use serde::{Deserialize, Serialize};
+
+const DEFAULT_PERCENT: u8 = 25;
+/// A prefix with this share has no quota, and does not count towards `STORE_PREFIXES_PERCENT_MAX`.
+const UNLIMITED_PERCENT: u8 = 100;
+/// A node renews its leases after half of this time.
+const LEASE_MS: u64 = 3_600_000;
+/// These two are chosen so that all settings and leases fit into one entry.
+const NAME_BYTES_MAX: usize = 64;
+const OVERRIDES_BYTES_MAX: usize = 8192;
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct PrefixConfig {
+    pub default_percent: u8,
+    /// A prefix and its percentage in turn, separated by spaces.
+    pub overrides: String,
+    /// When the lease of each prefix ends. Only the first shard ends leases.
+    leases: BTreeMap<Box<[u8]>, u64>,
+}
+
+impl Default for PrefixConfig {
+    fn default() -> Self {
+        Self {
+            default_percent: DEFAULT_PERCENT,
+            overrides: String::new(),
+            leases: BTreeMap::new(),
+        }
+    }
+}
+
+impl PrefixConfig {
+    pub(super) fn set_default(&mut self, value: &[u8]) -> Result<(), &'static str> {
+        self.default_percent =
+            parse_percent(value).ok_or("argument must be a percentage from 1 to 100")?;
+        Ok(())
+    }
+
+    pub(super) fn set_overrides(&mut self, value: &[u8]) -> Result<(), &'static str> {
+        if value.len() > OVERRIDES_BYTES_MAX {
+            return Err("argument is too long");
+        }
+        let text = str::from_utf8(value).ok();
+        self.overrides = text
+            .filter(|text| parse_overrides(text).is_some())
+            .ok_or("argument must list prefixes, each followed by a percentage from 1 to 100")?
+            .into();
+        Ok(())
+    }
+
+    pub(super) fn leased(&self) -> impl Iterator<Item = &[u8]> {
+        self.leases.keys().map(|name| &**name)
+    }
+
+    fn lease(&mut self, names: Arguments<'_>, until: u64) {
+        for name in names.filter(|name| !name.is_empty()).map(shortened) {
+            if self.leases.len() < STORE_PREFIXES_MAX || self.leases.contains_key(name) {
+                self.leases.insert(name.into(), until);
+            }
+        }
+    }
+
+    fn shares(&self) -> Arc<[PrefixShare]> {
+        let overrides = parse_overrides(&self.overrides).unwrap_or_default();
+        let shares = outermost(self.leased()).map(|name| PrefixShare {
+            name: name.into(),
+            percent: *overrides.get(name).unwrap_or(&self.default_percent),
+        });
+        shares
+            .filter(|share| share.percent < UNLIMITED_PERCENT)
+            .collect()
+    }
+}
+
+fn parse_percent(text: &[u8]) -> Option<u8> {
+    let percent = u8::try_from(integer(text).ok()?).ok();
+    percent.filter(|percent| (1..=UNLIMITED_PERCENT).contains(percent))
+}
+
+fn parse_overrides(text: &str) -> Option<BTreeMap<&[u8], u8>> {
+    let mut overrides = BTreeMap::new();
+    let mut words = text.split_whitespace().map(str::as_bytes);
+    while let Some(name) = words.next() {
+        overrides.insert(shortened(name), parse_percent(words.next()?)?);
+    }
+    Some(overrides)
+}
+
+fn shortened(name: &[u8]) -> &[u8] {
+    &name[..name.len().min(NAME_BYTES_MAX)]
+}
+
+/// Leaves out the sorted names that start with another. Otherwise a user could gain shares by giving longer prefixes to
+/// services.
+fn outermost<'a>(names: impl Iterator<Item = &'a [u8]>) -> impl Iterator<Item = &'a [u8]> {
+    let mut outer: Option<&[u8]> = None;
+    names.filter(move |name| {
+        if outer.is_some_and(|outer| name.starts_with(outer)) {
+            return false;
+        }
+        outer = Some(*name);
+        true
+    })
+}
+
+#[derive(PartialEq, Eq)]
+struct PrefixShare {
+    name: Box<[u8]>,
+    percent: u8,
+}
+
+/// The bytes under each prefix in one database.
+#[derive(Default)]
+pub(super) struct PrefixCounter {
+    /// The same in all databases. They are sorted, and no name starts with another.
+    shares: Arc<[PrefixShare]>,
+    bytes: Vec<usize>,
+    total_bytes: usize,
+}
+
+impl PrefixCounter {
+    fn index_of(&self, key: &[u8]) -> Option<usize> {
+        let after = self.shares.partition_point(|share| *share.name <= *key);
+        let index = after.checked_sub(1)?;
+        key.starts_with(&self.shares[index].name).then_some(index)
+    }
+
+    /// Records a change of `key`, given the size of its table before and after.
+    pub(super) fn record(&mut self, key: &[u8], before: usize, after: usize) {
+        if let Some(index) = self.index_of(key) {
+            self.bytes[index] = self.bytes[index] + after - before;
+            self.total_bytes = self.total_bytes + after - before;
+        }
+    }
+
+    pub(super) fn recount(&mut self, items: &Table<Item>) {
+        self.bytes = vec![0; self.shares.len()];
+        self.total_bytes = 0;
+        if !self.shares.is_empty() {
+            for (key, item) in items.iter() {
+                self.record(key, 0, Item::ENTRY + key.len() + item.weight());
+            }
+        }
+    }
+}
+
+/// A set of keys that has a limit.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum QuotaScope {
+    /// The keys of the share with this index.
+    Prefix(usize),
+    /// The keys of all shares together.
+    AllPrefixes,
+    Store,
+}
+
+/// The sizes of the whole data at which a command would exceed the share of one of its keys.
+#[derive(Clone, Copy)]
+pub(super) struct ShareCeiling {
+    pub soft_bytes: u64,
+    pub hard_bytes: u64,
+}
+
+impl ShareCeiling {
+    pub(super) const NONE: Self = Self {
+        soft_bytes: u64::MAX,
+        hard_bytes: u64::MAX,
+    };
+}
+
+/// A prefix's use of this shard.
+pub(crate) struct PrefixUsage<'a> {
+    pub name: &'a [u8],
+    pub used_bytes: u64,
+    pub bytes_max: u64,
+}
+
+impl StoreState {
+    fn prefix_counter(&self) -> &PrefixCounter {
+        &self.databases[0].prefixes
+    }
+
+    /// Makes the counters follow the settings and leases. Returns the work that this took.
+    pub(super) fn count_prefixes(&mut self) -> usize {
+        let shares = self.config.prefixes.shares();
+        if shares == self.prefix_counter().shares {
+            return 0;
+        }
+        for keys in &mut self.databases[..SYSTEM] {
+            keys.prefixes.shares = shares.clone();
+            keys.prefixes.recount(&keys.items);
+        }
+        VISIT_WORK * self.key_count()
+    }
+
+    /// The scopes other than the store that hold any of `keys`, the narrowest first.
+    pub(super) fn share_scopes<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) -> BTreeSet<QuotaScope> {
+        let counter = self.prefix_counter();
+        let mut scopes = BTreeSet::new();
+        if !counter.shares.is_empty() {
+            for index in keys.filter_map(|key| counter.index_of(key)) {
+                scopes.extend([QuotaScope::Prefix(index), QuotaScope::AllPrefixes]);
+            }
+        }
+        scopes
+    }
+
+    pub(super) fn is_in_scope(&self, scope: QuotaScope, key: &[u8]) -> bool {
+        match scope {
+            QuotaScope::Prefix(index) => self.prefix_counter().index_of(key) == Some(index),
+            QuotaScope::AllPrefixes => self.prefix_counter().index_of(key).is_some(),
+            QuotaScope::Store => true,
+        }
+    }
+
+    pub(super) fn scope_bytes(&self, scope: QuotaScope) -> u64 {
+        let counters = self.databases[..SYSTEM].iter().map(|keys| &keys.prefixes);
+        match scope {
+            QuotaScope::Prefix(index) => counters.map(|it| it.bytes[index] as u64).sum(),
+            QuotaScope::AllPrefixes => counters.map(|it| it.total_bytes as u64).sum(),
+            QuotaScope::Store => self.data_bytes(),
+        }
+    }
+
+    pub(super) fn scope_bytes_max(&self, scope: QuotaScope, quota: u64) -> u64 {
+        let percent = match scope {
+            QuotaScope::Prefix(index) => u128::from(self.prefix_counter().shares[index].percent),
+            QuotaScope::AllPrefixes => STORE_PREFIXES_PERCENT_MAX as u128,
+            QuotaScope::Store => return quota,
+        };
+        // A shard's quota includes all free memory. So that the shares of all shards add up to one, the percentage
+        // applies to the shard's data and its blocks' part of the free memory, as they will be when the scope is full.
+        let shard = self.shard.as_ref();
+        let owned = shard.map_or(BLOCK_COUNT, |shard| shard.owned.len()) as u128;
+        let foreign = BLOCK_COUNT as u128 - owned;
+        let others_bytes = quota.min(self.data_bytes() - self.scope_bytes(scope));
+        let weighted_bytes = owned * u128::from(quota) + foreign * u128::from(others_bytes);
+        (percent * weighted_bytes / (100 * BLOCK_COUNT as u128 - percent * foreign)) as u64
+    }
+
+    /// The number of prefixes that nodes have leased.
+    pub fn prefix_count(&self) -> usize {
+        self.config.prefixes.leases.len()
+    }
+
+    pub(crate) fn prefix_usages(&self, quota: u64) -> impl Iterator<Item = PrefixUsage<'_>> {
+        let shares = self.prefix_counter().shares.iter().enumerate();
+        shares.map(move |(index, share)| PrefixUsage {
+            name: &share.name,
+            used_bytes: self.scope_bytes(QuotaScope::Prefix(index)),
+            bytes_max: self.scope_bytes_max(QuotaScope::Prefix(index), quota),
+        })
+    }
+
+    /// Builds the entry that leases the prefixes of this node's accounts and drops ended leases, if one is due.
+    pub fn prefix_lease_entry<'a>(
+        &self,
+        prefixes: impl Iterator<Item = &'a [u8]>,
+        now_ms: u64,
+    ) -> Option<Vec<u8>> {
+        let leases = &self.config.prefixes.leases;
+        // An empty prefix limits nothing, so its users are like those without prefixes.
+        let prefixes = prefixes.filter(|name| !name.is_empty());
+        let sorted: BTreeSet<_> = prefixes.map(shortened).collect();
+        let mut names: Vec<_> = outermost(sorted.into_iter()).collect();
+        // Those that have a lease come first, so that a full table keeps them.
+        names.sort_by_key(|name| !leases.contains_key(*name));
+        names.truncate(STORE_PREFIXES_MAX);
+        let needs_lease = |name: &&[u8]| match leases.get(*name) {
+            Some(until) => until.saturating_sub(now_ms) < LEASE_MS / 2,
+            None => leases.len() < STORE_PREFIXES_MAX,
+        };
+        if !names.iter().any(needs_lease) && leases.values().all(|until| *until > now_ms) {
+            return None;
+        }
+        let mut builder = EntryBuilder::new(RespVersion::Resp2, 0);
+        builder.push_args(&[&[&b"rayos.prefixes"[..], b"renew"], &names[..]].concat());
+        Some(builder.as_bytes().into())
+    }
+}
+
+impl WriteContext<'_> {
+    pub(super) fn share_ceiling<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> ShareCeiling {
+        let mut ceiling = ShareCeiling::NONE;
+        for scope in self.state.share_scopes(keys) {
+            let others_bytes = self.state.data_bytes() - self.state.scope_bytes(scope);
+            let bytes_max = self.state.scope_bytes_max(scope, self.quota);
+            let soft_bytes = others_bytes.saturating_add(bytes_max);
+            let hard_bytes = others_bytes.saturating_add(hard_quota(BOUNDED_VERSION, bytes_max));
+            ceiling.soft_bytes = ceiling.soft_bytes.min(soft_bytes);
+            ceiling.hard_bytes = ceiling.hard_bytes.min(hard_bytes);
+        }
+        ShareCeiling {
+            soft_bytes: ceiling.soft_bytes.max(self.admitted_bytes),
+            hard_bytes: ceiling.hard_bytes.max(self.admitted_bytes),
+        }
+    }
+
+    /// Fails if `from` would move into another prefix that has no room for it. That adds no data to the store.
+    pub(crate) fn check_rename(&self, from: &[u8], name: &[u8]) -> RedisResult {
+        let counter = self.state.prefix_counter();
+        if let Some(index) = counter.index_of(name)
+            && counter.index_of(from) != Some(index)
+            && let Some(item) = self.as_read().item(from)
+        {
+            let scope = QuotaScope::Prefix(index);
+            let bytes = (Item::ENTRY + name.len() + item.weight()) as u64;
+            if self.state.scope_bytes(scope) + bytes > self.state.scope_bytes_max(scope, self.quota)
+            {
+                return Err(self.refuse(bytes));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Handles `RAYOS.PREFIXES RENEW|revision prefix...`. With a revision, it copies the first shard's list.
+pub(crate) fn apply(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
+    let config = &mut to.state.config;
+    let until = to.now.saturating_add(LEASE_MS);
+    if is(args.at(1), "renew") {
+        let before = config.prefixes.clone();
+        config.prefixes.leases.retain(|_, until| *until > to.now);
+        config.prefixes.lease(args.after(2), until);
+        if config.prefixes.leased().ne(before.leased()) {
+            config.revision = config.revision.saturating_add(1);
+        }
+    } else if integer(args.at(1))? > config.revision {
+        config.prefixes.leases.clear();
+        config.prefixes.lease(args.after(2), until);
+    }
+    to.budget.record(to.state.count_prefixes());
+    reply.ok();
+    Ok(())
+}
