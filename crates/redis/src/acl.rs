@@ -75,6 +75,10 @@ impl StoreUser {
                 command.name
             )
         };
+        // It reaches only the user's own scripts.
+        if command.kills_scripts(args) {
+            return Ok(());
+        }
         // A script's commands are checked when it runs them.
         let is_script = command.runs_script || command.name == "script";
         if !self.can_write

@@ -5,6 +5,7 @@
 
 use crate::acl::StoreUsers;
 use crate::entry::{BYTE_WORK, VISIT_WORK, WorkBudget};
+use crate::script_gate::ScriptGate;
 use crate::session::{AclDenial, ClientInfo, SlowLog};
 use crate::stats::ServerStats;
 use crate::waiters::Waiters;
@@ -37,6 +38,8 @@ pub enum RedisClientEvent<'a> {
     Ready,
     /// Another client has sent `CLIENT KILL`.
     Killed,
+    /// Another client has sent `SCRIPT KILL` while this one's script was waiting for its turn.
+    ScriptKilled,
     /// Another client has sent `CLIENT UNBLOCK`.
     Unblocked { is_error: bool },
 }
@@ -103,8 +106,7 @@ pub struct RedisClients {
     pub work: usize,
     /// Whether a long script may pause its entry, because the caller knows `StoreState::resume`.
     pub pauses_scripts: bool,
-    /// Set while a script runs that has used a quarter of its limit. The caller resets it.
-    pub has_long_script: bool,
+    pub script_gate: ScriptGate,
     /// Addresses that have sent wrong passwords.
     pub offenders: LoginThrottle,
     /// The named users. After a change, call `maybe_revoke` on every session.
@@ -146,7 +148,7 @@ impl RedisClients {
             pattern_work_max: None,
             work: 0,
             pauses_scripts: false,
-            has_long_script: false,
+            script_gate: ScriptGate::default(),
             offenders: LoginThrottle::default(),
             users: Arc::default(),
             is_default_user_disabled: false,

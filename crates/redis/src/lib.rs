@@ -41,6 +41,7 @@ mod notify;
 mod number;
 pub mod resp;
 mod script;
+pub mod script_gate;
 pub mod session;
 pub mod sharding;
 pub mod state;

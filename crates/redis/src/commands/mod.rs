@@ -184,6 +184,11 @@ impl RedisCommand {
         }
     }
 
+    /// Whether this is `SCRIPT KILL` or `FUNCTION KILL`.
+    pub(crate) fn kills_scripts(&self, args: Arguments) -> bool {
+        args.len() == 2 && matches!(self.name, "script" | "function") && is(args.at(1), "kill")
+    }
+
     /// Estimates the number of elements that the command will visit.
     pub(crate) fn work(&self, keys: &Keyspace, args: Arguments) -> usize {
         /// Number of moves that cost as much as one visit.

@@ -14,7 +14,7 @@ use crate::state::WriteContext;
 use crate::state::scripts::{ScriptCaller, ScriptName};
 
 pub(crate) const COMMANDS: &[RedisCommand] = &since(
-    6,
+    7,
     [
         call("eval").note("has [limits](scripts.md#limits) on work and memory"),
         call("evalsha"),
@@ -23,9 +23,9 @@ pub(crate) const COMMANDS: &[RedisCommand] = &since(
         call("fcall"),
         call("fcall_ro"),
         write("script", -2, NO_KEY, script)
-            .note("`LOAD`, `EXISTS`, `FLUSH`; `KILL` never finds a script"),
+            .note("`LOAD`, `EXISTS`, `FLUSH`; `KILL` stops only scripts that [wait for their turn](scripts.md#shares)"),
         write("function", -2, NO_KEY, function)
-            .note("`LOAD`, `LIST`, `DELETE`, `FLUSH`; refused while the store is split"),
+            .note("`LOAD`, `LIST`, `DELETE`, `FLUSH`, `KILL`; refused while the store is split"),
         RedisCommand {
             runs_script: true,
             ..write("rayos.as", -5, KeySpec::Counted(4), |to, args, _| {

@@ -30,11 +30,12 @@ pub(crate) use users::AclDenial;
 
 use crate::acl::StoreUser;
 use crate::arguments::Arguments;
-use crate::clients::{ClientId, RedisClients};
+use crate::clients::{ClientId, RedisClientEvent, RedisClients};
 use crate::commands::{self, RedisCommand, RedisHandler};
 use crate::entry::{BYTE_WORK, EntryBuilder, EntryStamp, StoreEntry, WatchedKey, request_work};
 use crate::error::RedisError;
 use crate::resp::{RespError, RespParser, RespRequest, RespVersion, RespWriter};
+use crate::script_gate::ScriptAccount;
 use crate::state::{EntryOutcome, StoreState};
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_ENTRY_BYTES_MAX, STORE_OUTPUT_BYTES_MAX};
 use alloc::boxed::Box;
@@ -99,6 +100,8 @@ pub enum BatchFailure {
     Stopped,
     /// Not executed: this node is still loading its data.
     Loading,
+    /// Not executed: `SCRIPT KILL` came while the batch was waiting for its turn.
+    Killed,
 }
 
 impl BatchFailure {
@@ -113,6 +116,9 @@ impl BatchFailure {
             Self::TooLarge => "OOM the command or pipeline is too large for this node's disk",
             Self::Stopped => "ERR the store has stopped on this node; see status there",
             Self::Loading => "LOADING Redis is loading the dataset in memory",
+            Self::Killed => {
+                "ERR Script killed by user with SCRIPT KILL; the command was not executed"
+            }
         }
     }
 }
@@ -292,6 +298,12 @@ impl RedisSession {
         batch.is_some_and(|it| it.builder.commands().any(crate::sharding::runs_script))
     }
 
+    /// The account that pays for the batch, if `has_script_ready`.
+    pub fn script_account(&self) -> Option<ScriptAccount> {
+        self.has_script_ready()
+            .then(|| ScriptAccount::of(self.user.as_deref()))
+    }
+
     /// Takes the action that the session is waiting for. Each action is returned only once.
     pub fn take_action(&mut self) -> Option<SessionAction<'_>> {
         if !self.has_action() {
@@ -434,6 +446,7 @@ impl RedisSession {
     pub fn close(mut self, clients: &mut RedisClients) {
         self.leave_waiters(clients);
         self.unsubscribe_all(clients);
+        clients.script_gate.remove(self.id);
         clients.connections.remove(&self.id);
         clients.memory = clients.memory.saturating_sub(self.accounted);
     }
@@ -506,6 +519,14 @@ impl RedisSession {
         let args = request.args();
         if self.batch.is_none() {
             self.command = command.name;
+        }
+        if command.kills_scripts(args) {
+            if self.batch.is_some() {
+                return false;
+            }
+            if self.maybe_kill_scripts(command, clients) {
+                return true;
+            }
         }
         let kind = match command.run {
             // As in Redis, a read after a push sees blocked clients served: it follows their pops through the log.
@@ -583,6 +604,27 @@ impl RedisSession {
         }
     }
 
+    /// Fails the scripts that wait for their turn: all of them for a user without limits, else those of the user's
+    /// account. If there are none, the command follows any running script through the log, and gets `NOTBUSY`.
+    fn maybe_kill_scripts(
+        &mut self,
+        command: &'static RedisCommand,
+        clients: &mut RedisClients,
+    ) -> bool {
+        let account = (!self.is_admin()).then(|| ScriptAccount::of(self.user.as_deref()));
+        let killed = clients.script_gate.take_queued(account);
+        if killed.is_empty() {
+            return false;
+        }
+        for id in killed {
+            clients.signals.push((id, RedisClientEvent::ScriptKilled));
+        }
+        clients.counters.commands += 1;
+        clients.stats.record_call(command, 0, false);
+        self.reply().ok();
+        true
+    }
+
     /// For a script of a user with limits, encodes the command with two more arguments, which carry the limits.
     fn with_rights(&self, command: &RedisCommand, args: Arguments<'_>) -> Option<Vec<u8>> {
         let user = self
@@ -652,11 +694,12 @@ impl RedisSession {
         {
             return Err(BatchFailure::Loading.text().into());
         }
-        // The shell waits, and so does `SCRIPT KILL`, whose reply then says that the script has ended.
+        // The shell waits, and `SCRIPT KILL` must get through.
         if node.state.is_busy(node.now)
             && self.peer.is_some()
             && !matches!(command.run, RedisHandler::Session(_))
             && command.name != "script"
+            && !command.kills_scripts(args)
         {
             return Err(
                 "BUSY Redis is busy running a script. It ends at its limit on work.".into(),

@@ -109,6 +109,7 @@ impl RedisSession {
                 let mut reply = self.push(parts.len());
                 parts.iter().for_each(|part| reply.bulk(part));
             }
+            RedisClientEvent::ScriptKilled => self.fail_batch(super::BatchFailure::Killed),
             RedisClientEvent::Unblocked { is_error } => self.unblock(is_error),
             RedisClientEvent::Message { .. }
             | RedisClientEvent::Killed

@@ -11,6 +11,7 @@ use crate::entry::{BYTE_WORK, request_work};
 use crate::error::{RedisError, RedisResult};
 use crate::resp::RespWriter;
 use crate::script::{Script, ScriptCall, ScriptDigest, ScriptRequest, ScriptRun, script_digest};
+use crate::script_gate::{ScriptAccount, ScriptSlice};
 use crate::session::write_time;
 use crate::sharding::{block_of, keys_of, slot_of, uses_all_keys};
 use crate::{
@@ -35,6 +36,9 @@ const MEMORY_MIN: u64 = 4 << 20;
 /// How long a script is refused after it has run out of fuel, and how many such scripts are remembered.
 const PENALTY_MS: u64 = 5000;
 const PENALTIES_MAX: usize = 64;
+/// What a script that uses all its fuel costs a user with limits, in the log's time, and how much they may owe. The
+/// gate keeps them far below that rate, so this refuses only a crowd that entered the log before the gate closed.
+const FULL_SCRIPT_MS: u64 = 100;
 
 #[derive(Default)]
 pub(crate) struct Scripts {
@@ -47,7 +51,7 @@ pub(crate) struct Scripts {
     /// Each function's library.
     functions: BTreeMap<Box<[u8]>, Box<[u8]>>,
     library_bytes: usize,
-    /// The `identity` of each script that is refused, and until when.
+    /// The `identity` of each script that is refused, and until when. Also each account in debt, and until when.
     pub(super) penalties: Vec<(u64, u64)>,
     pub(super) running: Option<Box<RunningScript>>,
 }
@@ -68,6 +72,9 @@ pub(super) struct RunningScript {
     /// A hash of its name and its rights, so that one user cannot have it refused for others.
     identity: u64,
     caller: ScriptCaller,
+    account: ScriptAccount,
+    /// Whether the gate has been told of a slice of it.
+    is_metered: bool,
     /// The `location` of its declared keys, in a split store.
     location: Option<Option<usize>>,
     database: u8,
@@ -111,6 +118,19 @@ impl Scripts {
             self.by_use.insert(*used, *digest);
         }
         Some(script)
+    }
+
+    fn penalty_end(&self, id: u64) -> Option<u64> {
+        let penalty = self.penalties.iter().find(|it| it.0 == id);
+        penalty.map(|it| it.1)
+    }
+
+    /// Starts or prolongs the penalty of a script or an account.
+    fn penalize(&mut self, id: u64, now: u64, millis: u64) {
+        let start = self.penalty_end(id).unwrap_or(now).max(now);
+        self.penalties.retain(|it| it.0 != id);
+        self.penalties.insert(0, (id, start.saturating_add(millis)));
+        self.penalties.truncate(PENALTIES_MAX);
     }
 
     /// Adds a script or a library from a snapshot.
@@ -321,9 +341,16 @@ impl WriteContext<'_> {
         let rights = caller.user.iter().map(StoreUser::rights);
         let identity = rights.fold(key_hash(name), |hash, it| hash ^ key_hash(&it));
         scripts.penalties.retain(|it| it.1 > self.now);
-        if scripts.penalties.iter().any(|it| it.0 == identity) {
+        if scripts.penalty_end(identity).is_some() {
             return Err(RedisError::Other(
                 "BUSY This script was just stopped for doing too much work. Try again in 5 seconds.",
+            ));
+        }
+        let account = ScriptAccount::of(caller.user.as_ref());
+        let paid_at = scripts.penalty_end(account.0).unwrap_or(self.now);
+        if paid_at - self.now > FULL_SCRIPT_MS {
+            return Err(RedisError::Other(
+                "BUSY This user has sent too many long scripts at once. Try again later.",
             ));
         }
         match flags {
@@ -341,6 +368,8 @@ impl WriteContext<'_> {
             run,
             identity,
             caller,
+            account,
+            is_metered: false,
             location,
             database,
             prng,
@@ -373,14 +402,12 @@ impl WriteContext<'_> {
                 Step::Done(result) => output = Some(result),
             }
         }
-        self.clients.has_long_script |= script.run.fuel_used() > STORE_SCRIPT_FUEL_MAX as u64 / 4;
+        self.meter_slice(&mut script, output.is_some());
         // Many short scripts must end the node's slice as soon as one long script does.
         self.clients.work +=
             (self.budget.spent() - start).min(SLICE_WORK) * (STORE_WORK_SLICE / SLICE_WORK);
-        if output.is_some() && script.run.fuel_used() >= STORE_SCRIPT_FUEL_MAX as u64 {
-            let penalties = &mut self.state.scripts.penalties;
-            penalties.insert(0, (script.identity, self.now.saturating_add(PENALTY_MS)));
-            penalties.truncate(PENALTIES_MAX);
+        if output.is_some() {
+            self.charge_script(&script);
         }
         match output.transpose()?.as_deref() {
             Some([b'-', text @ .., _, _]) => {
@@ -397,6 +424,29 @@ impl WriteContext<'_> {
                 self.scripts().running = Some(script);
                 Poll::Pending
             }
+        }
+    }
+
+    /// Tells this node's gate about a script that takes several slices. Users without limits pay only for long ones.
+    fn meter_slice(&mut self, script: &mut RunningScript, is_last: bool) {
+        let is_long = script.run.fuel_used() > STORE_SCRIPT_FUEL_MAX as u64 / 4;
+        script.is_metered |= is_long || (!is_last && script.caller.user.is_some());
+        if script.is_metered {
+            let slice = ScriptSlice { is_long, is_last };
+            self.clients.script_gate.on_slice(script.account, slice);
+        }
+    }
+
+    /// Records the penalties for a script that has ended. All replicas do so alike.
+    fn charge_script(&mut self, script: &RunningScript) {
+        let scripts = &mut self.state.scripts;
+        let fuel = script.run.fuel_used().min(STORE_SCRIPT_FUEL_MAX as u64);
+        if fuel == STORE_SCRIPT_FUEL_MAX as u64 {
+            scripts.penalize(script.identity, self.now, PENALTY_MS);
+        }
+        let cost_ms = FULL_SCRIPT_MS * fuel / STORE_SCRIPT_FUEL_MAX as u64;
+        if cost_ms > 0 && script.caller.user.is_some() {
+            scripts.penalize(script.account.0, self.now, cost_ms);
         }
     }
 

@@ -95,6 +95,22 @@ fn a_script_that_was_stopped_is_refused_for_a_while_but_not_for_other_users() {
 }
 
 #[test]
+fn a_crowd_of_long_scripts_that_is_in_the_log_already_is_refused_for_that_user_only() {
+    let mut rig = Rig::new();
+    let line = |number| format!("EVAL 'while true do end --{number}' 0");
+    let greedy = log_in(&mut rig, true, Some("a"));
+    for number in 0..2 {
+        rig.expect_prefix(greedy, &line(number), "-ERR the script does too much");
+    }
+    rig.state = restore(&snapshot(&mut rig.state, 4096), 100).unwrap();
+    rig.expect_prefix(greedy, &line(2), "-BUSY This user");
+    let other = log_in(&mut rig, true, Some("b"));
+    assert_eq!(rig.ask(other, "EVAL 'return 1' 0"), ":1");
+    rig.now_ms += 100;
+    assert_eq!(rig.ask(greedy, "EVAL 'return 1' 0"), ":1");
+}
+
+#[test]
 fn the_scripts_of_a_transaction_share_one_limit() {
     let (mut rig, client) = Rig::connected();
     let scripts = "EVAL 'while true do end' 0\r\n".repeat(50);

@@ -16,7 +16,7 @@ fn change(lab: &mut Lab, line: &str) -> String {
 }
 
 #[track_caller]
-fn expect(lab: &mut Lab, port: u16, request: &str, expected: &str) -> Stream {
+pub(super) fn expect(lab: &mut Lab, port: u16, request: &str, expected: &str) -> Stream {
     let stream = lab.request(0, port, request);
     lab.wait_ms(300);
     assert_contains(&String::from_utf8_lossy(&lab.receive(stream)), expected);

@@ -1,6 +1,8 @@
 //! Scripts on whole nodes. Tabs stand for the spaces in a script, because spaces separate a line's arguments.
 
+use super::accounts::{create_limited_user, expect};
 use super::faults::{cluster_with, database, redis, send, wait};
+use crate::api::lab::Lab;
 use crate::assert_contains;
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
@@ -105,8 +107,45 @@ fn a_write_does_not_wait_for_a_crowd_of_endless_scripts() {
     };
     assert_contains(&redis(world, 0, &line(0)), "too much work");
     let crowd = [1, 2, 3, 4, 5].map(|number| send(world, 0, &line(number)));
-    assert_eq!(redis(world, 0, "INCR n"), ":3");
-    wait(world, 2);
-    assert!(crowd.iter().all(|it| it.is_ready()));
+    assert_eq!(redis(world, 0, "INCR n"), ":2");
+    let is_done = |_: &mut _| crowd.iter().all(|it| it.is_ready());
+    assert!(world.run_until(Duration::from_secs(10), is_done));
     assert_eq!(redis(world, 0, "INCR n"), ":8");
+}
+
+#[test]
+fn a_users_endless_scripts_wait_for_their_turn_and_can_be_killed_while_others_work() {
+    let lab = &mut Lab::boot(&[""]);
+    let ann = create_limited_user(lab, "ann");
+    let bob = create_limited_user(lab, "bob");
+    let crowd = [(); 12].map(|()| expect(lab, 6379, &ann, "+OK"));
+    let [other, killer] = [&bob, &ann].map(|login| expect(lab, 6379, login, "+OK"));
+    let script =
+        |number| format!("EVAL \"redis.call('incr', 'ann:n') while true do end --{number}\" 0\r\n");
+    let ask = |lab: &mut Lab, client, request: &str| {
+        lab.send(client, request);
+        for _ in 0..500 {
+            lab.wait_ms(10);
+            if lab.socket(client).can_recv() {
+                break;
+            }
+        }
+        String::from_utf8(lab.receive(client)).unwrap()
+    };
+    assert_contains(&ask(lab, killer, &script(99)), "too much work");
+    for (number, client) in crowd.into_iter().enumerate() {
+        lab.send(client, script(number));
+    }
+    // Scripts take almost no simulated time, so all these requests arrive together.
+    lab.send(other, "SCRIPT KILL\r\nEVAL 'return 1' 0\r\n");
+    assert_eq!(ask(lab, killer, "FUNCTION KILL\r\n"), "+OK\r\n");
+    let expected = "-NOTBUSY No scripts in execution right now.\r\n:1\r\n";
+    assert_eq!(ask(lab, other, ""), expected);
+    assert_eq!(redis(&mut lab.world, 0, "SET admin 1"), "+OK");
+    let replies = crowd.map(|client| ask(lab, client, ""));
+    let count = |text| replies.iter().filter(|it| it.contains(text)).count();
+    assert!(count("Script killed") >= 6, "{replies:?}");
+    let executed = format!(":{}", 1 + count("too much work"));
+    assert_eq!(redis(&mut lab.world, 0, "INCRBY ann:n 0"), executed);
+    assert_contains(&ask(lab, killer, "SCRIPT KILL\r\n"), "-NOTBUSY");
 }

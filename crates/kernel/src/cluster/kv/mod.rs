@@ -25,7 +25,6 @@ mod progress;
 mod reads;
 mod replica;
 mod running;
-mod script_gate;
 mod server;
 mod shard_commands;
 mod sharding;

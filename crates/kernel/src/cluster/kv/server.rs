@@ -4,7 +4,6 @@
 //! Limits: TCP's connections, of which `UNAUTHENTICATED_MAX` may be unauthenticated.
 
 use super::reads::ReadQueue;
-use super::script_gate::ScriptGate;
 use super::sharding::Sharding;
 use super::writes::{TIMEOUT, WriteQueue};
 use alloc::boxed::Box;
@@ -54,7 +53,6 @@ pub(super) struct RedisServer {
     /// The source address and login deadline of each unauthenticated connection.
     unauthenticated: SortedMap<ClientId, (IpAddr, Instant)>,
     local_commands: u64,
-    script_gate: ScriptGate,
     /// Time from parsing a command to executing it.
     pub latency: Histogram,
     /// The latest error of a request that waited in vain, until the store's health takes it.
@@ -189,11 +187,7 @@ impl RedisServer {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let timer = self.timers.first().map(|(at, _)| *at);
-        timer
-            .into_iter()
-            .chain(self.script_gate.next_deadline())
-            .min()
+        self.timers.first().map(|(at, _)| *at)
     }
 
     /// Runs the ready clients until the work slice is used up.
@@ -206,8 +200,7 @@ impl RedisServer {
                 continue;
             };
             connection.is_ready = false;
-            let is_finished =
-                connection.advance(id, streams, serving, &mut self.script_gate, slice_end);
+            let is_finished = connection.advance(id, streams, serving, slice_end);
             let deadline = connection.session.next_deadline();
             if connection.deadline != deadline {
                 let before = core::mem::replace(&mut connection.deadline, deadline);
@@ -242,18 +235,12 @@ impl RedisServer {
     }
 
     fn advance_script_gate(&mut self, serving: &mut ServeContext<'_>) {
-        let SessionContext { now, state, .. } = *serving.node;
-        if core::mem::take(&mut serving.clients.has_long_script) {
-            self.script_gate.on_long_script(now);
-        }
-        let is_busy = |id| {
-            state.is_paused()
-                || self
-                    .connections
-                    .get(&id)
-                    .is_some_and(|it| it.pending.is_some())
+        let is_pending = |id| {
+            let connection = self.connections.get(&id);
+            connection.is_some_and(|it| it.pending.is_some())
         };
-        for id in self.script_gate.advance(now, is_busy) {
+        let gate = &mut serving.clients.script_gate;
+        for id in gate.advance(serving.node.now, is_pending) {
             self.wake(id);
         }
     }
@@ -287,7 +274,6 @@ impl RedisServer {
             return;
         };
         self.unauthenticated.remove(&id);
-        self.script_gate.remove(id);
         if let Some(at) = connection.deadline {
             self.timers.remove(&(at, id));
         }
@@ -379,14 +365,14 @@ impl Connection {
         id: ClientId,
         streams: &mut dyn Streams,
         serving: &mut ServeContext<'_>,
-        script_gate: &mut ScriptGate,
         slice_end: usize,
     ) -> bool {
         loop {
             let taken = self.read(streams, serving);
             let mut is_refused = false;
             let (now, (command, count)) = (serving.node.now, self.session.batch_summary());
-            if !script_gate.admits(id, || self.session.has_script_ready()) {
+            let gate = &mut serving.clients.script_gate;
+            if !gate.admits(id, || self.session.script_account()) {
                 // The gate wakes the client when it is its turn.
             } else if let Some(request) = self
                 .session

@@ -371,7 +371,8 @@ impl Subsystem for Database {
             .and_then(|running| running.next_deadline(&self.info, now));
         let files = self.running().ok().map(|it| &it.sharding.files);
         let volume = files.and_then(|files| self.volume.next_deadline(now, files));
-        let deadlines = [running, volume, self.server.next_deadline()];
+        let scripts = self.clients.script_gate.next_deadline();
+        let deadlines = [running, volume, scripts, self.server.next_deadline()];
         deadlines.into_iter().flatten().min()
     }
 
