@@ -26,6 +26,10 @@ const SLOTS: usize = CONNECTIONS_MAX + CONNECTIONS_MAX / 4;
 const ANSWER_TTL: Duration = Duration::from_secs(1);
 /// An answer that nobody has fetched this long after the request is stale.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a client may read nothing while it holds what others need.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for a dropped client's slot to become free, so that no more are dropped than necessary.
+const SHED_INTERVAL: Duration = Duration::from_millis(10);
 
 pub struct WasiConnections {
     /// The number under which the program knows each port.
@@ -40,6 +44,8 @@ pub struct WasiConnections {
     pub(crate) answers: VecDeque<(String, Option<IpAddr>, Instant)>,
     pub(crate) slots: Vec<Option<Box<WasiConnection>>>,
     clients_max: usize,
+    /// When a stalled client was last dropped.
+    pub(crate) shed_at: Option<Instant>,
 }
 
 /// The state of the program's host name lookup.
@@ -89,6 +95,8 @@ pub struct WasiConnection {
     pub tls_mode: TlsMode,
     /// When the kernel resets the connection, if the program has closed it and it still exists.
     pub reset_at: Option<Instant>,
+    /// Since when the peer has had no room for `sent`. The kernel sets it.
+    pub stalled_since: Option<Instant>,
     /// The stream's error message, if it has ended with one.
     pub failure: Option<&'static str>,
 }
@@ -104,6 +112,7 @@ impl WasiConnections {
             answers: VecDeque::new(),
             slots: [const { None }; SLOTS].into(),
             clients_max: CONNECTIONS_MAX,
+            shed_at: None,
         }
     }
 
@@ -164,6 +173,38 @@ impl WasiConnections {
     /// Whether a slot is free for another client.
     pub fn has_free_slot(&self) -> bool {
         self.slots[..self.clients_max].iter().any(Option::is_none)
+    }
+
+    /// The slot of the client that has read nothing for longest, and when it may be dropped.
+    fn next_stalled(&self) -> Option<(usize, Instant)> {
+        let stalled = self.slots.iter().enumerate().filter_map(|(index, slot)| {
+            let client = slot
+                .as_ref()
+                .filter(|it| !it.is_outgoing && !it.is_broken)?;
+            Some((index, client.stalled_since?))
+        });
+        let (index, since) = stalled.min_by_key(|(_, since)| *since)?;
+        let earliest = self.shed_at.map_or(Instant::ZERO, |at| at + SHED_INTERVAL);
+        Some((index, earliest.max(since + STALL_TIMEOUT)))
+    }
+
+    /// When `shed_stalled_client` will next have an effect.
+    pub fn shed_deadline(&self) -> Option<Instant> {
+        self.next_stalled().map(|(_, at)| at)
+    }
+
+    /// Breaks the connection of one client that does not read. A server calls this while it lacks room for others.
+    pub fn shed_stalled_client(&mut self, now: Instant) {
+        if let Some((index, at)) = self.next_stalled()
+            && at <= now
+            && let Ok(client) = self.get(index)
+        {
+            client.is_broken = true;
+            client.is_ended = true;
+            // A FIN would look like the end of a body without a length.
+            client.reset_at = Some(now);
+            self.shed_at = Some(now);
+        }
     }
 
     pub fn get(&mut self, index: usize) -> Result<&mut WasiConnection, Errno> {

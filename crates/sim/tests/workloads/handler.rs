@@ -3,9 +3,10 @@
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::workloads::containers::program::{Instance, Program};
-use rayos_sim::programs;
+use rayos_sim::{Settings, programs};
 use rayos_wasi::WasiConnection;
 
+use crate::api::lab::Lab;
 use crate::assert_contains;
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
@@ -228,4 +229,67 @@ fn a_slow_upload_completes_and_a_trickle_does_not() {
     }
     assert_contains(&response, "HTTP/1.1 200");
     assert!(server.connection(trickle).is_closed);
+}
+
+/// Boots a node with a handler on port 8081 whose page is larger than TCP's buffers.
+fn serve_large_page() -> Lab {
+    let source = r#"(module
+          (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
+          (memory (export "memory") 8)
+          (data (i32.const 16) "Status: 200\n\n")
+          (func (export "_start")
+            (i32.store (i32.const 0) (i32.const 16))
+            (i32.store (i32.const 4) (i32.const 400000))
+            (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)))))"#;
+    let mut lab = Lab::boot_with(&[""], |it| Settings {
+        memory_bytes: 256 << 20,
+        ..it
+    });
+    let program = wat::parse_str(source).unwrap();
+    lab.world.put_file(0, "page.wasm", &program).unwrap();
+    lab.run("containers run page.wasm --name page --handler cgi --port 8081 --memory 8M");
+    lab.wait_ms(300);
+    lab
+}
+
+#[test]
+fn clients_that_never_read_make_way_for_others() {
+    let lab = &mut serve_large_page();
+    let crowd = [(); 40].map(|()| lab.dial(0, 8081));
+    lab.wait_ms(50);
+    for client in crowd {
+        lab.send(client, GET);
+    }
+    lab.wait_ms(1200);
+    let other = lab.request(1, 8081, GET);
+    lab.expect_status(other, 200);
+    assert_contains(&lab.run("containers"), "running");
+}
+
+#[test]
+fn without_a_free_slot_only_the_client_that_has_stalled_longest_is_reset() {
+    let mut server = Server::new();
+    let slots = [(); 32].map(|()| server.connect());
+    for (millis, slot) in (0..).zip(slots.into_iter().rev()) {
+        server.connection(slot).stalled_since = Some(Instant::ZERO + Duration::from_millis(millis));
+    }
+    let mut closed_at = |seconds| {
+        server.set_seconds(seconds);
+        server.0.run_slice();
+        Vec::from_iter(
+            slots
+                .into_iter()
+                .filter(|slot| server.connection(*slot).is_closed),
+        )
+    };
+    assert!(closed_at(0).is_empty());
+    assert_eq!(closed_at(2), [slots[31]]);
+}
+
+#[test]
+fn a_client_may_pause_while_there_is_room_for_others() {
+    let lab = &mut serve_large_page();
+    let client = lab.request(0, 8081, GET);
+    lab.wait_ms(5000);
+    assert!(lab.socket(client).is_active());
 }

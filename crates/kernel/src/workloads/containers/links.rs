@@ -95,6 +95,7 @@ impl ConnectionLinks {
                 Err(TrafficForbidden) => io.streams.abort(link.stream),
             }
             has_changed |= link.sync_state(connection, io.streams);
+            has_changed |= link.track_stall(connection, io);
             if connection.is_closed && connection.is_outgoing {
                 connection.reset_at.get_or_insert(io.now + LINGER);
             }
@@ -106,6 +107,8 @@ impl ConnectionLinks {
                     false => io.streams.finish(link.stream),
                 }
                 io.streams.release(link.stream);
+                // A client may be waiting for this slot, and a reset draws no reply that would cause another tick.
+                has_changed |= is_reset;
                 connections.remove(link.slot);
                 return false;
             }
@@ -232,6 +235,7 @@ impl Link {
                 meter.uploads.on_sent(&bytes[..count]);
             }
             connection.sent.skip(count);
+            connection.stalled_since = None;
             has_moved = true;
         }
         loop {
@@ -245,6 +249,17 @@ impl Link {
             streams.consume(id, count);
             has_moved = true;
         }
+    }
+
+    /// Returns whether the peer has just stopped taking bytes. Waiting for the container's bandwidth does not count.
+    fn track_stall(self, connection: &mut WasiConnection, io: &LinkIo<'_>) -> bool {
+        if connection.sent.is_empty() || io.streams.write_space(self.stream) > 0 {
+            connection.stalled_since = None;
+            return false;
+        }
+        let is_new = connection.stalled_since.is_none();
+        connection.stalled_since.get_or_insert(io.now);
+        is_new
     }
 
     /// Copies the stream's state to the connection. Returns whether the connection changed.

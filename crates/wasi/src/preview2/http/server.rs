@@ -38,12 +38,16 @@ const BYTE_MS: u64 = 4;
 const CROWDED_KEEP_ALIVE: Duration = Duration::from_millis(250);
 /// While all connection slots are taken, a client has this long to send a head.
 const CROWDED_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the queue is served newest first after a client was dropped for not reading. Those that came with it
+/// probably do not read either, and each would hold an instance until that shows.
+const NEWEST_FIRST_TIME: Duration = Duration::from_secs(2);
 /// How long one large instance limits the concurrency of those that follow.
 const PEAK_LIFETIME: Duration = Duration::from_secs(10);
 const WASM_PAGE_BYTES: usize = 64 << 10;
 
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 const CLIENT_GONE: &str = "the client closed the connection";
+const CLIENT_STALLED: &str = "the client read nothing while others waited";
 const LATE_FAILURE: &str = "instance failed after its response";
 const FAILED: HttpError = HttpError {
     status: StatusCode::BAD_GATEWAY,
@@ -62,6 +66,8 @@ pub struct ProxyServer {
     handle: ComponentExportIndex,
     /// Served round-robin.
     jobs: VecDeque<Job>,
+    /// The order of the queue. It is fixed during a slice, so that some client is always the next.
+    is_newest_first: bool,
     estimate: MemoryEstimate,
     date: DateHeader,
 }
@@ -191,6 +197,7 @@ impl ProxyServer {
         Self {
             handle,
             jobs: VecDeque::new(),
+            is_newest_first: false,
             estimate: MemoryEstimate {
                 initial_bytes,
                 ..Default::default()
@@ -228,6 +235,7 @@ impl ProxyServer {
 
     fn run_rounds(&mut self, round: &mut Round, slice: Duration) -> SliceOutcome {
         let end = round.now + slice;
+        self.make_way(round);
         while take(&mut round.has_progress) {
             round.wake_at = None;
             for _ in 0..self.jobs.len() {
@@ -241,7 +249,30 @@ impl ProxyServer {
                 }
             }
         }
+        let shed_deadline = round.runtime.wasi_mut().connections.shed_deadline();
+        if let Some(deadline) = shed_deadline
+            && self.is_contended(round)
+        {
+            round.wake_by(deadline);
+        }
         SliceOutcome::Blocked(round.wake_at)
+    }
+
+    /// Whether a client lacks an instance, or would find no connection slot.
+    fn is_contended(&self, round: &mut Round) -> bool {
+        round.is_crowded() || self.queued().next().is_some()
+    }
+
+    /// Drops a client that does not read, if others need what it holds.
+    fn make_way(&mut self, round: &mut Round) {
+        let now = round.now;
+        let is_contended = self.is_contended(round);
+        let connections = &mut round.runtime.wasi_mut().connections;
+        if is_contended {
+            connections.shed_stalled_client(now);
+        }
+        let shed_at = connections.shed_at;
+        self.is_newest_first = shed_at.is_some_and(|at| now < at + NEWEST_FIRST_TIME);
     }
 
     fn step(&mut self, job: Job, round: &mut Round) -> Option<Job> {
@@ -316,7 +347,7 @@ impl ProxyServer {
                 Ok(self.refuse(client, BUSY, request.response_options, round))
             }
             Stage::Queued(request) => {
-                if self.queued().any(|it| it.deadline < client.deadline) || !self.has_room(round) {
+                if !self.is_next(client) || !self.has_room(round) {
                     return Ok(Stage::Queued(request));
                 }
                 round.has_progress = true;
@@ -343,12 +374,21 @@ impl ProxyServer {
         }
     }
 
-    /// The clients that wait for an instance. They get one in the order of their deadlines.
+    /// The clients that wait for an instance.
     fn queued(&self) -> impl Iterator<Item = &Client> {
         self.jobs.iter().filter_map(|job| match job {
             Job::Client(client, Stage::Queued(_)) => Some(client),
             _ => None,
         })
+    }
+
+    /// Whether it is this client's turn to get an instance. The queue is ordered by deadline.
+    fn is_next(&self, client: &Client) -> bool {
+        if self.is_newest_first {
+            self.queued().all(|it| it.deadline <= client.deadline)
+        } else {
+            self.queued().all(|it| it.deadline >= client.deadline)
+        }
     }
 
     /// Whether another instance fits, even if those that run grow as expected.
@@ -485,7 +525,8 @@ impl ProxyServer {
     ) -> Result<Stage, Errno> {
         let connection = round.connection(client)?;
         if connection.is_broken {
-            round.on_failure(CLIENT_GONE);
+            let why = connection.reset_at.map_or(CLIENT_GONE, |_| CLIENT_STALLED);
+            round.on_failure(why);
             return Err(Errno::BrokenPipe);
         }
         let (queued_bytes, is_half_closed) = (connection.sent.len(), connection.is_ended);
@@ -506,8 +547,7 @@ impl ProxyServer {
             true => Duration::from_millis(moved_bytes as u64 * BYTE_MS),
             false => PROGRESS_TIMEOUT,
         };
-        let timeout = match awaits_client && (round.is_crowded() || self.queued().next().is_some())
-        {
+        let timeout = match awaits_client && self.is_contended(round) {
             _ if is_half_closed => HALF_CLOSED_TIMEOUT,
             true => CLIENT_TIMEOUT,
             false => PROGRESS_TIMEOUT,

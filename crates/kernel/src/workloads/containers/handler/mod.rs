@@ -216,9 +216,17 @@ impl HttpHandler {
         }
     }
 
-    fn blocked_until(&self, until: Option<Instant>) -> SliceOutcome {
+    /// Whether another client would find no slot, or too little buffer for a large response.
+    fn is_crowded(&mut self) -> bool {
+        self.buffered_bytes() > self.buffer_bytes / 2
+            || !self.wasi_mut().connections.has_free_slot()
+    }
+
+    fn blocked_until(&mut self, until: Option<Instant>) -> SliceOutcome {
+        let shed = self.wasi_mut().connections.shed_deadline();
+        let shed = shed.filter(|_| self.is_crowded());
         let deadlines = self.clients.iter().filter_map(HandlerConnection::deadline);
-        SliceOutcome::Blocked(deadlines.chain(until).min())
+        SliceOutcome::Blocked(deadlines.chain(until).chain(shed).min())
     }
 
     pub fn buffered_bytes(&self) -> usize {
@@ -249,6 +257,9 @@ impl HttpHandler {
     pub fn run_slice(&mut self) -> SliceOutcome {
         let started = self.wasi_mut().now();
         self.accept(started);
+        if self.is_crowded() {
+            self.wasi_mut().connections.shed_stalled_client(started);
+        }
         let mut now = started;
         loop {
             if self.has_stopped() {
