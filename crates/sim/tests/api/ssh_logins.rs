@@ -11,11 +11,15 @@ const VERSION: &[u8] = b"SSH-2.0-test";
 const CIPHER: &[u8] = b"aes256-gcm@openssh.com";
 const ED25519: &[u8] = b"ssh-ed25519";
 
-/// Just enough of a client to start shells. It decrypts nothing; the tests ask the node what has happened.
+/// Just enough of a client to start shells, and to read what they answer.
 pub struct Client {
     pub stream: Stream,
     /// The cipher and its next nonce.
     cipher: Option<(Aes256Gcm, u128)>,
+    /// The same for the server's packets.
+    server_cipher: Option<(Aes256Gcm, u128)>,
+    /// The start of a packet of the server.
+    received: Vec<u8>,
 }
 
 pub fn strings(parts: &[&[u8]]) -> Vec<u8> {
@@ -48,6 +52,32 @@ impl Client {
         }
         lab.send(self.stream, packet);
         lab.wait_ms(30);
+    }
+
+    /// Takes the next bytes from the server, and returns the payloads of the packets that they complete.
+    pub fn decrypt(&mut self, bytes: &[u8]) -> Vec<u8> {
+        self.received.extend(bytes);
+        let mut bytes = &self.received[..];
+        let (aes, counter) = self.server_cipher.as_mut().unwrap();
+        let mut payloads = Vec::new();
+        while let Some(length) = bytes.first_chunk::<4>()
+            && bytes.len() >= 4 + u32::from_be_bytes(*length) as usize + 16
+        {
+            let mut body = take_string(&mut bytes).to_vec();
+            let tag: [u8; 16] = bytes.split_off(..16).unwrap().try_into().unwrap();
+            let nonce: [u8; 12] = *counter.to_be_bytes().last_chunk().unwrap();
+            aes.decrypt_inout_detached(
+                &nonce.into(),
+                length,
+                body.as_mut_slice().into(),
+                &tag.into(),
+            )
+            .unwrap();
+            *counter += 1;
+            payloads.extend(&body[1..body.len() - usize::from(body[0])]);
+        }
+        self.received = bytes.to_vec();
+        payloads
     }
 
     pub fn open(&mut self, lab: &mut Lab, channel: u32, program: &[u8], arguments: &[&[u8]]) {
@@ -91,9 +121,13 @@ impl Client {
         let greetings = strings(&[VERSION, b"SSH-2.0-RayOS", &offer, their_offer]);
         let session = sha256(&[&greetings, &strings(&[host, &ours, theirs]), &secret]);
         self.send(lab, &[&[21]]);
-        let [nonce, key] = [b"A", b"C"].map(|it| sha256(&[&secret, &session, it, &session]));
-        let nonce = u128::from_be_bytes(*nonce.first_chunk().unwrap()) >> 32;
-        self.cipher = Some((Aes256Gcm::new(&key.into()), nonce));
+        let derive = |letters: [&[u8]; 2]| {
+            let [nonce, key] = letters.map(|it| sha256(&[&secret, &session, it, &session]));
+            let nonce = u128::from_be_bytes(*nonce.first_chunk().unwrap()) >> 32;
+            (Aes256Gcm::new(&key.into()), nonce)
+        };
+        self.cipher = Some(derive([b"A", b"C"]));
+        self.server_cipher = Some(derive([b"B", b"D"]));
         session
     }
 }
@@ -106,6 +140,8 @@ pub fn log_in(lab: &mut Lab, user: u8, shells: u32) -> Client {
     let mut client = Client {
         stream: lab.request(0, 22, ""),
         cipher: None,
+        server_cipher: None,
+        received: Vec::new(),
     };
     let session = client.exchange_keys(lab);
     client.send(lab, &[&[5], &strings(&[b"ssh-userauth"])]);

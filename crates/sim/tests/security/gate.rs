@@ -67,7 +67,7 @@ pub fn sample(command: &Command, action: &Action) -> String {
     line
 }
 
-fn sample_argument(argument: &Argument) -> String {
+pub fn sample_argument(argument: &Argument) -> String {
     match argument.kind {
         ArgumentKind::Keyword(args) => args[0].to_string(),
         ArgumentKind::Number { min, .. } => min.to_string(),

@@ -4,6 +4,7 @@ mod config_quota;
 mod entropy;
 pub mod gate;
 mod measured;
+mod owners;
 mod roles;
 mod tenants;
 mod tpm;

@@ -161,7 +161,7 @@ fn every_command_by_every_way_in_with_every_role() {
         for way in [Way::Console, Way::Ssh, Way::Http, Way::WebSocket] {
             let mut session = Session::open(&mut lab, way, &token, 2);
             for (line, expected) in cases(user) {
-                let found = decision(&mut lab, user, |lab| session.send(lab, &line));
+                let found = decision(&mut lab, user, |lab| _ = session.send(lab, &line));
                 if found != Some(expected) {
                     wrong.push(format!("{user} by {way:?}: {line}: {found:?}"));
                 }
@@ -202,7 +202,9 @@ fn sftp_and_the_other_routes_follow_the_roles() {
             for (kind, rest) in &operations[..count] {
                 let packet =
                     [&[*kind, 0, 0, 0, 1][..], &strings(&[path.as_bytes()]), rest].concat();
-                let found = decision(&mut lab, user, |lab| send_sftp(lab, &mut client, &packet));
+                let found = decision(&mut lab, user, |lab| {
+                    _ = send_sftp(lab, &mut client, &packet)
+                });
                 assert_eq!(found, Some(has(users, user)), "{user}: {kind} {path}");
             }
         }

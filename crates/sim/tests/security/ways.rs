@@ -2,6 +2,10 @@
 
 use crate::api::lab::{Lab, Stream};
 use crate::api::ssh_logins::{Client, fingerprint, log_in, strings};
+use rayos_base::time::Duration;
+use rayos_sim::framed::Decoder;
+
+const CTRL_C: &[u8] = b"\x03";
 
 #[derive(Clone, Copy, Debug)]
 pub enum Way {
@@ -49,17 +53,40 @@ pub fn open_sftp(lab: &mut Lab, key: u8) -> Client {
     client
 }
 
-pub fn send_sftp(lab: &mut Lab, client: &mut Client, packet: &[u8]) {
+pub fn send_sftp(lab: &mut Lab, client: &mut Client, packet: &[u8]) -> Vec<u8> {
     client.send(lab, &[&[94, 0, 0, 0, 0], &strings(&[&strings(&[packet])])]);
-    drain(lab, client.stream);
+    client.decrypt(&drain(lab, client.stream))
 }
 
-/// Discards all output.
-pub fn drain(lab: &mut Lab, stream: Stream) {
-    lab.wait_ms(20);
-    while !lab.receive(stream).is_empty() {
+/// Takes all output.
+pub fn drain(lab: &mut Lab, stream: Stream) -> Vec<u8> {
+    let mut output = Vec::new();
+    loop {
         lab.wait_ms(20);
+        let bytes = lab.receive(stream);
+        if bytes.is_empty() {
+            return output;
+        }
+        output.extend(bytes);
     }
+}
+
+/// Runs a command at the console, and interrupts it if it waits for a second.
+fn type_line(lab: &mut Lab, line: &str) -> String {
+    let mut decoder = Decoder::default();
+    let mut answers = Vec::new();
+    lab.world.serial(0).take_output();
+    for input in [format!("{line}\n").as_bytes(), CTRL_C] {
+        lab.world.feed(0, input);
+        lab.world.run_until(Duration::from_secs(1), |world| {
+            answers.extend(decoder.decode_answers(&world.serial(0).take_output()));
+            !answers.is_empty()
+        });
+        if let Some(answer) = answers.pop() {
+            return answer.text;
+        }
+    }
+    panic!("no answer to {line}")
 }
 
 impl Session {
@@ -75,16 +102,16 @@ impl Session {
         }
     }
 
-    /// Sends a command, and discards its answer.
-    pub fn send(&mut self, lab: &mut Lab, line: &str) {
+    /// Sends a command, and returns what it answers soon.
+    pub fn send(&mut self, lab: &mut Lab, line: &str) -> Vec<u8> {
         let path = line.replace('/', "%2F").replace(' ', "/");
         match self {
-            Self::Console => drop(lab.world.exec(0, line)),
+            Self::Console => type_line(lab, line).into(),
             Self::Ssh(client, channel) => {
                 client.open(lab, *channel, b"exec", &[line.as_bytes()]);
                 client.send(lab, &[&[97], &channel.to_be_bytes()]);
                 *channel += 1;
-                drain(lab, client.stream);
+                client.decrypt(&drain(lab, client.stream))
             }
             Self::Http(stream, token) => {
                 if !lab.socket(*stream).may_recv() {
@@ -98,13 +125,13 @@ impl Session {
                         "Content-Length: 0\r\n",
                     ),
                 );
-                drain(lab, *stream);
+                drain(lab, *stream)
             }
             Self::WebSocket(stream) => {
                 assert!(path.len() < 126, "{line} needs a longer frame");
                 lab.send(*stream, [0x81, 0x80 | path.len() as u8, 0, 0, 0, 0]);
                 lab.send(*stream, path);
-                drain(lab, *stream);
+                drain(lab, *stream)
             }
         }
     }
