@@ -15,7 +15,7 @@ const TONES = {
     "degraded", "draining", "warning", "unknown", "pending", "measuring", "software (not attested)", "software",
     "drained", "starting", "stopping", "updating", "moving", "rolled back", "not ready", "paused"],
   bad: ["error", "gone", "duplicate", "down", "failed", "deny", "drop", "failing", "firing",
-    "unhealthy", "critical", "violated", "denied", "denies", "not attested: a measurement is missing"],
+    "unhealthy", "damaged", "critical", "violated", "denied", "denies", "not attested: a measurement is missing"],
 };
 
 export const chip = (text) =>

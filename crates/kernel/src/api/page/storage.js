@@ -8,6 +8,8 @@ import { report } from "./view.js";
 
 export const pool = () => fieldsOf(report("storage status"), "pool");
 const volumes = () => rowsOf(report("storage volumes"), "volumes");
+// Each owner has its own names.
+const pageOf = (owner, name) => (owner === "users" ? name : `${owner}:${name}`);
 export const usage = (used, size) => (used == null || !size ? null : gauge(used / size, `${bytes(used)} of ${bytes(size)}`));
 
 function distributedCards() {
@@ -23,7 +25,7 @@ export function storagePage() {
     heading("Storage"),
     facts({ "pool of this node": chip(state ?? "none"), used: usage(used, size), reason }),
     card("Volumes", table("volumes", volumes(), [
-      ["volume", (it) => link("storage", it.name)],
+      ["volume", (it) => link("storage", pageOf(it.owner, it.name), it.name)],
       ["state", (it) => chip(it.state)],
       ["type", (it) => it.type],
       ["used", (it) => usage(it.referenced_bytes, it.size_bytes)],
@@ -35,9 +37,9 @@ export function storagePage() {
 
 export function volumePage(name) {
   const answer = report("storage volumes");
-  const volume = volumes().find((it) => it.name === name);
+  const volume = volumes().find((it) => pageOf(it.owner, it.name) === name);
   if (!volume) return notFound(name, answer);
-  const requests = rowsOf(answer, "requests").find((it) => it.name === name);
+  const requests = rowsOf(answer, "requests").find((it) => pageOf(it.owner, it.name) === name);
   return [
     heading(name, volume.state),
     facts({ type: volume.type, used: usage(volume.referenced_bytes, volume.size_bytes), tenant: volume.tenant }),
@@ -45,6 +47,6 @@ export function volumePage(name) {
       { title: "Read", total: requests?.read_bytes, format: byteRate, scale: BYTES },
       { title: "Written", total: requests?.written_bytes, format: byteRate, scale: BYTES },
     ]),
-    card("Snapshots", reportTable(report("storage snapshots"), "snapshots", (it) => it.volume === name)),
+    card("Snapshots", reportTable(report("storage snapshots"), "snapshots", (it) => pageOf(it.owner, it.volume) === name)),
   ];
 }

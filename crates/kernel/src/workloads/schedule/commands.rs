@@ -248,9 +248,11 @@ fn place(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     let ServiceSpec {
         settings, needs, ..
     } = &ServiceSpec::parse("container", call.arguments)?;
+    // No image is named, so only an existing service can tell whether it is for Linux.
+    let service = state.desired.services.get(settings.name.as_str());
     let request = PlacementRequest {
         service: &settings.name,
-        revision: 0,
+        revision: service.map_or(0, |it| it.template.revision),
         needs,
     };
     let chosen = request.choose_node(state, &|_| true);
