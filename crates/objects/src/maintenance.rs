@@ -230,12 +230,12 @@ impl GarbageCollector {
                 let _ = self.node.renew_leases(kind).await;
             }
             let is_leader = self.node.state().is_leader;
-            let wall_secs = self.node.state().wall_secs;
-            let is_expiry_due = wall_secs.abs_diff(searched_secs) >= EXPIRY_INTERVAL_SECS;
+            let now_secs = self.node.state().cluster_secs;
+            let is_expiry_due = now_secs.abs_diff(searched_secs) >= EXPIRY_INTERVAL_SECS;
             if is_leader && (is_expiry_due || space.borrow().may_have_orphans) {
-                searched_secs = wall_secs;
+                searched_secs = now_secs;
                 space.borrow_mut().may_have_orphans = false;
-                if self.remove_dead_uploads(wall_secs).await.is_err() {
+                if self.remove_dead_uploads(now_secs).await.is_err() {
                     space.borrow_mut().may_have_orphans = true;
                 }
             }
@@ -266,11 +266,11 @@ impl GarbageCollector {
     }
 
     /// Removes the uploads that have expired or lost their bucket, and the parts that have lost their upload.
-    async fn remove_dead_uploads(&self, wall_secs: u64) -> ObjectStoreResult<()> {
+    async fn remove_dead_uploads(&self, now_secs: u64) -> ObjectStoreResult<()> {
         let is_dead_upload = move |table: &CatalogTable, name: &str, record: &[u8]| {
             let bucket = ["b/", name.split('/').next().unwrap_or_default()].concat();
             let created_secs = decode::<ObjectRecord>(record).map(|it| it.0.modified_secs);
-            let age_secs = created_secs.map_or(0, |it| wall_secs.saturating_sub(it));
+            let age_secs = created_secs.map_or(0, |it| now_secs.saturating_sub(it));
             age_secs >= UPLOAD_LIFETIME_SECS || !table.contains(bucket.as_bytes())
         };
         let is_dead_part = |table: &CatalogTable, name: &str, _: &[u8]| {

@@ -66,6 +66,8 @@ pub enum ReplicaIoKind {
 #[derive(Default)]
 pub struct ObjectNodeState {
     pub wall_secs: u64,
+    /// A time that no single node can move forward, in seconds since 1970. Uploads expire by it.
+    pub cluster_secs: u64,
     pub is_leader: bool,
     /// The heap that optional work may use.
     pub spare_bytes: usize,

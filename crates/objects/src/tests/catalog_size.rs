@@ -249,7 +249,9 @@ fn an_upload_and_its_parts_expire_after_a_week() {
     }
     sim.commit(swap);
     for (day, left) in [(7, 2), (8, 1), (9, 0)] {
-        sim.node(0).state().wall_secs = day * DAY_SECS;
+        sim.node(0).state().cluster_secs = day * DAY_SECS;
+        // The leader's own clock is far ahead.
+        sim.node(0).state().wall_secs = 100 * DAY_SECS;
         sim.run_for(20_000);
         let count = |folder| records_with_prefix(&sim.catalog, folder).count();
         assert_eq!((count("u/"), count("p/")), (left, left), "day {day}");

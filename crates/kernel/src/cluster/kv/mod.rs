@@ -142,6 +142,11 @@ impl Database {
         matches!(&self.stage, Stage::Running(it) if !it.replica.raft.is_loading_file())
     }
 
+    /// The time on the store's clock, in milliseconds since 1970.
+    pub(crate) const fn clock_ms(&self) -> u64 {
+        self.info.now_ms
+    }
+
     /// What this node has to load before it can serve its clients.
     pub(crate) fn load(&self) -> Option<StoreLoad> {
         match self.replayed_bytes {

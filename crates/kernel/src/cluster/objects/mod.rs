@@ -293,7 +293,10 @@ impl Running {
 
     fn step(&mut self, cx: &mut KernelContext, local: &mut ReplicaVolume) {
         let (now, node) = (cx.now(), self.engine.node.clone());
-        node.state().wall_secs = cx.clock.at(now).map_or(0, |it| it.as_secs());
+        let wall_secs = cx.clock.at(now).map_or(0, |it| it.as_secs());
+        node.state().wall_secs = wall_secs;
+        // The store's clock follows a corrected wall clock only slowly, so either may be ahead.
+        node.state().cluster_secs = wall_secs.min(cx.get::<Database>().clock_ms() / 1000);
         node.state().access_keys = cx.get::<Security>().accounts.s3.clone();
         node.state().spare_bytes = cx.spare_heap_bytes();
         let cluster = cx.get_mut::<Cluster>();
