@@ -442,8 +442,23 @@ impl ConfigChange {
     pub fn record(&self, cx: &mut KernelContext, edit: impl FnOnce(&mut Configuration)) {
         let mut draft = cx.config.current().clone();
         edit(&mut draft);
+        if self.has_quota {
+            // It is too late to refuse, but the owner is recorded in any case. See `check_quota`.
+            let _ = draft.charge_to(&self.author, cx.config.current(), cx.config.schemas());
+        }
         let revision = self.revision(cx, &draft);
         cx.push_revision(revision);
+    }
+
+    /// Fails if there is no room for an edit. A command calls this before it begins what it will `record`.
+    pub fn check_quota(
+        &self,
+        cx: &mut KernelContext,
+        edit: impl FnOnce(&mut Configuration),
+    ) -> Result<(), Failure> {
+        let mut draft = cx.config.current().clone();
+        edit(&mut draft);
+        self.charged_revision(cx, draft).map(drop)
     }
 
     /// Waits until this node's disk, if it has one, has stored all changes.
@@ -507,13 +522,22 @@ impl ConfigChange {
         let answer = edit(&mut draft, cx)?;
         check_unconfirmed(cx.config.current(), &draft)?;
         cx.config.check(&draft).map_err(ChangeError::Resource)?;
+        Ok((answer, self.charged_revision(cx, draft)?))
+    }
+
+    /// Returns the revision that leads to `draft`, if it fits the configuration and the author's share.
+    fn charged_revision(
+        &self,
+        cx: &mut KernelContext,
+        mut draft: Configuration,
+    ) -> Result<PendingRevision, Failure> {
         let user = self.has_quota.then_some(self.author.as_str());
         if let Some(user) = user {
             draft.charge_to(user, cx.config.current(), cx.config.schemas())?;
         }
         let revision = self.revision(cx, &draft);
         cx.config.check_size(&revision, user)?;
-        Ok((answer, revision))
+        Ok(revision)
     }
 
     pub(crate) fn revision(

@@ -73,6 +73,8 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
     }
     kernel.get_mut::<Guests>().check_new(&settings)?;
     let change = ConfigChange::by_caller(call, kernel);
+    let planned = VmConfig::new(&settings.options, Vec::new())?;
+    change.check_quota(kernel, |config| config.put(&name, &planned))?;
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         let mut parts = with_guests(&mut cx, |guests, kernel| {
             guests.new_parts(kernel, &settings)
