@@ -249,3 +249,21 @@ fn undoing_a_file_that_removed_a_user_lets_them_in_again_and_says_so() {
     assert_contains(&lab.run("config rollback"), "valid again: token");
     expect_post(&mut lab, &token, "version", 200);
 }
+
+#[test]
+fn going_back_to_before_a_rotation_keeps_the_new_credentials() {
+    let mut lab = Lab::boot(&[""]);
+    let old = create_user(&mut lab, "al", "", 1);
+    let file = lab.run("config export");
+    lab.world.put_file(0, "old.toml", file.as_bytes()).unwrap();
+    let new = create_token(&mut lab, "al", "never");
+    let hash = String::from(SecretHash::of(old.as_bytes()));
+    lab.run(&format!("user token delete al {}", &hash[..8]));
+    lab.run(&format!("user key add al {}", fingerprint(2)));
+    lab.run(&format!("user key remove al {}", fingerprint(1)));
+
+    lab.run("config apply old.toml");
+    expect_post(&mut lab, &old, "version", 401);
+    expect_post(&mut lab, &new, "version", 200);
+    assert_contains(&lab.run("config export"), &fingerprint(2));
+}

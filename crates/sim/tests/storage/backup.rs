@@ -359,6 +359,13 @@ fn a_restore_does_not_bring_back_revoked_credentials() {
         !credentials.contains("never") && !credentials.contains("leaked"),
         "{credentials}"
     );
+
+    run(
+        world,
+        0,
+        "diststore keys create leaked; backup restore local --force",
+    );
+    assert_contains(&run(world, 0, "diststore keys"), "leaked");
 }
 
 #[test]

@@ -118,6 +118,7 @@ pub(crate) fn record_revocations(before: &Configuration, draft: &mut Configurati
 
 /// Removes the revoked credentials that `draft` would bring back. Returns a line that names them, or nothing.
 pub fn exclude_revoked(current: &Configuration, draft: &mut Configuration) -> String {
+    let wanted = draft.clone();
     let mut excluded = Vec::new();
     retain(draft, &mut |credential| {
         let is_revoked = current.contains::<Revocation>(&credential.id);
@@ -126,7 +127,43 @@ pub fn exclude_revoked(current: &Configuration, draft: &mut Configuration) -> St
         }
         !is_revoked
     });
+    keep_successors(current, &wanted, draft);
     warning("still revoked", &excluded)
+}
+
+/// Keeps the credentials that have replaced revoked ones. Otherwise going back to before a rotation, as in `wanted`,
+/// would leave a user with neither the old nor the new credential.
+fn keep_successors(current: &Configuration, wanted: &Configuration, draft: &mut Configuration) {
+    for (name, _) in wanted.all::<S3Key>() {
+        if !draft.contains::<S3Key>(name)
+            && let Some(successor) = current.get::<S3Key>(name)
+        {
+            draft.put(name, &successor);
+        }
+    }
+    for (name, old) in wanted.all::<User>() {
+        let (Some(now), Some(kept)) = (current.get::<User>(name), draft.get::<User>(name)) else {
+            continue;
+        };
+        let mut user = kept.clone();
+        if user.tokens.is_empty() && !old.tokens.is_empty() {
+            user.tokens = now.tokens;
+        }
+        if user.ssh_keys.is_empty() && !old.ssh_keys.is_empty() {
+            user.ssh_keys = now.ssh_keys;
+        }
+        if user.store_password.is_none() && old.store_password.is_some() {
+            user.store_password = now.store_password;
+        }
+        for key in old.s3_keys {
+            if now.s3_keys.contains(&key) && !user.s3_keys.contains(&key) {
+                user.s3_keys.push(key);
+            }
+        }
+        if user != kept {
+            draft.put(name, &user);
+        }
+    }
 }
 
 /// Returns a line that names the credentials which only `draft` has, or nothing.
