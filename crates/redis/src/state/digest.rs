@@ -1,13 +1,13 @@
 //! Checksums of the replicated state, by which replicas compare themselves.
 //!
-//! A slice covers a bounded range of keys, or of one key's elements, so computing it never stalls a node. Replicas that
-//! compute the same slice after the same entry get the same digest, whether or not they were loaded from a snapshot.
-//! As in etcd, it is a CRC-32C: it finds faults, not attacks.
+//! A slice covers a bounded range of keys, or of one key's elements, so computing it does not stall a node. Only a
+//! stream's consumer groups are never split. Replicas that compute the same slice after the same entry get the same
+//! digest, whether or not they were loaded from a snapshot. As in etcd, it is a CRC-32C: it finds faults, not attacks.
 
 use super::StoreState;
 use super::snapshot::Sink;
 use super::stream::EntryId;
-use super::table::QuotaSize;
+use super::table::{QuotaSize, Table};
 use super::value::Value;
 use crate::STORE_DIGEST_SLICE_BYTES;
 use crate::entry::BYTE_WORK;
@@ -24,7 +24,7 @@ pub struct DigestCursor {
     hash: u64,
     /// The number of keys with this hash that precede the key.
     collisions: usize,
-    /// A hash, an index or a stream's entry ID, depending on the key's type.
+    /// A position in a table, an index or a stream's entry ID, depending on the key's type.
     element: u128,
 }
 
@@ -70,28 +70,33 @@ impl Hasher {
     }
 
     /// Adds the elements from position `from` on, and at least one. Returns the next position if some are left.
+    ///
+    /// `from` can be any number, because the key may have had another type in the previous slice.
     fn add_value(&mut self, value: &Value, from: u128) -> Option<u128> {
+        let mut is_first = true;
         let mut add = |position: u128, parts: &[&[u8]]| {
-            if self.is_full() && position > from {
+            if self.is_full() && !is_first {
                 return Some(position);
             }
+            is_first = false;
             self.add_record(parts);
             None
         };
-        let indexes = value.len().min(from as usize)..value.len();
+        let indexes = from.min(value.len() as u128) as usize..value.len();
+        let positions = indexes.clone().map(|index| index as u128);
         match value {
             Value::Bytes(string) => add(0, &[string.get()]),
-            Value::Hash(hash) => hash
-                .iter_from(from as u64)
-                .find_map(|(at, field, value)| add(at.into(), &[field, value])),
-            Value::Set(set) => set
-                .iter_from(from as u64)
-                .find_map(|(at, member, ())| add(at.into(), &[member])),
-            Value::List(list) => (from..)
+            Value::Hash(hash) => {
+                entries_from(hash, from).find_map(|(at, field, value)| add(at, &[field, value]))
+            }
+            Value::Set(set) => {
+                entries_from(set, from).find_map(|(at, member, ())| add(at, &[member]))
+            }
+            Value::List(list) => positions
                 .zip(list.range(indexes))
                 .find_map(|(at, element)| add(at, &[element])),
             Value::Sorted(sorted) => {
-                let mut members = (from..).zip(sorted.range(indexes));
+                let mut members = positions.zip(sorted.range(indexes));
                 members.find_map(|(at, (member, score))| {
                     let indexed = sorted.score(member).unwrap_or(f64::NAN);
                     add(at, &[member, &score.to_le_bytes(), &indexed.to_le_bytes()])
@@ -110,6 +115,23 @@ impl Hasher {
             }
         }
     }
+}
+
+/// The entries of a table from a position on, each with its position: its hash, and then its rank among the entries with
+/// that hash. In the kernel's tables, all entries have the same hash.
+fn entries_from<V: QuotaSize>(
+    table: &Table<V>,
+    from: u128,
+) -> impl Iterator<Item = (u128, &[u8], &V)> {
+    let mut next = 0;
+    let entries = table
+        .iter_from((from >> 64) as u64)
+        .map(move |(hash, name, value)| {
+            let position = u128::max(next, u128::from(hash) << 64);
+            next = position + 1;
+            (position, name, value)
+        });
+    entries.skip_while(move |(position, ..)| *position < from)
 }
 
 impl StoreState {

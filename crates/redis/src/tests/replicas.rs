@@ -174,3 +174,26 @@ fn slices_are_bounded_and_cover_every_element() {
         }
     }
 }
+
+#[test]
+fn a_key_may_change_its_type_between_two_slices() {
+    for add in [
+        "RPUSH k x",
+        "ZADD k 1 x",
+        "SADD k x",
+        "HSET k x x",
+        "SET k x",
+    ] {
+        let (mut rig, client) = Rig::connected();
+        let large = [b'x'; STORE_DIGEST_SLICE_BYTES];
+        rig.call(client, &[b"XADD", b"k", b"1-1", b"f", &large]);
+        rig.ask(client, &format!("XADD k {0}-{0} f v", u64::MAX));
+        let cursor = rig
+            .state
+            .digest_slice(DigestCursor::default())
+            .next
+            .unwrap();
+        rig.ask(client, &format!("DEL k\r\n{add}"));
+        assert_eq!(rig.state.digest_slice(cursor).next, None, "{add}");
+    }
+}
