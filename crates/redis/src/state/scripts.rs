@@ -348,7 +348,7 @@ impl WriteContext<'_> {
         }
         let account = ScriptAccount::of(caller.user.as_ref());
         let paid_at = scripts.penalty_end(account.0).unwrap_or(self.now);
-        if paid_at - self.now > FULL_SCRIPT_MS {
+        if caller.user.is_some() && paid_at - self.now > FULL_SCRIPT_MS {
             return Err(RedisError::Other(
                 "BUSY This user has sent too many long scripts at once. Try again later.",
             ));
