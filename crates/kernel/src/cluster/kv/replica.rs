@@ -49,6 +49,8 @@ pub struct Replica {
     slice_began: Instant,
     resume_at: OnceCell<Instant>,
     pub(super) writing: Option<SnapshotWrite>,
+    /// How many snapshots in a row an entry has abandoned.
+    pub(super) abandoned_snapshots: u32,
     pub(super) served_reads: u64,
     /// The work since the last snapshot began, which a reboot would repeat.
     pub(super) replay_work: usize,
@@ -106,6 +108,7 @@ impl Replica {
             slice_began: Instant::ZERO,
             resume_at: OnceCell::new(),
             writing: None,
+            abandoned_snapshots: 0,
             served_reads: 0,
             replay_work: 0,
             loading: None,

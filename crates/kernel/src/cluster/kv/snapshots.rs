@@ -16,6 +16,9 @@ use rayos_raft::{
 };
 use rayos_redis::state::{RestoreError, SnapshotLoader};
 
+/// After entries have abandoned this many snapshots in a row, they wait for the next one. Otherwise a client could hold
+/// up backups and repairs until the log is full.
+const ABANDONED_MAX: u32 = 2;
 /// Above this usage of the write-ahead log, new entries wait, so that the snapshot's record will fit.
 const LOG_FULL_PERCENT: u64 = 87;
 /// How far the log may be ahead of a snapshot file, both in percent, before the file is written faster, and before new
@@ -171,9 +174,11 @@ impl Replica {
         })
     }
 
-    /// Whether entries have to wait, because the snapshot holds old values and the data has grown in their place.
+    /// Whether entries have to wait, because the snapshot holds old values and the data has grown in their place, or
+    /// because they have abandoned too many snapshots.
     pub(super) fn holds_too_much(&self) -> bool {
-        self.file_write().is_some() && self.state.snapshot_holds_too_much()
+        let must_finish = self.abandoned_snapshots >= ABANDONED_MAX;
+        self.file_write().is_some() && (must_finish || self.state.snapshot_holds_too_much())
     }
 
     fn begin_snapshot(&mut self, now: Instant) {
@@ -204,15 +209,18 @@ impl Replica {
     }
 
     fn write_chunk(&mut self, now: Instant) {
-        if !self.state.has_running_snapshot() {
-            // An entry has abandoned it. If that goes on, the log fills up, which holds entries back.
+        if self.writing.is_some() && !self.state.has_running_snapshot() {
             self.writing = None;
+            self.abandoned_snapshots += 1;
         }
         let Some(mut writing) = self.writing.take_if(|it| it.builder.is_ready()) else {
             return;
         };
         match self.state.next_snapshot_chunk(RAFT_CHUNK_BYTES) {
-            None => self.raft.save_snapshot(writing.builder),
+            None => {
+                self.abandoned_snapshots = 0;
+                self.raft.save_snapshot(writing.builder);
+            }
             Some(chunk) if writing.builder.write(&chunk).is_ok() => self.writing = Some(writing),
             Some(_) => {
                 self.state.abort_snapshot();
