@@ -129,8 +129,7 @@ impl QuorumRound {
         self.collect(&|_| false).await;
         let shard = self.shard();
         // Count a damaged replica as having answered, because it has no data to contribute.
-        let damaged = self.errors.iter().filter(|it| **it == ChunkError::Damaged);
-        let is_one_silent = self.responses.len() + damaged.count() < shard.holders().count();
+        let is_one_silent = self.responses.len() + self.damaged_count() < shard.holders().count();
         // Comparisons exclude the target of a move.
         let is_one_new = shard
             .moving
@@ -140,6 +139,12 @@ impl QuorumRound {
             replica.partly_compared.set(self.shard, true);
             replica.partial_comparisons += 1;
         }
+    }
+
+    /// The number of replicas that have answered that their copy is damaged.
+    pub(crate) fn damaged_count(&self) -> usize {
+        let errors = self.errors.iter();
+        errors.filter(|it| **it == ChunkError::Damaged).count()
     }
 
     pub(crate) fn response_of(&self, member: ShardMember) -> Option<&ChunkContents> {

@@ -351,6 +351,23 @@ impl Repairer {
         Some(is_whole)
     }
 
+    /// Whether a rebuild may leave out a chunk of a confirmed object, because every remaining replica has lost it.
+    ///
+    /// Otherwise the rest of the shard would stay short of a replica. No copy is dropped, and the catalog tells the new
+    /// replica that it lacks the chunk.
+    fn may_rebuild_without(&self, own: ShardMember, round: &QuorumRound, chunk: u64) -> bool {
+        let shard = round.shard();
+        let is_rebuild = shard.moving.is_some_and(|moving| {
+            moving.to == own && moving.from.is_none_or(|from| round.map.is_lost(from))
+        });
+        let remaining = shard.members.iter().filter(|it| !round.map.is_lost(**it));
+        let space = self.node.catalog.space.borrow();
+        is_rebuild
+            && round.damaged_count() >= remaining.count().max(1)
+            && round.responses.iter().all(|(member, _)| *member == own)
+            && space.confirmed_epoch_at(chunk).is_some()
+    }
+
     /// Fetches the blocks of a chunk that are newer on other replicas.
     async fn copy(&self, own: ShardMember, chunk: u64, replaces: bool) -> Option<()> {
         let mut round = QuorumRound::new(&self.node, chunk);
@@ -359,6 +376,9 @@ impl Repairer {
             with_data: false,
         });
         round.collect_comparison().await;
+        if self.may_rebuild_without(own, &round, chunk) {
+            return Some(());
+        }
         let used = round
             .responses
             .iter()

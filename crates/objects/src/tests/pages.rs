@@ -159,13 +159,23 @@ fn an_unreadable_page_costs_no_data_and_stops_neither_other_keys_nor_a_rebuild()
         sim.catch_up(host, sim.log.len());
     }
     sim.run_for(30_000);
-    assert!(sim.is_healthy());
+    let is_rebuilt = sim
+        .node(0)
+        .map()
+        .shards
+        .iter()
+        .all(|it| it.moving.is_none());
+    assert!(is_rebuilt);
+    assert_eq!(sim.node(0).health().name(), "damaged");
     assert_eq!(get(&mut sim, 0, 1), Err(ObjectStoreError::Lost));
     put(&mut sim, 0, 5, 5);
     assert!(sim.run_until(10, is_merged));
     assert!(stored_chunks(&sim, 2).is_superset(&(0..5).collect()));
     assert_eq!(get(&mut sim, 0, 2), Ok(2));
     sim.hosts[0].blocks.insert(header, saved);
+    // A node does not read a chunk again that it knows to be damaged.
+    reboot(&mut sim, 0);
+    assert!(sim.run_until(60, Simulation::is_healthy));
     (0..6).for_each(|key| assert_eq!(get(&mut sim, 0, key), Ok(key)));
 }
 
