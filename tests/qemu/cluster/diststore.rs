@@ -270,10 +270,13 @@ mod interop {
         let mut site = Site::with_objects(4, 12)?;
         // Corrupt the block map pages, which makes all of the node's data unreadable.
         site.flip(4, b"RMAP")?;
-        let id = site.expect(4, "log error", "storage destroy diststore diststore-")?;
+        let id = site.expect(4, "log error", "storage system delete diststore diststore-")?;
         site.ask(
             4,
-            &format!("storage destroy diststore diststore-{} --force", &id[..8]),
+            &format!(
+                "storage system delete diststore diststore-{} --force",
+                &id[..8]
+            ),
         )?;
         site.expect_state(4, "healthy")?;
         for node in 1..=3 {

@@ -214,7 +214,7 @@ fn a_node_whose_snapshot_is_gone_says_so_and_serves_nothing() {
     let name = volume(&mut world, 0).name;
     world.feed(
         0,
-        format!("storage destroy store {name} --force\n").as_bytes(),
+        format!("storage system delete store {name} --force\n").as_bytes(),
     );
     wait(&mut world, 1);
     world.power_cycle(0);

@@ -20,7 +20,7 @@ const NOT_OPERATOR: &str = "containers apply, containers secrets create, schedul
     vm display, vm restore, network connect, network disconnect, network nat add, network nat remove, network mirror, \
     network capture, kv restore, diststore start, diststore keys, diststore keys create, diststore keys delete, \
     diststore rebalance, diststore drain, diststore undrain, storage format, storage accept-loss, storage join, \
-    storage degraded, storage destroy, storage unlock, storage seal, monitor webhook, containers volumes import, \
+    storage degraded, storage system delete, storage unlock, storage seal, monitor webhook, containers volumes import, \
     containers volumes export, containers registry set";
 
 /// Lines whose arguments decide, with the users other than the admin who may run them.

@@ -277,7 +277,7 @@ impl Running {
             cx.write_log(
                 Level::Error,
                 "diststore",
-                format_args!("a block map is damaged; storage destroy diststore {name} --force refills this node"),
+                format_args!("a block map is damaged; storage system delete diststore {name} --force refills this node"),
             );
         } else if damaged > before.0 && !is_broken {
             cx.write_log(

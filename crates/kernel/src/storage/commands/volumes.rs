@@ -43,8 +43,8 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
             DISK_WRITE, mutating(clone);
         "delete" [required("NAME", ArgumentKind::Text)] "delete a volume or a snapshot",
             DISK_WRITE, mutating(delete);
-        "destroy" [OWNER, required("NAME", ArgumentKind::Text), flag(FORCE)]
-            "delete a volume or a snapshot of the kernel, if it is damaged", ADMINISTER, mutating(destroy);
+        "system delete" [OWNER, required("NAME", ArgumentKind::Text), flag(FORCE)]
+            "delete a volume or a snapshot of the kernel, if it is damaged", ADMINISTER, mutating(system_delete);
         "qos" [VOLUME, required("REQUESTS", ArgumentKind::Text).named("--iops"), required("BYTES", ArgumentKind::Text).named("--bandwidth")]
             "limit requests and bytes per second of a volume; none removes a limit",
             DISK_WRITE, mutating(qos);
@@ -242,7 +242,7 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 }
 
 /// The only command that reaches what the kernel owns. A lost map page keeps the pool read-only until it has run.
-fn destroy(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+fn system_delete(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let owner = call.text(0).and_then(VolumeOwner::parse);
     let owner = invariant!(some owner, "the argument was validated");
     let name = name_argument(call, 1)?;
