@@ -208,11 +208,18 @@ pub fn spawn_long_lived(command: Command) -> io::Result<KillOnDrop> {
     answer.recv().map_err(|_| gone())?
 }
 
-/// Searches for an executable on `PATH` and in the `sbin` directories.
-pub fn find_program(name: &str) -> Option<PathBuf> {
+/// The directories of `PATH`, and then the `sbin` ones, which Debian leaves out for users other than root.
+pub fn search_path() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
         .chain(["/usr/sbin", "/sbin"].map(PathBuf::from))
+        .collect()
+}
+
+/// Searches for an executable in `search_path`.
+pub fn find_program(name: &str) -> Option<PathBuf> {
+    search_path()
+        .into_iter()
         .map(|directory| directory.join(name))
         .find(|candidate| is_executable(candidate))
 }

@@ -22,7 +22,7 @@ use anyhow::{Context, bail};
 use crate::doctor::{self, Purpose};
 use crate::kernel::{self, BuildProfile};
 use crate::outcome::{Outcome, UserError};
-use crate::{compile, container_runtime, delegate, guest, image, workspace};
+use crate::{compile, container_runtime, delegate, guest, image, process, workspace};
 use nextest::{Nextest, Test};
 use plan::{Plan, Scope};
 use results::Results;
@@ -147,6 +147,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         }
         let kernel = kernel::ensure_built(options.build())?;
         nextest.env(kernel::KERNEL_VARIABLE, kernel);
+        // The scripts that tests run look for their own programs.
+        nextest.env("PATH", std::env::join_paths(process::search_path())?);
     }
     if options.long {
         nextest.env(LONG_VARIABLE, "1");
