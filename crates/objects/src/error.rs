@@ -68,7 +68,7 @@ impl ObjectStoreError {
             Self::TooFewNodes => "too few nodes would be left for the replicas; add one first",
             Self::TooManyVolumes => "there are too many distributed volumes; delete one first",
             Self::TooManyObjects => {
-                "quota exceeded: the records of objects or buckets fill their share of the store; delete some"
+                "quota exceeded: the records of objects or buckets fill their share of the store; delete objects or buckets"
             }
             Self::TooManyUploads => {
                 "quota exceeded: this bucket has too many unfinished uploads and parts; complete or abort some"

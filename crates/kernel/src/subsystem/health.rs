@@ -25,13 +25,13 @@ pub(crate) struct RequestHealth {
     failure: Option<&'static str>,
     /// When the oldest waiting request began, moved forward by the pauses since then.
     stall_start: Instant,
-    trouble: Option<Trouble>,
+    incident: Option<Incident>,
     next_sample_at: Instant,
     pause_cursor: PauseCursor,
 }
 
 #[derive(Clone, Copy)]
-struct Trouble {
+struct Incident {
     /// The latest error, or `None` for a stall.
     failure: Option<&'static str>,
     bad_samples: u32,
@@ -47,7 +47,7 @@ impl RequestHealth {
             see,
             failure: None,
             stall_start: Instant::ZERO,
-            trouble: None,
+            incident: None,
             next_sample_at: Instant::ZERO,
             pause_cursor: PauseCursor::default(),
         }
@@ -102,10 +102,10 @@ impl RequestHealth {
         }
         let has_stalled = waiting_since.is_some() && now.since(self.stall_start) >= STALL;
         let failure = self.failure.take();
-        self.trouble.take_if(|it| now.since(it.last_seen) >= QUIET);
+        self.incident.take_if(|it| now.since(it.last_seen) >= QUIET);
         if has_stalled || failure.is_some() {
-            let earlier = self.trouble.map_or(0, |it| it.bad_samples);
-            self.trouble = Some(Trouble {
+            let earlier = self.incident.map_or(0, |it| it.bad_samples);
+            self.incident = Some(Incident {
                 failure,
                 bad_samples: earlier.saturating_add(1),
                 last_seen: now,
@@ -114,10 +114,10 @@ impl RequestHealth {
     }
 
     fn warning(&self) -> Option<Warning<'_>> {
-        let trouble = self.trouble?;
-        (trouble.bad_samples >= BAD_SAMPLES_MIN).then_some(Warning {
+        let incident = self.incident?;
+        (incident.bad_samples >= BAD_SAMPLES_MIN).then_some(Warning {
             service: &self.service,
-            failure: trouble.failure,
+            failure: incident.failure,
         })
     }
 }

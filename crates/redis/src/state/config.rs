@@ -92,9 +92,10 @@ impl StoreConfig {
                     String::from_utf8_lossy(arg)
                 ))
             })?;
-            let result = match seen.contains(&name) {
-                true => Err("duplicate parameter"),
-                false => config.set(name, value),
+            let result = if seen.contains(&name) {
+                Err("duplicate parameter")
+            } else {
+                config.set(name, value)
             };
             result.map_err(|reason| {
                 RedisError::format(format_args!(

@@ -1,6 +1,6 @@
 //! The share of the store that the keys of each account's prefix may use.
 //!
-//! Like a directory quota, a share applies to keys, whoever writes them. So it holds for scripts, transactions, shards
+//! Like a directory quota, a share applies to keys and not to their writer. So it holds for scripts, transactions, shards
 //! and the shell, none of which has to know about users.
 //!
 //! Containers' accounts are local to a node, so each node leases the prefixes that it knows through the log.
@@ -32,7 +32,7 @@ const DEFAULT_PERCENT: u8 = 25;
 const UNLIMITED_PERCENT: u8 = 100;
 /// A node renews its leases after half of this time.
 const LEASE_MS: u64 = 3_600_000;
-/// These two are chosen so that all settings and leases fit into one entry.
+/// With these limits, all settings and leases fit into one log entry.
 const NAME_BYTES_MAX: usize = 64;
 const OVERRIDES_BYTES_MAX: usize = 8192;
 

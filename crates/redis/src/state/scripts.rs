@@ -51,7 +51,7 @@ pub(crate) struct Scripts {
     /// Each function's library.
     functions: BTreeMap<Box<[u8]>, Box<[u8]>>,
     library_bytes: usize,
-    /// The `identity` of each script that is refused, and until when. Also each account in debt, and until when.
+    /// The penalties in force, each as the `identity` of a script or an account, and the time at which it ends.
     pub(super) penalties: Vec<(u64, u64)>,
     pub(super) running: Option<Box<RunningScript>>,
 }

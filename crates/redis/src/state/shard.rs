@@ -499,9 +499,10 @@ impl StoreState {
             .map(|it| it.entry.0.len() + it.items.0.len())
             .sum();
         let wanted = growth.max(bytes as u64);
-        let quota = match growth > 0 && self.config.policy.order().is_some() {
-            true => self.make_room_for(&StoreEntry { stamp, ..entry }, &shares, wanted, clients),
-            false => stamp.quota,
+        let quota = if growth > 0 && self.config.policy.order().is_some() {
+            self.make_room_for(&StoreEntry { stamp, ..entry }, &shares, wanted, clients)
+        } else {
+            stamp.quota
         };
         let is_exceeded =
             |scope| self.scope_bytes(scope) + wanted > self.scope_bytes_max(scope, quota);

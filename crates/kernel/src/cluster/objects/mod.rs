@@ -425,7 +425,8 @@ fn start_request(
     node: &ObjectNode,
     request: &VolumeRequest,
 ) -> Receiver<ObjectStoreResult<Vec<u8>>> {
-    let (id, operation) = (request.volume.number().into(), request.operation);
+    let id = request.volume.number().into();
+    let operation = request.operation;
     let blocks = request.block..request.block + request.blocks;
     let length = request.blocks as usize * BLOCK_BYTES;
     let data = request
