@@ -87,6 +87,7 @@ pub mod report;
 #[cfg(not(target_os = "none"))]
 pub mod seeds;
 pub mod sensors;
+pub mod share;
 pub mod sort;
 pub mod sorted;
 pub mod span;

@@ -9,15 +9,12 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
+use rayos_base::share::ShareUsage;
 use rayos_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 /// The kind of the records, whose names are `KIND/NAME`. It has no schema, so it is internal.
 const OWNER_KIND: &str = "owner";
-/// One part in this many of each capacity is left to the admins and the kernel.
-const RESERVE_DIVISOR: usize = 8;
-/// A user may hold this many times what is still free, which is three quarters of what the others do not use.
-const HELD_PER_FREE: usize = 3;
 
 #[derive(Serialize, Deserialize)]
 struct Owner {
@@ -40,34 +37,6 @@ impl Claim {
             capacity,
             amount,
         }
-    }
-}
-
-/// The use of one capacity after a user's change.
-pub struct ShareUsage {
-    pub what: &'static str,
-    pub capacity: usize,
-    pub total: usize,
-    /// The part of `total` that is charged to the user.
-    pub own: usize,
-}
-
-impl ShareUsage {
-    /// Fails if the user has more than their share, or has reached into the reserve.
-    pub fn check(&self) -> Result<(), Failure> {
-        let what = self.what;
-        let usable = self.capacity - self.capacity.div_ceil(RESERVE_DIVISOR);
-        let Some(free) = usable.checked_sub(self.total) else {
-            let text = format!("quota exceeded: the remaining {what} are reserved for admins");
-            return Err(text.into());
-        };
-        if self.own > free.saturating_mul(HELD_PER_FREE) {
-            let text = format!(
-                "quota exceeded: you have your share of the {what}; remove something first"
-            );
-            return Err(text.into());
-        }
-        Ok(())
     }
 }
 
@@ -129,9 +98,9 @@ impl Configuration {
                 let own = view.claimed(schema, what, Some(user));
                 let usage = ShareUsage {
                     what,
-                    capacity,
-                    total,
-                    own,
+                    capacity: capacity as u64,
+                    total: total as u64,
+                    own: own as u64,
                 };
                 usage.check()?;
             }

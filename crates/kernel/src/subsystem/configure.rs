@@ -16,11 +16,12 @@ use rayos_base::failure::Failure;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Sender, channel};
 use rayos_base::report::ByteCount;
+use rayos_base::share::ShareUsage;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
 use rayos_config::{
     CONFIG_BYTES_MAX, ConfigReplica, Configuration, Kind, PendingRevision, Resource,
-    ResourceChange, ResourceError, ResourceKey, RevisionInfo, Schema, ShareUsage,
+    ResourceChange, ResourceError, ResourceKey, RevisionInfo, Schema,
 };
 use serde::{Deserialize, Serialize};
 
@@ -193,15 +194,15 @@ impl ConfigState {
             let sizes = next.current().bytes_by_owner();
             let in_store = ShareUsage {
                 what: "bytes of the configuration",
-                capacity: CONFIG_BYTES_MAX,
-                total: bytes,
-                own: sizes.get(user).copied().unwrap_or(0),
+                capacity: CONFIG_BYTES_MAX as u64,
+                total: bytes as u64,
+                own: sizes.get(user).copied().unwrap_or(0) as u64,
             };
             in_store.check()?;
             if let Some(total) = saved_bytes {
                 let on_disk = ShareUsage {
-                    capacity: self.capacity_bytes,
-                    total,
+                    capacity: self.capacity_bytes as u64,
+                    total: total as u64,
                     ..in_store
                 };
                 on_disk.check()?;

@@ -1,0 +1,90 @@
+//! How much of a capacity one user may hold.
+//!
+//! The share is a dynamic threshold (Choudhury and Hahne, 1998): a multiple of what is still free. So it needs no list
+//! of users, and whatever they take, some is left for the next one.
+
+use crate::failure::Failure;
+use alloc::format;
+
+/// One part in this many of each capacity is left to the admins and the kernel.
+const RESERVE_DIVISOR: u64 = 8;
+/// A user may hold this many times what is still free, which is three quarters of what the others do not use.
+const HELD_PER_FREE: u64 = 3;
+
+/// The use of one capacity.
+#[derive(Clone, Copy, Debug)]
+pub struct ShareUsage {
+    /// What is counted, in the plural.
+    pub what: &'static str,
+    pub capacity: u64,
+    pub total: u64,
+    /// The part of `total` that is charged to the user.
+    pub own: u64,
+}
+
+impl ShareUsage {
+    /// What is free outside the reserve. `None` if the reserve is in use.
+    fn free(&self) -> Option<u64> {
+        let usable = self.capacity - self.capacity.div_ceil(RESERVE_DIVISOR);
+        usable.checked_sub(self.total)
+    }
+
+    /// The use after the user has taken `amount` more.
+    pub const fn plus(self, amount: u64) -> Self {
+        Self {
+            total: self.total.saturating_add(amount),
+            own: self.own.saturating_add(amount),
+            ..self
+        }
+    }
+
+    /// Fails if the user has more than their share, or has reached into the reserve. A single unit is within every
+    /// share, or nobody could take the last entry of a small table.
+    pub fn check(&self) -> Result<(), Failure> {
+        let what = self.what;
+        let Some(free) = self.free() else {
+            let text = format!("quota exceeded: the remaining {what} are reserved for admins");
+            return Err(text.into());
+        };
+        if self.own > 1 && self.own > free.saturating_mul(HELD_PER_FREE) {
+            let text = format!(
+                "quota exceeded: you have your share of the {what}; remove something first"
+            );
+            return Err(text.into());
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::vec::Vec;
+
+    /// Lets users, one after the other, take all that they can.
+    fn greedy_users(capacity: u64) -> Vec<u64> {
+        let mut held = Vec::new();
+        loop {
+            let mut usage = ShareUsage {
+                what: "things",
+                capacity,
+                total: held.iter().sum(),
+                own: 0,
+            };
+            while usage.plus(1).check().is_ok() {
+                usage = usage.plus(1);
+            }
+            if usage.own == 0 {
+                return held;
+            }
+            held.push(usage.own);
+        }
+    }
+
+    #[test]
+    fn each_user_leaves_some_for_the_next_and_all_leave_the_reserve() {
+        assert_eq!(greedy_users(256), [168, 42, 10, 3, 1]);
+        assert_eq!(greedy_users(8), [5, 1, 1]);
+        assert_eq!(greedy_users(4), [2, 1]);
+    }
+}
