@@ -141,6 +141,19 @@ fn inversion_lasts_one_critical_section_through_locks_and_messages() -> Result<(
     Ok(())
 }
 
+/// Task `busy` preempts the control loop after every 140 us, for longer than the deadline of the new task.
+#[test]
+#[ignore = "one creation in 25 is preempted at the critical point, so this takes two minutes"]
+fn a_task_meets_its_first_deadline_wherever_its_creation_is_preempted() -> Result<()> {
+    let mut guest = boot_counting()?;
+    guest.run("rt create busy --policy rm --period 2ms --budget 1900us --run 1860us")?;
+    for _ in 0..150 {
+        let task = "new --policy dm --period 20ms --deadline 200us --budget 40us --run 1us";
+        run(&mut guest, &[task], 1, &[])?;
+    }
+    Ok(())
+}
+
 #[test]
 fn ordinary_threads_leave_an_isolated_core_and_come_back() -> Result<()> {
     let mut guest = Guest::boot_plain(&config(2))?;

@@ -4,9 +4,10 @@
 
 use super::table::{SpawnOptions, prepare, spawn};
 use super::thread_metric;
-use crate::sched::hierarchy::CorePolicy;
 use crate::sched::table::{CURRENT, THREADS, ThreadState};
-use crate::sched::threads::{CORES, PRIORITY_LOW, enqueue, notify, reschedule, unpark};
+use crate::sched::threads::{
+    CORES, PRIORITY_LOW, RunQueue, enqueue, notify, reschedule, wake_locked,
+};
 use crate::sched::{isolation, jobs};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -24,7 +25,7 @@ use rayos_realtime::{RealTimeCores, TaskId};
 use x86_64::instructions::interrupts::without_interrupts;
 
 pub(super) const NO_THREAD: &str = "cannot start a thread; see limits and mem";
-/// Delay between a task's creation and its first period, which gives its thread time to become ready.
+/// Delay between a task's creation and its first period, which gives its core time to notice it.
 const START_AFTER: Nanos = 1_000_000;
 
 /// The generation number of the synthetic load. The load threads exit when this number changes.
@@ -57,18 +58,21 @@ impl RealTimeCores for MachineCores {
             RealTimeWork::Group => None,
         };
         let task = Box::new(Task::new(id.index, spec, thread.map(|it| it.slot())));
-        edit(id.core, |policy| {
-            if let Some(schedule) = &mut policy.schedule {
+        edit(id.core, |queue| {
+            if let Some(schedule) = &mut queue.policy.schedule {
                 schedule.insert(task, now() + START_AFTER);
             }
+            // Under the same lock: other tasks could preempt the caller until the first deadline has passed.
+            if let Some(thread) = thread {
+                wake_locked(queue, thread, id.core);
+            }
         });
-        thread.into_iter().for_each(unpark);
         Ok(())
     }
 
     fn change(&self, id: TaskId, spec: RealTimeSpec) {
-        edit(id.core, |policy| {
-            if let Some(schedule) = &mut policy.schedule
+        edit(id.core, |queue| {
+            if let Some(schedule) = &mut queue.policy.schedule
                 && let Some(mut task) = schedule.remove(id.index, now())
             {
                 task.spec = spec;
@@ -112,8 +116,8 @@ impl RealTimeCores for MachineCores {
     }
 
     fn isolate(&self, core: usize, is_isolated: bool) {
-        edit(core, |policy| {
-            policy.is_isolated = is_isolated;
+        edit(core, |queue| {
+            queue.policy.is_isolated = is_isolated;
             isolation::set_isolated(core, is_isolated);
         });
         isolation::wake_evicted(core);
@@ -157,16 +161,16 @@ fn is_thread_of(id: TaskId, slot: usize) -> bool {
     is_alive && thread.task_index() == Some(id.index as u8) && thread.core.load(Relaxed) == id.core
 }
 
-/// Changes a core's policy. If the core has no schedule, one is created first. An unused schedule is dropped
+/// Changes a core's run queue. If the core has no schedule, one is created first. An unused schedule is dropped
 /// afterwards.
-fn edit(core: usize, change: impl FnOnce(&mut CorePolicy)) {
+fn edit(core: usize, change: impl FnOnce(&mut RunQueue)) {
     // Allocate in advance, to avoid using the heap while holding the lock.
     let mut spare = Some(Box::<Schedule>::default());
     let _unused = CORES[core].queue.with(|queue| {
         let policy = &mut queue.policy;
         policy.schedule = policy.schedule.take().or_else(|| spare.take());
-        change(policy);
-        policy.take_unused_schedule()
+        change(queue);
+        queue.policy.take_unused_schedule()
     });
     without_interrupts(|| notify(core));
 }

@@ -263,7 +263,7 @@ pub(super) fn suspend(state: ThreadState, deadline: Option<Instant>) {
 }
 
 /// The result of a wake-up.
-enum Woken {
+pub(super) enum Woken {
     /// The thread was not waiting (and is now notified), or has ended.
     NotWaiting,
     /// The thread was queued on its own core at this time.
@@ -297,7 +297,7 @@ pub fn unpark(id: ThreadId) {
 }
 
 /// Wakes a thread. The caller must hold the lock of `core`.
-fn wake_locked(queue: &mut RunQueue, id: ThreadId, core: usize) -> Woken {
+pub(super) fn wake_locked(queue: &mut RunQueue, id: ThreadId, core: usize) -> Woken {
     let thread = &THREADS[id.slot];
     if thread.generation.load(Relaxed) != id.generation {
         return Woken::NotWaiting;
