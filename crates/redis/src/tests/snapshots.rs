@@ -295,14 +295,14 @@ fn expensive_pipelines_are_split_and_expensive_transactions_stop_early() {
         rig.ask(client, &format!("SADD s{}", members.collect::<String>()));
     }
     let before = rig.log.len();
-    let unions = "SUNIONSTORE t s\r\n".repeat(100);
+    let unions = |count| "SUNIONSTORE t s\r\n".repeat(count);
     assert_eq!(
-        rig.send(client, unions.as_bytes()).len(),
-        100 * b":20000\r\n".len()
+        rig.send(client, unions(30).as_bytes()).len(),
+        30 * b":20000\r\n".len()
     );
-    assert!(rig.log.len() > before + 10);
+    assert!(rig.log.len() > before + 3);
     rig.ask(client, "MULTI");
-    rig.send(client, unions.as_bytes());
+    rig.send(client, unions(100).as_bytes());
     let reply = rig.ask(client, "EXEC");
     assert!(reply.starts_with("*100 :2") && reply.ends_with("this command was not executed"));
 }

@@ -323,7 +323,6 @@ pub struct DiskFaults {
     pub failing_per_mille: u64,
 }
 
-#[derive(Clone)]
 pub struct SectorStore {
     /// The contents that reads return.
     visible: Vec<u8>,
@@ -333,12 +332,43 @@ pub struct SectorStore {
     cached: Vec<(usize, Vec<u8>)>,
 }
 
+impl Clone for SectorStore {
+    fn clone(&self) -> Self {
+        Self {
+            visible: sparse_copy(&self.visible),
+            durable: sparse_copy(&self.durable),
+            cached: self.cached.clone(),
+        }
+    }
+}
+
+/// Returns zeros that cost nothing until they are written.
+fn sparse_zeros(len: usize) -> Vec<u8> {
+    /// glibc maps new pages for a block of this size. It reuses smaller ones, and must then clear them.
+    const ALWAYS_MAPPED_BYTES: usize = 32 << 20;
+    let mut bytes = crate::heap::uncharged(|| vec![0; len.max(ALWAYS_MAPPED_BYTES)]);
+    bytes.truncate(len);
+    bytes
+}
+
+/// Copies only the pages that are not all zeros, which are few on most disks.
+fn sparse_copy(source: &[u8]) -> Vec<u8> {
+    const ZEROS: &[u8] = &[0; 4096];
+    let mut copy = sparse_zeros(source.len());
+    for (to, from) in copy.chunks_mut(ZEROS.len()).zip(source.chunks(ZEROS.len())) {
+        if from != ZEROS {
+            to.copy_from_slice(from);
+        }
+    }
+    copy
+}
+
 impl SectorStore {
     pub fn new(sectors: u64) -> Self {
         let bytes = sectors as usize * SECTOR_BYTES;
         Self {
-            visible: vec![0; bytes],
-            durable: vec![0; bytes],
+            visible: sparse_zeros(bytes),
+            durable: sparse_zeros(bytes),
             cached: Vec::new(),
         }
     }
