@@ -4,12 +4,68 @@
 //! of users, and whatever they take, some is left for the next one.
 
 use crate::failure::Failure;
+use crate::time::Duration;
 use alloc::format;
 
 /// One part in this many of each capacity is left to the admins and the kernel.
 const RESERVE_DIVISOR: u64 = 8;
 /// A user may hold this many times what is still free, which is three quarters of what the others do not use.
 const HELD_PER_FREE: u64 = 3;
+
+/// How long `status` warns after a share has refused a request.
+pub const SHARE_WARNING_TIME: Duration = Duration::from_secs(300);
+
+const OVER_SHARE: Refusal = Refusal {
+    before: "quota exceeded: you have your share of the ",
+    after: "; remove something first",
+};
+const IN_RESERVE: Refusal = Refusal {
+    before: "quota exceeded: the remaining ",
+    after: " are reserved for admins",
+};
+
+/// The text of an error, around the name of what is counted.
+struct Refusal {
+    before: &'static str,
+    after: &'static str,
+}
+
+impl Refusal {
+    fn of(&self, what: &str) -> Failure {
+        format!("{}{what}{}", self.before, self.after).into()
+    }
+
+    fn find<'a>(&self, error: &'a str) -> Option<&'a str> {
+        let (_, rest) = error.split_once(self.before)?;
+        Some(rest.split_once(self.after)?.0)
+    }
+}
+
+/// Returns what is counted, if `error` contains the refusal of a share. Only its text passes all layers above a check.
+pub fn refused_share(error: &str) -> Option<&str> {
+    OVER_SHARE.find(error).or_else(|| IN_RESERVE.find(error))
+}
+
+/// How much of each capacity a subject may take.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ShareLimit {
+    /// A user's share.
+    Share,
+    /// All but the reserve, for a user whom an admin has exempted from shares.
+    AllButReserve,
+    /// All, for admins and the kernel.
+    All,
+}
+
+impl ShareLimit {
+    pub fn check(self, usage: ShareUsage) -> Result<(), Failure> {
+        match self {
+            Self::Share => usage.check(),
+            Self::AllButReserve => ShareUsage { own: 0, ..usage }.check(),
+            Self::All => Ok(()),
+        }
+    }
+}
 
 /// The use of one capacity.
 #[derive(Clone, Copy, Debug)]
@@ -41,16 +97,9 @@ impl ShareUsage {
     /// Fails if the user has more than their share, or has reached into the reserve. A single unit is within every
     /// share, or nobody could take the last entry of a small table.
     pub fn check(&self) -> Result<(), Failure> {
-        let what = self.what;
-        let Some(free) = self.free() else {
-            let text = format!("quota exceeded: the remaining {what} are reserved for admins");
-            return Err(text.into());
-        };
+        let free = self.free().ok_or_else(|| IN_RESERVE.of(self.what))?;
         if self.own > 1 && self.own > free.saturating_mul(HELD_PER_FREE) {
-            let text = format!(
-                "quota exceeded: you have your share of the {what}; remove something first"
-            );
-            return Err(text.into());
+            return Err(OVER_SHARE.of(self.what));
         }
         Ok(())
     }

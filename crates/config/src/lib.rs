@@ -46,7 +46,7 @@ pub use parse::ConfigFile;
 pub use print::{diff, export};
 pub use replica::{ConfigProposal, ConfigReplica, PendingRevision, Revision, RevisionInfo};
 pub use resource::{Kind, Resource, ResourceError, ResourceKey, Schema, Scope, Visibility};
-pub use share::Claim;
+pub use share::{Claim, Claims};
 
 limits! {
     /// The size of all resources. A change of all of them, with its undo record, must fit in one write to the store.

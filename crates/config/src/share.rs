@@ -9,7 +9,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
-use rayos_base::share::ShareUsage;
+use rayos_base::share::{ShareLimit, ShareUsage};
 use rayos_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
@@ -21,22 +21,45 @@ struct Owner {
     user: String,
 }
 
-/// What a resource takes of a table that all resources of its kind share.
+/// What a resource takes of a table that it shares with others.
 #[derive(Clone, Copy)]
 pub struct Claim {
-    /// The table's entries, in the plural.
-    what: &'static str,
+    table: Table,
     capacity: usize,
     amount: usize,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Table {
+    /// Its entries, in the plural.
+    what: &'static str,
+    node: Option<u8>,
+}
+
+/// The claims of each resource.
+pub type Claims = SortedMap<ResourceKey, Vec<Claim>>;
+
 impl Claim {
     pub const fn new(what: &'static str, capacity: usize, amount: usize) -> Self {
         Self {
-            what,
+            table: Table { what, node: None },
             capacity,
             amount,
         }
+    }
+
+    /// Makes this a claim on one node's part of the table, which is shared separately.
+    pub const fn on_node(mut self, node: u8) -> Self {
+        self.table.node = Some(node);
+        self
+    }
+}
+
+impl Table {
+    fn sum<'a>(self, resources: impl IntoIterator<Item = &'a Vec<Claim>>) -> u64 {
+        let claims = resources.into_iter().flatten();
+        let own = claims.filter(|claim| claim.table == self);
+        own.fold(0, |sum, claim| sum.saturating_add(claim.amount as u64))
     }
 }
 
@@ -69,59 +92,79 @@ impl ResourceKey {
 
 impl Configuration {
     /// Charges `user` for the resources that are new or larger than in `old`. Fails if they take more of a table than
-    /// the user's share. The caller checks the size, because that also depends on its disk.
-    pub fn charge_to(&mut self, user: &str, old: &Self, schemas: &[Schema]) -> Result<(), Failure> {
-        let owner = serde_json::json!(Owner { user: user.into() }).to_string();
-        let mut tables = SortedMap::new();
-        for change in old.changes_to(self) {
+    /// `limit` allows. The caller checks the size, because that also depends on its disk.
+    ///
+    /// `machine_claims` returns the claims that depend on machines, and not only on a resource.
+    pub fn charge_to(
+        &mut self,
+        user: &str,
+        limit: ShareLimit,
+        old: &Self,
+        schemas: &[Schema],
+        machine_claims: &dyn Fn(&Self) -> Claims,
+    ) -> Result<(), Failure> {
+        let changes = old.changes_to(self);
+        let is_changed = |schema: &&Schema| {
+            let mut kinds = changes.iter().map(|change| &change.key.kind);
+            kinds.any(|kind| kind == schema.kind.name)
+        };
+        let claims_of = |config: &Self| {
+            let mut claims = machine_claims(config);
+            for schema in schemas.iter().filter(is_changed) {
+                config.add_claims(schema, &mut claims);
+            }
+            claims
+        };
+        let before = claims_of(old);
+        let after = claims_of(self);
+        let mut capacities = SortedMap::new();
+        for change in &changes {
             let key = &change.key;
-            let (Some(new), Some(schema)) = (&change.new, key.schema(schemas)) else {
-                continue;
-            };
-            let previous = change.old.as_deref().unwrap_or_default();
-            let mut has_grown = new.len() > previous.len();
-            for claim in (schema.claims)(new) {
-                if claim.amount > schema.claimed(previous, claim.what) {
+            let Some(new) = &change.new else { continue };
+            let mut has_grown = new.len() > change.old.as_ref().map_or(0, String::len);
+            for claim in after.get(key).into_iter().flatten() {
+                if claim.table.sum(after.get(key)) > claim.table.sum(before.get(key)) {
                     has_grown = true;
-                    tables.insert((key.node, claim.what), (schema, claim.capacity));
+                    capacities.insert(claim.table, claim.capacity);
                 }
             }
-            if has_grown && schema.kind.visibility != Visibility::Internal {
-                self.set_raw(key.owner_record(), Some(owner.clone()));
+            if has_grown && key.visibility(schemas) != Visibility::Internal {
+                self.set_owner(key, user);
             }
         }
-        for ((node, what), (schema, capacity)) in tables {
-            let node = node.unwrap_or(self.node());
-            let view = self.for_node(node);
-            let total = view.claimed(schema, what, None);
-            if total > old.for_node(node).claimed(schema, what, None) {
-                let own = view.claimed(schema, what, Some(user));
-                let usage = ShareUsage {
-                    what,
-                    capacity: capacity as u64,
-                    total: total as u64,
-                    own: own as u64,
-                };
-                usage.check()?;
+        let is_own = |key| self.owner(key).as_deref() == Some(user);
+        let own = Vec::from_iter(after.keys().filter(|key| is_own(*key)));
+        for (table, capacity) in capacities {
+            let usage = ShareUsage {
+                what: table.what,
+                capacity: capacity as u64,
+                total: table.sum(after.values()),
+                own: table.sum(own.iter().filter_map(|key| after.get(*key))),
+            };
+            if usage.total > table.sum(before.values()) {
+                limit.check(usage)?;
             }
         }
         Ok(())
     }
 
-    /// What this node's resources of a kind take of a table: those of one user, or all.
-    fn claimed(&self, schema: &Schema, what: &str, user: Option<&str>) -> usize {
-        let mut sum = 0_usize;
+    /// Adds the claims of this node's resources of a kind.
+    fn add_claims(&self, schema: &Schema, claims: &mut Claims) {
         for (name, json) in self.of_kind(schema.kind) {
-            if user.is_none() || self.owner(&self.key(schema.kind, name)).as_deref() == user {
-                sum = sum.saturating_add(schema.claimed(json, what));
-            }
+            let own = claims.entry(self.key(schema.kind, name)).or_default();
+            own.extend((schema.claims)(json));
         }
-        sum
     }
 
-    fn owner(&self, key: &ResourceKey) -> Option<String> {
+    /// The user to whom a resource is charged.
+    pub fn owner(&self, key: &ResourceKey) -> Option<String> {
         let owner: Owner = serde_json::from_str(self.raw(&key.owner_record())?).ok()?;
         Some(owner.user)
+    }
+
+    pub fn set_owner(&mut self, key: &ResourceKey, user: &str) {
+        let owner = serde_json::json!(Owner { user: user.into() });
+        self.set_raw(key.owner_record(), Some(owner.to_string()));
     }
 
     /// Removes the owner records of resources that no longer exist.
@@ -146,14 +189,5 @@ impl Configuration {
             }
         }
         sizes
-    }
-}
-
-impl Schema {
-    /// What a stored resource takes of a table. One that cannot be decoded takes nothing.
-    fn claimed(&self, json: &str, what: &str) -> usize {
-        let claims = (self.claims)(json);
-        let claim = claims.iter().find(|it| it.what == what);
-        claim.map_or(0, |it| it.amount)
     }
 }

@@ -350,6 +350,12 @@ impl Subsystem for Security {
         })
     }
 
+    fn has_unlimited_share(&self, subject: Subject) -> bool {
+        self.users
+            .user(subject)
+            .is_some_and(|it| it.unlimited_share)
+    }
+
     fn on_line(&mut self, cx: &mut KernelContext, console: Subject, by: Subject, line: &str) {
         let now = cx.now();
         self.audit.append(now, TrailEvent::line_entered(by, line));

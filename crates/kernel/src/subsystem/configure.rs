@@ -11,16 +11,15 @@ use super::{
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_base::capability::Capability;
 use rayos_base::failure::Failure;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Sender, channel};
 use rayos_base::report::ByteCount;
-use rayos_base::share::ShareUsage;
+use rayos_base::share::{ShareLimit, ShareUsage};
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
 use rayos_config::{
-    CONFIG_BYTES_MAX, ConfigReplica, Configuration, Kind, PendingRevision, Resource,
+    CONFIG_BYTES_MAX, Claims, ConfigReplica, Configuration, Kind, PendingRevision, Resource,
     ResourceChange, ResourceError, ResourceKey, RevisionInfo, Schema,
 };
 use serde::{Deserialize, Serialize};
@@ -181,8 +180,8 @@ impl ConfigState {
         Ok(())
     }
 
-    /// `user` is the one whose share the revision must fit, if any. A revision that adds no bytes always fits.
-    fn check_size(&self, revision: &PendingRevision, user: Option<&str>) -> Result<(), Failure> {
+    /// A revision that adds no bytes always fits.
+    fn check_size(&self, revision: &PendingRevision, limit: ShareLimit) -> Result<(), Failure> {
         let mut next = self.replica.clone();
         next.push_pending(revision.clone());
         let bytes = next.current().size_bytes();
@@ -190,22 +189,22 @@ impl ConfigState {
             return Ok(());
         }
         let saved_bytes = (self.disk == ConfigDisk::Loaded).then(|| next.encode().len());
-        if let Some(user) = user {
+        if limit != ShareLimit::All {
             let sizes = next.current().bytes_by_owner();
             let in_store = ShareUsage {
                 what: "bytes of the configuration",
                 capacity: CONFIG_BYTES_MAX as u64,
                 total: bytes as u64,
-                own: sizes.get(user).copied().unwrap_or(0) as u64,
+                own: sizes.get(&revision.info.author).copied().unwrap_or(0) as u64,
             };
-            in_store.check()?;
+            limit.check(in_store)?;
             if let Some(total) = saved_bytes {
                 let on_disk = ShareUsage {
                     capacity: self.capacity_bytes as u64,
                     total: total as u64,
                     ..in_store
                 };
-                on_disk.check()?;
+                limit.check(on_disk)?;
             }
         }
         if bytes > CONFIG_BYTES_MAX {
@@ -400,8 +399,7 @@ fn check_unconfirmed(current: &Configuration, draft: &Configuration) -> Result<(
 pub struct ConfigChange {
     author: String,
     command: String,
-    /// Whether the author is limited to a share of the configuration. Admins and the kernel are not.
-    has_quota: bool,
+    limit: ShareLimit,
     /// Whether the change takes effect on this node without waiting for the cluster.
     pub(crate) is_local: bool,
     keeps_errors: bool,
@@ -409,7 +407,6 @@ pub struct ConfigChange {
 
 impl ConfigChange {
     pub fn by_caller(call: &Call, cx: &KernelContext) -> Self {
-        let standing = cx.handlers.grants().standing_capabilities(call.subject);
         let command = FullCommandName {
             command: call.command,
             action: call.action,
@@ -417,7 +414,7 @@ impl ConfigChange {
         Self {
             author: call.subject.to_string(),
             command: command.to_string(),
-            has_quota: !standing.contains(Capability::Administer),
+            limit: cx.share_limit(call.subject),
             is_local: false,
             keeps_errors: false,
         }
@@ -427,10 +424,15 @@ impl ConfigChange {
         Self {
             author: "kernel".into(),
             command: reason.into(),
-            has_quota: false,
+            limit: ShareLimit::All,
             is_local: false,
             keeps_errors: false,
         }
+    }
+
+    /// Whether the author is charged for resources. Admins and the kernel are not.
+    pub fn is_charged(&self) -> bool {
+        self.limit != ShareLimit::All
     }
 
     /// Keeps the change even if this node cannot put all of it in force; `status` then shows what is missing.
@@ -443,10 +445,8 @@ impl ConfigChange {
     pub fn record(&self, cx: &mut KernelContext, edit: impl FnOnce(&mut Configuration)) {
         let mut draft = cx.config.current().clone();
         edit(&mut draft);
-        if self.has_quota {
-            // It is too late to refuse, but the owner is recorded in any case. See `check_quota`.
-            let _ = draft.charge_to(&self.author, cx.config.current(), cx.config.schemas());
-        }
+        // It is too late to refuse, but the owner is recorded in any case. See `check_quota`.
+        let _ = self.charge(cx, &mut draft, &|_| Claims::new());
         let revision = self.revision(cx, &draft);
         cx.push_revision(revision);
     }
@@ -532,13 +532,35 @@ impl ConfigChange {
         cx: &mut KernelContext,
         mut draft: Configuration,
     ) -> Result<PendingRevision, Failure> {
-        let user = self.has_quota.then_some(self.author.as_str());
-        if let Some(user) = user {
-            draft.charge_to(user, cx.config.current(), cx.config.schemas())?;
-        }
+        self.charge(cx, &mut draft, &|config| {
+            let mut claims = Claims::new();
+            for subsystem in cx.subsystems() {
+                subsystem.add_claims(cx, config, &mut claims);
+            }
+            claims
+        })?;
         let revision = self.revision(cx, &draft);
-        cx.config.check_size(&revision, user)?;
+        cx.config.check_size(&revision, self.limit)?;
         Ok(revision)
+    }
+
+    fn charge(
+        &self,
+        cx: &KernelContext,
+        draft: &mut Configuration,
+        machine_claims: &dyn Fn(&Configuration) -> Claims,
+    ) -> Result<(), Failure> {
+        if !self.is_charged() {
+            return Ok(());
+        }
+        let old = cx.config.current();
+        draft.charge_to(
+            &self.author,
+            self.limit,
+            old,
+            cx.config.schemas(),
+            machine_claims,
+        )
     }
 
     pub(crate) fn revision(

@@ -7,6 +7,7 @@ use super::jobs::Jobs;
 use super::machine::{Machine, MachineSnapshot};
 use super::measurements::CollectionStats;
 use super::sampling::SamplingGate;
+use super::shares::ShareRefusals;
 use super::tick::TickView;
 use super::wake_set::WakeSet;
 use super::{CommandRoute, ConfigState, Login, SavedSettings, Subsystem, SubsystemEntry, Task};
@@ -86,6 +87,7 @@ pub struct KernelContext {
     pub catalog: CommandCatalog,
     pub(super) background: Vec<(Task, Sender<Result<(), Failure>>)>,
     pub(super) collection_stats: Cell<CollectionStats>,
+    pub(super) share_refusals: ShareRefusals,
     registry: &'static [SubsystemEntry],
     slots: Vec<Slot>,
     wake_set: WakeSet,
@@ -130,6 +132,7 @@ impl KernelContext {
             catalog,
             background: Vec::new(),
             collection_stats: Cell::default(),
+            share_refusals: ShareRefusals::default(),
             registry,
             slots: Vec::with_capacity(registry.len()),
             wake_set: WakeSet::new(registry.len()),

@@ -15,6 +15,7 @@ mod renamed;
 mod sampling;
 mod saved;
 mod settings;
+mod shares;
 mod task;
 mod tick;
 mod usages;
@@ -56,6 +57,7 @@ use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
+use rayos_config::{Claims, Configuration};
 use rayos_wal::LogArea;
 
 /// An HTTP path that serves the output of a command.
@@ -189,6 +191,14 @@ pub trait Subsystem: Any {
     ) -> Result<(), Failure> {
         Ok(())
     }
+
+    /// Whether an admin has exempted this subject from shares.
+    fn has_unlimited_share(&self, _subject: Subject) -> bool {
+        false
+    }
+
+    /// Adds what the resources of `config` would take of the machines. See `Resource::claims` for fixed tables.
+    fn add_claims(&self, _cx: &KernelContext, _config: &Configuration, _claims: &mut Claims) {}
 
     /// Called before a command line runs.
     fn on_line(&mut self, _cx: &mut KernelContext, _console: Subject, _by: Subject, _line: &str) {}

@@ -1,6 +1,7 @@
 //! Containers, virtual machines and other work of tenants.
 
 pub mod containers;
+mod demand;
 pub(crate) mod limits;
 pub mod load;
 pub(crate) mod name;

@@ -6,10 +6,10 @@ use crate::assert_contains;
 use rayos_base::prng::Prng;
 use rayos_sim::{DiskSettings, Settings, programs};
 
-const NODE: &str = "node=1 founders=1 cluster-key=0123456789abcdef0123456789abcdef";
+pub(super) const NODE: &str = "node=1 founders=1 cluster-key=0123456789abcdef0123456789abcdef";
 const REFUSAL: &str = "quota exceeded";
 
-struct Operator {
+pub(super) struct Operator {
     name: &'static str,
     token: String,
     stream: Stream,
@@ -17,7 +17,7 @@ struct Operator {
 }
 
 impl Operator {
-    fn create(lab: &mut Lab, name: &'static str, limits: &str, number: u8) -> Self {
+    pub(super) fn create(lab: &mut Lab, name: &'static str, limits: &str, number: u8) -> Self {
         Self {
             name,
             token: create_user(lab, name, &format!("--role operator {limits}"), number),
@@ -49,7 +49,7 @@ impl Operator {
         Ok(())
     }
 
-    fn run(&mut self, lab: &mut Lab, line: &str) -> Result<(), String> {
+    pub(super) fn run(&mut self, lab: &mut Lab, line: &str) -> Result<(), String> {
         let (command, words) = line.split_once(' ').unwrap();
         let body = words.replace(' ', "\n");
         self.request(lab, &format!("POST /api/v1/{command}"), body.as_bytes())
@@ -126,7 +126,7 @@ fn an_operator_leaves_a_part_of_each_table_to_the_others() {
         ("monitor add a# uptime > 1h", "monitor remove a#"),
         // No node has a GPU, so the replicas are only planned.
         (
-            "schedule run hello --name s# --gpus 1 --replicas 32",
+            "schedule run hello --name s# --gpus 1 --replicas 32 --memory 1K",
             "schedule delete s#",
         ),
     ] {

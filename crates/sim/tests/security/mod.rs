@@ -10,3 +10,4 @@ mod tenants;
 mod tpm;
 mod users;
 mod ways;
+mod workload_quota;

@@ -51,6 +51,7 @@ struct UserOptions {
     role: Option<Role>,
     /// A user of which only the limits are set.
     limits: Option<User>,
+    unlimited_share: Option<bool>,
 }
 
 const OPTIONS: &[OptionSpec<UserOptions>] = choices! { it, word;
@@ -64,6 +65,12 @@ const OPTIONS: &[OptionSpec<UserOptions>] = choices! { it, word;
         "a service" => it.limits.get_or_insert_default().services.push(word.into());
     "--no-limits" "remove all limits",
         "" => it.limits = Some(User::default());
+    "--share default|unlimited" "unlimited leaves only the admins' reserve to others",
+        "default or unlimited" => it.unlimited_share = Some(match word {
+        "default" => false,
+        "unlimited" => true,
+        _ => return None,
+    });
 };
 
 impl UserOptions {
@@ -75,6 +82,7 @@ impl UserOptions {
 
     fn apply_to(&self, user: &mut User) {
         user.role = self.role.unwrap_or(user.role);
+        user.unlimited_share = self.unlimited_share.unwrap_or(user.unlimited_share);
         if let Some(it) = self.limits.clone() {
             (user.key_prefixes, user.buckets, user.services) =
                 (it.key_prefixes, it.buckets, it.services);

@@ -67,6 +67,8 @@ pub struct User {
     pub key_prefixes: Vec<String>,
     pub buckets: Vec<String>,
     pub services: Vec<String>,
+    /// Whether the user may take all of each capacity but the admins' reserve.
+    pub unlimited_share: bool,
     pub store_password: Option<SecretHash>,
     /// The names of the S3 keys, whose secrets are resources of their own.
     pub s3_keys: Vec<String>,

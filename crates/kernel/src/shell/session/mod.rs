@@ -558,6 +558,7 @@ impl ShellSession {
             return false;
         };
         if let Err(failure) = result {
+            cx.on_request_failed(self.caller.subject, &failure);
             // A task that fails on its first poll counts as never started.
             if let Some(permit) = permit {
                 notify_failure(cx, &permit, &failure);

@@ -109,7 +109,10 @@ impl CommandInvocation<'_> {
         let mut span = None;
         let mut execution = match self.execute(&command, &mut span, cx, report) {
             Ok(execution) => execution,
-            Err(failure) => CommandExecution::failed(failure.verdict, &failure.text, report),
+            Err(failure) => {
+                cx.on_request_failed(self.caller.subject, &failure);
+                CommandExecution::failed(failure.verdict, &failure.text, report)
+            }
         };
         // If the command started a task, the filters are applied later, once the report is complete.
         if execution.task.is_none() && report.error().is_none() {

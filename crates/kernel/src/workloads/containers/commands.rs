@@ -2,7 +2,7 @@
 
 use super::Containers;
 use super::container::Container;
-use super::images::{self, Image, command_task, parse_name, stem};
+use super::images::{self, Image, ImageResource, command_task, parse_name, stem};
 use super::linux::image::RUNTIME_IMAGE;
 use super::program::{Program, ProgramError};
 use super::pull::{ImageReference, RegistryClient};
@@ -20,6 +20,9 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::report::{Report, Value};
 use rayos_base::subject::Subject;
 use rayos_config::Configuration;
+
+/// The default memory limit of a user's small module. It suits a Rust program with its 1 MiB stack.
+const USER_MEMORY_BYTES: usize = 6 << 20;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 
@@ -191,8 +194,12 @@ pub(crate) async fn resolve_image(
     (settings.image, settings.digest) = (image.name.as_str().into(), image.digest);
     let resource =
         cx.with(|kernel, _| images::image_with_digest(kernel.config.current(), image.digest));
+    let resource = resource.unwrap_or_default();
+    if settings.memory_bytes == 0 && change.is_charged() {
+        settings.memory_bytes = cx.with(|kernel, _| default_memory_of_user(kernel, &resource));
+    }
     let directory = |path: &str| format!("{}/", path.trim_end_matches('/'));
-    for path in resource.unwrap_or_default().volumes {
+    for path in resource.volumes {
         if !settings
             .volumes
             .iter()
@@ -205,6 +212,14 @@ pub(crate) async fn resolve_image(
         }
     }
     Ok(())
+}
+
+/// A user's container needs a fixed limit, because its memory is charged before its program is loaded.
+fn default_memory_of_user(cx: &KernelContext, image: &ImageResource) -> usize {
+    let is_compiled = image.is_linux || cx.boot_view().config.has_compiler();
+    let budget = cx.get::<Containers>().budget_bytes(is_compiled);
+    let of_image = image.memory_mib.map(|mib| (mib.get() as usize) << 20);
+    of_image.unwrap_or(USER_MEMORY_BYTES).min(budget / 2)
 }
 
 /// Finds an image by name, or creates it from a file or a registry artefact.

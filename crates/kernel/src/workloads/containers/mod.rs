@@ -217,6 +217,16 @@ impl Containers {
     const NO_IMAGE: &str =
         "no such image; see containers images, or give a .wasm file or HOST/NAME:TAG";
 
+    /// The memory that compiled or interpreted programs may reserve together.
+    pub(super) fn budget_bytes(&self, is_compiled: bool) -> usize {
+        if is_compiled {
+            return self.memory.compiled_bytes * self.memory.overcommit_percent / 100;
+        }
+        // Volumes are allocated on the heap.
+        let volumes = self.volumes.reserved_bytes();
+        self.memory.interpreted_bytes.saturating_sub(volumes)
+    }
+
     /// Memory still available to compiled or to interpreted programs.
     fn free_bytes(&self, is_compiled: bool) -> usize {
         let alike = |it: &&Container| it.uses_engine(is_compiled);
@@ -226,15 +236,7 @@ impl Containers {
             .iter()
             .filter(alike)
             .map(|it| it.reserved_bytes);
-        // Volumes are allocated on the heap.
-        let (bytes, volumes) = match is_compiled {
-            true => (
-                self.memory.compiled_bytes * self.memory.overcommit_percent / 100,
-                0,
-            ),
-            false => (self.memory.interpreted_bytes, self.volumes.reserved_bytes()),
-        };
-        bytes.saturating_sub(taken.sum::<usize>() + volumes)
+        self.budget_bytes(is_compiled).saturating_sub(taken.sum())
     }
 }
 

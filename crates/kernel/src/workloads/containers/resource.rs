@@ -7,17 +7,19 @@ use super::images::{self, ImageResource};
 use super::pull::DefaultRegistry;
 use super::secrets::{self, Secret};
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
-use super::{CONTAINERS_MAX, ContainerTable, Containers};
-use crate::subsystem::{Controller, Failure};
+use super::{ContainerTable, Containers};
+use crate::subsystem::{Controller, Failure, KernelContext};
+use crate::workloads::demand::{Demand, is_uncharged};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::digest::Hex;
 use rayos_base::fixed::Text;
 use rayos_base::options::OptionSpec;
 use rayos_base::sort::IndirectSort;
-use rayos_base::sorted::SortedSet;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Instant;
-use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
+use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, ResourceKey, Schema};
 use serde::{Deserialize, Serialize};
 
 pub(super) const CONTROLLER: Controller = Controller {
@@ -123,10 +125,6 @@ pub(super) struct ContainerResource {
 
 impl Resource for ContainerResource {
     const KIND: Kind = Kind::named("container").per_node();
-
-    fn claims(&self) -> Vec<Claim> {
-        [Claim::new("containers", CONTAINERS_MAX, 1)].into()
-    }
 }
 
 impl ContainerResource {
@@ -186,6 +184,39 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
 }
 
 impl Containers {
+    /// What this node's containers in `config` take of it.
+    pub(in crate::workloads) fn demands(
+        &self,
+        cx: &KernelContext,
+        config: &Configuration,
+    ) -> SortedMap<ResourceKey, Demand> {
+        let images = config.all::<ImageResource>().map(|(_, image)| image);
+        let linux = SortedSet::from_iter(images.filter(|it| it.is_linux).map(|it| it.sha256));
+        let mut demands = SortedMap::new();
+        for (name, resource) in config.all::<ContainerResource>() {
+            let Ok(settings) = resource.settings(name, config) else {
+                continue;
+            };
+            let key = config.key(ContainerResource::KIND, name);
+            let container = self.table.get(name);
+            let is_linux = linux.contains(&format!("{}", Hex(&settings.digest)));
+            // A running container keeps its memory when its limit is lowered.
+            let reserved_bytes = container.map_or(0, |it| it.reserved_bytes);
+            let bytes = settings.memory_bytes.max(reserved_bytes);
+            let mut demand = Demand::of_container(cx, bytes, is_linux);
+            demand.ports = settings.ports.len();
+            if settings.network.is_some() {
+                demand.ports += settings.listening_ports().count();
+            }
+            let is_off = container.is_some_and(|it| !it.state.is_alive());
+            if is_off && is_uncharged(cx.config.current(), &key) {
+                demand = Demand::of_container(cx, 0, false);
+            }
+            demands.insert(key, demand);
+        }
+        demands
+    }
+
     pub(super) fn follow(&mut self, now: Instant, config: &Configuration) -> Vec<ResourceError> {
         self.secrets.has_sealed = config.all::<Secret>().any(|it| it.1.is_sealed);
         self.table.reconcile(now, config)

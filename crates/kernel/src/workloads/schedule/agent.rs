@@ -373,7 +373,7 @@ pub(super) fn linux_memory(cx: &KernelContext) -> LinuxMemory {
     }
 }
 
-fn hardware(cx: &KernelContext) -> Resources {
+pub(super) fn hardware(cx: &KernelContext) -> Resources {
     // Programs leave the first core to the control loop, unless it is the only one.
     let cores = cx.cpu().cores.len().max(2) - 1;
     let devices = cx.devices();

@@ -6,6 +6,7 @@
 pub mod agent;
 mod amend;
 mod changes;
+mod claims;
 mod commands;
 pub mod images;
 pub mod lease;

@@ -259,8 +259,12 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
     Ok(())
 }
 
+pub(super) fn options_bytes_max(cx: &KernelContext) -> usize {
+    cx.memory().heap_bytes as usize / SERVICES_HEAP_DIVISOR
+}
+
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
-    let bytes_max = cx.memory().heap_bytes as usize / SERVICES_HEAP_DIVISOR;
+    let bytes_max = options_bytes_max(cx);
     let (mut services, mut errors, mut bytes) = (Vec::new(), Vec::new(), 0);
     for (name, resource) in config.all::<ServiceResource>() {
         let spec = resource.spec(name, config);

@@ -30,6 +30,7 @@ use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
+use rayos_config::{Claims, Configuration};
 use rayos_socket::packet::Endpoint;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
@@ -423,6 +424,10 @@ impl Subsystem for Scheduler {
         if self.due.is_none_or(|due| due <= cx.now()) {
             self.round(cx);
         }
+    }
+
+    fn add_claims(&self, cx: &KernelContext, config: &Configuration, claims: &mut Claims) {
+        self.add_workload_claims(cx, config, claims);
     }
 
     fn step(&mut self, cx: &mut KernelContext) {

@@ -6,7 +6,8 @@
 use super::settings::{OPTIONS, VmSettings};
 use super::zones::{ZONES_MAX, parse_rules};
 use super::{GUESTS_MAX, Guests, legacy};
-use crate::subsystem::{Controller, Failure};
+use crate::subsystem::{Controller, Failure, KernelContext};
+use crate::workloads::demand::{Demand, is_uncharged};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -14,7 +15,7 @@ use rayos_base::digest::Hasher;
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
-use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
+use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, ResourceKey, Schema};
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -48,10 +49,6 @@ pub(super) struct VmConfig {
 
 impl Resource for VmConfig {
     const KIND: Kind = Kind::named("vm").per_node();
-
-    fn claims(&self) -> Vec<Claim> {
-        [Claim::new("virtual machines", GUESTS_MAX, 1)].into()
-    }
 }
 
 impl VmConfig {
@@ -140,6 +137,27 @@ fn definitions<'a>(
 }
 
 impl Guests {
+    /// What this node's machines in `config` take of it.
+    pub(in crate::workloads) fn demands(
+        &self,
+        cx: &KernelContext,
+        config: &Configuration,
+    ) -> SortedMap<ResourceKey, Demand> {
+        let mut demands = SortedMap::new();
+        for (name, vm) in config.all::<VmConfig>() {
+            let Ok(mut settings) = vm.parse(name, config.node()) else {
+                continue;
+            };
+            let key = config.key(VmConfig::KIND, name);
+            let is_off = self.get(name).is_ok_and(|it| it.check_off().is_ok());
+            if is_off && is_uncharged(cx.config.current(), &key) {
+                settings.memory_bytes = 0;
+            }
+            demands.insert(key, Demand::of_machine(settings.memory_bytes));
+        }
+        demands
+    }
+
     fn apply(&mut self, now: Instant, config: &Configuration) -> Vec<ResourceError> {
         // Make room first. Parents whose children move elsewhere can only be removed afterwards.
         self.remove_unwanted(config);

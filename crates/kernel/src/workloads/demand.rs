@@ -1,0 +1,81 @@
+//! What a workload takes of a node, for the shares of users.
+
+use crate::subsystem::KernelContext;
+use rayos_config::{Claim, Configuration, ResourceKey};
+
+/// Amounts of all that workloads compete for. A container and a machine take a tenant each, so tenants need no count.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Demand {
+    /// Memory in the heap, for interpreted programs.
+    pub heap_bytes: usize,
+    /// Other memory, for compiled programs and virtual machines.
+    pub memory_bytes: usize,
+    pub cpu_percent: usize,
+    pub containers: usize,
+    pub machines: usize,
+    pub ports: usize,
+}
+
+impl Demand {
+    pub(super) fn of_machine(memory_bytes: usize) -> Self {
+        Self {
+            memory_bytes,
+            machines: 1,
+            ..Self::default()
+        }
+    }
+
+    /// A Linux container runs in a virtual machine.
+    pub(super) fn of_container(cx: &KernelContext, bytes: usize, is_linux: bool) -> Self {
+        let mut demand = Self {
+            containers: 1,
+            machines: is_linux.into(),
+            ..Self::default()
+        };
+        if is_linux || cx.boot_view().config.has_compiler() {
+            demand.memory_bytes = bytes;
+        } else {
+            demand.heap_bytes = bytes;
+        }
+        demand
+    }
+
+    /// Applies `operation` to each pair of amounts.
+    pub(super) fn combine(self, other: Self, operation: impl Fn(usize, usize) -> usize) -> Self {
+        Self {
+            heap_bytes: operation(self.heap_bytes, other.heap_bytes),
+            memory_bytes: operation(self.memory_bytes, other.memory_bytes),
+            cpu_percent: operation(self.cpu_percent, other.cpu_percent),
+            containers: operation(self.containers, other.containers),
+            machines: operation(self.machines, other.machines),
+            ports: operation(self.ports, other.ports),
+        }
+    }
+
+    pub(super) fn times(self, count: usize) -> Self {
+        self.combine(self, |amount, _| amount.saturating_mul(count))
+    }
+
+    pub(super) fn claims(self, capacity: Self) -> impl Iterator<Item = Claim> {
+        let claim = |what, amount: fn(Self) -> usize| {
+            (amount(self) > 0).then(|| Claim::new(what, amount(capacity), amount(self)))
+        };
+        let claims = [
+            claim("bytes of memory for interpreted programs", |it| {
+                it.heap_bytes
+            }),
+            claim("bytes of memory for workloads", |it| it.memory_bytes),
+            claim("CPU reservations", |it| it.cpu_percent),
+            claim("containers", |it| it.containers),
+            claim("virtual machines", |it| it.machines),
+            claim("ports", |it| it.ports),
+        ];
+        claims.into_iter().flatten()
+    }
+}
+
+/// Whether a workload is an admin's. It then takes memory only while it runs, whereas a user's has been promised its
+/// memory, and can start at any time.
+pub(super) fn is_uncharged(current: &Configuration, key: &ResourceKey) -> bool {
+    current.raw(key).is_some() && current.owner(key).is_none()
+}

@@ -1,0 +1,137 @@
+//! The claims of all workloads on each node and on the cluster.
+//!
+//! The node that takes a command checks them before it proposes the change, so replicas decide nothing. It counts its
+//! own containers and machines; those of other nodes are missing from the capacities that these report.
+
+use super::resource::{ServiceResource, options_bytes_max};
+use super::state::{LinuxMemory, NodeNumber, NodeReport, ServiceTemplate};
+use super::{Scheduler, agent};
+use crate::cluster::kv::Database;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::{CONTAINERS_MAX, Containers};
+use crate::workloads::demand::Demand;
+use crate::workloads::vm::{GUESTS_MAX, Guests};
+use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
+use rayos_config::{Claim, Claims, Configuration, Resource};
+use rayos_proxy::BALANCERS_MAX;
+use rayos_tcp::limits::TCP_LISTENERS_MAX;
+
+/// The ports that the load balancers leave.
+const WORKLOAD_PORTS_MAX: usize = TCP_LISTENERS_MAX - BALANCERS_MAX;
+
+impl Scheduler {
+    pub(super) fn add_workload_claims(
+        &self,
+        cx: &KernelContext,
+        config: &Configuration,
+        claims: &mut Claims,
+    ) {
+        let nodes = self.capacities(cx, config.node());
+        let add = |sum: Demand, node: &Demand| sum.combine(*node, usize::saturating_add);
+        let cluster = nodes.values().fold(Demand::default(), add);
+        let on_node = |node: NodeNumber, demand: Demand| {
+            let capacity = nodes.get(&node).copied().unwrap_or_default();
+            demand.claims(capacity).map(move |it| it.on_node(node))
+        };
+
+        let containers = cx.get::<Containers>().demands(cx, config);
+        let machines = cx.get::<Guests>().demands(cx, config);
+        for (key, demand) in containers.into_iter().chain(machines) {
+            let own = claims.entry(key).or_default();
+            own.extend(demand.claims(cluster));
+            own.extend(on_node(config.node(), demand));
+        }
+
+        let bytes_max = options_bytes_max(cx);
+        for (name, service) in config.all::<ServiceResource>() {
+            let Ok(spec) = service.spec(name, config) else {
+                continue;
+            };
+            let key = config.key(ServiceResource::KIND, name);
+            let own = claims.entry(key).or_default();
+            let template = spec.template(0);
+            let bytes = template.content().len();
+            own.push(Claim::new(
+                "bytes for the options of services",
+                bytes_max,
+                bytes,
+            ));
+
+            let mut replica = replica_demand(cx, &template, spec.is_linux);
+            // If an update fails, all replicas run the stable version again.
+            let rollout = self.state.plan.rollouts.get(name);
+            if let Some(stable) = rollout.and_then(|it| it.stable.as_ref()) {
+                let stable = replica_demand(cx, stable, self.state.is_linux(stable.revision));
+                replica = replica.combine(stable, usize::max);
+            }
+            own.extend(replica.times(service.replicas).claims(cluster));
+            // The planner may put a replica on any node, so only a pinned service is held to its share of one.
+            if let Some(node) = template.needs.node.filter(|it| nodes.contains_key(it)) {
+                own.extend(on_node(node, replica.times(service.replicas)));
+            }
+        }
+    }
+
+    /// Nodes report only while there are services. Until then, the others count as much as this one.
+    fn capacities(
+        &self,
+        cx: &KernelContext,
+        own_node: NodeNumber,
+    ) -> SortedMap<NodeNumber, Demand> {
+        let containers = cx.get::<Containers>();
+        let own = Demand {
+            heap_bytes: containers.budget_bytes(false),
+            memory_bytes: containers.budget_bytes(true),
+            cpu_percent: agent::hardware(cx).cpu_percent as usize,
+            containers: CONTAINERS_MAX,
+            machines: GUESTS_MAX,
+            ports: WORKLOAD_PORTS_MAX,
+        };
+        let members = cx.get::<Database>().member_roles();
+        let mut numbers = Vec::from_iter(members.map(|(node, _)| node));
+        numbers.push(own_node);
+        let mut nodes = SortedMap::new();
+        for node in numbers {
+            let mut capacity = match self.state.reports.get(&node) {
+                Some(report) if node != own_node => reported_capacity(cx, report, own),
+                _ => own,
+            };
+            let percent = self.state.desired.policy.cpu_percent as usize;
+            capacity.cpu_percent = capacity.cpu_percent.saturating_mul(percent) / 100;
+            nodes.insert(node, capacity);
+        }
+        nodes
+    }
+}
+
+/// `own` fills in what reports do not say.
+fn reported_capacity(cx: &KernelContext, report: &NodeReport, own: Demand) -> Demand {
+    let mut capacity = Demand {
+        cpu_percent: report.capacity.cpu_percent as usize,
+        containers: report.capacity.containers as usize,
+        ..own
+    };
+    if cx.boot_view().config.has_compiler() {
+        capacity.memory_bytes = report.capacity.memory_bytes as usize;
+    } else {
+        capacity.heap_bytes = report.capacity.memory_bytes as usize;
+    }
+    if let LinuxMemory::Separate(bytes) = report.linux_memory {
+        capacity.memory_bytes = bytes as usize;
+    }
+    capacity
+}
+
+fn replica_demand(cx: &KernelContext, template: &ServiceTemplate, is_linux: bool) -> Demand {
+    let resources = &template.needs.resources;
+    let bytes = resources.memory_bytes as usize;
+    if template.needs.is_machine() {
+        return Demand::of_machine(bytes);
+    }
+    Demand {
+        cpu_percent: resources.cpu_percent as usize,
+        ports: template.is_served.into(),
+        ..Demand::of_container(cx, bytes, is_linux)
+    }
+}
