@@ -4,6 +4,7 @@ use super::config_quota::{NODE, Operator};
 use crate::api::lab::Lab;
 use crate::assert_contains;
 use rayos_base::share::SHARE_WARNING_TIME;
+use rayos_kernel::workloads::vm::records::{VmManifest, VmRecordBuffer};
 use rayos_sim::{Settings, programs};
 
 const HEAP: &str = "your share of the bytes of memory for interpreted programs";
@@ -159,4 +160,20 @@ fn status_names_a_full_share_for_a_while() {
     site.lab.world.run_for(SHARE_WARNING_TIME);
     site.lab.wait_ms(100);
     assert!(!site.lab.run("status problems").contains("no share left"));
+}
+
+/// The simulator cannot run a machine, so this takes only the manifest from one node's configuration to another's.
+#[test]
+fn a_migrating_machine_keeps_its_owner() {
+    let site = &mut Site::boot();
+    site.allow("vm create web kernel=apps/k mem=8M");
+    let source = site.lab.world.kernel(0).cx().config.current();
+    let mut stream = VmRecordBuffer::with_manifest(&VmManifest::for_migration("web", source));
+    let (_, format, bytes) = stream.next_record().unwrap().unwrap();
+    let mut destination = source.for_node(2);
+    assert_eq!(VmManifest::for_migration("web", &destination).owner, None);
+    let manifest = VmManifest::parse(format, bytes).unwrap();
+    manifest.restore_owner(&mut destination);
+    let owner = VmManifest::for_migration("web", &destination).owner;
+    assert_eq!(owner.as_deref(), Some("user-greedy"));
 }

@@ -105,7 +105,8 @@ pub(super) fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
 }
 
 /// Builds the manifest. The VM keeps its zone. Rules that it inherits from parent VMs are listed as its own rules.
-fn manifest(guests: &Guests, claim: &VmClaim, disk_blocks: u64) -> VmManifest {
+fn manifest(cx: &KernelContext, claim: &VmClaim, disk_blocks: u64) -> VmManifest {
+    let guests = cx.get::<Guests>();
     let (name, mut options) = (&claim.settings.name, claim.settings.options.clone());
     options.retain(|option| !option.starts_with("parent="));
     options.extend(guests.zone_of(name).map(|zone| format!("zone={zone}")));
@@ -119,11 +120,11 @@ fn manifest(guests: &Guests, claim: &VmClaim, disk_blocks: u64) -> VmManifest {
         .rules_of(name)
         .filter(|(of, ..)| guests.get(of).is_ok());
     VmManifest {
-        name: name.to_string(),
         options,
         rules: rules.map(|(.., rule)| rule.to_string()).collect(),
         disk_blocks,
         digest: claim.digest,
+        ..VmManifest::for_migration(name, cx.config.current())
     }
 }
 
@@ -141,11 +142,8 @@ impl OutgoingMigration {
         let guests = cx.get_mut::<Guests>();
         guests.check_childless(&claim.settings.name)?;
         let disk = claim.running(guests)?.disks.first().map(|it| it.volume);
-        let unsent = VmRecordBuffer::with_manifest(&manifest(
-            guests,
-            &claim,
-            disk.map_or(0, |it| it.blocks),
-        ));
+        let unsent =
+            VmRecordBuffer::with_manifest(&manifest(cx, &claim, disk.map_or(0, |it| it.blocks)));
         let (stream, (reply, open)) = (
             bulk_streams(cx)?.open(now, node, BulkService::Machines)?,
             channel(),
@@ -592,9 +590,9 @@ impl IncomingMigration {
             return Err(STATE_DAMAGED.into());
         };
         let (manifest, settings, mut parts) = *machine;
-        let (name, digest) = (manifest.name, manifest.digest);
+        let (name, digest) = (manifest.name.clone(), manifest.digest);
         let rules = parse_rules(&manifest.rules).map_err(|it| it.1)?;
-        let vm = VmConfig::new(&settings.options, manifest.rules)?;
+        let vm = VmConfig::new(&settings.options, manifest.rules.clone())?;
         guests.check_expected(&settings)?;
         parts.restore(saved)?;
         self.flush(guests, cx)?;
@@ -607,7 +605,10 @@ impl IncomingMigration {
         });
         started.inspect_err(|_| guests.remove(&name))?;
         if guests.check_unscheduled(&name).is_ok() {
-            ConfigChange::by_kernel("vm migrate").record(cx, |config| config.put(&name, &vm));
+            ConfigChange::by_kernel("vm migrate").record(cx, |config| {
+                config.put(&name, &vm);
+                manifest.restore_owner(config);
+            });
         }
         (self.stage, self.volume) = (Stage::Complete(VolumeName::truncated(&name)), None);
         Ok(())

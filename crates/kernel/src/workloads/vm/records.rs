@@ -3,14 +3,16 @@
 //! A record consists of its kind (1 byte), a number (8), a length (4) and the payload.
 
 use super::machine::STATE_DAMAGED;
+use super::resources::VmConfig;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
+use rayos_config::{Configuration, Resource};
 use rayos_platform::memory::guest::PAGE_BYTES;
 use serde::{Deserialize, Serialize};
 
 /// The format version. Change it whenever a saved structure changes.
-pub const FORMAT: u64 = u64::from_le_bytes(*b"RayOSVM2");
+pub const FORMAT: u64 = u64::from_le_bytes(*b"RayOSVM3");
 pub const EMPTY_PAGE: &[u8; PAGE_BYTES] = &[0; PAGE_BYTES];
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
 /// Pages encoded per tick.
@@ -48,9 +50,27 @@ pub struct VmManifest {
     pub rules: Vec<String>,
     pub disk_blocks: u64,
     pub digest: Digest,
+    /// The user to whom a migrating machine is charged.
+    pub owner: Option<String>,
 }
 
 impl VmManifest {
+    /// Begins the manifest of a machine that leaves this node.
+    pub fn for_migration(name: &str, config: &Configuration) -> Self {
+        Self {
+            name: name.into(),
+            owner: config.owner(&config.key(VmConfig::KIND, name)),
+            ..Self::default()
+        }
+    }
+
+    /// Charges a machine that has arrived to the same user as before.
+    pub fn restore_owner(&self, config: &mut Configuration) {
+        if let Some(owner) = &self.owner {
+            config.set_owner(&config.key(VmConfig::KIND, &self.name), owner);
+        }
+    }
+
     pub fn parse(number: u64, bytes: &[u8]) -> Result<Self, &'static str> {
         match number {
             FORMAT => postcard::from_bytes(bytes).map_err(|_| STATE_DAMAGED),
