@@ -66,6 +66,8 @@ pub struct StoreState {
     eviction: eviction::Eviction,
     /// The number of keys that this replica has expired since it was loaded.
     expired_keys: u64,
+    /// When this replica last saw the share of a prefix refuse a write. It is not replicated.
+    refused_prefixes: BTreeMap<Box<[u8]>, u64>,
     /// The clients' databases, then the system keyspace.
     databases: [Keyspace; STORE_DATABASES + 1],
     /// The latest timestamp of any applied entry. It never goes back, even if the next leader's clock is behind.
@@ -470,9 +472,13 @@ impl WriteContext<'_> {
         args: Arguments<'_>,
         reply: &mut RespWriter<'_>,
     ) -> Result<(), RedisError> {
-        self.with_eviction(command, args, reply, |to, reply| {
+        let result = self.with_eviction(command, args, reply, |to, reply| {
             to.run(command, args, reply)
-        })
+        });
+        if result == Err(RedisError::Full) {
+            self.record_refusal(keys_of(args));
+        }
+        result
     }
 
     fn run(

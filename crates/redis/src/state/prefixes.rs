@@ -25,6 +25,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::{vec, vec::Vec};
+use rayos_base::share::SHARE_WARNING_TIME;
 use serde::{Deserialize, Serialize};
 
 const DEFAULT_PERCENT: u8 = 25;
@@ -110,6 +111,10 @@ fn parse_overrides(text: &str) -> Option<BTreeMap<&[u8], u8>> {
         overrides.insert(shortened(name), parse_percent(words.next()?)?);
     }
     Some(overrides)
+}
+
+const fn is_recent(at_ms: u64, now_ms: u64) -> bool {
+    now_ms.saturating_sub(at_ms) < SHARE_WARNING_TIME.as_millis()
 }
 
 fn shortened(name: &[u8]) -> &[u8] {
@@ -272,6 +277,13 @@ impl StoreState {
         self.config.prefixes.leases.len()
     }
 
+    /// The prefixes whose shares have recently refused a write.
+    pub fn refused_prefixes(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
+        let all = self.refused_prefixes.iter();
+        let recent = all.filter(move |(_, at_ms)| is_recent(**at_ms, now_ms));
+        recent.map(|(name, _)| &**name)
+    }
+
     pub(crate) fn prefix_usages(&self, quota: u64) -> impl Iterator<Item = PrefixUsage<'_>> {
         let shares = self.prefix_counter().shares.iter().enumerate();
         shares.map(move |(index, share)| PrefixUsage {
@@ -322,6 +334,29 @@ impl WriteContext<'_> {
         ShareCeiling {
             soft_bytes: ceiling.soft_bytes.max(self.admitted_bytes),
             hard_bytes: ceiling.hard_bytes.max(self.admitted_bytes),
+        }
+    }
+
+    /// Records the fullest prefix among the keys of a refused command, unless the whole store was the tighter limit.
+    pub(super) fn record_refusal<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) {
+        if self.ceiling.soft_bytes >= self.quota {
+            return;
+        }
+        let counter = self.state.prefix_counter();
+        let free_bytes = |index: &usize| {
+            let scope = QuotaScope::Prefix(*index);
+            let bytes_max = self.state.scope_bytes_max(scope, self.quota);
+            bytes_max.saturating_sub(self.state.scope_bytes(scope))
+        };
+        let indices = BTreeSet::from_iter(keys.filter_map(|key| counter.index_of(key)));
+        let Some(index) = indices.into_iter().min_by_key(free_bytes) else {
+            return;
+        };
+        let name = counter.shares[index].name.clone();
+        let now_ms = self.now;
+        let refused = &mut self.state.refused_prefixes;
+        if refused.insert(name, now_ms).is_none() {
+            refused.retain(|_, at_ms| is_recent(*at_ms, now_ms));
         }
     }
 

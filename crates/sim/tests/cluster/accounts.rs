@@ -103,6 +103,9 @@ fn a_user_and_a_container_that_take_all_they_can_leave_room_for_others() {
         expect(lab, 6379, &request, "+OK\r\n:80000");
         assert_eq!(redis(&mut lab.world, 0, "SETRANGE a 399999 x"), ":400000");
         lab.run("user create carl");
+        let problems = lab.run("status problems");
+        assert_contains(&problems, "key prefix ann: has no share left");
+        assert!(!problems.contains("bob:"), "{problems}");
 
         lab.world.power_cycle(0);
         lab.wait_ms(3000);

@@ -15,6 +15,7 @@ use crate::security::accounts::DataAccounts;
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, RequestHealth, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::disk::SECTOR_BYTES;
@@ -399,6 +400,13 @@ impl Subsystem for Database {
         for (shard, _) in replicas.filter(|(_, it)| it.checks.is_disputed) {
             let text = format_args!("the replicas of shard {shard} differ, and no majority agrees");
             visit("raft status", text);
+        }
+        let replicas = self.running().into_iter().flat_map(RunningStore::replicas);
+        let refused = replicas.flat_map(|(_, it)| it.state.refused_prefixes(self.info.now_ms));
+        for prefix in BTreeSet::from_iter(refused) {
+            let prefix = prefix.escape_ascii();
+            let text = format_args!("key prefix {prefix} has no share left of the store");
+            visit("help kv", text);
         }
         if let Some(obstacle) = &self.keys.obstacle {
             visit(
