@@ -32,8 +32,8 @@ pub struct LogSetup {
     pub region: DiskRegion,
     /// Size of the largest batch and of each buffer; a multiple of the sector size.
     pub batch_bytes: usize,
-    /// The random identity to give a new log if the region has never held one. If this is `None`, a log must already
-    /// exist.
+    /// The random identity to give a new log, if the region was formatted for another size and never used, or once the
+    /// loss of both superblocks is accepted. If this is `None`, a log must already exist.
     pub new_identity: Option<u64>,
 }
 

@@ -20,13 +20,16 @@
 //!
 //! let mut io = RamDisks::new(&[1024]);
 //! let region = DiskRegion { disk: 0, first: 0, sectors: 1024 };
-//! let setup = LogSetup { id: LogId(0), region, batch_bytes: 2048, new_identity: Some(7) };
+//! let setup = LogSetup { id: LogId(0), region, batch_bytes: 2048, new_identity: None };
+//! Log::format(&setup, 7, &mut |sector, bytes| {
+//!     io.disks[0][sector as usize * 512..][..512].copy_from_slice(bytes);
+//! }).unwrap();
 //! let mut log = Log::open(&setup, &mut io).unwrap();
 //! let mut run = |log: &mut Log| for _ in 0..1000 {
 //!     log.step(Instant::ZERO, &mut io, &mut |_lsn, _recovered| {});
 //!     if let Some(done) = io.complete_next() { log.on_done(Instant::ZERO, done) }
 //! };
-//! run(&mut log); // Recovery finds no log and creates one.
+//! run(&mut log); // Recovery finds an empty log.
 //!
 //! let lsn = log.append(b"hello").unwrap();
 //! assert!(!log.durable().covers(lsn));

@@ -11,6 +11,7 @@ use crate::requests::{LogIo, LogIoPurpose, Walker};
 use crate::superblock::Superblock;
 use crate::walk::{ChainRules, ChainWalk, WalkLimit, WalkStep};
 use crate::{LogError, Lsn, WalEvent};
+use core::fmt;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
 use rayos_base::time::Instant;
@@ -132,12 +133,17 @@ impl LogRecovery {
         };
     }
 
-    /// Whether a new log may be created. That is so if the region has no log, or has a log of a different geometry that
-    /// was never opened (epoch 1).
+    /// Whether both superblocks are gone. Formatting writes them in every region, so that means a loss.
+    const fn is_destroyed(&self) -> bool {
+        !self.has_trace
+    }
+
+    /// Whether a new log may be created. That is so if the region has a log of a different geometry that was never
+    /// opened (epoch 1). A destroyed log is replaced too, but only after `accept_loss`.
     fn is_free(&self, area: &LogGeometry) -> bool {
         match self.newest() {
             Some((_, superblock)) => superblock.epoch == 1 && !superblock.matches_geometry(area),
-            None => !self.has_trace,
+            None => self.is_destroyed(),
         }
     }
 
@@ -334,8 +340,13 @@ impl Log {
             scan.durable_below,
             proven,
         ];
+        let part = if recovery.is_destroyed() {
+            DamagedPart::BothSuperblocks
+        } else {
+            broken.part
+        };
         let evidence = BreakEvidence {
-            part: broken.part,
+            part,
             was_durable: known.into_iter().any(|proven| number < proven),
             has_later: scan.later > 0,
             has_newer_epoch: scan.newest_epoch > superblock.epoch,
@@ -456,6 +467,8 @@ named_enum! {
         Link => "link",
         /// The superblock is older than the batches.
         Superblock => "superblock",
+        /// Neither superblock is left, so nothing is known about the records.
+        BothSuperblocks => "superblocks",
     }
 }
 
@@ -485,7 +498,9 @@ pub(crate) enum BreakVerdict {
 pub(crate) const fn classify(evidence: &BreakEvidence) -> BreakVerdict {
     match evidence.part {
         _ if evidence.has_newer_epoch => BreakVerdict::Damaged(DamagedPart::Superblock),
-        part @ (DamagedPart::Link | DamagedPart::Superblock) => BreakVerdict::Damaged(part),
+        part @ (DamagedPart::Link | DamagedPart::Superblock | DamagedPart::BothSuperblocks) => {
+            BreakVerdict::Damaged(part)
+        }
         part if evidence.was_durable => BreakVerdict::Damaged(part),
         DamagedPart::Header if !evidence.has_later => BreakVerdict::End,
         DamagedPart::Header | DamagedPart::Records => BreakVerdict::Dropped,
@@ -493,8 +508,7 @@ pub(crate) const fn classify(evidence: &BreakEvidence) -> BreakVerdict {
 }
 
 /// Location and extent of lost records.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("records {lsn} to {through} are lost (damaged {} at sector {sector})", .part.name())]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogDamage {
     pub part: DamagedPart,
     /// Absolute disk sector.
@@ -503,6 +517,29 @@ pub struct LogDamage {
     pub lsn: Lsn,
     /// The last record that is known to be lost.
     pub through: Lsn,
+}
+
+impl LogDamage {
+    /// The last record that is lost, unless that is unknown.
+    pub fn last_record(&self) -> Option<u64> {
+        (self.part != DamagedPart::BothSuperblocks).then_some(self.through.0)
+    }
+}
+
+impl fmt::Display for LogDamage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            part, sector, lsn, ..
+        } = self;
+        match self.last_record() {
+            Some(last) => write!(
+                f,
+                "records {lsn} to {last} are lost (damaged {} at sector {sector})",
+                part.name()
+            ),
+            None => f.write_str("all records are lost (both superblocks are destroyed)"),
+        }
+    }
 }
 
 impl ChainBreak {

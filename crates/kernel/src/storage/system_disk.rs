@@ -527,6 +527,13 @@ mod tests {
     fn a_missing_log_is_created_but_a_damaged_one_is_never_overwritten() {
         const NEW: &LogArea = &LogArea::small("new", LogArea::FIRST_UNFORMATTED_PART, 2);
         let mut rig = RamDisks::new(&[SECTORS]);
+        // Formatting gives each part an empty log of its own.
+        let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
+        let part = LogArea::small("", NEW.first, 1);
+        Log::format(&log_setup(&layout, &part), 7, &mut |sector, bytes| {
+            rig.disks[0][sector as usize * SECTOR_BYTES..][..SECTOR_BYTES].copy_from_slice(bytes);
+        })
+        .expect("there is room for it");
         assert_eq!(open_and_append(NEW, &mut rig), Ok(0));
         assert_eq!(open_and_append(NEW, &mut rig), Ok(1));
         // If a later kernel version puts a longer log in this area, it must not overwrite the existing log.
@@ -535,7 +542,6 @@ mod tests {
             open_and_append(LONGER, &mut rig),
             Err(LogError::GeometryMismatch)
         );
-        let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
         for sector in 0..32 {
             let at = (log_setup(&layout, NEW).region.first + sector) as usize * SECTOR_BYTES;
             rig.disks[0][at + 100] ^= 1;

@@ -156,9 +156,10 @@ fn show_loss(storage: &Storage, name: &str, code: u32, report: &mut Report) {
             .pool
             .volumes_affected_by_loss(log.view().region.disk);
         let names: Vec<_> = changed.iter().map(|it| it.as_str()).collect();
-        let (first, last) = (damage.lsn.0, damage.through.0);
+        let first = damage.lsn.0;
+        let last = damage.last_record();
         table.row(cells! {
-            log.view().region.disk as u64, first, last, last + 1 - first,
+            log.view().region.disk as u64, first, last, last.map(|last| last + 1 - first),
             &*names.join(", ")
         });
     }
