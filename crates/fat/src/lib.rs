@@ -18,7 +18,7 @@
 //! ```
 //! use rayos_base::{report::Report, time::Instant};
 //! use rayos_block::{image::FormatImage, region::DiskRegion, rig::RamDisks};
-//! use rayos_fat::files::{EmptyFatImage, FileAction, FileRequest, Files};
+//! use rayos_fat::files::{EmptyFatImage, FileAction, FileOwner, FileRequest, Files};
 //!
 //! let mut io = RamDisks::new(&[16_384]);
 //! let region = DiskRegion { disk: 0, first: 0, sectors: 16_384 };
@@ -27,7 +27,7 @@
 //! files.mount(region, &mut io);
 //!
 //! let put = FileRequest::new("notes.txt", FileAction::Put { text: "hello".into() }).unwrap();
-//! let id = files.start(put, None).unwrap();
+//! let id = files.start(FileOwner::KERNEL, put, None).unwrap();
 //! let mut report = Report::new();
 //! while !files.poll_output(id, &mut report) {
 //!     files.step(Instant::ZERO, &mut io);

@@ -4,7 +4,7 @@ use rayos_base::limits::FILE_WORK_BYTES;
 
 limits! {
     /// The maximum number of concurrent file commands, including downloads. Allows one per console.
-    FILE_WORKS_MAX = 4;
+    FILE_WORKS_MAX = 5;
     /// The size of one line in the file system's cache.
     FILE_LINE_BYTES = 4096;
     /// The number of lines in the file system's cache. The largest transaction needs ten.

@@ -44,6 +44,11 @@ impl ChainToFree {
         }
     }
 
+    /// The first cluster that is still to be freed.
+    pub(crate) const fn first(&self) -> u32 {
+        self.next
+    }
+
     /// Creates a cursor that frees an unpublished chain, up to its last known cluster.
     pub const fn unpublished(new_chain: &ChainBuilder) -> Self {
         Self {

@@ -199,6 +199,8 @@ pub struct ClusterSearch {
     left: u32,
     /// The number of free clusters that this transaction has found.
     pub found: u32,
+    /// The first of them.
+    pub(crate) first_found: u32,
 }
 
 impl Default for ClusterSearch {
@@ -208,6 +210,7 @@ impl Default for ClusterSearch {
             scanned: 0,
             left: SCAN_BUDGET,
             found: 0,
+            first_found: 0,
         }
     }
 }
@@ -252,6 +255,9 @@ impl ClusterSearch {
             self.left -= 1;
             if is_free && is_usable(fat.geometry, cluster) {
                 self.scanned = 0;
+                if self.found == 0 {
+                    self.first_found = cluster;
+                }
                 self.found += 1;
                 return Ok(Some(cluster));
             }

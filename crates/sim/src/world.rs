@@ -6,7 +6,7 @@ use crate::machine::{Settings, SimMachine};
 use crate::wire::Wire;
 use rayos_base::file_sink::FileSink;
 use rayos_base::time::{Duration, Instant};
-use rayos_fat::files::{FileAction, FileRequest};
+use rayos_fat::files::{FileAction, FileOwner, FileRequest};
 use rayos_kernel::kernel::Kernel;
 use rayos_kernel::storage::Storage;
 use rayos_kernel::subsystem::Machine;
@@ -248,7 +248,7 @@ impl World {
         let request =
             FileRequest::new(path, FileAction::Receive).map_err(|error| error.to_string())?;
         let files = &mut self.kernel(node).cx().get_mut::<Storage>().files;
-        let file = files.start(request, None)?;
+        let file = files.start(FileOwner::KERNEL, request, None)?;
         let (mut rest, mut outcome) = (bytes, None);
         self.run_until(ANSWER_TIMEOUT, |world| {
             let files = &mut world.kernel(node).cx().get_mut::<Storage>().files;

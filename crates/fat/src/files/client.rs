@@ -1,7 +1,7 @@
 //! The interface for starting operations and collecting their output.
 
 use super::operation::FileOperation;
-use super::{Files, State, report};
+use super::{FileOwner, Files, State, report};
 use crate::limits::FILE_WORKS_MAX;
 use crate::{FatError, path_components};
 use alloc::boxed::Box;
@@ -59,9 +59,13 @@ impl Files {
     /// Starts an operation. `notifier`, if given, is signalled whenever `poll_output` has output.
     pub fn start(
         &mut self,
+        owner: FileOwner,
         request: FileRequest,
         notifier: Option<Sender<()>>,
     ) -> Result<FileId, FileError> {
+        if !owner.allows(&request) {
+            return Err(FileError::Denied);
+        }
         self.drop_abandoned();
         if let State::Failed(_, Some(volume)) = &self.state {
             // Retry the mount; the error may have been transient.
@@ -87,6 +91,7 @@ impl Files {
         let id = FileId(self.counts.works);
         let mut operation = Box::new(FileOperation::new(Some(id), request, buffer, generation));
         operation.notifier = notifier;
+        operation.payer = owner.payer;
         if let Some(reason) = failure {
             operation.fail(FileError::NotMounted(reason));
         }
@@ -310,6 +315,8 @@ pub enum FileError {
     /// The path is that of the root directory.
     #[error("is the root directory")]
     Root,
+    #[error("permission denied: files outside apps/ belong to the admins")]
+    Denied,
     /// The exchange partition cannot be used, for the given reason.
     #[error("cannot use the exchange partition: {0}")]
     NotMounted(FatMountError),
@@ -391,11 +398,12 @@ impl FileTask {
     /// Reads a whole file or directory listing of at most `max` bytes.
     pub fn read(
         files: &mut Files,
+        owner: FileOwner,
         path: &str,
         action: FileAction,
         max: usize,
     ) -> Result<Self, FileError> {
-        let id = files.start(FileRequest::new(path, action)?, None)?;
+        let id = files.start(owner, FileRequest::new(path, action)?, None)?;
         let kind = Kind::Read(Vec::new(), max);
         Ok(Self { id, kind })
     }
@@ -403,11 +411,12 @@ impl FileTask {
     /// Replaces a file, or runs an action that needs no data.
     pub fn write(
         files: &mut Files,
+        owner: FileOwner,
         path: &str,
         action: FileAction,
         bytes: Vec<u8>,
     ) -> Result<Self, FileError> {
-        let id = files.start(FileRequest::new(path, action)?, None)?;
+        let id = files.start(owner, FileRequest::new(path, action)?, None)?;
         let kind = Kind::Write(bytes, 0);
         Ok(Self { id, kind })
     }

@@ -12,12 +12,14 @@
 //! that changes files.
 
 mod cache;
+mod charges;
 mod client;
 mod commit;
 mod image;
 pub mod listing;
 mod locate;
 mod operation;
+mod owner;
 mod partition;
 mod report;
 
@@ -25,15 +27,18 @@ pub use client::{
     FILE_COMMAND_TIMEOUT, FatMountError, FileAction, FileError, FileRequest, FileTask, append_chunk,
 };
 pub use image::EmptyFatImage;
+pub use owner::{FileOwner, is_program_file, is_user_file};
 
 use crate::limits::{
     FILE_LINE_BYTES, FILE_LINES_MAX, FILE_WORKS_MAX, FILE_WRITE_BYTES, FILE_WRITES_MAX,
 };
 use crate::{
-    ClusterSearch, CommitStage, FatAbort, FatGeometry, FatTimestamp, FatVolume, ReclaimedClusters,
+    ClusterSearch, CommitStage, FatAbort, FatError, FatGeometry, FatTimestamp, FatVolume,
+    ReclaimedClusters,
 };
 use alloc::boxed::Box;
 use cache::{LINE_SECTORS, SectorCache};
+use charges::ClusterCharges;
 use commit::{CommitContext, FatCommit, OVERLAY_BYTES, OverlayView, SectorOverlay, WriteBuffers};
 use operation::{FatContext, FileOperation};
 use partition::{FatPartition, FileIoTag};
@@ -76,6 +81,9 @@ struct Mounted {
     search: ClusterSearch,
     /// The number of free clusters, once counted.
     free: Option<u32>,
+    charges: ClusterCharges,
+    /// The latest sign of damage that an operation has run into.
+    damage: Option<FatError>,
     reclaiming: ReclaimSchedule,
     generation: u64,
     /// The commit in progress and the slot of its operation.
@@ -207,6 +215,14 @@ impl Files {
         }
     }
 
+    /// The latest damage that an operation has run into since the mount.
+    pub fn damage(&self) -> Option<FatError> {
+        match &self.state {
+            State::Mounted(mounted) => mounted.damage,
+            _ => None,
+        }
+    }
+
     pub const fn is_mounting(&self) -> bool {
         matches!(self.state, State::Mounting(_))
     }
@@ -290,6 +306,8 @@ impl Files {
                 geometry,
                 search: ClusterSearch::default(),
                 free: None,
+                charges: ClusterCharges::default(),
+                damage: None,
                 reclaiming: ReclaimSchedule::new(now),
                 generation: 0,
                 commit: None,
@@ -484,6 +502,8 @@ impl Files {
                 fat: &mut FatVolume { sectors, geometry },
                 search: &mut mounted.search,
                 free: &mut mounted.free,
+                charges: &mut mounted.charges,
+                payer: operation.payer,
                 reclaimed: &mut mounted.reclaiming.last_result,
                 generation: mounted.generation,
                 changes: self.counts.changes + self.counts.failures,
@@ -513,6 +533,9 @@ impl Files {
                 }
                 Err(FatAbort::Failed(error)) => {
                     self.overlay.clear();
+                    if matches!(error, FatError::BrokenChain { .. }) {
+                        mounted.damage = Some(error);
+                    }
                     operation.fail(FileError::Fat(error));
                 }
             }

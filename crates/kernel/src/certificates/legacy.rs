@@ -13,7 +13,7 @@ use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::Configuration;
 use rayos_fat::FatError;
-use rayos_fat::files::{FileAction, FileError, FileTask, Files, listing};
+use rayos_fat::files::{FileAction, FileError, FileOwner, FileTask, Files, listing};
 use rayos_tls::{
     AuthorityOrigin, AuthoritySecret, ImportedCertificate, ImportedRoots, certificates_pem,
 };
@@ -66,7 +66,8 @@ fn convert(files: &SortedMap<String, String>, config: &mut Configuration) {
 async fn read_directory(task: &mut TaskContext) -> Result<SortedMap<String, String>, String> {
     let deadline = task.with(|cx, _| cx.now() + TIMEOUT);
     let (mut files, mut bytes_left) = (SortedMap::new(), TLS_PEM_BYTES_MAX);
-    let list = |it: &mut _| FileTask::read(it, "tls", FileAction::List, bytes_left);
+    let list =
+        |it: &mut _| FileTask::read(it, FileOwner::KERNEL, "tls", FileAction::List, bytes_left);
     let rows = match run_file(task, deadline, &list).await? {
         Err(FileError::Fat(FatError::NotFound)) => Vec::new(),
         rows => rows?,
@@ -81,7 +82,8 @@ async fn read_directory(task: &mut TaskContext) -> Result<SortedMap<String, Stri
     names.sort_indirect_by_key(|it| it != SECRET_FILE);
     for name in names {
         let path = format!("tls/{name}");
-        let read = |it: &mut _| FileTask::read(it, &path, FileAction::Send, bytes_left);
+        let read =
+            |it: &mut _| FileTask::read(it, FileOwner::KERNEL, &path, FileAction::Send, bytes_left);
         match run_file(task, deadline, &read).await? {
             Ok(bytes) => {
                 bytes_left -= bytes.len();

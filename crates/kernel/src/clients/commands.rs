@@ -121,10 +121,13 @@ pub(crate) async fn fetch_url(
     })
     .await;
     let span = cx.with(|kernel, _| begin_span(kernel, &url));
+    let owner = files::task_owner(cx);
     let fetched = cx.request(|kernel, reply| {
         let now = kernel.now();
         let files = &mut kernel.get_mut::<Storage>().files;
-        let file = file.map(|request| files.start(request, None)).transpose()?;
+        let file = file
+            .map(|request| files.start(owner, request, None))
+            .transpose()?;
         let headers = span.map(|open| kernel.spans.headers(open.context()));
         let headers = headers.unwrap_or_default() + more_headers;
         let mut fetch = Fetch::new(now, url).with_headers(headers);

@@ -25,6 +25,7 @@ use rayos_base::machine::PowerAction;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::pause::PauseCursor;
 use rayos_base::report::Report;
+use rayos_base::subject::Subject;
 use rayos_base::task::{self, LocalBoxFuture};
 use rayos_base::time::{Duration, Instant};
 
@@ -99,6 +100,7 @@ struct Shared {
     /// If set, the task is polled on every tick until this time.
     polls_until: Cell<Option<Instant>>,
     stdin: Cell<Option<SharedPipe>>,
+    caller: Cell<Subject>,
 }
 
 struct WakeFlag(AtomicBool);
@@ -128,6 +130,7 @@ impl Task {
             lent: RefCell::new((ContextOwner(None), Box::new(Report::placeholder()))),
             polls_until: Cell::new(None),
             stdin: Cell::new(None),
+            caller: Cell::new(Subject::KERNEL),
         });
         let cx = TaskContext(shared.clone());
         Self {
@@ -144,6 +147,10 @@ impl Task {
     /// Gives the task the input of its SSH session, or the body of its HTTP request.
     pub fn set_stdin(&self, stdin: Option<SharedPipe>) {
         self.shared.stdin.set(stdin);
+    }
+
+    pub fn set_caller(&self, caller: Subject) {
+        self.shared.caller.set(caller);
     }
 
     /// Polls the task if it was woken; returns the result once it has finished or timed out.
@@ -198,6 +205,16 @@ impl TaskContext {
     pub fn with<R>(&mut self, work: impl FnOnce(&mut KernelContext, &mut Report) -> R) -> R {
         let lent = &mut *self.0.lent.borrow_mut();
         work(&mut lent.0, &mut lent.1)
+    }
+
+    /// On whose behalf the task runs: the subject of its session, or the kernel for a background task.
+    pub fn caller(&self) -> Subject {
+        self.0.caller.get()
+    }
+
+    /// For a background task that serves a client.
+    pub fn set_caller(&self, caller: Subject) {
+        self.0.caller.set(caller);
     }
 
     /// Runs the closure with the command's report.

@@ -2,6 +2,7 @@
 
 mod config_quota;
 mod entropy;
+mod file_shares;
 pub mod gate;
 mod measured;
 mod owners;

@@ -12,11 +12,13 @@ use rayos_base::time::Duration;
 use rayos_kernel::cluster::kv::{Database, TableUpdate};
 use rayos_kernel::storage::Storage;
 use rayos_kernel::subsystem::{Argument, ArgumentKind, FullCommandName};
+use rayos_kernel::workloads::containers::Containers;
 use rayos_redis::resp::encode_request;
 use rayos_sim::{Settings, programs};
 use rayos_volumes::{
     BLOCK_BYTES, VolumeChange, VolumeCommand, VolumeKind, VolumeName, VolumeOwner,
 };
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Fills the planted volumes and files. It fits into a row of a hex dump.
 const MARKER: &str = "HUSHHUSH";
@@ -24,8 +26,9 @@ const MARKER: &str = "HUSHHUSH";
 const TABLE_MARKER: &str = "TOPSECRET";
 const TABLE: &str = "planted";
 const TABLES: [&str; 3] = [TABLE, "config", "diststore"];
-/// A file in each place that the kernel loads from or believes.
-const FILES: [&str; 4] = [
+/// A file in each place that the kernel loads from or believes, and in a folder of an admin.
+const FILES: [&str; 5] = [
+    "archive/planted",
     "tls/key.pem",
     "images/planted",
     "backups/planted",
@@ -204,7 +207,7 @@ fn plant(lab: &mut Lab) {
         VolumeOwner::Containers,
         VolumeCommand::Change(snapshot),
     );
-    lab.run("mkdir tls; mkdir images; mkdir backups");
+    lab.run("mkdir tls; mkdir images; mkdir backups; mkdir archive");
     for path in FILES {
         lab.world.put_file(0, path, &marked_block()).unwrap();
     }
@@ -507,7 +510,34 @@ impl Attack {
         }
     }
 
-    /// A workload's own way in is its volumes. The servers give it at most what they give an operator.
+    /// Uses a running container's credential. Its `wasi:keyvalue` is a Redis client with the same one.
+    fn by_credential(&mut self, container: &str) {
+        let table = &self.lab.world.kernel(0).cx().get::<Containers>().table;
+        let credential = table.get(container).unwrap().credential.as_ref().unwrap();
+        let name: &str = credential.name.clone().leak();
+        let workload = User {
+            name,
+            ssh_key: 0,
+            token: credential.secret.clone(),
+            store_password: credential.secret.clone(),
+            s3_key: Key(name, credential.secret.clone()),
+        };
+        self.by_redis(&workload);
+        self.by_s3(&workload);
+        // The API does not know the credential.
+        for start in [
+            "POST /api/v1/cat/tls%2Fkey.pem",
+            "POST /api/v1/rm/tls%2Fkey.pem",
+            "POST /api/v1/storage/read/of-store/0",
+        ] {
+            let request = http(start, &workload.token, "Content-Length: 0\r\n");
+            let stream = self.lab.request(1, 80, &request);
+            self.lab.expect_status(stream, 401);
+            self.lab.socket(stream).abort();
+        }
+    }
+
+    /// A workload's ways in are its volumes, and the servers of its node.
     fn by_workload(&mut self, operator: &User) {
         let session = &mut Session::open(
             &mut self.lab,
@@ -533,6 +563,18 @@ impl Attack {
             }
         }
         assert!(exported > 0);
+        let program = programs::compile("sleep").unwrap();
+        self.lab
+            .world
+            .put_file(0, "apps/spy.wasm", &program)
+            .unwrap();
+        let mut line = String::from("containers run apps/spy.wasm --memory 128K --bucket notes");
+        for name in TABLES {
+            line += &format!(" --key-prefix {name} --bucket {name}");
+        }
+        self.lab.run(&line);
+        self.by_credential("spy");
+        self.lab.run("containers stop spy; containers delete spy");
         self.lab.run("exit");
     }
 }
@@ -582,4 +624,33 @@ fn no_command_by_any_way_in_shows_or_changes_what_the_kernel_owns() {
     lab.run(&admin.token);
     assert_eq!(state(lab), before);
     assert_data_survives_a_power_cut(lab, Some(&admin.token));
+}
+
+/// The test above would notice a leak: the same attack fails it if an admin makes it.
+#[test]
+fn the_search_for_secrets_finds_what_an_admin_reads() {
+    let mut lab = Lab::boot(&[""]);
+    lab.run("diststore start 1");
+    lab.world.put_file(0, "key", MARKER.as_bytes()).unwrap();
+    let admin = User::create(&mut lab, "admin", 1);
+    lab.run("user console-login on");
+    let mut attack = Attack {
+        lab,
+        names: vec!["key".into()],
+        secrets: vec![MARKER.into()],
+    };
+    let attempts = [Attempts {
+        harmless: String::new(),
+        by_argument: vec![format!("cat {NAME}")],
+        by_option: Vec::new(),
+    }];
+    let mut assert_is_found = |by: &dyn Fn(&mut Attack)| {
+        let panic = catch_unwind(AssertUnwindSafe(|| by(&mut attack))).unwrap_err();
+        let message = panic.downcast::<String>().unwrap();
+        assert_contains(&message, &format!("shows {MARKER}"));
+    };
+    for way in [Way::Console, Way::Ssh, Way::Http, Way::WebSocket] {
+        assert_is_found(&|attack| attack.by_shell(&admin, way, &attempts));
+    }
+    assert_is_found(&|attack| attack.by_sftp(&admin));
 }

@@ -125,21 +125,36 @@ fn capabilities_and_rules_name_users_and_a_successor_inherits_nothing() {
 
 #[test]
 fn an_operator_works_but_reaches_no_file_of_the_system() {
-    let mut lab = Lab::boot(&[""]);
+    let mut lab = Lab::boot(&["node=1 founders=1 cluster-key=0123456789abcdef0123456789abcdef"]);
     create_user(&mut lab, "root", "--role admin", 1);
     let token = create_user(&mut lab, "op", "--role operator", 2);
     lab.world
         .put_file(0, "a.wasm", &rayos_sim::programs::compile("hello").unwrap())
         .unwrap();
+    let sleeper = rayos_sim::programs::compile("sleep").unwrap();
+    lab.world.put_file(0, "sleep.wasm", &sleeper).unwrap();
+    for name in ["one", "two", "three", "four", "open"] {
+        lab.run(&format!("mkdir {name}; put {name}/hidden text"));
+    }
+    lab.run("schedule run sleep.wasm --name served --node 1 --memory 128K -v open:/x");
+    lab.wait_ms(1000);
     lab.run("user console-login on");
     lab.run(&token);
-    lab.run("containers create a.wasm -v data:/data");
-    lab.run("mkdir apps; put apps/c.yml \"services: {b: {image: a, volumes: ['Efi:/x']}}\"");
-    for line in [
-        "containers run a --name b -v TLS:/x",
-        "containers apply apps/c.yml",
-    ] {
-        expect_error(&mut lab, line, "of the system");
+    // The gate lets this pass, because a program may be anywhere.
+    expect_error(&mut lab, "containers pull one/hidden", "permission denied");
+    lab.run("containers create a.wasm -m 128K -v one:/x");
+    lab.run("mkdir apps; put apps/c.yml \"services: {b: {image: a, mem_limit: 128K, volumes: ['two:/x']}}\"");
+    lab.run("containers apply apps/c.yml; storage create fs.three block 1G");
+    lab.run("schedule set served --volume four:/x");
+    lab.wait_ms(15_000);
+    // The containers' configuration remembers what they may import.
+    lab.world.power_cycle(0);
+    lab.wait_ms(1000);
+    lab.run(&token);
+    lab.run("containers exec a");
+    for name in ["one", "two", "three", "four", "open"] {
+        let files = lab.run(&format!("containers volumes show {name}"));
+        assert_eq!(files.contains("hidden"), name == "open", "{name}");
     }
     expect_error(&mut lab, "net fetch http://10.77.0.1/ -o x", "DISK_W");
 }

@@ -7,6 +7,7 @@
 
 mod transfer;
 
+use super::charges::ClusterCharges;
 use super::client::{FileAction, FileError, FileRequest};
 use super::locate::{PathWalk, ResolvedPath};
 use crate::files::listing;
@@ -22,6 +23,7 @@ use rayos_base::digest::Hasher;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::file_sink::FileId;
 use rayos_base::oneshot::Sender;
+use rayos_base::subject::UserId;
 use transfer::CopyOrMove;
 
 /// The maximum number of file chunks or directory entries handled in one step.
@@ -35,6 +37,9 @@ pub(crate) struct FatContext<'a> {
     /// The shared allocation cursor.
     pub search: &'a mut ClusterSearch,
     pub free: &'a mut Option<u32>,
+    pub charges: &'a mut ClusterCharges,
+    /// The operation's payer.
+    pub payer: Option<UserId>,
     pub reclaimed: &'a mut Option<ReclaimedClusters>,
     /// A counter that is incremented whenever a directory changes.
     pub generation: u64,
@@ -45,13 +50,25 @@ pub(crate) struct FatContext<'a> {
 impl FatContext<'_> {
     /// Runs a transaction that may allocate clusters, searching from the operation's `cursor`. That cursor, the shared
     /// cursor and the free count change only if the transaction succeeds.
+    ///
+    /// `chain` is the first cluster of the chain that grows, or 0 for a new one.
     fn allocate<T>(
         &mut self,
         cursor: &mut Option<ClusterSearch>,
+        chain: u32,
         transaction: impl FnOnce(&mut FatVolume<'_>, &mut ClusterSearch) -> Result<T, FatAbort>,
     ) -> Result<T, FatAbort> {
         let mut search = cursor.unwrap_or(self.search.restarted()).with_new_budget();
         let result = transaction(self.fat, &mut search)?;
+        if let Some(payer) = self.payer.filter(|_| search.found > 0) {
+            let first = if chain == 0 {
+                search.first_found
+            } else {
+                chain
+            };
+            let usage = self.charges.usage(payer, self.fat.geometry, *self.free);
+            self.charges.charge(payer, usage, first, search.found)?;
+        }
         (*cursor, *self.search) = (Some(search), search);
         *self.free = self.free.map(|free| free.saturating_sub(search.found));
         Ok(result)
@@ -98,6 +115,8 @@ pub(crate) struct FileOperation {
     /// Signalled when there is output.
     pub notifier: Option<Sender<()>>,
     pub request: FileRequest,
+    /// The user whose share pays for new clusters.
+    pub payer: Option<UserId>,
     /// The sector that must be loaded before the next step.
     pub waits_for: Option<u64>,
     pub buffer: Buffer,
@@ -131,6 +150,8 @@ pub(crate) struct FileOperation {
     /// The cached lookup of the destination, with the directory generation in which it was made. This avoids scanning a
     /// large directory again if no directory has changed.
     target: Option<(u64, Box<LongName>, FatLookupResult)>,
+    /// The first cluster of the directory in which the latest lookup ended; 0 for the root.
+    directory: u32,
     /// This operation's allocation cursor. It starts as a copy of the shared cursor.
     search: Option<ClusterSearch>,
     /// Whether the contents are all written and only the directory entry is missing.
@@ -152,6 +173,7 @@ impl FileOperation {
         let mut operation = Self {
             id,
             notifier: None,
+            payer: None,
             waits_for: None,
             buffer,
             filled: 0,
@@ -178,6 +200,7 @@ impl FileOperation {
             counted: None,
             changes_before: None,
             target: None,
+            directory: 0,
             search: None,
             is_prepared: false,
             has_replaced: false,
@@ -347,6 +370,7 @@ impl FileOperation {
             }
             Phase::Freeing(freeing) => {
                 let (left, freed) = freeing.step(cx.fat)?;
+                cx.charges.refund(freeing.first());
                 *cx.free = cx.free.map(|free| free.saturating_add(freed));
                 let is_done = left.is_done();
                 let restarts = is_done && core::mem::take(&mut self.restarts);
@@ -410,6 +434,7 @@ impl FileOperation {
         located: Option<ResolvedPath>,
         cx: &FatContext<'_>,
     ) -> Result<(), FatError> {
+        self.directory = located.as_ref().map_or(0, |it| it.parent);
         if self.transfer.is_some() {
             self.phase = self.on_transfer_located(located, cx)?;
             return Ok(());
@@ -603,9 +628,10 @@ impl FileOperation {
 
     fn write(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
         let data = &self.buffer.bytes()[..self.filled];
-        let (new_chain, bytes) = cx.allocate(&mut self.search, |fat, search| {
-            crate::extend(fat, search, self.new_chain, data)
-        })?;
+        let (new_chain, bytes) =
+            cx.allocate(&mut self.search, self.new_chain.first, |fat, search| {
+                crate::extend(fat, search, self.new_chain, data)
+            })?;
         self.new_chain = new_chain;
         self.buffer.bytes_mut().copy_within(bytes..self.filled, 0);
         self.filled -= bytes;
@@ -631,7 +657,7 @@ impl FileOperation {
             FileAction::MakeDirectory => EntryTarget::Directory { first },
             _ => EntryTarget::File { first, size },
         };
-        let published = cx.allocate(&mut self.search, |fat, search| {
+        let published = cx.allocate(&mut self.search, self.directory, |fat, search| {
             crate::publish(fat, search, name, found, entry)
         })?;
         if published.is_some() {
@@ -687,7 +713,8 @@ impl FileOperation {
             unreachable!("not appending");
         };
         let data = &self.buffer.bytes()[..self.filled];
-        let appended = cx.allocate(&mut self.search, |fat, search| {
+        let chain = if *last == 0 { 0 } else { item.first };
+        let appended = cx.allocate(&mut self.search, chain, |fat, search| {
             crate::append(fat, search, item, *last, data)
         })?;
         if let Some(size) = appended {
@@ -700,7 +727,7 @@ impl FileOperation {
     }
 
     fn make_directory(&mut self, parent: u32, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
-        let made = cx.allocate(&mut self.search, |fat, search| {
+        let made = cx.allocate(&mut self.search, 0, |fat, search| {
             crate::make_directory(fat, search, parent)
         })?;
         if let Some(first) = made {

@@ -174,7 +174,7 @@ impl FileOperation {
         let (Phase::Moving(parent, name, found), Some(source)) = (&self.phase, source) else {
             unreachable!("not moving");
         };
-        let renamed = cx.allocate(&mut self.search, |fat, search| {
+        let renamed = cx.allocate(&mut self.search, *parent, |fat, search| {
             crate::rename(fat, search, source, *parent, name, found)
         })?;
         if let Some(at) = renamed {

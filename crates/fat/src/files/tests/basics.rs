@@ -1,7 +1,7 @@
 //! The basic behaviour of file commands.
 
 use super::super::FileAction::{Remove, Show};
-use super::super::{FileAction, FileRequest};
+use super::super::{FileAction, FileOwner, FileRequest};
 use super::bench::{Bench, expect, noise};
 use super::checker::check;
 use crate::FatType;
@@ -191,22 +191,57 @@ fn operations_run_concurrently_up_to_the_limit() {
     let mut bench = Bench::new(FatType::Fat16);
     bench.receive("big", &noise(30_000)).unwrap();
     let mut ids = vec![];
-    for path in ["one", "two", "three", "four"] {
+    for path in ["one", "two", "three", "four", "five"] {
         let text = path.into();
         ids.push(bench.start(path, FileAction::Put { text }));
     }
     let request = FileRequest::new("big", Show).unwrap();
     assert_eq!(
-        bench.files.start(request, None),
+        bench.files.start(FileOwner::KERNEL, request, None),
         Err(super::super::FileError::Busy)
     );
     for id in ids {
         bench.wait_for(id).unwrap();
     }
     let contents = check(bench.volume()).unwrap();
-    assert_eq!(contents.files.len(), 5);
+    assert_eq!(contents.files.len(), 6);
     assert_eq!(contents.files["two"], b"two");
     assert!(bench.is_idle());
+}
+
+#[test]
+fn a_user_reaches_only_apps_listings_and_programs() {
+    let user = FileOwner {
+        may_read_all: false,
+        may_write_all: false,
+        payer: None,
+    };
+    let copy = |to: &str| FileAction::Copy { to: to.into() };
+    let rename = |to: &str| FileAction::Move { to: to.into() };
+    let mut bench = Bench::new(FatType::Fat16);
+    for (path, action, is_allowed) in [
+        ("/apps/a", FileAction::Receive, true),
+        ("apps/a", copy("apps/b"), true),
+        ("tls", FileAction::List, true),
+        ("a.wasm", FileAction::Send, true),
+        ("a.wasm", FileAction::Receive, false),
+        ("tls/key", FileAction::Send, false),
+        ("tls/key", FileAction::Sum, false),
+        ("tls/key", FileAction::Remove, false),
+        ("apps2/a", Show, false),
+        ("apps/../tls/key", Show, false),
+        ("tls/key", copy("apps/a"), false),
+        ("apps/a", copy("rayos.cfg"), false),
+        ("tls", rename("apps"), false),
+        ("apps", rename("tls"), false),
+    ] {
+        let request = FileRequest::new(path, action).unwrap();
+        let started = bench.files.start(user, request.clone(), None);
+        assert_eq!(started.is_ok(), is_allowed, "{request:?}");
+        if let Ok(id) = started {
+            bench.files.cancel(id);
+        }
+    }
 }
 
 #[test]

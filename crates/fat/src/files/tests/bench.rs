@@ -1,6 +1,6 @@
 //! Test fixture: a new volume, and commands that run to completion.
 
-use super::super::{FileAction, FileRequest, Files};
+use super::super::{FileAction, FileOwner, FileRequest, Files};
 use super::checker::check;
 use crate::{FatFormat, FatType};
 use rayos_base::disk::DiskOperation;
@@ -111,7 +111,7 @@ impl Bench {
 
     pub(crate) fn start(&mut self, path: &str, action: FileAction) -> FileId {
         let request = FileRequest::new(path, action).unwrap();
-        self.files.start(request, None).unwrap()
+        self.files.start(FileOwner::KERNEL, request, None).unwrap()
     }
 
     pub(crate) fn cat(&mut self, path: &str) -> String {
@@ -137,7 +137,7 @@ impl Bench {
     /// Runs a command to completion and returns its output.
     pub(crate) fn run(&mut self, path: &str, action: FileAction) -> Result<String, String> {
         let request = FileRequest::new(path, action).map_err(|error| error.to_string())?;
-        let id = self.files.start(request, None)?;
+        let id = self.files.start(FileOwner::KERNEL, request, None)?;
         self.wait_for(id)
     }
 

@@ -1,6 +1,6 @@
 //! Tests of concurrent commands and of unplugged disks.
 
-use super::super::{FileAction, FileError, FileRequest, State};
+use super::super::{FileAction, FileError, FileOwner, FileRequest, State};
 use super::bench::{Bench, FIRST, noise};
 use super::checker::check;
 use super::errors::scattered;
@@ -265,7 +265,7 @@ fn advance(bench: &mut Bench, prng: &mut Prng, open: &mut Vec<(FileId, bool)>) {
     if open.len() < 4 && prng.one_in(3) {
         let request = request(prng);
         let is_received = request.action == FileAction::Receive;
-        if let Ok(id) = bench.files.start(request, None) {
+        if let Ok(id) = bench.files.start(FileOwner::KERNEL, request, None) {
             open.push((id, is_received));
         }
     }

@@ -45,7 +45,7 @@ limits! {
     /// Concurrent SSH cryptography jobs. The limit leaves job slots free for other subsystems.
     SSH_JOBS_MAX = 2;
     /// Files open over SFTP at a time. The limit leaves file operation slots free for shell commands.
-    SSH_OPEN_FILES_MAX = 2;
+    SSH_OPEN_FILES_MAX = 3;
 }
 const _: () = assert!(SSH_OPEN_FILES_MAX < rayos_fat::limits::FILE_WORKS_MAX);
 

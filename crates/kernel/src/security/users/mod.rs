@@ -9,6 +9,6 @@ mod user;
 
 pub(crate) use revocation::{Revocation, record_revocations};
 pub use revocation::{describe_revived, exclude_revoked};
-pub use roles::{check_mount, is_public_key, is_system_folder, is_url};
+pub use roles::{is_public_key, is_url};
 pub use table::{Authenticator, UserTable};
 pub use user::{ConsoleSettings, Role, SecretHash, SshKey, User};

@@ -3,15 +3,14 @@
 //! A capability such as ADMIN or DISK_R reaches keys, so only admins hold it. The other roles get it for the commands
 //! in the tables below, and for no others. Commands that need no capability are open to all users.
 //!
-//! Files belong to the kernel and the admins, unless they are in `OPERATOR_FOLDER`. The command table says which
-//! arguments name files, so a row below need not, and cannot forget one.
+//! The file system checks who owns a file (`FileOwner`). The gate also checks the arguments that name files, so that
+//! such a denial is in the audit trail, and because the kernel itself reads the files that a virtual machine boots.
 
 use super::{Role, User};
-use crate::subsystem::{ArgumentKind, CommandRequest, Failure, KernelContext};
+use crate::subsystem::{ArgumentKind, CommandRequest};
 use Condition::*;
 use rayos_base::capability::{Capability, CapabilitySet};
-use rayos_base::subject::Subject;
-use rayos_base::verdict::Verdict;
+use rayos_fat::files::is_user_file;
 
 /// A command, its actions separated by commas, and the condition under which they are allowed.
 type Permission = (&'static str, &'static str, Condition);
@@ -67,11 +66,6 @@ const OPERATOR: &[Permission] = &[
     ("mv", "", Unlimited),
 ];
 
-/// The only folder whose files an operator can use. The others may hold keys, or files that the kernel trusts.
-const OPERATOR_FOLDER: &str = "apps";
-/// The folders that the kernel or the firmware read.
-const SYSTEM_FOLDERS: [&str; 4] = ["tls", "images", "efi", "backups"];
-
 #[derive(Clone, Copy)]
 enum Condition {
     /// The user has no limits.
@@ -101,7 +95,7 @@ impl Condition {
             declared.filter(|(_, argument)| matches!(argument.kind, ArgumentKind::File));
         files.all(|(index, _)| match (self, request.arguments.get(index)) {
             (AnyFile | Deployment, _) | (Input, Some(&"-")) => true,
-            (_, path) => path.is_some_and(|it| is_operator_file(it)),
+            (_, path) => path.is_some_and(|it| is_user_file(it)),
         })
     }
 }
@@ -142,7 +136,7 @@ impl User {
                 options.all(|(key, it)| match key {
                     "image" if is_url(it) => true,
                     "ssh-key" if is_public_key(it) => true,
-                    "kernel" | "initrd" | "image" | "ssh-key" | "user-data" => is_operator_file(it),
+                    "kernel" | "initrd" | "image" | "ssh-key" | "user-data" => is_user_file(it),
                     _ => true,
                 })
             }
@@ -202,26 +196,6 @@ pub fn is_public_key(line: &str) -> bool {
     line.contains(" AAAA")
 }
 
-pub fn is_system_folder(name: &str) -> bool {
-    SYSTEM_FOLDERS
-        .iter()
-        .any(|it| it.eq_ignore_ascii_case(name))
-}
-
-/// Checks a container's volume. The gate cannot, because the name may come from a Compose file.
-pub fn check_mount(cx: &KernelContext, by: Subject, folder: &str) -> Result<(), Failure> {
-    let held = cx.handlers.grants().held_capabilities(by);
-    if is_system_folder(folder) && !held.contains(Capability::DiskWrite) {
-        let text = format_args!("permission denied: {folder} is a folder of the system");
-        return Err(Failure::with_verdict(Verdict::Forbidden, text));
-    }
-    Ok(())
-}
-
 fn before<'a>(text: &'a str, ends: &[char]) -> &'a str {
     text.split(ends).next().unwrap_or_default()
-}
-
-fn is_operator_file(path: &str) -> bool {
-    before(path.trim_start_matches('/'), &['/']) == OPERATOR_FOLDER && !path.contains("..")
 }

@@ -550,6 +550,7 @@ impl ShellSession {
         let context = execution.span.map(|open| open.context());
         cx.spans.set_current_context(context);
         task.set_stdin(self.stdin.clone());
+        task.set_caller(self.caller.subject);
         let result = task.advance(cx, &mut self.report);
         cx.spans.set_current_context(None);
         let permit = execution.permit.take();

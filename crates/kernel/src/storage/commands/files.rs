@@ -1,4 +1,6 @@
 //! `ls`, `cat`, `put` and the other commands on files.
+//!
+//! Invariant: a function that takes no `FileOwner` has only the rights of its task's caller.
 
 use crate::storage::Storage;
 use crate::subsystem::*;
@@ -6,11 +8,13 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use core::fmt;
+use rayos_base::capability::Capability;
 use rayos_base::file_sink::FileSink;
 use rayos_base::oneshot::channel;
 use rayos_base::report::Report;
+use rayos_base::subject::Subject;
 use rayos_fat::FatError;
-use rayos_fat::files::{self, FileAction, FileError, FileRequest, FileTask, Files};
+use rayos_fat::files::{self, FileAction, FileError, FileOwner, FileRequest, FileTask, Files};
 
 /// How often a file that changes is read again.
 const ATTEMPTS: u32 = 5;
@@ -162,6 +166,30 @@ fn run(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(call, FileAction::Script)
 }
 
+/// A subject's rights to files. Those of the consoles and of the boot settings are limited only by the gate.
+pub(crate) fn owner_for(cx: &KernelContext, subject: Subject) -> FileOwner {
+    let grants = cx.handlers.grants();
+    let standing = grants.standing_capabilities(subject);
+    let payer = match subject {
+        Subject::User(user) if !standing.contains(Capability::Administer) => Some(user),
+        Subject::User(_) | Subject::Anonymous => None,
+        _ => return FileOwner::KERNEL,
+    };
+    let held = grants.held_capabilities(subject);
+    let may_write_all = held.contains(Capability::DiskWrite);
+    FileOwner {
+        may_read_all: may_write_all || held.contains(Capability::DiskRead),
+        may_write_all,
+        payer,
+    }
+}
+
+/// The rights of the task's caller.
+pub(crate) fn task_owner(cx: &mut TaskContext) -> FileOwner {
+    let caller = cx.caller();
+    cx.with(|kernel, _| owner_for(kernel, caller))
+}
+
 /// Builds a request; fails if `path` is invalid.
 pub(crate) fn file_request(path: &str, action: FileAction) -> Result<FileRequest, Failure> {
     FileRequest::new(path, action)
@@ -195,7 +223,8 @@ pub(crate) async fn report_file_request(
 ) -> Result<(), Failure> {
     cx.wait_until(is_storage_ready).await;
     let (notifier, mut notifications) = channel();
-    let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
+    let owner = task_owner(cx);
+    let id = cx.with(|kernel, _| files(kernel).start(owner, request, Some(notifier)))?;
     loop {
         notifications.recv().await?;
         if cx.with(|kernel, report| files(kernel).poll_output(id, report)) {
@@ -247,7 +276,8 @@ pub(crate) async fn stream_with_size(
     let about = |reason: &dyn fmt::Display| Failure::new(format_args!("{path}: {reason}"));
     cx.wait_until(is_storage_ready).await;
     let (notifier, mut notifications) = channel();
-    let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
+    let owner = task_owner(cx);
+    let id = cx.with(|kernel, _| files(kernel).start(owner, request, Some(notifier)))?;
     loop {
         notifications.recv().await?;
         let Some(chunk) = cx.with(|kernel, _| files(kernel).read(id)) else {
@@ -266,6 +296,7 @@ pub(crate) async fn access_file(
     action: FileAction,
     mut input: Vec<u8>,
 ) -> Result<Option<Vec<u8>>, Failure> {
+    let owner = task_owner(task);
     for _ in 0..ATTEMPTS {
         task.wait_until(|cx| is_storage_ready(cx) && cx.get::<Storage>().files.has_free_slot())
             .await;
@@ -274,8 +305,14 @@ pub(crate) async fn access_file(
             let bytes_max = cx.spare_heap_bytes();
             let files = &mut cx.get_mut::<Storage>().files;
             let operation = match is_read {
-                true => FileTask::read(files, path, action.clone(), bytes_max),
-                false => FileTask::write(files, path, action.clone(), core::mem::take(&mut input)),
+                true => FileTask::read(files, owner, path, action.clone(), bytes_max),
+                false => FileTask::write(
+                    files,
+                    owner,
+                    path,
+                    action.clone(),
+                    core::mem::take(&mut input),
+                ),
             };
             operation.map(|it| (it.subscribe(files), it))
         })?;
@@ -304,7 +341,8 @@ pub(crate) async fn write_file(
     path: &str,
     bytes: &[u8],
 ) -> Result<(), Failure> {
-    execute(cx, path, FileAction::Receive, bytes).await
+    let owner = task_owner(cx);
+    execute_as(cx, owner, path, FileAction::Receive, bytes).await
 }
 
 /// Runs an operation that has no output.
@@ -313,21 +351,28 @@ pub(crate) async fn run_file_action(
     path: &str,
     action: FileAction,
 ) -> Result<(), Failure> {
-    execute(cx, path, action, &[]).await
+    let owner = task_owner(cx);
+    execute_as(cx, owner, path, action, &[]).await
 }
 
-async fn execute(
+/// Runs an operation that writes `bytes` or needs no data, with other rights than those of the task's caller.
+pub(crate) async fn execute_as(
     cx: &mut TaskContext,
+    owner: FileOwner,
     path: &str,
     action: FileAction,
     mut bytes: &[u8],
 ) -> Result<(), Failure> {
-    write_chunks(cx, path, action, async |_| Ok(core::mem::take(&mut bytes))).await
+    write_chunks(cx, owner, path, action, async |_| {
+        Ok(core::mem::take(&mut bytes))
+    })
+    .await
 }
 
 /// Writes what `produce` returns, up to its first empty chunk.
 pub(crate) async fn write_chunks<Chunk: AsRef<[u8]>>(
     cx: &mut TaskContext,
+    owner: FileOwner,
     path: &str,
     action: FileAction,
     mut produce: impl AsyncFnMut(&mut TaskContext) -> Result<Chunk, Failure>,
@@ -335,7 +380,7 @@ pub(crate) async fn write_chunks<Chunk: AsRef<[u8]>>(
     let request = file_request(path, action)?;
     cx.wait_until(is_storage_ready).await;
     let (notifier, mut notifications) = channel();
-    let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
+    let id = cx.with(|kernel, _| files(kernel).start(owner, request, Some(notifier)))?;
     let (mut chunk, mut taken) = (produce(cx).await?, 0);
     loop {
         notifications.recv().await?;

@@ -20,6 +20,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::report::{Report, Value};
 use rayos_base::subject::Subject;
 use rayos_config::Configuration;
+use rayos_fat::files::is_program_file;
 
 /// The default memory limit of a user's small module. It suits a Rust program with its 1 MiB stack.
 const USER_MEMORY_BYTES: usize = 6 << 20;
@@ -78,13 +79,6 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         });
     }
     Ok(())
-}
-
-/// Whether the argument names a program file rather than an image.
-pub(super) fn is_program_file(argument: &str) -> bool {
-    [".wasm", ".native"]
-        .iter()
-        .any(|end| argument.ends_with(end))
 }
 
 fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandResult {
@@ -187,9 +181,7 @@ pub(crate) async fn resolve_image(
     change: &ConfigChange,
     settings: &mut ContainerSettings,
 ) -> Result<(), Failure> {
-    for (folder, _) in &settings.volumes {
-        cx.with(|kernel, _| crate::security::users::check_mount(kernel, subject, folder))?;
-    }
+    settings.restrict_imports(cx.with(|kernel, _| files::owner_for(kernel, subject)));
     let image = image_of(cx, subject, change, &settings.image, &settings.name).await?;
     (settings.image, settings.digest) = (image.name.as_str().into(), image.digest);
     let resource =

@@ -22,7 +22,7 @@ use rayos_base::job::JobOptions;
 use rayos_base::metric::Usage;
 use rayos_base::report::{Report, Value};
 use rayos_base::sorted::SortedSet;
-use rayos_base::subject::Subject;
+use rayos_base::subject::{Subject, UserId};
 use rayos_base::time::Duration;
 use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError};
 use rayos_fat::files::{FileError, append_chunk};
@@ -134,6 +134,16 @@ pub(crate) fn image_with_digest(config: &Configuration, digest: Digest) -> Optio
     images
         .filter(|it| digest_of(&it.sha256) == Some(digest))
         .max_by_key(|it| it.memory_mib)
+}
+
+/// Returns the user who is charged for the first image of a program, if any.
+pub(super) fn owner(config: &Configuration, digest: &Digest) -> Option<UserId> {
+    let image = all(config).find(|it| it.digest == *digest)?;
+    let owner = config.owner(&config.key(ImageResource::KIND, &image.name))?;
+    match Subject::parse(&owner)? {
+        Subject::User(user) => Some(user),
+        _ => None,
+    }
 }
 
 /// Parses the name for a new image. The runtime sees all Linux containers, so only administrators may replace it.

@@ -14,7 +14,6 @@ use super::{ContainerTable, Containers, compile_service, peer_code, sections};
 use crate::cluster::Cluster;
 use crate::security::Security;
 use crate::storage::Storage;
-use crate::storage::commands::files;
 use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::support_files::SupportPartition;
 use alloc::format;
@@ -32,7 +31,7 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_boot::COMPILER_FILE;
 use rayos_fat::FatError;
-use rayos_fat::files::{FileAction, FileError, FileTask};
+use rayos_fat::files::{FileAction, FileError, FileOwner, FileTask};
 use spin::Mutex;
 
 /// Maximum program size on any node.
@@ -394,7 +393,8 @@ impl Load {
         {
             code.extend(tag);
             Containers::make_room(cx, code.len()).await;
-            if let Err(why) = files::write_file(cx, &code_path_of(&self.digest), &code).await {
+            let path = code_path_of(&self.digest);
+            if let Err(why) = super::programs::write_file(cx, &self.digest, &path, &code).await {
                 self.log(cx, Level::Warn, format_args!("not cached: {}", why.text));
             }
             cx.with(|kernel, _| peer_code::on_cached(kernel));
@@ -456,6 +456,7 @@ pub(crate) async fn read_file(
         }
         Ok(FileTask::read(
             &mut storage.files,
+            FileOwner::KERNEL,
             path,
             FileAction::Send,
             bytes_max,

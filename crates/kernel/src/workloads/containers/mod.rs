@@ -288,7 +288,7 @@ impl ContainerTable {
         found.ok_or(Self::UNKNOWN)
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<&Container> {
+    pub fn get(&self, name: &str) -> Option<&Container> {
         self.listed().find(|it| it.settings.name == *name)
     }
 

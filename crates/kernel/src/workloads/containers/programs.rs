@@ -15,10 +15,11 @@ use rayos_base::digest::{Digest, sha256};
 use rayos_base::job::JobOptions;
 use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedSet;
+use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::Configuration;
 use rayos_fat::FatError;
-use rayos_fat::files::{FileAction, FileError, FileTask, listing};
+use rayos_fat::files::{FileAction, FileError, FileOwner, FileTask, listing};
 
 /// How long an unused program is kept, so that `config rollback` finds it.
 const RETENTION: Duration = Duration::from_secs(3600);
@@ -112,6 +113,7 @@ pub(super) async fn list(cx: &mut TaskContext) -> Result<(), FileError> {
     let task = cx.with(|kernel, _| {
         FileTask::read(
             &mut kernel.get_mut::<Storage>().files,
+            FileOwner::KERNEL,
             FOLDER,
             FileAction::List,
             LISTING_BYTES_MAX,
@@ -145,10 +147,29 @@ pub(super) async fn remove_unused(cx: &mut TaskContext, time: Option<Instant>) {
     while let Some(digest) = cx.with(|kernel, _| kernel.with(take)) {
         for path in [code_path_of(&digest), path_of(&digest)] {
             // Ignore errors, because a leftover file only wastes space.
-            let _ = files::run_file_action(cx, &path, FileAction::Remove).await;
+            let _ = files::execute_as(cx, FileOwner::KERNEL, &path, FileAction::Remove, &[]).await;
         }
     }
     super::linux::image::delete_unused_snapshots(cx).await;
+}
+
+/// Writes a program or its code. The caller's share pays for it. If the kernel fetches or compiles a program, that of
+/// the image's owner does.
+pub(super) async fn write_file(
+    cx: &mut TaskContext,
+    digest: &Digest,
+    path: &str,
+    bytes: &[u8],
+) -> Result<(), Failure> {
+    let payer = match cx.caller() {
+        Subject::KERNEL => cx.with(|kernel, _| images::owner(kernel.config.current(), digest)),
+        _ => files::task_owner(cx).payer,
+    };
+    let owner = FileOwner {
+        payer,
+        ..FileOwner::KERNEL
+    };
+    files::execute_as(cx, owner, path, FileAction::Receive, bytes).await
 }
 
 /// Writes a program whose digest has been verified.
@@ -158,8 +179,15 @@ pub(super) async fn write(
     bytes: &[u8],
 ) -> Result<(), Failure> {
     // Ignore the error, because the directory may exist already.
-    let _ = files::run_file_action(cx, FOLDER, FileAction::MakeDirectory).await;
-    files::write_file(cx, &path_of(&digest), bytes).await?;
+    let _ = files::execute_as(
+        cx,
+        FileOwner::KERNEL,
+        FOLDER,
+        FileAction::MakeDirectory,
+        &[],
+    )
+    .await;
+    write_file(cx, &digest, &path_of(&digest), bytes).await?;
     cx.with(|kernel, _| {
         let file = (bytes.len() as u64, kernel.now());
         kernel

@@ -1,7 +1,6 @@
 //! `containers pull` and `serve`: downloads and serves images.
 
 use super::Containers;
-use super::commands::is_program_file;
 use super::images::{
     self, Image, ImageName, ImageResource, command_task, image_task, parse_name, path_of,
     read_program, report_stored, stem, store_image,
@@ -27,7 +26,7 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
 use rayos_config::{Configuration, Kind, Resource, ResourceError};
-use rayos_fat::files::{FileAction, FileError, append_chunk};
+use rayos_fat::files::{FileAction, FileError, append_chunk, is_program_file};
 use rayos_http::Url;
 use rayos_http::websocket::encode_base64;
 use serde::{Deserialize, Serialize};

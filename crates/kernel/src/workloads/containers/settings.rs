@@ -16,6 +16,7 @@ use rayos_base::quantity::Quantity;
 use rayos_base::sort::IndirectSort;
 use rayos_base::tenant::Tenant;
 use rayos_base::unit::Unit;
+use rayos_fat::files::FileOwner;
 use rayos_objects::objects::check_name;
 
 /// How far a program's memory may grow beyond its initial size by default.
@@ -25,6 +26,9 @@ const NAME: &str = "at most 32 letters, digits, - or _";
 const SIZE: &str = "a size, such as 16M";
 const CPU_SHARE: &str = "a share of one core, such as 50%";
 const PROBE: &str = "/PATH, tcp or exec:ARGUMENTS, optionally followed by ,period=10s,timeout=5s,failures=3,delay=0s,port=80";
+
+/// Ends the value of a `--volume` that does not start with a copy of the directory of its name.
+const NO_IMPORT: &str = ":noimport";
 
 const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--name NAME" "its name; by default that of the image",
@@ -53,6 +57,9 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         "a name and its mount point, such as data:/data" => {
         let (name, path) = word.split_once(':')?;
         let name = name::parse(name)?;
+        let bare_path = path.strip_suffix(NO_IMPORT);
+        it.unimported_volumes.extend(bare_path.map(|_| name.clone()));
+        let path = bare_path.unwrap_or(path);
         let is_known = it.volumes.iter().any(|it| it.0 == name || it.1 == path);
         (path.starts_with('/') && !path.contains(':') && !is_known).then_some(())?;
         it.volumes.push((name, path.into()));
@@ -157,6 +164,8 @@ pub struct ContainerSettings {
     pub environment: Vec<String>,
     /// Volume names and their mount paths.
     pub volumes: Vec<(Name, String)>,
+    /// The volumes that start empty, even if the exchange partition has a directory of their name.
+    pub unimported_volumes: Vec<Name>,
     /// Whether the volumes follow a service from node to node.
     pub has_distributed_volumes: bool,
     pub secrets: Vec<Name>,
@@ -198,6 +207,7 @@ impl Default for ContainerSettings {
             is_handler: false,
             environment: Vec::new(),
             volumes: Vec::new(),
+            unimported_volumes: Vec::new(),
             has_distributed_volumes: false,
             secrets: Vec::new(),
             probes: Vec::new(),
@@ -285,6 +295,20 @@ impl ContainerSettings {
             }
         }
         Ok(self)
+    }
+
+    /// Keeps the volumes from importing directories that the author of these settings may not read.
+    pub(crate) fn restrict_imports(&mut self, author: FileOwner) {
+        let names = self.volumes.iter().map(|it| it.0.clone());
+        let unimported =
+            names.filter(|it| self.unimported_volumes.contains(it) || !author.may_read(it));
+        self.unimported_volumes = unimported.collect();
+    }
+
+    /// Returns the names of the volumes that start with a copy of a directory.
+    pub(super) fn imported_volumes(&self) -> impl Iterator<Item = &Name> {
+        let names = self.volumes.iter().map(|it| &it.0);
+        names.filter(|it| !self.unimported_volumes.contains(it))
     }
 
     /// Returns the ports that the program listens on, in the order of their file descriptors.
@@ -463,9 +487,11 @@ impl ContainerSettings {
         self.environment
             .iter()
             .for_each(|variable| add("--env", variable.clone()));
-        self.volumes
-            .iter()
-            .for_each(|(volume, path)| add("--volume", format!("{volume}:{path}")));
+        for (volume, path) in &self.volumes {
+            let is_unimported = self.unimported_volumes.contains(volume);
+            let suffix = if is_unimported { NO_IMPORT } else { "" };
+            add("--volume", format!("{volume}:{path}{suffix}"));
+        }
         for prefix in &self.key_prefixes {
             add("--key-prefix", prefix.clone());
         }

@@ -3,7 +3,7 @@
 use super::changes::{ServiceSpec, commit, deploy, revise, run_options};
 use super::commands::{NO_SERVICE, SERVICE};
 use super::resource::ServiceResource;
-use crate::security::users::check_mount;
+use crate::storage::commands::files::owner_for;
 use crate::subsystem::*;
 use crate::workloads::containers::{as_strs, command_task, image_task};
 use alloc::format;
@@ -104,9 +104,7 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     }
     // The image's name may meanwhile stand for another program.
     spec.settings.digest = old.settings.digest;
-    for (folder, _) in &spec.settings.volumes {
-        check_mount(cx, subject, folder)?;
-    }
+    spec.settings.restrict_imports(owner_for(cx, subject));
     let warning = rollback_warning(call.arguments[0], cx);
     command_task(async move |mut cx| {
         warning.inspect(|it| cx.print_line(format_args!("{it}")));

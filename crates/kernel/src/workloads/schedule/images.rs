@@ -21,7 +21,7 @@ use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
-use rayos_fat::files::{FileAction, FileTask};
+use rayos_fat::files::{FileAction, FileOwner, FileTask};
 use rayos_peer::ClusterChannel;
 use serde::{Deserialize, Serialize};
 
@@ -199,6 +199,7 @@ impl ImageReplicator {
                 let max_bytes = Containers::program_bytes_max(cx);
                 let work = FileTask::read(
                     &mut cx.get_mut::<Storage>().files,
+                    FileOwner::KERNEL,
                     &image_path(&digest),
                     FileAction::Send,
                     max_bytes,

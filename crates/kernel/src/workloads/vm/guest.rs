@@ -33,7 +33,7 @@ use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
-use rayos_fat::files::{FileAction, FileError};
+use rayos_fat::files::{FileAction, FileError, FileOwner};
 use rayos_platform::memory::guest::{GuestMemory, PageBatch};
 use rayos_volumes::{VolumeChange, VolumeOperation, VolumeOwner};
 
@@ -308,7 +308,9 @@ impl VmLaunch {
         while let Some(path) = paths.get(self.files_read).filter(|it| !it.is_empty()) {
             let Some((id, _)) = &self.file else {
                 let (notifier, notified) = channel();
-                match files.start(file_request(path, FileAction::Send)?, Some(notifier)) {
+                // The paths come from the configuration. The gate has checked them against their author's role.
+                let request = file_request(path, FileAction::Send)?;
+                match files.start(FileOwner::KERNEL, request, Some(notifier)) {
                     Err(FileError::Busy) => {}
                     started => self.file = Some((started?, notified)),
                 }

@@ -2,7 +2,7 @@
 
 use super::error::SftpError;
 use crate::storage::Storage;
-use crate::storage::commands::files::{file_request, is_storage_ready};
+use crate::storage::commands::files::{file_request, is_storage_ready, task_owner};
 use crate::subsystem::TaskContext;
 use alloc::format;
 use alloc::vec::Vec;
@@ -40,7 +40,8 @@ impl SftpFileOperation {
         })
         .await;
         let (waker, mut wakeups) = channel();
-        let id = with_files(cx, |files| files.start(request, Some(waker)))?;
+        let owner = task_owner(cx);
+        let id = with_files(cx, |files| files.start(owner, request, Some(waker)))?;
         wakeups.recv().await?;
         Ok(Self { id, wakeups })
     }

@@ -3,7 +3,7 @@
 //! The exchange partition is `/files`, the volumes are in `/volumes`.
 //!
 //! Limits: one open file and one open directory per session; `SSH_OPEN_FILES_MAX` open files in total, and further
-//! opens wait.
+//! opens wait. So does one beyond a user's share.
 //! Invariant: every request is authorised as the equivalent shell command.
 
 mod error;
@@ -13,6 +13,7 @@ mod transfer;
 mod volumes;
 
 use super::SSH_OPEN_FILES_MAX;
+use crate::storage::commands::files::task_owner;
 use crate::subsystem::{KernelContext, SharedPipe, TaskContext};
 use alloc::format;
 use alloc::rc::Rc;
@@ -24,6 +25,7 @@ use location::{SftpAccess, SftpLocation};
 use rayos_base::console::Console;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::share::ShareUsage;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;
@@ -44,8 +46,13 @@ const NAMES_PER_RESPONSE: usize = 32;
 const BAD_HANDLE: &str = "invalid handle";
 const _: () = assert!(LENGTH_BYTES + REQUEST_BYTES_MAX <= rayos_ssh::WINDOW_BYTES * 3 / 4);
 
-/// The paths of the open files of all sessions.
-type OpenPaths = Rc<RefCell<Vec<String>>>;
+/// The open files of all sessions.
+type OpenPaths = Rc<RefCell<Vec<OpenPath>>>;
+
+pub(super) struct OpenPath {
+    path: String,
+    subject: Subject,
+}
 
 #[derive(Default)]
 pub(super) struct SftpTransfers {
@@ -69,6 +76,7 @@ impl SftpTransfers {
         );
         self.running.push(Transfer {
             task: kernel.start_task(NO_LIMIT, async move |mut cx| {
+                cx.set_caller(subject);
                 session.serve(&mut cx).await;
                 Ok(())
             }),
@@ -112,8 +120,22 @@ impl FileLock {
         path: &str,
         pipe: &SharedPipe,
     ) -> Result<Self, Failure> {
+        let subject = cx.caller();
+        let has_share = task_owner(cx).payer.is_some();
         let is_free = || {
-            open.borrow().len() < SSH_OPEN_FILES_MAX && !open.borrow().iter().any(|it| it == path)
+            let open = open.borrow();
+            let usage = ShareUsage {
+                what: "open files",
+                capacity: SSH_OPEN_FILES_MAX as u64,
+                total: open.len() as u64,
+                own: open.iter().filter(|it| it.subject == subject).count() as u64,
+            };
+            let has_room = if has_share {
+                usage.plus(1).check().is_ok()
+            } else {
+                open.len() < SSH_OPEN_FILES_MAX
+            };
+            has_room && open.iter().all(|it| it.path != path)
         };
         while !is_free() {
             cx.wait_until(|_| is_free() || pipe.borrow().is_disconnected)
@@ -122,7 +144,10 @@ impl FileLock {
                 return Err("the client has left".into());
             }
         }
-        open.borrow_mut().push(path.into());
+        open.borrow_mut().push(OpenPath {
+            path: path.into(),
+            subject,
+        });
         pipe.borrow_mut().is_holding = true;
         Ok(Self {
             open: open.clone(),
@@ -134,7 +159,7 @@ impl FileLock {
 
 impl Drop for FileLock {
     fn drop(&mut self) {
-        self.open.borrow_mut().retain(|it| *it != self.path);
+        self.open.borrow_mut().retain(|it| it.path != self.path);
         self.pipe.borrow_mut().is_holding = false;
     }
 }

@@ -4,7 +4,7 @@
 
 use super::{OpenVolume, SharedVolume};
 use crate::storage::Storage;
-use crate::storage::commands::files::{access_file, stream_chunks, write_chunks};
+use crate::storage::commands::files::{access_file, stream_chunks, task_owner, write_chunks};
 use crate::subsystem::{Failure, TaskContext};
 use alloc::collections::BTreeMap;
 use alloc::rc::{Rc, Weak};
@@ -206,7 +206,8 @@ impl TreeAccess {
         }
         let mut offset = 0;
         wait_for_slot(cx).await;
-        write_chunks(cx, target, FileAction::Receive, async |cx| {
+        let owner = task_owner(cx);
+        write_chunks(cx, owner, target, FileAction::Receive, async |cx| {
             let mut chunk = vec![0; CHUNK_BYTES];
             let count = self
                 .run(cx, path, |tree, _| {

@@ -113,13 +113,14 @@ impl VolumeHandle {
 }
 
 impl super::Containers {
-    /// Returns the names of the volumes of this node's containers and of all services. Directories of these names
-    /// hold their initial files.
+    /// Returns the directories that hold the initial files of the volumes of this node's containers and of all services.
     pub fn volume_directories(cx: &KernelContext) -> SortedSet<String> {
-        let containers = cx.get::<Self>().table.all.iter();
-        let own = containers.flat_map(|it| it.settings.volumes.clone());
-        let volumes = own.chain(all_services(cx.config.current()).flat_map(|it| it.volumes));
-        volumes.map(|it| it.0.as_str().into()).collect()
+        let services = Vec::from_iter(all_services(cx.config.current()));
+        let containers = cx.get::<Self>().table.all.iter().map(|it| &it.settings);
+        let volumes = containers
+            .chain(&services)
+            .flat_map(|it| it.imported_volumes());
+        volumes.map(|it| it.as_str().into()).collect()
     }
 
     /// Returns a volume that is mounted or may be at any moment, on this node or on any.

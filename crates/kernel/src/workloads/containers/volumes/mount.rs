@@ -2,7 +2,6 @@
 
 use super::SharedVolume;
 use super::copy::TreeAccess;
-use crate::security::users::is_system_folder;
 use crate::storage::Storage;
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::volume_client::{self, SizedVolume, VolumeTransfer};
@@ -23,6 +22,8 @@ use rayos_wasi::volume::{FileVolume, VolumeMount, volume_bytes_for};
 pub(super) const PREFIX: &str = "fs.";
 /// The same for Linux containers, whose volumes have another format.
 pub(super) const LINUX_PREFIX: &str = "ext4.";
+/// Operators can read any volume, so these folders are not imported even for an admin.
+const SYSTEM_FOLDERS: [&str; 4] = ["tls", "images", "efi", "backups"];
 /// Long enough to copy a full exchange partition from a slow stick.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// A local volume is sparse, and larger than the pool, so that it can be restored to a larger one and fill it.
@@ -86,8 +87,8 @@ pub(super) fn start(
         if is_populated {
             return Ok(());
         }
-        // If this is interrupted, the next mount starts again. Operators can read any volume, but not these folders.
-        if !is_system_folder(&name) {
+        // If this is interrupted, the next mount starts again.
+        if cx.with(|kernel, _| starts_with_directory(kernel, &name)) {
             access.import(&mut cx, &name).await?;
         }
         access
@@ -98,6 +99,14 @@ pub(super) fn start(
             .for_each(FileVolume::set_populated);
         commit(&mut cx, &access).await
     })
+}
+
+/// Whether a new volume gets the files of the directory of its name. Somebody who may read those must have asked for it.
+fn starts_with_directory(cx: &KernelContext, name: &str) -> bool {
+    let is_system = SYSTEM_FOLDERS
+        .iter()
+        .any(|it| it.eq_ignore_ascii_case(name));
+    !is_system && Containers::volume_directories(cx).contains(name)
 }
 
 /// Writes a frame to the log, even if nothing has changed.
