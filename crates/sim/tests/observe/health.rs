@@ -273,6 +273,27 @@ impl Site {
         }
     }
 
+    fn fill_files(&mut self) {
+        let bytes = vec![0; 7800 << 10];
+        self.lab.world.put_file(0, "large", &bytes).unwrap();
+    }
+
+    /// Damages the start of the allocation table, and reads a file.
+    fn read_damaged_file(&mut self) {
+        self.lab.world.put_file(0, "large", &[0; 20_000]).unwrap();
+        let boot_sector = &self.disk(0).sectors_mut()[FILES.start as usize * SECTOR_BYTES..];
+        let reserved_sectors = u16::from_le_bytes([boot_sector[14], boot_sector[15]]);
+        let table = FILES.start + u64::from(reserved_sectors);
+        self.rot_while_off(table..table + 1);
+        assert_contains(&self.lab.world.exec(0, "sum large").text, "damaged");
+    }
+
+    /// Destroys both superblocks of the store's log, which is in the second half of the partition.
+    fn destroy_superblocks(&mut self) {
+        let first = LOGS.start.midpoint(LOGS.end);
+        self.rot_while_off(first..first + 16);
+    }
+
     /// Turns a node's replicas into holes, which no checksum notices.
     fn wipe_replicas(&mut self, node: usize) {
         for first in (0..1024).step_by(32) {
@@ -317,6 +338,7 @@ fn status_names_a_disk_that_fails_or_stalls() {
         Case("slow logs", |it| it.slow_down(0, LOGS, 3), "requests to the store fail"),
         Case("unplugged", Site::unplug_disk, "the system disk is gone"),
         Case("full", Site::fill_pool, "the pool is almost full"),
+        Case("full of files", Site::fill_files, "the exchange partition is almost full"),
     ];
     assert_all_are_named(Site::single, &cases);
 }
@@ -332,8 +354,30 @@ fn status_names_a_disk_that_corrupts_data() {
         Case("rotten pool", |it| it.rot(POOL), lost),
         Case("rotten logs", |it| it.rot_while_off(LOGS), "the log on disk0 has failed"),
         Case("rotten files", |it| it.rot_while_off(FILES), "files cannot be used"),
+        Case("rotten allocation table", Site::read_damaged_file, "the file system is damaged"),
     ];
     assert_all_are_named(Site::single, &cases);
+}
+
+#[test]
+fn a_log_without_superblocks_is_replaced_only_after_its_loss_is_accepted() {
+    let site = &mut Site::single();
+    site.lab.run("kv set greeting stored");
+    // A reboot does not accept the loss.
+    site.destroy_superblocks();
+    site.lab.world.power_cycle(0);
+    let loss = "all records are lost";
+    assert!(site.notices(loss), "{}", site.problems());
+    assert_contains(&site.lab.run("log error"), loss);
+    let shown = site.lab.run("storage accept-loss raft");
+    let (_, command) = shown.split_once("use the log again: ").unwrap();
+    site.lab.run(command.trim());
+    site.lab.wait_ms(3000);
+    site.lab.run("kv set other new");
+    site.lab.world.power_cycle(0);
+    site.lab.wait_ms(3000);
+    assert_contains(&site.lab.run("kv get other"), "new");
+    assert!(!site.problems().contains(loss));
 }
 
 #[test]

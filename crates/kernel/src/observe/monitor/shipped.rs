@@ -19,7 +19,7 @@ const RULES: [(&str, &str, &str); 20] = [
         "this node is overloaded and responds slowly", "threads"),
     ("table-full limit_refused > 0/s quiet 5m info",
         "a full table has refused something", "limits"),
-    ("files-full files_free_bytes < 5% of files_total_bytes for 1m",
+    ("files-full files_free_bytes < 5% of files_total_bytes for 15s",
         "the exchange partition is almost full", "df"),
     ("store-full store_used_bytes > 90% of store_limit_bytes until 85%",
         "the store is almost full and will refuse writes", "df"),

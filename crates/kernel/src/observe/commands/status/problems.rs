@@ -99,6 +99,9 @@ impl Problems {
         if let Some(error) = storage.files.mount_error() {
             self.add(Warning, format!("files cannot be used: {error}"), next);
         }
+        if let Some(damage) = storage.files.damage() {
+            self.add(Warning, format!("files are lost: {damage}"), "df");
+        }
         let pool = storage.volumes.view();
         if pool.failure.is_some() {
             self.add(Critical, "the pool has failed", next);
