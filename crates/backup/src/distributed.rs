@@ -175,7 +175,7 @@ async fn restore_volume(
             it.volumes().attach(name.clone()).await?;
             it.volumes().delete(name.clone()).await?;
         }
-        it.volumes().create(name.clone(), bytes).await?;
+        it.volumes().create(name.clone(), bytes, None).await?;
         let id = it.map().volumes.get(&name).map(|it| it.id);
         id.ok_or(ObjectStoreError::NoVolume)
     };

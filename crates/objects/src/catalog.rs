@@ -11,6 +11,7 @@
 //! c/NODE                   how far the node has compared the volumes; see `changes`
 //! u/BUCKET/ID/KEY          a multipart upload
 //! p/NUMBER/u/BUCKET/...    one of its parts
+//! q/VOLUME                 the user to whom a volume is charged; see `share`
 //! w/NODE/ID                a lease: chunks that a node allocates its objects from
 //! ```
 //!

@@ -35,6 +35,8 @@ pub enum ObjectStoreError {
     TooManyVolumes,
     TooManyObjects,
     TooManyUploads,
+    BucketShare,
+    VolumeShare,
 }
 
 impl ObjectStoreError {
@@ -72,6 +74,12 @@ impl ObjectStoreError {
             }
             Self::TooManyUploads => {
                 "quota exceeded: this bucket has too many unfinished uploads and parts; complete or abort some"
+            }
+            Self::BucketShare => {
+                "quota exceeded: this bucket has its share of the disks; delete objects"
+            }
+            Self::VolumeShare => {
+                "quota exceeded: your distributed volumes would exceed their share; delete one, or choose a smaller size"
             }
         }
     }

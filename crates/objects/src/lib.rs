@@ -45,6 +45,7 @@ mod quota;
 mod repair;
 pub mod replica;
 pub mod s3;
+mod share;
 pub mod space;
 #[cfg(test)]
 mod tests;
@@ -54,6 +55,7 @@ pub use chunk::StampedBlocks;
 pub use maintenance::PlacementPlanner;
 pub use map::PlacementMap;
 pub use objects::ObjectRecord;
+pub use share::BucketReservation;
 pub use volume::{UnreplicatedWrites, VolumeClient};
 
 /// The table of the system keyspace that holds the catalog.

@@ -15,6 +15,7 @@ use crate::quorum::{QuorumClient, Transfers};
 use crate::repair::Repairer;
 use crate::replica::{LocalReplica, LocalReplicaState};
 use crate::s3::AccessKeys;
+use crate::share::BucketReservations;
 use crate::volume::{UnreplicatedWrites, VolumeClient};
 use crate::{
     DISTSTORE_CACHE_BYTES_MAX, DISTSTORE_MEMTABLE_BYTES, DISTSTORE_SHARDS, ObjectRecord,
@@ -80,6 +81,7 @@ pub struct ObjectNodeState {
     pub(crate) transfers: Transfers,
     pub early_writes: UnreplicatedWrites,
     pub(crate) leases: Leases,
+    pub(crate) reservations: BucketReservations,
     pub counters: ObjectStoreCounters,
     /// The start of the oldest read or write that had to be retried since the caller last took this.
     pub retried_since: Option<Instant>,

@@ -10,6 +10,7 @@ use crate::map::ChunkExtent;
 use crate::node::ObjectNode;
 use crate::quorum::ReadSource;
 use crate::s3::ObjectAttributes;
+use crate::share::BucketReservation;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::rc::Rc;
@@ -64,6 +65,8 @@ pub struct ObjectWriter {
     md5: Md5,
     writes: VecDeque<Receiver<ObjectStoreResult<Misses>>>,
     misses: Misses,
+    /// `None` for admins and the kernel.
+    reservation: Option<Rc<BucketReservation>>,
 }
 
 /// The node and the shard of each replica that has not acknowledged a write.
@@ -225,6 +228,18 @@ impl ObjectWriter {
         Self::allocate(node, LeaseKind::Objects, bytes).await
     }
 
+    /// Like `begin`, within the share of a bucket.
+    pub(crate) async fn begin_in(
+        node: &ObjectNode,
+        bucket: &str,
+        bytes: u64,
+    ) -> ObjectStoreResult<Self> {
+        let reservation = node.reserve(bucket, bytes)?;
+        let mut writer = Self::begin(node, bytes).await?;
+        writer.reservation = Some(reservation);
+        Ok(writer)
+    }
+
     /// Writes a page of the catalog, which the caller publishes.
     pub(crate) async fn write_page(node: &ObjectNode, page: &[u8]) -> ObjectStoreResult<Self> {
         let mut writer = Self::allocate(node, LeaseKind::Pages, page.len() as u64).await?;
@@ -244,6 +259,7 @@ impl ObjectWriter {
             md5: Md5::new(),
             writes: VecDeque::new(),
             misses: Misses::new(),
+            reservation: None,
         })
     }
 
@@ -253,6 +269,10 @@ impl ObjectWriter {
     }
 
     pub async fn write(&mut self, data: Vec<u8>) -> ObjectStoreResult<()> {
+        // Other nodes do not know the reservation, and may have given the space away.
+        if let Some(reservation) = &self.reservation {
+            self.node.check_bucket_share(&reservation.bucket, 0)?;
+        }
         self.md5.update(&data);
         self.write_unhashed(data).await
     }

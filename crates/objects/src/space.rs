@@ -14,6 +14,7 @@ use crate::map::{ChunkArena, ChunkExtent, PlacementMap};
 use crate::objects::ObjectRecord;
 use crate::page::{MemtableEntry, OBJECTS, PageRecord};
 use crate::quota::{BucketUsage, entry_bytes};
+use crate::share::DataUsage;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -229,6 +230,7 @@ pub struct SpaceMap {
     /// What the `o/` fields take of the store's quota.
     pub(crate) memtable_bytes: usize,
     pub(crate) buckets: BucketUsage,
+    pub(crate) data: DataUsage,
     /// Chunks that may be unused, and may still have data on this node's disk.
     pub(crate) garbage: ChunkSet,
     /// Whether an upload may have lost its bucket, or a part its upload.
@@ -287,7 +289,7 @@ impl SpaceMap {
         let (first, mut count) = (self.object_scan.next_field.clone(), 0);
         let stop = catalog.find_map(OBJECTS, &first, |(field, record)| {
             let extents = self.decode_counted(record, 1);
-            self.count_extents(extents.unwrap_or_default(), 1);
+            self.count_data(field, extents, 1);
             self.object_scan.pass(field);
             count += 1;
             (count == SLICE_RECORDS / 4).then_some(())
@@ -308,8 +310,8 @@ impl SpaceMap {
             Some(old) => self.decode_counted(old.record, -delta),
             None => new.and_then(|it| it.hidden),
         };
-        self.count_extents(removed.unwrap_or_default(), -delta);
-        self.count_extents(added.unwrap_or_default(), delta);
+        self.count_data(field, removed, -delta);
+        self.count_data(field, added, delta);
     }
 
     /// Counts a field of the table, except for the chunks that an object uses.
@@ -324,8 +326,12 @@ impl SpaceMap {
             }
             [b'p', b'/', ..] => {
                 let extents = self.decode_counted(value, delta);
-                self.count_extents(extents.unwrap_or_default(), delta);
+                self.count_data(field, extents, delta);
                 self.count_unconfirmed(value, delta)
+            }
+            [b'q', b'/', ..] => {
+                self.data.count_volume(value, delta);
+                false
             }
             _ => false,
         };
@@ -368,6 +374,13 @@ impl SpaceMap {
             self.unconfirmed.add(*extent, delta);
         }
         object.is_some()
+    }
+
+    /// Counts the extents of an object or a part.
+    fn count_data(&mut self, field: &[u8], extents: Option<Vec<ChunkExtent>>, delta: i32) {
+        let extents = extents.unwrap_or_default();
+        self.data.count_data(field, &extents, delta);
+        self.count_extents(extents, delta);
     }
 
     fn count_extents(&mut self, extents: Vec<ChunkExtent>, delta: i32) {

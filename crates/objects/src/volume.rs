@@ -8,12 +8,14 @@ use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkExtent, Consistency, PlacementMap, ReplicatedVolume};
 use crate::node::{ObjectNode, REQUEST_TIMEOUT};
 use crate::quorum::{QuorumRound, ReadSource};
+use crate::share::charge_field;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::oneshot::{Sender, channel};
 use rayos_base::sorted::SortedSet;
+use rayos_base::subject::UserId;
 
 /// Maximum size of a volume. It is limited because a backup reads every chunk, even unwritten ones.
 const BYTES_MAX: u64 = 1 << 40;
@@ -32,8 +34,14 @@ pub struct VolumeClient<'a> {
 }
 
 impl VolumeClient<'_> {
-    pub async fn create(&self, name: String, bytes: u64) -> ObjectStoreResult<()> {
-        let writer = self.node.number;
+    /// Creates a volume within the share of `user`, who is `None` for admins and the kernel.
+    pub async fn create(
+        &self,
+        name: String,
+        bytes: u64,
+        user: Option<UserId>,
+    ) -> ObjectStoreResult<()> {
+        let node = self.node.clone();
         self.node.catalog.refresh().await?;
         let edit = self.node.catalog.edit(move |edit| {
             edit.change_map(&mut |edit, map| {
@@ -43,6 +51,9 @@ impl VolumeClient<'_> {
                 if map.volumes.len() >= DISTSTORE_VOLUMES_MAX {
                     return Err(ObjectStoreError::TooManyVolumes);
                 }
+                if let Some(user) = user {
+                    node.charge_volume(edit, map, user, &name, bytes)?;
+                }
                 let extent = ChunkExtent {
                     bytes: bytes.next_multiple_of(BLOCK_BYTES as u64),
                     ..edit.allocate(map, bytes.div_ceil(CHUNK_BYTES as u64), 0)?
@@ -50,7 +61,7 @@ impl VolumeClient<'_> {
                 let volume = ReplicatedVolume {
                     id: map.epoch,
                     extent,
-                    writer,
+                    writer: node.number,
                     attached_epoch: map.epoch,
                     consistency: Consistency::Strong,
                 };
@@ -66,14 +77,16 @@ impl VolumeClient<'_> {
     pub async fn delete(&self, name: String) -> ObjectStoreResult<()> {
         let number = self.node.number;
         self.node.catalog.refresh().await?;
-        let edit = self.node.catalog.edit_map(move |map| {
-            let volume = map
-                .volumes
-                .remove(&name)
-                .ok_or(ObjectStoreError::NoVolume)?;
-            (volume.writer == number)
-                .then_some(())
-                .ok_or(ObjectStoreError::NotAttached)
+        let edit = self.node.catalog.edit(move |edit| {
+            let charge = charge_field(&name);
+            if edit.depend_on(&charge) {
+                edit.remove(&charge);
+            }
+            edit.change_map(&mut |_, map| match map.volumes.remove(&name) {
+                Some(volume) if volume.writer == number => Ok(()),
+                Some(_) => Err(ObjectStoreError::NotAttached),
+                None => Err(ObjectStoreError::NoVolume),
+            })
         });
         edit.await
     }

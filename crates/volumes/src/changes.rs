@@ -14,12 +14,15 @@ use crate::row::{
     BlockMapTree, JournalRow, SnapshotRow, VolumeKind, VolumeLimits, VolumeName, VolumeRow,
     is_valid_name,
 };
+use crate::share::Charge;
 use crate::table::TreeRoot;
 use crate::tree::TreeGrowth;
 use crate::walk::PageCursor;
 use crate::{BlockPool, DistributedVolumes, Volumes};
+use alloc::vec::Vec;
 use rayos_base::fixed::Table;
 use rayos_base::metric::Usage;
+use rayos_base::subject::UserId;
 use rayos_base::tenant::Tenant;
 
 /// Largest volume that four levels of map pages can address.
@@ -29,20 +32,24 @@ const BYTES_MAX: u64 = 252 * 252 * 252 * 252 * BLOCK_BYTES as u64;
 const VOLUMES_MIN: usize = 32;
 const SNAPSHOTS_MIN: usize = 128;
 /// The sectors of the log for each volume and each snapshot. A checkpoint then takes at most an eighth of the log: a
-/// row has less than 128 bytes, and is written twice.
+/// row and its charge have less than 128 bytes on average, and are written twice.
 const SECTORS_PER_ROW: u64 = 4;
 
-/// Its names are those of the owner who submits it, who also owns what it creates.
+/// Its names are those of the owner who submits it, who also owns what it creates. That is charged to the share of
+/// `user`, who is `None` for admins and the kernel.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VolumeChange {
     Create {
         name: VolumeName,
         kind: VolumeKind,
         bytes: u64,
+        user: Option<UserId>,
     },
+    /// Without a user, the snapshot is charged to the user of the volume, and is never refused for that.
     Snapshot {
         volume: VolumeName,
         name: VolumeName,
+        user: Option<UserId>,
     },
     Restore {
         volume: VolumeName,
@@ -51,11 +58,13 @@ pub enum VolumeChange {
     Clone {
         snapshot: VolumeName,
         name: VolumeName,
+        user: Option<UserId>,
     },
     /// Clones the current state of a volume *of the users*.
     Copy {
         volume: VolumeName,
         name: VolumeName,
+        user: Option<UserId>,
     },
     /// Hands a volume over *to the users*, who know it as `name`. Its handle stays valid.
     Publish {
@@ -77,6 +86,16 @@ pub enum VolumeChange {
         volume: VolumeName,
         limits: VolumeLimits,
     },
+}
+
+/// What a new volume starts with.
+#[derive(Clone, Copy)]
+struct VolumeOrigin {
+    kind: VolumeKind,
+    blocks: u64,
+    tree: BlockMapTree,
+    /// The id of the snapshot that has this tree, or 0.
+    snapshot: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -262,7 +281,7 @@ impl VolumeChange {
         distributed: &DistributedVolumes,
     ) -> Result<(), VolumeError> {
         match self {
-            Self::Snapshot { volume, name } => {
+            Self::Snapshot { volume, name, .. } => {
                 pool.check_name(owner, name, distributed)?;
                 pool.table.volume_named(owner, volume).map(drop)
             }
@@ -297,7 +316,7 @@ impl VolumeChange {
                 }
                 pool.free_slot(owner).map(drop)
             }
-            VolumeChange::Snapshot { volume, name } => {
+            VolumeChange::Snapshot { volume, name, .. } => {
                 pool.check_name(owner, name, distributed)?;
                 check_event(volume, VolumeEvent::Snapshot)?;
                 pool.free_snapshot_slot().map(drop)
@@ -310,12 +329,12 @@ impl VolumeChange {
                 }
                 check_event(volume, VolumeEvent::Restore)
             }
-            VolumeChange::Clone { snapshot, name } => {
+            VolumeChange::Clone { snapshot, name, .. } => {
                 pool.check_name(owner, name, distributed)?;
                 pool.table.snapshot_named(owner, snapshot)?;
                 pool.free_slot(owner).map(drop)
             }
-            VolumeChange::Copy { volume, name } => {
+            VolumeChange::Copy { volume, name, .. } => {
                 pool.check_name(owner, name, distributed)?;
                 pool.table.volume_named(VolumeOwner::Users, volume)?;
                 pool.free_slot(owner).map(drop)
@@ -523,22 +542,49 @@ impl BlockPool {
         change: &VolumeChange,
     ) -> Result<(), VolumeError> {
         match change {
-            VolumeChange::Create { name, kind, bytes } => {
-                let blocks = bytes.div_ceil(BLOCK_BYTES as u64);
-                self.add_volume(owner, name, *kind, blocks, BlockMapTree::default(), 0)
+            VolumeChange::Create {
+                name,
+                kind,
+                bytes,
+                user,
+            } => {
+                let origin = VolumeOrigin {
+                    kind: *kind,
+                    blocks: bytes.div_ceil(BLOCK_BYTES as u64),
+                    tree: BlockMapTree::default(),
+                    snapshot: 0,
+                };
+                self.add_volume(owner, name, origin, *user)
             }
-            VolumeChange::Snapshot { volume, name } => self.apply_snapshot(owner, volume, name),
+            VolumeChange::Snapshot { volume, name, user } => {
+                self.apply_snapshot(owner, volume, name, *user)
+            }
             VolumeChange::Restore { volume, snapshot } => {
                 self.apply_restore(owner, volume, snapshot)
             }
-            VolumeChange::Clone { snapshot, name } => {
+            VolumeChange::Clone {
+                snapshot,
+                name,
+                user,
+            } => {
                 let (_, row) = self.table.snapshot_named(owner, snapshot)?;
-                let (kind, blocks, tree, id) = (row.kind, row.blocks, row.tree, row.id);
-                self.add_volume(owner, name, kind, blocks, tree, id)
+                let origin = VolumeOrigin {
+                    kind: row.kind,
+                    blocks: row.blocks,
+                    tree: row.tree,
+                    snapshot: row.id,
+                };
+                self.add_volume(owner, name, origin, *user)
             }
-            VolumeChange::Copy { volume, name } => {
+            VolumeChange::Copy { volume, name, user } => {
                 let (_, row) = self.table.volume_named(VolumeOwner::Users, volume)?;
-                self.add_volume(owner, name, row.kind, row.blocks, row.tree, 0)
+                let origin = VolumeOrigin {
+                    kind: row.kind,
+                    blocks: row.blocks,
+                    tree: row.tree,
+                    snapshot: 0,
+                };
+                self.add_volume(owner, name, origin, *user)
             }
             VolumeChange::Publish { volume, name } => {
                 let live = self.edit(owner, volume, |row| {
@@ -604,23 +650,25 @@ impl BlockPool {
         &mut self,
         owner: VolumeOwner,
         name: &VolumeName,
-        kind: VolumeKind,
-        blocks: u64,
-        tree: BlockMapTree,
-        latest_snapshot: u32,
+        origin: VolumeOrigin,
+        user: Option<UserId>,
     ) -> Result<(), VolumeError> {
+        if let Some(user) = user {
+            self.check_new_volume(user)?;
+        }
         let slot = self.free_slot(owner)?;
         let id = self.next_id()?;
+        let tree = origin.tree;
         let row = VolumeRow {
             id,
             owner,
             name: name.clone(),
-            kind,
+            kind: origin.kind,
             tenant: None,
             is_damaged: false,
-            blocks,
+            blocks: origin.blocks,
             tree,
-            latest_snapshot,
+            latest_snapshot: origin.snapshot,
             limits: VolumeLimits::default(),
         };
         if !tree.root.is_none() {
@@ -630,6 +678,9 @@ impl BlockPool {
             .resize_with(self.live.len().max(slot + 1), || None);
         self.live[slot] = Some(LiveVolume::new(&row, VolumeState::Created));
         self.put_row(JournalRow::Volume(slot, row));
+        if let Some(user) = user {
+            self.put_row(JournalRow::Charge(id, Charge { user, blocks: 0 }));
+        }
         Ok(())
     }
 
@@ -638,11 +689,15 @@ impl BlockPool {
         owner: VolumeOwner,
         volume: &VolumeName,
         name: &VolumeName,
+        user: Option<UserId>,
     ) -> Result<(), VolumeError> {
-        let slot = self.free_snapshot_slot()?;
-        let id = self.next_id()?;
         let (at, row) = self.table.volume_named(owner, volume)?;
         let mut row = row.clone();
+        if let Some(user) = user {
+            self.check_new_snapshot(user, &row)?;
+        }
+        let slot = self.free_snapshot_slot()?;
+        let id = self.next_id()?;
         let snapshot = SnapshotRow {
             id,
             owner,
@@ -658,6 +713,15 @@ impl BlockPool {
         }
         row.latest_snapshot = id;
         self.put_row(JournalRow::Snapshot(slot, snapshot));
+        let volume_user = self.user_of(row.id);
+        if let Some(user) = user.or(volume_user) {
+            let blocks = self.table.charges.new_blocks(row.id, &row.tree);
+            self.put_row(JournalRow::Charge(id, Charge { user, blocks }));
+        }
+        if volume_user.is_some() {
+            self.live_mut(at).growth = TreeGrowth::starting_at(&row.tree);
+            self.put_charge(at);
+        }
         self.put_row(JournalRow::Volume(at, row));
         Ok(())
     }
@@ -682,18 +746,33 @@ impl BlockPool {
         live.tree = tree;
         live.growth = TreeGrowth::starting_at(&tree);
         self.put_row(JournalRow::Volume(slot, row));
+        self.put_charge(slot);
         Ok(())
     }
 
     fn apply_delete(&mut self, owner: VolumeOwner, name: &VolumeName) -> Result<(), VolumeError> {
-        if let Ok((slot, _)) = self.table.snapshot_named(owner, name) {
-            self.drop_tree(TreeRoot::Snapshot(slot));
-            self.put_row(JournalRow::SnapshotDeleted(slot));
+        if let Ok((slot, row)) = self.table.snapshot_named(owner, name) {
+            self.delete_snapshot(slot, row.id);
             return Ok(());
         }
         let (slot, _) = self.table.volume_named(owner, name)?;
         self.delete_volume(slot);
         Ok(())
+    }
+
+    fn delete_snapshot(&mut self, slot: usize, id: u32) {
+        let mut heirs = Vec::new();
+        for (at, row) in self.table.volumes() {
+            if row.latest_snapshot == id && self.user_of(row.id).is_some() {
+                heirs.push(at);
+            }
+        }
+        self.drop_tree(TreeRoot::Snapshot(slot));
+        self.put_row(JournalRow::SnapshotDeleted(slot));
+        for at in heirs {
+            let row = invariant!(some self.table.volume(at), "only a snapshot was deleted");
+            self.live_mut(at).growth = self.table.growth_of(row);
+        }
     }
 
     fn delete_volume(&mut self, slot: usize) {

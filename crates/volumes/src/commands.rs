@@ -559,16 +559,16 @@ impl core::fmt::Display for Done<'_> {
             VolumeChange::Create { name, kind, .. } => {
                 write!(f, "created {} volume {name}", kind.name())
             }
-            VolumeChange::Snapshot { volume, name } => {
+            VolumeChange::Snapshot { volume, name, .. } => {
                 write!(f, "created snapshot {name} of {volume}")
             }
             VolumeChange::Restore { volume, snapshot } => {
                 write!(f, "rolled {volume} back to {snapshot}")
             }
-            VolumeChange::Clone { snapshot, name } => {
+            VolumeChange::Clone { snapshot, name, .. } => {
                 write!(f, "created volume {name} from {snapshot}")
             }
-            VolumeChange::Copy { volume, name } => write!(f, "copied {volume} to {name}"),
+            VolumeChange::Copy { volume, name, .. } => write!(f, "copied {volume} to {name}"),
             VolumeChange::Publish { name, .. } => write!(f, "created volume {name}"),
             VolumeChange::Delete { name } => write!(f, "deleted {name}"),
             VolumeChange::Attach { volume, tenant } => {

@@ -192,6 +192,7 @@ impl BlockPool {
     fn seal_tree(&mut self, slot: usize) {
         if let Some((live, _)) = self.live_with_row(slot) {
             self.put_row(JournalRow::Tree(slot, live.id, live.tree));
+            self.put_charge(slot);
         }
     }
 

@@ -12,6 +12,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, Sender, channel};
+use rayos_base::subject::UserId;
 
 /// Slot number shared by all distributed volumes; no local volume has it.
 pub(crate) const SLOT: usize = VOLUME_SLOTS;
@@ -32,8 +33,11 @@ pub struct DistributedVolume {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum DistributedAction {
-    /// Creates a volume of this many bytes.
-    Create(u64),
+    /// Creates a volume, which is charged to `user`.
+    Create {
+        bytes: u64,
+        user: Option<UserId>,
+    },
     /// Makes this node its writer.
     Attach,
     Delete,

@@ -4,6 +4,7 @@ use crate::limits::{VOLUME_KEY_MAX, VOLUME_NAME_MAX, VOLUME_SNAPSHOTS_MAX, VOLUM
 use crate::live::VolumeState;
 use crate::page::PageError;
 use crate::row::{RowError, VolumeName};
+use alloc::string::String;
 use core::fmt;
 use rayos_base::tenant::Tenant;
 use rayos_block::IoError;
@@ -40,6 +41,9 @@ pub enum VolumeError {
     TooLarge { max_bytes: u64 },
     #[error("the pool is full; delete a volume or a snapshot")]
     NoSpace,
+    /// A user has their share of the pool.
+    #[error("{0}")]
+    Quota(String),
     /// An object volume has reached its size limit.
     #[error("the volume is full; delete a key or use a larger volume")]
     VolumeFull,

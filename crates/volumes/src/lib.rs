@@ -22,7 +22,7 @@
 //!
 //! fn create(pool: &mut Volumes, mut run: impl FnMut(&mut Volumes)) -> Result<(), VolumeError> {
 //!     let name = VolumeName::truncated("db");
-//!     let change = VolumeChange::Create { name, kind: VolumeKind::Block, bytes: 1 << 20 };
+//!     let change = VolumeChange::Create { name, kind: VolumeKind::Block, bytes: 1 << 20, user: None };
 //!     let id = pool.submit_change(VolumeOwner::Users, change)?;
 //!     loop {
 //!         match pool.poll_change(id) {
@@ -65,6 +65,7 @@ mod request;
 pub mod row;
 mod scrub;
 mod serve;
+mod share;
 mod space_map;
 mod table;
 #[cfg(test)]
@@ -91,6 +92,7 @@ pub use page::{BLOCK_BYTES, BLOCK_SECTORS};
 pub use request::{VolumeCaller, VolumeCompletion, VolumeId, VolumeOperation, VolumeRequest};
 pub use row::{PoolRow, RowError, VolumeKind, VolumeLimits, VolumeName, is_valid_name};
 pub use scrub::{LostBlock, ScrubMode, ScrubProgress};
+pub use share::Charge;
 pub use space_map::{SpaceEntry, SpaceState};
 pub use table::VolumeTable;
 pub use view::{PoolView, SnapshotView, VolumeView};

@@ -435,8 +435,9 @@ impl BlockPool {
         self.leftovers.clear();
         for (slot, row) in self.table.volumes() {
             self.live.resize_with(slot, || None);
-            self.live
-                .push(Some(LiveVolume::new(row, VolumeState::Initializing)));
+            let mut live = LiveVolume::new(row, VolumeState::Initializing);
+            live.growth = self.table.growth_of(row);
+            self.live.push(Some(live));
             if row.owner.is_temporary() {
                 self.leftovers.push(VolumeId { slot, id: row.id });
             }

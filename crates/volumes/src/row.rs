@@ -7,9 +7,11 @@ use crate::limits::{
 };
 use crate::owner::VolumeOwner;
 use crate::page::{BlockPointer, LEVELS_MAX, POINTER_BYTES, levels_for};
+use crate::share::Charge;
 use crate::space_map::SpaceEntry;
 use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::fixed::{Full, Text, Vec};
+use rayos_base::subject::UserId;
 use rayos_base::tenant::Tenant;
 
 pub type VolumeName = Text<VOLUME_NAME_MAX>;
@@ -22,8 +24,8 @@ const WIDE_SLOT: u8 = 0x80;
 const OWNER_SHIFT: u8 = 4;
 const COUNT_AT: usize = 12;
 /// The maximum size of the rows for one change. A change writes at most one pool row, one volume row and one snapshot
-/// row. The rest is for the rows that end a transaction: the space map and the stale members.
-const CHANGE_BYTES_MAX: usize = 320;
+/// row, with their charges. The rest is for the rows that end a transaction: the space map and the stale members.
+const CHANGE_BYTES_MAX: usize = 352;
 
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,6 +112,10 @@ pub enum JournalRow {
     VolumeDeleted(usize),
     Snapshot(usize, SnapshotRow),
     SnapshotDeleted(usize),
+    /// The charge of the volume or snapshot with this id. Kernels without shares reject this row.
+    Charge(u32, Charge),
+    /// The new number of blocks in the charge of the volume with this id.
+    ChargedBlocks(u32, u32),
     /// Starts a full copy of the table. The copy continues in records that begin with `TableContinue`, and replaces the
     /// old table once `TableEnd` is read.
     TableBegin,
@@ -259,6 +265,17 @@ impl JournalRecord {
                 put(&space_map.area.to_le_bytes())?;
                 put(&space_map.root.emit())
             }
+            JournalRow::Charge(id, charge) => {
+                put(&[10])?;
+                put(&id.to_le_bytes())?;
+                put_name(&mut put, charge.user.name())?;
+                put(&charge.blocks.to_le_bytes())
+            }
+            JournalRow::ChargedBlocks(id, blocks) => {
+                put(&[11])?;
+                put(&id.to_le_bytes())?;
+                put(&blocks.to_le_bytes())
+            }
         }
     }
 
@@ -293,7 +310,7 @@ fn put_slot(put: &mut Put<'_>, tag: u8, slot: usize) -> Result<(), Full> {
     }
 }
 
-fn put_name(put: &mut Put<'_>, name: &VolumeName) -> Result<(), Full> {
+fn put_name(put: &mut Put<'_>, name: &str) -> Result<(), Full> {
     put(&[name.len() as u8])?;
     put(name.as_bytes())
 }
@@ -399,7 +416,16 @@ fn read_row(reader: &mut Reader<'_>) -> Result<JournalRow, RowError> {
             area: reader.u32()?,
             root: SpaceEntry::parse(reader.array()?),
         }),
+        10 => JournalRow::Charge(read_id(reader)?, read_charge(reader)?),
+        11 => JournalRow::ChargedBlocks(read_id(reader)?, reader.u32()?),
         _ => return Err(RowError::Value),
+    })
+}
+
+fn read_charge(reader: &mut Reader<'_>) -> Result<Charge, RowError> {
+    Ok(Charge {
+        user: UserId::named(&read_name(reader)?).ok_or(RowError::Value)?,
+        blocks: reader.u32()?,
     })
 }
 

@@ -72,8 +72,7 @@ impl Volumes {
 
     /// The free blocks that are not reserved.
     pub fn writable_blocks(&self) -> u64 {
-        let free = self.pool.counts.free().saturating_sub(self.pool.reserve());
-        u64::from(free).saturating_sub(self.pool.store_reserve)
+        self.pool.writable_blocks()
     }
 
     /// Number of further requests that can be accepted.
@@ -184,6 +183,11 @@ impl BlockPool {
     pub(crate) fn on_repaired(&mut self, completed: CompletedTransfer) {
         self.counts.end_repair(completed.spec.block);
         self.bounce_buffers.extend(completed.buffer);
+    }
+
+    pub(crate) fn writable_blocks(&self) -> u64 {
+        let free = self.counts.free().saturating_sub(self.reserve());
+        u64::from(free).saturating_sub(self.store_reserve)
     }
 
     /// The number of blocks that are reserved for map pages.
@@ -337,6 +341,13 @@ impl RunningRequest {
         };
         if is_write && pool.live_of(volume).is_some_and(is_full) {
             return RequestStep::Done(Err(VolumeError::VolumeFull));
+        }
+        if is_write {
+            match pool.check_write(&self.request) {
+                Ok(Ok(())) => {}
+                Ok(Err(refusal)) => return RequestStep::Done(Err(refusal)),
+                Err(miss) => return self.on_miss(pool, miss),
+            }
         }
         if is_write && !self.has_blocks(pool) {
             return self.wait_for_blocks(pool);

@@ -9,6 +9,7 @@ use crate::row::{
     BlockMapTree, JournalRecord, JournalRow, PoolRow, RowError, SnapshotRow, SpaceMapRow,
     VolumeName, VolumeRow, levels_of,
 };
+use crate::share::{Charge, Charges};
 use crate::space_map::SpaceLayout;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -28,6 +29,7 @@ pub struct VolumeTable {
     snapshot_slots: SortedMap<u32, usize>,
     /// The names of each owner.
     names: [BTreeMap<String, TreeRoot>; VolumeOwner::ALL.len()],
+    pub(crate) charges: Charges,
     /// Generation of the last transaction.
     generation: u64,
     /// A checkpoint being replayed, which takes effect once complete.
@@ -67,6 +69,7 @@ impl VolumeTable {
             volume_slots: SortedMap::new(),
             snapshot_slots: SortedMap::new(),
             names: Default::default(),
+            charges: Charges::default(),
             generation: 0,
             next: None,
         }
@@ -210,6 +213,8 @@ impl VolumeTable {
                 }
                 JournalRow::Pool(_)
                 | JournalRow::SpaceMap(_)
+                | JournalRow::Charge(..)
+                | JournalRow::ChargedBlocks(..)
                 | JournalRow::TableBegin
                 | JournalRow::TableContinue
                 | JournalRow::TableEnd => None,
@@ -318,7 +323,10 @@ impl VolumeTable {
                 let volume = self.volumes.get_mut(&slot).filter(|row| row.id == id);
                 volume.ok_or(RowError::Inconsistent)?.tree = tree;
             }
-            JournalRow::VolumeDeleted(slot) => require(self.remove_volume(slot).is_some())?,
+            JournalRow::VolumeDeleted(slot) => {
+                let deleted = self.remove_volume(slot).ok_or(RowError::Inconsistent)?;
+                self.charges.remove(deleted.id);
+            }
             JournalRow::Snapshot(slot, snapshot) => {
                 self.check_tree(&snapshot.tree)?;
                 self.check_identity(
@@ -337,6 +345,12 @@ impl VolumeTable {
             JournalRow::SnapshotDeleted(slot) => {
                 let deleted = self.remove_snapshot(slot).ok_or(RowError::Inconsistent)?;
                 self.reparent_children(&deleted);
+                self.charges.remove(deleted.id);
+            }
+            JournalRow::Charge(id, charge) => self.charges.set(id, charge),
+            JournalRow::ChargedBlocks(id, blocks) => {
+                let charge = self.charges.get(id).ok_or(RowError::Inconsistent)?;
+                self.charges.set(id, Charge { blocks, ..charge });
             }
             // Checkpoint markers are handled by `replay`.
             JournalRow::TableBegin | JournalRow::TableContinue | JournalRow::TableEnd => {}
@@ -360,14 +374,17 @@ impl VolumeTable {
 
     /// Moves the children of a deleted snapshot to its parent.
     fn reparent_children(&mut self, deleted: &SnapshotRow) {
+        let blocks = self.charges.new_blocks(deleted.id, &deleted.tree);
         for volume in self.volumes.values_mut() {
             if volume.latest_snapshot == deleted.id {
                 volume.latest_snapshot = deleted.parent;
+                self.charges.inherit(volume.id, &volume.tree, blocks);
             }
         }
         for snapshot in self.snapshots.values_mut() {
             if snapshot.parent == deleted.id {
                 snapshot.parent = deleted.parent;
+                self.charges.inherit(snapshot.id, &snapshot.tree, blocks);
             }
         }
     }
@@ -407,7 +424,8 @@ impl VolumeTable {
             .snapshots()
             .map(|(slot, row)| JournalRow::Snapshot(slot, row.clone()));
         let space_map = self.space_map.map(JournalRow::SpaceMap);
-        pool.chain(space_map).chain(volumes).chain(snapshots)
+        let rows = pool.chain(space_map).chain(volumes).chain(snapshots);
+        rows.chain(self.charges.rows())
     }
 }
 

@@ -117,11 +117,11 @@ pub(crate) fn seek_written(
     Ok(())
 }
 
-/// Counts the data blocks of a tree that are newer than the tree from which it started.
+/// Counts the data blocks and map pages of a tree that are newer than the tree from which it started.
 #[derive(Clone, Copy)]
 pub(crate) struct TreeGrowth {
     /// No block of the original tree has a later generation.
-    since: u64,
+    pub since: u64,
     pub blocks: u64,
 }
 
@@ -130,6 +130,12 @@ impl TreeGrowth {
         Self {
             since: tree.root.birth,
             blocks: 0,
+        }
+    }
+
+    const fn on_release(&mut self, old: BlockPointer) {
+        if old.birth > self.since {
+            self.blocks = self.blocks.saturating_sub(1);
         }
     }
 }
@@ -237,9 +243,7 @@ impl TreeWriter<'_> {
         if !old.is_none() {
             self.counts.decrement(old.block);
             self.tree.data_blocks = self.tree.data_blocks.saturating_sub(1);
-            if old.birth > self.growth.since {
-                self.growth.blocks = self.growth.blocks.saturating_sub(1);
-            }
+            self.growth.on_release(old);
         }
     }
 
@@ -288,6 +292,8 @@ impl TreeWriter<'_> {
         };
         self.counts.claim(block, 1);
         self.counts.map_pages = self.counts.map_pages.saturating_add(1);
+        self.growth.blocks += 1;
+        self.growth.on_release(pointer);
         match old {
             None => self.tree.map_pages = self.tree.map_pages.saturating_add(1),
             Some(_) if is_shared => self.unshare(pointer, frame),
@@ -330,6 +336,7 @@ impl TreeWriter<'_> {
             self.cache.drop_dirty(frame);
             self.counts.free_map_page(pointer.block);
             self.tree.map_pages = self.tree.map_pages.saturating_sub(1);
+            self.growth.on_release(pointer);
             match parent {
                 Some((above, index)) => {
                     set_entry(self.cache.bytes_mut(above), index, &BlockPointer::NONE);

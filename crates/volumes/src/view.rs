@@ -47,7 +47,8 @@ pub struct VolumeView<'a> {
     pub state: VolumeState,
     pub size_bytes: u64,
     pub referenced_bytes: u64,
-    /// The data that it holds and that was written since it was created, cloned, restored or mounted.
+    /// The data and map pages that it holds and that were written since it was created, cloned, restored or mounted. If
+    /// it is charged to a user, since its latest snapshot.
     pub new_bytes: u64,
     /// Space that deleting the volume would free; `None` until counted.
     pub exclusive_bytes: Option<u64>,

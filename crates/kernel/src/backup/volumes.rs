@@ -136,7 +136,11 @@ async fn save_blocks(
     change(
         task,
         VolumeOwner::Backup,
-        VolumeChange::Copy { volume, name },
+        VolumeChange::Copy {
+            volume,
+            name,
+            user: None,
+        },
     )
     .await?;
     let id = task.with(|cx, _| {
@@ -169,7 +173,13 @@ pub(super) async fn restore(
         change(task, owner, VolumeChange::Delete { name: own() }).await?;
     }
     let (name, bytes) = (own(), saved.bytes);
-    change(task, owner, VolumeChange::Create { name, kind, bytes }).await?;
+    let creation = VolumeChange::Create {
+        name,
+        kind,
+        bytes,
+        user: None,
+    };
+    change(task, owner, creation).await?;
     let id = task.with(|cx, _| cx.get::<Storage>().volumes.volume_named(owner, &saved.name))?;
     while let Some((first, data)) = archive.read_blocks().await? {
         let blocks = first..first.saturating_add((data.len() / BLOCK_BYTES) as u64);

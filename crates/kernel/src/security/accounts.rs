@@ -69,6 +69,7 @@ impl S3Key {
             name: name.into(),
             secret: self.secret.clone(),
             can_write: true,
+            has_quota: false,
             buckets: None,
         };
         if let Some(user) = &self.user {
@@ -76,6 +77,7 @@ impl S3Key {
                 .get::<User>(user)
                 .filter(|it| it.s3_keys.contains(&key.name))?;
             key.can_write = user.role != Role::Reader;
+            key.has_quota = user.role != Role::Admin;
             key.buckets = user.is_limited().then_some(user.buckets);
         }
         Some(key)
@@ -145,6 +147,7 @@ impl DataAccounts {
                 name: name.clone(),
                 secret: secret.clone(),
                 can_write: true,
+                has_quota: true,
                 buckets: Some(buckets.clone()),
             };
             Rc::make_mut(&mut self.s3).insert(name.clone(), key.into());

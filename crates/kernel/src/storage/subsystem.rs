@@ -79,6 +79,13 @@ impl Subsystem for Storage {
         for health in &self.disk_health {
             health.visit_warning(visit);
         }
+        for user in self.volumes.users_without_space() {
+            let text = format_args!(
+                "user {} has no space left in their share of the pool",
+                user.name()
+            );
+            visit("storage volumes", text);
+        }
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

@@ -12,6 +12,7 @@ use rayos_base::buffer::Buffer;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::sorted::SortedMap;
+use rayos_base::subject::UserId;
 use rayos_block::IoPriority;
 use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_volumes::{
@@ -265,7 +266,12 @@ pub(crate) fn find(
 }
 
 /// The change that creates a block volume.
-pub(crate) fn creation(name: &str, bytes: u64) -> VolumeChange {
+pub(crate) fn creation(name: &str, bytes: u64, user: Option<UserId>) -> VolumeChange {
     let (name, kind) = (VolumeName::truncated(name), VolumeKind::Block);
-    VolumeChange::Create { name, kind, bytes }
+    VolumeChange::Create {
+        name,
+        kind,
+        bytes,
+        user,
+    }
 }

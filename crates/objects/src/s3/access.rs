@@ -14,6 +14,8 @@ pub struct AccessKey {
     pub name: String,
     pub secret: String,
     pub can_write: bool,
+    /// Whether the data that it writes must fit into the share of the bucket. Admins' keys may fill the disks.
+    pub has_quota: bool,
     /// `None` allows all buckets.
     pub buckets: Option<Vec<String>>,
 }

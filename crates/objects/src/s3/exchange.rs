@@ -73,6 +73,7 @@ pub(crate) struct S3Call {
     pub node: ObjectNode,
     pub request: Rc<S3Request>,
     pub body: String,
+    pub has_quota: bool,
 }
 
 type Mutation = fn(&S3Call, &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter>;
@@ -385,6 +386,11 @@ impl S3Exchange {
         String::from_utf8(body).map_err(|_| MALFORMED)
     }
 
+    pub(super) fn has_quota(&self) -> bool {
+        let socket = self.socket.borrow();
+        socket.signer.as_ref().is_none_or(|key| key.has_quota)
+    }
+
     /// Reads the request's document, and runs `mutate` as a transaction.
     pub(crate) async fn edit(&mut self, mutate: Mutation) -> S3Result<XmlWriter> {
         let body = self.read_text().await?;
@@ -393,6 +399,7 @@ impl S3Exchange {
             node: self.node.clone(),
             request: self.request.clone(),
             body,
+            has_quota: self.has_quota(),
         };
         let result = xml.clone();
         self.node

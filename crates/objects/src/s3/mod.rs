@@ -106,9 +106,9 @@ impl From<ObjectStoreError> for S3Error {
             ObjectStoreError::BadName => (400, "InvalidBucketName"),
             ObjectStoreError::BadPart => (400, "InvalidPart"),
             ObjectStoreError::Full | ObjectStoreError::CatalogFull => (507, "InsufficientStorage"),
-            ObjectStoreError::TooManyObjects | ObjectStoreError::TooManyUploads => {
-                (403, "QuotaExceeded")
-            }
+            ObjectStoreError::TooManyObjects
+            | ObjectStoreError::TooManyUploads
+            | ObjectStoreError::BucketShare => (403, "QuotaExceeded"),
             ObjectStoreError::NoCatalog | ObjectStoreError::NoQuorum => (503, "ServiceUnavailable"),
             _ => (500, "InternalError"),
         };

@@ -106,6 +106,9 @@ pub(crate) fn copy(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResu
     } else if source.catalog_field() == request.name.catalog_field() {
         return Err(COPY_TO_ITSELF.into());
     }
+    if call.has_quota && source.catalog_field() != request.name.catalog_field() {
+        call.node.check_copy(&request.name.bucket, &object)?;
+    }
     let mut xml = XmlWriter::new("CopyObjectResult");
     object.attributes.add_checksum(xml.add_object(&object));
     put(&call.node, request, edit, &object).map(|()| xml)
@@ -277,6 +280,10 @@ impl S3Exchange {
                 "EntityTooLarge",
                 "use a multipart upload with parts of at most 5 GiB",
             ));
+        }
+        if self.has_quota() {
+            let bucket = &self.request.name.bucket;
+            return Ok(ObjectWriter::begin_in(&self.node, bucket, bytes).await?);
         }
         Ok(ObjectWriter::begin(&self.node, bytes).await?)
     }

@@ -6,6 +6,7 @@ mod pages;
 mod puts;
 mod restarts;
 mod runs;
+mod shares;
 pub(crate) mod simulation;
 
 use super::*;
@@ -38,7 +39,7 @@ fn sim_with_volume(hosts: usize) -> (Simulation, u64) {
 
 fn create(sim: &mut Simulation, name: &'static str, bytes: u64) -> Result<u64, ObjectStoreError> {
     sim.run_on(0, async move |node| {
-        node.volumes().create(name.into(), bytes).await
+        node.volumes().create(name.into(), bytes, None).await
     })?;
     Ok(sim.node(0).map().volumes[name].id)
 }

@@ -309,7 +309,7 @@ pub(crate) fn run_with_memtable(seed: u64, bug: Option<Bug>, bytes: usize) -> Re
     sim.run_on(0, async move |node| {
         for name in VOLUMES {
             node.volumes()
-                .create(name.into(), 20 * CHUNK_BYTES as u64)
+                .create(name.into(), 20 * CHUNK_BYTES as u64, None)
                 .await
                 .unwrap();
         }

@@ -389,8 +389,8 @@ fn one_buckets_uploads_and_parts_leave_room_for_the_others() {
     assert_contains(&call(lab, client, key, &abort, &[]), "204 OK");
 }
 
-/// Fills the disk with copies of an object, and then with small objects.
-fn fill_disk(lab: &mut Lab, key: &Key) {
+/// Fills the bucket `notes` with copies of an object, and returns the first refusal.
+fn fill_bucket(lab: &mut Lab, key: &Key) -> String {
     const BYTES: usize = 128 * 1024;
     let client = lab.request(0, 9000, &signed_head("PUT", key, &BYTES.to_string()));
     let mut left = BYTES;
@@ -405,10 +405,12 @@ fn fill_disk(lab: &mut Lab, key: &Key) {
         let line = format!("PUT /notes/big?partNumber={number}&uploadId={id}");
         call(lab, client, key, &line, &["x-amz-copy-source:notes/a"])
     });
-    assert_contains(
-        &responses.find(|it| !it.contains("200 OK")).unwrap(),
-        "storage is full",
-    );
+    responses.find(|it| !it.contains("200 OK")).unwrap()
+}
+
+/// Fills the disk with large objects, and then with small ones. Only an admin's key can.
+fn fill_disk(lab: &mut Lab, key: &Key) {
+    assert_contains(&fill_bucket(lab, key), "storage is full");
     let mut answers = (0..100).map(|number| {
         lab.world
             .exec(0, &format!("diststore put notes/{number} x"))
@@ -448,6 +450,26 @@ fn a_service_starts_with_its_volume_when_objects_have_filled_the_disk() {
     assert_contains(&lab.run("containers list"), "running");
     assert_contains(&lab.run("containers volumes show data"), "note");
     lab.run("storage write disk 0 new");
+}
+
+#[test]
+fn the_objects_of_a_bucket_leave_space_for_the_others() {
+    let lab = &mut boot_single("", with_small_disk);
+    lab.run("user create greedy --role operator --bucket notes");
+    lab.run("user create other --role operator --bucket other");
+    let [greedy, other] = ["greedy", "other"].map(|name| grant(lab, name));
+    assert_contains(&fill_bucket(lab, &greedy), "QuotaExceeded");
+    assert_contains(&lab.run("status"), "bucket notes has no space left");
+
+    lab.world.power_cycle(0);
+    lab.wait_ms(3000);
+    let copy = ["x-amz-copy-source:notes/a"];
+    expect(lab, &greedy, "PUT /notes/b", &copy, "", "QuotaExceeded");
+    expect(lab, &other, "PUT /other/a", &[], "text", "200 OK");
+    lab.run("diststore put notes/second text");
+    lab.world.put_file(0, "image", &vec![1; 512 << 10]).unwrap();
+    lab.run("vm import image disk");
+    expect(lab, &greedy, "DELETE /notes/a", &[], "", "204");
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod file_shares;
 pub mod gate;
 mod measured;
 mod owners;
+mod pool_quota;
 mod roles;
 mod tenants;
 mod tpm;

@@ -187,6 +187,7 @@ fn plant(lab: &mut Lab) {
             name: volume.clone(),
             kind: VolumeKind::Block,
             bytes: 1 << 20,
+            user: None,
         };
         run_as(lab, owner, VolumeCommand::Change(create));
         let write = VolumeCommand::WriteBlock {
@@ -201,6 +202,7 @@ fn plant(lab: &mut Lab) {
     let snapshot = VolumeChange::Snapshot {
         volume,
         name: VolumeName::truncated("image"),
+        user: None,
     };
     run_as(
         lab,

@@ -210,6 +210,7 @@ fn disk_removal_at_any_point_completes_all_requests_and_corrupts_nothing() {
             );
         }
         let change = VolumeChange::Snapshot {
+            user: None,
             volume: name("db"),
             name: name("half"),
         };

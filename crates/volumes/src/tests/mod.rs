@@ -12,6 +12,7 @@ mod owners;
 mod power_cuts;
 mod rows;
 mod scrubbing;
+mod shares;
 mod space;
 
 use super::*;
@@ -23,6 +24,7 @@ use disk::{Disks, Image};
 use power_cuts::PowerCutter;
 use rayos_base::buffer::Buffer;
 use rayos_base::prng::Prng;
+use rayos_base::subject::UserId;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoMemory, IoPriority};
 use std::vec::Vec;
@@ -55,6 +57,7 @@ pub(crate) struct Rig {
     pub number: u64,
     pub caller: VolumeCaller,
     pub owner: VolumeOwner,
+    pub user: Option<UserId>,
     /// States that recovery may produce after a power cut.
     pub allowed_states: Vec<PoolContents>,
     pub cutter: Option<PowerCutter>,
@@ -156,6 +159,7 @@ impl Rig {
             number: 0,
             caller: VolumeCaller::Kernel,
             owner: VolumeOwner::Users,
+            user: None,
             allowed_states: [PoolContents::default()].into(),
             cutter: None,
         }
@@ -408,7 +412,11 @@ impl Rig {
 
     pub(crate) fn snapshot(&mut self, volume: &str, to: &str) -> Result<(), VolumeError> {
         let (volume, name) = (name(volume), name(to));
-        self.change(VolumeChange::Snapshot { volume, name })
+        self.change(VolumeChange::Snapshot {
+            volume,
+            name,
+            user: self.user,
+        })
     }
 
     pub(crate) fn restore(&mut self, volume: &str, to: &str) -> Result<(), VolumeError> {
@@ -418,7 +426,11 @@ impl Rig {
 
     pub(crate) fn clone_snapshot(&mut self, snapshot: &str, to: &str) -> Result<(), VolumeError> {
         let (snapshot, name) = (name(snapshot), name(to));
-        self.change(VolumeChange::Clone { snapshot, name })
+        self.change(VolumeChange::Clone {
+            snapshot,
+            name,
+            user: self.user,
+        })
     }
 
     pub(crate) fn delete(&mut self, target: &str) -> Result<(), VolumeError> {
@@ -435,7 +447,12 @@ impl Rig {
 
     fn create_as(&mut self, text: &str, kind: VolumeKind, blocks: u64) -> Result<(), VolumeError> {
         let (name, bytes) = (name(text), blocks * BLOCK_BYTES as u64);
-        self.change(VolumeChange::Create { name, kind, bytes })
+        self.change(VolumeChange::Create {
+            name,
+            kind,
+            bytes,
+            user: self.user,
+        })
     }
 
     /// Cuts the power and remounts.

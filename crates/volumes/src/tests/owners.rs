@@ -55,6 +55,7 @@ fn no_other_owner_finds_or_changes_a_volume_its_snapshot_or_its_clone() {
                 VolumeChange::Copy {
                     volume: name(text),
                     name: name("x"),
+                    user: None,
                 },
                 VolumeChange::Publish {
                     volume: name(text),
@@ -96,6 +97,7 @@ fn a_mount_deletes_copies_and_imports_unless_they_were_published() {
     let copy = VolumeChange::Copy {
         volume: name("disk"),
         name: name("copy"),
+        user: None,
     };
     assert_eq!(rig.change(copy), Ok(()));
     rig.owner = VolumeOwner::Users;
@@ -141,8 +143,9 @@ fn a_clone_counts_the_shared_blocks_that_it_overwrites_as_new() {
     assert_eq!(new_blocks(&rig), 0);
     for _ in 0..2 {
         assert_eq!(rig.write("root", 0, &[5, 6, 7], true), Ok(()));
-        assert_eq!(new_blocks(&rig), 3);
+        // The fourth is the page of the map.
+        assert_eq!(new_blocks(&rig), 4);
     }
     assert_eq!(rig.execute("root", VolumeOperation::Discard, 2, 2), Ok(()));
-    assert_eq!(new_blocks(&rig), 2);
+    assert_eq!(new_blocks(&rig), 3);
 }

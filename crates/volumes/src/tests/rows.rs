@@ -7,6 +7,8 @@ use crate::row::{
     BlockMapTree, JournalRecord, JournalRow, PoolRow, RowError, SnapshotRow, SpaceMapRow,
     VolumeKind, VolumeLimits, VolumeName, VolumeRow,
 };
+use crate::share::Charge;
+use rayos_base::subject::UserId;
 use rayos_base::tenant::Tenant;
 use std::vec;
 
@@ -73,6 +75,14 @@ fn rows() -> vec::Vec<JournalRow> {
         JournalRow::VolumeDeleted(31),
         JournalRow::VolumeDeleted(256),
         JournalRow::SnapshotDeleted(4095),
+        JournalRow::Charge(
+            10,
+            Charge {
+                user: UserId::named("ann").unwrap(),
+                blocks: 14,
+            },
+        ),
+        JournalRow::ChargedBlocks(10, 15),
         JournalRow::TableBegin,
         JournalRow::TableContinue,
         JournalRow::TableEnd,
@@ -118,6 +128,7 @@ fn the_roots_of_all_changed_volumes_fit_into_one_record() {
     let mut record = JournalRecord::new(1);
     for slot in VOLUMES_MAX - VOLUME_DIRTY_PAGES_MAX..VOLUMES_MAX {
         assert_eq!(record.push(&JournalRow::Tree(slot, 1, tree())), Ok(()));
+        assert_eq!(record.push(&JournalRow::ChargedBlocks(1, 1)), Ok(()));
     }
     for row in &rows() {
         assert_eq!(record.push(row), Ok(()));

@@ -221,6 +221,7 @@ impl SnapshotVolume {
             name: self.name.clone(),
             kind: VolumeKind::Block,
             bytes: RAFT_FILES_MAX as u64 * FILE_BLOCKS * BLOCK_BYTES as u64,
+            user: None,
         };
         if self.change_failure.as_ref().is_none_or(|it| now >= it.1) {
             self.has_submitted = true;

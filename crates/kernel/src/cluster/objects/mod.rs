@@ -376,8 +376,8 @@ impl Running {
         {
             node.spawn(async move |node| {
                 let result = match action {
-                    DistributedAction::Create(bytes) => {
-                        node.volumes().create(name.to_string(), bytes).await
+                    DistributedAction::Create { bytes, user } => {
+                        node.volumes().create(name.to_string(), bytes, user).await
                     }
                     DistributedAction::Attach => node.volumes().attach(name.to_string()).await,
                     DistributedAction::Delete => node.volumes().delete(name.to_string()).await,
@@ -496,6 +496,10 @@ impl Subsystem for ObjectStore {
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
         self.health.visit_warning(visit);
+        if let Some(bucket) = self.node().and_then(ObjectNode::full_bucket) {
+            let text = format_args!("bucket {bucket} has no space left in its share of the disks");
+            visit("diststore nodes", text);
+        }
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
@@ -568,6 +572,7 @@ impl ReplicaVolume {
                     name,
                     kind: VolumeKind::Block,
                     bytes: CHUNK_COUNT * STORED_BYTES as u64,
+                    user: None,
                 },
             )
         {

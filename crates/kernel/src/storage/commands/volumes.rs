@@ -2,6 +2,7 @@
 
 use super::pool::PoolProblem;
 use crate::storage::Storage;
+use crate::storage::share::charged_user;
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use rayos_base::quantity::Quantity;
@@ -189,14 +190,20 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let word = call.text(2).unwrap_or_default();
     let bytes = parse_size(word).ok_or_else(|| not_a_size(word))?;
     let name = name_argument(call, 0)?;
+    let user = charged_user(cx, call.subject);
     // The only other type is `distributed`.
     let Some(kind) = VolumeKind::parse(call.text(1).unwrap_or("block")) else {
         cx.get::<Storage>()
             .volumes
             .check_new_name(VolumeOwner::Users, &name)?;
-        return change_distributed(cx, name, Some(bytes));
+        return change_distributed(cx, name, DistributedAction::Create { bytes, user });
     };
-    submit_change(VolumeChange::Create { name, kind, bytes })
+    submit_change(VolumeChange::Create {
+        name,
+        kind,
+        bytes,
+        user,
+    })
 }
 
 fn attach(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -212,10 +219,11 @@ fn detach(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     })
 }
 
-fn snapshot(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Snapshot {
         volume: name_argument(call, 0)?,
         name: name_argument(call, 1)?,
+        user: charged_user(cx, call.subject),
     })
 }
 
@@ -226,17 +234,18 @@ fn restore(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
     })
 }
 
-fn clone(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+fn clone(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Clone {
         snapshot: name_argument(call, 0)?,
         name: name_argument(call, 1)?,
+        user: charged_user(cx, call.subject),
     })
 }
 
 fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name_argument(call, 0)?;
     match cx.get::<Storage>().volumes.find_distributed(&name) {
-        Some(_) => change_distributed(cx, name, None),
+        Some(_) => change_distributed(cx, name, DistributedAction::Delete),
         None => submit_change(VolumeChange::Delete { name }),
     }
 }
@@ -274,16 +283,19 @@ fn scrub(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 fn change_distributed(
     kernel: &mut KernelContext,
     name: VolumeName,
-    bytes: Option<u64>,
+    action: DistributedAction,
 ) -> CommandResult {
-    let action = bytes.map_or(DistributedAction::Delete, DistributedAction::Create);
     let volumes = &mut kernel.get_mut::<Storage>().volumes;
     let receiver = volumes.change_distributed(name.clone(), action)?;
     Ok(CommandOutcome::wait(
         commands::TIMEOUT,
         async move |mut cx| {
             receiver.await??;
-            let done = bytes.map_or("deleted", |_| "created");
+            let done = if action == DistributedAction::Delete {
+                "deleted"
+            } else {
+                "created"
+            };
             cx.print_line(format_args!("{done} distributed volume {name}"));
             Ok(())
         },

@@ -22,7 +22,9 @@ use rayos_base::digest::sha256;
 use rayos_base::options::OptionSpec;
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedSet;
-use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
+use rayos_config::{
+    Claim, Configuration, Kind, OptionMap, Resource, ResourceError, ResourceKey, Schema,
+};
 use serde::{Deserialize, Serialize};
 
 pub(super) const CONTROLLER: Controller = Controller {
@@ -187,6 +189,12 @@ impl ServiceTemplate {
         options[..count].sort_indirect_by_key(|it| &it[0]);
         encode(&(&self.needs, &self.image, self.digest, options))
     }
+}
+
+/// The resource of the service that has the replica `SERVICE-ID`.
+pub(crate) fn service_key(config: &Configuration, replica: &str) -> Option<ResourceKey> {
+    let (service, _) = replica.rsplit_once('-')?;
+    Some(config.key(ServiceResource::KIND, service))
 }
 
 /// Returns the settings of each service's containers.

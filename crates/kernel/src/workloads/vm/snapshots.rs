@@ -12,6 +12,7 @@ use super::records::{
 use super::resources::VmConfig;
 use super::settings::{VmSettings, parse_name};
 use crate::storage::commands::files::is_storage_ready;
+use crate::storage::share::charged_user;
 use crate::storage::volume_client::{self, CHUNK_BYTES, VolumeTransfer, WRITE};
 use crate::subsystem::{
     Call, CommandOutcome, CommandResult, ConfigChange, KernelContext, TaskContext,
@@ -21,7 +22,7 @@ use rayos_base::digest::{Digest, Hasher};
 use rayos_base::failure::Failure;
 use rayos_base::options;
 use rayos_base::report::Report;
-use rayos_base::subject::Subject;
+use rayos_base::subject::{Subject, UserId};
 use rayos_base::time::Duration;
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 
@@ -37,12 +38,17 @@ fn disk_snapshot(of: &str) -> Result<VolumeName, Failure> {
 }
 
 /// Takes a disk snapshot and returns its name. `of` names the VM snapshot or clone that it belongs to.
-async fn snapshot_disk(cx: &mut TaskContext, disk: &str, of: &str) -> Result<VolumeName, Failure> {
+async fn snapshot_disk(
+    cx: &mut TaskContext,
+    disk: &str,
+    of: &str,
+    user: Option<UserId>,
+) -> Result<VolumeName, Failure> {
     let (volume, name) = (VolumeName::truncated(disk), disk_snapshot(of)?);
     change_volumes(
         cx,
         VolumeOwner::Users,
-        VolumeChange::Snapshot { volume, name },
+        VolumeChange::Snapshot { volume, name, user },
     )
     .await?;
     disk_snapshot(of)
@@ -75,6 +81,7 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
     let change = ConfigChange::by_caller(call, kernel);
     let planned = VmConfig::new(&settings.options, Vec::new())?;
     change.check_quota(kernel, |config| config.put(&name, &planned))?;
+    let user = charged_user(kernel, call.subject);
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         let mut parts = with_guests(&mut cx, |guests, kernel| {
             guests.new_parts(kernel, &settings)
@@ -89,13 +96,14 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
         }
         parts.restore(&saved)?;
         if !settings.volume.is_empty() {
-            let snapshot = snapshot_disk(&mut cx, &settings.volume, &name).await?;
+            let snapshot = snapshot_disk(&mut cx, &settings.volume, &name, user).await?;
             let cloned = change_volumes(
                 &mut cx,
                 VolumeOwner::Users,
                 VolumeChange::Clone {
                     snapshot: snapshot.clone(),
                     name: name.clone(),
+                    user,
                 },
             )
             .await;
@@ -150,6 +158,7 @@ impl Guests {
 pub(super) fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let claim = VmClaim::new(kernel, name_argument(call))?;
     let name = parse_name(call.text(1).unwrap_or_default())?;
+    let user = charged_user(kernel, call.subject);
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         // Size the volume for the worst case: only written blocks take up space in the pool.
         let bytes = (claim.settings.memory_bytes / 64 * 65 + RECORD_BYTES_MAX + CHUNK_BYTES)
@@ -157,10 +166,10 @@ pub(super) fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) 
         change_volumes(
             &mut cx,
             VolumeOwner::Users,
-            volume_client::creation(&name, bytes),
+            volume_client::creation(&name, bytes, user),
         )
         .await?;
-        if let Err(failure) = save(&mut cx, &claim, &name).await {
+        if let Err(failure) = save(&mut cx, &claim, &name, user).await {
             return change_volumes(&mut cx, VolumeOwner::Users, VolumeChange::Delete { name })
                 .await
                 .and(Err(failure));
@@ -173,7 +182,12 @@ pub(super) fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) 
     }))
 }
 
-async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), Failure> {
+async fn save(
+    cx: &mut TaskContext,
+    claim: &VmClaim,
+    name: &str,
+    user: Option<UserId>,
+) -> Result<(), Failure> {
     let volume = cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Users, name))?;
     let saved = claim.suspend(cx).await?;
     let mut records = VmRecordBuffer::with_manifest(&VmManifest {
@@ -219,7 +233,7 @@ async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), F
     transfer(cx, VolumeTransfer::for_chunk(volume, WRITE, written), &last).await?;
     transfer(cx, VolumeTransfer::flush(volume.id), &[]).await?;
     if !claim.settings.volume.is_empty() {
-        snapshot_disk(cx, &claim.settings.volume, name).await?;
+        snapshot_disk(cx, &claim.settings.volume, name, user).await?;
     }
     Ok(())
 }

@@ -23,7 +23,7 @@ use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hasher, Hex, sha256};
-use rayos_base::subject::Subject;
+use rayos_base::subject::{Subject, UserId};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_oci::{ContainerSpec, Event, HostRequest};
@@ -195,8 +195,8 @@ impl LinuxImage {
         sha256(&[&self.encode()])
     }
 
-    /// Makes sure that the image's snapshot exists. A node unpacks one image at a time.
-    pub async fn unpack(&self, cx: &mut TaskContext) -> Result<(), Failure> {
+    /// Makes sure that the image's snapshot exists. A node unpacks one image at a time, and charges it to `user`.
+    pub async fn unpack(&self, cx: &mut TaskContext, user: Option<UserId>) -> Result<(), Failure> {
         let (digest, turn) = (self.digest(), Rc::new(()));
         cx.with(|cx, _| cx.machine.check_virtualization())?;
         let is_unpacked = cx.poll_each_tick(|cx| {
@@ -232,7 +232,7 @@ impl LinuxImage {
         );
         change_pool(
             cx,
-            volume_client::creation(&volume, bytes.next_multiple_of(1 << 20)),
+            volume_client::creation(&volume, bytes.next_multiple_of(1 << 20), user),
         )
         .await?;
         init.boot(cx, UNPACK_MEMORY_BYTES, Vec::new()).await?;
@@ -252,6 +252,7 @@ impl LinuxImage {
             VolumeChange::Snapshot {
                 volume,
                 name: snapshot_of(&digest),
+                user,
             },
         )
         .await

@@ -215,7 +215,8 @@ impl LinuxProcess {
         spec: ContainerSpec,
         limits: SandboxLimits,
     ) -> Result<Self, Failure> {
-        image.unpack(cx).await?;
+        let user = cx.with(|cx, _| volumes::user_of(cx, &settings));
+        image.unpack(cx, user).await?;
         let mut disks = Vec::new();
         for (name, _) in &settings.volumes {
             let disk = volumes::prepare_disk(cx, name, &settings).await;
@@ -229,7 +230,15 @@ impl LinuxProcess {
             image::snapshot_of(&settings.digest),
             init.sandbox.root.clone(),
         );
-        change_pool(cx, VolumeChange::Clone { snapshot, name }).await?;
+        change_pool(
+            cx,
+            VolumeChange::Clone {
+                snapshot,
+                name,
+                user,
+            },
+        )
+        .await?;
         init.boot(cx, settings.memory_bytes, disks).await?;
         let events = init.request(&HostRequest::Start(spec));
         init.expect_event(cx, &events, Event::Started).await?;

@@ -80,7 +80,7 @@ fn with_volume(
         );
     }
     let handle =
-        cx.with(|it: &mut Containers, cx| it.volumes.open(&name, VolumeLocation::Any, cx))?;
+        cx.with(|it: &mut Containers, cx| it.volumes.open(&name, VolumeLocation::Any, None, cx))?;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         cx.poll_each_tick(|_| Some(handle.poll_ready()).filter(|it| *it != Ok(false)))
             .await?;

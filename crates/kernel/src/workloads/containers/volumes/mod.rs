@@ -24,11 +24,12 @@ use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::mem::take;
 use mount::VolumeLocation;
-pub(super) use mount::prepare_disk;
+pub(super) use mount::{prepare_disk, user_of};
 use rayos_base::log::Level;
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedSet;
+use rayos_base::subject::UserId;
 use rayos_base::time::Instant;
 use rayos_volumes::{VolumeCaller, VolumeError, VolumeId, VolumeOperation};
 use rayos_wasi::volume::{
@@ -171,6 +172,7 @@ impl ContainerVolumes {
         &mut self,
         name: &Name,
         location: VolumeLocation,
+        user: Option<UserId>,
         cx: &mut KernelContext,
     ) -> Result<VolumeHandle, String> {
         let volume = match self.open.iter().find(|it| it.borrow().name == *name) {
@@ -184,7 +186,7 @@ impl ContainerVolumes {
                     number: number.ok_or("too many volumes are in use; stop a container")?,
                     ..OpenVolume::default()
                 }));
-                let mounting = mount::start(cx, &volume, location);
+                let mounting = mount::start(cx, &volume, location, user);
                 volume.borrow_mut().mounting = Some(mounting);
                 self.open.push_mut(volume).clone()
             }
@@ -203,11 +205,12 @@ impl ContainerVolumes {
         cx: &mut KernelContext,
     ) -> Result<bool, String> {
         let location = VolumeLocation::of(&container.settings);
+        let user = user_of(cx, &container.settings);
         container.check_mounts()?;
         let handles = container
             .volumes
             .iter()
-            .map(|it| self.open(&it.0, location, cx));
+            .map(|it| self.open(&it.0, location, user, cx));
         container.mounts = handles.collect::<Result<_, _>>()?;
         container.mounts.iter().try_fold(true, |is_ready, handle| {
             let volume = handle.volume.borrow();
@@ -222,10 +225,10 @@ impl ContainerVolumes {
         self.client.step(cx);
         if !self.open.is_empty() {
             let (count, spare_bytes) = (self.open.len(), self.spare_tree_bytes());
-            let pool_blocks = cx.get::<Storage>().volumes.writable_blocks() / count as u64;
             self.open.rotate_left(1);
             for volume in &self.open {
                 let mut volume = volume.borrow_mut();
+                let pool = &cx.get::<Storage>().volumes;
                 let budget = VolumeBudget {
                     cache_bytes: self.cache_bytes() / count,
                     // A volume gets half of what the others leave, so that there is always room for another.
@@ -233,7 +236,7 @@ impl ContainerVolumes {
                     pool_blocks: volume
                         .id
                         .filter(|it| !it.is_distributed())
-                        .map(|_| pool_blocks),
+                        .map(|id| pool.writable_blocks_of(id) / count as u64),
                 };
                 // Volumes that hang must leave buffers to the others.
                 let requests_max = (BUFFERS / (count + 1)).max(1);

@@ -4,14 +4,19 @@ use super::SharedVolume;
 use super::copy::TreeAccess;
 use crate::storage::Storage;
 use crate::storage::commands::files::is_storage_ready;
+use crate::storage::share::user_of_resource;
 use crate::storage::volume_client::{self, SizedVolume, VolumeTransfer};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::resource::ContainerResource;
 use crate::workloads::containers::{ContainerSettings, Containers};
+use crate::workloads::schedule::service_key;
 use alloc::format;
 use alloc::string::String;
 use rayos_base::job::JobOptions;
 use rayos_base::oneshot::Receiver;
+use rayos_base::subject::UserId;
 use rayos_base::time::Duration;
+use rayos_config::Resource;
 use rayos_volumes::limits::VOLUME_NAME_MAX;
 use rayos_volumes::{
     DistributedAction, VolumeError, VolumeId, VolumeName, VolumeOperation, VolumeOwner,
@@ -32,6 +37,8 @@ const LOCAL_BYTES_MIN: u64 = 60 << 30;
 /// The journal of ext4 takes a quarter of this.
 const LINUX_BYTES_MIN: u64 = 64 << 20;
 const LOCAL_BYTES_MAX: u64 = 15 << 40;
+/// A user's share must hold several volumes of the default size, so that follows only a part of the free space.
+const USER_FREE_DIVISOR: u64 = 4;
 
 #[derive(Clone, Copy)]
 pub(super) enum VolumeLocation {
@@ -63,16 +70,28 @@ impl VolumeLocation {
     }
 }
 
+/// The user to whom a container's new volumes and its root disk are charged.
+pub(crate) fn user_of(cx: &KernelContext, settings: &ContainerSettings) -> Option<UserId> {
+    let config = cx.config.current();
+    let key = if settings.is_scheduled {
+        service_key(config, &settings.name)?
+    } else {
+        config.key(ContainerResource::KIND, &settings.name)
+    };
+    user_of_resource(config, &key)
+}
+
 pub(super) fn start(
     cx: &mut KernelContext,
     volume: &SharedVolume,
     location: VolumeLocation,
+    user: Option<UserId>,
 ) -> Receiver<Result<(), Failure>> {
     let (name, number) = (volume.borrow().name.clone(), volume.borrow().number);
     let access = TreeAccess::new(volume);
     cx.start_task(TIMEOUT, async move |mut cx| {
         let size = |pool: u64, _| (pool * POOL_MULTIPLE).clamp(LOCAL_BYTES_MIN, LOCAL_BYTES_MAX);
-        let found = find_or_create(&mut cx, PREFIX, &name, location, size).await?;
+        let found = find_or_create(&mut cx, PREFIX, &name, location, user, size).await?;
         cx.with(|kernel, _| kernel.get_mut::<Storage>().volumes.lock(found.id));
         access.volume()?.borrow_mut().id = Some(found.id);
         let files = replay(&mut cx, found, number).await?;
@@ -135,7 +154,16 @@ pub(crate) async fn prepare_disk(
             .unwrap_or(half_of(free))
             .clamp(LINUX_BYTES_MIN, LOCAL_BYTES_MAX)
     };
-    find_or_create(cx, LINUX_PREFIX, name, VolumeLocation::of(settings), size).await?;
+    let user = cx.with(|kernel, _| user_of(kernel, settings));
+    find_or_create(
+        cx,
+        LINUX_PREFIX,
+        name,
+        VolumeLocation::of(settings),
+        user,
+        size,
+    )
+    .await?;
     Ok(format!("{LINUX_PREFIX}{name}"))
 }
 
@@ -149,6 +177,7 @@ async fn find_or_create(
     prefix: &str,
     name: &str,
     location: VolumeLocation,
+    user: Option<UserId>,
     local_bytes: impl Fn(u64, u64) -> u64,
 ) -> Result<SizedVolume, Failure> {
     let name = &*format!("{prefix}{name}");
@@ -179,13 +208,16 @@ async fn find_or_create(
         .poll_each_tick(|it| Some(look_up(it)).filter(|it| *it != Err(VolumeError::Mounting)))
         .await;
     found.as_ref().map_or(Ok(()), |id| location.check(*id))?;
+    let pool = cx.with(|kernel, _| kernel.get::<Storage>().volumes.view());
+    let free = pool.free_bytes / user.map_or(1, |_| USER_FREE_DIVISOR);
     match (found, location) {
         (Err(VolumeError::NoVolume), VolumeLocation::Pool) => {
             let created = cx.poll_each_tick(|kernel| {
-                let volumes =
-                    Some(&kernel.get::<Storage>().volumes).filter(|it| it.can_submit_change())?;
-                let bytes = local_bytes(volumes.view().size_bytes, volumes.view().free_bytes);
-                let change = volume_client::creation(name, bytes);
+                if !kernel.get::<Storage>().volumes.can_submit_change() {
+                    return None;
+                }
+                let change =
+                    volume_client::creation(name, local_bytes(pool.size_bytes, free), user);
                 Some(kernel.with(|it: &mut Containers, kernel| {
                     it.volumes
                         .client
@@ -196,12 +228,13 @@ async fn find_or_create(
         }
         (found @ (Ok(_) | Err(VolumeError::NoVolume)), VolumeLocation::Cluster(bytes)) => {
             // A program gets ENOSPC only if its volume is full before the pool is.
-            let free = cx.with(|it, _| it.get::<Storage>().volumes.view().free_bytes);
             let bytes =
                 bytes.unwrap_or(half_of(free).clamp(LINUX_BYTES_MIN, super::DISTRIBUTED_BYTES));
-            let action = found.map_or(DistributedAction::Create(volume_bytes_for(bytes)), |_| {
-                DistributedAction::Attach
-            });
+            let bytes = volume_bytes_for(bytes);
+            let action = match found {
+                Ok(_) => DistributedAction::Attach,
+                Err(_) => DistributedAction::Create { bytes, user },
+            };
             let changed = cx.with(|kernel, _| {
                 kernel
                     .get_mut::<Storage>()

@@ -15,6 +15,7 @@ use core::cell::{Cell, RefCell};
 use rayos_base::digest::Hex;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::subject::UserId;
 use rayos_base::time::Duration;
 use rayos_volumes::{VolumeChange, VolumeError, VolumeOwner};
 
@@ -23,6 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
 #[derive(Default)]
 pub(super) struct ImportRollback {
+    /// To whom the volumes are charged.
+    user: Option<UserId>,
     volumes: RefCell<Vec<(VolumeOwner, Name)>>,
     /// Until this has succeeded, the last of `volumes` may be another command's.
     creation: RefCell<Option<Receiver<Result<(), VolumeError>>>>,
@@ -45,9 +48,14 @@ impl StagedVolume {
 impl ImportRollback {
     pub(super) async fn run(
         cx: &mut TaskContext,
+        user: Option<UserId>,
         work: impl AsyncFnOnce(&mut TaskContext, &Self) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let (rollback, (commit, committed)) = (Rc::new(Self::default()), channel());
+        let rollback = Rc::new(Self {
+            user,
+            ..Self::default()
+        });
+        let (commit, committed) = channel();
         let (shared, (finish, finished)) = (rollback.clone(), channel());
         with_guests(cx, |guests, kernel| {
             let task = kernel.start_task(TIMEOUT, async move |mut cx| {
@@ -81,7 +89,7 @@ impl ImportRollback {
     ) -> Result<StagedVolume, Failure> {
         let random: [u8; 8] = cx.with(|kernel, _| kernel.random_bytes());
         let name = Name::format(format_args!("import-{}", Hex(&random)));
-        let change = volume_client::creation(&name, bytes);
+        let change = volume_client::creation(&name, bytes, self.user);
         self.add_volume(cx, VolumeOwner::Import, &name, change)
             .await?;
         let volume =

@@ -1,0 +1,218 @@
+//! Shares of the disks, for the objects of a bucket and the volumes of a user.
+//!
+//! A volume is charged with its size, because no node knows how much of it is written. A bucket is charged with its
+//! objects and parts, and with the uploads through this node. Those through other nodes only lower what is free.
+
+use crate::catalog::{CatalogEdit, decode, records_with_prefix};
+use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES};
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::map::{ChunkExtent, PlacementMap};
+use crate::node::ObjectNode;
+use crate::{DISTSTORE_VOLUMES_MAX, ObjectRecord};
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::rc::{Rc, Weak};
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::share::ShareUsage;
+use rayos_base::subject::UserId;
+use rayos_base::time::{Duration, Instant};
+use serde::{Deserialize, Serialize};
+
+/// How long a refused bucket counts as full.
+const REFUSAL_TIME: Duration = Duration::from_secs(60);
+
+/// The record `q/VOLUME`. The volumes of admins have none.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct VolumeCharge {
+    user: String,
+    stored_bytes: u64,
+}
+
+/// The stored bytes that the catalog's records stand for. A copy of an object counts again.
+#[derive(Default)]
+pub(crate) struct DataUsage {
+    buckets: BTreeMap<Box<[u8]>, u64>,
+    object_bytes: u64,
+    volume_bytes: u64,
+}
+
+/// Space for an object that is not in the catalog yet. Dropping it frees the space.
+pub struct BucketReservation {
+    pub(crate) bucket: String,
+    stored_bytes: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct BucketReservations {
+    held: Vec<Weak<BucketReservation>>,
+    refused_bucket: String,
+    refused_until: Instant,
+}
+
+/// What data takes of a disk: whole blocks, and a header for each chunk.
+const fn stored_bytes(bytes: u64) -> u64 {
+    let blocks = bytes.div_ceil(BLOCK_BYTES as u64) + bytes.div_ceil(CHUNK_BYTES as u64);
+    blocks.saturating_mul(BLOCK_BYTES as u64)
+}
+
+pub(crate) fn charge_field(volume: &str) -> String {
+    format!("q/{volume}")
+}
+
+impl DataUsage {
+    /// Adds the data of an object or a part if `delta` is 1, and removes it if `delta` is -1.
+    pub(crate) fn count_data(&mut self, field: &[u8], extents: &[ChunkExtent], delta: i32) {
+        // The fields are `o/BUCKET/...` and `p/NUMBER/u/BUCKET/...`.
+        let position = if field.starts_with(b"p/") { 3 } else { 1 };
+        let Some(bucket) = field.split(|it| *it == b'/').nth(position) else {
+            return;
+        };
+        let bytes: u64 = extents.iter().map(|it| stored_bytes(it.bytes)).sum();
+        let change = bytes.cast_signed() * i64::from(delta);
+        self.object_bytes = self.object_bytes.saturating_add_signed(change);
+        let held = self.buckets.remove(bucket).unwrap_or(0);
+        let held = held.saturating_add_signed(change);
+        if held > 0 {
+            self.buckets.insert(bucket.into(), held);
+        }
+    }
+
+    pub(crate) fn count_volume(&mut self, record: &[u8], delta: i32) {
+        if let Ok((charge, _)) = decode::<VolumeCharge>(record) {
+            let change = charge
+                .stored_bytes
+                .cast_signed()
+                .saturating_mul(delta.into());
+            self.volume_bytes = self.volume_bytes.saturating_add_signed(change);
+        }
+    }
+}
+
+impl ObjectNode {
+    /// The size and the use of the disks, without the replicas' further copies. All nodes get equal parts of the data,
+    /// so the fullest disk decides.
+    fn disk_usage(&self) -> ShareUsage {
+        let map = self.map();
+        let mut count = 0;
+        let mut size_bytes = u64::MAX;
+        let mut free_bytes = u64::MAX;
+        for (number, node) in map.nodes.iter() {
+            if node.is_out || node.is_drained {
+                continue;
+            }
+            count += 1;
+            if let Some(disk) = self.heartbeat_of(*number).and_then(|it| it.disk) {
+                size_bytes = size_bytes.min(disk.used_bytes.saturating_add(disk.free_bytes));
+                free_bytes = free_bytes.min(disk.free_bytes);
+            }
+        }
+        let replicas = map.replicas.max(1) as u64;
+        let of_all = |bytes: u64| (bytes / replicas).saturating_mul(replicas.max(count));
+        ShareUsage {
+            what: "bytes of distributed storage",
+            capacity: of_all(size_bytes),
+            total: of_all(size_bytes) - of_all(free_bytes),
+            own: 0,
+        }
+    }
+
+    /// The use by `bucket`, and by all. That includes what is promised, but not written yet.
+    fn space_usage(&self, bucket: Option<&str>) -> ShareUsage {
+        let disks = self.disk_usage();
+        let data = &self.catalog.space.borrow().data;
+        let stored = bucket.and_then(|it| data.buckets.get(it.as_bytes()));
+        let mut own = stored.copied().unwrap_or(0);
+        // The copies that an admin makes are unlimited, and take no space.
+        let others = data.object_bytes.saturating_sub(own).min(disks.total);
+        let mut promised = (own + others).saturating_add(data.volume_bytes);
+        let state = self.state();
+        for upload in state.reservations.held.iter().filter_map(Weak::upgrade) {
+            promised = promised.saturating_add(upload.stored_bytes);
+            if bucket == Some(upload.bucket.as_str()) {
+                own += upload.stored_bytes;
+            }
+        }
+        ShareUsage {
+            total: disks.total.max(promised),
+            own,
+            ..disks
+        }
+    }
+
+    /// Fails unless the share of a bucket has room for `added_bytes` more on the disks.
+    pub(crate) fn check_bucket_share(
+        &self,
+        bucket: &str,
+        added_bytes: u64,
+    ) -> ObjectStoreResult<()> {
+        let usage = self.space_usage(Some(bucket)).plus(added_bytes);
+        if usage.check().is_ok() {
+            return Ok(());
+        }
+        let reservations = &mut self.state().reservations;
+        reservations.refused_bucket = bucket.into();
+        reservations.refused_until = self.now() + REFUSAL_TIME;
+        Err(ObjectStoreError::BucketShare)
+    }
+
+    /// Fails unless the share of a bucket has room for a copy of `object`.
+    pub(crate) fn check_copy(&self, bucket: &str, object: &ObjectRecord) -> ObjectStoreResult<()> {
+        self.check_bucket_share(bucket, stored_bytes(object.size_bytes()))
+    }
+
+    /// Takes space for a new object from the share of its bucket.
+    pub fn reserve(&self, bucket: &str, bytes: u64) -> ObjectStoreResult<Rc<BucketReservation>> {
+        let reservation = Rc::new(BucketReservation {
+            bucket: bucket.into(),
+            stored_bytes: stored_bytes(bytes),
+        });
+        self.check_bucket_share(bucket, reservation.stored_bytes)?;
+        let held = &mut self.state().reservations.held;
+        held.retain(|it| it.strong_count() > 0);
+        held.push(Rc::downgrade(&reservation));
+        Ok(reservation)
+    }
+
+    /// The bucket whose share has last refused an object on this node, if that was recently.
+    pub fn full_bucket(&self) -> Option<String> {
+        let reservations = &self.state().reservations;
+        let is_recent = self.now() < reservations.refused_until;
+        is_recent.then(|| reservations.refused_bucket.clone())
+    }
+
+    /// Charges a volume that is not in `map` yet. Every creation changes the map, so two cannot pass the check at once.
+    pub(crate) fn charge_volume(
+        &self,
+        edit: &mut CatalogEdit<'_>,
+        map: &PlacementMap,
+        user: UserId,
+        name: &str,
+        bytes: u64,
+    ) -> ObjectStoreResult<()> {
+        let mut space = self.space_usage(None);
+        let mut count = ShareUsage {
+            what: "distributed volumes",
+            capacity: DISTSTORE_VOLUMES_MAX as u64,
+            total: map.volumes.len() as u64,
+            own: 0,
+        };
+        for (_, record) in records_with_prefix(edit.catalog.table, "q/") {
+            let charge: VolumeCharge = decode(record)?.0;
+            if charge.user == user.name() {
+                space.own = space.own.saturating_add(charge.stored_bytes);
+                count.own += 1;
+            }
+        }
+        let charge = VolumeCharge {
+            user: user.name().into(),
+            stored_bytes: stored_bytes(bytes),
+        };
+        if count.plus(1).check().is_err() || space.plus(charge.stored_bytes).check().is_err() {
+            return Err(ObjectStoreError::VolumeShare);
+        }
+        edit.set(&charge_field(name), &charge);
+        Ok(())
+    }
+}

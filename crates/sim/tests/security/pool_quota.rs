@@ -1,0 +1,95 @@
+//! Operators and their workloads that take all that they can of the pool.
+
+use super::config_quota::Operator;
+use crate::api::lab::Lab;
+use crate::assert_contains;
+use rayos_sim::{DiskSettings, Settings, programs};
+
+const REFUSAL: &str = "quota exceeded";
+
+fn boot() -> Lab {
+    let mut lab = Lab::boot_with(&[""], |it| Settings {
+        disks: vec![DiskSettings::ssd(24)],
+        memory_bytes: 256 << 20,
+        ..it
+    });
+    lab.run("mkdir apps");
+    lab
+}
+
+/// Runs `line` with the numbers from 0 on in place of `#`, and returns the first refusal.
+fn repeat(lab: &mut Lab, operator: &mut Operator, line: &str) -> String {
+    let mut numbered = (0..200).map(|number| line.replace('#', &number.to_string()));
+    numbered
+        .find_map(|it| operator.run(lab, &it).err())
+        .unwrap()
+}
+
+#[test]
+fn an_operator_leaves_space_in_the_pool_to_the_others() {
+    let lab = &mut boot();
+    let mut greedy = Operator::create(lab, "greedy", "", 1);
+    let mut other = Operator::create(lab, "other", "", 2);
+    let program = programs::compile("web").unwrap();
+    lab.world.put_file(0, "apps/web.wasm", &program).unwrap();
+    let run = "containers run apps/web.wasm --name web -d --expose 80 --volume data:/data";
+    greedy.run(lab, run).unwrap();
+    lab.world
+        .put_file(0, "apps/image", &vec![1; 512 << 10])
+        .unwrap();
+    greedy
+        .run(lab, "storage create sparse block 1000G")
+        .unwrap();
+    assert_contains(
+        &repeat(lab, &mut greedy, "vm import apps/image disk#"),
+        REFUSAL,
+    );
+    assert_contains(
+        &repeat(lab, &mut greedy, "storage write sparse #G x"),
+        REFUSAL,
+    );
+    // A file system reports that it is full, and stays mounted.
+    let answer = lab.world.exec(0, "containers volumes import data apps");
+    assert_contains(&answer.text, "is full");
+    assert_contains(&lab.run("containers list"), "running");
+    other.run(lab, "vm import apps/image other").unwrap();
+    lab.run("vm import apps/image admin");
+    lab.world.power_cycle(0);
+    lab.wait_ms(3000);
+    assert_contains(&lab.run("status"), "user greedy has no space left");
+}
+
+#[test]
+fn the_volumes_of_an_operators_workloads_are_charged_to_the_operator() {
+    let lab = &mut boot();
+    let mut greedy = Operator::create(lab, "greedy", "", 1);
+    let mut other = Operator::create(lab, "other", "", 2);
+    let program = programs::compile("web").unwrap();
+    lab.world.put_file(0, "apps/web.wasm", &program).unwrap();
+    lab.run("diststore start --replicas 1");
+    assert_contains(
+        &repeat(lab, &mut greedy, "storage create v# block 1M"),
+        REFUSAL,
+    );
+    let late = greedy.run(
+        lab,
+        "containers run apps/web.wasm --name late -d --volume late:/data",
+    );
+    assert_contains(&late.unwrap_err(), "share of the volumes");
+    other.run(lab, "storage create other block 1M").unwrap();
+    assert_contains(
+        &repeat(lab, &mut greedy, "storage create d# distributed 2M"),
+        REFUSAL,
+    );
+    greedy
+        .run(
+            lab,
+            "schedule run apps/web.wasm --name service -d --volume shared:/data",
+        )
+        .unwrap();
+    lab.wait_ms(2000);
+    assert_contains(&lab.run("log warn"), "distributed volumes would exceed");
+    other
+        .run(lab, "storage create others distributed 1M")
+        .unwrap();
+}
