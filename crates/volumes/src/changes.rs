@@ -71,6 +71,12 @@ pub enum VolumeChange {
         volume: VolumeName,
         name: VolumeName,
     },
+    /// Moves the contents of a volume to `target`, a block volume *of the users* of the same size, and deletes it. The
+    /// target keeps its handle, its limits, its snapshots and its user.
+    Replace {
+        volume: VolumeName,
+        target: VolumeName,
+    },
     /// Deletes a volume or a snapshot.
     Delete {
         name: VolumeName,
@@ -267,7 +273,7 @@ impl VolumeChange {
             VolumeChange::Restore { volume, .. } => {
                 !objects.is_running_on(pool, owner, volume) && pool.reaper.has_space()
             }
-            VolumeChange::Delete { .. } => pool.reaper.has_space(),
+            VolumeChange::Delete { .. } | VolumeChange::Replace { .. } => pool.reaper.has_space(),
             _ => true,
         }
     }
@@ -342,6 +348,25 @@ impl VolumeChange {
             VolumeChange::Publish { volume, name } => {
                 pool.check_name(VolumeOwner::Users, name, distributed)?;
                 pool.table.volume_named(owner, volume).map(drop)
+            }
+            VolumeChange::Replace { volume, target } => {
+                let (_, new) = pool.table.volume_named(owner, volume)?;
+                let (_, old) = pool.table.volume_named(VolumeOwner::Users, target)?;
+                if new.kind.has_keys()
+                    || old.kind.has_keys()
+                    || old.blocks != new.blocks
+                    || old.id == new.id
+                {
+                    return Err(VolumeError::Gone);
+                }
+                check_event(volume, VolumeEvent::Delete)?;
+                pool.check_name_unlocked(VolumeOwner::Users, target)?;
+                pool.check_event(
+                    VolumeOwner::Users,
+                    target,
+                    VolumeEvent::Restore,
+                    distributed,
+                )
             }
             VolumeChange::Delete { name } => match pool.table.snapshot_named(owner, name) {
                 Ok(_) => Ok(()),
@@ -476,7 +501,10 @@ impl ChangeQueue {
                 continue;
             }
             pending.progress = ChangeProgress::Done(Ok(()));
-            let is_delete = matches!(pending.change, VolumeChange::Delete { .. });
+            let is_delete = matches!(
+                pending.change,
+                VolumeChange::Delete { .. } | VolumeChange::Replace { .. }
+            );
             pool.needs_recount |= is_delete && pool.lost_pages > 0;
             pool.has_deleted |= is_delete;
             let owner = pending.owner;
@@ -596,6 +624,7 @@ impl BlockPool {
                 live.name = name.clone();
                 Ok(())
             }
+            VolumeChange::Replace { volume, target } => self.apply_replace(owner, volume, target),
             VolumeChange::Delete { name } => self.apply_delete(owner, name),
             VolumeChange::Attach { volume, tenant } => {
                 let live = self.edit(owner, volume, |row| row.tenant = Some(*tenant))?;
@@ -745,6 +774,37 @@ impl BlockPool {
         let live = self.live_mut(slot);
         live.tree = tree;
         live.growth = TreeGrowth::starting_at(&tree);
+        self.put_row(JournalRow::Volume(slot, row));
+        self.put_charge(slot);
+        Ok(())
+    }
+
+    fn apply_replace(
+        &mut self,
+        owner: VolumeOwner,
+        volume: &VolumeName,
+        target: &VolumeName,
+    ) -> Result<(), VolumeError> {
+        let (source, row) = self.table.volume_named(owner, volume)?;
+        let tree = row.tree;
+        let (slot, row) = self.table.volume_named(VolumeOwner::Users, target)?;
+        // The target may have changed since the source was copied from it, so the tree descends from no snapshot.
+        let row = VolumeRow {
+            tree,
+            latest_snapshot: 0,
+            ..row.clone()
+        };
+        self.replaced_id = Some(self.replaced_id.map_or(row.id, |id| id.min(row.id)));
+        self.drop_tree(TreeRoot::Volume(slot));
+        // The target takes over the source's reference to the root.
+        self.live_mut(source).transition(VolumeEvent::Delete);
+        self.put_row(JournalRow::VolumeDeleted(source));
+        let live = self.live_mut(slot);
+        live.tree = tree;
+        live.growth = TreeGrowth {
+            since: 0,
+            blocks: tree.cap(u64::MAX).into(),
+        };
         self.put_row(JournalRow::Volume(slot, row));
         self.put_charge(slot);
         Ok(())

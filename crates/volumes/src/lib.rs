@@ -160,6 +160,8 @@ struct BlockPool {
     locked: Vec<VolumeId>,
     /// The volumes of temporary owners that the mount has found, until they are deleted.
     leftovers: Vec<VolumeId>,
+    /// The lowest id of a volume that the last transaction has given the tree of another.
+    replaced_id: Option<u32>,
     unmounts: u64,
     open: OpenTransaction,
     commit: CommittingTransaction,
@@ -234,6 +236,7 @@ impl Volumes {
             live: Vec::new(),
             locked: Vec::new(),
             leftovers: Vec::new(),
+            replaced_id: None,
             unmounts: 0,
             open: OpenTransaction::new(),
             commit: CommittingTransaction::default(),

@@ -1,7 +1,7 @@
 //! Owners: every volume and snapshot has one, and each has its own names.
 //!
-//! Invariant: a name is resolved only among those of the owner that the caller states. The two changes that cross
-//! owners are `VolumeChange::Copy`, from the users, and `VolumeChange::Publish`, to them.
+//! Invariant: a name is resolved only among those of the owner that the caller states. The changes that cross
+//! owners are `VolumeChange::Copy`, from the users, and `Publish` and `Replace`, to them.
 
 named_enum! {
     /// Who may find, use and change a volume or snapshot. The numbers are stored.

@@ -207,6 +207,12 @@ impl Scrub {
 
     /// Pins the next tree if requested. Called after a seal, when the table is up to date.
     pub(crate) fn maybe_pin_root(&mut self, pool: &mut BlockPool) {
+        // A tree that the walk has not reached may have moved to a volume that it has passed.
+        if let Some(id) = pool.replaced_id.take()
+            && let Some(run) = &mut self.run
+        {
+            run.last_volume = run.last_volume.min(id - 1);
+        }
         if let Some(run) = &mut self.run
             && core::mem::take(&mut run.is_pin_requested)
         {

@@ -154,6 +154,41 @@ fn a_power_cut_in_an_import_leaves_no_volume() {
     assert_eq!(volumes_of(&mut lab, VolumeOwner::Users), ["disk"]);
 }
 
+#[test]
+fn a_power_cut_in_an_import_leaves_the_old_contents() {
+    let mut lab = Lab::boot(&[""]);
+    lab.world
+        .put_file(0, "image", &vec![b'i'; 1 << 20])
+        .unwrap();
+    lab.run("storage create disk block 2M; storage write disk 0 head; storage write disk 1M tail");
+    lab.world.feed(0, b"vm import image disk\n");
+    let is_unpacking = lab.world.run_until(TIMEOUT, |world| {
+        let mut written = 0;
+        let volumes = &world.kernel(0).cx().get::<Storage>().volumes;
+        for owner in VolumeOwner::ALL {
+            volumes.visit_volumes(owner, &mut |it| {
+                written += usize::from(it.referenced_bytes > 100_000)
+            });
+        }
+        written == 2
+    });
+    assert!(is_unpacking);
+    // Whatever is written so far becomes durable.
+    let storage = lab.world.kernel(0).cx().get_mut::<Storage>();
+    let generation = storage.volumes.durable_generation();
+    storage.volumes.request_commit();
+    assert!(lab.world.run_until(TIMEOUT, |world| {
+        let volumes = &world.kernel(0).cx().get::<Storage>().volumes;
+        volumes.durable_generation() > generation
+    }));
+    lab.world.power_cycle(0);
+    assert_contains(&lab.run("storage read disk 0 4"), "head");
+    lab.run("vm import image disk");
+    lab.world.power_cycle(0);
+    assert_contains(&lab.run("storage read disk 0 4"), "iiii");
+    assert_contains(&lab.run("storage read disk 1M 4"), "tail");
+}
+
 fn kernel_owners() -> impl Iterator<Item = VolumeOwner> {
     VolumeOwner::ALL
         .into_iter()

@@ -1,8 +1,11 @@
 //! An owner reaches only its own volumes and snapshots.
 
 use super::audit::audit;
-use super::{Rig, name};
-use crate::{BLOCK_BYTES, VolumeChange, VolumeError, VolumeLimits, VolumeOperation, VolumeOwner};
+use super::{FIRST, Rig, name};
+use crate::{
+    BLOCK_BYTES, BLOCK_SECTORS, MemberState, VolumeChange, VolumeError, VolumeLimits,
+    VolumeOperation, VolumeOwner,
+};
 use rayos_base::tenant::Tenant;
 use std::string::{String, ToString};
 use std::vec::Vec;
@@ -110,6 +113,45 @@ fn a_mount_deletes_copies_and_imports_unless_they_were_published() {
     assert!(volumes_of(&rig, VolumeOwner::Backup).is_empty());
     assert_eq!(rig.read("disk", 0, 1), Ok(vec![8]));
     assert_eq!(audit(&rig, 0).volumes.len(), 1);
+}
+
+#[test]
+fn a_replaced_volume_keeps_its_snapshots_and_reaches_a_member_that_is_being_resynced() {
+    let mut rig = Rig::new(1, 2048, 2);
+    for text in ["disk", "large"] {
+        assert_eq!(rig.create(text, 1000), Ok(()));
+    }
+    assert_eq!(rig.write("disk", 0, &[1, 2], true), Ok(()));
+    assert_eq!(rig.snapshot("disk", "before"), Ok(()));
+    for block in (0..960).step_by(32) {
+        assert_eq!(rig.write("large", block, &[9; 32], false), Ok(()));
+    }
+    rig.owner = VolumeOwner::Import;
+    let copy = VolumeChange::Copy {
+        volume: name("disk"),
+        name: name("new"),
+        user: None,
+    };
+    assert_eq!(rig.change(copy), Ok(()));
+    assert_eq!(rig.write("new", 0, &[3], true), Ok(()));
+    rig.run_until_idle();
+    rig.volumes.pool.members.set_state(0, MemberState::Stale);
+    rig.disks.images[0].bytes[(FIRST + BLOCK_SECTORS) as usize * 512..].fill(0xbb);
+    assert_eq!(rig.volumes.scrub.start(&rig.volumes.pool), Ok(()));
+    // The walk is in `large` by then: behind `disk`, and before `new`.
+    rig.run_until(|it| it.view().running.filter(|walk| walk.checked > 20));
+    let replace = VolumeChange::Replace {
+        volume: name("new"),
+        target: name("disk"),
+    };
+    assert_eq!(rig.change(replace), Ok(()));
+    rig.run_until_idle();
+    assert_eq!(audit(&rig, 0), audit(&rig, 1));
+
+    let mut rig = rig.cut();
+    assert_eq!(rig.read("disk", 0, 2), Ok(vec![3, 2]));
+    assert_eq!(rig.restore("disk", "before"), Ok(()));
+    assert_eq!(rig.read("disk", 0, 2), Ok(vec![1, 2]));
 }
 
 #[test]

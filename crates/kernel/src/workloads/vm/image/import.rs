@@ -1,7 +1,7 @@
 //! Copies a disk image from a URL or a file to a volume.
 //!
 //! qcow2 needs random access, so the image is first staged in a temporary volume. Its digest and its tables are checked
-//! there, before anything is overwritten.
+//! there. It is unpacked to another one, which takes the place of the target once it is complete.
 
 use super::format::{HEADER_BYTES, IMAGE_BYTES_MAX, ImageExtent, ImageMap};
 use super::rollback::{ImportRollback, StagedVolume};
@@ -31,7 +31,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::report::{ByteCount, Report};
 use rayos_base::time::Duration;
 use rayos_http::Url;
-use rayos_volumes::{BLOCK_BYTES, VolumeOperation, VolumeOwner};
+use rayos_volumes::{BLOCK_BYTES, VolumeName, VolumeOperation, VolumeOwner};
 
 const INFLATE: JobOptions = JobOptions::long_running(Duration::from_millis(10));
 /// How much one job inflates, unless a single cluster is larger.
@@ -64,12 +64,25 @@ pub(crate) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) ->
         let find = |cx: &mut TaskContext| {
             cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Users, &name))
         };
-        if find(cx).is_ok() {
-            // A damaged cluster must not cost the volume its contents.
+        let target = find(cx).ok();
+        if target.is_some_and(|it| it.id.is_distributed()) {
+            // It cannot be cloned. At least a damaged cluster must not cost it its contents.
             image.copy_to(cx, None).await?;
             let volume = find(cx)?;
+            check_unused(cx, volume)?;
             let volume = clear(cx, volume, bytes).await?;
             image.unpack(cx, volume).await?;
+        } else if let Some(target) = target {
+            check_unused(cx, target)?;
+            let name = VolumeName::truncated(&name);
+            let staged = rollback.copy_volume(cx, name.clone()).await?;
+            let part = clear(cx, staged.volume, bytes).await?;
+            image.unpack(cx, part).await?;
+            cx.wait_until(|kernel| kernel.get::<Storage>().volumes.can_submit_change())
+                .await;
+            // A machine may have started in the meantime.
+            check_unused(cx, target)?;
+            staged.replace(cx, name).await?;
         } else {
             let name = parse_name(&name)?;
             // Fail before the work, where possible.
@@ -92,6 +105,17 @@ pub(crate) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) ->
     }))
 }
 
+fn check_unused(cx: &mut TaskContext, volume: SizedVolume) -> Result<(), Failure> {
+    let is_used = cx.with(|kernel, _| {
+        let mut disks = kernel.get::<Guests>().running().flat_map(|it| &it.disks);
+        disks.any(|it| it.volume.id == volume.id)
+    });
+    if is_used {
+        return Err("the volume is the disk of a running machine; stop the machine first".into());
+    }
+    Ok(())
+}
+
 /// Zeroes the first `bytes` of a volume, and returns that part.
 async fn clear(
     cx: &mut TaskContext,
@@ -105,13 +129,6 @@ async fn clear(
         )
         .into());
     }
-    cx.with(|kernel, _| {
-        let mut disks = kernel.get::<Guests>().running().flat_map(|it| &it.disks);
-        match disks.any(|it| it.volume.id == volume.id) {
-            true => Err("the volume is the disk of a running machine; stop the machine first"),
-            false => Ok(()),
-        }
-    })?;
     let blocks = bytes.div_ceil(BLOCK_BYTES as u64);
     let part = SizedVolume { blocks, ..volume };
     if !volume.id.is_distributed() {

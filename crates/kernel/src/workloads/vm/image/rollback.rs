@@ -43,6 +43,17 @@ impl StagedVolume {
     pub(super) async fn delete(self, cx: &mut TaskContext) -> Result<(), Failure> {
         delete_if_present(cx, VolumeOwner::Import, self.name).await
     }
+
+    /// Makes this the contents of a volume of the users, in one transaction.
+    pub(super) async fn replace(self, cx: &mut TaskContext, target: Name) -> Result<(), Failure> {
+        let volume = self.name;
+        change_volumes(
+            cx,
+            VolumeOwner::Import,
+            VolumeChange::Replace { volume, target },
+        )
+        .await
+    }
 }
 
 impl ImportRollback {
@@ -87,9 +98,29 @@ impl ImportRollback {
         cx: &mut TaskContext,
         bytes: u64,
     ) -> Result<StagedVolume, Failure> {
+        self.stage(cx, |name| volume_client::creation(&name, bytes, self.user))
+            .await
+    }
+
+    /// Clones a volume of the users.
+    pub(super) async fn copy_volume(
+        &self,
+        cx: &mut TaskContext,
+        volume: Name,
+    ) -> Result<StagedVolume, Failure> {
+        let user = self.user;
+        self.stage(cx, |name| VolumeChange::Copy { volume, name, user })
+            .await
+    }
+
+    async fn stage(
+        &self,
+        cx: &mut TaskContext,
+        creation: impl FnOnce(Name) -> VolumeChange,
+    ) -> Result<StagedVolume, Failure> {
         let random: [u8; 8] = cx.with(|kernel, _| kernel.random_bytes());
         let name = Name::format(format_args!("import-{}", Hex(&random)));
-        let change = volume_client::creation(&name, bytes, self.user);
+        let change = creation(name.clone());
         self.add_volume(cx, VolumeOwner::Import, &name, change)
             .await?;
         let volume =
