@@ -13,6 +13,7 @@ use crate::node::{ObjectNode, REQUEST_TIMEOUT};
 use crate::peer::{
     ChunkContents, ChunkError, ChunkOperation, ChunkRequest, ChunkResponse, ReplicaMessage,
 };
+use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::mem::take;
@@ -270,13 +271,40 @@ impl ObjectNode {
 /// The chunk transfers of this node's clients.
 #[derive(Default)]
 pub(crate) struct Transfers {
-    reads: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
-    writes: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
+    reads: TransferQueue,
+    writes: TransferQueue,
     /// The chunks that readers hold beyond their guaranteed number.
     read_ahead: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
     /// The window that latency allows. It grows and shrinks like that of TCP.
     congestion_window: usize,
     pub used_at: Instant,
+}
+
+/// Gives out slots in the order of arrival. Tasks are polled oldest first, so long uploads would otherwise take every
+/// slot that becomes free.
+#[derive(Default)]
+struct TransferQueue {
+    slots: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
+    /// The IDs of the tasks that wait.
+    waiting: VecDeque<u64>,
+}
+
+impl TransferQueue {
+    fn try_acquire(&self, task: u64, window: usize) -> Option<SemaphorePermit> {
+        let free = window.saturating_sub(self.slots.used_permits());
+        self.waiting.iter().take(free).find(|it| **it == task)?;
+        self.slots.try_acquire()
+    }
+}
+
+impl Transfers {
+    const fn queue(&mut self, is_write: bool) -> &mut TransferQueue {
+        if is_write {
+            &mut self.writes
+        } else {
+            &mut self.reads
+        }
+    }
 }
 
 pub(crate) struct TransferSlot {
@@ -299,19 +327,27 @@ impl QuorumClient<'_> {
     }
 
     pub(crate) async fn transfer_slot(&self, is_write: bool) -> ObjectStoreResult<TransferSlot> {
+        let task = self.node.tasks.current_id();
+        self.node
+            .state()
+            .transfers
+            .queue(is_write)
+            .waiting
+            .push_back(task);
         let permit = self.node.tasks.timeout(REQUEST_TIMEOUT, || {
             let (window, transfers) = (self.window(), &mut self.node.state().transfers);
             transfers.used_at = self.node.now();
-            let slots = match is_write {
-                true => &transfers.writes,
-                false => &transfers.reads,
-            };
-            slots
-                .try_acquire()
-                .filter(|_| slots.used_permits() <= window)
+            transfers.queue(is_write).try_acquire(task, window)
         });
+        let permit = permit.await;
+        let mut state = self.node.state();
+        state
+            .transfers
+            .queue(is_write)
+            .waiting
+            .retain(|it| *it != task);
         Ok(TransferSlot {
-            _permit: permit.await.ok_or(ObjectStoreError::NoQuorum)?,
+            _permit: permit.ok_or(ObjectStoreError::NoQuorum)?,
             started_at: self.node.now(),
         })
     }
@@ -319,7 +355,8 @@ impl QuorumClient<'_> {
     /// Ends a transfer, and adapts the window to the time that it took.
     pub(crate) fn release(&self, slot: TransferSlot) {
         let (window, transfers) = (self.window(), &mut self.node.state().transfers);
-        let in_flight = transfers.reads.used_permits() + transfers.writes.used_permits();
+        let in_flight =
+            transfers.reads.slots.used_permits() + transfers.writes.slots.used_permits();
         if self.node.now().since(slot.started_at) > LATENCY_TARGET {
             transfers.congestion_window = window / 2;
         } else if 4 * in_flight >= window {

@@ -87,6 +87,20 @@ fn concurrent_puts_take_one_commit_each_and_read_nothing() {
 }
 
 #[test]
+fn long_uploads_do_not_keep_a_later_one_waiting() {
+    let mut sim = sim_with_chunks(CHUNK_COUNT);
+    sim.node(0).state().spare_bytes = 1 << 20;
+    put(&mut sim, 0, "first", b"text");
+    let start = |key: usize| start_put(sim.node(0), &key.to_string(), vec![1; 40 * CHUNK_BYTES]);
+    let long = Vec::from_iter((0..4).map(start));
+    while sim.node(0).state().counters.written_bytes < 8 * CHUNK_BYTES as u64 {
+        sim.run_for(1);
+    }
+    put(&mut sim, 0, "short", &vec![2; 16 * CHUNK_BYTES]);
+    assert!(!long.iter().any(Receiver::is_ready));
+}
+
+#[test]
 fn renewing_a_lease_frees_its_garbage_and_wastes_no_chunks() {
     let mut sim = sim_with_chunks(CHUNK_COUNT);
     put(&mut sim, 0, "deleted", b"text");
