@@ -93,3 +93,15 @@ fn the_volumes_of_an_operators_workloads_are_charged_to_the_operator() {
         .run(lab, "storage create others distributed 1M")
         .unwrap();
 }
+
+#[test]
+fn a_clone_of_a_machine_must_fit_its_creators_share() {
+    let lab = &mut boot();
+    let mut greedy = Operator::create(lab, "greedy", "", 1);
+    let create = "vm create m# --kernel apps/kernel --memory 16M";
+    assert_contains(&repeat(lab, &mut greedy, create), REFUSAL);
+    assert_contains(&greedy.run(lab, "vm clone m0 copy").unwrap_err(), REFUSAL);
+    // The simulator runs no machine, so this is as far as a clone gets.
+    let answer = lab.world.exec(0, "vm clone m0 copy");
+    assert_contains(&answer.text, "the machine is off");
+}

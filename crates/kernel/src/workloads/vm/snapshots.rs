@@ -62,15 +62,20 @@ pub(super) fn clone_options() -> Vec<&'static options::OptionSpec<VmSettings>> {
 }
 
 pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (claim, started_at) = (VmClaim::new(kernel, name_argument(call))?, kernel.now());
+    let started_at = kernel.now();
+    let original = kernel
+        .get::<Guests>()
+        .get(name_argument(call))?
+        .settings
+        .clone();
     let name = parse_name(call.text(1).unwrap_or_default())?;
     let mut settings = VmSettings {
         name: name.clone(),
         is_scheduled: false,
-        ..claim.settings.clone()
+        ..original.clone()
     };
     settings.assign_mac(kernel.random_bytes());
-    settings.set_parent(&claim.settings.name);
+    settings.set_parent(&original.name);
     for option in &call.arguments[2..] {
         let may_differ = clone_options().iter().any(|it| option.starts_with(it.name));
         if !may_differ || settings.apply_option(option).is_err() {
@@ -81,6 +86,7 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
     let change = ConfigChange::by_caller(call, kernel);
     let planned = VmConfig::new(&settings.options, Vec::new())?;
     change.check_quota(kernel, |config| config.put(&name, &planned))?;
+    let claim = VmClaim::new(kernel, &original.name)?;
     let user = charged_user(kernel, call.subject);
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         let mut parts = with_guests(&mut cx, |guests, kernel| {
