@@ -94,6 +94,12 @@ impl ShareUsage {
         }
     }
 
+    /// How much more the user may take, for things that are counted in bytes.
+    pub fn room(&self) -> u64 {
+        let allowed = self.free().unwrap_or(0).saturating_mul(HELD_PER_FREE);
+        allowed.saturating_sub(self.own) / (HELD_PER_FREE + 1)
+    }
+
     /// Fails if the user has more than their share, or has reached into the reserve. A single unit is within every
     /// share, or nobody could take the last entry of a small table.
     pub fn check(&self) -> Result<(), Failure> {
@@ -127,6 +133,20 @@ mod tests {
                 return held;
             }
             held.push(usage.own);
+        }
+    }
+
+    #[test]
+    fn the_room_is_the_most_that_passes_the_check() {
+        for (own, total) in [(0, 0), (10, 10), (10, 500), (600, 650)] {
+            let usage = ShareUsage {
+                what: "bytes",
+                capacity: 1000,
+                total,
+                own,
+            };
+            assert!(usage.plus(usage.room()).check().is_ok());
+            assert!(usage.plus(usage.room() + 1).check().is_err());
         }
     }
 

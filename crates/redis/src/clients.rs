@@ -4,6 +4,7 @@
 //! its own clients.
 
 use crate::acl::StoreUsers;
+use crate::buffers::ClientBuffers;
 use crate::entry::{BYTE_WORK, VISIT_WORK, WorkBudget};
 use crate::script_gate::ScriptGate;
 use crate::session::{AclDenial, ClientInfo, SlowLog};
@@ -124,9 +125,7 @@ pub struct RedisClients {
     /// The newest comes first.
     pub(crate) denials: VecDeque<AclDenial>,
     pub counters: Counters,
-    /// The number of bytes that all connections hold together.
-    pub memory: usize,
-    pub memory_max: usize,
+    pub buffers: ClientBuffers,
 }
 
 impl Default for RedisClients {
@@ -136,7 +135,7 @@ impl Default for RedisClients {
 }
 
 impl RedisClients {
-    pub fn new(memory_max: usize) -> Self {
+    pub fn new(buffer_bytes: usize) -> Self {
         Self {
             channels: Subscribers::default(),
             patterns: Subscribers::default(),
@@ -159,21 +158,18 @@ impl RedisClients {
             slow_log: SlowLog::default(),
             denials: VecDeque::new(),
             counters: Counters::default(),
-            memory: 0,
-            memory_max,
+            buffers: ClientBuffers::new(buffer_bytes),
         }
-    }
-
-    pub const fn free_bytes(&self) -> usize {
-        self.memory_max.saturating_sub(self.memory)
     }
 
     /// Returns the maximum size of the replies to one entry.
     ///
-    /// A write cannot be executed again to reproduce its reply, so these replies may use a reserve above `memory_max`.
+    /// A write cannot be executed again to reproduce its reply, so these replies may use a reserve above the capacity.
     pub(crate) fn write_reply_bytes_max(&self) -> usize {
-        let limit = self.memory_max + self.memory_max / 4;
-        limit.saturating_sub(self.memory).max(GUARANTEED_BYTES)
+        let limit = self.buffers.capacity_bytes + self.buffers.capacity_bytes / 4;
+        limit
+            .saturating_sub(self.buffers.used_bytes())
+            .max(GUARANTEED_BYTES)
     }
 
     /// Returns the value that `work` will have after one more work slice. The caller must yield when `work` reaches it.
@@ -215,10 +211,11 @@ impl RedisClients {
                 topic.clients.retain(|&client| {
                     let bytes = delivered.entry(client).or_default();
                     *bytes += event.size_bytes();
+                    let account = self.connections.get(&client).and_then(|info| info.account);
                     let fits = *bytes <= 2 * STORE_OUTPUT_BYTES_MAX
-                        && self.memory + event.size_bytes() <= self.memory_max;
+                        && event.size_bytes() <= self.buffers.room_bytes(account);
                     if fits {
-                        self.memory += event.size_bytes();
+                        self.buffers.record(account, 0, event.size_bytes());
                         self.work += BYTE_WORK * event.size_bytes();
                         notify(client, event);
                     } else {
@@ -248,7 +245,7 @@ impl RedisClients {
         let work_max = *self.pattern_work_max.get_or_insert(share);
         let mut receivers = self.channels.count(channel);
         // A script or an eviction can publish far more than its entry holds.
-        let is_full = self.message_bytes > self.memory_max;
+        let is_full = self.message_bytes > self.buffers.capacity_bytes;
         if is_full && let Some(topic) = self.channels.0.remove(channel) {
             self.overflowed.extend(topic.clients);
         }
@@ -279,7 +276,7 @@ impl RedisClients {
     /// Like `publish`, for a shard channel. Patterns do not match those.
     pub(crate) fn publish_sharded(&mut self, channel: &[u8], payload: &[u8]) -> usize {
         let receivers = self.shard_channels.count(channel);
-        if self.message_bytes > self.memory_max
+        if self.message_bytes > self.buffers.capacity_bytes
             && let Some(topic) = self.shard_channels.0.remove(channel)
         {
             self.overflowed.extend(topic.clients);

@@ -30,6 +30,7 @@ extern crate rayos_base;
 
 pub mod acl;
 pub mod arguments;
+pub mod buffers;
 pub mod clients;
 pub mod commands;
 mod decimal;

@@ -6,6 +6,7 @@ use super::memory::NO_MEMORY;
 use super::{Phase, RedisSession, SessionCall, SessionContext, unknown_subcommand};
 use crate::acl::{DEFAULT_USER, StoreUser};
 use crate::arguments::Arguments;
+use crate::buffers::BufferAccount;
 use crate::clients::{ClientId, GUARANTEED_BYTES, RedisClientEvent, RedisClients};
 use crate::commands::is;
 use crate::entry::{BYTE_WORK, VISIT_WORK};
@@ -34,6 +35,8 @@ pub struct ClientInfo {
     library: Box<str>,
     library_version: Box<str>,
     user: Option<Arc<StoreUser>>,
+    /// The account that pays for messages to this connection.
+    pub(crate) account: Option<BufferAccount>,
     connected_at: Option<Instant>,
     active_at: Instant,
     command: Option<&'static str>,
@@ -285,7 +288,7 @@ fn list(
     let mut text = String::new();
     for id in ids {
         text.extend(clients.connections.get(id).map(|it| it.line(*id, now)));
-        if text.len() > RedisSession::reply_bytes_max(clients) - 64 {
+        if text.len() > session.reply_bytes_max(clients) - 64 {
             clients.work += BYTE_WORK * text.len();
             return Err(NO_MEMORY);
         }

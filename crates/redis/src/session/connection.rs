@@ -3,6 +3,7 @@
 use super::{Phase, RedisSession, SessionCall, SessionContext};
 use super::{client, describe, info, slowlog, users};
 use crate::acl::DEFAULT_USER;
+use crate::buffers::BufferAccount;
 use crate::clients::RedisClients;
 use crate::commands::{RedisCommand, database, is, local};
 use crate::error::{RedisError, RedisResult};
@@ -142,6 +143,7 @@ impl RedisSession {
         if let Some(peer) = peer.filter(|_| node.password.is_some() || named.is_some()) {
             clients.offenders.report_success(peer, node.now);
         }
+        self.switch_account(BufferAccount::of(named.as_deref()), clients)?;
         if self.user != named {
             // The previous user's subscriptions could no longer be revoked.
             self.unsubscribe_all(clients);
@@ -261,6 +263,10 @@ fn reset(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     session.set_label(|it| &mut it.name, b"", call.clients)?;
     (session.is_reply_off, session.output.is_muted) = (false, false);
     (session.is_authenticated, session.user) = (false, None);
+    // Until the next login, the account goes on paying for the replies that it has not read.
+    if !session.needs_login(call.node, call.clients) {
+        session.switch_account(None, call.clients)?;
+    }
     session.reply().status("RESET");
     Ok(())
 }

@@ -160,7 +160,7 @@ fn memory(node: &SessionContext<'_>, clients: &RedisClients) -> String {
             "number_of_functions",
             &node.state.scripts().function_count(),
         ),
-        ("mem_clients_normal", &clients.memory),
+        ("mem_clients_normal", &clients.buffers.used_bytes()),
     ])
 }
 

@@ -30,6 +30,7 @@ pub(crate) use users::AclDenial;
 
 use crate::acl::StoreUser;
 use crate::arguments::Arguments;
+use crate::buffers::BufferAccount;
 use crate::clients::{ClientId, RedisClientEvent, RedisClients};
 use crate::commands::{self, RedisCommand, RedisHandler};
 use crate::entry::{BYTE_WORK, EntryBuilder, EntryStamp, StoreEntry, WatchedKey, request_work};
@@ -202,8 +203,9 @@ pub struct RedisSession {
     wait: Option<Box<blocking::Wait>>,
     awaited_bytes: usize,
     subscriptions: Subscriptions,
-    /// This connection's share of `RedisClients::memory`.
+    /// This connection's part of `RedisClients::buffers`, and who pays for it.
     accounted: usize,
+    buffer_account: Option<BufferAccount>,
     /// When the client last read any output.
     last_progress: Instant,
 }
@@ -233,6 +235,7 @@ impl RedisSession {
             return 0;
         }
         let (mut rest, mut is_active) = (input, false);
+        let held_before = self.accounted;
         self.node = node.number;
         if let Phase::Open | Phase::Blocked { .. } = self.phase {
             self.started_at = node.now;
@@ -277,7 +280,7 @@ impl RedisSession {
         if self.phase == Phase::Open && self.batch.is_some() {
             self.phase = Phase::Ready;
         }
-        self.account(clients);
+        self.enforce_share(held_before, clients);
         self.update_info(is_active, node, clients);
         input.len() - rest.len()
     }
@@ -341,7 +344,7 @@ impl RedisSession {
             seed,
             quota: node.quota,
         };
-        let bytes_max = Self::reply_bytes_max(clients);
+        let bytes_max = self.reply_bytes_max(clients);
         let replies = self.output.buffer();
         let executed =
             node.state
@@ -386,6 +389,8 @@ impl RedisSession {
         if self.maybe_keep_waiting(node, clients) {
             return;
         }
+        let held_before = self.accounted;
+        self.trim_replies(clients);
         self.account(clients);
         self.record_batch(executed, node, clients);
         let Some(batch) = &mut self.batch else { return };
@@ -400,6 +405,7 @@ impl RedisSession {
         } else {
             self.resume();
         }
+        self.enforce_share(held_before, clients);
     }
 
     /// Fails the current batch.
@@ -448,7 +454,9 @@ impl RedisSession {
         self.unsubscribe_all(clients);
         clients.script_gate.remove(self.id);
         clients.connections.remove(&self.id);
-        clients.memory = clients.memory.saturating_sub(self.accounted);
+        clients
+            .buffers
+            .record(self.buffer_account, self.accounted, 0);
     }
 
     /// Submits the rest of the batch, unless the client was dropped meanwhile.

@@ -66,7 +66,7 @@ impl RedisSession {
             kind: batch.kind,
             entry: batch.builder.as_bytes().into(),
             is_remote: self.peer.is_some(),
-            reply_bytes_max: Self::reply_bytes_max(clients),
+            reply_bytes_max: self.reply_bytes_max(clients),
         })
     }
 

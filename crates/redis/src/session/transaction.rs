@@ -4,7 +4,7 @@ use super::config::push_settings;
 use super::memory::NO_MEMORY;
 use super::{Batch, BatchKind, Phase, RedisSession, SessionCall, SessionContext, parse_database};
 use crate::arguments::Arguments;
-use crate::clients::{GUARANTEED_BYTES, RedisClients};
+use crate::clients::RedisClients;
 use crate::commands::{KeySpec, RedisCommand, RedisHandler, find_command, is, local};
 use crate::entry::{BYTE_WORK, EntryBuilder, WatchedKey};
 use crate::error::{RedisError, RedisResult};
@@ -84,9 +84,10 @@ impl RedisSession {
         let args = wrapped
             .as_ref()
             .map_or(args, |it| Arguments::new(2 + args.len(), it));
+        let available_bytes = self.available_bytes(clients);
         let builder = &mut invariant!(some self.transaction.as_mut(), "MULTI came first").builder;
         let bytes = builder.as_bytes().len() + self.deferred.0.len() + args.size();
-        if bytes > clients.free_bytes().max(GUARANTEED_BYTES) {
+        if bytes > available_bytes {
             return Err(NO_MEMORY);
         }
         if bytes > STORE_COMMAND_BYTES_MAX && !(builder.is_empty() && self.deferred.0.is_empty()) {

@@ -47,6 +47,7 @@ mod acl;
 mod backups;
 mod blocking;
 mod book;
+mod buffers;
 mod eviction;
 mod hostile;
 mod interop;

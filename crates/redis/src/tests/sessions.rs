@@ -221,25 +221,35 @@ fn a_missed_wake_up_is_recovered_by_polling() {
 #[test]
 fn partial_commands_do_not_starve_complete_ones() {
     let mut rig = Rig::new();
-    rig.clients.memory_max = 1 << 20;
+    rig.clients.buffers.capacity_bytes = 1 << 20;
     let set = crate::resp::encode_request(&[b"SET", b"a", &[b'x'; 50_000]]);
     for _ in 0..1000 {
         let client = rig.connect();
         assert_eq!(rig.send(client, &set[..40_000]), b"");
     }
-    assert!(rig.clients.memory < 3 << 20, "{}", rig.clients.memory);
+    assert!(
+        rig.clients.buffers.used_bytes() < 3 << 20,
+        "{}",
+        rig.clients.buffers.used_bytes()
+    );
     let client = rig.connect();
     assert_eq!(rig.ask(client, "SET a 1\r\nGET a"), "+OK $1 1");
     for client in rig.sessions.keys().copied().collect::<std::vec::Vec<_>>() {
         rig.disconnect(client);
     }
-    assert_eq!((rig.clients.memory, rig.clients.connections.len()), (0, 0));
+    assert_eq!(
+        (
+            rig.clients.buffers.used_bytes(),
+            rig.clients.connections.len()
+        ),
+        (0, 0)
+    );
 }
 
 #[test]
 fn stalled_clients_are_dropped_when_memory_is_short() {
     let mut rig = Rig::new();
-    rig.clients.memory_max = 1 << 20;
+    rig.clients.buffers.capacity_bytes = 1 << 20;
     let client = rig.connect();
     let value = "x".repeat(50_000);
     rig.call(client, &[b"SET", b"a", value.as_bytes()]);
@@ -249,7 +259,11 @@ fn stalled_clients_are_dropped_when_memory_is_short() {
         session.step(b"GET a\r\n", node!(rig), &mut rig.clients);
         rig.wake(lazy);
     }
-    assert!(rig.clients.memory < 2 << 20, "{}", rig.clients.memory);
+    assert!(
+        rig.clients.buffers.used_bytes() < 2 << 20,
+        "{}",
+        rig.clients.buffers.used_bytes()
+    );
     let is_refused = |lazy| rig.sessions[&lazy].output().starts_with(b"-OOM");
     let refused = (client + 1..=client + 100)
         .filter(|lazy| is_refused(*lazy))

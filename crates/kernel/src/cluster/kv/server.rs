@@ -248,7 +248,7 @@ impl RedisServer {
     /// Picks a connection to evict if too many are unauthenticated. It is the oldest one from the address that has the
     /// most unauthenticated connections.
     fn evict(&self, clients: &mut RedisClients) -> Option<ClientId> {
-        let slots = clients.memory_max / 4 / UNAUTHENTICATED_BYTES_MAX;
+        let slots = clients.buffers.capacity_bytes / 4 / UNAUTHENTICATED_BYTES_MAX;
         if self.unauthenticated.len() <= slots.clamp(16, UNAUTHENTICATED_MAX) {
             return None;
         }

@@ -26,7 +26,10 @@ fn all_state_of_connections_is_counted_and_limited() {
             let client = store.connect();
             store.send(client, &encode(&lines.replace('@', &client.to_string())));
         }
-        let (used, counted) = (store.heap.used_bytes() - data, store.clients.memory);
+        let (used, counted) = (
+            store.heap.used_bytes() - data,
+            store.clients.buffers.used_bytes(),
+        );
         assert!(
             used <= counted && counted < QUOTA * 5 / 3,
             "{lines:.20}: {used} used, {counted} counted"
@@ -35,7 +38,7 @@ fn all_state_of_connections_is_counted_and_limited() {
         for session in store.sessions {
             session.close(&mut store.clients);
         }
-        assert_eq!(store.clients.memory, 0);
+        assert_eq!(store.clients.buffers.used_bytes(), 0);
     }
 }
 
@@ -88,6 +91,6 @@ fn a_subscriber_with_expensive_patterns_is_dropped_and_others_get_the_message() 
         for session in store.sessions {
             session.close(&mut store.clients);
         }
-        assert_eq!(store.clients.memory, 0);
+        assert_eq!(store.clients.buffers.used_bytes(), 0);
     }
 }
