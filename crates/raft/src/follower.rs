@@ -2,6 +2,7 @@
 
 use crate::message::{AppendEntries, AppendReject, AppendResponse, RaftMessageBody, SnapshotChunk};
 use crate::node::{Raft, Role};
+use crate::persistence::SnapshotRequest;
 use crate::snapshot::SnapshotBuilder;
 use crate::{
     FILE_CHUNKS_MAX, Index, LogPosition, Member, RAFT_CHUNK_BYTES, RAFT_CHUNKS_IN_FLIGHT_MAX,
@@ -57,16 +58,24 @@ impl Raft {
     /// there is an `unapplied_snapshot`.
     ///
     /// The node keeps its log and its vote, so it never forgets what it has acknowledged. If its log has the snapshot's
-    /// entries, the snapshot is saved like one of its own.
+    /// entries, the snapshot is saved like one of its own. The request survives a restart; see `requested_after`.
     pub const fn request_snapshot(&mut self) {
-        self.snapshots.is_requested = true;
+        self.snapshots.request = Some(SnapshotRequest {
+            after: self.applied,
+            is_written: false,
+        });
+    }
+
+    /// The index at which a snapshot was requested, until `next_committed` has yielded one.
+    pub fn requested_after(&self) -> Option<Index> {
+        Some(self.snapshots.request?.after)
     }
 
     /// The index that a requested snapshot has to exceed, unless this node has or is saving such a snapshot.
     fn snapshot_after(&self) -> Option<Index> {
         let saving = self.snapshots.saving.as_ref();
         let newest = saving.map_or(self.snapshot_index(), |it| it.snapshot.at.index);
-        (self.snapshots.is_requested && newest <= self.applied).then_some(self.applied)
+        self.requested_after().filter(|after| newest <= *after)
     }
 
     fn needs_snapshot_at(&self, index: Index) -> bool {

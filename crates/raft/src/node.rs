@@ -158,6 +158,13 @@ impl Raft {
             scratch: Vec::new(),
         };
         raft.expire_timer_if_sole_voter();
+        if raft.membership().has_majority(|member| member == raft.me) {
+            // No other node can lead and send a snapshot, so this node's data is all there is.
+            raft.snapshots.request = None;
+        } else if raft.snapshots.request.is_some() {
+            // This node's own snapshot may hold the damage, so it is never loaded.
+            raft.applied = raft.snapshot_index();
+        }
         Ok(raft)
     }
 
@@ -317,7 +324,7 @@ impl Raft {
     pub fn next_committed(&mut self) -> Option<Committed> {
         if let Some(snapshot) = self.unapplied_snapshot().cloned() {
             self.applied = snapshot.at.index;
-            self.snapshots.is_requested = false;
+            self.snapshots.request = None;
             return Some(Committed::Snapshot(snapshot));
         }
         if self.applied == self.commit {
@@ -336,7 +343,8 @@ impl Raft {
     /// The snapshot that `next_committed` will yield next. A caller that needs several ticks to load it does so first.
     pub fn unapplied_snapshot(&self) -> Option<&Rc<RaftSnapshot>> {
         let latest = self.snapshots.latest.as_ref();
-        latest.filter(|snapshot| snapshot.at.index > self.applied)
+        let after = self.requested_after().unwrap_or(self.applied);
+        latest.filter(|snapshot| snapshot.at.index > after)
     }
 
     /// Whether the state machine has to load a snapshot file before it can go on.
@@ -369,6 +377,7 @@ impl Raft {
             records.push(RaftRecord::Entries { first, entries });
             first += count;
         }
+        records.extend(self.requested_after().map(RaftRecord::Corrupt));
         records
     }
 

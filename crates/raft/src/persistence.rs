@@ -32,8 +32,8 @@ pub(crate) struct RaftSnapshots {
     retry_at: Instant,
     /// Whether the last snapshot was begun inline and did not fit.
     needs_file: bool,
-    /// Whether the state machine has asked for the leader's snapshot.
-    pub is_requested: bool,
+    /// Set until the state machine has the leader's snapshot that it asked for.
+    pub request: Option<SnapshotRequest>,
     /// Whether new entries have to wait for a snapshot.
     pub is_throttled: bool,
     /// When `latest` was saved and how long that took, or `None` if it was saved before this boot.
@@ -42,6 +42,13 @@ pub(crate) struct RaftSnapshots {
     pub receiving: Option<IncomingSnapshot>,
     /// WAL records before this LSN are no longer needed.
     pub needed_from: Option<Lsn>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct SnapshotRequest {
+    /// The state at this index was corrupt, so this node's snapshots up to it may be too.
+    pub after: Index,
+    pub is_written: bool,
 }
 
 impl RaftSnapshots {
@@ -131,6 +138,10 @@ impl Raft {
             let lsn = write(&RaftRecord::Entries { first, entries })?;
             self.log.on_written(first, count, lsn);
         }
+        if let Some(request) = self.snapshots.request.as_mut().filter(|it| !it.is_written) {
+            write(&RaftRecord::Corrupt(request.after))?;
+            request.is_written = true;
+        }
         // Write one snapshot record at a time, so that a snapshot never holds up votes and entries.
         if let Some(saving) = &mut self.snapshots.saving
             && saving
@@ -139,6 +150,11 @@ impl Raft {
             && let Some(record) = saving.next_record(identity, &self.hard_state)
         {
             saving.on_written(&record, write(&record)?);
+            // Like the vote, the request has to survive the truncation that follows this snapshot.
+            if let (RaftRecord::Vote { .. }, Some(request)) = (record, &mut self.snapshots.request)
+            {
+                request.is_written = false;
+            }
         }
         Some(())
     }
@@ -331,6 +347,8 @@ pub enum RaftRecord {
     Chunk { number: u32, bytes: Arc<[u8]> },
     /// The snapshot is complete.
     Snapshot(SnapshotEnd),
+    /// The state machine was corrupt at this index. Only a snapshot that goes beyond it may be loaded.
+    Corrupt(Index),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -389,6 +407,9 @@ impl RaftRecord {
                 out.put(end.at).u32(end.chunks);
                 end.members.emit(out.u8(end.replaces_log.into()));
             }
+            Self::Corrupt(index) => {
+                out.u8(6).u64(*index);
+            }
         }
         let (mut parts, mut start) = (Vec::with_capacity(2 * data_at.len() + 1), 0);
         for (data, position) in data_at {
@@ -427,6 +448,7 @@ impl RaftRecord {
                 replaces_log: reader.flag()?,
                 members: Arc::new(Membership::parse(&mut reader)?),
             }),
+            6 => Self::Corrupt(reader.term_or_index()?),
             _ => return Err(DecodeError::Malformed),
         };
         reader.expect_end()?;
@@ -444,6 +466,7 @@ pub struct RaftRecovery {
     chunks: Vec<Arc<[u8]>>,
     /// LSN of the vote record that precedes `chunks`.
     chunks_from: Option<Lsn>,
+    corrupt_at: Option<Index>,
     needed_from: Option<Lsn>,
 }
 
@@ -473,6 +496,7 @@ impl RaftRecovery {
                 }
             }
             RaftRecord::Snapshot(end) => self.replay_snapshot(lsn, end),
+            RaftRecord::Corrupt(index) => self.corrupt_at = Some(index),
         }
         Ok(())
     }
@@ -544,7 +568,14 @@ impl RaftRecovery {
         }
         let (_, mut hard_state) = self.vote.unwrap_or_default();
         hard_state.enter_term(self.log.last().term);
+        let unrepaired = self
+            .corrupt_at
+            .filter(|index| self.log.base().index <= *index);
         let snapshots = RaftSnapshots {
+            request: unrepaired.map(|after| SnapshotRequest {
+                after,
+                is_written: true,
+            }),
             latest: self.snapshot,
             files: self.files,
             ..RaftSnapshots::default()

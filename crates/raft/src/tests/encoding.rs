@@ -172,6 +172,7 @@ fn record_encoding_is_stable() {
             RaftRecord::Chunk { number, bytes },
             "03 01000000 78797a".into(),
         ),
+        (RaftRecord::Corrupt(9), "06 0900000000000000".into()),
         (
             RaftRecord::Snapshot(end),
             "04 0600000000000000 0900000000000000 02000000 01 01 02 0201000000000000 22".into(),

@@ -201,6 +201,40 @@ fn a_follower_that_requests_a_snapshot_gets_a_new_one_and_keeps_its_log() {
 }
 
 #[test]
+fn a_request_for_a_snapshot_survives_truncation_and_images_until_a_newer_snapshot_is_saved() {
+    fn recovered_request(records: impl Iterator<Item = Vec<u8>>) -> Option<Index> {
+        let mut recovery = RaftRecovery::default();
+        for (lsn, record) in (1..).zip(records) {
+            recovery.replay(rayos_wal::Lsn(lsn), &record).unwrap();
+        }
+        Some(recovery.finish().unwrap().2.request?.after)
+    }
+    let after_truncation = |node: &Node| {
+        let needed = node.raft.oldest_needed_lsn().unwrap();
+        let records = node.log.records().filter(|(lsn, _)| *lsn >= needed);
+        recovered_request(records.map(|(_, record)| record.to_vec()))
+    };
+    let mut node = Node::leader();
+    let applied = node.raft.applied_index();
+    // The damage is found while a snapshot of it is on its way to the disk.
+    let mut builder = node.raft.begin_snapshot(Instant::ZERO, 1).unwrap();
+    builder.write(&[7; 100]).unwrap();
+    node.raft.save_snapshot(builder);
+    node.raft.request_snapshot();
+    node.step(Instant::ZERO);
+    node.run();
+    assert_eq!(after_truncation(&node), Some(applied));
+    let image = node.raft.to_records().into_iter().map(|record| {
+        let mut bytes = Vec::new();
+        record.emit(&mut bytes);
+        bytes
+    });
+    assert_eq!(recovered_request(image), Some(applied));
+    node.snapshot(1);
+    assert_eq!(after_truncation(&node), None);
+}
+
+#[test]
 fn a_file_is_sent_in_a_window_and_no_faster_than_the_follower_writes_it() {
     let (mut leader, mut new) = (Node::leader(), Node::new(2));
     leader.snapshot(0);

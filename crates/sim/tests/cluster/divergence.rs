@@ -117,6 +117,43 @@ fn a_leader_or_a_shard_replica_that_differs_serves_no_read_and_is_rebuilt() {
 }
 
 #[test]
+fn a_replica_that_differs_serves_no_read_after_a_reboot_either() {
+    let mut world = cluster_with(3, |_, _| {});
+    assert_eq!(redis(&mut world, 0, "SET a right"), "+OK");
+    wait(&mut world, 1);
+    let node = (0..3)
+        .find(|node| !replica(&mut world, *node, 0).is_leader())
+        .unwrap();
+    plant(&mut world, node, 0, "a");
+    // The damage reaches the disk.
+    let now = world.now();
+    replica(&mut world, node, 0).advance_snapshot(now, true, 0);
+    wait(&mut world, 1);
+    assert!(
+        replica(&mut world, node, 0)
+            .raft
+            .latest_snapshot()
+            .is_some()
+    );
+    skip_to_next_pass(&mut world, 3);
+    run_until_found(&mut world, node, 0);
+    // The others cannot repair it before it reboots.
+    for other in (0..3).filter(|other| *other != node) {
+        world.pause(other, Duration::from_secs(2));
+    }
+    world.run_for(Duration::from_millis(100));
+    world.power_cycle(node);
+    wait(&mut world, 1);
+    assert_contains(
+        &world.exec(node, "status all").text,
+        "differs from the majority",
+    );
+    wait(&mut world, 4);
+    assert_eq!(redis(&mut world, node, "GET a"), "$5\r\nright");
+    assert_equal(&mut world, 0);
+}
+
+#[test]
 fn two_replicas_that_differ_raise_an_alert_and_keep_their_data() {
     let mut world = cluster_with(2, |_, _| {});
     assert_eq!(redis(&mut world, 0, "SET a right"), "+OK");

@@ -100,6 +100,7 @@ pub enum ApplyOutcome {
 impl Replica {
     pub fn new(raft: Raft, crash_guard: &'static CrashGuard) -> Self {
         Self {
+            error: raft.requested_after().map(ApplyError::Corrupt),
             raft,
             state: StoreState::default(),
             dedup: DedupTable::default(),
@@ -114,7 +115,6 @@ impl Replica {
             loading: None,
             responses: Vec::new(),
             backup: None,
-            error: None,
             crash_guard,
             skips: BTreeSet::new(),
             scanned: 0,
