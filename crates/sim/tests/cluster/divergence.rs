@@ -154,6 +154,29 @@ fn a_replica_that_differs_serves_no_read_after_a_reboot_either() {
 }
 
 #[test]
+fn status_names_a_difference_within_30_s_and_looking_for_one_writes_nothing() {
+    for is_idle in [true, false] {
+        let mut world = cluster_with(3, |_, _| {});
+        assert_eq!(redis(&mut world, 0, "SET a right"), "+OK");
+        wait(&mut world, 1);
+        if is_idle {
+            let last = replica(&mut world, 0, 0).raft.status().last;
+            wait(&mut world, 13);
+            assert_eq!(replica(&mut world, 0, 0).raft.status().last, last);
+        }
+        plant(&mut world, 1, 0, "a");
+        let deadline = world.now() + Duration::from_secs(30);
+        while !world.exec(1, "status").text.contains("has differed") {
+            if !is_idle {
+                redis(&mut world, 0, "INCR n");
+            }
+            wait(&mut world, 1);
+            assert!(world.now() < deadline, "idle: {is_idle}");
+        }
+    }
+}
+
+#[test]
 fn two_replicas_that_differ_raise_an_alert_and_keep_their_data() {
     let mut world = cluster_with(2, |_, _| {});
     assert_eq!(redis(&mut world, 0, "SET a right"), "+OK");

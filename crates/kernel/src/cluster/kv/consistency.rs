@@ -4,6 +4,9 @@
 //! digest when it applies that entry, so all see the same state, and sends it to the others. A replica that a majority
 //! contradicts stops, and requests a snapshot. Without a majority, nobody knows who is right: the leader repeats that
 //! slice, and the replicas only raise an alert.
+//!
+//! Checks write to the disks, so they are rare. Between them, the followers send the leader probes: digests of the first
+//! slice, which has all sizes and counters. A probe needs no entry, and one that differs only brings the checks forward.
 
 use super::replica::{ApplyError, Replica};
 use alloc::vec::Vec;
@@ -21,8 +24,14 @@ const CHECK: u8 = 3;
 const PASS_PAUSE: Duration = Duration::from_secs(60);
 const SLICE_PAUSE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// Replicas probe when their state's clock enters a new period, which is after the same entry on all of them.
+const PROBE_PERIOD_MS: u64 = 10_000;
+/// That clock stands still while nothing is written. The replicas then probe after this time, again at the same entry.
+const IDLE_PROBE_PAUSE: Duration = Duration::from_secs(12);
+/// A replay passes through many periods.
+const PROBE_PAUSE_MIN: Duration = Duration::from_secs(5);
 
-/// A replica's digest for the check entry at `index`.
+/// A replica's digest after the entry at `index`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DigestReport {
     pub identity: u64,
@@ -45,6 +54,11 @@ pub(super) struct ConsistencyChecks {
     pub is_disputed: bool,
     /// The differences that have not been counted for the alert yet.
     pub mismatches: u64,
+    /// The latest probe of each member, including this one.
+    probes: SortedMap<NodeId, DigestReport>,
+    pub unsent_probe: Option<DigestReport>,
+    probed_at: Option<Instant>,
+    probe_period: u64,
 }
 
 pub(super) struct UndecidedCheck {
@@ -69,6 +83,48 @@ impl Replica {
             // If the log is full, the retry does it.
             let _ = self.raft.propose(entry.into());
         }
+    }
+
+    /// Computes a probe if one is due. Call it between any two entries.
+    pub(super) fn probe(&mut self, now: Instant, clients: &mut RedisClients) {
+        let period = self.state.clock_ms() / PROBE_PERIOD_MS;
+        let pause = if period == self.checks.probe_period {
+            IDLE_PROBE_PAUSE
+        } else {
+            PROBE_PAUSE_MIN
+        };
+        self.checks.probe_period = period;
+        let probed_at = *self.checks.probed_at.get_or_insert(now);
+        if now < probed_at + pause || self.raft.membership().member_configs().len() < 2 {
+            return;
+        }
+        self.checks.probed_at = Some(now);
+        let index = self.raft.applied_index();
+        let first = DigestCursor::default();
+        let Some(slice) = self.guarded((index, false), &[], |it| it.state.digest_slice(first))
+        else {
+            return;
+        };
+        clients.work += slice.work;
+        let me = self.raft.local_member();
+        let own = DigestReport {
+            identity: me.identity,
+            index,
+            digest: slice.digest,
+        };
+        self.checks.unsent_probe = Some(own);
+        self.on_probe(now, me.node, own);
+    }
+
+    pub(super) fn on_probe(&mut self, now: Instant, node: NodeId, probe: DigestReport) {
+        let checks = &mut self.checks;
+        let differs =
+            |other: &DigestReport| other.index == probe.index && other.digest != probe.digest;
+        if checks.probes.values().any(differs) {
+            checks.cursor = DigestCursor::default();
+            checks.due = Some(now);
+        }
+        checks.probes.insert(node, probe);
     }
 
     pub(super) fn apply_check(

@@ -41,6 +41,7 @@ pub enum KvMessage<'a> {
     ClockRequest(Instant),
     ClockReply(Instant, ClockReading),
     Digest(ShardId, DigestReport),
+    Probe(ShardId, DigestReport),
 }
 
 /// Announces a node, so that it can be added to the cluster if its disk is empty.
@@ -71,8 +72,10 @@ impl<'a> KvMessage<'a> {
             Self::Shards(bundle) => out.u8(8).bytes(bundle),
             Self::ClockRequest(sent) => out.u8(9).u64(sent.as_nanos()),
             Self::ClockReply(sent, reading) => reading.emit(out.u8(10).u64(sent.as_nanos())),
-            Self::Digest(shard, it) => {
-                out.u8(11).u32(*shard).u64(it.identity);
+            Self::Digest(shard, it) | Self::Probe(shard, it) => {
+                let is_probe = matches!(self, Self::Probe(..));
+                out.u8(if is_probe { 12 } else { 11 });
+                out.u32(*shard).u64(it.identity);
                 out.u64(it.index).u32(it.digest)
             }
         };
@@ -109,19 +112,21 @@ impl<'a> KvMessage<'a> {
                 Instant::from_nanos(reader.u64()?),
                 ClockReading::parse(&mut reader)?,
             ),
-            11 => Self::Digest(
-                reader.u32()?,
-                DigestReport {
-                    identity: reader.u64()?,
-                    index: reader.term_or_index()?,
-                    digest: reader.u32()?,
-                },
-            ),
+            11 => Self::Digest(reader.u32()?, parse_report(&mut reader)?),
+            12 => Self::Probe(reader.u32()?, parse_report(&mut reader)?),
             _ => return Err(DecodeError::Malformed),
         };
         reader.expect_end()?;
         Ok(message)
     }
+}
+
+fn parse_report(reader: &mut WireReader<'_>) -> Result<DigestReport, DecodeError> {
+    Ok(DigestReport {
+        identity: reader.u64()?,
+        index: reader.term_or_index()?,
+        digest: reader.u32()?,
+    })
 }
 
 /// Identifies a proposed entry. A resent entry has the same ID and is applied only once.

@@ -175,6 +175,7 @@ impl Replica {
         if self.error.is_some() || !self.load_inline_snapshot() || self.holds_too_much() {
             return None;
         }
+        self.probe(now, clients);
         let committed = self.raft.next_committed()?;
         let (index, work) = (self.raft.applied_index(), clients.work);
         let outcome = match committed {

@@ -253,12 +253,18 @@ impl RunningStore {
         Some(self.replicas_mut().find(|it| it.0 == shard)?.1)
     }
 
-    /// Proposes the checks that are due, and sends each new digest to the other members of its group.
+    /// Proposes the checks that are due, and sends each new digest to the other members, or a probe to the leader.
     fn compare_replicas(&mut self, now: Instant, cluster: &mut Cluster) {
         let mut mismatches = 0;
         for (shard, replica) in self.replicas_mut() {
             replica.propose_check(now);
             mismatches += core::mem::take(&mut replica.checks.mismatches);
+            let probe = replica.checks.unsent_probe.take();
+            if let (Some(probe), Some(leader)) = (probe, replica.raft.leader_node())
+                && !replica.is_leader()
+            {
+                send(cluster, leader.0, KvMessage::Probe(shard, probe));
+            }
             let Some(report) = replica.checks.unsent.take() else {
                 continue;
             };
@@ -804,6 +810,11 @@ impl RunningStore {
                 Ok(KvMessage::Digest(shard, report)) => {
                     if let Some(replica) = self.replica_mut(shard) {
                         replica.on_digest(now, node, report);
+                    }
+                }
+                Ok(KvMessage::Probe(shard, probe)) => {
+                    if let Some(replica) = self.replica_mut(shard) {
+                        replica.on_probe(now, node, probe);
                     }
                 }
                 Ok(KvMessage::Shards(bundle)) => self
