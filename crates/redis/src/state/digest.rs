@@ -1,16 +1,18 @@
 //! Checksums of the replicated state, by which replicas compare themselves.
 //!
-//! A slice covers a bounded range of keys, or of one key's elements, so computing it does not stall a node. Only a
-//! stream's consumer groups are never split. Replicas that compute the same slice after the same entry get the same
-//! digest, whether or not they were loaded from a snapshot. As in etcd, it is a CRC-32C: it finds faults, not attacks.
+//! A slice covers a bounded range of keys, or of one key's elements, so computing it does not stall a node.
+//! Replicas that compute the same slice after the same entry get the same digest, whether or not they were loaded from
+//! a snapshot. As in etcd, it is a CRC-32C: it finds faults, not attacks.
 
 use super::StoreState;
 use super::snapshot::Sink;
-use super::stream::EntryId;
+use super::stream::{ConsumerGroup, EntryId, Stream};
 use super::table::{QuotaSize, Table};
 use super::value::Value;
 use crate::STORE_DIGEST_SLICE_BYTES;
 use crate::entry::BYTE_WORK;
+use alloc::boxed::Box;
+use core::ops::Bound;
 use rayos_base::crc32c;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +20,7 @@ use serde::{Deserialize, Serialize};
 const VISIT_BYTES: usize = 64;
 
 /// Where a slice begins. The default is the first slice.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct DigestCursor {
     database: usize,
     hash: u64,
@@ -26,9 +28,24 @@ pub struct DigestCursor {
     collisions: usize,
     /// A position in a table, an index or a stream's entry ID, depending on the key's type.
     element: u128,
+    /// Set once a stream's entries are done.
+    group: Option<GroupCursor>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct GroupCursor {
+    name: Box<[u8]>,
+    position: GroupPosition,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+enum GroupPosition {
+    Start,
+    Consumer(Box<[u8]>),
+    Pending(EntryId),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DigestSlice {
     pub digest: u32,
     /// The next slice, unless this is the last one.
@@ -41,6 +58,7 @@ pub struct DigestSlice {
 struct Hasher {
     digest: u32,
     bytes: usize,
+    has_element: bool,
 }
 
 impl Sink for Hasher {
@@ -69,18 +87,80 @@ impl Hasher {
         }
     }
 
-    /// Adds the elements from position `from` on, and at least one. Returns the next position if some are left.
+    /// Adds an element unless the slice is full. The first one always fits, so that every slice makes progress.
+    fn maybe_add_element(&mut self, parts: &[&[u8]]) -> bool {
+        if self.is_full() && self.has_element {
+            return false;
+        }
+        self.has_element = true;
+        self.add_record(parts);
+        true
+    }
+
+    /// Adds a stream's consumer groups from a position on. Returns the next position if something is left.
+    fn add_groups(&mut self, stream: &Stream, from: Option<&GroupCursor>) -> Option<GroupCursor> {
+        let first = from.map_or(Bound::Unbounded, |it| Bound::Included(&*it.name));
+        for (name, group) in stream.groups().range::<[u8], _>((first, Bound::Unbounded)) {
+            let start = match from {
+                Some(cursor) if cursor.name == *name => &cursor.position,
+                _ => &GroupPosition::Start,
+            };
+            if let Some(position) = self.add_group(name, group, start) {
+                let name = name.clone();
+                return Some(GroupCursor { name, position });
+            }
+        }
+        None
+    }
+
+    fn add_group(
+        &mut self,
+        name: &[u8],
+        group: &ConsumerGroup,
+        from: &GroupPosition,
+    ) -> Option<GroupPosition> {
+        let mut first_consumer = Some(&[][..]);
+        let mut first_pending = EntryId::MIN;
+        match from {
+            GroupPosition::Start => {
+                if !self.maybe_add_element(&[name]) {
+                    return Some(GroupPosition::Start);
+                }
+                let read = group.entries_read;
+                self.add_numbers(&[group.last_id.0, group.last_id.1]);
+                self.add_numbers(&[read.is_some().into(), read.unwrap_or(0)]);
+            }
+            GroupPosition::Consumer(name) => first_consumer = Some(name),
+            GroupPosition::Pending(id) => {
+                first_consumer = None;
+                first_pending = *id;
+            }
+        }
+        if let Some(first) = first_consumer {
+            let names = (Bound::Included(first), Bound::Unbounded);
+            for (name, consumer) in group.consumers().range::<[u8], _>(names) {
+                if !self.maybe_add_element(&[name]) {
+                    return Some(GroupPosition::Consumer(name[..].into()));
+                }
+                self.add_numbers(&[consumer.seen_ms, consumer.pending.len() as u64]);
+            }
+        }
+        for (id, entry) in group.pending().range(first_pending..) {
+            if !self.maybe_add_element(&[&entry.consumer]) {
+                return Some(GroupPosition::Pending(*id));
+            }
+            self.add_numbers(&[id.0, id.1, entry.delivered_ms, entry.deliveries]);
+        }
+        None
+    }
+
+    /// Adds the elements from position `from` on. Returns the next position if some are left.
     ///
     /// `from` can be any number, because the key may have had another type in the previous slice.
     fn add_value(&mut self, value: &Value, from: u128) -> Option<u128> {
-        let mut is_first = true;
         let mut add = |position: u128, parts: &[&[u8]]| {
-            if self.is_full() && !is_first {
-                return Some(position);
-            }
-            is_first = false;
-            self.add_record(parts);
-            None
+            let is_added = self.maybe_add_element(parts);
+            (!is_added).then_some(position)
         };
         let indexes = from.min(value.len() as u128) as usize..value.len();
         let positions = indexes.clone().map(|index| index as u128);
@@ -108,9 +188,8 @@ impl Hasher {
                     let at = u128::from(id.0) << 64 | u128::from(id.1);
                     add(at, &[&at.to_le_bytes(), fields.as_bytes()])
                 });
-                if next.is_none() {
-                    stream.write_records(..EntryId::MIN, |parts| self.add_record(parts));
-                }
+                self.add_numbers(&[stream.last_id.0, stream.last_id.1, stream.entries_added]);
+                self.add_numbers(&[stream.max_deleted_id.0, stream.max_deleted_id.1]);
                 next
             }
         }
@@ -176,8 +255,17 @@ impl StoreState {
                     item.weight() as u64,
                     keys.is_scheduled(hash, item).into(),
                 ]);
-                if let Some(element) = hasher.add_value(&item.value, at.element) {
+                if at.group.is_none()
+                    && let Some(element) = hasher.add_value(&item.value, at.element)
+                {
                     return Some(DigestCursor { element, ..at });
+                }
+                let from = at.group.take();
+                if let Value::Stream(stream) = &item.value {
+                    at.group = hasher.add_groups(stream, from.as_ref());
+                }
+                if at.group.is_some() {
+                    return Some(at);
                 }
                 at.collisions += 1;
                 at.element = 0;

@@ -467,7 +467,7 @@ pub(super) fn write_item(out: &mut impl Sink, name: &[u8], item: &Item) {
         Value::Sorted(sorted) => sorted.iter().for_each(|(member, score)| {
             element(&[&score.to_le_bytes(), member]);
         }),
-        Value::Stream(stream) => stream.write_records(.., element),
+        Value::Stream(stream) => stream.write_records(element),
     }
 }
 

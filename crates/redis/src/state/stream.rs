@@ -326,12 +326,8 @@ impl Stream {
         self.len() + 1 + groups.sum::<usize>()
     }
 
-    /// Writes the entries in `ids`, then the counters and the groups.
-    pub(super) fn write_records(
-        &self,
-        ids: impl RangeBounds<EntryId>,
-        mut element: impl FnMut(&[&[u8]]),
-    ) {
+    /// Writes the entries, then the counters and the groups.
+    pub(super) fn write_records(&self, mut element: impl FnMut(&[&[u8]])) {
         // Five numbers of at most ten bytes each always fit.
         let mut buffer = [0; 64];
         let mut write = |record: Record, rest: &[u8]| {
@@ -340,7 +336,7 @@ impl Stream {
                 rest,
             ]);
         };
-        for (id, fields) in self.entries.range(ids) {
+        for (id, fields) in &self.entries {
             write(Record::Entry(*id), &fields.0);
         }
         write(

@@ -15,7 +15,7 @@ const COLLIDING: [&str; 2] = ["web/aaaa99Z9Z7ZZ", "web/cYOtVQgtOsCl"];
 
 pub(super) fn digests(state: &StoreState) -> Vec<DigestSlice> {
     let first = state.digest_slice(DigestCursor::default());
-    core::iter::successors(Some(first), |it| Some(state.digest_slice(it.next?))).collect()
+    core::iter::successors(Some(first), |it| Some(state.digest_slice(it.next.clone()?))).collect()
 }
 
 pub(super) fn restarted(state: &mut StoreState) -> StoreState {
@@ -170,6 +170,37 @@ fn slices_are_bounded_and_cover_every_element() {
             "{add}"
         );
         for changed in [0, 10, 11, 12, ELEMENTS - 1] {
+            assert_ne!(slices(changed), original, "{add}: {changed}");
+        }
+    }
+}
+
+#[test]
+fn slices_of_consumer_groups_are_bounded_and_cover_every_element() {
+    const ELEMENTS: usize = 2000;
+    for add in [
+        "XGROUP CREATE k #_@ 0",
+        "XGROUP CREATECONSUMER k g #_@",
+        "XADD k #-1 f v\r\nXCLAIM k g _ 0 #-1 FORCE JUSTID RETRYCOUNT @",
+    ] {
+        let slices = |changed: usize| {
+            let (mut rig, client) = Rig::connected();
+            rig.ask(client, "XGROUP CREATE k g 0 MKSTREAM");
+            let add = add.replace('_', &"x".repeat(500)) + "\r\n";
+            let lines = (0..ELEMENTS).map(|index| {
+                let digit = if index == changed { "2" } else { "1" };
+                add.replace('#', &format!("{index}")).replace('@', digit)
+            });
+            rig.send(client, lines.collect::<String>().as_bytes());
+            let slices = digests(&rig.state);
+            assert_eq!(digests(&restarted(&mut rig.state)), slices);
+            slices
+        };
+        let original = slices(ELEMENTS);
+        let work_max = BYTE_WORK * (STORE_DIGEST_SLICE_BYTES + 2000);
+        assert!(original.iter().all(|it| it.work < work_max), "{add}");
+        assert_eq!(original.len(), 3, "{add}");
+        for changed in [0, ELEMENTS - 1] {
             assert_ne!(slices(changed), original, "{add}: {changed}");
         }
     }

@@ -27,7 +27,7 @@ fn replica(world: &mut World, node: usize, shard: ShardId) -> &mut Replica {
 fn digests(world: &mut World, node: usize, shard: ShardId) -> Vec<DigestSlice> {
     let state = &replica(world, node, shard).state;
     let first = state.digest_slice(DigestCursor::default());
-    std::iter::successors(Some(first), |it| Some(state.digest_slice(it.next?))).collect()
+    std::iter::successors(Some(first), |it| Some(state.digest_slice(it.next.clone()?))).collect()
 }
 
 /// Waits until all three replicas serve and have applied the same entries, and compares them.

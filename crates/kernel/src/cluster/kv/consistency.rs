@@ -79,7 +79,7 @@ impl Replica {
             return;
         }
         self.checks.due = Some(now + RETRY_PAUSE);
-        if let Ok(entry) = postcard::to_allocvec(&(CHECK, self.checks.cursor)) {
+        if let Ok(entry) = postcard::to_allocvec(&(CHECK, &self.checks.cursor)) {
             // If the log is full, the retry does it.
             let _ = self.raft.propose(entry.into());
         }
@@ -139,8 +139,9 @@ impl Replica {
         if index != self.checks.newest {
             return Ok(());
         }
-        let Some(slice) = self.guarded((index, false), entry, |it| it.state.digest_slice(cursor))
-        else {
+        let Some(slice) = self.guarded((index, false), entry, |it| {
+            it.state.digest_slice(cursor.clone())
+        }) else {
             return Ok(());
         };
         clients.work += slice.work;
@@ -191,8 +192,8 @@ impl Replica {
         let Some(agreed) = digests().find(has_majority) else {
             return;
         };
-        let pause = check.next.map_or(PASS_PAUSE, |_| SLICE_PAUSE);
-        checks.cursor = check.next.unwrap_or_default();
+        let pause = check.next.as_ref().map_or(PASS_PAUSE, |_| SLICE_PAUSE);
+        checks.cursor = check.next.take().unwrap_or_default();
         checks.due = Some(now + pause);
         checks.undecided = None;
         checks.is_disputed = false;
