@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 #[derive(Default)]
 pub struct Keyspace {
     pub(super) items: Table<Item>,
-    /// The number of keys with each expiry time and hash. It is a function of `items`, so snapshots omit it.
+    /// The number of indexed keys with each expiry time and hash. It is a function of `items`, so snapshots omit it.
     expiring: BTreeMap<(u64, u64), u32>,
     /// The number of changes so far, which is also the version of the most recently changed item.
     pub(super) changes: u64,
@@ -35,6 +35,9 @@ pub struct Keyspace {
 
 /// Bytes per entry of `expiring`.
 const EXPIRY_ENTRY_BYTES: usize = 32;
+/// Of the keys with one hash, only the first few are in `expiring`, because finding a key there means searching them.
+/// Only keys that were made to collide are affected. They expire on time, but are freed once they move up.
+const INDEXED_PER_HASH: usize = 8;
 
 impl Keyspace {
     pub fn size_bytes(&self) -> usize {
@@ -146,7 +149,7 @@ impl Keyspace {
         if let Some(old) = old.as_ref().filter(|old| old.access.0 != 0) {
             self.items.change(key, |item| item.access = old.access);
         }
-        self.reschedule(key, old.map_or(Item::NEVER, |old| old.expires), expires);
+        self.reschedule(key, old.map(|old| old.expires), Some(expires));
     }
 
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
@@ -154,7 +157,7 @@ impl Keyspace {
         let size = self.items.size_bytes();
         let item = self.items.remove(key)?;
         self.prefixes.record(key, size, self.items.size_bytes());
-        self.reschedule(key, item.expires, Item::NEVER);
+        self.reschedule(key, Some(item.expires), None);
         Some(item)
     }
 
@@ -180,8 +183,8 @@ impl Keyspace {
             item.version = version;
             core::mem::replace(&mut item.expires, expires)
         });
-        if let Some(old) = old {
-            self.reschedule(key, old, expires);
+        if old.is_some() {
+            self.reschedule(key, old, Some(expires));
         }
     }
 
@@ -208,12 +211,14 @@ impl Keyspace {
         budget: &WorkBudget,
     ) -> impl Iterator<Item = (u64, &'a [u8], &'a Item)> {
         self.expiring.keys().flat_map(move |&(expires, hash)| {
-            self.with_hash(hash).filter(move |(.., item)| {
-                if item.expires != expires {
-                    budget.record(VISIT_WORK);
-                }
-                item.expires == expires
-            })
+            self.with_hash(hash)
+                .take(INDEXED_PER_HASH)
+                .filter(move |(.., item)| {
+                    if item.expires != expires {
+                        budget.record(VISIT_WORK);
+                    }
+                    item.expires == expires
+                })
         })
     }
 
@@ -308,11 +313,27 @@ impl Keyspace {
         self.changes
     }
 
-    fn reschedule(&mut self, key: &[u8], old: u64, new: u64) {
-        if old == new {
+    /// Updates the index after a key's expiry time has changed. `None` means that the key is absent.
+    fn reschedule(&mut self, key: &[u8], old: Option<u64>, new: Option<u64>) {
+        if old == new || (new == Some(Item::NEVER) && self.expiring.is_empty()) {
             return;
         }
         let hash = key_hash(key);
+        let mut expiries = [Item::NEVER; INDEXED_PER_HASH + 1];
+        let mut rank = 0;
+        for (expires, (_, name, item)) in expiries.iter_mut().zip(self.with_hash(hash)) {
+            *expires = item.expires;
+            rank += usize::from(name < key);
+        }
+        if rank < INDEXED_PER_HASH {
+            // A new key pushes the last indexed one out, and a deleted key lets the next one in.
+            let leaving = old.unwrap_or(expiries[INDEXED_PER_HASH]);
+            let entering = new.unwrap_or(expiries[INDEXED_PER_HASH - 1]);
+            self.replace_in_index(hash, leaving, entering);
+        }
+    }
+
+    fn replace_in_index(&mut self, hash: u64, old: u64, new: u64) {
         if old != Item::NEVER
             && let Entry::Occupied(mut keys) = self.expiring.entry((old, hash))
         {
@@ -337,6 +358,64 @@ impl Keyspace {
             && let Some(item) = self.items.get(key)
         {
             snapshot.preserve(key, item);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::prng::Prng;
+    use rayos_base::seeds::seeds;
+
+    /// One of any number of keys with the same hash: its second word undoes the first round of `key_hash`.
+    fn colliding(number: u64) -> Vec<u8> {
+        let start: u64 = 0x9e37_79b9_7f4a_7c15 ^ 16;
+        let product = u128::from(start.rotate_left(23) ^ number) * 0xd6e8_feb8_6659_fd93;
+        let state = product as u64 ^ (product >> 64) as u64;
+        [number.to_le_bytes(), state.rotate_left(23).to_le_bytes()].concat()
+    }
+
+    fn put(keys: &mut Keyspace, key: &[u8], expires: u64) {
+        keys.put(key, Value::Bytes(Default::default()), expires);
+    }
+
+    #[test]
+    fn finding_the_next_key_to_expire_passes_few_colliding_keys() {
+        let mut keys = Keyspace::default();
+        for number in 0..1000 {
+            put(&mut keys, &colliding(number), 1000 - number);
+        }
+        assert_eq!(keys.with_hash(key_hash(&colliding(0))).count(), 1000);
+        while !keys.is_empty() {
+            let budget = WorkBudget::default();
+            assert!(keys.by_expiry(&budget).next().is_some());
+            assert!(budget.spent() < INDEXED_PER_HASH * VISIT_WORK);
+            assert_eq!(keys.expire(1000, 1, &mut |_| {}), 1);
+        }
+    }
+
+    #[test]
+    fn the_index_of_colliding_keys_does_not_depend_on_their_history_for_any_seed() {
+        for seed in seeds(0..4) {
+            let mut prng = Prng::new(seed);
+            let mut keys = Keyspace::default();
+            for _ in 0..500 {
+                let key = colliding(prng.below(14));
+                let expires = [1, 2, 3, Item::NEVER][prng.below(4) as usize];
+                match prng.below(4) {
+                    0 => drop(keys.remove(&key)),
+                    1 => keys.set_expiry(&key, expires),
+                    _ => put(&mut keys, &key, expires),
+                }
+                let mut expected = BTreeMap::new();
+                for (hash, _, item) in keys.items.iter_from(0).take(INDEXED_PER_HASH) {
+                    if item.expires != Item::NEVER {
+                        *expected.entry((item.expires, hash)).or_default() += 1;
+                    }
+                }
+                assert_eq!(keys.expiring, expected);
+            }
         }
     }
 }
