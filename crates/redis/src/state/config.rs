@@ -189,7 +189,12 @@ pub(crate) fn apply(to: &mut WriteContext, args: Arguments, reply: &mut RespWrit
             revision,
             ..config.with(args.after(2))?
         };
-        to.budget.record(to.state.count_prefixes());
+        to.state.update_shares();
+        to.state.count_prefixes(to.clients);
+        // An admin's `CONFIG SET` may be followed by writes in the same entry, which need the usage.
+        while integer(args.at(1)).is_err() && to.state.is_counting_prefixes() {
+            to.state.count_prefixes(to.clients);
+        }
         to.state
             .evict_excess(to.quota, to.seed, to.budget, to.clients);
     }

@@ -7,19 +7,21 @@
 //!
 //! Limits: `STORE_PREFIXES_MAX` leases, of whose names `NAME_BYTES_MAX` bytes count.
 //! Invariant: the usage is a function of the keys and the settings. It is not in snapshots, but counted as they load.
+//! When the shares change, the keys are counted in slices, and the next entry waits for the last one.
 
 use super::system::SYSTEM;
-use super::table::{QuotaSize, Table};
+use super::table::{QuotaSize, Table, key_hash};
 use super::value::Item;
 use super::{StoreState, WriteContext};
 use crate::arguments::Arguments;
+use crate::clients::RedisClients;
 use crate::commands::is;
-use crate::entry::{BOUNDED_VERSION, EntryBuilder, VISIT_WORK, hard_quota};
+use crate::entry::{BOUNDED_VERSION, EntryBuilder, hard_quota};
 use crate::error::RedisResult;
 use crate::number::integer;
 use crate::resp::{RespVersion, RespWriter};
 use crate::sharding::BLOCK_COUNT;
-use crate::{STORE_PREFIXES_MAX, STORE_PREFIXES_PERCENT_MAX};
+use crate::{STORE_PREFIXES_MAX, STORE_PREFIXES_PERCENT_MAX, STORE_WORK_SLICE};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -36,6 +38,8 @@ const LEASE_MS: u64 = 3_600_000;
 /// With these limits, all settings and leases fit into one log entry.
 const NAME_BYTES_MAX: usize = 64;
 const OVERRIDES_BYTES_MAX: usize = 8192;
+/// The number of keys that are counted in one slice.
+pub(crate) const COUNTED_KEYS_MAX: usize = 16_384;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct PrefixConfig {
@@ -147,6 +151,8 @@ pub(super) struct PrefixCounter {
     shares: Arc<[PrefixShare]>,
     bytes: Vec<usize>,
     total_bytes: usize,
+    /// The first key, in the table's order, that has not been counted yet.
+    uncounted: Option<Box<[u8]>>,
 }
 
 impl PrefixCounter {
@@ -158,20 +164,40 @@ impl PrefixCounter {
 
     /// Records a change of `key`, given the size of its table before and after.
     pub(super) fn record(&mut self, key: &[u8], before: usize, after: usize) {
-        if let Some(index) = self.index_of(key) {
+        let is_counted = |first: &[u8]| (key_hash(key), key) < (key_hash(first), first);
+        if let Some(index) = self.index_of(key)
+            && self.uncounted.as_deref().is_none_or(is_counted)
+        {
             self.bytes[index] = self.bytes[index] + after - before;
             self.total_bytes = self.total_bytes + after - before;
         }
     }
 
     pub(super) fn recount(&mut self, items: &Table<Item>) {
+        self.reset(items);
+        self.count(items, usize::MAX);
+    }
+
+    fn reset(&mut self, items: &Table<Item>) {
         self.bytes = vec![0; self.shares.len()];
         self.total_bytes = 0;
-        if !self.shares.is_empty() {
-            for (key, item) in items.iter() {
-                self.record(key, 0, Item::ENTRY + key.len() + item.weight());
-            }
+        let first = items.iter().next().filter(|_| !self.shares.is_empty());
+        self.uncounted = first.map(|(key, _)| key.into());
+    }
+
+    /// Counts up to `keys_max` more keys, and returns their number.
+    fn count(&mut self, items: &Table<Item>, keys_max: usize) -> usize {
+        let Some(first) = self.uncounted.take() else {
+            return 0;
+        };
+        let mut rest = items.iter_from_name(&first);
+        let mut counted = 0;
+        for (key, item) in rest.by_ref().take(keys_max) {
+            self.record(key, 0, Item::ENTRY + key.len() + item.weight());
+            counted += 1;
         }
+        self.uncounted = rest.next().map(|(key, _)| key.into());
+        counted
     }
 }
 
@@ -211,17 +237,32 @@ impl StoreState {
         &self.databases[0].prefixes
     }
 
-    /// Makes the counters follow the settings and leases. Returns the work that this took.
-    pub(super) fn count_prefixes(&mut self) -> usize {
+    /// Makes the counters follow the settings and leases. If that changes them, `count_prefixes` has work.
+    pub(super) fn update_shares(&mut self) {
         let shares = self.config.prefixes.shares();
         if shares == self.prefix_counter().shares {
-            return 0;
+            return;
         }
         for keys in &mut self.databases[..SYSTEM] {
             keys.prefixes.shares = shares.clone();
-            keys.prefixes.recount(&keys.items);
+            keys.prefixes.reset(&keys.items);
         }
-        VISIT_WORK * self.key_count()
+    }
+
+    /// Whether `count_prefixes` has to be called again before the next entry is applied.
+    pub fn is_counting_prefixes(&self) -> bool {
+        self.databases
+            .iter()
+            .any(|keys| keys.prefixes.uncounted.is_some())
+    }
+
+    /// Counts one slice of the keys.
+    pub fn count_prefixes(&mut self, clients: &mut RedisClients) {
+        let mut counted = 0;
+        for keys in &mut self.databases {
+            counted += keys.prefixes.count(&keys.items, COUNTED_KEYS_MAX - counted);
+        }
+        clients.work += counted * (STORE_WORK_SLICE / COUNTED_KEYS_MAX);
     }
 
     /// The scopes other than the store that hold any of `keys`, the narrowest first.
@@ -393,7 +434,8 @@ pub(crate) fn apply(to: &mut WriteContext, args: Arguments, reply: &mut RespWrit
         config.prefixes.leases.clear();
         config.prefixes.lease(args.after(2), until);
     }
-    to.budget.record(to.state.count_prefixes());
+    to.state.update_shares();
+    to.state.count_prefixes(to.clients);
     reply.ok();
     Ok(())
 }

@@ -227,7 +227,7 @@ impl SnapshotLoader {
             (snapshot::PREFIXES, None) => {
                 self.state.config.prefixes =
                     postcard::from_bytes(rest.0).or(Err(RestoreError::Damaged))?;
-                self.state.count_prefixes();
+                self.state.update_shares();
             }
             (snapshot::SWAP, None) => {
                 self.state.databases[self.database].swapped_at = rest.u64()?

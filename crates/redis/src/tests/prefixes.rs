@@ -10,6 +10,7 @@ use crate::sharding::{
     BLOCK_COUNT, ShardOperation, ShardResponse, ShardWork, SlotTransfer, TransactionId, block_of,
 };
 use crate::state::StoreState;
+use crate::state::prefixes::COUNTED_KEYS_MAX;
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 
@@ -138,6 +139,30 @@ fn a_cache_evicts_only_its_own_keys_when_its_share_is_full() {
     }
     assert!(rig.state.data_bytes() < SHARE * 9 / 8);
     assert_eq!(rig.ask(client, "EXISTS b:old old"), ":2");
+}
+
+#[test]
+fn the_keys_of_a_new_prefix_are_counted_in_slices() {
+    let (mut rig, client) = Rig::connected();
+    let keys = 2 * COUNTED_KEYS_MAX + 10;
+    let lines: String = (0..keys)
+        .map(|key| format!("SET a{key:05} 1\r\n"))
+        .collect();
+    rig.send(client, lines.as_bytes());
+    let slice_bytes = rig.state.data_bytes() / keys as u64 * COUNTED_KEYS_MAX as u64;
+    assert!(lease(&mut rig, &["a"]));
+    assert_eq!(used_bytes(&rig.state), [slice_bytes]);
+    // The rest of an entry may delete keys, counted or not.
+    rig.ask(client, "DEL a00001 a00002 a00003 a00004 a00005 a00006");
+    for _ in 0..2 {
+        assert!(rig.state.is_counting_prefixes());
+        rig.state.count_prefixes(&mut rig.clients);
+    }
+    assert!(!rig.state.is_counting_prefixes());
+    assert_eq!(used_bytes(&rig.state), [rig.state.data_bytes()]);
+    let reply = rig.ask(client, "CONFIG SET prefix-share 1\r\nSET a 1");
+    assert!(reply.starts_with("+OK -OOM"), "{reply}");
+    assert_eq!(used_bytes(&rig.state), [rig.state.data_bytes()]);
 }
 
 #[test]

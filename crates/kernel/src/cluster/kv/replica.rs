@@ -168,6 +168,10 @@ impl Replica {
             self.advance_restore(clients);
             return None;
         }
+        if self.state.is_counting_prefixes() {
+            self.state.count_prefixes(clients);
+            return Some(ApplyOutcome::Nothing);
+        }
         if self.raft.unapplied_snapshot().is_some() {
             self.error
                 .take_if(|it| matches!(it, ApplyError::Corrupt(_)));
@@ -346,7 +350,8 @@ impl Replica {
             );
         }
         let has_backlog = self.is_serving() && self.raft.has_unapplied() && !self.holds_too_much();
-        if has_backlog || self.state.is_restoring() && self.writing.is_none() {
+        let is_restoring = self.state.is_restoring() && self.writing.is_none();
+        if has_backlog || is_restoring || self.state.is_counting_prefixes() {
             return Some(now);
         }
         // A leader without peers sends no heartbeats.
